@@ -207,6 +207,8 @@ impl Cell {
                 layout: Layout::Inline(BlobId { epoch: self.epoch, number: self.puts }),
                 body: Some(body.into()),
                 marks: Marks::default(),
+                encryption: None,
+                assumes_no_default_key: false,
             })
         };
         let mut commands: Vec<Command> = objects.into_iter().map(put).collect();

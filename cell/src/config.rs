@@ -42,8 +42,12 @@ pub struct File {
     pub admin_token_file: PathBuf,
     /// File with the token that the nodes of the cell present to each other. The same on all nodes of the cell.
     pub peer_token_file: PathBuf,
-    /// File with 32 bytes in hex, the same on all nodes of the cell: encrypts secrets at rest.
+    /// File with 32 bytes in hex, the same on all nodes of the cell. It encrypts the secrets of access keys, and is the root key of objects unless
+    /// `root_keys_file` lists another. Keep a copy apart from the data: without it nothing can be read.
     pub cell_key_file: PathBuf,
+    /// File that lists root keys, in files or in Vault (docs/encryption.md). It need not exist, and is read again while the node runs. By default
+    /// `root-keys.toml` beside `cell_key_file`.
+    pub root_keys_file: Option<PathBuf>,
     /// The control plane's addresses, where bucket names are claimed.
     pub control_plane: Vec<SocketAddr>,
     /// File with the token that the control plane expects of routers and cells.
@@ -79,6 +83,7 @@ blueprint = "/usr/share/bulkhead/blueprints/dev.toml"
 admin_token_file = "/etc/bulkhead/cell-admin.token"
 peer_token_file = "/etc/bulkhead/cell-peer.token"
 cell_key_file = "/etc/bulkhead/cell.key"
+root_keys_file = "/etc/bulkhead/root-keys.toml"
 control_plane = ["127.0.0.1:9002"]
 control_plane_token_file = "/etc/bulkhead/machine.token"
 region = "us-east-1"
@@ -96,6 +101,13 @@ certificate = "/etc/bulkhead/tls/own.crt"
 key = "/etc/bulkhead/tls/own.key"
 ca = "/etc/bulkhead/tls/ca.crt"
 "#];
+}
+
+impl File {
+    /// The file of root keys, whether or not it exists.
+    pub fn root_keys(&self) -> PathBuf {
+        self.root_keys_file.clone().unwrap_or_else(|| self.cell_key_file.with_file_name("root-keys.toml"))
+    }
 }
 
 impl Validate for File {

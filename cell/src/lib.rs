@@ -11,6 +11,7 @@ pub mod config;
 mod date;
 pub mod day;
 pub mod drill;
+pub mod encryption;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod issuers;
@@ -22,6 +23,7 @@ pub mod log_delivery;
 pub mod meta;
 pub mod names;
 pub mod node;
+pub mod old_objects;
 pub mod ops;
 pub mod peer;
 pub mod poison;

@@ -14,16 +14,18 @@ use crate::{
     config::Config,
     day::Days,
     drill::Drill,
+    encryption::start,
     jobs::{
         Context, Jobs, Runner, figures::Figures, journals::KeepJournals, key_uses::RecordKeyUses, outbox::Outbox,
-        pace::Tenants, purge::Purges, usage::KeepUsage,
+        pace::Tenants, purge::Purges, root_keys::KeepRootKeys, usage::KeepUsage,
     },
     journal::Journals,
     limit::{Limiter, exchange::Lending},
     limits::ROUTER_TIMEOUT,
     log_delivery::LogDelivery,
-    meta::{apply::Index, index::IndexHandle, seal::CellKey},
+    meta::{apply::Index, encryption::stored_bytes, index::IndexHandle, seal::CellKey},
     names::Names,
+    old_objects::EncryptOldObjects,
     ops::NodeContext,
     peer::{self, PeerClient},
     poison::Poison,
@@ -31,7 +33,7 @@ use crate::{
     start_room::StartRoom,
 };
 use bulkhead_model::{
-    Limits,
+    Limits, NodeId,
     api::{cell::Member, control_plane::Process},
     blueprint::Sizes,
 };
@@ -62,6 +64,8 @@ pub enum StartError {
     Chunks(#[from] chunks::OpenError),
     #[error("the disk of the chunk store did not open")]
     Disk(#[from] std::io::Error),
+    #[error(transparent)]
+    Keys(#[from] start::WrongKeys),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("cannot listen for {what} on {address}: {why}")]
@@ -94,13 +98,14 @@ impl Node {
         let sizes = config.blueprint.sizes.clone();
         let (replica, chunks, start_room) = open_stores(&config, &sizes, &wire, &env).await?;
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
-        let key = CellKey::new(config.cell_key);
+        let (key, keyring) = (CellKey::new(config.cell_key), start::keyring(&config, &index.local(), &env.tasks)?);
         let control_plane = control_plane(&config, &wire);
         report_certificates(&config, &wire, &control_plane, &env);
         let names = Names::new(control_plane.clone(), env.clock.clone());
         let admission = Admission::new(env.clock.clone(), config.blueprint.isolation.enabled);
         let drill = Drill::open(&config.file.data, config.may_be_drilled(), env.clock.clone());
-        let cell = NodeContext::new(index.clone(), chunks.clone(), names.clone(), env.clone(), &sizes)
+        let cell = NodeContext::new(index.clone(), chunks.clone(), names, keyring, env.clone(), &sizes)
+            .in_region(&file.region)
             .behind(admission.clone())
             .marked(drill.clone());
 
@@ -114,9 +119,7 @@ impl Node {
         let jobs = Runner::new(admission.clone(), env.clone());
         let cell = with_journals(cell, &config, &jobs)?;
         jobs.start(start_room);
-        jobs.start(KeepUsage::new(cell.traffic.clone(), index.clone(), env.clone()));
-        jobs.start(RecordKeyUses { uses: cell.key_uses.clone(), index: index.clone(), env: env.clone() });
-        jobs.start(Outbox::new(index.clone(), names, env.clone()));
+        start_jobs_of_calls(&cell, &config, &jobs);
         let purges = Purges::default();
         maintenance(&config, &cell, &figures, &purges).start(&jobs);
 
@@ -126,6 +129,7 @@ impl Node {
         replica.report(Arc::new(Lending { limiter: limiter.clone(), node: config.file.node }));
         replica.report(Arc::new(poison.clone()));
         replica.report(Arc::new(chunks.clone()));
+        replica.report(Arc::new(cell.keyring.clone()));
         // Fetches what other nodes know of requests that crash processes, before tenants are served.
         replica.report_now().await;
         let peer_routes = replica.peer_api().merge(peer::routes(chunks.clone(), env.clock.clone(), tokens));
@@ -144,7 +148,7 @@ impl Node {
             poison: poison.clone(),
             drill,
             env: env.clone(),
-            waits: waits_for(&replica, &limiter, &env),
+            waits: waits_for(&cell, &limiter),
         };
         let metrics = admin::with_gauges(metrics, admin.clone(), config.blueprint.capacity.clone());
         let admin_routes = admin::routes(admin, Arc::new([config.admin_token.clone()]), metrics);
@@ -202,6 +206,11 @@ fn replica_config(config: &Config, sizes: &Sizes, wire: &Wire) -> ReplicaConfig 
     }
 }
 
+/// The sizes of a node's chunk store. A blueprint counts the plain bytes of a chunk, and encryption adds its tags.
+pub fn chunk_store(node: NodeId, sizes: &Sizes) -> LocalConfig {
+    LocalConfig { node, extent_bytes: sizes.extent_bytes, chunk_bytes: stored_bytes(sizes.chunk_bytes) }
+}
+
 /// Opens the index and the chunk store, even when the disk is full. Space for the next start is to be reserved once they are open.
 async fn open_stores(
     config: &Config,
@@ -209,8 +218,7 @@ async fn open_stores(
     wire: &Wire,
     env: &Env,
 ) -> Result<(Replica, ChunkStore, StartRoom), StartError> {
-    let local =
-        LocalConfig { node: config.file.node, extent_bytes: sizes.extent_bytes, chunk_bytes: sizes.chunk_bytes };
+    let local = chunk_store(config.file.node, sizes);
     let start_room = StartRoom::new(&config.file.data, local.reserve_bytes(), env.tasks.clone());
     start_room.use_if_full();
     let machine = Arc::new(Index::new(config.blueprint.capacity.clone()));
@@ -229,6 +237,16 @@ fn with_journals(cell: NodeContext, config: &Config, jobs: &Runner) -> Result<No
     jobs.start(KeepJournals { journals: Arc::clone(&journals), index, settings, tasks: env.tasks });
     jobs.start(LogDelivery::new(cell.clone(), Arc::clone(&journals), config.file.region.clone()));
     Ok(NodeContext { journals: Some(journals), ..cell })
+}
+
+/// Starts the jobs that finish what calls leave, and those that keep their keys.
+fn start_jobs_of_calls(cell: &NodeContext, config: &Config, jobs: &Runner) {
+    let NodeContext { index, names, keyring, env, .. } = cell.clone();
+    jobs.start(KeepUsage::new(cell.traffic.clone(), index.clone(), env.clone()));
+    jobs.start(RecordKeyUses { uses: cell.key_uses.clone(), index: index.clone(), env: env.clone() });
+    jobs.start(Outbox::new(index.clone(), names, env.clone()));
+    jobs.start(KeepRootKeys::new(keyring, (config.file.root_keys(), config.cell_key), index, env));
+    jobs.start(EncryptOldObjects::new(cell.clone()));
 }
 
 /// The jobs that maintain the node's data.
@@ -334,9 +352,10 @@ pub async fn follow_membership(env: Env, replica: Replica, chunks: ChunkStore) {
     }
 }
 
-fn waits_for(replica: &Replica, limiter: &Limiter, env: &Env) -> health::Waits {
-    let (replica, limiter) = (replica.clone(), limiter.clone());
+fn waits_for(cell: &NodeContext, limiter: &Limiter) -> health::Waits {
+    let (NodeContext { index, keyring, env, .. }, limiter) = (cell.clone(), limiter.clone());
     let waits: health::Waits = Arc::new(move || {
+        let replica = index.replica();
         let status = replica.status();
         let mut waits = Vec::new();
         if status.wiped {
@@ -351,6 +370,10 @@ fn waits_for(replica: &Replica, limiter: &Limiter, env: &Env) -> health::Waits {
             waits.push("the index to catch up with what was committed when the node started".to_owned());
         } else if status.members.len() > 1 && !limiter.is_settled() {
             waits.push("shares of accounts' limits that it may have lent before it started to be returned".to_owned());
+        }
+        // A node that began without data learns only from the others which keys the cell needs.
+        if let Some(why) = start::lacks(&keyring, &index.local()) {
+            waits.push(why);
         }
         waits
     });

@@ -155,6 +155,7 @@ fn refused(refusal: &Refusal) -> (StatusCode, &'static str) {
         | Refusal::IsMarker { .. }
         | Refusal::TooManyDeletes { .. }
         | Refusal::IdentitiesChanged
+        | Refusal::KeysChanged
         | Refusal::TooManyFeeds { .. }
         | Refusal::TooManyFollowers { .. }
         | Refusal::NotFollowed

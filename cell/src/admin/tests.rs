@@ -69,7 +69,14 @@ impl Node {
         let poison = Poison::open(&dir.path().join("poison"), NodeId(1), env.clock.clone()).expect("writable");
         let sizes = Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("valid").sizes;
         let names = Names::new(Endpoints::new(Client::new(None, None), &[]), env.clock.clone());
-        let calls = NodeContext::new(index.clone(), chunks.clone(), names, env.clone(), &sizes);
+        let calls = NodeContext::new(
+            index.clone(),
+            chunks.clone(),
+            names,
+            crate::encryption::Keyring::of_cell_key([7; 32]),
+            env.clone(),
+            &sizes,
+        );
         let admin = Admin {
             calls,
             identity: Identity {

@@ -12,6 +12,7 @@ pub mod outbox;
 pub mod pace;
 pub mod purge;
 pub mod repair;
+pub mod root_keys;
 mod runner;
 pub mod scrub;
 mod survey;

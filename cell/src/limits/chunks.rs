@@ -3,8 +3,8 @@
 use super::START_ROOM_BYTES;
 use std::time::Duration;
 
-/// The largest chunk that a blueprint may ask for. The on-disk format refuses longer ones.
-pub const CHUNK_BYTES_MAX: u32 = 16 << 20;
+/// The largest chunk that a blueprint may ask for, with the tags of its encryption. The on-disk format refuses longer ones.
+pub const CHUNK_BYTES_MAX: u32 = (16 << 20) + (4 << 10);
 /// Chunks in the queue of the disk's writer. Further callers wait outside the queue.
 pub const CHUNK_WRITES_QUEUED_MAX: usize = 1_024;
 /// Bytes of the chunks that are queued or being written.

@@ -71,6 +71,8 @@ pub struct BucketState {
     pub last_lifecycle: u64,
     /// What the bucket has held over time.
     pub metered: Meter,
+    /// The bucket's encryption configuration names a key for new objects.
+    pub has_default_key: bool,
 }
 
 /// The progress of lifecycle rules through the cell, of which there is one pass a day.
@@ -125,7 +127,7 @@ pub struct Fence {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlobState {
     /// Referenced by the object with this key, or by a part of an upload to this key. Completing an upload does not change the row. `len`
-    /// and `chunk_bytes` are those of the segment.
+    /// and `chunk_bytes` are those in the chunk store, with the tags of encryption.
     Named { bucket: BucketId, key: String, len: u64, chunk_bytes: u32 },
     /// No longer referenced. It is never referenced again.
     Released { at: Timestamp },

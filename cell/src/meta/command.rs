@@ -5,6 +5,7 @@
 use super::{
     access::{CorsRules, Grants, Ownership, PublicAccessBlock},
     bookkeeping::{LifecyclePass, LifecycleReport},
+    encryption::{DefaultEncryption, EncryptObject, Encryption, KeyCommand},
     feed::{FeedCommand, RowChange},
     identity::{IdentityChange, KeyUse, Revision},
     lifecycle::{Rule, TransitionMinimum},
@@ -145,6 +146,7 @@ pub enum Command {
         headers: ContentHeaders,
         checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
         marks: Marks,
+        encryption: Option<Encryption>,
     },
     DeleteObjects {
         bucket: BucketId,
@@ -191,6 +193,9 @@ pub enum Command {
     Import(Import),
     Meter(MeterCommand),
     SetAccount(Box<SetAccount>),
+    // From here on: format 10.
+    Key(KeyCommand),
+    EncryptObject(Box<EncryptObject>),
 }
 
 /// Sets everything that the control plane decides about an account, as a whole or not at all.
@@ -206,7 +211,8 @@ pub struct SetAccount {
     pub deleted_keys: Vec<AccessKeyId>,
 }
 
-/// Rows of an account that another cell has, with this cell's ids of buckets and blobs.
+/// Rows of an account that another cell has, with this cell's ids of buckets and blobs. Encrypted bytes stay as they are: see
+/// [`Encryption::origins`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Import {
     pub account: AccountId,
@@ -252,6 +258,8 @@ pub enum BucketChange {
     Acl(Grants),
     /// Replaces the logging configuration; none removes it. Needs format 9.
     Logging(Option<Logging>),
+    /// Sets the parts of the encryption configuration that it has. Needs format 10.
+    Encryption { default: Option<DefaultEncryption>, allows_customer_keys: Option<bool> },
 }
 
 impl BucketChange {
@@ -269,6 +277,7 @@ impl BucketChange {
             Self::OwnershipControls(_) | Self::Ownership(_) => Call::PutBucketOwnershipControls,
             Self::Acl(_) => Call::PutBucketAcl,
             Self::Logging(_) => Call::PutBucketLogging,
+            Self::Encryption { .. } => Call::PutBucketEncryption,
         }
     }
 
@@ -287,6 +296,7 @@ impl BucketChange {
             | Self::OwnershipControls(_) => 5,
             Self::Ownership(_) | Self::Acl(_) => 6,
             Self::Logging(_) => 9,
+            Self::Encryption { .. } => 10,
         }
     }
 }
@@ -350,8 +360,12 @@ pub struct PutObject {
     pub checksum: Option<Checksum>,
     pub headers: ContentHeaders,
     pub layout: Layout,
+    /// As it is stored: encrypted, if the object is.
     pub body: Option<Bytes>,
     pub marks: Marks,
+    pub encryption: Option<Encryption>,
+    /// The proposer has assumed that the bucket has no default key. Refused if it has one.
+    pub assumes_no_default_key: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

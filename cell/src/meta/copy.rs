@@ -19,7 +19,7 @@ use bytes::Bytes;
 /// When the store cannot be read. The same holds for all functions below.
 pub fn account(view: &dyn Reader, account: AccountId) -> Result<Vec<RowChange>, StoreError> {
     let mut rows = Vec::new();
-    for tag in accounts::TAGS {
+    for tag in accounts::tags() {
         let prefix = [&[tag][..], &account.value().to_be_bytes()].concat();
         each(view, accounts::FAMILY, &prefix, &prefix, |key, value| {
             if subject(accounts::FAMILY, key)? != Subject::Cell {

@@ -4,9 +4,10 @@
 //! every position of the log. What differs between cells is left out: ids of buckets and blobs.
 
 use super::{
+    encryption::Encryption,
     format::{self, Record},
     keys::{buckets, objects, parts, uploads, versions},
-    record::{Bucket, BucketId, Layout, Object, Part},
+    record::{Bucket, BucketId, Layout, Object, Part, Upload},
 };
 use bulkhead_replica::{Family, StoreError};
 use serde::{Deserialize, Serialize};
@@ -83,12 +84,11 @@ fn hash(family: Family, key: &[u8], value: &[u8]) -> Result<Sum, StoreError> {
     };
     let value = match family {
         buckets::FAMILY if is_named => same::<Bucket>(value, |bucket| bucket.id = BucketId(0))?,
-        objects::FAMILY => same::<Object>(value, |object| object.layout = Layout::Segments(Vec::new()))?,
-        versions::FAMILY if !versions::is_marker(&key) => {
-            same::<Object>(value, |object| object.layout = Layout::Segments(Vec::new()))?
-        }
+        objects::FAMILY => same(value, without_blobs)?,
+        versions::FAMILY if !versions::is_marker(&key) => same(value, without_blobs)?,
+        uploads::FAMILY => same::<Upload>(value, |upload| without_origins(&mut upload.encryption))?,
         parts::FAMILY => same::<Part>(value, |part| part.segments = Vec::new())?,
-        buckets::FAMILY | versions::FAMILY | uploads::FAMILY => value.to_vec(),
+        buckets::FAMILY | versions::FAMILY => value.to_vec(),
         Family { name, .. } => {
             return Err(StoreError::Corrupt { what: "a row of a bucket", why: format!("family {name} has none") });
         }
@@ -107,6 +107,17 @@ fn hash(family: Family, key: &[u8], value: &[u8]) -> Result<Sum, StoreError> {
         *to = u64::from_be_bytes(*digit);
     }
     Ok(sum)
+}
+
+fn without_blobs(object: &mut Object) {
+    object.layout = Layout::Segments(Vec::new());
+    without_origins(&mut object.encryption);
+}
+
+fn without_origins(encryption: &mut Option<Encryption>) {
+    if let Some(encryption) = encryption {
+        encryption.origins.clear();
+    }
 }
 
 /// The value with the fields that differ between cells set to the same.

@@ -5,11 +5,15 @@
 //!      └──────────┴─► given up, when it has been open too long
 //! ```
 //!
-//! Invariants: an epoch is used by one process only, which numbers its blobs from 0, so no blob id is used twice. An epoch stays open while
+//! Invariants: an epoch is used by one process only, which numbers its blobs upwards, so no blob id is used twice. An epoch stays open while
 //! an upload holds a [`BlobLease`] of it, but no longer than [`EPOCH_LIFE`]: then `apply` refuses what that upload wrote.
+//!
+//! The key of a blob is derived from its id, so the id must not recur in another cell either, or in a cell that was restored from a copy and opens the same
+//! epochs again. That is why each process begins its numbers at a random one.
 
 use super::record::{BlobId, UploadEpoch};
 use crate::limits::{EPOCH_LIFE, EPOCHS_PER_NODE_MAX};
+use bulkhead_service::env::Rng;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, future::Future, sync::Arc};
 use tokio::time::Instant;
@@ -38,6 +42,8 @@ struct State {
     current: Option<UploadEpoch>,
     /// The last epoch that was opened, closed or not.
     newest: Option<UploadEpoch>,
+    /// The number of the first blob in each epoch.
+    first: u64,
 }
 
 /// The upload epochs of this process.
@@ -70,6 +76,12 @@ impl Drop for BlobLease {
 }
 
 impl UploadEpochs {
+    pub fn new(rng: &Rng) -> Self {
+        // 63 bits, so that counting up from it never overflows.
+        let state = State { first: rng.u64() >> 1, ..State::default() };
+        Self { state: Mutex::new(state), ..Self::default() }
+    }
+
     /// The next blob id. Calls `open` when there is no current epoch.
     ///
     /// # Errors
@@ -159,7 +171,7 @@ impl State {
             Opening::Next { keep, .. } => keep.contains(slot),
         };
         self.slots.retain(|slot, _| kept(slot));
-        self.slots.insert(epoch, Slot { opened: now, next: 0, leases: 0 });
+        self.slots.insert(epoch, Slot { opened: now, next: self.first, leases: 0 });
         (self.current, self.newest) = (Some(epoch), Some(epoch));
     }
 }
@@ -223,6 +235,14 @@ mod tests {
         drop(slow);
         assert_eq!(cell.rotate(&epochs, now()).await, next(4, &[4]));
         assert_eq!(epochs.open_count(), 2);
+    }
+
+    #[tokio::test]
+    async fn two_processes_that_open_the_same_epoch_give_out_different_ids() {
+        let first =
+            async |seed| Cell::default().lease(&Arc::new(UploadEpochs::new(&Rng::from_seed(seed)))).await.blob();
+        let (one, other) = (first(1).await, first(2).await);
+        assert!(one.epoch == other.epoch && one.number.abs_diff(other.number) > 1 << 40, "{one:?} {other:?}");
     }
 
     #[tokio::test]

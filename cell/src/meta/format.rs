@@ -10,6 +10,7 @@ use super::{
     },
     command::{Done, Refusal},
     digest::BucketDigest,
+    encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
     identity::{Identity, IdentityProvider, KeyUse, ManagedPolicy, Revision, UserKey},
     lifecycle::Lifecycle,
@@ -43,8 +44,10 @@ const V7: u8 = 7;
 const V8: u8 = 8;
 /// Adds change feeds, digests, accounts as a whole and their import, access logs, and usage by the hour.
 const V9: u8 = 9;
+/// Adds encryption at rest.
+const V10: u8 = 10;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V9;
+pub const NEWEST: u8 = V10;
 /// The format from which on buckets can have versions.
 pub const FORMAT_OF_VERSIONS: u8 = V4;
 /// The format from which on accounts can have reservations that differ from their quotas.
@@ -55,6 +58,8 @@ pub const FORMAT_OF_DOCUMENTS: u8 = V9;
 pub const FORMAT_OF_LOGGING: u8 = V9;
 /// The format from which on usage is counted by the hour.
 pub const FORMAT_OF_USAGE: u8 = V9;
+/// The format from which on new objects are encrypted.
+pub const FORMAT_OF_ENCRYPTION: u8 = V10;
 
 records! {
     V1;
@@ -99,6 +104,9 @@ records! {
     VersionsCounted => "the counted versions",
     MeteredBucket => "a metered bucket",
     MeteredTraffic => "the requests of an hour";
+    V10;
+    AccountKey => "an account's key",
+    RootKeys => "the cell's root keys";
 }
 
 /// The oldest format that can express this checksum.
@@ -119,7 +127,7 @@ impl Record for CellState {
 
 impl Record for Object {
     const WHAT: &'static str = "an object";
-    const NEWEST: u8 = V6;
+    const NEWEST: u8 = V10;
 
     later_fields! { |object| of_checksum(object.checksum.as_ref());
         version: V4,
@@ -127,18 +135,20 @@ impl Record for Object {
         marks.retention: V4,
         marks.legal_hold: V4,
         marks.acl: V6,
+        encryption: V10,
     }
 }
 
 impl Record for Upload {
     const WHAT: &'static str = "an upload";
-    const NEWEST: u8 = V6;
+    const NEWEST: u8 = V10;
 
     later_fields! { |upload| of_algorithm(upload.checksum.map(|(algorithm, _)| algorithm));
         marks.tags: V4,
         marks.retention: V4,
         marks.legal_hold: V4,
         marks.acl: V6,
+        encryption: V10,
     }
 }
 
@@ -151,16 +161,16 @@ impl Record for BucketAccess {
 
 impl Record for Bucket {
     const WHAT: &'static str = "a bucket";
-    const NEWEST: u8 = V4;
+    const NEWEST: u8 = V10;
 
-    later_fields! { |_| V1; mode: V4 }
+    later_fields! { |_| V1; mode: V4, encryption: V10 }
 }
 
 impl Record for BucketState {
     const WHAT: &'static str = "a bucket's state";
-    const NEWEST: u8 = V9;
+    const NEWEST: u8 = V10;
 
-    later_fields! { |_| V1; mode: V4, last_version: V4, last_lifecycle: V4, metered: V9 }
+    later_fields! { |_| V1; mode: V4, last_version: V4, last_lifecycle: V4, metered: V9, has_default_key: V10 }
 }
 
 impl Record for Part {
@@ -182,7 +192,7 @@ impl Record for Settings {
 impl Record for ObjectHead {
     const WHAT: &'static str = "an object's head";
     const IS_FRONT: bool = true;
-    const NEWEST: u8 = V6;
+    const NEWEST: u8 = V10;
 }
 
 impl Record for Done {
@@ -209,7 +219,7 @@ impl Record for Done {
 
 impl Record for Refusal {
     const WHAT: &'static str = "a refusal";
-    const NEWEST: u8 = V9;
+    const NEWEST: u8 = V10;
 
     fn version(&self) -> u8 {
         match self {
@@ -227,6 +237,7 @@ impl Record for Refusal {
             | Self::NotFollowed
             | Self::ImportSkips { .. }
             | Self::NotImported => V9,
+            Self::KeysChanged => V10,
             Self::Moved { .. }
             | Self::NoSuchAccount
             | Self::AccountNotEmpty { .. }
@@ -257,7 +268,7 @@ impl Record for Refusal {
 
 impl Record for RecordedOutcome {
     const WHAT: &'static str = "a recorded outcome";
-    const NEWEST: u8 = V9;
+    const NEWEST: u8 = V10;
 
     fn version(&self) -> u8 {
         self.outcome.version()

@@ -8,6 +8,7 @@ use super::{
     },
     command::{Envelope, Outcome},
     digest::BucketDigest,
+    encryption::{AccountKey, RootKeys},
     feed::{Feed, FeedEntry},
     format::{Record, decode, encode, version_of},
     identity::{Identity, KeyUse, ManagedPolicy, Revision, UserKey},
@@ -32,6 +33,7 @@ pub fn records(input: &[u8]) {
         Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, Cors, Credential, DeletedBucket, Envelope, Fence, OwnFleet,
         Identity, KeyUse, Lifecycle, LifecyclePass, LifecycleReport, LimitsRecord, ManagedPolicy, Marker, Object, OpenEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, Revision, Segment, Settings, BucketDigest, BucketTags, Feed, FeedEntry, ImportedTo, Logging, Upload, Usage, UserKey, VersionId, Website,
+        AccountKey, RootKeys,
     }
     if let Ok(object) = decode::<Object>(input) {
         let head = decode::<ObjectHead>(input).expect("an object has a head");

@@ -104,6 +104,7 @@ fn object() -> Object {
         parts: vec![summary()],
         version: None,
         marks: Marks::default(),
+        encryption: None,
     }
 }
 
@@ -127,12 +128,14 @@ fn put_object() -> PutObject {
         layout: Layout::Inline(blob()),
         body: Some(vec![1, 2].into()),
         marks: Marks::default(),
+        encryption: None,
+        assumes_no_default_key: false,
     }
 }
 
 fn create_upload(checksum: Option<(ChecksumAlgorithm, ChecksumKind)>) -> Command {
     let (key, upload, marks) = ("k".into(), UploadId(7), Marks::default());
-    Command::CreateUpload { bucket: BucketId(1), key, upload, headers: headers(), checksum, marks }
+    Command::CreateUpload { bucket: BucketId(1), key, upload, headers: headers(), checksum, marks, encryption: None }
 }
 
 fn complete_upload() -> CompleteUpload {
@@ -265,7 +268,13 @@ fn add_format_3(lines: &mut Lines) {
     let chosen = Some((algorithm, ChecksumKind::Composite));
     lines.add(
         "Upload.Sha512",
-        &Upload { initiated: Timestamp(1), headers: headers(), checksum: chosen, marks: Marks::default() },
+        &Upload {
+            initiated: Timestamp(1),
+            headers: headers(),
+            checksum: chosen,
+            marks: Marks::default(),
+            encryption: None,
+        },
     );
     let (bucket, key, upload) = (BucketId(1), "k".to_owned(), UploadId(7));
     for (name, command) in [
@@ -318,7 +327,18 @@ fn lines() -> Vec<String> {
     lines.add("Settings", &settings());
     lines.add("Credential", &credential());
     let mode = BucketMode::default();
-    lines.add("Bucket", &Bucket { id: BucketId(1), owner, created: Timestamp(2), claim, location, mode });
+    lines.add(
+        "Bucket",
+        &Bucket {
+            id: BucketId(1),
+            owner,
+            created: Timestamp(2),
+            claim,
+            location,
+            mode,
+            encryption: Default::default(),
+        },
+    );
     let state = BucketState {
         owner,
         name: "bucket".into(),
@@ -328,6 +348,7 @@ fn lines() -> Vec<String> {
         last_version: 0,
         last_lifecycle: 0,
         metered: Meter::default(),
+        has_default_key: false,
     };
     lines.add("BucketState", &state);
     lines.add("Fence", &Fence { claim });
@@ -340,6 +361,7 @@ fn lines() -> Vec<String> {
             headers: headers(),
             checksum: Some((ChecksumAlgorithm::Crc32, ChecksumKind::FullObject)),
             marks: Marks::default(),
+            encryption: None,
         },
     );
     lines.add("Part", &part());

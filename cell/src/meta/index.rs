@@ -59,7 +59,8 @@ pub struct IndexHandle {
 impl IndexHandle {
     /// A handle for `node` on its replica.
     pub fn new(replica: Replica, env: Env, node: NodeId) -> Self {
-        Self { replica, env, node, epochs: Arc::default() }
+        let epochs = Arc::new(UploadEpochs::new(&env.rng));
+        Self { replica, env, node, epochs }
     }
 
     /// Adds the time to `command` and submits it. While this node does not know the cell's time, it sends time 0, which changes nothing:

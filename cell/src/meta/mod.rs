@@ -7,6 +7,7 @@ pub mod bytes;
 pub mod command;
 pub mod copy;
 pub mod digest;
+pub mod encryption;
 pub mod epochs;
 pub mod feed;
 pub mod format;

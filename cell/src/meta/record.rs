@@ -2,7 +2,10 @@
 //!
 //! Every record is written through [`crate::meta::format`], which puts the format version in front.
 
-use super::version::{BucketMode, Marks, Version};
+use super::{
+    encryption::{BucketEncryption, Encryption},
+    version::{BucketMode, Marks, Version},
+};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, NodeId, Timestamp,
     api::control_plane::{Figures, Quota},
@@ -22,7 +25,7 @@ pub struct UploadEpoch(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BlobId {
     pub epoch: UploadEpoch,
-    /// Number of the blob within its epoch.
+    /// Number of the blob within its epoch. Each process begins at a random one: see [`super::epochs`].
     pub number: u64,
 }
 
@@ -177,6 +180,8 @@ pub struct Object {
     /// `None` for an object written before its bucket had versioning. It is the `null` version.
     pub version: Option<Version>,
     pub marks: Marks,
+    /// `None` for an object from before encryption. All lengths in this record are those of the plain bytes.
+    pub encryption: Option<Encryption>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -243,6 +248,7 @@ pub struct Bucket {
     /// As the client asked for it in `CreateBucketConfiguration`; `None` is `us-east-1`.
     pub location: Option<String>,
     pub mode: BucketMode,
+    pub encryption: BucketEncryption,
 }
 
 /// Exact: counted inside `apply`.
@@ -259,6 +265,8 @@ pub struct Upload {
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     /// Those of the object that the upload becomes.
     pub marks: Marks,
+    /// Of all its parts. `None` for an upload that began before encryption.
+    pub encryption: Option<Encryption>,
 }
 
 /// An uploaded part. Its bytes are always in the chunk store, however few, so that completing an upload only concatenates segments.

@@ -5,6 +5,7 @@
 use super::{
     access::{BucketAccess, CorsRules},
     bookkeeping::{AccountTotals, BucketState, LifecyclePass, LifecycleReport, OutboxMessage, OwnFleet},
+    encryption::{AccountKey, RootKeys},
     format,
     history::{self, Found},
     identity::{Identity, IdentityKind, IdentityProvider, KeyUse, ManagedPolicy, Revision, UserKey},
@@ -94,6 +95,36 @@ impl<R: Reader> IndexView<R> {
     /// When the store cannot be read.
     pub fn credential(&self, key: &AccessKeyId) -> Result<Option<Credential>, StoreError> {
         keys::credentials::by_key(key).get(&self.reader)
+    }
+
+    /// The first `max` credentials of the cell.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn credentials(&self, max: usize) -> Result<Vec<(AccessKeyId, Credential)>, StoreError> {
+        let (mut cursor, mut found) = (self.reader.cursor(keys::credentials::FAMILY), Vec::new());
+        cursor.seek(&[keys::credentials::BY_KEY])?;
+        while let Some((key, value)) = within(&*cursor, &[keys::credentials::BY_KEY]).filter(|_| found.len() < max) {
+            found.push((keys::credentials::access_key(key)?, format::decode(value)?));
+            cursor.advance()?;
+        }
+        Ok(found)
+    }
+
+    /// The wrapped key that encrypts an account's objects.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn account_key(&self, account: AccountId) -> Result<Option<AccountKey>, StoreError> {
+        keys::encryption::account_key(account).get(&self.reader)
+    }
+
+    /// The root keys that the keys of accounts need.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn root_keys(&self) -> Result<Option<RootKeys>, StoreError> {
+        keys::meta::root_keys().get(&self.reader)
     }
 
     /// The last recorded use of an access key.

@@ -7,8 +7,9 @@ use super::{Caller, OpError, acls, version_id};
 use crate::meta::{
     access::{BucketAccess, Grants, Ownership},
     command::Refusal,
+    encryption::{Encryption, KeyKind, Stated},
     history::Found,
-    record::Bucket,
+    record::{Bucket, UploadId},
     version::{Marks, Tags, VersionName},
     view::IndexView,
 };
@@ -26,25 +27,27 @@ pub struct Resource<'r> {
     pub key: Option<&'r str>,
     /// The version that the request names.
     pub version: Option<VersionName>,
+    /// The multipart upload that the call adds a part to, or completes.
+    pub upload: Option<UploadId>,
     /// The call is on a multipart upload that the caller has begun.
     pub is_own_upload: bool,
 }
 
 impl<'r> From<&'r String> for Resource<'r> {
     fn from(bucket: &'r String) -> Self {
-        Self { bucket, key: None, version: None, is_own_upload: false }
+        Self { bucket, key: None, version: None, upload: None, is_own_upload: false }
     }
 }
 
 impl<'r> From<(&'r String, &'r String)> for Resource<'r> {
     fn from((bucket, key): (&'r String, &'r String)) -> Self {
-        Self { bucket, key: Some(key), version: None, is_own_upload: false }
+        Self { bucket, key: Some(key), version: None, upload: None, is_own_upload: false }
     }
 }
 
 impl<'r> From<(&'r String, &'r String, Option<VersionName>)> for Resource<'r> {
     fn from((bucket, key, version): (&'r String, &'r String, Option<VersionName>)) -> Self {
-        Self { bucket, key: Some(key), version, is_own_upload: false }
+        Self { bucket, key: Some(key), version, upload: None, is_own_upload: false }
     }
 }
 
@@ -169,7 +172,9 @@ pub fn judge<R: Reader>(
     let all = own.iter().copied().chain(policies.session).chain(policies.resource);
     let needs_tags = all.into_iter().any(Policy::needs_object_tags);
     let tags = if needs_tags { object_tags(view, bucket, on)? } else { Tags::new() };
-    let (arn, facts) = (on.arn(), Facts { owner: bucket.owner, tags: &tags, version: on.version });
+    let upload = encryption_of_upload(view, bucket, on)?;
+    let (arn, facts) =
+        (on.arn(), Facts { owner: bucket.owner, tags: &tags, version: on.version, upload: upload.as_ref() });
     let decision = decide_for(caller, action, &arn, bucket.owner, facts, policies);
     // PutBucketLogging has checked the permission to write here, so only a denial stops the delivery.
     if decision.reason == Reason::NotAllowedByResource
@@ -204,7 +209,7 @@ pub fn judge_in_account(caller: &Caller, action: &str, arn: &str) -> Verdict {
         return Verdict::Root;
     }
     let own: Vec<&Policy> = caller.requester.own.identity.iter().map(Arc::as_ref).collect();
-    let facts = Facts { owner: caller.account, tags: &Tags::new(), version: None };
+    let facts = Facts { owner: caller.account, tags: &Tags::new(), version: None, upload: None };
     Verdict::Policies(decide_for(caller, action, arn, caller.account, facts, caller.requester.own.with(&own, None)))
 }
 
@@ -218,7 +223,7 @@ pub fn authorise_role(caller: &Caller, action: &str, arn: &str, trust: Option<&s
     let trust = trust.map(Policy::of_trust).transpose().map_err(wrong)?;
     let own: Vec<&Policy> = caller.requester.own.identity.iter().map(Arc::as_ref).collect();
     let (identity, owner) = (&caller.requester.identity, caller.account);
-    let values = RequestValues { caller, facts: Facts { owner, tags: &Tags::new(), version: None } };
+    let values = RequestValues { caller, facts: Facts { owner, tags: &Tags::new(), version: None, upload: None } };
     let request = bulkhead_policy::Request { caller: identity, action, resource: arn, owner, values: &values };
     if may_assume(&request, caller.requester.own.with(&own, trust.as_ref())) {
         return Ok(());
@@ -236,6 +241,21 @@ struct Facts<'f> {
     owner: AccountId,
     tags: &'f Tags,
     version: Option<VersionName>,
+    /// The encryption of the upload that the call continues.
+    upload: Option<&'f Encryption>,
+}
+
+impl Facts<'_> {
+    /// What the request that began the upload had in the header that `key` asks for. Its later calls do not repeat the header.
+    fn stated(&self, key: &Key) -> Option<&str> {
+        let Encryption { kind, stated, .. } = self.upload?;
+        match (key, stated, kind) {
+            (Key::Encryption, Stated::Algorithm, KeyKind::Account) => Some("AES256"),
+            (Key::Encryption, Stated::Algorithm | Stated::Key(_), KeyKind::Named(_)) => Some("aws:kms"),
+            (Key::KmsKeyId, Stated::Key(name), _) => Some(name),
+            _ => None,
+        }
+    }
 }
 
 /// Decides by policies as for a resource of `owner`.
@@ -347,6 +367,19 @@ fn object_tags<R: Reader>(view: &IndexView<R>, bucket: &Bucket, on: Resource<'_>
     Ok(object.map(|object| object.marks.tags).unwrap_or_default())
 }
 
+/// The encryption of the upload that a call continues. A repeated CompleteMultipartUpload finds it in the object.
+fn encryption_of_upload<R: Reader>(
+    view: &IndexView<R>,
+    bucket: &Bucket,
+    on: Resource<'_>,
+) -> Result<Option<Encryption>, OpError> {
+    let (Some(key), Some(upload)) = (on.key, on.upload) else { return Ok(None) };
+    Ok(match view.upload(bucket.id, key, upload)? {
+        Some(upload) => upload.encryption,
+        None => view.object(bucket.id, key)?.and_then(|object| object.encryption),
+    })
+}
+
 /// What conditions may ask about: the request, who makes it, and the object.
 struct RequestValues<'v> {
     caller: &'v Caller,
@@ -355,6 +388,9 @@ struct RequestValues<'v> {
 
 impl Values for RequestValues<'_> {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
+        if let Some(stated) = self.facts.stated(key) {
+            return vec![stated.into()];
+        }
         match key {
             Key::ExistingObjectTag(tag) => {
                 let found = self.facts.tags.iter().find(|(known, _)| known == tag);
@@ -410,6 +446,7 @@ mod tests {
             claim: ClaimId(1),
             location: None,
             mode: BucketMode::default(),
+            encryption: Default::default(),
         };
         let policy = |principal: &str| {
             Some(format!(

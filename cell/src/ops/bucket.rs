@@ -7,12 +7,13 @@
 use super::{
     Caller, NodeContext, OpError,
     authorise::{Resource, Verdict, authorise, authorise_acl, authorise_action, authorise_marks, judge},
+    encryption::Place,
 };
 use crate::meta::{
     access::Grants,
     command::{Command, Condition, Done, EtagMatch, Refusal},
     history::Found,
-    record::{Bucket, BucketId},
+    record::{Bucket, BucketId, UploadId},
     version::{Marks, VersionName, Versioning},
     view::IndexView,
 };
@@ -46,6 +47,7 @@ pub struct Target {
     name: String,
     key: Option<String>,
     version: Option<VersionName>,
+    upload: Option<UploadId>,
     is_own_upload: bool,
     call: Call,
     /// Whether `bucket` comes from a linearizable view.
@@ -86,10 +88,10 @@ pub async fn for_write<'r>(
     on: impl Into<Resource<'r>>,
 ) -> Result<Target, OpError> {
     let on = on.into();
-    let Resource { bucket: name, key, version, is_own_upload } = on;
+    let Resource { bucket: name, key, version, upload, is_own_upload } = on;
     let target = |bucket, fresh, adds_only| {
         let (name, key) = (name.to_owned(), key.map(str::to_owned));
-        Target { bucket, name, key, version, is_own_upload, call, fresh, adds_only }
+        Target { bucket, name, key, version, upload, is_own_upload, call, fresh, adds_only }
     };
     let found = {
         let view = cell.index.local();
@@ -143,8 +145,13 @@ impl Target {
 
     /// The bucket, object or version that the call is made on.
     pub fn resource(&self) -> Resource<'_> {
-        let Self { version, is_own_upload, .. } = *self;
-        Resource { bucket: &self.name, key: self.key.as_deref(), version, is_own_upload }
+        let Self { version, upload, is_own_upload, .. } = *self;
+        Resource { bucket: &self.name, key: self.key.as_deref(), version, upload, is_own_upload }
+    }
+
+    /// The object that the call writes.
+    pub(super) fn place(&self) -> Place<'_> {
+        Place { owner: self.bucket.owner, bucket: &self.name, key: self.key.as_deref().unwrap_or_default() }
     }
 
     /// The condition under which the caller may write an object: its own, and that there is none yet if it may only add objects. `apply` decides it,

@@ -3,6 +3,7 @@
 use super::{Caller, NodeContext, OpError, bucket};
 use crate::meta::{
     access::{BucketAccess, CorsRules},
+    encryption::BucketEncryption,
     lifecycle::Lifecycle,
     logging::Logging,
     version::{BucketMode, Tags},
@@ -16,6 +17,7 @@ use bulkhead_s3::Call;
 pub struct Response {
     pub owner: AccountId,
     pub mode: BucketMode,
+    pub encryption: BucketEncryption,
     pub tags: Tags,
     pub lifecycle: Option<Lifecycle>,
     pub access: BucketAccess,
@@ -32,6 +34,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, call: Call, bucket: &Strin
     Ok(Response {
         owner: bucket.owner,
         mode: bucket.mode,
+        encryption: bucket.encryption,
         tags: view.bucket_tags(bucket.id)?,
         lifecycle: view.lifecycle(bucket.id)?,
         access: view.bucket_access(bucket.id)?,

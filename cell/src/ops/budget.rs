@@ -196,14 +196,20 @@ impl Share {
     pub fn hold<T: AsRef<[u8]> + Send + 'static>(self, bytes: T) -> Bytes {
         Bytes::from_owner(HeldBytes { bytes, _share: self })
     }
+
+    /// Ties the share to two forms of the same bytes: it returns when both are dropped. Each frees its own memory.
+    pub fn hold_both(self, forms: [Vec<u8>; 2]) -> [Bytes; 2] {
+        let share = Arc::new(self);
+        forms.map(|bytes| Bytes::from_owner(HeldBytes { bytes, _share: Arc::clone(&share) }))
+    }
 }
 
-struct HeldBytes<T> {
+struct HeldBytes<T, S> {
     bytes: T,
-    _share: Share,
+    _share: S,
 }
 
-impl<T: AsRef<[u8]>> AsRef<[u8]> for HeldBytes<T> {
+impl<T: AsRef<[u8]>, S> AsRef<[u8]> for HeldBytes<T, S> {
     fn as_ref(&self) -> &[u8] {
         self.bytes.as_ref()
     }

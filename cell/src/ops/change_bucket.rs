@@ -22,6 +22,13 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     if let BucketChange::Logging(Some(logging)) = &change {
         logging::check_target(cell, caller, target.bucket.owner, &bucket, logging).await?;
     }
+    if matches!(change, BucketChange::Encryption { .. }) && !cell.encrypts() {
+        // This node may only lag behind.
+        cell.view(caller).await?;
+        if !cell.encrypts() {
+            return Err(OpError::NotUpgraded("Server-side encryption"));
+        }
+    }
     let command = |bucket| Command::ChangeBucket { bucket, change: change.clone() };
     match target.execute(cell, caller, caller.request, caller.deadline, command).await? {
         Done::Ok => Ok(()),

@@ -4,6 +4,7 @@ use super::{
     Caller, NodeContext, OpError,
     bucket::{self, Target},
     context::unexpected,
+    encryption::{Shown, Wanted, check_customer_key, check_repeated},
     error::Digest,
     read::Expiry,
     uploads,
@@ -33,6 +34,7 @@ pub struct Request {
     pub kind: Option<ChecksumKind>,
     /// `x-amz-mp-object-size`.
     pub len: Option<u64>,
+    pub encryption: Wanted,
 }
 
 /// A part as the client lists it.
@@ -52,6 +54,7 @@ pub struct Response {
     /// Set if the bucket has versioning enabled.
     pub version: Option<VersionId>,
     pub expiry: Option<Expiry>,
+    pub encryption: Option<Shown>,
 }
 
 /// # Errors
@@ -61,13 +64,20 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     if request.parts.is_empty() || request.parts.len() > usize::from(PART_NUMBER_MAX) {
         return Err(OpError::MalformedXml("the list must have 1 to 10,000 parts"));
     }
-    let target =
-        bucket::for_write(cell, caller, Call::CompleteMultipartUpload, (&request.bucket, &request.key)).await?;
-    let agreed = match uploads::find(cell, caller, &target, &request.key, request.upload).await {
-        Ok(upload) => CheckedParts { tags: upload.marks.tags, ..check_parts(&request, upload.checksum)? },
+    let on = uploads::continued((&request.bucket, &request.key), request.upload);
+    let target = bucket::for_write(cell, caller, Call::CompleteMultipartUpload, on).await?;
+    let (agreed, encryption) = match uploads::find(cell, caller, &target, &request.key, request.upload).await {
+        Ok(upload) => {
+            let (view, stored) = (cell.index.local(), upload.encryption.as_ref());
+            check_repeated(&request.encryption, stored)?;
+            check_customer_key(cell, &view, (target.bucket.owner, stored), request.encryption.customer_key()).await?;
+            (CheckedParts { tags: upload.marks.tags, ..check_parts(&request, upload.checksum)? }, upload.encryption)
+        }
         // A retry of the request that completed the upload, or an unknown upload: `apply` tells them apart.
         Err(OpError::Refused(Refusal::NoSuchUpload)) => {
-            CheckedParts { listed: list(&request.parts, None)?, checksum: None, tags: Tags::new() }
+            let made = cell.index.local().object(target.bucket.id, &request.key)?;
+            let listed = list(&request.parts, None)?;
+            (CheckedParts { listed, checksum: None, tags: Tags::new() }, made.and_then(|made| made.encryption))
         }
         Err(error) => return Err(error),
     };
@@ -92,7 +102,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
             let subject = Subject { key: &request.key, len, tags: &agreed.tags };
             let (view, now) = (cell.index.local(), cell.env.clock.wall());
             let expiry = Expiry::of(&view, &target.bucket, &subject, now, cell.days.day())?;
-            Ok(Response { etag, len, checksum, version, expiry })
+            let encryption = Shown::of(cell, target.bucket.owner, encryption.as_ref());
+            Ok(Response { etag, len, checksum, version, expiry, encryption })
         }
         Ok((other, _)) => Err(unexpected(&other)),
         Err(OpError::Refused(Refusal::NoSuchUpload)) => {
@@ -132,8 +143,9 @@ async fn completed(
             VersionName::Id(version) => Some(version),
             VersionName::Null => None,
         };
+        let encryption = Shown::of(cell, bucket.owner, object.encryption.as_ref());
         let Object { etag, len, checksum, .. } = object;
-        Response { etag, len, checksum, version, expiry: None }
+        Response { etag, len, checksum, version, expiry: None, encryption }
     }))
 }
 
@@ -210,6 +222,7 @@ mod tests {
             checksum: None,
             kind: None,
             len: None,
+            encryption: Wanted::default(),
         }
     }
 

@@ -9,6 +9,7 @@ use crate::{
     chunks::ChunkStore,
     day::Days,
     drill::Drill,
+    encryption::Keyring,
     journal::Journals,
     limits::{CHUNK_TIMEOUT, COMMIT_TIMEOUT},
     meta::{
@@ -32,6 +33,9 @@ pub struct NodeContext {
     pub index: IndexHandle,
     pub chunks: ChunkStore,
     pub names: Names,
+    pub keyring: Keyring,
+    /// The region in the ARNs of named keys.
+    pub region: Arc<str>,
     pub env: Env,
     pub budgets: Budgets,
     /// Admission queue and concurrency limit.
@@ -56,13 +60,22 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
-    pub fn new(index: IndexHandle, chunks: ChunkStore, names: Names, env: Env, sizes: &Sizes) -> Self {
+    pub fn new(
+        index: IndexHandle,
+        chunks: ChunkStore,
+        names: Names,
+        keyring: Keyring,
+        env: Env,
+        sizes: &Sizes,
+    ) -> Self {
         let cut = ChunkingPolicy { inline_bytes_max: Some(sizes.inline_bytes_max), chunk_bytes: sizes.chunk_bytes };
         let (budgets, admission) = (Budgets::new(sizes.body_budget_bytes), Admission::new(env.clock.clone(), true));
         Self {
             index,
             chunks,
             names,
+            keyring,
+            region: "us-east-1".into(),
             env,
             budgets,
             admission,
@@ -76,6 +89,10 @@ impl NodeContext {
             initiators: Initiators::default(),
             canonical_ids: CanonicalIds::default(),
         }
+    }
+
+    pub fn in_region(self, region: &str) -> Self {
+        Self { region: region.into(), ..self }
     }
 
     /// Replaces the admission control.

@@ -6,9 +6,12 @@ use super::{
     bucket,
     conditions::{self, ReadConditions, Verdict},
     context::{replayed, unexpected},
+    encryption::{self, CustomerKey, DataKey, Place, Shown, Wanted},
     put_object::{self, New},
     read::{self, Expiry},
-    retention, store, validate,
+    retention,
+    store::{self, Content},
+    validate,
 };
 use crate::{
     limits::PART_BYTES_MAX,
@@ -37,6 +40,7 @@ pub struct Source {
     /// `None` is the current version.
     pub version: Option<VersionName>,
     pub conditions: ReadConditions,
+    pub customer_key: Option<CustomerKey>,
 }
 
 /// `x-amz-metadata-directive`.
@@ -65,6 +69,8 @@ pub struct Request {
     pub tags: Option<Tags>,
     /// Retention and legal hold, which are never copied. Its tags do not count.
     pub lock: Marks,
+    /// Of the new object. The source's is never copied.
+    pub encryption: Wanted,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,17 +82,21 @@ pub struct Response {
     /// The version that was copied, if its bucket has versioning.
     pub source: Option<VersionName>,
     pub expiry: Option<Expiry>,
+    pub encryption: Option<Shown>,
 }
 
 /// # Errors
 /// As GET for the source (its conditions fail with `412` only) and as PUT for the destination.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { source, bucket, key, directive, headers, names_class, checksum, condition, tags, lock } = request;
+    let Request { source, bucket, key, directive, headers, names_class, checksum, condition, tags, lock, encryption } =
+        request;
     validate::key(&key)?;
     validate::headers(&headers)?;
     let to_itself = source.bucket == bucket && source.key == key;
     let changes = directive == MetadataDirective::Replace
         || names_class
+        || encryption.method.is_some()
+        || source.customer_key.is_some()
         || headers.website_redirect_location.is_some()
         || source.version.is_some();
     if to_itself && !changes {
@@ -97,10 +107,10 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let outcome = replayed(&view, caller)?;
     if let Some(outcome) = outcome.filter(|outcome| !matches!(outcome, Err(Refusal::NoSuchBucket))) {
         let done = outcome.map_err(|refusal| target.explained(refusal.into()))?;
-        return copied(&view, &target.in_view(&view, caller)?, &key, done);
+        return copied(cell, &view, &target.in_view(&view, caller)?, &key, done);
     }
     retention::check(cell, caller, lock.retention).await?;
-    let (object, copied) = find(cell, &view, caller, &source)?;
+    let (object, source_key, copied) = find(cell, &view, caller, &source).await?;
     if object.len > PART_BYTES_MAX {
         return Err(OpError::InvalidRequest(TOO_LARGE));
     }
@@ -115,30 +125,33 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let marks = Marks { tags: tags.unwrap_or_else(|| object.marks.tags.clone()), ..lock };
     target.check_marks(cell, caller, &marks).await?;
     let stated = Stated { checksum: algorithm.map(StatedChecksum::unstated), ..Stated::default() };
-    let stream = store::copy(cell, caller, view, object.layout, 0..object.len).await?;
-    let body = Body { stream, len: Some(object.len), stated };
-    let taken = store::take(cell, caller, target.bucket.owner, cell.cut, body).await?;
-    let put_object::Response { etag, modified, checksum, version, expiry, .. } =
-        put_object::name(cell, caller, &target, taken, New { key, headers, condition, marks }).await?;
-    Ok(Response { etag, modified, checksum, version, source: copied, expiry })
+    let (len, chosen) = (object.len, encryption::choose(cell, caller, &target, &encryption, true).await?);
+    let stream = store::copy(cell, caller, view, Content::of(object, source_key), 0..len).await?;
+    let body = Body { stream, len: Some(len), stated };
+    let taken = store::take(cell, caller, target.bucket.owner, cell.cut, chosen.key.as_ref(), body).await?;
+    let put_object::Response { etag, modified, checksum, version, expiry, encryption, .. } =
+        put_object::name(cell, caller, &target, taken, New { key, headers, condition, marks, chosen }).await?;
+    Ok(Response { etag, modified, checksum, version, source: copied, expiry, encryption })
 }
 
 /// Answers a retry of a copy that was already made. The source may have changed since, even by the copy itself if it was made onto its source.
-fn copied(view: &IndexView, bucket: &Bucket, key: &str, done: Done) -> Result<Response, OpError> {
+fn copied(cell: &NodeContext, view: &IndexView, bucket: &Bucket, key: &str, done: Done) -> Result<Response, OpError> {
     let (done, version) = done.and_version();
     let Done::ObjectPut { etag, modified } = done else { return Err(unexpected(&done)) };
     let object = view.version(bucket, key, version.map(VersionName::Id))?.and_then(Found::object);
-    let checksum = object.filter(|object| object.etag == etag).and_then(|object| object.checksum);
-    Ok(Response { etag, modified, checksum, version, source: None, expiry: None })
+    let object = object.filter(|object| object.etag == etag);
+    let encryption = Shown::of(cell, bucket.owner, object.as_ref().and_then(|object| object.encryption.as_ref()));
+    let checksum = object.and_then(|object| object.checksum);
+    Ok(Response { etag, modified, checksum, version, source: None, expiry: None, encryption })
 }
 
-/// The source in `view`, if its conditions hold, and its version if the bucket has versioning. Shared with UploadPartCopy.
-pub(super) fn find(
+/// The source in `view`, if its conditions hold, with its key, and its version if the bucket has versioning. Shared with UploadPartCopy.
+pub(super) async fn find(
     cell: &NodeContext,
     view: &IndexView,
     caller: &Caller,
     source: &Source,
-) -> Result<(Object, Option<VersionName>), OpError> {
+) -> Result<(Object, Option<DataKey>, Option<VersionName>), OpError> {
     let bucket = bucket::in_view(view, caller, Call::GetObject, (&source.bucket, &source.key, source.version))?;
     let object = match read::find(view, &bucket, &source.key, source.version) {
         Err(OpError::Refused(Refusal::IsMarker { is_current: false, .. })) => {
@@ -147,8 +160,10 @@ pub(super) fn find(
         found => found?.object,
     };
     let version = (bucket.mode.versioning != Versioning::Never).then(|| object.version().name());
+    let stored = (Place { owner: bucket.owner, bucket: &source.bucket, key: &source.key }, object.encryption.as_ref());
+    let key = encryption::open(cell, caller, view, stored, source.customer_key.as_ref()).await?;
     match conditions::evaluate(&source.conditions, &object.etag, object.modified, cell.env.clock.wall()) {
-        Verdict::Proceed => Ok((object, version)),
+        Verdict::Proceed => Ok((object, key, version)),
         Verdict::NotModified(condition) | Verdict::Failed(condition) => Err(OpError::ReadConditionFailed(condition)),
     }
 }

@@ -1,8 +1,15 @@
 //! CreateMultipartUpload: creates the upload id under which parts are stored.
 
-use super::{Caller, NodeContext, OpError, bucket, checksum, context::unexpected, read::Expiry, retention, validate};
+use super::{
+    Caller, NodeContext, OpError, bucket, checksum,
+    context::unexpected,
+    encryption::{self, Shown, Wanted},
+    read::Expiry,
+    retention, validate,
+};
 use crate::meta::{
     command::{Command, Done},
+    encryption::Encryption,
     record::{ChecksumAlgorithm, ChecksumKind, ContentHeaders, UploadId},
     version::Marks,
 };
@@ -18,6 +25,7 @@ pub struct Request {
     pub kind: Option<ChecksumKind>,
     /// Tags, retention and legal hold of the object that the upload becomes.
     pub marks: Marks,
+    pub encryption: Wanted,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,22 +34,25 @@ pub struct Response {
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     /// When a lifecycle rule aborts the upload.
     pub expiry: Option<Expiry>,
+    pub encryption: Option<Shown>,
 }
 
 /// # Errors
 /// `NoSuchBucket`; [`OpError::InvalidRequest`] when the algorithm does not allow that kind.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, headers, algorithm, kind, marks } = request;
+    let Request { bucket, key, headers, algorithm, kind, marks, encryption: wanted } = request;
     validate::key(&key)?;
     validate::headers(&headers)?;
     let checksum = checksum_of_parts(algorithm, kind)?;
     let target = bucket::for_write(cell, caller, Call::CreateMultipartUpload, (&bucket, &key)).await?;
     target.check_marks(cell, caller, &marks).await?;
     retention::check(cell, caller, marks.retention).await?;
+    let chosen = encryption::choose(cell, caller, &target, &wanted, true).await?;
+    let encryption = chosen.key.map(|key| Encryption { stated: wanted.stated(), ..key.encryption });
     let upload = cell.initiators.mark(cell.index.upload_id(), &caller.requester.identity);
     let command = |bucket| {
         let (key, headers, marks) = (key.clone(), headers.clone(), marks.clone());
-        Command::CreateUpload { bucket, key, upload, headers, checksum, marks }
+        Command::CreateUpload { bucket, key, upload, headers, checksum, marks, encryption: encryption.clone() }
     };
     match target.execute(cell, caller, caller.request, caller.deadline, command).await? {
         Done::UploadCreated { upload } => {
@@ -52,7 +63,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
             let expiry =
                 rules.as_ref().and_then(|rules| rules.upload_expiry(&key, upload.initiated(), cell.days.day()));
             let expiry = expiry.map(|(at, rule)| Expiry { at, rule: rule.id.clone() });
-            Ok(Response { upload, checksum, expiry })
+            let encryption = Shown::of(cell, target.bucket.owner, encryption.as_ref());
+            Ok(Response { upload, checksum, expiry, encryption })
         }
         other => Err(unexpected(&other)),
     }

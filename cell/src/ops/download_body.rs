@@ -60,7 +60,7 @@ mod tests {
     use super::*;
     use crate::{
         admit::{Admission, AdmissionRequest, AdmittedRequest, Priority, cost::Cost},
-        chunks::ChunkId,
+        encryption::blocks::ChunkPlace,
         limits::WEIGHT_NORMAL,
     };
     use bulkhead_model::AccountId;
@@ -77,7 +77,7 @@ mod tests {
     use tokio::{task::yield_now, time::timeout};
 
     fn pieces(n: u32) -> impl Iterator<Item = Piece> {
-        (0..n).map(|index| Piece { chunk: ChunkId { blob: 1, index }, range: 0..10 })
+        (0..n).map(|index| Piece { blob: 1.into(), chunk: ChunkPlace { index, len: 10, is_last: false }, range: 0..10 })
     }
 
     /// Ten bytes, each the index of the piece.

@@ -2,7 +2,7 @@
 //!
 //! An error whose outcome is unknown is never reported as "not executed".
 
-use super::{body::BodyError, conditions::ReadCondition, identities::IdentityError, read::ObjectHead};
+use super::{body::BodyError, conditions::ReadCondition, identities::IdentityError, kms::KmsError, read::ObjectHead};
 use crate::admit::AdmissionError;
 use crate::meta::index::SubmitError;
 use crate::meta::{command::Refusal, record::ChecksumAlgorithm};
@@ -12,7 +12,7 @@ use bulkhead_replica::{ReadError, StoreError};
 /// Why a call failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum OpError {
-    /// The index refused the command, or the call found out beforehand that it would. (`EpochClosed` becomes [`OpError::NotExecuted`],
+    /// The index refused the command, or the call found out beforehand that it would. (`EpochClosed` and `KeysChanged` become [`OpError::NotExecuted`],
     /// `TooManyRecent` becomes [`OpError::SlowDown`].)
     #[error(transparent)]
     Refused(Refusal),
@@ -25,6 +25,15 @@ pub enum OpError {
     /// A call on users, groups or policies.
     #[error(transparent)]
     Identity(IdentityError),
+    /// A named key cannot be used.
+    #[error(transparent)]
+    Kms(KmsError),
+    /// This node cannot unwrap the account's key. Not executed; another node may have the key in memory.
+    #[error("the account's key cannot be unwrapped")]
+    KeyUnavailable,
+    /// Names something that works only once all nodes of the cell run a build that has it.
+    #[error("{0} is not available until all nodes of the cell are upgraded.")]
+    NotUpgraded(&'static str),
     /// The client's copy is current: `304` with these headers.
     #[error("not modified")]
     NotModified(Box<ObjectHead>),
@@ -112,8 +121,8 @@ impl std::fmt::Display for Digest {
 impl From<Refusal> for OpError {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            // The upload epoch was closed (by a restart of the node, or because it was open too long), so the index took nothing.
-            Refusal::EpochClosed { .. } => Self::NotExecuted(refusal.to_string()),
+            // The upload epoch was closed (by a restart of the node, or because it was open too long), or the bytes have the wrong key: the index took nothing.
+            Refusal::EpochClosed { .. } | Refusal::KeysChanged => Self::NotExecuted(refusal.to_string()),
             Refusal::TooManyRecent { .. } => Self::SlowDown(Reason::RecordedOutcomes),
             other => Self::Refused(other),
         }

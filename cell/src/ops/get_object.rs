@@ -8,9 +8,10 @@ use super::{
     bucket,
     conditions::ReadConditions,
     download_body::ReadStream,
+    encryption::{self, CustomerKey, Place},
     range::RangeSpec,
     read::{self, ObjectHead, Selection},
-    store,
+    store::{self, Content},
 };
 use crate::meta::version::VersionName;
 use bulkhead_s3::Call;
@@ -26,6 +27,7 @@ pub struct Request {
     pub range: Option<RangeSpec>,
     pub part_number: Option<u16>,
     pub conditions: ReadConditions,
+    pub customer_key: Option<CustomerKey>,
 }
 
 pub struct Response {
@@ -39,18 +41,20 @@ pub struct Response {
 
 /// # Errors
 /// `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion`, `IsMarker`, [`OpError::NotModified`], [`OpError::ReadConditionFailed`], [`OpError::InvalidRange`],
-/// [`OpError::InvalidPartNumber`].
+/// [`OpError::InvalidPartNumber`], and those of its key.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, version, range, part_number, conditions } = request;
+    let Request { bucket, key, version, range, part_number, conditions, customer_key } = request;
     let view = cell.view(caller).await?;
     let record = bucket::in_view(&view, caller, Call::GetObject, (&bucket, &key, version))?;
     let found = read::find(&view, &record, &key, version)
         .map_err(|error| hide_absence(&view, caller, &record, &bucket, error))?;
+    let stored = (Place { owner: record.owner, bucket: &bucket, key: &key }, found.object.encryption.as_ref());
+    let data_key = encryption::open(cell, caller, &view, stored, customer_key.as_ref()).await?;
     let Selection { mut head, range, bytes } =
         read::select(&found.object, &conditions, range, part_number, cell.env.clock.wall())?;
-    head.add_bucket(&view, &record, &found, cell.days.day())?;
+    head.add_bucket(cell, &view, &record, &found)?;
     head.hide_marks(&view, caller, &record, (&bucket, &key, version).into())?;
     let len = bytes.end - bytes.start;
-    let body = store::read(cell, caller, &view, found.object.layout, bytes).await?;
+    let body = store::read(cell, caller, &view, Content::of(found.object, data_key), bytes).await?;
     Ok(Response { head, range, len, body })
 }

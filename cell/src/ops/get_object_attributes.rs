@@ -4,6 +4,7 @@ use super::{
     Caller, NodeContext, OpError,
     authorise::{authorise, hide_absence},
     bucket,
+    encryption::{CustomerKey, check_customer_key},
     read::{self, ObjectHead},
 };
 use crate::{
@@ -21,6 +22,7 @@ pub struct Request {
     pub after_part: u16,
     /// Capped at [`crate::limits::LIST_KEYS_MAX`].
     pub max_parts: usize,
+    pub customer_key: Option<CustomerKey>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,8 +43,10 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     authorise(&view, caller, Call::GetObject, &bucket, on.into())?;
     let found = read::find(&view, &bucket, &request.key, request.version)
         .map_err(|error| hide_absence(&view, caller, &bucket, &request.bucket, error))?;
+    let stored = (bucket.owner, found.object.encryption.as_ref());
+    check_customer_key(cell, &view, stored, request.customer_key.as_ref()).await?;
     let mut head = ObjectHead::from(&found.object);
-    head.add_bucket(&view, &bucket, &found, cell.days.day())?;
+    head.add_bucket(cell, &view, &bucket, &found)?;
     let mut parts: Vec<_> = found.object.parts.into_iter().filter(|part| part.number > request.after_part).collect();
     let max = request.max_parts.min(LIST_KEYS_MAX);
     let more = parts.len() > max;

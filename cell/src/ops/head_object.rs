@@ -4,6 +4,7 @@ use super::{
     Caller, NodeContext, OpError,
     authorise::hide_absence,
     bucket,
+    encryption::check_customer_key,
     get_object::Request,
     read::{self, ObjectHead, Selection},
 };
@@ -32,14 +33,18 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 /// # Errors
 /// As [`run`].
 pub async fn look(cell: &NodeContext, caller: &Caller, call: Call, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, version, range, part_number, conditions } = request;
+    let Request { bucket, key, version, range, part_number, conditions, customer_key } = request;
     let view = cell.view(caller).await?;
     let record = bucket::in_view(&view, caller, call, (&bucket, &key, version))?;
     let found = read::find(&view, &record, &key, version)
         .map_err(|error| hide_absence(&view, caller, &record, &bucket, error))?;
+    if call == Call::HeadObject {
+        let stored = (record.owner, found.object.encryption.as_ref());
+        check_customer_key(cell, &view, stored, customer_key.as_ref()).await?;
+    }
     let Selection { mut head, range, bytes } =
         read::select(&found.object, &conditions, range, part_number, cell.env.clock.wall())?;
-    head.add_bucket(&view, &record, &found, cell.days.day())?;
+    head.add_bucket(cell, &view, &record, &found)?;
     // Other calls are for one of the marks, and were allowed.
     if call == Call::HeadObject {
         head.hide_marks(&view, caller, &record, (&bucket, &key, version).into())?;

@@ -1,5 +1,6 @@
 //! ListParts: the parts of an upload, in the order of their numbers.
 
+use super::encryption::{CustomerKey, check_customer_key};
 use super::{Caller, NodeContext, OpError, Owner, bucket, context::off_thread, uploads};
 use crate::{
     limits::LIST_KEYS_MAX,
@@ -21,6 +22,8 @@ pub struct Request {
     pub after: u16,
     /// Capped at [`crate::limits::LIST_KEYS_MAX`].
     pub max: usize,
+    /// Not needed, but checked if the request has one.
+    pub customer_key: Option<CustomerKey>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,12 +47,15 @@ pub struct Entry {
 /// # Errors
 /// `NoSuchUpload`.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, upload, after, max } = request;
+    let Request { bucket, key, upload, after, max, customer_key } = request;
     let view = cell.view(caller).await?;
     let on = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload);
     let bucket = bucket::in_view(&view, caller, Call::ListParts, on)?;
     let owner = Owner::of(&view, bucket.owner)?;
     let record = view.upload(bucket.id, &key, upload)?.ok_or(Refusal::NoSuchUpload)?;
+    if let Some(key) = &customer_key {
+        check_customer_key(cell, &view, (bucket.owner, record.encryption.as_ref()), Some(key)).await?;
+    }
     let page = off_thread(cell, move || {
         let query = PartsQuery { key: &key, upload, after, max_parts: max.min(LIST_KEYS_MAX) };
         Ok(view.list_parts(bucket.id, &query)?)

@@ -66,6 +66,7 @@ pub async fn deliver(cell: &NodeContext, object: LogObject) -> Result<(), OpErro
         headers: ContentHeaders { content_type: Some("text/plain".into()), ..ContentHeaders::default() },
         condition: Condition { if_match: None, if_none_match: Some(EtagMatch::Any) },
         marks: Marks::default(),
+        encryption: Default::default(),
         body: Body::from_bytes(lines),
     };
     match put_object::run(cell, &delivery(cell, owner, &source), request).await {

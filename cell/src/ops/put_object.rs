@@ -5,6 +5,7 @@ use super::{
     body::Body,
     bucket::{self, Target},
     context::{replayed, unexpected},
+    encryption::{self, Chosen, Shown, Wanted},
     read::Expiry,
     retention,
     store::{self, StoredBody},
@@ -17,7 +18,7 @@ use crate::{
         apply::condition,
         command::{self, Command, Condition, Done},
         lifecycle::Subject,
-        record::{Checksum, ContentHeaders, Etag, Layout},
+        record::{Checksum, ContentHeaders, Etag},
         version::{Marks, VersionId},
     },
 };
@@ -30,6 +31,7 @@ pub struct Request {
     pub headers: ContentHeaders,
     pub condition: Condition,
     pub marks: Marks,
+    pub encryption: Wanted,
     pub body: Body,
 }
 
@@ -42,22 +44,25 @@ pub struct Response {
     /// Set if the bucket has versioning enabled.
     pub version: Option<VersionId>,
     pub expiry: Option<Expiry>,
+    pub encryption: Option<Shown>,
 }
 
 /// # Errors
 /// The object was not stored, unless the error is [`OpError::Unknown`].
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, headers, condition, marks, body } = request;
+    let Request { bucket, key, headers, condition, marks, encryption, body } = request;
     validate::key(&key)?;
     validate::headers(&headers)?;
     let target = bucket::for_write(cell, caller, Call::PutObject, (&bucket, &key)).await?;
     target.check_marks(cell, caller, &marks).await?;
     retention::check(cell, caller, marks.retention).await?;
-    if body.len.is_none_or(|len| len >= EARLY_CHECK_BYTES_MIN) {
+    let is_large = body.len.is_none_or(|len| len >= EARLY_CHECK_BYTES_MIN);
+    if is_large {
         check_early(cell, caller, &target, &condition).await?;
     }
-    let taken = store::take(cell, caller, target.bucket.owner, cell.cut, body).await?;
-    let new = New { key, headers, condition, marks };
+    let chosen = encryption::choose(cell, caller, &target, &encryption, is_large).await?;
+    let taken = store::take(cell, caller, target.bucket.owner, cell.cut, chosen.key.as_ref(), body).await?;
+    let new = New { key, headers, condition, marks, chosen };
     name(cell, caller, &target, taken, new).await
 }
 
@@ -67,6 +72,8 @@ pub(super) struct New {
     pub headers: ContentHeaders,
     pub condition: Condition,
     pub marks: Marks,
+    /// The key that has encrypted the bytes.
+    pub chosen: Chosen,
 }
 
 /// Commits the stored bytes as an object. Shared with CopyObject.
@@ -77,10 +84,7 @@ pub(super) async fn name(
     taken: StoredBody,
     new: New,
 ) -> Result<Response, OpError> {
-    let layout = match &taken.body.inline {
-        Some(_) => Layout::Inline(taken.lease.blob()),
-        None => Layout::Segments(vec![taken.segment()]),
-    };
+    let (layout, encryption) = (taken.layout(), new.chosen.key.map(|key| key.encryption));
     let StoredBody { lease: _held_until_named, body, .. } = taken;
     let Ingested { len, etag, checksum, inline } = body;
     let command = |bucket| {
@@ -95,13 +99,16 @@ pub(super) async fn name(
             layout: layout.clone(),
             body: inline.clone(),
             marks: new.marks.clone(),
+            encryption: encryption.clone(),
+            assumes_no_default_key: new.chosen.is_unconfirmed,
         })
     };
     match target.execute(cell, caller, caller.request, cell.commit_deadline(), command).await?.and_version() {
         (Done::ObjectPut { etag, modified }, version) => {
             let subject = Subject { key: &new.key, len, tags: &new.marks.tags };
             let expiry = Expiry::of(&cell.index.local(), &target.bucket, &subject, modified, cell.days.day())?;
-            Ok(Response { etag, modified, len, checksum, version, expiry })
+            let encryption = Shown::of(cell, target.bucket.owner, encryption.as_ref());
+            Ok(Response { etag, modified, len, checksum, version, expiry, encryption })
         }
         (other, _) => Err(unexpected(&other)),
     }

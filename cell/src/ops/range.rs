@@ -3,6 +3,7 @@
 use super::error::OpError;
 use crate::{
     chunks::ChunkId,
+    encryption::blocks::ChunkPlace,
     meta::record::{BlobId, Segment},
 };
 use std::ops::Range;
@@ -35,8 +36,9 @@ pub fn resolve(spec: RangeSpec, len: u64) -> Result<Range<u64>, OpError> {
 /// Part of one chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
-    pub chunk: ChunkId,
-    /// Bytes of the chunk; never empty.
+    pub blob: BlobId,
+    pub chunk: ChunkPlace,
+    /// Plain bytes of the chunk; never empty.
     pub range: Range<u32>,
 }
 
@@ -89,13 +91,13 @@ impl Iterator for Pieces {
             self.current = self.segments.find(|next| next.len > 0);
             self.offset = 0;
         }
-        Some(Piece {
-            chunk: chunk_id(
-                segment.blob,
-                u32::try_from(index).expect("an object of 5 TiB in chunks of 64 KiB has fewer"),
-            ),
-            range: narrow(start)..narrow(start + len),
-        })
+        let rest = segment.len - index * chunk_bytes;
+        let chunk = ChunkPlace {
+            index: u32::try_from(index).expect("an object of 5 TiB in chunks of 64 KiB has fewer"),
+            len: narrow(rest.min(chunk_bytes)),
+            is_last: rest <= chunk_bytes,
+        };
+        Some(Piece { blob: segment.blob, chunk, range: narrow(start)..narrow(start + len) })
     }
 }
 
@@ -163,7 +165,7 @@ mod tests {
             for piece in Pieces::new(segments, start..end, piece_bytes_max) {
                 prop_assert!(!piece.range.is_empty() && piece.range.len() <= piece_bytes_max as usize);
                 prop_assert!(piece.range.end <= chunk_bytes);
-                found.extend(piece.range.map(|at| (piece.chunk.blob as u64, piece.chunk.index, at)));
+                found.extend(piece.range.map(|at| (piece.blob.number, piece.chunk.index, at)));
             }
             prop_assert_eq!(found.as_slice(), expected);
         }

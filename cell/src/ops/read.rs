@@ -1,9 +1,10 @@
 //! Shared by GetObject, HeadObject and GetObjectAttributes: an object's metadata, and which bytes of it a request selects.
 
 use super::{
-    Caller, OpError,
+    Caller, NodeContext, OpError,
     authorise::{Resource, authorise},
     conditions::{self, ReadConditions, Verdict},
+    encryption::Shown,
     range::{self, RangeSpec},
 };
 use crate::meta::{
@@ -36,6 +37,8 @@ pub struct ObjectHead {
     pub marks: Marks,
     /// When a lifecycle rule deletes the object.
     pub expiry: Option<Expiry>,
+    /// `None` if the object is not encrypted.
+    pub encryption: Option<Shown>,
 }
 
 /// The date from which a lifecycle rule deletes an object, and the rule's id.
@@ -67,23 +70,24 @@ impl Expiry {
 }
 
 impl ObjectHead {
-    /// Adds what the bucket says of a version: its id, and when the current one expires.
+    /// Adds what depends on the bucket: the version's id, the ARN of its key, and when the current one expires.
     ///
     /// # Errors
     /// When the store cannot be read.
     pub fn add_bucket(
         &mut self,
+        cell: &NodeContext,
         view: &IndexView,
         bucket: &Bucket,
         found: &Read<'_>,
-        day: Day,
     ) -> Result<(), StoreError> {
+        self.encryption = Shown::of(cell, bucket.owner, found.object.encryption.as_ref());
         if bucket.mode.versioning != Versioning::Never {
             self.version = Some(found.object.version().name());
         }
         if found.is_current {
             let subject = Subject { key: found.key, len: found.object.len, tags: &found.object.marks.tags };
-            self.expiry = Expiry::of(view, bucket, &subject, found.object.modified, day)?;
+            self.expiry = Expiry::of(view, bucket, &subject, found.object.modified, cell.days.day())?;
         }
         Ok(())
     }
@@ -156,6 +160,7 @@ impl From<&Object> for ObjectHead {
             version: None,
             marks: object.marks.clone(),
             expiry: None,
+            encryption: None,
         }
     }
 }

@@ -1,16 +1,18 @@
-//! Stores a request body: splits it into chunks, hashes and stores them, and verifies the length and digests that the client stated.
+//! Stores a request body: splits it into chunks, hashes, encrypts and stores them, and verifies the length and digests that the client stated.
 //!
 //! At most [`CHUNKS_IN_FLIGHT_MAX`] chunks of a body are in memory, each within the node's budget before its first byte arrives. A chunk is
 //! hashed while it is stored, and the next one arrives meanwhile. The bytes are copied once, into the chunk: a slice of the connection's read
-//! buffer would keep the whole buffer alive, which the budget does not count. After an error the stored chunks are garbage.
+//! buffer would keep the whole buffer alive, which the budget does not count. Until it is hashed, an encrypted chunk is in memory in
+//! both forms, under one share of the budget. After an error the stored chunks are garbage.
 
 use super::{
     OpError,
     body::{Body, BodyError, BodyStream},
-    budget::Budget,
+    budget::{Budget, Share},
     digests::{self, Digests, Hashing},
 };
 use crate::{
+    encryption::blocks::{BlobCipher, ChunkPlace},
     limits::{CHUNKS_IN_FLIGHT_MAX, PART_BYTES_MAX},
     meta::{
         command::Refusal,
@@ -41,15 +43,21 @@ pub struct Ingested {
     pub len: u64,
     pub etag: Etag,
     pub checksum: Option<Checksum>,
-    /// The body, if it is small enough to be stored in the index; `None` if it is stored as chunks.
+    /// The stored form of the body, if it is small enough for the index; `None` if it is stored as chunks.
     pub inline: Option<Bytes>,
 }
 
-/// Reads `body` and gives each chunk, numbered from 0, to `store`.
+/// Reads `body` and gives each chunk, numbered from 0, to `store`. With a cipher, no plain byte leaves this function.
 ///
 /// # Errors
 /// When the body differs from what was stated or is larger than [`PART_BYTES_MAX`], or a chunk cannot be stored.
-pub async fn ingest<S, F>(body: Body, cut: ChunkingPolicy, budget: &Budget, store: S) -> Result<Ingested, OpError>
+pub async fn ingest<S, F>(
+    body: Body,
+    cut: ChunkingPolicy,
+    cipher: Option<&BlobCipher>,
+    budget: &Budget,
+    store: S,
+) -> Result<Ingested, OpError>
 where
     S: Fn(u32, Bytes) -> F,
     F: Future<Output = Result<(), OpError>> + Send,
@@ -60,12 +68,12 @@ where
     }
     let algorithm = stated.checksum.as_ref().map(|checksum| checksum.algorithm);
     let digests = Digests::new(algorithm, stated.sha256.is_some());
-    let mut intake = Intake::new(stream, declared, cut.chunk_bytes, budget);
+    let mut intake = Intake::new(stream, declared, cut.chunk_bytes, cipher, budget);
     let first = intake.fill().await?.unwrap_or_default();
-    let inline = cut.inline_bytes_max.is_some_and(|max| first.len() <= max as usize) || first.is_empty();
+    let inline = cut.inline_bytes_max.is_some_and(|max| first.plain.len() <= max as usize) || first.plain.is_empty();
     let (digested, inline) = if inline && intake.ended().await? {
-        let hashing = Hashing::new(digests).add(first.clone()).await?;
-        (hashing.finish().await?, Some(first))
+        let hashing = Hashing::new(digests).add(first.plain).await?;
+        (hashing.finish().await?, Some(first.stored))
     } else {
         (store_chunks(&mut intake, first, Hashing::new(digests), store).await?, None)
     };
@@ -75,7 +83,7 @@ where
 
 async fn store_chunks<S, F>(
     intake: &mut Intake<'_>,
-    first: Bytes,
+    first: Chunk,
     hashing: Hashing,
     store: S,
 ) -> Result<digests::Digested, OpError>
@@ -83,15 +91,15 @@ where
     S: Fn(u32, Bytes) -> F,
     F: Future<Output = Result<(), OpError>> + Send,
 {
-    let mut hashing = Some(hashing.add(first.clone()).await?);
+    let mut hashing = Some(hashing.add(first.plain).await?);
     let rest = stream::try_unfold((intake, &mut hashing), |(intake, hashing)| async move {
         let Some(chunk) = intake.fill().await? else { return Ok(None) };
         let before = hashing.take().expect("put back below, or the stream has ended with an error");
-        *hashing = Some(before.add(chunk.clone()).await?);
-        Ok(Some((chunk, (intake, hashing))))
+        *hashing = Some(before.add(chunk.plain).await?);
+        Ok(Some((chunk.stored, (intake, hashing))))
     })
     .boxed();
-    let chunks = stream::once(ready(Ok(first))).chain(rest);
+    let chunks = stream::once(ready(Ok(first.stored))).chain(rest);
     chunks
         .zip(stream::iter(0_u32..))
         .map(|(chunk, index): (Result<Bytes, OpError>, u32)| Ok(store(index, chunk?)))
@@ -106,24 +114,40 @@ fn within_limit(len: u64) -> Result<(), OpError> {
     if len > max { Err(Refusal::EntityTooLarge { len, max }.into()) } else { Ok(()) }
 }
 
+/// A chunk as the client has sent it, and as it is stored.
+#[derive(Default)]
+struct Chunk {
+    plain: Bytes,
+    stored: Bytes,
+}
+
 /// Reads a body chunk by chunk and enforces its declared length.
 struct Intake<'a> {
     stream: Fuse<BodyStream>,
     declared: Option<u64>,
     received: u64,
     chunk_bytes: u32,
+    /// Number of the next chunk.
+    index: u32,
+    cipher: Option<&'a BlobCipher>,
     budget: &'a Budget,
     /// Bytes received beyond the last chunk.
     rest: Bytes,
 }
 
 impl<'a> Intake<'a> {
-    fn new(stream: BodyStream, declared: Option<u64>, chunk_bytes: u32, budget: &'a Budget) -> Self {
-        Self { stream: stream.fuse(), declared, received: 0, chunk_bytes, budget, rest: Bytes::new() }
+    fn new(
+        stream: BodyStream,
+        declared: Option<u64>,
+        chunk_bytes: u32,
+        cipher: Option<&'a BlobCipher>,
+        budget: &'a Budget,
+    ) -> Self {
+        Self { stream: stream.fuse(), declared, received: 0, chunk_bytes, index: 0, cipher, budget, rest: Bytes::new() }
     }
 
     /// The next chunk, full unless it is the last; `None` at the end of the body.
-    async fn fill(&mut self) -> Result<Option<Bytes>, OpError> {
+    async fn fill(&mut self) -> Result<Option<Chunk>, OpError> {
         // Takes no more memory than the declared length has left, so that small bodies take small shares.
         let left = self.declared.map(|declared| declared - self.received + self.rest.len() as u64);
         let want = left.map_or(self.chunk_bytes, |left| u32::try_from(left).unwrap_or(u32::MAX).min(self.chunk_bytes));
@@ -136,13 +160,16 @@ impl<'a> Intake<'a> {
         let mut chunk = Vec::with_capacity(want);
         let budget = self.budget;
         let mut reclaim_requested = pin!(budget.reclaim_requested());
-        while chunk.len() < want {
+        // Without a declared length, only reading on tells whether a full chunk is the last.
+        let mut is_last = left == Some(want as u64);
+        while chunk.len() < want || left.is_none() {
             let more = tokio::select! {
                 biased;
                 more = self.more() => more?,
                 () = &mut reclaim_requested => return Err(BodyError::TooSlow.into()),
             };
-            if !more {
+            is_last |= !more;
+            if !more || chunk.len() == want {
                 break;
             }
             let taken = self.rest.len().min(want - chunk.len());
@@ -153,7 +180,20 @@ impl<'a> Intake<'a> {
                 self.rest = Bytes::new();
             }
         }
-        Ok((!chunk.is_empty()).then(|| share.hold(chunk)))
+        Ok((!chunk.is_empty()).then(|| self.finish(chunk, is_last, share)))
+    }
+
+    fn finish(&mut self, plain: Vec<u8>, is_last: bool, share: Share) -> Chunk {
+        let len = u32::try_from(plain.len()).expect("at most a chunk");
+        let place = ChunkPlace { index: self.index, len, is_last };
+        self.index += 1;
+        let Some(cipher) = self.cipher else {
+            let plain = share.hold(plain);
+            return Chunk { stored: plain.clone(), plain };
+        };
+        let encrypted = cipher.encrypt(place, &plain);
+        let [plain, stored] = share.hold_both([plain, encrypted]);
+        Chunk { plain, stored }
     }
 
     /// Whether the body has ended. Reads on to find out, which also detects a body longer than declared and reads a trailer.

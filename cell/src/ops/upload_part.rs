@@ -5,6 +5,7 @@ use super::{
     body::{Body, StatedChecksum},
     bucket::{self, Target},
     context::unexpected,
+    encryption::{DataKey, Shown, Wanted},
     store::{self, StoredBody},
     upload_body::{ChunkingPolicy, Ingested},
     uploads, validate,
@@ -22,6 +23,7 @@ pub struct Request {
     pub upload: UploadId,
     /// 1 to [`crate::limits::PART_NUMBER_MAX`].
     pub number: u16,
+    pub encryption: Wanted,
     pub body: Body,
 }
 
@@ -30,18 +32,20 @@ pub struct Response {
     pub etag: Etag,
     pub modified: Timestamp,
     pub checksum: Option<Checksum>,
+    pub encryption: Option<Shown>,
 }
 
 /// # Errors
 /// `NoSuchUpload`; [`OpError::InvalidRequest`] when the checksum algorithm differs from the upload's.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, upload, number, mut body } = request;
+    let Request { bucket, key, upload, number, encryption, mut body } = request;
     validate::key(&key)?;
     validate::part_number(number)?;
-    let target = bucket::for_write(cell, caller, Call::UploadPart, (&bucket, &key)).await?;
+    let target = bucket::for_write(cell, caller, Call::UploadPart, uploads::continued((&bucket, &key), upload)).await?;
     let record = uploads::find(cell, caller, &target, &key, upload).await?;
     body.stated.checksum = checksum_of_part(&record, body.stated.checksum)?;
-    let part = Part { key, upload, number, record };
+    let data_key = uploads::key(cell, caller, &target, &record, &encryption).await?;
+    let part = Part { key, upload, number, record, data_key };
     store_part(cell, caller, &target, part, body).await
 }
 
@@ -51,6 +55,7 @@ pub(super) struct Part {
     pub upload: UploadId,
     pub number: u16,
     pub record: Upload,
+    pub data_key: Option<DataKey>,
 }
 
 /// Stores the body and commits it as the part. Shared with UploadPartCopy.
@@ -62,11 +67,12 @@ pub(super) async fn store_part(
     body: Body,
 ) -> Result<Response, OpError> {
     let cut = ChunkingPolicy { inline_bytes_max: None, ..cell.cut };
-    let taken = store::take(cell, caller, target.bucket.owner, cut, body).await?;
+    let taken = store::take(cell, caller, target.bucket.owner, cut, part.data_key.as_ref(), body).await?;
     let segments = if taken.body.len == 0 { vec![] } else { vec![taken.segment()] };
     let StoredBody { lease: _held_until_named, body, .. } = taken;
     let Ingested { len, etag, checksum, .. } = body;
-    let Part { key, upload, number, record } = part;
+    let Part { key, upload, number, record, .. } = part;
+    let encryption = Shown::of(cell, target.bucket.owner, record.encryption.as_ref());
     let stored = record::Part {
         len,
         etag,
@@ -76,7 +82,7 @@ pub(super) async fn store_part(
     };
     let command = |bucket| Command::PutPart { bucket, key: key.clone(), upload, number, part: stored.clone() };
     match target.execute(cell, caller, caller.request, cell.commit_deadline(), command).await? {
-        Done::PartPut { modified } => Ok(Response { etag, modified, checksum }),
+        Done::PartPut { modified } => Ok(Response { etag, modified, checksum, encryption }),
         other => Err(unexpected(&other)),
     }
 }

@@ -6,7 +6,8 @@ use super::{
     bucket,
     context::replayed,
     copy_object::{Source, TOO_LARGE, find},
-    store,
+    encryption::{Shown, Wanted},
+    store::{self, Content},
     upload_part::{Part, Response, store_part},
     uploads, validate,
 };
@@ -14,7 +15,7 @@ use crate::{
     limits::PART_BYTES_MAX,
     meta::{
         command::Done,
-        record::{self, BucketId, UploadId},
+        record::{self, Bucket, UploadId},
         version::VersionName,
         view::IndexView,
     },
@@ -31,6 +32,7 @@ pub struct Request {
     pub key: String,
     pub upload: UploadId,
     pub number: u16,
+    pub encryption: Wanted,
 }
 
 /// Also returns the version that was copied, if its bucket has versioning.
@@ -42,35 +44,37 @@ pub async fn run(
     caller: &Caller,
     request: Request,
 ) -> Result<(Response, Option<VersionName>), OpError> {
-    let Request { source, range, bucket, key, upload, number } = request;
+    let Request { source, range, bucket, key, upload, number, encryption } = request;
     validate::key(&key)?;
     validate::part_number(number)?;
-    let target = bucket::for_write(cell, caller, Call::UploadPart, (&bucket, &key)).await?;
+    let target = bucket::for_write(cell, caller, Call::UploadPart, uploads::continued((&bucket, &key), upload)).await?;
     let record = uploads::find(cell, caller, &target, &key, upload).await?;
+    let data_key = uploads::key(cell, caller, &target, &record, &encryption).await?;
     let view = cell.view(caller).await?;
-    let part = Part { key, upload, number, record };
+    let part = Part { key, upload, number, record, data_key };
     if let Some(Ok(Done::PartPut { modified })) = replayed(&view, caller)?
-        && let Some(done) = copied(&view, target.in_view(&view, caller)?.id, &part)?
+        && let Some(done) = copied(cell, &view, &target.in_view(&view, caller)?, &part)?
         && done.modified == modified
     {
         return Ok((done, None));
     }
-    let (object, copied_version) = find(cell, &view, caller, &source)?;
+    let (object, source_key, copied_version) = find(cell, &view, caller, &source).await?;
     let range = within(range, object.len)?;
     let len = range.end - range.start;
     if len > PART_BYTES_MAX {
         return Err(OpError::InvalidRequest(TOO_LARGE));
     }
     let checksum = part.record.checksum.map(|(algorithm, _)| StatedChecksum::unstated(algorithm));
-    let stream = store::copy(cell, caller, view, object.layout, range).await?;
+    let stream = store::copy(cell, caller, view, Content::of(object, source_key), range).await?;
     let body = Body { stream, len: Some(len), stated: Stated { checksum, ..Stated::default() } };
     Ok((store_part(cell, caller, &target, part, body).await?, copied_version))
 }
 
 /// The part as it is stored now. Answers a retry of a copy that was already made, since the source may have changed meanwhile.
-fn copied(view: &IndexView, bucket: BucketId, part: &Part) -> Result<Option<Response>, OpError> {
-    let there = view.part(bucket, &part.key, part.upload, part.number)?;
-    Ok(there.map(|record::Part { etag, modified, checksum, .. }| Response { etag, modified, checksum }))
+fn copied(cell: &NodeContext, view: &IndexView, bucket: &Bucket, part: &Part) -> Result<Option<Response>, OpError> {
+    let there = view.part(bucket.id, &part.key, part.upload, part.number)?;
+    let encryption = Shown::of(cell, bucket.owner, part.record.encryption.as_ref());
+    Ok(there.map(|record::Part { etag, modified, checksum, .. }| Response { etag, modified, checksum, encryption }))
 }
 
 /// The bytes to copy. Unlike a GET's range, a copy's must lie within the source. Pure.

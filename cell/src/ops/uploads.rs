@@ -3,9 +3,15 @@
 //! An upload's record never changes, so one in the node's own, possibly stale, view is good: `apply` refuses the command if the upload is gone.
 //! Only if that view has none is a linearizable one needed.
 
-use super::{Caller, NodeContext, OpError, authorise::Resource, bucket::Target};
+use super::{
+    Caller, NodeContext, OpError,
+    authorise::Resource,
+    bucket::Target,
+    encryption::{self, DataKey, Wanted},
+};
 use crate::meta::{
     command::Refusal,
+    encryption::KeyKind,
     record::{Upload, UploadId},
 };
 
@@ -18,6 +24,30 @@ pub fn resource<'r>(
 ) -> Resource<'r> {
     let is_own_upload = *caller != bulkhead_policy::Caller::Anonymous && cell.initiators.is_by(upload, caller);
     Resource { is_own_upload, ..Resource::from((bucket, key)) }
+}
+
+/// What a call that adds a part to an upload, or completes it, is made on.
+pub fn continued<'r>((bucket, key): (&'r String, &'r String), upload: UploadId) -> Resource<'r> {
+    Resource { upload: Some(upload), ..Resource::from((bucket, key)) }
+}
+
+/// The key of an upload's parts; `None` if the upload began before encryption.
+///
+/// # Errors
+/// As [`encryption::open`], and when `wanted` contradicts the upload.
+pub(super) async fn key(
+    cell: &NodeContext,
+    caller: &Caller,
+    target: &Target,
+    upload: &Upload,
+    wanted: &Wanted,
+) -> Result<Option<DataKey>, OpError> {
+    let stored = upload.encryption.as_ref();
+    encryption::check_repeated(wanted, stored)?;
+    // A named key may have been disabled. An account's key never changes.
+    let is_named = stored.is_some_and(|stored| matches!(stored.kind, KeyKind::Named(_)));
+    let view = if is_named { cell.view(caller).await? } else { cell.index.local() };
+    encryption::open(cell, caller, &view, (target.place(), stored), wanted.customer_key()).await
 }
 
 /// The record of an upload into `target`.

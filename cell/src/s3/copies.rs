@@ -7,6 +7,7 @@ use super::{
     answer::Answer,
     calls::{self, source_name},
     context::Context,
+    encryption::{CUSTOMER, OF_NEW_OBJECTS, SOURCE_CUSTOMER},
     error::{Code, Error},
     head::{Head, invalid},
     stated::Stated,
@@ -47,13 +48,16 @@ impl Half {
 }
 
 /// What the headers of a copy say about its source, and how a request for the source alone says it.
-const OF_SOURCE: [(&str, &str); 6] = [
+const OF_SOURCE: [(&str, &str); 9] = [
     ("x-amz-copy-source-if-match", "if-match"),
     ("x-amz-copy-source-if-none-match", "if-none-match"),
     ("x-amz-copy-source-if-modified-since", "if-modified-since"),
     ("x-amz-copy-source-if-unmodified-since", "if-unmodified-since"),
     ("x-amz-copy-source-range", "range"),
     ("x-amz-source-expected-bucket-owner", "x-amz-expected-bucket-owner"),
+    (SOURCE_CUSTOMER.algorithm, CUSTOMER.algorithm),
+    (SOURCE_CUSTOMER.key, CUSTOMER.key),
+    (SOURCE_CUSTOMER.md5, CUSTOMER.md5),
 ];
 
 /// Turns the head of a copy into that of a request for its source.
@@ -63,6 +67,9 @@ pub fn turn_to_source(head: &mut Head) -> Result<(), Error> {
     head.address = Address { bucket: Some(bucket), key: Some(key) };
     let query = version.map(|version| format!("versionId={}", version_id::show(version)));
     head.query = Query::parse(&query.unwrap_or_default());
+    for of_target in OF_NEW_OBJECTS {
+        head.headers.remove(of_target);
+    }
     for (of_copy, own) in OF_SOURCE {
         match head.headers.remove(of_copy) {
             Some(value) => drop(head.headers.insert(own, value)),

@@ -14,24 +14,24 @@ use crate::{
         version::Version,
     },
     ops::{
-        OpError, body::BodyError, checksum, error::Digest, etag, identities::IdentityError, read::ObjectHead,
-        version_id,
+        OpError, body::BodyError, checksum, error::Digest, etag, identities::IdentityError, kms::KmsError,
+        read::ObjectHead, version_id,
     },
 };
 use bulkhead_model::{Timestamp, headers, refusal::Reason};
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use std::borrow::Cow;
 
-/// S3's error codes, each with its status and default message.
+/// S3's error codes, each with its status and default message. `as` gives a name that is no identifier.
 macro_rules! codes {
-    ($($code:ident $status:literal $message:literal;)+) => {
+    ($($code:ident $(as $name:literal)? $status:literal $message:literal;)+) => {
         #[allow(clippy::upper_case_acronyms)]
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Code { $($code),+ }
 
         impl Code {
             pub fn name(self) -> &'static str {
-                match self { $(Self::$code => stringify!($code)),+ }
+                match self { $(Self::$code => [$($name,)? stringify!($code)][0]),+ }
             }
 
             pub fn status(self) -> StatusCode {
@@ -74,6 +74,7 @@ codes! {
     InvalidBucketName 400 "The specified bucket is not valid.";
     InvalidBucketState 409 "The request is not valid for the current state of the bucket.";
     InvalidDigest 400 "The Content-MD5 you specified was invalid.";
+    InvalidEncryptionAlgorithmError 400 "The Encryption request you specified is not valid. Supported value: AES256.";
     InvalidIdentityToken 400 "The web identity token that was passed could not be validated.";
     InvalidLocationConstraint 400 "The specified location-constraint is not valid";
     InvalidPart 400 "One or more of the specified parts could not be found. The part may not have been uploaded, or the specified entity tag may not match the part's entity tag.";
@@ -89,6 +90,9 @@ codes! {
     InvalidToken 400 "The provided token is malformed or otherwise invalid.";
     InvalidURI 400 "Couldn't parse the specified URI.";
     KeyTooLongError 400 "Your key is too long";
+    KmsDisabled as "KMS.DisabledException" 400 "The key is disabled.";
+    KmsInvalidState as "KMS.KMSInvalidStateException" 400 "The key is pending deletion.";
+    KmsNotFound as "KMS.NotFoundException" 400 "The key does not exist.";
     IllegalVersioningConfigurationException 400 "The Versioning element must be specified";
     MalformedXML 400 "The XML you provided was not well-formed or did not validate against our published schema";
     LimitExceeded 409 "A quota of the account is used up.";
@@ -223,17 +227,16 @@ impl From<OpError> for Error {
             OpError::Refused(refusal) => refused(refusal),
             OpError::AccessDenied(None) => Code::AccessDenied.into(),
             OpError::AccessDenied(Some(why)) => Self::new(Code::AccessDenied, why.clone()),
-            OpError::AclsOff => {
-                let code = Code::AccessControlListNotSupported;
-                Self::new(
-                    code,
-                    format!(
-                        "{}. Use a bucket policy instead, or switch ACLs on with PutBucketOwnershipControls.",
-                        code.message()
-                    ),
-                )
-            }
+            OpError::AclsOff => acls_off(),
             OpError::Identity(error) => identity(error),
+            OpError::Kms(KmsError::NotFound(why)) => Self::new(Code::KmsNotFound, why.clone()),
+            OpError::Kms(KmsError::Disabled(why)) => Self::new(Code::KmsDisabled, why.clone()),
+            OpError::Kms(KmsError::InvalidState(why)) => Self::new(Code::KmsInvalidState, why.clone()),
+            OpError::KeyUnavailable => {
+                let message = "The account's encryption key cannot be used at the moment. Please try again.";
+                Self::new(Code::ServiceUnavailable, message).retry_after(1).not_executed()
+            }
+            OpError::NotUpgraded(_) => Self::new(Code::NotImplemented, error.to_string()),
             OpError::NotModified(head) => not_modified(head),
             OpError::ReadConditionFailed(condition) => {
                 Self::new(Code::PreconditionFailed, format!("{}: {condition}", Code::PreconditionFailed.message()))
@@ -298,6 +301,12 @@ pub fn no_quorum() -> Error {
         .not_executed()
 }
 
+fn acls_off() -> Error {
+    let code = Code::AccessControlListNotSupported;
+    let advice = "Use a bucket policy instead, or switch ACLs on with PutBucketOwnershipControls.";
+    Error::new(code, format!("{}. {advice}", code.message()))
+}
+
 fn identity(error: &IdentityError) -> Error {
     let code = match error {
         IdentityError::NoSuchEntity(_) => Code::NoSuchEntity,
@@ -343,7 +352,10 @@ fn refused(refusal: &Refusal) -> Error {
         Refusal::BucketNotEmpty => Code::BucketNotEmpty,
         Refusal::NoSuchKey => Code::NoSuchKey,
         Refusal::PreconditionFailed => Code::PreconditionFailed,
-        Refusal::EpochClosed { .. } | Refusal::TooManyRecent { .. } | Refusal::IdentitiesChanged => {
+        Refusal::EpochClosed { .. }
+        | Refusal::TooManyRecent { .. }
+        | Refusal::IdentitiesChanged
+        | Refusal::KeysChanged => {
             return Error::from(Code::ServiceUnavailable).retry_after(1).not_executed();
         }
         Refusal::NoSuchUpload => Code::NoSuchUpload,

@@ -63,6 +63,11 @@ fn owner(view: &IndexView, cx: &Context, call: Call, name: &String) -> Result<Ac
             let upload = upload_id::parse(cx.head.query.get("uploadId").unwrap_or_default())?;
             (call, uploads::resource(cx.cell(), &cx.identity, (name, key), upload))
         }
+        (call @ (Call::UploadPart | Call::UploadPartCopy | Call::CompleteMultipartUpload), Some(key)) => {
+            let upload = upload_id::parse(cx.head.query.get("uploadId").unwrap_or_default());
+            // The call itself refuses a malformed id, to those who may make it.
+            (call, upload.map_or_else(|_| (name, key).into(), |upload| uploads::continued((name, key), upload)))
+        }
         (call, Some(key)) => (call, Resource { version: version(cx), ..Resource::from((name, key)) }),
         (call, None) => (call, Resource::from(name)),
     };

@@ -4,6 +4,7 @@ use super::{
     answer::Answer,
     calls::locks::mode_name,
     date::{document_date, http_date},
+    encryption,
     error::{Code, Error},
     head::Head,
     stated::CHECKSUM,
@@ -142,6 +143,7 @@ pub fn object_headers(object: &ObjectHead, wanted: Wanted, request: &Head) -> Re
         map.insert(CHECKSUM_TYPE, HeaderValue::from_static(kind_name(checksum.kind)));
     }
     put_marks(&mut map, &object.marks)?;
+    encryption::put(&mut map, object.encryption.as_ref(), request);
     if let Some(version) = object.version {
         put(&mut map, VERSION_ID, &version_id::show(version))?;
     }
@@ -255,6 +257,7 @@ mod tests {
             version: None,
             marks: Marks::default(),
             expiry: None,
+            encryption: None,
         }
     }
 

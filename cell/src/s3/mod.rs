@@ -17,6 +17,7 @@ mod chunked;
 mod context;
 mod copies;
 mod cors;
+mod encryption;
 mod error;
 mod form;
 #[cfg(any(test, fuzzing))]

@@ -2,6 +2,7 @@
 
 use super::{
     calls::source_name,
+    encryption,
     error::{Code, Error},
     head::Head,
 };
@@ -10,9 +11,6 @@ use bulkhead_s3::Call;
 
 /// Refused with any value. A name that ends in `-` is a prefix.
 const NEVER: &[&str] = &[
-    "x-amz-server-side-encryption",
-    "x-amz-server-side-encryption-",
-    "x-amz-copy-source-server-side-encryption-",
     "x-amz-object-lock-event-hold",
     "x-amz-object-lock-event-hold-",
     "x-amz-write-offset-bytes",
@@ -63,6 +61,7 @@ fn check_amz(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountI
     if let Some(name) = head.headers.keys().map(|name| name.as_str()).find(|name| is_never(name)) {
         return Err(Error::new(Code::NotImplemented, format!("The header {name} is not implemented.")));
     }
+    encryption::check_names(call, head)?;
     for (name, calls) in OF_CALLS {
         if call.class().writes() && !calls.contains(&call) && head.headers.contains_key(*name) {
             let message = format!("The header {name} is not implemented for {}.", call.name());
@@ -132,9 +131,8 @@ mod tests {
     #[test]
     fn a_header_that_asks_for_what_is_not_built_is_refused_by_name() {
         for (name, value, expected) in [
-            ("x-amz-server-side-encryption", "AES256", Code::NotImplemented),
-            ("x-amz-server-side-encryption-customer-key", "a", Code::NotImplemented),
-            ("x-amz-copy-source-server-side-encryption-customer-key", "a", Code::NotImplemented),
+            ("x-amz-server-side-encryption-other", "a", Code::NotImplemented),
+            ("x-amz-copy-source-server-side-encryption-customer-key", "a", Code::InvalidArgument),
             ("x-amz-object-ownership", "BucketOwnerPreferred", Code::NotImplemented),
             ("x-amz-bucket-namespace", "account-regional", Code::NotImplemented),
             ("x-amz-storage-class", "GLACIER", Code::InvalidStorageClass),

@@ -53,7 +53,8 @@ const CRATE_DIRECTIONS: [(&str, &[&str]); 12] = [
 ];
 
 /// Each module of the cell, and the modules it may not use.
-const CELL_DIRECTIONS: [(&str, &[&str]); 12] = [
+const CELL_DIRECTIONS: [(&str, &[&str]); 13] = [
+    ("encryption", &["ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),
     ("journal", &["ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),
     ("issuers", &["meta", "ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),
     ("admit", &["ops", "meta", "chunks", "peer", "jobs", "admin", "node"]),

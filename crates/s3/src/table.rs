@@ -48,7 +48,7 @@ macro_rules! calls {
         GetPublicAccessBlock:               GET    Bucket,  Read,   Look,                Nothing,  ["publicAccessBlock"], "s3:GetBucketPublicAccessBlock" => public_access::get;
         GetBucketOwnershipControls:         GET    Bucket,  Read,   Look,                Nothing,  ["ownershipControls"], "s3:GetBucketOwnershipControls" => ownership_controls::get;
         GetBucketCors:                      GET    Bucket,  Read,   Look,                Nothing,  ["cors"], "s3:GetBucketCORS" => cors::get;
-        GetBucketEncryption:                GET    Bucket,  Read,   Look,                Nothing,  ["encryption"], "s3:GetEncryptionConfiguration" => fixed_settings::encryption;
+        GetBucketEncryption:                GET    Bucket,  Read,   Look,                Nothing,  ["encryption"], "s3:GetEncryptionConfiguration" => bucket_encryption::get;
         GetBucketLifecycleConfiguration:    GET    Bucket,  Read,   Look,                Nothing,  ["lifecycle"], "s3:GetLifecycleConfiguration" => lifecycle::get;
         GetObjectLockConfiguration:         GET    Bucket,  Read,   Look,                Nothing,  ["object-lock"], "s3:GetBucketObjectLockConfiguration" => locks::get_configuration;
         GetBucketWebsite:                   GET    Bucket,  Read,   Look,                Nothing,  ["website"], "s3:GetBucketWebsite" => website::get;
@@ -75,8 +75,8 @@ macro_rules! calls {
         DeleteBucketOwnershipControls:                   DELETE Bucket,  Delete, Commit,                        Nothing,  ["ownershipControls"], "s3:PutBucketOwnershipControls" => ownership_controls::delete;
         PutBucketCors:                                   PUT    Bucket,  Write,  Commit,                        Document, ["cors"], "s3:PutBucketCORS" => cors::put;
         DeleteBucketCors:                                DELETE Bucket,  Delete, Commit,                        Nothing,  ["cors"], "s3:PutBucketCORS" => cors::delete;
-        PutBucketEncryption:                             PUT    Bucket,  Write,  Commit,                        Document, ["encryption"], "s3:PutEncryptionConfiguration" => unbuilt::answer;
-        DeleteBucketEncryption:                          DELETE Bucket,  Delete, Commit,                        Nothing,  ["encryption"], "s3:PutEncryptionConfiguration" => unbuilt::answer;
+        PutBucketEncryption:                             PUT    Bucket,  Write,  Commit,                        Document, ["encryption"], "s3:PutEncryptionConfiguration" => bucket_encryption::put;
+        DeleteBucketEncryption:                          DELETE Bucket,  Delete, Commit,                        Nothing,  ["encryption"], "s3:PutEncryptionConfiguration" => bucket_encryption::delete;
         UpdateObjectEncryption:                          PUT    Object,  Write,  Commit,                        Document, ["encryption", "versionId?"], "s3:UpdateObjectEncryption" => unbuilt::answer;
         PutBucketLifecycleConfiguration:                 PUT    Bucket,  Write,  Commit,                        Document, ["lifecycle"], "s3:PutLifecycleConfiguration" => lifecycle::put;
         DeleteBucketLifecycle:                           DELETE Bucket,  Delete, Commit,                        Nothing,  ["lifecycle"], "s3:PutLifecycleConfiguration" => lifecycle::delete;

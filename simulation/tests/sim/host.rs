@@ -9,9 +9,10 @@ use crate::{
     net::{HostId, Moment, PEER_PORT, S3_PORT, Uplink, Wires, address},
 };
 use bulkhead_cell::{
-    chunks::{ChunkStore, LocalConfig, disk::FaultyDisk},
+    chunks::{ChunkStore, disk::FaultyDisk},
     clock,
     day::Days,
+    encryption::Keyring,
     jobs::{Context, Jobs, Runner, figures::Figures, pace::Tenants, purge::Purges},
     limit::{Limiter, exchange::Lending},
     meta::{
@@ -317,8 +318,10 @@ fn copies(up: &Up) -> u64 {
 }
 
 /// The secret key that all nodes of the cell share.
+const CELL_KEY: [u8; 32] = [7; 32];
+
 pub fn cell_key() -> CellKey {
-    CellKey::new([7; 32])
+    CellKey::new(CELL_KEY)
 }
 
 fn token() -> Token {
@@ -372,7 +375,7 @@ impl Boot {
         let machine = Arc::new(Index::new(blueprint.capacity.clone()));
         let replica = Replica::open_simulated(config, machine, env.clone(), &self.index_disk, self.client.clone());
         let replica = replica.await.map_err(|error| error.to_string())?;
-        let local = LocalConfig { node, extent_bytes: sizes.extent_bytes, chunk_bytes: sizes.chunk_bytes };
+        let local = node::chunk_store(node, sizes);
         let remote = Arc::new(peer::PeerClient::new(self.client.clone(), env.clock.clone()));
         let chunks = ChunkStore::open(local, Arc::new(self.chunk_disk), remote, env.clone()).await;
         let chunks = chunks.map_err(|error| error.to_string())?;
@@ -389,7 +392,8 @@ impl Boot {
         let figures = Arc::<Figures>::default();
         env.tasks.spawn("membership", node::follow_membership(env.clone(), replica.clone(), chunks.clone()));
         env.tasks.spawn("clock", clock::run(replica.clone(), env.clone()));
-        let cell = NodeContext::new(index.clone(), chunks.clone(), names, env.clone(), sizes);
+        let cell =
+            NodeContext::new(index.clone(), chunks.clone(), names, Keyring::of_cell_key(CELL_KEY), env.clone(), sizes);
         let gates = Protection { limiter, poison: Poison::forgetful(node, env.clock.clone()) };
         let identity =
             s3::Identity { cell: CELL.parse().expect("a label"), node, region: REGION.to_owned(), domains: Vec::new() };

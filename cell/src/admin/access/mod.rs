@@ -76,7 +76,7 @@ fn answer<R: Reader>(
     let verdict = match &on {
         On::Account(arn) => judge_in_account(&caller, action, arn),
         On::Bucket { record, name, key } => {
-            let on = Resource { bucket: name, key: *key, version, is_own_upload: false };
+            let on = Resource { bucket: name, key: *key, version, upload: None, is_own_upload: false };
             let (verdict, is_restricted) = judge_in_bucket(view, &caller, action, record, on)?;
             blocked_by.extend(is_restricted.then(|| AccessBlock::RestrictPublicBuckets((*name).to_owned())));
             verdict

@@ -140,6 +140,8 @@ impl World {
             layout: Layout::Segments(vec![segment]),
             body: None,
             marks: Marks::default(),
+            encryption: None,
+            assumes_no_default_key: false,
         }));
     }
 

@@ -70,7 +70,8 @@ pub(super) fn put_settings(draft: &mut Draft<'_>, account: AccountId, settings: 
     Ok(Done::Ok)
 }
 
-/// Deletes an account that has no buckets, with its users, groups, policies and access keys. Succeeds when the account does not exist.
+/// Deletes an account that has no buckets, with its users, groups, policies, access keys, and the key that has encrypted its objects. A locked
+/// version keeps its bucket, and so that key too. Succeeds when the account does not exist.
 pub(super) fn delete(draft: &mut Draft<'_>, account: AccountId) -> Decision {
     let Some(totals) = draft.get(&keys::accounts::totals(account))? else { return Ok(Done::Ok) };
     if totals.buckets > 0 {
@@ -92,6 +93,7 @@ pub(super) fn delete(draft: &mut Draft<'_>, account: AccountId) -> Decision {
     draft.delete(keys::accounts::totals(account));
     draft.delete(keys::accounts::limits(account));
     draft.delete(keys::accounts::settings(account));
+    draft.delete(keys::encryption::account_key(account));
     draft.delete(keys::meta::imported(account));
     draft.cell.accounts = draft.cell.accounts.saturating_sub(u64::from(account != AccountId::PROBE));
     Ok(Done::Ok)

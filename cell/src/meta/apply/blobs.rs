@@ -1,18 +1,27 @@
 //! References to blobs of the chunk store. A blob is referenced once, while its epoch is open. A released blob is garbage and is never
 //! referenced again.
 
-use super::{Decision, draft::Draft};
+use super::{Decision, draft::Draft, versions::At};
 use crate::meta::{
     bookkeeping::BlobState,
     command::Refusal,
+    encryption::stored_bytes,
     keys,
-    record::{BucketId, Layout, Segment},
+    record::{BucketId, Layout, Object, Segment},
 };
+use bytes::Bytes;
 
 /// Records that the object or part at `key` references these segments. Refused when the epoch of a blob is closed, since garbage collection
 /// may free its bytes any time. Also refused when a blob is or was referenced: two objects would share its bytes, or one would lose them.
-pub(super) fn name(draft: &mut Draft<'_>, bucket: BucketId, key: &str, segments: &[Segment]) -> Decision<()> {
-    for &Segment { blob, len, chunk_bytes } in segments {
+pub(super) fn name(
+    draft: &mut Draft<'_>,
+    bucket: BucketId,
+    key: &str,
+    segments: &[Segment],
+    is_encrypted: bool,
+) -> Decision<()> {
+    for &segment in segments {
+        let Segment { blob, len, chunk_bytes } = if is_encrypted { segment.encrypted() } else { segment };
         let row = keys::blobs::row(blob);
         let is_open = draft.get(&keys::meta::epoch(blob.epoch))?.is_some();
         if !is_open || draft.get(&row)?.is_some() {
@@ -21,6 +30,25 @@ pub(super) fn name(draft: &mut Draft<'_>, bucket: BucketId, key: &str, segments:
         draft.put(row, &BlobState::Named { bucket, key: key.to_owned(), len, chunk_bytes });
     }
     Ok(())
+}
+
+/// Keeps the bytes of a new object: stores its inline body, or references its segments. Refused unless they have the object's length.
+pub(super) fn keep(draft: &mut Draft<'_>, at: At<'_>, object: &Object, body: Option<Bytes>) -> Decision<()> {
+    let is_encrypted = object.encryption.is_some();
+    match &object.layout {
+        Layout::Inline(blob) => {
+            let (body, len) = (body.unwrap_or_default(), u32::try_from(object.len).map_err(|_| Refusal::BadDigest)?);
+            if body.len() != if is_encrypted { stored_bytes(len) } else { len } as usize {
+                return Err(Refusal::BadDigest.into());
+            }
+            draft.put_body(*blob, &body);
+            Ok(())
+        }
+        Layout::Segments(segments) if hold(segments, object.len) => {
+            name(draft, at.bucket, at.key, segments, is_encrypted)
+        }
+        Layout::Segments(_) => Err(Refusal::BadDigest.into()),
+    }
 }
 
 /// Releases an object's bytes.

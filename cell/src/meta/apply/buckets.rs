@@ -7,6 +7,7 @@ use crate::{
         access::{BucketAccess, Cors, Ownership},
         bookkeeping::{BucketState, DeletedBucket, Fence, OutboxMessage},
         command::{BucketChange, Done, ModeConflict, Refusal},
+        encryption::BucketEncryption,
         keys,
         lifecycle::Lifecycle,
         metering::Meter,
@@ -40,8 +41,8 @@ pub(super) fn create(
     if totals.buckets >= max {
         return Err(Refusal::TooManyBuckets { used: totals.buckets, max }.into());
     }
-    let (id, mode) = (BucketId(0), BucketMode::default());
-    let id = add(draft, name, Bucket { id, owner, created: draft.time(), claim, location, mode })?;
+    let (id, mode, encryption) = (BucketId(0), BucketMode::default(), BucketEncryption::default());
+    let id = add(draft, name, Bucket { id, owner, created: draft.time(), claim, location, mode, encryption })?;
     for change in changes {
         self::change(draft, id, change)?;
     }
@@ -50,7 +51,7 @@ pub(super) fn create(
 
 /// Adds a bucket, whatever its id, and returns the one that it got.
 pub(super) fn add(draft: &mut Draft<'_>, name: String, bucket: Bucket) -> Decision<BucketId> {
-    let Bucket { owner, mode, .. } = bucket;
+    let (owner, mode, has_default_key) = (bucket.owner, bucket.mode, bucket.encryption.has_default_key());
     let mut totals = draft.get(&keys::accounts::totals(owner))?.ok_or(Refusal::NoSuchAccount)?;
     draft.cell.last_bucket += 1;
     let id = BucketId(draft.cell.last_bucket);
@@ -67,6 +68,7 @@ pub(super) fn add(draft: &mut Draft<'_>, name: String, bucket: Bucket) -> Decisi
             last_version: 0,
             last_lifecycle: 0,
             metered: Meter::default(),
+            has_default_key,
         },
     );
     totals.buckets += 1;
@@ -78,6 +80,8 @@ pub(super) fn add(draft: &mut Draft<'_>, name: String, bucket: Bucket) -> Decisi
 /// Changes a setting of a bucket.
 pub(super) fn change(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) -> Decision {
     let mut state = usage::bucket(draft, id)?;
+    let by_name = keys::buckets::by_name(&state.name);
+    let mut bucket = draft.get(&by_name)?.ok_or(Refusal::NoSuchBucket)?;
     let mode = &mut state.mode;
     match change {
         BucketChange::Versioning { enabled: true } => mode.versioning = Versioning::Enabled,
@@ -128,9 +132,15 @@ pub(super) fn change(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
         BucketChange::Logging(Some(logging)) => draft.put(keys::buckets::logging(id), &logging),
         BucketChange::Website(None) => draft.delete(keys::buckets::website(id)),
         BucketChange::Website(Some(website)) => draft.put(keys::buckets::website(id), &website),
+        BucketChange::Encryption { default, allows_customer_keys } => {
+            let before = bucket.encryption;
+            bucket.encryption = BucketEncryption {
+                default: default.unwrap_or(before.default),
+                allows_customer_keys: allows_customer_keys.unwrap_or(before.allows_customer_keys),
+            };
+            state.has_default_key = bucket.encryption.has_default_key();
+        }
     }
-    let by_name = keys::buckets::by_name(&state.name);
-    let bucket = draft.get(&by_name)?.ok_or(Refusal::NoSuchBucket)?;
     draft.put(by_name, &Bucket { mode: state.mode, ..bucket });
     draft.put(keys::buckets::state(id), &state);
     Ok(Done::Ok)

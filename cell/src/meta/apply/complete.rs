@@ -57,6 +57,7 @@ pub(super) fn run(draft: &mut Draft<'_>, complete: &CompleteUpload) -> Decision 
         parts: parts.clone(),
         version: place.version,
         marks,
+        encryption: upload.encryption,
     };
     draft.put(row, &object);
     Ok(versioned(state.mode.versioning, &object, Done::UploadCompleted { etag, checksum, len, parts }))

@@ -26,7 +26,13 @@ fn part(tag: u8, len: u64, checksum: Option<(ChecksumAlgorithm, Vec<u8>)>) -> Pa
 }
 
 fn upload(checksum: Option<(ChecksumAlgorithm, ChecksumKind)>) -> Upload {
-    Upload { initiated: Timestamp(0), headers: ContentHeaders::default(), checksum, marks: Marks::default() }
+    Upload {
+        initiated: Timestamp(0),
+        headers: ContentHeaders::default(),
+        checksum,
+        marks: Marks::default(),
+        encryption: None,
+    }
 }
 
 fn listing(numbers: impl Iterator<Item = u16>) -> CompleteUpload {

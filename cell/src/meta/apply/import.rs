@@ -1,18 +1,20 @@
 //! Brings in rows of an account of another cell as they were there: versions with their ids, times, locks and places in history, unfinished uploads with
 //! their parts, buckets with their claims, users and access keys.
 //!
-//! The rows are those of the other cell's feed and index, but with this cell's ids of buckets and blobs, and with secrets sealed by its key. Usage, references
+//! The rows are those of the other cell's feed and index, but with this cell's ids of buckets and blobs, with secrets sealed by its key, and with the account's key wrapped by its root key. Usage, references
 //! to blobs and indexes follow from them. Steps are numbered, and one that was made already does nothing: so an import can be repeated, and never brings back
 //! what is older.
 
 use super::{
     Decision, accounts, blobs, buckets as by_name,
     draft::Draft,
+    encryption,
     usage::{self, Change},
 };
 use crate::meta::{
     bookkeeping::{BucketState, ImportedTo},
     command::{Done, Import, Refusal},
+    encryption::AccountKey,
     feed::RowChange,
     format::{self, Record},
     keys::{
@@ -80,6 +82,15 @@ fn put_account_row(
     key: &[u8],
     value: Option<Bytes>,
 ) -> Decision<()> {
+    let account_key = keys::encryption::account_key(account);
+    if account_key.key == key
+        && let Some(new) = decode::<AccountKey>(value.as_ref())?
+    {
+        if draft.get(&account_key)?.is_some_and(|old| old.id != new.id) {
+            return Err(Refusal::NotImported.into());
+        }
+        return encryption::put_key(draft, account, &new);
+    }
     if keys::accounts::record(account).key != key {
         draft.put_or_delete(family, key, value);
         return Ok(());
@@ -138,7 +149,8 @@ fn put_bucket(draft: &mut Draft<'_>, account: AccountId, name: String, bucket: O
         }
         (Some(known), Some(bucket)) => {
             let state = usage::bucket(draft, known.id)?;
-            draft.put(buckets::state(known.id), &BucketState { mode: bucket.mode, ..state });
+            let has_default_key = bucket.encryption.has_default_key();
+            draft.put(buckets::state(known.id), &BucketState { mode: bucket.mode, has_default_key, ..state });
             draft.put(buckets::by_name(&name), &Bucket { id: known.id, ..bucket });
         }
     }
@@ -161,6 +173,7 @@ struct Held {
     key: String,
     /// `None` for an inline body.
     segment: Option<Segment>,
+    is_encrypted: bool,
 }
 
 impl Moved {
@@ -209,7 +222,7 @@ impl Moved {
                 None => {
                     let object: Object = format::decode(&value)?;
                     let version = object.version();
-                    self.hold(is_new, bucket, &key, &object.layout);
+                    self.hold(is_new, bucket, &key, &object.layout, object.encryption.is_some());
                     (version.id, version.is_null, object.len)
                 }
             };
@@ -240,7 +253,9 @@ impl Moved {
     ) -> Decision<()> {
         // The key of a part is that of its upload, and a number.
         let upload = if family == parts::FAMILY { row.get(..row.len().saturating_sub(2)).unwrap_or(row) } else { row };
-        let (key, _) = uploads::parse(upload)?;
+        let (key, id) = uploads::parse(upload)?;
+        let is_encrypted =
+            draft.get(&uploads::row(bucket, &key, id))?.is_some_and(|upload| upload.encryption.is_some());
         let stored = draft.now(family, row)?;
         for (value, is_new) in [(stored, false), (value.clone(), true)] {
             let Some(value) = value else { continue };
@@ -248,7 +263,7 @@ impl Moved {
                 let part: Part = format::decode(&value)?;
                 let usage = Usage { bytes: part.len, objects: 0 };
                 self.change(bucket, |_, change| if is_new { change.add(usage) } else { change.remove(usage) });
-                self.hold(is_new, bucket, &key, &Layout::Segments(part.segments));
+                self.hold(is_new, bucket, &key, &Layout::Segments(part.segments), is_encrypted);
             } else {
                 self.change(bucket, |_, change| match is_new {
                     true => change.uploads_added += 1,
@@ -260,15 +275,18 @@ impl Moved {
         Ok(())
     }
 
-    fn hold(&mut self, is_new: bool, bucket: BucketId, key: &str, layout: &Layout) {
+    fn hold(&mut self, is_new: bool, bucket: BucketId, key: &str, layout: &Layout, is_encrypted: bool) {
         let held = if is_new { &mut self.after } else { &mut self.before };
         match layout {
             Layout::Inline(blob) => {
-                held.insert(*blob, Held { bucket, key: key.to_owned(), segment: None });
+                held.insert(*blob, Held { bucket, key: key.to_owned(), segment: None, is_encrypted });
             }
             Layout::Segments(segments) => {
                 for segment in segments {
-                    held.insert(segment.blob, Held { bucket, key: key.to_owned(), segment: Some(*segment) });
+                    held.insert(
+                        segment.blob,
+                        Held { bucket, key: key.to_owned(), segment: Some(*segment), is_encrypted },
+                    );
                 }
             }
         }
@@ -276,10 +294,10 @@ impl Moved {
 
     /// Names blobs that are new and releases those that no row references any more. A version that moved to another row keeps its blobs.
     fn settle(mut self, draft: &mut Draft<'_>) -> Decision<()> {
-        for (blob, Held { bucket, key, segment }) in &self.after {
+        for (blob, Held { bucket, key, segment, is_encrypted }) in &self.after {
             match segment {
                 _ if self.before.contains_key(blob) => {}
-                Some(segment) => blobs::name(draft, *bucket, key, &[*segment])?,
+                Some(segment) => blobs::name(draft, *bucket, key, &[*segment], *is_encrypted)?,
                 None => {
                     let body = self.bodies.remove(blob).ok_or(Refusal::BadDigest)?;
                     draft.put_body(*blob, &body);

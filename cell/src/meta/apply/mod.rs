@@ -12,6 +12,7 @@ mod complete;
 pub mod condition;
 mod draft;
 mod dropped;
+mod encryption;
 mod epochs;
 mod expire;
 mod feeds;
@@ -36,6 +37,7 @@ use super::{
     command::{Command, Done, Envelope, Outcome, Refusal},
     format,
     keys::{self, FAMILIES},
+    record::Upload,
 };
 use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity};
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
@@ -150,8 +152,9 @@ fn decide(
         Command::ChangeObject { bucket, key, version, change } => {
             marks::change(draft, versions::At { bucket, key: &key }, version, change)
         }
-        Command::CreateUpload { bucket, key, upload, headers, checksum, marks } => {
-            uploads::create(draft, uploads::At { bucket, key: &key, upload }, headers, checksum, marks)
+        Command::CreateUpload { bucket, key, upload, headers, checksum, marks, encryption } => {
+            let record = Upload { initiated: draft.time(), headers, checksum, marks, encryption };
+            uploads::create(draft, uploads::At { bucket, key: &key, upload }, &record)
         }
         Command::PutPart { bucket, key, upload, number, part } => {
             uploads::put_part(draft, uploads::At { bucket, key: &key, upload }, number, part)
@@ -178,6 +181,8 @@ fn decide(
         Command::Feed(command) => feeds::run(draft, command),
         Command::Import(import) => import::run(draft, import),
         Command::Meter(command) => metering::run(draft, command),
+        Command::Key(command) => encryption::run(draft, command),
+        Command::EncryptObject(command) => encryption::encrypt(draft, *command),
     }
 }
 

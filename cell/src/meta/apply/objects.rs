@@ -3,6 +3,7 @@
 use super::{
     Decision, Stop, blobs, condition,
     draft::Draft,
+    encryption::check_key,
     marks::{self, versioned},
     usage::{self, Change},
     versions::{self, At, Place},
@@ -13,7 +14,7 @@ use crate::{
         bookkeeping::BucketState,
         command::{DeleteObject, Deleted, Done, PutObject, Refusal},
         keys,
-        record::{BucketId, Layout, Object, Usage},
+        record::{BucketId, Object, Usage},
         version::{Marks, Versioning},
     },
 };
@@ -25,6 +26,10 @@ pub(super) fn put(draft: &mut Draft<'_>, put: PutObject) -> Decision {
         return Err(Refusal::EntityTooLarge { len: put.len, max: PART_BYTES_MAX }.into());
     }
     let mut state = usage::bucket(draft, put.bucket)?;
+    if state.has_default_key && (put.assumes_no_default_key || put.encryption.is_none()) {
+        return Err(Refusal::KeysChanged.into());
+    }
+    check_key(draft, state.owner, put.encryption.as_ref())?;
     let row = keys::objects::row(put.bucket, &put.key);
     let old = draft.get(&row)?;
     condition::check(&put.condition, old.as_ref().map(|object| object.etag))?;
@@ -33,24 +38,11 @@ pub(super) fn put(draft: &mut Draft<'_>, put: PutObject) -> Decision {
         versions::make_way(draft, &mut state, At { bucket: put.bucket, key: &put.key }, old.as_ref())?;
     let added = Usage { bytes: put.len, objects: 1 };
     usage::charge(draft, put.bucket, &state, Change { added, removed, ..Change::default() })?;
-    match &put.layout {
-        Layout::Inline(blob) => {
-            let body = put.body.unwrap_or_default();
-            if body.len() as u64 != put.len {
-                return Err(Refusal::BadDigest.into());
-            }
-            draft.put_body(*blob, &body);
-        }
-        Layout::Segments(segments) => {
-            if !blobs::hold(segments, put.len) {
-                return Err(Refusal::BadDigest.into());
-            }
-            blobs::name(draft, put.bucket, &put.key, segments)?;
-        }
-    }
     let (etag, modified) = (put.etag, draft.time());
-    let PutObject { len, checksum, headers, layout, .. } = put;
-    let object = Object { len, etag, modified, checksum, headers, layout, parts: Vec::new(), version, marks };
+    let PutObject { len, checksum, headers, layout, encryption, .. } = put;
+    let object =
+        Object { len, etag, modified, checksum, headers, layout, parts: Vec::new(), version, marks, encryption };
+    blobs::keep(draft, At { bucket: put.bucket, key: &put.key }, &object, put.body)?;
     draft.put(row, &object);
     Ok(versioned(state.mode.versioning, &object, Done::ObjectPut { etag, modified }))
 }

@@ -3,6 +3,7 @@
 use super::{
     Decision, blobs,
     draft::Draft,
+    encryption,
     usage::{self, Change},
 };
 use crate::{
@@ -11,8 +12,7 @@ use crate::{
         command::{Done, Refusal},
         format,
         keys::{self, within},
-        record::{BucketId, ChecksumAlgorithm, ChecksumKind, ContentHeaders, Part, Upload, UploadId, Usage},
-        version::Marks,
+        record::{BucketId, Part, Upload, UploadId, Usage},
     },
 };
 use bulkhead_replica::StoreError;
@@ -27,14 +27,9 @@ pub(super) struct At<'c> {
 }
 
 /// Starts an upload.
-pub(super) fn create(
-    draft: &mut Draft<'_>,
-    at: At<'_>,
-    headers: ContentHeaders,
-    checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    marks: Marks,
-) -> Decision {
-    let state = usage::bucket(draft, at.bucket)?;
+pub(super) fn create(draft: &mut Draft<'_>, at: At<'_>, upload: &Upload) -> Decision {
+    let (state, marks) = (usage::bucket(draft, at.bucket)?, &upload.marks);
+    encryption::check_key(draft, state.owner, upload.encryption.as_ref())?;
     if state.mode.object_lock.is_none() && (marks.retention.is_some() || marks.legal_hold) {
         return Err(Refusal::NoObjectLock.into());
     }
@@ -47,7 +42,7 @@ pub(super) fn create(
         return Err(Refusal::TooManyUploads { used, max: UPLOADS_PER_ACCOUNT_MAX }.into());
     }
     usage::charge(draft, at.bucket, &state, Change { uploads_added: 1, ..Change::default() })?;
-    draft.put(row, &Upload { initiated: draft.time(), headers, checksum, marks });
+    draft.put(row, upload);
     Ok(Done::UploadCreated { upload: at.upload })
 }
 
@@ -60,7 +55,7 @@ pub(super) fn put_part(draft: &mut Draft<'_>, at: At<'_>, number: u16, part: Par
         return Err(Refusal::EntityTooLarge { len: part.len, max: PART_BYTES_MAX }.into());
     }
     let state = usage::bucket(draft, at.bucket)?;
-    find(draft, at)?;
+    let is_encrypted = find(draft, at)?.encryption.is_some();
     if !blobs::hold(&part.segments, part.len) {
         return Err(Refusal::BadDigest.into());
     }
@@ -75,7 +70,7 @@ pub(super) fn put_part(draft: &mut Draft<'_>, at: At<'_>, number: u16, part: Par
     if let Some(old) = old {
         blobs::release_segments(draft, &old.segments);
     }
-    blobs::name(draft, at.bucket, at.key, &part.segments)?;
+    blobs::name(draft, at.bucket, at.key, &part.segments, is_encrypted)?;
     let modified = draft.time();
     draft.put(row, &Part { modified, ..part });
     Ok(Done::PartPut { modified })

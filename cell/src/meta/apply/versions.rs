@@ -175,7 +175,7 @@ fn forget_null(draft: &mut Draft<'_>, at: At<'_>, version: Version) {
     }
 }
 
-/// Releases the bytes of an object that is deleted for good. The only place that does, so no lock is passed over. Returns what it used.
+/// Releases the bytes of an object that is deleted for good. Every deletion comes here, so no lock is passed over. Returns what it used.
 fn release(draft: &mut Draft<'_>, object: &Object, bypass: bool) -> Decision<Usage> {
     locks::check(&object.marks, draft.time(), bypass)?;
     blobs::release(draft, &object.layout);

@@ -180,6 +180,9 @@ pub enum Refusal {
     ImportSkips { next: u64 },
     #[error("a row of the import does not belong to the account")]
     NotImported,
+    /// To be encrypted or wrapped again, from a new view.
+    #[error("the key of the account, the root key or the bucket's default key has changed meanwhile")]
+    KeysChanged,
 }
 
 /// Why a bucket's mode cannot be changed.
@@ -199,7 +202,8 @@ impl Refusal {
             | Self::EpochClosed { .. }
             | Self::ClaimFenced
             | Self::TooManyRecent { .. }
-            | Self::IdentitiesChanged => false,
+            | Self::IdentitiesChanged
+            | Self::KeysChanged => false,
             Self::NoSuchAccount
             | Self::AccountNotEmpty { .. }
             | Self::KeyOfAnotherAccount

@@ -3,7 +3,7 @@
 //! Four commands got their fields with a number of their own in format 4. Without these fields they are still written under their first numbers, so that nodes
 //! that read only older formats can apply them.
 
-use super::{V1, V4, V5, V6, V7, V8, V9, of_algorithm, of_checksum};
+use super::{V1, V4, V5, V6, V7, V8, V9, V10, of_algorithm, of_checksum};
 use crate::meta::{
     command::{BucketChange, Command, DeleteObject, Envelope, ObjectChange},
     identity::IdentityChange,
@@ -26,8 +26,10 @@ fn fields_of(number: u8) -> &'static [u8] {
     match number {
         // The changes.
         CREATE_BUCKET => &[V4],
-        // Tags, retention, legal hold, ACL.
-        PUT_OBJECT | CREATE_UPLOAD => &[V4, V4, V4, V6],
+        // Tags, retention, legal hold, ACL, encryption.
+        CREATE_UPLOAD => &[V4, V4, V4, V6, V10],
+        // The same, and what the proposer assumes.
+        PUT_OBJECT => &[V4, V4, V4, V6, V10, V10],
         // The reservation.
         PUT_SETTINGS => &[V7],
         _ => &[],
@@ -58,11 +60,13 @@ type Front = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>);
 
 impl Record for Envelope {
     const WHAT: &'static str = "a command";
-    const NEWEST: u8 = V9;
+    const NEWEST: u8 = V10;
 
     fn version(&self) -> u8 {
         match &self.command {
             Command::PutSettings { settings, .. } => settings.version(),
+            Command::PutObject(put) if put.encryption.is_some() || put.assumes_no_default_key => V10,
+            Command::CreateUpload { encryption: Some(_), .. } | Command::Key(_) | Command::EncryptObject(_) => V10,
             Command::PutObject(put) => of_checksum(put.checksum.as_ref()).max(of_marks(&put.marks)),
             Command::PutPart { part, .. } => part.version(),
             Command::CreateUpload { checksum, marks, .. } => {
@@ -77,7 +81,11 @@ impl Record for Envelope {
             Command::DeleteObjects { objects, bypass, .. } if !bypass && objects.iter().all(is_plain) => V1,
             Command::ChangeObject { change: ObjectChange::Acl(_), .. } | Command::NoteKeyUses { .. } => V6,
             Command::JoinFleet { .. } => V7,
-            Command::Feed(_) | Command::Import(_) | Command::Meter(_) | Command::SetAccount(_) => V9,
+            // Its rows are in the formats of the cell that they come from.
+            Command::Import(import) => {
+                import.rows.iter().filter_map(|row| row.value.as_ref()?.first().copied()).fold(V9, u8::max).min(V10)
+            }
+            Command::Feed(_) | Command::Meter(_) | Command::SetAccount(_) => V9,
             Command::DeleteObjects { .. }
             | Command::ChangeObject { .. }
             | Command::Expire { .. }

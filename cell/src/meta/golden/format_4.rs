@@ -98,7 +98,15 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("PutMarkedObject", Command::PutObject(PutObject { marks: marks(), ..put_object() })),
         (
             "CreateMarkedUpload",
-            Command::CreateUpload { bucket, key: key(), upload, headers: headers(), checksum, marks: marks() },
+            Command::CreateUpload {
+                bucket,
+                key: key(),
+                upload,
+                headers: headers(),
+                checksum,
+                marks: marks(),
+                encryption: None,
+            },
         ),
         ("DeleteVersions", Command::DeleteObjects { bucket, objects: vec![deletion], bypass: true }),
         ("ChangeObject.Tags", change(ObjectChange::Tags(tags()))),
@@ -148,8 +156,19 @@ pub(super) fn add(lines: &mut Lines) {
     let (owner, claim, usage) = (account(), ClaimId(5), Usage { bytes: 300, objects: 2 });
     let version = Some(Version { id: ID, is_null: true });
     lines.add("Object.version", &Object { version, marks: marks(), ..object() });
-    lines.add("Upload.marks", &Upload { initiated: Timestamp(1), headers: headers(), checksum: None, marks: marks() });
-    let bucket = Bucket { id: BucketId(1), owner, created: Timestamp(2), claim, location: None, mode: mode() };
+    lines.add(
+        "Upload.marks",
+        &Upload { initiated: Timestamp(1), headers: headers(), checksum: None, marks: marks(), encryption: None },
+    );
+    let bucket = Bucket {
+        id: BucketId(1),
+        owner,
+        created: Timestamp(2),
+        claim,
+        location: None,
+        mode: mode(),
+        encryption: Default::default(),
+    };
     lines.add("Bucket.mode", &bucket);
     let (name, mode) = ("bucket".into(), mode());
     let state = BucketState {
@@ -161,6 +180,7 @@ pub(super) fn add(lines: &mut Lines) {
         last_version: 300,
         last_lifecycle: 4,
         metered: Meter::default(),
+        has_default_key: false,
     };
     lines.add("BucketState.mode", &state);
     lines.add("VersionId", &ID);

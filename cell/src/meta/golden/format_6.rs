@@ -26,7 +26,8 @@ pub(super) fn add(lines: &mut Lines) {
     let access = BucketAccess { ownership: Ownership::Preferred, grants: grants(), ..BucketAccess::default() };
     lines.add("BucketAccess.acls", &access);
     lines.add("Object.acl", &Object { marks: marks.clone(), ..object() });
-    let upload = Upload { initiated: Timestamp(1), headers: headers(), checksum: None, marks: marks.clone() };
+    let upload =
+        Upload { initiated: Timestamp(1), headers: headers(), checksum: None, marks: marks.clone(), encryption: None };
     lines.add("Upload.acl", &upload);
     let bucket = BucketId(1);
     let create = Command::CreateUpload {
@@ -36,6 +37,7 @@ pub(super) fn add(lines: &mut Lines) {
         headers: headers(),
         checksum: None,
         marks: marks.clone(),
+        encryption: None,
     };
     let change = ObjectChange::Acl(grants());
     for (name, command) in [

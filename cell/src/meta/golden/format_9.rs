@@ -29,7 +29,17 @@ pub(super) fn add(lines: &mut Lines) {
     let (owner, name, mode) = (account(), "b".to_owned(), BucketMode::default());
     lines.add(
         "BucketState.metered",
-        &BucketState { owner, name, usage, uploads: 1, mode, last_version: 0, last_lifecycle: 0, metered },
+        &BucketState {
+            owner,
+            name,
+            usage,
+            uploads: 1,
+            mode,
+            last_version: 0,
+            last_lifecycle: 0,
+            metered,
+            has_default_key: false,
+        },
     );
     lines.add("MeteredHour", &MeteredHour { byte_ms: 1 << 70, usage, uploads: 1, versions: 7 });
     lines.add("VersionsCounted.Before", &VersionsCounted::Before(b"k".to_vec()));

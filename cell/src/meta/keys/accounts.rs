@@ -7,7 +7,7 @@
 //! | `03`, account | [`LimitsRecord`] |
 //! | `04`, account | [`Settings`] |
 //!
-//! [`super::identities`] and [`super::metering`] have further rows in this family.
+//! [`super::identities`], [`super::metering`] and [`super::encryption`] have further rows in this family.
 
 use super::{Row, within};
 use crate::meta::{
@@ -26,8 +26,10 @@ pub(super) const TOTALS: u8 = 2;
 const LIMITS: u8 = 3;
 const SETTINGS: u8 = 4;
 
-/// The first bytes of all keys of this family, those of [`super::identities`] included. An account follows each.
-pub const TAGS: std::ops::RangeInclusive<u8> = RECORD..=super::identities::LAST;
+/// The first bytes of the keys in this family that a copy of an account reads. An account follows each.
+pub fn tags() -> impl Iterator<Item = u8> {
+    (RECORD..=super::identities::LAST).chain([super::encryption::ACCOUNT_KEY])
+}
 
 /// The account record.
 pub fn record(account: AccountId) -> Row<Account> {

@@ -15,7 +15,7 @@ use bulkhead_replica::{Family, StoreError};
 /// Family `credentials`.
 pub const FAMILY: Family = Family { index: 1, name: "credentials", large_values: false };
 
-const BY_KEY: u8 = 1;
+pub const BY_KEY: u8 = 1;
 pub(super) const BY_ACCOUNT: u8 = 2;
 
 /// The credential of an access key.

@@ -10,10 +10,12 @@
 //! | `06` | [`OwnFleet`], once the cell has joined its fleet |
 //! | `07`, account | [`ImportedTo`], if the account comes from another cell |
 //! | `08` | [`VersionsCounted`], once counting has begun |
+//! | `09` | [`RootKeys`], once the cell has one |
 
 use super::{Row, take_u64};
 use crate::meta::{
     bookkeeping::{CellState, DeletedBucket, ImportedTo, LifecyclePass, OwnFleet},
+    encryption::RootKeys,
     metering::VersionsCounted,
     record::{BucketId, OpenEpoch, UploadEpoch, Usage},
 };
@@ -31,6 +33,7 @@ const LIFECYCLE: u8 = 5;
 const FLEET: u8 = 6;
 const IMPORTED: u8 = 7;
 const COUNTED: u8 = 8;
+const ROOT_KEYS: u8 = 9;
 
 /// Prefix of the keys of [`epoch`].
 pub const EPOCHS: [u8; 1] = [EPOCH];
@@ -59,6 +62,10 @@ pub fn lifecycle() -> Row<LifecyclePass> {
 
 pub fn versions_counted() -> Row<VersionsCounted> {
     Row::new(FAMILY, vec![COUNTED])
+}
+
+pub fn root_keys() -> Row<RootKeys> {
+    Row::new(FAMILY, vec![ROOT_KEYS])
 }
 
 /// The fleet that the cell belongs to.

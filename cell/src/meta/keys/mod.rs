@@ -6,6 +6,7 @@ pub mod accounts;
 pub mod blobs;
 pub mod buckets;
 pub mod credentials;
+pub mod encryption;
 pub mod feeds;
 pub mod garbage;
 pub mod identities;

@@ -26,6 +26,7 @@ fn object(len: u64) -> Object {
         parts: Vec::new(),
         version: None,
         marks: Marks::default(),
+        encryption: None,
     }
 }
 
@@ -113,7 +114,7 @@ proptest! {
         max_uploads in 1..5usize,
     ) {
         let mut store = MemoryStore::default();
-        let record = Upload { initiated: Timestamp(0), headers: ContentHeaders::default(), checksum: None, marks: Marks::default() };
+        let record = Upload { initiated: Timestamp(0), headers: ContentHeaders::default(), checksum: None, marks: Marks::default(), encryption: None };
         for (key, n) in &listed {
             store.write(vec![put(keys::uploads::row(BUCKET, key, UploadId::mint(Timestamp(9), *n)), &record)]);
         }
@@ -190,6 +191,7 @@ fn buckets_are_paged_by_name_within_their_owner() {
             claim: ClaimId(1),
             location: None,
             mode: BucketMode::default(),
+            encryption: Default::default(),
         };
         store.write(vec![put(keys::buckets::by_name(name), &bucket), put(keys::buckets::by_owner(owner, name), &())]);
     }

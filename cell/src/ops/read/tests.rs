@@ -22,6 +22,7 @@ fn object(parts: &[(u16, u64)]) -> Object {
         parts: parts.iter().map(summary).collect(),
         version: None,
         marks: Marks::default(),
+        encryption: None,
     }
 }
 

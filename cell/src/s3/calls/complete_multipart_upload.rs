@@ -10,6 +10,7 @@ use crate::{
     s3::{
         answer::Answer,
         context::Context,
+        encryption,
         error::Error,
         head::Head,
         headers::{kind_name, written},
@@ -33,6 +34,7 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
         checksum: checksum_header(head)?,
         kind: kind_in(head)?,
         len: head.parsed("x-amz-mp-object-size")?,
+        encryption: encryption::wanted(head)?,
     };
     let completed = complete_multipart_upload::run(cx.cell(), &cx.caller()?, asked).await?;
     let answer = Answer::document(Xml::document("CompleteMultipartUploadResult", |xml| {
@@ -43,6 +45,7 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
         write_checksum(xml, completed.checksum.as_ref(), completed.etag.parts);
         xml.maybe("ChecksumType", completed.checksum.as_ref().map(|checksum| kind_name(checksum.kind)));
     }));
+    let answer = encryption::shown(answer, completed.encryption.as_ref(), head);
     Ok(written(answer, completed.version, completed.expiry.as_ref()))
 }
 

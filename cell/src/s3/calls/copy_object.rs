@@ -21,6 +21,7 @@ use crate::{
         context::Context,
         copies::{self, Half},
         date::{document_date, parse_http},
+        encryption,
         error::{Code, Error},
         head::Head,
         headers::{content_headers, kind_name, written},
@@ -50,11 +51,13 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
         condition: write_condition(head)?,
         tags: if replaces_tags { Some(tags::in_header(head)?) } else { None },
         lock: marks_but_tags(cx)?,
+        encryption: encryption::wanted(head)?,
     };
-    let (cell, caller) = (cx.cell().clone(), cx.caller()?);
+    let (cell, caller, head) = (cx.cell().clone(), cx.caller()?, cx.head.clone());
     let copying = async move {
         let copied = copy_object::run(&cell, &caller, asked).await?;
         let answer = result(&copied.etag, copied.modified, copied.checksum.as_ref());
+        let answer = encryption::shown(answer, copied.encryption.as_ref(), &head);
         Ok(copied_from(written(answer, copied.version, copied.expiry.as_ref()), copied.source))
     };
     late::answer(copying).await
@@ -83,10 +86,11 @@ async fn from_another_cell(cx: &mut Context, len: u64) -> Result<Answer, Error> 
     };
     let tags = if says_replace(head, "x-amz-tagging-directive")? { head } else { &brought };
     let marks = Marks { tags: tags::in_header(tags)?, ..marks_but_tags(cx)? };
-    let condition = write_condition(head)?;
-    let asked = put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, marks, body };
+    let (condition, encryption) = (write_condition(head)?, encryption::wanted(head)?);
+    let asked = put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, marks, encryption, body };
     let put = put_object::run(cx.cell(), &cx.caller()?, asked).await?;
-    let answer = result(&put.etag, put.modified, put.checksum.as_ref());
+    let answer =
+        encryption::shown(result(&put.etag, put.modified, put.checksum.as_ref()), put.encryption.as_ref(), head);
     Ok(copied_from(written(answer, put.version, put.expiry.as_ref()), version_brought(&brought)?))
 }
 
@@ -120,7 +124,7 @@ pub fn source(head: &Head) -> Result<Source, Error> {
         if_unmodified_since: date("x-amz-copy-source-if-unmodified-since")?,
         if_range: None,
     };
-    Ok(Source { bucket, key, version, conditions })
+    Ok(Source { bucket, key, version, conditions, customer_key: encryption::SOURCE_CUSTOMER.read(head)? })
 }
 
 /// Parses `bucket/key?versionId=id`, percent-encoded, with or without a leading slash. A `+` is a space, as in forms: clients encode a plus.

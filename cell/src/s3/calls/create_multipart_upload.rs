@@ -10,6 +10,7 @@ use crate::{
         answer::Answer,
         context::Context,
         date::http_date,
+        encryption,
         error::Error,
         headers::{content_headers, kind_name},
         xml::Xml,
@@ -20,14 +21,16 @@ use http::HeaderName;
 pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let (bucket, key) = (cx.bucket(), cx.key());
     let (algorithm, kind) = (algorithm_in(&cx.head, "x-amz-checksum-algorithm")?, kind_in(&cx.head)?);
-    let headers = content_headers(&cx.head)?;
-    let asked = create_multipart_upload::Request { bucket, key, headers, algorithm, kind, marks: marks(cx)? };
+    let (headers, encryption) = (content_headers(&cx.head)?, encryption::wanted(&cx.head)?);
+    let asked =
+        create_multipart_upload::Request { bucket, key, headers, algorithm, kind, marks: marks(cx)?, encryption };
     let created = create_multipart_upload::run(cx.cell(), &cx.caller()?, asked).await?;
     let answer = Answer::document(Xml::document("InitiateMultipartUploadResult", |xml| {
         xml.text("Bucket", &cx.bucket());
         xml.text("Key", &cx.key());
         xml.text("UploadId", &upload_id::show(created.upload));
     }));
+    let answer = encryption::shown(answer, created.encryption.as_ref(), &cx.head);
     let answer = match created.expiry {
         None => answer,
         Some(expiry) => answer

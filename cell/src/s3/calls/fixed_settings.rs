@@ -22,11 +22,6 @@ pub async fn storage_class(cx: &mut Context) -> Result<Answer, Error> {
     })))
 }
 
-/// GetBucketEncryption: no bucket has server-side encryption.
-pub async fn encryption(cx: &mut Context) -> Result<Answer, Error> {
-    never_set(cx, Code::ServerSideEncryptionConfigurationNotFoundError).await
-}
-
 /// GetBucketNotificationConfiguration: no bucket sends notifications.
 pub async fn notifications(cx: &mut Context) -> Result<Answer, Error> {
     bucket_exists(cx).await?;

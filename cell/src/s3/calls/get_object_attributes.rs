@@ -9,6 +9,7 @@ use crate::{
         answer::Answer,
         context::Context,
         date::http_date,
+        encryption,
         error::{Code, Error},
         headers::{VERSION_ID, kind_name},
         xml::Xml,
@@ -35,6 +36,7 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
         version: version(cx.head.query.get("versionId"))?,
         after_part: cx.head.parsed("x-amz-part-number-marker")?.unwrap_or(0),
         max_parts: cx.head.parsed("x-amz-max-parts")?.unwrap_or(LIST_KEYS_MAX),
+        customer_key: encryption::CUSTOMER.read(&cx.head)?,
     };
     let (after, max) = (asked.after_part, asked.max_parts.min(LIST_KEYS_MAX));
     let found = get_object_attributes::run(cx.cell(), &cx.caller()?, asked).await?;

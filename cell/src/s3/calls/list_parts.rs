@@ -7,6 +7,7 @@ use crate::{
         answer::Answer,
         context::Context,
         date::document_date,
+        encryption,
         error::{Code, Error},
         xml::Xml,
     },
@@ -18,7 +19,15 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let after: u16 = query.get("part-number-marker").unwrap_or("0").parse().map_err(|_| {
         Error::new(Code::InvalidArgument, "Argument part-number-marker must be an integer between 0 and 65535")
     })?;
-    let asked = list_parts::Request { bucket: cx.bucket(), key: cx.key(), upload: upload_id::parse(id)?, after, max };
+    let customer_key = encryption::CUSTOMER.read(&cx.head)?;
+    let asked = list_parts::Request {
+        bucket: cx.bucket(),
+        key: cx.key(),
+        upload: upload_id::parse(id)?,
+        after,
+        max,
+        customer_key,
+    };
     let listed = list_parts::run(cx.cell(), &cx.caller()?, asked).await?;
     Ok(Answer::document(Xml::document("ListPartsResult", |xml| {
         xml.text("Bucket", &cx.bucket());

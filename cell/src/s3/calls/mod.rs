@@ -4,6 +4,7 @@
 
 mod abort_multipart_upload;
 mod acl;
+mod bucket_encryption;
 mod complete_multipart_upload;
 mod copy_object;
 mod cors;

@@ -30,6 +30,7 @@ pub async fn object(cx: &Context, key: String, by: Asked) -> Result<Answer, Erro
             range: None,
             part_number: None,
             conditions: ReadConditions::default(),
+            customer_key: None,
         },
     };
     let (cell, caller) = (cx.cell(), cx.caller()?);

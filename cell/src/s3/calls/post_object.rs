@@ -10,6 +10,7 @@ use crate::{
         answer::Answer,
         body::object_bytes,
         context::Context,
+        encryption,
         error::{Code, Error},
         head::Head,
         headers::{content_headers, written},
@@ -33,10 +34,11 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let mut body = object_bytes(cx.body.take(), cx.meter()?, stated, None)?;
     body.stream = within(body.stream, conditions.bytes);
     let (headers, marks, condition) = (content_headers(&cx.head)?, marks(cx)?, Default::default());
-    let asked = put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, marks, body };
+    let encryption = encryption::wanted(&cx.head)?;
+    let asked = put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, marks, encryption, body };
     let put = put_object::run(cx.cell(), &cx.caller()?, asked).await?;
     let etag = format!("\"{}\"", etag::show(&put.etag));
-    let answer = stored(cx, &etag).with(header::ETAG, etag);
+    let answer = encryption::shown(stored(cx, &etag).with(header::ETAG, etag), put.encryption.as_ref(), &cx.head);
     Ok(written(answer, put.version, put.expiry.as_ref()))
 }
 

@@ -7,6 +7,7 @@ use crate::{
     s3::{
         answer::Answer,
         context::Context,
+        encryption,
         error::Error,
         headers::{content_headers, put_checksum, written},
         stated::Stated,
@@ -17,11 +18,12 @@ use http::{HeaderName, StatusCode, header};
 pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let body = cx.object_bytes(Stated::read(&cx.head)?.with_default_checksum())?;
     let (headers, condition) = (content_headers(&cx.head)?, write_condition(&cx.head)?);
-    let marks = marks(cx)?;
-    let asked = put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, marks, body };
+    let (marks, encryption) = (marks(cx)?, encryption::wanted(&cx.head)?);
+    let asked = put_object::Request { bucket: cx.bucket(), key: cx.key(), headers, condition, marks, encryption, body };
     let put = put_object::run(cx.cell(), &cx.caller()?, asked).await?;
     let answer = stored(&etag::show(&put.etag), put.checksum.as_ref())?;
     let answer = answer.with(HeaderName::from_static("x-amz-checksum-type"), "FULL_OBJECT");
+    let answer = encryption::shown(answer, put.encryption.as_ref(), &cx.head);
     Ok(written(answer, put.version, put.expiry.as_ref()))
 }
 

@@ -14,6 +14,7 @@ use crate::{
         answer::{Answer, Content},
         context::Context,
         date::parse_http,
+        encryption,
         error::{Code, Error},
         head::Head,
         headers::{Wanted, object_headers},
@@ -45,7 +46,16 @@ pub fn asked(cx: &Context) -> Result<get_object::Request, Error> {
             None => etags(head, "if-range", false)?.map(IfRange::Etag),
         },
     };
-    Ok(get_object::Request { bucket: cx.bucket(), key: cx.key(), version, range, part_number, conditions })
+    let customer_key = encryption::CUSTOMER.read(head)?;
+    Ok(get_object::Request {
+        bucket: cx.bucket(),
+        key: cx.key(),
+        version,
+        range,
+        part_number,
+        conditions,
+        customer_key,
+    })
 }
 
 /// Parses a single byte range. `None` if there are several or it is malformed: the whole object is sent then, as HTTP allows.
@@ -102,6 +112,7 @@ pub async fn object_for(cx: &Context, call: Call) -> Result<head_object::Respons
         range: None,
         part_number: None,
         conditions: ReadConditions::default(),
+        customer_key: None,
     };
     match head_object::look(cx.cell(), &cx.caller()?, call, asked).await {
         Ok(found) => Ok(found),
@@ -166,6 +177,7 @@ mod tests {
             version: None,
             marks: Marks::default(),
             expiry: None,
+            encryption: None,
         };
         let request = head("GET", "/b/k", &[("x-amz-checksum-mode", mode)]);
         Found { object, range, len, content: nothing() }.answer(&request).expect("valid")

@@ -4,15 +4,16 @@ use super::{put_object::stored, shared::part_number};
 use crate::{
     meta::record::UploadId,
     ops::{etag, upload_id, upload_part},
-    s3::{answer::Answer, context::Context, error::Error, stated::Stated},
+    s3::{answer::Answer, context::Context, encryption, error::Error, stated::Stated},
 };
 
 pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
     let (upload, number) = part(cx)?;
     let body = cx.object_bytes(Stated::read(&cx.head)?)?;
-    let asked = upload_part::Request { bucket: cx.bucket(), key: cx.key(), upload, number, body };
+    let encryption = encryption::wanted(&cx.head)?;
+    let asked = upload_part::Request { bucket: cx.bucket(), key: cx.key(), upload, number, encryption, body };
     let put = upload_part::run(cx.cell(), &cx.caller()?, asked).await?;
-    stored(&etag::show(&put.etag), put.checksum.as_ref())
+    Ok(encryption::shown(stored(&etag::show(&put.etag), put.checksum.as_ref())?, put.encryption.as_ref(), &cx.head))
 }
 
 /// Parses the upload id and part number in the query.

@@ -12,7 +12,9 @@ use crate::{
         context::Context,
         copies::{self, Half},
         date::document_date,
+        encryption,
         error::{Code, Error},
+        head::Head,
         late,
         xml::Xml,
     },
@@ -30,21 +32,23 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
         key: cx.key(),
         upload,
         number,
+        encryption: encryption::wanted(&cx.head)?,
     };
-    let (cell, caller) = (cx.cell().clone(), cx.caller()?);
+    let (cell, caller, head) = (cx.cell().clone(), cx.caller()?, cx.head.clone());
     let copying = async move {
         let (copied, version) = upload_part_copy::run(&cell, &caller, asked).await?;
-        Ok(copied_from(result(&copied), version))
+        Ok(copied_from(result(&copied, &head), version))
     };
     late::answer(copying).await
 }
 
-fn result(copied: &upload_part::Response) -> Answer {
-    Answer::document(Xml::document("CopyPartResult", |xml| {
+fn result(copied: &upload_part::Response, request: &Head) -> Answer {
+    let answer = Answer::document(Xml::document("CopyPartResult", |xml| {
         write_etag(xml, &copied.etag);
         xml.text("LastModified", &document_date(copied.modified));
         write_checksum(xml, copied.checksum.as_ref(), None);
-    }))
+    }));
+    encryption::shown(answer, copied.encryption.as_ref(), request)
 }
 
 /// Stores the part that the router has brought from another cell.
@@ -58,9 +62,10 @@ async fn from_another_cell(cx: &mut Context, len: u64) -> Result<Answer, Error> 
     let mut body = copies::body(cx, len)?;
     // The upload says which checksum its parts have.
     body.stated.checksum = None;
-    let asked = upload_part::Request { bucket: cx.bucket(), key: cx.key(), upload, number, body };
+    let encryption = encryption::wanted(&cx.head)?;
+    let asked = upload_part::Request { bucket: cx.bucket(), key: cx.key(), upload, number, encryption, body };
     let stored = upload_part::run(cx.cell(), &cx.caller()?, asked).await?;
-    Ok(copied_from(result(&stored), version_brought(&copies::brought(&cx.head))?))
+    Ok(copied_from(result(&stored, &cx.head), version_brought(&copies::brought(&cx.head))?))
 }
 
 /// `bytes=first-last`, both required.

@@ -38,7 +38,7 @@ impl Form {
 }
 
 /// Fields that are headers of the object. A name that ends in `-` is a prefix. Nothing else may become a header: others say who the client is.
-const HEADERS: [&str; 14] = [
+const HEADERS: [&str; 15] = [
     "cache-control",
     "content-disposition",
     "content-encoding",
@@ -51,6 +51,7 @@ const HEADERS: [&str; 14] = [
     "x-amz-object-lock-",
     "x-amz-security-token",
     "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-",
     "x-amz-storage-class",
     "x-amz-website-redirect-location",
 ];

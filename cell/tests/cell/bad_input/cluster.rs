@@ -159,6 +159,7 @@ pub fn config(data: &Path, node: u64, az: &str, names: SocketAddr) -> Config {
         admin_token_file: unread(),
         peer_token_file: unread(),
         cell_key_file: unread(),
+        root_keys_file: None,
         control_plane: vec![names],
         control_plane_token_file: unread(),
         region: "eu-test-1".to_owned(),

@@ -201,5 +201,7 @@ pub async fn put(cluster: &Cluster, bucket: BucketId, key: &str, tag: u8, len: u
         layout: Layout::Inline(lease.blob()),
         body: Some(body.into()),
         marks: Marks::default(),
+        encryption: None,
+        assumes_no_default_key: false,
     })
 }

@@ -8,9 +8,10 @@ use axum::{
 };
 use bulkhead_cell::{
     chunks::{
-        ChunkStore, LocalConfig, Topology,
+        ChunkStore, Topology,
         disk::{Disk, RealDisk},
     },
+    encryption::Keyring,
     meta::{
         apply::Index,
         command::{Command, Condition, DeleteObject, EtagMatch},
@@ -44,6 +45,7 @@ use tokio::net::TcpListener;
 
 const BLUEPRINT: &str = include_str!("../../../../blueprints/dev.toml");
 const TOKEN: &str = "a-token-that-only-these-tests-know";
+pub const CELL_KEY: [u8; 32] = [7; 32];
 /// Small, since extents are preallocated and a test fills few of them.
 pub const EXTENT_BYTES: u64 = 32 << 20;
 /// Only a broken test takes that long.
@@ -204,7 +206,7 @@ impl TestNode {
         };
         let machine = Arc::new(Index::new(blueprint.capacity.clone()));
         let replica = Replica::open(config, machine, env.clone()).await.expect("a fresh replica");
-        let config = LocalConfig { node, extent_bytes: sizes.extent_bytes, chunk_bytes: sizes.chunk_bytes };
+        let config = bulkhead_cell::node::chunk_store(node, sizes);
         let remote = peer::PeerClient::new(Client::new(Some(&token), None), env.clock.clone());
         let chunks = ChunkStore::open(config, disk, Arc::new(remote), env.clone()).await.expect("fresh");
         replica.report(Arc::new(chunks.clone()));
@@ -213,7 +215,9 @@ impl TestNode {
         let names = names::Names::new(endpoints, env.clock.clone());
         let chunk_routes = peer::routes(chunks.clone(), env.clock.clone(), Arc::new([token]));
         serve(&env, listener, replica.peer_api().merge(chunk_routes));
-        let cell = NodeContext::new(index, chunks, names, env.clone(), sizes);
+        let keyring = Keyring::of_cell_key(CELL_KEY);
+        replica.report(Arc::new(keyring.clone()));
+        let cell = NodeContext::new(index, chunks, names, keyring, env.clone(), sizes);
         Self { cell, env, member: Member { node, az, peer }, replica }
     }
 
@@ -325,6 +329,7 @@ pub fn put_request(key: &str, body: Bytes) -> put_object::Request {
         headers: ContentHeaders::default(),
         condition: Condition::default(),
         marks: Default::default(),
+        encryption: Default::default(),
         body: Body::from_bytes(body),
     }
 }
@@ -338,6 +343,7 @@ pub fn get_request(key: &str) -> get_object::Request {
         range: None,
         part_number: None,
         conditions: Default::default(),
+        customer_key: None,
     }
 }
 

@@ -29,13 +29,21 @@ async fn create(cell: &TestCell, algorithm: Option<ChecksumAlgorithm>) -> Upload
         algorithm,
         kind: None,
         marks: Default::default(),
+        encryption: Default::default(),
     };
     create_multipart_upload::run(cell.node(0), &cell.caller(1), request).await.expect("created").upload
 }
 
 async fn upload(cell: &TestCell, upload: UploadId, number: u16, body: Bytes) -> Result<Etag, OpError> {
     let body = Body::from_bytes(body);
-    let request = upload_part::Request { bucket: "bucket".into(), key: "big".into(), upload, number, body };
+    let request = upload_part::Request {
+        bucket: "bucket".into(),
+        key: "big".into(),
+        upload,
+        number,
+        body,
+        encryption: Default::default(),
+    };
     upload_part::run(cell.node(number.into()), &cell.caller(1), request).await.map(|part| part.etag)
 }
 
@@ -54,6 +62,7 @@ async fn complete(
         checksum: None,
         kind: None,
         len: None,
+        encryption: Default::default(),
     };
     complete_multipart_upload::run(cell.node(1), &cell.caller(1), request).await
 }
@@ -71,16 +80,30 @@ async fn parts_and_copied_parts_become_one_object() {
     let last = upload(&cell, id, 7, bytes(10)).await.expect("put again");
     let range = (MIB as u64 + 5, 7 * MIB as u64);
     let request = upload_part_copy::Request {
-        source: Source { bucket: "bucket".into(), key: "source".into(), version: None, conditions: Default::default() },
+        source: Source {
+            bucket: "bucket".into(),
+            key: "source".into(),
+            version: None,
+            conditions: Default::default(),
+            customer_key: None,
+        },
         range: Some(range),
         bucket: "bucket".into(),
         key: "big".into(),
         upload: id,
         number: 4,
+        encryption: Default::default(),
     };
     let copied = upload_part_copy::run(cell.node(2), &cell.caller(1), request).await.expect("copied").0.etag;
 
-    let request = list_parts::Request { bucket: "bucket".into(), key: "big".into(), upload: id, after: 1, max: 1 };
+    let request = list_parts::Request {
+        bucket: "bucket".into(),
+        key: "big".into(),
+        upload: id,
+        after: 1,
+        max: 1,
+        customer_key: None,
+    };
     let page = list_parts::run(cell.node(0), &cell.caller(1), request).await.expect("listed");
     assert_eq!((page.parts[0].number, page.parts[0].etag, page.next), (4, copied, Some(4)));
 

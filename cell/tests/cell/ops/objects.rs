@@ -27,7 +27,13 @@ const MIB: usize = 1 << 20;
 
 fn copy_request(from: &str, to: &str, directive: MetadataDirective) -> copy_object::Request {
     copy_object::Request {
-        source: Source { bucket: "bucket".into(), key: from.into(), version: None, conditions: Default::default() },
+        source: Source {
+            bucket: "bucket".into(),
+            key: from.into(),
+            version: None,
+            conditions: Default::default(),
+            customer_key: None,
+        },
         bucket: "bucket".into(),
         key: to.into(),
         directive,
@@ -37,6 +43,7 @@ fn copy_request(from: &str, to: &str, directive: MetadataDirective) -> copy_obje
         condition: Condition::default(),
         tags: None,
         lock: Default::default(),
+        encryption: Default::default(),
     }
 }
 

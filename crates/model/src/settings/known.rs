@@ -147,8 +147,17 @@ pub static ACCESS_LOG_SECONDS: Setting = Setting {
     about: "How long a node collects access logs before it delivers them to tenants' buckets.",
 };
 
+pub static ENCRYPT_OLD_OBJECTS: Setting = Setting {
+    name: "cell.encrypt-old-objects",
+    kind: Kind::Switch { default: false },
+    critical: false,
+    reader: Reader::Cells,
+    per_account: false,
+    about: "Whether objects from before encryption are written again, encrypted. Their ETags, dates, versions and locks stay.",
+};
+
 /// All settings.
-pub static KNOWN: [&Setting; 11] = [
+pub static KNOWN: [&Setting; 12] = [
     &SECOND_TRIES,
     &THROTTLE,
     &RETRY_PERCENT,
@@ -160,6 +169,7 @@ pub static KNOWN: [&Setting; 11] = [
     &AUDIT_OBJECT_KEYS,
     &AUDIT_BYTES,
     &ACCESS_LOG_SECONDS,
+    &ENCRYPT_OLD_OBJECTS,
 ];
 
 pub fn known(name: &str) -> Option<&'static Setting> {

@@ -100,7 +100,7 @@ impl Authority {
     }
 }
 
-fn roots(pem: &[u8], file: &Path) -> Result<RootCertStore, TlsError> {
+pub(super) fn roots(pem: &[u8], file: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in parse_chain(pem, file, CA)? {
         roots.add(certificate).map_err(|why| unusable(file, CA, why))?;

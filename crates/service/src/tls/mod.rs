@@ -31,7 +31,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
     net::{IpAddr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -220,6 +220,18 @@ pub fn with_system_roots() -> Result<ClientConfig, TlsError> {
         let why = found.errors.first().map(ToString::to_string);
         return Err(TlsError::NoRoots(why.unwrap_or_else(|| "install the package ca-certificates".into())));
     }
+    trusting(roots)
+}
+
+/// The same for a server whose certificate is of a CA in this file.
+///
+/// # Errors
+/// When the file has no certificate.
+pub fn with_roots_in(file: &Path) -> Result<ClientConfig, TlsError> {
+    trusting(identity::roots(&identity::read(file, "CA")?, file)?)
+}
+
+fn trusting(roots: RootCertStore) -> Result<ClientConfig, TlsError> {
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }

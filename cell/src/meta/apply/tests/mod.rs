@@ -157,6 +157,8 @@ fn put(bucket: BucketId, key: &str, tag: u8, len: u64, layout: Layout, body: Opt
         layout,
         body,
         marks: Marks::default(),
+        encryption: None,
+        assumes_no_default_key: false,
     }
 }
 
@@ -186,7 +188,15 @@ pub fn delete(bucket: BucketId, keys: &[&str]) -> Command {
 
 pub fn create_upload(bucket: BucketId, key: &str, id: UploadId) -> Command {
     let headers = ContentHeaders { content_type: Some("text/plain".into()), ..ContentHeaders::default() };
-    Command::CreateUpload { bucket, key: key.into(), upload: id, headers, checksum: None, marks: Marks::default() }
+    Command::CreateUpload {
+        bucket,
+        key: key.into(),
+        upload: id,
+        headers,
+        checksum: None,
+        marks: Marks::default(),
+        encryption: None,
+    }
 }
 
 pub fn abort(bucket: BucketId, key: &str, id: UploadId) -> Command {
