@@ -23,6 +23,7 @@ use super::{
 use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, NodeId, RequestId, Timestamp};
 use std::fmt::Debug;
 
+mod format_10;
 mod format_4;
 mod format_5;
 mod format_6;
@@ -30,7 +31,7 @@ mod format_7;
 mod format_8;
 mod format_9;
 
-const PINNED: [&str; 9] = [
+const PINNED: [&str; 10] = [
     include_str!("golden/v1.txt"),
     include_str!("golden/v2.txt"),
     include_str!("golden/v3.txt"),
@@ -40,6 +41,7 @@ const PINNED: [&str; 9] = [
     include_str!("golden/v7.txt"),
     include_str!("golden/v8.txt"),
     include_str!("golden/v9.txt"),
+    include_str!("golden/v10.txt"),
 ];
 
 fn account() -> AccountId {
@@ -317,8 +319,7 @@ fn cell_state(usage: Usage) -> CellState {
     }
 }
 
-fn lines() -> Vec<String> {
-    let mut lines = Lines::default();
+fn add_records(lines: &mut Lines) {
     let usage = Usage { bytes: 300, objects: 2 };
     let (owner, claim, location) = (account(), ClaimId(5), Some("eu".to_owned()));
     lines.add("Account", &record());
@@ -376,6 +377,11 @@ fn lines() -> Vec<String> {
     lines.add("Dropped", &DeletedBucket { parts_to: Some(vec![1]), uploads_to: None });
     lines.add("Ballast", &usage);
     lines.add("index entry", &());
+}
+
+fn lines() -> Vec<String> {
+    let mut lines = Lines::default();
+    add_records(&mut lines);
     for (name, command) in commands() {
         let (request, routed) = (Some(RequestId(0xFF)), Some((account(), Epoch(4))));
         lines.add(&format!("Command.{name}"), &Envelope { time: Timestamp(1), request, routed, command });
@@ -386,7 +392,9 @@ fn lines() -> Vec<String> {
     let outcome = Err(Refusal::AccountFull { what: CapacityDimension::Objects, used: 1, max: 2 });
     lines.add("Replay.AccountFull", &RecordedOutcome { applied: 3, outcome });
     add_format_3(&mut lines);
-    for add in [format_4::add, format_5::add, format_6::add, format_7::add, format_8::add, format_9::add] {
+    for add in
+        [format_4::add, format_5::add, format_6::add, format_7::add, format_8::add, format_9::add, format_10::add]
+    {
         add(&mut lines);
     }
     lines.0.push(format!("inline body {}", hex::encode(encode_body(&[1, 2, 3]))));

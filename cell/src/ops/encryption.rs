@@ -155,15 +155,15 @@ pub(super) async fn choose(
     // As in S3, access logs have SSE-S3 whatever their bucket says.
     let is_log = matches!(caller.requester.identity, bulkhead_policy::Caller::LogDelivery(_));
     let is_account = match wanted.method {
-        Some(Method::Account) => cell.encrypts(),
+        Some(Method::Account) => true,
         None => is_log || !(target.bucket.encryption.has_default_key() || is_costly),
         Some(Method::Named { .. } | Method::Customer(_)) => false,
     };
-    if is_account {
-        let key = if cell.encrypts() { Some(cell.account_key(caller, target.bucket.owner).await?) } else { None };
-        let is_unconfirmed = key.is_some() && wanted.method.is_none() && !is_log;
-        return Ok(Chosen { key: key.map(DataKey::of_account), is_unconfirmed });
+    if is_account && cell.encrypts() {
+        let key = DataKey::of_account(cell.account_key(caller, target.bucket.owner).await?);
+        return Ok(Chosen { key: Some(key), is_unconfirmed: wanted.method.is_none() && !is_log });
     }
+    // A node that lags behind learns here that the cell encrypts.
     let view = cell.view(caller).await?;
     if !cell.encrypts() {
         return match wanted.method {

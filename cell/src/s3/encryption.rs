@@ -134,7 +134,9 @@ pub fn key_name(text: &str) -> Result<String, Error> {
     Ok(text.to_owned())
 }
 
-fn read_context(text: &str) -> Result<EncryptionContext, Error> {
+/// # Errors
+/// When it is not a JSON object of texts in base64, or is too long.
+pub fn read_context(text: &str) -> Result<EncryptionContext, Error> {
     let json = BASE64.decode(text).ok().filter(|json| json.len() <= CONTEXT_BYTES_MAX);
     let context: EncryptionContext = json.and_then(|json| serde_json::from_slice(&json).ok()).ok_or_else(|| {
         invalid(format!(

@@ -73,6 +73,8 @@ pub enum ProvisionError {
         home.display()
     )]
     OtherCell { home: PathBuf },
+    #[error("{} is lost, and a new key would not open the cell's data: put your copy of the file there", file.display())]
+    KeyLost { file: PathBuf },
 }
 
 /// The provisioner that the configuration chose.

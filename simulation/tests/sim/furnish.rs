@@ -96,6 +96,8 @@ impl World {
                 return Err("an account, its key or a bucket is refused".into());
             }
         }
+        // Changes nothing, but succeeds only once the cell encrypts.
+        self.change_bucket(&BucketChange::Encryption { default: None, allows_customer_keys: None })?;
         self.bucket.changes().iter().try_for_each(|change| self.change_bucket(change))
     }
 

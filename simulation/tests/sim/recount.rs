@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// More than a run makes of anything, so that one page shows all.
 const MANY: usize = 100_000;
 
-/// Compares the bucket's and the cell's usage with a recount, and the objects with the newest versions. Returns what differs.
+/// Compares the bucket's and the cell's usage with a recount, and the objects with the newest versions. All must be encrypted. Returns what differs.
 pub async fn recount(parts: Parts, deadline: Instant) -> Result<Vec<String>, OpError> {
     let view = parts.cell.index.read(deadline).await?;
     let bucket = view.bucket(BUCKET)?.ok_or_else(|| OpError::Internal("the bucket is gone".into()))?.id;
@@ -46,6 +46,11 @@ pub async fn recount(parts: Parts, deadline: Instant) -> Result<Vec<String>, OpE
     let newest = newest.filter_map(|listed| Some((&listed.key, listed.head.as_ref()?)));
     if !newest.eq(objects.iter().map(|object| (&object.key, &object.head))) {
         wrong.push("the objects are not the newest versions of their keys".into());
+    }
+    for listed in &objects {
+        if view.object(bucket, &listed.key)?.is_some_and(|object| object.encryption.is_none()) {
+            wrong.push(format!("{} is not encrypted", listed.key));
+        }
     }
     Ok(wrong)
 }

@@ -73,6 +73,10 @@ pub(super) fn add(lines: &mut Lines) {
     ] {
         lines.add(&format!("Command.{name}"), &Envelope { time: Timestamp(1), request: None, routed: None, command });
     }
+    add_outcomes(lines);
+}
+
+fn add_outcomes(lines: &mut Lines) {
     for (name, outcome) in [
         ("Following", Ok(Done::Following { next: 300 })),
         ("Summed", Ok(Done::Summed { is_complete: true })),

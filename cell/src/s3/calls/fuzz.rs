@@ -1,19 +1,23 @@
 //! Fuzz targets: documents of requests, and values of headers and parameters.
 
 use super::{
-    acl, complete_multipart_upload, cors, create_bucket, delete_objects, lifecycle, locks, logging, public_access,
+    acl, bucket_encryption, complete_multipart_upload, cors, create_bucket, delete_objects, lifecycle, locks, logging,
+    public_access,
     read::range,
     shared::{token, untoken},
     source_name, tags, versioning, website,
 };
 use crate::{
     meta::{
+        command::BucketChange,
+        encryption::BucketEncryption,
         lifecycle::{Day, Lifecycle, Subject, TransitionMinimum},
         version::Tags,
     },
     ops::{etag, range::resolve, upload_id, version_id},
     s3::{
         date::{basic_date, document_date, http_date, parse_basic, parse_document, parse_http},
+        encryption::read_context,
         error::Error,
         xml::{Element, Xml},
     },
@@ -27,6 +31,7 @@ const NOW: Timestamp = Timestamp(1_750_000_000_000);
 pub fn documents(input: &[u8]) {
     comes_back(input, website::read, website::write);
     comes_back(input, logging::read, |logging| logging::write(logging.as_ref()));
+    comes_back(input, encryption_of_new_bucket, bucket_encryption::write);
     comes_back(input, cors::read, |rules| cors::write(rules));
     comes_back(input, public_access::read, |block| public_access::write(*block));
     comes_back(input, locks::configuration, |default| locks::write_configuration(*default));
@@ -69,11 +74,21 @@ fn comes_back<T: Debug + PartialEq>(
     Some(stated)
 }
 
+fn encryption_of_new_bucket(document: &[u8]) -> Result<BucketEncryption, Error> {
+    let BucketChange::Encryption { default, allows_customer_keys } = bucket_encryption::read(document)? else {
+        panic!("another change")
+    };
+    Ok(BucketEncryption {
+        default: default.unwrap_or_default(),
+        allows_customer_keys: allows_customer_keys == Some(true),
+    })
+}
+
 fn write_tags(tags: &Tags) -> String {
     Xml::document("Tagging", |xml| xml.group("TagSet", |xml| tags::write(xml, tags)))
 }
 
-/// Takes one text, and tries it as a date, a range, an id, a token and the source of a copy.
+/// Takes one text, and tries it as a date, a range, an id, a token, an encryption context and the source of a copy.
 pub fn header_values(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     if let Some(time) = parse_basic(text) {
@@ -106,5 +121,5 @@ pub fn header_values(input: &[u8]) {
     if let Ok(after) = untoken(text) {
         assert_eq!(untoken(&token(&after)).ok(), Some(after));
     }
-    let _ = source_name(text);
+    let _ = (source_name(text), read_context(text));
 }

@@ -157,7 +157,6 @@ async fn checksums_of_uploads(client: &Client) {
 }
 
 async fn buckets(client: &Client) {
-    expect(&client.send(get("?encryption")).await, 404, "ServerSideEncryptionConfigurationNotFoundError");
     let class = client.send(get("?default-storage-class")).await;
     assert_eq!((class.status, class.element("DefaultStorageClass").as_deref()), (200, Some("STANDARD")));
     expect(&client.send(Ask::new("GET", "/intolerant?default-storage-class")).await, 404, "NoSuchBucket");

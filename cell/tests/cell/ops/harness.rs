@@ -15,6 +15,7 @@ use bulkhead_cell::{
     meta::{
         apply::Index,
         command::{Command, Condition, DeleteObject, EtagMatch},
+        format::NEWEST,
         index::{IndexHandle, Origin},
         record::{Account, ContentHeaders},
     },
@@ -30,7 +31,7 @@ use bulkhead_model::{
         error::ApiError,
     },
 };
-use bulkhead_replica::{Replica, ReplicaConfig};
+use bulkhead_replica::{Applied, Family, Machine, Reader, Replica, ReplicaConfig, StoreError};
 use bulkhead_service::{
     Env,
     auth::Token,
@@ -64,7 +65,7 @@ pub async fn until(what: &str, node: &TestNode, condition: impl Fn() -> bool) {
 pub struct TestCell {
     pub nodes: Vec<TestNode>,
     env: Env,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 /// One node, with its own environment, so that it can be stopped alone.
@@ -73,6 +74,30 @@ pub struct TestNode {
     pub env: Env,
     member: Member,
     replica: Replica,
+}
+
+/// An index that says it reads no format above `format`.
+struct Reading {
+    index: Index,
+    format: u8,
+}
+
+impl Machine for Reading {
+    fn families(&self) -> &'static [Family] {
+        self.index.families()
+    }
+
+    fn newest_format(&self) -> u8 {
+        self.format
+    }
+
+    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+        self.index.apply(view, command)
+    }
+}
+
+fn real_disk(_node: u64, directory: &std::path::Path) -> Arc<dyn Disk> {
+    Arc::new(RealDisk::open(directory).expect("a fresh directory"))
 }
 
 /// The first or the second account.
@@ -88,15 +113,20 @@ impl TestCell {
 
     /// The same with `nodes` nodes, spread over the AZs in turn.
     pub async fn start_of(nodes: u64) -> Self {
-        Self::begin(nodes, |_, dir| Arc::new(RealDisk::open(dir).expect("a fresh directory"))).await
+        Self::begin(nodes, NEWEST, real_disk).await
+    }
+
+    /// A cell of three nodes, whose last reads no format above `format`, as an older build.
+    pub async fn start_with_older_node(format: u8) -> Self {
+        Self::begin(3, format, real_disk).await
     }
 
     /// A cell of three nodes. `disk` returns the disk for the chunks of each node.
     pub async fn start_on(disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
-        Self::begin(3, disk).await
+        Self::begin(3, NEWEST, disk).await
     }
 
-    async fn begin(count: u64, disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
+    async fn begin(count: u64, format: u8, disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
         let mut blueprint = Blueprint::parse(BLUEPRINT).expect("the dev blueprint is valid");
         blueprint.sizes.extent_bytes = EXTENT_BYTES;
         let env = Env::system();
@@ -105,19 +135,25 @@ impl TestCell {
         let mut nodes = Vec::new();
         for n in 1..=count {
             let disk = disk(n, &dir.path().join(n.to_string()).join("chunks"));
-            nodes.push(TestNode::start(n, &dir, disk, &blueprint, names).await);
+            let format = if n == count { format } else { NEWEST };
+            nodes.push(TestNode::start(n, format, &dir, disk, &blueprint, names).await);
         }
         let members: Vec<_> = nodes.iter().map(|node| node.member.clone()).collect();
         nodes[0].replica.form(&members).await.expect("fresh nodes form a group");
         for node in &nodes {
             node.cell.chunks.set_topology(Topology::new(members.clone()));
         }
-        let cell = Self { nodes, env, _dir: dir };
-        cell.wait_ready().await;
+        let cell = Self { nodes, env, dir };
+        cell.wait_ready(format).await;
         for n in 1..=2 {
             cell.create_account(account(n)).await;
         }
         cell
+    }
+
+    /// The directory of all nodes' files.
+    pub fn directory(&self) -> &std::path::Path {
+        self.dir.path()
     }
 
     /// A caller with a fresh request id.
@@ -167,9 +203,11 @@ impl TestCell {
         Ok(body)
     }
 
-    async fn wait_ready(&self) {
+    async fn wait_ready(&self, format: u8) {
         let deadline = self.env.clock.now() + TIMEOUT;
-        while !self.nodes.iter().all(|node| node.replica.status().ready) {
+        while !self.nodes.iter().all(|node| node.replica.status().ready && node.version() == format) {
+            // The nodes learn sooner which formats all of them read.
+            futures::future::join_all(self.nodes.iter().map(TestNode::hear)).await;
             assert!(self.env.clock.now() < deadline, "the cell is not ready");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -186,7 +224,14 @@ impl TestCell {
 }
 
 impl TestNode {
-    async fn start(n: u64, dir: &TempDir, disk: Arc<dyn Disk>, blueprint: &Blueprint, names: SocketAddr) -> Self {
+    async fn start(
+        n: u64,
+        format: u8,
+        dir: &TempDir,
+        disk: Arc<dyn Disk>,
+        blueprint: &Blueprint,
+        names: SocketAddr,
+    ) -> Self {
         let env = Env::system();
         let sizes = &blueprint.sizes;
         let (node, az) = (NodeId(n), blueprint.topology.azs[(n as usize - 1) % 3].clone());
@@ -204,7 +249,7 @@ impl TestNode {
             peer_token: Some(token.clone()),
             wire: Default::default(),
         };
-        let machine = Arc::new(Index::new(blueprint.capacity.clone()));
+        let machine = Arc::new(Reading { index: Index::new(blueprint.capacity.clone()), format });
         let replica = Replica::open(config, machine, env.clone()).await.expect("a fresh replica");
         let config = bulkhead_cell::node::chunk_store(node, sizes);
         let remote = peer::PeerClient::new(Client::new(Some(&token), None), env.clock.clone());

@@ -2,6 +2,7 @@
 //! for bucket names.
 
 mod buckets;
+mod encryption;
 mod faults;
 mod harness;
 mod jobs;

@@ -81,6 +81,13 @@ pub(super) fn write_cell(
         let file = home.join(name);
         write_once(&file, || keys::token(&surroundings.rng)).map(|()| file)
     };
+    let has_data = |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.path().join("data/index").exists());
+    let key = home.join("cell.key");
+    if !key.exists()
+        && fs::read_dir(&home).map_err(|why| ProvisionError::File { file: home.clone(), why })?.any(has_data)
+    {
+        return Err(ProvisionError::KeyLost { file: key });
+    }
     let (admin, peer, key) = (secret("admin.token")?, secret("peer.token")?, secret("cell.key")?);
     for node in nodes {
         let dir = node_dir(&config.dir, cell, node.node);
@@ -256,6 +263,10 @@ mod tests {
         assert_eq!(fs::read_to_string(&secret).expect("written"), before);
         assert_eq!(before.len(), 64);
         assert_eq!(fs::metadata(&secret).expect("written").permissions().mode() & 0o777, 0o600);
+        fs::create_dir_all(config.dir.join("c1/2/data/index")).expect("writable");
+        fs::remove_file(&secret).expect("written");
+        let lost = write_cell(&config, &surroundings, &cell, &nodes);
+        assert!(matches!(lost, Err(ProvisionError::KeyLost { .. })) && !secret.exists(), "{lost:?}");
         let text = fs::read_to_string(config.dir.join("c1/2/config.toml")).expect("written");
         for line in [
             "cell = \"c1\"",

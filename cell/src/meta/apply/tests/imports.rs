@@ -5,10 +5,15 @@ use super::{
     histories::{Model, Step, step},
     *,
 };
+use crate::encryption::{
+    Secret,
+    blocks::{BlobCipher, ChunkPlace},
+};
 use crate::meta::{
     access::CorsRule,
     command::{BucketChange, Import, ObjectChange},
     copy,
+    encryption::KeyCommand,
     feed::{self, FeedPage, RowChange},
     identity::{Identity, IdentityChange, IdentityKind, NamedPolicy, Revision, UserKey},
     keys::subject::{Subject, subject},
@@ -89,7 +94,8 @@ impl Importer {
         };
         let value = row.value.map(|value| {
             if is_object(&key) {
-                let object: Object = format::decode(&value).expect("an object");
+                let mut object: Object = format::decode(&value).expect("an object");
+                let theirs = object.layout.first_blob();
                 let layout = match object.layout {
                     Layout::Inline(blob) => {
                         let (ours, is_new) = self.blob(to, blob);
@@ -101,6 +107,11 @@ impl Importer {
                     }
                     Layout::Segments(segments) => Layout::Segments(self.segments(to, segments)),
                 };
+                if let (Some(encryption), Some(theirs), Some(ours)) =
+                    (&mut object.encryption, theirs, layout.first_blob())
+                {
+                    encryption.origins = [(ours, encryption.origin(theirs))].into();
+                }
                 return format::encode(&Object { layout, ..object }).into();
             }
             if family == keys::parts::FAMILY {
@@ -321,4 +332,38 @@ fn a_whole_account_is_brought_into_another_cell_and_the_digests_agree() {
     let key = "0/0".to_owned();
     other.must(Command::ChangeObject { bucket, key, version: None, change });
     assert_ne!(digests(&mut other, 1), ours, "one tag is enough");
+}
+
+#[test]
+fn an_account_takes_one_wrapped_key_along_and_its_objects_unopened() {
+    use super::encryption::{by_key, create, key};
+    let (mut world, mut other) = (World::new(), World::new());
+    other.reopen();
+    let (bucket, secret) = (world.bucket("one", 1), Secret::new([1; 32]));
+    world.must(create(1, key(1, "ours")));
+    let put = world.small(bucket, "k", 1, 5);
+    let cipher = |blob| BlobCipher::new(&secret, blob);
+    let body = cipher(put.layout.first_blob().expect("inline")).encrypt(ChunkPlace::only(5), b"moved");
+    world.must(Command::PutObject(PutObject { body: Some(body.into()), encryption: Some(by_key(1)), ..put }));
+
+    // The key must be wrapped by the other cell's root key first.
+    other.must(create(2, key(2, "theirs")));
+    let rows = copy::account(&world.store, account(1)).expect("memory");
+    let import = Import { account: account(1), step: 1, rows, bodies: Vec::new() };
+    assert_eq!(other.refused(Command::Import(import)), Refusal::KeysChanged);
+    world.must(Command::Key(KeyCommand::UseRoot(key(1, "theirs").root)));
+    world.must(Command::Key(KeyCommand::Rewrap(vec![(account(1), key(1, "theirs"))])));
+    copy_all(&mut Importer::new(1), &world.store, &mut other, 10);
+
+    let view = other.view();
+    assert_eq!(view.account_key(account(1)).expect("memory"), Some(key(1, "theirs")));
+    let bucket = view.bucket("one").expect("memory").expect("it was brought in").id;
+    let object = view.object(bucket, "k").expect("memory").expect("it was brought in");
+    let blob = object.layout.first_blob().expect("inline");
+    let origin = object.encryption.expect("encrypted").origin(blob);
+    let read = cipher(origin).decrypt(ChunkPlace::only(5), &(0..5), view.inline_body(blob).expect("memory"));
+    assert_eq!((read.as_deref(), origin == blob), (Ok(&b"moved"[..]), false));
+    follow(&mut world, 1, "check");
+    follow(&mut other, 1, "check");
+    assert_eq!(digests(&mut world, 1), digests(&mut other, 1));
 }
