@@ -1,6 +1,7 @@
-//! Errors that the router answers with by itself, as S3's XML with S3's codes, or in the form of IAM and STS.
+//! Errors that the router answers with by itself, as S3's XML with S3's codes, or in the form of IAM and STS or of KMS.
 
 use bulkhead_model::{RequestId, refusal::Reason};
+use bulkhead_s3::kms;
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use std::fmt::Write as _;
@@ -158,6 +159,21 @@ impl Fault {
         self.with_body(status, "text/xml", xml, request)
     }
 
+    /// The whole answer to a client of KMS, which reads JSON.
+    pub fn kms_response(self, request: RequestId) -> Response<Bytes> {
+        let (status, code) = self.s3();
+        let (name, message) = if self == Self::Anonymous {
+            ("MissingAuthenticationTokenException", "Request is missing Authentication Token".to_owned())
+        } else {
+            (kms::error_name(code), self.message())
+        };
+        let body = serde_json::json!({ "__type": name, "message": message }).to_string();
+        let mut response = self.with_body(status, kms::CONTENT_TYPE, body, request);
+        let id = response.headers()["x-amz-request-id"].clone();
+        response.headers_mut().insert(kms::REQUEST_ID, id);
+        response
+    }
+
     fn with_body(
         self,
         status: StatusCode,
@@ -248,6 +264,21 @@ mod tests {
             assert!(body.contains(&error) && body.ends_with(id), "{body}");
         }
         assert!(Fault::Unbuilt("AssumeRoleWithSAML").to_string().contains("AssumeRoleWithSAML"));
+    }
+
+    #[test]
+    fn clients_of_kms_get_an_error_that_they_can_read() {
+        for (fault, status, name) in [
+            (Fault::UnknownKey, 403, "UnrecognizedClientException"),
+            (Fault::Anonymous, 403, "MissingAuthenticationTokenException"),
+            (Fault::Throttled, 503, "ThrottlingException"),
+            (Fault::OutcomeUnknown, 500, "KMSInternalException"),
+        ] {
+            let response = fault.kms_response(RequestId(1));
+            let body: serde_json::Value = serde_json::from_slice(response.body()).expect("JSON");
+            assert_eq!((response.status().as_u16(), body["__type"].as_str()), (status, Some(name)));
+            assert!(body["message"].is_string() && response.headers().contains_key(kms::REQUEST_ID), "{body}");
+        }
     }
 
     #[test]

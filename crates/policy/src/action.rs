@@ -4,7 +4,7 @@ use crate::{
     key::NoValues,
     pattern::{Pattern, Syntax},
 };
-use bulkhead_s3::{Call, On, actions::ACTIONS as OF_IDENTITIES};
+use bulkhead_s3::{Call, On, actions::ACTIONS as OF_IDENTITIES, kms::ACTIONS as OF_KEYS};
 use std::{collections::BTreeMap, sync::LazyLock};
 
 /// Actions of S3 that are no call of their own: the same calls with a version id, and what a header asks for.
@@ -31,6 +31,8 @@ pub enum Target {
     Object,
     /// A user, group, role or policy.
     Identity,
+    /// A key of KMS, or an alias.
+    Key,
 }
 
 /// All actions with their targets, by name.
@@ -55,6 +57,7 @@ static ACTIONS: LazyLock<Vec<(&'static str, Target)>> = LazyLock::new(|| {
     }
     all.extend(OF_VERSIONS.map(|action| (action, Target::Object)));
     all.extend(OF_IDENTITIES.iter().map(|action| (action.permission, Target::Identity)));
+    all.extend(OF_KEYS.iter().map(|action| (action.permission, Target::Key)));
     all.into_iter().collect()
 });
 
@@ -70,7 +73,11 @@ pub fn action_names() -> impl Iterator<Item = &'static str> {
 
 /// A set of actions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Actions(Vec<bool>);
+pub struct Actions {
+    set: Vec<bool>,
+    /// One of the names matches actions of KMS only.
+    pub names_kms: bool,
+}
 
 impl Actions {
     /// The actions that match one of these names, in which `*` and `?` are wildcards. Case does not count.
@@ -78,34 +85,36 @@ impl Actions {
     /// # Errors
     /// The first name that matches no action.
     pub fn parse(names: &[String]) -> Result<Self, String> {
-        let mut set = vec![false; ACTIONS.len()];
+        let (mut set, mut names_kms) = (vec![false; ACTIONS.len()], false);
         for name in names {
             let wanted = Pattern::parse(&name.to_ascii_lowercase(), Syntax { wildcards: true, variables: false })?;
-            let mut matched = false;
-            for (is_in, (action, _)) in set.iter_mut().zip(ACTIONS.iter()) {
+            let (mut matched, mut is_of_kms) = (false, true);
+            for (is_in, (action, target)) in set.iter_mut().zip(ACTIONS.iter()) {
                 if wanted.matches(&action.to_ascii_lowercase(), &NoValues) == Some(true) {
                     (*is_in, matched) = (true, true);
+                    is_of_kms &= *target == Target::Key;
                 }
             }
             if !matched {
                 return Err(format!("there is no action {name}"));
             }
+            names_kms |= is_of_kms;
         }
-        Ok(Self(set))
+        Ok(Self { set, names_kms })
     }
 
     /// All other actions.
     pub fn inverted(self) -> Self {
-        Self(self.0.into_iter().map(|is_in| !is_in).collect())
+        Self { set: self.set.into_iter().map(|is_in| !is_in).collect(), ..self }
     }
 
     pub fn contains(&self, action: &str) -> bool {
-        ACTIONS.binary_search_by_key(&action, |(name, _)| name).is_ok_and(|at| self.0[at])
+        ACTIONS.binary_search_by_key(&action, |(name, _)| name).is_ok_and(|at| self.set[at])
     }
 
     /// The actions with their targets.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, Target)> {
-        ACTIONS.iter().zip(&self.0).filter_map(|(action, is_in)| is_in.then_some(*action))
+        ACTIONS.iter().zip(&self.set).filter_map(|(action, is_in)| is_in.then_some(*action))
     }
 }
 

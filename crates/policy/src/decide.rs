@@ -54,7 +54,7 @@ pub enum Reason {
     NotAllowedByIdentity,
     /// The policy of the session does not allow the action.
     NotAllowedBySession,
-    /// The resource belongs to another account, and its policy does not allow the action.
+    /// The resource is a key or belongs to another account, and its policy does not allow the action.
     NotAllowedByResource,
 }
 
@@ -96,6 +96,15 @@ pub fn decide(request: &Request<'_>, policies: Policies<'_>) -> Decision {
         None => decided(None, Reason::NotAllowedByResource),
         Some((place, _)) => decided(by_identity.and(Some(Reason::Statement(place))), Reason::NotAllowedByIdentity),
     }
+}
+
+/// Decides about a request for a key of KMS. Unlike a bucket, a key is closed to its own account, the root user included, unless its policy allows the
+/// request. A key policy that names the account leaves the decision to the account's own policies.
+pub fn decide_for_key(request: &Request<'_>, policies: Policies<'_>) -> Decision {
+    let decision = decide(request, policies);
+    let is_granted = || policies.resource.is_some_and(|policy| find(request, None, policy, Effect::Allow).is_some());
+    let is_denied = !decision.allowed && matches!(decision.reason, Reason::Statement(_));
+    if is_denied || is_granted() { decision } else { decided(None, Reason::NotAllowedByResource) }
 }
 
 /// Decides whether the caller may assume a role. `resource` of the policies says whom the role trusts. A caller that it names only by the account

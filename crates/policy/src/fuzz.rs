@@ -1,7 +1,7 @@
 //! Fuzz targets: policies with the decisions they lead to, and patterns.
 
 use crate::{
-    Caller, Identity, Key, Kind, NoValues, Policies, Policy, Request, Values, decide, may_assume,
+    Caller, Identity, Key, Kind, NoValues, Policies, Policy, Request, Values, decide, decide_for_key, may_assume,
     pattern::{Pattern, Syntax},
 };
 use bulkhead_fuzzing::Target;
@@ -34,13 +34,13 @@ impl Values for Everything {
 
 fn policies(input: &[u8]) {
     let Ok(document) = std::str::from_utf8(input) else { return };
-    let read = [Policy::of_identity(document), Policy::of_bucket(document, "photos"), Policy::of_trust(document)];
+    let read = [Policy::of_identity(document), Policy::of_bucket(document, "photos"), Policy::of_trust(document), Policy::of_key(document)];
     for policy in read.iter().flatten() {
         assert_eq!(policy.document(), document);
-        let _ = (policy.is_public(), policy.needs_object_tags());
+        let _ = (policy.is_public(), policy.needs_object_tags(), policy.names_kms());
     }
-    let [identity, bucket, trust] = read.each_ref().map(|read| read.as_ref().ok());
-    if identity.is_none() && bucket.is_none() && trust.is_none() {
+    let [identity, bucket, trust, key] = read.each_ref().map(|read| read.as_ref().ok());
+    if read.iter().all(Result::is_err) {
         return;
     }
     let account = AccountId::new(AccountId::FIRST).expect("in range");
@@ -56,6 +56,10 @@ fn policies(input: &[u8]) {
             let resource = "arn:aws:iam::100000000000:role/reader";
             let request = Request { action: "sts:AssumeRole", resource, ..request };
             may_assume(&request, Policies { identity: &[], session: None, resource: trust });
+            let resource = "arn:aws:kms:us-east-1:100000000000:key/a";
+            let request = Request { action: "kms:Decrypt", resource, ..request };
+            let decision = decide_for_key(&request, Policies { identity: identity.as_slice(), session: None, resource: key });
+            assert!(key.is_some() || !decision.allowed, "a key without a policy is open");
         }
     }
 }

@@ -26,6 +26,8 @@ macro_rules! keys {
             ExistingObjectTag(String),
             /// The tag of this key that the request gives the object.
             RequestObjectTag(String),
+            /// The value of this key in the encryption context.
+            EncryptionContext(String),
             /// A claim of an identity provider's token.
             Claim { issuer: String, claim: String },
         }
@@ -83,10 +85,17 @@ keys! {
     EpochTime: "aws:EpochTime", Date;
     UserAgent: "aws:UserAgent", Text;
     Referer: "aws:Referer", Text;
+    /// `s3.REGION.amazonaws.com` when S3 uses a key for the caller.
+    ViaService: "kms:ViaService", Text;
+    CallerAccount: "kms:CallerAccount", Text;
+    EncryptionContextKeys: "kms:EncryptionContextKeys", Texts;
+    /// No request has it, since there are no grants. The key policies that AWS's console writes name it.
+    GrantIsForAwsResource: "kms:GrantIsForAWSResource", Bool;
 }
 
 const EXISTING_OBJECT_TAG: &str = "s3:ExistingObjectTag/";
 const REQUEST_OBJECT_TAG: &str = "s3:RequestObjectTag/";
+const ENCRYPTION_CONTEXT: &str = "kms:EncryptionContext:";
 /// The form of a key for a claim.
 const CLAIM: &str = "PROVIDER.EXAMPLE:CLAIM";
 
@@ -102,6 +111,9 @@ impl Key {
         }
         if let Some(tag) = tag(REQUEST_OBJECT_TAG) {
             return Some(Self::RequestObjectTag(tag));
+        }
+        if let Some(key) = tag(ENCRYPTION_CONTEXT) {
+            return Some(Self::EncryptionContext(key));
         }
         let known = KEYS.iter().find(|(known, ..)| known.eq_ignore_ascii_case(name)).map(|(_, key, _)| key.clone());
         known.or_else(|| Self::of_claim(name))
@@ -141,14 +153,20 @@ impl Key {
         match self {
             Self::ExistingObjectTag(_) => EXISTING_OBJECT_TAG,
             Self::RequestObjectTag(_) => REQUEST_OBJECT_TAG,
+            Self::EncryptionContext(_) => ENCRYPTION_CONTEXT,
             Self::Claim { .. } => CLAIM,
             plain => KEYS.iter().find(|(_, key, _)| key == plain).map_or("", |(name, ..)| name),
         }
     }
 
+    /// Whether only the use of a key of KMS has a value for it.
+    pub fn is_of_kms(&self) -> bool {
+        self.name().starts_with("kms:")
+    }
+
     /// The names of all keys, for messages.
     pub fn names() -> impl Iterator<Item = String> {
-        let tags = [EXISTING_OBJECT_TAG, REQUEST_OBJECT_TAG].map(|prefix| format!("{prefix}KEY"));
+        let tags = [EXISTING_OBJECT_TAG, REQUEST_OBJECT_TAG, ENCRYPTION_CONTEXT].map(|prefix| format!("{prefix}KEY"));
         KEYS.iter().map(|(name, ..)| (*name).to_owned()).chain(tags).chain([CLAIM.to_owned()])
     }
 }

@@ -1,7 +1,7 @@
 //! Policies: their statements, and what each kind of policy may contain.
 
 use crate::{
-    action::Actions,
+    action::{Actions, Target},
     condition::Condition,
     document::{self, Document, Principals, Texts},
     ids::id_behind,
@@ -36,6 +36,8 @@ enum Owner<'a> {
     Bucket(&'a str),
     /// A role, for those who may assume it. Its statements name no resource.
     Trust,
+    /// A key of KMS.
+    Key,
 }
 
 /// Names, or all others.
@@ -82,6 +84,14 @@ impl Policy {
         Self::parse(document, Owner::Trust)
     }
 
+    /// Reads the policy of a key of KMS.
+    ///
+    /// # Errors
+    /// As [`Self::of_identity`], and when it names actions or resources of other services.
+    pub fn of_key(document: &str) -> Result<Self, InvalidPolicy> {
+        Self::parse(document, Owner::Key)
+    }
+
     fn parse(document: &str, owner: Owner<'_>) -> Result<Self, InvalidPolicy> {
         let read: Document = serde_json::from_str(document).map_err(|error| InvalidPolicy(error.to_string()))?;
         let variables = match read.version.as_deref() {
@@ -107,7 +117,7 @@ impl Policy {
         &self.document
     }
 
-    /// Checks a new policy for what is only carried out where older versions have stored it: `NotPrincipal`, except to deny in a bucket.
+    /// Checks a new policy for what is only carried out where older versions have stored it: `NotPrincipal`, except to deny in a bucket or for a key.
     ///
     /// # Errors
     /// The first statement that has it.
@@ -121,7 +131,7 @@ impl Policy {
             return Ok(());
         };
         let name = statement.sid.clone().unwrap_or_else(|| (index + 1).to_string());
-        let why = "NotPrincipal is allowed only with the Effect Deny in the policy of a bucket; name in Principal who is meant";
+        let why = "NotPrincipal is allowed only with the Effect Deny in the policy of a bucket or a key; name in Principal who is meant";
         Err(InvalidPolicy(format!("statement {name}: {why}")))
     }
 
@@ -140,6 +150,15 @@ impl Policy {
         self.statements.iter().any(|statement| {
             statement.principals.iter().any(|among| among.these.contains(&Principal::LogDelivery))
                 || statement.conditions.iter().any(|one| matches!(one.key(), Key::SourceArn | Key::SourceAccount))
+        })
+    }
+
+    /// Whether it names an action, a resource or a condition key of KMS. A wildcard that also matches actions of other services does not count.
+    pub fn names_kms(&self) -> bool {
+        self.statements.iter().any(|statement| {
+            statement.actions.names_kms
+                || statement.resources.iter().flat_map(|resources| &resources.these).any(Resource::is_of_kms)
+                || statement.keys().any(Key::is_of_kms)
         })
     }
 }
@@ -177,8 +196,11 @@ impl Statement {
                 Some(Among { these, inverted })
             }
         };
-        if let (Owner::Bucket(bucket), Some(resources)) = (owner, &resources) {
-            check_for_bucket(bucket, if inverted { &[] } else { &names }, resources)?;
+        let named = if inverted { &[][..] } else { &names };
+        match (owner, &resources) {
+            (Owner::Bucket(bucket), Some(resources)) => check_for_bucket(bucket, named, resources)?,
+            (Owner::Key, Some(resources)) => check_for_key(named, resources)?,
+            (Owner::Identity | Owner::Trust, _) | (_, None) => {}
         }
         let mut conditions = Vec::new();
         for (operator, keys) in from.condition.map_or(Vec::new(), |condition| condition.0) {
@@ -314,6 +336,19 @@ fn check_for_bucket(bucket: &str, actions: &[String], resources: &Among<Resource
     for action in actions {
         if !Actions::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| fits(target)) {
             return Err(format!("{action} applies to no Resource: calls on objects need arn:aws:s3:::{bucket}/*"));
+        }
+    }
+    Ok(())
+}
+
+/// The policy of a key is about keys only.
+fn check_for_key(actions: &[String], resources: &Among<Resource>) -> Result<(), String> {
+    if let Some(other) = resources.these.iter().find(|resource| !resource.suits(Target::Key)) {
+        return Err(format!("its Resource must be * or the ARN of the key, and is {}", other.text));
+    }
+    for action in actions {
+        if !Actions::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| target == Target::Key) {
+            return Err(format!("{action} is no action of KMS, such as kms:Decrypt"));
         }
     }
     Ok(())

@@ -8,6 +8,7 @@ use crate::{
 
 const S3: &str = "arn:aws:s3:::";
 const IDENTITIES: [&str; 2] = ["arn:aws:iam::", "arn:aws:sts::"];
+const KMS: &str = "arn:aws:kms:";
 
 /// An ARN with wildcards and variables, or `*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +26,8 @@ enum Kind {
     /// `bucket*`: the bucket and its objects.
     Both,
     Identity,
+    /// Keys of KMS, or their aliases.
+    Key,
 }
 
 impl Resource {
@@ -43,8 +46,15 @@ impl Resource {
             }
         } else if IDENTITIES.iter().any(|start| text.starts_with(start)) {
             Kind::Identity
+        } else if let Some(rest) = text.strip_prefix(KMS) {
+            let path = rest.splitn(3, ':').nth(2).unwrap_or_default();
+            if !(pattern.is_open() || path.starts_with("key/") || path.starts_with("alias/")) {
+                return Err(format!("{text} is neither {KMS}REGION:ACCOUNT:key/ID nor {KMS}REGION:ACCOUNT:alias/NAME"));
+            }
+            Kind::Key
         } else {
-            return Err(format!("{text} is neither *, nor {S3}BUCKET, {S3}BUCKET/KEY or {}ACCOUNT:…", IDENTITIES[0]));
+            let iam = IDENTITIES[0];
+            return Err(format!("{text} is neither *, nor {S3}BUCKET, {S3}BUCKET/KEY, {iam}ACCOUNT:… or {KMS}…"));
         };
         Ok(Self { text: text.to_owned(), pattern, kind })
     }
@@ -69,7 +79,13 @@ impl Resource {
             Kind::Object => target == Target::Object,
             Kind::Both => matches!(target, Target::Bucket | Target::Object),
             Kind::Identity => target == Target::Identity,
+            Kind::Key => target == Target::Key,
         }
+    }
+
+    /// Whether it is an ARN of KMS.
+    pub fn is_of_kms(&self) -> bool {
+        self.kind == Kind::Key
     }
 
     /// Whether the resource is this ARN. `None` if a variable has no value.

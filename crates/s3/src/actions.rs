@@ -143,7 +143,7 @@ macro_rules! actions {
     } };
 }
 
-/// An action of IAM or STS, or a permission for what is none.
+/// An action of IAM, STS or KMS, or a permission for what is none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Action {
     /// Its name in policies, such as `iam:CreateUser`.
@@ -170,7 +170,7 @@ crate::actions!(rows);
 const WITHOUT_SIGNATURE: [&str; 2] = ["sts:AssumeRoleWithSAML", "sts:AssumeRoleWithWebIdentity"];
 
 impl Action {
-    /// The action of this name.
+    /// The action of IAM or STS that has this name.
     pub fn find(name: &str) -> Option<&'static Self> {
         ACTIONS.iter().find(|action| action.name() == name)
     }

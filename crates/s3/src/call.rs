@@ -233,6 +233,16 @@ impl Call {
         matches!(self, Self::IdentityQuery | Self::IdentityQueryInUrl)
     }
 
+    /// Whether requests that are signed for `service` can make it.
+    pub fn is_of_service(self, service: &str) -> bool {
+        match service {
+            "iam" | "sts" => self.is_identity_query(),
+            crate::kms::SERVICE => self == Self::KeyManagement,
+            "s3" => !self.is_identity_query() && self != Self::KeyManagement,
+            _ => false,
+        }
+    }
+
     fn row(self) -> &'static Row {
         &ROWS[self as usize]
     }
@@ -284,6 +294,8 @@ mod tests {
             ("GET", On::Account, "", "ListBuckets"),
             ("GET", On::Account, "x-id=ListBuckets", "ListBuckets"),
             ("GET", On::Account, "Action=GetCallerIdentity", "IdentityQueryInUrl"),
+            ("POST", On::Account, "", "IdentityQuery"),
+            ("POST", On::Account, "x-amz-target:", "KeyManagement"),
             ("GET", On::Bucket, "Action=GetCallerIdentity", "ListObjects"),
             ("PUT", On::Bucket, "X-Amz-Signature=1", "CreateBucket"),
             ("GET", On::Bucket, "prefix=a&foo&x-id=ListObjects", "ListObjects"),

@@ -1,5 +1,5 @@
-//! The S3 API: its calls, and the bucket and key that a request addresses. Shared by router and cell, which must agree on both. And the actions of IAM and
-//! STS, on which cells and policies must agree.
+//! The S3 API: its calls, and the bucket and key that a request addresses. Shared by router and cell, which must agree on both. And the actions of IAM,
+//! STS and KMS, on which cells and policies must agree.
 //!
 //! No I/O, and nothing specific to Bulkhead.
 
@@ -8,6 +8,7 @@ pub mod address;
 pub mod call;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod kms;
 pub mod query;
 mod table;
 

@@ -59,6 +59,7 @@ macro_rules! calls {
         // Actions of IAM and STS, whose names are in the body or in the URL. Their own table is in `actions.rs`.
         IdentityQuery:                      POST   Account, Write,  Commit,              Document, [], "iam:*" => query::answer;
         IdentityQueryInUrl:                 GET    Account, Write,  Commit,              Nothing,  ["&Action"], "iam:*" => query::answer;
+        KeyManagement:                      POST   Account, Write,  Commit,              Document, ["x-amz-target"], "kms:*" => kms::answer;
 
         PutBucketAcl:                                    PUT    Bucket,  Write,  Commit,                        Document, ["acl"], "s3:PutBucketAcl" => acl::put_of_bucket;
         PutObjectAcl:                                    PUT    Object,  Write,  Commit,                        Document, ["acl", "versionId?"], "s3:PutObjectAcl" => acl::put_of_object;

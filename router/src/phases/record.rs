@@ -10,6 +10,7 @@ use crate::{
     upstream::{attempt::Answer, head},
 };
 use bulkhead_model::refusal::Reason;
+use bulkhead_s3::Call;
 use http::{Response, StatusCode};
 use std::time::Duration;
 
@@ -64,6 +65,7 @@ pub fn run(mut cx: RequestCx, outcome: Result<Answer, Fault>) -> Response<Answer
             }
             let answer = match cx.identity.call {
                 Some(call) if call.is_identity_query() => fault.query_response(cx.request),
+                Some(Call::KeyManagement) => fault.kms_response(cx.request),
                 _ => fault.response(&cx.method, cx.uri.path(), cx.request),
             };
             let (parts, bytes) = answer.into_parts();

@@ -67,10 +67,10 @@ impl<'q> On<'q> {
             Err(AdminError::Invalid(format!("the resource of {action} must be {allowed}, and {found}")))
         };
         let (name, key) = match (target, bucket, key) {
-            (Target::Account | Target::Identity, None, None) if resource.is_none() => {
+            (Target::Account | Target::Identity | Target::Key, None, None) if resource.is_none() => {
                 return Ok(Self::Account("arn:aws:s3:::*".into()));
             }
-            (Target::Account | Target::Identity, _, _) => return wrong("left out, because it is the account"),
+            (Target::Account | Target::Identity | Target::Key, _, _) => return wrong("left out, because it is the account"),
             // The bucket need not exist yet.
             (Target::Bucket, Some(bucket), None) if action == Call::CreateBucket.permission() => {
                 return Ok(Self::Account(format!("arn:aws:s3:::{bucket}")));
@@ -154,7 +154,7 @@ impl Values for Given {
 
 /// Whether the value comes from the request itself, and not from the user, the bucket or the object.
 pub fn is_of_request(key: &Key) -> bool {
-    !matches!(
+    !key.is_of_kms() && !matches!(
         key,
         Key::ExistingObjectTag(_)
             | Key::Claim { .. }
