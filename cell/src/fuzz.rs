@@ -3,7 +3,7 @@
 use crate::{chunks, issuers, meta, ops, peer, poison, s3};
 use bulkhead_fuzzing::Target;
 
-pub const TARGETS: [Target; 17] = [
+pub const TARGETS: [Target; 18] = [
     ("chunk_messages", peer::fuzz_messages),
     ("chunked_bodies", s3::fuzz::chunked_bodies),
     ("crash_logs", poison::exchange::fuzz),
@@ -17,6 +17,7 @@ pub const TARGETS: [Target; 17] = [
     ("index_keys", meta::fuzz::keys),
     ("index_records", meta::fuzz::records),
     ("issuer_keys", issuers::fuzz::issuer_keys),
+    ("kms_requests", s3::fuzz::kms_requests),
     ("noted_requests", poison::fuzz_slots),
     ("queries", s3::fuzz::queries),
     ("session_tokens", ops::identities::sessions::fuzz),

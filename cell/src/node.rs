@@ -16,8 +16,9 @@ use crate::{
     drill::Drill,
     encryption::start,
     jobs::{
-        Context, Jobs, Runner, figures::Figures, journals::KeepJournals, key_uses::RecordKeyUses, outbox::Outbox,
-        pace::Tenants, purge::Purges, root_keys::KeepRootKeys, usage::KeepUsage,
+        Context, Jobs, Runner, figures::Figures, journals::KeepJournals, key_uses::RecordKeyUses,
+        named_keys::KeepNamedKeys, outbox::Outbox, pace::Tenants, purge::Purges, root_keys::KeepRootKeys,
+        usage::KeepUsage,
     },
     journal::Journals,
     limit::{Limiter, exchange::Lending},
@@ -245,6 +246,7 @@ fn start_jobs_of_calls(cell: &NodeContext, config: &Config, jobs: &Runner) {
     jobs.start(KeepUsage::new(cell.traffic.clone(), index.clone(), env.clone()));
     jobs.start(RecordKeyUses { uses: cell.key_uses.clone(), index: index.clone(), env: env.clone() });
     jobs.start(Outbox::new(index.clone(), names, env.clone()));
+    jobs.start(KeepNamedKeys::new(index.clone(), keyring.clone(), cell.days.clone(), env.clone()));
     jobs.start(KeepRootKeys::new(keyring, (config.file.root_keys(), config.cell_key), index, env));
     jobs.start(EncryptOldObjects::new(cell.clone()));
 }

@@ -167,7 +167,7 @@ impl Fault {
         } else {
             (kms::error_name(code), self.message())
         };
-        let body = serde_json::json!({ "__type": name, "message": message }).to_string();
+        let body = serde_json::Value::from_iter([("__type", name), ("message", &message)]).to_string();
         let mut response = self.with_body(status, kms::CONTENT_TYPE, body, request);
         let id = response.headers()["x-amz-request-id"].clone();
         response.headers_mut().insert(kms::REQUEST_ID, id);

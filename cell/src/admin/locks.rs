@@ -10,10 +10,8 @@ use super::{
 use crate::{
     limits::LIFECYCLE_ROWS_PER_PAGE,
     meta::{
-        format,
-        list::{BucketsQuery, From, Histories, Stored},
-        record::Object,
-        version::{Marks, Retention, RetentionMode, VersionId},
+        list::lockable::{self, Place},
+        version::{Marks, Retention, RetentionMode},
         view::IndexView,
     },
 };
@@ -28,14 +26,6 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Reader, StoreError};
 
-/// The last version that a search has read.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
-    bucket: String,
-    key: String,
-    version: VersionId,
-}
-
 pub(super) async fn find(
     State(admin): State<Admin>,
     Path(account): Path<String>,
@@ -48,42 +38,16 @@ pub(super) async fn find(
     Ok(Json(admin.query(move |view| search(view, account, after.as_ref(), LIFECYCLE_ROWS_PER_PAGE)).await?))
 }
 
-/// Looks at the `max` versions that follow `after`. Object lock cannot be switched off, so buckets without it have no locked versions.
+/// Looks at the `max` versions that follow `after`.
 fn search<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,
     after: Option<&Place>,
     max: usize,
 ) -> Result<AccountLocks, StoreError> {
-    let (now, mut found, mut versions) = (view.time()?, AccountLocks::default(), 0);
-    let query = BucketsQuery { max_buckets: usize::MAX, ..BucketsQuery::default() };
-    let mut buckets = view.list_buckets(account, &query)?.buckets;
-    buckets
-        .retain(|(name, bucket)| bucket.mode.object_lock.is_some() && after.is_none_or(|after| *name >= after.bucket));
-    for (name, bucket) in buckets {
-        let from = match after.filter(|after| after.bucket == name) {
-            Some(after) => From::AfterVersion(&after.key, after.version),
-            None => From::Prefix(""),
-        };
-        let mut walk = Histories::new(view.reader(), bucket.id, from)?;
-        while let Some((key, _, stored)) = walk.entry() {
-            let version = match stored {
-                Stored::Current(value) | Stored::Old(_, value) => {
-                    let object: Object = format::decode(value)?;
-                    add(&mut found, &object.marks, now);
-                    object.version().id
-                }
-                Stored::Marker(version) => version.id,
-            };
-            versions += 1;
-            if versions == max {
-                found.next = Some(Place { bucket: name, key: key.to_owned(), version }.show());
-                return Ok(found);
-            }
-            walk.advance()?;
-        }
-    }
-    Ok(found)
+    let (now, mut found) = (view.time()?, AccountLocks::default());
+    let next = lockable::walk(view, account, after, max, |object| add(&mut found, &object.marks, now))?;
+    Ok(AccountLocks { next: next.as_ref().map(Place::show), ..found })
 }
 
 fn add(found: &mut AccountLocks, marks: &Marks, now: Timestamp) {
@@ -96,20 +60,6 @@ fn add(found: &mut AccountLocks, marks: &Marks, now: Timestamp) {
     *last = (*last).max(Some(until));
 }
 
-impl Place {
-    /// As text: neither a bucket's name nor a version id has a slash.
-    fn show(&self) -> String {
-        format!("{}/{:032x}/{}", self.bucket, self.version.0, self.key)
-    }
-
-    fn parse(text: &str) -> Option<Self> {
-        let (bucket, rest) = text.split_once('/')?;
-        let (version, key) = rest.split_once('/')?;
-        let version = VersionId(u128::from_str_radix(version, 16).ok()?);
-        Some(Self { bucket: bucket.into(), key: key.into(), version })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -117,7 +67,7 @@ mod tests {
         apply::tests::{World, account},
         command::{BucketChange, Command, DeleteObject, Done, PutObject, Refusal},
         record::BucketId,
-        version::VersionName,
+        version::{VersionId, VersionName},
     };
 
     const DAY: u64 = 24 * 60 * 60 * 1000;

@@ -4,6 +4,7 @@
 
 pub mod blocks;
 mod keyring;
+mod named;
 pub mod roots;
 mod secret;
 pub mod start;

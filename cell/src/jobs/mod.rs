@@ -8,6 +8,7 @@ pub mod garbage;
 pub mod journals;
 pub mod key_uses;
 pub mod lifecycle;
+pub mod named_keys;
 pub mod outbox;
 pub mod pace;
 pub mod purge;

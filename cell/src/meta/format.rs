@@ -16,6 +16,7 @@ use super::{
     lifecycle::Lifecycle,
     logging::Logging,
     metering::{MeteredBucket, MeteredHour, MeteredTraffic, VersionsCounted},
+    named_key::{Alias, NamedKey},
     record::{
         Account, Bucket, Checksum, ChecksumAlgorithm, Credential, LimitsRecord, Object, ObjectHead, OpenEpoch, Part,
         Segment, Settings, Upload, Usage,
@@ -105,6 +106,8 @@ records! {
     MeteredBucket => "a metered bucket",
     MeteredTraffic => "the requests of an hour";
     V10;
+    NamedKey => "a named key",
+    Alias => "an alias of a named key",
     AccountKey => "an account's key",
     RootKeys => "the cell's root keys";
 }

@@ -15,6 +15,7 @@ use super::{
     keys::{buckets, credentials, garbage, objects, of_key, parts, replays, uploads, versions},
     lifecycle::Lifecycle,
     logging::Logging,
+    named_key::{Alias, NamedKey},
     record::{
         Account, Bucket, BucketId, Credential, LimitsRecord, Object, ObjectHead, OpenEpoch, Part, Segment, Settings,
         Upload, Usage,
@@ -33,6 +34,7 @@ pub fn records(input: &[u8]) {
         Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, Cors, Credential, DeletedBucket, Envelope, Fence, OwnFleet,
         Identity, KeyUse, Lifecycle, LifecyclePass, LifecycleReport, LimitsRecord, ManagedPolicy, Marker, Object, OpenEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, Revision, Segment, Settings, BucketDigest, BucketTags, Feed, FeedEntry, ImportedTo, Logging, Upload, Usage, UserKey, VersionId, Website,
+        Alias, NamedKey,
         AccountKey, RootKeys,
     }
     if let Ok(object) = decode::<Object>(input) {

@@ -30,6 +30,7 @@ mod format_6;
 mod format_7;
 mod format_8;
 mod format_9;
+mod named_keys;
 
 const PINNED: [&str; 10] = [
     include_str!("golden/v1.txt"),

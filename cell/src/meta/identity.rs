@@ -1,6 +1,11 @@
 //! Users, groups, roles and managed policies of an account, and the access keys of users. All of it needs format 5.
 
-use super::{record::Credential, version::Tags};
+use super::{
+    encryption::NamedKeyId,
+    named_key::{Alias, NamedKey},
+    record::Credential,
+    version::Tags,
+};
 use bulkhead_model::{AccessKeyId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -132,5 +137,15 @@ pub enum IdentityChange {
     Provider {
         name: String,
         provider: Option<IdentityProvider>,
+    },
+    /// Needs format 10.
+    NamedKey {
+        id: NamedKeyId,
+        key: Option<NamedKey>,
+    },
+    /// Needs format 10.
+    Alias {
+        name: String,
+        alias: Option<Alias>,
     },
 }

@@ -24,6 +24,7 @@ pub mod lifecycle;
 pub mod list;
 pub mod logging;
 pub mod metering;
+pub mod named_key;
 pub mod record;
 pub mod seal;
 pub mod traffic;

@@ -5,7 +5,7 @@
 use super::{
     access::{BucketAccess, CorsRules},
     bookkeeping::{AccountTotals, BucketState, LifecyclePass, LifecycleReport, OutboxMessage, OwnFleet},
-    encryption::{AccountKey, RootKeys},
+    encryption::{AccountKey, NamedKeyId, RootKeys},
     format,
     history::{self, Found},
     identity::{Identity, IdentityKind, IdentityProvider, KeyUse, ManagedPolicy, Revision, UserKey},
@@ -16,6 +16,7 @@ use super::{
         UploadsQuery, VersionsPage, VersionsQuery, list_buckets, list_objects, list_parts, list_uploads, list_versions,
     },
     logging::Logging,
+    named_key::{Alias, NamedKey},
     record::{
         Account, BlobId, Bucket, BucketId, Credential, LimitsRecord, Object, OpenEpoch, Part, Settings, Upload,
         UploadEpoch, UploadId, Usage,
@@ -282,6 +283,30 @@ impl<R: Reader> IndexView<R> {
     /// When the store cannot be read.
     pub fn identity_providers(&self, account: AccountId) -> Result<Vec<IdentityProvider>, StoreError> {
         self.all_within(&keys::identities::providers(account))
+    }
+
+    /// A named key of an account.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn named_key(&self, account: AccountId, id: NamedKeyId) -> Result<Option<NamedKey>, StoreError> {
+        keys::named_keys::key(account, id).get(&self.reader)
+    }
+
+    /// An alias of a named key.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn alias(&self, account: AccountId, name: &str) -> Result<Option<Alias>, StoreError> {
+        keys::named_keys::alias(account, name).get(&self.reader)
+    }
+
+    /// All aliases of an account, in the order of their names.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn aliases(&self, account: AccountId) -> Result<Vec<Alias>, StoreError> {
+        self.all_within(&keys::named_keys::aliases(account))
     }
 
     /// The values of all rows of accounts with this prefix.

@@ -33,6 +33,14 @@ impl ParsedPolicies {
         self.read(text, Policy::of_identity)
     }
 
+    /// The policy of a named key, as it was stored.
+    ///
+    /// # Errors
+    /// When the text is no policy.
+    pub fn of_key(&self, text: &str) -> Result<Arc<Policy>, OpError> {
+        self.read(text, Policy::of_key)
+    }
+
     fn read(
         &self,
         text: &str,

@@ -1,4 +1,4 @@
-//! The users and roles that policies of buckets and roles name: for clients by ARN, in a stored policy also by unique id.
+//! The users and roles that policies of buckets, roles and keys name: for clients by ARN, in a stored policy also by unique id.
 //!
 //! So a policy means the same user after a rename, and nobody once that user is deleted. Of accounts that other cells serve, only the ARN is known.
 

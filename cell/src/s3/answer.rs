@@ -3,6 +3,7 @@
 use super::{
     context::{Answered, Context, End},
     error::{Code, Error},
+    kms,
     late::{Late, Next, after_declaration},
     query,
     xml::Xml,
@@ -93,6 +94,9 @@ pub fn complete(mut cx: Box<Context>, outcome: Result<Answer, Error>) -> Respons
         // Clients of IAM and STS read another document.
         Err(error) if cx.head.call().is_ok_and(Call::is_identity_query) => {
             (Some(error.code), query::refusal(error, &id))
+        }
+        Err(error) if cx.head.call().is_ok_and(|call| call == Call::KeyManagement) => {
+            (Some(error.code), kms::refusal(error, &id))
         }
         Err(error) => {
             let has_body = !is_head && error.code != Code::NotModified;

@@ -27,7 +27,7 @@ pub enum Subject {
     Address,
     /// The objects that DeleteObjects deletes.
     Objects(Vec<String>),
-    /// An action of IAM that changes something, or one of STS that gives out credentials.
+    /// An action of IAM or KMS that changes something, or one of STS that gives out credentials.
     Identities { action: String, names: String },
 }
 
@@ -49,7 +49,7 @@ pub fn record(cx: &Context, changes: &Changes) {
     let Some(account) = account.filter(|_| uncertain || cx.answered.status.as_u16() < 400) else { return };
     let (action, target) = match &cx.subject {
         Subject::Identities { action, names } => (action.clone(), names.clone()),
-        Subject::Address if call.is_identity_query() => return,
+        Subject::Address if !call.is_of_service("s3") => return,
         Subject::Address | Subject::Objects(_) => (call.name().to_owned(), cx.bucket()),
     };
     let mut change = Change {

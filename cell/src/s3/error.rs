@@ -69,6 +69,7 @@ codes! {
     InternalError 500 "We encountered an internal error. Please try again.";
     InvalidAccessKeyId 403 "The AWS Access Key Id you provided does not exist in our records.";
     InvalidAction 400 "The action is not implemented.";
+    InvalidAliasNameException 400 "The alias is not valid.";
     InvalidArgument 400 "Invalid Argument";
     InvalidBucketAclWithObjectOwnership 400 "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting";
     InvalidBucketName 400 "The specified bucket is not valid.";
@@ -77,6 +78,7 @@ codes! {
     InvalidEncryptionAlgorithmError 400 "The Encryption request you specified is not valid. Supported value: AES256.";
     InvalidIdentityToken 400 "The web identity token that was passed could not be validated.";
     InvalidLocationConstraint 400 "The specified location-constraint is not valid";
+    InvalidMarkerException 400 "The marker is not valid.";
     InvalidPart 400 "One or more of the specified parts could not be found. The part may not have been uploaded, or the specified entity tag may not match the part's entity tag.";
     InvalidPartNumber 416 "The requested partnumber is not satisfiable";
     InvalidPartOrder 400 "The list of parts was not in ascending order. Parts must be ordered by part number.";
@@ -128,11 +130,14 @@ codes! {
     RequestQuarantined 403 "Requests like this one have crashed the servers that executed them.";
     RequestTimeout 400 "Your socket connection to the server was not read from or written to within the timeout period.";
     RequestTimeTooSkewed 403 "The difference between the request time and the current time is too large.";
+    SerializationException 400 "The request is not valid JSON.";
     ServerSideEncryptionConfigurationNotFoundError 404 "The server side encryption configuration was not found";
     ServiceUnavailable 503 "Service is unable to handle request.";
     SignatureDoesNotMatch 403 "The request signature we calculated does not match the signature you provided. Check your key and signing method.";
     SlowDown 503 "Please reduce your request rate.";
     TooManyBuckets 400 "You have attempted to create more buckets than allowed";
+    UnknownOperationException 400 "There is no such action.";
+    UnsupportedOperationException 400 "The action is not implemented.";
     UserKeyMustBeSpecified 400 "User key must be specified.";
     ValidationError 400 "A parameter is not valid.";
     XAmzContentSHA256Mismatch 400 "The provided 'x-amz-content-sha256' header does not match what was computed.";
@@ -229,9 +234,7 @@ impl From<OpError> for Error {
             OpError::AccessDenied(Some(why)) => Self::new(Code::AccessDenied, why.clone()),
             OpError::AclsOff => acls_off(),
             OpError::Identity(error) => identity(error),
-            OpError::Kms(KmsError::NotFound(why)) => Self::new(Code::KmsNotFound, why.clone()),
-            OpError::Kms(KmsError::Disabled(why)) => Self::new(Code::KmsDisabled, why.clone()),
-            OpError::Kms(KmsError::InvalidState(why)) => Self::new(Code::KmsInvalidState, why.clone()),
+            OpError::Kms(error) => kms(error),
             OpError::KeyUnavailable => {
                 let message = "The account's encryption key cannot be used at the moment. Please try again.";
                 Self::new(Code::ServiceUnavailable, message).retry_after(1).not_executed()
@@ -315,6 +318,19 @@ fn identity(error: &IdentityError) -> Error {
         IdentityError::LimitExceeded { .. } => Code::LimitExceeded,
         IdentityError::MalformedPolicy(_) => Code::MalformedPolicyDocument,
         IdentityError::Invalid(_) => Code::ValidationError,
+    };
+    Error::new(code, error.to_string())
+}
+
+fn kms(error: &KmsError) -> Error {
+    let code = match error {
+        KmsError::NotFound(_) => Code::KmsNotFound,
+        KmsError::Disabled(_) => Code::KmsDisabled,
+        KmsError::InvalidState(_) => Code::KmsInvalidState,
+        KmsError::InvalidAliasName(_) => Code::InvalidAliasNameException,
+        KmsError::InvalidMarker => Code::InvalidMarkerException,
+        KmsError::InvalidTag(_) => Code::InvalidTag,
+        KmsError::Unsupported(_) => Code::UnsupportedOperationException,
     };
     Error::new(code, error.to_string())
 }

@@ -3,6 +3,7 @@
 pub use super::{
     calls::fuzz::{documents, header_values},
     form::fuzz::{form_policies, forms},
+    kms::fuzz as kms_requests,
     query::fuzz as queries,
     vouchers::fuzz as vouchers,
 };

@@ -25,6 +25,7 @@ pub mod fuzz;
 mod guests;
 mod head;
 mod headers;
+mod kms;
 mod late;
 mod protection;
 mod query;
@@ -102,7 +103,7 @@ struct S3Api {
     policies: ParsedPolicies,
     fleet_key: FleetKey,
     issuers: Issuers,
-    /// One permit for each request to IAM or STS whose body is read.
+    /// One permit for each request to IAM, STS or KMS whose body is read.
     queries: Arc<Semaphore>,
     /// One permit for each form whose fields are read.
     forms: Arc<Semaphore>,
@@ -193,12 +194,12 @@ impl S3Api {
             claim = form::read(cx).await?;
         }
         if let Some(claim) = &claim {
-            if (claim.service() == "s3") == call.is_identity_query() {
+            if !call.is_of_service(claim.service()) {
                 let message =
                     format!("The request is signed for the service {}, which has no such call.", claim.service());
                 return Err(Error::new(Code::AuthorizationHeaderMalformed, message));
             }
-            if call.is_identity_query() {
+            if claim.service() != "s3" {
                 // A stranger's body is not read.
                 self.signer(cx, &claim.access_key).await?;
                 query::take_form(cx).await?;

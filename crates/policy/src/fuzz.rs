@@ -34,7 +34,12 @@ impl Values for Everything {
 
 fn policies(input: &[u8]) {
     let Ok(document) = std::str::from_utf8(input) else { return };
-    let read = [Policy::of_identity(document), Policy::of_bucket(document, "photos"), Policy::of_trust(document), Policy::of_key(document)];
+    let read = [
+        Policy::of_identity(document),
+        Policy::of_bucket(document, "photos"),
+        Policy::of_trust(document),
+        Policy::of_key(document),
+    ];
     for policy in read.iter().flatten() {
         assert_eq!(policy.document(), document);
         let _ = (policy.is_public(), policy.needs_object_tags(), policy.names_kms());
@@ -58,7 +63,8 @@ fn policies(input: &[u8]) {
             may_assume(&request, Policies { identity: &[], session: None, resource: trust });
             let resource = "arn:aws:kms:us-east-1:100000000000:key/a";
             let request = Request { action: "kms:Decrypt", resource, ..request };
-            let decision = decide_for_key(&request, Policies { identity: identity.as_slice(), session: None, resource: key });
+            let decision =
+                decide_for_key(&request, Policies { identity: identity.as_slice(), session: None, resource: key });
             assert!(key.is_some() || !decision.allowed, "a key without a policy is open");
         }
     }

@@ -26,7 +26,8 @@ fn allows(statements: &[String], caller: &Caller, own: Option<&str>) -> bool {
         Policy::of_identity(&text).expect("valid")
     });
     let request = Request { caller, action: "kms:Decrypt", resource: KEY, owner: account(OWNER), values: &NoValues };
-    decide_for_key(&request, Policies { identity: own.as_ref().as_slice(), session: None, resource: Some(&key) }).allowed
+    decide_for_key(&request, Policies { identity: own.as_ref().as_slice(), session: None, resource: Some(&key) })
+        .allowed
 }
 
 #[test]
@@ -71,7 +72,8 @@ fn a_key_policy_is_about_keys_only() {
     ] {
         assert!(read(action, resource).is_err_and(|why| why.0.contains(named)), "{action} {resource}");
     }
-    let of_bucket = r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"kms:Decrypt","Resource":"arn:aws:s3:::b/*"}}"#;
+    let of_bucket =
+        r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"kms:Decrypt","Resource":"arn:aws:s3:::b/*"}}"#;
     assert!(Policy::of_bucket(of_bucket, "b").is_err());
 }
 
@@ -81,7 +83,10 @@ fn a_policy_names_kms_if_a_build_without_kms_cannot_read_it() {
         (r#""Action":"*","Resource":"*""#, false),
         (r#""Action":"*:Get*","Resource":"*""#, false),
         (r#""NotAction":"s3:*","Resource":"*""#, false),
-        (r#""Action":"s3:*","Resource":"*","Condition":{"Null":{"s3:x-amz-server-side-encryption-aws-kms-key-id":true}}"#, false),
+        (
+            r#""Action":"s3:*","Resource":"*","Condition":{"Null":{"s3:x-amz-server-side-encryption-aws-kms-key-id":true}}"#,
+            false,
+        ),
         (r#""Action":["s3:*","kms:Decrypt"],"Resource":"*""#, true),
         (r#""Action":"*:Decrypt","Resource":"*""#, true),
         (r#""NotAction":"kms:*","Resource":"*""#, true),

@@ -72,19 +72,26 @@ macro_rules! rows {
 
 crate::kms_actions!(rows);
 
-/// The name that KMS has for an error of S3. Clients decide by it whether to retry.
+/// The name that KMS has for an error of S3 or IAM. Clients decide by it whether to retry.
 pub fn error_name(code: &str) -> &str {
     match code {
         "AccessDenied" => "AccessDeniedException",
         "AuthorizationHeaderMalformed" | "AuthorizationQueryParametersError" => "IncompleteSignatureException",
+        "EntityAlreadyExists" => "AlreadyExistsException",
         "ExpiredToken" => "ExpiredTokenException",
         "InternalError" => "KMSInternalException",
         "InvalidAccessKeyId" | "InvalidToken" => "UnrecognizedClientException",
-        "InvalidArgument" | "InvalidRequest" | "EntityTooLarge" | "MaxMessageLengthExceeded" => "ValidationException",
+        "InvalidArgument" | "InvalidRequest" | "ValidationError" | "EntityTooLarge" | "MaxMessageLengthExceeded" => {
+            "ValidationException"
+        }
+        "InvalidTag" => "TagException",
+        "LimitExceeded" => "LimitExceededException",
+        "MalformedPolicyDocument" => "MalformedPolicyDocumentException",
         "NotImplemented" => "UnsupportedOperationException",
         "RequestTimeTooSkewed" | "SignatureDoesNotMatch" => "InvalidSignatureException",
         "SlowDown" => "ThrottlingException",
-        other => other,
+        // S3 puts this in front of the errors of KMS that it passes on.
+        other => other.strip_prefix("KMS.").unwrap_or(other),
     }
 }
 

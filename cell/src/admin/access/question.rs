@@ -70,7 +70,9 @@ impl<'q> On<'q> {
             (Target::Account | Target::Identity | Target::Key, None, None) if resource.is_none() => {
                 return Ok(Self::Account("arn:aws:s3:::*".into()));
             }
-            (Target::Account | Target::Identity | Target::Key, _, _) => return wrong("left out, because it is the account"),
+            (Target::Account | Target::Identity | Target::Key, _, _) => {
+                return wrong("left out, because it is the account");
+            }
             // The bucket need not exist yet.
             (Target::Bucket, Some(bucket), None) if action == Call::CreateBucket.permission() => {
                 return Ok(Self::Account(format!("arn:aws:s3:::{bucket}")));
@@ -154,15 +156,16 @@ impl Values for Given {
 
 /// Whether the value comes from the request itself, and not from the user, the bucket or the object.
 pub fn is_of_request(key: &Key) -> bool {
-    !key.is_of_kms() && !matches!(
-        key,
-        Key::ExistingObjectTag(_)
-            | Key::Claim { .. }
-            | Key::ResourceAccount
-            | Key::Username
-            | Key::UserId
-            | Key::PrincipalArn
-            | Key::PrincipalAccount
-            | Key::PrincipalType
-    )
+    !key.is_of_kms()
+        && !matches!(
+            key,
+            Key::ExistingObjectTag(_)
+                | Key::Claim { .. }
+                | Key::ResourceAccount
+                | Key::Username
+                | Key::UserId
+                | Key::PrincipalArn
+                | Key::PrincipalAccount
+                | Key::PrincipalType
+        )
 }

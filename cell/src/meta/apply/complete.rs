@@ -6,6 +6,7 @@ use super::{
     Decision, blobs, checksum, condition,
     draft::Draft,
     marks::versioned,
+    named_keys,
     objects::with_default_retention,
     uploads::{self, At},
     usage::{self, Change},
@@ -59,6 +60,7 @@ pub(super) fn run(draft: &mut Draft<'_>, complete: &CompleteUpload) -> Decision 
         marks,
         encryption: upload.encryption,
     };
+    named_keys::keep_for(draft, state.owner, &object)?;
     draft.put(row, &object);
     Ok(versioned(state.mode.versioning, &object, Done::UploadCompleted { etag, checksum, len, parts }))
 }

@@ -1,4 +1,4 @@
-//! Users, groups, managed policies and users' access keys.
+//! Users, groups, managed policies, users' access keys, and named keys with their aliases.
 //!
 //! The proposer decides what changes, from a view of the account's identities. The changes are made together, and only if no other change came
 //! between: so no user is left in a group that is gone.
@@ -6,8 +6,9 @@
 use super::{Decision, draft::Draft};
 use crate::meta::{
     command::{Done, Refusal},
+    format::Record,
     identity::{IdentityChange, IdentityKind, KeyUse, Revision},
-    keys::{self, within},
+    keys::{self, Row, within},
 };
 use bulkhead_model::{AccessKeyId, AccountId};
 
@@ -27,26 +28,14 @@ pub(super) fn change(
     for change in changes {
         match change {
             IdentityChange::Identity { kind, name, identity } => {
-                let row = keys::identities::identity(account, kind, &name);
-                match identity {
-                    Some(identity) => draft.put(row, &identity),
-                    None => draft.delete(row),
-                }
+                set(draft, keys::identities::identity(account, kind, &name), identity)
             }
-            IdentityChange::Policy { name, policy } => {
-                let row = keys::identities::policy(account, &name);
-                match policy {
-                    Some(policy) => draft.put(row, &policy),
-                    None => draft.delete(row),
-                }
-            }
+            IdentityChange::Policy { name, policy } => set(draft, keys::identities::policy(account, &name), policy),
             IdentityChange::Provider { name, provider } => {
-                let row = keys::identities::provider(account, &name);
-                match provider {
-                    Some(provider) => draft.put(row, &provider),
-                    None => draft.delete(row),
-                }
+                set(draft, keys::identities::provider(account, &name), provider)
             }
+            IdentityChange::NamedKey { id, key } => set(draft, keys::named_keys::key(account, id), key),
+            IdentityChange::Alias { name, alias } => set(draft, keys::named_keys::alias(account, &name), alias),
             IdentityChange::Key { key, value } => {
                 let by_key = keys::credentials::by_key(&key);
                 if draft.get(&by_key)?.is_some_and(|other| other.account != account) {
@@ -71,6 +60,14 @@ pub(super) fn change(
     Ok(Done::Ok)
 }
 
+/// Stores a value, or deletes the row.
+fn set<T: Record>(draft: &mut Draft<'_>, row: Row<T>, value: Option<T>) {
+    match value {
+        Some(value) => draft.put(row, &value),
+        None => draft.delete(row),
+    }
+}
+
 /// Records the last uses of access keys that still exist.
 pub(super) fn note_uses(draft: &mut Draft<'_>, uses: Vec<(AccessKeyId, KeyUse)>) -> Decision {
     for (key, last) in uses {
@@ -83,11 +80,13 @@ pub(super) fn note_uses(draft: &mut Draft<'_>, uses: Vec<(AccessKeyId, KeyUse)>)
     Ok(Done::Ok)
 }
 
-/// Deletes all identities of an account. Their access keys are deleted with the account's.
+/// Deletes all identities and named keys of an account. Their access keys are deleted with the account's.
 pub(super) fn delete_all(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
     let kinds = [IdentityKind::User, IdentityKind::Group, IdentityKind::Role]
         .map(|kind| keys::identities::of_kind(account, kind));
-    for prefix in kinds.into_iter().chain([keys::identities::policies(account), keys::identities::providers(account)]) {
+    let others =
+        [keys::identities::policies, keys::identities::providers, keys::named_keys::keys, keys::named_keys::aliases];
+    for prefix in kinds.into_iter().chain(others.map(|prefix| prefix(account))) {
         let mut cursor = draft.cursor(keys::accounts::FAMILY);
         cursor.seek(&prefix)?;
         while let Some((rest, _)) = within(&*cursor, &prefix) {

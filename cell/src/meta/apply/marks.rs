@@ -1,7 +1,8 @@
 //! Changes the tags, locks and ACL of a version. Nothing else of it changes, and no usage.
 
-use super::{Decision, draft::Draft, locks, usage, versions::At};
+use super::{Decision, draft::Draft, locks, named_keys, usage, versions::At};
 use crate::meta::{
+    bookkeeping::BucketState,
     command::{Done, ObjectChange, Refusal},
     history::{self, Found},
     keys::{objects, versions},
@@ -11,7 +12,7 @@ use crate::meta::{
 use bulkhead_model::Timestamp;
 
 pub(super) fn change(draft: &mut Draft<'_>, at: At<'_>, name: Option<VersionName>, change: ObjectChange) -> Decision {
-    let mode = usage::bucket(draft, at.bucket)?.mode;
+    let BucketState { mode, owner, .. } = usage::bucket(draft, at.bucket)?;
     if mode.object_lock.is_none() && matches!(change, ObjectChange::Retention { .. } | ObjectChange::LegalHold(_)) {
         return Err(Refusal::NoObjectLock.into());
     }
@@ -31,6 +32,7 @@ pub(super) fn change(draft: &mut Draft<'_>, at: At<'_>, name: Option<VersionName
         },
     };
     set(&mut object.marks, change, draft.time())?;
+    named_keys::keep_for(draft, owner, &object)?;
     draft.put(row, &object);
     Ok(versioned(mode.versioning, &object, Done::Ok))
 }

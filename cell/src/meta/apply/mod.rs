@@ -22,6 +22,7 @@ mod import;
 mod locks;
 mod marks;
 mod metering;
+mod named_keys;
 mod objects;
 mod replays;
 mod ticks;

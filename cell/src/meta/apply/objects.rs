@@ -5,6 +5,7 @@ use super::{
     draft::Draft,
     encryption::check_key,
     marks::{self, versioned},
+    named_keys,
     usage::{self, Change},
     versions::{self, At, Place},
 };
@@ -43,6 +44,7 @@ pub(super) fn put(draft: &mut Draft<'_>, put: PutObject) -> Decision {
     let object =
         Object { len, etag, modified, checksum, headers, layout, parts: Vec::new(), version, marks, encryption };
     blobs::keep(draft, At { bucket: put.bucket, key: &put.key }, &object, put.body)?;
+    named_keys::keep_for(draft, state.owner, &object)?;
     draft.put(row, &object);
     Ok(versioned(state.mode.versioning, &object, Done::ObjectPut { etag, modified }))
 }

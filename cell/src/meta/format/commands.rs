@@ -55,6 +55,15 @@ fn of_marks(marks: &Marks) -> u8 {
     }
 }
 
+/// The oldest format that can express this change.
+fn of_identity_change(change: &IdentityChange) -> u8 {
+    match change {
+        IdentityChange::Identity { .. } | IdentityChange::Policy { .. } | IdentityChange::Key { .. } => V5,
+        IdentityChange::Provider { .. } => V8,
+        IdentityChange::NamedKey { .. } | IdentityChange::Alias { .. } => V10,
+    }
+}
+
 /// The fields of an [`Envelope`] in front of the command.
 type Front = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>);
 
@@ -72,10 +81,7 @@ impl Record for Envelope {
             Command::CreateUpload { checksum, marks, .. } => {
                 of_algorithm(checksum.map(|(algorithm, _)| algorithm)).max(of_marks(marks))
             }
-            Command::ChangeIdentities { changes, .. } => {
-                let is_new = |change: &IdentityChange| matches!(change, IdentityChange::Provider { .. });
-                if changes.iter().any(is_new) { V8 } else { V5 }
-            }
+            Command::ChangeIdentities { changes, .. } => changes.iter().map(of_identity_change).fold(V5, u8::max),
             Command::CreateBucket { changes, .. } => changes.iter().map(BucketChange::format).fold(V1, u8::max),
             Command::ChangeBucket { change, .. } => change.format(),
             Command::DeleteObjects { objects, bypass, .. } if !bypass && objects.iter().all(is_plain) => V1,

@@ -7,7 +7,7 @@
 //! | `03`, account | [`LimitsRecord`] |
 //! | `04`, account | [`Settings`] |
 //!
-//! [`super::identities`], [`super::metering`] and [`super::encryption`] have further rows in this family.
+//! [`super::identities`], [`super::metering`], [`super::encryption`] and [`super::named_keys`] have further rows in this family.
 
 use super::{Row, within};
 use crate::meta::{
@@ -28,7 +28,11 @@ const SETTINGS: u8 = 4;
 
 /// The first bytes of the keys in this family that a copy of an account reads. An account follows each.
 pub fn tags() -> impl Iterator<Item = u8> {
-    (RECORD..=super::identities::LAST).chain([super::encryption::ACCOUNT_KEY])
+    (RECORD..=super::identities::LAST).chain([
+        super::encryption::ACCOUNT_KEY,
+        super::named_keys::KEY,
+        super::named_keys::ALIAS,
+    ])
 }
 
 /// The account record.

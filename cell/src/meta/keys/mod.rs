@@ -13,6 +13,7 @@ pub mod identities;
 pub mod inline;
 pub mod meta;
 pub mod metering;
+pub mod named_keys;
 pub mod objects;
 pub mod outbox;
 pub mod parts;

@@ -5,6 +5,7 @@
 mod buckets;
 mod fold;
 mod histories;
+pub mod lockable;
 mod objects;
 mod parts;
 mod uploads;

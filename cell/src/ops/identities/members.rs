@@ -12,6 +12,7 @@ use crate::{
     },
     ops::{
         OpError,
+        kms::check_readable,
         principals::{self, Shown, malformed},
     },
 };
@@ -129,10 +130,9 @@ impl Edit<'_> {
     fn trust(&self, document: &str) -> Result<String, OpError> {
         let mut document = document.to_owned();
         fit([&mut document], "ACLSizePerRole", TRUST_POLICY_CHARACTERS_MAX)?;
-        principals::to_store(
-            self.view,
-            &super::policies::without_log_delivery(Policy::of_trust(&document).map_err(malformed)?)?,
-        )
+        let policy = super::policies::without_log_delivery(Policy::of_trust(&document).map_err(malformed)?)?;
+        check_readable(&policy, self.encrypts)?;
+        principals::to_store(self.view, &policy)
     }
 
     /// Replaces these policies of roles by what clients read.

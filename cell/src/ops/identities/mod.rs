@@ -60,14 +60,16 @@ pub struct Edit<'v> {
     pub view: &'v IndexView,
     pub account: AccountId,
     pub time: Timestamp,
-    rng: &'v Rng,
+    pub(super) rng: &'v Rng,
     /// The request was carried out before, and its answer was lost: what it made is there, and what it deleted is not. Nothing is changed again.
-    is_repeated: bool,
+    pub(super) is_repeated: bool,
     /// The id of the request: random bits that all its tries have.
-    request: u128,
+    pub(super) request: u128,
     /// The hosts of identity providers that the operator allows.
     provider_hosts: Hosts,
-    changes: Vec<IdentityChange>,
+    /// All nodes of the cell can read policies that name KMS.
+    encrypts: bool,
+    pub(super) changes: Vec<IdentityChange>,
 }
 
 /// Decides on a view of the caller's identities, and makes the changes.
@@ -91,6 +93,7 @@ pub async fn change<T>(
                 is_repeated,
                 request: caller.request.0,
                 provider_hosts: cell.settings.hosts(&IDENTITY_PROVIDERS),
+                encrypts: cell.encrypts(),
                 changes: Vec::new(),
             };
             let done = decide(&mut edit)?;

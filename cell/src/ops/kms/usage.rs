@@ -1,10 +1,11 @@
 //! Gives S3's calls the secret of a named key, if the key is enabled and the caller may use it.
 
-use super::KmsError;
+use super::{KmsError, access::Question, find_id, missing, name::KeyName, pending};
 use crate::{
     encryption::{OpenKey, Secret},
     meta::{
         encryption::{EncryptionContext, NamedKeyId},
+        named_key::{KeyState, NamedKey},
         view::IndexView,
     },
     ops::{Caller, OpError},
@@ -34,8 +35,11 @@ pub struct KeyVersion {
 
 /// The account's managed key. It is derived from the account's key, so nothing is stored of it.
 pub fn managed(account_key: &OpenKey) -> KeyVersion {
-    let key = NamedKeyId(account_key.secret.derive_bytes("id of the managed key", &[]));
-    KeyVersion { key, version: 0, secret: account_key.secret.derive("managed key", &[]) }
+    KeyVersion { key: managed_id(account_key), version: 0, secret: account_key.secret.derive("managed key", &[]) }
+}
+
+pub(super) fn managed_id(account_key: &OpenKey) -> NamedKeyId {
+    NamedKeyId(account_key.secret.derive_bytes("id of the managed key", &[]))
 }
 
 /// The newest version of a key, for a new object (`kms:GenerateDataKey`). `name` is an id, an alias or the ARN of either.
@@ -43,13 +47,11 @@ pub fn managed(account_key: &OpenKey) -> KeyVersion {
 /// # Errors
 /// [`OpError::Kms`], [`OpError::AccessDenied`].
 pub fn to_encrypt(using: &Use<'_>, name: &str) -> Result<KeyVersion, OpError> {
-    let managed = managed(using.account_key);
-    let (id, arn) = (managed.key.to_string(), managed.key.arn(using.region, using.account_key.account));
-    if ![MANAGED_ALIAS, &id, &arn].contains(&name) {
-        return Err(KmsError::NotFound(format!("Key '{name}' does not exist")).into());
-    }
-    authorise_managed(using)?;
-    Ok(managed)
+    let name = KeyName::parse(name, using.region, using.account_key.account)?;
+    let id = find_id(using.view, using.region, using.account_key, name)?;
+    let Some(key) = using.usable(id, "kms:GenerateDataKey")? else { return Ok(managed(using.account_key)) };
+    let version = u32::try_from(key.versions.len().saturating_sub(1)).unwrap_or(u32::MAX);
+    Ok(KeyVersion { key: id, version, secret: using.open(&key, version)? })
 }
 
 /// The version of a key that an object or an upload has (`kms:Decrypt`).
@@ -57,14 +59,40 @@ pub fn to_encrypt(using: &Use<'_>, name: &str) -> Result<KeyVersion, OpError> {
 /// # Errors
 /// [`OpError::Kms`], [`OpError::AccessDenied`].
 pub fn to_decrypt(using: &Use<'_>, key: NamedKeyId, version: u32) -> Result<Secret, OpError> {
-    let managed = managed(using.account_key);
-    if (managed.key, managed.version) != (key, version) {
-        return Err(KmsError::NotFound(format!("Key '{key}' does not exist")).into());
+    match using.usable(key, "kms:Decrypt")? {
+        Some(key) => using.open(&key, version),
+        None => Ok(managed(using.account_key).secret),
     }
-    authorise_managed(using)?;
-    Ok(managed.secret)
 }
 
-fn authorise_managed(using: &Use<'_>) -> Result<(), OpError> {
-    if using.caller.is_of(using.account_key.account) { Ok(()) } else { Err(OpError::AccessDenied(None)) }
+impl Use<'_> {
+    /// The record of a key that is enabled and that the caller may use for `action`. `None` is the managed key.
+    fn usable(&self, id: NamedKeyId, action: &str) -> Result<Option<NamedKey>, OpError> {
+        let (caller, owner) = (self.caller, self.account_key.account);
+        if caller.requester.identity.account().is_none() {
+            let message = "Requests for objects that are encrypted with a key of KMS must be signed.";
+            return Err(OpError::AccessDenied(Some(message.into())));
+        }
+        let arn = id.arn(self.region, owner);
+        let question = Question { caller, action, arn: &arn, owner, via_s3: Some((self.region, &self.context)) };
+        if id == managed_id(self.account_key) {
+            if !caller.is_of(owner) {
+                let message = format!("Only the bucket's owner and its users can use its managed key {MANAGED_ALIAS}.");
+                return Err(OpError::AccessDenied(Some(message)));
+            }
+            return question.refuse_if_denied().map(|()| None);
+        }
+        let key = self.view.named_key(owner, id)?.ok_or_else(|| missing(&arn))?;
+        question.authorise(&*caller.requester.policies.of_key(&key.policy)?)?;
+        match key.state {
+            KeyState::Enabled => Ok(Some(key)),
+            KeyState::Disabled => Err(KmsError::Disabled(format!("{arn} is disabled.")).into()),
+            KeyState::PendingDeletion(_) => Err(pending(&arn)),
+        }
+    }
+
+    fn open(&self, key: &NamedKey, version: u32) -> Result<Secret, OpError> {
+        let opened = self.account_key.open_version(key, version);
+        opened.map_err(|error| OpError::Internal(format!("version {version} of the key {}: {error}", key.id)))
+    }
 }

@@ -49,7 +49,7 @@ mod website;
 pub use copy_object::source_name;
 pub use read::object_for;
 
-use super::{answer::Answer, context::Context, error::Error, query};
+use super::{answer::Answer, context::Context, error::Error, kms, query};
 use bulkhead_s3::Call;
 use futures::{FutureExt as _, future::BoxFuture};
 

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::limits::{CLOCK_SKEW_SECONDS_MAX, PRESIGN_SECONDS_MAX};
 use bulkhead_model::Timestamp;
-use bulkhead_s3::Query;
+use bulkhead_s3::{Query, kms};
 use http::{HeaderMap, header};
 use v4::ALGORITHM;
 
@@ -127,7 +127,7 @@ impl RequestSignature {
         signature: &str,
         headers: &HeaderMap,
     ) -> Result<Self, Error> {
-        if scope.service != "s3" && !query::is_known(&scope.service) {
+        if !["s3", kms::SERVICE].contains(&scope.service.as_str()) && !query::is_known(&scope.service) {
             return Err(Error::new(
                 Code::AuthorizationHeaderMalformed,
                 format!(

@@ -7,6 +7,8 @@ mod full_disk;
 mod hostile;
 mod iam;
 mod identities;
+mod kms;
+mod kms_usage;
 mod principals;
 mod purged;
 mod refused;

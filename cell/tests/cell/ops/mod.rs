@@ -10,4 +10,5 @@ mod keys;
 mod listings;
 mod logging;
 mod multipart;
+mod named_keys;
 mod objects;
