@@ -131,7 +131,9 @@ impl Job for EncryptOldObjects {
 
     fn progress(&self) -> Progress {
         let doing = match self.ended {
-            _ if !self.is_on() => format!("off: the setting {} switches it on", ENCRYPT_OLD_OBJECTS.name),
+            _ if !self.is_on() => {
+                format!("off; `bulkhead setting set {} true` switches it on", ENCRYPT_OLD_OBJECTS.name)
+            }
             _ if !self.pass.bucket.is_empty() => {
                 format!("bucket {}", String::from_utf8_lossy(&self.pass.bucket).trim_end_matches('\0'))
             }

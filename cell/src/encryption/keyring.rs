@@ -34,6 +34,8 @@ struct Shared {
     roots: ArcSwap<Vec<RootKey>>,
     open: RwLock<BTreeMap<AccountId, OpenKey>>,
     offers: Mutex<Offers>,
+    /// Why a request last went without its key, until that is reported.
+    failure: Mutex<Option<KeyError>>,
 }
 
 /// The root keys that nodes prefer, and have seen to work.
@@ -47,8 +49,8 @@ struct Offers {
 impl Keyring {
     /// A keyring whose only root key is the cell's key.
     pub fn of_cell_key(cell_key: [u8; 32]) -> Self {
-        let roots = ArcSwap::from_pointee(vec![RootKey::of_bytes(cell_key)]);
-        Self(Arc::new(Shared { roots, open: RwLock::default(), offers: Mutex::default() }))
+        let roots = ArcSwap::from_pointee(vec![RootKey::of_bytes(cell_key, None)]);
+        Self(Arc::new(Shared { roots, open: RwLock::default(), offers: Mutex::default(), failure: Mutex::default() }))
     }
 
     /// Replaces the root keys, unless the new ones lack one that the cell needs.
@@ -72,6 +74,20 @@ impl Keyring {
     /// The names of this node's root keys, the preferred one first.
     pub fn root_names(&self) -> Vec<RootKeyName> {
         self.0.roots.load().iter().map(|root| root.name.clone()).collect()
+    }
+
+    /// A root key for messages, with its file if this node has it in one.
+    pub fn shown(&self, name: &RootKeyName) -> String {
+        find(&self.0.roots.load(), name).map_or_else(|_| format!("\"{name}\""), ToString::to_string)
+    }
+
+    pub fn note_failure(&self, error: KeyError) {
+        *self.0.failure.lock() = Some(error);
+    }
+
+    /// The last failure that was noted since the call before.
+    pub fn take_failure(&self) -> Option<KeyError> {
+        self.0.failure.lock().take()
     }
 
     /// Tries the preferred root key, unless that was done. From then on the other nodes hear of it.

@@ -56,7 +56,8 @@ pub struct Listed {
 
 #[derive(Clone, PartialEq, Eq)]
 enum Source {
-    Bytes([u8; 32]),
+    /// With its file as the list names it; `None` for the cell's key.
+    Bytes([u8; 32], Option<PathBuf>),
     Vault(VaultKey),
 }
 
@@ -78,10 +79,11 @@ impl Listed {
         };
         let directory = path.parent().unwrap_or(path).to_owned();
         let read = |entry| match entry {
-            Entry::File(file) => config::read_key(&directory.join(file)).map(Source::Bytes),
+            Entry::File(file) => config::read_key(&directory.join(&file)).map(|bytes| Source::Bytes(bytes, Some(file))),
             Entry::Vault(key) => Ok(Source::Vault(key)),
         };
-        let keys = file.key.into_iter().map(read).chain([Ok(Source::Bytes(cell_key))]).collect::<Result<_, _>>()?;
+        let keys =
+            file.key.into_iter().map(read).chain([Ok(Source::Bytes(cell_key, None))]).collect::<Result<_, _>>()?;
         Ok(Self { keys, directory })
     }
 }
@@ -93,7 +95,7 @@ pub struct RootKey {
 }
 
 enum Holder {
-    Node(Secret),
+    Node(Secret, Option<PathBuf>),
     Vault(Box<Vault>),
 }
 
@@ -104,7 +106,7 @@ impl RootKey {
     /// When the client for Vault cannot be made.
     pub fn all(listed: &Listed, tasks: &Tasks) -> Result<Vec<Self>, KeyError> {
         let open = |source: &Source| match source {
-            Source::Bytes(bytes) => Ok(Self::of_bytes(*bytes)),
+            Source::Bytes(bytes, file) => Ok(Self::of_bytes(*bytes, file.clone())),
             Source::Vault(key) => {
                 let name = RootKeyName(key.name());
                 match Vault::new(key, &listed.directory, tasks.clone()) {
@@ -116,10 +118,11 @@ impl RootKey {
         listed.keys.iter().map(open).collect()
     }
 
-    pub fn of_bytes(bytes: [u8; 32]) -> Self {
+    /// A key from this file; without one, the cell's key.
+    pub fn of_bytes(bytes: [u8; 32], file: Option<PathBuf>) -> Self {
         let secret = Secret::new(bytes);
         let name = RootKeyName(format!("key {}", hex::encode(secret.derive_bytes::<8>("name of a root key", &[]))));
-        Self { name, holder: Holder::Node(secret) }
+        Self { name, holder: Holder::Node(secret, file) }
     }
 
     /// # Errors
@@ -127,7 +130,7 @@ impl RootKey {
     pub async fn wrap(&self, rng: &Rng, account: AccountId, key: &Secret) -> Result<AccountKey, KeyError> {
         let bound = account.value().to_be_bytes();
         let wrapped = match &self.holder {
-            Holder::Node(root) => root.wrap(rng, key, &bound),
+            Holder::Node(root, _) => root.wrap(rng, key, &bound),
             Holder::Vault(vault) => {
                 vault.encrypt(&[&key.bytes()[..], &bound].concat()).await.map_err(|why| self.unusable(why))?
             }
@@ -140,7 +143,7 @@ impl RootKey {
     pub async fn unwrap(&self, account: AccountId, stored: &AccountKey) -> Result<Secret, KeyError> {
         let bound = account.value().to_be_bytes();
         let key = match &self.holder {
-            Holder::Node(root) => root.unwrap(&stored.wrapped, &bound).ok(),
+            Holder::Node(root, _) => root.unwrap(&stored.wrapped, &bound).ok(),
             Holder::Vault(vault) => {
                 let plain = vault.decrypt(&stored.wrapped).await.map_err(|why| self.unusable(why))?;
                 plain.strip_suffix(&bound).and_then(|bytes| bytes.try_into().ok()).map(Secret::new)
@@ -165,6 +168,17 @@ impl RootKey {
     }
 }
 
+impl std::fmt::Display for RootKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "\"{}\"", self.name)?;
+        match &self.holder {
+            Holder::Node(_, Some(file)) => write!(f, " ({})", file.display()),
+            Holder::Node(_, None) => f.write_str(" (the cell's key)"),
+            Holder::Vault(_) => Ok(()),
+        }
+    }
+}
+
 fn id_of(key: &Secret) -> AccountKeyId {
     AccountKeyId(key.derive_bytes("id of an account key", &[]))
 }
@@ -185,7 +199,7 @@ mod tests {
 
     #[test]
     fn the_cells_key_follows_the_listed_ones() {
-        let (cell, other) = (RootKey::of_bytes([7; 32]).name.0, RootKey::of_bytes([0xab; 32]).name.0);
+        let (cell, other) = (RootKey::of_bytes([7; 32], None).name.0, RootKey::of_bytes([0xab; 32], None).name.0);
         assert_eq!(names(&[]), Ok(vec![cell.clone()]));
         let list = "[[key]]\nvault = { address = 'http://127.0.0.1:8200', key = 'c1', version = 2, token_file = 't' }\n\
                     [[key]]\nfile = 'a.key'";

@@ -18,13 +18,13 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum WrongKeys {
     #[error(
-        "{} is not the key with which this node's data were encrypted. Nothing was changed. Copy the file from another node of the cell, or from your \
+        "{} is not the key with which this node's data were encrypted. No key and no object was changed. Copy the file from another node of the cell, or from your \
          copy of it",
         file.display()
     )]
     CellKey { file: PathBuf },
     #[error(
-        "the cell's data need a root key that this node does not have: {why}. It has {has}. Nothing was changed. List the key in {}, as on the cell's \
+        "{why}, which the cell's data need. It has {has}. No key and no object was changed. List the key in {}, as on the cell's \
          other nodes",
         file.display()
     )]
@@ -48,7 +48,7 @@ pub fn keyring(config: &Config, view: &IndexView, tasks: &Tasks) -> Result<Keyri
     }
     let file = config.file.root_keys();
     let roots = RootKey::all(&Listed::read(&file, config.cell_key)?, tasks)?;
-    let has = roots.iter().map(|root| format!("\"{}\"", root.name)).collect::<Vec<_>>().join(", ");
+    let has = roots.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let keyring = Keyring::of_cell_key(config.cell_key);
     keyring.set_roots(roots, view.root_keys()?.as_ref()).map_err(|why| WrongKeys::RootKey { why, has, file })?;
     Ok(keyring)

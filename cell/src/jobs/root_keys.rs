@@ -135,16 +135,18 @@ impl KeepRootKeys {
     fn describe(&self, roots: Option<&RootKeys>) -> String {
         let Some(RootKeys { current, retiring, .. }) = roots else { return "the cell has no root key yet".into() };
         let preferred = self.keyring.root_names().into_iter().next().filter(|preferred| preferred != current);
-        match (preferred, self.keyring.agreed()) {
+        let shown = |name| self.keyring.shown(name);
+        let current = shown(current);
+        match (preferred.as_ref().map(shown), self.keyring.agreed()) {
             (Some(preferred), Err(nodes)) if !nodes.is_empty() => {
                 let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-                format!("\"{current}\" is in use; \"{preferred}\" waits to be listed first on the nodes {nodes}")
+                format!("{current} is in use; {preferred} waits to be listed first on the nodes {nodes}")
             }
-            (Some(preferred), _) => format!("\"{current}\" is in use; \"{preferred}\" is next"),
-            (None, _) if retiring.is_empty() => format!("\"{current}\" wraps all keys"),
+            (Some(preferred), _) => format!("{current} is in use; {preferred} is next"),
+            (None, _) if retiring.is_empty() => format!("{current} wraps all keys"),
             (None, _) => {
-                let retiring = retiring.iter().map(|name| format!("\"{name}\"")).collect::<Vec<_>>().join(", ");
-                format!("changing to \"{current}\"; still needed: {retiring}")
+                let retiring = retiring.iter().map(shown).collect::<Vec<_>>().join(", ");
+                format!("changing to {current}; still needed: {retiring}")
             }
         }
     }
@@ -163,6 +165,9 @@ impl Job for KeepRootKeys {
         self.keyring.offer_preferred(&self.env.rng).await?;
         let replica = self.index.replica();
         let has_more = replica.is_leader() && replica.version() >= FORMAT_OF_ENCRYPTION && self.rotate(roots).await?;
+        if let Some(failure) = self.keyring.take_failure().filter(|_| !has_more) {
+            return Err(failure.into());
+        }
         Ok(if has_more { Duration::ZERO } else { ROOT_KEYS_LOOK })
     }
 

@@ -18,8 +18,8 @@ pub const VAULT_ANSWER_BYTES_MAX: usize = 16 << 10;
 pub const ROOT_KEYS_LOOK: Duration = Duration::from_secs(2);
 /// Account keys that one step reads, to wrap them anew or to see whether they still exist.
 pub const KEYS_LOOKED_AT_MAX: usize = 256;
-/// Tries to create an account's key while the root key changes.
-pub const KEY_CREATION_TRIES: usize = 3;
+/// How often a first write looks for its account's key, and makes one if there is none. More than twice only while the root key changes.
+pub const KEY_CREATION_TRIES: usize = 4;
 /// The longest id, ARN or alias by which a request names a key, as in KMS.
 pub const KEY_NAME_BYTES_MAX: usize = 2_048;
 /// The largest encryption context, as JSON. It is stored with the object.

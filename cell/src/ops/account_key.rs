@@ -6,13 +6,14 @@ use crate::{
     limits::encryption::KEY_CREATION_TRIES,
     meta::{
         command::{Command, Refusal},
-        encryption::{AccountKeyId, KeyCommand},
+        encryption::{AccountKey, AccountKeyId, KeyCommand},
         format::FORMAT_OF_ENCRYPTION,
         index::Origin,
         view::IndexView,
     },
 };
 use bulkhead_model::AccountId;
+use futures::future::BoxFuture;
 
 impl NodeContext {
     /// Whether all nodes of the cell can read encrypted objects, as far as this node knows.
@@ -26,25 +27,35 @@ impl NodeContext {
     /// [`OpError::KeyUnavailable`], and those of a command if the key must be made.
     pub async fn account_key(&self, caller: &Caller, account: AccountId) -> Result<OpenKey, OpError> {
         let stored = self.index.local().account_key(account)?;
-        match stored {
-            Some(stored) => self.keyring.open(account, &stored).await.map_err(unavailable),
-            // Boxed, so that the future of every write does not have the size of this rare one.
-            None => Box::pin(self.create_key(caller, account)).await,
+        if let Some(key) = stored.as_ref().and_then(|stored| self.keyring.known(account, stored.id)) {
+            return Ok(key);
         }
+        match stored {
+            Some(stored) => slowly(caller, self.unwrap_key(account, &stored)).await,
+            None => slowly(caller, self.create_key(caller, account)).await,
+        }
+    }
+
+    async fn unwrap_key(&self, account: AccountId, stored: &AccountKey) -> Result<OpenKey, OpError> {
+        self.keyring.open(account, stored).await.map_err(|error| self.unavailable(error))
     }
 
     /// Several requests may make a key at once. The first command counts, and all read its key back.
     async fn create_key(&self, caller: &Caller, account: AccountId) -> Result<OpenKey, OpError> {
-        for _ in 0..=KEY_CREATION_TRIES {
+        for _ in 0..KEY_CREATION_TRIES {
             let (stored, roots) = {
                 let view = self.view(caller).await?;
                 (view.account_key(account)?, view.root_keys()?)
             };
             if let Some(stored) = stored {
-                return self.keyring.open(account, &stored).await.map_err(unavailable);
+                return self.unwrap_key(account, &stored).await;
             }
             let (root, secret) = (self.keyring.root_for_new_key(roots), Secret::random(&self.env.rng));
-            let key = self.keyring.wrap(&self.env.rng, &root, account, &secret).await.map_err(unavailable)?;
+            let key = self
+                .keyring
+                .wrap(&self.env.rng, &root, account, &secret)
+                .await
+                .map_err(|error| self.unavailable(error))?;
             let command = Command::Key(KeyCommand::Create { account, key });
             let outcome = self.index.execute(Origin { request: None, routed: caller.routed }, command, caller.deadline);
             // Whether or not the key was stored, the caller's own write has not begun.
@@ -56,9 +67,20 @@ impl NodeContext {
         Err(OpError::NotExecuted("the root key changed while the account's key was made".into()))
     }
 
+    /// Tenants learn only that the key cannot be used. The job for root keys tells operators why.
+    fn unavailable(&self, error: KeyError) -> OpError {
+        self.keyring.note_failure(error.clone());
+        match error {
+            // The other nodes have it.
+            KeyError::Lacking(_) => OpError::NotExecuted(error.to_string()),
+            KeyError::Unusable { .. } => OpError::KeyUnavailable,
+        }
+    }
+
     /// The key that has encrypted an object or an upload of `view`.
     pub(super) async fn stored_key(
         &self,
+        caller: &Caller,
         view: &IndexView,
         account: AccountId,
         id: AccountKeyId,
@@ -69,13 +91,15 @@ impl NodeContext {
         let stored = view.account_key(account)?.filter(|stored| stored.id == id);
         let stored =
             stored.ok_or_else(|| OpError::Internal(format!("account {account} lacks the key of an object")))?;
-        Box::pin(self.keyring.open(account, &stored)).await.map_err(unavailable)
+        slowly(caller, self.unwrap_key(account, &stored)).await
     }
 }
 
-/// Tenants learn only that the key cannot be used. The reason goes to the log.
-fn unavailable(error: KeyError) -> OpError {
-    metrics::counter!("bulkhead_root_key_failures_total").increment(1);
-    tracing::warn!(%error, "the key of an account cannot be used");
-    OpError::KeyUnavailable
+/// Work that may wait for Vault. The call gives up its share of the concurrency limit meanwhile, so that accounts whose keys are in memory are served.
+/// Boxed, so that the future of every call does not have the size of this rare one.
+fn slowly<'c>(
+    caller: &'c Caller,
+    work: impl Future<Output = Result<OpenKey, OpError>> + Send + 'c,
+) -> BoxFuture<'c, Result<OpenKey, OpError>> {
+    Box::pin(caller.before_commit(work))
 }

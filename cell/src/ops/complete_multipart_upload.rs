@@ -70,7 +70,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         Ok(upload) => {
             let (view, stored) = (cell.index.local(), upload.encryption.as_ref());
             check_repeated(&request.encryption, stored)?;
-            check_customer_key(cell, &view, (target.bucket.owner, stored), request.encryption.customer_key()).await?;
+            check_customer_key(cell, caller, &view, (target.bucket.owner, stored), request.encryption.customer_key())
+                .await?;
             (CheckedParts { tags: upload.marks.tags, ..check_parts(&request, upload.checksum)? }, upload.encryption)
         }
         // A retry of the request that completed the upload, or an unknown upload: `apply` tells them apart.

@@ -210,9 +210,9 @@ pub(super) async fn open(
     (place, encryption): (Place<'_>, Option<&Encryption>),
     customer: Option<&CustomerKey>,
 ) -> Result<Option<DataKey>, OpError> {
-    let of_customer = check_customer_key(cell, view, (place.owner, encryption), customer).await?;
+    let of_customer = check_customer_key(cell, caller, view, (place.owner, encryption), customer).await?;
     let Some(encryption) = encryption else { return Ok(None) };
-    let account = cell.stored_key(view, place.owner, encryption.account_key).await?;
+    let account = cell.stored_key(caller, view, place.owner, encryption.account_key).await?;
     let secret = match (&encryption.kind, of_customer) {
         (KeyKind::Named(named), _) => {
             let using = using(cell, caller, view, &account, with_arn(&named.context, place, named.bucket_key))?;
@@ -230,6 +230,7 @@ pub(super) async fn open(
 /// [`OpError::InvalidRequest`], [`OpError::KeyUnavailable`].
 pub(super) async fn check_customer_key(
     cell: &NodeContext,
+    caller: &Caller,
     view: &IndexView,
     (owner, encryption): (AccountId, Option<&Encryption>),
     customer: Option<&CustomerKey>,
@@ -241,7 +242,7 @@ pub(super) async fn check_customer_key(
         (Some(_), None) => return Err(OpError::InvalidRequest(KEY_MISSING)),
         (Some(encryption), Some(customer)) => (encryption, customer),
     };
-    let key = DataKey::of_customer(&cell.stored_key(view, owner, encryption.account_key).await?, customer);
+    let key = DataKey::of_customer(&cell.stored_key(caller, view, owner, encryption.account_key).await?, customer);
     if key.encryption.kind == encryption.kind { Ok(Some(key.secret)) } else { Err(OpError::InvalidRequest(WRONG_KEY)) }
 }
 

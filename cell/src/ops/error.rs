@@ -28,7 +28,7 @@ pub enum OpError {
     /// A named key cannot be used.
     #[error(transparent)]
     Kms(KmsError),
-    /// This node cannot unwrap the account's key. Not executed; another node may have the key in memory.
+    /// Vault does not unwrap the account's key. Not executed. The router must not try another node, which would ask the same Vault.
     #[error("the account's key cannot be unwrapped")]
     KeyUnavailable,
     /// Names something that works only once all nodes of the cell run a build that has it.

@@ -44,7 +44,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let found = read::find(&view, &bucket, &request.key, request.version)
         .map_err(|error| hide_absence(&view, caller, &bucket, &request.bucket, error))?;
     let stored = (bucket.owner, found.object.encryption.as_ref());
-    check_customer_key(cell, &view, stored, request.customer_key.as_ref()).await?;
+    check_customer_key(cell, caller, &view, stored, request.customer_key.as_ref()).await?;
     let mut head = ObjectHead::from(&found.object);
     head.add_bucket(cell, &view, &bucket, &found)?;
     let mut parts: Vec<_> = found.object.parts.into_iter().filter(|part| part.number > request.after_part).collect();

@@ -40,7 +40,7 @@ pub async fn look(cell: &NodeContext, caller: &Caller, call: Call, request: Requ
         .map_err(|error| hide_absence(&view, caller, &record, &bucket, error))?;
     if call == Call::HeadObject {
         let stored = (record.owner, found.object.encryption.as_ref());
-        check_customer_key(cell, &view, stored, customer_key.as_ref()).await?;
+        check_customer_key(cell, caller, &view, stored, customer_key.as_ref()).await?;
     }
     let Selection { mut head, range, bytes } =
         read::select(&found.object, &conditions, range, part_number, cell.env.clock.wall())?;

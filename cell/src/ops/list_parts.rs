@@ -54,7 +54,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let owner = Owner::of(&view, bucket.owner)?;
     let record = view.upload(bucket.id, &key, upload)?.ok_or(Refusal::NoSuchUpload)?;
     if let Some(key) = &customer_key {
-        check_customer_key(cell, &view, (bucket.owner, record.encryption.as_ref()), Some(key)).await?;
+        check_customer_key(cell, caller, &view, (bucket.owner, record.encryption.as_ref()), Some(key)).await?;
     }
     let page = off_thread(cell, move || {
         let query = PartsQuery { key: &key, upload, after, max_parts: max.min(LIST_KEYS_MAX) };

@@ -231,7 +231,8 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(CRCS, crcs_header(&[1, u32::MAX]));
         assert_eq!(crcs(&headers), Some(vec![1, u32::MAX]));
-        let too_many = crcs_header(&[0; 257]);
+        // The largest chunk has 256 blocks, and one more for its tags.
+        let too_many = crcs_header(&[0; 258]);
         for bad in [HeaderValue::from_static("AAA="), HeaderValue::from_static("?"), too_many] {
             headers.insert(CRCS, bad);
             assert_eq!(crcs(&headers), None);

@@ -237,7 +237,7 @@ impl From<OpError> for Error {
             OpError::Kms(error) => kms(error),
             OpError::KeyUnavailable => {
                 let message = "The account's encryption key cannot be used at the moment. Please try again.";
-                Self::new(Code::ServiceUnavailable, message).retry_after(1).not_executed()
+                Self::new(Code::SlowDown, message).because(Reason::KeyUnavailable).retry_after(5)
             }
             OpError::NotUpgraded(_) => Self::new(Code::NotImplemented, error.to_string()),
             OpError::NotModified(head) => not_modified(head),

@@ -41,6 +41,8 @@ reasons! {
     RecordedOutcomes "recorded_outcomes";
     /// The disks of the cell are full.
     DiskFull "disk_full";
+    /// Vault does not unwrap the account's key.
+    KeyUnavailable "key_unavailable";
     /// Most nodes of the cell do not answer.
     NoQuorum "no_quorum";
     /// Requests like this one have crashed nodes.

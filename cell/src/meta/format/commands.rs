@@ -89,7 +89,8 @@ impl Record for Envelope {
             Command::JoinFleet { .. } => V7,
             // Its rows are in the formats of the cell that they come from.
             Command::Import(import) => {
-                import.rows.iter().filter_map(|row| row.value.as_ref()?.first().copied()).fold(V9, u8::max).min(V10)
+                let formats = import.rows.iter().filter_map(|row| row.value.as_ref()?.first().copied());
+                formats.filter(|format| *format <= Self::NEWEST).fold(V9, u8::max)
             }
             Command::Feed(_) | Command::Meter(_) | Command::SetAccount(_) => V9,
             Command::DeleteObjects { .. }

@@ -142,7 +142,7 @@ async fn the_chunk_of_another_object_is_not_served_although_its_crcs_are_right()
 async fn the_root_key_changes_once_all_nodes_have_the_new_one() {
     let (cell, _) = started().await;
     cell.put(0, "k", bytes(100)).await.expect("stored");
-    let (old, new) = (RootKey::of_bytes(CELL_KEY).name, RootKey::of_bytes([0xab; 32]).name);
+    let (old, new) = (RootKey::of_bytes(CELL_KEY, None).name, RootKey::of_bytes([0xab; 32], None).name);
     std::fs::write(cell.directory().join("new.key"), "ab".repeat(32)).expect("writable");
     let file = |n: usize| cell.directory().join(format!("root-keys-{n}.toml"));
     let job = |n| {

@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use std::{convert::Infallible, io::Cursor, sync::OnceLock};
 
 /// The headers that S3 does not write in small letters, as `x-amz-request-id` is.
-const NAMES: [&str; 25] = [
+const NAMES: [&str; 26] = [
     "Accept-Ranges",
     "Access-Control-Allow-Credentials",
     "Access-Control-Allow-Headers",
@@ -38,6 +38,7 @@ const NAMES: [&str; 25] = [
     "Server",
     "Transfer-Encoding",
     "Vary",
+    "x-amz-server-side-encryption-customer-key-MD5",
 ];
 
 /// Spells the names of an answer's headers as S3 does. Has no effect on HTTP/2, where all names are in small letters.

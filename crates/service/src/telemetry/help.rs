@@ -89,7 +89,6 @@ const HELP: &[(&str, &str)] = &[
     ("replica_reads_total", "Reads that were confirmed to be current."),
     ("replica_slow_leader_handovers_total", "Slow leaders that handed over."),
     ("replica_term", "Raft term."),
-    ("root_key_failures_total", "Requests that failed because a root key could not unwrap an account's key."),
     ("router_answer_seconds", "Time until a cell's answer began."),
     ("router_breaker_changes_total", "Changes of circuit breakers."),
     ("router_breaker_open", "0 closed, 0.5 half-open, 1 open. `node=\"cell\"` is the cell's own breaker."),
