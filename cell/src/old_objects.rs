@@ -5,7 +5,9 @@
 
 use crate::{
     jobs::{Job, Progress, pace::at_rate},
-    limits::encryption::{OLD_BYTES_PER_SECOND, OLD_OBJECTS_LOOK, OLD_OBJECTS_LOOKED_AT_MAX, OLD_OBJECTS_PAUSE},
+    limits::encryption::{
+        OLD_BYTES_PER_SECOND, OLD_OBJECT_TRIES, OLD_OBJECTS_LOOK, OLD_OBJECTS_LOOKED_AT_MAX, OLD_OBJECTS_PAUSE,
+    },
     meta::{
         format,
         keys::{buckets, within},
@@ -37,10 +39,13 @@ struct Pass {
     bucket: Vec<u8>,
     /// The last version of that bucket that was looked at.
     passed: Option<(String, VersionId)>,
+    /// A version that is to be tried again, and its tries so far.
+    again: Option<(Next, u32)>,
     failed: u64,
 }
 
 /// What a step has found.
+#[derive(Debug)]
 enum Next {
     Unencrypted(Box<Bucket>, String, Version),
     NothingYet,
@@ -94,13 +99,21 @@ impl EncryptOldObjects {
     /// One step of a pass. Returns the pause after it; `None` when the pass has ended.
     ///
     /// # Errors
-    /// When a version was not encrypted. The pass goes on behind it.
+    /// When a version was not encrypted. After some tries the pass goes on behind it.
     pub async fn advance(&mut self) -> Result<Option<Duration>, OpError> {
-        let next = self.pass.next(&self.cell.index.local())?;
+        let (next, tries) = match self.pass.again.take() {
+            Some(again) => again,
+            None => (self.pass.next(&self.cell.index.local())?, 0),
+        };
         match next {
             Next::Unencrypted(bucket, key, version) => {
                 let done = encrypt_object::run(&self.cell, &bucket, &key, version.name()).await;
-                let Some(bytes) = done.inspect_err(|_| self.pass.failed += 1)? else { return Ok(Some(Duration::ZERO)) };
+                if done.is_err() && tries + 1 < OLD_OBJECT_TRIES {
+                    self.pass.again = Some((Next::Unencrypted(bucket, key, version), tries + 1));
+                } else if done.is_err() {
+                    self.pass.failed += 1;
+                }
+                let Some(bytes) = done? else { return Ok(Some(Duration::ZERO)) };
                 (self.encrypted, self.bytes) = (self.encrypted + 1, self.bytes + bytes);
                 Ok(Some(at_rate(bytes, OLD_BYTES_PER_SECOND)))
             }

@@ -30,6 +30,8 @@ pub const OLD_OBJECTS_LOOKED_AT_MAX: usize = 1_000;
 pub const OLD_BYTES_PER_SECOND: u64 = 32 << 20;
 /// How often the job for old objects asks whether it is switched on, and whether its node leads.
 pub const OLD_OBJECTS_LOOK: Duration = Duration::from_secs(2);
+/// Tries for one old version in a pass.
+pub const OLD_OBJECT_TRIES: u32 = 5;
 /// Pause between two passes over all objects. An upload that began before encryption may end at any time.
 pub const OLD_OBJECTS_PAUSE: Duration = Duration::from_secs(60 * 60);
 /// Secrets of access keys on which a node tries the cell's key at its start. One that decrypts is enough.

@@ -70,8 +70,11 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         Ok(upload) => {
             let (view, stored) = (cell.index.local(), upload.encryption.as_ref());
             check_repeated(&request.encryption, stored)?;
-            check_customer_key(cell, caller, &view, (target.bucket.owner, stored), request.encryption.customer_key())
-                .await?;
+            // As in S3, only an upload with checksums needs the customer's key here. rclone sends none.
+            let key = request.encryption.customer_key();
+            if key.is_some() || upload.checksum.is_some() {
+                check_customer_key(cell, caller, &view, (target.bucket.owner, stored), key).await?;
+            }
             (CheckedParts { tags: upload.marks.tags, ..check_parts(&request, upload.checksum)? }, upload.encryption)
         }
         // A retry of the request that completed the upload, or an unknown upload: `apply` tells them apart.
