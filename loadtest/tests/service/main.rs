@@ -1,5 +1,6 @@
 //! Tests of the whole service with real processes, clients and faults.
 
+mod at_rest;
 mod cells;
 mod certify;
 mod clients;
@@ -28,6 +29,12 @@ fn main() -> ExitCode {
         Group { name: "clients", cases: clients::CASES, ground: plain, at_once: 3 },
         Group { name: "cells", cases: cells::CASES, ground: plain, at_once: 1 },
         Group { name: "certify", cases: certify::CASES, ground: modest, at_once: 1 },
+        Group {
+            name: "at rest",
+            cases: at_rest::CASES,
+            ground: ClusterOptions { small: true, brisk: true, ..plain },
+            at_once: 1,
+        },
         Group { name: "commands", cases: clients::COMMAND_CASES, ground: plain, at_once: 1 },
         Group { name: "recovery", cases: recovery::CASES, ground: plain, at_once: 1 },
         Group {

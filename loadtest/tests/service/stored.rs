@@ -1,5 +1,5 @@
 //! Data that earlier versions stored open whole in this one. `stored/COMMIT.tar.xz` is the data directory of a fleet that the build of this commit wrote,
-//! `stored/COMMIT.json` what is in it.
+//! `stored/COMMIT.json` what is in it. Their objects are not encrypted, and stay the same when a job encrypts them.
 
 use crate::support::{
     fleet::Fleet,
@@ -61,7 +61,8 @@ async fn opens(fleet: &Fleet, release: &Release) -> anyhow::Result<Verdict> {
     let stored = Stored(data);
     // Tests run in the directory of their crate.
     stored.bulkhead(&["up", "--uncertified", "--port", release.port, "--blueprints", "../blueprints"])?;
-    python.run(&["-c", COMPARE, &text(&content), &format!("http://127.0.0.1:{}", release.port)]).await?;
+    let (endpoint, program) = (format!("http://127.0.0.1:{}", release.port), binaries()?.join("bulkhead"));
+    python.run(&["-c", COMPARE, &text(&content), &endpoint, &text(&program), &text(&stored.0)]).await?;
     Ok(Verdict::Passed)
 }
 

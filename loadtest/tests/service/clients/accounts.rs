@@ -1,6 +1,6 @@
 //! Tests with two accounts: their placement, their isolation from each other, and what one may do in a bucket of the other.
 
-use super::{aws, files};
+use super::{aws, boto3, files};
 use crate::support::{fleet::Fleet, suite::Verdict, tool::Tool};
 use anyhow::ensure;
 use bulkhead_loadtest::{
@@ -89,6 +89,16 @@ pub async fn guests(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let stolen = ["s3", "cp", "s3://of-the-guest/b-100", "s3://open-to-guests/stolen"];
     ensure!(of_owner.run(&stolen).await.is_err(), "the owner reads in a bucket that is not open to it");
     Ok(Verdict::Passed)
+}
+
+/// An account copies from and to a bucket of another cell, with every kind of encryption on each side.
+pub async fn encrypted(fleet: &Fleet) -> anyhow::Result<Verdict> {
+    let [owner, guest] = in_two_cells(fleet).await?;
+    let mut arguments = vec![boto3::ENCRYPTION, "guests"];
+    for keys in [owner.target.credentials(), guest.target.credentials()] {
+        arguments.extend([keys.access_key_id.as_str(), keys.secret_access_key.as_str()]);
+    }
+    boto3::run(fleet, &arguments).await
 }
 
 pub async fn isolated(fleet: &Fleet) -> anyhow::Result<Verdict> {

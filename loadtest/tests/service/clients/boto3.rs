@@ -1,4 +1,4 @@
-//! boto3: transfer manager, conditional writes, checksums, responses that are sent before the body was read, versions, object lock, policies and CORS, and a browser that uploads.
+//! boto3: transfer manager, conditional writes, checksums, responses that are sent before the body was read, versions, object lock, policies, CORS and encryption, and a browser that uploads.
 
 use crate::support::{fleet::Fleet, suite::Verdict, tool::Tool};
 
@@ -8,6 +8,8 @@ const VERSIONS: &str = include_str!("versions.py");
 const ACCESS: &str = include_str!("access.py");
 const IDENTITIES: &str = include_str!("identities.py");
 const BROWSER: &str = include_str!("browser.py");
+/// Tests run in the directory of their crate.
+pub const ENCRYPTION: &str = "tests/service/clients/encryption.py";
 
 pub async fn transfers(fleet: &Fleet) -> anyhow::Result<Verdict> {
     run(fleet, &["-c", TRANSFERS]).await
@@ -31,6 +33,22 @@ pub async fn browser(fleet: &Fleet) -> anyhow::Result<Verdict> {
 /// Runs one function of `versions.py`.
 pub async fn versions(fleet: &Fleet, function: &str) -> anyhow::Result<Verdict> {
     run(fleet, &["-c", VERSIONS, function]).await
+}
+
+/// Runs one function of `encryption.py`. It is run as a file, since it imports another.
+pub async fn encryption(fleet: &Fleet, function: &str) -> anyhow::Result<Verdict> {
+    run(fleet, &[ENCRYPTION, function]).await
+}
+
+pub async fn encryption_by_aws_cli(fleet: &Fleet) -> anyhow::Result<Verdict> {
+    if let Err(skipped) = Tool::find("aws", fleet.target(), fleet.scratch()) {
+        return Ok(skipped);
+    }
+    encryption(fleet, "aws_cli").await
+}
+
+pub async fn encryption_headers(fleet: &Fleet) -> anyhow::Result<Verdict> {
+    run(fleet, &["tests/service/clients/encryption_headers.py"]).await
 }
 
 pub async fn run(fleet: &Fleet, script: &[&str]) -> anyhow::Result<Verdict> {

@@ -1,4 +1,4 @@
-# Buckets with versions, object lock, tags, lifecycle rules, policies and CORS rules, and a user. The endpoint, the region and the keys come from the environment.
+# Buckets with versions, object lock, tags, lifecycle rules, policies, CORS rules and encryption, a key and a user. The endpoint, the region and the keys come from the environment.
 terraform {
   required_providers {
     aws = {
@@ -39,6 +39,44 @@ resource "aws_s3_bucket_object_lock_configuration" "locked" {
 resource "aws_s3_bucket" "versioned" {
   bucket        = "terraform-versioned"
   force_destroy = true
+}
+
+resource "aws_kms_key" "objects" {
+  description             = "for objects"
+  enable_key_rotation     = true
+  deletion_window_in_days = 7
+
+  tags = {
+    team = "storage"
+  }
+}
+
+resource "aws_kms_alias" "objects" {
+  name          = "alias/terraform-objects"
+  target_key_id = aws_kms_key.objects.key_id
+}
+
+resource "aws_s3_bucket_server_side_encryption_configuration" "locked" {
+  bucket = aws_s3_bucket.locked.id
+
+  rule {
+    apply_server_side_encryption_by_default {
+      sse_algorithm = "AES256"
+    }
+  }
+}
+
+resource "aws_s3_bucket_server_side_encryption_configuration" "versioned" {
+  bucket = aws_s3_bucket.versioned.id
+
+  rule {
+    bucket_key_enabled = true
+
+    apply_server_side_encryption_by_default {
+      sse_algorithm     = "aws:kms"
+      kms_master_key_id = aws_kms_key.objects.arn
+    }
+  }
 }
 
 resource "aws_iam_user" "backup" {
@@ -213,6 +251,8 @@ resource "aws_s3_object" "versioned" {
   bucket  = aws_s3_bucket_versioning.versioned.bucket
   key     = "config"
   content = "a value"
+
+  kms_key_id = aws_kms_key.objects.arn
 
   tags = {
     kind = "test"

@@ -8,7 +8,7 @@ mod commands;
 mod files;
 mod libraries;
 mod operators;
-mod sync_tools;
+pub mod sync_tools;
 mod web_identity;
 mod wire;
 
@@ -42,6 +42,23 @@ pub const CASES: &[Case] = &[
     ("the_calls_of_velero_succeed", |fleet| boto3::versions(fleet, "velero").boxed_local()),
     ("the_calls_of_restic_succeed", |fleet| boto3::versions(fleet, "restic").boxed_local()),
     ("the_calls_of_barman_succeed", |fleet| boto3::versions(fleet, "barman").boxed_local()),
+    ("encrypted_objects_have_the_sizes_and_ranges_of_their_plain_text", |fleet| {
+        boto3::encryption(fleet, "objects").boxed_local()
+    }),
+    ("objects_are_copied_between_all_kinds_of_encryption", |fleet| boto3::encryption(fleet, "copies").boxed_local()),
+    ("encrypted_parts_need_not_be_aligned", |fleet| boto3::encryption(fleet, "parts").boxed_local()),
+    ("forms_and_presigned_urls_take_every_kind_of_encryption", |fleet| {
+        boto3::encryption(fleet, "browsers").boxed_local()
+    }),
+    ("the_encryption_of_a_bucket_holds_at_once", |fleet| boto3::encryption(fleet, "configuration").boxed_local()),
+    ("encrypted_objects_follow_the_state_of_their_key", |fleet| boto3::encryption(fleet, "keys").boxed_local()),
+    ("a_user_needs_rights_to_the_key_of_an_encrypted_object", |fleet| boto3::encryption(fleet, "users").boxed_local()),
+    ("policies_judge_the_headers_of_encryption", |fleet| boto3::encryption(fleet, "policies").boxed_local()),
+    ("the_calls_of_restic_succeed_with_encryption", |fleet| boto3::encryption(fleet, "restic").boxed_local()),
+    ("the_calls_of_velero_succeed_with_encryption", |fleet| boto3::encryption(fleet, "velero").boxed_local()),
+    ("the_calls_of_vault_succeed_with_encryption", |fleet| boto3::encryption(fleet, "vault").boxed_local()),
+    ("headers_of_encryption_get_the_answers_of_s3", |fleet| boto3::encryption_headers(fleet).boxed_local()),
+    ("aws_cli_makes_keys_and_copies_with_encryption", |fleet| boto3::encryption_by_aws_cli(fleet).boxed_local()),
     ("rclone_syncs_and_checks", |fleet| sync_tools::rclone(fleet).boxed_local()),
     ("rclone_reads_and_removes_old_versions", |fleet| sync_tools::rclone_versions(fleet).boxed_local()),
     ("restic_backs_up_checks_and_restores", |fleet| sync_tools::restic(fleet).boxed_local()),
@@ -64,6 +81,7 @@ pub const CASES: &[Case] = &[
 pub const COMMAND_CASES: &[Case] = &[
     ("accounts_are_placed_in_both_cells", |fleet| accounts::placed(fleet).boxed_local()),
     ("an_account_uses_a_bucket_of_another_cell", |fleet| accounts::guests(fleet).boxed_local()),
+    ("encrypted_objects_are_copied_between_cells", |fleet| accounts::encrypted(fleet).boxed_local()),
     ("operators_manage_users_and_see_what_decides_about_their_requests", |fleet| {
         operators::access(fleet).boxed_local()
     }),

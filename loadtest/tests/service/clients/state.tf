@@ -3,6 +3,7 @@ terraform {
   backend "s3" {
     bucket                      = "terraform-states"
     key                         = "tests/state"
+    encrypt                     = true
     use_path_style              = true
     use_lockfile                = true
     skip_credentials_validation = true

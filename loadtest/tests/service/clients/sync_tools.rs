@@ -54,6 +54,33 @@ pub async fn rclone_versions(fleet: &Fleet) -> anyhow::Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
+/// rclone compares the ETag of an upload with its MD5, unless it is told of an encryption that has other ETags. It sends a customer's key over TLS only.
+pub async fn rclone_encrypted(fleet: &Fleet, port: &str, ca: &str) -> anyhow::Result<Verdict> {
+    const BUCKET: &str = "rclone-encrypted";
+    const ALLOW_SSE_C: &str = r#"{"Rules":[{"BlockedEncryptionTypes":{"EncryptionType":["NONE"]}}]}"#;
+    let (rclone, aws) = (tool!("rclone", fleet), tool!("aws", fleet));
+    let up = fleet.scratch().join(BUCKET);
+    files::write(&up.join("small"), 1000)?;
+    files::write(&up.join("in parts"), (5 << 20) + 1)?;
+    rclone.run(&["mkdir", &format!(":s3:{BUCKET}")]).await?;
+    let allow = ["--bucket", BUCKET, "--server-side-encryption-configuration", ALLOW_SSE_C];
+    aws.run(&[&["s3api", "put-bucket-encryption"][..], &allow].concat()).await?;
+    let endpoint = format!("--s3-endpoint=https://127.0.0.1:{port}");
+    let kinds: [&[&str]; 3] = [
+        &["--s3-server-side-encryption=AES256"],
+        &["--s3-server-side-encryption=aws:kms"],
+        &["--s3-sse-customer-algorithm=AES256", "--s3-sse-customer-key=0123456789abcdefghijklmnopqrstuv"],
+    ];
+    for (number, kind) in kinds.into_iter().enumerate() {
+        let (there, down) = (format!(":s3:{BUCKET}/{number}"), fleet.scratch().join(format!("{BUCKET}-{number}")));
+        let options = [&["copy", &endpoint, "--ca-cert", ca, "--retries=1", "--s3-upload-cutoff=5M"], kind].concat();
+        rclone.run(&[&options[..], &[&up.to_string_lossy(), &there]].concat()).await?;
+        rclone.run(&[&options[..], &[&there, &down.to_string_lossy()]].concat()).await?;
+        files::assert_equal(&up, &down)?;
+    }
+    Ok(Verdict::Passed)
+}
+
 pub async fn restic(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let restic = tool!("restic", fleet);
     let (source, restored) = (fleet.scratch().join("restic-tree"), fleet.scratch().join("restic-restored"));

@@ -1,13 +1,21 @@
-"""Reads everything of a stored fleet through S3 and IAM, and fails with what differs from its description. Arguments: that file and the endpoint."""
+"""Reads everything of a stored fleet through S3 and IAM, and fails with what differs from its description. Does so again after its objects were encrypted.
+
+Arguments: that file, the endpoint, the program `bulkhead` and the data directory.
+"""
 
 import hashlib
 import json
+import subprocess
 import sys
+import time
 
 import boto3
 from botocore.exceptions import ClientError
 
-stored, endpoint = json.load(open(sys.argv[1])), sys.argv[2]
+description, endpoint, program, data = sys.argv[1:]
+stored = json.load(open(description))
+# The keys that this script writes.
+NEW = ["new", "new copy"]
 differences = []
 
 
@@ -55,29 +63,73 @@ def object_of(s3, bucket, key, expected):
         compare(f"{field} of {bucket}/{key}", found.get(field), value)
 
 
-# Before anything is written.
-for call in stored.get("calls", []):
-    repeat(call)
-if user := stored.get("user"):
-    body = connect(user).get_object(Bucket=user["bucket"], Key=user["key"])["Body"].read()
-    compare("what a user reads with its key", body, b"after")
+def everything(added):
+    """Compares all that was stored. Buckets have these keys too."""
+    for call in stored.get("calls", []):
+        repeat(call)
+    if user := stored.get("user"):
+        body = connect(user).get_object(Bucket=user["bucket"], Key=user["key"])["Body"].read()
+        compare("what a user reads with its key", body, b"after")
+    for account in stored["accounts"]:
+        s3, bucket = connect(account), account["store"]["bucket"]
+        objects = {key: expected for key, expected in account["store"]["objects"].items() if expected}
+        pages = s3.get_paginator("list_objects_v2").paginate(Bucket=bucket)
+        compare(f"the listing of {bucket}", sorted(o["Key"] for page in pages for o in page["Contents"]), sorted([*objects, *added]))
+        for key, expected in objects.items():
+            object_of(s3, bucket, key, expected)
+        upload = account["store"]["unfinished"]
+        parts = s3.list_parts(Bucket=bucket, Key=upload["key"], UploadId=upload["upload_id"])["Parts"]
+        compare(f"the upload in {bucket}", {str(part["PartNumber"]): part["ETag"] for part in parts}, upload["parts"])
+    try:
+        connect(stored["suspended"]).list_buckets()
+        differences.append("a suspended account is served")
+    except ClientError as error:
+        compare("the refusal of a suspended account", error.response["Error"]["Code"], "AccessDenied")
 
+
+def claims(old):
+    """Checks the encryption that each version claims. `old` is that of the stored ones."""
+    for account in stored["accounts"]:
+        s3 = connect(account)
+        for bucket in [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]]:
+            pages = s3.get_paginator("list_object_versions").paginate(Bucket=bucket)
+            for key, version in [(entry["Key"], entry["VersionId"]) for page in pages for entry in page.get("Versions", [])]:
+                claimed = s3.head_object(Bucket=bucket, Key=key, VersionId=version).get("ServerSideEncryption")
+                compare(f"the encryption of {bucket}/{key} {version}", claimed, "AES256" if key in NEW else old)
+
+
+def ask(*words):
+    done = subprocess.run([program, "--data", data, "--json", *words], capture_output=True, text=True)
+    assert done.returncode == 0, (words, done.stderr)
+    return json.loads(done.stdout)
+
+
+def until_each_cell(job, ending):
+    """Waits until one node of each cell says this about the job."""
+    deadline = time.monotonic() + 60
+    for cell in ["c1", "c2"]:
+        while True:
+            found = [each for node in ask("cell", "jobs", cell) for each in node["jobs"]["jobs"] if each["job"] == job]
+            if any(each.get("doing", "").endswith(ending) for each in found):
+                break
+            assert time.monotonic() < deadline, f"{job} of {cell} is {found}"
+            time.sleep(0.2)
+
+
+# Before anything is written.
+everything([])
+# A cell encrypts once all its nodes are known to be able to.
+until_each_cell("root keys", "wraps all keys")
 for account in stored["accounts"]:
     s3, bucket = connect(account), account["store"]["bucket"]
-    objects = {key: expected for key, expected in account["store"]["objects"].items() if expected}
-    pages = s3.get_paginator("list_objects_v2").paginate(Bucket=bucket)
-    compare(f"the listing of {bucket}", sorted(o["Key"] for page in pages for o in page["Contents"]), sorted(objects))
-    for key, expected in objects.items():
-        object_of(s3, bucket, key, expected)
-    upload = account["store"]["unfinished"]
-    parts = s3.list_parts(Bucket=bucket, Key=upload["key"], UploadId=upload["upload_id"])["Parts"]
-    compare(f"the upload in {bucket}", {str(part["PartNumber"]): part["ETag"] for part in parts}, upload["parts"])
     s3.put_object(Bucket=bucket, Key="new", Body=b"written by this build")
+    s3.copy_object(Bucket=bucket, Key="new copy", CopySource={"Bucket": bucket, "Key": "chunk"})
+    object_of(s3, bucket, "new copy", {"sha256": account["store"]["objects"]["chunk"]["sha256"]})
+claims(None)
 
-try:
-    connect(stored["suspended"]).list_buckets()
-    differences.append("a suspended account is served")
-except ClientError as error:
-    compare("the refusal of a suspended account", error.response["Error"]["Code"], "AccessDenied")
+ask("setting", "set", "cell.encrypt-old-objects", "true", "--bake-seconds", "0")
+until_each_cell("old objects", "the last pass left no object unencrypted")
+claims("AES256")
+everything(NEW)
 if differences:
     sys.exit("\n".join(differences))
