@@ -1,4 +1,4 @@
-//! The length of a day for lifecycle rules: 24 hours, or shorter in cells for tests.
+//! The length of a day for lifecycle rules and for the periods of named keys: 24 hours, or shorter in cells for tests.
 
 use crate::meta::lifecycle::Day;
 use bulkhead_model::settings::LIFECYCLE_DAY;

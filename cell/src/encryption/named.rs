@@ -56,11 +56,9 @@ mod tests {
 
     #[test]
     fn a_stored_version_stays_readable() {
-        let stored = hex::decode("00").expect("hex digits");
-        let named = NamedKey { versions: vec![stored.into()], ..key(1) };
-        let mut fresh = NamedKey { versions: Vec::new(), ..key(1) };
-        account_key(1).add_version(&Rng::from_seed(1), &mut fresh);
-        println!("STORED {}", hex::encode(&fresh.versions[0]));
+        const STORED: &str = "54743dc5e24d2a413b159584ac5e097fc1763ffa6abd3cba997f2a849db7\
+                              ac416ca6dc8bc78fe297f473050d8e9e1d15378106b3f2ca38f0f577ea15";
+        let named = NamedKey { versions: vec![hex::decode(STORED).expect("hex digits").into()], ..key(1) };
         assert!(account_key(1).open_version(&named, 0).is_ok());
     }
 }

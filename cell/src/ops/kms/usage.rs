@@ -18,6 +18,7 @@ pub const MANAGED_ALIAS: &str = "alias/aws/s3";
 pub struct Use<'u> {
     /// Linearizable.
     pub view: &'u IndexView,
+    /// Has signed its request.
     pub caller: &'u Caller,
     pub region: &'u str,
     /// The key of the bucket's owner, whose named key it is.
@@ -69,10 +70,6 @@ impl Use<'_> {
     /// The record of a key that is enabled and that the caller may use for `action`. `None` is the managed key.
     fn usable(&self, id: NamedKeyId, action: &str) -> Result<Option<NamedKey>, OpError> {
         let (caller, owner) = (self.caller, self.account_key.account);
-        if caller.requester.identity.account().is_none() {
-            let message = "Requests for objects that are encrypted with a key of KMS must be signed.";
-            return Err(OpError::AccessDenied(Some(message.into())));
-        }
         let arn = id.arn(self.region, owner);
         let question = Question { caller, action, arn: &arn, owner, via_s3: Some((self.region, &self.context)) };
         if id == managed_id(self.account_key) {

@@ -146,7 +146,7 @@ async fn other_accounts_need_the_policy_of_the_key(cluster: &Cluster, root: &Cli
     ok(kms(root, "PutKeyPolicy", json!({ "KeyId": arn, "Policy": policy(allow("*", "kms:*")) })).await);
     reads(&guest, "shared").await;
     let unsigned = b"GET /sealed/shared HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-    refused(root.raw(unsigned).await, "AccessDenied", "must be signed");
+    refused(root.raw(unsigned).await, "InvalidRequest", "Signature Version 4");
     // Whatever its policy says, a key is managed in its own account only.
     assert_eq!(kms(&guest, "DisableKey", json!({ "KeyId": arn })).await.status, 400);
     refused(guest.send(put("own", &create(&guest, json!({})).await)).await, "KMS.NotFoundException", "another account");
