@@ -6,7 +6,7 @@
 use crate::{
     limits::{APPLY_BYTES_MAX, APPLY_ENTRIES_MAX, APPLY_HERE_BYTES_MAX, APPLY_HERE_ENTRIES_MAX},
     log::payload_bytes,
-    machine::{Machine, Mutation, StoreError},
+    machine::{Machine, StoreError},
     snapshot::{Checkpoints, Saved},
     store::{Overlay, Stall, Store},
     types::{Entry, LogId, Outcome, SnapshotMeta, StoredMembership, TypeConfig},
@@ -156,7 +156,6 @@ pub(crate) fn apply_batch(
 ) -> Result<Option<Vec<Outcome>>, StoreError> {
     let database = &*store.database();
     let mut overlay = Overlay::new(database);
-    let mut write = database.batch();
     let mut outcomes = Vec::with_capacity(entries.len());
     let (mut last, mut membership, mut version) = (None, None, None);
     for entry in entries {
@@ -179,16 +178,18 @@ pub(crate) fn apply_batch(
             }
             EntryPayload::Normal(command) => {
                 let applied = machine.apply(&overlay, &command.0)?;
-                for mutation in &applied.mutations {
-                    match mutation {
-                        Mutation::Put { family, key, value } => database.put(&mut write, *family, key, value)?,
-                        Mutation::Delete { family, key } => database.delete(&mut write, *family, key)?,
-                    }
-                }
                 overlay.add(applied.mutations);
                 Outcome(applied.outcome)
             }
         });
+    }
+    // Nearly every command changes the same few rows of totals. Only their last values are written.
+    let mut write = database.batch();
+    for (family, key, value) in overlay.rows() {
+        match value {
+            Some(value) => database.put(&mut write, family, key, value)?,
+            None => database.delete(&mut write, family, key)?,
+        }
     }
     if let Some(last) = last
         && !database.commit(write, &last, membership.as_ref(), version, stall)?

@@ -16,7 +16,7 @@ type Changes = BTreeMap<Vec<u8>, Option<Bytes>>;
 /// Changes on top of a base. Lives for one batch.
 pub(crate) struct Overlay<'a> {
     base: &'a dyn Reader,
-    families: BTreeMap<u8, Changes>,
+    families: BTreeMap<u8, (Family, Changes)>,
     nothing: Changes,
 }
 
@@ -33,12 +33,20 @@ impl<'a> Overlay<'a> {
                 Mutation::Put { family, key, value } => (family, key, Some(Bytes::from(value))),
                 Mutation::Delete { family, key } => (family, key, None),
             };
-            self.families.entry(family.index).or_default().insert(key, value);
+            let (_, changes) = self.families.entry(family.index).or_insert_with(|| (family, Changes::new()));
+            changes.insert(key, value);
         }
     }
 
+    /// Each changed key once, with its last value or `None` if it is deleted. Sorted by family and key.
+    pub fn rows(&self) -> impl Iterator<Item = (Family, &[u8], Option<&[u8]>)> {
+        self.families.values().flat_map(|(family, changes)| {
+            changes.iter().map(|(key, value)| (*family, key.as_slice(), value.as_deref()))
+        })
+    }
+
     fn changes(&self, family: Family) -> &Changes {
-        self.families.get(&family.index).unwrap_or(&self.nothing)
+        self.families.get(&family.index).map_or(&self.nothing, |(_, changes)| changes)
     }
 }
 
@@ -165,6 +173,23 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn writing_each_key_once_gives_the_state_of_writing_every_change(written in mutations(), pending in mutations()) {
+            let mut base = MemoryStore::default();
+            base.write(written);
+            let (mut expected, mut found) = (base.clone(), base.clone());
+            expected.write(pending.clone());
+            let mut overlay = Overlay::new(&base);
+            overlay.add(pending);
+            prop_assert!(overlay.rows().is_sorted_by(|(_, key, _), (_, next, _)| key < next));
+            let mutation = |(family, key, value): (Family, &[u8], Option<&[u8]>)| match value {
+                Some(value) => Mutation::Put { family, key: key.to_vec(), value: value.to_vec() },
+                None => Mutation::Delete { family, key: key.to_vec() },
+            };
+            found.write(overlay.rows().map(mutation).collect());
+            prop_assert_eq!(walk(&found, b""), walk(&expected, b""));
+        }
+
         #[test]
         fn an_overlay_reads_like_a_store_that_was_written(
             written in mutations(),
