@@ -51,28 +51,38 @@ impl Journal {
 
     /// Appends an entry. A failure does not fail the request, which has ended: it is counted, and [`Journal::sync`] returns it.
     pub fn append(&self, now: Timestamp, entry: &impl Serialize) {
-        let mut line = Vec::with_capacity(512);
-        serde_json::to_writer(&mut line, entry).expect("entries are plain data");
-        line.push(b'\n');
+        self.append_all(now, [entry]);
+    }
+
+    /// Appends the entries of one request with one write, and otherwise as [`Journal::append`] does.
+    pub fn append_all(&self, now: Timestamp, entries: impl IntoIterator<Item: Serialize>) {
+        let mut lines = Vec::with_capacity(512);
+        for entry in entries {
+            serde_json::to_writer(&mut lines, &entry).expect("entries are plain data");
+            lines.push(b'\n');
+        }
+        if lines.is_empty() {
+            return;
+        }
         let mut state = self.state.lock();
         if state.error.is_none() {
-            state.error = self.write(&mut state, now, &line).err();
+            state.error = self.write(&mut state, now, &lines).err();
         }
         if state.error.is_some() {
-            self.count_lost(line.len() as u64);
+            self.count_lost(lines.len() as u64);
         }
     }
 
-    fn write(&self, state: &mut State, now: Timestamp, line: &[u8]) -> io::Result<()> {
+    fn write(&self, state: &mut State, now: Timestamp, lines: &[u8]) -> io::Result<()> {
         let (file, len) = match state.open.take().filter(|(_, len)| *len < JOURNAL_FILE_BYTES) {
             Some(open) => open,
             None => (self.begin(state, now)?, 0),
         };
-        (&*file).write_all(line)?;
+        (&*file).write_all(lines)?;
         if !state.unsynced.last().is_some_and(|last| Arc::ptr_eq(last, &file)) {
             state.unsynced.push(Arc::clone(&file));
         }
-        state.open = Some((file, len + line.len() as u64));
+        state.open = Some((file, len + lines.len() as u64));
         Ok(())
     }
 
@@ -199,6 +209,16 @@ mod tests {
         assert_eq!(lines(&journal), "1\n2\n3\n");
         assert_eq!(journal.trim(4).expect("writable"), 6);
         assert_eq!(lines(&journal), "2\n3\n");
+    }
+
+    #[test]
+    fn each_entry_of_a_request_has_its_line_and_no_entries_begin_no_file() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let journal = Journal::new("test", dir.path().into());
+        journal.append_all(Timestamp(1), [0; 0]);
+        assert_eq!(journal.files().expect("readable"), []);
+        journal.append_all(Timestamp(2), [1, 2, 3]);
+        assert_eq!(lines(&journal), "1\n2\n3\n");
     }
 
     #[test]

@@ -52,7 +52,7 @@ pub fn record(cx: &Context, changes: &Changes) {
         Subject::Address if !call.is_of_service("s3") => return,
         Subject::Address | Subject::Objects(_) => (call.name().to_owned(), cx.bucket()),
     };
-    let mut change = Change {
+    let change = Change {
         at: cx.cell().env.clock.wall(),
         request_id: cx.id.to_string(),
         account,
@@ -66,12 +66,19 @@ pub fn record(cx: &Context, changes: &Changes) {
         uncertain,
     };
     let shows_keys = cx.cell().settings.is_on(&AUDIT_OBJECT_KEYS, None, None);
-    let mut append = |key: Option<&String>| {
-        (change.object, change.object_hash) = (key.filter(|_| shows_keys).cloned(), key.map(|key| changes.hash(key)));
-        changes.journal.append(change.at, &change);
+    let of_object = |key: &String, change: Change| Change {
+        object: shows_keys.then(|| key.clone()),
+        object_hash: Some(changes.hash(key)),
+        ..change
     };
-    match &cx.subject {
-        Subject::Objects(keys) => keys.iter().map(Some).for_each(append),
-        Subject::Address | Subject::Identities { .. } => append(cx.head.address.key.as_ref()),
+    // Written at once: in a buffer, the entries of acknowledged requests would not survive a crash of the process.
+    match (&cx.subject, &cx.head.address.key) {
+        (Subject::Objects(keys), _) => {
+            changes.journal.append_all(change.at, keys.iter().map(|key| of_object(key, change.clone())));
+        }
+        (Subject::Address | Subject::Identities { .. }, Some(key)) => {
+            changes.journal.append(change.at, &of_object(key, change));
+        }
+        (Subject::Address | Subject::Identities { .. }, None) => changes.journal.append(change.at, &change),
     }
 }
