@@ -58,17 +58,21 @@ const WRITES: [Call; 7] = [
 ];
 const READS: [Call; 4] = [Call::GetObject, Call::HeadObject, Call::GetObjectAttributes, Call::ListParts];
 
-/// Refuses headers of encryption that S3 does not have, or that the call would ignore.
+/// Refuses headers of encryption that S3 does not have, or that a call on an object's bytes would ignore. They change nothing for other calls, and some
+/// clients send them with all.
 ///
 /// # Errors
 /// The S3 error that names the header.
 pub fn check_names(call: Call, head: &Head) -> Result<(), Error> {
+    if !WRITES.contains(&call) && !READS.contains(&call) {
+        return Ok(());
+    }
     let names = head.headers.keys().map(|name| name.as_str());
     for name in names.filter(|name| name.starts_with(ALGORITHM) || name.starts_with("x-amz-copy-source-server-side-")) {
         let is_taken = if OF_NEW_OBJECTS.contains(&name) {
-            WRITES.contains(&call)
+            WRITES.contains(&call) || call == Call::ListParts
         } else if CUSTOMER.names().contains(&name) {
-            WRITES.contains(&call) || READS.contains(&call)
+            true
         } else if SOURCE_CUSTOMER.names().contains(&name) {
             matches!(call, Call::CopyObject | Call::UploadPartCopy)
         } else {
@@ -236,6 +240,14 @@ fn invalid(message: impl Into<std::borrow::Cow<'static, str>>) -> Error {
 mod tests {
     use super::*;
     use crate::s3::head::tests::head;
+
+    #[test]
+    fn the_algorithm_is_refused_with_a_read_and_accepted_where_it_changes_nothing() {
+        let sent = head("GET", "/b/k", &[(ALGORITHM, AES256)]);
+        for (call, is_accepted) in [(Call::GetObject, false), (Call::HeadObject, false), (Call::DeleteObject, true)] {
+            assert_eq!(check_names(call, &sent).is_ok(), is_accepted, "{}", call.name());
+        }
+    }
 
     #[test]
     fn a_customers_key_is_refused_if_it_has_crossed_a_network_in_the_clear() {
