@@ -231,16 +231,18 @@ def keys():
 def users():
     """A user needs rights to the object and to its key. The managed key needs none."""
     bucket, kind, iam = Bucket.create(s3, NAME), own_key(kms), connect("iam")
-    iam.create_user(UserName=NAME)
-    key = iam.create_access_key(UserName=NAME)["AccessKey"]
-    own = Bucket(connect("s3", key["AccessKeyId"], key["SecretAccessKey"]), NAME)
+    names = (f"{NAME}-{number}" for number in range(9))
 
-    def allow(*actions, **more):
+    def user_with(*actions, **more):
+        """A new user for each policy, because nodes keep the policies of a user for a second."""
         of_objects = {"Effect": "Allow", "Action": "s3:*", "Resource": f"arn:aws:s3:::{NAME}/*"}
         of_key = [{"Effect": "Allow", "Action": action, "Resource": kind.stated["SSEKMSKeyId"], **more} for action in actions]
-        iam.put_user_policy(UserName=NAME, PolicyName="own", PolicyDocument=policy(of_objects, *of_key))
+        name = iam.create_user(UserName=next(names))["User"]["UserName"]
+        iam.put_user_policy(UserName=name, PolicyName="own", PolicyDocument=policy(of_objects, *of_key))
+        key = iam.create_access_key(UserName=name)["AccessKey"]
+        return Bucket(connect("s3", key["AccessKeyId"], key["SecretAccessKey"]), NAME)
 
-    def allowed():
+    def allowed(own):
         calls = {
             "put": lambda: own.put("put", b"body", kind),
             "get": lambda: own.expect("secret", b"body", kind),
@@ -252,20 +254,17 @@ def users():
         return [name for name, refused in refusals.items() if not refused]
 
     bucket.put("secret", b"body", kind)
-    allow()
-    equal(allowed(), [])
+    own = user_with()
+    equal(allowed(own), [])
     has(own.s3.head_object(**own.at("secret")), ContentLength=4)
     managed = managed_key(bucket)
     own.put("managed", b"body", managed)
     own.expect("managed", b"body", managed)
-    allow("kms:GenerateDataKey")
-    equal(allowed(), ["put"])
-    allow("kms:Decrypt")
-    equal(allowed(), ["get", "copy"])
-    allow("kms:GenerateDataKey", "kms:Decrypt")
-    equal(allowed(), ["put", "get", "copy", "parts"])
-    allow("kms:GenerateDataKey", "kms:Decrypt", Condition={"StringEquals": {"kms:EncryptionContext:team": "storage"}})
-    equal(allowed(), [])
+    equal(allowed(user_with("kms:GenerateDataKey")), ["put"])
+    equal(allowed(user_with("kms:Decrypt")), ["get", "copy"])
+    equal(allowed(user_with("kms:GenerateDataKey", "kms:Decrypt")), ["put", "get", "copy", "parts"])
+    own = user_with("kms:GenerateDataKey", "kms:Decrypt", Condition={"StringEquals": {"kms:EncryptionContext:team": "storage"}})
+    equal(allowed(own), [])
     own.put("of the team", b"body", kind, SSEKMSEncryptionContext=b64(b'{"team":"storage"}'))
     own.expect("of the team", b"body", kind)
 
