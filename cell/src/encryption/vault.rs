@@ -49,7 +49,7 @@ impl VaultKey {
     }
 
     /// # Errors
-    /// What is wrong, and what is allowed.
+    /// A message that names the wrong value and the allowed ones.
     pub fn check(&self) -> Result<(), String> {
         let address = &self.address;
         let uri: Uri = address.parse().unwrap_or_default();
@@ -97,7 +97,7 @@ impl Vault {
     }
 
     /// # Errors
-    /// What Vault answers, or why it cannot be asked.
+    /// Vault's error, or the reason why it cannot be asked.
     pub async fn encrypt(&self, plain: &[u8]) -> Result<Vec<u8>, String> {
         let question = Value::from_iter([
             ("plaintext", Value::from(BASE64.encode(plain))),
@@ -107,7 +107,7 @@ impl Vault {
     }
 
     /// # Errors
-    /// What Vault answers, or why it cannot be asked.
+    /// Vault's error, or the reason why it cannot be asked.
     pub async fn decrypt(&self, wrapped: &[u8]) -> Result<Vec<u8>, String> {
         let question = Value::from_iter([("ciphertext", String::from_utf8_lossy(wrapped))]);
         let plain = self.call("decrypt", &question, "plaintext").await?;

@@ -36,7 +36,7 @@ pub struct KeepRootKeys {
     source: (PathBuf, [u8; 32]),
     index: IndexHandle,
     env: Env,
-    /// What the keyring has of the file.
+    /// The list of keys that the keyring was last given.
     listed: Option<Listed>,
     /// The revision of the root keys that this node rotates to, and the id of the next account.
     rotating: Option<(u64, u64)>,

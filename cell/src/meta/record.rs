@@ -265,7 +265,7 @@ pub struct Upload {
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
     /// Those of the object that the upload becomes.
     pub marks: Marks,
-    /// Of all its parts. `None` for an upload that began before encryption.
+    /// The encryption of all its parts. `None` for an upload that began before encryption.
     pub encryption: Option<Encryption>,
 }
 

@@ -246,7 +246,7 @@ struct Facts<'f> {
 }
 
 impl Facts<'_> {
-    /// What the request that began the upload had in the header that `key` asks for. Its later calls do not repeat the header.
+    /// The value of the header that `key` asks for, in the request that began the upload. Its later calls do not repeat the header.
     fn stated(&self, key: &Key) -> Option<&str> {
         let Encryption { kind, stated, .. } = self.upload?;
         match (key, stated, kind) {

@@ -69,7 +69,7 @@ pub struct Request {
     pub tags: Option<Tags>,
     /// Retention and legal hold, which are never copied. Its tags do not count.
     pub lock: Marks,
-    /// Of the new object. The source's is never copied.
+    /// The encryption of the new object. The source's is never copied.
     pub encryption: Wanted,
 }
 

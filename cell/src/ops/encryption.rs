@@ -47,7 +47,7 @@ impl Wanted {
         }
     }
 
-    /// What an upload keeps of it.
+    /// The headers that an upload keeps for policies.
     pub(super) fn stated(&self) -> Stated {
         match &self.method {
             Some(Method::Named { key: Some(key), .. }) => Stated::Key(key.clone()),

@@ -98,7 +98,7 @@ impl Action {
         })
     }
 
-    /// What the journal of changes says about a request. `created` is the id of a new key.
+    /// The request's subject in the journal of changes. `created` is the id of a new key.
     fn subject(&self, request: &Request, created: Option<&str>) -> Subject {
         if ["Describe", "Get", "List"].iter().any(|verb| self.name.starts_with(verb)) {
             return Subject::Address;
