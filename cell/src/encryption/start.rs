@@ -54,7 +54,7 @@ pub fn keyring(config: &Config, view: &IndexView, tasks: &Tasks) -> Result<Keyri
     Ok(keyring)
 }
 
-/// What a running node waits for, if it lacks a root key.
+/// The reason why a running node is not ready, if it lacks a root key.
 pub fn lacks(keyring: &Keyring, view: &IndexView) -> Option<String> {
     match view.root_keys() {
         Ok(needed) => keyring.check(needed.as_ref()).err().map(|why| format!("a key in its file of root keys: {why}")),

@@ -1,4 +1,4 @@
-//! What the index stores about encryption at rest: wrapped keys, and which key an object needs. It has no key in the clear.
+//! The index's records of encryption at rest: wrapped keys, and which key an object needs. No key is stored in the clear.
 //!
 //! ```text
 //!  root key ─wraps─► account key ─┬───────────────────────┬─derives─► key of a blob

@@ -18,7 +18,7 @@ use crate::{
 use bulkhead_model::AccountId;
 use std::fmt;
 
-/// What a request for a new object says about its encryption.
+/// The encryption that a request for a new object asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wanted {
     /// `None` is the bucket's default.

@@ -26,7 +26,7 @@ pub fn resource<'r>(
     Resource { is_own_upload, ..Resource::from((bucket, key)) }
 }
 
-/// What a call that adds a part to an upload, or completes it, is made on.
+/// The resource of a call that adds a part to an upload, or completes it.
 pub fn continued<'r>((bucket, key): (&'r String, &'r String), upload: UploadId) -> Resource<'r> {
     Resource { upload: Some(upload), ..Resource::from((bucket, key)) }
 }

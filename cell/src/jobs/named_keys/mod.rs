@@ -57,7 +57,7 @@ pub struct KeepNamedKeys {
     /// Counted since the node started.
     rotated: u64,
     destroyed: u64,
-    /// What the running or last pass has left undone.
+    /// The work that the running or last pass has left undone.
     left: Left,
 }
 

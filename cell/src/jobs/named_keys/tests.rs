@@ -1,4 +1,4 @@
-//! What the job decides, against an index in memory.
+//! Tests of the job's decisions, against an index in memory.
 
 use super::plan::{Due, Search, due, rotate};
 use crate::{

@@ -8,7 +8,7 @@ use bulkhead_model::AccountId;
 use bulkhead_policy::{Decision, Key, Place, Policy, Reason, Request, Values, decide, decide_for_key};
 use std::{borrow::Cow, sync::Arc};
 
-/// What a caller wants to do.
+/// An action that a caller asks to take on a key or an alias.
 pub struct Question<'q> {
     pub caller: &'q Caller,
     /// Such as `kms:Decrypt`.

@@ -12,7 +12,7 @@ use crate::{
     ops::{OpError, identities::IdentityError},
 };
 
-/// What a client says about a key that it creates.
+/// The properties that a client gives a new key.
 pub struct NewKey<'n> {
     pub description: &'n str,
     /// Without one, the key gets a policy that names the account.
