@@ -82,9 +82,11 @@ pub const BRISK_SCRUB_SECONDS: u64 = 60;
 pub const BRISK_CENSUS_SECONDS: u64 = 10;
 /// Declared capacity of a `modest` private cluster's cells: PUTs and GETs per second, bytes per second, and the p99 objective of all
 /// requests.
-pub const MODEST_PER_SECOND: u64 = 10;
+pub const MODEST_PER_SECOND: u64 = 5;
 pub const MODEST_BYTES_PER_SECOND: u64 = 512 << 10;
 pub const MODEST_P99_MS: u64 = 5_000;
+/// The load and the goodput of its overload, in percent: the least that a blueprint allows.
+pub const MODEST_OVERLOAD_PERCENT: (u64, u64) = (110, 50);
 /// Interval between checks of a cell's chunks. Each runs a command that asks every node.
 pub const LOOK: Duration = Duration::from_millis(500);
 /// Time within which a cell must have all copies again, after a fault that requires a full scrub and repair.

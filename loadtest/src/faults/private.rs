@@ -9,7 +9,7 @@ use super::{
 use crate::{
     limits::{
         BRISK_CENSUS_SECONDS, BRISK_GRACE_SECONDS, BRISK_SCRUB_SECONDS, CLUSTER_FREE_BYTES, CLUSTER_PORTS,
-        EXTENT_BYTES, MODEST_BYTES_PER_SECOND, MODEST_P99_MS, MODEST_PER_SECOND, PORT_TRIES,
+        EXTENT_BYTES, MODEST_BYTES_PER_SECOND, MODEST_OVERLOAD_PERCENT, MODEST_P99_MS, MODEST_PER_SECOND, PORT_TRIES,
         SMALL_CHECKPOINT_LOG_BYTES, SMALL_CLUSTER_FREE_BYTES, SMALL_EXTENT_BYTES, UP_TIMEOUT,
     },
     machine,
@@ -93,7 +93,12 @@ impl ClusterOptions {
                 list_p99_ms: MODEST_P99_MS,
                 ..blueprint.slo
             };
-            blueprint.certification.failover_gap_ms = MODEST_P99_MS;
+            let certification = &mut blueprint.certification;
+            certification.failover_gap_ms = MODEST_P99_MS;
+            // The overload is a multiple of what the cell served seconds before, and a busy machine may be much slower by then.
+            (certification.overload_percent, certification.goodput_percent) = MODEST_OVERLOAD_PERCENT;
+            // A phase shorter than the objective would fail on answers that come in time.
+            (certification.quick.overload_ms, certification.quick.recovery_ms) = (MODEST_P99_MS, MODEST_P99_MS);
         }
         blueprint.isolation.enabled = !self.without_isolation;
         blueprint
