@@ -21,6 +21,7 @@ pub mod limit;
 pub mod limits;
 pub mod log_delivery;
 pub mod meta;
+pub mod moves;
 pub mod names;
 pub mod node;
 pub mod old_objects;

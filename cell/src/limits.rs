@@ -9,6 +9,7 @@ pub mod identity_providers;
 mod index;
 mod jobs;
 pub mod journals;
+pub mod moves;
 pub mod named_keys;
 mod poison;
 mod s3;

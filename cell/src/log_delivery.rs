@@ -11,13 +11,14 @@ use crate::{
         files::{Journal, JournalFile},
     },
     limits::journals::DELIVERY_LOOK,
-    meta::{command::Refusal, logging::KeyFormat},
+    meta::{command::Refusal, logging::KeyFormat, residence},
     ops::{
         NodeContext, OpError,
         logging::{LogObject, deliver},
     },
 };
-use bulkhead_model::{Timestamp, settings::ACCESS_LOG_SECONDS};
+use bulkhead_model::{AccountId, Timestamp, settings::ACCESS_LOG_SECONDS};
+use bulkhead_moves::Standing;
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
@@ -75,9 +76,20 @@ impl LogDelivery {
                 self.refused += 1;
                 self.journals.access.journal.count_lost(bytes as u64);
             }
+            Err(OpError::Refused(Refusal::Moved { .. })) if self.has_left(account)? => {
+                tracing::warn!(%account, bucket, "access logs are dropped: their account has moved to another cell");
+                self.refused += 1;
+                self.journals.access.journal.count_lost(bytes as u64);
+            }
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    /// Whether another cell serves the account now. One that is fenced may be served here again.
+    fn has_left(&self, account: AccountId) -> Result<bool, OpError> {
+        let standing = residence::of(self.cell.index.local().reader(), account)?.standing;
+        Ok(matches!(standing, Standing::Copy { .. } | Standing::Absent { .. }))
     }
 }
 

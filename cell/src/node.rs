@@ -25,6 +25,7 @@ use crate::{
     limits::ROUTER_TIMEOUT,
     log_delivery::LogDelivery,
     meta::{apply::Index, encryption::stored_bytes, index::IndexHandle, seal::CellKey},
+    moves::Moves,
     names::Names,
     old_objects::EncryptOldObjects,
     ops::NodeContext,
@@ -116,7 +117,7 @@ impl Node {
         let settings = settings(&config, control_plane, &env);
         // Only cells for tests may have short days.
         let days = Days::new((config.blueprint.name == "dev").then(|| settings.clone()));
-        let cell = cell.with_settings(settings, days).marking_uploads(&config.cell_key);
+        let cell = cell.with_settings(settings, days).with_key(&config.cell_key);
         let jobs = Runner::new(admission.clone(), env.clone());
         let cell = with_journals(cell, &config, &jobs)?;
         jobs.start(start_room);
@@ -144,6 +145,7 @@ impl Node {
             admission,
             cell_key: key.clone(),
             calls: cell.clone(),
+            moves: Moves::new(cell.clone(), &config.control_plane_token),
             account_limits: config.blueprint.account_limits,
             reserved: Arc::new(admin::Reserved::new(config.blueprint.account_quota())),
             poison: poison.clone(),

@@ -62,6 +62,11 @@ impl Pass {
             (self.bucket, self.passed) = (name.to_vec(), None);
         }
         let bucket: Bucket = format::decode(bucket)?;
+        // The cell that serves the account encrypts its objects.
+        if view.is_withheld(bucket.owner)? {
+            self.bucket.push(0);
+            return Ok(Next::NothingYet);
+        }
         let from = self.passed.as_ref().map_or(From::Prefix(""), |(key, version)| From::AfterVersion(key, *version));
         let mut versions = Histories::new(view.reader(), bucket.id, from)?;
         for _ in 0..OLD_OBJECTS_LOOKED_AT_MAX {

@@ -7,7 +7,7 @@ use crate::{
     dns::DnsConfig,
     limits::{PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS_MAX},
     provision::Provision,
-    reconcile::headroom::HeadroomConfig,
+    reconcile::{headroom::HeadroomConfig, moves::MovesConfig},
     recovery::schedule::BackupConfig,
 };
 use bulkhead_model::{Az, NodeId, api::cell::Member};
@@ -60,6 +60,8 @@ pub struct Config {
     /// Off unless `floor_percent` is set.
     #[serde(default)]
     pub headroom: HeadroomConfig,
+    #[serde(default)]
+    pub moves: MovesConfig,
     /// Days for which an account that is deleted with its data can be restored. With 0 the data is deleted at once. The same on all nodes.
     #[serde(default)]
     pub restore_days: u64,
@@ -186,6 +188,12 @@ floor_percent = 50
 cells_max = 8
 blueprint = "dev"
 
+[moves]
+keep_days = 7
+at_once = 4
+bytes_per_second = 67108864
+automatic = false
+
 [dns]
 zone = "accounts.example.org"
 hand = 2
@@ -248,6 +256,7 @@ impl Validate for Config {
                 self.api
             ));
         }
+        self.moves.validate()?;
         if self.headroom.cells_max < 1 {
             return Err("headroom.cells_max is 0, but must be at least 1".into());
         }

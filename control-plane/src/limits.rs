@@ -295,3 +295,30 @@ pub const SLO_DAYS: u64 = 28;
 pub const BREACHES_MAX: usize = 100;
 /// Characters of the symptom and of the cause of a breach.
 pub const BREACH_TEXT_MAX: usize = 200;
+
+/// Moves that are under way in a fleet. Their bytes pass through the leader.
+pub const MOVES_MAX: usize = 64;
+/// Bounds of the configuration of moves.
+pub const KEEP_DAYS_MAX: u64 = 365;
+pub const MOVE_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// Pause before a step of a move is tried again, and between two checks whether a move was cancelled.
+pub const MOVE_RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub const MOVE_CHANGE_LOOK: Duration = Duration::from_millis(100);
+/// A move or a kept copy that has failed for this long is shown as being in trouble. Longer than an election.
+pub const TROUBLE_AFTER: Duration = Duration::from_secs(5);
+/// How often a kept copy asks for changes once it has caught up, and the pause after a failure or while it waits.
+pub const COPY_FOLLOW_EVERY: Duration = Duration::from_secs(1);
+pub const COPY_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Accounts that a drain reads at a time, the pauses between two such reads and between two rounds, and how long an account that could not move waits.
+pub const DRAIN_SCAN: usize = 4_096;
+pub const DRAIN_LOOK: Duration = Duration::from_millis(50);
+pub const DRAIN_SCAN_PAUSE: Duration = Duration::from_secs(1);
+pub const DRAIN_RETRY: Duration = Duration::from_secs(30);
+/// Ended moves are remembered for as long as copies are kept, but at least this long. So many are listed, and forgotten by one command.
+pub const MOVES_REMEMBERED: Duration = Duration::from_secs(24 * 60 * 60);
+pub const MOVES_SHOWN: usize = 1_000;
+pub const MOVES_FORGOTTEN_AT_ONCE: usize = 4_096;
+/// How often old moves are forgotten, and proposed ones begun.
+pub const MOVES_UPKEEP_EVERY: Duration = Duration::from_secs(60);
+/// How often the CLI prints the progress of a move.
+pub const MOVE_TOLD_EVERY: Duration = Duration::from_secs(5);

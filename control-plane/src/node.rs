@@ -109,18 +109,11 @@ impl Node {
         };
         let (key_file, blueprints) = (config.certification.key_file.clone(), config.blueprints.clone());
         let provisioner = Provisioner::new(&config.provision, surroundings, blueprints, key_file, &env);
-        if config.is_spread() && provisioner.local().is_some() {
-            tracing::warn!(
-                "cells run as processes of the leader's machine, and other leaders cannot find them: use [provision.terraform]"
-            );
-        }
         let (own, apis) = (Process::ControlPlane { node: config.node }, config.apis());
         let others: Vec<_> = apis.iter().copied().filter(|api| *api != config.api).collect();
         let others = Endpoints::new(Client::new(Some(&tokens.machine), wire.client()), &others);
         let certifier = Certifier::new(&config.certification, env.clock.clone())?;
-        if certifier.waives_any() {
-            tracing::warn!("cells of the blueprint dev take accounts without a certificate: this is for tests");
-        }
+        warn_of_risks(&config, &provisioner, &certifier);
         let api = Api {
             cells: Cells::new(directory.clone(), provisioner.tokens(), wire.clone(), env.clone()),
             directory,
@@ -129,6 +122,7 @@ impl Node {
             watch: Watch::new(env.clock.clone()),
             expiries: Expiries::new(own.clone(), wire.clone(), env.clock.clone()),
             headroom: config.headroom,
+            moves: config.moves,
             restore_days: config.restore_days,
             apis,
             dns: config.dns.map(Arc::new),
@@ -175,6 +169,17 @@ impl Node {
         self.env.tasks.stopping().cancel();
         shutdown::drain(&self.env, vec![self.api, self.peer], SHUTDOWN_TIMEOUT).await;
         self.replica.shutdown().await;
+    }
+}
+
+fn warn_of_risks(config: &Config, provisioner: &Provisioner, certifier: &Certifier) {
+    if config.is_spread() && provisioner.local().is_some() {
+        tracing::warn!(
+            "cells run as processes of the leader's machine, and other leaders cannot find them: use [provision.terraform]"
+        );
+    }
+    if certifier.waives_any() {
+        tracing::warn!("cells of the blueprint dev take accounts without a certificate: this is for tests");
     }
 }
 
@@ -247,6 +252,7 @@ fn start_background(api: &Api, data: PathBuf, backup: Option<BackupConfig>, prob
     tasks.spawn("reconcile accounts", accounts::run(schedule(), directory.clone(), cells.clone(), env.clone()));
     tasks.spawn("reconcile claims", claims::run(schedule(), directory.clone(), cells.clone(), env.clone()));
     tasks.spawn("purge accounts", Purger::new(directory.clone(), cells.clone(), env.clone()).run(schedule()));
+    tasks.spawn("move accounts", crate::reconcile::moves::run(schedule(), api.clone()));
     tasks.spawn("write off cells", write_off::run(schedule(), directory.clone()));
     let (provisioner, certifier, watch) = (api.provisioner.clone(), api.certifier.clone(), api.watch.clone());
     let headroom = Headroom {

@@ -89,6 +89,7 @@ impl World {
             watch: Watch::new(clock.clone()),
             expiries: Expiries::new(Process::ControlPlane { node: NodeId(1) }, Wire::Plain, clock),
             headroom: HeadroomConfig::default(),
+            moves: Default::default(),
             restore_days: 0,
             dns: None,
             directory,

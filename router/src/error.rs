@@ -68,6 +68,9 @@ pub enum Fault {
     /// The cell has refused most of the account's recent requests.
     #[error("Please reduce your request rate.")]
     Throttled,
+    /// The account is between two cells, and the request could not wait for it.
+    #[error("Please reduce your request rate.")]
+    Moving,
     #[error("The cell that serves your account sent an invalid answer. Please try again.")]
     Garbled,
     /// The request may have been executed.
@@ -83,6 +86,7 @@ impl Fault {
             Self::CellFull => Some(Reason::CellSlots),
             Self::CellAway => Some(Reason::CellUnavailable),
             Self::Throttled => Some(Reason::Throttled),
+            Self::Moving => Some(Reason::AccountMoves),
             _ => None,
         }
     }
@@ -105,6 +109,7 @@ impl Fault {
             | Self::CellAway
             | Self::CellFull
             | Self::Throttled
+            | Self::Moving
             | Self::Garbled
             | Self::OutcomeUnknown => Side::Cell,
         }
@@ -127,7 +132,9 @@ impl Fault {
             }
             // S3 has no such status, but every S3 client treats it as a temporary fault.
             Self::Garbled => (StatusCode::BAD_GATEWAY, "InternalError"),
-            Self::Overloaded | Self::CellFull | Self::Throttled => (StatusCode::SERVICE_UNAVAILABLE, "SlowDown"),
+            Self::Overloaded | Self::CellFull | Self::Throttled | Self::Moving => {
+                (StatusCode::SERVICE_UNAVAILABLE, "SlowDown")
+            }
             Self::OutcomeUnknown => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
         }
     }

@@ -143,8 +143,9 @@ pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 pub const UNKNOWN_TIMEOUT: Duration = Duration::from_millis(300);
 /// Requests that may wait so at a time. Further ones are refused at once.
 pub const UNKNOWN_WAITING_MAX: usize = 64;
-/// How long a request waits for a newer table after its cell said that the account has moved.
+/// How long a request is held after its cell said that it does not serve the account, and after how long the whole table is fetched for it.
 pub const MOVED_TIMEOUT: Duration = Duration::from_secs(2);
+pub const MOVED_REFETCH_AFTER: Duration = Duration::from_millis(250);
 
 /// Timeout of a call to the control plane that does not wait for changes.
 pub const CONTROL_PLANE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,9 +1,14 @@
 //! The cell as a whole: forming its Raft group, its status, and the claims on its bucket names.
 
 use super::{Admin, accounts::json, error::AdminError};
-use crate::meta::command::{Command, Done};
+use crate::meta::{
+    command::{Command, Done, Refusal},
+    index::Origin,
+    residence,
+};
 use axum::{Json, body::Bytes, extract::State};
 use bulkhead_model::api::cell::{CellUsage, ClaimSettled, Form, NodeStatus, SettleClaim};
+use bulkhead_moves::Standing;
 use http::StatusCode;
 
 /// `POST /admin/v1/form`
@@ -55,8 +60,15 @@ pub(super) fn missing_copies(admin: &Admin) -> Option<u64> {
 
 /// `POST /admin/v1/claims/settle`
 pub(super) async fn settle_claim(State(admin): State<Admin>, body: Bytes) -> Result<Json<ClaimSettled>, AdminError> {
-    let SettleClaim { bucket, account: _, claim } = json(&body)?;
-    match admin.execute(Command::SettleClaim { name: bucket, claim }).await? {
+    let SettleClaim { bucket, account, claim } = json(&body)?;
+    // Only the cell that serves the account knows whether the bucket exists.
+    let routed = match residence::of(admin.index.read(admin.deadline()).await?.reader(), account)?.standing {
+        Standing::Serving { epoch } => Some((account, epoch)),
+        Standing::Absent { .. } => None,
+        withheld @ (Standing::Fenced { .. } | Standing::Copy { .. }) => return Err(Refusal::Standing(withheld).into()),
+    };
+    let command = Command::SettleClaim { name: bucket, claim };
+    match admin.index.execute(Origin { request: None, routed }, command, admin.deadline()).await?? {
         Done::ClaimSettled { exists: true } => Ok(Json(ClaimSettled::Exists)),
         Done::ClaimSettled { exists: false } => Ok(Json(ClaimSettled::Absent)),
         Done::Ok

@@ -160,6 +160,8 @@ fn refused(refusal: &Refusal) -> (StatusCode, &'static str) {
         | Refusal::TooManyFollowers { .. }
         | Refusal::NotFollowed
         | Refusal::ImportSkips { .. }
+        | Refusal::Standing(_)
+        | Refusal::ClockBehind
         | Refusal::NotImported => (StatusCode::CONFLICT, "conflict"),
         Refusal::OtherFleet { .. } => (StatusCode::CONFLICT, OTHER_FLEET),
     }

@@ -18,7 +18,7 @@ use axum::{
 };
 use bulkhead_model::{
     AccountId,
-    api::cell::{HELD_ACCOUNTS_PER_ANSWER, HELD_BUCKETS_PER_ANSWER, HeldAccount, HeldBucket, JoinFleet},
+    api::cell::{HELD_ACCOUNTS_PER_ANSWER, HELD_BUCKETS_PER_ANSWER, HeldAccount, HeldBucket, JoinFleet, LargeAccount},
     headers,
     holdings::HoldingsSum,
 };
@@ -62,6 +62,11 @@ pub(super) async fn buckets(
     let after = after.unwrap_or_default();
     let read = admin.query(move |view| holdings::buckets(view.reader(), &after, HELD_BUCKETS_PER_ANSWER));
     Ok(Json(read.await?))
+}
+
+/// `GET /admin/v1/holdings/largest`
+pub(super) async fn largest(State(admin): State<Admin>) -> Result<Json<Vec<LargeAccount>>, AdminError> {
+    Ok(Json(admin.query(|view| holdings::largest(view.reader(), crate::limits::moves::LARGEST_MAX)).await?))
 }
 
 /// Middleware: refuses calls of another fleet's control plane, which would change or delete accounts that are not its own. A call that names no

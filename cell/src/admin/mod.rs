@@ -38,6 +38,7 @@ use crate::{
         seal::CellKey,
         view::IndexView,
     },
+    moves::Moves,
     ops::NodeContext,
     poison::Poison,
 };
@@ -90,6 +91,7 @@ pub struct Admin {
     pub cell_key: CellKey,
     /// For what is done as S3 and IAM calls do it.
     pub calls: NodeContext,
+    pub moves: Moves,
     /// Limits of an account for which none are set.
     pub account_limits: Limits,
     /// Capacity that accounts have reserved and do not hold yet.
@@ -151,6 +153,7 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
         .route("/admin/v1/holdings", get(fleet::sum))
         .route("/admin/v1/holdings/accounts", get(fleet::accounts))
         .route("/admin/v1/holdings/buckets", get(fleet::buckets))
+        .route("/admin/v1/holdings/largest", get(fleet::largest))
         .route("/admin/v1/storage", get(storage::show))
         .route("/admin/v1/load", get(load::show))
         .route("/admin/v1/jobs", get(jobs::list))
@@ -177,6 +180,7 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
         .route("/admin/v1/accounts/{account}/limits", put(accounts::put_limits))
         .route("/admin/v1/accounts/{account}/settings", put(accounts::put_settings))
         .route("/admin/v1/accounts/{account}/keys/{key}", put(accounts::put_key).delete(accounts::delete_key))
+        .merge(admin.moves.clone().routes())
         .route_layer(from_fn_with_state(admin.clone(), fleet::check))
         .route_layer(from_fn_with_state(tokens, auth::require))
         .layer(DefaultBodyLimit::max(ADMIN_BODY_BYTES_MAX))

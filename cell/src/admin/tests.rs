@@ -78,6 +78,7 @@ impl Node {
             &sizes,
         );
         let admin = Admin {
+            moves: Moves::new(calls.clone(), &Token::new(TOKEN).expect("long enough")),
             calls,
             identity: Identity {
                 cell: "c1".parse().expect("a label"),

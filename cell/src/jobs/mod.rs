@@ -17,6 +17,7 @@ pub mod root_keys;
 mod runner;
 pub mod scrub;
 mod survey;
+mod sweep;
 pub mod ticks;
 pub mod usage;
 
@@ -72,6 +73,7 @@ impl Jobs {
         let Self { cx, node, days, scrub, scrub_file, census, purges } = self;
         let (index, env) = (cx.index.clone(), cx.env.clone());
         runner.start(ticks::Ticks::new(index.clone(), env.clone()));
+        runner.start(sweep::Sweep::new(index.clone(), env.clone()));
         runner.start(epochs::Epochs { index, env });
         runner.start(garbage::Garbage::new(cx.clone()));
         runner.start(census::Census::new(cx.clone(), census));

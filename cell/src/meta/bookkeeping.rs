@@ -37,15 +37,13 @@ pub struct CellState {
     pub feeds: u64,
     /// Since when the cell counts what buckets hold over time; 0 before that.
     pub metering: Timestamp,
+    /// Number of accounts that are fenced or copies.
+    pub withheld: u64,
 }
 
 /// The fleet that the cell belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnFleet(pub FleetId);
-
-/// The last step of an account's import.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ImportedTo(pub u64);
 
 /// Totals of an account.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,6 +71,8 @@ pub struct BucketState {
     pub metered: Meter,
     /// The bucket's encryption configuration names a key for new objects.
     pub has_default_key: bool,
+    /// The id under which the account's usage knows the bucket, if it came from another cell: its id in the cell where it was created.
+    pub metered_as: Option<BucketId>,
 }
 
 /// The progress of lifecycle rules through the cell, of which there is one pass a day.
@@ -148,10 +148,14 @@ pub enum OutboxMessage {
     ReleaseName { name: String, claim: ClaimId },
 }
 
-/// A deleted bucket of which upload rows are left to delete.
+/// A deleted bucket of which rows are left to delete: uploads, and also objects if it was a copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletedBucket {
     /// The last deleted rows of the families `parts` and `uploads`. The next scan starts after them.
     pub parts_to: Option<Vec<u8>>,
     pub uploads_to: Option<Vec<u8>>,
+    pub has_objects: bool,
+    /// The same for the families `objects` and `versions`.
+    pub objects_to: Option<Vec<u8>>,
+    pub versions_to: Option<Vec<u8>>,
 }

@@ -6,7 +6,7 @@ use super::{
     access::{CorsRules, Grants, Ownership, PublicAccessBlock},
     bookkeeping::{LifecyclePass, LifecycleReport},
     encryption::{DefaultEncryption, EncryptObject, Encryption, KeyCommand},
-    feed::{FeedCommand, RowChange},
+    feed::FeedCommand,
     identity::{IdentityChange, KeyUse, Revision},
     lifecycle::{Rule, TransitionMinimum},
     logging::Logging,
@@ -15,6 +15,7 @@ use super::{
         Account, BlobId, BucketId, Checksum, ChecksumAlgorithm, ChecksumKind, ContentHeaders, Credential, Etag, Layout,
         LimitsRecord, Part, Settings, UploadEpoch, UploadId, Usage,
     },
+    residence::MoveCommand,
     version::{DefaultRetention, Marks, Retention, Tags, VersionId, VersionName},
     website::Website,
 };
@@ -190,12 +191,15 @@ pub enum Command {
     },
     // From here on: format 9.
     Feed(FeedCommand),
-    Import(Import),
+    /// The number of a command that no build has proposed.
+    ImportFirst(Retired),
     Meter(MeterCommand),
     SetAccount(Box<SetAccount>),
     // From here on: format 10.
     Key(KeyCommand),
     EncryptObject(Box<EncryptObject>),
+    // From here on: format 11.
+    Move(MoveCommand),
 }
 
 /// Sets everything that the control plane decides about an account, as a whole or not at all.
@@ -209,19 +213,6 @@ pub struct SetAccount {
     pub settings: Settings,
     pub new_key: Option<(AccessKeyId, Credential)>,
     pub deleted_keys: Vec<AccessKeyId>,
-}
-
-/// Rows of an account that another cell has, with this cell's ids of buckets and blobs. Encrypted bytes stay as they are: see
-/// [`Encryption::origins`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Import {
-    pub account: AccountId,
-    /// Begins at 1 and grows by one. A step that was made already does nothing.
-    pub step: u64,
-    /// Applied in the order of their families and keys.
-    pub rows: Vec<RowChange>,
-    /// Bodies of inline objects that this step brings.
-    pub bodies: Vec<(BlobId, Bytes)>,
 }
 
 /// Has no values: the number of a command that only old logs have.

@@ -2,42 +2,83 @@
 
 use super::{
     feed::RowChange,
+    format,
     keys::{
-        accounts, buckets, credentials, identities, objects, parts,
+        accounts, buckets, credentials, objects, parts,
         subject::{Subject, subject},
-        uploads, versions, within,
+        tags::{AccountTag, Belongs},
+        uploads,
+        versions::{self, Kind},
+        within,
     },
-    record::{Bucket, BucketId},
+    record::{Bucket, BucketId, Layout, Object, Part},
 };
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccessKeyId, AccountId};
 use bulkhead_replica::{Family, Reader, StoreError};
 use bytes::Bytes;
 
-/// Everything of an account but what is in its buckets: at most some thousand rows.
+/// Up to `max` of an account's rows of these kinds in the family `accounts`, after the key `after`.
 ///
 /// # Errors
 /// When the store cannot be read. The same holds for all functions below.
-pub fn account(view: &dyn Reader, account: AccountId) -> Result<Vec<RowChange>, StoreError> {
+pub fn account(
+    view: &dyn Reader,
+    account: AccountId,
+    kinds: &[Belongs],
+    after: &[u8],
+    max: usize,
+) -> Result<Vec<RowChange>, StoreError> {
     let mut rows = Vec::new();
-    for tag in accounts::tags() {
-        let prefix = [&[tag][..], &account.value().to_be_bytes()].concat();
-        each(view, accounts::FAMILY, &prefix, &prefix, |key, value| {
-            if subject(accounts::FAMILY, key)? != Subject::Cell {
+    for kind in AccountTag::ALL.iter().filter(|kind| kinds.contains(&kind.belongs())) {
+        let prefix = accounts::of_kind(*kind, account);
+        each(view, accounts::FAMILY, after.max(&prefix), &prefix, |key, value| {
+            if key != after && rows.len() < max {
                 rows.push(row(accounts::FAMILY, key, value));
             }
-            Ok(true)
+            Ok(rows.len() < max)
         })?;
     }
-    let of_account = credentials::of_account(account);
-    each(view, credentials::FAMILY, &of_account, &of_account, |key, _| {
-        let id = credentials::access_key(key.get(of_account.len()..).unwrap_or_default())?;
-        for key in [credentials::by_key(&id).key, identities::user_key(&id).key, identities::key_use(&id).key] {
-            let value = view.get(credentials::FAMILY, &key)?;
-            rows.extend(value.map(|value| row(credentials::FAMILY, &key, &value)));
-        }
-        Ok(true)
-    })?;
     Ok(rows)
+}
+
+/// Up to `max` access keys of an account and its users, after the id `after`.
+pub fn access_keys(
+    view: &dyn Reader,
+    account: AccountId,
+    after: &[u8],
+    max: usize,
+) -> Result<Vec<AccessKeyId>, StoreError> {
+    let (prefix, mut keys) = (credentials::of_account(account), Vec::new());
+    each(view, credentials::FAMILY, &[&prefix, after, &[0]].concat(), &prefix, |key, _| {
+        keys.push(credentials::access_key(key.get(prefix.len()..).unwrap_or_default())?);
+        Ok(keys.len() < max)
+    })?;
+    Ok(keys)
+}
+
+/// The rows of all access keys of an account.
+pub fn credentials(view: &dyn Reader, account: AccountId) -> Result<Vec<RowChange>, StoreError> {
+    let mut rows = Vec::new();
+    for id in access_keys(view, account, &[], usize::MAX)? {
+        for key in credentials::rows_of(&id) {
+            rows.extend(view.get(credentials::FAMILY, &key)?.map(|value| row(credentials::FAMILY, &key, &value)));
+        }
+    }
+    Ok(rows)
+}
+
+/// Whether a row's value is an object.
+pub fn is_object(family: Family, key: &[u8]) -> Result<bool, StoreError> {
+    Ok(family == objects::FAMILY || family == versions::FAMILY && matches!(versions::parse(key)?.1, Kind::Object(_)))
+}
+
+/// Where the bytes of a row are, if it is an object or a part.
+pub fn layout(family: Family, key: &[u8], value: &[u8]) -> Result<Option<Layout>, StoreError> {
+    Ok(match family {
+        parts::FAMILY => Some(Layout::Segments(format::decode::<Part>(value)?.segments)),
+        _ if is_object(family, key)? => Some(format::decode::<Object>(value)?.layout),
+        _ => None,
+    })
 }
 
 /// The buckets of an account, by name.
@@ -65,15 +106,15 @@ pub fn settings(view: &dyn Reader, bucket: BucketId, name: &str) -> Result<Vec<R
     Ok(rows)
 }
 
-/// Up to `max` rows of objects, versions, uploads and parts in a bucket that come after `after`.
+/// Up to `max` rows of objects, versions, uploads and parts in a bucket that come after this family and key.
 pub fn contents(
     view: &dyn Reader,
     bucket: BucketId,
-    after: Option<&RowChange>,
+    after: Option<(u8, &[u8])>,
     max: usize,
 ) -> Result<Vec<RowChange>, StoreError> {
     let of_bucket = bucket.0.to_be_bytes();
-    let (first, last) = after.map_or((0, &of_bucket[..]), |row| (row.family, &row.key));
+    let (first, last) = after.unwrap_or((0, &of_bucket));
     let mut rows = Vec::new();
     for family in [objects::FAMILY, versions::FAMILY, uploads::FAMILY, parts::FAMILY] {
         if family.index < first {

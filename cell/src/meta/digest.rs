@@ -93,12 +93,17 @@ fn hash(family: Family, key: &[u8], value: &[u8]) -> Result<Sum, StoreError> {
             return Err(StoreError::Corrupt { what: "a row of a bucket", why: format!("family {name} has none") });
         }
     };
+    Ok(leaf(family, &key, &value))
+}
+
+/// The hash of a row as it is.
+pub fn leaf(family: Family, key: &[u8], value: &[u8]) -> Sum {
     let lengths = [key.len() as u64, value.len() as u64].map(u64::to_be_bytes);
     let hash: [u8; 32] = Sha256::new()
         .chain_update([family.index])
         .chain_update(lengths.concat())
-        .chain_update(&key)
-        .chain_update(&value)
+        .chain_update(key)
+        .chain_update(value)
         .finalize()
         .into();
     let (digits, _) = hash.as_chunks::<8>();
@@ -106,7 +111,7 @@ fn hash(family: Family, key: &[u8], value: &[u8]) -> Result<Sum, StoreError> {
     for (to, digit) in sum.0.iter_mut().zip(digits) {
         *to = u64::from_be_bytes(*digit);
     }
-    Ok(sum)
+    sum
 }
 
 fn without_blobs(object: &mut Object) {

@@ -1,7 +1,7 @@
 //! The change feed of an account: the rows that each command changed, in the order of the log.
 //!
-//! It is written while somebody follows the account, and costs nothing otherwise. A follower first calls [`FeedCommand::Follow`], then copies the account from one
-//! view ([`super::copy`]), and then applies the entries from [`next`] of that view on, in their order.
+//! It is written while somebody follows the account, and costs nothing otherwise. A follower first calls [`FeedCommand::Follow`], then copies the account
+//! ([`super::copy`]), and reads the entries from [`next`] of its first view on, in their order.
 
 use super::{
     digest::BucketDigest,
@@ -113,6 +113,22 @@ pub fn read(view: &dyn Reader, account: AccountId, next: u64, max_bytes: usize) 
         cursor.advance()?;
     }
     Ok(FeedPage::Entries(entries))
+}
+
+/// Whether some feed has entries that no follower needs.
+///
+/// # Errors
+/// When the store cannot be read.
+pub fn has_leftovers(view: &dyn Reader) -> Result<bool, StoreError> {
+    let mut cursor = view.cursor(keys::replays::FAMILY);
+    cursor.seek(&keys::feeds::FEEDS)?;
+    while let Some((_, feed)) = keys::feeds::feed_at(&*cursor)? {
+        if feed.followers.iter().all(|follower| follower.next > feed.first) {
+            return Ok(true);
+        }
+        cursor.advance()?;
+    }
+    Ok(false)
 }
 
 /// The digest of a bucket, if its account is followed and the digest was asked for.

@@ -5,8 +5,8 @@ mod commands;
 use super::{
     access::{BucketAccess, Cors},
     bookkeeping::{
-        AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, ImportedTo, LifecyclePass,
-        LifecycleReport, OutboxMessage, OwnFleet, RecordedOutcome,
+        AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, LifecyclePass, LifecycleReport,
+        OutboxMessage, OwnFleet, RecordedOutcome,
     },
     command::{Done, Refusal},
     digest::BucketDigest,
@@ -21,6 +21,7 @@ use super::{
         Account, Bucket, Checksum, ChecksumAlgorithm, Credential, LimitsRecord, Object, ObjectHead, OpenEpoch, Part,
         Segment, Settings, Upload, Usage,
     },
+    residence::{AccountSecret, Residence},
     version::{BucketTags, Marker, Version, VersionId},
     website::Website,
 };
@@ -47,8 +48,10 @@ const V8: u8 = 8;
 const V9: u8 = 9;
 /// Adds encryption at rest.
 const V10: u8 = 10;
+/// Adds moves of accounts.
+const V11: u8 = 11;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V10;
+pub const NEWEST: u8 = V11;
 /// The format from which on buckets can have versions.
 pub const FORMAT_OF_VERSIONS: u8 = V4;
 /// The format from which on accounts can have reservations that differ from their quotas.
@@ -61,6 +64,8 @@ pub const FORMAT_OF_LOGGING: u8 = V9;
 pub const FORMAT_OF_USAGE: u8 = V9;
 /// The format from which on new objects are encrypted.
 pub const FORMAT_OF_ENCRYPTION: u8 = V10;
+/// The format from which on accounts can move, and their sessions and upload ids with them.
+pub const FORMAT_OF_MOVES: u8 = V11;
 
 records! {
     V1;
@@ -73,7 +78,6 @@ records! {
     Segment => "a garbage segment",
     OutboxMessage => "an outbox entry",
     OpenEpoch => "an open epoch",
-    DeletedBucket => "a dropped bucket",
     Usage => "a cell's ballast";
     V4;
     VersionId => "a version id",
@@ -100,7 +104,6 @@ records! {
     Feed => "a change feed",
     FeedEntry => "an entry of a change feed",
     BucketDigest => "a bucket's digest",
-    ImportedTo => "the state of an import",
     MeteredHour => "a bucket as an hour began",
     VersionsCounted => "the counted versions",
     MeteredBucket => "a metered bucket",
@@ -110,6 +113,9 @@ records! {
     Alias => "an alias of a named key",
     AccountKey => "an account's key",
     RootKeys => "the cell's root keys";
+    V11;
+    Residence => "an account's residence",
+    AccountSecret => "an account's secret";
 }
 
 /// The oldest format that can express this checksum.
@@ -123,9 +129,16 @@ fn of_algorithm(algorithm: Option<ChecksumAlgorithm>) -> u8 {
 
 impl Record for CellState {
     const WHAT: &'static str = "the cell's state";
-    const NEWEST: u8 = V9;
+    const NEWEST: u8 = V11;
 
-    later_fields! { |_| V1; feeds: V9, metering: V9 }
+    later_fields! { |_| V1; feeds: V9, metering: V9, withheld: V11 }
+}
+
+impl Record for DeletedBucket {
+    const WHAT: &'static str = "a dropped bucket";
+    const NEWEST: u8 = V11;
+
+    later_fields! { |_| V1; has_objects: V11, objects_to: V11, versions_to: V11 }
 }
 
 impl Record for Object {
@@ -171,9 +184,16 @@ impl Record for Bucket {
 
 impl Record for BucketState {
     const WHAT: &'static str = "a bucket's state";
-    const NEWEST: u8 = V10;
+    const NEWEST: u8 = V11;
 
-    later_fields! { |_| V1; mode: V4, last_version: V4, last_lifecycle: V4, metered: V9, has_default_key: V10 }
+    later_fields! { |_| V1;
+        mode: V4,
+        last_version: V4,
+        last_lifecycle: V4,
+        metered: V9,
+        has_default_key: V10,
+        metered_as: V11,
+    }
 }
 
 impl Record for Part {
@@ -222,7 +242,7 @@ impl Record for Done {
 
 impl Record for Refusal {
     const WHAT: &'static str = "a refusal";
-    const NEWEST: u8 = V10;
+    const NEWEST: u8 = V11;
 
     fn version(&self) -> u8 {
         match self {
@@ -241,6 +261,7 @@ impl Record for Refusal {
             | Self::ImportSkips { .. }
             | Self::NotImported => V9,
             Self::KeysChanged => V10,
+            Self::Standing(_) | Self::ClockBehind => V11,
             Self::Moved { .. }
             | Self::NoSuchAccount
             | Self::AccountNotEmpty { .. }
@@ -271,7 +292,7 @@ impl Record for Refusal {
 
 impl Record for RecordedOutcome {
     const WHAT: &'static str = "a recorded outcome";
-    const NEWEST: u8 = V10;
+    const NEWEST: u8 = V11;
 
     fn version(&self) -> u8 {
         self.outcome.version()

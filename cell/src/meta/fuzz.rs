@@ -3,8 +3,8 @@
 use super::{
     access::{BucketAccess, Cors},
     bookkeeping::{
-        AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, ImportedTo, LifecyclePass,
-        LifecycleReport, OutboxMessage, OwnFleet, RecordedOutcome,
+        AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, LifecyclePass, LifecycleReport,
+        OutboxMessage, OwnFleet, RecordedOutcome,
     },
     command::{Envelope, Outcome},
     digest::BucketDigest,
@@ -20,6 +20,7 @@ use super::{
         Account, Bucket, BucketId, Credential, LimitsRecord, Object, ObjectHead, OpenEpoch, Part, Segment, Settings,
         Upload, Usage,
     },
+    residence::{AccountSecret, Residence},
     version::{BucketTags, Marker, VersionId},
     website::Website,
 };
@@ -33,9 +34,9 @@ pub fn records(input: &[u8]) {
     try_each! { input:
         Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, Cors, Credential, DeletedBucket, Envelope, Fence, OwnFleet,
         Identity, KeyUse, Lifecycle, LifecyclePass, LifecycleReport, LimitsRecord, ManagedPolicy, Marker, Object, OpenEpoch, Outcome, OutboxMessage,
-        Part, RecordedOutcome, Revision, Segment, Settings, BucketDigest, BucketTags, Feed, FeedEntry, ImportedTo, Logging, Upload, Usage, UserKey, VersionId, Website,
+        Part, RecordedOutcome, Revision, Segment, Settings, BucketDigest, BucketTags, Feed, FeedEntry, Logging, Upload, Usage, UserKey, VersionId, Website,
         Alias, NamedKey,
-        AccountKey, RootKeys,
+        AccountKey, RootKeys, Residence, AccountSecret,
     }
     if let Ok(object) = decode::<Object>(input) {
         let head = decode::<ObjectHead>(input).expect("an object has a head");

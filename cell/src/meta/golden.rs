@@ -24,6 +24,7 @@ use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, Node
 use std::fmt::Debug;
 
 mod format_10;
+mod format_11;
 mod format_4;
 mod format_5;
 mod format_6;
@@ -32,7 +33,7 @@ mod format_8;
 mod format_9;
 mod named_keys;
 
-const PINNED: [&str; 10] = [
+const PINNED: [&str; 11] = [
     include_str!("golden/v1.txt"),
     include_str!("golden/v2.txt"),
     include_str!("golden/v3.txt"),
@@ -43,6 +44,7 @@ const PINNED: [&str; 10] = [
     include_str!("golden/v8.txt"),
     include_str!("golden/v9.txt"),
     include_str!("golden/v10.txt"),
+    include_str!("golden/v11.txt"),
 ];
 
 fn account() -> AccountId {
@@ -317,6 +319,7 @@ fn cell_state(usage: Usage) -> CellState {
         expire_at: 10,
         feeds: 0,
         metering: Timestamp(0),
+        withheld: 0,
     }
 }
 
@@ -351,6 +354,7 @@ fn add_records(lines: &mut Lines) {
         last_lifecycle: 0,
         metered: Meter::default(),
         has_default_key: false,
+        metered_as: None,
     };
     lines.add("BucketState", &state);
     lines.add("Fence", &Fence { claim });
@@ -375,7 +379,7 @@ fn add_records(lines: &mut Lines) {
     lines.add("Errand", &OutboxMessage::ReleaseName { name: "bucket".into(), claim });
     lines.add("OpenEpoch", &OpenEpoch { node: NodeId(3), opened: Timestamp(4) });
     lines.add("CellState", &cell_state(usage));
-    lines.add("Dropped", &DeletedBucket { parts_to: Some(vec![1]), uploads_to: None });
+    lines.add("Dropped", &DeletedBucket { parts_to: Some(vec![1]), ..DeletedBucket::default() });
     lines.add("Ballast", &usage);
     lines.add("index entry", &());
 }
@@ -393,9 +397,16 @@ fn lines() -> Vec<String> {
     let outcome = Err(Refusal::AccountFull { what: CapacityDimension::Objects, used: 1, max: 2 });
     lines.add("Replay.AccountFull", &RecordedOutcome { applied: 3, outcome });
     add_format_3(&mut lines);
-    for add in
-        [format_4::add, format_5::add, format_6::add, format_7::add, format_8::add, format_9::add, format_10::add]
-    {
+    for add in [
+        format_4::add,
+        format_5::add,
+        format_6::add,
+        format_7::add,
+        format_8::add,
+        format_9::add,
+        format_10::add,
+        format_11::add,
+    ] {
         add(&mut lines);
     }
     lines.0.push(format!("inline body {}", hex::encode(encode_body(&[1, 2, 3]))));

@@ -1,23 +1,25 @@
 //! What the cell holds that the control plane's directory also knows: accounts, the keys of their root users, and bucket names.
 //!
-//! Leaves out accounts of certifications and the keys of users, of which the directory has never heard.
+//! Leaves out accounts of certifications and the keys of users, of which the directory has never heard, and copies of accounts that other cells serve.
 
 use super::{
     bookkeeping::Fence,
     format,
-    keys::{self, within},
+    keys::{self, tags::AccountTag, within},
     record::{Account, Bucket, LimitsRecord, Settings},
+    residence::{self, NOT_SERVED},
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId,
+    AccessKeyId, AccountId, Epoch,
     api::{
-        cell::{HeldAccount, HeldBucket},
+        cell::{HeldAccount, HeldBucket, LargeAccount},
         control_plane::Quota,
     },
     holdings::{Adder, HoldingsSum},
 };
-use bulkhead_replica::{Reader, StoreError};
-use std::collections::HashMap;
+use bulkhead_moves::Standing;
+use bulkhead_replica::{Cursor, Reader, StoreError};
+use std::{cmp::Reverse, collections::HashMap};
 
 /// Up to `max` accounts with an id above `after`, in the order of their ids. `default` is the quota that every new account gets.
 ///
@@ -77,11 +79,18 @@ pub fn buckets(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<HeldBuc
 /// Counts and digest of everything.
 pub fn sum(view: &dyn Reader) -> Result<HoldingsSum, StoreError> {
     let mut adder = Adder::default();
+    // One cursor for all keys: making one for each account takes seconds in a cell with 50,000.
+    let mut credentials = view.cursor(keys::credentials::FAMILY);
+    credentials.seek(&keys::credentials::OF_ACCOUNTS)?;
     each_account(view, None, |account, record| {
         let limits = keys::accounts::limits(account).get(view)?.map_or(0, |limits| limits.version);
         let settings = keys::accounts::settings(account).get(view)?.map_or(0, |settings| settings.version);
         adder.account(account, record.epoch, limits, settings);
-        root_keys(view, account)?.iter().for_each(|key| adder.key(key, account));
+        let prefix = keys::credentials::of_account(account);
+        while credentials.entry().is_some_and(|(key, _)| key < prefix.as_slice()) {
+            credentials.advance()?;
+        }
+        root_keys_at(&mut *credentials, &prefix)?.iter().for_each(|key| adder.key(key, account));
         Ok(true)
     })?;
     each_bucket(view, "", |bucket, record| {
@@ -95,6 +104,23 @@ pub fn sum(view: &dyn Reader) -> Result<HoldingsSum, StoreError> {
         fences.advance()?;
     }
     Ok(adder.sum())
+}
+
+/// The `max` accounts with the most bytes, and the `max` with the most objects.
+pub fn largest(view: &dyn Reader, max: usize) -> Result<Vec<LargeAccount>, StoreError> {
+    let (mut cursor, mut all) = (view.cursor(keys::accounts::FAMILY), Vec::new());
+    cursor.seek(&[AccountTag::Totals as u8])?;
+    while let Some((account, totals)) = keys::accounts::totals_at(&*cursor)? {
+        if !account.is_reserved() && totals.usage.objects > 0 {
+            all.push(LargeAccount { account, bytes: totals.usage.bytes, objects: totals.usage.objects });
+        }
+        cursor.advance()?;
+    }
+    all.sort_unstable_by_key(|one| Reverse(one.bytes));
+    let mut rest = all.split_off(max.min(all.len()));
+    rest.sort_unstable_by_key(|one| Reverse(one.objects));
+    all.extend(rest.into_iter().take(max));
+    Ok(all)
 }
 
 /// All accounts by their canonical ids.
@@ -116,22 +142,39 @@ fn each_account(
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     let first = after.map_or(AccountId::FIRST, |after| after.value() + 1);
     cursor.seek(&keys::accounts::record_from(first))?;
-    while let Some((account, record)) = keys::accounts::record_at(&*cursor)? {
-        if account.is_reserved() || !see(account, record)? {
+    while let Some((account, mut record)) = keys::accounts::record_at(&*cursor)? {
+        if account.is_reserved() {
             break;
+        }
+        let epoch = if record.epoch == NOT_SERVED { held_at(view, account)? } else { Some(record.epoch) };
+        if let Some(epoch) = epoch {
+            record.epoch = epoch;
+            if !see(account, record)? {
+                break;
+            }
         }
         cursor.advance()?;
     }
     Ok(())
 }
 
+/// The epoch at which the cell holds an account; `None` for a copy. A fenced account is the cell's until it is told otherwise.
+fn held_at(view: &dyn Reader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
+    Ok(match residence::of(view, account)?.standing {
+        Standing::Serving { epoch } | Standing::Fenced { epoch } => Some(epoch),
+        Standing::Copy { .. } | Standing::Absent { .. } => None,
+    })
+}
+
 fn each_bucket(view: &dyn Reader, after: &str, mut see: impl FnMut(String, Bucket) -> bool) -> Result<(), StoreError> {
+    let has_copies = keys::meta::cell().get(view)?.is_some_and(|cell| cell.withheld > 0);
     let mut cursor = view.cursor(keys::buckets::FAMILY);
     // No name contains a zero byte, so this is the first key behind `after`.
     cursor.seek(&keys::buckets::by_name(&format!("{after}\0")).key)?;
     while let Some((name, value)) = within(&*cursor, &keys::buckets::NAMES) {
         let (name, record): (String, Bucket) = (keys::buckets::name(name)?, format::decode(value)?);
-        if !record.owner.is_reserved() && !see(name, record) {
+        let is_held = !record.owner.is_reserved() && (!has_copies || held_at(view, record.owner)?.is_some());
+        if is_held && !see(name, record) {
             break;
         }
         cursor.advance()?;
@@ -143,8 +186,13 @@ fn root_keys(view: &dyn Reader, account: AccountId) -> Result<Vec<AccessKeyId>, 
     let prefix = keys::credentials::of_account(account);
     let mut cursor = view.cursor(keys::credentials::FAMILY);
     cursor.seek(&prefix)?;
+    root_keys_at(&mut *cursor, &prefix)
+}
+
+/// The keys of the root user among those with this prefix, from `cursor` on.
+fn root_keys_at(cursor: &mut dyn Cursor, prefix: &[u8]) -> Result<Vec<AccessKeyId>, StoreError> {
     let mut found = Vec::new();
-    while let Some((rest, _)) = within(&*cursor, &prefix) {
+    while let Some((rest, _)) = within(&*cursor, prefix) {
         let key = keys::credentials::access_key(rest)?;
         if key.account().is_none() {
             found.push(key);

@@ -4,9 +4,11 @@
 //! bucket was when that hour began. So a quiet bucket costs nothing, and what it held in any hour follows from the next row, or from the bucket as it is now.
 
 use super::{
+    bookkeeping::BucketState,
     copy,
     keys::{self, metering, within},
     record::{BucketId, Usage},
+    residence,
 };
 use crate::meta::format;
 use bulkhead_model::{
@@ -118,11 +120,18 @@ pub fn usage(view: &dyn Reader, account: AccountId, bounds: &[Hour]) -> Result<V
         names.insert(metering::bucket(rest)?, format::decode::<MeteredBucket>(value)?.0);
         cursor.advance()?;
     }
-    names.extend(copy::buckets(view, account)?.into_iter().map(|(name, bucket)| (bucket.id, name)));
+    let mut states = BTreeMap::new();
+    for (name, bucket) in copy::buckets(view, account)? {
+        let Some(state) = keys::buckets::state(bucket.id).get(view)? else { continue };
+        let id = state.metered_as.unwrap_or(bucket.id);
+        names.insert(id, name);
+        states.insert(id, state);
+    }
+    let began = residence::of(view, account)?.metered_since.unwrap_or(cell.metering);
     names.insert(BucketId(0), String::new());
     let mut used = Vec::new();
     for (bucket, name) in names {
-        let held = held(view, account, bucket, bounds, cell.metering, cell.time)?;
+        let held = held(view, account, (bucket, states.get(&bucket)), bounds, began, cell.time)?;
         let traffic = traffic(view, account, bucket, bounds)?;
         let periods = bounds.windows(2).zip(held.windows(2)).zip(traffic).map(|((bounds, held), traffic)| {
             let byte_ms = held[1].byte_ms.saturating_sub(held[0].byte_ms);
@@ -149,7 +158,7 @@ pub fn usage(view: &dyn Reader, account: AccountId, bounds: &[Hour]) -> Result<V
 fn held(
     view: &dyn Reader,
     account: AccountId,
-    bucket: BucketId,
+    (bucket, state): (BucketId, Option<&BucketState>),
     hours: &[Hour],
     began: Timestamp,
     now: Timestamp,
@@ -158,7 +167,6 @@ fn held(
     let prefix = metering::of_bucket(metering::HOUR, account, bucket);
     let mut cursor = view.cursor(keys::accounts::FAMILY);
     cursor.seek(&metering::hour(account, bucket, *first).key)?;
-    let state = keys::buckets::state(bucket).get(view)?;
     let (mut held, mut last) = (Vec::new(), Held::default());
     for hour in hours {
         let time = hour.begins().min(now);
@@ -172,7 +180,7 @@ fn held(
             last.byte_ms = format::decode::<MeteredHour>(value)?.byte_ms;
             cursor.advance()?;
         }
-        last = match (within(&*cursor, &prefix), &state) {
+        last = match (within(&*cursor, &prefix), state) {
             // Nothing has changed between `time` and the hour of the next row.
             (Some((rest, value)), _) => {
                 let next: MeteredHour = format::decode(value)?;

@@ -26,6 +26,7 @@ pub mod logging;
 pub mod metering;
 pub mod named_key;
 pub mod record;
+pub mod residence;
 pub mod seal;
 pub mod traffic;
 pub mod version;

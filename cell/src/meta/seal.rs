@@ -2,12 +2,13 @@
 //!
 //! The proposer encrypts, with a random nonce; `apply` only stores. A secret copied to another access key does not decrypt.
 
-use super::record::Credential;
+use super::{keys, record::Credential, residence::AccountSecret};
 use aes_gcm::{
     Aes256Gcm, KeyInit, Nonce,
     aead::{Aead, Payload},
 };
 use bulkhead_model::{AccessKeyId, AccountId};
+use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Rng;
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
@@ -73,6 +74,28 @@ impl CellKey {
         let character =
             |pair: &[u8]| char::from(ALPHABET[pair.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)) % 62]);
         bytes.chunks_exact(2).take(SECRET_CHARACTERS).map(character).collect()
+    }
+
+    /// The secret from which the sessions and upload ids of an account are made. It is derived from the key of the account's first cell, and moves with it.
+    ///
+    /// # Errors
+    /// When the store cannot be read, or the stored secret does not open.
+    pub fn of_account(&self, view: &dyn Reader, account: AccountId) -> Result<[u8; 32], StoreError> {
+        let Some(stored) = keys::accounts::secret(account).get(view)? else {
+            return Ok(hmac(&self.secrets, format!("secret of account {account}").as_bytes()));
+        };
+        let corrupt = |error: SealError| StoreError::Corrupt { what: "an account's secret", why: error.to_string() };
+        self.open_account(account, &stored).map_err(corrupt)
+    }
+
+    pub fn seal_account(&self, rng: &Rng, account: AccountId, secret: &[u8; 32]) -> AccountSecret {
+        AccountSecret(self.seal_bytes(rng, secret, account.to_string().as_bytes()))
+    }
+
+    /// # Errors
+    /// [`SealError`], when the secret was not sealed for this account with this key.
+    pub fn open_account(&self, account: AccountId, sealed: &AccountSecret) -> Result<[u8; 32], SealError> {
+        self.open_bytes(&sealed.0, account.to_string().as_bytes())?.try_into().map_err(|_| SealError::NotAuthentic)
     }
 
     /// Encrypts a secret.

@@ -161,7 +161,8 @@ fn resolve(
     let mut rows: BTreeMap<_, _> = accounts.into_iter().map(|(account, sum)| ((account, BucketId(0)), sum)).collect();
     for (name, sum) in buckets {
         if let Some(bucket) = view.bucket(&name)? {
-            rows.insert((bucket.owner, bucket.id), sum);
+            let metered_as = view.bucket_state(bucket.id)?.and_then(|state| state.metered_as);
+            rows.insert((bucket.owner, metered_as.unwrap_or(bucket.id)), sum);
         }
     }
     Ok(rows)

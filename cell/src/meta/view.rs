@@ -63,7 +63,15 @@ impl<R: Reader> IndexView<R> {
     /// # Errors
     /// When the store cannot be read.
     pub fn epoch(&self, account: AccountId) -> Result<Option<Epoch>, StoreError> {
-        Ok(self.account(account)?.map(|record| record.epoch))
+        Ok(self.account(account)?.map(|record| record.epoch).filter(|epoch| *epoch != super::residence::NOT_SERVED))
+    }
+
+    /// Whether the cell has rows of the account that it must not serve: it is fenced, or a copy.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn is_withheld(&self, account: AccountId) -> Result<bool, StoreError> {
+        super::residence::is_withheld(&self.reader, account)
     }
 
     /// The rate limits set for an account; none when there is no such account.

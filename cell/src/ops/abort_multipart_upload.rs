@@ -18,7 +18,7 @@ pub struct Request {
 /// `NoSuchUpload`.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
     let Request { bucket, key, upload } = request;
-    let on = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload);
+    let on = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload)?;
     let target = bucket::for_write(cell, caller, Call::AbortMultipartUpload, on).await?;
     let command = |bucket| Command::AbortUpload { bucket, key: key.clone(), upload };
     match target.execute(cell, caller, caller.request, caller.deadline, command).await? {

@@ -97,7 +97,7 @@ pub fn authorise(
 ) -> Result<(), OpError> {
     // DeleteObjects has one decision for each object.
     if call == Call::DeleteObjects && on.key.is_none() {
-        refuse_if_suspended(view, caller, bucket)?;
+        refuse_if_closed(view, caller, bucket)?;
         return if is_open(&view.bucket_access(bucket.id)?, caller, bucket, on.bucket) {
             Ok(())
         } else {
@@ -119,7 +119,7 @@ pub fn authorise_action(
     bucket: &Bucket,
     on: Resource<'_>,
 ) -> Result<(), OpError> {
-    refuse_if_suspended(view, caller, bucket)?;
+    refuse_if_closed(view, caller, bucket)?;
     match judge(view, &view.bucket_access(bucket.id)?, caller, action, bucket, on)? {
         Verdict::Root | Verdict::Acl => Ok(()),
         // The caller who began an upload needs no permission for it. Only a denial counts.
@@ -134,7 +134,13 @@ pub fn authorise_action(
 }
 
 /// A suspended account is closed to others too. Its own users are refused with their signature.
-fn refuse_if_suspended(view: &IndexView, caller: &Caller, bucket: &Bucket) -> Result<(), OpError> {
+///
+/// So is a copy. The view has checked the epoch of the account that the request was sent to, but the bucket may be another one's.
+fn refuse_if_closed(view: &IndexView, caller: &Caller, bucket: &Bucket) -> Result<(), OpError> {
+    let checked = caller.routed.map_or(caller.account, |(account, _)| account);
+    if bucket.owner != checked && view.is_withheld(bucket.owner)? {
+        return Err(OpError::Overloaded(bulkhead_model::refusal::Reason::AccountMoves));
+    }
     if !caller.is_of(bucket.owner) && view.account_settings(bucket.owner)?.suspended {
         return Err(denied(None));
     }

@@ -2,7 +2,7 @@
 
 use super::{
     Caller, OpError, bucket::AGAIN, budget::Budgets, grantees::CanonicalIds, initiator::Initiators,
-    upload_body::ChunkingPolicy,
+    streamed::StreamedUploads, upload_body::ChunkingPolicy,
 };
 use crate::{
     admit::Admission,
@@ -14,15 +14,19 @@ use crate::{
     limits::{CHUNK_TIMEOUT, COMMIT_TIMEOUT},
     meta::{
         command::{Command, Done, Refusal},
+        format::FORMAT_OF_MOVES,
         index::{IndexHandle, Origin},
         key_uses::KeyUses,
         keys::replays,
+        record::UploadId,
+        residence::NOT_SERVED,
+        seal::CellKey,
         traffic::TrafficNotes,
         view::IndexView,
     },
     names::Names,
 };
-use bulkhead_model::{Epoch, RequestId, blueprint::Sizes};
+use bulkhead_model::{AccountId, Epoch, RequestId, blueprint::Sizes};
 use bulkhead_service::{Env, settings::Live};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -53,8 +57,10 @@ pub struct NodeContext {
     pub traffic: TrafficNotes,
     /// `None` on a simulated node, which has no files.
     pub journals: Option<Arc<Journals>>,
-    /// Recognises who began a multipart upload.
+    pub cell_key: CellKey,
+    /// Recognises who began a multipart upload before accounts could move.
     pub initiators: Initiators,
+    pub streamed: StreamedUploads,
     /// Finds the accounts that ACLs name.
     pub canonical_ids: CanonicalIds,
 }
@@ -86,7 +92,9 @@ impl NodeContext {
             key_uses: KeyUses::default(),
             traffic: TrafficNotes::default(),
             journals: None,
+            cell_key: CellKey::new([0; 32]),
             initiators: Initiators::default(),
+            streamed: StreamedUploads::default(),
             canonical_ids: CanonicalIds::default(),
         }
     }
@@ -105,9 +113,34 @@ impl NodeContext {
         Self { settings, days, ..self }
     }
 
-    /// Marks the ids of multipart uploads with a key that is derived from the cell's.
-    pub fn marking_uploads(self, cell_key: &[u8; 32]) -> Self {
-        Self { initiators: Initiators::new(cell_key), ..self }
+    /// Sets the cell's key, from which the secrets of accounts are derived.
+    pub fn with_key(self, cell_key: &[u8; 32]) -> Self {
+        Self { cell_key: CellKey::new(*cell_key), initiators: Initiators::new(cell_key), ..self }
+    }
+
+    /// Whether all nodes of the cell know the secrets of accounts, as far as this node knows.
+    pub(super) fn moves_accounts(&self) -> bool {
+        self.index.replica().version() >= FORMAT_OF_MOVES
+    }
+
+    /// A new id for an upload that `caller` begins in a bucket of `owner`.
+    pub(super) fn new_upload(&self, owner: AccountId, caller: &bulkhead_policy::Caller) -> Result<UploadId, OpError> {
+        let initiators = if self.moves_accounts() { &self.initiators_of(owner)? } else { &self.initiators };
+        Ok(initiators.mark(self.index.upload_id(), caller))
+    }
+
+    /// Whether `caller` began an upload in a bucket of `owner`.
+    pub(super) fn began(
+        &self,
+        owner: AccountId,
+        upload: UploadId,
+        caller: &bulkhead_policy::Caller,
+    ) -> Result<bool, OpError> {
+        Ok(self.initiators_of(owner)?.is_by(upload, caller) || self.initiators.is_by(upload, caller))
+    }
+
+    fn initiators_of(&self, owner: AccountId) -> Result<Initiators, OpError> {
+        Ok(Initiators::new(&self.cell_key.of_account(self.index.local().reader(), owner)?))
     }
 
     /// Adds the certification state.
@@ -126,7 +159,7 @@ impl NodeContext {
     }
 
     /// The deadline of a chunk write or read that starts now.
-    pub(super) fn chunk_deadline(&self) -> Instant {
+    pub(crate) fn chunk_deadline(&self) -> Instant {
         self.env.clock.now() + CHUNK_TIMEOUT
     }
 
@@ -151,15 +184,36 @@ impl NodeContext {
 
     /// A linearizable view of the index. Fails with `Moved` if the account's epoch is not the one that the router sent.
     pub(super) async fn view(&self, caller: &Caller) -> Result<IndexView, OpError> {
+        if let Some(route) = caller.routed {
+            return self.view_as_routed(route, caller.request, caller.deadline).await;
+        }
         let view = self.index.read(caller.deadline).await?;
-        if let Some((account, epoch)) = caller.routed {
-            // An account that this cell does not hold has epoch 0, as in `apply`.
-            let current = view.epoch(account)?.unwrap_or(Epoch(0));
-            if current != epoch {
-                return Err(Refusal::Moved { current }.into());
+        if view.is_withheld(caller.account)? { Err(Refusal::Moved { current: NOT_SERVED }.into()) } else { Ok(view) }
+    }
+
+    /// The same for a request that a router has sent to an account at an epoch.
+    ///
+    /// # Errors
+    /// `Moved`, but never for a request that was executed here: it gets its recorded outcome, since the next cell would execute it again.
+    pub async fn view_as_routed(
+        &self,
+        (account, epoch): (AccountId, Epoch),
+        request: RequestId,
+        deadline: Instant,
+    ) -> Result<IndexView, OpError> {
+        let view = self.index.read(deadline).await?;
+        let record = view.account(account)?;
+        let current = record.as_ref().map_or(NOT_SERVED, |record| record.epoch);
+        if current == epoch {
+            return Ok(view);
+        }
+        match (replays::by_request(request).get(view.reader())?, record) {
+            (None, _) => Err(Refusal::Moved { current }.into()),
+            (Some(_), Some(_)) => Ok(view),
+            (Some(_), None) => {
+                Err(OpError::Unknown("the account has left the cell since the request was executed".into()))
             }
         }
-        Ok(view)
     }
 }
 

@@ -110,7 +110,7 @@ fn frees_the_name(refusal: &Refusal) -> bool {
 async fn give_back(cell: &NodeContext, caller: &Caller, name: &str, claim: ClaimId) -> Result<(), OpError> {
     let settle = Command::SettleClaim { name: name.to_owned(), claim };
     // No request id: a retry of the call has another claim, and must not get the recorded outcome of this one.
-    match cell.index.execute(Origin::default(), settle, caller.deadline).await?? {
+    match cell.index.execute(Origin { request: None, routed: caller.routed }, settle, caller.deadline).await?? {
         Done::ClaimSettled { exists: true } => Ok(()),
         Done::ClaimSettled { exists: false } => Ok(cell.names.release(name, claim, caller.deadline).await?),
         other => Err(unexpected(&other)),

@@ -49,7 +49,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     retention::check(cell, caller, marks.retention).await?;
     let chosen = encryption::choose(cell, caller, &target, &wanted, true).await?;
     let encryption = chosen.key.map(|key| Encryption { stated: wanted.stated(), ..key.encryption });
-    let upload = cell.initiators.mark(cell.index.upload_id(), &caller.requester.identity);
+    let upload = cell.new_upload(target.bucket.owner, &caller.requester.identity)?;
     let command = |bucket| {
         let (key, headers, marks) = (key.clone(), headers.clone(), marks.clone());
         Command::CreateUpload { bucket, key, upload, headers, checksum, marks, encryption: encryption.clone() }

@@ -17,6 +17,7 @@ use crate::{
         view::IndexView,
     },
 };
+use bulkhead_model::refusal::Reason;
 use bulkhead_s3::Call;
 use std::collections::BTreeMap;
 
@@ -116,6 +117,10 @@ async fn execute(
             }
             Ok(other) => return Err(unexpected(&other)),
             Err(error) if n == 0 => return Err(error),
+            // The router sends only whole requests to the next cell. Clients repeat these keys.
+            Err(OpError::Refused(Refusal::Moved { .. })) => {
+                outcomes.extend(batch.iter().map(|_| Err(OpError::Overloaded(Reason::AccountMoves))));
+            }
             Err(error) => outcomes.extend(batch.iter().map(|_| Err(error.clone()))),
         }
     }

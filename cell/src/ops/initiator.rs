@@ -1,6 +1,6 @@
 //! Recognises who began a multipart upload, by the upload's id.
 //!
-//! The last 32 bits of an id are a mark of the caller that only the cell can make. So an upload's record need not name the initiator.
+//! The last 32 bits of an id are a mark of the caller that only the account's cell can make. So an upload's record need not name the initiator.
 
 use crate::meta::record::UploadId;
 use bulkhead_policy::{Caller, Key};
@@ -15,9 +15,9 @@ const MARK: u128 = 0xffff_ffff;
 pub struct Initiators([u8; 32]);
 
 impl Initiators {
-    /// Derives the key of the marks from the cell's key.
-    pub fn new(cell_key: &[u8; 32]) -> Self {
-        Self(mac(cell_key, &[b"initiators of uploads"]))
+    /// Derives the key of the marks from an account's secret. Uploads from before accounts could move were marked with the cell's key.
+    pub fn new(secret: &[u8; 32]) -> Self {
+        Self(mac(secret, &[b"initiators of uploads"]))
     }
 
     /// A fresh id, marked as an upload that `caller` begins.

@@ -49,7 +49,7 @@ pub struct Entry {
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
     let Request { bucket, key, upload, after, max, customer_key } = request;
     let view = cell.view(caller).await?;
-    let on = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload);
+    let on = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload)?;
     let bucket = bucket::in_view(&view, caller, Call::ListParts, on)?;
     let owner = Owner::of(&view, bucket.owner)?;
     let record = view.upload(bucket.id, &key, upload)?.ok_or(Refusal::NoSuchUpload)?;

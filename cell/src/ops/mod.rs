@@ -49,6 +49,7 @@ pub mod put_object;
 pub mod range;
 pub mod read;
 pub mod store;
+pub mod streamed;
 pub mod upload_body;
 pub mod upload_id;
 pub mod upload_part;

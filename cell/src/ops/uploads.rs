@@ -16,14 +16,18 @@ use crate::meta::{
 };
 
 /// What a call on an upload is made on. The caller who began the upload may abort it and list its parts, unless the upload began without a signature.
+///
+/// # Errors
+/// When the index cannot be read.
 pub fn resource<'r>(
     cell: &NodeContext,
     caller: &bulkhead_policy::Caller,
     (bucket, key): (&'r String, &'r String),
     upload: UploadId,
-) -> Resource<'r> {
-    let is_own_upload = *caller != bulkhead_policy::Caller::Anonymous && cell.initiators.is_by(upload, caller);
-    Resource { is_own_upload, ..Resource::from((bucket, key)) }
+) -> Result<Resource<'r>, OpError> {
+    let known = cell.index.local().bucket(bucket)?.filter(|_| *caller != bulkhead_policy::Caller::Anonymous);
+    let is_own_upload = known.map_or(Ok(false), |known| cell.began(known.owner, upload, caller))?;
+    Ok(Resource { is_own_upload, ..Resource::from((bucket, key)) })
 }
 
 /// The resource of a call that adds a part to an upload, or completes it.
@@ -61,7 +65,7 @@ pub(super) async fn find(
     key: &str,
     upload: UploadId,
 ) -> Result<Upload, OpError> {
-    if target.adds_only && !cell.initiators.is_by(upload, &caller.requester.identity) {
+    if target.adds_only && !cell.began(target.bucket.owner, upload, &caller.requester.identity)? {
         return Err(OpError::AccessDenied(None));
     }
     if let Some(record) = cell.index.local().upload(target.bucket.id, key, upload)? {

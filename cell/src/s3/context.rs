@@ -74,6 +74,8 @@ pub struct Context {
     pub admitted: Option<Arc<AdmittedRequest>>,
     /// Marks the request as in flight, in case it crashes the node.
     pub in_flight: Option<InFlightRecord>,
+    /// Counts the request as an upload that a fence waits for.
+    pub streamed: Option<crate::ops::streamed::StreamedUpload>,
     /// The body, until it is read.
     pub body: Option<Incoming>,
     /// The fields of an upload by form.
@@ -146,6 +148,7 @@ impl Context {
             meter: None,
             admitted: None,
             in_flight: None,
+            streamed: None,
             body,
             form: None,
             subject: Subject::Address,

@@ -360,6 +360,8 @@ fn refused(refusal: &Refusal) -> Error {
         | Refusal::TooManyFollowers { .. }
         | Refusal::NotFollowed
         | Refusal::ImportSkips { .. }
+        | Refusal::Standing(_)
+        | Refusal::ClockBehind
         | Refusal::NotImported => Code::InternalError,
         Refusal::BucketAlreadyOwnedByYou => Code::BucketAlreadyOwnedByYou,
         Refusal::BucketAlreadyExists => Code::BucketAlreadyExists,

@@ -61,7 +61,7 @@ fn owner(view: &IndexView, cx: &Context, call: Call, name: &String) -> Result<Ac
         (Call::DeleteObjects, _) => (Call::DeleteObject, Resource::from((name, &all))),
         (call @ (Call::AbortMultipartUpload | Call::ListParts), Some(key)) => {
             let upload = upload_id::parse(cx.head.query.get("uploadId").unwrap_or_default())?;
-            (call, uploads::resource(cx.cell(), &cx.identity, (name, key), upload))
+            (call, uploads::resource(cx.cell(), &cx.identity, (name, key), upload)?)
         }
         (call @ (Call::UploadPart | Call::UploadPartCopy | Call::CompleteMultipartUpload), Some(key)) => {
             let upload = upload_id::parse(cx.head.query.get("uploadId").unwrap_or_default());

@@ -27,6 +27,7 @@ mod head;
 mod headers;
 mod kms;
 mod late;
+mod moved;
 mod protection;
 mod query;
 mod signature;
@@ -161,7 +162,12 @@ impl S3Api {
         let span = cx.span.clone();
         // A panic ends only its own request.
         let outcome = AssertUnwindSafe(self.run(&mut cx).instrument(span)).catch_unwind().await;
-        let outcome = outcome.unwrap_or_else(|_panic| Err(cx.panicked()));
+        let outcome = match outcome {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(error)) => Err(Box::pin(self.unless_moved(&mut cx, error)).await),
+            Err(_panic) => Err(cx.panicked()),
+        };
+        cx.streamed = None;
         // Frees the request's share of the concurrency limit before waiting for the client again.
         if let Some(admitted) = &cx.admitted {
             admitted.end(outcome.is_ok());
@@ -179,6 +185,7 @@ impl S3Api {
         if cx.head.headers.contains_key(VOUCH) {
             return self.vouch(cx).await;
         }
+        self.before_body(cx).await?;
         cx.head_mut()?.read(&self.domains)?;
         cx.half = Half::read(cx.head_mut()?)?;
         if cx.head.method == Method::OPTIONS {
@@ -255,6 +262,7 @@ impl S3Api {
         self.reject_early(cx, call, &claim.access_key)?;
         let (signer, secret) = self.signer(cx, &claim.access_key).await?;
         let verified = claim.verify(&secret, &signer.derived, &cx.head)?;
+        self.check_signer(cx, signer.credential.account)?;
         // Once for each time that the key is looked up, which is often enough.
         if let Some(key) = cx.signed_by.as_ref().filter(|_| !signer.is_noted.load(Ordering::Relaxed)) {
             signer.is_noted.store(true, Ordering::Relaxed);

@@ -100,6 +100,7 @@ impl S3Api {
     /// When requests signed with the key would be refused here, and when the holder's policies are too long for a voucher.
     pub(super) async fn vouch(&self, cx: &mut Context) -> Result<Answer, Error> {
         let scope = cx.head.text(headers::VOUCH)?.and_then(Scope::parse).ok_or(Code::AuthorizationHeaderMalformed)?;
+        self.check_route(cx).await?;
         let (signer, secret) = self.signer(cx, &scope.access_key).await?;
         let Caller::Known(holder) = signer.identity.clone() else { return Err(Code::AccessDenied.into()) };
         let document = |policy: &Arc<Policy>| policy.document().to_owned();
@@ -137,7 +138,7 @@ impl S3Api {
             let message = "This cell cannot check the signature of an account that another cell serves.";
             return Err(Error::new(Code::AccessDenied, message));
         };
-        let is_ours = self.cell.index.local().account(voucher.holder.account()).map_err(crate::ops::OpError::from)?;
+        let is_ours = self.cell.index.local().epoch(voucher.holder.account()).map_err(crate::ops::OpError::from)?;
         Ok(is_ours.is_none().then_some(voucher))
     }
 

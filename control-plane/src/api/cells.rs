@@ -13,7 +13,7 @@ use crate::{
     reconcile::headroom,
     store::{
         DirectoryError,
-        command::{Command, Refusal},
+        command::{Command, Refusal, moves::MoveCommand},
         read, record,
     },
 };
@@ -116,8 +116,16 @@ pub async fn open(State(api): State<Api>, Path(cell): Path<String>) -> Result<Js
     advance(api, cell, CellState::Active, "opened by an operator").await
 }
 
+/// A cell with accounts is closed until they have left it.
 pub async fn drain(State(api): State<Api>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
-    advance(api, cell, CellState::Draining, "drained: it takes no accounts any more").await
+    let id: CellId = extract::id(&cell)?;
+    if record(&api, &id).await?.accounts == 0 {
+        return advance(api, cell, CellState::Draining, "drained: it takes no accounts any more").await;
+    }
+    api.relies_on_directory().await?;
+    api.directory.propose(Command::Move(MoveCommand::BeginDrain { cell: id })).await?;
+    api.wake.notify_waiters();
+    show(State(api), Path(cell)).await
 }
 
 async fn advance(api: Api, cell: String, to: CellState, note: &str) -> Result<Json<Cell>, Failure> {

@@ -28,6 +28,10 @@ impl Failure {
         Self { status, error: ApiError::new(code, message.to_string()) }
     }
 
+    pub fn message(&self) -> &str {
+        &self.error.message
+    }
+
     /// The request is malformed.
     pub fn invalid(message: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid", message)
@@ -157,6 +161,7 @@ impl From<Refusal> for Failure {
             | Refusal::NothingToRollBack(_)
             | Refusal::FleetKnown(_)
             | Refusal::NotRecovering
+            | Refusal::CannotMove { .. }
             | Refusal::BucketTaken => (StatusCode::CONFLICT, "conflict"),
             Refusal::TooManyKeys { .. }
             | Refusal::TooManyCells { .. }

@@ -9,7 +9,7 @@ use crate::{
     },
     limits::OUTAGE_LASTING,
     reconcile::headroom::{HeadroomConfig, by_region, count},
-    store::{read, record},
+    store::{read, read_moves, record},
 };
 use axum::{Json, extract::State};
 use bulkhead_model::{
@@ -30,7 +30,9 @@ pub async fn show(State(api): State<Api>) -> Result<Json<Fleet>, Failure> {
     });
     let (headroom_percent, next) = scarcest.unwrap_or_default();
     let floor_percent = Some(api.headroom.floor_percent).filter(|floor| *floor > 0);
-    let cells = all.into_iter().map(|(id, record)| one(&api, id, record)).collect();
+    let drains = read_moves::drains(&view)?;
+    let is_drained = |id: &CellId| drains.iter().any(|(drained, _)| drained == id);
+    let cells = all.into_iter().map(|(id, record)| one(&api, is_drained(&id), id, record)).collect();
     Ok(Json(Fleet { cells, headroom_percent, floor_percent, next, headroom }))
 }
 
@@ -69,7 +71,7 @@ pub fn headroom(
     Ok((regions, rows))
 }
 
-fn one(api: &Api, id: CellId, record: record::Cell) -> FleetCell {
+fn one(api: &Api, is_drained: bool, id: CellId, record: record::Cell) -> FleetCell {
     let seen = api.watch.of(&id);
     let load = record.load(api.watch.figures(&id, &record));
     let down = cells::down(api, &id, &record);
@@ -83,6 +85,7 @@ fn one(api: &Api, id: CellId, record: record::Cell) -> FleetCell {
     FleetCell {
         next: match &down {
             Some(why) => format!("serve again once a majority of its nodes runs: {why}"),
+            None if is_drained => format!("be drained: {} accounts or copies are left", record.accounts),
             None => next(&record, cells::refuses(api, &id, &record)),
         },
         certificate: cells::vouched(&record.vouched),

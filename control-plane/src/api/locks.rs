@@ -93,7 +93,8 @@ mod tests {
         // The account has a bucket there that the directory does not know.
         world.cell.lock().broken = Some(StatusCode::CONFLICT);
         assert_eq!(world.call(Method::DELETE, &account, None).await.0, StatusCode::CONFLICT);
-        for step in ["drain", "retire", "teardown"] {
+        assert_ne!(world.call(Method::POST, "/v1/cells/c1/drain", None).await.1["state"], "draining");
+        for step in ["retire", "teardown"] {
             let (status, refused) = world.call(Method::POST, &format!("/v1/cells/c1/{step}"), None).await;
             assert_eq!(status, StatusCode::CONFLICT, "{step}: {refused}");
             assert!(refused["message"].as_str().is_some_and(|why| why.contains("1 account")), "{refused}");

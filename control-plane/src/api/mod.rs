@@ -21,6 +21,8 @@ mod identities;
 mod keys;
 mod lifecycle;
 mod locks;
+mod moves;
+pub(crate) mod moving;
 mod names;
 mod openapi;
 mod operations;
@@ -56,7 +58,7 @@ use crate::{
     limits::BODY_BYTES_MAX,
     provision::Provisioner,
     publish::Publisher,
-    reconcile::{headroom::HeadroomConfig, health::HealthWatch, watch::Watch},
+    reconcile::{headroom::HeadroomConfig, health::HealthWatch, moves::MovesConfig, watch::Watch},
     recovery::Standing,
     store::Directory,
 };
@@ -97,6 +99,7 @@ pub struct Api {
     pub watch: Watch,
     pub expiries: Expiries,
     pub headroom: HeadroomConfig,
+    pub moves: MovesConfig,
     /// Published DNS names; `None` when the configuration has none.
     pub dns: Option<Arc<DnsConfig>>,
     pub env: Env,
@@ -126,7 +129,7 @@ impl Api {
         let first = tokens::FirstToken { digest: access::digest(tokens.admin.as_bytes()) };
         let gatekeeper = Arc::new(Gatekeeper { tokens, directory: self.directory.clone() });
         let routes = of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper)))));
-        let routes = of_lost_cells(of_cells(routes));
+        let routes = of_lost_cells(of_cells(moves::routes(routes)));
         let (router, calls) = of_machines(of_settings(of_auditors(of_the_fleet(routes)))).finish();
         let document = Arc::new(openapi::document(&calls));
         let calls = router
@@ -311,7 +314,10 @@ fn of_cells(routes: Routes) -> Routes {
         )
         .call(cell(Call::post("/v1/cells/{cell}/close", "Stop taking new accounts.")), cells::close)
         .call(cell(Call::post("/v1/cells/{cell}/open", "Take new accounts again.")), cells::open)
-        .call(cell(Call::post("/v1/cells/{cell}/drain", "Close a cell without accounts for good.")), cells::drain)
+        .call(
+            cell(Call::post("/v1/cells/{cell}/drain", "Move the cell's accounts away, then close it for good.")),
+            cells::drain,
+        )
         .call(work(Call::post("/v1/cells/{cell}/retire", "Remove a drained cell.").admin()), cells::retire)
         .call(
             Call::get("/v1/cells/{cell}/certificate", "The cell's signed certificate.").answers::<serde_json::Value>(),

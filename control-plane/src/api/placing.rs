@@ -77,8 +77,7 @@ pub async fn reserve(api: &Api, wanted: &CreateAccount) -> Result<Reserved, Fail
     Err(last.into())
 }
 
-/// Capacity to reserve for a new account: as it says, and else its quota of bytes and objects. An account cannot move to another cell when its own is
-/// full, so what it was told that it may store is there.
+/// Capacity to reserve for a new account: as it says, and else its quota of bytes and objects. So what it was told that it may store is there.
 fn reservation(wanted: &CreateAccount) -> Figures {
     let (reserve, quota) = (wanted.reserve, wanted.quota);
     let (bytes, objects) = (reserve.bytes.or(quota.bytes), reserve.objects.or(quota.objects));
@@ -221,7 +220,7 @@ fn default_quota(
 
 /// The cells without a valid certificate for their present build, or that do not serve, each with the reason. Cells without a recent observation are observed
 /// first, all at once.
-async fn unfit(
+pub(super) async fn unfit(
     api: &Api,
     view: &View,
     known: &[(CellId, record::Cell)],

@@ -359,15 +359,17 @@ async fn quota_suspension_and_disabled_keys_reach_the_cell_and_what_it_missed_is
 }
 
 #[tokio::test]
-async fn a_cell_with_accounts_is_neither_drained_nor_retired_and_one_without_goes_for_good() {
+async fn a_cell_with_accounts_is_not_retired_and_one_without_goes_for_good() {
     let world = World::start().await;
     let (_, created) = create(&world, "ada", Value::Null).await;
     let call = async |path: &str| world.call(Method::POST, &format!("/v1/cells/c1/{path}"), None).await;
-    for path in ["drain", "retire", "teardown"] {
+    assert_eq!(call("drain").await.1["state"], json!({ "closed": { "by": "operator" } }), "until they have left");
+    for path in ["retire", "teardown"] {
         let (status, refused) = call(path).await;
         assert_eq!(status, StatusCode::CONFLICT, "{path}: {refused}");
         assert!(message(&refused).contains("has 1 accounts"), "{path}: {refused}");
     }
+    assert_eq!(call("open").await.1["state"], "active");
     let path = format!("/v1/accounts/{}", created["account_id"].as_str().expect("an id"));
     assert_eq!(world.call(Method::DELETE, &path, None).await.0, StatusCode::NO_CONTENT);
     let (status, refused) = call("retire").await;

@@ -2,15 +2,16 @@
 
 use super::who::Who;
 use super::{
-    CliError, Connection, Output, amount, limits,
+    CliError, Connection, Output, amount, limits, moves,
     operation::{self, Wait},
     output::{facts, table, time},
     question::Yes,
 };
 use bulkhead_model::{
-    AccountLimits,
+    AccountLimits, CellId,
     api::control_plane::{
-        Account, AccountState, CreateAccount, CreatedAccount, Explained, Operation, Quota, Reservation, Status,
+        Account, AccountState, BeginMove, CreateAccount, CreatedAccount, Explained, Operation, Quota, Reservation,
+        Status,
     },
 };
 use clap::Subcommand;
@@ -79,6 +80,25 @@ pub enum Command {
         /// Objects.
         #[arg(long, value_name = "N", value_parser = amount::parse, allow_negative_numbers = true)]
         objects: Option<u64>,
+    },
+    /// Move an account to another cell while it works. Its id, keys, buckets and history stay the same; its requests wait for a moment at the end.
+    #[command(after_help = "Example: bulkhead account move 123456789012 --to c3")]
+    Move {
+        account: Who,
+        /// Default: the cell with the most room among those that may take the account.
+        #[arg(long)]
+        to: Option<CellId>,
+        /// Say where the account would go and how much there is to copy, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// List moves with their progress, and the copies that they have left. Or cancel or undo one.
+    #[command(after_help = "Example: bulkhead account moves")]
+    Moves {
+        #[command(subcommand)]
+        command: Option<moves::Command>,
     },
     /// Refuse all requests of an account. Its data is kept.
     #[command(after_help = "Example: bulkhead account suspend 123456789012")]
@@ -151,6 +171,10 @@ impl Command {
                 };
                 shown(api.put(&format!("{path}/reservation"), &wanted).await?)
             }
+            Self::Move { account, to, dry_run, wait } => {
+                moves::begin(api, &account, &BeginMove { to, dry_run }, wait).await
+            }
+            Self::Moves { command } => moves::run(api, command).await,
             Self::Suspend { account } => shown(api.post(&format!("/v1/accounts/{account}/suspend"), &()).await?),
             Self::Resume { account } => shown(api.post(&format!("/v1/accounts/{account}/resume"), &()).await?),
             Self::Delete { account, purge: false, .. } => {

@@ -1,7 +1,7 @@
 //! `bulkhead cell`.
 
 use super::{
-    CliError, Connection, Output, fleet, jobs, lifecycle, load,
+    CliError, Connection, Output, fleet, jobs, lifecycle, load, moves,
     operation::{self, Wait},
     output::{facts, table, time},
     quarantine,
@@ -73,9 +73,14 @@ pub enum Command {
     /// Place new accounts in a closed cell again.
     #[command(after_help = "Example: bulkhead cell open c1")]
     Open { cell: CellId },
-    /// Close a cell permanently, so that it can be retired. Refused while the cell has accounts.
+    /// Move all accounts of a cell to other cells, a few at a time, then close it permanently so that it can be retired. Until then `cell open` stops the
+    /// drain. Repeat the command to keep waiting.
     #[command(after_help = "Example: bulkhead cell drain c1")]
-    Drain { cell: CellId },
+    Drain {
+        cell: CellId,
+        #[command(flatten)]
+        wait: Wait,
+    },
     /// Remove a drained cell. Its name is never used again.
     #[command(after_help = "Example: bulkhead cell retire c1")]
     Retire {
@@ -158,7 +163,7 @@ impl Command {
             }
             Self::Close { cell } => one(api.post(&format!("/v1/cells/{cell}/close"), &()).await?),
             Self::Open { cell } => one(api.post(&format!("/v1/cells/{cell}/open"), &()).await?),
-            Self::Drain { cell } => one(api.post(&format!("/v1/cells/{cell}/drain"), &()).await?),
+            Self::Drain { cell, wait } => one(moves::drain(api, &cell, wait).await?),
             Self::ReplaceNode(replace) => replace.run(api).await,
             Self::Load { cell } => {
                 let shown: CellLoad = api.get(&format!("/v1/cells/{cell}/load")).await?;

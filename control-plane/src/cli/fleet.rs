@@ -1,7 +1,7 @@
 //! `bulkhead fleet`: the state and usage of every cell, and what the control plane does next.
 
 use super::{
-    CliError, Connection, Output, health,
+    CliError, Connection, Output, health, moves,
     output::{table, time},
 };
 use crate::domain::cell;
@@ -14,7 +14,7 @@ const BAR: u64 = 20;
 
 pub async fn show(api: &Connection) -> Result<Output, CliError> {
     let fleet: Fleet = api.get("/v1/fleet").await?;
-    Ok(Output::new(text(&fleet), &fleet).and(&health::worst(api).await))
+    Ok(Output::new(text(&fleet), &fleet).and(&moves::proposals(api).await).and(&health::worst(api).await))
 }
 
 fn text(fleet: &Fleet) -> String {

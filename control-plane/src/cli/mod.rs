@@ -20,6 +20,7 @@ mod key;
 mod lifecycle;
 mod limits;
 mod load;
+mod moves;
 mod node;
 mod operation;
 mod output;

@@ -4,17 +4,21 @@
 
 use crate::{
     domain::{slo::Probed, troubles::CANNOT_GO_ON},
-    limits::{CLOCK_APART, HEADROOM_LOW_PERCENT, JOB_FAILURES_SHOWN, OPERATION_STUCK, PRESENCE_LOST},
-    store::record::{Cell, OperationRecord},
+    limits::{CLOCK_APART, HEADROOM_LOW_PERCENT, JOB_FAILURES_SHOWN, OPERATION_STUCK, PRESENCE_LOST, TROUBLE_AFTER},
+    store::record::{
+        Cell, OperationRecord,
+        moves::{CopyRecord, MoveRecord},
+    },
 };
 use bulkhead_model::{
-    CellId, NodeId, Timestamp,
+    AccountId, CellId, NodeId, Timestamp,
     api::{
         cell::{DiskCondition, NodeJobs, NodeStatus, NodeStorage},
         control_plane::{CellState, ClosedBy, OperationState, Process, TlsStatus},
         health::{Kind, Severity},
     },
 };
+use bulkhead_moves::{Move, Step};
 use std::time::Duration;
 
 /// A problem that somebody can mend.
@@ -309,6 +313,41 @@ pub fn of_operation(id: u64, operation: &OperationRecord, now: Timestamp) -> Opt
             format!("bulkhead operation show {id}"),
         )
     })
+}
+
+/// A move that does not go on. From its fence until it is settled, the account is not served.
+pub fn of_move(account: AccountId, record: &MoveRecord, now: Timestamp) -> Option<Found> {
+    let (Move { from, to, step, .. }, trouble) = (&record.state, record.trouble.as_deref());
+    let (subject, help) = (format!("move of account {account} from {from} to {to}"), "bulkhead account moves");
+    let what = format!("it cannot go on: {}", trouble.unwrap_or("no mover works on it"));
+    match step {
+        Step::Copying => trouble.map(|_| warning(Kind::OperationStuck, &subject, what, "nothing", help)),
+        Step::Fencing | Step::Switched { .. } | Step::Resuming { .. } => {
+            (record.since.plus(TROUBLE_AFTER) < now).then(|| {
+                outage(
+                    Kind::OperationStuck,
+                    &subject,
+                    what,
+                    "the account's requests may be refused with SlowDown",
+                    help,
+                )
+            })
+        }
+        Step::Done { .. } | Step::Failed { .. } => None,
+    }
+}
+
+/// A kept copy that is past its time, and cannot be deleted.
+pub fn of_copy(account: AccountId, cell: &CellId, record: &CopyRecord, now: Timestamp) -> Option<Found> {
+    let trouble = record.trouble.as_ref().filter(|_| record.until.plus(OPERATION_STUCK) < now)?;
+    let (subject, what) = (format!("copy of account {account} in {cell}"), format!("it is not deleted yet: {trouble}"));
+    Some(warning(
+        Kind::OperationStuck,
+        &subject,
+        what,
+        "nothing, unless an object cannot be read",
+        "bulkhead account moves",
+    ))
 }
 
 /// A region that will soon have no room for new accounts. `floor` is where its next cell is stamped; 0 stamps none.

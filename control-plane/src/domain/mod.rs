@@ -10,6 +10,7 @@ pub mod disks;
 pub mod headroom;
 pub mod health;
 pub mod keys;
+pub mod moves;
 pub mod outage;
 pub mod periods;
 pub mod placement;

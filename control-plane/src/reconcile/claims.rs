@@ -6,10 +6,16 @@ use super::LeaderSchedule;
 use crate::{
     cells::{CellError, Cells},
     limits::{CLAIM_PENDING, RECONCILE_BATCH},
-    store::{Directory, DirectoryError, command::Command, keys::Unsettled, read, record::Bucket},
+    store::{
+        Directory, DirectoryError,
+        command::Command,
+        keys::Unsettled,
+        read,
+        record::{Account, Bucket},
+    },
 };
 use bulkhead_model::{
-    CellId, Timestamp,
+    Timestamp,
     api::cell::{ClaimSettled, SettleClaim},
 };
 use bulkhead_service::Env;
@@ -48,7 +54,7 @@ pub async fn pass(directory: &Directory, cells: &Cells, before: Timestamp) -> Re
             let owner = read::account(&directory.local_view(), bucket.account)?;
             // The owner exists: an account is forgotten only when it holds no name. A view without it is stale, and the next pass will have it.
             let Some(owner) = owner.filter(|owner| !silent.contains(&owner.cell)) else { continue };
-            if let Err(error) = settle(directory, cells, &owner.cell, name.clone(), bucket).await {
+            if let Err(error) = settle(directory, cells, &owner, name.clone(), bucket).await {
                 tracing::warn!(bucket = name, %error, "the bucket's claim could not be settled, will be retried");
                 silent.extend(error.silent_cell().cloned());
             }
@@ -59,12 +65,18 @@ pub async fn pass(directory: &Directory, cells: &Cells, before: Timestamp) -> Re
 async fn settle(
     directory: &Directory,
     cells: &Cells,
-    cell: &CellId,
+    owner: &Account,
     bucket: String,
     held: Bucket,
 ) -> Result<(), CellError> {
     let question = SettleClaim { bucket: bucket.clone(), account: held.account, claim: held.claim };
-    let command = match cells.settle_claim(cell, &question).await? {
+    let settled = cells.settle_claim(&owner.cell, &question).await?;
+    // A cell that the account has left meanwhile knows nothing of its buckets.
+    let now = read::account(&directory.view().await?, held.account).map_err(DirectoryError::from)?;
+    if now.is_none_or(|now| now.epoch != owner.epoch) {
+        return Ok(());
+    }
+    let command = match settled {
         ClaimSettled::Exists => Command::CommitBucket { bucket, claim: held.claim },
         ClaimSettled::Absent => Command::ReleaseBucket { bucket, claim: held.claim },
     };

@@ -11,7 +11,7 @@ use crate::{
     },
     limits::{HEALTH_INTERVAL, OPERATIONS_CHECKED, PROBLEMS_MAX},
     recovery::schedule::{self, BackupConfig},
-    store::{DirectoryError, read, record::Cell},
+    store::{DirectoryError, read, read_moves, record::Cell},
 };
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
@@ -72,6 +72,9 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
     for (id, operation) in read::operations(&view, OPERATIONS_CHECKED)? {
         found.extend(health::of_operation(id, &operation, now));
     }
+    let (moves, copies) = (read_moves::all_running(&view)?, read_moves::all_copies(&view)?);
+    found.extend(moves.iter().filter_map(|(account, record)| health::of_move(*account, record, now)));
+    found.extend(copies.iter().filter_map(|((account, cell), record)| health::of_copy(*account, cell, record, now)));
     let (_, headroom) = fleet::headroom(api, &view, &all)?;
     drop(view);
     let idle = all.iter().filter(|(id, _)| running.iter().all(|(other, _)| other != id));

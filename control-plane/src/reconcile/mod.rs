@@ -8,10 +8,13 @@ pub mod cells;
 #[cfg(test)]
 mod cells_tests;
 pub mod claims;
+mod copies;
+mod drains;
 pub mod headroom;
 #[cfg(test)]
 mod headroom_tests;
 pub mod health;
+pub mod moves;
 pub mod probes;
 pub mod purge;
 mod replacements;

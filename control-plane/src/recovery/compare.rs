@@ -7,12 +7,12 @@ use crate::{
     limits::CONFLICTS_MAX,
     store::{
         command::recovery::{AdoptedAccount, AdoptedBucket},
-        read,
+        read, read_moves,
         record::{Account, KeyState},
     },
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, CellId, ClaimId,
+    AccessKeyId, AccountId, CellId, ClaimId, Epoch,
     api::cell::{HeldAccount, HeldBucket},
     holdings::{Adder, HoldingsSum},
 };
@@ -91,12 +91,20 @@ pub fn sums(view: &dyn Reader) -> Result<BTreeMap<CellId, HoldingsSum>, StoreErr
     Ok(adders.into_iter().map(|(cell, adder)| (cell, adder.sum())).collect())
 }
 
-/// What the directory has recorded about these cells.
-pub fn recorded(view: &dyn Reader, cells: &BTreeSet<CellId>) -> Result<BTreeMap<CellId, Recorded>, StoreError> {
-    let mut all: BTreeMap<CellId, Recorded> = cells.iter().map(|cell| (cell.clone(), Recorded::default())).collect();
+/// The directory's records about the cells that hold this. Leaves out accounts that are moving or that another cell holds: those are not gone.
+pub fn recorded(view: &dyn Reader, held: &BTreeMap<CellId, Held>) -> Result<BTreeMap<CellId, Recorded>, StoreError> {
+    let mut all: BTreeMap<CellId, Recorded> = held.keys().map(|cell| (cell.clone(), Recorded::default())).collect();
+    let mut moved: BTreeSet<AccountId> =
+        read_moves::all_running(view)?.into_iter().map(|(account, _)| account).collect();
+    for (cell, account) in held.iter().flat_map(|(cell, held)| held.accounts.iter().map(move |one| (cell, one))) {
+        if read::account(view, account.account)?.is_some_and(|known| known.cell != *cell && known.epoch < account.epoch)
+        {
+            moved.insert(account.account);
+        }
+    }
     let mut homes: HashMap<AccountId, CellId> = HashMap::new();
     read::each_account(view, |id, Account { cell, state, .. }| {
-        if let Some(recorded) = all.get_mut(&cell).filter(|_| is_settled(state)) {
+        if let Some(recorded) = all.get_mut(&cell).filter(|_| is_settled(state) && !moved.contains(&id)) {
             recorded.accounts.push(id);
             homes.insert(id, cell);
         }
@@ -125,14 +133,20 @@ pub fn differences(
     after: &dyn Reader,
 ) -> Result<Differences, StoreError> {
     let mut found = Differences::default();
+    let mut left = BTreeSet::new();
     for account in &held.accounts {
-        compare_account(cell, account, before, after, &mut found)?;
+        // The source of a move holds the account until it hears of the switch.
+        if home(after, account.account)?.is_some_and(|(home, epoch)| home != *cell && epoch > account.epoch) {
+            left.insert(account.account);
+        } else {
+            compare_account(cell, account, before, after, &mut found)?;
+        }
     }
-    for bucket in &held.buckets {
+    for bucket in held.buckets.iter().filter(|bucket| !left.contains(&bucket.account)) {
         compare_bucket(cell, bucket, before, after, &mut found)?;
     }
     found.conflicts.truncate(CONFLICTS_MAX);
-    found.gone = gone(held, recorded, after)?;
+    found.gone = gone(cell, held, recorded, after)?;
     Ok(found)
 }
 
@@ -171,19 +185,28 @@ fn compare_account(
         }
         return Ok(());
     };
-    if known.cell != *cell {
+    let is_later = home(after, id)?.is_some_and(|(_, epoch)| held.epoch > epoch);
+    if known.cell != *cell && !is_later {
         found
             .conflicts
             .push(format!("account {id}: the directory has it in cell {}, and cell {cell} holds it too", known.cell));
         return Ok(());
     }
-    let is_newer = held.limits_version > known.limits_version
-        || held.settings_version > known.settings_version
-        || held.epoch > known.epoch;
+    let is_newer =
+        held.limits_version > known.limits_version || held.settings_version > known.settings_version || is_later;
     if is_settled(known.state) && (is_newer || !keys.is_empty()) {
         found.accounts.push(adopted(held, keys));
     }
     Ok(())
+}
+
+/// The cell and the epoch that the directory has decided for an account, even if routers do not know them yet.
+fn home(view: &dyn Reader, account: AccountId) -> Result<Option<(CellId, Epoch)>, StoreError> {
+    if let Some(record) = read_moves::running(view, account)? {
+        let (cell, epoch) = record.state.home();
+        return Ok(Some((cell.clone(), epoch)));
+    }
+    Ok(read::account(view, account)?.map(|known| (known.cell, known.epoch)))
 }
 
 fn compare_bucket(
@@ -231,13 +254,13 @@ fn adopted_bucket(held: &HeldBucket) -> AdoptedBucket {
     AdoptedBucket { bucket: held.bucket.clone(), account: held.account, claim: held.claim }
 }
 
-fn gone(held: &Held, recorded: &Recorded, after: &dyn Reader) -> Result<Gone, StoreError> {
+fn gone(cell: &CellId, held: &Held, recorded: &Recorded, after: &dyn Reader) -> Result<Gone, StoreError> {
     let accounts: BTreeSet<AccountId> = held.accounts.iter().map(|held| held.account).collect();
     let keys: BTreeSet<&AccessKeyId> = held.accounts.iter().flat_map(|held| &held.keys).collect();
     let buckets: BTreeSet<&str> = held.buckets.iter().map(|held| held.bucket.as_str()).collect();
     let mut gone = Gone::default();
     for id in recorded.accounts.iter().filter(|id| !accounts.contains(id)) {
-        if read::account(after, *id)?.is_some_and(|known| is_settled(known.state)) {
+        if read::account(after, *id)?.is_some_and(|known| is_settled(known.state) && known.cell == *cell) {
             gone.accounts.push(*id);
         }
     }

@@ -33,7 +33,7 @@ fn bucket(name: &str, n: u64, claim: u64) -> HeldBucket {
 
 fn compared(before: &Fleet, held: &Held, after: &Fleet) -> Differences {
     let c1 = cell("c1");
-    let recorded = recorded(&before.store, &[c1.clone()].into()).expect("readable");
+    let recorded = recorded(&before.store, &[(c1.clone(), Held::default())].into()).expect("readable");
     differences(&c1, held, &recorded[&c1], &before.store, &after.store).expect("readable")
 }
 

@@ -322,15 +322,16 @@ impl Keeper {
                 Err(error) => outcomes.push((id, silent(&error, self.is_recovering()?))),
             }
         }
-        let recorded = compare::recorded(&before, &differing)?;
-        for (id, recorded) in recorded {
-            let held = match self.held(&id).await {
-                Ok(held) => held,
-                Err(error) => {
-                    outcomes.push((id, Compared::Silent(error.to_string())));
-                    continue;
-                }
-            };
+        // All cells first: an account that one lacks may have moved to another.
+        let mut all = BTreeMap::new();
+        for id in differing {
+            match self.held(&id).await {
+                Ok(held) => drop(all.insert(id, held)),
+                Err(error) => outcomes.push((id, Compared::Silent(error.to_string()))),
+            }
+        }
+        let recorded = compare::recorded(&before, &all)?;
+        for ((id, held), recorded) in all.into_iter().zip(recorded.into_values()) {
             let after = self.directory.view().await?;
             let found = compare::differences(&id, &held, &recorded, &before, &after)?;
             drop(after);

@@ -2,7 +2,7 @@
 //!
 //! The proposer adds the time, new ids and the placement candidates; `apply` decides. Formats are frozen.
 
-use super::format::{V1, V2, V3, V4, V5, V6, V7, V8};
+use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9};
 use super::record::{Answered, Certified};
 use crate::domain::slo::ProbeNote;
 use bulkhead_model::{
@@ -15,6 +15,7 @@ use bulkhead_model::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
+pub mod moves;
 pub mod outcome;
 pub mod recovery;
 
@@ -326,6 +327,8 @@ pub enum Command {
         cell: CellId,
         note: ProbeNote,
     },
+    // From here on: version 9.
+    Move(moves::MoveCommand),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -423,12 +426,16 @@ impl Command {
             | Self::WriteOffAccounts { .. }
             | Self::WriteOffBuckets { .. } => V7,
             Self::NoteChange { .. } | Self::RevokeFirstToken { .. } | Self::NoteProbes { .. } => V8,
+            Self::Move(_) => V9,
         }
     }
 
     /// The command's name in the audit log. Later forms of a command keep the name of the first.
     pub fn name(&self) -> String {
-        let shown = format!("{self:?}");
+        let shown = match self {
+            Self::Move(command) => format!("{command:?}"),
+            command => format!("{command:?}"),
+        };
         let own = shown.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
         let name = match own {
             "PlaceAccountWithin" | "PlaceAccountReserving" => "PlaceAccount",

@@ -6,6 +6,7 @@ use super::record::{
     Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
     fleet::Fleet,
     gone::{Deletion, WrittenOff},
+    moves::{CopyRecord, Drain, MoveRecord},
     setting::{SettingRecord, SettingsVersion},
 };
 use crate::domain::slo::Probed;
@@ -30,8 +31,10 @@ pub const V6: u8 = 6;
 pub const V7: u8 = 7;
 /// Added audit entries of changes in cells, revoking the first token, and the results of probes.
 pub const V8: u8 = 8;
+/// Added moves of accounts, and drains.
+pub const V9: u8 = 9;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V8;
+pub const NEWEST: u8 = V9;
 
 records! {
     V1;
@@ -58,6 +61,10 @@ records! {
     WrittenOff => "written-off account";
     V8;
     Probed => "results of probes";
+    V9;
+    MoveRecord => "move",
+    CopyRecord => "copy of an account",
+    Drain => "drain";
 }
 
 impl Record for Account {
@@ -131,7 +138,7 @@ impl Record for Done {
 
 impl Record for Refusal {
     const WHAT: &'static str = "a refusal";
-    const NEWEST: u8 = V7;
+    const NEWEST: u8 = V9;
 
     fn version(&self) -> u8 {
         match self {
@@ -177,6 +184,7 @@ impl Record for Refusal {
             Self::FleetKnown(_) | Self::NotRecovering | Self::CannotReserve { .. } | Self::AccountNotDeleted { .. } => {
                 V7
             }
+            Self::CannotMove { .. } => V9,
         }
     }
 }

@@ -8,6 +8,7 @@ use super::{
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
         fleet::Fleet,
         gone::{Deletion, WrittenOff},
+        moves::{CopyRecord, Drain, MoveRecord},
         setting::{SettingRecord, SettingsVersion},
     },
 };
@@ -20,7 +21,7 @@ macro_rules! try_each {
 pub fn directory_records(input: &[u8]) {
     try_each! { input:
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, Deletion, EmailHolder, Envelope, Fleet, IdempotencyKey, Idempotent, Key,
-        Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOff,
+        Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOff, MoveRecord, CopyRecord, Drain,
     }
 }
 

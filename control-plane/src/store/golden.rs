@@ -222,3 +222,5 @@ mod v6;
 mod v7;
 #[path = "golden_v8.rs"]
 mod v8;
+#[path = "golden_v9.rs"]
+mod v9;

@@ -17,7 +17,8 @@ pub const CELLS: Family = family(4, "cells");
 pub const CHANGES: Family = family(5, "changes");
 /// [`META_KEY`] → [`super::record::Meta`], [`COUNTERS_KEY`] → [`super::record::Counters`],
 /// [`SETTINGS_KEY`] → [`super::record::setting::SettingsVersion`], [`FLEET_KEY`] → [`super::record::fleet::Fleet`],
-/// [`revoked`] → nothing, [`probed`] → [`crate::domain::slo::Probed`].
+/// [`revoked`] → nothing, [`probed`] → [`crate::domain::slo::Probed`], [`running_move`] and [`ended_move`] → [`super::record::moves::MoveRecord`],
+/// [`copy`] → [`super::record::moves::CopyRecord`], [`drain`] → [`super::record::moves::Drain`].
 pub const META: Family = family(6, "meta");
 /// Item that a reconciler must finish ([`Unsettled`]) → nothing. The entry exists exactly while the item is unsettled.
 pub const UNSETTLED: Family = family(7, "unsettled");
@@ -82,6 +83,11 @@ pub const FLEET_KEY: &[u8] = b"fleet";
 pub const REVOKED: &str = "revoked/";
 /// Prefix of the keys of [`probed`].
 pub const PROBED: &str = "probed/";
+/// Prefixes of the keys of [`running_move`], [`ended_move`], [`copy`] and [`drain`].
+pub const RUNNING_MOVES: &str = "moving/";
+pub const ENDED_MOVES: &str = "moved/";
+pub const COPIES: &str = "copy/";
+pub const DRAINS: &str = "drain/";
 
 const fn family(index: u8, name: &'static str) -> Family {
     Family { index, name, large_values: false }
@@ -115,6 +121,26 @@ pub fn revoked(digest: &str) -> Vec<u8> {
 /// Key in [`META`] of the results of a cell's probes.
 pub fn probed(cell: &CellId) -> Vec<u8> {
     format!("{PROBED}{cell}").into()
+}
+
+/// Key in [`META`] of an account's move that is under way.
+pub fn running_move(account: AccountId) -> Vec<u8> {
+    format!("{RUNNING_MOVES}{account}").into()
+}
+
+/// Key in [`META`] of an account's last move, while no other is under way.
+pub fn ended_move(account: AccountId) -> Vec<u8> {
+    format!("{ENDED_MOVES}{account}").into()
+}
+
+/// Key in [`META`] of an account's copy in a cell.
+pub fn copy(account: AccountId, cell: &CellId) -> Vec<u8> {
+    format!("{COPIES}{account}/{cell}").into()
+}
+
+/// Key in [`META`] of a cell's drain.
+pub fn drain(cell: &CellId) -> Vec<u8> {
+    format!("{DRAINS}{cell}").into()
 }
 
 /// Key of a routing change.

@@ -18,7 +18,7 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Family, Reader, StoreError};
 
-fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
+pub(super) fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
     Ok(view.get(family, key)?.map(|bytes| format::decode(&bytes)).transpose()?)
 }
 
@@ -44,7 +44,10 @@ fn scan<T>(
 }
 
 /// Parses an id from a key that holds its text.
-fn text_id<T: std::str::FromStr<Err: std::fmt::Display>>(what: &'static str, key: &[u8]) -> Result<T, StoreError> {
+pub(super) fn text_id<T: std::str::FromStr<Err: std::fmt::Display>>(
+    what: &'static str,
+    key: &[u8],
+) -> Result<T, StoreError> {
     let text = std::str::from_utf8(key).map_err(|error| StoreError::Corrupt { what, why: error.to_string() })?;
     text.parse().map_err(|error: T::Err| StoreError::Corrupt { what, why: error.to_string() })
 }

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub mod fleet;
 pub mod gone;
+pub mod moves;
 pub mod setting;
 
 /// A tenant and its place: cell, epoch, and what is reserved there.
@@ -146,7 +147,7 @@ pub struct Cell {
     pub blueprint_hash: String,
     /// Number of accounts that the blueprint allows.
     pub capacity: u64,
-    /// Accounts placed in the cell, those being created or deleted included.
+    /// Accounts placed in the cell, those being created or deleted included, and copies of accounts.
     pub accounts: u64,
     pub state: CellState,
     /// Empty until the addresses are planned.

@@ -45,6 +45,8 @@ reasons! {
     KeyUnavailable "key_unavailable";
     /// Most nodes of the cell do not answer.
     NoQuorum "no_quorum";
+    /// The account is between two cells.
+    AccountMoves "account_moves";
     /// Requests like this one have crashed nodes.
     Quarantined "quarantined";
 }

@@ -10,7 +10,7 @@ use std::{
 const FILE_LINES_MAX: usize = 600;
 
 /// Each crate, and the crates of the workspace it may name.
-const CRATE_DIRECTIONS: [(&str, &[&str]); 12] = [
+const CRATE_DIRECTIONS: [(&str, &[&str]); 13] = [
     // For the fuzz targets of all others.
     ("crates/fuzzing", &[]),
     ("crates/model", &["bulkhead_fuzzing"]),
@@ -18,6 +18,7 @@ const CRATE_DIRECTIONS: [(&str, &[&str]); 12] = [
     ("crates/policy", &["bulkhead_fuzzing", "bulkhead_model", "bulkhead_s3"]),
     ("crates/service", &["bulkhead_fuzzing", "bulkhead_model"]),
     ("crates/replica", &["bulkhead_fuzzing", "bulkhead_model", "bulkhead_service"]),
+    ("crates/moves", &["bulkhead_model", "bulkhead_service"]),
     ("router", &["bulkhead_fuzzing", "bulkhead_model", "bulkhead_s3", "bulkhead_service"]),
     (
         "cell",
@@ -28,9 +29,13 @@ const CRATE_DIRECTIONS: [(&str, &[&str]); 12] = [
             "bulkhead_policy",
             "bulkhead_service",
             "bulkhead_replica",
+            "bulkhead_moves",
         ],
     ),
-    ("control-plane", &["bulkhead_fuzzing", "bulkhead_model", "bulkhead_service", "bulkhead_replica"]),
+    (
+        "control-plane",
+        &["bulkhead_fuzzing", "bulkhead_model", "bulkhead_service", "bulkhead_replica", "bulkhead_moves"],
+    ),
     ("loadtest", &["bulkhead_model"]),
     // Only chooses which of them to be.
     (
@@ -45,6 +50,7 @@ const CRATE_DIRECTIONS: [(&str, &[&str]); 12] = [
             "bulkhead_s3",
             "bulkhead_service",
             "bulkhead_replica",
+            "bulkhead_moves",
             "bulkhead_router",
             "bulkhead_cell",
             "bulkhead_loadtest",
@@ -53,7 +59,8 @@ const CRATE_DIRECTIONS: [(&str, &[&str]); 12] = [
 ];
 
 /// Each module of the cell, and the modules it may not use.
-const CELL_DIRECTIONS: [(&str, &[&str]); 13] = [
+const CELL_DIRECTIONS: [(&str, &[&str]); 14] = [
+    ("moves", &["s3", "peer", "jobs", "admin", "node"]),
     ("encryption", &["ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),
     ("journal", &["ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),
     ("issuers", &["meta", "ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),

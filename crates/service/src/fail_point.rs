@@ -44,6 +44,8 @@ pub enum FailPoint {
     CellStepRecorded,
     /// A process runs, but its pid is not recorded.
     ProcessStarted,
+    /// A cell or the directory has confirmed a step of a move, and the next one was not taken.
+    MoveStep,
 }
 
 /// Why a process does not start.
@@ -64,7 +66,7 @@ struct Armed {
 }
 
 impl FailPoint {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::LogAppended,
         Self::LogSynced,
         Self::LogPurged,
@@ -79,6 +81,7 @@ impl FailPoint {
         Self::CellStepTaken,
         Self::CellStepRecorded,
         Self::ProcessStarted,
+        Self::MoveStep,
     ];
 
     /// The name in the variable.
@@ -98,6 +101,7 @@ impl FailPoint {
             Self::CellStepTaken => "cell-step-taken",
             Self::CellStepRecorded => "cell-step-recorded",
             Self::ProcessStarted => "process-started",
+            Self::MoveStep => "move-step",
         }
     }
 

@@ -35,7 +35,7 @@ pub enum Body {
 /// # Errors
 /// When the source's cell does not answer.
 pub async fn run(router: &Router, head: &Parts, body: RequestBody, cx: &mut RequestCx) -> Result<Body, Fault> {
-    let Some(bucket) = source_elsewhere(router, head, cx) else { return Ok(Body::Ready(body)) };
+    let Some(bucket) = source_elsewhere(router, &head.headers, cx) else { return Ok(Body::Ready(body)) };
     let mut half = RequestCx::new(router, Method::GET, head.uri.clone(), (cx.client, cx.tls));
     let (key, call) = (cx.identity.key.clone(), Some(Call::GetObject));
     half.identity = Identity { bucket: Some(bucket), key, call, ..Identity::default() };
@@ -68,11 +68,11 @@ pub async fn run(router: &Router, head: &Parts, body: RequestBody, cx: &mut Requ
 }
 
 /// The source's bucket, if another cell serves it than the target's.
-fn source_elsewhere(router: &Router, head: &Parts, cx: &RequestCx) -> Option<String> {
+pub(super) fn source_elsewhere(router: &Router, headers: &HeaderMap, cx: &RequestCx) -> Option<String> {
     if !matches!(cx.identity.call, Some(Call::CopyObject | Call::UploadPartCopy)) {
         return None;
     }
-    let bucket = bucket_of(head.headers.get("x-amz-copy-source")?.to_str().ok()?);
+    let bucket = bucket_of(headers.get("x-amz-copy-source")?.to_str().ok()?);
     let table = router.table.load();
     // The target's cell says what is wrong with an unknown bucket.
     let home = table.accounts.get(&table.buckets.get(bucket)?)?;

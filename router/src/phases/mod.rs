@@ -6,6 +6,7 @@ pub mod copy;
 pub mod forward;
 pub mod identify;
 pub mod locate;
+mod moved;
 pub mod record;
 pub mod shown;
 mod tries;

@@ -6,15 +6,14 @@
 //! crashing the nodes.
 
 use super::{
-    RequestCx, admit,
+    RequestCx,
     forward::clients_fault,
-    locate::{self, locate},
+    moved::{self, Held},
 };
 use crate::{
     Router,
     error::Fault,
     limits,
-    routing::Location,
     upstream::{
         Cell, Node,
         attempt::{Answer, Failed, Payload, Template},
@@ -49,6 +48,10 @@ pub(super) struct RequestTries {
     outcome_open: bool,
     /// Tries that lost their connection.
     lost: u32,
+    /// Since a cell has said that it does not serve the account.
+    held: Option<Held>,
+    /// The old cell was asked for the request's outcome after the table had the account elsewhere.
+    has_asked_again: bool,
 }
 
 type Outcome = Result<Answer, Failed>;
@@ -57,7 +60,17 @@ impl RequestTries {
     pub(super) fn new(cx: &RequestCx, prefers_leader: bool, takes_long: bool) -> Self {
         let until = cx.started + limits::REQUEST_TIMEOUT;
         let needs_body = matches!(cx.method, Method::PUT | Method::POST) && !takes_long;
-        Self { prefers_leader, takes_long, needs_body, until, tried: Vec::new(), outcome_open: false, lost: 0 }
+        Self {
+            prefers_leader,
+            takes_long,
+            needs_body,
+            until,
+            tried: Vec::new(),
+            outcome_open: false,
+            lost: 0,
+            held: None,
+            has_asked_again: false,
+        }
     }
 
     /// Tries until there is an answer.
@@ -98,7 +111,14 @@ impl RequestTries {
                 return self.surrender(failed, cx);
             }
             drop(failed);
-            self.before_next(router, failure, &mut template, cx).await?;
+            if self.may_have_changed(cx) {
+                template.headers.insert(headers::UNSETTLED, HeaderValue::from_static("1"));
+            }
+            if failure != Failure::Moved {
+                tokio::time::sleep(router.env.rng.jitter(retry::backoff(cx.tries))).await;
+            } else if let Err(fault) = self.after_moved(router, &mut template, cx).await {
+                return Err(if self.may_have_changed(cx) { Fault::OutcomeUnknown } else { fault });
+            }
         }
     }
 
@@ -295,7 +315,9 @@ impl RequestTries {
         }
         let now = router.env.clock.now();
         let has_room = now < self.until && cx.tries < limits::TRIES_MAX && self.lost < limits::LOST_MAX;
-        has_room && failed.remains.suffice() && cell.admits(now) && (failed.paid || cell.budget().spend(now))
+        // A request that is held pays for its tries when it makes them.
+        let is_paid = failed.paid || failed.failure == Failure::Moved;
+        has_room && failed.remains.suffice() && cell.admits(now) && (is_paid || cell.budget().spend(now))
     }
 
     /// Whether another node may have the majority that this one lacks. A lost majority may last, unlike an election, so each
@@ -304,45 +326,20 @@ impl RequestTries {
         cx.location.as_ref().is_some_and(|location| router.upstreams.has_untried(cell, location.account, &self.tried))
     }
 
-    /// Waits before the next try. If the account has moved, finds its new cell instead.
-    async fn before_next(
-        &mut self,
-        router: &Router,
-        failure: Failure,
-        template: &mut Template,
-        cx: &mut RequestCx,
-    ) -> Result<(), Fault> {
-        if self.may_have_changed(cx) {
-            template.headers.insert(headers::UNSETTLED, HeaderValue::from_static("1"));
-        }
-        if failure == Failure::Moved && self.follow(router, cx).await? {
-            self.tried.clear();
-            let location = cx.location.as_ref().ok_or(Fault::NoHome)?;
-            head::for_cell(&mut template.headers, cx.request, cx.sender(), location);
+    /// Waits until the account is served again, and directs the request there.
+    async fn after_moved(&mut self, router: &Router, template: &mut Template, cx: &mut RequestCx) -> Result<(), Fault> {
+        let held = self.held.get_or_insert_with(|| Held::new(router.env.clock.now()));
+        self.tried.clear();
+        let Some(location) = held.wait(router, cx).await? else { return Ok(()) };
+        // Only the cell that may have executed the request has its outcome. Once the account has left that cell, its `Moved` means that it never will.
+        if self.may_have_changed(cx) && !std::mem::replace(&mut self.has_asked_again, true) {
             return Ok(());
         }
-        tokio::time::sleep(router.env.rng.jitter(retry::backoff(cx.tries))).await;
+        self.has_asked_again = false;
+        moved::follow(router, &template.headers, cx, location)?;
+        let location = cx.location.as_ref().ok_or(Fault::NoHome)?;
+        head::for_cell(&mut template.headers, cx.request, cx.sender(), location);
         Ok(())
-    }
-
-    /// Waits for a table that has the account elsewhere. Returns whether there is one.
-    async fn follow(&self, router: &Router, cx: &mut RequestCx) -> Result<bool, Fault> {
-        let Some(old) = cx.location.take() else { return Ok(false) };
-        router.table.ask_for_refetch();
-        let elsewhere = |table: &bulkhead_model::RoutingTable| {
-            locate(table, &cx.identity).ok().filter(|location: &Location| location.home != old.home)
-        };
-        match router.table.wait_for(limits::MOVED_TIMEOUT, elsewhere).await {
-            Some(location) => {
-                locate::go_to(router, cx, location)?;
-                admit::take_slots(router, cx)?;
-                Ok(true)
-            }
-            None => {
-                cx.location = Some(old);
-                Ok(false)
-            }
-        }
     }
 
     /// Whether a try without an answer may have changed something.
@@ -357,7 +354,7 @@ impl RequestTries {
         }
         match (failed.failure, failed.answer) {
             (Failure::NotExecuted | Failure::NoQuorum, Some(answer)) => Ok(*answer),
-            (Failure::Moved, _) => Err(Fault::NoHome),
+            (Failure::Moved, _) => Err(Fault::Moving),
             (Failure::Garbled, _) => Err(Fault::Garbled),
             (
                 Failure::Unreachable

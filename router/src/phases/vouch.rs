@@ -108,7 +108,7 @@ pub async fn run(router: &Router, head: &Parts, cx: &mut RequestCx) -> Result<Op
 }
 
 /// Whether another cell serves the signer's account.
-fn is_elsewhere(router: &Router, cx: &RequestCx) -> bool {
+pub(super) fn is_elsewhere(router: &Router, cx: &RequestCx) -> bool {
     let Some(location) = &cx.location else { return false };
     let Some(signer) = location.signer.filter(|signer| *signer != location.account) else { return false };
     router.table.load().accounts.get(&signer).is_some_and(|home| home.cell != location.home.cell)

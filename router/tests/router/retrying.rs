@@ -273,6 +273,40 @@ async fn a_request_follows_an_account_that_has_moved() {
 }
 
 #[tokio::test]
+async fn a_request_of_an_account_that_no_cell_serves_is_told_to_slow_down() {
+    let fleet = Fleet::start(1).await;
+    fleet.nodes[0].otherwise(Act::Moved);
+    let response = fleet.send(Method::PUT, "/bucket/k", SMALL).await;
+    let said = text(&response);
+    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert!(said.contains("<Code>SlowDown</Code>") && said.contains("account_moves"), "{said}");
+}
+
+#[tokio::test]
+async fn a_write_that_the_old_cell_may_have_executed_is_not_sent_to_the_new_one_before_it_has_asked_again() {
+    let fleet = Fleet::start(1).await;
+    let (old_home, new_home, permits) = (&fleet.nodes[0], FakeNode::start().await, Arc::new(Semaphore::new(0)));
+    old_home.next(Act::Unsettled);
+    old_home.next(Act::MovedAfter(Arc::clone(&permits)));
+    old_home.otherwise(Act::Moved);
+    let switch = async {
+        while old_home.seen().len() < 2 {
+            tokio::task::yield_now().await;
+        }
+        fleet.control_plane.replace(table(2, ("c2", 2), &[("c1", &[old_home]), ("c2", &[&new_home])]));
+        // Succeeds only once the router has the new table.
+        assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
+        // The first try was executed after all, so the cell has its outcome.
+        old_home.otherwise(Act::Store);
+        permits.add_permits(1);
+    };
+    let both = futures::future::join(fleet.send(Method::PUT, "/bucket/k", SMALL), switch);
+    let (written, ()) = tokio::time::timeout(TIMEOUT, both).await.expect("both end");
+    let followed: Vec<_> = new_home.seen().into_iter().map(|seen| seen.method).collect();
+    assert_eq!((written.status(), followed), (StatusCode::OK, vec![Method::GET]));
+}
+
+#[tokio::test]
 async fn a_client_that_leaves_frees_its_slot_at_the_cell() {
     let fleet = Fleet::start(1).await;
     let permits = Arc::new(Semaphore::new(0));

@@ -4,7 +4,7 @@ use crate::{host::Down, net::Moment};
 use bulkhead_cell::chunks::disk;
 use bulkhead_service::env::Rng;
 
-/// One of the cell's three places for a node, counted from 1. A replacement gets the slot of the old node.
+/// One of the cell's three places for a node, counted from 1. A replacement gets the slot of the old node. Those of a second cell follow.
 pub type Slot = usize;
 pub const SLOTS: usize = 3;
 /// One of the routers, counted from 0.
@@ -132,7 +132,12 @@ pub enum Weather {
     All,
     /// As `All`, four times as long and with more writes: the log is purged, and nodes that were away catch up by checkpoint.
     Long,
+    /// Two cells with crashes, power cuts and faults of the network, between which the account moves.
+    Moves,
 }
+
+/// The first seed of [`Weather::Moves`].
+pub const FIRST_WITH_MOVES: u64 = 1_000_000;
 
 /// Assigned to seeds in turn, so that 16 seeds in a row cover all kinds.
 pub const YEAR: [Weather; 16] = [
@@ -156,7 +161,15 @@ pub const YEAR: [Weather; 16] = [
 
 impl Weather {
     pub fn of(seed: u64) -> Self {
+        if seed >= FIRST_WITH_MOVES {
+            return Self::Moves;
+        }
         YEAR[usize::try_from(seed % YEAR.len() as u64).expect("few")]
+    }
+
+    /// Slots of all cells together.
+    pub fn slots(self) -> usize {
+        if self == Self::Moves { 2 * SLOTS } else { SLOTS }
     }
 
     /// How long clients work, milliseconds.
@@ -170,7 +183,7 @@ impl Weather {
             Self::Long | Self::Members => 120,
             Self::Cuts | Self::Votes => 80,
             Self::Calm | Self::Crashes | Self::Network | Self::Disks | Self::All => 250,
-            Self::Routers => 120,
+            Self::Routers | Self::Moves => 120,
         }
     }
 
@@ -185,6 +198,7 @@ impl Weather {
             | Self::Cuts
             | Self::Votes
             | Self::Routers
+            | Self::Moves
             | Self::All => 64 << 10,
         }
     }
@@ -210,9 +224,25 @@ impl Weather {
                 3_000,
                 6_000,
             ),
+            Self::Moves => (in_any_cell(any(&[crash, crash, network, network, cut, router]), rng), 4_000, 3_000),
             Self::Long => (any(&[crash, crash, network, disks, cut, clock, rot, hand_over, router]), 4_000, 20_000),
         };
         Some((1 + rng.below(calm), 1 + rng.below(lasts), fault))
+    }
+}
+
+/// The same fault, in the first cell or in the second.
+fn in_any_cell(fault: Fault, rng: &Rng) -> Fault {
+    let by = at(rng, 2) * SLOTS;
+    match fault {
+        Fault::Crash(slot, how) => Fault::Crash(slot + by, how),
+        Fault::Isolate(slot) => Fault::Isolate(slot + by),
+        Fault::CutOff(slot) => Fault::CutOff(slot + by),
+        Fault::OneWay(from, to) => Fault::OneWay(from + by, to + by),
+        Fault::SlowLink(from, to, most) => Fault::SlowLink(from + by, to + by, most),
+        Fault::RouterCut(router, slot, gap) => Fault::RouterCut(router, slot + by, gap),
+        Fault::RouterSlow(router, slot, most) => Fault::RouterSlow(router, slot + by, most),
+        other => other,
     }
 }
 

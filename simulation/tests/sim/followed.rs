@@ -13,7 +13,7 @@ use bulkhead_cell::{
         digest::{BucketDigest, Sum},
         feed::{self, FeedCommand, FeedPage, RowChange},
         index::Origin,
-        keys::FAMILIES,
+        keys::{FAMILIES, tags::Belongs},
         view::IndexView,
     },
     ops::OpError,
@@ -116,7 +116,8 @@ async fn check(parts: Parts, followed: Followed, deadline: Instant) -> Result<Ve
 
 /// Everything that the account has.
 fn rows(view: &IndexView) -> Result<Rows, OpError> {
-    let mut all = copy::account(view.reader(), account())?;
+    let mut all = copy::account(view.reader(), account(), &[Belongs::ToTenant, Belongs::ToUsage], &[], MANY)?;
+    all.extend(copy::credentials(view.reader(), account())?);
     for (name, bucket) in copy::buckets(view.reader(), account())? {
         all.extend(copy::settings(view.reader(), bucket.id, &name)?);
         all.extend(contents(view, bucket.id)?);

@@ -2,8 +2,8 @@
 
 use crate::{
     client::{BUCKET, SECRET, access_key, account},
-    faults::YEAR,
-    host::{CELL, Parts, cell_key, members},
+    faults::{SLOTS, YEAR},
+    host::{CELLS, Parts, cell_key, members},
     world::World,
 };
 use bulkhead_cell::{
@@ -14,7 +14,7 @@ use bulkhead_cell::{
     },
     ops::OpError,
 };
-use bulkhead_model::{ClaimId, Epoch, RequestId, RoutingTable, routing::Home};
+use bulkhead_model::{ClaimId, Epoch, RequestId, RoutingTable};
 use bulkhead_service::env::Rng;
 use futures::{FutureExt as _, future::BoxFuture};
 use std::time::Duration;
@@ -60,22 +60,25 @@ impl BucketKind {
 }
 
 impl World {
-    /// Forms the group.
+    /// Forms the group of each cell.
     pub fn form(&mut self) -> Result<(), String> {
         self.until("the nodes do not open", |world| {
             world.hosts.iter().all(|host| host.up.as_ref().is_some_and(|up| up.parts.get().is_some()))
         })?;
-        let up = self.hosts[0].up.as_ref().ok_or("node 1 is down")?;
-        let parts = up.parts.get().cloned().ok_or("node 1 is not open")?;
-        let formed = up.runtime.spawn(async move { parts.replica.form(&members()).await });
-        self.wait(formed, "the forming")?.map_err(|error| error.to_string())
+        for cell in 0..self.hosts.len() / SLOTS {
+            let up = self.hosts[cell * SLOTS].up.as_ref().ok_or("a first node is down")?;
+            let parts = up.parts.get().cloned().ok_or("a first node is not open")?;
+            let formed = up.runtime.spawn(async move { parts.replica.form(&members(cell)).await });
+            self.wait(formed, "the forming")?.map_err(|error| error.to_string())?;
+        }
+        Ok(())
     }
 
     /// Creates an account, its access key and a bucket.
     pub fn furnish(&mut self) -> Result<(), String> {
         let (account, key) = (account(), access_key());
         let record = Account { display_name: "sim".into(), email: "sim@example.org".into(), epoch: Epoch(1) };
-        let credential = cell_key().seal(&Rng::from_seed(self.rng.u64()), account, &key, SECRET);
+        let credential = cell_key(0).seal(&Rng::from_seed(self.rng.u64()), account, &key, SECRET);
         for command in [
             Command::PutAccount { account, record },
             Command::PutCredential { key, credential },
@@ -115,14 +118,14 @@ impl World {
         done.map(drop).map_err(|refusal| format!("{change:?} is refused: {refusal}"))
     }
 
-    /// Tries one node after the other until `work` succeeds.
+    /// Tries one node of the account's cell after the other until `work` succeeds.
     pub fn insist<T: Send + 'static>(
         &mut self,
         what: &str,
         work: impl Fn(Parts, Instant) -> BoxFuture<'static, Result<T, OpError>>,
     ) -> Result<T, String> {
         for attempt in 0..TRIES {
-            let ids = self.ids();
+            let ids = self.ids_in(self.home.cell.as_str());
             let host = &self.hosts[ids[attempt % ids.len()] - 1];
             if let (Some(up), Some(parts)) = (&host.up, host.parts()) {
                 let deadline = up.runtime.block_on(async { up.env.clock.now() }) + TRY;
@@ -141,13 +144,13 @@ impl World {
 
     /// The current routing table.
     pub fn table(&self) -> RoutingTable {
-        let cell: bulkhead_model::CellId = CELL.parse().expect("a label");
-        let nodes = self.ids().into_iter().map(|id| self.hosts[id - 1].route()).collect();
         let mut table = RoutingTable { version: self.tables, ..RoutingTable::default() };
-        table.accounts.insert(account(), Home { cell: cell.clone(), epoch: Epoch(1) });
+        table.accounts.insert(account(), self.home.clone());
         table.buckets.insert(BUCKET.into(), account());
         table.keys.insert(access_key(), account());
-        table.cells.insert(cell, nodes);
+        for host in self.hosts.iter().filter(|host| !host.retired) {
+            table.cells.entry(CELLS[host.cell()].parse().expect("a label")).or_default().push(host.route());
+        }
         table
     }
 

@@ -21,6 +21,7 @@ use bulkhead_cell::{
         index::IndexHandle,
         seal::CellKey,
     },
+    moves::Moves,
     names::Names,
     node,
     ops::NodeContext,
@@ -53,8 +54,8 @@ use tower::ServiceExt as _;
 
 const SCRUB_FILE: &str = "scrub.json";
 const BLUEPRINT: &str = include_str!("../../../blueprints/dev.toml");
-/// The cell's name, and the region in signatures.
-pub const CELL: &str = "c1";
+/// The cells' names, and the region in signatures. Most runs have only the first cell.
+pub const CELLS: [&str; 2] = ["c1", "c2"];
 pub const REGION: &str = "us-east-1";
 const TOKEN: &str = "a-token-that-only-the-simulation-knows";
 /// The wall clock at the start of a run.
@@ -206,6 +207,11 @@ impl Host {
         self.up.as_ref()?.parts.get()
     }
 
+    /// The node's cell, counted from 0.
+    pub fn cell(&self) -> usize {
+        (self.slot - 1) / SLOTS
+    }
+
     /// The node as a member of the group.
     pub fn member(&self) -> Member {
         member(self.id, self.slot)
@@ -233,6 +239,7 @@ impl Host {
         let (env, wires) = (up.env.clone(), wires.clone());
         fs::create_dir_all(&self.dir).expect("a temporary directory is writable");
         let boot = Boot {
+            cell: self.cell(),
             member: self.member(),
             dir: self.dir.clone(),
             checkpoint_log_bytes: self.checkpoint_log_bytes,
@@ -317,14 +324,14 @@ fn copies(up: &Up) -> u64 {
     up.parts.get().map_or(0, |parts| parts.figures.snapshot().repair.copies)
 }
 
-/// The secret key that all nodes of the cell share.
-const CELL_KEY: [u8; 32] = [7; 32];
+/// The secret key that all nodes of a cell share.
+const CELL_KEYS: [[u8; 32]; 2] = [[7; 32], [8; 32]];
 
-pub fn cell_key() -> CellKey {
-    CellKey::new(CELL_KEY)
+pub fn cell_key(cell: usize) -> CellKey {
+    CellKey::new(CELL_KEYS[cell])
 }
 
-fn token() -> Token {
+pub fn token() -> Token {
     Token::new(TOKEN).expect("long enough")
 }
 
@@ -338,18 +345,19 @@ pub fn blueprint() -> Blueprint {
     blueprint
 }
 
-/// The nodes that form the cell.
-pub fn members() -> Vec<Member> {
-    (1..=SLOTS).map(|slot| member(slot, slot)).collect()
+/// The nodes that form a cell.
+pub fn members(cell: usize) -> Vec<Member> {
+    (1..=SLOTS).map(|slot| cell * SLOTS + slot).map(|slot| member(slot, slot)).collect()
 }
 
 fn member(id: HostId, slot: Slot) -> Member {
-    let az = blueprint().topology.azs[slot - 1].clone();
+    let az = blueprint().topology.azs[(slot - 1) % SLOTS].clone();
     Member { node: NodeId(id as u64), az, peer: address(PEER_PORT, id) }
 }
 
 /// What is needed to open a node.
 struct Boot {
+    cell: usize,
     member: Member,
     dir: PathBuf,
     checkpoint_log_bytes: u64,
@@ -392,12 +400,19 @@ impl Boot {
         let figures = Arc::<Figures>::default();
         env.tasks.spawn("membership", node::follow_membership(env.clone(), replica.clone(), chunks.clone()));
         env.tasks.spawn("clock", clock::run(replica.clone(), env.clone()));
+        let key = CELL_KEYS[self.cell];
         let cell =
-            NodeContext::new(index.clone(), chunks.clone(), names, Keyring::of_cell_key(CELL_KEY), env.clone(), sizes);
+            NodeContext::new(index.clone(), chunks.clone(), names, Keyring::of_cell_key(key), env.clone(), sizes);
+        let cell = cell.with_key(&key);
+        let router = router.merge(Moves::new(cell.clone(), &token()).routes());
         let gates = Protection { limiter, poison: Poison::forgetful(node, env.clock.clone()) };
-        let identity =
-            s3::Identity { cell: CELL.parse().expect("a label"), node, region: REGION.to_owned(), domains: Vec::new() };
-        let s3 = s3::service(cell.clone(), cell_key(), s3::FleetKey::new(&token()), gates, &identity);
+        let identity = s3::Identity {
+            cell: CELLS[self.cell].parse().expect("a label"),
+            node,
+            region: REGION.to_owned(),
+            domains: Vec::new(),
+        };
+        let s3 = s3::service(cell.clone(), cell_key(self.cell), s3::FleetKey::new(&token()), gates, &identity);
         let (admission, settings) = (cell.admission.clone(), Live::default());
         let tenants = Tenants::new(admission.clone(), chunks.clone(), env.clock.clone());
         let runner = Runner::new(admission, env.clone());

@@ -5,6 +5,8 @@
 //!  sim seeds --first 1 --count 100      runs a range of seeds; stops at the first that fails
 //!  sim run --seed 7 [--show]            runs one seed in this process
 //! ```
+//! Seeds from 1,000,000 on have two cells, between which the account moves.
+//!
 //! Real: the routers, HTTP, the nodes' S3 layer with signatures, consensus, the index's `apply`, ops, the chunk store and its replication, and the wire
 //! formats between nodes. Simulated: network, disks, clocks, crashes. Each seed runs in a process of its own, because some random sources count per process.
 
@@ -17,6 +19,7 @@ mod furnish;
 mod host;
 mod ledger;
 mod line;
+mod moves;
 mod net;
 mod recount;
 mod replace;
@@ -40,6 +43,8 @@ use std::{
 
 /// Seeds that the test runs, from 1 on: six of each entry of `faults::YEAR`.
 const FIXED: u64 = 96;
+/// Seeds with moves that the test runs.
+const FIXED_WITH_MOVES: u64 = 16;
 /// Seeds that run at the same time.
 const AT_ONCE: u64 = 2;
 
@@ -139,9 +144,10 @@ type Case = fn() -> Result<(), String>;
 
 /// Runs all cases, or those that match the filters.
 fn cases(filters: &[&str]) -> Result<(), String> {
-    let cases: [(&str, Case); 2] = [
+    let cases: [(&str, Case); 3] = [
         ("the_same_seed_gives_the_same_run", the_same_seed_gives_the_same_run),
         ("no_answer_is_lost_stale_or_corrupt_whatever_fails", no_answer_is_lost_stale_or_corrupt_whatever_fails),
+        ("an_account_moves_whatever_fails", an_account_moves_whatever_fails),
     ];
     let wanted = |name: &str| filters.iter().all(|filter| filter.starts_with('-') || name.contains(filter));
     let mut passed = 0;
@@ -155,7 +161,7 @@ fn cases(filters: &[&str]) -> Result<(), String> {
 }
 
 fn the_same_seed_gives_the_same_run() -> Result<(), String> {
-    for seed in [2, 3, 4, 6, 8, 9] {
+    for seed in [2, 3, 4, 6, 8, 9, faults::FIRST_WITH_MOVES] {
         let (first, second) = (apart(seed)?, apart(seed)?);
         let (first, second) = (said(seed, first)?, said(seed, second)?);
         if first != second {
@@ -167,4 +173,8 @@ fn the_same_seed_gives_the_same_run() -> Result<(), String> {
 
 fn no_answer_is_lost_stale_or_corrupt_whatever_fails() -> Result<(), String> {
     seeds(1, FIXED)
+}
+
+fn an_account_moves_whatever_fails() -> Result<(), String> {
+    seeds(faults::FIRST_WITH_MOVES, FIXED_WITH_MOVES)
 }

@@ -34,8 +34,8 @@ impl World {
     pub fn settle(&mut self) -> Result<(), String> {
         let mut seen: BTreeMap<HostId, Seen> = BTreeMap::new();
         self.until("repair does not end", |world| {
-            let ids = world.ids();
-            ids.len() == SLOTS && ids.into_iter().filter(|id| world.is_settled(*id, &mut seen)).count() == SLOTS
+            let (ids, slots) = (world.ids(), world.weather.slots());
+            ids.len() == slots && ids.into_iter().filter(|id| world.is_settled(*id, &mut seen)).count() == slots
         })?;
         for id in self.ids() {
             let host = &self.hosts[id - 1];
@@ -61,12 +61,13 @@ impl World {
         seen.censuses >= 2 && is_scrubbed && parts.missing_copies() == Some(0)
     }
 
-    /// Waits until all nodes have the same index.
+    /// Waits until all nodes of each cell have the same index.
     pub fn same_everywhere(&mut self) -> Result<(), String> {
         self.until("the nodes' indexes differ", |world| {
             let parts: Vec<_> = world.ids().into_iter().filter_map(|id| world.hosts[id - 1].parts()).collect();
             let states: Vec<_> = parts.iter().map(|parts| recount::rows(&parts.replica)).collect();
-            states.len() == SLOTS && states.iter().all(|state| *state == states[0])
+            let is_same = |cell: &[Vec<_>]| cell.iter().all(|state| *state == cell[0]);
+            states.len() == world.weather.slots() && states.chunks(SLOTS).all(is_same)
         })
     }
 }

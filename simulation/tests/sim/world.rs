@@ -10,7 +10,8 @@ use crate::{
     entropy::mixed,
     faults::{Fault, SLOTS, Slot, Weather},
     furnish::BucketKind,
-    host::{Host, Up},
+    host::{CELLS, Host, Up},
+    moves::Movers,
     net::{Act, CLIENTS, HostId, Message, ROUTERS, Wires, is_node},
     recount::recount,
     replace::Replacement,
@@ -18,6 +19,7 @@ use crate::{
     trace::Trace,
     workload,
 };
+use bulkhead_model::{Epoch, routing::Home};
 use bulkhead_service::env::Rng;
 use futures::FutureExt as _;
 use std::{sync::Arc, time::Duration};
@@ -50,6 +52,7 @@ pub struct Events {
     pub starts: u64,
     pub router_starts: u64,
     pub replaced: u64,
+    pub moves: u64,
     pub terms: u64,
     pub purges: u64,
     pub checkpoints_sent: u64,
@@ -81,6 +84,9 @@ pub struct World {
     /// The leader against which a [`Fault::Coup`] is in progress.
     pub overthrown: Option<HostId>,
     pub replacement: Option<Replacement>,
+    /// Where the account is, as far as routers are told.
+    pub home: Home,
+    pub movers: Option<Movers>,
     /// The slot whose disks have bit rot.
     pub rotten: Slot,
     pub events: Events,
@@ -132,11 +138,13 @@ impl World {
             restarts: Vec::new(),
             overthrown: None,
             replacement: None,
+            home: Home { cell: CELLS[0].parse().expect("a label"), epoch: Epoch(1) },
+            movers: None,
             rotten: 1 + usize::try_from(rotten).expect("few"),
             events: Events::default(),
             dir: dir.expect("a temporary directory"),
         };
-        for slot in 1..=SLOTS {
+        for slot in 1..=world.weather.slots() {
             world.add_host(slot);
         }
         let router = |at| RouterHost::new(ROUTERS + at, host_seed, world.table());
@@ -145,12 +153,16 @@ impl World {
     }
 
     fn live(&mut self) -> Result<(), String> {
-        for id in 1..=SLOTS {
+        for id in self.ids() {
             self.start(id);
         }
         self.form()?;
         self.furnish()?;
-        let followed = self.follow()?;
+        // A feed ends with the account's time in a cell.
+        let followed = (self.weather != Weather::Moves).then(|| self.follow()).transpose()?;
+        if self.weather == Weather::Moves {
+            self.begin_moves();
+        }
         (0..self.routers.len()).for_each(|at| self.start_router(at));
         let until = self.now + self.weather.load_ms();
         let workers: Vec<_> =
@@ -165,12 +177,13 @@ impl World {
             self.wait(worker, "a client")?;
         }
         self.finish_replacement()?;
+        self.finish_moves()?;
         self.settle()?;
         let last = self.clients.runtime.spawn(workload::read_everything(self.client(0)));
         self.wait(last, "the last reader")?;
         let counted = self.insist("the recount", |parts, deadline| recount(parts, deadline).boxed())?;
         counted.into_iter().for_each(|what| self.book.violation(what));
-        self.check_feed(followed)?;
+        followed.map_or(Ok(()), |followed| self.check_feed(followed))?;
         self.same_everywhere()
     }
 
@@ -192,6 +205,10 @@ impl World {
     /// The nodes that are not retired.
     pub fn ids(&self) -> Vec<HostId> {
         self.hosts.iter().filter(|host| !host.retired).map(|host| host.id).collect()
+    }
+
+    pub fn ids_in(&self, cell: &str) -> Vec<HostId> {
+        self.ids().into_iter().filter(|id| CELLS[self.hosts[id - 1].cell()] == cell).collect()
     }
 
     /// The nodes in a slot: two while one replaces the other.
@@ -254,6 +271,7 @@ impl World {
         self.clients.run(self.now, 0);
         self.supervise();
         self.advance_replacement();
+        self.advance_moves();
     }
 
     /// Simulates until `task` ends.

@@ -129,9 +129,10 @@ impl Passes {
         let view = self.cx.index.local();
         let mut bucket = match pass.bucket.take() {
             Some(bucket) => bucket,
-            None => match view.lifecycle(id)? {
-                Some(lifecycle) => Bucket::new(id, lifecycle, view.time()?),
-                None => return Ok(Some(LifecycleReport::default())),
+            None => match view.lifecycle(id)?.zip(view.bucket_state(id)?) {
+                // The cell that serves the account applies its rules.
+                Some((lifecycle, state)) if !view.is_withheld(state.owner)? => Bucket::new(id, lifecycle, view.time()?),
+                Some(_) | None => return Ok(Some(LifecycleReport::default())),
             },
         };
         let next = match bucket.next.clone() {

@@ -82,6 +82,10 @@ impl KeepNamedKeys {
     /// Does what is due for some keys of one account.
     async fn look_after(&mut self, keys: &[(AccountId, NamedKey)], now: Timestamp) -> Result<(), Error> {
         let Some(&(account, _)) = keys.first() else { return Ok(()) };
+        // The cell that serves the account does this, and a copy gets the result.
+        if self.index.local().is_withheld(account)? {
+            return Ok(());
+        }
         let (mut to_rotate, mut to_destroy) = (Vec::new(), Vec::new());
         for (_, key) in keys {
             match plan::due(key, now, self.days.day()) {
@@ -144,7 +148,9 @@ impl KeepNamedKeys {
             let Some(command) = decide(&self.view().await?)? else { break };
             match execute(&self.index, command, self.env.clock.now() + COMMIT_TIMEOUT).await {
                 Ok(_) => return Ok(true),
-                Err(IndexError::Refused(Refusal::IdentitiesChanged | Refusal::NoSuchAccount)) => {}
+                Err(IndexError::Refused(
+                    Refusal::IdentitiesChanged | Refusal::NoSuchAccount | Refusal::Moved { .. },
+                )) => {}
                 Err(error) => return Err(error.into()),
             }
         }

@@ -37,6 +37,7 @@ fn only_what_is_named_is_copied_and_each_chunk_with_its_own_length() {
         last_lifecycle: 0,
         metered: Meter::default(),
         has_default_key: false,
+        metered_as: None,
     };
     put(&mut store, keys::buckets::state(BucketId(1)), &state);
     put(&mut store, keys::blobs::row(blob(1)), &named(1));

@@ -1,6 +1,6 @@
 //! Accounts and their access keys.
 
-use super::{Decision, draft::Draft, identities};
+use super::{Decision, draft::Draft, identities, moves};
 use crate::{
     limits::KEYS_PER_ACCOUNT_MAX,
     meta::{
@@ -89,12 +89,13 @@ pub(super) fn delete(draft: &mut Draft<'_>, account: AccountId) -> Decision {
         cursor.advance()?;
     }
     identities::delete_all(draft, account)?;
+    moves::deleted(draft, account)?;
     draft.delete(keys::accounts::record(account));
     draft.delete(keys::accounts::totals(account));
     draft.delete(keys::accounts::limits(account));
     draft.delete(keys::accounts::settings(account));
     draft.delete(keys::encryption::account_key(account));
-    draft.delete(keys::meta::imported(account));
+    draft.delete(keys::accounts::secret(account));
     draft.cell.accounts = draft.cell.accounts.saturating_sub(u64::from(account != AccountId::PROBE));
     Ok(Done::Ok)
 }

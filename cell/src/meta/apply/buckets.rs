@@ -1,6 +1,6 @@
 //! Creates, changes and deletes buckets. A name is used only under a claim from the control plane, and returned through the outbox.
 
-use super::{Decision, draft::Draft, metering, usage};
+use super::{Decision, draft::Draft, feeds, metering, moves, usage};
 use crate::{
     limits::{BUCKET_TAGS_MAX, BUCKETS_PER_ACCOUNT_MAX},
     meta::{
@@ -29,11 +29,12 @@ pub(super) fn create(
     let totals = draft.get(&keys::accounts::totals(owner))?.ok_or(Refusal::NoSuchAccount)?;
     match draft.get(&keys::buckets::by_name(&name))? {
         Some(bucket) if bucket.owner == owner => return Err(Refusal::BucketAlreadyOwnedByYou.into()),
-        Some(_) => return Err(Refusal::BucketAlreadyExists.into()),
+        Some(bucket) => evict(draft, &bucket, claim)?,
         None => {}
     }
     let fence = draft.get(&keys::buckets::fence(&name))?.map(|fence| fence.claim);
-    if !fence::admits(fence, claim) {
+    let before_move = draft.get(&keys::meta::residence(owner))?.map(|residence| residence.claims);
+    if !fence::admits(fence.max(before_move), claim) {
         return Err(Refusal::ClaimFenced.into());
     }
     let quota = draft.get(&keys::accounts::settings(owner))?.and_then(|settings| settings.buckets);
@@ -47,6 +48,14 @@ pub(super) fn create(
         self::change(draft, id, change)?;
     }
     Ok(Done::BucketCreated { bucket: id })
+}
+
+/// Discards another account's bucket for a new one of its name, if it is part of a copy. The newer claim proves that the bucket itself was deleted.
+pub(super) fn evict(draft: &mut Draft<'_>, bucket: &Bucket, claim: ClaimId) -> Decision<()> {
+    if bucket.claim >= claim || !moves::is_withheld(draft, bucket.owner)? {
+        return Err(Refusal::BucketAlreadyExists.into());
+    }
+    discard(draft, bucket.id)
 }
 
 /// Adds a bucket, whatever its id, and returns the one that it got.
@@ -69,8 +78,10 @@ pub(super) fn add(draft: &mut Draft<'_>, name: String, bucket: Bucket) -> Decisi
             last_lifecycle: 0,
             metered: Meter::default(),
             has_default_key,
+            metered_as: None,
         },
     );
+    feeds::begin_digest(draft, owner, id)?;
     totals.buckets += 1;
     draft.put(keys::accounts::totals(owner), &totals);
     draft.cell.buckets += u64::from(owner != AccountId::PROBE);
@@ -174,27 +185,37 @@ pub(super) fn delete(draft: &mut Draft<'_>, id: BucketId, name: &str) -> Decisio
     if state.usage.objects > 0 {
         return Err(Refusal::BucketNotEmpty.into());
     }
-    if state.uploads > 0 {
-        draft.put(keys::meta::dropped(bucket.id), &DeletedBucket::default());
-        draft.cell.dropped += 1;
-    }
     metering::end(draft, bucket.id, &state)?;
-    usage::forget_bucket(draft, &state)?;
-    draft.delete(keys::buckets::by_name(name));
-    draft.delete(keys::buckets::by_owner(bucket.owner, name));
-    draft.delete(keys::buckets::state(bucket.id));
-    draft.delete(keys::buckets::tags(bucket.id));
-    draft.delete(keys::buckets::lifecycle(bucket.id));
-    draft.delete(keys::buckets::report(bucket.id));
-    draft.delete(keys::buckets::access(bucket.id));
-    draft.delete(keys::buckets::cors(bucket.id));
-    draft.delete(keys::buckets::website(bucket.id));
-    draft.delete(keys::buckets::logging(bucket.id));
-    draft.delete(keys::buckets::digest(bucket.id));
+    remove(draft, bucket.id, &state)?;
     // This never lowers the fence: the bucket's claim was above it, and no claim is fenced while its bucket exists.
     draft.put(keys::buckets::fence(name), &Fence { claim: bucket.claim });
     draft.cell.last_message += 1;
     let message = OutboxMessage::ReleaseName { name: name.to_owned(), claim: bucket.claim };
     draft.put(keys::outbox::row(draft.cell.last_message), &message);
     Ok(Done::BucketDeleted)
+}
+
+/// Deletes a bucket of a copy with all that is in it. Its name stays claimed.
+pub(super) fn discard(draft: &mut Draft<'_>, id: BucketId) -> Decision<()> {
+    let state = usage::bucket(draft, id)?;
+    remove(draft, id, &state)
+}
+
+/// Deletes a bucket's own rows, and leaves those in it to the commands that follow.
+fn remove(draft: &mut Draft<'_>, id: BucketId, state: &BucketState) -> Decision<()> {
+    let has_objects = state.usage.objects > 0;
+    // A copy may have parts whose upload is gone already.
+    if has_objects || state.uploads > 0 || state.metered_as.is_some() {
+        draft.put(keys::meta::dropped(id), &DeletedBucket { has_objects, ..DeletedBucket::default() });
+        draft.cell.dropped += 1;
+    }
+    usage::forget_bucket(draft, state)?;
+    for key in keys::buckets::settings_of(id, &state.name) {
+        draft.delete_at(keys::buckets::FAMILY, key);
+    }
+    draft.delete(keys::buckets::by_owner(state.owner, &state.name));
+    draft.delete(keys::buckets::state(id));
+    draft.delete(keys::buckets::report(id));
+    draft.delete(keys::buckets::digest(id));
+    Ok(())
 }

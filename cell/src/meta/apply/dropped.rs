@@ -1,4 +1,4 @@
-//! Deletes the rows of a deleted bucket's uploads, a few per command. Their parts become garbage.
+//! Deletes the rows that are left of deleted buckets, a few per command: uploads, and also objects if the bucket was a copy. Their bytes become garbage.
 //!
 //! Usage does not change here: it was settled when the bucket was deleted.
 
@@ -7,9 +7,9 @@ use crate::{
     limits::DROPPED_ROWS_PER_COMMAND,
     meta::{
         bookkeeping::DeletedBucket,
-        format,
+        copy, format,
         keys::{self, within},
-        record::{BucketId, Part},
+        record::BucketId,
     },
 };
 use bulkhead_replica::{Family, StoreError};
@@ -26,8 +26,12 @@ pub(super) fn clear_some(draft: &mut Draft<'_>) -> Result<(), StoreError> {
     let bucket = BucketId(keys::meta::number(rest)?);
     let mut dropped: DeletedBucket = format::decode(value)?;
     let mut room = DROPPED_ROWS_PER_COMMAND;
-    let parts_gone = clear(draft, keys::parts::FAMILY, bucket, &mut dropped.parts_to, &mut room)?;
-    let all_gone = parts_gone && clear(draft, keys::uploads::FAMILY, bucket, &mut dropped.uploads_to, &mut room)?;
+    let mut clear = |family, done_to| clear(draft, family, bucket, done_to, &mut room);
+    let all_gone = clear(keys::parts::FAMILY, &mut dropped.parts_to)?
+        && clear(keys::uploads::FAMILY, &mut dropped.uploads_to)?
+        && (!dropped.has_objects
+            || clear(keys::objects::FAMILY, &mut dropped.objects_to)?
+                && clear(keys::versions::FAMILY, &mut dropped.versions_to)?);
     if all_gone {
         draft.delete(keys::meta::dropped(bucket));
         draft.cell.dropped -= 1;
@@ -53,8 +57,8 @@ fn clear(
             return Ok(false);
         }
         *room -= 1;
-        if family == keys::parts::FAMILY {
-            blobs::release_segments(draft, &format::decode::<Part>(value)?.segments);
+        if let Some(layout) = copy::layout(family, key, value)? {
+            blobs::release(draft, &layout);
         }
         draft.delete_at(family, key.to_vec());
         *done_to = Some(key.to_vec());

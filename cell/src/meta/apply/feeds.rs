@@ -1,6 +1,6 @@
 //! Writes the change feeds of accounts that somebody follows, and keeps the digests of their buckets.
 
-use super::{Decision, draft::Draft};
+use super::{Decision, draft::Draft, moves};
 use crate::{
     limits::feeds::{
         DIGEST_ROWS_PER_COMMAND, FEED_BYTES_MAX, FEED_ENTRIES_DELETED, FEED_KEPT, FEEDS_MAX, FOLLOWERS_MAX,
@@ -19,6 +19,7 @@ use crate::{
     },
 };
 use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_moves::Standing;
 use bulkhead_replica::{Family, StoreError};
 use bytes::Bytes;
 use std::collections::{BTreeMap, btree_map::Entry};
@@ -36,7 +37,8 @@ pub(super) fn run(draft: &mut Draft<'_>, command: FeedCommand) -> Decision {
             })
         }
         FeedCommand::Unfollow { account, follower } => {
-            change(draft, account, |feed| feed.followers.retain(|known| known.name != follower))
+            unfollow(draft, account, |name| name == follower)?;
+            Ok(Done::Ok)
         }
         FeedCommand::Sum { bucket } => sum(draft, bucket),
     }
@@ -61,6 +63,33 @@ fn follow(draft: &mut Draft<'_>, account: AccountId, name: String) -> Decision {
     feed.followers.push(Follower { name, next: feed.next, seen: draft.time() });
     draft.put(row, &feed);
     Ok(Done::Following { next: feed.next })
+}
+
+/// Adds a follower, unless it is there: that one keeps its position.
+pub(super) fn keep_following(draft: &mut Draft<'_>, account: AccountId, name: String) -> Decision<()> {
+    let feed = draft.get(&feeds::feed(account))?;
+    if !feed.is_some_and(|feed| feed.followers.iter().any(|known| known.name == name)) {
+        follow(draft, account, name)?;
+    }
+    Ok(())
+}
+
+pub(super) fn unfollow(draft: &mut Draft<'_>, account: AccountId, ends: impl Fn(&str) -> bool) -> Decision<()> {
+    change(draft, account, |feed| feed.followers.retain(|known| !ends(&known.name))).map(drop)
+}
+
+/// Keeps the followers of a copy from being forgotten: they have nothing to read until the cell serves it.
+pub(super) fn keep_followers(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
+    let now = draft.time();
+    change(draft, account, |feed| feed.followers.iter_mut().for_each(|follower| follower.seen = now)).map(drop)
+}
+
+/// Gives a new bucket of a followed account its digest, which is complete from the start.
+pub(super) fn begin_digest(draft: &mut Draft<'_>, owner: AccountId, bucket: BucketId) -> Result<(), StoreError> {
+    if draft.cell.feeds > 0 && draft.get(&feeds::feed(owner))?.is_some_and(|feed| !feed.followers.is_empty()) {
+        draft.put(buckets::digest(bucket), &BucketDigest { sum: Sum::default(), rows: 0, to: None });
+    }
+    Ok(())
 }
 
 /// Changes the followers of an account, if it has a feed.
@@ -97,12 +126,17 @@ fn clear(draft: &mut Draft<'_>, account: AccountId, mut feed: Feed) -> Result<()
         }
         delete_first(draft, account, &mut feed)?;
     }
+    let had_followers = draft.get(&feeds::feed(account))?.is_some_and(|before| !before.followers.is_empty());
     if !feed.followers.is_empty() || feed.first < feed.next {
         draft.put(feeds::feed(account), &feed);
+    } else {
+        draft.delete(feeds::feed(account));
+        draft.cell.feeds = draft.cell.feeds.saturating_sub(1);
+    }
+    if !had_followers || !feed.followers.is_empty() {
         return Ok(());
     }
-    draft.delete(feeds::feed(account));
-    draft.cell.feeds = draft.cell.feeds.saturating_sub(1);
+    // Nobody keeps the digests from here on.
     let of_owner = buckets::of_owner(account);
     let mut cursor = draft.cursor(buckets::FAMILY);
     cursor.seek(&of_owner)?;
@@ -140,10 +174,13 @@ pub(super) fn record(draft: &mut Draft<'_>) -> Result<(), StoreError> {
         if before.as_deref() == value.as_deref() {
             continue;
         }
-        if let Some(digest) = bucket.map(|bucket| changed.digest(draft, bucket)).transpose()?.flatten()
+        if let Some(bucket) = bucket
+            && let Some(digest) = changed.digest(draft, bucket)?
             && digest.has(*family, key)
         {
-            digest.change(*family, key, before.as_deref(), value.as_deref())?;
+            // A name may pass from one bucket to another within a command.
+            let is_new = draft.stored(buckets::FAMILY, &buckets::state(bucket).key)?.is_none();
+            digest.change(*family, key, before.as_deref().filter(|_| !is_new), value.as_deref())?;
         }
         let value = value.as_ref().map(|value| Bytes::copy_from_slice(value));
         let row = RowChange { family: family.index, key: Bytes::copy_from_slice(key), value };
@@ -158,7 +195,10 @@ pub(super) fn record(draft: &mut Draft<'_>) -> Result<(), StoreError> {
         }
     }
     for (account, rows) in changed.rows {
-        append(draft, account, rows)?;
+        // The source of a copy has its changes already.
+        if draft.cell.withheld == 0 || !matches!(moves::residence(draft, account)?.standing, Standing::Copy { .. }) {
+            append(draft, account, rows)?;
+        }
     }
     Ok(())
 }
@@ -192,7 +232,7 @@ impl Changed {
 }
 
 /// The account that a changed row belongs to, and the bucket; `None` for rows of the cell.
-fn owner(
+pub(super) fn owner(
     draft: &Draft<'_>,
     family: Family,
     key: &[u8],
@@ -238,7 +278,7 @@ fn append(draft: &mut Draft<'_>, account: AccountId, rows: Vec<RowChange>) -> Re
 /// Adds the next rows of a bucket to its digest, in the order of families and keys. The first time these are its settings.
 fn sum(draft: &mut Draft<'_>, bucket: BucketId) -> Decision {
     let state = draft.get(&buckets::state(bucket))?.ok_or(Refusal::NoSuchBucket)?;
-    draft.get(&feeds::feed(state.owner))?.ok_or(Refusal::NotFollowed)?;
+    draft.get(&feeds::feed(state.owner))?.filter(|feed| !feed.followers.is_empty()).ok_or(Refusal::NotFollowed)?;
     let Some(mut digest) = draft.get(&buckets::digest(bucket))? else {
         let mut digest =
             BucketDigest { sum: Sum::default(), rows: 0, to: Some((buckets::FAMILY.index, vec![u8::MAX])) };

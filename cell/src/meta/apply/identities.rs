@@ -3,7 +3,7 @@
 //! The proposer decides what changes, from a view of the account's identities. The changes are made together, and only if no other change came
 //! between: so no user is left in a group that is gone.
 
-use super::{Decision, draft::Draft};
+use super::{Decision, draft::Draft, moves};
 use crate::meta::{
     command::{Done, Refusal},
     format::Record,
@@ -68,12 +68,15 @@ fn set<T: Record>(draft: &mut Draft<'_>, row: Row<T>, value: Option<T>) {
     }
 }
 
-/// Records the last uses of access keys that still exist.
+/// Records the last uses of access keys that the cell still serves.
 pub(super) fn note_uses(draft: &mut Draft<'_>, uses: Vec<(AccessKeyId, KeyUse)>) -> Decision {
     for (key, last) in uses {
         let row = keys::identities::key_use(&key);
         let is_news = draft.get(&row)?.is_none_or(|recorded| recorded.time < last.time);
-        if is_news && draft.get(&keys::credentials::by_key(&key))?.is_some() {
+        if is_news
+            && let Some(credential) = draft.get(&keys::credentials::by_key(&key))?
+            && !moves::is_withheld(draft, credential.account)?
+        {
             draft.put(row, &last);
         }
     }

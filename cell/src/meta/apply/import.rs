@@ -1,78 +1,87 @@
-//! Brings in rows of an account of another cell as they were there: versions with their ids, times, locks and places in history, unfinished uploads with
-//! their parts, buckets with their claims, users and access keys.
+//! Brings a page of an account into its copy: versions with their ids, times, locks and places in history, unfinished uploads with their parts, buckets with
+//! their claims, users, access keys and usage.
 //!
-//! The rows are those of the other cell's feed and index, but with this cell's ids of buckets and blobs, with secrets sealed by its key, and with the account's key wrapped by its root key. Usage, references
-//! to blobs and indexes follow from them. Steps are numbered, and one that was made already does nothing: so an import can be repeated, and never brings back
-//! what is older.
+//! The rows are those of the other cell, but with this cell's ids of blobs, with secrets sealed by its key, and with the account's key wrapped by its root key.
+//! Totals, references to blobs and indexes follow from them. Pages are numbered, and each is read after the one before was imported: so an import can be
+//! repeated, and never brings back what is older.
 
 use super::{
     Decision, accounts, blobs, buckets as by_name,
     draft::Draft,
-    encryption,
+    encryption, feeds, moves,
     usage::{self, Change},
 };
 use crate::meta::{
-    bookkeeping::{BucketState, ImportedTo},
-    command::{Done, Import, Refusal},
+    bookkeeping::BucketState,
+    command::Refusal,
     encryption::AccountKey,
     feed::RowChange,
     format::{self, Record},
     keys::{
-        self, FAMILIES, Row, buckets, credentials, objects, parts,
+        self, Row, buckets, credentials, objects, parts,
         subject::{Subject, subject},
         uploads, versions,
     },
-    lifecycle::Lifecycle,
-    record::{BlobId, Bucket, BucketId, Credential, Layout, Object, Part, Segment, Usage},
+    metering::Meter,
+    record::{Account, BlobId, Bucket, BucketId, Credential, Layout, Object, Part, Segment, Upload, Usage},
+    residence::{BucketHead, BucketPage, NOT_SERVED, Page, Residence},
     version::{Marker, VersionId},
 };
-use bulkhead_model::{AccessKeyId, AccountId};
-use bulkhead_replica::{Family, StoreError};
+use bulkhead_model::{AccessKeyId, AccountId, Epoch};
+use bulkhead_moves::Standing;
+use bulkhead_replica::Family;
 use bytes::Bytes;
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::collections::BTreeMap;
 
-pub(super) fn run(draft: &mut Draft<'_>, import: Import) -> Decision {
-    let Import { account, step, rows, bodies } = import;
-    let row = keys::meta::imported(account);
-    let next = draft.get(&row)?.map_or(1, |ImportedTo(step)| step + 1);
-    if step < next {
-        return Ok(Done::Ok);
+pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, (began, step): (Epoch, u64), page: Page) -> Decision<()> {
+    let residence = moves::residence(draft, account)?;
+    if residence.standing != (Standing::Copy { began }) {
+        return Err(Refusal::Standing(residence.standing).into());
     }
-    if step > next {
-        return Err(Refusal::ImportSkips { next }.into());
+    if step <= residence.step {
+        return Ok(());
     }
-    let mut moved = Moved { bodies: bodies.into_iter().collect(), ..Moved::default() };
+    if step > residence.step + 1 {
+        return Err(Refusal::ImportSkips { next: residence.step + 1 }.into());
+    }
+    let Page { position, time, metered_since, last_bucket, rows, buckets, bodies } = page;
+    // Later versions must get later times. The other cell's clock never sets this one's: it could end the locks of all tenants.
+    if draft.time() < time {
+        return Err(Refusal::ClockBehind.into());
+    }
     for RowChange { family, key, value } in rows {
-        let family = FAMILIES.get(usize::from(family)).copied().ok_or(Refusal::NotImported)?;
-        match subject(family, &key)? {
+        let family = keys::family(family).map_err(unreadable)?;
+        match subject(family, &key).map_err(unreadable)? {
             Subject::Account(of) if of == account => put_account_row(draft, account, family, &key, value)?,
             Subject::AccessKey(id) => put_key_row(draft, account, &id, &key, value)?,
-            Subject::BucketNamed(name) => put_bucket(draft, account, name, decode(value.as_ref())?)?,
-            // The rows of a deleted bucket went with it.
-            Subject::Bucket(bucket) if value.is_none() && draft.get(&buckets::state(bucket))?.is_none() => {}
-            Subject::Bucket(bucket) => {
-                moved.state(draft, account, bucket)?;
-                match family {
-                    objects::FAMILY | versions::FAMILY => moved.version(draft, bucket, family, &key, value)?,
-                    uploads::FAMILY | parts::FAMILY => moved.upload(draft, bucket, family, &key, value)?,
-                    _ => {
-                        if key == buckets::lifecycle(bucket).key {
-                            moved.lifecycle(bucket, decode(value.as_ref())?);
-                        }
-                        draft.put_or_delete(family, &key, value);
-                    }
-                }
+            Subject::Account(_) | Subject::BucketNamed(_) | Subject::Bucket(_) | Subject::Cell => {
+                return Err(Refusal::NotImported.into());
             }
-            Subject::Account(_) | Subject::Cell => return Err(Refusal::NotImported.into()),
         }
     }
-    moved.settle(draft)?;
-    draft.put(row, &ImportedTo(step));
-    Ok(Done::Ok)
+    let mut bodies = bodies.into_iter().collect();
+    for BucketPage { name, head, rows } in buckets {
+        if let Some((bucket, state)) = put_bucket(draft, account, name, head)? {
+            let mut contents =
+                Contents { bucket, state, change: Change::default(), before: BTreeMap::new(), after: BTreeMap::new() };
+            rows.into_iter().try_for_each(|row| contents.put(draft, row))?;
+            contents.settle(draft, &mut bodies)?;
+        }
+    }
+    draft.cell.last_bucket = draft.cell.last_bucket.max(last_bucket);
+    feeds::keep_followers(draft, account)?;
+    let metered_since = Some(metered_since);
+    draft.put(keys::meta::residence(account), &Residence { step, position, metered_since, ..residence });
+    Ok(())
 }
 
-fn decode<T: Record>(value: Option<&Bytes>) -> Result<Option<T>, StoreError> {
-    Ok(value.map(|value| format::decode(value)).transpose()?)
+/// Bytes of another cell that cannot be read refuse their page. They must not stop this cell, as its own would.
+fn unreadable<E>(_: E) -> Refusal {
+    Refusal::NotImported
+}
+
+fn decode<T: Record>(value: Option<&Bytes>) -> Result<Option<T>, Refusal> {
+    value.map(|value| format::decode(value)).transpose().map_err(unreadable)
 }
 
 fn put_account_row(
@@ -91,14 +100,13 @@ fn put_account_row(
         }
         return encryption::put_key(draft, account, &new);
     }
-    if keys::accounts::record(account).key != key {
+    let record = keys::accounts::record(account);
+    if record.key == key {
+        let new: Account = decode(value.as_ref())?.ok_or(Refusal::NotImported)?;
+        draft.put(record, &Account { epoch: NOT_SERVED, ..new });
+    } else {
         draft.put_or_delete(family, key, value);
-        return Ok(());
     }
-    match decode(value.as_ref())? {
-        Some(record) => accounts::put(draft, account, &record)?,
-        None => accounts::delete(draft, account)?,
-    };
     Ok(())
 }
 
@@ -109,6 +117,9 @@ fn put_key_row(
     key: &[u8],
     value: Option<Bytes>,
 ) -> Decision<()> {
+    if draft.get(&credentials::by_key(id))?.is_some_and(|known| known.account != account) {
+        return Err(Refusal::KeyOfAnotherAccount.into());
+    }
     if credentials::by_key(id).key != key {
         draft.put_or_delete(credentials::FAMILY, key, value);
         return Ok(());
@@ -134,174 +145,151 @@ fn put_key_row(
     Ok(())
 }
 
-fn put_bucket(draft: &mut Draft<'_>, account: AccountId, name: String, bucket: Option<Bucket>) -> Decision<()> {
+/// Makes the copy's bucket of this name that of the source. Returns its id and state if the page's rows are to go into it.
+fn put_bucket(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    name: String,
+    head: Option<BucketHead>,
+) -> Decision<Option<(BucketId, BucketState)>> {
     let known = draft.get(&buckets::by_name(&name))?;
-    if known.as_ref().is_some_and(|known| known.owner != account) {
-        return Err(Refusal::BucketAlreadyExists.into());
-    }
-    match (known, bucket) {
-        (None, None) => {}
-        (Some(known), None) => {
-            by_name::delete(draft, known.id, &name)?;
+    let Some(BucketHead { bucket, last_version, last_lifecycle, metered_as, held: (byte_ms, to) }) = head else {
+        if let Some(known) = known.filter(|known| known.owner == account) {
+            by_name::discard(draft, known.id)?;
         }
-        (None, Some(bucket)) => {
-            by_name::add(draft, name, Bucket { owner: account, ..bucket })?;
+        return Ok(None);
+    };
+    let bucket = Bucket { owner: account, ..bucket };
+    let id = match known {
+        Some(known) if (known.owner, known.claim) == (account, bucket.claim) => known.id,
+        // The bucket was deleted since the page was read, and a later page says so.
+        Some(known) if known.claim > bucket.claim => return Ok(None),
+        known => {
+            if let Some(known) = known {
+                by_name::evict(draft, &known, bucket.claim)?;
+            }
+            by_name::add(draft, name.clone(), bucket.clone())?
         }
-        (Some(known), Some(bucket)) => {
-            let state = usage::bucket(draft, known.id)?;
-            let has_default_key = bucket.encryption.has_default_key();
-            draft.put(buckets::state(known.id), &BucketState { mode: bucket.mode, has_default_key, ..state });
-            draft.put(buckets::by_name(&name), &Bucket { id: known.id, ..bucket });
-        }
-    }
-    Ok(())
+    };
+    let state = usage::bucket(draft, id)?;
+    let state = BucketState {
+        mode: bucket.mode,
+        has_default_key: bucket.encryption.has_default_key(),
+        last_version,
+        last_lifecycle,
+        metered: Meter { byte_ms, to, ..state.metered },
+        metered_as: Some(metered_as),
+        ..state
+    };
+    draft.put(buckets::by_name(&name), &Bucket { id, ..bucket });
+    Ok(Some((id, state)))
 }
 
-/// Usage of buckets and references to blobs, as the rows of one step change them.
-#[derive(Default)]
-struct Moved {
-    states: BTreeMap<BucketId, (BucketState, Change)>,
-    /// Blobs that rows referenced before this step.
+/// A bucket's usage and its references to blobs, as the rows of one page change them.
+struct Contents {
+    bucket: BucketId,
+    state: BucketState,
+    change: Change,
+    /// The blobs of the rows that the page replaces or deletes.
     before: BTreeMap<BlobId, Held>,
     after: BTreeMap<BlobId, Held>,
-    bodies: BTreeMap<BlobId, Bytes>,
 }
 
 /// Where a blob is, and who references it.
 struct Held {
-    bucket: BucketId,
     key: String,
     /// `None` for an inline body.
     segment: Option<Segment>,
     is_encrypted: bool,
 }
 
-impl Moved {
-    fn state(&mut self, draft: &Draft<'_>, account: AccountId, bucket: BucketId) -> Decision<()> {
-        let Entry::Vacant(new) = self.states.entry(bucket) else { return Ok(()) };
-        let state = usage::bucket(draft, bucket)?;
-        if state.owner != account {
+impl Contents {
+    fn put(&mut self, draft: &mut Draft<'_>, RowChange { family, key, value }: RowChange) -> Decision<()> {
+        let family = keys::family(family).map_err(unreadable)?;
+        if !matches!(subject(family, &key).map_err(unreadable)?, Subject::Bucket(_)) {
             return Err(Refusal::NotImported.into());
         }
-        new.insert((state, Change::default()));
-        Ok(())
-    }
-
-    fn change(&mut self, bucket: BucketId, change: impl FnOnce(&mut BucketState, &mut Change)) {
-        if let Some((state, of_bucket)) = self.states.get_mut(&bucket) {
-            change(state, of_bucket);
+        let key = keys::in_bucket(family, &key, self.bucket);
+        for (value, is_new) in [(draft.now(family, &key)?, false), (value.clone(), true)] {
+            let Some(value) = value else { continue };
+            match family {
+                objects::FAMILY | versions::FAMILY => self.version(draft, (family, &key), &value, is_new)?,
+                uploads::FAMILY => self.upload(&key, &value, is_new)?,
+                parts::FAMILY => self.part(draft, &key, &value, is_new)?,
+                _ => {}
+            }
         }
-    }
-
-    /// Revisions of lifecycle rules go on from here.
-    fn lifecycle(&mut self, bucket: BucketId, rules: Option<Lifecycle>) {
-        let revision = rules.map_or(0, |rules| rules.revision);
-        self.change(bucket, |state, _| state.last_lifecycle = state.last_lifecycle.max(revision));
+        draft.put_or_delete(family, &key, value);
+        Ok(())
     }
 
     fn version(
         &mut self,
         draft: &mut Draft<'_>,
-        bucket: BucketId,
-        family: Family,
-        row: &[u8],
-        value: Option<Bytes>,
+        (family, row): (Family, &[u8]),
+        value: &[u8],
+        is_new: bool,
     ) -> Decision<()> {
         let (key, marker) = match family {
-            objects::FAMILY => (objects::key(row.get(8..).unwrap_or_default())?, None),
-            _ => match versions::parse(row)? {
+            objects::FAMILY => (objects::key(row.get(8..).unwrap_or_default()).map_err(unreadable)?, None),
+            _ => match versions::parse(row).map_err(unreadable)? {
                 (key, versions::Kind::Marker(id)) => (key, Some(id)),
                 (key, versions::Kind::Object(_) | versions::Kind::Null) => (key, None),
             },
         };
-        let stored = draft.now(family, row)?;
-        for (value, is_new) in [(stored, false), (value.clone(), true)] {
-            let Some(value) = value else { continue };
-            let (id, is_null, len) = match marker {
-                Some(id) => (id, format::decode::<Marker>(&value)?.is_null, 0),
-                None => {
-                    let object: Object = format::decode(&value)?;
-                    let version = object.version();
-                    self.hold(is_new, bucket, &key, &object.layout, object.encryption.is_some());
-                    (version.id, version.is_null, object.len)
-                }
-            };
-            let usage = Usage { bytes: len, objects: 1 };
-            self.change(bucket, |state, change| {
-                if is_new {
-                    change.add(usage);
-                    state.last_version = state.last_version.max(id.number());
-                } else {
-                    change.remove(usage);
-                }
-            });
-            if is_null && family == versions::FAMILY {
-                index_null(draft, bucket, &key, id, is_new)?;
+        let (id, is_null, bytes) = match marker {
+            Some(id) => (id, format::decode::<Marker>(value).map_err(unreadable)?.is_null, 0),
+            None => {
+                let object: Object = format::decode(value).map_err(unreadable)?;
+                self.hold(is_new, &key, &object.layout, object.encryption.is_some());
+                (object.version().id, object.version().is_null, object.len)
             }
+        };
+        self.count(Usage { bytes, objects: 1 }, is_new);
+        if is_null && family == versions::FAMILY {
+            index_null(draft, self.bucket, &key, id, is_new)?;
         }
-        draft.put_or_delete(family, row, value);
         Ok(())
     }
 
-    fn upload(
-        &mut self,
-        draft: &mut Draft<'_>,
-        bucket: BucketId,
-        family: Family,
-        row: &[u8],
-        value: Option<Bytes>,
-    ) -> Decision<()> {
-        // The key of a part is that of its upload, and a number.
-        let upload = if family == parts::FAMILY { row.get(..row.len().saturating_sub(2)).unwrap_or(row) } else { row };
-        let (key, id) = uploads::parse(upload)?;
-        let is_encrypted =
-            draft.get(&uploads::row(bucket, &key, id))?.is_some_and(|upload| upload.encryption.is_some());
-        let stored = draft.now(family, row)?;
-        for (value, is_new) in [(stored, false), (value.clone(), true)] {
-            let Some(value) = value else { continue };
-            if family == parts::FAMILY {
-                let part: Part = format::decode(&value)?;
-                let usage = Usage { bytes: part.len, objects: 0 };
-                self.change(bucket, |_, change| if is_new { change.add(usage) } else { change.remove(usage) });
-                self.hold(is_new, bucket, &key, &Layout::Segments(part.segments), is_encrypted);
-            } else {
-                self.change(bucket, |_, change| match is_new {
-                    true => change.uploads_added += 1,
-                    false => change.uploads_removed += 1,
-                });
-            }
-        }
-        draft.put_or_delete(family, row, value);
+    fn upload(&mut self, row: &[u8], value: &[u8], is_new: bool) -> Decision<()> {
+        uploads::parse(row).map_err(unreadable)?;
+        format::decode::<Upload>(value).map_err(unreadable)?;
+        *(if is_new { &mut self.change.uploads_added } else { &mut self.change.uploads_removed }) += 1;
         Ok(())
     }
 
-    fn hold(&mut self, is_new: bool, bucket: BucketId, key: &str, layout: &Layout, is_encrypted: bool) {
-        let held = if is_new { &mut self.after } else { &mut self.before };
+    fn part(&mut self, draft: &Draft<'_>, row: &[u8], value: &[u8], is_new: bool) -> Decision<()> {
+        let (key, id) = uploads::parse(parts::upload(row)).map_err(unreadable)?;
+        let upload = draft.get(&uploads::row(self.bucket, &key, id))?;
+        let part: Part = format::decode(value).map_err(unreadable)?;
+        self.count(Usage { bytes: part.len, objects: 0 }, is_new);
+        self.hold(is_new, &key, &Layout::Segments(part.segments), upload.is_some_and(|of| of.encryption.is_some()));
+        Ok(())
+    }
+
+    fn count(&mut self, usage: Usage, is_new: bool) {
+        if is_new { self.change.add(usage) } else { self.change.remove(usage) }
+    }
+
+    fn hold(&mut self, is_new: bool, key: &str, layout: &Layout, is_encrypted: bool) {
+        let blobs = if is_new { &mut self.after } else { &mut self.before };
+        let held = |segment| Held { key: key.to_owned(), segment, is_encrypted };
         match layout {
-            Layout::Inline(blob) => {
-                held.insert(*blob, Held { bucket, key: key.to_owned(), segment: None, is_encrypted });
-            }
+            Layout::Inline(blob) => blobs.extend([(*blob, held(None))]),
             Layout::Segments(segments) => {
-                for segment in segments {
-                    held.insert(
-                        segment.blob,
-                        Held { bucket, key: key.to_owned(), segment: Some(*segment), is_encrypted },
-                    );
-                }
+                blobs.extend(segments.iter().map(|segment| (segment.blob, held(Some(*segment)))))
             }
         }
     }
 
     /// Names blobs that are new and releases those that no row references any more. A version that moved to another row keeps its blobs.
-    fn settle(mut self, draft: &mut Draft<'_>) -> Decision<()> {
-        for (blob, Held { bucket, key, segment, is_encrypted }) in &self.after {
+    fn settle(self, draft: &mut Draft<'_>, bodies: &mut BTreeMap<BlobId, Bytes>) -> Decision<()> {
+        for (blob, Held { key, segment, is_encrypted }) in &self.after {
             match segment {
                 _ if self.before.contains_key(blob) => {}
-                Some(segment) => blobs::name(draft, *bucket, key, &[*segment], *is_encrypted)?,
-                None => {
-                    let body = self.bodies.remove(blob).ok_or(Refusal::BadDigest)?;
-                    draft.put_body(*blob, &body);
-                }
+                Some(segment) => blobs::name(draft, self.bucket, key, &[*segment], *is_encrypted)?,
+                None => draft.put_body(*blob, &bodies.remove(blob).ok_or(Refusal::NotImported)?),
             }
         }
         for (blob, held) in self.before {
@@ -309,10 +297,9 @@ impl Moved {
                 blobs::release(draft, &held.segment.map_or(Layout::Inline(blob), |of| Layout::Segments(vec![of])));
             }
         }
-        for (bucket, (state, change)) in self.states {
-            usage::charge(draft, bucket, &state, change)?;
-        }
-        Ok(())
+        // The quota does not count: an account may hold more than one that was lowered.
+        usage::within_capacity(draft, &self.state, self.change)?;
+        usage::count(draft, self.bucket, &self.state, self.change)
     }
 }
 

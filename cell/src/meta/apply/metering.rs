@@ -1,6 +1,6 @@
 //! Counts what buckets hold over time, and the requests that nodes report.
 
-use super::{Decision, draft::Draft};
+use super::{Decision, draft::Draft, moves};
 use crate::{
     limits::usage::METERED_ROWS_PER_COMMAND,
     meta::{
@@ -36,10 +36,12 @@ pub(super) fn run(draft: &mut Draft<'_>, command: MeterCommand) -> Decision {
 
 /// Adds what a bucket has held until now. Called before its usage changes.
 pub(super) fn advance(draft: &mut Draft<'_>, bucket: BucketId, state: &mut BucketState) -> Result<(), StoreError> {
-    let (began, now) = (draft.cell.metering, draft.time());
-    if began == Timestamp::default() {
+    // The cell that serves the account counts, and a copy gets its rows.
+    if draft.cell.metering == Timestamp::default() || moves::is_withheld(draft, state.owner)? {
         return Ok(());
     }
+    let began = if state.metered_as.is_some() { state.metered.to } else { draft.cell.metering };
+    let (bucket, now) = (state.metered_as.unwrap_or(bucket), draft.time());
     let hour = Hour::of(now);
     if state.metered.to < hour.begins() {
         let byte_ms = state.metered.at(hour.begins(), state.usage.bytes, began);
@@ -59,7 +61,7 @@ pub(super) fn end(draft: &mut Draft<'_>, bucket: BucketId, state: &BucketState) 
     if draft.cell.metering != Timestamp::default() {
         let next = Hour(Hour::of(draft.time()).0 + 1);
         let row = MeteredHour { byte_ms: state.metered.byte_ms, usage: Usage::default(), uploads: 0, versions: 0 };
-        draft.put(metering::hour(state.owner, bucket, next), &row);
+        draft.put(metering::hour(state.owner, state.metered_as.unwrap_or(bucket), next), &row);
     }
     Ok(())
 }
@@ -128,7 +130,7 @@ fn add(
     hour: Hour,
     traffic: &MeteredTraffic,
 ) -> Decision<()> {
-    if draft.get(&accounts::record(account))?.is_none() {
+    if draft.get(&accounts::record(account))?.is_none() || moves::is_withheld(draft, account)? {
         return Ok(());
     }
     let row = metering::traffic(account, bucket, hour);

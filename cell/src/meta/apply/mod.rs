@@ -22,6 +22,7 @@ mod import;
 mod locks;
 mod marks;
 mod metering;
+mod moves;
 mod named_keys;
 mod objects;
 mod replays;
@@ -36,9 +37,12 @@ pub mod tests;
 use super::{
     bookkeeping::OwnFleet,
     command::{Command, Done, Envelope, Outcome, Refusal},
+    encryption::KeyCommand,
     format,
     keys::{self, FAMILIES},
+    metering::MeterCommand,
     record::Upload,
+    residence::NOT_SERVED,
 };
 use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity};
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
@@ -132,6 +136,19 @@ fn decide(
 ) -> Decision {
     check_route(draft, routed)?;
     replays::check_room(draft, request.as_ref())?;
+    // Each cell wraps keys and deletes old usage by itself, also in copies.
+    let may_change_copies = matches!(
+        command,
+        Command::Move(_) | Command::Key(KeyCommand::Rewrap(_)) | Command::Meter(MeterCommand::Expire { .. })
+    );
+    let done = execute(draft, command)?;
+    if !may_change_copies {
+        moves::check_writes(draft)?;
+    }
+    Ok(done)
+}
+
+fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
     match command {
         Command::SetAccount(whole) => accounts::set(draft, &whole),
         Command::PutAccount { account, record } => accounts::put(draft, account, &record),
@@ -180,17 +197,17 @@ fn decide(
         Command::JoinFleet { fleet } => join_fleet(draft, fleet),
         Command::ReportLifecycle { pass, done } => expire::report(draft, &pass, done),
         Command::Feed(command) => feeds::run(draft, command),
-        Command::Import(import) => import::run(draft, import),
+        Command::Move(command) => moves::run(draft, command),
         Command::Meter(command) => metering::run(draft, command),
         Command::Key(command) => encryption::run(draft, command),
         Command::EncryptObject(command) => encryption::encrypt(draft, *command),
     }
 }
 
-/// Refuses commands from a router with a stale table before anything is written. An account that is not in this cell has epoch 0.
+/// Refuses commands from a router with a stale table before anything is written. An account that the cell does not serve has epoch 0.
 fn check_route(draft: &Draft<'_>, routed: Option<(AccountId, Epoch)>) -> Decision<()> {
     let Some((account, believed)) = routed else { return Ok(()) };
-    let current = draft.get(&keys::accounts::record(account))?.map_or(Epoch(0), |record| record.epoch);
+    let current = draft.get(&keys::accounts::record(account))?.map_or(NOT_SERVED, |record| record.epoch);
     if current == believed { Ok(()) } else { Err(Refusal::Moved { current }.into()) }
 }
 

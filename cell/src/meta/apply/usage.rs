@@ -60,6 +60,14 @@ pub(super) fn bucket(draft: &Draft<'_>, bucket: BucketId) -> Decision<BucketStat
 
 /// Whether a change fits the cell's capacity and the account's quota. A change that adds nothing on balance always does.
 pub(super) fn check(draft: &Draft<'_>, state: &BucketState, change: Change) -> Decision<()> {
+    within_capacity(draft, state, change)?;
+    let totals = draft.get(&keys::accounts::totals(state.owner))?.ok_or(Refusal::NoSuchAccount)?;
+    let used = Usage { objects: totals.usage.objects + change.hiding, ..totals.usage };
+    within_quota(draft, state.owner, used, change.settle(totals.usage))
+}
+
+/// Refuses growth beyond the cell's capacity.
+pub(super) fn within_capacity(draft: &Draft<'_>, state: &BucketState, change: Change) -> Decision<()> {
     let (used, after) = (draft.cell.usage, change.of_cell(state.owner).settle(draft.cell.usage));
     for (what, used, after, max) in [
         (CapacityDimension::Bytes, used.bytes, after.bytes, draft.capacity.bytes),
@@ -69,14 +77,17 @@ pub(super) fn check(draft: &Draft<'_>, state: &BucketState, change: Change) -> D
             return Err(Refusal::CellFull { what, used, max }.into());
         }
     }
-    let totals = draft.get(&keys::accounts::totals(state.owner))?.ok_or(Refusal::NoSuchAccount)?;
-    let used = Usage { objects: totals.usage.objects + change.hiding, ..totals.usage };
-    within_quota(draft, state.owner, used, change.settle(totals.usage))
+    Ok(())
 }
 
 /// Counts a change of a bucket's usage, if it fits.
 pub(super) fn charge(draft: &mut Draft<'_>, bucket: BucketId, state: &BucketState, change: Change) -> Decision<()> {
     check(draft, state, change)?;
+    count(draft, bucket, state, change)
+}
+
+/// Counts a change of a bucket's usage.
+pub(super) fn count(draft: &mut Draft<'_>, bucket: BucketId, state: &BucketState, change: Change) -> Decision<()> {
     let mut state = state.clone();
     metering::advance(draft, bucket, &mut state)?;
     draft.cell.usage = change.of_cell(state.owner).settle(draft.cell.usage);

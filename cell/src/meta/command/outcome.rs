@@ -5,6 +5,7 @@ use crate::meta::{
     version::{Version, VersionId, VersionName},
 };
 use bulkhead_model::{Epoch, FleetId, Timestamp};
+use bulkhead_moves::Standing;
 use serde::{Deserialize, Serialize};
 
 /// What a command did, or why it did nothing.
@@ -183,6 +184,11 @@ pub enum Refusal {
     /// To be encrypted or wrapped again, from a new view.
     #[error("the key of the account, the root key or the bucket's default key has changed meanwhile")]
     KeysChanged,
+    /// An order or an import does not fit the account's standing, which is this.
+    #[error("{0}")]
+    Standing(Standing),
+    #[error("the cell's time is before that of the page")]
+    ClockBehind,
 }
 
 /// Why a bucket's mode cannot be changed.
@@ -203,6 +209,7 @@ impl Refusal {
             | Self::ClaimFenced
             | Self::TooManyRecent { .. }
             | Self::IdentitiesChanged
+            | Self::ClockBehind
             | Self::KeysChanged => false,
             Self::NoSuchAccount
             | Self::AccountNotEmpty { .. }
@@ -236,6 +243,7 @@ impl Refusal {
             | Self::TooManyFollowers { .. }
             | Self::NotFollowed
             | Self::ImportSkips { .. }
+            | Self::Standing(_)
             | Self::NotImported => true,
         }
     }

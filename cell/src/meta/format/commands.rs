@@ -3,10 +3,11 @@
 //! Four commands got their fields with a number of their own in format 4. Without these fields they are still written under their first numbers, so that nodes
 //! that read only older formats can apply them.
 
-use super::{V1, V4, V5, V6, V7, V8, V9, V10, of_algorithm, of_checksum};
+use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, of_algorithm, of_checksum};
 use crate::meta::{
     command::{BucketChange, Command, DeleteObject, Envelope, ObjectChange},
     identity::IdentityChange,
+    residence::MoveCommand,
     version::Marks,
 };
 use bulkhead_model::{AccountId, Epoch, RequestId, Timestamp};
@@ -69,7 +70,7 @@ type Front = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>);
 
 impl Record for Envelope {
     const WHAT: &'static str = "a command";
-    const NEWEST: u8 = V10;
+    const NEWEST: u8 = V11;
 
     fn version(&self) -> u8 {
         match &self.command {
@@ -88,16 +89,15 @@ impl Record for Envelope {
             Command::ChangeObject { change: ObjectChange::Acl(_), .. } | Command::NoteKeyUses { .. } => V6,
             Command::JoinFleet { .. } => V7,
             // Its rows are in the formats of the cell that they come from.
-            Command::Import(import) => {
-                let formats = import.rows.iter().filter_map(|row| row.value.as_ref()?.first().copied());
-                formats.filter(|format| *format <= Self::NEWEST).fold(V9, u8::max)
-            }
+            Command::Move(MoveCommand::Import { page, .. }) => page.formats().fold(V11, u8::max),
+            Command::Move(_) => V11,
             Command::Feed(_) | Command::Meter(_) | Command::SetAccount(_) => V9,
             Command::DeleteObjects { .. }
             | Command::ChangeObject { .. }
             | Command::Expire { .. }
             | Command::ReportLifecycle { .. } => V4,
             Command::CreateBucketFirst(retired)
+            | Command::ImportFirst(retired)
             | Command::PutObjectFirst(retired)
             | Command::DeleteObjectsFirst(retired)
             | Command::CreateUploadFirst(retired) => match *retired {},

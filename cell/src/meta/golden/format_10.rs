@@ -52,6 +52,7 @@ pub(super) fn add(lines: &mut Lines) {
         last_lifecycle: 0,
         metered,
         has_default_key,
+        metered_as: None,
     };
     lines.add("BucketState.has_default_key", &state);
     lines.add("AccountKey", &key());

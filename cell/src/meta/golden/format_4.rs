@@ -181,6 +181,7 @@ pub(super) fn add(lines: &mut Lines) {
         last_lifecycle: 4,
         metered: Meter::default(),
         has_default_key: false,
+        metered_as: None,
     };
     lines.add("BucketState.mode", &state);
     lines.add("VersionId", &ID);

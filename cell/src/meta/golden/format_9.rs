@@ -1,9 +1,9 @@
 //! The records and values that format 9 has brought.
 
-use super::{Lines, account, blob, credential, key, limits, record, settings};
+use super::{Lines, account, credential, key, limits, record, settings};
 use crate::meta::{
-    bookkeeping::{BucketState, CellState, ImportedTo},
-    command::{BucketChange, Command, Done, Envelope, Import, Outcome, Refusal, SetAccount},
+    bookkeeping::{BucketState, CellState},
+    command::{BucketChange, Command, Done, Envelope, Outcome, Refusal, SetAccount},
     digest::{BucketDigest, Sum},
     feed::{Feed, FeedCommand, FeedEntry, Follower, RowChange},
     logging::{KeyFormat, Logging},
@@ -20,9 +20,8 @@ pub(super) fn add(lines: &mut Lines) {
     lines.add("Feed", &Feed { first: 1, next: 300, bytes: 5, followers });
     let row = RowChange { family: 3, key: b"k".to_vec().into(), value: Some(b"v".to_vec().into()) };
     let gone = RowChange { family: 4, key: b"k".to_vec().into(), value: None };
-    lines.add("FeedEntry", &FeedEntry { time: Timestamp(1), rows: vec![row.clone(), gone] });
+    lines.add("FeedEntry", &FeedEntry { time: Timestamp(1), rows: vec![row, gone] });
     lines.add("BucketDigest", &BucketDigest { sum: Sum([1, 2, 3, 300]), rows: 4, to: Some((3, b"k".to_vec())) });
-    lines.add("ImportedTo", &ImportedTo(300));
     lines.add("CellState.metering", &CellState { metering: Timestamp(3), ..CellState::default() });
     let usage = Usage { bytes: 300, objects: 2 };
     let metered = Meter { byte_ms: 1 << 70, to: Timestamp(3), versions: 7 };
@@ -39,6 +38,7 @@ pub(super) fn add(lines: &mut Lines) {
             last_lifecycle: 0,
             metered,
             has_default_key: false,
+            metered_as: None,
         },
     );
     lines.add("MeteredHour", &MeteredHour { byte_ms: 1 << 70, usage, uploads: 1, versions: 7 });
@@ -51,7 +51,6 @@ pub(super) fn add(lines: &mut Lines) {
     lines.add("Logging", &logging);
     let account = account();
     let traffic = MeterCommand::Traffic { hour: Hour(300), rows: vec![(account, BucketId(1), traffic)] };
-    let import = Import { account, step: 1, rows: vec![row], bodies: vec![(blob(), b"b".to_vec().into())] };
     let (new_key, deleted_keys) = (Some((key(), credential())), vec![key()]);
     let (record, limits, settings) = (record(), limits(), settings());
     let whole = SetAccount { account, creates: true, record, limits, settings, new_key, deleted_keys };
@@ -65,7 +64,6 @@ pub(super) fn add(lines: &mut Lines) {
         ("Feed.Read", Command::Feed(FeedCommand::Read { account, follower: follower(), next: 300 })),
         ("Feed.Unfollow", Command::Feed(FeedCommand::Unfollow { account, follower: follower() })),
         ("Feed.Sum", Command::Feed(FeedCommand::Sum { bucket: BucketId(1) })),
-        ("Import", Command::Import(import)),
         ("Meter.CountVersions", Command::Meter(MeterCommand::CountVersions)),
         ("Meter.Start", Command::Meter(MeterCommand::Start)),
         ("Meter.Traffic", Command::Meter(traffic)),

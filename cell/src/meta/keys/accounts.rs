@@ -6,14 +6,16 @@
 //! | `02`, account | [`AccountTotals`] |
 //! | `03`, account | [`LimitsRecord`] |
 //! | `04`, account | [`Settings`] |
+//! | `11`, account | [`AccountSecret`], if the account came from another cell |
 //!
 //! [`super::identities`], [`super::metering`], [`super::encryption`] and [`super::named_keys`] have further rows in this family.
 
-use super::{Row, within};
+use super::{Row, tags::AccountTag, within};
 use crate::meta::{
     bookkeeping::AccountTotals,
     format,
     record::{Account, LimitsRecord, Settings},
+    residence::AccountSecret,
 };
 use bulkhead_model::AccountId;
 use bulkhead_replica::{Cursor, Family, StoreError};
@@ -21,18 +23,14 @@ use bulkhead_replica::{Cursor, Family, StoreError};
 /// Family `accounts`.
 pub const FAMILY: Family = Family { index: 0, name: "accounts", large_values: false };
 
-const RECORD: u8 = 1;
-pub(super) const TOTALS: u8 = 2;
-const LIMITS: u8 = 3;
-const SETTINGS: u8 = 4;
+const RECORD: u8 = AccountTag::Record as u8;
+const TOTALS: u8 = AccountTag::Totals as u8;
+const LIMITS: u8 = AccountTag::Limits as u8;
+const SETTINGS: u8 = AccountTag::Settings as u8;
 
-/// The first bytes of the keys in this family that a copy of an account reads. An account follows each.
-pub fn tags() -> impl Iterator<Item = u8> {
-    (RECORD..=super::identities::LAST).chain([
-        super::encryption::ACCOUNT_KEY,
-        super::named_keys::KEY,
-        super::named_keys::ALIAS,
-    ])
+/// Prefix of the keys of an account's rows of one kind.
+pub fn of_kind(kind: AccountTag, account: AccountId) -> Vec<u8> {
+    tagged(kind as u8, account)
 }
 
 /// The account record.
@@ -53,6 +51,19 @@ pub fn limits(account: AccountId) -> Row<LimitsRecord> {
 /// The account's quota, suspension and disabled keys. Absent until set.
 pub fn settings(account: AccountId) -> Row<Settings> {
     Row::new(FAMILY, tagged(SETTINGS, account))
+}
+
+pub fn secret(account: AccountId) -> Row<AccountSecret> {
+    Row::new(FAMILY, of_kind(AccountTag::Secret, account))
+}
+
+/// The totals at `cursor`, with their account; `None` after the last.
+///
+/// # Errors
+/// When they do not decode.
+pub fn totals_at(cursor: &dyn Cursor) -> Result<Option<(AccountId, AccountTotals)>, StoreError> {
+    let Some((id, value)) = within(cursor, &[TOTALS]) else { return Ok(None) };
+    Ok(Some((account("an account's totals", id)?, format::decode(value)?)))
 }
 
 /// Where the records of accounts with this id or a higher one begin, in the order of ids.

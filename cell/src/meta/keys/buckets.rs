@@ -15,7 +15,11 @@
 //! | `0b`, bucket id | [`BucketDigest`], if it is kept |
 //! | `0c`, bucket id | [`Logging`], if requests are logged |
 
-use super::{Row, take_u64, text};
+use super::{
+    Row,
+    tags::{Belongs, BucketTag},
+    take_u64, text,
+};
 use crate::meta::{
     access::{BucketAccess, Cors},
     bookkeeping::{BucketState, Fence, LifecycleReport},
@@ -32,18 +36,18 @@ use bulkhead_replica::{Family, StoreError};
 /// Family `buckets`.
 pub const FAMILY: Family = Family { index: 2, name: "buckets", large_values: false };
 
-pub(super) const BY_NAME: u8 = 1;
-pub(super) const BY_OWNER: u8 = 2;
-pub(super) const BY_ID: u8 = 3;
-pub(super) const FENCE: u8 = 4;
-const TAGS: u8 = 5;
-const LIFECYCLE: u8 = 6;
-pub(super) const REPORT: u8 = 7;
-const ACCESS: u8 = 8;
-const CORS: u8 = 9;
-const WEBSITE: u8 = 10;
-pub(super) const DIGEST: u8 = 11;
-const LOGGING: u8 = 12;
+const BY_NAME: u8 = BucketTag::ByName as u8;
+const BY_OWNER: u8 = BucketTag::ByOwner as u8;
+const BY_ID: u8 = BucketTag::State as u8;
+const FENCE: u8 = BucketTag::Fence as u8;
+const TAGS: u8 = BucketTag::Tags as u8;
+const LIFECYCLE: u8 = BucketTag::Lifecycle as u8;
+const REPORT: u8 = BucketTag::Report as u8;
+const ACCESS: u8 = BucketTag::Access as u8;
+const CORS: u8 = BucketTag::Cors as u8;
+const WEBSITE: u8 = BucketTag::Website as u8;
+const DIGEST: u8 = BucketTag::Digest as u8;
+const LOGGING: u8 = BucketTag::Logging as u8;
 
 /// Prefix of the keys of [`by_name`].
 pub const NAMES: [u8; 1] = [BY_NAME];
@@ -140,9 +144,12 @@ pub fn digest(bucket: BucketId) -> Row<BucketDigest> {
 }
 
 /// The keys of everything that a bucket has in this family, and that it would have in another cell too.
-pub fn settings_of(bucket: BucketId, name: &str) -> [Vec<u8>; 7] {
-    let of_id = |tag| tagged(tag, &bucket.0.to_be_bytes());
-    [by_name(name).key, of_id(TAGS), of_id(LIFECYCLE), of_id(ACCESS), of_id(CORS), of_id(WEBSITE), of_id(LOGGING)]
+pub fn settings_of(bucket: BucketId, name: &str) -> Vec<Vec<u8>> {
+    let key = |kind: &BucketTag| match kind {
+        BucketTag::ByName => by_name(name).key,
+        kind => tagged(*kind as u8, &bucket.0.to_be_bytes()),
+    };
+    BucketTag::ALL.iter().filter(|kind| kind.belongs() == Belongs::ToTenant).map(key).collect()
 }
 
 /// Whether a key is one of [`by_name`].

@@ -7,7 +7,11 @@
 //!
 //! [`super::identities`] has further rows in this family.
 
-use super::{Row, short, text};
+use super::{
+    Row, short,
+    tags::{Belongs, CredentialTag},
+    text,
+};
 use crate::meta::record::Credential;
 use bulkhead_model::{AccessKeyId, AccountId};
 use bulkhead_replica::{Family, StoreError};
@@ -15,14 +19,23 @@ use bulkhead_replica::{Family, StoreError};
 /// Family `credentials`.
 pub const FAMILY: Family = Family { index: 1, name: "credentials", large_values: false };
 
-pub const BY_KEY: u8 = 1;
-pub(super) const BY_ACCOUNT: u8 = 2;
+pub const BY_KEY: u8 = CredentialTag::Credential as u8;
+const BY_ACCOUNT: u8 = CredentialTag::ByAccount as u8;
+
+/// Prefix of the keys of [`by_account`].
+pub const OF_ACCOUNTS: [u8; 1] = [BY_ACCOUNT];
 
 /// The credential of an access key.
 pub fn by_key(key: &AccessKeyId) -> Row<Credential> {
     let mut bytes = vec![BY_KEY];
     bytes.extend_from_slice(key.as_str().as_bytes());
     Row::new(FAMILY, bytes)
+}
+
+/// The keys of all rows that an access key can have, but for that of [`by_account`].
+pub fn rows_of(key: &AccessKeyId) -> impl Iterator<Item = Vec<u8>> {
+    let kinds = CredentialTag::ALL.iter().filter(|kind| kind.belongs() == Belongs::ToTenant);
+    kinds.map(|kind| [&[*kind as u8], key.as_str().as_bytes()].concat())
 }
 
 /// Marks that `account` has access key `key`.

@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `0e`, account | [`AccountKey`], from the account's first write on |
 
-use super::{Row, accounts, within};
+use super::{Row, accounts, tags::AccountTag, within};
 use crate::meta::{encryption::AccountKey, format};
 use bulkhead_model::AccountId;
 use bulkhead_replica::{Reader, StoreError};
 
-pub(super) const ACCOUNT_KEY: u8 = 14;
+const ACCOUNT_KEY: u8 = AccountTag::AccountKey as u8;
 
 pub fn account_key(account: AccountId) -> Row<AccountKey> {
     Row::new(accounts::FAMILY, from(account.value()))

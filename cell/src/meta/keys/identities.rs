@@ -11,20 +11,21 @@
 //! | `credentials` | `03`, access key id | [`UserKey`] |
 //! | `credentials` | `04`, access key id | [`KeyUse`] |
 
-use super::{Row, accounts, credentials};
+use super::{
+    Row, accounts, credentials,
+    tags::{AccountTag, CredentialTag},
+};
 use crate::meta::identity::{Identity, IdentityKind, IdentityProvider, KeyUse, ManagedPolicy, Revision, UserKey};
 use bulkhead_model::{AccessKeyId, AccountId};
 
-const REVISION: u8 = 5;
-const USER: u8 = 6;
-const GROUP: u8 = 7;
-const POLICY: u8 = 8;
-const ROLE: u8 = 9;
-const PROVIDER: u8 = 10;
-/// The last tag in the family `accounts`.
-pub(super) const LAST: u8 = PROVIDER;
-const USER_KEY: u8 = 3;
-const KEY_USE: u8 = 4;
+const REVISION: u8 = AccountTag::Revision as u8;
+const USER: u8 = AccountTag::User as u8;
+const GROUP: u8 = AccountTag::Group as u8;
+const POLICY: u8 = AccountTag::Policy as u8;
+const ROLE: u8 = AccountTag::Role as u8;
+const PROVIDER: u8 = AccountTag::Provider as u8;
+const USER_KEY: u8 = CredentialTag::UserKey as u8;
+const KEY_USE: u8 = CredentialTag::KeyUse as u8;
 
 pub fn revision(account: AccountId) -> Row<Revision> {
     Row::new(accounts::FAMILY, prefix(REVISION, account))

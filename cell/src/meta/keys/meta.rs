@@ -8,16 +8,17 @@
 //! | `04` | [`Usage`]: ballast, while there is any |
 //! | `05` | [`LifecyclePass`], since the first one |
 //! | `06` | [`OwnFleet`], once the cell has joined its fleet |
-//! | `07`, account | [`ImportedTo`], if the account comes from another cell |
+//! | `07`, account | [`Residence`], if the account has taken part in a move |
 //! | `08` | [`VersionsCounted`], once counting has begun |
 //! | `09` | [`RootKeys`], once the cell has one |
 
 use super::{Row, take_u64};
 use crate::meta::{
-    bookkeeping::{CellState, DeletedBucket, ImportedTo, LifecyclePass, OwnFleet},
+    bookkeeping::{CellState, DeletedBucket, LifecyclePass, OwnFleet},
     encryption::RootKeys,
     metering::VersionsCounted,
     record::{BucketId, OpenEpoch, UploadEpoch, Usage},
+    residence::Residence,
 };
 use bulkhead_model::AccountId;
 use bulkhead_replica::{Family, StoreError};
@@ -31,7 +32,7 @@ const DROPPED: u8 = 3;
 const BALLAST: u8 = 4;
 const LIFECYCLE: u8 = 5;
 const FLEET: u8 = 6;
-const IMPORTED: u8 = 7;
+const RESIDENCE: u8 = 7;
 const COUNTED: u8 = 8;
 const ROOT_KEYS: u8 = 9;
 
@@ -73,9 +74,8 @@ pub fn fleet() -> Row<OwnFleet> {
     Row::new(FAMILY, vec![FLEET])
 }
 
-/// How far the account's import is.
-pub fn imported(account: AccountId) -> Row<ImportedTo> {
-    Row::new(FAMILY, tagged(IMPORTED, account.value()))
+pub fn residence(account: AccountId) -> Row<Residence> {
+    Row::new(FAMILY, tagged(RESIDENCE, account.value()))
 }
 
 /// How far the rows of a deleted bucket are deleted.

@@ -6,7 +6,7 @@
 //! | `0c`, account, bucket id | [`MeteredBucket`], if it has other rows here |
 //! | `0d`, account, bucket id, hour | [`MeteredTraffic`], if there were requests |
 
-use super::{Row, accounts, short, take_u64};
+use super::{Row, accounts, short, tags::AccountTag, take_u64};
 use crate::meta::{
     metering::{Hour, MeteredBucket, MeteredHour, MeteredTraffic},
     record::BucketId,
@@ -14,9 +14,9 @@ use crate::meta::{
 use bulkhead_model::AccountId;
 use bulkhead_replica::StoreError;
 
-pub const HOUR: u8 = 11;
-pub const NAME: u8 = 12;
-pub const TRAFFIC: u8 = 13;
+pub const HOUR: u8 = AccountTag::MeteredHour as u8;
+pub const NAME: u8 = AccountTag::MeteredBucket as u8;
+pub const TRAFFIC: u8 = AccountTag::MeteredTraffic as u8;
 
 pub fn hour(account: AccountId, bucket: BucketId, hour: Hour) -> Row<MeteredHour> {
     Row::new(accounts::FAMILY, [of_bucket(HOUR, account, bucket), hour.0.to_be_bytes().to_vec()].concat())

@@ -19,6 +19,7 @@ pub mod outbox;
 pub mod parts;
 pub mod replays;
 pub mod subject;
+pub mod tags;
 pub mod uploads;
 pub mod versions;
 
@@ -85,6 +86,22 @@ pub fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
         }
     }
     None
+}
+
+/// The key of a bucket's row with another bucket's id in it.
+pub fn in_bucket(family: Family, key: &[u8], bucket: BucketId) -> Vec<u8> {
+    // In the family `buckets` a tag comes first.
+    let (tag, rest) = key.split_at(usize::from(family == buckets::FAMILY).min(key.len()));
+    [tag, &bucket.0.to_be_bytes(), rest.get(8..).unwrap_or_default()].concat()
+}
+
+/// The family with this index.
+///
+/// # Errors
+/// When there is none.
+pub fn family(index: u8) -> Result<Family, StoreError> {
+    let unknown = || StoreError::Corrupt { what: "a row", why: format!("there is no family {index}") };
+    FAMILIES.get(usize::from(index)).copied().ok_or_else(unknown)
 }
 
 /// Prefix of the rows of one object key, in a family whose object keys are escaped.

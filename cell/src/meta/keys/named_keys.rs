@@ -5,7 +5,7 @@
 //! | `0f`, account, id | [`NamedKey`] |
 //! | `10`, account, name | [`Alias`] |
 
-use super::{Row, accounts, short, within};
+use super::{Row, accounts, short, tags::AccountTag, within};
 use crate::meta::{
     encryption::NamedKeyId,
     format,
@@ -14,8 +14,8 @@ use crate::meta::{
 use bulkhead_model::AccountId;
 use bulkhead_replica::{Reader, StoreError};
 
-pub(super) const KEY: u8 = 15;
-pub(super) const ALIAS: u8 = 16;
+const KEY: u8 = AccountTag::NamedKey as u8;
+const ALIAS: u8 = AccountTag::Alias as u8;
 const WHAT: &str = "a named key";
 
 pub fn key(account: AccountId, id: NamedKeyId) -> Row<NamedKey> {

@@ -31,3 +31,8 @@ pub fn number(rest: &[u8]) -> Result<u16, StoreError> {
     let number: [u8; 2] = rest.try_into().map_err(|_| short("a part's key"))?;
     Ok(u16::from_be_bytes(number))
 }
+
+/// The key of a part's upload in the family `uploads`: that of the part without its number.
+pub fn upload(key: &[u8]) -> &[u8] {
+    &key[..key.len().saturating_sub(2)]
+}

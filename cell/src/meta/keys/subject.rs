@@ -1,7 +1,8 @@
 //! Whom a row belongs to: an account, directly or by one of its buckets, or the cell.
 
 use super::{
-    accounts, blobs, buckets, credentials, garbage, inline, meta, metering, objects, outbox, parts, replays, short,
+    accounts, blobs, buckets, credentials, garbage, inline, meta, objects, outbox, parts, replays,
+    tags::{AccountTag, Belongs, BucketTag, CredentialTag},
     take_u64, text, uploads, versions,
 };
 use crate::meta::record::BucketId;
@@ -27,25 +28,24 @@ pub enum Subject {
 /// When it is no key of this family.
 pub fn subject(family: Family, key: &[u8]) -> Result<Subject, StoreError> {
     const WHAT: &str = "a row's key";
-    let tagged = || key.split_first().ok_or_else(|| short(WHAT));
+    let rest = key.get(1..).unwrap_or_default();
+    let unknown = || StoreError::Corrupt { what: WHAT, why: format!("family {} has no such tag", family.name) };
     let of_bucket = |key| Ok(Subject::Bucket(BucketId(take_u64(WHAT, key)?.0)));
     match family {
-        accounts::FAMILY => match tagged()? {
-            (&accounts::TOTALS, _) => Ok(Subject::Cell),
-            // Usage stays with the cell when an account moves.
-            (&(metering::HOUR | metering::NAME | metering::TRAFFIC), _) => Ok(Subject::Cell),
-            (_, rest) => Ok(Subject::Account(accounts::account(WHAT, rest.get(..8).unwrap_or(rest))?)),
-        },
-        credentials::FAMILY => match tagged()? {
-            (&credentials::BY_ACCOUNT, _) => Ok(Subject::Cell),
-            (_, rest) => Ok(Subject::AccessKey(credentials::access_key(rest)?)),
-        },
-        buckets::FAMILY => match tagged()? {
-            (&buckets::BY_NAME, rest) => Ok(Subject::BucketNamed(text(WHAT, rest)?)),
-            (&(buckets::BY_OWNER | buckets::BY_ID | buckets::FENCE | buckets::REPORT | buckets::DIGEST), _) => {
-                Ok(Subject::Cell)
+        accounts::FAMILY => match AccountTag::of(key).ok_or_else(unknown)?.belongs() {
+            Belongs::ToCell => Ok(Subject::Cell),
+            Belongs::ToTenant | Belongs::ToUsage => {
+                Ok(Subject::Account(accounts::account(WHAT, rest.get(..8).unwrap_or(rest))?))
             }
-            (_, rest) => of_bucket(rest),
+        },
+        credentials::FAMILY => match CredentialTag::of(key).ok_or_else(unknown)?.belongs() {
+            Belongs::ToCell => Ok(Subject::Cell),
+            Belongs::ToTenant | Belongs::ToUsage => Ok(Subject::AccessKey(credentials::access_key(rest)?)),
+        },
+        buckets::FAMILY => match BucketTag::of(key).ok_or_else(unknown)? {
+            BucketTag::ByName => Ok(Subject::BucketNamed(text(WHAT, rest)?)),
+            kind if kind.belongs() == Belongs::ToCell => Ok(Subject::Cell),
+            _ => of_bucket(rest),
         },
         versions::FAMILY if versions::parse(key)?.1 == versions::Kind::Null => Ok(Subject::Cell),
         objects::FAMILY | versions::FAMILY | uploads::FAMILY | parts::FAMILY => of_bucket(key),

@@ -69,6 +69,8 @@ pub struct Edit<'v> {
     provider_hosts: Hosts,
     /// All nodes of the cell can read policies that name KMS.
     encrypts: bool,
+    /// All nodes of the cell can open sessions that are sealed with the account's secret.
+    moves_accounts: bool,
     pub(super) changes: Vec<IdentityChange>,
 }
 
@@ -94,6 +96,7 @@ pub async fn change<T>(
                 request: caller.request.0,
                 provider_hosts: cell.settings.hosts(&IDENTITY_PROVIDERS),
                 encrypts: cell.encrypts(),
+                moves_accounts: cell.moves_accounts(),
                 changes: Vec::new(),
             };
             let done = decide(&mut edit)?;

@@ -69,7 +69,7 @@ pub struct NewSession {
 }
 
 impl Session {
-    /// The session of a token; `None` if it is no token of this cell.
+    /// The session of a token; `None` if this key has not sealed it.
     pub fn open(token: &str, cell_key: &CellKey) -> Option<Self> {
         let sealed = Some(token).filter(|token| token.len() <= SESSION_TOKEN_CHARACTERS_MAX)?;
         let bytes = cell_key.open_bytes(&BASE64.decode(sealed).ok()?, BOUND).ok()?;
@@ -127,6 +127,9 @@ impl Edit<'_> {
         let key = AccessKeyId::of_user(self.account, self.rng.u64());
         let expires = self.time.plus(Duration::from_secs(seconds.into()));
         let session = Session { account: self.account, key, expires, holder, policy, web };
+        // With the account's secret the session stays valid when the account moves.
+        let of_account = CellKey::new(cell_key.of_account(self.view.reader(), self.account)?);
+        let cell_key = if self.moves_accounts { &of_account } else { cell_key };
         let token = session.seal(cell_key, self.rng);
         if token.len() > SESSION_TOKEN_CHARACTERS_MAX {
             let message =

@@ -105,8 +105,13 @@ impl Keys {
     ) -> Result<(Arc<Signer>, String), Error> {
         let key = key.parse::<AccessKeyId>().map_err(|_| Code::InvalidAccessKeyId)?;
         if let Some(token) = token {
-            let signer = self.session(&key, token, time, deadline).await?;
-            return Ok((Arc::new(signer), self.key.secret_of(&key)));
+            let opened = match self.open_session(&self.index.local(), &key, token)? {
+                // The node's own view may lack an account that has just arrived.
+                None => self.open_session(&self.index.read(deadline).await.map_err(OpError::from)?, &key, token)?,
+                opened => opened,
+            };
+            let (session, secret) = opened.ok_or(Code::InvalidToken)?;
+            return Ok((Arc::new(self.session(&key, session, time, deadline).await?), secret));
         }
         let kept = recent(&self.recent.lock(), &key, now);
         let signer = match kept {
@@ -133,7 +138,7 @@ impl Keys {
 
     /// Whether this cell serves the account.
     fn serves(&self, account: AccountId) -> bool {
-        self.index.local().account(account).is_ok_and(|found| found.is_some())
+        self.index.local().epoch(account).is_ok_and(|found| found.is_some())
     }
 
     /// Refuses suspended accounts and disabled keys, by the node's own view, which may be slightly stale.
@@ -149,16 +154,30 @@ impl Keys {
         why.map_or(Ok(()), |why| Err(Error::new(Code::AccessDenied, why)))
     }
 
+    /// The session of a token, and the secret of its key. Sessions from before accounts could move are sealed with the cell's key.
+    fn open_session(
+        &self,
+        view: &IndexView,
+        key: &AccessKeyId,
+        token: &str,
+    ) -> Result<Option<(Session, String)>, OpError> {
+        let open = |sealer: &CellKey| {
+            Session::open(token, sealer)
+                .filter(|session| session.key == *key)
+                .map(|session| (session, sealer.secret_of(key)))
+        };
+        let Some(account) = key.account() else { return Ok(None) };
+        Ok(open(&CellKey::new(self.key.of_account(view.reader(), account)?)).or_else(|| open(&self.key)))
+    }
+
     /// The holder of temporary credentials, with the rights that it has now.
     async fn session(
         &self,
         key: &AccessKeyId,
-        token: &str,
+        session: Session,
         time: Timestamp,
         deadline: Instant,
     ) -> Result<Signer, Error> {
-        let session =
-            Session::open(token, &self.key).filter(|session| session.key == *key).ok_or(Code::InvalidToken)?;
         if session.expires <= time {
             return Err(Code::ExpiredToken.into());
         }

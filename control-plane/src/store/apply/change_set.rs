@@ -9,12 +9,13 @@ use crate::{
     store::{
         command::{Envelope, recovery::ImportedRow},
         format::{self, Record},
-        keys, read,
+        keys, read, read_moves,
         record::{
             Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder,
             IdempotencyKey, Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
             fleet::Fleet,
             gone::{Deletion, WrittenOff},
+            moves::{CopyRecord, Drain, MoveRecord},
             setting::{SettingRecord, SettingsVersion},
         },
     },
@@ -148,6 +149,47 @@ impl<'a> ChangeSet<'a> {
         probed.add(self.time(), note);
         self.put(keys::META, keys::probed(id), &probed);
         Ok(())
+    }
+
+    /// Stores a move that has begun or has made a step.
+    pub fn put_move(&mut self, id: AccountId, record: &MoveRecord) -> Result<(), StoreError> {
+        let before = read_moves::running(self.view, id)?.map(|before| before.state);
+        self.audit(format!("move of account {id}"), before.as_ref(), Some(&record.state));
+        self.note_move(id, record);
+        Ok(())
+    }
+
+    /// Stores a move without an audit entry.
+    pub fn note_move(&mut self, id: AccountId, record: &MoveRecord) {
+        let (running, ended) = (keys::running_move(id), keys::ended_move(id));
+        let (key, other) = if record.state.has_ended() { (ended, running) } else { (running, ended) };
+        self.delete(keys::META, other);
+        self.put(keys::META, key, record);
+    }
+
+    pub fn forget_move(&mut self, id: AccountId) {
+        self.delete(keys::META, keys::ended_move(id));
+    }
+
+    /// Stores or deletes a copy. The audit log has only changes of its state.
+    pub fn put_copy(&mut self, id: AccountId, cell: &CellId, record: Option<&CopyRecord>) -> Result<(), StoreError> {
+        let before = read_moves::copy(self.view, id, cell)?.map(|before| before.state);
+        self.audit(format!("copy of account {id} in cell {cell}"), before.as_ref(), record.map(|record| &record.state));
+        self.put_or_delete(keys::copy(id, cell), record);
+        Ok(())
+    }
+
+    pub fn put_drain(&mut self, cell: &CellId, record: Option<&Drain>) -> Result<(), StoreError> {
+        self.audit(format!("drain of cell {cell}"), read_moves::drain(self.view, cell)?.as_ref(), record);
+        self.put_or_delete(keys::drain(cell), record);
+        Ok(())
+    }
+
+    fn put_or_delete<T: Record>(&mut self, key: Vec<u8>, record: Option<&T>) {
+        match record {
+            Some(record) => self.put(keys::META, key, record),
+            None => self.delete(keys::META, key),
+        }
     }
 
     pub fn put_certificate(&mut self, id: &CellId, document: String) {

@@ -10,6 +10,9 @@ mod dynamic;
 mod idempotent;
 mod life;
 mod limits;
+mod moves;
+#[cfg(test)]
+mod moves_tests;
 mod operations;
 mod placement;
 mod recovery;
@@ -129,6 +132,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::SoftDeleteAccount { account, keep_seconds } => deletions::begin(set, account, keep_seconds),
         Command::RestoreAccount { account } => deletions::restore(set, account),
         Command::PurgeDeletedAccount { account } => deletions::purge(set, account),
+        Command::Move(command) => moves::run(set, command),
         Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),
         Command::WriteOffAccounts { cell, accounts } => write_off::accounts(set, cell, accounts),
         Command::WriteOffBuckets { cell, buckets } => write_off::buckets(set, cell, buckets),

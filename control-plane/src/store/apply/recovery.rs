@@ -3,7 +3,7 @@
 //! Cells are the authority for the accounts, keys and bucket names that they hold. Nothing here takes a name, key or address away from somebody: what two
 //! claim is left out, and the comparison lists it.
 
-use super::{access_keys, accounts, cells, change_set::ChangeSet};
+use super::{access_keys, accounts, cells, change_set::ChangeSet, moves};
 use crate::{
     domain::{account, cell},
     store::{
@@ -150,10 +150,28 @@ fn adopt_accounts(
 ) -> Result<Outcome, StoreError> {
     let Some(known) = read::cell(set.view, cell)? else { return Ok(Err(Refusal::NoSuchCell(cell.clone()))) };
     let mut home = known.clone();
+    // Places that accounts and their moves do not take any more, by cell.
+    let mut freed: Vec<(CellId, Figures)> = Vec::new();
     for adopted in accounts {
-        let reserved = adopted.reserved;
-        let (was, is) = match read::account(set.view, adopted.account)? {
+        let (id, reserved) = (adopted.account, adopted.reserved);
+        let known = read::account(set.view, id)?;
+        let is_later =
+            known.as_ref().is_some_and(|known| account::is_settled(known.state) && adopted.epoch > known.epoch);
+        if is_later {
+            freed.extend(moves::overtaken(set, id, cell)?);
+        }
+        let (was, is) = match known {
             Some(known) if known.cell == *cell => (known.reserved, update_account(set, known, adopted)?),
+            // The account has moved here since the directory's copy was made.
+            Some(known) if is_later => {
+                freed.push((known.cell.clone(), known.reserved));
+                if let Some(group) = &known.apart {
+                    set.delete_apart(group, &known.cell);
+                    set.put_apart(group, cell);
+                }
+                home.accounts += 1;
+                (Figures::default(), update_account(set, Account { cell: cell.clone(), ..known }, adopted)?)
+            }
             None if add_account(set, cell, adopted)? => {
                 home.accounts += 1;
                 set.meta.accounts += 1;
@@ -164,8 +182,18 @@ fn adopt_accounts(
         };
         home.reserved = home.reserved.zip(was, u64::saturating_sub).zip(is, u64::saturating_add);
     }
-    if home != known {
-        set.reserve(cell, &home);
+    let mut cells = BTreeMap::from([(cell.clone(), home)]);
+    for (id, room) in freed {
+        if !cells.contains_key(&id) {
+            cells.extend(read::cell(set.view, &id)?.map(|record| (id.clone(), record)));
+        }
+        if let Some(record) = cells.get_mut(&id) {
+            (record.accounts, record.reserved) =
+                (record.accounts.saturating_sub(1), record.reserved.zip(room, u64::saturating_sub));
+        }
+    }
+    for (id, record) in cells.iter().filter(|(id, record)| *id != cell || **record != known) {
+        set.reserve(id, record);
     }
     Ok(Ok(Done::Ok))
 }

@@ -97,9 +97,7 @@ pub enum Refusal {
     // From here on: version 2.
     #[error("cell {cell} has changed to {state} in the meantime")]
     CellMoved { cell: CellId, state: String },
-    #[error(
-        "cell {cell} has {accounts} accounts; only a cell without accounts can be drained: delete them (an account is not moved)"
-    )]
+    #[error("cell {cell} has {accounts} accounts; `bulkhead cell drain {cell}` moves them away")]
     CellHasAccounts { cell: CellId, accounts: u64 },
     #[error("cell {cell} is {state}; it must be {accepted}")]
     CellCannot { cell: CellId, state: String, accepted: String },
@@ -147,4 +145,7 @@ pub enum Refusal {
     CannotReserve { account: AccountId, cell: CellId, why: String },
     #[error("account {account} is {state:?}; only a deleted account can be restored")]
     AccountNotDeleted { account: AccountId, state: AccountState },
+    // From here on: version 9.
+    #[error("account {account} cannot move: {why}")]
+    CannotMove { account: AccountId, why: String },
 }

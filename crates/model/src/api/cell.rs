@@ -8,6 +8,7 @@
 //! | `GET /admin/v1/holdings` | – | [`HoldingsSum`](crate::holdings::HoldingsSum) |
 //! | `GET /admin/v1/holdings/accounts?after=ACCOUNT` | – | `[`[`HeldAccount`]`]`, up to [`HELD_ACCOUNTS_PER_ANSWER`] |
 //! | `GET /admin/v1/holdings/buckets?after=NAME` | – | `[`[`HeldBucket`]`]`, up to [`HELD_BUCKETS_PER_ANSWER`] |
+//! | `GET /admin/v1/holdings/largest` | – | `[`[`LargeAccount`]`]`: a few |
 //! | `GET /admin/v1/storage` | – | [`NodeStorage`] |
 //! | `GET /admin/v1/load` | – | [`NodeLoad`] |
 //! | `GET /admin/v1/jobs` | – | [`NodeJobs`] |
@@ -23,6 +24,7 @@
 //! | `POST /admin/v1/accounts/{account}/purge` | – | [`AccountPurge`]; repeat it until nothing is left |
 //! | `POST /admin/v1/accounts/{account}/locks` | [`FindLocks`] | [`AccountLocks`]; changes nothing |
 //! | `POST /admin/v1/accounts/{account}/access` | [`ExplainAccess`] | [`AccessExplained`]; changes nothing |
+//! | `POST /admin/v1/accounts/{account}/move` | a call of a mover | its answer; both are postcard, and defined in `crates/moves` |
 //! | `GET /admin/v1/accounts/{account}/users` | – | `[`[`User`]`]` |
 //! | `POST /admin/v1/accounts/{account}/users` | [`ChangeUsers`] | [`UsersChanged`]; idempotent by the request's id |
 //! | `PUT /admin/v1/accounts/{account}/keys/{key}` | [`PutKey`] | `204`; idempotent |
@@ -51,7 +53,7 @@ pub use access::{
     AccessBlock, AccessExplained, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
 };
 pub use document::{AccountDocument, AccountVersion, NewKey};
-pub use holdings::{HeldAccount, HeldBucket, JoinFleet};
+pub use holdings::{HeldAccount, HeldBucket, JoinFleet, LargeAccount};
 pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs};
 pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_ANSWER, RuleOutcome};
 pub use locks::{AccountLocks, FindLocks};

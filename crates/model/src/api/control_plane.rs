@@ -8,6 +8,7 @@
 
 mod dns;
 mod fleet;
+mod moves;
 mod operations;
 mod settings;
 mod tls;
@@ -18,6 +19,7 @@ pub use fleet::{
     BlueprintHeadroom, CellCertificate, Considered, Dimension, Explained, Figures, Fleet, FleetCell, FleetDimension,
     Placed, Quota, Reservation,
 };
+pub use moves::{AccountMove, BeginMove, KeptCopy, MoveProgress, MoveState, Moves, ProposedMove};
 pub use operations::{
     AuditEntry, CreateToken, CreatedToken, Operation, OperationKind, OperationState, OperationStep, Recovery, Role,
     Token,

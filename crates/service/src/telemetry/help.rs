@@ -72,6 +72,7 @@ const HELP: &[(&str, &str)] = &[
     ("lifecycle_locked_total", "Versions that object lock kept from lifecycle rules."),
     ("limit_active_accounts", "Accounts whose limits the node tracks."),
     ("limit_refusals_total", "Requests refused because of an account's limits."),
+    ("moves_total", "Moves of accounts that have ended, by result."),
     ("probe_requests_total", "Requests of probes, by cell and outcome: good, slow or failed."),
     ("probe_seconds", "Time of a probe's request through a router."),
     ("quarantine_refusals_total", "Requests refused by quarantine."),

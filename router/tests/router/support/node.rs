@@ -33,6 +33,8 @@ pub enum Act {
     Unsettled,
     /// Says that the account has moved to another cell.
     Moved,
+    /// The same, after it has got a permit.
+    MovedAfter(Arc<Semaphore>),
     /// Closes the connection without an answer, before the body.
     HangUp,
     /// Reads some of the body and closes the connection.
@@ -162,7 +164,10 @@ async fn handle(state: Arc<Mutex<State>>, request: Request<RequestBody>) -> Resu
             response.headers_mut().insert(headers::OUTCOME_UNKNOWN, "1".parse().expect("a value"));
             Ok(response)
         }
-        Act::Moved => {
+        Act::Moved | Act::MovedAfter(_) => {
+            if let Act::MovedAfter(permits) = act {
+                permits.acquire().await.map_err(Error::other)?.forget();
+            }
             let mut response = answer(StatusCode::MISDIRECTED_REQUEST, Bytes::new());
             response.headers_mut().insert(headers::MOVED, "2".parse().expect("a value"));
             Ok(response)

@@ -1,154 +1,31 @@
-//! Copies of accounts and imports: a copy that reads the feed equals the account.
+//! Copies of accounts: a copy that has imported all pages equals the account, whatever happened meanwhile.
 
 use super::{
-    feeds::{digests, follow, read},
+    encryption::{by_key, create, key},
     histories::{Model, Step, step},
+    moves::{Copier, cell_key, proof, target},
     *,
 };
-use crate::encryption::{
-    Secret,
-    blocks::{BlobCipher, ChunkPlace},
-};
-use crate::meta::{
-    access::CorsRule,
-    command::{BucketChange, Import, ObjectChange},
-    copy,
-    encryption::KeyCommand,
-    feed::{self, FeedPage, RowChange},
-    identity::{Identity, IdentityChange, IdentityKind, NamedPolicy, Revision, UserKey},
-    keys::subject::{Subject, subject},
-    record::{Credential, LimitsRecord, Object, Settings},
-    version::{Retention, RetentionMode, Versioning},
-    website::Website,
+use crate::{
+    encryption::{
+        Secret,
+        blocks::{BlobCipher, ChunkPlace},
+    },
+    meta::{
+        access::CorsRule,
+        command::{BucketChange, ObjectChange},
+        encryption::KeyCommand,
+        feed::RowChange,
+        identity::{Identity, IdentityChange, IdentityKind, NamedPolicy, Revision, UserKey},
+        record::{LimitsRecord, Settings},
+        residence::{MoveCommand, Page},
+        version::{Retention, RetentionMode, Versioning},
+        website::Website,
+    },
 };
 use bulkhead_model::AccessKeyId;
+use bulkhead_service::env::Rng;
 use proptest::prelude::*;
-use std::collections::BTreeMap;
-
-/// Everything that an account has.
-fn whole(store: &MemoryStore, account: AccountId) -> Vec<RowChange> {
-    let mut rows = copy::account(store, account).expect("memory");
-    for (name, bucket) in copy::buckets(store, account).expect("memory") {
-        rows.extend(copy::settings(store, bucket.id, &name).expect("memory"));
-        rows.extend(copy::contents(store, bucket.id, None, usize::MAX).expect("memory"));
-    }
-    rows
-}
-
-/// Brings rows of an account from one cell into another, as a mover of accounts does: with the ids of the other cell.
-struct Importer {
-    account: AccountId,
-    step: u64,
-    buckets: BTreeMap<BucketId, BucketId>,
-    blobs: BTreeMap<BlobId, BlobId>,
-}
-
-impl Importer {
-    fn new(n: u64) -> Self {
-        Self { account: account(n), step: 0, buckets: BTreeMap::new(), blobs: BTreeMap::new() }
-    }
-
-    fn take(&mut self, from: &MemoryStore, to: &mut World, rows: Vec<RowChange>) {
-        let is_bucket = |row: &RowChange| row.family == keys::buckets::FAMILY.index && row.key[0] == 1;
-        // The other cell gives a new bucket its id.
-        let (buckets, rest): (Vec<_>, Vec<_>) = rows.into_iter().partition(is_bucket);
-        for row in &buckets {
-            self.run(to, vec![row.clone()], Vec::new());
-            let bucket = row.value.as_ref().map(|value| format::decode::<crate::meta::record::Bucket>(value));
-            if let Some(Ok(theirs)) = bucket {
-                let name = std::str::from_utf8(&row.key[1..]).expect("a name");
-                let ours = to.view().bucket(name).expect("memory").expect("it was brought in");
-                self.buckets.insert(theirs.id, ours.id);
-            }
-        }
-        let mut bodies = Vec::new();
-        let rest: Vec<_> = rest.into_iter().map(|row| self.translate(from, to, row, &mut bodies)).collect();
-        if !rest.is_empty() {
-            self.run(to, rest, bodies);
-        }
-    }
-
-    fn run(&mut self, to: &mut World, rows: Vec<RowChange>, bodies: Vec<(BlobId, Bytes)>) {
-        self.step += 1;
-        let import = Command::Import(Import { account: self.account, step: self.step, rows, bodies });
-        to.must(import.clone());
-        let before = whole(&to.store, self.account);
-        to.must(import);
-        assert_eq!(whole(&to.store, self.account), before, "a repeated step does nothing");
-    }
-
-    fn translate(
-        &mut self,
-        from: &MemoryStore,
-        to: &mut World,
-        row: RowChange,
-        bodies: &mut Vec<(BlobId, Bytes)>,
-    ) -> RowChange {
-        let family = FAMILIES[usize::from(row.family)];
-        let Subject::Bucket(bucket) = subject(family, &row.key).expect("a key of the family") else { return row };
-        let at = usize::from(family == keys::buckets::FAMILY);
-        let mut key = row.key.to_vec();
-        key[at..at + 8].copy_from_slice(&self.buckets[&bucket].0.to_be_bytes());
-        let is_object = |key: &[u8]| {
-            family == keys::objects::FAMILY || family == keys::versions::FAMILY && !keys::versions::is_marker(key)
-        };
-        let value = row.value.map(|value| {
-            if is_object(&key) {
-                let mut object: Object = format::decode(&value).expect("an object");
-                let theirs = object.layout.first_blob();
-                let layout = match object.layout {
-                    Layout::Inline(blob) => {
-                        let (ours, is_new) = self.blob(to, blob);
-                        let body = from.get(keys::inline::FAMILY, &keys::inline::key(blob)).expect("memory");
-                        // A body that is gone belongs to an object that a later entry deletes.
-                        let body = body.map(|body| format::decode_body(&body).expect("a body")).unwrap_or_default();
-                        bodies.extend(is_new.then_some((ours, body)));
-                        Layout::Inline(ours)
-                    }
-                    Layout::Segments(segments) => Layout::Segments(self.segments(to, segments)),
-                };
-                if let (Some(encryption), Some(theirs), Some(ours)) =
-                    (&mut object.encryption, theirs, layout.first_blob())
-                {
-                    encryption.origins = [(ours, encryption.origin(theirs))].into();
-                }
-                return format::encode(&Object { layout, ..object }).into();
-            }
-            if family == keys::parts::FAMILY {
-                let part: Part = format::decode(&value).expect("a part");
-                let segments = self.segments(to, part.segments);
-                return format::encode(&Part { segments, ..part }).into();
-            }
-            value
-        });
-        RowChange { family: row.family, key: key.into(), value }
-    }
-
-    fn segments(&mut self, to: &mut World, segments: Vec<Segment>) -> Vec<Segment> {
-        segments.into_iter().map(|segment| Segment { blob: self.blob(to, segment.blob).0, ..segment }).collect()
-    }
-
-    /// This cell's id of a blob, and whether its bytes are to be brought.
-    fn blob(&mut self, to: &mut World, theirs: BlobId) -> (BlobId, bool) {
-        let is_new = !self.blobs.contains_key(&theirs);
-        (*self.blobs.entry(theirs).or_insert_with(|| to.blob()), is_new)
-    }
-}
-
-/// Copies everything that an account has now, `max` rows at a time.
-fn copy_all(importer: &mut Importer, from: &MemoryStore, to: &mut World, max: usize) {
-    importer.take(from, to, copy::account(from, importer.account).expect("memory"));
-    for (name, bucket) in copy::buckets(from, importer.account).expect("memory") {
-        importer.take(from, to, copy::settings(from, bucket.id, &name).expect("memory"));
-        let mut last: Option<RowChange> = None;
-        loop {
-            let rows = copy::contents(from, bucket.id, last.as_ref(), max).expect("memory");
-            let Some(row) = rows.last().cloned() else { break };
-            last = Some(row);
-            importer.take(from, to, rows);
-        }
-    }
-}
 
 /// A step of a history, and a change of the bucket or of an object's tags that comes after it.
 fn changes() -> impl Strategy<Value = (Step, Option<(usize, usize, u8)>)> {
@@ -182,57 +59,54 @@ proptest! {
     #[test]
     fn a_copy_that_reads_the_feed_equals_the_account(
         before in prop::collection::vec(changes(), 0..30),
-        after in prop::collection::vec(changes(), 1..60),
+        after in prop::collection::vec((changes(), prop::bool::weighted(0.2)), 1..60),
     ) {
-        let (mut world, mut model) = (World::new(), Model::default());
-        let mut play = |world: &mut World, steps: &[(Step, _)]| {
-            for (step, then) in steps {
-                let (command, _) = model.take(world, step);
-                let outcome = world.run(command);
-                model.learn(world, step, &outcome);
-                if let Some(then) = then {
-                    change_something(world, *then);
-                }
+        let (mut world, mut model, mut other) = (World::new(), Model::default(), target());
+        world.must(create(1, key(1, "root")));
+        let mut play = |world: &mut World, (step, then): &(Step, Option<_>)| {
+            let (mut command, _) = model.take(world, step);
+            // Only encrypted blobs pass from one row of a copy to another.
+            match &mut command {
+                Command::PutObject(put) if put.len % 2 == 0 => put.encryption = Some(by_key(1)),
+                Command::CreateUpload { encryption, key, .. } if key.len() > 1 => *encryption = Some(by_key(1)),
+                _ => {}
             }
+            let outcome = world.run(command);
+            model.learn(world, step, &outcome);
+            then.iter().for_each(|then| change_something(world, *then));
         };
-        play(&mut world, &before);
-        follow(&mut world, 1, "copy");
-        let half = after.len() / 2;
-        play(&mut world, &after[..half]);
-        let _ = digests(&mut world, 1);
-        let (mut other, mut importer) = (World::new(), Importer::new(1));
-        let next = feed::next(&world.store, account(1)).expect("memory").expect("it is followed");
-        copy_all(&mut importer, &world.store, &mut other, 7);
-        play(&mut world, &after[half..]);
-
-        let FeedPage::Entries(entries) = read(&world, 1, next) else { panic!("nothing of the feed was deleted") };
-        let numbers: Vec<_> = entries.iter().map(|(number, _)| *number).collect();
-        prop_assert_eq!(&numbers, &(next..next + entries.len() as u64).collect::<Vec<_>>());
-        for (_, entry) in entries {
-            importer.take(&world.store, &mut other, entry.rows);
+        before.iter().for_each(|step| play(&mut world, step));
+        let mut copier = Copier::begin(&mut world, &mut other, 1, None);
+        for (step, is_copied) in &after {
+            play(&mut world, step);
+            if *is_copied {
+                copier.page(&world, &mut other);
+            }
         }
+        copier.catch_up(&world, &mut other);
+        // Each command deletes some rows of deleted buckets.
+        (0..10).for_each(|_| drop(other.must(Command::Move(MoveCommand::Sweep))));
         audit::audit(&other.store);
-        follow(&mut other, 1, "check");
-        let (kept, counted) = (digests(&mut world, 1), digests(&mut other, 1));
-        prop_assert_eq!(kept, counted);
-        let rows = |world: &World| copy::account(&world.store, account(1)).expect("memory");
-        prop_assert_eq!(rows(&world), rows(&other));
+        prop_assert_eq!(proof(&mut world).difference(&proof(&mut other)), None);
     }
 }
 
 #[test]
 fn an_import_takes_no_rows_of_others_and_leaves_out_no_step() {
-    let mut world = World::new();
-    let theirs = world.bucket("theirs", 2);
-    let import = |step, row: RowChange| {
-        Command::Import(Import { account: account(1), step, rows: vec![row], bodies: Vec::new() })
+    let (mut world, mut other) = (World::new(), target());
+    Copier::begin(&mut world, &mut other, 1, None);
+    let import = |step, family: Family, key: Vec<u8>| {
+        let rows = vec![RowChange { family: family.index, key: key.into(), value: None }];
+        let page = Box::new(Page { rows, ..Page::default() });
+        Command::Move(MoveCommand::Import { account: account(1), began: Epoch(1), step, page })
     };
-    let change = |family: Family, key: Vec<u8>| RowChange { family: family.index, key: key.into(), value: None };
-    let tags = change(keys::buckets::FAMILY, keys::buckets::tags(theirs).key);
-    assert_eq!(world.refused(import(1, tags.clone())), Refusal::NotImported);
-    let counters = change(keys::meta::FAMILY, keys::meta::cell().key);
-    assert_eq!(world.refused(import(1, counters)), Refusal::NotImported);
-    assert_eq!(world.refused(import(2, tags)), Refusal::ImportSkips { next: 1 });
+    let theirs = other.bucket("theirs", 2);
+    let tags = || keys::buckets::tags(theirs).key;
+    assert_eq!(other.refused(import(1, keys::buckets::FAMILY, tags())), Refusal::NotImported);
+    assert_eq!(other.refused(import(1, keys::meta::FAMILY, keys::meta::cell().key)), Refusal::NotImported);
+    let record = keys::accounts::record(account(2)).key;
+    assert_eq!(other.refused(import(1, keys::accounts::FAMILY, record)), Refusal::NotImported);
+    assert_eq!(other.refused(import(2, keys::buckets::FAMILY, tags())), Refusal::ImportSkips { next: 1 });
 }
 
 /// Objects in each of the two buckets of [`furnish`]. In the second each has an older version, and some have a delete marker too.
@@ -242,7 +116,7 @@ const EACH: u64 = 3_500;
 fn furnish(world: &mut World) {
     let key: AccessKeyId = "AKIAIOSFODNN7EXAMPLE".parse().expect("twenty characters");
     let users = AccessKeyId::of_user(account(1), 7);
-    let credential = || Credential { account: account(1), sealed_secret: vec![7; 40] };
+    let credential = |key: &AccessKeyId| cell_key().seal(&Rng::from_seed(1), account(1), key, "a secret");
     let user = Identity {
         name: "ada".into(),
         id: "AIDA".into(),
@@ -257,9 +131,9 @@ fn furnish(world: &mut World) {
     let of_user = UserKey { user: "ada".into(), created: START, is_active: true, expires: None };
     let changes = vec![
         IdentityChange::Identity { kind: IdentityKind::User, name: "ada".into(), identity: Some(user) },
-        IdentityChange::Key { key: users, value: Some((credential(), of_user)) },
+        IdentityChange::Key { value: Some((credential(&users), of_user)), key: users },
     ];
-    world.must(Command::PutCredential { key, credential: credential() });
+    world.must(Command::PutCredential { credential: credential(&key), key });
     world.must(Command::ChangeIdentities { account: account(1), revision: Revision(0), changes });
     let limits = LimitsRecord { version: 3, ..LimitsRecord::default() };
     world.must(Command::PutLimits { account: account(1), limits });
@@ -310,35 +184,35 @@ fn furnish(world: &mut World) {
 
 #[test]
 fn a_whole_account_is_brought_into_another_cell_and_the_digests_agree() {
-    let (mut world, mut other) = (World::new(), World::new());
-    // Ids differ from cell to cell.
-    other.bucket("of another account", 2);
+    let (mut world, mut other) = (World::new(), target());
     furnish(&mut world);
-    copy_all(&mut Importer::new(1), &world.store, &mut other, 500);
+    let mut copier = Copier::begin(&mut world, &mut other, 1, None);
+    let plain = world.view().bucket("plain").expect("memory").expect("furnished").id;
+    // Changes before, at and behind the place that the scan has reached.
+    for n in 0..40 {
+        copier.page(&world, &mut other);
+        world.must(delete(plain, &[&format!("{:x}/{n}", n % 16)]));
+        let put = world.large(plain, &format!("{:x}/new", n * 7 % 16), 1, n);
+        world.must(Command::PutObject(put));
+    }
+    copier.catch_up(&world, &mut other);
     audit::audit(&other.store);
-    follow(&mut world, 1, "check");
-    follow(&mut other, 1, "check");
-    let (theirs, ours) = (digests(&mut world, 1), digests(&mut other, 1));
-    assert_eq!(theirs, ours);
-    let objects = theirs.values().map(|digest| digest.rows).sum::<u64>();
-    assert!(objects > 10_000, "{objects} rows");
-    let rows = |world: &World| copy::account(&world.store, account(1)).expect("memory");
-    assert_eq!(rows(&world), rows(&other));
+    let own = proof(&mut world);
+    assert_eq!(own.difference(&proof(&mut other)), None);
+    let rows = own.buckets.values().map(|digest| digest.rows).sum::<u64>();
+    assert!(rows > 10_000, "{rows} rows");
     let totals = |world: &World| world.view().account_totals(account(1)).expect("memory");
     assert_eq!(totals(&world), totals(&other));
 
-    let bucket = other.view().bucket("plain").expect("memory").expect("it was brought in").id;
     let change = ObjectChange::Tags(vec![("forgotten".into(), "by the copy".into())]);
-    let key = "0/0".to_owned();
-    other.must(Command::ChangeObject { bucket, key, version: None, change });
-    assert_ne!(digests(&mut other, 1), ours, "one tag is enough");
+    world.must(Command::ChangeObject { bucket: plain, key: "0/160".into(), version: None, change });
+    let difference = proof(&mut world).difference(&proof(&mut other)).expect("one tag is enough");
+    assert!(difference.contains("bucket plain"), "{difference}");
 }
 
 #[test]
 fn an_account_takes_one_wrapped_key_along_and_its_objects_unopened() {
-    use super::encryption::{by_key, create, key};
-    let (mut world, mut other) = (World::new(), World::new());
-    other.reopen();
+    let (mut world, mut other) = (World::new(), target());
     let (bucket, secret) = (world.bucket("one", 1), Secret::new([1; 32]));
     world.must(create(1, key(1, "ours")));
     let put = world.small(bucket, "k", 1, 5);
@@ -348,12 +222,12 @@ fn an_account_takes_one_wrapped_key_along_and_its_objects_unopened() {
 
     // The key must be wrapped by the other cell's root key first.
     other.must(create(2, key(2, "theirs")));
-    let rows = copy::account(&world.store, account(1)).expect("memory");
-    let import = Import { account: account(1), step: 1, rows, bodies: Vec::new() };
-    assert_eq!(other.refused(Command::Import(import)), Refusal::KeysChanged);
+    let mut copier = Copier::begin(&mut world, &mut other, 1, None);
+    let (import, _) = copier.next(&world, &mut other);
+    assert_eq!(other.refused(import), Refusal::KeysChanged);
     world.must(Command::Key(KeyCommand::UseRoot(key(1, "theirs").root)));
     world.must(Command::Key(KeyCommand::Rewrap(vec![(account(1), key(1, "theirs"))])));
-    copy_all(&mut Importer::new(1), &world.store, &mut other, 10);
+    copier.catch_up(&world, &mut other);
 
     let view = other.view();
     assert_eq!(view.account_key(account(1)).expect("memory"), Some(key(1, "theirs")));
@@ -363,7 +237,5 @@ fn an_account_takes_one_wrapped_key_along_and_its_objects_unopened() {
     let origin = object.encryption.expect("encrypted").origin(blob);
     let read = cipher(origin).decrypt(ChunkPlace::only(5), &(0..5), view.inline_body(blob).expect("memory"));
     assert_eq!((read.as_deref(), origin == blob), (Ok(&b"moved"[..]), false));
-    follow(&mut world, 1, "check");
-    follow(&mut other, 1, "check");
-    assert_eq!(digests(&mut world, 1), digests(&mut other, 1));
+    assert_eq!(proof(&mut world).difference(&proof(&mut other)), None);
 }

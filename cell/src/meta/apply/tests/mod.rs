@@ -9,6 +9,7 @@ mod feeds;
 mod histories;
 mod imports;
 mod metering;
+mod moves;
 pub mod named_keys;
 mod objects;
 mod replays;

@@ -6,7 +6,7 @@ use crate::meta::{
     copy,
     encryption::NamedKeyId,
     identity::IdentityChange,
-    keys::named_keys,
+    keys::{named_keys, tags::Belongs},
     named_key::{Alias, KeyState, NamedKey},
 };
 use bulkhead_model::Timestamp;
@@ -43,7 +43,8 @@ fn keys_and_aliases_are_copied_and_deleted_with_their_account() {
     for (owner, n) in [(1, 1), (1, 2), (2, 3)] {
         world.named_key(owner, key(n));
     }
-    let copied = copy::account(&world.store, account(1)).expect("memory does not fail");
+    let copied =
+        copy::account(&world.store, account(1), &[Belongs::ToTenant], &[], usize::MAX).expect("memory does not fail");
     let has = |row: Vec<u8>| copied.iter().any(|change| change.key == row);
     assert!(has(named_keys::key(account(1), key(2).id).key));
     assert!(has(named_keys::alias(account(1), &format!("alias/{}", key(2).id)).key));

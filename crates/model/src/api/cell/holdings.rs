@@ -41,3 +41,11 @@ pub struct HeldBucket {
     pub account: AccountId,
     pub claim: ClaimId,
 }
+
+/// One of the accounts that hold the most in a cell.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LargeAccount {
+    pub account: AccountId,
+    pub bytes: u64,
+    pub objects: u64,
+}

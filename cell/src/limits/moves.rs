@@ -1,0 +1,39 @@
+//! Bounds of the cell's part in moving an account.
+
+use super::{CHUNK_BYTES_MAX, RAFT_ENTRY_BYTES_MAX};
+use std::time::Duration;
+
+/// Rows of one page. Applying them delays the writes of other accounts.
+pub const PAGE_ROWS_MAX: usize = 512;
+/// Size of a page's rows and inline bodies, unless it has only one row. The target adds the origins of blobs.
+pub const PAGE_BYTES_MAX: usize = 256 << 10;
+const _: () = assert!(PAGE_BYTES_MAX * 3 <= RAFT_ENTRY_BYTES_MAX);
+/// A page takes no further objects or entries of the feed once its blobs have this size.
+pub const PAGE_BLOB_BYTES: u64 = 32 << 20;
+/// Bytes of the feed that one page covers.
+pub const PAGE_FEED_BYTES: usize = 2 << 20;
+/// A follower's position is written down when it has read so many entries, or after so long.
+pub const READ_NOTED_ENTRIES: u64 = 128;
+pub const READ_NOTED_EVERY: Duration = Duration::from_secs(60 * 60);
+/// How long a node keeps a page for whose chunks it waits, after the last one came.
+pub const ARRIVAL_KEPT: Duration = Duration::from_secs(60);
+/// Pages for whose chunks a node waits at once.
+pub const ARRIVALS_MAX: usize = 64;
+/// How long the target waits for its clock to reach the source's. Versions are ordered by their times.
+pub const CLOCK_AWAITED: Duration = Duration::from_secs(1);
+/// Commands that one call spends on digests.
+pub const SUMS_PER_CALL: usize = 8;
+/// Rows and chunk bytes that one call of an inspection reads.
+pub const INSPECTED_ROWS: usize = 256;
+pub const INSPECTED_BYTES: u64 = 16 << 20;
+/// A node is busy when tenants use more of its concurrency limit.
+pub const BUSY_PERCENT: u64 = 50;
+/// Interval between checks whether the uploads that a fence waits for have ended.
+pub const UPLOADS_LOOK: Duration = Duration::from_millis(2);
+/// Interval between checks for rows of discarded copies, and the pause between two commands that delete some.
+pub const SWEEP_LOOK: Duration = Duration::from_secs(2);
+pub const SWEEP_PAUSE: Duration = Duration::from_millis(5);
+/// Accounts that a cell names as its largest.
+pub const LARGEST_MAX: usize = 8;
+
+const _: () = assert!(CHUNK_BYTES_MAX as usize + (1 << 20) <= bulkhead_moves::limits::MESSAGE_BYTES_MAX);

@@ -1,0 +1,136 @@
+//! Carries out the orders of a move, and refuses every other change of an account that the cell does not serve.
+//!
+//! Which order may follow which is decided by [`Standing::after`]. This file has what each means for the rows.
+
+use super::{Decision, accounts, buckets, draft::Draft, feeds, import};
+use crate::meta::{
+    command::{Done, Refusal},
+    keys::{self, within},
+    record::Account,
+    residence::{MoveCommand, NOT_SERVED, Position, Residence, Scan},
+};
+use bulkhead_model::{AccountId, Epoch};
+use bulkhead_moves::{Order, Standing, call::Terms};
+use bulkhead_replica::StoreError;
+
+pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
+    match command {
+        MoveCommand::Order { account, order, terms } => carry_out(draft, account, order, terms)?,
+        MoveCommand::Follow { account, follower } => feeds::keep_following(draft, account, follower)?,
+        MoveCommand::Import { account, began, step, page } => import::run(draft, account, (began, step), *page)?,
+        MoveCommand::Sweep => feeds::expire(draft)?,
+    }
+    Ok(Done::Ok)
+}
+
+pub(super) fn residence(draft: &Draft<'_>, account: AccountId) -> Result<Residence, StoreError> {
+    let epoch = draft.get(&keys::accounts::record(account))?.map(|record| record.epoch);
+    Ok(Residence::of(draft.get(&keys::meta::residence(account))?, epoch))
+}
+
+/// Whether the cell has rows of the account that it must not change. Costs nothing in a cell without any.
+pub(super) fn is_withheld(draft: &Draft<'_>, account: AccountId) -> Result<bool, StoreError> {
+    if draft.cell.withheld == 0 {
+        return Ok(false);
+    }
+    Ok(draft.get(&keys::meta::residence(account))?.is_some_and(|residence| residence.standing.is_withheld()))
+}
+
+/// Refuses a command that has changed an account which is fenced or a copy, whoever has proposed it: a request, a job or the control plane.
+pub(super) fn check_writes(draft: &Draft<'_>) -> Decision<()> {
+    if draft.cell.withheld == 0 {
+        return Ok(());
+    }
+    let mut served = None;
+    for ((family, key), value) in draft.writes() {
+        let Some((account, bucket)) = feeds::owner(draft, *family, key, value.as_deref())? else { continue };
+        if served == Some(account) {
+            continue;
+        }
+        if !is_withheld(draft, account)? {
+            served = Some(account);
+            continue;
+        }
+        // A copy's bucket makes way for a new one of its name.
+        let is_evicted = match bucket.filter(|_| *family != keys::buckets::FAMILY || !keys::buckets::is_by_name(key)) {
+            Some(bucket) => draft.get(&keys::buckets::state(bucket))?.is_none(),
+            None => false,
+        };
+        if !is_evicted {
+            return Err(Refusal::Moved { current: NOT_SERVED }.into());
+        }
+    }
+    Ok(())
+}
+
+/// Remembers up to which epoch the cell has served an account that is deleted.
+pub(super) fn deleted(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
+    if draft.get(&keys::meta::residence(account))?.is_some() {
+        let known = residence(draft, account)?;
+        if let Standing::Serving { epoch } = known.standing {
+            draft.put(
+                keys::meta::residence(account),
+                &Residence { standing: Standing::Absent { after: epoch }, ..known },
+            );
+        }
+    }
+    Ok(())
+}
+
+fn carry_out(draft: &mut Draft<'_>, account: AccountId, order: Order, terms: Terms) -> Decision<()> {
+    let mut residence = residence(draft, account)?;
+    let before = residence.standing;
+    let after = before.after(order).ok_or(Refusal::Standing(before))?;
+    if after == before {
+        return Ok(());
+    }
+    let Terms { follower, claims, served_from } = terms;
+    match order {
+        Order::Prepare { keeps, .. } => {
+            if keeps.map(|began| Standing::Copy { began }) != Some(before) {
+                discard(draft, account)?;
+                residence = Residence::of(None, None);
+                let record = Account { display_name: String::new(), email: String::new(), epoch: NOT_SERVED };
+                accounts::put(draft, account, &record)?;
+            }
+            feeds::keep_following(draft, account, follower)?;
+        }
+        Order::Fence { .. } => set_epoch(draft, account, NOT_SERVED)?,
+        Order::Resume { epoch } => set_epoch(draft, account, epoch)?,
+        Order::Activate { epoch, .. } => {
+            residence.claims = claims;
+            residence.served_from = draft.get(&keys::feeds::feed(account))?.map_or(0, |feed| feed.next);
+            set_epoch(draft, account, epoch)?;
+        }
+        Order::Keep { .. } => {
+            (residence.step, residence.position) = (0, Position { feed: Some((served_from, 0)), scan: Scan::Done });
+            // This cell's feed of the account ends here.
+            feeds::unfollow(draft, account, |_| true)?;
+        }
+        Order::Discard { .. } => discard(draft, account)?,
+    }
+    draft.cell.withheld = draft.cell.withheld + u64::from(after.is_withheld()) - u64::from(before.is_withheld());
+    draft.put(keys::meta::residence(account), &Residence { standing: after, ..residence });
+    Ok(())
+}
+
+fn set_epoch(draft: &mut Draft<'_>, account: AccountId, epoch: Epoch) -> Decision<()> {
+    let record = draft.get(&keys::accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
+    draft.put(keys::accounts::record(account), &Account { epoch, ..record });
+    Ok(())
+}
+
+/// Deletes a copy, locked versions included: the account itself is elsewhere. Its bucket names stay claimed.
+fn discard(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
+    feeds::unfollow(draft, account, |_| true)?;
+    let of_owner = keys::buckets::of_owner(account);
+    let mut cursor = draft.cursor(keys::buckets::FAMILY);
+    cursor.seek(&of_owner)?;
+    while let Some((name, _)) = within(&*cursor, &of_owner) {
+        if let Some(bucket) = draft.get(&keys::buckets::by_name(&keys::buckets::name(name)?))? {
+            buckets::discard(draft, bucket.id)?;
+        }
+        cursor.advance()?;
+    }
+    accounts::delete(draft, account).map(drop)
+}

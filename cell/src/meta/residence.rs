@@ -1,0 +1,170 @@
+//! The index's records of accounts that move between cells: their standing here, and the pages that are imported into a copy.
+//!
+//! The record of an account that the cell does not serve has epoch 0, which no router sends. So the check of the epoch needs no other row.
+
+use super::{
+    feed::RowChange,
+    keys,
+    record::{BlobId, Bucket, BucketId},
+};
+use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp};
+use bulkhead_moves::{Order, Standing, call::Terms};
+use bulkhead_replica::{Reader, StoreError};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The epoch of an account that the cell does not serve.
+pub const NOT_SERVED: Epoch = Epoch(0);
+
+/// An account that has taken part in a move. The row outlives the account, so that late orders are refused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Residence {
+    pub standing: Standing,
+    /// Pages that the copy has imported.
+    pub step: u64,
+    pub position: Position,
+    /// Claims on bucket names up to this one create no buckets: the cell that served the account before may have released them.
+    pub claims: ClaimId,
+    /// The first entry of the account's feed since the cell serves it.
+    pub served_from: u64,
+    /// Since when the account's usage is counted, if that began in another cell.
+    pub metered_since: Option<Timestamp>,
+}
+
+impl Residence {
+    /// The residence of an account as its record implies it, if it has no row of its own. The record's epoch counts while the cell serves it.
+    pub fn of(stored: Option<Self>, epoch: Option<Epoch>) -> Self {
+        let served = epoch.map(|epoch| Standing::Serving { epoch });
+        match stored {
+            Some(stored) if stored.standing.is_withheld() => stored,
+            Some(stored) => Self { standing: served.unwrap_or(stored.standing), ..stored },
+            None => Self {
+                standing: served.unwrap_or(Standing::Absent { after: NOT_SERVED }),
+                step: 0,
+                position: Position::default(),
+                claims: ClaimId(0),
+                served_from: 0,
+                metered_since: None,
+            },
+        }
+    }
+}
+
+/// # Errors
+/// When the store cannot be read. The same holds below.
+pub fn of(view: &dyn Reader, account: AccountId) -> Result<Residence, StoreError> {
+    let epoch = keys::accounts::record(account).get(view)?.map(|record| record.epoch);
+    Ok(Residence::of(keys::meta::residence(account).get(view)?, epoch))
+}
+
+/// Whether the cell has rows of an account that it must neither serve nor change.
+pub fn is_withheld(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
+    Ok(keys::meta::residence(account).get(view)?.is_some_and(|residence| residence.standing.is_withheld()))
+}
+
+/// How far a copy has read the account in its source.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The next entry of the feed, and the next row in it. `None` before the first page.
+    pub feed: Option<(u64, u32)>,
+    pub scan: Scan,
+}
+
+/// The walk through everything that an account has. Each part names the last row that was read.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Scan {
+    #[default]
+    NotBegun,
+    Account {
+        after: Bytes,
+    },
+    AccessKeys {
+        after: Bytes,
+    },
+    /// The bucket of this name, or else the next one. `after` is a family and a key.
+    Bucket {
+        name: String,
+        after: Option<(u8, Bytes)>,
+    },
+    Done,
+}
+
+/// The part of a move that happens in this cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveCommand {
+    Order {
+        account: AccountId,
+        order: Order,
+        terms: Terms,
+    },
+    /// Follows the account from now on, unless this follower does so already.
+    Follow {
+        account: AccountId,
+        follower: String,
+    },
+    /// Does nothing if the copy has this step already.
+    Import {
+        account: AccountId,
+        began: Epoch,
+        step: u64,
+        page: Box<Page>,
+    },
+    /// Does only what every command does: deletes some rows of discarded buckets. Also deletes entries of feeds that nobody needs.
+    Sweep,
+}
+
+/// Rows of an account as they were in one state of the source.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page {
+    /// The position of the copy after this page.
+    pub position: Position,
+    /// The time of the source's index.
+    pub time: Timestamp,
+    pub metered_since: Timestamp,
+    /// The source's last bucket id. The target gives out higher ones, so that ids in the account's usage stay unique.
+    pub last_bucket: u64,
+    /// Rows of the account itself, and of its access keys.
+    pub rows: Vec<RowChange>,
+    pub buckets: Vec<BucketPage>,
+    /// The bodies of the page's inline objects.
+    pub bodies: Vec<(BlobId, Bytes)>,
+}
+
+impl Page {
+    /// The format of each value.
+    pub fn formats(&self) -> impl Iterator<Item = u8> {
+        let rows = self.rows.iter().chain(self.buckets.iter().flat_map(|bucket| &bucket.rows));
+        rows.filter_map(|row| row.value.as_ref()?.first().copied())
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketPage {
+    pub name: String,
+    /// `None` if the account has no bucket of this name.
+    pub head: Option<BucketHead>,
+    /// Settings, objects, versions, uploads and parts, with the source's bucket id in their keys.
+    pub rows: Vec<RowChange>,
+}
+
+/// A bucket, and its counters that do not follow from its rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketHead {
+    pub bucket: Bucket,
+    pub last_version: u64,
+    pub last_lifecycle: u64,
+    /// See [`super::bookkeeping::BucketState::metered_as`].
+    pub metered_as: BucketId,
+    /// The bucket's usage until a time: bytes times milliseconds.
+    pub held: (u128, Timestamp),
+}
+
+/// The secret from which an account's sessions and upload ids are made, sealed with the cell's key. Only an account that came from another cell has this row.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountSecret(pub Vec<u8>);
+
+impl std::fmt::Debug for AccountSecret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("AccountSecret(<redacted>)")
+    }
+}

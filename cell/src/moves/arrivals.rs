@@ -1,0 +1,121 @@
+//! Pages for whose chunks this node waits. In memory only: if they are lost, the mover sends the page again and its chunks are garbage.
+
+use super::error::MoveError;
+use crate::{
+    limits::moves::{ARRIVAL_KEPT, ARRIVALS_MAX},
+    meta::{bytes::chunk_count, epochs::BlobLease, record::BlobId, residence::MoveCommand},
+};
+use bulkhead_model::AccountId;
+use bulkhead_moves::call::Blob;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::Instant;
+
+/// At most one page for each account.
+#[derive(Default)]
+pub struct Arrivals(Mutex<BTreeMap<AccountId, Arrival>>);
+
+pub struct Arrival {
+    pub command: MoveCommand,
+    /// Keep the chunks from being freed until the command has its outcome.
+    pub leases: Vec<BlobLease>,
+    /// Tells it from an earlier page of the account.
+    number: u64,
+    blobs: Vec<Expected>,
+    touched: Instant,
+}
+
+struct Expected {
+    source: Blob,
+    own: BlobId,
+    /// All chunks before this one are stored.
+    stored_to: u32,
+    /// The stored ones behind it. Chunks come almost in order, so these are few.
+    ahead: BTreeSet<u32>,
+}
+
+impl Arrival {
+    pub fn new(
+        number: u64,
+        command: MoveCommand,
+        wanted: &[(Blob, BlobId)],
+        leases: Vec<BlobLease>,
+        now: Instant,
+    ) -> Self {
+        let expected = |&(source, own)| Expected { source, own, stored_to: 0, ahead: BTreeSet::new() };
+        Self { command, leases, number, blobs: wanted.iter().map(expected).collect(), touched: now }
+    }
+}
+
+impl Arrivals {
+    /// # Errors
+    /// When too many pages wait already.
+    pub fn expect(&self, account: AccountId, arrival: Arrival) -> Result<(), MoveError> {
+        let mut all = self.0.lock();
+        all.retain(|of, waiting| *of != account && arrival.touched < waiting.touched + ARRIVAL_KEPT);
+        if all.len() >= ARRIVALS_MAX {
+            return Err(MoveError::Crowded);
+        }
+        all.insert(account, arrival);
+        Ok(())
+    }
+
+    /// The blob that a chunk of `len` bytes belongs to.
+    ///
+    /// # Errors
+    /// When no such chunk is expected. The same holds below.
+    pub fn blob(
+        &self,
+        account: AccountId,
+        number: u64,
+        (blob, index): (u32, u32),
+        len: usize,
+    ) -> Result<BlobId, MoveError> {
+        self.with(account, number, |arrival| {
+            let Expected { source, own, .. } = arrival.blobs.get(blob as usize).ok_or(MoveError::NoArrival)?;
+            let rest = source.len.saturating_sub(u64::from(index) * u64::from(source.chunk_bytes));
+            let fits = len as u64 == rest.min(source.chunk_bytes.into());
+            if fits { Ok(*own) } else { Err(MoveError::BadChunk("a chunk has another length than its blob says")) }
+        })
+    }
+
+    /// Notes that a chunk is durable.
+    pub fn stored(
+        &self,
+        account: AccountId,
+        number: u64,
+        (blob, index): (u32, u32),
+        now: Instant,
+    ) -> Result<(), MoveError> {
+        self.with(account, number, |arrival| {
+            arrival.touched = now;
+            let blob = arrival.blobs.get_mut(blob as usize).ok_or(MoveError::NoArrival)?;
+            blob.ahead.extend(Some(index).filter(|index| *index >= blob.stored_to));
+            while blob.ahead.remove(&blob.stored_to) {
+                blob.stored_to += 1;
+            }
+            Ok(())
+        })
+    }
+
+    /// Takes a page all of whose chunks are durable.
+    pub fn take(&self, account: AccountId, number: u64) -> Result<Arrival, MoveError> {
+        let mut all = self.0.lock();
+        let arrival = all.get(&account).filter(|arrival| arrival.number == number).ok_or(MoveError::NoArrival)?;
+        let is_whole =
+            |blob: &Expected| u64::from(blob.stored_to) == chunk_count(blob.source.len, blob.source.chunk_bytes);
+        if !arrival.blobs.iter().all(is_whole) {
+            return Err(MoveError::BadChunk("chunks of the page are missing"));
+        }
+        all.remove(&account).ok_or(MoveError::NoArrival)
+    }
+
+    fn with<T>(
+        &self,
+        account: AccountId,
+        number: u64,
+        work: impl FnOnce(&mut Arrival) -> Result<T, MoveError>,
+    ) -> Result<T, MoveError> {
+        work(self.0.lock().get_mut(&account).filter(|arrival| arrival.number == number).ok_or(MoveError::NoArrival)?)
+    }
+}

@@ -1,0 +1,209 @@
+//! The cell's part in moving an account: it answers the calls of a mover ([`bulkhead_moves::call`]).
+//!
+//! ```text
+//!  source:  export ─► secrets ─► page ══► secrets ─► translate ─► arrivals ─► Import  :target
+//!                               chunks ═══════════════════════════════┘
+//! ```
+//!
+//! Nothing here decides a move. Every change is a command, which `apply` checks against the account's standing. Must not know other cells.
+
+mod arrivals;
+mod error;
+pub mod export;
+mod inspect;
+pub mod proof;
+mod receive;
+mod secrets;
+pub mod translate;
+
+use crate::{
+    limits::{
+        COMMIT_TIMEOUT,
+        moves::{BUSY_PERCENT, READ_NOTED_ENTRIES, READ_NOTED_EVERY, SUMS_PER_CALL},
+    },
+    meta::{
+        command::{Command, Done, Refusal},
+        feed::FeedCommand,
+        format::FORMAT_OF_MOVES,
+        index::Origin,
+        keys,
+        residence::{self, MoveCommand, Position},
+        view::IndexView,
+    },
+    ops::{NodeContext, range::chunk_id},
+};
+use arrivals::Arrivals;
+use axum::{
+    Router,
+    extract::{DefaultBodyLimit, Path, State},
+    routing::post,
+};
+use bulkhead_model::AccountId;
+use bulkhead_moves::{
+    call::{self, Call, Chunk, Exported, Failure, Status},
+    limits::MESSAGE_BYTES_MAX,
+};
+use bulkhead_service::auth::Token;
+use bytes::Bytes;
+use error::MoveError;
+use secrets::TransferKey;
+use serde::Serialize;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Moves {
+    cell: NodeContext,
+    key: TransferKey,
+    arrivals: Arc<Arrivals>,
+}
+
+impl Moves {
+    /// All cells of a fleet present `fleet_token` to the control plane. The key for secrets on their way is derived from it.
+    pub fn new(cell: NodeContext, fleet_token: &Token) -> Self {
+        Self { cell, key: TransferKey::new(fleet_token), arrivals: Arc::default() }
+    }
+
+    /// The route of the calls. The caller adds the check of the token.
+    pub fn routes<S: Clone + Send + Sync + 'static>(self) -> Router<S> {
+        let serve =
+            async |State(moves): State<Self>, Path(account): Path<AccountId>, body: Bytes| match call::decode(&body) {
+                Ok(call) => Box::pin(moves.answer(account, call)).await,
+                Err(failure) => call::encode(&Err::<(), _>(failure)),
+            };
+        let route = post(serve).layer(DefaultBodyLimit::max(MESSAGE_BYTES_MAX));
+        Router::new().route("/admin/v1/accounts/{account}/move", route).with_state(self)
+    }
+
+    async fn answer(&self, account: AccountId, call: Call) -> Bytes {
+        if self.cell.index.replica().version() < FORMAT_OF_MOVES {
+            return encode::<()>(Err(MoveError::OlderNodes));
+        }
+        let execute = |command| self.execute(command);
+        match call {
+            Call::Status => encode(self.status(account).await),
+            Call::Order(order, terms) => {
+                encode(self.change(account, MoveCommand::Order { account, order, terms }).await)
+            }
+            Call::Follow { follower } => {
+                encode(execute(Command::Move(MoveCommand::Follow { account, follower })).await)
+            }
+            Call::Unfollow { follower } => {
+                encode(execute(Command::Feed(FeedCommand::Unfollow { account, follower })).await)
+            }
+            Call::Sum => encode(self.sum(account).await),
+            Call::Export { follower, position } => encode(self.export(account, follower, &position).await),
+            Call::Import { began, step, page } => encode(self.receive(account, (began, step), &page).await),
+            Call::ReadChunk { blob, index, len } => encode(self.read_chunk(blob, index, len).await),
+            Call::WriteChunk { import, blob, index, chunk } => {
+                encode(self.write_chunk(account, import, (blob, index), chunk).await)
+            }
+            Call::Commit { import } => encode(self.commit(account, import).await),
+            Call::Sample => encode(self.sample(account).await),
+            Call::Try { page } => encode(self.try_sample(account, &page).await),
+            Call::AwaitUploads { epoch } => {
+                self.cell.streamed.hold((account, epoch), &self.cell.env.clock).await;
+                encode(Ok(()))
+            }
+            Call::Prove => {
+                let key = self.cell.cell_key.clone();
+                encode(self.read(move |view| proof::of(view.reader(), account, &key)).await.map(|(proof, _)| proof))
+            }
+            Call::Inspect { from } => encode(self.inspect(account, from).await),
+        }
+    }
+
+    fn deadline(&self) -> Instant {
+        self.cell.env.clock.now() + COMMIT_TIMEOUT
+    }
+
+    async fn run(&self, command: Command) -> Result<Done, MoveError> {
+        Ok(self.cell.index.execute(Origin::default(), command, self.deadline()).await??)
+    }
+
+    async fn execute(&self, command: Command) -> Result<(), MoveError> {
+        self.run(command).await.map(drop)
+    }
+
+    /// Executes a command, and returns the status after it.
+    async fn change(&self, account: AccountId, command: MoveCommand) -> Result<Status, MoveError> {
+        self.execute(Command::Move(command)).await?;
+        self.status(account).await
+    }
+
+    /// Reads a linearizable view, on a thread where that does not delay requests. Also returns the view.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&IndexView) -> Result<T, MoveError> + Send + 'static,
+    ) -> Result<(T, IndexView), MoveError> {
+        let view = self.cell.index.read(self.deadline()).await?;
+        let read = self.cell.env.tasks.blocking(move || Ok((read(&view)?, view))).await;
+        read.map_err(|error| MoveError::Aborted(error.to_string()))?
+    }
+
+    fn is_busy(&self) -> bool {
+        self.cell.admission.utilisation() > BUSY_PERCENT
+    }
+
+    async fn status(&self, account: AccountId) -> Result<Status, MoveError> {
+        let view = self.cell.index.read(self.deadline()).await?;
+        let (residence, usage) = (residence::of(view.reader(), account)?, view.account_totals(account)?.usage);
+        Ok(Status {
+            standing: residence.standing,
+            step: residence.step,
+            position: call::encode(&residence.position),
+            read_to: residence.position.feed.map(|(entry, _)| entry),
+            feed_end: keys::feeds::feed(account).get(view.reader())?.map_or(0, |feed| feed.next),
+            served_from: residence.served_from,
+            objects: usage.objects,
+            bytes: usage.bytes,
+            is_busy: self.is_busy(),
+        })
+    }
+
+    /// Works on the digests of the account's buckets. Returns whether all are complete.
+    async fn sum(&self, account: AccountId) -> Result<bool, MoveError> {
+        let (mut lacking, _) = self.read(move |view| Ok(proof::without_digest(view.reader(), account)?)).await?;
+        for _ in 0..SUMS_PER_CALL {
+            let Some(&bucket) = lacking.last() else { break };
+            match self.run(Command::Feed(FeedCommand::Sum { bucket })).await {
+                Ok(Done::Summed { is_complete: false }) => {}
+                Ok(_) | Err(MoveError::Refused(Refusal::NoSuchBucket)) => drop(lacking.pop()),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(lacking.is_empty())
+    }
+
+    async fn export(&self, account: AccountId, follower: String, position: &[u8]) -> Result<Exported, MoveError> {
+        let (from, name): (Position, _) = (call::decode(position)?, follower.clone());
+        let (next, before) = (from.feed.map(|(entry, _)| entry), from.clone());
+        let (mut found, view) = self.read(move |view| export::page(view.reader(), account, &name, from)).await?;
+        // The copy has imported what is before its position, so the feed may forget that.
+        let is_far = next.filter(|next| *next >= found.follower.next + READ_NOTED_ENTRIES).is_some();
+        if is_far || found.follower.seen.plus(READ_NOTED_EVERY) <= view.time()? {
+            self.execute(Command::Feed(FeedCommand::Read { account, follower, next: next.unwrap_or(0) })).await?;
+        }
+        let (position, is_last) = (call::encode(&found.parcel.page.position), found.is_last);
+        let mut page = None;
+        if found.parcel.page.position != before {
+            self.seal(&view, account, &mut found.parcel.page).await?;
+            page = Some(found.parcel.encode());
+        }
+        Ok(Exported { page, position, is_last, is_busy: self.is_busy() })
+    }
+
+    async fn read_chunk(&self, blob: u128, index: u32, len: u32) -> Result<Chunk, MoveError> {
+        let bytes = self.cell.chunks.get(chunk_id(blob.into(), index), 0..len, self.cell.chunk_deadline()).await?;
+        Ok(Chunk { checksum: checksum(&bytes), bytes })
+    }
+}
+
+fn checksum(bytes: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(bytes)
+}
+
+fn encode<T: Serialize>(answer: Result<T, MoveError>) -> Bytes {
+    call::encode(&answer.map_err(Failure::from))
+}

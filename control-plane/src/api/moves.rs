@@ -1,0 +1,248 @@
+//! `/v1/moves` and `/v1/accounts/{account}/move`: moves are recorded here and carried out by [`crate::reconcile::moves`].
+
+use super::{
+    Api,
+    error::Failure,
+    extract::{self, Body},
+    moving,
+    routes::{Call, Routes},
+};
+use crate::{
+    caller,
+    limits::MOVES_SHOWN,
+    reconcile,
+    store::{
+        command::{Command, Refusal, moves::MoveCommand},
+        read, read_moves,
+        record::moves::{CopyRecord, CopyState, MoveRecord},
+    },
+};
+use axum::{
+    Json,
+    extract::{Path, State},
+};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::control_plane::{AccountMove, BeginMove, KeptCopy, MoveProgress, MoveState, Moves, ProposedMove},
+};
+use bulkhead_moves::{Event, Standing, Step, call::Status};
+use futures::future::{join, join_all};
+
+pub fn routes(routes: Routes) -> Routes {
+    let one = |call: Call| call.answers::<AccountMove>();
+    routes
+        .call(
+            one(Call::post("/v1/accounts/{account}/move", "Move the account to another cell. May be repeated.")
+                .takes::<BeginMove>()),
+            begin,
+        )
+        .call(one(Call::get("/v1/accounts/{account}/move", "The account's latest move.")), show)
+        .call(one(Call::post("/v1/accounts/{account}/move/cancel", "Give up a move that is not decided yet.")), cancel)
+        .call(
+            one(Call::post(
+                "/v1/accounts/{account}/move/undo",
+                "Move the account back to the cell that keeps its copy.",
+            )),
+            undo,
+        )
+        .call(
+            Call::post(
+                "/v1/accounts/{account}/move/release",
+                "Delete the account's kept copies now, without an inspection.",
+            )
+            .admin()
+            .answers::<Vec<KeptCopy>>(),
+            release,
+        )
+        .call(Call::get("/v1/moves", "Moves of accounts, and the copies that they have left.").answers::<Moves>(), list)
+        .call(
+            Call::get("/v1/moves/proposals", "Moves of accounts that take more than their share.")
+                .answers::<Vec<ProposedMove>>(),
+            proposals,
+        )
+}
+
+async fn begin(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(wanted): Body<BeginMove>,
+) -> Result<Json<AccountMove>, Failure> {
+    let id = extract::id(&account)?;
+    if wanted.dry_run {
+        let (plan, now) = (moving::plan(&api, id, wanted.to).await?, api.env.clock.wall());
+        return Ok(Json(AccountMove {
+            account_id: id,
+            progress: Some(progress(&api, &plan.source, &plan.target)),
+            from: plan.from,
+            to: Some(plan.to),
+            state: MoveState::Possible,
+            why: None,
+            began_at: now,
+            since: now,
+            by: caller::name(),
+            expected_pause_ms: None,
+            pause_ms: None,
+        }));
+    }
+    let running = read_moves::running(&api.directory.view().await?, id)?;
+    let is_repeated = running.is_some_and(|running| wanted.to.as_ref().is_none_or(|to| *to == running.state.to));
+    if !is_repeated {
+        moving::begin(&api, id, wanted.to).await?;
+    }
+    show(State(api), Path(account)).await
+}
+
+async fn show(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
+    let id = extract::id(&account)?;
+    let record = latest(&api, id).await?;
+    Ok(Json(shown(&api, id, record).await))
+}
+
+async fn latest(api: &Api, id: AccountId) -> Result<MoveRecord, Failure> {
+    let view = api.directory.view().await?;
+    let found = read_moves::latest(&view, id)?;
+    if found.is_none() {
+        read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
+    }
+    found.ok_or_else(|| {
+        Failure::not_found(format!("account {id} has not moved lately; `bulkhead account move {id}` moves it"))
+    })
+}
+
+async fn cancel(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
+    let id = extract::id(&account)?;
+    let mut record = latest(&api, id).await?;
+    if matches!(record.state.step, Step::Copying | Step::Fencing | Step::Resuming { gives_up: None }) {
+        let event = Event::Retreat { gives_up: Some(format!("{} cancelled it", caller::name())) };
+        record = reconcile::moves::record(&api, id, record.state.epoch, event).await?.unwrap_or(record);
+    }
+    match record.state.step {
+        Step::Resuming { gives_up: Some(_) } | Step::Failed { .. } => Ok(Json(shown(&api, id, record).await)),
+        Step::Switched { .. } | Step::Done { .. } => Err(Failure::conflict(format!(
+            "account {id} is in cell {} already; `bulkhead account moves undo {id}` moves it back",
+            record.state.to
+        ))),
+        Step::Copying | Step::Fencing | Step::Resuming { gives_up: None } => {
+            Err(Failure::conflict("the move has gone on meanwhile: cancel it again"))
+        }
+    }
+}
+
+async fn undo(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
+    let id = extract::id(&account)?;
+    let (record, copies) = (latest(&api, id).await?, read_moves::copies(&api.directory.view().await?, id)?);
+    // The undo itself has taken over the copy.
+    if record.state.keeps.is_some() && !record.state.has_ended() {
+        return Ok(Json(shown(&api, id, record).await));
+    }
+    let Some((cell, _)) = copies.into_iter().find(|(_, copy)| copy.state == CopyState::Following) else {
+        return Err(Failure::conflict(match record.state.step {
+            Step::Done { .. } | Step::Failed { .. } => {
+                format!(
+                    "no cell has a copy that follows account {id}; `bulkhead account move {id} --to CELL` copies it anew"
+                )
+            }
+            _ => crate::domain::moves::is_moving(id, &record.state).replacen("it", &format!("account {id}"), 1),
+        }));
+    };
+    moving::begin(&api, id, Some(cell)).await?;
+    show(State(api), Path(account)).await
+}
+
+async fn release(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Vec<KeptCopy>>, Failure> {
+    let account = extract::id(&account)?;
+    let copies = read_moves::copies(&api.directory.view().await?, account)?;
+    if copies.is_empty() {
+        return Err(Failure::not_found(format!(
+            "no cell keeps a copy of account {account}; `bulkhead account moves` lists all copies"
+        )));
+    }
+    let mut released = Vec::new();
+    for (cell, copy) in copies {
+        let (state, began) = (CopyState::Unwanted, copy.began);
+        api.directory
+            .propose(Command::Move(MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble: None }))
+            .await?;
+        released.push(kept(account, cell, CopyRecord { state, trouble: None, ..copy }));
+    }
+    Ok(Json(released))
+}
+
+async fn list(State(api): State<Api>) -> Result<Json<Moves>, Failure> {
+    let view = api.directory.view().await?;
+    let (running, mut ended, copies) =
+        (read_moves::all_running(&view)?, read_moves::all_ended(&view)?, read_moves::all_copies(&view)?);
+    drop(view);
+    ended.sort_by_key(|(_, record)| std::cmp::Reverse(record.since));
+    let all = running.into_iter().chain(ended.into_iter().take(MOVES_SHOWN));
+    let moves = join_all(all.map(|(account, record)| shown(&api, account, record))).await;
+    Ok(Json(Moves {
+        moves,
+        copies: copies.into_iter().map(|((account, cell), copy)| kept(account, cell, copy)).collect(),
+    }))
+}
+
+async fn proposals(State(api): State<Api>) -> Result<Json<Vec<ProposedMove>>, Failure> {
+    Ok(Json(moving::proposals(&api).await?))
+}
+
+fn kept(account_id: AccountId, cell: CellId, copy: CopyRecord) -> KeptCopy {
+    let until = if copy.state == CopyState::Unwanted { Default::default() } else { copy.until };
+    KeptCopy { account_id, cell, until, follows: copy.state == CopyState::Following, why: copy.trouble }
+}
+
+/// A move as the API shows it. While it copies, both cells are asked how far it is.
+async fn shown(api: &Api, account_id: AccountId, record: MoveRecord) -> AccountMove {
+    let MoveRecord { state, began, since, by, trouble, expected_pause_ms, room: _ } = record;
+    let (mut why, mut pause_ms, mut counted) = (trouble, None, None);
+    let shown = match state.step {
+        Step::Copying => {
+            match join(moving::status(api, &state.from, account_id), moving::status(api, &state.to, account_id)).await {
+                (Ok(source), Ok(target)) => counted = Some(progress(api, &source, &target)),
+                (Err(silent), _) | (_, Err(silent)) => why = why.or(Some(silent)),
+            }
+            MoveState::Copying
+        }
+        Step::Fencing => MoveState::Fencing,
+        Step::Switched { .. } => MoveState::Switched,
+        Step::Resuming { gives_up } => {
+            why = why.or(gives_up);
+            MoveState::Resuming
+        }
+        Step::Done { pause_ms: measured } => {
+            pause_ms = measured;
+            MoveState::Done
+        }
+        Step::Failed { why: cause } => {
+            why = Some(cause);
+            MoveState::Failed
+        }
+    };
+    let to = Some(state.to).filter(|to| *to != state.from);
+    AccountMove {
+        account_id,
+        from: state.from,
+        to,
+        state: shown,
+        why,
+        began_at: began,
+        since,
+        by,
+        progress: counted,
+        expected_pause_ms,
+        pause_ms,
+    }
+}
+
+fn progress(api: &Api, source: &Status, target: &Status) -> MoveProgress {
+    let is_copy = matches!(target.standing, Standing::Copy { .. });
+    let (objects_copied, bytes_copied) = if is_copy { (target.objects, target.bytes) } else { (0, 0) };
+    MoveProgress {
+        objects: source.objects,
+        objects_copied,
+        bytes: source.bytes,
+        bytes_copied,
+        lag: target.read_to.filter(|_| is_copy).map_or(0, |next| source.feed_end.saturating_sub(next)),
+        seconds_left: source.bytes.saturating_sub(bytes_copied).div_ceil(api.moves.bytes_per_second),
+    }
+}

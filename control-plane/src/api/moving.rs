@@ -1,0 +1,177 @@
+//! Chooses the cell that an account moves to, and checks both cells before the directory reserves room.
+
+use super::{Api, cells, error::Failure, placing};
+use crate::{
+    domain::{
+        cell,
+        headroom::{self, Load},
+        moves::{self, Target},
+    },
+    limits::LEFT_OUT_MAX,
+    store::{
+        DirectoryError,
+        command::{Command, Refusal, moves::MoveCommand},
+        read, read_moves,
+        record::{Account, Cell, moves::CopyState},
+    },
+};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::control_plane::{Figures, ProposedMove},
+};
+use bulkhead_moves::call::Status;
+use bulkhead_replica::{Reader, StoreError};
+use futures::future::join_all;
+
+/// A move that can begin.
+pub struct Plan {
+    pub from: CellId,
+    pub to: CellId,
+    /// The account in its cell, and what the target has of it.
+    pub source: Status,
+    pub target: Status,
+    seen: Figures,
+}
+
+/// Begins a move, to the cell with the most room unless `to` names one.
+///
+/// # Errors
+/// Says why the account cannot move, for each cell.
+pub async fn begin(api: &Api, account: AccountId, to: Option<CellId>) -> Result<(), Failure> {
+    let Plan { to, source, seen, .. } = plan(api, account, to).await?;
+    api.directory.propose(Command::Move(MoveCommand::BeginMove { account, to, seen, holds: holds(&source) })).await?;
+    api.wake.notify_waiters();
+    Ok(())
+}
+
+/// # Errors
+/// As [`begin`].
+pub async fn plan(api: &Api, id: AccountId, to: Option<CellId>) -> Result<Plan, Failure> {
+    api.relies_on_directory().await?;
+    let view = api.directory.view().await?;
+    let (account, known) = (read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?, read::cells(&view)?);
+    let refused = |why| Failure::from(Refusal::CannotMove { account: id, why });
+    if let Some(to) = to.as_ref().filter(|to| known.iter().all(|(cell, _)| cell != *to)) {
+        return Err(Refusal::NoSuchCell(to.clone()).into());
+    }
+    let running = read_moves::running(&view, id)?.map(|record| moves::is_moving(id, &record.state));
+    if let Some(why) = running.or_else(|| moves::cannot_move(&account)) {
+        return Err(refused(why));
+    }
+    let source = status(api, &account.cell, id).await.map_err(refused)?;
+    let room = moves::room(&account, holds(&source));
+    let is_asked = |cell: &CellId| to.as_ref().map_or(*cell != account.cell, |to| to == cell);
+    let (mut open, mut left_out) = (Vec::new(), Vec::new());
+    for (cell, record) in
+        known.iter().filter(|(cell, record)| is_asked(cell) && (to.is_some() || cell::is_in_service(&record.state)))
+    {
+        match refuses(api, &view, (id, &account, room), (cell, record))? {
+            Some(why) => left_out.push(format!("cell {cell}: {why}")),
+            None => open.push((cell.clone(), record.load(api.watch.figures(cell, record)))),
+        }
+    }
+    while !open.is_empty() {
+        let loads: Vec<Load> = open.iter().map(|(_, load)| *load).collect();
+        // A cell with a copy may be above its soft limits.
+        let (cell, load) = open.swap_remove(headroom::choose(&loads, room).unwrap_or(0));
+        let has_copy = follows(&view, id, &cell)?;
+        let unfit =
+            if has_copy { None } else { placing::unfit(api, &view, &known, std::slice::from_ref(&cell)).await?.pop() };
+        let target = match unfit {
+            Some((_, why)) => Err(format!("cell {cell}: {why}")),
+            None => status(api, &cell, id).await,
+        };
+        match target {
+            Ok(target) => return Ok(Plan { from: account.cell, to: cell, source, target, seen: load.used }),
+            Err(why) => left_out.push(why),
+        }
+    }
+    left_out.truncate(LEFT_OUT_MAX);
+    if to.is_none() {
+        left_out.push("`bulkhead cell stamp` makes another cell".into());
+    }
+    Err(refused(left_out.join("; ")))
+}
+
+/// Why a cell does not take an account that needs `room`, as far as the directory and the last observation say.
+fn refuses(
+    api: &Api,
+    view: &dyn Reader,
+    (id, account, room): (AccountId, &Account, Figures),
+    (cell, record): (&CellId, &Cell),
+) -> Result<Option<String>, StoreError> {
+    let own = api.provisioner.region();
+    let (region, home) = (record.region(own), read::cell(view, &account.cell)?);
+    let is_allowed = match account.regions.as_slice() {
+        [] => home.is_some_and(|home| home.region(own) == region),
+        regions => regions.iter().any(|allowed| allowed == region),
+    };
+    if !is_allowed {
+        return Ok(Some(format!("it is in {region}, where the account's data may not be")));
+    }
+    let is_apart = account.apart.as_ref().map(|group| read::is_apart(view, group, cell)).transpose()?;
+    let target = Target {
+        id: cell,
+        cell: record,
+        seen: api.watch.figures(cell, record),
+        has_copy: follows(view, id, cell)?,
+        is_apart: is_apart.unwrap_or(false),
+        is_drained: read_moves::drain(view, cell)?.is_some(),
+    };
+    let down = || cells::down(api, cell, record).map(|why| format!("it is down: {why}"));
+    Ok(target.refuses(account, room, api.env.clock.wall()).or_else(down))
+}
+
+fn follows(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool, StoreError> {
+    Ok(read_moves::copy(view, account, cell)?.is_some_and(|copy| copy.state == CopyState::Following))
+}
+
+/// An account in a cell, or why the cell does not say.
+pub(super) async fn status(api: &Api, cell: &CellId, account: AccountId) -> Result<Status, String> {
+    let link = api.cells.link(cell, account).await.map_err(|error| error.to_string())?;
+    link.ok_or_else(|| format!("cell {cell} is out of service"))?.status().await.map_err(|failure| failure.to_string())
+}
+
+fn holds(status: &Status) -> Figures {
+    Figures { bytes: status.bytes, objects: status.objects, ..Figures::default() }
+}
+
+/// For each cell at most one account that takes more than its share and would have more room elsewhere. Cells that do not answer are left out.
+///
+/// # Errors
+/// When the directory cannot be read.
+pub async fn proposals(api: &Api) -> Result<Vec<ProposedMove>, DirectoryError> {
+    let known = read::cells(&api.directory.local_view())?;
+    let load = |(id, cell): &(CellId, Cell)| cell.load(api.watch.figures(id, cell));
+    // Only a cell that holds more than one account's share can have such an account.
+    let is_large = |one: &&(CellId, Cell)| {
+        let load = load(one);
+        cell::is_routed(&one.1.state)
+            && api.watch.outage(&one.0).is_none()
+            && load.exceeds_share(Figures { requests: 0, ..load.used }).is_some()
+    };
+    let asked =
+        join_all(known.iter().filter(is_large).map(|one| async move { (one, api.cells.largest(&one.0).await) })).await;
+    let (view, mut proposed) = (api.directory.local_view(), Vec::new());
+    for (source, largest) in asked {
+        let largest = largest.inspect_err(|error| tracing::info!(%error, "a cell does not name its largest accounts"));
+        'accounts: for large in largest.unwrap_or_default() {
+            let (id, holds) =
+                (large.account, Figures { bytes: large.bytes, objects: large.objects, ..Figures::default() });
+            let Some(account) = read::account(&view, id)?.filter(|account| account.cell == source.0) else { continue };
+            if read_moves::running(&view, id)?.is_some() || moves::cannot_move(&account).is_some() {
+                continue;
+            }
+            for target in &known {
+                if let Some(why) = moves::relieves(holds, &load(source), &load(target))
+                    && refuses(api, &view, (id, &account, moves::room(&account, holds)), (&target.0, &target.1))?
+                        .is_none()
+                {
+                    proposed.push(ProposedMove { account_id: id, from: source.0.clone(), to: target.0.clone(), why });
+                    break 'accounts;
+                }
+            }
+        }
+    }
+    Ok(proposed)
+}

@@ -1,0 +1,30 @@
+//! The calls that concern moves of accounts.
+
+use super::{CellError, Cells};
+use crate::domain::cell;
+use bulkhead_model::{AccountId, CellId, api::cell::LargeAccount};
+use bulkhead_moves::Link;
+use http::Method;
+use std::net::SocketAddr;
+
+impl Cells {
+    /// The admin APIs of a cell's nodes; `None` for a cell that is written off or removed.
+    ///
+    /// # Errors
+    /// When the directory cannot be read, or the cell fails. The same holds for all calls below.
+    pub fn addresses(&self, id: &CellId) -> Result<Option<Vec<SocketAddr>>, CellError> {
+        let record = self.directory.local_cell(id)?.filter(|record| cell::runs(&record.state));
+        Ok(record.map(|record| record.nodes.iter().map(|node| node.admin).collect()))
+    }
+
+    /// A mover's link to an account in a cell; `None` as above.
+    pub async fn link(&self, id: &CellId, account: AccountId) -> Result<Option<Link>, CellError> {
+        let Some(nodes) = self.addresses(id)? else { return Ok(None) };
+        Ok(Some(Link::new(id.clone(), account, self.client(id).await?, &nodes)))
+    }
+
+    /// The accounts that hold the most in a cell. All nodes are asked at once, so that a cell that is down is known soon.
+    pub async fn largest(&self, id: &CellId) -> Result<Vec<LargeAccount>, CellError> {
+        self.on_first_node(id, Method::GET, "/admin/v1/holdings/largest", None::<()>).await
+    }
+}

@@ -1,0 +1,104 @@
+//! Begins moves by itself: those that drain a cell, and those that are proposed if the configuration allows it.
+
+use super::moves::propose;
+use crate::{
+    api::{Api, moving},
+    cells::CellError,
+    domain::moves,
+    limits::{
+        DRAIN_LOOK, DRAIN_RETRY, DRAIN_SCAN, DRAIN_SCAN_PAUSE, MOVES_FORGOTTEN_AT_ONCE, MOVES_REMEMBERED,
+        MOVES_UPKEEP_EVERY,
+    },
+    store::{DirectoryError, command::moves::MoveCommand, read, read_moves},
+};
+use bulkhead_model::{AccountId, CellId};
+use bulkhead_moves::Step;
+
+/// Moves the accounts of a cell away, a few at a time, until the drain has ended. One that cannot move is tried again later, and holds up no other.
+pub(super) async fn drain(api: &Api, cell: &CellId) -> Result<(), CellError> {
+    let mut after = None;
+    loop {
+        let (is_over, batch) = {
+            let view = api.directory.local_view();
+            if read_moves::drain(&view, cell).map_err(DirectoryError::from)?.is_none() {
+                return Ok(());
+            }
+            let record = read::cell(&view, cell).map_err(DirectoryError::from)?;
+            let is_over = record.is_none_or(|record| record.accounts == 0 || !moves::is_drainable(&record.state));
+            (is_over, read::accounts_after(&view, after, DRAIN_SCAN).map_err(DirectoryError::from)?)
+        };
+        if is_over {
+            return Ok(propose(api, MoveCommand::EndDrain { cell: cell.clone() }).await?);
+        }
+        after = batch.last().map(|(account, _)| *account).filter(|_| batch.len() == DRAIN_SCAN);
+        for (account, _) in batch.iter().filter(|(_, record)| record.cell == *cell) {
+            while is_crowded(api, cell)? {
+                tokio::time::sleep(DRAIN_LOOK).await;
+            }
+            if is_due(api, cell, *account)? {
+                begin(api, *account).await?;
+            }
+        }
+        tokio::time::sleep(if after.is_none() { DRAIN_SCAN_PAUSE } else { DRAIN_LOOK }).await;
+    }
+}
+
+/// Whether enough accounts are leaving the cell. Copies that wait for their inspection count too, since the targets keep a feed for each.
+fn is_crowded(api: &Api, cell: &CellId) -> Result<bool, DirectoryError> {
+    let view = api.directory.local_view();
+    let moves = read_moves::all_running(&view)?;
+    let leaving = moves.iter().filter(|(_, record)| record.state.from == *cell && record.trouble.is_none()).count();
+    let copies = read_moves::all_copies(&view)?;
+    let inspected = copies.iter().filter(|((_, of), record)| of == cell && record.trouble.is_none()).count();
+    Ok(leaving >= api.moves.at_once || inspected >= 4 * api.moves.at_once)
+}
+
+fn is_due(api: &Api, cell: &CellId, account: AccountId) -> Result<bool, DirectoryError> {
+    let view = api.directory.local_view();
+    let is_drained = read::cell(&view, cell)?.is_some_and(|record| moves::is_drainable(&record.state));
+    let is_here = read::account(&view, account)?
+        .is_some_and(|record| record.cell == *cell && moves::cannot_move(&record).is_none());
+    let began = read_moves::drain(&view, cell)?.map(|drain| drain.since);
+    let has_waited = read_moves::latest(&view, account)?.is_none_or(|last| match last.state.step {
+        Step::Failed { .. } => Some(last.since) < began || last.since.plus(DRAIN_RETRY) <= api.env.clock.wall(),
+        _ => last.state.has_ended(),
+    });
+    Ok(is_drained && is_here && has_waited)
+}
+
+async fn begin(api: &Api, account: AccountId) -> Result<(), DirectoryError> {
+    match moving::begin(api, account, None).await {
+        Ok(()) => Ok(()),
+        Err(failure) => propose(api, MoveCommand::RefuseMove { account, why: failure.message().to_owned() }).await,
+    }
+}
+
+/// Waits, forgets moves that ended long ago, and begins a proposed one if that is allowed and no other is under way.
+pub(super) async fn upkeep(api: &Api) -> Result<(), CellError> {
+    tokio::time::sleep(MOVES_UPKEEP_EVERY).await;
+    let (ended, running) = {
+        let view = api.directory.local_view();
+        (
+            read_moves::all_ended(&view).map_err(DirectoryError::from)?,
+            read_moves::all_running(&view).map_err(DirectoryError::from)?,
+        )
+    };
+    let oldest = api.env.clock.wall().minus(api.moves.keep().max(MOVES_REMEMBERED));
+    let old = ended.iter().filter(|(_, record)| record.since < oldest).map(|(account, _)| *account);
+    let accounts: Vec<_> = old.take(MOVES_FORGOTTEN_AT_ONCE).collect();
+    if !accounts.is_empty() {
+        propose(api, MoveCommand::ForgetMoves { accounts }).await?;
+    }
+    if !api.moves.automatic || !running.is_empty() {
+        return Ok(());
+    }
+    // An account that has moved lately stays, whether that went well or not.
+    let proposals = moving::proposals(api).await?;
+    if let Some(one) = proposals.into_iter().find(|one| ended.iter().all(|(account, _)| *account != one.account_id)) {
+        tracing::info!(account = %one.account_id, to = %one.to, why = one.why, "a proposed move begins");
+        if let Err(failure) = moving::begin(api, one.account_id, Some(one.to)).await {
+            tracing::warn!(account = %one.account_id, why = failure.message(), "a proposed move cannot begin");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,236 @@
+//! Runs a mover for every move that is under way, and looks after the copies that moves leave. On the leader only.
+//!
+//! Nothing here is needed to go on after a crash: the directory has each move's step, and the cells have the rest.
+
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
+use super::{LeaderSchedule, copies, drains};
+use crate::{
+    api::Api,
+    cells::CellError,
+    limits::{
+        KEEP_DAYS_MAX, MOVE_BYTES_PER_SECOND_MIN, MOVE_CHANGE_LOOK, MOVE_RETRY_PAUSE, MOVES_MAX, RECONCILE_INTERVAL,
+        TROUBLE_AFTER,
+    },
+    store::{
+        DirectoryError,
+        command::{Command, moves::MoveCommand},
+        read_moves,
+        record::moves::MoveRecord,
+    },
+};
+use bulkhead_model::{AccountId, CellId, Epoch};
+use bulkhead_moves::{Event, Move, Mover, Pace, Step, call::Failure};
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use std::{collections::BTreeSet, time::Duration};
+use tokio::sync::Semaphore;
+
+/// How accounts move between cells.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct MovesConfig {
+    /// Days for which a cell keeps its copy of an account that has left it, so that the move can be undone. A cell that is drained keeps none.
+    pub keep_days: u64,
+    /// Accounts that leave a drained cell at the same time.
+    pub at_once: usize,
+    /// The most that one move copies in a second. The bytes pass through the control plane's leader.
+    pub bytes_per_second: u64,
+    /// Begins the moves that `bulkhead fleet` proposes, one at a time.
+    pub automatic: bool,
+}
+
+impl Default for MovesConfig {
+    fn default() -> Self {
+        Self { keep_days: 7, at_once: 4, bytes_per_second: 64 << 20, automatic: false }
+    }
+}
+
+impl MovesConfig {
+    /// # Errors
+    /// Names a key that is out of its range.
+    pub fn validate(&self) -> Result<(), String> {
+        let Self { keep_days, at_once, bytes_per_second, automatic: _ } = *self;
+        if keep_days > KEEP_DAYS_MAX {
+            return Err(format!("moves.keep_days is {keep_days}, but must be at most {KEEP_DAYS_MAX}"));
+        }
+        if !(1..=MOVES_MAX).contains(&at_once) {
+            return Err(format!("moves.at_once is {at_once}, but must be from 1 to {MOVES_MAX}"));
+        }
+        if bytes_per_second < MOVE_BYTES_PER_SECOND_MIN {
+            return Err(format!(
+                "moves.bytes_per_second is {bytes_per_second}, but must be at least {MOVE_BYTES_PER_SECOND_MIN}"
+            ));
+        }
+        Ok(())
+    }
+
+    pub fn keep(&self) -> Duration {
+        Duration::from_secs(self.keep_days * 24 * 60 * 60)
+    }
+}
+
+/// A piece of work, done by a future of its own.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Work {
+    Move(AccountId),
+    Copy(AccountId, CellId),
+    Drain(CellId),
+    /// Forgets old moves, and begins those that are proposed.
+    Upkeep,
+}
+
+/// Works until the process stops.
+pub async fn run(mut schedule: LeaderSchedule, api: Api) {
+    let stopping = api.env.tasks.stopping();
+    while schedule.next().await.is_some() {
+        if let Some(Some(Err(error))) = stopping.run_until_cancelled(schedule.led(work(&api))).await {
+            tracing::warn!(%error, "the moves of accounts could not be read");
+        }
+    }
+}
+
+/// Starts a future for each piece of work that has none, until the directory is in doubt.
+async fn work(api: &Api) -> Result<(), DirectoryError> {
+    let inspections = Semaphore::new(api.moves.at_once);
+    let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+    let mut look = tokio::time::interval(RECONCILE_INTERVAL);
+    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    while api.standing.doubt(&api.directory)?.is_none() {
+        for work in due(api)?.into_iter().filter(|work| begun.insert(work.clone())) {
+            let inspections = &inspections;
+            running.push(async move {
+                let ended = match &work {
+                    Work::Move(account) => drive(api, *account).boxed().await,
+                    Work::Copy(account, cell) => copies::keep(api, (*account, cell), inspections).boxed().await,
+                    Work::Drain(cell) => drains::drain(api, cell).boxed().await,
+                    Work::Upkeep => drains::upkeep(api).boxed().await,
+                };
+                if let Err(error) = ended {
+                    tracing::warn!(?work, %error, "will be tried again");
+                    tokio::time::sleep(RECONCILE_INTERVAL).await;
+                }
+                work
+            });
+        }
+        tokio::select! {
+            Some(work) = running.next() => drop(begun.remove(&work)),
+            () = api.wake.notified() => {}
+            _ = look.tick() => {}
+        }
+    }
+    Ok(())
+}
+
+fn due(api: &Api) -> Result<Vec<Work>, DirectoryError> {
+    let view = api.directory.local_view();
+    let moves = read_moves::all_running(&view)?.into_iter().map(|(account, _)| Work::Move(account));
+    let copies = read_moves::all_copies(&view)?.into_iter().map(|((account, cell), _)| Work::Copy(account, cell));
+    let drains = read_moves::drains(&view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
+    Ok(moves.chain(copies).chain(drains).chain([Work::Upkeep]).collect())
+}
+
+pub fn pace(api: &Api) -> Pace {
+    Pace { clock: api.env.clock.clone(), bytes_per_second: api.moves.bytes_per_second }
+}
+
+/// Proposes a command of the control plane's own.
+pub(super) async fn propose(api: &Api, command: MoveCommand) -> Result<(), DirectoryError> {
+    api.directory.propose(Command::Move(command)).await.map(drop)
+}
+
+/// Advances a move until it has ended, or one of its cells has other nodes.
+async fn drive(api: &Api, account: AccountId) -> Result<(), CellError> {
+    let stored = || Ok::<_, DirectoryError>(read_moves::running(&api.directory.local_view(), account)?);
+    let Some(MoveRecord { state: Move { from, to, began, .. }, .. }) = stored()? else { return Ok(()) };
+    let addresses = || Ok::<_, CellError>([api.cells.addresses(&from)?, api.cells.addresses(&to)?]);
+    let first = addresses()?;
+    let mut mover = Mover::new(api.cells.link(&from, account).await?, api.cells.link(&to, account).await?, pace(api));
+    let (directory, mut failing) = (MoveDirectory { api, account }, None);
+    while let Some(record) = stored()?.filter(|record| record.state.began == began)
+        && addresses()? == first
+    {
+        // A page may take long, and the move may be cancelled meanwhile.
+        let cancelled = async {
+            while record.state.step != Step::Copying || stored()?.is_some_and(|now| now.state == record.state) {
+                tokio::time::sleep(MOVE_CHANGE_LOOK).await;
+            }
+            Ok::<_, DirectoryError>(())
+        };
+        let advanced = tokio::select! {
+            advanced = mover.advance(&record.state, &directory) => advanced,
+            cancelled = cancelled => cancelled.map(|()| Ok(record.state.clone()))?,
+        };
+        let trouble = match advanced {
+            Ok(state) if state != record.state => {
+                tell(account, &state);
+                continue;
+            }
+            Ok(_) => {
+                failing = None;
+                None
+            }
+            Err(failure) => {
+                let since = *failing.get_or_insert(api.env.clock.now());
+                tracing::debug!(%account, %failure, "a step of a move will be tried again");
+                tokio::time::sleep(MOVE_RETRY_PAUSE).await;
+                (api.env.clock.now() >= since + TROUBLE_AFTER).then(|| failure.to_string())
+            }
+        };
+        let expected = mover.expected_pause().map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
+        if trouble.is_some() != record.trouble.is_some() || expected.is_some() && record.expected_pause_ms.is_none() {
+            if let Some(trouble) = &trouble {
+                tracing::warn!(%account, %from, %to, trouble, "a move cannot go on at the moment");
+            }
+            propose(api, MoveCommand::NoteMove { account, trouble, expected_pause_ms: expected }).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Logs and counts the end of a move.
+fn tell(account: AccountId, Move { from, to, step, .. }: &Move) {
+    let result = match step {
+        Step::Done { pause_ms } => {
+            tracing::info!(%account, %from, %to, pause_ms, "an account has moved");
+            "done"
+        }
+        Step::Failed { why } => {
+            tracing::warn!(%account, %from, %to, why, "a move was given up");
+            "failed"
+        }
+        Step::Copying | Step::Fencing | Step::Switched { .. } | Step::Resuming { .. } => return,
+    };
+    metrics::counter!("bulkhead_moves_total", "result" => result).increment(1);
+}
+
+/// Records an event of an account's move, and returns the move as it is then.
+///
+/// # Errors
+/// When the directory does not confirm.
+pub async fn record(
+    api: &Api,
+    account: AccountId,
+    seen: Epoch,
+    event: Event,
+) -> Result<Option<MoveRecord>, DirectoryError> {
+    propose(api, MoveCommand::AdvanceMove { account, seen, event, keep_seconds: api.moves.keep().as_secs() }).await?;
+    Ok(read_moves::latest(&api.directory.view().await?, account)?)
+}
+
+struct MoveDirectory<'a> {
+    api: &'a Api,
+    account: AccountId,
+}
+
+impl bulkhead_moves::Directory for MoveDirectory<'_> {
+    fn record(&self, seen: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>> {
+        let recorded = async move {
+            let now = record(self.api, self.account, seen, event).await;
+            let now = now.map_err(|error| Failure::Transient(error.to_string()))?;
+            now.map(|record| record.state).ok_or_else(|| Failure::Transient("the directory has no such move".into()))
+        };
+        recorded.boxed()
+    }
+}

@@ -1,0 +1,76 @@
+//! Typed reads of moves, kept copies and drains, on any [`Reader`].
+
+use super::{
+    format::{self, Record},
+    keys,
+    read::{get, text_id},
+    record::moves::{CopyRecord, Drain, MoveRecord},
+};
+use bulkhead_model::{AccountId, CellId};
+use bulkhead_replica::{Reader, StoreError};
+
+/// The move of an account that is under way.
+///
+/// # Errors
+/// When the store cannot be read. The same holds for all reads below.
+pub fn running(view: &dyn Reader, account: AccountId) -> Result<Option<MoveRecord>, StoreError> {
+    get(view, keys::META, &keys::running_move(account))
+}
+
+/// The move of an account that is under way, or else the last one.
+pub fn latest(view: &dyn Reader, account: AccountId) -> Result<Option<MoveRecord>, StoreError> {
+    running(view, account)?.map_or_else(|| get(view, keys::META, &keys::ended_move(account)), |found| Ok(Some(found)))
+}
+
+pub fn all_running(view: &dyn Reader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
+    within(view, keys::RUNNING_MOVES, |rest| text_id("a move", rest))
+}
+
+pub fn all_ended(view: &dyn Reader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
+    within(view, keys::ENDED_MOVES, |rest| text_id("a move", rest))
+}
+
+pub fn copy(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<Option<CopyRecord>, StoreError> {
+    get(view, keys::META, &keys::copy(account, cell))
+}
+
+/// The copies of one account.
+pub fn copies(view: &dyn Reader, account: AccountId) -> Result<Vec<(CellId, CopyRecord)>, StoreError> {
+    within(view, &format!("{}{account}/", keys::COPIES), |rest| text_id("a copy", rest))
+}
+
+/// An account, and a cell with a copy of it.
+pub type CopyId = (AccountId, CellId);
+
+pub fn all_copies(view: &dyn Reader) -> Result<Vec<(CopyId, CopyRecord)>, StoreError> {
+    within(view, keys::COPIES, |rest| {
+        let mut ids = rest.splitn(2, |byte| *byte == b'/');
+        let (account, cell) = (ids.next().unwrap_or_default(), ids.next().unwrap_or_default());
+        Ok((text_id("a copy", account)?, text_id("a copy", cell)?))
+    })
+}
+
+pub fn drain(view: &dyn Reader, cell: &CellId) -> Result<Option<Drain>, StoreError> {
+    get(view, keys::META, &keys::drain(cell))
+}
+
+pub fn drains(view: &dyn Reader) -> Result<Vec<(CellId, Drain)>, StoreError> {
+    within(view, keys::DRAINS, |rest| text_id("a drain", rest))
+}
+
+/// All records whose keys begin with `prefix`, each with the id in the rest of its key.
+fn within<K, T: Record>(
+    view: &dyn Reader,
+    prefix: &str,
+    id: impl Fn(&[u8]) -> Result<K, StoreError>,
+) -> Result<Vec<(K, T)>, StoreError> {
+    let (mut cursor, mut found) = (view.cursor(keys::META), Vec::new());
+    cursor.seek(prefix.as_bytes())?;
+    while let Some((key, value)) = cursor.entry()
+        && let Some(rest) = key.strip_prefix(prefix.as_bytes())
+    {
+        found.push((id(rest)?, format::decode(value)?));
+        cursor.advance()?;
+    }
+    Ok(found)
+}

@@ -1,0 +1,47 @@
+//! The copy that a source keeps after a move: it follows the account, so that the move can be undone, and is deleted after an inspection.
+
+use crate::{
+    Link, Order, Pace,
+    call::{Call, Failure, Terms},
+    transfer,
+};
+use bulkhead_model::Epoch;
+use bytes::Bytes;
+
+/// Carries one page from the account's `home` to the copy `began`. Returns whether that has caught up.
+///
+/// # Errors
+/// [`Failure::Permanent`] when the copy cannot follow any more.
+pub async fn follow(home: &Link, copy: &Link, began: Epoch, pace: &Pace) -> Result<bool, Failure> {
+    let since = pace.clock.now();
+    let moved = transfer::page((home, copy), began, copy.status().await?, Some(pace)).await?;
+    if moved.is_busy && !moved.has_caught_up {
+        pace.give_way(pace.clock.now() - since).await;
+    }
+    Ok(moved.has_caught_up)
+}
+
+/// Has the account's `home` read some more of its bytes. Returns where to go on; `None` when it has found everything.
+///
+/// # Errors
+/// When something cannot be read.
+pub async fn inspect(home: &Link, from: Option<Bytes>, pace: &Pace) -> Result<Option<Bytes>, Failure> {
+    let since = pace.clock.now();
+    let (next, bytes): (Option<Bytes>, u64) = home.call(&Call::Inspect { from }).await?;
+    tokio::time::sleep_until(since + pace.of(bytes)).await;
+    Ok(next)
+}
+
+/// Deletes the copy `began`. A cell that is written off is `None`.
+///
+/// # Errors
+/// When a cell does not confirm.
+pub async fn discard(home: Option<&Link>, follower: String, copy: Option<&Link>, began: Epoch) -> Result<(), Failure> {
+    if let Some(home) = home {
+        home.call::<()>(&Call::Unfollow { follower }).await?;
+    }
+    if let Some(copy) = copy {
+        copy.order(Order::Discard { began }, Terms::default()).await?;
+    }
+    Ok(())
+}

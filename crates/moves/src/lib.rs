@@ -1,0 +1,21 @@
+//! The protocol by which an account moves from one cell to another while it works.
+//!
+//! Cells have no connections to each other, so a [`Mover`] carries everything between them. It keeps nothing that matters: the directory has the [`Move`],
+//! each cell has the account's [`Standing`], and the target knows how far its copy is. So a mover may die at any point, and two may run at once.
+//!
+//! Invariants: at most one cell serves an account. No clock takes part in a decision. Must not know what the pages that it carries contain.
+
+pub mod call;
+pub mod kept;
+pub mod limits;
+mod link;
+mod mover;
+mod standing;
+mod state;
+mod transfer;
+
+pub use link::Link;
+pub use mover::{Directory, Mover};
+pub use standing::{Order, Standing};
+pub use state::{Event, Move, Step};
+pub use transfer::Pace;

@@ -1,0 +1,104 @@
+//! Sends calls about one account to the nodes of one cell.
+
+use crate::{
+    Order,
+    call::{self, Call, Failure, Status, Terms},
+    limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, ORDER_TIMEOUT},
+};
+use bulkhead_model::{AccountId, CellId};
+use bulkhead_service::client::{Client, full};
+use futures::future::join_all;
+use http::{Method, StatusCode};
+use serde::de::DeserializeOwned;
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+/// Calls one node for as long as it answers, and then the next. Clones share that choice.
+#[derive(Clone)]
+pub struct Link {
+    pub cell: CellId,
+    pub account: AccountId,
+    client: Client,
+    nodes: Arc<[SocketAddr]>,
+    current: Arc<AtomicUsize>,
+}
+
+impl Link {
+    /// `nodes` are the addresses of the cell's admin APIs, and `client` has their token.
+    pub fn new(cell: CellId, account: AccountId, client: Client, nodes: &[SocketAddr]) -> Self {
+        // Accounts that move at the same time begin with different nodes.
+        let first = usize::try_from(account.value() % 1_000).unwrap_or_default();
+        Self { cell, account, client, nodes: nodes.into(), current: Arc::new(first.into()) }
+    }
+
+    /// The name of this cell's copy as a follower of the account.
+    pub fn follower(&self) -> String {
+        call::follower(&self.cell)
+    }
+
+    /// # Errors
+    /// The failure of the last node. The same holds for all calls below.
+    pub async fn status(&self) -> Result<Status, Failure> {
+        self.on_any_node(&Call::Status, ORDER_TIMEOUT).await
+    }
+
+    pub async fn order(&self, order: Order, terms: Terms) -> Result<Status, Failure> {
+        self.on_any_node(&Call::Order(order, terms), ORDER_TIMEOUT).await
+    }
+
+    /// Calls one node after the other, each at most once, until one answers.
+    pub async fn call<A: DeserializeOwned>(&self, call: &Call) -> Result<A, Failure> {
+        self.on_any_node(call, CALL_TIMEOUT).await
+    }
+
+    /// Calls the node that answered last, and no other.
+    pub async fn call_again<A: DeserializeOwned>(&self, call: &Call) -> Result<A, Failure> {
+        self.send(self.current.load(Ordering::Relaxed), call, CALL_TIMEOUT).await
+    }
+
+    /// Calls all nodes at once.
+    pub async fn call_all(&self, call: &Call, patience: Duration) -> Vec<Result<(), Failure>> {
+        join_all((0..self.nodes.len()).map(|node| self.send(node, call, patience))).await
+    }
+
+    async fn on_any_node<A: DeserializeOwned>(&self, call: &Call, patience: Duration) -> Result<A, Failure> {
+        let (mut node, mut left) = (self.current.load(Ordering::Relaxed), self.nodes.len());
+        loop {
+            // Set first, so that a node that hangs is passed over even if the caller gives up.
+            self.current.store(node.wrapping_add(1), Ordering::Relaxed);
+            match self.send(node, call, patience).await {
+                Err(Failure::Transient(_)) if left > 1 => (node, left) = (node.wrapping_add(1), left - 1),
+                answer => {
+                    self.current.store(node, Ordering::Relaxed);
+                    return answer;
+                }
+            }
+        }
+    }
+
+    async fn send<A: DeserializeOwned>(&self, node: usize, call: &Call, patience: Duration) -> Result<A, Failure> {
+        let sent = async {
+            let address = node.checked_rem(self.nodes.len()).map(|at| self.nodes[at]);
+            let address = address.ok_or_else(|| Failure::Permanent("it has no nodes".into()))?;
+            let request =
+                self.client.request(Method::POST, address, &call::path(self.account), full(call::encode(call)));
+            let request = request.map_err(|error| Failure::Permanent(error.to_string()))?;
+            let answer = self.client.call(request, patience, MESSAGE_BYTES_MAX).await;
+            let answer = answer.map_err(|error| Failure::Transient(error.to_string()))?;
+            match answer.status() {
+                StatusCode::OK => call::decode::<Result<A, Failure>>(answer.body())?,
+                StatusCode::NOT_FOUND => {
+                    Err(Failure::Permanent("its build cannot move accounts: upgrade its nodes".into()))
+                }
+                status => Err(Failure::Transient(format!("{status}: {}", String::from_utf8_lossy(answer.body())))),
+            }
+        };
+        sent.await.map_err(|failure| failure.of(&self.cell))
+    }
+}

@@ -1,0 +1,225 @@
+//! Does what the step of a move asks for, and tells the directory.
+
+use crate::{
+    Event, Link, Move, Order, Pace, Standing, Step,
+    call::{Call, Failure, Proof, Status, Terms},
+    limits::{FENCE_PATIENCE, FENCES_MAX, LAST_ROUND_FIRST, LAST_ROUND_MAX, UPLOADS_AWAITED},
+    transfer,
+};
+use bulkhead_model::{ClaimId, Epoch};
+use bulkhead_service::fail_point::FailPoint;
+use bytes::Bytes;
+use futures::future::{BoxFuture, try_join};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The directory of one account's move.
+pub trait Directory: Send + Sync {
+    /// Records an event if [`Move::after`] allows it, and returns the move as it is then. The account's cell and epoch follow [`Move::published`] in the same
+    /// step, and routers are told.
+    fn record(&self, seen: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>>;
+}
+
+/// Works on one move.
+pub struct Mover {
+    /// `None` for a cell that is written off.
+    source: Option<Link>,
+    target: Option<Link>,
+    pace: Pace,
+    /// The copy as it was last seen. `None` until this mover has prepared both cells, and after a failure.
+    copy: Option<Status>,
+    /// Whether the digests are complete and the way back was tried.
+    is_rehearsed: bool,
+    /// The longest round of catching up after which the source is fenced.
+    last_round: Duration,
+    /// When this mover began to hold up the account's requests.
+    held_since: Option<Instant>,
+    /// How long that took, once the target serves.
+    pause: Option<Duration>,
+    /// How long the last round of catching up took.
+    round: Option<Duration>,
+}
+
+impl Mover {
+    pub fn new(source: Option<Link>, target: Option<Link>, pace: Pace) -> Self {
+        let last_round = LAST_ROUND_FIRST;
+        Self {
+            source,
+            target,
+            pace,
+            copy: None,
+            is_rehearsed: false,
+            last_round,
+            held_since: None,
+            pause: None,
+            round: None,
+        }
+    }
+
+    /// How long the account would wait if it were fenced now; `None` until the copy has caught up once.
+    pub fn expected_pause(&self) -> Option<Duration> {
+        // One more round, and about as much again for the fence, the decision and the activation.
+        self.round.map(|round| round * 2)
+    }
+
+    /// Does the next piece of work, and returns the move as it is then. Called until the move has ended.
+    ///
+    /// # Errors
+    /// When the work is to be tried again. A move that cannot go on is given up in the directory, which is no error.
+    pub async fn advance(&mut self, now: &Move, directory: &dyn Directory) -> Result<Move, Failure> {
+        let retreat = |gives_up| directory.record(now.epoch, Event::Retreat { gives_up });
+        let next = match &now.step {
+            Step::Copying => match self.copy(now).await {
+                Ok(false) => return Ok(now.clone()),
+                Ok(true) => directory.record(now.epoch, Event::Fence).await,
+                Err(Failure::Permanent(why)) => retreat(Some(why)).await,
+                Err(transient) => Err(transient),
+            },
+            Step::Fencing => {
+                let slow = || {
+                    Failure::Transient(format!("the copy did not catch up within {} ms", FENCE_PATIENCE.as_millis()))
+                };
+                match tokio::time::timeout(FENCE_PATIENCE, self.fence(now)).await.unwrap_or_else(|_| Err(slow())) {
+                    Ok(()) => directory.record(now.epoch, Event::Switch).await,
+                    Err(Failure::Permanent(why)) => retreat(Some(why)).await,
+                    Err(Failure::Transient(why)) => {
+                        tracing::warn!(from = %now.from, to = %now.to, why, "the source of a move serves again, and is fenced anew later");
+                        let is_last = now.retreats() + 1 >= FENCES_MAX;
+                        retreat(
+                            is_last
+                                .then(|| format!("{FENCES_MAX} tries to switch have failed, the last because {why}")),
+                        )
+                        .await
+                    }
+                }
+            }
+            Step::Switched { claims } => {
+                self.hand_over(now, *claims).await?;
+                let pause_ms = self.pause.map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
+                directory.record(now.epoch, Event::Finish { pause_ms }).await
+            }
+            Step::Resuming { .. } => {
+                self.held_since = None;
+                if let Some(source) = &self.source {
+                    source.order(Order::Resume { epoch: now.epoch }, Terms::default()).await?;
+                }
+                FailPoint::MoveStep.pass();
+                directory.record(now.epoch, Event::Resumed).await
+            }
+            Step::Done { .. } | Step::Failed { .. } => return Ok(now.clone()),
+        }?;
+        FailPoint::MoveStep.pass();
+        Ok(next)
+    }
+
+    fn cells(&self, now: &Move) -> Result<(Link, Link), Failure> {
+        let link = |link: &Option<Link>, cell| {
+            link.clone().ok_or_else(|| Failure::Permanent("it is written off".into()).of(cell))
+        };
+        Ok((link(&self.source, &now.from)?, link(&self.target, &now.to)?))
+    }
+
+    /// Carries one page. Returns whether the source can be fenced.
+    async fn copy(&mut self, now: &Move) -> Result<bool, Failure> {
+        let (source, target) = self.cells(now)?;
+        let status = match self.copy.take() {
+            Some(status) => status,
+            None => prepare(&source, &target, now).await?,
+        };
+        let began = self.pace.clock.now();
+        let moved = transfer::page((&source, &target), now.began, status, Some(&self.pace)).await?;
+        let took = self.pace.clock.now() - began;
+        self.copy = Some(moved.status);
+        if !moved.has_caught_up {
+            // Once it has caught up, a copy that paused would never do so again.
+            if moved.is_busy && self.round.is_none() {
+                self.pace.give_way(took).await;
+            }
+            return Ok(false);
+        }
+        self.round = Some(took);
+        if !self.is_rehearsed {
+            self.is_rehearsed = rehearse(&source, &target).await?;
+            return Ok(false);
+        }
+        let is_near = took <= self.last_round;
+        if !is_near {
+            self.last_round = (self.last_round * 2).min(LAST_ROUND_MAX);
+        }
+        Ok(is_near)
+    }
+
+    /// Fences the source, carries the rest, and proves that the copy equals the account.
+    async fn fence(&mut self, now: &Move) -> Result<(), Failure> {
+        let (source, target) = self.cells(now)?;
+        let mut status = match self.copy.take() {
+            Some(status) => status,
+            None => target.status().await?,
+        };
+        self.held_since = Some(self.pace.clock.now());
+        for failure in source.call_all(&Call::AwaitUploads { epoch: now.epoch }, UPLOADS_AWAITED * 2).await {
+            // The fence ends the uploads on that node, and their clients repeat them.
+            if let Err(error) = failure {
+                tracing::info!(%error, "a node did not wait for its uploads");
+            }
+        }
+        source.order(Order::Fence { epoch: now.epoch }, Terms::default()).await?;
+        FailPoint::MoveStep.pass();
+        loop {
+            let moved = transfer::page((&source, &target), now.began, status, None).await?;
+            status = moved.status;
+            if moved.has_caught_up {
+                break;
+            }
+        }
+        let (own, copy): (Proof, Proof) = try_join(source.call(&Call::Prove), target.call(&Call::Prove)).await?;
+        if (own.standing, copy.standing) != (Standing::Fenced { epoch: now.epoch }, Standing::Copy { began: now.began })
+        {
+            return Err(Failure::Transient(format!(
+                "at the source {}, and at the target {}",
+                own.standing, copy.standing
+            )));
+        }
+        FailPoint::MoveStep.pass();
+        own.difference(&copy).map_or(Ok(()), |difference| Err(Failure::Permanent(difference)))
+    }
+
+    /// Activates the target. Only then the source's account becomes a copy.
+    async fn hand_over(&mut self, now: &Move, claims: ClaimId) -> Result<(), Failure> {
+        let mut served_from = 0;
+        if let Some(target) = &self.target {
+            let activate = Order::Activate { began: now.began, epoch: now.home().1 };
+            served_from = target.order(activate, Terms { claims, ..Terms::default() }).await?.served_from;
+        }
+        self.pause = self.pause.or(self.held_since.map(|since| self.pace.clock.now() - since));
+        FailPoint::MoveStep.pass();
+        if let Some(source) = &self.source {
+            let terms = Terms { served_from, ..Terms::default() };
+            source.order(Order::Keep { epoch: now.epoch }, terms).await?;
+        }
+        FailPoint::MoveStep.pass();
+        Ok(())
+    }
+}
+
+/// Has the target begin its copy, and the source keep its feed before the first page is read.
+async fn prepare(source: &Link, target: &Link, now: &Move) -> Result<Status, Failure> {
+    let order = Order::Prepare { began: now.began, keeps: now.keeps };
+    let status = target.order(order, Terms { follower: source.follower(), ..Terms::default() }).await?;
+    // A copy that has read the feed must not follow anew: if its follower has expired, entries are missing.
+    if status.read_to.is_none() {
+        source.call::<()>(&Call::Follow { follower: target.follower() }).await?;
+    }
+    FailPoint::MoveStep.pass();
+    Ok(status)
+}
+
+/// Works on the digests of both cells. Once they are complete, tries the way back and returns true.
+async fn rehearse(source: &Link, target: &Link) -> Result<bool, Failure> {
+    if try_join(source.call(&Call::Sum), target.call(&Call::Sum)).await? != (true, true) {
+        return Ok(false);
+    }
+    let page: Bytes = target.call(&Call::Sample).await?;
+    source.call::<()>(&Call::Try { page }).await?;
+    Ok(true)
+}
