@@ -20,7 +20,7 @@ LOADTEST := $(BIN)/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test verify terraform fix bench certify compare neighbours overload gray drill runbooks sim crash partition corrupt wipe fill reclaim table index fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test verify terraform fix bench certify compare neighbours overload gray drill runbooks sim crash partition corrupt wipe moves fill reclaim table index fleet mutants fuzz package clean needs build
 
 help: ## list all commands
 	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z]+):.*## /\1\t/' | expand -t 10
@@ -99,6 +99,9 @@ corrupt: build ## flip 1,000 bits in a node's files while another node is down; 
 
 wipe: build ## remove a node's data under load and replace the node; measure duration and latency (SEED=1)
 	@$(LOADTEST) wipe --private-cluster --seed $(SEED)
+
+moves: build ## move an account 50 times under load, then with crashes at each step; undo a move and drain a cell; 20 minutes (SEED=1)
+	@$(LOADTEST) moves --private-cluster --seed $(SEED)
 
 fill: build ## fill a cell to its maximum capacity, and its disks to their reserve; 15 minutes; the disks need root (SEED=1)
 	@$(LOADTEST) fill --private-cluster --seed $(SEED)

@@ -3,7 +3,7 @@
 use crate::{
     certify, compare,
     scenario::{
-        bench, bigobject, certificates, corrupt, crash, drill, fill, graynode, listing, load, neighbours, null,
+        bench, bigobject, certificates, corrupt, crash, drill, fill, graynode, listing, load, moves, neighbours, null,
         overload, partition, powercut, racers, reclaim, refusal, rounds, runbooks, sickcell, slowclients, warp, wipe,
     },
 };
@@ -37,6 +37,8 @@ pub enum Command {
     Corrupt(corrupt::Corrupt),
     /// Remove a node's data under load, replace the node, and measure what clients notice
     Wipe(wipe::Wipe),
+    /// Move an account between cells under load and with crashes, undo a move, drain a cell, and verify every object
+    Moves(moves::Options),
     /// Fill a cell to its declared maxima and its disks to their reserve; refusals must be clear, and the cell must recover by itself
     Fill(fill::Fill),
     /// Delete most objects; the space must be freed and the remaining objects must be intact
@@ -96,6 +98,7 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Powercut(options) => powercut::run(&options).await,
         Command::Corrupt(options) => corrupt::run(&options).await,
         Command::Wipe(options) => wipe::run(&options).await,
+        Command::Moves(options) => moves::run(&options).await,
         Command::Fill(options) => fill::run(&options).await,
         Command::Reclaim(options) => reclaim::run(&options).await,
         Command::Racers(racers) => racers::run(&racers).await,

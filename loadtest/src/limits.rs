@@ -89,6 +89,8 @@ pub const MODEST_P99_MS: u64 = 5_000;
 pub const MODEST_OVERLOAD_PERCENT: (u64, u64) = (110, 50);
 /// Interval between checks of a cell's chunks. Each runs a command that asks every node.
 pub const LOOK: Duration = Duration::from_millis(500);
+/// Time within which an account of a test must have moved.
+pub const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time within which a cell must have all copies again, after a fault that requires a full scrub and repair.
 pub const WHOLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Time within which deleted space must be free: epochs close after 5 to 10 minutes, then compaction runs.

@@ -58,6 +58,16 @@ impl std::fmt::Display for Refusal {
 }
 
 impl<T> Outcome<T> {
+    /// The kind of failure, such as `503 SlowDown`; `None` for a success.
+    pub fn failure(&self) -> Option<String> {
+        match self {
+            Self::Ok(_) => None,
+            Self::Refused(refusal) => Some(format!("{} {}", refusal.status, refusal.code)),
+            Self::Unsent(_) => Some("no connection".to_owned()),
+            Self::Unknown(lost) => Some(lost.to_string()),
+        }
+    }
+
     /// Changes the value of a success.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Outcome<U> {
         match self {

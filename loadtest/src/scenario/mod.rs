@@ -11,6 +11,7 @@ pub mod graynode;
 pub mod listing;
 pub mod load;
 mod meter;
+pub mod moves;
 pub mod neighbours;
 pub mod null;
 mod objects;

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     fmt,
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -113,8 +114,14 @@ impl Pulse {
 
     /// Results of the requests that ended between two moments.
     pub fn between(&self, from: Instant, to: Instant) -> Figures {
+        self.within(std::slice::from_ref(&(from..to)))
+    }
+
+    /// Results of the requests that ended in any of these spans.
+    pub fn within(&self, spans: &[Range<Instant>]) -> Figures {
         let beats = self.shared.beats.lock();
-        let within: Vec<Beat> = beats.iter().filter(|beat| beat.ended >= from && beat.ended < to).cloned().collect();
+        let is_within = |beat: &&Beat| spans.iter().any(|span| span.contains(&beat.ended));
+        let within: Vec<Beat> = beats.iter().filter(is_within).cloned().collect();
         drop(beats);
         Figures::of(&within)
     }
@@ -153,7 +160,7 @@ async fn beat(mut session: Session, bucket: String, number: u64, every: Duration
 async fn put(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
     let content = Content::of(key, 1, OBJECT_BYTES);
     let put = Put { bucket, key, version: 1, content, condition: Condition::Always };
-    error_of(session.put(&put).await)
+    session.put(&put).await.failure()
 }
 
 async fn get(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
@@ -161,16 +168,7 @@ async fn get(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
     let read = session.get(bucket, key).await;
     match read.and_then(async |download| download.verify(expected, 0).await).await {
         Outcome::Ok(Err(mismatch)) => Some(format!("wrong bytes: {mismatch}")),
-        other => error_of(other),
-    }
-}
-
-fn error_of<T>(outcome: Outcome<T>) -> Option<String> {
-    match outcome {
-        Outcome::Ok(_) => None,
-        Outcome::Refused(refusal) => Some(format!("{} {}", refusal.status, refusal.code)),
-        Outcome::Unsent(_) => Some("no connection".to_owned()),
-        Outcome::Unknown(lost) => Some(lost.to_string()),
+        other => other.failure(),
     }
 }
 

@@ -7,6 +7,7 @@ mod clients;
 mod faults;
 mod limits;
 mod monitoring;
+mod moves;
 mod mutual_tls;
 mod recovery;
 mod stored;
@@ -28,6 +29,7 @@ fn main() -> ExitCode {
         Group { name: "faults", cases: faults::CASES, ground: plain, at_once: 1 },
         Group { name: "clients", cases: clients::CASES, ground: plain, at_once: 3 },
         Group { name: "cells", cases: cells::CASES, ground: plain, at_once: 1 },
+        Group { name: "moves", cases: moves::CASES, ground: plain, at_once: 1 },
         Group { name: "certify", cases: certify::CASES, ground: modest, at_once: 1 },
         Group {
             name: "at rest",

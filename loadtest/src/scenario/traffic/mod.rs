@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use pulse::{Kind, Pulse};
 use rand::{Rng as _, RngExt as _, SeedableRng, rngs::StdRng};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -37,8 +37,25 @@ const AFTER_ERROR: Duration = Duration::from_millis(20);
 pub struct Traffic {
     pub acks: Arc<Acks>,
     pub pulse: Arc<Pulse>,
+    pub errors: Errors,
     shared: Arc<Shared>,
     tasks: JoinSet<()>,
+}
+
+/// Counts failed requests by the kind of their failure. Clones share the counts.
+#[derive(Clone, Default)]
+pub struct Errors(Arc<Mutex<BTreeMap<String, u64>>>);
+
+impl Errors {
+    pub fn note<T>(&self, outcome: &Outcome<T>) {
+        if let Some(failure) = outcome.failure().filter(|failure| failure != "404 NoSuchKey") {
+            *self.0.lock().entry(failure).or_default() += 1;
+        }
+    }
+
+    pub fn counts(&self) -> BTreeMap<String, u64> {
+        self.0.lock().clone()
+    }
 }
 
 /// The distribution of object sizes.
@@ -58,6 +75,7 @@ struct Shared {
     ledgers: Vec<Ledger>,
     acks: Arc<Acks>,
     pulse: Arc<Pulse>,
+    errors: Errors,
     violations: Mutex<Vec<String>>,
     /// Held for reading during an operation. Holding it for writing pauses all clients.
     floor: RwLock<()>,
@@ -82,6 +100,7 @@ impl Traffic {
             ledgers: (0..clients).map(|_| Ledger::default()).collect(),
             acks: acks.clone(),
             pulse: pulse.clone(),
+            errors: Errors::default(),
             violations: Mutex::default(),
             floor: RwLock::default(),
             stop: AtomicBool::new(false),
@@ -97,7 +116,7 @@ impl Traffic {
             };
             tasks.spawn(client.run());
         }
-        Self { acks, pulse, shared, tasks }
+        Self { acks, pulse, errors: shared.errors.clone(), shared, tasks }
     }
 
     /// The distribution of its object sizes.
@@ -192,6 +211,15 @@ fn length_of(dice: u64, sizes: Sizes) -> u64 {
 
 /// Reads `key` and reports what it holds. `None` if the read failed; `Err` if a correct store cannot answer so.
 pub async fn look(session: &mut Session, bucket: &str, key: &str, sizes: Sizes) -> Result<Option<(Seen, u64)>, String> {
+    look_counting(session, (bucket, key), sizes, &Errors::default()).await
+}
+
+async fn look_counting(
+    session: &mut Session,
+    (bucket, key): (&str, &str),
+    sizes: Sizes,
+    errors: &Errors,
+) -> Result<Option<(Seen, u64)>, String> {
     let read = session.get(bucket, key).await;
     let checked = read
         .and_then(async |download| match download.version.map(WriteId) {
@@ -202,6 +230,7 @@ pub async fn look(session: &mut Session, bucket: &str, key: &str, sizes: Sizes) 
             }
         })
         .await;
+    errors.note(&checked);
     match checked {
         Outcome::Ok((version, Ok(bytes))) => Ok(Some((Seen::Version(version), bytes))),
         Outcome::Ok((version, Err(mismatch))) => Err(format!("{key} version {}: {mismatch}", version.0)),
@@ -297,6 +326,7 @@ impl Client {
     }
 
     fn fate<T>(&self, outcome: Outcome<T>, key: &str) -> (Fate, Result<bool, String>) {
+        self.shared.errors.note(&outcome);
         match outcome {
             Outcome::Ok(_) => {
                 self.shared.acks.hit(clock::now());
@@ -317,7 +347,9 @@ impl Client {
         let key = format!("{}{:03}", prefix(whose), self.rng.next_u64() % KEYS_PER_CLIENT);
         let reading = self.shared.ledgers[whose].begin_read(&key);
         let begun = clock::now();
-        let Some((seen, bytes)) = look(&mut self.session, &self.bucket, &key, self.shared.sizes).await? else {
+        let Some((seen, bytes)) =
+            look_counting(&mut self.session, (&self.bucket, &key), self.shared.sizes, &self.shared.errors).await?
+        else {
             return Ok(false);
         };
         if let Seen::Version(_) = seen {
@@ -333,7 +365,9 @@ impl Client {
         // One page holds all keys of a client. Pages are separate reads at different moments, so several could not be judged as one.
         let prefix = prefix(whose);
         let query = ListQuery { bucket: &self.bucket, prefix: &prefix, ..Default::default() };
-        match self.session.list_page(&query, None).await {
+        let listed = self.session.list_page(&query, None).await;
+        self.shared.errors.note(&listed);
+        match listed {
             Outcome::Ok(page) => {
                 let keys: BTreeSet<String> = page.objects.into_iter().map(|object| object.key).collect();
                 self.shared.ledgers[whose].end_list(&listing, &keys).map(|()| true)

@@ -1,0 +1,99 @@
+//! Crashes in a move. The control plane, which is directory and mover, aborts after a step, and other processes are killed while it is down.
+
+use super::{BUCKET, Tenant};
+use crate::{
+    client::{Outcome, PayloadHash, Session},
+    clock,
+    faults::{Cluster, Role},
+    limits::{FAIL_POINT_TIMEOUT, MOVE_TIMEOUT, RESTART_TIMEOUT, VERIFY_TIMEOUT},
+};
+use anyhow::{Context as _, ensure};
+use bulkhead_model::CellId;
+
+/// The passings of the fail point `move-step`, those that matter most first. With none the control plane lives, and the others die while it copies.
+const STEPS: [(Option<u64>, &str); 9] = [
+    (Some(3), "after the fence"),
+    (Some(5), "after the decision"),
+    (None, "while it copies"),
+    (Some(6), "after the activation"),
+    (Some(4), "after the proof"),
+    (Some(2), "before the fence"),
+    (Some(7), "after the source has given the account up"),
+    (Some(1), "after the preparation"),
+    (Some(8), "at the end"),
+];
+
+/// The processes that are killed beside the control plane: the source's leader, the target's leader, and the router.
+const VICTIMS: [[bool; 3]; 5] =
+    [[true, true, false], [false, false, true], [true, false, false], [false, true, false], [false, false, false]];
+
+pub async fn round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<()> {
+    let (cluster, (passing, when)) = (&tenant.site.cluster, STEPS[round % STEPS.len()]);
+    let name = async |role| anyhow::Ok(cluster.of(role, None).await?.pop().context("it is not listed")?.name);
+    let mover = name(Role::ControlPlane).await?;
+    let all = [
+        leader(cluster, &tenant.cell).await?,
+        leader(cluster, &tenant.other().parse()?).await?,
+        name(Role::Router).await?,
+    ];
+    let mut names: Vec<&str> =
+        all.iter().zip(VICTIMS[round % VICTIMS.len()]).filter(|(_, dies)| *dies).map(|(name, _)| &**name).collect();
+    if let Some(passing) = passing {
+        cluster.kill(&[&mover]).await?;
+        cluster.start_to_fail(&mover, "move-step", passing).await?;
+        ready(cluster).await?;
+    }
+    let is_dead =
+        async || cluster.of(Role::ControlPlane, None).await.is_ok_and(|rows| rows.iter().all(|row| !row.alive));
+    // A control plane that has just started takes no move before it has heard from the cells. And it may abort before it has answered.
+    let mut begun = Ok(());
+    let has_begun = clock::wait_until(FAIL_POINT_TIMEOUT, async || {
+        begun = tenant.begin().await;
+        begun.is_ok() || is_dead().await
+    });
+    if !has_begun.await {
+        return begun;
+    }
+    if let Some(passing) = passing {
+        ensure!(clock::wait_until(MOVE_TIMEOUT, is_dead).await, "the control plane did not abort {when}");
+        names.push(&mover);
+        // A fence that was too slow has added passings, and was lifted.
+        if passing == 3 {
+            waits(tenant).await?;
+        }
+    }
+    if !names.is_empty() {
+        cluster.kill(&names).await?;
+        cluster.start_all(&names).await?;
+    }
+    ready(cluster).await?;
+    tenant.arrival().await?;
+    tenant.traffic.expect_flow(VERIFY_TIMEOUT).await?;
+    tenant.verify().await?;
+    println!("round {round}: {} died {when}; the account has moved, and every key is right", names.join(", "));
+    Ok(())
+}
+
+/// Inside the fence and without a directory, no cell may answer for the account.
+async fn waits(tenant: &Tenant<'_>) -> anyhow::Result<()> {
+    let mut session = Session::new(tenant.target.clone(), PayloadHash::Signed);
+    let read = session.get(BUCKET, "no-such-key").await.map(drop);
+    ensure!(matches!(&read, Outcome::Refused(refusal) if refusal.is_slow_down()), "a read inside the fence: {read:?}");
+    Ok(())
+}
+
+async fn leader(cluster: &Cluster, cell: &CellId) -> anyhow::Result<String> {
+    let mut found = None;
+    clock::wait_until(RESTART_TIMEOUT, async || {
+        found = cluster.leader(cell).await.ok().flatten();
+        found.is_some()
+    })
+    .await;
+    found.map(|row| row.name).with_context(|| format!("cell {cell} has no leader"))
+}
+
+async fn ready(cluster: &Cluster) -> anyhow::Result<()> {
+    let missing = cluster.missing_after(RESTART_TIMEOUT).await?;
+    ensure!(missing.is_empty(), "not ready again: {}", missing.join(", "));
+    Ok(())
+}

@@ -1,0 +1,31 @@
+//! Accounts that move between cells: under load and with crashes, and everything that a tenant has. The cases with boto3 are functions of `moves.py`.
+
+use crate::{
+    clients::boto3,
+    support::{
+        fleet::Fleet,
+        program::loadtest,
+        suite::{Case, Verdict},
+    },
+};
+use bulkhead_loadtest::faults::binaries;
+use futures::FutureExt;
+
+pub const CASES: &[Case] = &[
+    ("everything_that_a_tenant_has_moves_and_comes_back", |fleet| run(fleet, "everything").boxed_local()),
+    ("a_cancelled_move_leaves_nothing_and_a_drain_passes_an_account_that_cannot_move", |fleet| {
+        run(fleet, "hindrances").boxed_local()
+    }),
+    ("nothing_is_lost_in_moves_under_load_with_crashes_and_in_a_drain", |fleet| under_load(fleet).boxed_local()),
+];
+
+async fn run(fleet: &Fleet, case: &str) -> anyhow::Result<Verdict> {
+    let (binaries, data) = (binaries()?, fleet.cluster().data().to_string_lossy());
+    boto3::run(fleet, &["tests/service/moves.py", &binaries.to_string_lossy(), &data, case]).await
+}
+
+/// The long run, which also judges pauses and latencies, is `make moves`.
+async fn under_load(fleet: &Fleet) -> anyhow::Result<Verdict> {
+    let short = ["--clients=4", "--moves=2", "--faults=2", "--undo-after=1", "--drain=6", "--any-speed"];
+    loadtest(fleet, &[&["moves", "--private-cluster"][..], &short].concat()).await
+}
