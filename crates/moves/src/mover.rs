@@ -164,7 +164,7 @@ impl Mover {
             }
         }
         source.order(Order::Fence { epoch: now.epoch }, Terms::default()).await?;
-        FailPoint::MoveStep.pass();
+        FailPoint::MoveFenced.pass();
         loop {
             let moved = transfer::page((&source, &target), now.began, status, None).await?;
             status = moved.status;

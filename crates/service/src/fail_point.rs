@@ -46,6 +46,8 @@ pub enum FailPoint {
     ProcessStarted,
     /// A cell or the directory has confirmed a step of a move, and the next one was not taken.
     MoveStep,
+    /// The source of a move is fenced, and the directory has not decided.
+    MoveFenced,
 }
 
 /// Why a process does not start.
@@ -66,7 +68,7 @@ struct Armed {
 }
 
 impl FailPoint {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::LogAppended,
         Self::LogSynced,
         Self::LogPurged,
@@ -82,6 +84,7 @@ impl FailPoint {
         Self::CellStepRecorded,
         Self::ProcessStarted,
         Self::MoveStep,
+        Self::MoveFenced,
     ];
 
     /// The name in the variable.
@@ -102,6 +105,7 @@ impl FailPoint {
             Self::CellStepRecorded => "cell-step-recorded",
             Self::ProcessStarted => "process-started",
             Self::MoveStep => "move-step",
+            Self::MoveFenced => "move-fenced",
         }
     }
 

@@ -3,6 +3,7 @@
 import datetime
 import json
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -12,6 +13,7 @@ import boto3
 from clients.sse import CHUNK, CONFIG, INLINE, PART, UNSTATED, Bucket, all_kinds, connect, equal, fetch, policy, refusal
 
 PROGRAMS, DATA, CASE = sys.argv[1:]
+MOVER = "control-plane-1"
 
 
 def command(*words, fails=False, env=None):
@@ -141,24 +143,55 @@ def everything():
     print(command("account", "moves", "undo", tenant.id, fails=True))
 
 
+def move_until(tenant, point):
+    """Begins a move, and returns when the control plane has died at a fail point."""
+    command("node", "kill", MOVER)
+    command("node", "start", MOVER, env=os.environ | {"BULKHEAD_FAIL_POINT": f"{point}:1"})
+
+    def is_dead():
+        # A control plane that has just started may refuse. And it may abort before it has answered.
+        command("account", "move", tenant.id, "--to", tenant.other, "--wait=0", fails=None)
+        return not any(row["alive"] for row in ask("node", "list") if row["name"] == MOVER)
+
+    until("the control plane aborts", is_dead)
+    command("node", "kill", MOVER)
+
+
+def lost_directory():
+    moved, fenced = Tenant(), Tenant()
+    buckets = [Bucket.create(tenant.s3, f"lost-{tenant.id}") for tenant in (moved, fenced)]
+    for bucket in buckets:
+        bucket.put("before", b"body", UNSTATED)
+    older = f"{DATA}/{moved.id}.copy"
+    command("control-plane", "backup", older)
+    command("account", "move", moved.id, "--to", moved.other)
+    buckets[0].put("after", b"body", UNSTATED)
+    move_until(fenced, "move-fenced")
+
+    for source in (older, "--from-cells"):
+        command("node", "kill", MOVER)
+        shutil.rmtree(f"{DATA}/control-plane")
+        restored = ask("control-plane", "restore", source)
+        equal((restored["whole"], restored["conflicts"], moved.cell(), fenced.cell()), (True, [], moved.other, fenced.first), source)
+    until("the fenced account moves", lambda: "has moved" in command("account", "move", fenced.id, "--to", fenced.other, fails=None))
+    # The copy that the directory has forgotten is in nobody's way.
+    command("account", "move", moved.id, "--to", moved.first)
+    for bucket, key in [(buckets[0], "before"), (buckets[0], "after"), (buckets[1], "before")]:
+        until("the router knows the account", lambda: not refusal(bucket.s3.head_object, **bucket.at(key)))
+        bucket.expect(key, b"body", UNSTATED)
+
+
 def hindrances():
     tenant = Tenant()
     bucket = Bucket.create(tenant.s3, f"hindered-{tenant.id}")
     bucket.put("k", b"body", UNSTATED)
     accounts = ask("cell", "show", tenant.other)["accounts"]
 
-    # The control plane dies after the first step, and the target meanwhile. So the move cannot end.
-    nodes, [mover] = [f"{tenant.other}-{node}" for node in (1, 2, 3)], [row["name"] for row in ask("node", "list") if row["role"] == "control-plane"]
-    command("node", "kill", mover)
-    command("node", "start", mover, env=os.environ | {"BULKHEAD_FAIL_POINT": "move-step:1"})
-
-    def has_begun():
-        command("account", "move", tenant.id, "--wait=0", fails=None)
-        return not any(row["alive"] for row in ask("node", "list") if row["name"] == mover)
-
-    until("the control plane aborts", has_begun)
-    command("node", "kill", mover, *nodes)
-    command("node", "start", "--wait=0", mover)
+    # The target dies after the first step, so the move cannot end.
+    nodes = [f"{tenant.other}-{node}" for node in (1, 2, 3)]
+    move_until(tenant, "move-step")
+    command("node", "kill", *nodes)
+    command("node", "start", "--wait=0", MOVER)
     until("the move says what holds it up", lambda: f"cell {tenant.other}: " in command("account", "moves", fails=None))
     bucket.put("meanwhile", b"body", UNSTATED)
     print(command("account", "moves", "cancel", tenant.id))

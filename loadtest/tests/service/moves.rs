@@ -16,6 +16,9 @@ pub const CASES: &[Case] = &[
     ("a_cancelled_move_leaves_nothing_and_a_drain_passes_an_account_that_cannot_move", |fleet| {
         run(fleet, "hindrances").boxed_local()
     }),
+    ("a_restored_directory_finds_accounts_that_have_moved_or_are_fenced", |fleet| {
+        run(fleet, "lost_directory").boxed_local()
+    }),
     ("nothing_is_lost_in_moves_under_load_with_crashes_and_in_a_drain", |fleet| under_load(fleet).boxed_local()),
 ];
 

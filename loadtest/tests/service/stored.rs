@@ -1,5 +1,5 @@
 //! Data that earlier versions stored open whole in this one. `stored/COMMIT.tar.xz` is the data directory of a fleet that the build of this commit wrote,
-//! `stored/COMMIT.json` what is in it. Their objects are not encrypted, and stay the same when a job encrypts them.
+//! `stored/COMMIT.json` what is in it. Their objects are not encrypted, and stay the same when their accounts move and a job encrypts them.
 
 use crate::support::{
     fleet::Fleet,

@@ -10,17 +10,20 @@ use crate::{
 use anyhow::{Context as _, ensure};
 use bulkhead_model::CellId;
 
-/// The passings of the fail point `move-step`, those that matter most first. With none the control plane lives, and the others die while it copies.
-const STEPS: [(Option<u64>, &str); 9] = [
-    (Some(3), "after the fence"),
-    (Some(5), "after the decision"),
+const FENCED: &str = "move-fenced";
+const STEP: &str = "move-step";
+
+/// Fail points with their passings, those that matter most first. With none the control plane lives, and the others die while it copies.
+const STEPS: [(Option<(&str, u64)>, &str); 9] = [
+    (Some((FENCED, 1)), "after the fence"),
+    (Some((STEP, 4)), "after the decision"),
     (None, "while it copies"),
-    (Some(6), "after the activation"),
-    (Some(4), "after the proof"),
-    (Some(2), "before the fence"),
-    (Some(7), "after the source has given the account up"),
-    (Some(1), "after the preparation"),
-    (Some(8), "at the end"),
+    (Some((STEP, 5)), "after the activation"),
+    (Some((STEP, 3)), "after the proof"),
+    (Some((STEP, 2)), "before the fence"),
+    (Some((STEP, 6)), "after the source has given the account up"),
+    (Some((STEP, 1)), "after the preparation"),
+    (Some((STEP, 7)), "at the end"),
 ];
 
 /// The processes that are killed beside the control plane: the source's leader, the target's leader, and the router.
@@ -28,7 +31,7 @@ const VICTIMS: [[bool; 3]; 5] =
     [[true, true, false], [false, false, true], [true, false, false], [false, true, false], [false, false, false]];
 
 pub async fn round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<()> {
-    let (cluster, (passing, when)) = (&tenant.site.cluster, STEPS[round % STEPS.len()]);
+    let (cluster, (abort, when)) = (&tenant.site.cluster, STEPS[round % STEPS.len()]);
     let name = async |role| anyhow::Ok(cluster.of(role, None).await?.pop().context("it is not listed")?.name);
     let mover = name(Role::ControlPlane).await?;
     let all = [
@@ -38,9 +41,9 @@ pub async fn round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<()> 
     ];
     let mut names: Vec<&str> =
         all.iter().zip(VICTIMS[round % VICTIMS.len()]).filter(|(_, dies)| *dies).map(|(name, _)| &**name).collect();
-    if let Some(passing) = passing {
+    if let Some((point, passing)) = abort {
         cluster.kill(&[&mover]).await?;
-        cluster.start_to_fail(&mover, "move-step", passing).await?;
+        cluster.start_to_fail(&mover, point, passing).await?;
         ready(cluster).await?;
     }
     let is_dead =
@@ -54,11 +57,10 @@ pub async fn round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<()> 
     if !has_begun.await {
         return begun;
     }
-    if let Some(passing) = passing {
+    if let Some((point, _)) = abort {
         ensure!(clock::wait_until(MOVE_TIMEOUT, is_dead).await, "the control plane did not abort {when}");
         names.push(&mover);
-        // A fence that was too slow has added passings, and was lifted.
-        if passing == 3 {
+        if point == FENCED {
             waits(tenant).await?;
         }
     }

@@ -127,6 +127,11 @@ for account in stored["accounts"]:
     object_of(s3, bucket, "new copy", {"sha256": account["store"]["objects"]["chunk"]["sha256"]})
 claims(None)
 
+# Rows of old formats and unencrypted bytes move too.
+for account in ask("account", "list"):
+    ask("account", "move", account["account_id"])
+claims(None)
+
 ask("setting", "set", "cell.encrypt-old-objects", "true", "--bake-seconds", "0")
 until_each_cell("old objects", "the last pass left no object unencrypted")
 claims("AES256")
