@@ -87,6 +87,9 @@ pub async fn plan(api: &Api, id: AccountId, to: Option<CellId>) -> Result<Plan, 
         }
     }
     left_out.truncate(LEFT_OUT_MAX);
+    if left_out.is_empty() {
+        left_out.push("no other cell is in service".into());
+    }
     if to.is_none() {
         left_out.push("`bulkhead cell stamp` makes another cell".into());
     }
