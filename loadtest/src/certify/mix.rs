@@ -70,7 +70,9 @@ pub fn churn(blueprint: &Blueprint, keys: u32) -> Workload {
 /// Quiet accounts, and a noisy one that sends ten times its limit. Returns that limit too, in PUTs per second.
 pub fn neighbours(blueprint: &Blueprint) -> (Workload, u64) {
     let capacity = &blueprint.capacity;
-    let limit = ((capacity.puts_per_second as f64 * NOISY_SHARE) as u64).max(1);
+    // Each node has a burst of at least one request, however small its share. A lower limit would seem to be exceeded.
+    let nodes = blueprint.topology.azs.len() as u64 * u64::from(blueprint.topology.nodes_per_az);
+    let limit = ((capacity.puts_per_second as f64 * NOISY_SHARE) as u64).max(nodes);
     let mut workload = declared(blueprint, &Timetable { fill_permille: 0, ..Timetable::QUICK });
     workload.name = "neighbours".into();
     let quiet = &mut workload.groups[0];
