@@ -84,8 +84,10 @@ impl Sync {
         let now = self.env.clock.now();
         if now >= *refetch_at {
             let table = tokio::time::timeout(limits::TABLE_TIMEOUT, self.fetch()).await;
-            self.table.replace(table.map_err(|_| ClientError::TimedOut(limits::TABLE_TIMEOUT))??)?;
+            let table = table.map_err(|_| ClientError::TimedOut(limits::TABLE_TIMEOUT))??;
+            // Also if the table is refused: only the feed tells a restored control plane which version to go on from.
             *refetch_at = now + limits::REFETCH_EVERY;
+            self.table.replace(table)?;
             return Ok(true);
         }
         let path = format!("/v1/routing/changes?after={}", self.table.load().version);
