@@ -71,8 +71,7 @@ pub fn churn(blueprint: &Blueprint, keys: u32) -> Workload {
 pub fn neighbours(blueprint: &Blueprint) -> (Workload, u64) {
     let capacity = &blueprint.capacity;
     // Each node has a burst of at least one request, however small its share. A lower limit would seem to be exceeded.
-    let nodes = blueprint.topology.azs.len() as u64 * u64::from(blueprint.topology.nodes_per_az);
-    let limit = ((capacity.puts_per_second as f64 * NOISY_SHARE) as u64).max(nodes);
+    let limit = ((capacity.puts_per_second as f64 * NOISY_SHARE) as u64).max(blueprint.nodes().into());
     let mut workload = declared(blueprint, &Timetable { fill_permille: 0, ..Timetable::QUICK });
     workload.name = "neighbours".into();
     let quiet = &mut workload.groups[0];
