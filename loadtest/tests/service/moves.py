@@ -171,6 +171,9 @@ def lost_directory():
     for source in (older, "--from-cells"):
         command("node", "kill", MOVER)
         shutil.rmtree(f"{DATA}/control-plane")
+        # A router that starts asks for the whole table first, and refuses one that is older than its own.
+        command("node", "stop", "router-1")
+        command("node", "start", "--wait=0", "router-1")
         restored = ask("control-plane", "restore", source)
         equal((restored["whole"], restored["conflicts"], moved.cell(), fenced.cell()), (True, [], moved.other, fenced.first), source)
     until("the fenced account moves", lambda: "has moved" in command("account", "move", fenced.id, "--to", fenced.other, fails=None))
@@ -199,6 +202,7 @@ def hindrances():
     until("the copy is deleted", lambda: ask("cell", "show", tenant.other)["accounts"] == accounts)
     equal(tenant.cell(), tenant.first)
 
+    until("the target takes accounts again", lambda: "can move" in command("account", "move", tenant.id, "--dry-run", fails=None))
     # Each cell gets one of these, so neither can leave.
     [stuck] = [one for one in (Tenant("--apart", "pair"), Tenant("--apart", "pair")) if one.first == tenant.first]
     command("cell", "drain", tenant.first, "--wait=0")
