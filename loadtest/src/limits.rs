@@ -91,6 +91,12 @@ pub const MODEST_OVERLOAD_PERCENT: (u64, u64) = (110, 50);
 pub const LOOK: Duration = Duration::from_millis(500);
 /// Time within which an account of a test must have moved.
 pub const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The longest pause of an account's writes, at p99 over its moves.
+pub const MOVE_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The p99 of other accounts during moves, as a multiple of that between moves.
+pub const MOVE_NEIGHBOURS_MAX: f64 = 1.1;
+/// GETs per second that a cell declares if no load of a test may close it.
+pub const AMPLE_PER_SECOND: u64 = 100_000;
 /// Time within which a cell must have all copies again, after a fault that requires a full scrub and repair.
 pub const WHOLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Time within which deleted space must be free: epochs close after 5 to 10 minutes, then compaction runs.

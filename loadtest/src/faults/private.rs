@@ -8,9 +8,10 @@ use super::{
 };
 use crate::{
     limits::{
-        BRISK_CENSUS_SECONDS, BRISK_GRACE_SECONDS, BRISK_SCRUB_SECONDS, CLUSTER_FREE_BYTES, CLUSTER_PORTS,
-        EXTENT_BYTES, MODEST_BYTES_PER_SECOND, MODEST_OVERLOAD_PERCENT, MODEST_P99_MS, MODEST_PER_SECOND, PORT_TRIES,
-        SMALL_CHECKPOINT_LOG_BYTES, SMALL_CLUSTER_FREE_BYTES, SMALL_EXTENT_BYTES, UP_TIMEOUT,
+        AMPLE_PER_SECOND, BRISK_CENSUS_SECONDS, BRISK_GRACE_SECONDS, BRISK_SCRUB_SECONDS, CLUSTER_FREE_BYTES,
+        CLUSTER_PORTS, EXTENT_BYTES, MODEST_BYTES_PER_SECOND, MODEST_OVERLOAD_PERCENT, MODEST_P99_MS,
+        MODEST_PER_SECOND, PORT_TRIES, SMALL_CHECKPOINT_LOG_BYTES, SMALL_CLUSTER_FREE_BYTES, SMALL_EXTENT_BYTES,
+        UP_TIMEOUT,
     },
     machine,
 };
@@ -56,6 +57,8 @@ pub struct ClusterOptions {
     pub certified: bool,
     /// Cells declare a load so low that certification succeeds even on a slow or busy machine.
     pub modest: bool,
+    /// Cells declare more requests than this machine can send, so that no load closes them to new accounts.
+    pub ample: bool,
 }
 
 /// The capacity of a cell.
@@ -99,6 +102,9 @@ impl ClusterOptions {
             (certification.overload_percent, certification.goodput_percent) = MODEST_OVERLOAD_PERCENT;
             // A phase shorter than the objective would fail on answers that come in time.
             (certification.quick.overload_ms, certification.quick.recovery_ms) = (MODEST_P99_MS, MODEST_P99_MS);
+        }
+        if self.ample {
+            blueprint.capacity.gets_per_second = AMPLE_PER_SECOND;
         }
         blueprint.isolation.enabled = !self.without_isolation;
         blueprint

@@ -15,7 +15,7 @@ use crate::{
     client::Target,
     clock,
     faults::ClusterOptions,
-    limits::{LOOK, MOVE_TIMEOUT, VERIFY_TIMEOUT},
+    limits::{LOOK, MOVE_NEIGHBOURS_MAX, MOVE_PAUSE_MAX, MOVE_TIMEOUT, VERIFY_TIMEOUT},
     settings::{Service, Site},
 };
 use anyhow::{Context as _, ensure};
@@ -57,11 +57,6 @@ pub struct Options {
     pub seed: u64,
 }
 
-/// The longest pause of writes, at p99 over the moves.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The neighbours' p99 during moves, as a multiple of that between moves.
-const NEIGHBOURS_MAX: f64 = 1.1;
-
 /// The account that moves, and its clients.
 struct Tenant<'s> {
     site: &'s Site,
@@ -76,7 +71,7 @@ struct Tenant<'s> {
 /// # Errors
 /// When anything is lost, stale or doubled, a move does not end, or a figure is missed.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let site = options.service.open_on(ClusterOptions::default()).await?;
+    let site = options.service.open_on(ClusterOptions { ample: true, ..ClusterOptions::default() }).await?;
     let played = play(&site, options).await;
     if played.is_err() {
         let moves = site.cluster.command(&["account", "moves"]).await.unwrap_or_else(|error| format!("{error:#}"));
@@ -150,13 +145,13 @@ async fn measure(tenant: &mut Tenant<'_>, moves: usize) -> anyhow::Result<Vec<St
     let (pause, mut missed) = (percentile(&mut pauses, 99), Vec::new());
     let (median, gap) = (percentile(&mut pauses, 50), percentile(&mut gaps, 99));
     println!("{moves} moves: longest pause of writes p50 {median:.0?}, p99 {pause:.0?}; between moves p99 {gap:.0?}");
-    missed.extend((pause > PAUSE_MAX).then(|| format!("the pause is {pause:.0?}, not {PAUSE_MAX:?}")));
+    missed.extend((pause > MOVE_PAUSE_MAX).then(|| format!("the pause is {pause:.0?}, not {MOVE_PAUSE_MAX:?}")));
     for (cell, pulse) in CELLS.into_iter().zip(neighbours) {
         let (during, between) = (pulse.within(&moving), pulse.within(&resting));
         let times = during.p99.as_secs_f64() / between.p99.as_secs_f64();
         println!("neighbour in {cell}: p99 {times:.2} times\n  during moves: {during}\n  between them: {between}");
         ensure!(during.errors.keys().all(|error| error == "503 SlowDown"), "a neighbour got errors");
-        missed.extend((times > NEIGHBOURS_MAX).then(|| format!("the p99 in {cell} is {times:.2} times as high")));
+        missed.extend((times > MOVE_NEIGHBOURS_MAX).then(|| format!("the p99 in {cell} is {times:.2} times as high")));
         pulse.stop().await?;
     }
     tenant.verify().await?;
