@@ -1,6 +1,6 @@
 //! The change feed of an account: the rows that each command changed, in the order of the log.
 //!
-//! It is written while somebody follows the account, and costs nothing otherwise. A follower first calls [`FeedCommand::Follow`], then copies the account
+//! The feed is written while somebody follows the account, and costs nothing otherwise. A follower first calls [`FeedCommand::Follow`], then copies the account
 //! ([`super::copy`]), and reads the entries from [`next`] of its first view on, in their order.
 
 use super::{

@@ -28,6 +28,8 @@ pub struct Mover {
     pace: Pace,
     /// The copy as it was last seen. `None` until this mover has prepared both cells, and after a failure.
     copy: Option<Status>,
+    /// Whether tenants kept one of the cells busy during the last page.
+    is_busy: bool,
     /// Whether the digests are complete and the way back was tried.
     is_rehearsed: bool,
     /// The longest round of catching up after which the source is fenced.
@@ -48,6 +50,7 @@ impl Mover {
             target,
             pace,
             copy: None,
+            is_busy: false,
             is_rehearsed: false,
             last_round,
             held_since: None,
@@ -126,13 +129,16 @@ impl Mover {
             Some(status) => status,
             None => prepare(&source, &target, now).await?,
         };
+        // Once it has caught up, a copy that paused would never do so again.
+        let feed_end = if self.is_busy && self.round.is_none() { Some(source.status().await?.feed_end) } else { None };
         let began = self.pace.clock.now();
         let moved = transfer::page((&source, &target), now.began, status, Some(&self.pace)).await?;
         let took = self.pace.clock.now() - began;
-        self.copy = Some(moved.status);
+        // A copy that paused while it is behind the account's writes could fall behind for good.
+        let has_all_changes = feed_end.is_some() && moved.status.read_to >= feed_end;
+        (self.copy, self.is_busy) = (Some(moved.status), moved.is_busy);
         if !moved.has_caught_up {
-            // Once it has caught up, a copy that paused would never do so again.
-            if moved.is_busy && self.round.is_none() {
+            if moved.is_busy && has_all_changes {
                 self.pace.give_way(took).await;
             }
             return Ok(false);
