@@ -3,10 +3,10 @@
 //! Must not know what is stored.
 
 use crate::{
-    limits::{ELECTION_MAX, LEADER_PAUSE, RAFT_ENTRY_BYTES_MAX},
+    limits::{ELECTION_MAX, LEADER_PAUSE, RAFT_ENTRY_BYTES_MAX, STEP_DOWN_TIMEOUT},
     machine::Machine,
     medium::{Backend, Medium},
-    membership::{Membership, MembershipError},
+    membership::{Membership, MembershipError, successors},
     memory::MemoryDisk,
     network,
     open::{self, Parts},
@@ -311,6 +311,29 @@ impl Replica {
     /// When consensus has stopped.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MembershipError> {
         self.membership().transfer_leader(to).await
+    }
+
+    /// Hands leadership to a voter that has all committed entries, if this node leads, so that its stop costs no election. Returns when another node leads,
+    /// or after [`STEP_DOWN_TIMEOUT`].
+    pub async fn step_down(&self) {
+        let handed_over = async {
+            let mut next = None;
+            while self.is_leader() && self.status().members.len() > 1 {
+                if next.is_none() {
+                    next = successors(&self.parts.raft.metrics().borrow_watched()).first().copied();
+                    if let Some(next) = next {
+                        self.transfer_leader(NodeId(next)).await?;
+                    }
+                }
+                time::sleep(LEADER_PAUSE).await;
+            }
+            Ok::<_, MembershipError>(())
+        };
+        match time::timeout(STEP_DOWN_TIMEOUT, handed_over).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::info!(%error, "leadership was not handed over"),
+            Err(_) => tracing::info!("no other node has taken over leadership"),
+        }
     }
 
     /// The group's format version, as applied on this node. Commands in newer formats are refused.

@@ -81,6 +81,8 @@ pub const LATENCY_FACTOR: u64 = 3;
 pub const LATENCY_SLOWER_MIN: Duration = Duration::from_millis(20);
 /// Minimum time between two hand-overs of slow leaders: what made one slow may have moved to the next.
 pub const LATENCY_REST: Duration = Duration::from_secs(10);
+/// How long a leader that is about to stop waits for another node to take over.
+pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two reports to the other members.
 pub const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// The same while there are none.

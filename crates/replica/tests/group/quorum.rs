@@ -46,6 +46,17 @@ async fn a_leader_whose_followers_hang_keeps_nobody_waiting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_steps_down_is_followed_by_another_while_it_still_runs() {
+    let cluster = Cluster::formed(u64::MAX).await;
+    let leader = cluster.leader().await;
+    cluster.node(leader.0).replica.step_down().await;
+    cluster
+        .until("another node leads", |cluster| others(leader).iter().any(|id| cluster.node(id.0).replica.is_leader()))
+        .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_is_left_alone_keeps_nobody_waiting() {
     let mut cluster = Cluster::formed(u64::MAX).await;
     let leader = cluster.leader().await;
