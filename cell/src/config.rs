@@ -30,6 +30,10 @@ pub struct File {
     pub az: Az,
     /// The directory of everything that the node stores.
     pub data: PathBuf,
+    /// A directory on each further disk. Chunks go to the disk with the most room; the index stays in `data`. A lost disk costs the chunks on it, which are
+    /// copied from the other nodes.
+    #[serde(default)]
+    pub disks: Vec<PathBuf>,
     /// Listener for tenants' requests, which routers send.
     pub s3: SocketAddr,
     /// Listener for the control plane and operators.
@@ -76,6 +80,7 @@ cell = "c1"
 node = 1
 az = "az-a"
 data = "/var/lib/bulkhead/cell"
+disks = ["/var/lib/bulkhead/disks/2/cell"]
 s3 = "127.0.0.1:9010"
 admin = "127.0.0.1:9011"
 peer = "127.0.0.1:9012"

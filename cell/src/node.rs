@@ -9,7 +9,7 @@
 use crate::{
     admin::{self, Admin},
     admit::Admission,
-    chunks::{self, ChunkStore, LocalConfig, Topology, disk::RealDisk},
+    chunks::{self, ChunkStore, LocalConfig, Topology, disk::SpreadDisk},
     clock,
     config::Config,
     day::Days,
@@ -172,9 +172,10 @@ impl Node {
         self.replica.ended().await
     }
 
-    /// Stops: no new requests, then those in flight, then background work, then the stores.
+    /// Stops: leadership is handed over, then no new requests, then those in flight, then background work, then the stores.
     pub fn stop(self, patience: Duration) -> BoxFuture<'static, ()> {
         async move {
+            self.replica.step_down().await;
             shutdown::drain(&self.env, self.servers, patience).await;
             self.replica.shutdown().await;
             self.chunks.shutdown().await;
@@ -226,7 +227,8 @@ async fn open_stores(
     start_room.use_if_full();
     let machine = Arc::new(Index::new(config.blueprint.capacity.clone()));
     let replica = Replica::open(replica_config(config, sizes, wire), machine, env.clone()).await?;
-    let disk = RealDisk::open(&config.file.data.join("chunks"))?;
+    let disk =
+        SpreadDisk::open(&config.file.data.join("chunks"), &config.file.disks, local.reserve_bytes(), env.rng.clone())?;
     let peers = PeerClient::new(Client::new(Some(&config.peer_token), wire.client()), env.clock.clone());
     let chunks = ChunkStore::open(local, Arc::new(disk), Arc::new(peers), env.clone()).await?;
     Ok((replica, chunks, start_room))

@@ -1,12 +1,12 @@
 //! Health of a disk: an error makes it suspect, and too many errors stop its writes. For its latency see [`crate::chunks::latency`].
 
 use crate::{
-    chunks::{CopyError, latency::Window},
+    chunks::{CopyError, disk::is_of_further_disk, latency::Window},
     limits::EXTENT_FAILURES_MAX,
 };
 use parking_lot::Mutex;
 use std::{
-    fmt::Display,
+    io,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 use tokio::time::Instant;
@@ -62,10 +62,13 @@ impl DiskHealth {
         }
     }
 
-    /// Counts an I/O error.
-    pub fn failed(&self, what: &'static str, error: &dyn Display) {
+    /// Counts an I/O error. One of a further disk stops no writes: they go to the other disks.
+    pub fn failed(&self, what: &'static str, error: &io::Error) {
         tracing::error!(what, %error, "the chunk disk is suspect");
         metrics::counter!("bulkhead_chunk_disk_errors_total").increment(1);
+        if is_of_further_disk(error) {
+            return self.damaged(&format!("{what}: {error}"));
+        }
         metrics::gauge!("bulkhead_chunk_disk_suspect").set(1.0);
         let mut state = self.state.lock();
         *state = state.after(format!("{what}: {error}"));
@@ -114,10 +117,10 @@ mod tests {
     fn a_disk_that_fails_too_often_takes_no_more_writes() {
         let health = DiskHealth::new(Clock::system().now());
         for _ in 1..EXTENT_FAILURES_MAX {
-            health.failed("testing", &"EIO");
+            health.failed("testing", &io::Error::other("EIO"));
             assert_eq!(health.writable(), Ok(()));
         }
-        health.failed("testing", &"EIO");
+        health.failed("testing", &io::Error::other("EIO"));
         assert!(matches!(health.writable(), Err(CopyError::Disk(_))));
     }
 }

@@ -93,7 +93,10 @@ impl LocalStore {
         tracing::info!(?recovered, extents = index.extents(), "the chunk store is open");
         let health = Arc::new(DiskHealth::new(env.clock.now()));
         if recovered.suspect {
-            health.failed("opening", &"an extent could not be synced, sealed or removed");
+            health.failed("opening", &std::io::Error::other("an extent could not be synced, sealed or removed"));
+        }
+        if recovered.damaged_extents > 0 {
+            health.damaged(&format!("{} extents cannot be read", recovered.damaged_extents));
         }
         let (queue, receiver) = mpsc::channel(CHUNK_WRITES_QUEUED_MAX);
         let writer = Writer {

@@ -143,7 +143,8 @@ impl LocalStore {
                 emptied.left = Some(why);
             }
         }
-        if let Err(error) = self.blocking(|parts| parts.spares.trim(&*parts.disk)).await {
+        let trimmed = self.blocking(|parts| Ok(parts.spares.trim(&*parts.disk))).await;
+        if let Err(error) = trimmed.map_err(io::Error::other).flatten() {
             self.parts.health.failed("removing a spare extent", &error);
         }
         emptied

@@ -1,13 +1,15 @@
 //! The disk operations that the chunk store needs. Knows files and bytes, not extents.
 //!
-//! Two implementations: [`RealDisk`], and [`FaultyDisk`], which injects faults chosen by a seed.
+//! The implementations: [`RealDisk`]; [`SpreadDisk`], which joins several; and [`FaultyDisk`], which injects faults chosen by a seed.
 
 mod direct;
 mod faulty;
 mod real;
+mod spread;
 
 pub use faulty::{Fault, FaultyDisk};
 pub use real::RealDisk;
+pub use spread::{SpreadDisk, is_of_further_disk};
 
 use std::{
     io::{self, IoSlice},

@@ -10,6 +10,7 @@ mod model;
 mod real;
 mod replication;
 mod spares;
+mod spread;
 
 use crate::chunks::{
     ChunkId, LocalConfig, LocalStore, ReadError,

@@ -158,6 +158,7 @@ pub fn config(data: &Path, node: u64, az: &str, names: SocketAddr) -> Config {
         blueprint: unread(),
         admin_token_file: unread(),
         peer_token_file: unread(),
+        disks: Vec::new(),
         cell_key_file: unread(),
         root_keys_file: None,
         control_plane: vec![names],
