@@ -1,7 +1,7 @@
 //! All programs of Bulkhead in one file. The name under which it is started decides which of them it is: the command line, a node of a cell, a router, a
-//! node of the control plane, or the load test.
+//! node of the control plane, the agent of a host, or the load test.
 //!
-//! They share most of their code, so one file is smaller than five, is linked once, and cannot be installed in parts.
+//! They share most of their code, so one file is smaller than six, is linked once, and cannot be installed in parts.
 
 mod pages;
 
@@ -21,6 +21,7 @@ fn main() -> ExitCode {
             Some("bulkhead-cell") => (c"bulkhead-cell", bulkhead_cell::command::main),
             Some("bulkhead-router") => (c"bulkhead-router", bulkhead_router::command::main),
             Some("bulkhead-control-plane") => (c"bulkhead-control-plane", bulkhead_control_plane::command::main),
+            Some("bulkhead-host") => (c"bulkhead-host", bulkhead_control_plane::host::command::main),
             Some("bulkhead-loadtest") => (c"bulkhead-loadtest", bulkhead_loadtest::program::main),
             Some(_) | None => (c"bulkhead", command_line),
         };

@@ -4,12 +4,13 @@ use clap::{Command, CommandFactory as _};
 use clap_complete::{Shell, generate_to};
 use std::{fs, io, path::Path};
 
-fn programs() -> [Command; 5] {
+fn programs() -> [Command; 6] {
     [
         bulkhead_control_plane::cli::Arguments::command(),
         bulkhead_cell::command::Arguments::command(),
         bulkhead_router::command::Arguments::command(),
         bulkhead_control_plane::command::Arguments::command(),
+        bulkhead_control_plane::host::command::Arguments::command(),
         bulkhead_loadtest::command::Arguments::command(),
     ]
 }

@@ -9,10 +9,11 @@ use bulkhead_service::{
 };
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, Error, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SigningKey as _,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm, SigningKey as _,
 };
 use std::{
     fs, io,
+    net::IpAddr,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -41,12 +42,50 @@ pub fn found(days: u32, clock: &Clock) -> Result<Pair, Error> {
 /// # Errors
 /// When `authority` is not a valid key.
 pub fn issue(authority: &str, name: &str, hosts: &[String], days: u32, clock: &Clock) -> Result<Pair, Error> {
+    let key = KeyPair::generate()?;
+    Ok(Pair { certificate: sign(authority, name, hosts, &key, days, clock)?, key: key.serialize_pem() })
+}
+
+/// The same for a P-256 key that was made elsewhere, given as a point. Returns the certificate in PEM.
+///
+/// # Errors
+/// When `authority` is not a valid key.
+pub fn certify(
+    authority: &str,
+    name: &str,
+    address: IpAddr,
+    key: &[u8],
+    days: u32,
+    clock: &Clock,
+) -> Result<String, Error> {
+    sign(authority, name, &[address.to_string()], &Point(key), days, clock)
+}
+
+struct Point<'a>(&'a [u8]);
+
+impl PublicKeyData for Point<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &PKCS_ECDSA_P256_SHA256
+    }
+}
+
+fn sign(
+    authority: &str,
+    name: &str,
+    hosts: &[String],
+    key: &impl PublicKeyData,
+    days: u32,
+    clock: &Clock,
+) -> Result<String, Error> {
     let issuer = Issuer::new(ca(days, clock)?, KeyPair::from_pem(authority)?);
     let mut leaf = params(hosts.to_vec(), name, days, clock)?;
     leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let key = KeyPair::generate()?;
-    Ok(Pair { certificate: leaf.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
+    Ok(leaf.signed_by(key, &issuer)?.pem())
 }
 
 /// Why certificates cannot be renewed.

@@ -132,6 +132,8 @@ impl Config {
             ));
         }
         let (apis, nodes) = (self.apis(), members.len().max(1));
+        // On hosts the members change, and are known only to the directory.
+        let nodes = if matches!(self.provision, Provision::Hosts(_)) { apis.len() } else { nodes };
         if apis.len() != nodes || !(self.api.ip().is_unspecified() || apis.contains(&self.api)) {
             return Err(format!(
                 "apis names {apis:?}, but must name one address for each of {nodes} members, {} among them: cells go from one to the next",
@@ -234,6 +236,30 @@ plugins = "/usr/share/terraform/plugins"
 [certification]
 key_file = "/etc/bulkhead/certification.key"
 "#,
+        r#"
+node = 1
+az = "az-a"
+data = "/var/lib/bulkhead/host/control-plane"
+api = "10.0.0.1:9002"
+peer = "10.0.0.1:9003"
+token_file = "/var/lib/bulkhead/host/admin.token"
+machine_token_file = "/var/lib/bulkhead/host/machine.token"
+
+[provision.hosts]
+dir = "/var/lib/bulkhead/host"
+binaries = "/usr/bin"
+enrolment = "10.0.0.1:9004"
+region = "us-east-1"
+domains = ["s3.example.org"]
+
+[certification]
+key_file = "/var/lib/bulkhead/host/certify.key"
+
+[tls]
+certificate = "/var/lib/bulkhead/host/tls/fleet.crt"
+key = "/var/lib/bulkhead/host/tls/fleet.key"
+ca = "/var/lib/bulkhead/host/tls/ca.crt"
+"#,
     ];
 }
 
@@ -249,6 +275,10 @@ impl Validate for Config {
                 terraform.validate()?;
                 self.api.ip().is_loopback()
             }
+            Provision::Hosts(_) if self.tls.is_none() => {
+                return Err("[provision.hosts] needs [tls]: hosts get their secrets over it".into());
+            }
+            Provision::Hosts(_) => false,
         };
         if self.certification.waived && !is_one_machine {
             return Err(format!(
@@ -339,7 +369,7 @@ mod tests {
             (ALONE.replace("127.0.0.1:9003", "10.0.0.1:9003"), "peer is 10.0.0.1:9003, which other machines may reach"),
             (format!("{ALONE}\nwaived = true\n").replace("127.0.0.1:9002", "10.0.0.1:9002"), "must be false outside"),
             (format!("{ALONE}\n[headroom]\ncells_max = 0\n"), "at least 1"),
-            (ALONE.replace("provision.local", "provision.cloud"), "expected `local` or `terraform`"),
+            (ALONE.replace("provision.local", "provision.cloud"), "expected one of `local`, `terraform`, `hosts`"),
             (format!("colour = 1\n{ALONE}"), "unknown field `colour`"),
             (format!("{ALONE}\n[tls]\ncertificate = \"c\"\nkey = \"k\"\n"), "missing field `ca`"),
         ];

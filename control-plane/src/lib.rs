@@ -16,6 +16,7 @@ pub mod domain;
 pub mod expiries;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod host;
 pub mod limits;
 pub mod node;
 pub mod provision;

@@ -1,5 +1,7 @@
 //! All bounds of the control plane. A number that bounds something belongs here.
 
+pub mod hosts;
+
 use std::time::Duration;
 
 /// Characters of an account's display name.
@@ -194,6 +196,8 @@ pub const CELL_STEP_DEADLINE: Duration = Duration::from_secs(90);
 pub const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// The longest pause before a restart.
 pub const RESTART_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A process that has ended so often in a row is reported with its last words.
+pub const RESTARTS_TOLD: u32 = 3;
 /// Like [`CELL_STEP_DEADLINE`], for nodes on machines that must start first and fetch their build.
 pub const MACHINE_STEP_DEADLINE: Duration = Duration::from_secs(30 * 60);
 /// Deadlines of terraform: for `init`, for every other step, and for waiting for another run's state lock. The second includes the third and the creation

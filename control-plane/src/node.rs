@@ -6,7 +6,10 @@ use crate::{
     certification::Certifier,
     config::Config,
     expiries::Expiries,
-    limits::{DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES, RECONCILE_INTERVAL, SHUTDOWN_TIMEOUT},
+    limits::{
+        DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES, RECONCILE_INTERVAL, SHUTDOWN_TIMEOUT,
+        hosts::{ENROLMENT_CONNECTIONS_MAX, ENROLMENT_CONNECTIONS_PER_SOURCE_MAX},
+    },
     provision::{Provisioner, local::files::Surroundings},
     reconcile::{
         LeaderSchedule, accounts,
@@ -35,7 +38,7 @@ use bulkhead_service::{
     http::{self, Options, Running},
     shutdown,
     telemetry::Metrics,
-    tls::{self, TlsError, Wire},
+    tls::{self, CertificateFiles, TlsConfig, TlsError, Wire},
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -62,8 +65,8 @@ pub enum StartError {
 pub struct Node {
     env: Env,
     replica: Replica,
-    api: Running,
-    peer: Running,
+    /// In the order in which they are drained.
+    servers: Vec<Running>,
 }
 
 impl Node {
@@ -108,7 +111,7 @@ impl Node {
             rng: env.rng.clone(),
         };
         let (key_file, blueprints) = (config.certification.key_file.clone(), config.blueprints.clone());
-        let provisioner = Provisioner::new(&config.provision, surroundings, blueprints, key_file, &env);
+        let provisioner = Provisioner::new(&config.provision, surroundings, blueprints, key_file, &directory, &env);
         let (own, apis) = (Process::ControlPlane { node: config.node }, config.apis());
         let others: Vec<_> = apis.iter().copied().filter(|api| *api != config.api).collect();
         let others = Endpoints::new(Client::new(Some(&tokens.machine), wire.client()), &others);
@@ -133,6 +136,7 @@ impl Node {
             standing: Standing::default(),
             health: health_watch::HealthWatch::new(env.clock.now(), config.backup.clone()),
         };
+        let enrolment = enrolment(&api, config.tls.as_ref()).await?;
         start_background(&api, config.data, config.backup, config.probe_seconds);
         let in_use = wire.clone();
         env.tasks.spawn("report certificates", tls::report(own, None, move || in_use.in_use(), others, env.clone()));
@@ -141,7 +145,7 @@ impl Node {
         let routes = api.clone().router(tokens).merge(health::routes(with_gauges(metrics, api), waits));
         let api = http::serve(&env, config.api, Options::new("api").over(&wire), routes);
         let api = api.await.map_err(refused(config.api))?;
-        Ok(Self { env, replica, api, peer })
+        Ok(Self { env, replica, servers: enrolment.into_iter().chain([api, peer]).collect() })
     }
 
     /// Serves until the process is asked to stop or the directory fails, then drains.
@@ -165,17 +169,33 @@ impl Node {
 
     /// Drains and stops everything except the cells' processes.
     pub async fn stop(self) {
+        self.replica.step_down().await;
         // Long polls and background work are cancelled first: draining would wait for them.
         self.env.tasks.stopping().cancel();
-        shutdown::drain(&self.env, vec![self.api, self.peer], SHUTDOWN_TIMEOUT).await;
+        shutdown::drain(&self.env, self.servers, SHUTDOWN_TIMEOUT).await;
         self.replica.shutdown().await;
     }
+}
+
+/// The listener for machines that join, if the fleet has hosts.
+async fn enrolment(api: &Api, tls: Option<&TlsConfig>) -> Result<Option<Running>, StartError> {
+    let Some((hosts, TlsConfig { certificate, key, .. })) = api.provisioner.hosts().zip(tls.cloned()) else {
+        return Ok(None);
+    };
+    let options = Options {
+        tls: Some(tls::public(&[CertificateFiles { certificate, key }], false, &api.env)?.server),
+        connections_max: ENROLMENT_CONNECTIONS_MAX,
+        connections_per_source_max: ENROLMENT_CONNECTIONS_PER_SOURCE_MAX,
+        ..Options::new("enrolment")
+    };
+    let address = hosts.config.enrolment;
+    http::serve(&api.env, address, options, api.clone().enrolment()).await.map(Some).map_err(refused(address))
 }
 
 fn warn_of_risks(config: &Config, provisioner: &Provisioner, certifier: &Certifier) {
     if config.is_spread() && provisioner.local().is_some() {
         tracing::warn!(
-            "cells run as processes of the leader's machine, and other leaders cannot find them: use [provision.terraform]"
+            "cells run as processes of the leader's machine, and other leaders cannot find them: use [provision.hosts] or [provision.terraform]"
         );
     }
     if certifier.waives_any() {
@@ -270,6 +290,9 @@ fn start_background(api: &Api, data: PathBuf, backup: Option<BackupConfig>, prob
     }
     tasks.spawn("watch cells", watch.run(directory.clone(), cells.clone(), env.clone()));
     tasks.spawn("follow headroom", headroom.run(schedule()));
+    if let Some(hosts) = provisioner.hosts() {
+        tasks.spawn("look after hosts", crate::reconcile::hosts::run(schedule(), directory.clone(), Arc::clone(hosts)));
+    }
     if provisioner.local().is_none() {
         let (schedule, provisioner) = (schedule(), provisioner.clone());
         tasks.spawn("leave certifications", cells::leave_certifications(schedule, provisioner, env.clone()));

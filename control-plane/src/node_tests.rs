@@ -108,7 +108,8 @@ fn api(nodes: &[u64]) -> Endpoints {
 
 /// Requests a cell, which the leader records and then fails to start.
 async fn stamp(node: u64, name: &str) {
-    let wanted = StampCell { name: name.parse().expect("a label"), blueprint: "dev".into(), region: None };
+    let wanted =
+        StampCell { name: name.parse().expect("a label"), blueprint: "dev".into(), region: None, blueprint_text: None };
     let begun: Result<Operation, _> = api(&[node]).json(Method::POST, "/v1/cells", Some(&wanted), TIMEOUT).await;
     let path = format!("/v1/operations/{}", begun.expect("taken up").id);
     let deadline = Clock::system().now() + TIMEOUT;

@@ -80,7 +80,7 @@ impl World {
         let admin = running.await.expect("a free port").address;
         let clock = env.clock.clone();
         std::fs::write(dir.path().join("dev.toml"), BLUEPRINT).expect("writable");
-        let provisioner = provisioner(dir.path(), &env);
+        let provisioner = provisioner(dir.path(), &directory, &env);
         let api = Api {
             cells: Cells::new(directory.clone(), provisioner.tokens(), Wire::Plain, env.clone()),
             publisher: Arc::new(Publisher::new()),
@@ -278,7 +278,7 @@ async fn replica(dir: &TempDir, env: &Env) -> Replica {
 }
 
 /// A provisioner whose programs do not exist, so that every start fails.
-fn provisioner(dir: &std::path::Path, env: &Env) -> Provisioner {
+fn provisioner(dir: &std::path::Path, directory: &Directory, env: &Env) -> Provisioner {
     let config = LocalConfig {
         dir: dir.join("cells"),
         run: dir.join("run"),
@@ -293,7 +293,7 @@ fn provisioner(dir: &std::path::Path, env: &Env) -> Provisioner {
     let machine_token_file = dir.join("machine.token");
     let surroundings = Surroundings { control_plane: Vec::new(), machine_token_file, tls: None, rng };
     let key = dir.join("certification.key");
-    Provisioner::new(&Provision::Local(config), surroundings, Some(dir.into()), key, env)
+    Provisioner::new(&Provision::Local(config), surroundings, Some(dir.into()), key, directory, env)
 }
 
 fn loopback() -> SocketAddr {

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::{
+    acme::AcmeConfig,
     limits,
     proxies::{Entries, TrustedProxies},
 };
@@ -61,8 +62,10 @@ pub struct Config {
 pub struct S3Tls {
     /// The address for clients that speak TLS.
     pub listen: SocketAddr,
-    /// A client sees the first certificate that names the host it calls, or else the first of all.
+    /// A client sees the first certificate that names the host it calls, or else the first of all. That of `acme` comes last.
+    #[serde(default)]
     pub certificates: Vec<CertificateFiles>,
+    pub acme: Option<AcmeConfig>,
     /// Answers every request on the plain port with a redirect to this listener, unless a trusted proxy says that its client
     /// speaks TLS.
     #[serde(default)]
@@ -94,6 +97,13 @@ certificates = [{ certificate = "/etc/bulkhead/s3.crt", key = "/etc/bulkhead/s3.
 redirect = false
 http2 = false
 
+[s3_tls.acme]
+names = ["s3.example.org"]
+directory = "https://acme-v02.api.letsencrypt.org/directory"
+account_key_file = "/etc/bulkhead/acme.key"
+listen = "0.0.0.0:80"
+ca_file = "/etc/ssl/certs/ca-certificates.crt"
+
 [trusted_proxies]
 x_forwarded_for = []
 proxy_protocol = []
@@ -119,9 +129,13 @@ impl Validate for Config {
             return Err(format!("s3 ({}) and admin ({}) must differ: each is a listener", self.s3, self.admin));
         }
         if let Some(tls) = &self.s3_tls {
-            if tls.certificates.is_empty() {
-                return Err("s3_tls.certificates is empty: name at least one certificate and its key".into());
+            if tls.certificates.is_empty() && tls.acme.is_none() {
+                return Err(
+                    "s3_tls.certificates is empty: name at least one certificate and its key, or add [s3_tls.acme]"
+                        .into(),
+                );
             }
+            tls.acme.as_ref().map(AcmeConfig::validate).transpose()?;
             let taken = [("s3", self.s3), ("admin", self.admin)].into_iter().find(|(_, other)| *other == tls.listen);
             if let Some((name, address)) = taken.filter(|(_, address)| address.port() != 0) {
                 return Err(format!("s3_tls.listen and {name} ({address}) must differ: each is a listener"));

@@ -2,6 +2,7 @@
 //!
 //! Knows of S3 only how a request names its bucket and key, and nothing of storage.
 
+pub mod acme;
 pub mod admin;
 pub mod command;
 pub mod config;
@@ -15,6 +16,7 @@ mod redirect;
 pub mod routing;
 pub mod upstream;
 
+use acme::Acme;
 use bulkhead_model::{RoutingTable, api::control_plane::Process};
 use bulkhead_service::{
     Env,
@@ -32,7 +34,7 @@ use futures::{FutureExt as _, future::BoxFuture};
 use http::Request;
 use phases::{answer::AnswerBody, shown::ProvedConnections, vouch::Vouchers};
 use routing::{FleetError, OwnFleet, SavedError, Sync, Table};
-use std::{convert::Infallible, net::SocketAddr, sync::Arc};
+use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc};
 use tokio::sync::Semaphore;
 use tower::ServiceExt as _;
 use upstream::Upstreams;
@@ -109,6 +111,8 @@ pub enum StartError {
     Tls(#[from] TlsError),
     #[error(transparent)]
     Fleet(#[from] FleetError),
+    #[error("s3_tls.acme cannot be used: {0:#}")]
+    Acme(anyhow::Error),
     #[error("cannot listen on {address}: {why}")]
     Listen { address: SocketAddr, why: std::io::Error },
 }
@@ -195,7 +199,7 @@ async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, S
     let handler = router.handler().map_response(move |answer| spelling.apply(answer));
     let public = match &config.s3_tls {
         None => None,
-        Some(S3Tls { certificates, http2, .. }) => Some(tls::public(certificates, *http2, &env)?),
+        Some(s3_tls) => Some(public(s3_tls, &config.data, &env).await?),
     };
     let s3_tls = match config.s3_tls.as_ref().zip(public.as_ref()) {
         None => None,
@@ -227,6 +231,19 @@ async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, S
         tls::report(Process::Router { admin: admin.address }, Some(s3.address), in_use, control_plane, env.clone());
     env.tasks.spawn("report certificates", report);
     Ok(Started { env, s3, s3_tls, admin, table })
+}
+
+/// TLS for clients, with the certificates of the configuration and that of a CA.
+async fn public(config: &S3Tls, data: &Path, env: &Env) -> Result<tls::Public, StartError> {
+    let mut certificates = config.certificates.clone();
+    if let Some(wanted) = &config.acme {
+        let (acme, address) = (Acme::open(wanted, data, env.clock.machine()).map_err(StartError::Acme)?, wanted.listen);
+        let challenges = serve(env, address, Options::new("acme"), acme.challenges().map_err(StartError::Acme)?);
+        challenges.await.map_err(|why| StartError::Listen { address, why })?;
+        certificates.push(acme.files());
+        env.tasks.spawn("acme", acme.run(env.clone()));
+    }
+    Ok(tls::public(&certificates, config.http2, env)?)
 }
 
 /// The saved table. If it is unusable, logs the error and starts with an empty one: the control plane will send a newer table.

@@ -171,3 +171,12 @@ pub const VOUCHERS_KEPT_MAX: usize = 1_024;
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Of the requests that succeeded or got a `503`, one in so many is logged at level info.
 pub const REQUEST_EVENT_SAMPLE: u128 = 64;
+
+/// How long a CA may take to issue a certificate, and the bytes of one of its answers.
+pub const ACME_TIMEOUT: Duration = Duration::from_secs(120);
+pub const ACME_ANSWER_BYTES_MAX: usize = 1 << 20;
+/// The pause after an order. It doubles with each failure: CAs limit those.
+pub const ACME_RETRY: Duration = Duration::from_secs(10);
+pub const ACME_RETRY_MAX: Duration = Duration::from_secs(3_600);
+/// The longest wait without a look at the clock, which may have been set.
+pub const ACME_LOOK: Duration = Duration::from_secs(3_600);

@@ -3,7 +3,7 @@
 use super::{error::Failure, idempotency};
 use crate::{
     caller::{self, Caller},
-    store::{Directory, read},
+    store::{Directory, read, read_hosts},
 };
 use axum::{
     extract::{Request, State},
@@ -20,6 +20,9 @@ use std::sync::Arc;
 pub const FIRST_TOKEN: &str = "admin";
 /// Caller name of routers and cells.
 const MACHINES: &str = "machine";
+/// The caller name of a host is this and its name.
+pub const HOST: &str = "host ";
+const REMOVED_HOST: &str = "a removed host";
 
 /// What a call requires of its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +30,8 @@ pub struct Access {
     pub role: Role,
     /// Whether routers and cells may make the call too.
     pub machines: bool,
+    /// Whether the call is for hosts only.
+    pub hosts: bool,
     /// Whether the call can change something, and so may carry an idempotency key.
     pub changes: bool,
 }
@@ -58,10 +63,27 @@ impl Gatekeeper {
 
     /// Whether the request has the token of an operator, with any role.
     pub fn knows(&self, headers: &HeaderMap) -> bool {
-        self.caller(headers, Access { role: Role::ReadOnly, machines: false, changes: false }).is_ok()
+        self.caller(headers, Access { role: Role::ReadOnly, machines: false, hosts: false, changes: false }).is_ok()
+    }
+
+    /// A host's token begins with its name.
+    fn host(&self, headers: &HeaderMap) -> Result<Caller, Failure> {
+        let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+        let named = token.and_then(|token| Some((token.split_once('.')?.0.parse().ok()?, digest(token.as_bytes()))));
+        let ((name, digest), view) = (named.ok_or_else(Failure::unauthorized)?, self.directory.local_view());
+        let name = match read_hosts::host(&view, &name)? {
+            Some(host) if auth::equal(host.token_digest.as_bytes(), digest.as_bytes()) => format!("{HOST}{name}"),
+            Some(_) | None => {
+                read_hosts::removed(&view, &digest)?.map(|_| REMOVED_HOST.into()).ok_or_else(Failure::unauthorized)?
+            }
+        };
+        Ok(Caller { name, role: Role::ReadOnly })
     }
 
     fn caller(&self, headers: &HeaderMap, access: Access) -> Result<Caller, Failure> {
+        if access.hosts {
+            return self.host(headers);
+        }
         // Every token is compared in full, so that the response time reveals nothing about them.
         let admin = self.tokens.admin.is_presented(headers);
         let machine = self.tokens.machine.is_presented(headers);

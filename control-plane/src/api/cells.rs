@@ -9,7 +9,7 @@ use super::{
 use crate::{
     domain::{cell, disks},
     limits::{CERTIFICATE_BYTES_MAX, LABEL_CHARS_MAX},
-    provision::ProvisionError,
+    provision::{ProvisionError, local::files::to_toml},
     reconcile::headroom,
     store::{
         DirectoryError,
@@ -42,7 +42,7 @@ pub async fn stamp(
         let accepted = format!("a region has 1 to {LABEL_CHARS_MAX} visible ASCII characters, such as eu-west");
         return Err(Failure::invalid(accepted));
     }
-    let blueprint = blueprint(&api, &wanted.blueprint).await?;
+    let blueprint = blueprint(&api, &wanted.name, &wanted.blueprint, wanted.blueprint_text.as_deref()).await?;
     if !api.certifier.waives(&blueprint.name) && !blueprint.is_certifiable() {
         return Err(Failure::invalid(format!(
             "blueprint {} declares no rates or objectives, and a cell of it could never be certified: see [capacity] and [slo] of \
@@ -193,15 +193,34 @@ async fn record(api: &Api, id: &CellId) -> Result<record::Cell, Failure> {
     Ok(record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?)
 }
 
-async fn blueprint(api: &Api, name: &str) -> Result<Blueprint, Failure> {
+/// The blueprint of a new cell: that of other cells with this name, else the `text` that was sent, else a file.
+async fn blueprint(api: &Api, cell: &CellId, name: &str, text: Option<&str>) -> Result<Blueprint, Failure> {
     // A blueprint's name is a label, so it cannot be a path to another directory.
     let label: CellId =
         name.parse().map_err(|_| Failure::invalid(format!("{name:?} is not a blueprint's name, such as dev")))?;
     let view = api.directory.view().await?;
     let known = api.provisioner.blueprints.in_use(name, &view, &read::cells(&view)?);
+    // A cell that has failed goes on with its own, which may have been sent.
+    let own = read::cell(&view, cell)?
+        .filter(|own| own.blueprint == name && !api.provisioner.blueprints.names().iter().any(|known| known == name));
+    let own = own.map(|own| read::blueprint(&view, &own.blueprint_hash)).transpose()?.flatten().map(|own| own.text);
     drop(view);
-    if let Some(known) = known.map_err(Failure::conflict)? {
-        return Ok(known);
+    let sent = text.or(own.as_deref()).map(Blueprint::parse).transpose().map_err(Failure::invalid)?;
+    match (known.map_err(Failure::conflict)?, sent) {
+        (Some(known), Some(sent)) if text.is_some() && known != sent => {
+            return Err(Failure::conflict(format!(
+                "cells use another blueprint {name}: give the changed one a new name"
+            )));
+        }
+        (Some(known), _) => return Ok(known),
+        (None, Some(sent)) if sent.name != name => {
+            return Err(Failure::invalid(format!("the blueprint has the name {}, not {name}", sent.name)));
+        }
+        (None, Some(sent)) => {
+            api.directory.propose(Command::KeepBlueprint { hash: sent.hash(), text: to_toml(&sent) }).await?;
+            return Ok(sent);
+        }
+        (None, None) => {}
     }
     let fresh = api.provisioner.blueprints.fresh(label.as_str());
     fresh.map_err(|error| match error {

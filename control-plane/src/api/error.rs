@@ -3,6 +3,7 @@
 use crate::{
     cells::CellError,
     domain::account::InvalidAccount,
+    provision::ProvisionError,
     store::{DirectoryError, command::Refusal},
 };
 use axum::{
@@ -108,6 +109,12 @@ impl From<bulkhead_replica::StoreError> for Failure {
     }
 }
 
+impl From<ProvisionError> for Failure {
+    fn from(error: ProvisionError) -> Self {
+        Self::internal(error)
+    }
+}
+
 impl From<LimitError> for Failure {
     fn from(error: LimitError) -> Self {
         Self::invalid(error)
@@ -134,6 +141,7 @@ impl From<Refusal> for Failure {
             | Refusal::NoSuchCell(_)
             | Refusal::NoSuchOperation(_)
             | Refusal::NoSuchToken(_)
+            | Refusal::NoSuchHost(_)
             | Refusal::NoSuchNode { .. } => (StatusCode::NOT_FOUND, "not_found"),
             Refusal::AccountIdTaken(_)
             | Refusal::KeyIdTaken
@@ -162,6 +170,7 @@ impl From<Refusal> for Failure {
             | Refusal::FleetKnown(_)
             | Refusal::NotRecovering
             | Refusal::CannotMove { .. }
+            | Refusal::Host { .. }
             | Refusal::BucketTaken => (StatusCode::CONFLICT, "conflict"),
             Refusal::TooManyKeys { .. }
             | Refusal::TooManyCells { .. }

@@ -11,11 +11,13 @@ mod certificates;
 mod changes;
 mod deletions;
 mod dns;
+mod enrolment;
 mod error;
 mod extract;
 pub(crate) mod fleet;
 mod gauges;
 mod health;
+pub(crate) mod hosts;
 mod idempotency;
 mod identities;
 mod keys;
@@ -129,7 +131,7 @@ impl Api {
         let first = tokens::FirstToken { digest: access::digest(tokens.admin.as_bytes()) };
         let gatekeeper = Arc::new(Gatekeeper { tokens, directory: self.directory.clone() });
         let routes = of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper)))));
-        let routes = of_lost_cells(of_cells(moves::routes(routes)));
+        let routes = of_lost_cells(of_cells(hosts::routes(moves::routes(routes))));
         let (router, calls) = of_machines(of_settings(of_auditors(of_the_fleet(routes)))).finish();
         let document = Arc::new(openapi::document(&calls));
         let calls = router

@@ -25,7 +25,7 @@ pub fn document(calls: &[Call]) -> Value {
             "summary": call.summary,
             "operationId": operation_id(call),
             "security": [{ "token": [] }],
-            "x-role": if call.access.machines { "machine".to_owned() } else { call.access.role.to_string() },
+            "x-role": if call.access.hosts { "host".to_owned() } else if call.access.machines { "machine".to_owned() } else { call.access.role.to_string() },
             "parameters": parameters(call),
         });
         let mut success = json!({ "description": "success" });

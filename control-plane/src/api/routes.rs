@@ -32,7 +32,7 @@ pub struct Call {
 
 impl Call {
     fn new(method: Method, path: &'static str, role: Role, status: u16, summary: &'static str) -> Self {
-        let access = Access { role, machines: false, changes: method != Method::GET };
+        let access = Access { role, machines: false, hosts: false, changes: method != Method::GET };
         Self { method, path, summary, access, query: Vec::new(), body: None, status, answer: None }
     }
 
@@ -70,6 +70,12 @@ impl Call {
     /// Allows routers and cells too.
     pub fn machines(mut self) -> Self {
         self.access.machines = true;
+        self
+    }
+
+    /// Allows hosts, and nobody else.
+    pub fn hosts(mut self) -> Self {
+        self.access.hosts = true;
         self
     }
 

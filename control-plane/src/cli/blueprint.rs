@@ -1,12 +1,19 @@
-//! `bulkhead blueprint`: checks a blueprint file, and prints its hash and the canonical form that Terraform reads. Needs no control plane.
+//! `bulkhead blueprint`: checks a blueprint file, and prints its hash and the canonical form that Terraform reads. Only `fit` needs a control plane.
 
 use super::{
-    CliError, Output,
+    CliError, Output, Settings,
     output::{facts, table},
     storage::bytes,
 };
-use crate::provision::blueprints::{BUILT_IN, built_in};
-use bulkhead_model::{Blueprint, blueprint::Redundancy};
+use crate::{
+    domain::fit,
+    host::wire::Host,
+    provision::{
+        blueprints::{BUILT_IN, built_in},
+        local::files::to_toml,
+    },
+};
+use bulkhead_model::{Blueprint, CellId, blueprint::Redundancy, machine};
 use clap::Subcommand;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -19,20 +26,27 @@ pub enum Command {
     /// Check a blueprint, and show its hash and the size of its cells.
     #[command(after_help = "Example: bulkhead blueprint show aws-small")]
     Show {
-        /// The blueprint's file, or the name of one that comes with the program: aws-small, dev.
+        /// The blueprint's file, or the name of one that comes with the program: aws-small, dev, small.
         file: PathBuf,
     },
     /// Print a blueprint in canonical form (JSON for Terraform). The blueprint's hash is the SHA-256 of this form.
     #[command(after_help = "Example: bulkhead blueprint canonical aws-small")]
     Canonical {
-        /// The blueprint's file, or the name of one that comes with the program: aws-small, dev.
+        /// The blueprint's file, or the name of one that comes with the program: aws-small, dev, small.
         file: PathBuf,
     },
     /// Print a blueprint as it is written, with its comments, to make one of your own.
     #[command(after_help = "Example: bulkhead blueprint print aws-small")]
     Print {
-        /// The blueprint's file, or the name of one that comes with the program: aws-small, dev.
+        /// The blueprint's file, or the name of one that comes with the program: aws-small, dev, small.
         file: PathBuf,
+    },
+    /// Print a blueprint for the free hosts of the fleet, from what was measured when they joined. Its rates are cautious; a certification tries them.
+    #[command(after_help = "Example: bulkhead blueprint fit --name rack-2")]
+    Fit {
+        /// The name of the new blueprint.
+        #[arg(long, default_value = "fit")]
+        name: CellId,
     },
 }
 
@@ -45,8 +59,15 @@ struct Shown<'a> {
 impl Command {
     /// # Errors
     /// When the file cannot be read, or is not a valid blueprint.
-    pub fn run(self) -> Result<Output, CliError> {
+    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         match self {
+            Self::Fit { name } => {
+                let hosts: Vec<Host> = settings.connect()?.get("/v1/hosts").await?;
+                let blueprint = fit::propose(name.as_str(), &hosts).map_err(CliError::Refused)?;
+                let text =
+                    format!("# bulkhead cell stamp --name NAME --blueprint {name}.toml\n{}", to_toml(&blueprint));
+                Ok(Output::new(text, &Shown { hash: blueprint.hash(), blueprint: &blueprint }))
+            }
             Self::List => {
                 let all: Vec<_> = BUILT_IN.iter().map(|(name, _)| read(Path::new(name))).collect::<Result<_, _>>()?;
                 let row = |one: &Blueprint| {
@@ -74,7 +95,16 @@ impl Command {
     }
 }
 
-fn read(file: &Path) -> Result<Blueprint, CliError> {
+/// The name of a blueprint that is given by its name or as a file, and the text of the file.
+pub fn named(given: &str) -> Result<(String, Option<String>), CliError> {
+    let file = Path::new(given);
+    if file.extension().is_none_or(|extension| extension != "toml") {
+        return Ok((given.into(), None));
+    }
+    Ok((read(file)?.name, Some(text_of(file)?)))
+}
+
+pub fn read(file: &Path) -> Result<Blueprint, CliError> {
     let refused = |why: String| CliError::Blueprint { file: file.to_owned(), why };
     let blueprint = Blueprint::parse(&text_of(file)?).map_err(|error| refused(error.to_string()))?;
     let name = &blueprint.name;
@@ -99,10 +129,12 @@ fn text_of(file: &Path) -> Result<String, CliError> {
     }
 }
 
-fn text(blueprint: &Blueprint) -> String {
+pub fn text(blueprint: &Blueprint) -> String {
     let Redundancy::Replicate { copies } = blueprint.redundancy;
     let capacity = &blueprint.capacity;
-    let machine = blueprint.machine.as_ref().map_or("processes of one machine".to_owned(), |machine| {
+    let (disk, memory) = (bytes(machine::disk_bytes(blueprint)), bytes(machine::memory_bytes(blueprint)));
+    let needs = || format!("processes of one machine, or hosts with {disk} free and {memory} of memory");
+    let machine = blueprint.machine.as_ref().map_or_else(needs, |machine| {
         let volume = &machine.volume;
         format!("{} with {} bytes, {} IOPS", machine.instance_type, volume.bytes, volume.iops)
     });
@@ -114,6 +146,15 @@ fn text(blueprint: &Blueprint) -> String {
         ("bytes", capacity.bytes.to_string()),
         ("objects", capacity.objects.to_string()),
         ("accounts", capacity.accounts.to_string()),
+        (
+            "per second",
+            format!(
+                "{} PUTs, {} GETs, {}",
+                capacity.puts_per_second,
+                capacity.gets_per_second,
+                bytes(capacity.bytes_per_second)
+            ),
+        ),
         ("machine", machine),
     ])
 }
@@ -121,25 +162,35 @@ fn text(blueprint: &Blueprint) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use clap::Parser as _;
+
+    fn settings() -> Settings {
+        crate::cli::Arguments::parse_from(["bulkhead", "status"]).settings
+    }
 
     fn file(name: &str) -> PathBuf {
         Path::new("../blueprints").join(name)
     }
 
-    #[test]
-    fn a_blueprint_is_shown_with_its_hash_and_printed_in_the_form_the_hash_is_of() {
+    #[tokio::test]
+    async fn a_blueprint_is_shown_with_its_hash_and_printed_in_the_form_the_hash_is_of() {
         let blueprint = read(&file("aws-small.toml")).expect("valid");
-        let shown = Command::Show { file: file("aws-small.toml") }.run().expect("valid");
+        let shown = Command::Show { file: file("aws-small.toml") }.run(&settings()).await.expect("valid");
         assert!(shown.render(false).contains(&blueprint.hash()) && shown.render(true).contains(&blueprint.hash()));
-        let printed = Command::Canonical { file: file("aws-small.toml") }.run().expect("valid").render(false);
+        let printed =
+            Command::Canonical { file: file("aws-small.toml") }.run(&settings()).await.expect("valid").render(false);
         assert_eq!(Blueprint::parse_canonical(&printed).expect("canonical").hash(), blueprint.hash());
-        let own = Command::Print { file: "aws-small".into() }.run().expect("it comes with the program").render(false);
+        let own = Command::Print { file: "aws-small".into() }
+            .run(&settings())
+            .await
+            .expect("it comes with the program")
+            .render(false);
         assert_eq!(Blueprint::parse(&own).expect("valid").hash(), blueprint.hash());
     }
 
-    #[test]
-    fn a_file_that_is_no_blueprint_is_named() {
-        let error = Command::Show { file: file("none.toml") }.run().expect_err("absent").to_string();
+    #[tokio::test]
+    async fn a_file_that_is_no_blueprint_is_named() {
+        let error = Command::Show { file: file("none.toml") }.run(&settings()).await.expect_err("absent").to_string();
         assert!(error.contains("none.toml"), "{error}");
     }
 }

@@ -25,7 +25,7 @@ pub enum Command {
         /// Name of the new cell: 1 to 32 of a-z, 0-9 and '-'.
         #[arg(long)]
         name: CellId,
-        /// Name of a blueprint that the control plane has.
+        /// Name of a blueprint that the control plane has, or a file that ends in .toml.
         #[arg(long, default_value = "dev")]
         blueprint: String,
         /// Region of the cell. Default: the control plane's region.
@@ -139,7 +139,9 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Stamp { name, blueprint, region, wait } => {
-                let begun = api.post("/v1/cells", &StampCell { name: name.clone(), blueprint, region }).await?;
+                let (blueprint, blueprint_text) = super::blueprint::named(&blueprint)?;
+                let begun =
+                    api.post("/v1/cells", &StampCell { name: name.clone(), blueprint, region, blueprint_text }).await?;
                 stamped(api, &name, begun, wait).await
             }
             Self::Resume { cell, wait } => {

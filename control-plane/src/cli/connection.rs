@@ -3,6 +3,10 @@
 use super::CliError;
 use crate::{
     dev::certificates,
+    host::{
+        home::{self, Home},
+        wire::ports,
+    },
     limits::{API_ANSWER_BYTES_MAX, API_TIMEOUT, DEFAULT_API_PORT},
     provision::local::{plan::loopback, process::Processes, run_file::Role},
 };
@@ -31,11 +35,13 @@ use std::{
     },
 };
 
+const DATA: &str = ".bulkhead";
+
 /// Options that every command takes.
 #[derive(Debug, Clone, Args)]
 pub struct Settings {
-    /// Data directory of the fleet on this machine.
-    #[arg(long, global = true, env = "BULKHEAD_DATA", default_value = ".bulkhead")]
+    /// Data directory of the fleet on this machine. If the default one is missing on a host, the host's is used: /var/lib/bulkhead/host.
+    #[arg(long, global = true, env = "BULKHEAD_DATA", default_value = DATA)]
     pub data: PathBuf,
     /// Address of the control plane's API, such as http://127.0.0.1:9002. Separate several with commas: they are tried in turn.
     /// Default: the control plane of the data directory.
@@ -59,6 +65,16 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// With the directory of a host as the default, if this machine is one or `becomes` one.
+    pub fn on_host(self, becomes: bool) -> Self {
+        let is_host = || !self.data.exists() && Home::is_at(Path::new(home::DEFAULT));
+        if self.data == Path::new(DATA) && (becomes || is_host()) {
+            Self { data: home::DEFAULT.into(), ..self }
+        } else {
+            self
+        }
+    }
+
     /// The fleet's processes on this machine.
     pub fn processes(&self) -> Processes {
         Processes::new(self.data.join("run"))
@@ -109,8 +125,16 @@ impl Settings {
         Ok(files)
     }
 
-    /// API addresses of the control planes on this machine, running ones first.
+    /// API addresses of the control planes on this machine, running ones first. On a host, those that it knows.
     fn local_control_planes(&self) -> Result<Vec<SocketAddr>, CliError> {
+        let home = Home::new(&self.data)?;
+        if let Some(identity) = home.identity()? {
+            return Ok(home
+                .control_plane(&identity)?
+                .into_iter()
+                .map(|address| (address, ports::API).into())
+                .collect());
+        }
         let mut runs = self.processes().list()?;
         runs.retain(|run| run.role == Role::ControlPlane);
         runs.sort_by_key(|run| !run.is_alive());

@@ -58,6 +58,8 @@ pub enum CliError {
     #[error(transparent)]
     Provision(#[from] ProvisionError),
     #[error(transparent)]
+    Host(#[from] crate::host::HostError),
+    #[error(transparent)]
     Dev(#[from] DevError),
     #[error(transparent)]
     Copy(#[from] CopyError),

@@ -15,6 +15,7 @@ mod dns;
 mod error;
 mod fleet;
 mod health;
+mod host;
 mod jobs;
 mod key;
 mod lifecycle;
@@ -46,6 +47,7 @@ pub use error::CliError;
 pub use fleet::certificate;
 pub use operation::{Wait, watch};
 pub use output::Output;
+pub use storage::bytes;
 #[cfg(any(test, fuzzing))]
 pub use tls::fuzz as fuzz_certificates;
 
@@ -58,6 +60,7 @@ use std::process::ExitCode;
 ///
 /// Examples:
 ///   bulkhead dev up                     start a fleet on this machine
+///   bulkhead init                       begin a fleet on servers of your own
 ///   bulkhead fleet                      show its cells and how full they are
 ///   bulkhead account create --name Ada --email ada@example.com
 ///   bulkhead node list                  list the fleet's processes on this machine
@@ -93,6 +96,13 @@ enum Command {
     /// Create, inspect, close and remove cells.
     #[command(subcommand, after_help = "Example: bulkhead cell list")]
     Cell(cell::Command),
+    /// Begin a fleet on servers of your own, with this machine as the first: control plane, routers and a certified cell. Shows what it will do, and may be
+    /// repeated.
+    #[command(after_help = "Example: bulkhead init --hosts 3 --domain s3.example.org")]
+    Init(Box<host::init::Init>),
+    /// Add, check, drain, upgrade and remove the machines of such a fleet.
+    #[command(subcommand, after_help = "Example: bulkhead host list")]
+    Host(Box<host::Command>),
     /// Back up the control plane's directory, restore it, and replace its nodes.
     #[command(subcommand, after_help = "Example: bulkhead control-plane backup directory.copy")]
     ControlPlane(control_plane::Command),
@@ -130,7 +140,7 @@ enum Command {
     /// List, start, stop and kill the fleet's processes on this machine, and replace nodes. Only `replace` needs the control plane.
     #[command(subcommand, after_help = "Example: bulkhead node list --json")]
     Node(node::Command),
-    /// Check the blueprint of a cell. Works without a control plane.
+    /// Check the blueprint of a cell, or make one for your hosts. Only `fit` needs the control plane.
     #[command(subcommand, after_help = "Example: bulkhead blueprint show blueprints/dev.toml")]
     Blueprint(blueprint::Command),
     /// Issue certificates for mutual TLS. Works without a control plane.
@@ -168,16 +178,23 @@ pub fn run(arguments: Arguments) -> BoxFuture<'static, Result<Output, CliError>>
 }
 
 async fn execute(arguments: Arguments) -> Result<Output, CliError> {
-    let settings = &arguments.settings;
+    let settings = &match &arguments.command {
+        Command::Dev(_) => arguments.settings,
+        Command::Init(_) => arguments.settings.on_host(true),
+        Command::Host(command) => arguments.settings.on_host(command.is_for_new_machines()),
+        _ => arguments.settings.on_host(false),
+    };
     match arguments.command {
+        Command::Init(init) => init.run(settings).await,
+        Command::Host(command) => command.run(settings).await,
         Command::Account(command) => command.run(&settings.connect()?).await,
         Command::Key(command) => command.run(&settings.connect()?).await,
         Command::User(command) => command.run(&settings.connect()?).await,
         Command::Access(command) => command.run(&settings.connect()?).await,
         Command::Cell(command) => command.run(&settings.connect()?).await,
         Command::Node(node::Command::Replace(replace)) => replace.run(&settings.connect()?).await,
-        Command::Node(command) => command.run(&settings.processes()).await,
-        Command::Blueprint(command) => command.run(),
+        Command::Node(command) => command.run(settings).await,
+        Command::Blueprint(command) => command.run(settings).await,
         Command::Tls(command) => command.run(&Clock::system()),
         Command::ControlPlane(command) => command.run(settings).await,
         Command::Fleet => fleet::show(&settings.connect()?).await,

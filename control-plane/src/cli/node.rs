@@ -1,9 +1,10 @@
 //! `bulkhead node`: the fleet's processes on this machine, from their run files. Only `replace` needs the control plane.
 
-use super::{CliError, Output, control_plane, output::table};
+use super::{CliError, Output, Settings, control_plane, output::table};
 use crate::{
     config::Config,
     dev::{DevError, last_words},
+    host::home::Home,
     limits::POLL_PAUSE,
     provision::local::{
         process::{End, Processes, Started},
@@ -75,11 +76,17 @@ impl From<RunFile> for Shown {
 }
 
 impl Command {
-    pub async fn run(self, processes: &Processes) -> Result<Output, CliError> {
+    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+        let processes = &settings.processes();
         match self {
             Self::List => {
                 let shown: Vec<Shown> = processes.list()?.into_iter().map(Shown::from).collect();
                 Ok(Output::new(list_text(&shown), &shown))
+            }
+            // As children of the agent they have its user and limits.
+            Self::Start { names, .. } if Home::is_at(&settings.data) => {
+                names.iter().try_for_each(|name| processes.release(name))?;
+                Ok(Output::done(format!("The host's agent starts {}.", names.join(", "))))
             }
             Self::Start { names, wait } => start(processes, names, Duration::from_secs(wait.into())).await,
             Self::Stop { names } => end(processes, names, End::Stop).await,

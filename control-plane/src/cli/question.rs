@@ -1,8 +1,12 @@
-//! Questions before something is destroyed. Only a person at a terminal is asked, so scripts need no change.
+//! Questions before something is made or destroyed. Only a person at a terminal is asked, so scripts need no change.
 
 use super::CliError;
 use clap::Args;
-use std::io::{self, BufRead, IsTerminal as _, Write};
+use std::{
+    fmt::Display,
+    io::{self, BufRead, IsTerminal as _, Write},
+    str::FromStr,
+};
 
 /// The `--yes` option of commands that destroy something.
 #[derive(Debug, Clone, Copy, Args)]
@@ -53,6 +57,17 @@ impl TypedName {
         let question = format!("{what}\nType {name} to go on: ");
         let answer = answer(&question, &mut io::stdin().lock(), &mut io::stderr())?;
         if answer == name { Ok(()) } else { Err(nothing_done()) }
+    }
+}
+
+/// Asks for a value at the terminal. An empty line takes the `default`.
+///
+/// # Errors
+/// When the answer is not such a value.
+pub fn value<T: FromStr<Err: Display> + Display>(question: &str, default: T) -> Result<T, CliError> {
+    match answer(&format!("{question} [{default}] "), &mut io::stdin().lock(), &mut io::stderr())?.as_str() {
+        "" => Ok(default),
+        typed => typed.parse().map_err(|why| CliError::Refused(format!("Nothing was done: {typed:?}: {why}."))),
     }
 }
 

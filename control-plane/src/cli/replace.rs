@@ -1,10 +1,13 @@
 //! `bulkhead node replace`: begins a replacement and waits until the new node holds all its chunks.
 
 use super::{CliError, Connection, Output};
-use crate::limits::{POLL_PAUSE, REPLACE_WAIT_SECONDS};
+use crate::{
+    domain::troubles::CANNOT_GO_ON,
+    limits::{POLL_PAUSE, REPLACE_WAIT_SECONDS},
+};
 use bulkhead_model::{
     CellId, NodeId,
-    api::control_plane::{Cell, ReplaceStep, Replacement},
+    api::control_plane::{Cell, Operation, ReplaceStep, Replacement},
 };
 use bulkhead_service::env::Clock;
 use clap::Args;
@@ -14,13 +17,13 @@ use std::time::Duration;
 pub struct Replace {
     /// Cell of the node.
     #[arg(long)]
-    cell: CellId,
+    pub cell: CellId,
     /// Number of the node to replace, as `bulkhead cell show` lists it.
     #[arg(long, value_parser = number)]
-    node: NodeId,
+    pub node: NodeId,
     /// Seconds to wait for the replacement; 0 returns at once. The replacement continues either way.
     #[arg(long, default_value_t = REPLACE_WAIT_SECONDS)]
-    wait: u64,
+    pub wait: u64,
 }
 
 fn number(text: &str) -> Result<NodeId, &'static str> {
@@ -32,12 +35,24 @@ impl Replace {
         let clock = Clock::system();
         let deadline = clock.now() + Duration::from_secs(self.wait);
         let mut cell: Cell = api.post(&format!("/v1/cells/{}/nodes/{}/replace", self.cell, self.node), &()).await?;
-        let (begun, mut told) = (cell.replacement.clone(), None);
+        let (begun, mut told, mut trouble) = (cell.replacement.clone(), None, None);
         while let Some(replacement) = &cell.replacement
             && clock.now() < deadline
         {
             if told.replace(replacement.step) != Some(replacement.step) {
                 eprint!("{}", progress(replacement));
+            }
+            if let Some(number) = cell.operation.filter(|_| replacement.planned.is_none()) {
+                let operation: Operation = api.get(&format!("/v1/operations/{number}")).await?;
+                let last = operation
+                    .steps
+                    .into_iter()
+                    .last()
+                    .map(|step| step.what)
+                    .filter(|what| what.starts_with(CANNOT_GO_ON));
+                if let Some(what) = last.filter(|what| trouble.replace(what.clone()).as_ref() != Some(what)) {
+                    eprintln!("It {what}");
+                }
             }
             tokio::time::sleep(POLL_PAUSE).await;
             cell = api.get(&format!("/v1/cells/{}", self.cell)).await?;

@@ -264,7 +264,7 @@ async fn stamp_cells(api: &Connection) -> Result<Vec<Cell>, CliError> {
             return Ok(cell);
         }
         let label = name.parse().expect("the names of the dev cells are labels");
-        let wanted = StampCell { name: label, blueprint: BLUEPRINT.into(), region: None };
+        let wanted = StampCell { name: label, blueprint: BLUEPRINT.into(), region: None, blueprint_text: None };
         let begun = api.post("/v1/cells", &wanted).await?;
         let hint = format!("\nRepeat `make up` to continue, or look at the cell with `bulkhead cell show {name}`.");
         cli::watch(api, begun, Wait { wait: DEV_STAMP_WAIT.as_secs() }, &hint).await?;

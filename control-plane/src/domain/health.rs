@@ -4,6 +4,7 @@
 
 use crate::{
     domain::{slo::Probed, troubles::CANNOT_GO_ON},
+    host::wire::{Host, HostState},
     limits::{CLOCK_APART, HEADROOM_LOW_PERCENT, JOB_FAILURES_SHOWN, OPERATION_STUCK, PRESENCE_LOST, TROUBLE_AFTER},
     store::record::{
         Cell, OperationRecord,
@@ -111,7 +112,7 @@ pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str
 pub fn of_node(cell: &CellId, said: &NodeSaid, replaced: bool, now: Timestamp) -> Vec<Found> {
     let (name, node) = (format!("{cell}-{}", said.node), said.node);
     let subject = format!("node {name}");
-    let replace = format!("bulkhead node replace {name}");
+    let replace = format!("bulkhead node replace --cell {cell} --node {node}");
     let status = match &said.status {
         Ok(status) => status,
         Err(why) => {
@@ -252,6 +253,30 @@ pub fn of_processes(
         }
     }
     found
+}
+
+/// A host that does not report, is out of service, or cannot do as it is told.
+pub fn of_host(host: &Host) -> Option<Found> {
+    let (name, details) = (&host.name, host.waits_for.join("; "));
+    let troubles = host.report.as_ref().is_some_and(|report| !report.troubles.is_empty());
+    let (kind, what, help) = match host.state {
+        HostState::Silent => (
+            Kind::HostDown,
+            "it does not report".into(),
+            format!("systemctl status bulkhead-host on it; if it is lost: bulkhead host remove {name}"),
+        ),
+        HostState::Drained | HostState::Stopping => {
+            (Kind::HostWaits, "it is drained".into(), format!("reboot it, or: bulkhead host resume {name}"))
+        }
+        HostState::Starting => {
+            (Kind::HostWaits, format!("it is starting: {details}"), "wait; if it lasts: bulkhead host list".into())
+        }
+        HostState::Serving | HostState::Waiting if troubles => {
+            (Kind::HostWaits, details, "journalctl -u bulkhead-host on it".into())
+        }
+        HostState::Serving | HostState::Waiting => return None,
+    };
+    Some(warning(kind, &format!("host {name}"), what, NOTHING_YET, help))
 }
 
 /// Certificates that expire soon or have expired.

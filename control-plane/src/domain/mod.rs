@@ -7,8 +7,10 @@ pub mod claims;
 #[cfg(test)]
 mod claims_model;
 pub mod disks;
+pub mod fit;
 pub mod headroom;
 pub mod health;
+pub mod hosts;
 pub mod keys;
 pub mod moves;
 pub mod outage;
@@ -20,3 +22,4 @@ pub mod rollout;
 pub mod slo;
 pub mod stamping;
 pub mod troubles;
+pub mod turns;

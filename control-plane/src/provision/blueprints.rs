@@ -17,9 +17,10 @@ use std::{
 };
 
 /// The blueprints that come with the program, by name.
-pub const BUILT_IN: [(&str, &str); 2] = [
+pub const BUILT_IN: [(&str, &str); 3] = [
     ("aws-small", include_str!("../../../blueprints/aws-small.toml")),
     ("dev", include_str!("../../../blueprints/dev.toml")),
+    ("small", include_str!("../../../blueprints/small.toml")),
 ];
 
 /// The text of a blueprint that comes with the program.

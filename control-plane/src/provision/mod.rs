@@ -1,45 +1,46 @@
-//! Provisioners start the nodes of a recorded cell: as processes of this machine, or on machines that Terraform creates.
+//! Provisioners start the nodes of a recorded cell: as processes of this machine, on hosts, or on machines that Terraform creates.
 //!
-//! Both share the handling of blueprints, tokens and certifications.
+//! All implement [`Nodes`], and share the handling of blueprints, tokens and certifications.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 pub mod blueprints;
 pub mod certifications;
+pub mod hosts;
 pub mod local;
+pub mod nodes;
 pub mod terraform;
 pub mod tokens;
 
 use crate::{
-    limits::{CELL_STEP_DEADLINE, MACHINE_STEP_DEADLINE},
-    store::record::Cell,
+    host::wire::FleetSecret,
+    store::{Directory, DirectoryError, record::Cell},
 };
 use blueprints::Blueprints;
-use bulkhead_model::{
-    Blueprint, CellId, NodeId,
-    api::control_plane::{CellNode, CellState},
-    blueprint::BlueprintError,
-};
+use bulkhead_model::{Blueprint, CellId, api::control_plane::CellNode, blueprint::BlueprintError};
 use bulkhead_replica::StoreError;
 use bulkhead_service::{Env, env::Clock};
 use certifications::Certifications;
+use hosts::{Hosts, HostsConfig};
 use local::{
     Local, LocalConfig,
     files::{self, Surroundings},
     process::ProcessError,
 };
+use nodes::{Nodes, Of, Progress};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
-use terraform::{Terraform, TerraformConfig, TerraformError};
+use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc};
+use terraform::{Machines, Terraform, TerraformConfig, TerraformError};
 use tokens::{TokenError, Tokens};
 
-/// How cells are made: `[provision.local]` or `[provision.terraform]`.
+/// How cells are made: `[provision.local]`, `[provision.hosts]` or `[provision.terraform]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Provision {
     Local(LocalConfig),
     Terraform(TerraformConfig),
+    Hosts(HostsConfig),
 }
 
 /// Why a cell cannot be provisioned. The text becomes the cause of the cell's failure.
@@ -65,8 +66,15 @@ pub enum ProvisionError {
     Terraform(#[from] TerraformError),
     #[error("no admin token for the cell: {0}")]
     Token(#[from] TokenError),
-    #[error("the blueprint cannot be read from the directory: {0}")]
-    Directory(#[from] StoreError),
+    #[error("the directory cannot be read: {0}")]
+    Store(#[from] StoreError),
+    /// Passes by itself, so it fails no cell.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    #[error("{0}")]
+    NoHost(String),
+    #[error("a certificate cannot be issued: {0}")]
+    Certificate(#[from] rcgen::Error),
     #[error(
         "{} belongs to another cell of this name, so nothing is written or removed there. If that cell has tenants, the control plane has forgotten it: \
          `bulkhead control-plane restore --from-cells`. If it is left over, remove the directory",
@@ -77,23 +85,18 @@ pub enum ProvisionError {
     KeyLost { file: PathBuf },
 }
 
-/// The provisioner that the configuration chose.
-#[derive(Debug, Clone)]
-enum Nodes {
-    Local(Box<Local>),
-    Terraform(Terraform),
-}
-
 /// Provisions, certifies and removes cells. Cheap to clone.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Provisioner {
     pub blueprints: Blueprints,
     pub certifications: Certifications,
+    pub nodes: Arc<dyn Nodes>,
     tokens: Tokens,
     /// Has a directory for each cell.
     cells: PathBuf,
     region: String,
-    nodes: Nodes,
+    local: Option<Arc<Local>>,
+    hosts: Option<Arc<Hosts>>,
 }
 
 impl Provisioner {
@@ -104,24 +107,38 @@ impl Provisioner {
         surroundings: Surroundings,
         blueprints: Option<PathBuf>,
         key: PathBuf,
+        directory: &Directory,
         env: &Env,
     ) -> Self {
         let (cells, region, binaries, tokens) = match config {
             Provision::Local(LocalConfig { dir, region, binaries, .. }) => {
-                (dir, region, binaries, Tokens::Files { cells: dir.clone() })
+                (dir.clone(), region, binaries, Tokens::Files { cells: dir.clone() })
             }
             Provision::Terraform(TerraformConfig { dir, region, binaries, admin_token, .. }) => {
-                (dir, region, binaries, Tokens::Command { argv: admin_token.clone(), cells: dir.clone() })
+                (dir.clone(), region, binaries, Tokens::Command { argv: admin_token.clone(), cells: dir.clone() })
+            }
+            Provision::Hosts(config @ HostsConfig { dir, region, binaries, .. }) => {
+                let (cells, key) = (dir.join("cells"), config.home().secret(FleetSecret::FleetKey));
+                (cells.clone(), region, binaries, Tokens::Derived { key, cells })
             }
         };
         let certifications =
             Certifications::new(cells.clone(), binaries.clone(), key, surroundings.tls.clone(), tokens.clone());
-        let nodes = match config {
-            Provision::Local(config) => Nodes::Local(Box::new(Local::new(config.clone(), surroundings))),
-            Provision::Terraform(config) => Nodes::Terraform(Terraform::new(config.clone(), env.clone())),
+        let (blueprints, mut local, mut hosts) = (Blueprints::new(cells.clone(), blueprints), None, None);
+        let nodes: Arc<dyn Nodes> = match config {
+            Provision::Local(config) => {
+                local.insert(Arc::new(Local::new(config.clone(), surroundings, env.clock.clone()))).clone()
+            }
+            Provision::Terraform(config) => Arc::new(Machines {
+                terraform: Terraform::new(config.clone(), env.clone()),
+                blueprints: blueprints.clone(),
+            }),
+            Provision::Hosts(config) => {
+                let made = Hosts::new(config.clone(), directory.clone(), blueprints.clone(), env.clock.clone());
+                hosts.insert(Arc::new(made)).clone()
+            }
         };
-        let blueprints = Blueprints::new(cells.clone(), blueprints);
-        Self { blueprints, certifications, tokens, cells: cells.clone(), region: region.clone(), nodes }
+        Self { blueprints, certifications, nodes, tokens, cells, region: region.clone(), local, hosts }
     }
 
     /// The region of cells for which none is given.
@@ -142,143 +159,52 @@ impl Provisioner {
         self.blueprints.of(id, &cell.blueprint, &cell.blueprint_hash)
     }
 
-    /// How long the nodes of a cell may take to answer, and then to form their group. Longer for machines, which have to start first.
-    pub fn patience(&self) -> Duration {
-        match &self.nodes {
-            Nodes::Local(_) => CELL_STEP_DEADLINE,
-            Nodes::Terraform(_) => MACHINE_STEP_DEADLINE,
-        }
-    }
-
-    /// The local provisioner, if nodes are processes of this machine. Machines restart their own processes.
+    /// The local provisioner, if nodes are processes of this machine.
     pub fn local(&self) -> Option<&Local> {
-        match &self.nodes {
-            Nodes::Local(local) => Some(local),
-            Nodes::Terraform(_) => None,
-        }
+        self.local.as_deref()
     }
 
-    /// The addresses of a cell's nodes, on ports outside `taken`; `None` while Terraform creates the machines.
+    /// The hosts, if nodes run on them.
+    pub fn hosts(&self) -> Option<&Arc<Hosts>> {
+        self.hosts.as_ref()
+    }
+
+    /// The addresses of a cell's nodes, on ports outside `taken`.
     ///
     /// # Errors
-    /// When there are not enough ports, or Terraform failed.
-    pub fn plan(
-        &self,
-        id: &CellId,
-        cell: &Cell,
-        taken: &BTreeSet<u16>,
-    ) -> Result<Option<Vec<CellNode>>, ProvisionError> {
-        let blueprint = self.blueprint(id, cell)?;
+    /// When there are not enough ports or hosts, or Terraform failed.
+    pub async fn plan(&self, of: Of<'_>, taken: &BTreeSet<u16>) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
+        let blueprint = self.blueprint(of.id, of.cell)?;
         // Keep a copy before Terraform creates anything: the same blueprint is needed to destroy it, and the file may change.
-        self.blueprints.keep(id, &blueprint)?;
-        match &self.nodes {
-            Nodes::Local(local) => local.plan(&blueprint, taken).map(Some),
-            Nodes::Terraform(terraform) => Ok(terraform.nodes(id, cell, &blueprint)?),
-        }
-    }
-
-    /// The addresses of the node that replaces `old`, in the same AZ; `None` while Terraform creates its machine.
-    ///
-    /// # Errors
-    /// As for [`Provisioner::plan`].
-    pub fn plan_one(
-        &self,
-        id: &CellId,
-        cell: &Cell,
-        node: NodeId,
-        old: &CellNode,
-        taken: &BTreeSet<u16>,
-    ) -> Result<Option<CellNode>, ProvisionError> {
-        match &self.nodes {
-            Nodes::Local(local) => local.plan_one(node, old, taken).map(Some),
-            Nodes::Terraform(terraform) => Ok(terraform.another(id, cell, &self.blueprint(id, cell)?, node, old)?),
-        }
+        self.blueprints.keep(of.id, &blueprint)?;
+        self.nodes.plan(of, &blueprint, taken).await
     }
 
     /// Writes the files that these nodes and the cell's certification need, unless they exist.
     ///
     /// # Errors
     /// When a file cannot be written.
-    pub fn prepare(&self, id: &CellId, cell: &Cell, nodes: &[CellNode]) -> Result<(), ProvisionError> {
-        let blueprint = self.blueprint(id, cell)?;
-        self.blueprints.keep(id, &blueprint)?;
-        match &self.nodes {
-            Nodes::Local(local) => {
-                files::claim(&self.cells.join(id.as_str()), cell.created, cell.state == CellState::Provisioning)?;
-                local.prepare(id, cell, nodes)
-            }
-            Nodes::Terraform(_) => Ok(()),
-        }
+    pub fn prepare(&self, of: Of<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
+        self.blueprints.keep(of.id, &self.blueprint(of.id, of.cell)?)?;
+        self.nodes.prepare(of, nodes)
     }
 
-    /// Whether a replaced node may still be running.
-    ///
-    /// # Errors
-    /// When its run file cannot be read.
-    pub fn may_run(&self, id: &CellId, node: NodeId) -> Result<bool, ProvisionError> {
-        match &self.nodes {
-            Nodes::Local(local) => local.is_running(&Local::process_name(id, node)),
-            Nodes::Terraform(terraform) => Ok(terraform.may_run(id, node)),
-        }
-    }
-
-    /// Stops a replaced node for good: its process is held, or its machine destroyed.
-    ///
-    /// # Errors
-    /// When it does not end.
-    pub async fn retire(&self, id: &CellId, cell: &Cell, node: NodeId, clock: &Clock) -> Result<(), ProvisionError> {
-        match &self.nodes {
-            Nodes::Local(local) => local.retire(id, node, clock).await,
-            Nodes::Terraform(terraform) => Ok(terraform.remove(id, cell, &self.blueprint(id, cell)?, node)?),
-        }
-    }
-
-    /// Stops replacement nodes that were abandoned. Their machines are destroyed by the next run of Terraform for the cell.
-    ///
-    /// # Errors
-    /// When a process does not end.
-    pub async fn end_given_up(&self, id: &CellId, cell: &Cell, clock: &Clock) -> Result<(), ProvisionError> {
-        match &self.nodes {
-            Nodes::Local(local) => local.end_given_up(id, cell, clock).await,
-            Nodes::Terraform(_) => Ok(()),
-        }
-    }
-
-    /// Stops the local processes of a cell that failed: it never had tenants. Machines are kept for diagnosis until the cell is torn down.
-    ///
-    /// # Errors
-    /// When a process cannot be signalled.
-    pub fn stop(&self, id: &CellId, nodes: &[CellNode]) -> Result<(), ProvisionError> {
-        match &self.nodes {
-            Nodes::Local(local) => local.stop(id, nodes),
-            Nodes::Terraform(terraform) => {
-                terraform.forgive(id);
-                Ok(())
-            }
-        }
-    }
-
-    /// Removes the processes or machines of a cell, then its files. Returns `false` while Terraform is still at work. May be repeated.
+    /// Removes the processes or machines of a cell, then its files. May be repeated.
     ///
     /// # Errors
     /// When a process does not end, Terraform fails, or a file cannot be removed.
-    pub async fn dismantle(&self, id: &CellId, cell: &Cell, clock: &Clock) -> Result<bool, ProvisionError> {
-        if self.local().is_some() {
-            files::claim(&self.cells.join(id.as_str()), cell.created, false)?;
+    pub async fn dismantle(&self, of: Of<'_>, clock: &Clock) -> Result<Progress<()>, ProvisionError> {
+        let home = self.cells.join(of.id.as_str());
+        if self.local.is_some() {
+            files::claim(&home, of.cell.created, false)?;
         }
-        self.certifications.end(id, None, clock).await?;
-        match &self.nodes {
-            Nodes::Local(local) => local.end_all(id, clock).await?,
-            Nodes::Terraform(terraform) => {
-                if !terraform.destroy(id, cell, &self.blueprint(id, cell)?)? {
-                    return Ok(false);
-                }
-            }
+        self.certifications.end(of.id, None, clock).await?;
+        if let waits @ Progress::Waits(_) = self.nodes.dismantle(of).await? {
+            return Ok(waits);
         }
-        let home = self.cells.join(id.as_str());
         match fs::remove_dir_all(&home) {
             Err(why) if why.kind() != io::ErrorKind::NotFound => Err(ProvisionError::File { file: home, why }),
-            Ok(()) | Err(_) => Ok(true),
+            Ok(()) | Err(_) => Ok(Progress::Done(())),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The admin tokens of cells: read from files of this machine, or printed by a configured command.
+//! The admin tokens of cells: read from files of this machine, derived from the fleet's key, or printed by a configured command.
 
 use super::local::files::{private_dir, replace};
 use crate::limits::TOKEN_TIMEOUT;
@@ -7,7 +7,12 @@ use bulkhead_service::{
     auth::Token,
     config::{self, ConfigError},
 };
-use std::{path::PathBuf, process::Stdio};
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use sha2::Sha256;
+use std::{
+    path::{Path, PathBuf},
+    process::Stdio,
+};
 use tokio::{process::Command, time::timeout};
 
 /// Why there is no token.
@@ -17,6 +22,8 @@ pub enum TokenError {
     File(#[from] ConfigError),
     #[error("the command that prints it ({program}) failed: {why}")]
     Command { program: String, why: String },
+    #[error("it cannot be written for the load test: {0}")]
+    Unwritten(String),
 }
 
 /// Finds tokens. Cheap to clone.
@@ -24,6 +31,8 @@ pub enum TokenError {
 pub enum Tokens {
     /// The local provisioner wrote the tokens to files. `cells` has a directory for each cell.
     Files { cells: PathBuf },
+    /// Derived from the fleet's key, in this file.
+    Derived { key: PathBuf, cells: PathBuf },
     /// A command prints the token. `{cell}` in `argv` is replaced by the cell's name.
     Command { argv: Vec<String>, cells: PathBuf },
 }
@@ -36,6 +45,7 @@ impl Tokens {
     pub async fn admin_of(&self, cell: &CellId) -> Result<Token, TokenError> {
         match self {
             Self::Files { cells } => Ok(config::read_token(&file(cells, cell))?),
+            Self::Derived { key, .. } => Ok(Token::new(&derive(key, cell, "admin")?).expect("64 hex digits")),
             Self::Command { argv, .. } => {
                 let text = fetch(argv, cell).await?;
                 Token::new(&text).map_err(|why| TokenError::Command { program: argv.join(" "), why: why.to_string() })
@@ -48,19 +58,30 @@ impl Tokens {
     /// # Errors
     /// As for [`Tokens::admin_of`], or when the file cannot be written.
     pub async fn file_of(&self, cell: &CellId) -> Result<PathBuf, TokenError> {
-        match self {
-            Self::Files { cells } => Ok(file(cells, cell)),
-            Self::Command { argv, cells } => {
-                let (text, file) = (fetch(argv, cell).await?, file(cells, cell));
-                let written = private_dir(&cells.join(cell.as_str())).and_then(|()| replace(&file, &text));
-                written.map_err(|why| TokenError::Command { program: argv.join(" "), why: why.to_string() })?;
-                Ok(file)
-            }
-        }
+        let (text, cells) = match self {
+            Self::Files { cells } => return Ok(file(cells, cell)),
+            Self::Derived { key, cells } => (derive(key, cell, "admin")?, cells),
+            Self::Command { argv, cells } => (fetch(argv, cell).await?, cells),
+        };
+        let file = file(cells, cell);
+        let written = private_dir(&cells.join(cell.as_str())).and_then(|()| replace(&file, &text));
+        written.map_err(|why| TokenError::Unwritten(why.to_string()))?;
+        Ok(file)
     }
 }
 
-fn file(cells: &std::path::Path, cell: &CellId) -> PathBuf {
+/// A secret of a cell, in 64 hex digits. Every node of the control plane has the fleet's key, so none has to store or pass on the secrets of cells. Stored
+/// objects depend on the result: it must never change.
+///
+/// # Errors
+/// When the key cannot be read.
+pub fn derive(key: &Path, cell: &CellId, purpose: &str) -> Result<String, TokenError> {
+    let mut mac = Hmac::<Sha256>::new_from_slice(&config::read_key(key)?).expect("HMAC takes keys of any length");
+    mac.update(format!("bulkhead cell {cell} {purpose}").as_bytes());
+    Ok(hex::encode(mac.finalize().into_bytes()))
+}
+
+fn file(cells: &Path, cell: &CellId) -> PathBuf {
     cells.join(cell.as_str()).join("admin.token")
 }
 
@@ -78,4 +99,17 @@ async fn fetch(argv: &[String], cell: &CellId) -> Result<String, TokenError> {
     }
     let said = String::from_utf8_lossy(&output.stderr).trim().chars().take(300).collect::<String>();
     Err(failed(format!("{}: {said}", output.status)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_of_a_cell_on_hosts_is_derived_as_it_was_released() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        std::fs::write(file.path(), "07".repeat(32)).expect("writable");
+        let key = derive(file.path(), &"c1".parse().expect("a label"), "key").expect("a key");
+        assert_eq!(key, "5019e6468f7e0c95ca9f89824bff01850d4692b3645e177c6d6aeb78e3ce7bb2");
+    }
 }

@@ -3,7 +3,7 @@
 //! Each pass reads a cell's state and its nodes' answers, decides one step ([`stamping::decide`]), takes it and then records it. After a crash or a change
 //! of leader, the next pass finds the same situation and continues.
 
-use super::{LeaderSchedule, restarts::Restarts};
+use super::LeaderSchedule;
 use crate::{
     cells::{CellError, Cells},
     certification::Certifier,
@@ -15,7 +15,8 @@ use crate::{
     provision::{
         ProvisionError, Provisioner,
         certifications::Attempt,
-        local::{Local, files::to_toml, process::Started},
+        local::{Local, files::to_toml},
+        nodes::{Of, Progress},
     },
     store::{
         Directory, DirectoryError,
@@ -61,7 +62,6 @@ pub struct CellKeeper {
     pub(super) env: Env,
     /// When this node began to lead. The deadline of a step starts here at the earliest: without a leader nothing was done.
     started: Timestamp,
-    restarts: Mutex<Restarts>,
     troubles: Mutex<Troubles>,
     /// Hashes of the blueprints that are known to be stored both in the directory and on this machine, by cell.
     kept: Mutex<BTreeMap<CellId, String>>,
@@ -70,8 +70,8 @@ pub struct CellKeeper {
 impl CellKeeper {
     pub fn new(directory: Directory, cells: Cells, provisioner: Provisioner, certifier: Certifier, env: Env) -> Self {
         let started = env.clock.wall();
-        let (restarts, troubles, kept) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Self { directory, cells, provisioner, certifier, env, started, restarts, troubles, kept }
+        let (troubles, kept) = (Mutex::default(), Mutex::default());
+        Self { directory, cells, provisioner, certifier, env, started, troubles, kept }
     }
 
     /// Runs passes until the process stops.
@@ -83,7 +83,7 @@ impl CellKeeper {
             if let Some(Err(error)) = schedule.led(self.pass()).await {
                 tracing::warn!(%error, "the cells could not be read");
             }
-            if let Err(error) = self.keep_routers_running() {
+            if let Some(Err(error)) = self.provisioner.local().map(Local::keep_routers_running) {
                 tracing::warn!(%error, "a router of this machine could not be started again");
             }
         }
@@ -164,6 +164,7 @@ impl CellKeeper {
             tracing::warn!(cell = %id, %error, "a step of the cell's lifecycle failed");
         }
         if let Some(StepError::Provision(error)) = &failure
+            && !matches!(error, ProvisionError::Directory(_))
             && cell::is_being_stamped(&cell.state)
         {
             failure = self.fail(id, cell, error.to_string()).await.err();
@@ -177,8 +178,9 @@ impl CellKeeper {
     }
 
     async fn plan(&self, id: &CellId, cell: &Cell, taken: &mut BTreeSet<u16>) -> Result<(), StepError> {
-        let Some(nodes) = self.provisioner.plan(id, cell, taken)? else {
-            return Ok(self.note_once(cell, "terraform makes its machines").await?);
+        let nodes = match self.provisioner.plan(Of { id, cell }, taken).await? {
+            Progress::Done(nodes) => nodes,
+            Progress::Waits(what) => return Ok(self.note_once(cell, &what).await?),
         };
         taken.extend(nodes.iter().flat_map(|node| [node.s3.port(), node.admin.port(), node.peer.port()]));
         self.record(Command::PlanCell { cell: id.clone(), nodes }).await?;
@@ -187,14 +189,14 @@ impl CellKeeper {
 
     async fn step(&self, id: &CellId, cell: &Cell, busy: Option<CellId>) -> Result<(), StepError> {
         if cell::is_being_stamped(&cell.state) && cell.state != CellState::Requested {
-            self.provisioner.prepare(id, cell, &cell.nodes)?;
+            self.provisioner.prepare(Of { id, cell }, &cell.nodes)?;
         }
         if cell::runs(&cell.state) {
-            self.keep_running(id, cell)?;
+            self.keep_running(id, cell).await?;
         }
         if matches!(cell.state, CellState::Failed { .. } | CellState::Lost) {
             // Somebody may have started the processes by hand.
-            return Ok(self.provisioner.stop(id, &cell.nodes)?);
+            return Ok(self.provisioner.nodes.stop(Of { id, cell }).await?);
         }
         if !cell::is_being_stamped(&cell.state) && !matches!(cell.state, CellState::Dismantling { .. }) {
             return Ok(());
@@ -209,7 +211,7 @@ impl CellKeeper {
             seen: &seen,
             trial,
             age,
-            patience: self.provisioner.patience(),
+            patience: self.provisioner.nodes.patience(),
         });
         self.take(id, cell, step).await
     }
@@ -254,7 +256,7 @@ impl CellKeeper {
     /// Marks a cell as failed and stops its processes. No tenant has data there.
     async fn fail(&self, id: &CellId, cell: &Cell, why: String) -> Result<(), StepError> {
         self.provisioner.certifications.stop(id, &self.env.clock).await?;
-        self.provisioner.stop(id, &cell.nodes)?;
+        self.provisioner.nodes.stop(Of { id, cell }).await?;
         let note = format!("failed: {why}");
         self.move_on(id, cell, CellState::Failed { why }, note).await?;
         Ok(())
@@ -281,8 +283,8 @@ impl CellKeeper {
         if let Some(why) = self.is_needed(id, cell).await? {
             return Ok(self.note_once(cell, &format!("not removed: {why}")).await?);
         }
-        if !self.provisioner.dismantle(id, cell, &self.env.clock).await? {
-            return Ok(self.note_once(cell, "terraform destroys its machines").await?);
+        if let Progress::Waits(what) = self.provisioner.dismantle(Of { id, cell }, &self.env.clock).await? {
+            return Ok(self.note_once(cell, &what).await?);
         }
         self.cells.forget(id);
         if cell.state == (CellState::Dismantling { forget: true }) {
@@ -297,7 +299,7 @@ impl CellKeeper {
     /// Why the cell's nodes must not be removed: one that answers belongs to another fleet, or holds accounts. The directory knows of none there, so it has
     /// forgotten them.
     async fn is_needed(&self, id: &CellId, cell: &Cell) -> Result<Option<String>, ProvisionError> {
-        let started = self.provisioner.local().map(|local| local.known_nodes()).transpose()?.unwrap_or_default();
+        let started = self.provisioner.nodes.known_nodes()?;
         let started = started.into_iter().filter(|(known, _)| known == id).map(|(_, node)| node);
         let nodes: BTreeMap<SocketAddr, CellNode> =
             started.chain(cell.nodes.iter().cloned()).map(|node| (node.admin, node)).collect();
@@ -336,7 +338,7 @@ impl CellKeeper {
     }
 
     /// Records a step that takes several passes, unless it is the last one recorded.
-    async fn note_once(&self, cell: &Cell, step: &str) -> Result<(), DirectoryError> {
+    pub(super) async fn note_once(&self, cell: &Cell, step: &str) -> Result<(), DirectoryError> {
         let Some(operation) = cell.operation else { return Ok(()) };
         let known = read::operation(&self.directory.local_view(), operation)?;
         if known.is_some_and(|known| known.steps.last().is_some_and(|last| last.what == step)) {
@@ -382,48 +384,13 @@ impl CellKeeper {
         replacement: &Replacement,
         taken: &BTreeSet<u16>,
     ) -> Result<(), StepError> {
-        self.keep_running(id, cell)?;
+        self.keep_running(id, cell).await?;
         self.replace(id, cell, replacement, taken).await
     }
 
-    fn keep_running(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
-        cell.nodes.iter().try_for_each(|node| self.keep_node_running(id, &cell.state, node))
-    }
-
-    /// Starts routers of this machine that have ended, unless an operator stopped them.
-    fn keep_routers_running(&self) -> Result<(), StepError> {
-        let Some(local) = self.provisioner.local() else { return Ok(()) };
-        for run in local.routers()? {
-            let (name, now) = (run.name.clone(), self.env.clock.now());
-            if run.is_alive() {
-                self.restarts.lock().alive(&name, now);
-            } else if !run.held
-                && self.restarts.lock().may_start(&name, now)
-                && local.start_router(run)? == Started::Now
-            {
-                tracing::warn!(name, "the router had ended, and was started again");
-            }
-        }
-        Ok(())
-    }
-
-    /// Starts a node's process if it does not run, unless an operator stopped it. Remote machines do this themselves.
-    pub(super) fn keep_node_running(&self, id: &CellId, state: &CellState, node: &CellNode) -> Result<(), StepError> {
-        let Some(local) = self.provisioner.local() else { return Ok(()) };
-        let (name, now) = (Local::process_name(id, node.node), self.env.clock.now());
-        if local.is_running(&name)? {
-            let mut restarts = self.restarts.lock();
-            restarts.alive(&name, now);
-            if *state == CellState::Certifying {
-                restarts.forgive(&name);
-            }
-            return Ok(());
-        }
-        // The first start does not count as a restart.
-        let due = !local.was_started(&name)? || self.restarts.lock().may_start(&name, now);
-        if due && local.start(id, node)? == Started::Now {
-            tracing::info!(cell = %id, node = %node.node, "node process started");
-            metrics::counter!("bulkhead_control_plane_processes_started_total", "cell" => id.to_string()).increment(1);
+    async fn keep_running(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
+        for node in &cell.nodes {
+            self.provisioner.nodes.keep_running(Of { id, cell }, node).await?;
         }
         Ok(())
     }

@@ -73,7 +73,14 @@ pub(super) fn local(dir: &Path, world: &World) -> Provisioner {
     let machine_token_file = dir.join("machine.token");
     let surroundings = Surroundings { control_plane: Vec::new(), machine_token_file, tls: None, rng };
     let key = dir.join("certification.key");
-    Provisioner::new(&Provision::Local(config), surroundings, Some(dir.into()), key, &world.api.env)
+    Provisioner::new(
+        &Provision::Local(config),
+        surroundings,
+        Some(dir.into()),
+        key,
+        &world.api.directory,
+        &world.api.env,
+    )
 }
 
 /// A simulated node, which is not ready before the group is formed.

@@ -11,7 +11,7 @@ use crate::{
     },
     limits::{HEALTH_INTERVAL, OPERATIONS_CHECKED, PROBLEMS_MAX},
     recovery::schedule::{self, BackupConfig},
-    store::{DirectoryError, read, read_moves, record::Cell},
+    store::{DirectoryError, read, read_hosts, read_moves, record::Cell},
 };
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
@@ -20,6 +20,7 @@ use bulkhead_model::{
         health::{Health, Kind, Problem, Severity},
     },
 };
+use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -68,7 +69,10 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
     let all = read::cells(&view)?;
     let running: Vec<_> =
         all.iter().filter(|(_, of)| cell::runs(&of.state) && !cell::is_being_stamped(&of.state)).collect();
-    let mut found = of_control_plane(api, &running, now);
+    let mut found = of_control_plane(api, &running, &heard(api, &view)?, now);
+    if let Some(hosts) = api.provisioner.hosts().filter(|hosts| hosts.has_listened()) {
+        found.extend(crate::api::hosts::shown(api, hosts, &view)?.iter().filter_map(health::of_host));
+    }
     for (id, operation) in read::operations(&view, OPERATIONS_CHECKED)? {
         found.extend(health::of_operation(id, &operation, now));
     }
@@ -99,8 +103,24 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
     Ok(health)
 }
 
+/// The routers and nodes of the control plane that have reported, without the routers of removed hosts.
+fn heard(api: &Api, view: &dyn Reader) -> Result<Vec<(Process, Timestamp)>, StoreError> {
+    let (removed, hosts, mut heard) = (read_hosts::all_removed(view)?, read_hosts::hosts(view)?, api.expiries.heard());
+    let is_gone = |address| {
+        removed.iter().any(|(_, host)| host.address == address)
+            && !hosts.iter().any(|(_, host)| host.router && host.address == address)
+    };
+    heard.retain(|(process, _)| !matches!(process, Process::Router { admin } if is_gone(admin.ip())));
+    Ok(heard)
+}
+
 /// Problems of the control plane, the routers and certificates.
-fn of_control_plane(api: &Api, running: &[&(CellId, Cell)], now: Timestamp) -> Vec<Found> {
+fn of_control_plane(
+    api: &Api,
+    running: &[&(CellId, Cell)],
+    heard: &[(Process, Timestamp)],
+    now: Timestamp,
+) -> Vec<Found> {
     let group = api.directory.replica().status();
     let members: Vec<NodeId> = group.members.iter().map(|member| member.node).collect();
     let mut found = Vec::new();
@@ -125,7 +145,7 @@ fn of_control_plane(api: &Api, running: &[&(CellId, Cell)], now: Timestamp) -> V
         let age = schedule::age(&backup.dir, now).unwrap_or(listening);
         found.extend(health::of_backup(api.node, age, Duration::from_secs(backup.every_seconds)));
     }
-    found.extend(health::of_processes(&api.expiries.heard(), &members, api.node, listening, now));
+    found.extend(health::of_processes(heard, &members, api.node, listening, now));
     found
 }
 

@@ -14,13 +14,13 @@ pub mod headroom;
 #[cfg(test)]
 mod headroom_tests;
 pub mod health;
+pub mod hosts;
 pub mod moves;
 pub mod probes;
 pub mod purge;
 mod replacements;
 #[cfg(test)]
 mod replacements_tests;
-mod restarts;
 pub mod settings;
 #[cfg(test)]
 mod settings_tests;

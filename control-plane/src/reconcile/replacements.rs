@@ -3,6 +3,7 @@
 use super::cells::{CellKeeper, StepError};
 use crate::{
     domain::replacement::{Action, Seen},
+    provision::nodes::{Of, Progress},
     store::{command::Command, record::Cell},
 };
 use bulkhead_model::{
@@ -25,8 +26,8 @@ impl CellKeeper {
         taken: &BTreeSet<u16>,
     ) -> Result<(), StepError> {
         let Some(new) = &replacement.planned else { return self.plan_replacement(id, cell, replacement, taken).await };
-        self.provisioner.prepare(id, cell, std::slice::from_ref(new))?;
-        self.keep_node_running(id, &cell.state, new)?;
+        self.provisioner.prepare(Of { id, cell }, std::slice::from_ref(new))?;
+        self.provisioner.nodes.keep_running(Of { id, cell }, new).await?;
 
         let old = cell.nodes.iter().find(|node| node.node == replacement.old);
         let stays = |node: &&CellNode| node.node != replacement.old && node.node != new.node;
@@ -39,7 +40,7 @@ impl CellKeeper {
             }
         })
         .await;
-        let old_runs = self.provisioner.may_run(id, replacement.old)?;
+        let old_runs = self.provisioner.nodes.may_run(Of { id, cell }, replacement.old, old_says.is_some())?;
         let (old, step) = (replacement.old, replacement.step);
         let seen = Seen { old, new, step, old_runs, nodes: &nodes, old_says: old_says.as_ref() };
         self.act(id, cell, replacement, new, seen.decide()).await
@@ -53,9 +54,12 @@ impl CellKeeper {
         taken: &BTreeSet<u16>,
     ) -> Result<(), StepError> {
         // A node that was removed from the group without knowing it would count itself as a copy, so it is stopped first.
-        self.provisioner.end_given_up(id, cell, &self.env.clock).await?;
+        self.provisioner.nodes.end_given_up(Of { id, cell }).await?;
         if let Some(old) = cell.nodes.iter().find(|node| node.node == replacement.old) {
-            let Some(node) = self.provisioner.plan_one(id, cell, replacement.new, old, taken)? else { return Ok(()) };
+            let node = match self.provisioner.nodes.plan_one(Of { id, cell }, replacement.new, old, taken).await? {
+                Progress::Done(node) => node,
+                Progress::Waits(what) => return Ok(self.note_once(cell, &what).await?),
+            };
             self.directory.propose(Command::PlanReplacement { cell: id.clone(), node }).await?;
         }
         Ok(())
@@ -82,15 +86,13 @@ impl CellKeeper {
             Action::SetVoters { leader, voters } => {
                 self.cells.set_voters(id, admin_of(leader), &Voters { voters }).await?;
             }
-            Action::StopOld => self.provisioner.retire(id, cell, replacement.old, &self.env.clock).await?,
+            Action::StopOld => self.provisioner.nodes.retire(Of { id, cell }, replacement.old).await?,
             Action::Move(to) => {
                 tracing::info!(cell = %id, old = %replacement.old, new = %new.node, ?to, "next step of a node replacement");
                 self.directory.propose(Command::MoveReplacement { cell: id.clone(), node: new.node, to }).await?;
             }
             Action::Finish => {
-                if let Some(local) = self.provisioner.local() {
-                    local.forget(id, replacement.old)?;
-                }
+                self.provisioner.nodes.release(Of { id, cell }, replacement.old).await?;
                 tracing::info!(cell = %id, old = %replacement.old, new = %new.node, "node replacement finished");
                 self.directory.propose(Command::FinishReplacement { cell: id.clone(), node: new.node }).await?;
             }

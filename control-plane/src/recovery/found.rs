@@ -1,4 +1,4 @@
-//! Finds cells that the directory lacks: by the processes of this machine, or by addresses that an operator names.
+//! Finds cells that the directory lacks: by the processes of this machine, by what hosts report, or by addresses that an operator names.
 
 use super::beginning::CellAt;
 use crate::{
@@ -24,12 +24,11 @@ pub struct FoundCell {
 
 /// Asks every known node to which cell it belongs. Cells of which no node answers are left out.
 pub async fn find(provisioner: &Provisioner, cells: &Cells, named: &[CellAt]) -> Vec<FoundCell> {
-    let local = provisioner.local().map(|local| local.known_nodes()).transpose();
-    let local = local.unwrap_or_else(|error| {
-        tracing::warn!(%error, "the processes of this machine cannot be listed");
-        None
+    let local = provisioner.nodes.known_nodes().unwrap_or_else(|error| {
+        tracing::warn!(%error, "the nodes that the provisioner knows cannot be listed");
+        Vec::new()
     });
-    let local = local.into_iter().flatten().map(|(cell, node)| (cell, node.admin, Some(node)));
+    let local = local.into_iter().map(|(cell, node)| (cell, node.admin, Some(node)));
     let named = named.iter().map(|at| (at.cell.clone(), at.admin, None));
     let asked = local.chain(named).map(|(cell, admin, node)| async move {
         let status = cells.status(&cell, admin).await.ok().filter(|status| status.cell == cell)?;

@@ -2,7 +2,7 @@
 //!
 //! The proposer adds the time, new ids and the placement candidates; `apply` decides. Formats are frozen.
 
-use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9};
+use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9, V10};
 use super::record::{Answered, Certified};
 use crate::domain::slo::ProbeNote;
 use bulkhead_model::{
@@ -15,6 +15,7 @@ use bulkhead_model::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
+pub mod hosts;
 pub mod moves;
 pub mod outcome;
 pub mod recovery;
@@ -329,6 +330,8 @@ pub enum Command {
     },
     // From here on: version 9.
     Move(moves::MoveCommand),
+    // From here on: version 10.
+    Host(hosts::HostCommand),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -427,6 +430,7 @@ impl Command {
             | Self::WriteOffBuckets { .. } => V7,
             Self::NoteChange { .. } | Self::RevokeFirstToken { .. } | Self::NoteProbes { .. } => V8,
             Self::Move(_) => V9,
+            Self::Host(_) => V10,
         }
     }
 
@@ -434,6 +438,7 @@ impl Command {
     pub fn name(&self) -> String {
         let shown = match self {
             Self::Move(command) => format!("{command:?}"),
+            Self::Host(command) => format!("{command:?}"),
             command => format!("{command:?}"),
         };
         let own = shown.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();

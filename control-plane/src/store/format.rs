@@ -6,6 +6,7 @@ use super::record::{
     Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
     fleet::Fleet,
     gone::{Deletion, WrittenOff},
+    hosts::{HostRecord, Invitation, RemovedHost},
     moves::{CopyRecord, Drain, MoveRecord},
     setting::{SettingRecord, SettingsVersion},
 };
@@ -33,8 +34,10 @@ pub const V7: u8 = 7;
 pub const V8: u8 = 8;
 /// Added moves of accounts, and drains.
 pub const V9: u8 = 9;
+/// Added hosts.
+pub const V10: u8 = 10;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V9;
+pub const NEWEST: u8 = V10;
 
 records! {
     V1;
@@ -65,6 +68,10 @@ records! {
     MoveRecord => "move",
     CopyRecord => "copy of an account",
     Drain => "drain";
+    V10;
+    HostRecord => "host",
+    Invitation => "invitation",
+    RemovedHost => "removed host";
 }
 
 impl Record for Account {
@@ -138,7 +145,7 @@ impl Record for Done {
 
 impl Record for Refusal {
     const WHAT: &'static str = "a refusal";
-    const NEWEST: u8 = V9;
+    const NEWEST: u8 = V10;
 
     fn version(&self) -> u8 {
         match self {
@@ -185,6 +192,7 @@ impl Record for Refusal {
                 V7
             }
             Self::CannotMove { .. } => V9,
+            Self::NoSuchHost(_) | Self::Host { .. } => V10,
         }
     }
 }

@@ -8,6 +8,7 @@ use super::{
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
         fleet::Fleet,
         gone::{Deletion, WrittenOff},
+        hosts::{HostRecord, Invitation, RemovedHost},
         moves::{CopyRecord, Drain, MoveRecord},
         setting::{SettingRecord, SettingsVersion},
     },
@@ -22,6 +23,7 @@ pub fn directory_records(input: &[u8]) {
     try_each! { input:
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, Deletion, EmailHolder, Envelope, Fleet, IdempotencyKey, Idempotent, Key,
         Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOff, MoveRecord, CopyRecord, Drain,
+        HostRecord, Invitation, RemovedHost,
     }
 }
 

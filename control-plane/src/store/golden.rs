@@ -208,6 +208,8 @@ fn everything_the_directory_stores_has_the_bytes_it_was_released_with() {
     assert_eq!(lines, pinned, "now:\n{}\n", lines.join("\n"));
 }
 
+#[path = "golden_v10.rs"]
+mod v10;
 #[path = "golden_v2.rs"]
 mod v2;
 #[path = "golden_v3.rs"]

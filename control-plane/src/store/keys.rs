@@ -1,6 +1,6 @@
 //! The keyspace: each family with its keys and values.
 
-use bulkhead_model::{AccessKeyId, AccountId, CellId};
+use bulkhead_model::{AccessKeyId, AccountId, CellId, HostName};
 use bulkhead_replica::Family;
 
 /// Account id (8 bytes, big-endian) → [`super::record::Account`].
@@ -18,7 +18,8 @@ pub const CHANGES: Family = family(5, "changes");
 /// [`META_KEY`] → [`super::record::Meta`], [`COUNTERS_KEY`] → [`super::record::Counters`],
 /// [`SETTINGS_KEY`] → [`super::record::setting::SettingsVersion`], [`FLEET_KEY`] → [`super::record::fleet::Fleet`],
 /// [`revoked`] → nothing, [`probed`] → [`crate::domain::slo::Probed`], [`running_move`] and [`ended_move`] → [`super::record::moves::MoveRecord`],
-/// [`copy`] → [`super::record::moves::CopyRecord`], [`drain`] → [`super::record::moves::Drain`].
+/// [`copy`] → [`super::record::moves::CopyRecord`], [`drain`] → [`super::record::moves::Drain`], [`host`], [`invitation`] and [`removed_host`] → the
+/// records of [`super::record::hosts`].
 pub const META: Family = family(6, "meta");
 /// Item that a reconciler must finish ([`Unsettled`]) → nothing. The entry exists exactly while the item is unsettled.
 pub const UNSETTLED: Family = family(7, "unsettled");
@@ -88,6 +89,10 @@ pub const RUNNING_MOVES: &str = "moving/";
 pub const ENDED_MOVES: &str = "moved/";
 pub const COPIES: &str = "copy/";
 pub const DRAINS: &str = "drain/";
+/// Prefixes of the keys of [`host`], [`invitation`] and [`removed_host`].
+pub const HOSTS: &str = "host/";
+pub const INVITATIONS: &str = "invitation/";
+pub const REMOVED_HOSTS: &str = "removed-host/";
 
 const fn family(index: u8, name: &'static str) -> Family {
     Family { index, name, large_values: false }
@@ -141,6 +146,21 @@ pub fn copy(account: AccountId, cell: &CellId) -> Vec<u8> {
 /// Key in [`META`] of a cell's drain.
 pub fn drain(cell: &CellId) -> Vec<u8> {
     format!("{DRAINS}{cell}").into()
+}
+
+/// Key in [`META`] of a host.
+pub fn host(name: &HostName) -> Vec<u8> {
+    format!("{HOSTS}{name}").into()
+}
+
+/// Key in [`META`] of an invitation, by the digest of its token.
+pub fn invitation(digest: &str) -> Vec<u8> {
+    format!("{INVITATIONS}{digest}").into()
+}
+
+/// Key in [`META`] of a removed host, by the digest of its token.
+pub fn removed_host(digest: &str) -> Vec<u8> {
+    format!("{REMOVED_HOSTS}{digest}").into()
 }
 
 /// Key of a routing change.

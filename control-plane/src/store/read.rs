@@ -43,6 +43,23 @@ fn scan<T>(
     Ok(found)
 }
 
+/// All records in [`keys::META`] whose keys begin with `prefix`, each with the id in the rest of its key.
+pub(super) fn within<K, T: Record>(
+    view: &dyn Reader,
+    prefix: &str,
+    id: impl Fn(&[u8]) -> Result<K, StoreError>,
+) -> Result<Vec<(K, T)>, StoreError> {
+    let (mut cursor, mut found) = (view.cursor(keys::META), Vec::new());
+    cursor.seek(prefix.as_bytes())?;
+    while let Some((key, value)) = cursor.entry()
+        && let Some(rest) = key.strip_prefix(prefix.as_bytes())
+    {
+        found.push((id(rest)?, format::decode(value)?));
+        cursor.advance()?;
+    }
+    Ok(found)
+}
+
 /// Parses an id from a key that holds its text.
 pub(super) fn text_id<T: std::str::FromStr<Err: std::fmt::Display>>(
     what: &'static str,

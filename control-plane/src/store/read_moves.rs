@@ -1,9 +1,8 @@
 //! Typed reads of moves, kept copies and drains, on any [`Reader`].
 
 use super::{
-    format::{self, Record},
     keys,
-    read::{get, text_id},
+    read::{get, text_id, within},
     record::moves::{CopyRecord, Drain, MoveRecord},
 };
 use bulkhead_model::{AccountId, CellId};
@@ -56,21 +55,4 @@ pub fn drain(view: &dyn Reader, cell: &CellId) -> Result<Option<Drain>, StoreErr
 
 pub fn drains(view: &dyn Reader) -> Result<Vec<(CellId, Drain)>, StoreError> {
     within(view, keys::DRAINS, |rest| text_id("a drain", rest))
-}
-
-/// All records whose keys begin with `prefix`, each with the id in the rest of its key.
-fn within<K, T: Record>(
-    view: &dyn Reader,
-    prefix: &str,
-    id: impl Fn(&[u8]) -> Result<K, StoreError>,
-) -> Result<Vec<(K, T)>, StoreError> {
-    let (mut cursor, mut found) = (view.cursor(keys::META), Vec::new());
-    cursor.seek(prefix.as_bytes())?;
-    while let Some((key, value)) = cursor.entry()
-        && let Some(rest) = key.strip_prefix(prefix.as_bytes())
-    {
-        found.push((id(rest)?, format::decode(value)?));
-        cursor.advance()?;
-    }
-    Ok(found)
 }

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub mod fleet;
 pub mod gone;
+pub mod hosts;
 pub mod moves;
 pub mod setting;
 

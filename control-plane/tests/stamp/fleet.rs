@@ -222,7 +222,7 @@ impl Fleet {
     }
 
     pub async fn request(&self, cell: &str) -> anyhow::Result<Operation> {
-        let wanted = StampCell { name: cell.parse()?, blueprint: "dev".into(), region: None };
+        let wanted = StampCell { name: cell.parse()?, blueprint: "dev".into(), region: None, blueprint_text: None };
         Ok(self.endpoints.json(Method::POST, "/v1/cells", Some(&wanted), CALL).await?)
     }
 
@@ -281,22 +281,6 @@ impl Fleet {
             tokio::time::sleep(PAUSE).await;
         }
         Ok(())
-    }
-
-    /// Waits until work that is looked at again and again is done.
-    pub async fn done<T, E: std::error::Error + Send + Sync + 'static>(
-        &self,
-        what: &str,
-        work: impl Fn() -> Result<Option<T>, E>,
-    ) -> anyhow::Result<T> {
-        let deadline = self.clock.now() + TIMEOUT;
-        loop {
-            if let Some(done) = work().with_context(|| what.to_owned())? {
-                return Ok(done);
-            }
-            anyhow::ensure!(self.clock.now() < deadline, "waited in vain for {what}");
-            tokio::time::sleep(PAUSE).await;
-        }
     }
 
     /// Waits until nobody knows a cell any more.

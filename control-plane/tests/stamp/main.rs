@@ -4,6 +4,7 @@
 //! The control plane is the real program, and really dies: a fail point aborts it before and after each step is written down. Nodes and
 //! load test are this program under other names, so that a stamp takes seconds and a certificate none.
 
+mod conformance;
 mod fleet;
 mod load_test;
 mod lost_cell;
@@ -20,6 +21,7 @@ const LOST_LEADER: &str = "a_control_plane_that_loses_its_leader_loses_nothing_i
 const TERRAFORM: &str = "a_cell_that_terraform_makes_is_made_once_whatever_dies_and_leaves_nothing_behind";
 const REMOVAL: &str = "a_removal_that_is_killed_at_any_step_leaves_nothing_behind";
 const LOST_CELL: &str = "a_lost_cell_is_written_off_by_a_control_plane_that_is_killed";
+const CONFORMANCE: &str = "every_provisioner_plans_starts_replaces_and_removes_nodes_in_the_same_way";
 /// Before a step is written down, and after.
 const POINTS: [&str; 2] = ["cell-step-taken", "cell-step-recorded"];
 /// Between the start of a process and the note which it is.
@@ -71,6 +73,12 @@ async fn all(only: &str) -> anyhow::Result<()> {
     if LOST_CELL.contains(only) {
         let steps = lost_cell::run().await?;
         println!("test {LOST_CELL} ... ok ({steps} steps)");
+    }
+    if CONFORMANCE.contains(only) {
+        // Terraform's turn is in its own test, which is skipped without it.
+        conformance::run(conformance::Kind::Local).await?;
+        conformance::run(conformance::Kind::Hosts).await?;
+        println!("test {CONFORMANCE} ... ok");
     }
     if TERRAFORM.contains(only) {
         match terraform::run().await? {

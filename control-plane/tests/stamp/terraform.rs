@@ -4,19 +4,15 @@
 //! comes to the same end, and nothing is made twice.
 
 use super::{
+    conformance::{self, Kind},
     fleet::{Fleet, Provisioned},
     node,
 };
 use anyhow::Context as _;
-use bulkhead_control_plane::{
-    provision::terraform::{Terraform, TerraformConfig},
-    store::record::Cell,
-};
-use bulkhead_model::{Blueprint, NodeId, Timestamp, api::control_plane::CellState};
-use bulkhead_service::Env;
+use bulkhead_model::api::control_plane::CellState;
 use std::{fs, net::SocketAddr, process::Command};
 
-const MODULE: &str = include_str!("module.tf");
+pub const MODULE: &str = include_str!("module.tf");
 
 /// Says why it was not run, where terraform is missing.
 pub async fn run() -> anyhow::Result<Option<String>> {
@@ -69,47 +65,6 @@ pub async fn run() -> anyhow::Result<Option<String>> {
     anyhow::ensure!(gone == 3, "of three nodes {gone} are gone");
     anyhow::ensure!(!fleet.at("cells/t1").exists(), "its files are left");
     fleet.kill().context("the control plane")?;
-    replace(&fleet).await?;
+    conformance::run(Kind::Terraform).await?;
     Ok(None)
-}
-
-/// A node takes another's place: one machine is added, then one is taken away, and the others are left alone.
-async fn replace(fleet: &Fleet) -> anyhow::Result<()> {
-    let ledger = fleet.at("ledger-2");
-    let addresses = [1, 2, 3, 4].map(|port| format!("127.0.0.1:{port}"));
-    let variables = format!("{{ \"ledger\": \"{}\", \"addresses\": {addresses:?} }}", ledger.display());
-    fs::write(fleet.at("fleet.json"), variables)?;
-    let config = TerraformConfig {
-        dir: fleet.at("cells"),
-        binaries: fleet.at("bin"),
-        region: "us-east-1".into(),
-        modules: fleet.at("modules"),
-        root: "".into(),
-        variables: Some(fleet.at("fleet.json")),
-        backend: [("path".to_owned(), fleet.at("{cell}.tfstate").display().to_string())].into(),
-        admin_token: Vec::new(),
-        program: "terraform".into(),
-        plugins: None,
-    };
-    let blueprint = Blueprint::parse(include_str!("../../../blueprints/dev.toml"))?;
-    let (id, terraform) = ("t2".parse()?, Terraform::new(config, Env::system()));
-    let mut cell = Cell {
-        last_node: NodeId(3),
-        ..Cell::new(blueprint.name.clone(), blueprint.hash(), CellState::Active, 0, Timestamp(1))
-    };
-    cell.nodes = fleet.done("three nodes", || terraform.nodes(&id, &cell, &blueprint)).await?;
-    let old = cell.nodes[0].clone();
-    let new = fleet.done("a fourth", || terraform.another(&id, &cell, &blueprint, NodeId(4), &old)).await?;
-    anyhow::ensure!(new.az == old.az && terraform.may_run(&id, old.node), "{new:?} takes the place of {old:?}");
-    cell.nodes[0] = new;
-    let gone = || {
-        terraform.remove(&id, &cell, &blueprint, old.node).map(|()| (!terraform.may_run(&id, old.node)).then_some(()))
-    };
-    fleet.done("the first is gone", gone).await?;
-    let lines = fs::read_to_string(&ledger)?;
-    let mut made: Vec<&str> = lines.lines().collect();
-    made.sort_unstable();
-    anyhow::ensure!(made == ["gone 1", "made 1", "made 2", "made 3", "made 4"], "{made:?}");
-    anyhow::ensure!(fleet.at("t2.tfstate").exists(), "its state is not where the backend was told to keep it");
-    Ok(())
 }

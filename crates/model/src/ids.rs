@@ -147,6 +147,10 @@ text_id!(
     Az, "an AZ", "1 to 32 of a-z, 0-9 and '-', not at either end", is_label
 );
 text_id!(
+    /// A machine of a fleet on servers of its own, for example `rack1-a`.
+    HostName, "a host's name", "1 to 32 of a-z, 0-9 and '-', not at either end", is_label
+);
+text_id!(
     /// The public half of a credential: 20 characters, as AWS has them.
     AccessKeyId, "an access key id", "exactly 20 of A-Z and 0-9",
     |text| text.len() == 20 && text.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit())
@@ -263,7 +267,7 @@ impl FromStr for FleetId {
     }
 }
 
-serde_as_text!(AccountId, CellId, Az, AccessKeyId, RequestId, FleetId);
+serde_as_text!(AccountId, CellId, Az, HostName, AccessKeyId, RequestId, FleetId);
 
 /// The schema of an identifier that is written as text.
 macro_rules! schema_as_text {
@@ -283,6 +287,7 @@ schema_as_text!(
     AccountId: "^[1-9][0-9]{11}$",
     CellId: "^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$",
     Az: "^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$",
+    HostName: "^[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?$",
     AccessKeyId: "^[A-Z0-9]{20}$",
     FleetId: "^[0-9a-f]{32}$",
 );

@@ -27,7 +27,7 @@ pub mod timestamp;
 pub use account_limits::{AccountLimits, Limit, Limits};
 pub use blueprint::Blueprint;
 pub use certificate::{Certificate, SigningKey, VerifyingKey};
-pub use ids::{AccessKeyId, AccountId, Az, CellId, ClaimId, Epoch, FleetId, NodeId, RequestId};
+pub use ids::{AccessKeyId, AccountId, Az, CellId, ClaimId, Epoch, FleetId, HostName, NodeId, RequestId};
 pub use network::Network;
 pub use routing::RoutingTable;
 pub use timestamp::Timestamp;

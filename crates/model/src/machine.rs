@@ -78,7 +78,7 @@ impl Volume {
         blueprint.check(
             "machine.volume.bytes",
             self.bytes,
-            filled(blueprint).saturating_mul(100).div_ceil(FILLED_PERCENT_MAX),
+            disk_bytes(blueprint),
             largest,
             "a node's share of the declared bytes and the whole index, each object inlined, fill at most 70% of it",
         )?;
@@ -109,6 +109,16 @@ impl Volume {
             }
         }
     }
+}
+
+/// The size of the disk that one node needs.
+pub fn disk_bytes(blueprint: &Blueprint) -> u64 {
+    filled(blueprint).saturating_mul(100).div_ceil(FILLED_PERCENT_MAX)
+}
+
+/// The memory that the machine of one node needs: its caches and buffers take half, and the rest is for the page cache and the system.
+pub fn memory_bytes(blueprint: &Blueprint) -> u64 {
+    2 * (blueprint.sizes.index_cache_bytes + blueprint.sizes.body_budget_bytes)
 }
 
 /// Bytes on one node of a full cell: its share of the chunk copies, and the whole index, which every node holds.

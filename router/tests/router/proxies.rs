@@ -25,7 +25,7 @@ impl Setup {
         let fleet = Fleet::start(1).await;
         let dir = tempfile::tempdir().expect("a temporary directory");
         let files = certificate(dir.path());
-        let tls = S3Tls { listen: any(), certificates: vec![files.clone()], redirect, http2: false };
+        let tls = S3Tls { listen: any(), certificates: vec![files.clone()], acme: None, redirect, http2: false };
         let proxies: TrustedProxies = toml::from_str(trusted).expect("valid");
         let router = router_with(dir.path(), fleet.control_plane.address(), Some(tls), proxies).await;
         Self { fleet, router, files, _dir: dir }

@@ -46,7 +46,7 @@ async fn clients_speak_tls_and_the_cell_learns_it_from_the_router_alone() {
     let fleet = Fleet::start(1).await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let files = certificate(dir.path());
-    let tls = S3Tls { listen: any(), certificates: vec![files.clone()], redirect: true, http2: false };
+    let tls = S3Tls { listen: any(), certificates: vec![files.clone()], acme: None, redirect: true, http2: false };
     let router = router_with(dir.path(), fleet.control_plane.address(), Some(tls), TrustedProxies::default()).await;
     let address = router.s3_tls().expect("it listens");
 
@@ -70,7 +70,7 @@ async fn http2_is_spoken_where_it_is_offered_and_the_cell_sees_the_same_request(
     let fleet = Fleet::start(1).await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let files = certificate(dir.path());
-    let tls = S3Tls { listen: any(), certificates: vec![files.clone()], redirect: false, http2: true };
+    let tls = S3Tls { listen: any(), certificates: vec![files.clone()], acme: None, redirect: false, http2: true };
     let router = router_with(dir.path(), fleet.control_plane.address(), Some(tls), TrustedProxies::default()).await;
     let stream = over_tls(connect(router.s3_tls().expect("it listens")).await, &files).await.expect("it is trusted");
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));

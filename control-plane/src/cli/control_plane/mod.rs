@@ -8,6 +8,7 @@ pub use restore::config_of;
 use super::{CliError, Connection, Output, Settings, output::time};
 use crate::{
     config::Config,
+    host::home::Home,
     recovery::{
         Beginning,
         copy::{CopyError, DirectoryCopy},
@@ -57,6 +58,12 @@ impl Command {
                 )))
             }
             Self::Backup { file } => backup(&settings.connect()?, file).await,
+            Self::Restore(restore) if Home::is_at(&settings.data) && restore.config.is_none() => Err(CliError::Refused(
+                "on a host, the agent starts the control plane: see \"The control plane is lost\" in docs/servers.md".into(),
+            )),
+            Self::ReplaceNode(_) if Home::is_at(&settings.data) => Err(CliError::Refused(
+                "on hosts, a node goes with its host: `bulkhead host remove NAME`, then `bulkhead host invite --control-plane`".into(),
+            )),
             Self::Restore(restore) => restore.run(settings).await,
             Self::Recovery { finish } => recovery(&settings.connect()?, finish).await,
             Self::ReplaceNode(replace) => replace.run(settings).await,

@@ -35,7 +35,7 @@ pub struct Restore {
     /// Configuration of the control plane, on a machine where a service manager starts it. Run the command on each of its machines, then start the services.
     /// Default: the control plane of the data directory.
     #[arg(long)]
-    config: Option<PathBuf>,
+    pub config: Option<PathBuf>,
     /// Seconds to wait for the end. The recovery continues either way.
     #[arg(long, default_value_t = RESTORE_WAIT_SECONDS)]
     wait: u64,

@@ -29,32 +29,34 @@ pub struct Surroundings {
 
 /// A node's configuration file, field for field what `bulkhead-cell` reads.
 #[derive(Serialize)]
-struct NodeConfig<'a> {
-    cell: &'a CellId,
-    node: NodeId,
-    az: &'a str,
-    data: PathBuf,
-    s3: SocketAddr,
-    admin: SocketAddr,
-    peer: SocketAddr,
-    blueprint: PathBuf,
-    admin_token_file: PathBuf,
-    peer_token_file: PathBuf,
-    cell_key_file: PathBuf,
-    control_plane: &'a [SocketAddr],
-    control_plane_token_file: &'a Path,
-    region: &'a str,
-    domains: &'a [String],
-    plain_http: bool,
-    telemetry: Telemetry<'a>,
+pub struct NodeConfig<'a> {
+    pub cell: &'a CellId,
+    pub node: NodeId,
+    pub az: &'a str,
+    pub data: PathBuf,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<PathBuf>,
+    pub s3: SocketAddr,
+    pub admin: SocketAddr,
+    pub peer: SocketAddr,
+    pub blueprint: PathBuf,
+    pub admin_token_file: PathBuf,
+    pub peer_token_file: PathBuf,
+    pub cell_key_file: PathBuf,
+    pub control_plane: &'a [SocketAddr],
+    pub control_plane_token_file: &'a Path,
+    pub region: &'a str,
+    pub domains: &'a [String],
+    pub plain_http: bool,
+    pub telemetry: Telemetry<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    tls: Option<&'a TlsConfig>,
+    pub tls: Option<&'a TlsConfig>,
 }
 
 #[derive(Serialize)]
-struct Telemetry<'a> {
+pub struct Telemetry<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
-    otlp_endpoint: Option<&'a str>,
+    pub otlp_endpoint: Option<&'a str>,
 }
 
 /// The path of the cell's own copy of its blueprint, which never changes.
@@ -97,6 +99,7 @@ pub(super) fn write_cell(
             node: node.node,
             az: node.az.as_str(),
             data: dir.join("data"),
+            disks: Vec::new(),
             s3: node.s3,
             admin: node.admin,
             peer: node.peer,
@@ -178,7 +181,7 @@ pub fn write_once(file: &Path, content: impl FnOnce() -> String) -> Result<(), P
     if file.exists() { Ok(()) } else { replace(file, &content()) }
 }
 
-/// Atomically writes or replaces a file that only its owner may read.
+/// Atomically and durably writes or replaces a file that only its owner may read.
 ///
 /// # Errors
 /// When it cannot be written.
@@ -189,7 +192,8 @@ pub fn replace(file: &Path, content: &str) -> Result<(), ProvisionError> {
         let mut new = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
         new.write_all(content.as_bytes())?;
         new.sync_all()?;
-        fs::rename(&temporary, file)
+        fs::rename(&temporary, file)?;
+        fs::File::open(std::path::absolute(file)?.parent().unwrap_or(file))?.sync_all()
     };
     written().map_err(|why| failed(file, why))
 }

@@ -7,13 +7,23 @@
 pub mod files;
 pub mod plan;
 pub mod process;
+pub mod restarts;
 pub mod run_file;
 
-use super::ProvisionError;
-use crate::store::record::Cell;
-use bulkhead_model::{Blueprint, CellId, NodeId, api::control_plane::CellNode};
+use super::{
+    ProvisionError,
+    nodes::{Nodes, Of, Progress},
+};
+use crate::limits::CELL_STEP_DEADLINE;
+use async_trait::async_trait;
+use bulkhead_model::{
+    Blueprint, CellId, NodeId,
+    api::control_plane::{CellNode, CellState},
+};
 use bulkhead_service::env::Clock;
+use parking_lot::Mutex;
 use process::{End, Processes, Spec, Started};
+use restarts::Restarts;
 use run_file::{Role, RunFile};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -21,6 +31,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 /// Each node of a cell is a process of this machine.
@@ -49,116 +60,40 @@ pub struct LocalConfig {
     pub otlp_endpoint: Option<String>,
 }
 
-/// The local provisioner. Cheap to clone.
-#[derive(Debug, Clone)]
+/// The local provisioner.
+#[derive(Debug)]
 pub struct Local {
     config: LocalConfig,
     processes: Processes,
     surroundings: files::Surroundings,
+    restarts: Mutex<Restarts>,
+    clock: Clock,
 }
 
 impl Local {
     /// `surroundings` goes into the configuration of every node.
-    pub fn new(config: LocalConfig, surroundings: files::Surroundings) -> Self {
+    pub fn new(config: LocalConfig, surroundings: files::Surroundings, clock: Clock) -> Self {
         let processes = Processes::new(config.run.clone());
-        Self { config, processes, surroundings }
+        Self { config, processes, surroundings, restarts: Mutex::default(), clock }
     }
 
-    /// Addresses for a cell's nodes, on free ports outside `taken`.
+    /// Starts routers of this machine that have ended, unless an operator stopped them.
     ///
     /// # Errors
-    /// When there are not enough ports.
-    pub fn plan(&self, blueprint: &Blueprint, taken: &BTreeSet<u16>) -> Result<Vec<CellNode>, ProvisionError> {
-        let is_free = |port| !taken.contains(&port) && plan::is_free(port);
-        plan::nodes(blueprint, self.config.port_base, &self.config.hosts, is_free)
-    }
-
-    /// Writes the files that these nodes of a cell need.
-    ///
-    /// # Errors
-    /// When a file cannot be written.
-    pub fn prepare(&self, id: &CellId, cell: &Cell, nodes: &[CellNode]) -> Result<(), ProvisionError> {
-        files::write_cell(&self.in_region_of(cell), &self.surroundings, id, nodes)
-    }
-
-    /// Addresses for the node that replaces `old`, in the same AZ.
-    ///
-    /// # Errors
-    /// When there are not enough ports.
-    pub fn plan_one(&self, node: NodeId, old: &CellNode, taken: &BTreeSet<u16>) -> Result<CellNode, ProvisionError> {
-        let is_free = |port| !taken.contains(&port) && plan::is_free(port);
-        plan::node(node, old.az.clone(), self.config.port_base, &self.config.hosts, is_free)
-    }
-
-    /// The configuration with the cell's region. Records of version 1 have none: such cells are in the region of the configuration.
-    fn in_region_of(&self, cell: &Cell) -> LocalConfig {
-        let region = if cell.region.is_empty() { &self.config.region } else { &cell.region };
-        LocalConfig { region: region.clone(), ..self.config.clone() }
-    }
-
-    /// The routers that were started on this machine.
-    ///
-    /// # Errors
-    /// When a run file cannot be read.
-    pub fn routers(&self) -> Result<Vec<RunFile>, ProvisionError> {
-        Ok(self.processes.list()?.into_iter().filter(|run| run.role == Role::Router).collect())
-    }
-
-    /// Starts a router that has ended by itself.
-    ///
-    /// # Errors
-    /// When it cannot be started.
-    pub fn start_router(&self, run: RunFile) -> Result<Started, ProvisionError> {
-        Ok(self.processes.revive(run)?)
-    }
-
-    /// Stops a replaced node and holds it, so that it is not restarted. Its directory is kept for an operator to delete.
-    ///
-    /// # Errors
-    /// When the process does not end.
-    pub async fn retire(&self, cell: &CellId, node: NodeId, clock: &Clock) -> Result<(), ProvisionError> {
-        let name = Self::process_name(cell, node);
-        match self.processes.find(&name)? {
-            Some(run) if run.is_alive() || !run.held => Ok(self.processes.end(&name, End::Stop, clock).await?),
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    /// Stops the nodes that the cell's record no longer has, and deletes their run files.
-    ///
-    /// # Errors
-    /// When a process does not end.
-    pub async fn end_given_up(&self, id: &CellId, cell: &Cell, clock: &Clock) -> Result<(), ProvisionError> {
-        let new = cell.replacement.as_ref().map(|replacement| replacement.new);
-        let is_recorded = |node| new == Some(node) || cell.nodes.iter().any(|known| known.node == node);
-        let runs =
-            self.processes.list()?.into_iter().filter(|run| run.role == Role::Cell && run.cell.as_ref() == Some(id));
-        for run in runs.filter(|run| !is_recorded(run.node)) {
-            self.retire(id, run.node, clock).await?;
-            self.forget(id, run.node)?;
+    /// When one cannot be started.
+    pub fn keep_routers_running(&self) -> Result<(), ProvisionError> {
+        for run in self.processes.list()?.into_iter().filter(|run| run.role == Role::Router) {
+            let (name, now) = (run.name.clone(), self.clock.now());
+            if run.is_alive() {
+                self.restarts.lock().alive(&name, now);
+            } else if !run.held
+                && self.restarts.lock().may_start(&name, now)
+                && self.processes.revive(run)? == Started::Now
+            {
+                tracing::warn!(name, "the router had ended, and was started again");
+            }
         }
         Ok(())
-    }
-
-    /// The nodes of cells that were started on this machine, replaced ones included.
-    ///
-    /// # Errors
-    /// When a run file cannot be read.
-    pub fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {
-        let node = |run: run_file::RunFile| {
-            let at = |listener: &str| run.addresses.get(listener).copied();
-            let node = CellNode { node: run.node, az: run.az?, s3: at("s3")?, admin: at("admin")?, peer: at("peer")? };
-            Some((run.cell?, node))
-        };
-        Ok(self.processes.list()?.into_iter().filter(|run| run.role == Role::Cell).filter_map(node).collect())
-    }
-
-    /// Deletes the run file of a retired node.
-    ///
-    /// # Errors
-    /// When the process still runs, or the file cannot be deleted.
-    pub fn forget(&self, cell: &CellId, node: NodeId) -> Result<(), ProvisionError> {
-        Ok(self.processes.forget(&Self::process_name(cell, node))?)
     }
 
     /// The name of a node's process and run file.
@@ -166,56 +101,9 @@ impl Local {
         format!("{cell}-{node}")
     }
 
-    /// Whether a process runs.
-    ///
-    /// # Errors
-    /// When its run file cannot be read.
-    pub fn is_running(&self, name: &str) -> Result<bool, ProvisionError> {
-        Ok(self.processes.find(name)?.is_some_and(|run| run.is_alive()))
-    }
-
-    /// Whether a process has a run file, and so was started before.
-    ///
-    /// # Errors
-    /// When its run file cannot be read.
-    pub fn was_started(&self, name: &str) -> Result<bool, ProvisionError> {
-        Ok(self.processes.find(name)?.is_some())
-    }
-
-    /// Starts a node's process, unless it is running or an operator stopped it.
-    ///
-    /// # Errors
-    /// When the process cannot be started.
-    pub fn start(&self, cell: &CellId, node: &CellNode) -> Result<Started, ProvisionError> {
-        Ok(self.processes.start(&self.spec(cell, node), process::Hold::Respect)?)
-    }
-
-    /// Sends SIGTERM to the processes of a cell that failed. It never had tenants, so no data is lost.
-    ///
-    /// # Errors
-    /// When a process cannot be signalled.
-    pub fn stop(&self, cell: &CellId, nodes: &[CellNode]) -> Result<(), ProvisionError> {
-        for node in nodes {
-            let name = Self::process_name(cell, node.node);
-            if let Some(run) = self.processes.find(&name)? {
-                run.signal(rustix::process::Signal::TERM)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Kills all processes of a cell, including those of replaced nodes, and deletes their run files.
-    ///
-    /// # Errors
-    /// When a process does not end.
-    pub async fn end_all(&self, cell: &CellId, clock: &Clock) -> Result<(), ProvisionError> {
-        for run in self.processes.list()?.into_iter().filter(|run| run.cell.as_ref() == Some(cell)) {
-            if run.is_alive() {
-                self.processes.end(&run.name, End::Kill, clock).await?;
-            }
-            self.processes.forget(&run.name)?;
-        }
-        Ok(())
+    /// The processes of a cell's nodes, replaced ones included.
+    fn runs(&self, cell: &CellId) -> Result<Vec<RunFile>, ProvisionError> {
+        Ok(self.processes.list()?.into_iter().filter(|run| run.cell.as_ref() == Some(cell)).collect())
     }
 
     fn spec(&self, cell: &CellId, node: &CellNode) -> Spec {
@@ -231,6 +119,116 @@ impl Local {
             addresses: addresses([("s3", node.s3), ("admin", node.admin), ("peer", node.peer)]),
             log: home.join("log"),
         }
+    }
+}
+
+#[async_trait]
+impl Nodes for Local {
+    fn patience(&self) -> Duration {
+        CELL_STEP_DEADLINE
+    }
+
+    async fn plan(
+        &self,
+        _: Of<'_>,
+        blueprint: &Blueprint,
+        taken: &BTreeSet<u16>,
+    ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
+        let is_free = |port| !taken.contains(&port) && plan::is_free(port);
+        plan::nodes(blueprint, self.config.port_base, &self.config.hosts, is_free).map(Progress::Done)
+    }
+
+    async fn plan_one(
+        &self,
+        _: Of<'_>,
+        new: NodeId,
+        old: &CellNode,
+        taken: &BTreeSet<u16>,
+    ) -> Result<Progress<CellNode>, ProvisionError> {
+        let is_free = |port| !taken.contains(&port) && plan::is_free(port);
+        plan::node(new, old.az.clone(), self.config.port_base, &self.config.hosts, is_free).map(Progress::Done)
+    }
+
+    fn prepare(&self, Of { id, cell }: Of<'_>, nodes: &[CellNode]) -> Result<(), ProvisionError> {
+        files::claim(&self.config.dir.join(id.as_str()), cell.created, cell.state == CellState::Provisioning)?;
+        // Records of version 1 have no region: such cells are in that of the configuration.
+        let config = LocalConfig { region: cell.region(&self.config.region).into(), ..self.config.clone() };
+        files::write_cell(&config, &self.surroundings, id, nodes)
+    }
+
+    async fn keep_running(&self, Of { id, cell }: Of<'_>, node: &CellNode) -> Result<(), ProvisionError> {
+        let (name, now) = (Self::process_name(id, node.node), self.clock.now());
+        let run = self.processes.find(&name)?;
+        if run.as_ref().is_some_and(RunFile::is_alive) {
+            let mut restarts = self.restarts.lock();
+            restarts.alive(&name, now);
+            if cell.state == CellState::Certifying {
+                restarts.forgive(&name);
+            }
+            return Ok(());
+        }
+        // The first start does not count as a restart.
+        let due = run.is_none() || self.restarts.lock().may_start(&name, now);
+        if due && self.processes.start(&self.spec(id, node), process::Hold::Respect)? == Started::Now {
+            tracing::info!(cell = %id, node = %node.node, "node process started");
+            metrics::counter!("bulkhead_control_plane_processes_started_total", "cell" => id.to_string()).increment(1);
+        }
+        Ok(())
+    }
+
+    fn may_run(&self, of: Of<'_>, node: NodeId, _: bool) -> Result<bool, ProvisionError> {
+        Ok(self.processes.find(&Self::process_name(of.id, node))?.is_some_and(|run| run.is_alive()))
+    }
+
+    /// The process is held, so that it is not restarted.
+    async fn retire(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError> {
+        let name = Self::process_name(of.id, node);
+        match self.processes.find(&name)? {
+            Some(run) if run.is_alive() || !run.held => Ok(self.processes.end(&name, End::Stop, &self.clock).await?),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Its directory is kept for an operator to delete.
+    async fn release(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError> {
+        Ok(self.processes.forget(&Self::process_name(of.id, node))?)
+    }
+
+    async fn end_given_up(&self, of: Of<'_>) -> Result<(), ProvisionError> {
+        for run in self.runs(of.id)?.into_iter().filter(|run| run.role == Role::Cell && !of.has(run.node)) {
+            self.retire(of, run.node).await?;
+            self.release(of, run.node).await?;
+        }
+        Ok(())
+    }
+
+    async fn stop(&self, of: Of<'_>) -> Result<(), ProvisionError> {
+        for node in &of.cell.nodes {
+            if let Some(run) = self.processes.find(&Self::process_name(of.id, node.node))? {
+                run.signal(rustix::process::Signal::TERM)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The nodes' directories lie in that of the cell, which the caller removes.
+    async fn dismantle(&self, of: Of<'_>) -> Result<Progress<()>, ProvisionError> {
+        for run in self.runs(of.id)? {
+            if run.is_alive() {
+                self.processes.end(&run.name, End::Kill, &self.clock).await?;
+            }
+            self.processes.forget(&run.name)?;
+        }
+        Ok(Progress::Done(()))
+    }
+
+    fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {
+        let node = |run: RunFile| {
+            let at = |listener: &str| run.addresses.get(listener).copied();
+            let node = CellNode { node: run.node, az: run.az?, s3: at("s3")?, admin: at("admin")?, peer: at("peer")? };
+            Some((run.cell?, node))
+        };
+        Ok(self.processes.list()?.into_iter().filter(|run| run.role == Role::Cell).filter_map(node).collect())
     }
 }
 

@@ -89,12 +89,19 @@ pub enum End {
 #[derive(Debug, Clone)]
 pub struct Processes {
     run: PathBuf,
+    /// A whole fleet shares the machine.
+    is_shared: bool,
 }
 
 impl Processes {
     /// `run` is the directory of the run files; it is created when the first process starts.
     pub fn new(run: PathBuf) -> Self {
-        Self { run }
+        Self { run, is_shared: true }
+    }
+
+    /// The same for processes that may each use all cores.
+    pub fn dedicated(run: PathBuf) -> Self {
+        Self { run, is_shared: false }
     }
 
     /// All processes, control plane first, then routers, then cells.
@@ -154,7 +161,7 @@ impl Processes {
             held: false,
         };
         self.save(&run)?;
-        let instance = spawn(spec)?;
+        let instance = spawn(spec, self.is_shared)?;
         FailPoint::ProcessStarted.pass();
         self.save(&RunFile { instance, ..run })?;
         Ok(Started::Now)
@@ -178,21 +185,13 @@ impl Processes {
             self.save(&run)?;
             run
         };
-        let first = match end {
-            End::Stop => Signal::TERM,
-            End::Kill => Signal::KILL,
-        };
-        for signal in [first, Signal::KILL] {
-            run.signal(signal)?;
-            let deadline = clock.now() + STOP_TIMEOUT;
-            while run.is_alive() && clock.now() < deadline {
-                tokio::time::sleep(POLL_PAUSE).await;
-            }
-            if !run.is_alive() {
-                return Ok(());
-            }
-        }
-        Err(ProcessError::Immortal { name: run.name })
+        run.end(end, clock).await
+    }
+
+    /// Lets whoever keeps a held process running start it again.
+    pub fn release(&self, name: &str) -> Result<(), ProcessError> {
+        let _lock = self.lock()?;
+        self.save(&RunFile { held: false, ..self.get(name)? })
     }
 
     /// Deletes the run file of a process that has ended, if it exists.
@@ -215,7 +214,9 @@ impl Processes {
         let text =
             serde_json::to_string_pretty(run).map_err(|why| ProcessError::Malformed { file: file.clone(), why })?;
         let temporary = file.with_extension("new");
-        let written = fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, &file));
+        // Synced, or a power cut could leave an empty file under the name.
+        let synced = fs::write(&temporary, text).and_then(|()| File::open(&temporary)?.sync_all());
+        let written = synced.and_then(|()| fs::rename(&temporary, &file));
         written.map_err(|why| ProcessError::File { file, why })
     }
 
@@ -232,6 +233,30 @@ impl Processes {
     }
 }
 
+impl RunFile {
+    /// Ends the process, and returns once it has.
+    ///
+    /// # Errors
+    /// When it cannot be signalled, or does not end.
+    pub async fn end(&self, end: End, clock: &Clock) -> Result<(), ProcessError> {
+        let first = match end {
+            End::Stop => Signal::TERM,
+            End::Kill => Signal::KILL,
+        };
+        for signal in [first, Signal::KILL] {
+            self.signal(signal)?;
+            let deadline = clock.now() + STOP_TIMEOUT;
+            while self.is_alive() && clock.now() < deadline {
+                tokio::time::sleep(POLL_PAUSE).await;
+            }
+            if !self.is_alive() {
+                return Ok(());
+            }
+        }
+        Err(ProcessError::Immortal { name: self.name.clone() })
+    }
+}
+
 fn read(file: &Path) -> Result<Option<RunFile>, ProcessError> {
     let text = match fs::read_to_string(file) {
         Ok(text) => text,
@@ -245,7 +270,7 @@ fn read(file: &Path) -> Result<Option<RunFile>, ProcessError> {
 }
 
 /// Starts a process. Returns `None` if it has ended already: a fast one may have done its work, and the others have left the reason in their log.
-fn spawn(spec: &Spec) -> Result<Option<Instance>, ProcessError> {
+fn spawn(spec: &Spec, is_shared: bool) -> Result<Option<Instance>, ProcessError> {
     let (program, arguments) =
         spec.argv.split_first().map_or(("", &[][..]), |(program, rest)| (program.as_str(), rest));
     let failed = |why| ProcessError::Start { name: spec.name.clone(), program: program.into(), why };
@@ -256,7 +281,9 @@ fn spawn(spec: &Spec) -> Result<Option<Instance>, ProcessError> {
     let errors = log.try_clone().map_err(failed)?;
     let mut command = Command::new(program);
     command.args(arguments).process_group(0).kill_on_drop(false);
-    if env::var_os(WORKERS).is_none() {
+    // Only the service itself talks to systemd.
+    command.env_remove("NOTIFY_SOCKET");
+    if is_shared && env::var_os(WORKERS).is_none() {
         command.env(WORKERS, workers(thread::available_parallelism().map_or(1, usize::from)).to_string());
     }
     let child = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn().map_err(failed)?;

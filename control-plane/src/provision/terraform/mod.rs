@@ -7,9 +7,11 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 mod command;
+mod nodes;
 mod work;
 
 pub use command::TerraformError;
+pub use nodes::Machines;
 
 use crate::{limits::TERRAFORM_PAUSE, store::record::Cell};
 use bulkhead_model::{Blueprint, CellId, NodeId, api::control_plane::CellNode};

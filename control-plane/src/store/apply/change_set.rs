@@ -9,19 +9,20 @@ use crate::{
     store::{
         command::{Envelope, recovery::ImportedRow},
         format::{self, Record},
-        keys, read, read_moves,
+        keys, read, read_hosts, read_moves,
         record::{
             Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder,
             IdempotencyKey, Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
             fleet::Fleet,
             gone::{Deletion, WrittenOff},
+            hosts::{HostRecord, Invitation, RemovedHost},
             moves::{CopyRecord, Drain, MoveRecord},
             setting::{SettingRecord, SettingsVersion},
         },
     },
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, CellId, Timestamp,
+    AccessKeyId, AccountId, CellId, HostName, Timestamp,
     api::control_plane::{OperationKind, OperationState, OperationStep, Role},
     routing,
 };
@@ -183,6 +184,23 @@ impl<'a> ChangeSet<'a> {
         self.audit(format!("drain of cell {cell}"), read_moves::drain(self.view, cell)?.as_ref(), record);
         self.put_or_delete(keys::drain(cell), record);
         Ok(())
+    }
+
+    pub fn put_host(&mut self, name: &HostName, record: &HostRecord) -> Result<(), StoreError> {
+        let before = read_hosts::host(self.view, name)?;
+        self.audit(format!("host {name}"), before.map(audited).as_ref(), Some(&audited(record.clone())));
+        self.put(keys::META, keys::host(name), record);
+        Ok(())
+    }
+
+    pub fn remove_host(&mut self, name: &HostName, record: &HostRecord) {
+        self.audit(format!("host {name}"), Some(&audited(record.clone())), None);
+        self.delete(keys::META, keys::host(name));
+        self.put(keys::META, keys::removed_host(&record.token_digest), &RemovedHost { address: record.address });
+    }
+
+    pub fn put_invitation(&mut self, digest: &str, record: Option<&Invitation>) {
+        self.put_or_delete(keys::invitation(digest), record);
     }
 
     fn put_or_delete<T: Record>(&mut self, key: Vec<u8>, record: Option<&T>) {
@@ -400,4 +418,9 @@ impl<'a> ChangeSet<'a> {
         }
         self.mutations
     }
+}
+
+/// A host for the audit log, which has nothing of tokens.
+fn audited(record: HostRecord) -> HostRecord {
+    HostRecord { token_digest: String::new(), ..record }
 }

@@ -7,6 +7,9 @@ mod cells;
 mod change_set;
 mod deletions;
 mod dynamic;
+mod hosts;
+#[cfg(test)]
+pub(crate) mod hosts_tests;
 mod idempotent;
 mod life;
 mod limits;
@@ -133,6 +136,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::RestoreAccount { account } => deletions::restore(set, account),
         Command::PurgeDeletedAccount { account } => deletions::purge(set, account),
         Command::Move(command) => moves::run(set, command),
+        Command::Host(command) => hosts::run(set, command),
         Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),
         Command::WriteOffAccounts { cell, accounts } => write_off::accounts(set, cell, accounts),
         Command::WriteOffBuckets { cell, buckets } => write_off::buckets(set, cell, buckets),

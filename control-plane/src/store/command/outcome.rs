@@ -5,7 +5,7 @@ use crate::{
     store::record::Answered,
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, CellId, ClaimId, Epoch, FleetId, NodeId, api::control_plane::AccountState,
+    AccessKeyId, AccountId, CellId, ClaimId, Epoch, FleetId, HostName, NodeId, api::control_plane::AccountState,
 };
 use serde::{Deserialize, Serialize};
 
@@ -148,4 +148,9 @@ pub enum Refusal {
     // From here on: version 9.
     #[error("account {account} cannot move: {why}")]
     CannotMove { account: AccountId, why: String },
+    // From here on: version 10.
+    #[error("there is no host {0}; `bulkhead host list` shows all")]
+    NoSuchHost(HostName),
+    #[error("{why}")]
+    Host { why: String },
 }

@@ -204,6 +204,9 @@ pub struct StampCell {
     /// The control plane's own region by default.
     #[serde(default)]
     pub region: Option<String>,
+    /// The blueprint itself (TOML), if the control plane does not have it. Later cells need only its name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blueprint_text: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -75,6 +75,8 @@ pub enum Kind {
     DiskFull,
     DiskSlow,
     HeadroomLow,
+    HostDown,
+    HostWaits,
     JobFails,
     NodeDown,
     NodeWaits,
@@ -85,7 +87,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [(Self, &'static str); 21] = [
+    pub const ALL: [(Self, &'static str); 23] = [
         (Self::BackupOld, "backup-old"),
         (Self::BuildsDiffer, "builds-differ"),
         (Self::CellClosed, "cell-closed"),
@@ -100,6 +102,8 @@ impl Kind {
         (Self::DiskFull, "disk-full"),
         (Self::DiskSlow, "disk-slow"),
         (Self::HeadroomLow, "headroom-low"),
+        (Self::HostDown, "host-down"),
+        (Self::HostWaits, "host-waits"),
         (Self::JobFails, "job-fails"),
         (Self::NodeDown, "node-down"),
         (Self::NodeWaits, "node-waits"),

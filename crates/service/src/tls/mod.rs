@@ -9,6 +9,7 @@
 
 pub mod expiry;
 mod identity;
+mod pinned;
 mod public;
 pub(crate) mod refusal;
 mod renewal;
@@ -16,6 +17,7 @@ mod report;
 pub mod x509;
 
 pub use identity::Authority;
+pub use pinned::{fingerprint, with_pinned_root};
 pub use public::{CertificateFiles, Public, public};
 pub use report::report;
 

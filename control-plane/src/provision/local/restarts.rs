@@ -1,6 +1,6 @@
 //! Backoff for restarting a process that died. The pause doubles with each crash in a row, so that a crash loop is visible.
 
-use crate::limits::{RESTART_PAUSE, RESTART_PAUSE_MAX};
+use crate::limits::{RESTART_PAUSE, RESTART_PAUSE_MAX, RESTARTS_TOLD};
 use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
@@ -29,6 +29,11 @@ impl Restarts {
     /// Forgets the crashes of a process that is stopped on purpose.
     pub fn forgive(&mut self, name: &str) {
         self.dead.remove(name);
+    }
+
+    /// Whether the process ends again and again.
+    pub fn is_looping(&self, name: &str) -> bool {
+        self.dead.get(name).is_some_and(|dead| dead.crashes >= RESTARTS_TOLD)
     }
 
     /// Records that the process is dead. Returns whether to start it now.

@@ -1,0 +1,113 @@
+//! The listener for machines that join. They have no certificate yet, so an invitation is all that lets them in.
+
+use super::{Api, access::digest, error::Failure, extract::Body, hosts::hosts};
+use crate::{
+    caller::{self, Caller},
+    domain::hosts::usable,
+    host::wire::{AskTerms, Enrol, Enrolled, FleetSecret, Secret, Terms},
+    limits::hosts::ENROLMENT_BYTES_MAX,
+    store::{
+        command::{Command, hosts::HostCommand},
+        read_hosts,
+        record::hosts::{HostRecord, Invitation, Turn},
+    },
+};
+use axum::{
+    Json, Router,
+    extract::{DefaultBodyLimit, State},
+    routing::post,
+};
+use bulkhead_model::{NodeId, api::control_plane::Role};
+use bulkhead_service::{auth::Token, build};
+use std::collections::BTreeMap;
+
+/// Bytes of an uncompressed P-256 point.
+const PUBLIC_KEY_BYTES: usize = 65;
+
+impl Api {
+    pub fn enrolment(self) -> Router {
+        let calls = Router::new().route("/v1/terms", post(terms)).route("/v1/enrol", post(enrol));
+        calls.layer(DefaultBodyLimit::max(ENROLMENT_BYTES_MAX)).with_state(self)
+    }
+}
+
+async fn invitation(api: &Api, invitation: &Secret, token: Option<&Secret>) -> Result<Invitation, Failure> {
+    let known = read_hosts::invitation(&api.directory.view().await?, &digest(invitation.0.as_bytes()))?;
+    let by = token.map(|token| digest(token.0.as_bytes()));
+    usable(known, by.as_deref(), api.env.clock.wall()).map_err(Failure::forbidden)
+}
+
+async fn terms(State(api): State<Api>, Body(ask): Body<AskTerms>) -> Result<Json<Terms>, Failure> {
+    let Invitation { az, roles, .. } = invitation(&api, &ask.invitation, ask.token.as_ref()).await?;
+    let all = hosts(&api)?.seen(&api.directory.local_view())?;
+    let others = all.into_iter().filter(|host| host.record.az != az && host.report.is_some());
+    let others: BTreeMap<_, _> = others.map(|host| (host.record.az, host.record.address)).collect();
+    let (now, build) = (api.env.clock.machine(), build::own().into());
+    Ok(Json(Terms { az, roles, now, build, others: others.into_iter().collect() }))
+}
+
+async fn enrol(State(api): State<Api>, Body(enrol): Body<Enrol>) -> Result<Json<Enrolled>, Failure> {
+    let (Invitation { az, roles, .. }, hosts) =
+        (invitation(&api, &enrol.invitation, Some(&enrol.token)).await?, hosts(&api)?);
+    check(&enrol).map_err(Failure::invalid)?;
+    let Enrol { invitation, name, address, token, public_key, build, machine, runs_control_plane } = enrol;
+    let group = api.directory.replica().status();
+    let recorded =
+        read_hosts::hosts(&api.directory.local_view())?.into_iter().filter_map(|(_, host)| host.control_plane);
+    let last = group.members.iter().chain(&group.learners).map(|member| member.node).chain(recorded).max();
+    let node = runs_control_plane.unwrap_or(NodeId(last.map_or(1, |last| last.0 + 1)));
+    let record = HostRecord {
+        az: az.clone(),
+        address,
+        token_digest: digest(token.0.as_bytes()),
+        public_key,
+        machine,
+        control_plane: roles.control_plane.then_some(node),
+        router: roles.router,
+        build,
+        next_build: None,
+        turn: Turn::None,
+        nodes: Vec::new(),
+        version: 1,
+    };
+    // Everything that can fail comes before the invitation is used up.
+    let secrets = FleetSecret::for_roles(roles).iter().map(|secret| Ok((*secret, hosts.secret(*secret)?)));
+    let enrolled = Enrolled {
+        az,
+        certificate: hosts.certificate(&name, &record)?,
+        ca: hosts.ca()?,
+        secrets: secrets.collect::<Result<_, Failure>>()?,
+        control_plane: hosts.control_plane(),
+        region: hosts.config.region.clone(),
+        domains: hosts.config.domains.clone(),
+    };
+    let caller = Caller { name: format!("{}{name}", super::access::HOST), role: Role::ReadOnly };
+    let command =
+        HostCommand::EnrolHost { invitation: digest(invitation.0.as_bytes()), name, record: Box::new(record) };
+    caller::scope(caller, api.directory.propose(Command::Host(command))).await?;
+    Ok(Json(enrolled))
+}
+
+fn check(enrol: &Enrol) -> Result<(), String> {
+    let Enrol { name, address, token, public_key, build, machine, .. } = enrol;
+    let secret = token.0.strip_prefix(&format!("{name}."));
+    if secret.is_none_or(|secret| Token::new(secret).is_err()) {
+        return Err(format!("token must be `{name}.` and a secret"));
+    }
+    if hex::decode(public_key).map_or(true, |key| key.len() != PUBLIC_KEY_BYTES) {
+        return Err(format!("public_key must be a P-256 point of {PUBLIC_KEY_BYTES} bytes in hex"));
+    }
+    if machine.id.as_ref().is_some_and(|id| id.len() > 64) {
+        return Err("machine.id must have at most 64 characters".into());
+    }
+    if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
+        return Err(format!("other machines cannot call {address}: name another with --address"));
+    }
+    if build != build::own() {
+        return Err(format!(
+            "the machine has build {build}, and the control plane {}: install the same package",
+            build::own()
+        ));
+    }
+    Ok(())
+}

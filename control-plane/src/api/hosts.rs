@@ -1,0 +1,232 @@
+//! `/v1/hosts` for operators, and `/v1/host` for the agent of each.
+
+use super::{
+    Api,
+    access::{HOST, digest},
+    error::Failure,
+    extract::{self, Body},
+    routes::{Call, Routes},
+};
+use crate::{
+    caller,
+    domain::{
+        keys,
+        turns::{Fleet, Next},
+    },
+    host::{
+        builds,
+        wire::{Answer, Host, Invite, Invited, Report, Secret, Upgrade},
+    },
+    limits::hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
+    provision::hosts::Hosts,
+    store::{
+        command::{Command, Refusal, hosts::HostCommand},
+        read, read_hosts,
+        record::hosts::{Turn, Wish},
+    },
+};
+use axum::{
+    Json,
+    extract::{Path, State},
+};
+use bulkhead_model::{Az, HostName};
+use bulkhead_replica::{Reader, StoreError};
+use bulkhead_service::tls;
+use http::StatusCode;
+use std::{collections::BTreeSet, time::Duration};
+use tokio_util::io::ReaderStream;
+
+pub fn routes(routes: Routes) -> Routes {
+    let host = |call: Call| call.answers::<Host>();
+    let invitation = "Invite a machine to become a host. The token is shown only once.";
+    routes
+        .call(Call::post("/v1/invitations", invitation).admin().takes::<Invite>().answers_with::<Invited>(201), invite)
+        .call(Call::get("/v1/hosts", "All hosts.").answers::<Vec<Host>>(), list)
+        .call(host(Call::get("/v1/hosts/{host}", "One host.")), show)
+        .call(Call::delete("/v1/hosts/{host}", "Remove a host that has no node of a cell.").admin(), remove)
+        .call(
+            host(Call::post("/v1/hosts/{host}/drain", "Stop its processes in its turn, until it has booted again.")),
+            drain,
+        )
+        .call(host(Call::post("/v1/hosts/{host}/resume", "End a drain without a reboot.")), resume)
+        .call(
+            Call::put("/v1/builds/next", "Restart hosts with another build, one at a time.")
+                .admin()
+                .takes::<Upgrade>()
+                .answers_with::<Vec<Host>>(202),
+            upgrade,
+        )
+        .call(
+            Call::ask("/v1/host/report", "Report as a host, and get its orders.")
+                .hosts()
+                .takes::<Report>()
+                .answers::<Answer>(),
+            report,
+        )
+        .call(Call::get("/v1/host/builds/{build}", "The program of a build, if this node has it.").hosts(), build)
+}
+
+pub(super) fn hosts(api: &Api) -> Result<&Hosts, Failure> {
+    let hosts = api.provisioner.hosts().map(|hosts| &**hosts);
+    hosts.ok_or_else(|| Failure::conflict("this fleet does not run on hosts: `bulkhead init` begins one that does"))
+}
+
+async fn propose(api: &Api, command: HostCommand) -> Result<(), Failure> {
+    api.directory.propose(Command::Host(command)).await?;
+    api.wake.notify_waiters();
+    Ok(())
+}
+
+async fn invite(
+    State(api): State<Api>,
+    Body(Invite { az, roles, seconds }): Body<Invite>,
+) -> Result<(StatusCode, Json<Invited>), Failure> {
+    let (hosts, blueprints) = (hosts(&api)?, &api.provisioner.blueprints);
+    if !(1..=INVITATION_SECONDS_MAX).contains(&seconds) {
+        return Err(Failure::invalid(format!(
+            "an invitation is valid for 1 to {INVITATION_SECONDS_MAX} seconds, not {seconds}"
+        )));
+    }
+    let known = blueprints.names().into_iter().filter_map(|name| blueprints.fresh(&name).ok());
+    let azs: BTreeSet<Az> = known.flat_map(|blueprint| blueprint.topology.azs).collect();
+    if !azs.contains(&az) {
+        let azs = azs.iter().map(Az::as_str).collect::<Vec<_>>().join(", ");
+        return Err(Failure::invalid(format!(
+            "no blueprint has an AZ {az}, so no cell could use the host: choose one of {azs}"
+        )));
+    }
+    let fingerprint =
+        tls::fingerprint(&hosts.ca()?).ok_or_else(|| Failure::failed("the CA's file holds no certificate"))?;
+    let (token, expires_at) = (keys::secret(&api.env.rng), api.env.clock.wall().plus(Duration::from_secs(seconds)));
+    propose(&api, HostCommand::InviteHost { digest: digest(token.as_bytes()), az, roles, seconds }).await?;
+    let invited = Invited { token: Secret(token), fingerprint, control_plane: hosts.control_plane(), expires_at };
+    Ok((StatusCode::CREATED, Json(invited)))
+}
+
+/// All hosts as operators see them.
+///
+/// # Errors
+/// When the directory cannot be read.
+pub fn shown(api: &Api, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
+    let (all, cells) = (hosts.seen(view)?, read::cells(view)?);
+    let fleet = Fleet { hosts: &all, cells: &cells, voters: api.directory.replica().status().members.len() };
+    let shown = all.iter().map(|host| {
+        let (record, report) = (host.record.clone(), host.report.clone());
+        let waits = match fleet.next(host) {
+            Next::Waits(what) => Some(format!("waits for {what}")),
+            Next::Nothing | Next::Turn(_) => None,
+        };
+        Host {
+            name: host.name.clone(),
+            roles: record.roles(),
+            state: fleet.state(host),
+            waits_for: waits.into_iter().chain(report.iter().flat_map(|report| report.troubles.clone())).collect(),
+            nodes: record
+                .nodes
+                .into_iter()
+                .filter(|placed| placed.wish != Wish::Remove)
+                .map(|placed| placed.node)
+                .collect(),
+            az: record.az,
+            address: record.address,
+            build: record.build,
+            next_build: record.next_build,
+            machine: record.machine,
+            report,
+        }
+    });
+    Ok(shown.collect())
+}
+
+async fn list(State(api): State<Api>) -> Result<Json<Vec<Host>>, Failure> {
+    Ok(Json(shown(&api, hosts(&api)?, &api.directory.view().await?)?))
+}
+
+async fn show(State(api): State<Api>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+    let (name, Json(all)): (HostName, _) = (extract::id(&name)?, list(State(api)).await?);
+    Ok(Json(all.into_iter().find(|host| host.name == name).ok_or(Refusal::NoSuchHost(name))?))
+}
+
+async fn remove(State(api): State<Api>, Path(name): Path<String>) -> Result<StatusCode, Failure> {
+    hosts(&api)?;
+    api.relies_on_directory().await?;
+    propose(&api, HostCommand::RemoveHost { name: extract::id(&name)? }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn drain(State(api): State<Api>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+    let Json(host) = show(State(api.clone()), Path(name.clone())).await?;
+    let boot = host.report.map(|report| report.boot);
+    turn(api, name, |turn| match turn {
+        Turn::None => Some(Turn::AwaitsDrain),
+        // It is out already.
+        Turn::Restarting => boot.map(|boot| Turn::Drained { boot }),
+        Turn::AwaitsDrain | Turn::Drained { .. } => None,
+    })
+    .await
+}
+
+async fn resume(State(api): State<Api>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+    turn(api, name, |turn| match turn {
+        Turn::AwaitsDrain => Some(Turn::None),
+        Turn::Drained { .. } => Some(Turn::Restarting),
+        Turn::None | Turn::Restarting => None,
+    })
+    .await
+}
+
+async fn turn(api: Api, given: String, next: impl FnOnce(&Turn) -> Option<Turn>) -> Result<Json<Host>, Failure> {
+    let name: HostName = extract::id(&given)?;
+    let known = read_hosts::host(&api.directory.view().await?, &name)?;
+    if let Some(from) = known.map(|record| record.turn)
+        && let Some(to) = next(&from)
+    {
+        propose(&api, HostCommand::TurnHost { name, from, to }).await?;
+    }
+    show(State(api), Path(given)).await
+}
+
+async fn upgrade(
+    State(api): State<Api>,
+    Body(Upgrade { build, hosts }): Body<Upgrade>,
+) -> Result<(StatusCode, Json<Vec<Host>>), Failure> {
+    builds::check_name(&build).map_err(Failure::invalid)?;
+    let Json(all) = list(State(api.clone())).await?;
+    let reports = all.iter().filter(|host| host.roles.control_plane).filter_map(|host| host.report.as_ref());
+    let known: BTreeSet<&str> = reports.flat_map(|report| &report.builds).map(String::as_str).collect();
+    if !known.contains(build.as_str()) {
+        return Err(Failure::not_found(format!(
+            "no host of the control plane has build {build}; they have {}. Install its package on one, and run `sudo bulkhead host upgrade` there",
+            known.into_iter().collect::<Vec<_>>().join(", ")
+        )));
+    }
+    let names = if hosts.is_empty() { all.into_iter().map(|host| host.name).collect() } else { hosts };
+    propose(&api, HostCommand::UpgradeHosts { names, build }).await?;
+    Ok((StatusCode::ACCEPTED, list(State(api)).await?))
+}
+
+async fn report(State(api): State<Api>, Body(report): Body<Report>) -> Result<Json<Answer>, Failure> {
+    let hosts = hosts(&api)?;
+    let Some(name) = caller::name().strip_prefix(HOST).map(extract::id::<HostName>).transpose()? else {
+        return Ok(Json(Answer { orders: hosts.dismissal(), certificate: None }));
+    };
+    let is_due = report.certificate_expires_at.is_some_and(|at| at < api.env.clock.machine().plus(CERTIFICATE_RENEWED));
+    hosts.hear(name.clone(), report);
+    // An old copy of the directory might order a living node to stop.
+    api.relies_on_directory().await?;
+    let view = api.directory.view().await?;
+    let record = read_hosts::host(&view, &name)?.ok_or_else(|| Refusal::NoSuchHost(name.clone()))?;
+    let certificate = is_due.then(|| hosts.certificate(&name, &record)).transpose()?;
+    Ok(Json(Answer { orders: hosts.orders(&view, &record)?, certificate }))
+}
+
+async fn build(State(api): State<Api>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
+    if !caller::name().starts_with(HOST) {
+        return Err(Failure::forbidden("this host was removed"));
+    }
+    let dir = builds::dir(&hosts(&api)?.config.home(), &build).map_err(Failure::invalid)?;
+    let program = tokio::fs::File::open(dir.join("bulkhead")).await;
+    let program =
+        program.map_err(|why| Failure::not_found(format!("node {} of the control plane lacks it: {why}", api.node)))?;
+    Ok(axum::body::Body::from_stream(ReaderStream::with_capacity(program, 256 << 10)))
+}

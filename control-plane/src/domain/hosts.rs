@@ -1,0 +1,155 @@
+//! Which machine may become a host or leave, and which host takes a node. Pure.
+
+use crate::{
+    cli::bytes,
+    host::wire::{Report, ports},
+    store::record::hosts::{HostRecord, Invitation, Turn, Wish},
+};
+use bulkhead_model::{Az, Blueprint, HostName, NodeId, Timestamp, api::control_plane::CellNode, machine};
+use std::net::SocketAddr;
+
+/// Nodes of a control plane that survives the loss of one.
+pub const CONTROL_PLANE_NODES: usize = 3;
+
+pub const USED: &str = "this token was used already, and each is for one machine: `bulkhead host invite` makes another";
+pub const REMOVED: &str =
+    "this machine was removed from its fleet, and still has its data: join with --wipe, which deletes them";
+
+/// A host with its last report; `None` while it is silent.
+#[derive(Debug, Clone)]
+pub struct Seen {
+    pub name: HostName,
+    pub record: HostRecord,
+    pub report: Option<Report>,
+}
+
+impl Seen {
+    /// The report, if the host has carried out what its record says.
+    pub fn current(&self) -> Option<&Report> {
+        self.report.as_ref().filter(|report| report.version == self.record.version)
+    }
+}
+
+/// An invitation, if the machine with this token may use it.
+///
+/// # Errors
+/// Why it may not.
+pub fn usable(
+    invitation: Option<Invitation>,
+    token_digest: Option<&str>,
+    now: Timestamp,
+) -> Result<Invitation, String> {
+    let another = "`bulkhead host invite` makes another";
+    match invitation {
+        None => Err(format!("this fleet knows no such token. Was the whole line copied? {another}")),
+        Some(known) if known.used_by.as_deref().is_some_and(|by| Some(by) != token_digest) => Err(USED.into()),
+        Some(known) if known.expires < now => {
+            Err(format!("this token was valid until {}: {another}", super::cell::time(known.expires)))
+        }
+        Some(known) => Ok(known),
+    }
+}
+
+/// Why no further host in this AZ may run the control plane.
+pub fn refuses_control_plane(all: &[(HostName, HostRecord)], az: &Az) -> Option<String> {
+    let runs: Vec<_> = all.iter().filter(|(_, record)| record.control_plane.is_some()).collect();
+    let (name, _) = runs.iter().find(|(_, record)| record.az == *az).or(runs.get(CONTROL_PLANE_NODES - 1))?;
+    Some(format!(
+        "the control plane has one node in each of three AZs, and host {name} runs one: choose another AZ, or `bulkhead host remove {name}` first"
+    ))
+}
+
+/// Why a machine cannot become a host.
+pub fn refuses_host(all: &[(HostName, HostRecord)], name: &HostName, new: &HostRecord) -> Option<String> {
+    let of_one = |(known, record): &(HostName, HostRecord)| {
+        let remove = format!("`bulkhead host remove {known}`");
+        if record.token_digest == new.token_digest {
+            Some(format!("this machine is host {known} already, and needs no second invitation"))
+        } else if record.address == new.address {
+            Some(format!(
+                "host {known} has the address {}. If this machine takes its place: {remove} first",
+                new.address
+            ))
+        } else if record.machine.id.is_some() && record.machine.id == new.machine.id {
+            Some(format!(
+                "this machine has the /etc/machine-id of host {known}. If it is that machine: {remove} first. If it is a clone: sudo rm /etc/machine-id && \
+                 sudo systemd-machine-id-setup"
+            ))
+        } else if known == name {
+            Some(format!("there is a host {name} already, at {}: choose another --name, or {remove}", record.address))
+        } else {
+            let is_taken = new.control_plane.is_some() && record.control_plane == new.control_plane;
+            is_taken.then(|| format!("host {known} has just got the same id in the control plane: try again"))
+        }
+    };
+    all.iter().find_map(of_one).or_else(|| new.control_plane.and_then(|_| refuses_control_plane(all, &new.az)))
+}
+
+/// Why a host cannot be removed.
+pub fn refuses_removal(all: &[(HostName, HostRecord)], name: &HostName, record: &HostRecord) -> Option<String> {
+    if let Some(node) = record.running().next() {
+        let (cell, number) = (&node.cell, node.node.node);
+        return Some(format!(
+            "host {name} has node {cell}-{number}: `bulkhead node replace --cell {cell} --node {number}` first"
+        ));
+    }
+    let control_planes = all.iter().filter(|(_, record)| record.control_plane.is_some()).count();
+    (record.control_plane.is_some() && control_planes < CONTROL_PLANE_NODES).then(|| {
+        format!("the control plane cannot spare host {name}: give it three hosts first, with `bulkhead host invite --control-plane`")
+    })
+}
+
+/// Why a host cannot take a node of this blueprint; `None` if it can.
+fn unfit(host: &Seen, blueprint: &Blueprint) -> Option<String> {
+    let Some(report) = &host.report else { return Some("does not report".into()) };
+    let (disk, memory) = (machine::disk_bytes(blueprint), machine::memory_bytes(blueprint));
+    if let Some(node) = host.record.nodes.iter().map(|placed| &placed.node).chain(&report.nodes).next() {
+        Some(format!("has node {}", node.name()))
+    } else if host.record.turn != Turn::None {
+        Some("is being drained or restarted".into())
+    } else if report.free_bytes < disk {
+        Some(format!("has {} free, and a node of {} needs {}", bytes(report.free_bytes), blueprint.name, bytes(disk)))
+    } else if host.record.machine.memory_bytes < memory {
+        let has = bytes(host.record.machine.memory_bytes);
+        Some(format!("has {has} of memory, and a node of {} needs {}", blueprint.name, bytes(memory)))
+    } else {
+        None
+    }
+}
+
+/// The best free hosts of an AZ: those that do nothing else first.
+///
+/// # Errors
+/// When there are fewer than `count`: why each of the others does not fit.
+pub fn choose<'h>(hosts: &'h [Seen], az: &Az, blueprint: &Blueprint, count: usize) -> Result<Vec<&'h Seen>, String> {
+    let (mut free, mut others) = (Vec::new(), Vec::new());
+    for host in hosts.iter().filter(|host| host.record.az == *az) {
+        match unfit(host, blueprint) {
+            None => free.push(host),
+            Some(why) => others.push(format!("{} {why}", host.name)),
+        }
+    }
+    if free.len() < count {
+        others.truncate(crate::limits::LEFT_OUT_MAX);
+        let others = if others.is_empty() { String::new() } else { format!(" ({})", others.join("; ")) };
+        return Err(format!(
+            "{az} has {} of the {count} free hosts that it needs{others}: `bulkhead host invite --az {az}` adds one, and `bulkhead blueprint fit` makes a \
+             blueprint for smaller ones",
+            free.len()
+        ));
+    }
+    free.sort_by_key(|host| (host.record.control_plane.is_some(), host.record.router, &host.name));
+    free.truncate(count);
+    Ok(free)
+}
+
+/// The addresses of a new node on a host; `None` while its earlier nodes have all ports.
+pub fn node_on(host: &HostRecord, node: NodeId) -> Option<CellNode> {
+    let is_taken =
+        |port| host.nodes.iter().any(|placed| placed.wish == Wish::Run && placed.node.node.s3.port() == port);
+    // The control plane still calls a stopped node at its address, so a new one prefers other ports.
+    let was_used = |port| host.nodes.iter().any(|placed| placed.node.node.s3.port() == port);
+    let ports = ports::NODES.into_iter().filter(|[s3, ..]| !is_taken(*s3)).min_by_key(|[s3, ..]| was_used(*s3))?;
+    let [s3, admin, peer] = ports.map(|port| SocketAddr::new(host.address, port));
+    Some(CellNode { node, az: host.az.clone(), s3, admin, peer })
+}

@@ -1,0 +1,139 @@
+//! `bulkhead-host`: the agent of a host. Three loops run side by side, so that a slow stop or download does not silence the host.
+
+use super::{
+    agent::Agent,
+    home::{self, Home},
+    link::Link,
+    wire::{Answer, Orders, Report},
+};
+use crate::limits::hosts::{AGENT_INTERVAL, FETCH_PAUSE, REPORT_INTERVAL};
+use anyhow::Context as _;
+use bulkhead_service::{
+    Env,
+    client::Client,
+    config, health, open_files, shutdown,
+    telemetry::{self, Format, Identity, TelemetryConfig},
+    tls::Wire,
+};
+use clap::Parser;
+use parking_lot::Mutex;
+use std::{fs::File, net::IpAddr, path::PathBuf, process::ExitCode, sync::Arc};
+use tokio::time::sleep;
+
+/// Runs the processes that the control plane orders for this machine. `bulkhead init` and `bulkhead host join` start it.
+///
+/// The processes go on when it stops.
+#[derive(Parser)]
+#[command(name = "bulkhead-host", version)]
+pub struct Arguments {
+    /// The host's directory.
+    #[arg(long, default_value = home::DEFAULT)]
+    data: PathBuf,
+    /// Directory with `router.toml`, `cell.toml` and `control-plane.toml`, whose keys are laid over the configurations of those processes.
+    #[arg(long, default_value = "/etc/bulkhead/host.d")]
+    overrides: PathBuf,
+}
+
+/// Runs the program with the arguments of this process.
+#[tokio::main]
+pub async fn main() -> ExitCode {
+    shutdown::exit_code("bulkhead-host", run(Arguments::parse()).await)
+}
+
+/// What the loops tell each other.
+#[derive(Default)]
+struct Shared {
+    orders: Option<Orders>,
+    /// `None` before the first pass.
+    report: Option<Report>,
+    fetch_trouble: Option<String>,
+}
+
+async fn run(arguments: Arguments) -> anyhow::Result<()> {
+    let (home, env) = (Home::new(&arguments.data)?, Env::system());
+    let identity = home.identity()?.with_context(|| {
+        format!(
+            "{} is not the directory of a host. Is its disk mounted? A new machine runs `bulkhead init`, or what `bulkhead host invite` prints",
+            home.dir.display()
+        )
+    })?;
+    let lock =
+        File::create(home.file("agent.lock")).with_context(|| format!("{} cannot be written", home.dir.display()))?;
+    lock.try_lock().with_context(|| format!("another agent works in {}", home.dir.display()))?;
+    let labels = vec![("host", identity.name.to_string())];
+    let logging = TelemetryConfig { format: Format::Text, ..TelemetryConfig::default() };
+    let _telemetry = telemetry::init(&env, &logging, &Identity { service: "bulkhead-host", labels })?;
+    open_files::raise()?;
+    let wire = Wire::open(Some(&home.tls()), &[], &env)?;
+    let link =
+        Link { client: Client::new(Some(&config::read_token(&home.token())?), wire.client()), home: home.clone() };
+    let shared = Mutex::new(Shared { orders: home.orders()?, ..Shared::default() });
+    let first = identity.control_plane.clone();
+    let agent = Agent::new(home, identity, arguments.overrides, env.clone());
+    health::tell_systemd(Arc::new(Vec::new)).await;
+    tokio::select! {
+        () = supervise(agent, Client::new(None, wire.client()), &shared) => Ok(()),
+        () = report(&link, &first, &shared) => Ok(()),
+        () = fetch(&link, &shared) => Ok(()),
+        requested = shutdown::requested() => Ok(requested?),
+    }
+}
+
+async fn supervise(mut agent: Agent, client: Client, shared: &Mutex<Shared>) {
+    loop {
+        let orders = shared.lock().orders.clone();
+        let mut pass = agent.pass(orders.as_ref()).await;
+        let ready = Link::ready(&client, &pass.admins).await;
+        pass.report
+            .processes
+            .iter_mut()
+            .for_each(|process| process.is_ready = process.runs && ready.contains(&process.name));
+        let before = shared.lock().report.replace(pass.report.clone()).unwrap_or_default();
+        for trouble in pass.report.troubles.iter().filter(|trouble| !before.troubles.contains(trouble)) {
+            tracing::warn!("{trouble}");
+        }
+        sleep(AGENT_INTERVAL).await;
+    }
+}
+
+async fn report(link: &Link, first: &[IpAddr], shared: &Mutex<Shared>) {
+    let mut failure = None;
+    loop {
+        sleep(REPORT_INTERVAL).await;
+        let (known, report, trouble) = {
+            let shared = shared.lock();
+            (shared.orders.clone(), shared.report.clone(), shared.fetch_trouble.clone())
+        };
+        let Some(mut report) = report else { continue };
+        report.troubles.extend(trouble);
+        report.certificate_expires_at = link.certificate_expires_at();
+        let take = |answer: Answer| match link.save(&answer, known.as_ref()) {
+            Ok(()) => shared.lock().orders = Some(answer.orders),
+            Err(error) => tracing::error!(%error, "new orders cannot be kept, and so are not carried out"),
+        };
+        let to = known.as_ref().map_or(first, |orders| &orders.control_plane);
+        match (link.report(to, &report, take).await, failure.take()) {
+            (Ok(()), Some(_)) => tracing::info!("the control plane answers again"),
+            (Ok(()), None) => {}
+            (Err(why), before) => {
+                if before.as_ref() != Some(&why) {
+                    tracing::warn!(why, "no orders from the control plane: the last ones hold");
+                }
+                failure = Some(why);
+            }
+        }
+    }
+}
+
+async fn fetch(link: &Link, shared: &Mutex<Shared>) {
+    loop {
+        let orders = shared.lock().orders.clone();
+        let trouble = match orders {
+            Some(orders) => link.fetch_builds(&orders).await.err().map(|error| error.to_string()),
+            None => None,
+        };
+        let pause = if trouble.is_some() { FETCH_PAUSE } else { REPORT_INTERVAL };
+        shared.lock().fetch_trouble = trouble;
+        sleep(pause).await;
+    }
+}

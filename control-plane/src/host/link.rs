@@ -1,0 +1,131 @@
+//! A host's calls to the control plane: it reports to every node, takes the orders of any, and fetches builds.
+
+use super::{
+    HostError, at,
+    builds::{self, Arrival},
+    home::{self, Home},
+    wire::{Answer, Duty, Orders, Report, ports},
+};
+use crate::{
+    limits::hosts::{BUILD_BYTES_MAX, BUILD_TIMEOUT, CALL_TIMEOUT},
+    provision::local::files::replace,
+};
+use bulkhead_model::Timestamp;
+use bulkhead_service::{
+    client::{Client, ClientError, full},
+    tls::x509,
+};
+use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use http::{Method, StatusCode};
+use http_body_util::BodyExt as _;
+use std::{
+    collections::BTreeMap,
+    io::Write as _,
+    net::{IpAddr, SocketAddr},
+};
+
+pub struct Link {
+    pub home: Home,
+    /// Presents the host's token.
+    pub client: Client,
+}
+
+impl Link {
+    /// Reports, and passes on the first answer as soon as it is there. Each is read linearizably, so none is older than one of the round before.
+    ///
+    /// # Errors
+    /// Why no node has answered.
+    pub async fn report(&self, to: &[IpAddr], report: &Report, mut take: impl FnMut(Answer)) -> Result<(), String> {
+        let call = |to: &IpAddr| {
+            let to = SocketAddr::new(*to, ports::API);
+            self.client.json::<_, Answer>(Method::POST, to, "/v1/host/report", Some(report), CALL_TIMEOUT)
+        };
+        let (mut calls, mut result) = (to.iter().map(call).collect::<FuturesUnordered<_>>(), Err(String::new()));
+        while let Some(answer) = calls.next().await {
+            match answer {
+                _ if result.is_ok() => {}
+                Ok(answer) => {
+                    take(answer);
+                    result = Ok(());
+                }
+                Err(ClientError::Refused { status: StatusCode::UNAUTHORIZED, .. }) => {
+                    result =
+                        Err("it does not know this host. If it has lost its directory, invite the host again".into());
+                }
+                Err(error) => result = Err(error.to_string()),
+            }
+        }
+        result
+    }
+
+    /// Stores what an answer has that is new.
+    ///
+    /// # Errors
+    /// When a file cannot be written.
+    pub fn save(&self, answer: &Answer, known: Option<&Orders>) -> Result<(), HostError> {
+        if let Some(certificate) = &answer.certificate {
+            replace(&self.home.tls().certificate, certificate)?;
+            tracing::info!("the host's certificate is renewed");
+        }
+        if known == Some(&answer.orders) { Ok(()) } else { self.home.save_orders(&answer.orders) }
+    }
+
+    pub fn certificate_expires_at(&self) -> Option<Timestamp> {
+        let text = home::text(&self.home.tls().certificate).ok()??;
+        Some(x509::Certificate::parse(pem::parse(text).ok()?.contents()).ok()?.expires_at)
+    }
+
+    /// The names of the processes that say that they are ready.
+    pub async fn ready(client: &Client, admins: &BTreeMap<String, SocketAddr>) -> Vec<String> {
+        let ask = async |(name, admin): (&String, &SocketAddr)| {
+            let request = client.request(Method::GET, *admin, "/readyz", full("")).ok()?;
+            let answer = client.call(request, CALL_TIMEOUT, 64 << 10).await.ok()?;
+            answer.status().is_success().then(|| name.clone())
+        };
+        join_all(admins.iter().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    /// Installs the builds that the orders name, from whichever node of the control plane has them.
+    ///
+    /// # Errors
+    /// When none has, or the disk does not take them.
+    pub async fn fetch_builds(&self, orders: &Orders) -> Result<(), HostError> {
+        if orders.duty == Duty::Leave {
+            return Ok(());
+        }
+        let needed: Vec<&str> = std::iter::once(&orders.build).chain(&orders.next_build).map(String::as_str).collect();
+        for build in &needed {
+            let mut fetched = Ok(());
+            for from in &orders.control_plane {
+                let Some(arrival) = Arrival::begin(&self.home, build)? else { break };
+                let late = |_| HostError::Build { build: (*build).into(), why: "it took too long".into() };
+                fetched = tokio::time::timeout(BUILD_TIMEOUT, self.fetch(*from, build, arrival))
+                    .await
+                    .map_err(late)
+                    .flatten();
+                if fetched.is_ok() {
+                    tracing::info!(build, "a build is installed");
+                    builds::prune(&self.home, &needed)?;
+                }
+            }
+            fetched?;
+        }
+        Ok(())
+    }
+
+    async fn fetch(&self, from: IpAddr, build: &str, mut arrival: Arrival) -> Result<(), HostError> {
+        let failed = |why: String| HostError::Build { build: build.into(), why };
+        let path = format!("/v1/host/builds/{build}");
+        let request = self.client.request(Method::GET, SocketAddr::new(from, ports::API), &path, full(""));
+        let opened = async { self.client.open(request?, CALL_TIMEOUT).await };
+        let (mut body, mut left) =
+            (opened.await.map_err(|error| failed(error.to_string()))?.into_body(), BUILD_BYTES_MAX);
+        while let Some(frame) = body.frame().await {
+            let Ok(data) = frame.map_err(|error| failed(error.to_string()))?.into_data() else { continue };
+            left =
+                left.checked_sub(data.len()).ok_or_else(|| failed(format!("it has over {BUILD_BYTES_MAX} bytes")))?;
+            arrival.program.write_all(&data).map_err(at(&self.home.file("builds")))?;
+        }
+        arrival.finish()
+    }
+}

@@ -1,0 +1,304 @@
+//! What hosts, the CLI and the control plane say to each other about hosts (JSON). Builds of different ages read it, so new fields need defaults.
+
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
+use bulkhead_model::{Az, CellId, HostName, NodeId, Timestamp, api::control_plane::CellNode};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fmt, net::IpAddr};
+
+/// The ports of a host's processes. Each host has an address of its own, so they are the same on all.
+pub mod ports {
+    pub const S3: u16 = 9000;
+    pub const ROUTER_ADMIN: u16 = 9001;
+    pub const API: u16 = 9002;
+    pub const PEER: u16 = 9003;
+    pub const ENROLMENT: u16 = 9004;
+    /// S3, admin and peer of a cell's node. The second set is for a node that replaces one on the same host.
+    pub const NODES: [[u16; 3]; 2] = [[9010, 9011, 9012], [9013, 9014, 9015]];
+}
+
+/// A text that is never logged.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Secret(pub String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(<redacted>)")
+    }
+}
+
+/// The secrets of a fleet. A host gets those that its roles need.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum FleetSecret {
+    MachineToken,
+    AcmeKey,
+    AdminToken,
+    PeerToken,
+    CertificationKey,
+    /// The tokens and keys of cells are derived from it.
+    FleetKey,
+    CaKey,
+}
+
+impl FleetSecret {
+    pub fn for_roles(roles: Roles) -> &'static [Self] {
+        use FleetSecret::{AcmeKey, AdminToken, CaKey, CertificationKey, FleetKey, MachineToken, PeerToken};
+        match roles {
+            Roles { control_plane: true, .. } => {
+                &[MachineToken, AcmeKey, AdminToken, PeerToken, CertificationKey, FleetKey, CaKey]
+            }
+            Roles { router: true, .. } => &[MachineToken, AcmeKey],
+            Roles { .. } => &[MachineToken],
+        }
+    }
+}
+
+/// What a host runs beside the node of a cell, which any host may get.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Roles {
+    pub control_plane: bool,
+    pub router: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Invite {
+    pub az: Az,
+    #[serde(default)]
+    pub roles: Roles,
+    /// How long the token is valid.
+    pub seconds: u64,
+}
+
+/// Everything that `bulkhead host join` needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Invited {
+    pub token: Secret,
+    /// SHA-256 of the certificate of the fleet's CA.
+    pub fingerprint: String,
+    pub control_plane: Vec<IpAddr>,
+    pub expires_at: Timestamp,
+}
+
+/// Asks what a machine has to meet, and uses nothing up.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct AskTerms {
+    pub invitation: Secret,
+    /// The token of the machine, which may have used the invitation and lost the answer.
+    pub token: Option<Secret>,
+}
+
+/// What a machine has to meet.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Terms {
+    pub az: Az,
+    pub roles: Roles,
+    pub now: Timestamp,
+    pub build: String,
+    /// A host of each other AZ.
+    pub others: Vec<(Az, IpAddr)>,
+}
+
+/// Asks to become a host. May be repeated.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Enrol {
+    pub invitation: Secret,
+    pub name: HostName,
+    pub address: IpAddr,
+    /// Made on the machine, which presents it from now on. It begins with the host's name and a dot.
+    pub token: Secret,
+    /// A P-256 point in hex. The private key stays on the machine.
+    pub public_key: String,
+    pub build: String,
+    pub machine: Machine,
+    /// The node of the control plane that the machine runs already.
+    pub runs_control_plane: Option<NodeId>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Enrolled {
+    pub az: Az,
+    pub certificate: String,
+    pub ca: String,
+    pub secrets: BTreeMap<FleetSecret, Secret>,
+    pub control_plane: Vec<IpAddr>,
+    pub region: String,
+    pub domains: Vec<String>,
+}
+
+/// A machine, as it was measured when it joined.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Machine {
+    /// A digest of `/etc/machine-id`, if it has one.
+    pub id: Option<String>,
+    pub cores: u64,
+    pub memory_bytes: u64,
+    /// Small writes per second, each followed by `fdatasync`, on the slowest disk.
+    pub syncs_per_second: u64,
+    pub write_bytes_per_second: u64,
+}
+
+/// What a host is to run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Orders {
+    /// Changes with the host's record in the directory.
+    pub version: u64,
+    pub duty: Duty,
+    pub build: String,
+    /// A build to fetch for later.
+    pub next_build: Option<String>,
+    /// The addresses of the control plane's nodes.
+    pub control_plane: Vec<IpAddr>,
+    /// The id of the control plane's node on this host.
+    pub control_plane_node: Option<NodeId>,
+    pub router: bool,
+    pub nodes: Vec<NodeOrder>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Duty {
+    /// Start what does not run, and restart nothing.
+    Serve,
+    /// Also restart what runs with another build or configuration.
+    Restart,
+    /// Stop everything until the machine has booted again. The only node of a control plane stays.
+    Rest { boot: String },
+    /// The host is removed: stop everything for good.
+    Leave,
+}
+
+/// A node of a cell. `requested` tells the cell from every other of its name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeRef {
+    pub cell: CellId,
+    pub requested: Timestamp,
+    pub node: CellNode,
+}
+
+impl NodeRef {
+    /// The name of its process, such as `c1-2`.
+    pub fn name(&self) -> String {
+        format!("{}-{}", self.cell, self.node.node)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeOrder {
+    pub node: NodeRef,
+    pub action: Action,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Action {
+    Run(Box<NodeSetup>),
+    Stop,
+    /// Stop the node, and delete its data.
+    Remove,
+}
+
+/// What a node needs beside its addresses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeSetup {
+    pub region: String,
+    pub blueprint: String,
+    pub admin_token: Secret,
+    pub peer_token: Secret,
+    pub key: Secret,
+    /// A certification kills nodes on purpose, so restarts do not slow down.
+    pub is_certified_now: bool,
+}
+
+/// What a host says about itself, to every node of the control plane.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Report {
+    /// The [`Orders::version`] that was last carried out.
+    pub version: u64,
+    /// The addresses of the control plane in those orders.
+    pub control_plane: Vec<IpAddr>,
+    pub boot: String,
+    pub builds: Vec<String>,
+    /// Free bytes of all its disks.
+    pub free_bytes: u64,
+    /// The nodes whose data it has.
+    pub nodes: Vec<NodeRef>,
+    pub processes: Vec<ProcessReport>,
+    /// What it cannot do.
+    pub troubles: Vec<String>,
+    /// When its certificate expires.
+    pub certificate_expires_at: Option<Timestamp>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ProcessReport {
+    /// [`CONTROL_PLANE`], [`ROUTER`], or a [`NodeRef::name`].
+    pub name: String,
+    pub runs: bool,
+    pub is_ready: bool,
+    /// It runs with another build or configuration than it should.
+    pub is_outdated: bool,
+}
+
+pub const CONTROL_PLANE: &str = "control-plane";
+pub const ROUTER: &str = "router";
+
+impl Report {
+    pub fn process(&self, name: &str) -> Option<&ProcessReport> {
+        self.processes.iter().find(|process| process.name == name)
+    }
+}
+
+/// The answer to a report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Answer {
+    pub orders: Orders,
+    /// The host's next certificate, when one is due.
+    pub certificate: Option<String>,
+}
+
+/// A host, for operators.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Host {
+    pub name: HostName,
+    pub az: Az,
+    pub address: IpAddr,
+    pub roles: Roles,
+    pub state: HostState,
+    /// Why the state does not change yet, and what the host cannot do.
+    pub waits_for: Vec<String>,
+    pub build: String,
+    pub next_build: Option<String>,
+    /// The nodes that are placed on it, and not being removed.
+    pub nodes: Vec<NodeRef>,
+    pub machine: Machine,
+    /// `None` while it does not report.
+    pub report: Option<Report>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum HostState {
+    Serving,
+    /// It does not report.
+    Silent,
+    /// It is to be restarted or drained, and waits for its turn.
+    Waiting,
+    Starting,
+    Stopping,
+    /// Its processes have stopped.
+    Drained,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Upgrade {
+    pub build: String,
+    /// All hosts if empty.
+    #[serde(default)]
+    pub hosts: Vec<HostName>,
+}

@@ -1,0 +1,123 @@
+//! The provisioner `hosts`: places each node of a cell on a machine of its own, whose agent runs it ([`crate::host`]).
+//!
+//! It only writes wishes into the directory. Hosts fetch them as orders from any node of the control plane, and report to all of them; reports are kept in
+//! memory.
+
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
+mod nodes;
+mod orders;
+
+use super::{ProvisionError, blueprints::Blueprints};
+use crate::{
+    domain::hosts::Seen,
+    host::{
+        home::Home,
+        wire::{NodeRef, Report},
+    },
+    limits::hosts::SILENT_AFTER,
+    store::{
+        Directory,
+        command::{Command, hosts::HostCommand},
+        read_hosts,
+        record::hosts::Wish,
+    },
+};
+use bulkhead_model::HostName;
+use bulkhead_replica::{Reader, StoreError};
+use bulkhead_service::env::Clock;
+use parking_lot::Mutex;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use std::{collections::HashMap, net::SocketAddr, path::PathBuf};
+use tokio::time::Instant;
+
+/// Instead of `[provision.local]`: the nodes of cells run on hosts (docs/servers.md). `bulkhead-host` writes this.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HostsConfig {
+    /// The directory of this machine as a host. It has the fleet's secrets and the builds.
+    pub dir: PathBuf,
+    /// The directory with `bulkhead-loadtest`, which certifies cells.
+    pub binaries: PathBuf,
+    /// The address for machines that join. It speaks TLS, and takes invitations instead of certificates.
+    pub enrolment: SocketAddr,
+    /// The region of cells for which none is given.
+    pub region: String,
+    /// Base domains for virtual-host style requests, which a host is told when it joins.
+    #[serde(default)]
+    pub domains: Vec<String>,
+}
+
+impl HostsConfig {
+    pub fn home(&self) -> Home {
+        Home { dir: self.dir.clone() }
+    }
+}
+
+pub struct Hosts {
+    pub config: HostsConfig,
+    directory: Directory,
+    blueprints: Blueprints,
+    reports: Mutex<HashMap<HostName, (Instant, Report)>>,
+    began: Instant,
+    clock: Clock,
+}
+
+impl Hosts {
+    pub fn new(config: HostsConfig, directory: Directory, blueprints: Blueprints, clock: Clock) -> Self {
+        Self { config, directory, blueprints, reports: Mutex::default(), began: clock.now(), clock }
+    }
+
+    /// Takes a report, in place of the host's last one.
+    pub fn hear(&self, host: HostName, report: Report) {
+        let (mut reports, now) = (self.reports.lock(), self.clock.now());
+        if reports.insert(host, (now, report)).is_none() {
+            reports.retain(|_, (at, _)| now < *at + SILENT_AFTER);
+        }
+    }
+
+    /// Whether this process has listened for so long that a host without a report is silent.
+    pub fn has_listened(&self) -> bool {
+        self.clock.now() >= self.began + SILENT_AFTER
+    }
+
+    /// All hosts with their reports.
+    ///
+    /// # Errors
+    /// When the directory cannot be read.
+    pub fn seen(&self, view: &dyn Reader) -> Result<Vec<Seen>, StoreError> {
+        let (all, now) = (read_hosts::hosts(view)?, self.clock.now());
+        let reports = self.reports.lock();
+        let report = |name: &HostName| {
+            reports.get(name).filter(|(at, _)| now < *at + SILENT_AFTER).map(|(_, report)| report.clone())
+        };
+        Ok(all.into_iter().map(|(name, record)| Seen { report: report(&name), name, record }).collect())
+    }
+
+    /// As this node has them. The leader has all that it wrote, and `apply` checks again.
+    fn all(&self) -> Result<Vec<Seen>, StoreError> {
+        self.seen(&self.directory.local_view())
+    }
+
+    async fn wish(&self, host: &Seen, node: &NodeRef, wish: Option<Wish>) -> Result<(), ProvisionError> {
+        let command = HostCommand::PlaceNode { name: host.name.clone(), node: node.clone(), wish };
+        Ok(self.directory.propose(Command::Host(command)).await.map(drop)?)
+    }
+
+    /// Forgets the nodes that their hosts have removed, which frees those hosts.
+    ///
+    /// # Errors
+    /// When the directory cannot be changed.
+    pub async fn forget_removed(&self) -> Result<(), ProvisionError> {
+        for host in self.all()? {
+            let Some(report) = host.current() else { continue };
+            let is_gone = |node: &NodeRef| report.nodes.iter().all(|kept| kept.name() != node.name());
+            for placed in host.record.nodes.iter().filter(|placed| placed.wish == Wish::Remove && is_gone(&placed.node))
+            {
+                self.wish(&host, &placed.node, None).await?;
+            }
+        }
+        Ok(())
+    }
+}

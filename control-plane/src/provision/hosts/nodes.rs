@@ -1,0 +1,202 @@
+//! Turns the steps of a cell's life into wishes for its hosts.
+
+use super::Hosts;
+use crate::{
+    domain::{
+        hosts::{Seen, choose, node_on},
+        turns::is_ready,
+    },
+    host::wire::NodeRef,
+    limits::CELL_STEP_DEADLINE,
+    provision::{
+        ProvisionError,
+        local::Local,
+        nodes::{Nodes, Of, Progress},
+    },
+    store::record::hosts::{Placed, Turn, Wish},
+};
+use async_trait::async_trait;
+use bulkhead_model::{Blueprint, CellId, NodeId, api::control_plane::CellNode};
+use std::{collections::BTreeSet, time::Duration};
+
+const UNHEARD: &str = "the hosts have not all reported yet";
+
+/// The host that has a node, and the wish for it.
+fn find<'h>(hosts: &'h [Seen], cell: &CellId, node: NodeId) -> Option<(&'h Seen, &'h Placed)> {
+    hosts.iter().find_map(|host| Some((host, host.record.placed(cell, node)?)))
+}
+
+impl Hosts {
+    async fn place(&self, of: Of<'_>, host: &Seen, node: NodeId) -> Result<CellNode, ProvisionError> {
+        let node = node_on(&host.record, node);
+        let node = node.ok_or_else(|| ProvisionError::NoHost(format!("host {} has no ports left", host.name)))?;
+        let placed = NodeRef { cell: of.id.clone(), requested: of.cell.created, node };
+        self.wish(host, &placed, Some(Wish::Run)).await?;
+        Ok(placed.node)
+    }
+
+    /// Changes the wish for those nodes of a cell that `applies` names. A removal stays.
+    async fn wish_for(
+        &self,
+        cell: &CellId,
+        wish: Wish,
+        applies: impl Fn(NodeId) -> bool,
+    ) -> Result<(), ProvisionError> {
+        for host in self.all()? {
+            let of_cell =
+                host.record.nodes.iter().filter(|placed| placed.node.cell == *cell && applies(placed.node.node.node));
+            for placed in of_cell.filter(|placed| ![wish, Wish::Remove].contains(&placed.wish)).collect::<Vec<_>>() {
+                self.wish(&host, &placed.node, Some(wish)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn lacks<T>(&self, why: String) -> Result<Progress<T>, ProvisionError> {
+        if self.has_listened() { Err(ProvisionError::NoHost(why)) } else { Ok(Progress::Waits(UNHEARD.into())) }
+    }
+}
+
+/// A host whose node of this cell is broken, and that can take the next one itself: three servers have no spare. Its old node is stopped for that, so all
+/// other nodes must be ready.
+fn in_place<'h>(hosts: &'h [Seen], of: Of<'_>, old: &CellNode) -> Option<&'h Seen> {
+    let works = |node: &CellNode| hosts.iter().any(|host| is_ready(host, &Local::process_name(of.id, node.node)));
+    if !of.cell.nodes.iter().all(|node| works(node) != (node.node == old.node)) {
+        return None;
+    }
+    hosts.iter().find(|host| {
+        let is_done = |placed: &Placed| {
+            placed.node.cell == *of.id && (placed.wish == Wish::Stop || placed.node.node.node == old.node)
+        };
+        let is_there = host.record.az == old.az && host.record.turn == Turn::None && host.report.is_some();
+        is_there && !host.record.nodes.is_empty() && host.record.nodes.iter().all(is_done)
+    })
+}
+
+#[async_trait]
+impl Nodes for Hosts {
+    fn patience(&self) -> Duration {
+        CELL_STEP_DEADLINE
+    }
+
+    async fn plan(
+        &self,
+        of: Of<'_>,
+        blueprint: &Blueprint,
+        _: &BTreeSet<u16>,
+    ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
+        let (hosts, azs) = (self.all()?, &blueprint.topology.azs);
+        let (mut nodes, mut chosen, mut lacking) = (Vec::new(), Vec::new(), Vec::new());
+        for (first, az) in (1..).zip(azs) {
+            let mut unplaced = Vec::new();
+            for node in (first..=u64::from(blueprint.nodes())).step_by(azs.len()).map(NodeId) {
+                // An earlier pass may have placed some.
+                match find(&hosts, of.id, node) {
+                    Some((_, placed)) => nodes.push(placed.node.node.clone()),
+                    None => unplaced.push(node),
+                }
+            }
+            match choose(&hosts, az, blueprint, unplaced.len()) {
+                Ok(free) => chosen.extend(free.into_iter().zip(unplaced)),
+                Err(why) => lacking.push(why),
+            }
+        }
+        if !lacking.is_empty() {
+            return self.lacks(lacking.join(". "));
+        }
+        for (host, node) in chosen {
+            nodes.push(self.place(of, host, node).await?);
+        }
+        nodes.sort_by_key(|node| node.node);
+        Ok(Progress::Done(nodes))
+    }
+
+    async fn plan_one(
+        &self,
+        of: Of<'_>,
+        new: NodeId,
+        old: &CellNode,
+        _: &BTreeSet<u16>,
+    ) -> Result<Progress<CellNode>, ProvisionError> {
+        let (hosts, blueprint) = (self.all()?, self.blueprints.of(of.id, &of.cell.blueprint, &of.cell.blueprint_hash)?);
+        if let Some((_, placed)) = find(&hosts, of.id, new) {
+            return Ok(Progress::Done(placed.node.node.clone()));
+        }
+        let host = match (choose(&hosts, &old.az, &blueprint, 1), in_place(&hosts, of, old)) {
+            (Ok(free), _) => free[0],
+            (Err(_), Some(host)) if self.has_listened() => {
+                self.wish_for(of.id, Wish::Stop, |node| host.record.placed(of.id, node).is_some()).await?;
+                host
+            }
+            (Err(why), _) => return self.lacks(why),
+        };
+        self.place(of, host, new).await.map(Progress::Done)
+    }
+
+    /// The agent writes the files.
+    fn prepare(&self, _: Of<'_>, _: &[CellNode]) -> Result<(), ProvisionError> {
+        Ok(())
+    }
+
+    async fn keep_running(&self, of: Of<'_>, node: &CellNode) -> Result<(), ProvisionError> {
+        let hosts = self.all()?;
+        let is_old = of.cell.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
+        let unwished = match find(&hosts, of.id, node.node) {
+            Some((host, placed)) => (placed.wish == Wish::Stop).then_some((host, &placed.node)),
+            // The directory was lost, and has the cell from what its nodes say.
+            None => hosts.iter().find_map(|host| {
+                Some((host, host.report.as_ref()?.nodes.iter().find(|kept| kept.cell == *of.id && kept.node == *node)?))
+            }),
+        };
+        match unwished {
+            Some((host, placed)) if !is_old => self.wish(host, placed, Some(Wish::Run)).await,
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn may_run(&self, of: Of<'_>, node: NodeId, answers: bool) -> Result<bool, ProvisionError> {
+        let hosts = self.all()?;
+        let Some((host, placed)) = find(&hosts, of.id, node) else { return Ok(answers) };
+        // A silent host stops the node as soon as it is back. Until then routers do not know the node any more.
+        let may_run = match host.current() {
+            Some(report) => report.process(&placed.node.name()).is_some_and(|process| process.runs),
+            None => host.report.is_some() || !self.has_listened(),
+        };
+        Ok(answers || placed.wish == Wish::Run || may_run)
+    }
+
+    async fn retire(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError> {
+        self.wish_for(of.id, Wish::Stop, |placed| placed == node).await
+    }
+
+    /// With it go the nodes of replacements that were given up.
+    async fn release(&self, of: Of<'_>, _: NodeId) -> Result<(), ProvisionError> {
+        self.wish_for(of.id, Wish::Remove, |node| !of.has(node)).await
+    }
+
+    async fn end_given_up(&self, of: Of<'_>) -> Result<(), ProvisionError> {
+        self.wish_for(of.id, Wish::Stop, |node| !of.has(node)).await
+    }
+
+    async fn stop(&self, of: Of<'_>) -> Result<(), ProvisionError> {
+        self.wish_for(of.id, Wish::Stop, |_| true).await
+    }
+
+    async fn dismantle(&self, of: Of<'_>) -> Result<Progress<()>, ProvisionError> {
+        self.wish_for(of.id, Wish::Remove, |_| true).await?;
+        self.forget_removed().await?;
+        let has_node = |host: &Seen| host.record.nodes.iter().any(|placed| placed.node.cell == *of.id);
+        let left: Vec<_> = self.all()?.into_iter().filter(has_node).collect();
+        Ok(match left.iter().find(|host| host.report.is_none() && self.has_listened()) {
+            Some(Seen { name, .. }) => {
+                Progress::Waits(format!("host {name} is silent: start it, or `bulkhead host remove {name}`"))
+            }
+            None => Progress::of(left.is_empty().then_some(()), "its hosts remove its nodes"),
+        })
+    }
+
+    fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {
+        let reported = self.all()?.into_iter().filter_map(|host| host.report).flat_map(|report| report.nodes);
+        Ok(reported.map(|kept| (kept.cell, kept.node)).collect())
+    }
+}

@@ -1,0 +1,104 @@
+//! Makes a host's orders from its record, and its certificate.
+
+use super::Hosts;
+use crate::{
+    authority,
+    host::wire::{Action, Duty, FleetSecret, NodeOrder, NodeRef, NodeSetup, Orders, Secret},
+    limits::hosts::CERTIFICATE_DAYS,
+    provision::{ProvisionError, local::files::to_toml, tokens::derive},
+    store::{
+        read,
+        record::hosts::{HostRecord, Turn, Wish},
+    },
+};
+use bulkhead_model::{HostName, api::control_plane::CellState};
+use bulkhead_replica::Reader;
+use std::{fs, net::IpAddr, path::Path};
+
+fn text(file: &Path) -> Result<String, ProvisionError> {
+    fs::read_to_string(file).map_err(|why| ProvisionError::File { file: file.to_owned(), why })
+}
+
+impl Hosts {
+    /// The addresses of the control plane's voters.
+    pub fn control_plane(&self) -> Vec<IpAddr> {
+        self.directory.replica().status().members.iter().map(|member| member.peer.ip()).collect()
+    }
+
+    /// # Errors
+    /// When the directory or a file cannot be read. The same holds for all calls below.
+    pub fn orders(&self, view: &dyn Reader, host: &HostRecord) -> Result<Orders, ProvisionError> {
+        let mut nodes = Vec::new();
+        for placed in &host.nodes {
+            let action = match placed.wish {
+                Wish::Run => self.setup(view, &placed.node)?.map(|setup| Action::Run(Box::new(setup))),
+                Wish::Stop => Some(Action::Stop),
+                Wish::Remove => Some(Action::Remove),
+            };
+            nodes.extend(action.map(|action| NodeOrder { node: placed.node.clone(), action }));
+        }
+        let duty = match &host.turn {
+            Turn::None | Turn::AwaitsDrain => Duty::Serve,
+            Turn::Restarting => Duty::Restart,
+            Turn::Drained { boot } => Duty::Rest { boot: boot.clone() },
+        };
+        Ok(Orders {
+            version: host.version,
+            duty,
+            build: host.build.clone(),
+            next_build: host.next_build.clone(),
+            control_plane: self.control_plane(),
+            control_plane_node: host.control_plane,
+            router: host.router,
+            nodes,
+        })
+    }
+
+    /// The orders of a host that was removed.
+    pub fn dismissal(&self) -> Orders {
+        Orders {
+            version: 0,
+            duty: Duty::Leave,
+            build: String::new(),
+            next_build: None,
+            control_plane: self.control_plane(),
+            control_plane_node: None,
+            router: false,
+            nodes: Vec::new(),
+        }
+    }
+
+    fn setup(&self, view: &dyn Reader, node: &NodeRef) -> Result<Option<NodeSetup>, ProvisionError> {
+        let Some(cell) = read::cell(view, &node.cell)? else { return Ok(None) };
+        let blueprint = match read::blueprint(view, &cell.blueprint_hash)? {
+            Some(record) => record.text,
+            None => to_toml(&self.blueprints.of(&node.cell, &cell.blueprint, &cell.blueprint_hash)?),
+        };
+        let key = self.config.home().secret(FleetSecret::FleetKey);
+        let secret = |purpose| derive(&key, &node.cell, purpose).map(Secret);
+        Ok(Some(NodeSetup {
+            region: cell.region(&self.config.region).into(),
+            blueprint,
+            admin_token: secret("admin")?,
+            peer_token: secret("peer")?,
+            key: secret("key")?,
+            is_certified_now: cell.state == CellState::Certifying,
+        }))
+    }
+
+    pub fn secret(&self, secret: FleetSecret) -> Result<Secret, ProvisionError> {
+        text(&self.config.home().secret(secret)).map(Secret)
+    }
+
+    /// The certificate of the fleet's CA.
+    pub fn ca(&self) -> Result<String, ProvisionError> {
+        text(&self.config.home().tls().ca)
+    }
+
+    /// A certificate for a host's key and address. That of the CA follows it, for machines that know only its fingerprint.
+    pub fn certificate(&self, name: &HostName, host: &HostRecord) -> Result<String, ProvisionError> {
+        let (signer, key) = (self.secret(FleetSecret::CaKey)?, hex::decode(&host.public_key).unwrap_or_default());
+        let issued = authority::certify(&signer.0, name.as_str(), host.address, &key, CERTIFICATE_DAYS, &self.clock);
+        Ok(issued? + &self.ca()?)
+    }
+}

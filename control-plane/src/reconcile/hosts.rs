@@ -1,0 +1,77 @@
+//! Gives hosts their turns, and makes the hosts that run the control plane its members.
+
+use super::LeaderSchedule;
+use crate::{
+    domain::{
+        hosts::{CONTROL_PLANE_NODES, Seen},
+        turns::{Fleet, Next, is_ready},
+    },
+    host::wire::{CONTROL_PLANE, ports},
+    provision::{ProvisionError, hosts::Hosts},
+    store::{
+        Directory,
+        command::{Command, hosts::HostCommand},
+        read,
+    },
+};
+use bulkhead_model::{NodeId, api::cell::Member};
+use bulkhead_replica::{MembershipError, Replica};
+use std::{net::SocketAddr, sync::Arc};
+
+/// Runs passes until the process stops.
+pub async fn run(mut schedule: LeaderSchedule, directory: Directory, hosts: Arc<Hosts>) {
+    while schedule.next().await.is_some() {
+        if let Some(Err(error)) = schedule.led(pass(&directory, &hosts)).await {
+            tracing::warn!(%error, "the hosts could not be looked after");
+        }
+    }
+}
+
+async fn pass(directory: &Directory, hosts: &Hosts) -> Result<(), ProvisionError> {
+    hosts.forget_removed().await?;
+    let view = directory.view().await?;
+    let (all, cells) = (hosts.seen(&view)?, read::cells(&view)?);
+    drop(view);
+    if let Err(error) = follow_hosts(directory.replica(), &all).await {
+        tracing::info!(%error, "the control plane does not have its hosts as members yet");
+    }
+    let fleet = Fleet { hosts: &all, cells: &cells, voters: directory.replica().status().members.len() };
+    // One a pass: the next decision must see it.
+    let turn = all.iter().find_map(|host| match fleet.next(host) {
+        Next::Turn(to) => Some((host, to)),
+        Next::Nothing | Next::Waits(_) => None,
+    });
+    if let Some((host, to)) = turn {
+        tracing::info!(host = %host.name, ?to, "a host's turn changes");
+        let command = HostCommand::TurnHost { name: host.name.clone(), from: host.record.turn.clone(), to };
+        directory.propose(Command::Host(command)).await?;
+    }
+    Ok(())
+}
+
+/// New hosts learn the directory first. The voters change only to three, because two could not lose one.
+async fn follow_hosts(replica: &Replica, all: &[Seen]) -> Result<(), MembershipError> {
+    let wanted: Vec<(&Seen, NodeId)> = all.iter().filter_map(|host| Some((host, host.record.control_plane?))).collect();
+    let (group, ids) = (replica.status(), wanted.iter().map(|(_, node)| *node).collect::<Vec<_>>());
+    let is_in = |members: &[Member], node: NodeId| members.iter().any(|member| member.node == node);
+    let is_complete = wanted.len() == CONTROL_PLANE_NODES;
+    let staying: Vec<NodeId> = ids.iter().copied().filter(|node| is_in(&group.members, *node)).collect();
+    let has_strangers = group.members.iter().chain(&group.learners).any(|member| !ids.contains(&member.node));
+    // A removed host goes first: its successor may have its address.
+    if is_complete && has_strangers && !staying.is_empty() {
+        return replica.set_voters(&staying).await;
+    }
+    for (host, node) in &wanted {
+        let runs =
+            host.report.as_ref().and_then(|report| report.process(CONTROL_PLANE)).is_some_and(|process| process.runs);
+        if runs && !is_in(&group.members, *node) && !is_in(&group.learners, *node) {
+            let peer = SocketAddr::new(host.record.address, ports::PEER);
+            replica.add_learner(&Member { node: *node, az: host.record.az.clone(), peer }).await?;
+        }
+    }
+    if is_complete && staying != ids && wanted.iter().all(|(host, _)| is_ready(host, CONTROL_PLANE)) {
+        tracing::info!(?ids, "the control plane gets other voters");
+        replica.set_voters(&ids).await?;
+    }
+    Ok(())
+}
