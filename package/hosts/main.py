@@ -1,6 +1,7 @@
-"""A fleet on nine machines, made from the package by the commands of docs/servers.md: main.py SYSTEM.tar PACKAGE.deb DIRECTORY
+"""A fleet on nine machines, or on three, made from the package by the commands of docs/servers.md: main.py SYSTEM.tar PACKAGE.deb DIRECTORY nine|three
 
-`package/test` starts it in namespaces of its own.
+`package/test` starts it in namespaces of its own. On three machines, BLUEPRINT=fit certifies the cell as `bulkhead init` does by default, which needs an idle
+machine. VERBOSE=1 prints what the commands say.
 """
 
 import glob
@@ -22,15 +23,15 @@ BLUEPRINT = Path(__file__).with_name("modest.toml")
 
 
 class Fleet:
-    def __init__(self, system, package, work):
+    def __init__(self, system, package, work, machines):
         self.work, self.began = work, time.monotonic()
         base = work / "base"
         sh(f"mkdir {base}; tar -C {base} -xf {system}; cp {package} {base}/srv/bulkhead.deb; cp {BLUEPRINT} {base}/srv/")
         sh(f"chroot {base} dpkg -i /srv/bulkhead.deb >/dev/null")
         make_switches()
-        self.all = [Machine(number, base, work) for number in range(1, 11)]
+        self.all = [Machine(number, base, work) for number in range(1, machines + 1)]
         # Machines 1 to 3 get the control plane, 4 and 5 the routers, and 6 to 8 the cell. The tenth is for mistakes.
-        self.hosts, self.other = self.all[:9], self.all[9]
+        self.hosts, self.other = self.all[:9], self.all[-1]
         self.admin, self.routers = self.all[0], self.all[3:5]
         self.tenant = self.client = None
 
@@ -73,6 +74,28 @@ class Fleet:
         return re.search("sudo bulkhead host join .*", self.admin.run(f"bulkhead host invite {options}"))[0]
 
 
+def init(fleet, command):
+    """Runs `bulkhead init`, and on each other machine the command that it prints. Returns those."""
+    log = fleet.work / "init.log"
+    with open(log, "w") as output:
+        process = fleet.admin.start(command, stdout=output, stderr=output)
+
+    def lines():
+        assert process.poll() is None, log.read_text()
+        return len(found := re.findall("sudo bulkhead host join .*", log.read_text())) == len(fleet.hosts) - 1 and found
+
+    joins = until("init has printed a command for each machine", lines)
+    fleet.say("the first host runs the control plane")
+    for machine, line in zip(fleet.hosts[1:], joins):
+        machine.run(line)
+    fleet.say(f"{len(joins)} more have joined")
+    assert process.wait() == 0, log.read_text()
+    fleet.say("the control plane has three nodes, and the cell is certified")
+    if os.environ.get("VERBOSE"):
+        print(log.read_text())
+    return joins
+
+
 def begin(fleet):
     fleet.power_on(fleet.all)
     fleet.say("ten machines have booted")
@@ -90,25 +113,9 @@ def begin(fleet):
     first.refused(f"bulkhead init --address {first.name}", "is 127.0.1.1", "--address", "nothing was changed")
     first.refused(f"bulkhead init --address {first.address} --control-planes 2", "must be 1 or 3")
     first.write("/srv/answers.toml", 'hosts = 9\nrouters = 2\ndomain = "s3.example.org"\nblueprint = "/srv/modest.toml"\n')
-    init = f"sudo bulkhead init --address {first.address} --answers /srv/answers.toml"
-    assert "machine 5: az-b, router" in first.run(f"{init} --dry-run") and not first.file(HOME).exists()
-    log = fleet.work / "init.log"
-    with open(log, "w") as output:
-        process = first.start(init, stdout=output, stderr=output)
-
-    def lines():
-        assert process.poll() is None, log.read_text()
-        return len(found := re.findall("sudo bulkhead host join .*", log.read_text())) == 8 and found
-
-    joins = until("init has printed a command for each machine", lines)
-    fleet.say("the first host runs the control plane")
-    for machine, line in zip(fleet.hosts[1:], joins):
-        machine.run(line)
-    fleet.say("eight more have joined")
-    assert process.wait() == 0, log.read_text()
-    fleet.say("the control plane has three nodes, and the cell is certified")
-    if os.environ.get("VERBOSE"):
-        print(log.read_text())
+    command = f"sudo bulkhead init --address {first.address} --answers /srv/answers.toml"
+    assert "machine 5: az-b, router" in first.run(f"{command} --dry-run") and not first.file(HOME).exists()
+    joins = init(fleet, command)
     assert [fleet.holder(az) for az in "cab"] == fleet.all[5:8], "nodes go to the hosts that do nothing else"
     before = [fleet.pids(one) for one in fleet.hosts]
     first.run("sudo bulkhead init")
@@ -186,6 +193,7 @@ def mistakes(fleet, joins):
     cable_between("a", "b", False)
     assert new.name not in fleet.listed() and not new.file(HOME).exists(), "a machine that is refused is left as it was"
 
+    fleet.settled()
     fleet.admin.refused("bulkhead cell stamp --name c2 --blueprint small", "and a node of small needs", "blueprint fit")
     fleet.admin.run("bulkhead cell teardown c2; bulkhead blueprint fit >/srv/fit.toml && bulkhead blueprint show /srv/fit.toml")
     fleet.say("thirteen mistakes were refused, each with what to do")
@@ -278,6 +286,7 @@ def upgrade(fleet):
 
 def lost_directory(fleet):
     control_planes = fleet.hosts[:3]
+    fleet.admin.run("bulkhead control-plane backup /srv/directory.copy")
     for machine in control_planes:
         machine.run(f"sudo systemctl stop bulkhead-host; sudo bulkhead node stop control-plane; sudo rm -r {HOME}/control-plane")
     as_agent = "setpriv --reuid bulkhead --regid bulkhead --clear-groups"
@@ -290,26 +299,41 @@ def lost_directory(fleet):
     fleet.say("the control plane lost all its data, and was restored from a copy")
 
 
+def nine(fleet):
+    joins = begin(fleet)
+    use(fleet)
+    mistakes(fleet, joins)
+    for part in (front.run, cable, cut_off, drain, power, lost_disk, lost_directory, upgrade):
+        part(fleet)
+
+
+def three(fleet):
+    """Each machine does everything, and there is no spare."""
+    fleet.power_on(fleet.all)
+    fleet.routers, blueprint = fleet.all[:2], os.environ.get("BLUEPRINT", "/srv/modest.toml")
+    fleet.say("three machines have booted")
+    init(fleet, f"sudo bulkhead init --address {fleet.admin.address} --blueprint {blueprint}")
+    use(fleet)
+    broken = fleet.all[2]
+    broken.run("sudo bulkhead node stop c1-3")
+    with Writing(fleet.tenant, fleet.client):
+        fleet.admin.run("sudo bulkhead node replace --cell c1 --node 3")
+    until("the old node's data are gone", lambda: os.listdir(broken.file(f"{HOME}/nodes")) == ["c1-4"])
+    fleet.say(f"a node was replaced on its own host; {fleet.tenant.verify(fleet.client)} objects are right")
+
+
 def main():
-    system, package, work = map(Path, sys.argv[1:])
-    fleet = Fleet(system, package, work)
+    system, package, work = map(Path, sys.argv[1:4])
+    run, machines = {"nine": (nine, 10), "three": (three, 3)}[sys.argv[4]]
+    fleet = Fleet(system, package, work, machines)
     try:
-        joins = begin(fleet)
-        use(fleet)
-        mistakes(fleet, joins)
-        for part in (front.run, cable, cut_off, drain, power, lost_disk):
-            part(fleet)
-        fleet.admin.run("bulkhead control-plane backup /srv/directory.copy")
-        lost_directory(fleet)
-        upgrade(fleet)
+        run(fleet)
     except BaseException:
         if fleet.admin.init:
             print(fleet.admin.call("bulkhead host list; bulkhead health").stdout)
         for log in [*work.glob("*.log"), *work.glob(f"*/upper{HOME}/*.log"), *work.glob(f"*/upper{HOME}/nodes/*/log")]:
             said = [line[:400] for line in log.read_text().splitlines() if '"level":"INFO"' not in line]
             print(f"--- {log}", *said[-8:], sep="\n")
-        if os.environ.get("KEEP"):
-            import traceback; traceback.print_exc(); print("kept", {m.name: m.init for m in fleet.all}, flush=True); time.sleep(1500)
         raise
     finally:
         for machine in fleet.all:

@@ -111,9 +111,9 @@ impl Keeper {
         if let Recovery::Importing { copy } = &fleet.recovery {
             return Err(RecoveryError::Waits(format!("the copy {copy} is being read")));
         }
+        let mut waits = self.silent_hosts()?;
         let (mut conflicts, mut changed) = (Vec::new(), self.adopt_cells(fleet.id).await?);
         let (outcomes, last_claim) = self.compare(silent, &mut conflicts).await?;
-        let mut waits = Vec::new();
         silent.clear();
         for (cell, outcome) in outcomes {
             match outcome {
@@ -146,6 +146,13 @@ impl Keeper {
         }
         self.standing.end(conflicts);
         Ok(true)
+    }
+
+    /// A host that has not reported may have a cell that the directory lacks.
+    fn silent_hosts(&self) -> Result<Vec<String>, RecoveryError> {
+        let hosts = self.provisioner.hosts().map(|hosts| hosts.seen(&self.directory.local_view())).transpose()?;
+        let silent = hosts.into_iter().flatten().filter(|host| host.report.is_none());
+        Ok(silent.map(|host| format!("host {} does not report: start its agent", host.name)).collect())
     }
 
     async fn step(&self, step: RecoveryStep) -> Result<(), DirectoryError> {

@@ -185,14 +185,14 @@ async fn stamp(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(
         return Ok(());
     }
     let (blueprint, blueprint_text) = match cells.into_iter().find(|cell| cell.cell == name) {
-        Some(begun) => (begun.blueprint, None),
-        None if plan.blueprint == answers::FIT => {
+        Some(begun) if begun.blueprint == answers::FIT && plan.blueprint == answers::FIT => (begun.blueprint, None),
+        Some(_) | None if plan.blueprint == answers::FIT => {
             let fitted =
                 fit::propose(answers::FIT, &api.get::<Vec<Host>>("/v1/hosts").await?).map_err(CliError::Refused)?;
             eprint!("The blueprint for these machines:\n{}", blueprint::text(&fitted));
             (fitted.name.clone(), Some(to_toml(&fitted)))
         }
-        None => blueprint::named(&plan.blueprint)?,
+        Some(_) | None => blueprint::named(&plan.blueprint)?,
     };
     let begun = api.post("/v1/cells", &StampCell { name, blueprint, region: None, blueprint_text }).await?;
     let hint = "\nRepeat this command to try again. For another blueprint, `bulkhead cell teardown c1` first.";

@@ -12,8 +12,9 @@ use std::{
     collections::BTreeMap,
     env,
     fs::{self, File, OpenOptions},
-    io,
+    io::{self, Write as _},
     net::SocketAddr,
+    os::unix::fs::{MetadataExt as _, fchown},
     path::{Path, PathBuf},
     process::Stdio,
     thread,
@@ -214,10 +215,18 @@ impl Processes {
         let text =
             serde_json::to_string_pretty(run).map_err(|why| ProcessError::Malformed { file: file.clone(), why })?;
         let temporary = file.with_extension("new");
-        // Synced, or a power cut could leave an empty file under the name.
-        let synced = fs::write(&temporary, text).and_then(|()| File::open(&temporary)?.sync_all());
-        let written = synced.and_then(|()| fs::rename(&temporary, &file));
-        written.map_err(|why| ProcessError::File { file, why })
+        let written = || {
+            let mut new = File::create(&temporary)?;
+            new.write_all(text.as_bytes())?;
+            // With sudo, the file stays readable for the service that keeps the process running.
+            if rustix::process::geteuid().is_root() {
+                fchown(&new, Some(self.run.metadata()?.uid()), None)?;
+            }
+            // Or a power cut could leave an empty file under the name.
+            new.sync_all()?;
+            fs::rename(&temporary, &file)
+        };
+        written().map_err(|why| ProcessError::File { file: file.clone(), why })
     }
 
     /// Takes the lock of the run directory. It is released when the file is dropped.

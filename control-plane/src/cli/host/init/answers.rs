@@ -127,6 +127,10 @@ impl Answers {
             blueprint: self.blueprint.unwrap_or_else(|| FIT.into()),
         };
         plan.check()?;
+        // Later the file may be gone, and is not needed once the cell is there.
+        if known.is_none() && plan.blueprint != FIT {
+            blueprint::read(Path::new(&plan.blueprint))?;
+        }
         match known {
             Some(Identity { name, address, region, domains, .. })
                 if (name, *address, region, domains) != (&plan.name, plan.address, &plan.region, &plan.domains) =>
@@ -161,9 +165,6 @@ impl Plan {
         }
         if let Some(wrong) = self.domains.iter().chain([&self.region]).find(|text| !is_name(text)) {
             return refused(format!("{wrong:?} is no region or domain: those are a-z, 0-9, '-' and '.'"));
-        }
-        if self.blueprint != FIT {
-            blueprint::read(Path::new(&self.blueprint))?;
         }
         Ok(())
     }
