@@ -151,9 +151,10 @@ async fn drive(api: &Api, account: AccountId) -> Result<(), CellError> {
     while let Some(record) = stored()?.filter(|record| record.state.began == began)
         && addresses()? == first
     {
-        // A page may take long, and the move may be cancelled meanwhile.
+        // A page may take long, and the move may be cancelled meanwhile. The fence is this mover's own step.
+        let goes_on = |now: MoveRecord| now.state == record.state || now.state.step == Step::Fencing;
         let cancelled = async {
-            while record.state.step != Step::Copying || stored()?.is_some_and(|now| now.state == record.state) {
+            while record.state.step != Step::Copying || stored()?.is_some_and(goes_on) {
                 tokio::time::sleep(MOVE_CHANGE_LOOK).await;
             }
             Ok::<_, DirectoryError>(())
