@@ -100,7 +100,7 @@ corrupt: build ## flip 1,000 bits in a node's files while another node is down; 
 wipe: build ## remove a node's data under load and replace the node; measure duration and latency (SEED=1)
 	@$(LOADTEST) wipe --private-cluster --seed $(SEED)
 
-moves: build ## move an account 50 times under load, then with crashes at each step; undo a move and drain a cell; 20 minutes (SEED=1)
+moves: build ## move an account 50 times under load, then with crashes at each step; undo a move and drain a cell; 30 minutes (SEED=1)
 	@$(LOADTEST) moves --private-cluster --seed $(SEED)
 
 fill: build ## fill a cell to its maximum capacity, and its disks to their reserve; 15 minutes; the disks need root (SEED=1)

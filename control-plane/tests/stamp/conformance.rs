@@ -257,6 +257,8 @@ impl Bench {
             new.az == old.az && cell.nodes.iter().all(|node| node.admin != new.admin),
             "{new:?} takes the place of {old:?}"
         );
+        cell.replacement.iter_mut().for_each(|replacement| replacement.planned = Some(new.clone()));
+        let of = Of { id: &id, cell: &cell };
         self.start(of, std::slice::from_ref(&new)).await?;
         ensure!(self.runs(&old) && nodes.may_run(of, old.node, false)?, "the old node serves until it is retired");
         let retire = async || {
