@@ -338,6 +338,9 @@ def vault():
     Transit.is_sealed = False
     used.put_some([UNSTATED, sse_c()])
     used.read_all()
+    # The router may have passed over a node that has just started.
+    nodes, write = set(), lambda: used.bucket.s3.put_object(Bucket=used.bucket.name, Key="warm", Body=b"body")
+    until("each node has used the key", lambda: nodes.add(write()["ResponseMetadata"]["HostId"]) or len(nodes) == len(NODES))
 
     Transit.is_sealed = True
     equal([refusal(unused.read_all), refusal(unused.put, "new", b"body", UNSTATED)], [(503, "SlowDown")] * 2)
