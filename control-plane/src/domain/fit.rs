@@ -18,6 +18,8 @@ const INDEX_PERCENT: u64 = 20;
 /// The cores and the memory of the machines that `small` is for.
 const SMALL_CORES: u64 = 4;
 const SMALL_MEMORY: u64 = 16 * GIB;
+/// On the first hosts a node shares its cores with a router, the control plane and the load test.
+const SHARED_BY: u64 = 2;
 /// One Raft group commits all writes, however many cores there are.
 const CORES_MAX: u64 = 16;
 
@@ -57,7 +59,8 @@ pub fn propose(name: &str, hosts: &[Host]) -> Result<Blueprint, String> {
     capacity.objects = rounded(index / (u64::from(sizes.inline_bytes_max) + INDEX_RECORD_BYTES));
     capacity.bytes = rounded((filled - index) / GIB) * GIB;
     let puts = rounded(
-        (capacity.puts_per_second * cores / SMALL_CORES).min(least(|(_, machine)| machine.syncs_per_second) / 4),
+        (capacity.puts_per_second * cores / SMALL_CORES / SHARED_BY)
+            .min(least(|(_, machine)| machine.syncs_per_second) / 4),
     );
     let by_puts = |rate: u64| rounded(rate * puts / capacity.puts_per_second);
     (capacity.gets_per_second, capacity.lists_per_second) =
