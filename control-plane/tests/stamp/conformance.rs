@@ -270,8 +270,13 @@ impl Bench {
         ensure!(!self.runs(&old), "a node that may not run does not");
 
         cell.nodes[0] = new;
-        let of = Of { id: &id, cell: &cell };
-        nodes.release(of, old.node).await?;
+        self.end(Of { id: &id, cell: &cell }, old.node).await
+    }
+
+    /// Releases the node that was replaced, and removes the cell.
+    async fn end(&self, of: Of<'_>, old: NodeId) -> anyhow::Result<()> {
+        let (cell, nodes) = (of.cell, &self.provisioner.nodes);
+        nodes.release(of, old).await?;
         ensure!(cell.nodes.iter().all(|node| self.runs(node)), "the other nodes are left alone");
         ensure!(
             self.kind != Kind::Terraform || self.fleet.at("t2.tfstate").exists(),
