@@ -159,7 +159,7 @@ async fn drain(State(api): State<Api>, Path(name): Path<String>) -> Result<Json<
     let boot = host.report.map(|report| report.boot);
     turn(api, name, |turn| match turn {
         Turn::None => Some(Turn::AwaitsDrain),
-        // It is out already.
+        // A host that restarts is out already, and needs no turn.
         Turn::Restarting => boot.map(|boot| Turn::Drained { boot }),
         Turn::AwaitsDrain | Turn::Drained { .. } => None,
     })

@@ -68,7 +68,7 @@ impl Fleet<'_> {
         roles.into_iter().flatten().map(str::to_owned).chain(host.record.running().map(|node| node.name())).collect()
     }
 
-    /// What a host in its turn still waits for.
+    /// The thing that a host in its turn still waits for.
     fn is_starting(&self, host: &Seen) -> Option<String> {
         let Some(report) = host.current() else { return Some("the host to take its orders".into()) };
         // With a trouble, a process may still run its old build.

@@ -148,7 +148,7 @@ impl Configs<'_> {
         self.service("cell", spec, dir.join("config.toml"), config.expect("it has string keys"), node.admin)
     }
 
-    /// What all processes have in common, with the name and the log of the control plane.
+    /// The fields that all processes share, with the name and the log of the control plane.
     fn spec(&self, role: Role) -> Spec {
         Spec {
             name: CONTROL_PLANE.into(),

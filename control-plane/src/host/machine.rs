@@ -63,7 +63,7 @@ pub fn file_system<'m>(mounts: &'m str, dir: &Path) -> Option<(&'m str, &'m str)
         let mut fields = line.split(' ').skip(1);
         fields.next().zip(fields.next())
     });
-    // Of several on one mount point, the last one hides the others.
+    // The last file system on a mount point hides the earlier ones.
     all.filter(|(point, _)| dir.starts_with(point.replace("\\040", " "))).max_by_key(|(point, _)| point.len())
 }
 

@@ -240,7 +240,7 @@ pub struct ProcessReport {
     pub name: String,
     pub runs: bool,
     pub is_ready: bool,
-    /// It runs with another build or configuration than it should.
+    /// The process runs with another build or configuration than it should.
     pub is_outdated: bool,
 }
 
@@ -284,9 +284,9 @@ pub struct Host {
 #[serde(rename_all = "kebab-case")]
 pub enum HostState {
     Serving,
-    /// It does not report.
+    /// The host does not report.
     Silent,
-    /// It is to be restarted or drained, and waits for its turn.
+    /// The host is to be restarted or drained, and waits for its turn.
     Waiting,
     Starting,
     Stopping,

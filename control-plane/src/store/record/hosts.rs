@@ -19,7 +19,7 @@ pub struct HostRecord {
     /// Becomes its build in its next turn.
     pub next_build: Option<String>,
     pub turn: Turn,
-    /// Of one cell at most.
+    /// The host's nodes, all of one cell.
     pub nodes: Vec<Placed>,
     /// Counts the changes of this record.
     pub version: u64,
