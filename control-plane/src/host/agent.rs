@@ -47,7 +47,7 @@ pub struct Agent {
 struct CheckedConfig {
     program: String,
     config: String,
-    /// What is wrong with it, and when to look again: a file that was missing may be there then.
+    /// The faults of the configuration, and when to look again: a file that was missing may be there then.
     faults: Option<(String, Instant)>,
 }
 

@@ -93,7 +93,7 @@ pub struct Place<'a> {
     /// The address, and the text that it was found by.
     pub address: Option<(IpAddr, &'a str)>,
     pub roles: Roles,
-    /// What the control plane demands, and how many milliseconds its clock is ahead.
+    /// The control plane's terms, and how many milliseconds its clock is ahead.
     pub terms: Option<(&'a Terms, i64)>,
 }
 

@@ -228,7 +228,7 @@ pub struct Report {
     /// The nodes whose data it has.
     pub nodes: Vec<NodeRef>,
     pub processes: Vec<ProcessReport>,
-    /// What it cannot do.
+    /// The orders that the host cannot carry out, each with the reason.
     pub troubles: Vec<String>,
     /// When its certificate expires.
     pub certificate_expires_at: Option<Timestamp>,

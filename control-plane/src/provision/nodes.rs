@@ -1,4 +1,4 @@
-//! What every provisioner does with the nodes of a cell. `tests/stamp/conformance.rs` tries each of them.
+//! The trait of all provisioners. `tests/stamp/conformance.rs` tries each of them.
 //!
 //! Every call may be repeated, also by another node of the control plane after a crash. None waits for a machine: it says what it waits for, and is made again.
 
@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, time::Duration};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress<T> {
     Done(T),
-    /// What happens meanwhile, for the cell's operation.
+    /// The work that goes on meanwhile, for the cell's operation.
     Waits(String),
 }
 

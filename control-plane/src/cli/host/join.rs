@@ -108,7 +108,7 @@ impl Door {
         }))
     }
 
-    /// What the machine has to meet, and how many milliseconds the control plane's clock is ahead.
+    /// The terms that the machine has to meet, and how many milliseconds the control plane's clock is ahead.
     async fn terms(&self, home: &Home) -> Result<(Terms, i64), CliError> {
         let ask = AskTerms { invitation: self.invitation.clone(), token: home::text(&home.token())?.map(Secret) };
         let terms: Terms = self.call("/v1/terms", &ask).await?;

@@ -1,4 +1,4 @@
-//! What commands with root's rights do on a host: they write as the user of its agent, and start the agent.
+//! Lets commands that run as root write as the user of a host's agent, and start that agent.
 
 use crate::{
     cli::CliError,

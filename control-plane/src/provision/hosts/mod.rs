@@ -1,6 +1,6 @@
 //! The provisioner `hosts`: places each node of a cell on a machine of its own, whose agent runs it ([`crate::host`]).
 //!
-//! It only writes wishes into the directory. Hosts fetch them as orders from any node of the control plane, and report to all of them; reports are kept in
+//! The provisioner only writes wishes into the directory. Hosts fetch them as orders from any node of the control plane, and report to all of them; reports are kept in
 //! memory.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
