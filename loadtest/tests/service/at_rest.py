@@ -338,9 +338,10 @@ def vault():
     Transit.is_sealed = False
     used.put_some([UNSTATED, sse_c()])
     used.read_all()
-    # The router may have passed over a node that has just started.
-    nodes, write = set(), lambda: used.bucket.s3.put_object(Bucket=used.bucket.name, Key="warm", Body=b"body")
-    until("each node has used the key", lambda: nodes.add(write()["ResponseMetadata"]["HostId"]) or len(nodes) == len(NODES))
+    # Each node must have used the key. The router would send small writes to the leader alone.
+    for node in ask("cell", "show", CELL)["nodes"]:
+        direct = connect("s3", endpoint=f"http://{node['s3']}")
+        direct.put_object(Bucket=used.bucket.name, Key="warm", Body=b"body")
 
     Transit.is_sealed = True
     equal([refusal(unused.read_all), refusal(unused.put, "new", b"body", UNSTATED)], [(503, "SlowDown")] * 2)

@@ -23,8 +23,8 @@ STATED = ["ServerSideEncryption", "SSEKMSKeyId", "SSECustomerAlgorithm", "SSECus
 CONFIG = Config(signature_version="s3v4", retries={"total_max_attempts": 1})
 
 
-def connect(service, key=None, secret=None):
-    return boto3.client(service, aws_access_key_id=key, aws_secret_access_key=secret, config=CONFIG)
+def connect(service, key=None, secret=None, endpoint=None):
+    return boto3.client(service, endpoint_url=endpoint, aws_access_key_id=key, aws_secret_access_key=secret, config=CONFIG)
 
 
 def equal(found, expected, what=""):
