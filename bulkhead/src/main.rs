@@ -31,7 +31,7 @@ fn main() -> ExitCode {
 }
 
 fn command_line() -> ExitCode {
-    // Only packages are built with it, so the help does not name it.
+    // Only packages and rollouts use these two, so the help does not name them.
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match arguments.as_slice() {
         [command, share] if command == "pages" => match pages::write(Path::new(share)) {
@@ -41,6 +41,10 @@ fn command_line() -> ExitCode {
                 ExitCode::FAILURE
             }
         },
+        [command] if command == "about" => {
+            println!("{}", bulkhead_control_plane::host::builds::About::own(bulkhead_cell::meta::format::NEWEST));
+            ExitCode::SUCCESS
+        }
         _ => bulkhead_control_plane::cli::main(),
     }
 }

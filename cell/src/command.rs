@@ -32,6 +32,7 @@ pub fn main() -> ExitCode {
 fn start(file: &Path) -> anyhow::Result<()> {
     let config = Config::load(file)?;
     fail_point::arm(config.blueprint.name == "dev")?;
+    bulkhead_service::flaw::arm(config.blueprint.name == "dev")?;
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(run(config))
 }
 

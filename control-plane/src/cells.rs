@@ -17,8 +17,8 @@ use bulkhead_model::{
         audit::{FindChanges, FoundChanges},
         cell::{
             AccessExplained, AccountLocks, AccountPurge, AccountUsage, CellLifecycle, ChangeUsers, ClaimSettled,
-            ExplainAccess, FindLocks, Form, HeldAccount, HeldBucket, JoinFleet, Member, NodeJobs, NodeLoad, NodeStatus,
-            SettleClaim, User, UserChange, UsersChanged, Voters,
+            ExplainAccess, FindLocks, Form, HeldAccount, HeldBucket, JoinFleet, Member, NodeJobs, NodeLoad,
+            NodeReplica, NodeStatus, SettleClaim, User, UserChange, UsersChanged, Voters,
         },
         control_plane::{CellLoad, CellNode, CellNodeJobs, CellNodeLoad, NodeQuarantine},
         error::OTHER_FLEET,
@@ -313,6 +313,15 @@ impl Cells {
     pub async fn storage(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Vec<Answer>, CellError> {
         let answers = self.on_all_nodes(cell, nodes, "/admin/v1/storage").await?;
         Ok(answers.into_iter().map(|(node, storage)| Answer { node, storage }).collect())
+    }
+
+    /// The format and the digests of each node's index. Older builds do not name them.
+    pub async fn replicas(
+        &self,
+        cell: &CellId,
+        nodes: &[CellNode],
+    ) -> Result<Vec<(NodeId, Result<NodeReplica, String>)>, CellError> {
+        self.on_all_nodes(cell, nodes, "/admin/v1/replica").await
     }
 
     /// Load of all nodes of a cell. A node that does not answer is included with its error.

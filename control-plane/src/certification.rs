@@ -3,8 +3,8 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::{
-    domain::certificate_gate::{self, Admitted, Demand, GateError, Witness},
-    limits::{RENEWAL_DUE, RENEWAL_HOLDS, SIBLINGS_MAX},
+    domain::certificate_gate::{self, Admitted, Demand, GateError},
+    limits::{RENEWAL_DUE, RENEWAL_HOLDS},
     store::{
         command::Command,
         read,
@@ -107,7 +107,7 @@ impl Certifier {
         Ok(certificate_gate::admit(document, &demand))
     }
 
-    /// Why an opened cell has no valid certificate now; `None` when it has one or needs none. `cells` are all cells; `build` is what the cell's nodes run, if
+    /// Why an opened cell has no valid certificate now; `None` when it has one or needs none. `build` is what the cell's nodes run, if
     /// known.
     ///
     /// # Errors
@@ -115,7 +115,6 @@ impl Certifier {
     pub fn unvouched(
         &self,
         view: &dyn Reader,
-        cells: &[(CellId, Cell)],
         id: &CellId,
         cell: &Cell,
         build: Option<&str>,
@@ -141,14 +140,10 @@ impl Certifier {
             key: &self.key,
             reference: None,
         };
-        let others = if demand.build == certified.build {
-            Vec::new()
-        } else {
-            tried_with(view, cells, &cell.blueprint_hash, demand.build)?
-        };
-        let as_of = if has_tenants(cell) { certified.issued } else { demand.now };
-        let own = Witness { cell: id.clone(), document: record.document, as_of };
-        Ok(certificate_gate::vouched(&own, &demand, &others).err().map(|error| error.to_string()))
+        let is_proven =
+            demand.build != certified.build && read::proofs(view)?.find(demand.build, &cell.blueprint_hash).is_some();
+        let demand = Demand { now: if has_tenants(cell) { certified.issued } else { demand.now }, ..demand };
+        Ok(certificate_gate::vouched(&record.document, &demand, is_proven).err().map(|error| error.to_string()))
     }
 
     /// The command that extends a certificate that expires soon or has expired, if the cell has tenants and so cannot be certified again. The caller must check
@@ -171,31 +166,6 @@ impl Certifier {
 /// A cell with tenants cannot be certified, because certification kills nodes, breaks disks and fills the cell.
 fn has_tenants(cell: &Cell) -> bool {
     cell.accounts > 0
-}
-
-/// The latest certificates of other cells with this blueprint and build.
-fn tried_with(
-    view: &dyn Reader,
-    cells: &[(CellId, Cell)],
-    blueprint_hash: &str,
-    build: &str,
-) -> Result<Vec<Witness>, StoreError> {
-    let mut tried: Vec<_> = cells
-        .iter()
-        .filter_map(|(id, cell)| match &cell.vouched {
-            Vouched::By(certified) if certified.build == build && certified.blueprint_hash == blueprint_hash => {
-                Some((certified.issued, id))
-            }
-            Vouched::By(_) | Vouched::Waived | Vouched::Nothing => None,
-        })
-        .collect();
-    tried.sort_unstable();
-    let mut found = Vec::new();
-    for (issued, id) in tried.into_iter().rev().take(SIBLINGS_MAX) {
-        let witness = |document| Witness { cell: id.clone(), document, as_of: issued };
-        found.extend(read::certificate(view, id)?.map(|record| witness(record.document)));
-    }
-    Ok(found)
 }
 
 /// The reference certificate of a blueprint: the oldest of another cell with the same blueprint and build.

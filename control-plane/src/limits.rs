@@ -1,6 +1,7 @@
 //! All bounds of the control plane. A number that bounds something belongs here.
 
 pub mod hosts;
+pub mod rollouts;
 
 use std::time::Duration;
 
@@ -72,8 +73,6 @@ const _: () = assert!(BAKE_SECONDS_MIN >= SETTING_SEEN.as_secs() + 3);
 pub const TOKENS_MAX: u64 = 1_000;
 /// Bytes of a certificate. It must fit one Raft entry.
 pub const CERTIFICATE_BYTES_MAX: usize = 256 << 10;
-/// Certificates of other cells that are checked to vouch for a build. One valid certificate is enough.
-pub const SIBLINGS_MAX: usize = 3;
 /// The certificate of a cell with tenants is extended this long before it expires, and for this long.
 pub const RENEWAL_DUE: Duration = Duration::from_hours(24);
 pub const RENEWAL_HOLDS: Duration = Duration::from_hours(90 * 24);

@@ -1,6 +1,6 @@
 //! A minimal S3 client: signed requests with small bodies.
 
-use bulkhead_model::Timestamp;
+use bulkhead_model::{Timestamp, probe};
 use bulkhead_service::client::{Client, ClientError, full};
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit as _, Mac as _};
@@ -20,6 +20,11 @@ pub struct Signer {
 }
 
 impl Signer {
+    /// For the account with which a cell is probed.
+    pub fn of_probes(secret_access_key: String) -> Self {
+        Self { region: "us-east-1".into(), access_key_id: probe::KEY.into(), secret_access_key }
+    }
+
     /// Sends `method path?query` and returns the response with any status. Path and query must be encoded, and the query sorted.
     ///
     /// # Errors

@@ -277,7 +277,7 @@ def upgrade(fleet):
     assert fleet.pids(fleet.admin) == before, "the agent's restart leaves its processes alone"
     build = another_build(fleet.admin, "/srv/bulkhead")
     with Writing(fleet.tenant, fleet.client):
-        fleet.admin.run("sudo /srv/bulkhead host upgrade")
+        fleet.admin.run("sudo bulkhead rollout start --build /srv/bulkhead --no-new-cell --bake-seconds 1 --requests 20")
     for machine in fleet.hosts:
         for name, pid in fleet.pids(machine).items():
             assert build in machine.run(f"readlink /proc/{pid}/exe"), f"{name} on {machine.name} runs the old build"

@@ -1,15 +1,23 @@
-//! The router's admin listener: health and metrics.
+//! The router's admin listener: health, metrics, and the tallies of nodes that are compared.
 
-use crate::routing::Table;
+use crate::{routing::Table, upstream::Upstreams};
+use axum::{Json, extract::Path, routing::get};
+use bulkhead_model::{CellId, NodeId, comparison::Tally};
 use bulkhead_service::{
     health::{self, Waits},
     telemetry::Metrics,
 };
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-/// `/livez`, `/readyz` and `/metrics`. Ready means that there is a routing table, of any age.
-pub fn routes(metrics: Metrics, waits: Waits) -> axum::Router {
-    health::routes(metrics, waits)
+/// `/livez`, `/readyz`, `/metrics` and `/tallies/CELL`. Ready means that there is a routing table, of any age.
+pub fn routes(metrics: Metrics, waits: Waits, upstreams: Arc<Upstreams>) -> axum::Router {
+    let of_cell = async move |Path(cell): Path<CellId>| Json(tallies(&upstreams, &cell));
+    health::routes(metrics, waits).route("/tallies/{cell}", get(of_cell))
+}
+
+fn tallies(upstreams: &Upstreams, cell: &CellId) -> BTreeMap<NodeId, Tally> {
+    let cell = upstreams.cell(cell);
+    cell.iter().flat_map(|cell| &cell.nodes).map(|node| (node.route.node, node.tally.lock().clone())).collect()
 }
 
 /// What the router needs before it can serve.

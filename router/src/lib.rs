@@ -177,7 +177,7 @@ async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, S
     env.tasks.spawn("settings", settings.clone().follow(control_plane.clone(), env.clone()));
     let domains = Domains { s3: config.domains.clone(), websites: config.website_domains.clone() };
     let router = Router::new(env.clone(), domains, saved_table(config), upstreams, settings);
-    let table = Arc::clone(&router.table);
+    let (table, upstreams) = (Arc::clone(&router.table), Arc::clone(&router.upstreams));
     let sync = Sync {
         env: env.clone(),
         table: Arc::clone(&table),
@@ -223,7 +223,7 @@ async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, S
     let s3 = s3.map_err(refused(config.s3))?;
     let waits = admin::waits(Arc::clone(&table));
     env.tasks.spawn("tell systemd", health::tell_systemd(Arc::clone(&waits)));
-    let admin = admin::routes(metrics, waits);
+    let admin = admin::routes(metrics, waits, upstreams);
     let admin =
         serve(&env, config.admin, Options::new("admin").over(&wire), admin).await.map_err(refused(config.admin))?;
     let in_use = move || wire.in_use().into_iter().chain(public.iter().flat_map(tls::Public::in_use)).collect();

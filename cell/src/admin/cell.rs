@@ -7,7 +7,7 @@ use crate::meta::{
     residence,
 };
 use axum::{Json, body::Bytes, extract::State};
-use bulkhead_model::api::cell::{CellUsage, ClaimSettled, Form, NodeStatus, SettleClaim};
+use bulkhead_model::api::cell::{CellUsage, ClaimSettled, Form, NodeReplica, NodeStatus, SettleClaim};
 use bulkhead_moves::Standing;
 use http::StatusCode;
 
@@ -49,6 +49,12 @@ pub(super) async fn status(State(admin): State<Admin>) -> Result<Json<NodeStatus
         region: Some(identity.region),
         s3: Some(identity.s3),
     }))
+}
+
+/// `GET /admin/v1/replica`
+pub(super) async fn replica(State(admin): State<Admin>) -> Json<NodeReplica> {
+    let replica = admin.index.replica();
+    Json(NodeReplica { format: replica.version(), digests: replica.digests() })
 }
 
 /// Number of copies that this node should have and lacks. `None` before a complete census under the current topology: a node that has just

@@ -149,6 +149,7 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
     Router::new()
         .route("/admin/v1/form", post(cell::form))
         .route("/admin/v1/status", get(cell::status))
+        .route("/admin/v1/replica", get(cell::replica))
         .route("/admin/v1/fleet", put(fleet::join))
         .route("/admin/v1/holdings", get(fleet::sum))
         .route("/admin/v1/holdings/accounts", get(fleet::accounts))

@@ -182,6 +182,9 @@ impl S3Api {
     /// Handles a request. The only place that knows the order of the steps.
     async fn run(&self, cx: &mut Context) -> Result<Answer, Error> {
         self.has_quorum()?;
+        if bulkhead_service::flaw::strikes(&cx.head.method).await {
+            return Err(Code::InternalError.into());
+        }
         if cx.head.headers.contains_key(VOUCH) {
             return self.vouch(cx).await;
         }

@@ -65,7 +65,6 @@ async fn enrol(State(api): State<Api>, Body(enrol): Body<Enrol>) -> Result<Json<
         control_plane: roles.control_plane.then_some(node),
         router: roles.router,
         build,
-        next_build: None,
         turn: Turn::None,
         nodes: Vec::new(),
         version: 1,

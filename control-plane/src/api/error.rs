@@ -171,6 +171,7 @@ impl From<Refusal> for Failure {
             | Refusal::NotRecovering
             | Refusal::CannotMove { .. }
             | Refusal::Host { .. }
+            | Refusal::Rollout { .. }
             | Refusal::BucketTaken => (StatusCode::CONFLICT, "conflict"),
             Refusal::TooManyKeys { .. }
             | Refusal::TooManyCells { .. }

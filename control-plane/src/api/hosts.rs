@@ -15,7 +15,7 @@ use crate::{
     },
     host::{
         builds,
-        wire::{Answer, Host, Invite, Invited, Report, Secret, Upgrade},
+        wire::{Answer, Host, Invite, Invited, Report, Secret},
     },
     limits::hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
     provision::hosts::Hosts,
@@ -49,13 +49,6 @@ pub fn routes(routes: Routes) -> Routes {
             drain,
         )
         .call(host(Call::post("/v1/hosts/{host}/resume", "End a drain without a reboot.")), resume)
-        .call(
-            Call::put("/v1/builds/next", "Restart hosts with another build, one at a time.")
-                .admin()
-                .takes::<Upgrade>()
-                .answers_with::<Vec<Host>>(202),
-            upgrade,
-        )
         .call(
             Call::ask("/v1/host/report", "Report as a host, and get its orders.")
                 .hosts()
@@ -116,6 +109,8 @@ pub fn shown(api: &Api, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, S
             Next::Waits(what) => Some(format!("waits for {what}")),
             Next::Nothing | Next::Turn(_) => None,
         };
+        let processes = report.iter().flat_map(|report| &report.processes);
+        let builds: BTreeSet<_> = processes.filter_map(|process| Some(process.running.clone()?.build)).collect();
         Host {
             name: host.name.clone(),
             roles: record.roles(),
@@ -129,8 +124,7 @@ pub fn shown(api: &Api, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, S
                 .collect(),
             az: record.az,
             address: record.address,
-            build: record.build,
-            next_build: record.next_build,
+            build: if builds.is_empty() { record.build } else { Vec::from_iter(builds).join(", ") },
             machine: record.machine,
             report,
         }
@@ -186,25 +180,6 @@ async fn turn(api: Api, given: String, next: impl FnOnce(&Turn) -> Option<Turn>)
     show(State(api), Path(given)).await
 }
 
-async fn upgrade(
-    State(api): State<Api>,
-    Body(Upgrade { build, hosts }): Body<Upgrade>,
-) -> Result<(StatusCode, Json<Vec<Host>>), Failure> {
-    builds::check_name(&build).map_err(Failure::invalid)?;
-    let Json(all) = list(State(api.clone())).await?;
-    let reports = all.iter().filter(|host| host.roles.control_plane).filter_map(|host| host.report.as_ref());
-    let known: BTreeSet<&str> = reports.flat_map(|report| &report.builds).map(String::as_str).collect();
-    if !known.contains(build.as_str()) {
-        return Err(Failure::not_found(format!(
-            "no host of the control plane has build {build}; they have {}. Install its package on one, and run `sudo bulkhead host upgrade` there",
-            known.into_iter().collect::<Vec<_>>().join(", ")
-        )));
-    }
-    let names = if hosts.is_empty() { all.into_iter().map(|host| host.name).collect() } else { hosts };
-    propose(&api, HostCommand::UpgradeHosts { names, build }).await?;
-    Ok((StatusCode::ACCEPTED, list(State(api)).await?))
-}
-
 async fn report(State(api): State<Api>, Body(report): Body<Report>) -> Result<Json<Answer>, Failure> {
     let hosts = hosts(&api)?;
     let Some(name) = caller::name().strip_prefix(HOST).map(extract::id::<HostName>).transpose()? else {
@@ -217,7 +192,7 @@ async fn report(State(api): State<Api>, Body(report): Body<Report>) -> Result<Js
     let view = api.directory.view().await?;
     let record = read_hosts::host(&view, &name)?.ok_or_else(|| Refusal::NoSuchHost(name.clone()))?;
     let certificate = is_due.then(|| hosts.certificate(&name, &record)).transpose()?;
-    Ok(Json(Answer { orders: hosts.orders(&view, &record)?, certificate }))
+    Ok(Json(Answer { orders: hosts.orders(&view, &name, &record)?, certificate }))
 }
 
 async fn build(State(api): State<Api>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {

@@ -229,11 +229,14 @@ pub(super) async fn unfit(
     let of = || known.iter().filter(|(id, _)| of.contains(id));
     let unseen = of().filter(|(id, _)| api.watch.of(id).is_none());
     join_all(unseen.map(|(id, cell)| api.watch.look(&api.cells, id, cell))).await;
+    let is_rolling = read::rollout(view)?.is_some_and(|rollout| rollout.is_under_way());
     let (mut unfit, mut fit) = (Vec::new(), Vec::new());
     for (id, cell) in of() {
         let why = match (cells::closed(api, id, cell), api.watch.of(id).map(|seen| seen.build)) {
             (Some(closed), _) => Some(closed),
-            (None, Some(Ok(build))) => api.certifier.unvouched(view, known, id, cell, Some(&build))?,
+            (None, Some(Ok(build))) => api.certifier.unvouched(view, id, cell, Some(&build))?,
+            // A rollout watches such a cell, and may do so for hours.
+            (None, Some(Err(_))) if is_rolling => api.certifier.unvouched(view, id, cell, None)?,
             (None, Some(Err(builds))) => Some(format!("its nodes run different builds: {builds}")),
             (None, None) => Some("none of its nodes answers".into()),
         };

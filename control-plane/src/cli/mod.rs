@@ -28,6 +28,7 @@ mod output;
 mod quarantine;
 mod question;
 mod replace;
+pub(crate) mod rollout;
 mod setting;
 mod slo;
 mod status;
@@ -100,9 +101,12 @@ enum Command {
     /// repeated.
     #[command(after_help = "Example: bulkhead init --hosts 3 --domain s3.example.org")]
     Init(Box<host::init::Init>),
-    /// Add, check, drain, upgrade and remove the machines of such a fleet.
+    /// Add, check, drain and remove the machines of such a fleet.
     #[command(subcommand, after_help = "Example: bulkhead host list")]
     Host(Box<host::Command>),
+    /// Upgrade the fleet in waves, and go back.
+    #[command(subcommand, after_help = "Example: bulkhead rollout status")]
+    Rollout(rollout::Command),
     /// Back up the control plane's directory, restore it, and replace its nodes.
     #[command(subcommand, after_help = "Example: bulkhead control-plane backup directory.copy")]
     ControlPlane(control_plane::Command),
@@ -197,6 +201,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Blueprint(command) => command.run(settings).await,
         Command::Tls(command) => command.run(&Clock::system()),
         Command::ControlPlane(command) => command.run(settings).await,
+        Command::Rollout(command) => command.run(&settings.connect()?).await,
         Command::Fleet => fleet::show(&settings.connect()?).await,
         Command::Dns => dns::zone(&settings.connect()?).await,
         Command::Operation(command) => command.run(&settings.connect()?).await,

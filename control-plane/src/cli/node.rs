@@ -8,6 +8,7 @@ use crate::{
     limits::POLL_PAUSE,
     provision::local::{
         process::{End, Processes, Started},
+        programs,
         run_file::{Role, RunFile},
     },
     recovery::Beginning,
@@ -48,6 +49,9 @@ pub enum Command {
     /// holds all its chunks; repeat the command to keep waiting. Needs the control plane.
     #[command(after_help = "Example: bulkhead node replace --cell c1 --node 1")]
     Replace(super::replace::Replace),
+    /// Restart a process with the programs in another directory. A control plane has this done for itself in a rollout.
+    #[command(hide = true, after_help = "Example: bulkhead node switch run control-plane-1 builds/0.1.0+3f2a8c91d0be")]
+    Switch { run: PathBuf, name: String, to: PathBuf },
 }
 
 /// The JSON of a process.
@@ -91,6 +95,14 @@ impl Command {
             Self::Start { names, wait } => start(processes, names, Duration::from_secs(wait.into())).await,
             Self::Stop { names } => end(processes, names, End::Stop).await,
             Self::Kill { names } => end(processes, names, End::Kill).await,
+            Self::Switch { run, name, to } => match programs::switch_watched(&run, &name, &to, &Clock::system()).await?
+            {
+                true => Ok(Output::done(format!("{name} runs {}.", to.display()))),
+                false => Err(CliError::Refused(format!(
+                    "{name} has ended with {}, and has its old build again",
+                    to.display()
+                ))),
+            },
             // Unreachable: `cli/mod.rs` runs this command, with a connection to the control plane.
             Self::Replace(_) => Ok(Output::done("Nothing is replaced without a control plane.")),
         }

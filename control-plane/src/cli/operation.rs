@@ -100,6 +100,7 @@ fn kind(kind: OperationKind) -> &'static str {
         OperationKind::DismantleCell => "removing cell",
         OperationKind::ReplaceNode => "replacing a node of",
         OperationKind::PurgeAccount => "deleting account",
+        OperationKind::RollOut => "rolling out build",
     }
 }
 

@@ -12,6 +12,7 @@ mod moved;
 mod place;
 mod probe;
 mod up;
+mod upgrade;
 
 pub use down::down;
 pub(crate) use up::last_words;

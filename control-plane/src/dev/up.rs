@@ -5,22 +5,23 @@ use super::{
     configs::{self, Choice, REGION},
     env_file::Credentials,
     layout::Layout,
-    moved, place, probe,
+    moved, place, probe, upgrade,
 };
 use crate::{
     cli::{self, CliError, Connection, Output, Wait},
     domain::cell,
-    limits::{DEV_STAMP_WAIT, DEV_TIMEOUT, NODE_ENDS_MAX, POLL_PAUSE},
+    limits::{DEV_STAMP_WAIT, DEV_TIMEOUT, NODE_ENDS_MAX, POLL_PAUSE, USAGE_FRESH},
     provision::local::{
         plan,
         process::{Hold, Processes, Spec},
+        programs,
         run_file::{Role, RunFile},
     },
     recovery::Beginning,
 };
 use bulkhead_model::{
     Timestamp,
-    api::control_plane::{Cell, CellState, StampCell},
+    api::control_plane::{Cell, CellState, ClosedBy, StampCell},
 };
 use bulkhead_service::{
     Env,
@@ -93,20 +94,21 @@ pub async fn up(data: &Path, port: Option<u16>, wanted: Wanted) -> Result<Output
     specs.push(fleet.layout.router());
     // All before the first start, so that nothing runs if one cannot.
     specs.iter().try_for_each(|spec| fleet.has_ports(spec))?;
-    for spec in &specs {
-        fleet.processes.start(spec, Hold::Lift)?;
+    for spec in specs {
+        fleet.processes.start(&upgrade::with_its_build(&fleet.layout, &fleet.processes, spec)?, Hold::Lift)?;
     }
-    for one in &control_planes {
-        fleet.ready(&fleet.layout.control_plane(one), one.api).await?;
-    }
+    fleet.control_plane_ready().await?;
     let api = fleet.connect()?;
-    let cells = stamp_cells(&api).await?;
+    let mut cells = stamp_cells(&api).await?;
     // Waits only for the nodes of these two cells: others may have failed, or are being removed.
     let nodes: Vec<SocketAddr> = cells.iter().flat_map(|cell| &cell.nodes).map(|node| node.admin).collect();
     for run in fleet.cell_processes()? {
         if let Some(admin) = run.addresses.get("admin").filter(|admin| nodes.contains(admin)) {
             fleet.node_ready(&run, *admin).await?;
         }
+    }
+    if upgrade::is_new(&fleet.layout)? {
+        cells = fleet.upgrade(&api, cells).await?;
     }
     let credentials = account::credentials(&fleet.layout, &api).await?;
     fleet.ready(&fleet.layout.router(), fleet.layout.router_admin()).await?;
@@ -146,9 +148,41 @@ impl Fleet {
     /// Starts the nodes of all cells that were stamped before. They need no control plane.
     fn start_known_cells(&self) -> Result<(), CliError> {
         for run in self.cell_processes()? {
-            self.processes.start_again(run.with_program_in(&self.layout.binaries))?;
+            self.processes.start_again(upgrade::with_its_program(&self.layout, run))?;
         }
         Ok(())
+    }
+
+    async fn control_plane_ready(&self) -> Result<(), CliError> {
+        for one in self.layout.control_planes() {
+            self.ready(&self.layout.control_plane(&one), one.api).await?;
+        }
+        Ok(())
+    }
+
+    /// Brings this build to the fleet. Returns the cells as they are afterwards.
+    async fn upgrade(&self, api: &Connection, cells: Vec<Cell>) -> Result<Vec<Cell>, CliError> {
+        // A control plane from before rollouts cannot lead one, so it is upgraded first.
+        if !api.text("/v1/openapi.json").await?.contains("/v1/rollout") {
+            for one in self.layout.control_planes() {
+                let name = self.layout.control_plane(&one).name;
+                programs::switch(&self.processes, &name, &self.layout.binaries, &self.env.clock).await?;
+                self.control_plane_ready().await?;
+            }
+        }
+        if !upgrade::upgrade(&self.layout, api).await? {
+            return Ok(cells);
+        }
+        let is_open = |cell: &Cell| !matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
+        // A cell that was closed for its build opens within seconds. One that stays closed is shown with its reason.
+        let deadline = self.env.clock.now() + USAGE_FRESH;
+        loop {
+            let cells = stamp_cells(api).await?;
+            if cells.iter().all(is_open) || self.env.clock.now() > deadline {
+                return Ok(cells);
+            }
+            tokio::time::sleep(POLL_PAUSE).await;
+        }
     }
 
     /// Checks that the ports of a process are free, unless it runs already.

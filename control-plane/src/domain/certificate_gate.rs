@@ -5,7 +5,7 @@
 //! outside the band are reported but do not decide.
 //!
 //! A cell with tenants cannot be certified again. Its own certificate stays valid for its machines, however old it is. If its nodes now run another
-//! build, the certificate of another cell with the same blueprint vouches for that build ([`vouched`]).
+//! build, that build must be proven for the blueprint, in any cell ([`vouched`]).
 
 use crate::store::record::Certified;
 use bulkhead_model::{
@@ -39,8 +39,8 @@ pub enum GateError {
     #[error("the certificate is not valid: {0}")]
     Refused(#[from] certificate::Refusal),
     #[error(
-        "its certificate is for another build, {found}, than its nodes run, and no cell of its blueprint is certified for {running} yet: \
-         stamp one (`bulkhead cell stamp`), and this one opens too"
+        "its certificate is for another build, {found}, than its nodes run, and its blueprint has no proof of {running} yet: \
+         `bulkhead rollout start --build {running}` or `bulkhead cell stamp` makes one"
     )]
     UntriedBuild { found: String, running: String },
 }
@@ -85,34 +85,19 @@ pub fn admit(document: &[u8], demand: &Demand<'_>) -> Result<Admitted, GateError
     Ok(Admitted { certified, remarks })
 }
 
-/// An admitted certificate that is checked again.
-#[derive(Debug, Clone)]
-pub struct Witness {
-    pub cell: CellId,
-    pub document: String,
-    /// The time at which to check its validity. For a cell that can be certified again, that is now.
-    pub as_of: Timestamp,
-}
-
-/// Whether a cell that `own` opened may still take accounts. `others` are certificates of other cells.
+/// Whether a cell that this certificate has opened may still take accounts. `is_proven` says whether the build of its nodes is proven for its blueprint.
 ///
 /// # Errors
 /// [`GateError`] with the first reason against it.
-pub fn vouched(own: &Witness, demand: &Demand<'_>, others: &[Witness]) -> Result<(), GateError> {
-    let judge = |witness: &Witness, build: &str| {
-        let Witness { cell, document, as_of } = witness;
-        admit(document.as_bytes(), &Demand { cell, build, now: *as_of, ..*demand })
-    };
-    let found = match judge(own, demand.build) {
+pub fn vouched(document: &str, demand: &Demand<'_>, is_proven: bool) -> Result<(), GateError> {
+    let judge = |build: &str| admit(document.as_bytes(), &Demand { build, ..*demand });
+    let found = match judge(demand.build) {
         Ok(_) => return Ok(()),
         Err(GateError::Refused(certificate::Refusal::OtherBuild { found, .. })) => found,
         Err(error) => return Err(error),
     };
-    judge(own, &found)?;
-    if others.iter().any(|other| judge(other, demand.build).is_ok()) {
-        return Ok(());
-    }
-    Err(GateError::UntriedBuild { found, running: demand.build.into() })
+    judge(&found)?;
+    if is_proven { Ok(()) } else { Err(GateError::UntriedBuild { found, running: demand.build.into() }) }
 }
 
 /// Reads the statement of an admitted certificate, as the reference for others; `None` when it cannot be parsed.

@@ -103,44 +103,26 @@ fn a_certificate_that_was_tampered_with_or_that_a_stranger_signed_is_refused() {
 }
 
 #[test]
-fn a_build_that_a_sibling_was_certified_with_opens_a_cell_that_was_tried_with_another() {
-    let (own, other): (CellId, CellId) = (cell(), "c2".parse().expect("a label"));
-    let (key, certification) = (SigningKey::from_seed(&SEED).verifying(), quick());
-    let judge_as_of = |as_of: Timestamp, own_certificate: Statement, others: &[Statement]| {
-        let demand = Demand {
-            cell: &own,
-            blueprint_hash: "h1",
-            certification: &certification,
-            build: "0.2.0",
-            now: NOW,
-            key: &key,
-            reference: None,
-        };
-        let witness = |cell: &CellId, one: &Statement, as_of| Witness {
-            cell: cell.clone(),
-            document: signed(one.clone()),
-            as_of,
-        };
-        let others: Vec<_> = others.iter().map(|one| witness(&one.cell, one, one.issued)).collect();
-        vouched(&witness(&own, &own_certificate, as_of), &demand, &others).map_err(|error| error.to_string())
+fn a_proven_build_opens_a_cell_that_was_certified_with_another() {
+    let (own, key, certification) = (cell(), SigningKey::from_seed(&SEED).verifying(), quick());
+    let demand = Demand {
+        cell: &own,
+        blueprint_hash: "h1",
+        certification: &certification,
+        build: "0.2.0",
+        now: NOW,
+        key: &key,
+        reference: None,
     };
-    let judge = |own_certificate, others: &[Statement]| judge_as_of(NOW, own_certificate, others);
-    let sibling = || statement(&other, "h1", "0.2.0", NOW.minus(DAY));
-    assert_eq!(judge(good(), &[sibling()]), Ok(()));
-    assert_eq!(judge(Statement { build: "0.2.0".into(), ..good() }, &[]), Ok(()), "it was tried with it itself");
-    let untried = judge(good(), &[]).expect_err("nobody tried it");
-    assert!(untried.contains("another build, 0.1.0,") && untried.contains("certified for 0.2.0 yet: stamp one"));
-    let useless =
-        [Statement { blueprint_hash: "h2".into(), ..sibling() }, Statement { build: "0.3.0".into(), ..sibling() }];
-    assert_eq!(judge(good(), &useless), Err(untried));
-    // The other cell's certificate vouches for the build only.
-    let expired = judge(Statement { expires: NOW, ..good() }, &[sibling()]).expect_err("its own is over");
+    let judge = |own, is_proven| vouched(&signed(own), &demand, is_proven).map_err(|error| error.to_string());
+    assert_eq!(judge(good(), true), Ok(()));
+    assert_eq!(judge(Statement { build: "0.2.0".into(), ..good() }, false), Ok(()), "it was tried with it itself");
+    let untried = judge(good(), false).expect_err("nobody tried it");
+    assert!(untried.contains("another build, 0.1.0,") && untried.contains("no proof of 0.2.0 yet"), "{untried}");
+    // A proof is about the build only.
+    let expired = judge(Statement { expires: NOW, ..good() }, true).expect_err("its own is over");
     assert!(expired.contains("it expired"), "{expired}");
-    let has_tenants = judge_as_of(good().issued, Statement { expires: NOW, ..good() }, &[sibling()]);
-    assert_eq!(has_tenants, Ok(()), "it cannot be tried again");
-    let long_ago = Statement { expires: NOW, ..sibling() };
-    assert_eq!(judge(good(), &[long_ago]), Ok(()), "a program does not change with time");
-    let foreign = judge(Statement { cell: other.clone(), ..good() }, &[sibling()]).expect_err("it has none");
+    let foreign = judge(Statement { cell: "c2".parse().expect("a label"), ..good() }, true).expect_err("it has none");
     assert!(foreign.contains("of another cell"), "{foreign}");
 }
 

@@ -5,7 +5,10 @@
 use crate::{
     domain::{slo::Probed, troubles::CANNOT_GO_ON},
     host::wire::{Host, HostState},
-    limits::{CLOCK_APART, HEADROOM_LOW_PERCENT, JOB_FAILURES_SHOWN, OPERATION_STUCK, PRESENCE_LOST, TROUBLE_AFTER},
+    limits::{
+        BAKE_SECONDS_MAX, CLOCK_APART, HEADROOM_LOW_PERCENT, JOB_FAILURES_SHOWN, OPERATION_STUCK, PRESENCE_LOST,
+        TROUBLE_AFTER,
+    },
     store::record::{
         Cell, OperationRecord,
         moves::{CopyRecord, MoveRecord},
@@ -15,7 +18,7 @@ use bulkhead_model::{
     AccountId, CellId, NodeId, Timestamp,
     api::{
         cell::{DiskCondition, NodeJobs, NodeStatus, NodeStorage},
-        control_plane::{CellState, ClosedBy, OperationState, Process, TlsStatus},
+        control_plane::{CellState, ClosedBy, OperationKind, OperationState, Process, TlsStatus},
         health::{Kind, Severity},
     },
 };
@@ -96,7 +99,7 @@ pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str
         | CellState::Lost => {}
     }
     if let Some(builds) = builds {
-        let help = "restart the nodes with the older build, one after the other";
+        let help = "bulkhead rollout status; if none is under way: bulkhead rollout start";
         found.push(warning(
             Kind::BuildsDiffer,
             &subject,
@@ -322,7 +325,10 @@ pub fn of_probes(cell: &CellId, probed: &Probed, found: &[Found], now: Timestamp
 pub fn of_operation(id: u64, operation: &OperationRecord, now: Timestamp) -> Option<Found> {
     let last = operation.steps.last().map_or(operation.began, |step| step.at);
     let at = operation.steps.last().map_or("", |step| step.what.as_str());
-    let (has_failed, has_stopped) = (at.starts_with(CANNOT_GO_ON), last.plus(OPERATION_STUCK) < now);
+    // A wave may be watched for a day.
+    let bake = if operation.kind == OperationKind::RollOut { BAKE_SECONDS_MAX } else { 0 };
+    let patience = OPERATION_STUCK + Duration::from_secs(bake);
+    let (has_failed, has_stopped) = (at.starts_with(CANNOT_GO_ON), last.plus(patience) < now);
     (operation.state == OperationState::Running && (has_failed || has_stopped)).then(|| {
         let minutes = now.0.saturating_sub(last.0) / 60_000;
         let what = if has_failed {

@@ -6,6 +6,7 @@ pub mod certificate_gate;
 pub mod claims;
 #[cfg(test)]
 mod claims_model;
+pub mod comparison;
 pub mod disks;
 pub mod fit;
 pub mod headroom;
@@ -23,3 +24,4 @@ pub mod slo;
 pub mod stamping;
 pub mod troubles;
 pub mod turns;
+pub mod waves;

@@ -6,6 +6,7 @@
 //! ```
 //! Until its end, a rollout overlays the configured values, so rolling it back is one step at any point.
 
+use crate::limits::{FAILING_ONE_IN, FAILING_REQUESTS};
 use bulkhead_model::{
     CellId, Timestamp,
     api::control_plane::{ConfiguredValues, Rollout, Target},
@@ -51,6 +52,13 @@ pub enum Next {
     Back {
         why: String,
     },
+}
+
+/// Returns both figures if the failures are frequent enough to count as a failing cell.
+pub fn failing(failed: u64, of: u64) -> Option<(u64, u64)> {
+    // A node updates the two counters separately, so `failed` may briefly be larger.
+    let of = of.max(failed);
+    (failed >= FAILING_REQUESTS && failed * FAILING_ONE_IN >= of).then_some((failed, of))
 }
 
 /// Decides the next step of a rollout.

@@ -1,7 +1,7 @@
 //! When a host may be restarted or drained, and when it is back. Pure.
 //!
 //! A host gets its turn only while everything that it shares work with in the other AZs is ready. So a cell, the control plane and the routers each lose
-//! one AZ at most, and a build that does not start stays on one host.
+//! one AZ at most, and a configuration that does not work stays on one host.
 
 use super::{
     cell,
@@ -35,11 +35,8 @@ impl Fleet<'_> {
         let Some(report) = &host.report else { return Next::Nothing };
         let or_wait = |why: Option<String>, to| why.map_or(Next::Turn(to), Next::Waits);
         match &host.record.turn {
-            Turn::None => match &host.record.next_build {
-                Some(build) if !report.builds.contains(build) => Next::Waits(format!("build {build} to arrive")),
-                None if !report.processes.iter().any(|process| process.is_outdated) => Next::Nothing,
-                Some(_) | None => or_wait(self.is_needed(host, true), Turn::Restarting),
-            },
+            Turn::None if !report.processes.iter().any(|process| process.is_outdated) => Next::Nothing,
+            Turn::None => or_wait(self.is_needed(host, true), Turn::Restarting),
             Turn::AwaitsDrain => or_wait(self.is_needed(host, false), Turn::Drained { boot: report.boot.clone() }),
             Turn::Drained { boot } if *boot == report.boot => Next::Nothing,
             Turn::Drained { .. } => Next::Turn(Turn::Restarting),
@@ -71,7 +68,7 @@ impl Fleet<'_> {
     /// The thing that a host in its turn still waits for.
     fn is_starting(&self, host: &Seen) -> Option<String> {
         let Some(report) = host.current() else { return Some("the host to take its orders".into()) };
-        // With a trouble, a process may still run its old build.
+        // With a trouble, a process may still have its old configuration.
         let late = self.processes(host).into_iter().find(|name| !is_ready(host, name));
         late.map(|name| format!("{name} to be ready"))
             .or_else(|| report.troubles.first().map(|_| "its trouble to end".into()))

@@ -1,6 +1,6 @@
 //! Carries out a host's orders, and reports what runs. Each pass starts from what is on the machine, so it continues after a crash at any point.
 //!
-//! A process that runs is restarted only in the host's turn ([`Duty::Restart`]). A node that the orders do not name is kept running: the directory may have
+//! A process that runs is restarted only in the host's turn ([`Duty::Restart`]), or in its own turn of a rollout. A node that the orders do not name is kept running: the directory may have
 //! been restored from an older copy.
 
 use super::{
@@ -94,6 +94,8 @@ impl Agent {
             self.version = orders.version;
             return Ok(());
         }
+        builds::set_on_trial(&self.home, orders.builds.on_trial.as_deref())?;
+        let orders = &self.with_running_builds(orders)?;
         let (home, identity, overrides) = (self.home.clone(), self.identity.clone(), self.overrides.clone());
         let configs = Configs { home: &home, identity: &identity, orders, overrides: &overrides };
         let (mut services, mut is_done) = (Vec::new(), true);
@@ -120,8 +122,9 @@ impl Agent {
         }
         let mut kept = Vec::new();
         for (name, service) in services {
+            let may_restart = orders.duty == Duty::Restart || orders.builds.restarts.as_ref() == Some(&name);
             let result = match service {
-                Ok(service) => self.keep(&service, orders.duty == Duty::Restart, pass).await,
+                Ok(service) => self.keep(&service, may_restart, pass).await,
                 Err(error) => Err(error),
             };
             match result {
@@ -137,6 +140,18 @@ impl Agent {
         }
         self.version = if is_done { orders.version } else { self.version };
         Ok(())
+    }
+
+    /// Only a rollout changes the build of a process that runs. A directory that was restored from an older copy may name older builds.
+    fn with_running_builds(&self, orders: &Orders) -> Result<Orders, HostError> {
+        let mut orders = orders.clone();
+        for run in self.processes.list()?.into_iter().filter(RunFile::is_alive) {
+            let build = run.argv.first().and_then(|program| Path::new(program).parent()?.file_name()?.to_str());
+            if let Some(build) = build.filter(|_| orders.builds.restarts.as_ref() != Some(&run.name)) {
+                orders.builds.of.insert(run.name.clone(), build.into());
+            }
+        }
+        Ok(orders)
     }
 
     /// Starts a service that does not run, and restarts an outdated one if that is allowed.
@@ -299,7 +314,14 @@ impl Agent {
         report.nodes = self.home.nodes()?;
         for run in self.processes.list()? {
             let is_outdated = outdated.iter().any(|process| process.name == run.name);
-            report.processes.push(ProcessReport { runs: run.is_alive(), is_ready: false, is_outdated, name: run.name });
+            report.processes.push(ProcessReport {
+                running: run.running(),
+                last: run.instance.clone(),
+                is_held: run.held,
+                is_ready: false,
+                is_outdated,
+                name: run.name,
+            });
             report.troubles.extend(rotate(&run.log).err().map(|error| error.to_string()));
         }
         // Only now: with this version, what the report lacks counts as gone.

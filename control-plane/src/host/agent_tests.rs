@@ -3,7 +3,7 @@
 use super::{
     agent::Agent,
     home::{Home, Identity},
-    wire::{Action, Duty, NodeOrder, NodeRef, NodeSetup, Orders, Report, Secret},
+    wire::{Action, Builds, Duty, NodeOrder, NodeRef, NodeSetup, Orders, Report, Secret},
 };
 use crate::store::apply::hosts_tests::{node, record};
 use bulkhead_model::Timestamp;
@@ -13,6 +13,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _};
 struct Host {
     agent: Agent,
     home: Home,
+    builds: Builds,
     _dir: tempfile::TempDir,
 }
 
@@ -35,7 +36,12 @@ impl Host {
             region: "r".into(),
             domains: Vec::new(),
         };
-        Self { agent: Agent::new(home.clone(), identity, home.file("none"), Env::system()), home, _dir: dir }
+        Self {
+            agent: Agent::new(home.clone(), identity, home.file("none"), Env::system()),
+            home,
+            builds: Builds::default(),
+            _dir: dir,
+        }
     }
 
     async fn order(&mut self, duty: Duty, build: &str, nodes: &[(NodeRef, Action)]) -> Report {
@@ -45,7 +51,7 @@ impl Host {
             version: 1,
             duty,
             build,
-            next_build: None,
+            builds: self.builds.clone(),
             control_plane,
             control_plane_node: None,
             router: false,
@@ -102,11 +108,32 @@ async fn a_node_is_removed_only_by_an_order_that_names_it_and_its_cell() {
 async fn a_process_that_runs_is_restarted_only_in_the_turn_of_its_host() {
     let mut host = Host::new();
     let pid = host.started().await;
-    let waiting = host.order(Duty::Serve, "2", &[run()]).await;
-    assert!(host.pid() == Some(pid) && waiting.processes[0].is_outdated, "{waiting:?}");
-    let lacking = host.order(Duty::Restart, "3", &[run()]).await;
-    assert!(host.pid() == Some(pid) && lacking.troubles[0].contains("not arrived"), "{lacking:?}");
     host.order(Duty::Restart, "2", &[run()]).await;
+    assert_eq!(host.pid(), Some(pid), "only a rollout changes its build");
+    let (node, Action::Run(setup)) = run() else { panic!("it is to run") };
+    let changed = [(node, Action::Run(Box::new(NodeSetup { region: "another".into(), ..*setup })))];
+    let waiting = host.order(Duty::Serve, "1", &changed).await;
+    assert!(host.pid() == Some(pid) && waiting.processes[0].is_outdated, "{waiting:?}");
+    host.order(Duty::Restart, "1", &changed).await;
     assert_ne!(host.pid(), Some(pid));
     assert!(host.order(Duty::Leave, "", &[]).await.processes.is_empty());
+}
+
+#[tokio::test]
+async fn a_rollout_restarts_only_the_process_that_it_names_and_marks_its_build() {
+    let mut host = Host::new();
+    let pid = host.started().await;
+    let (of, on_trial) = ([("c1-1".into(), "2".into())].into(), Some("2".into()));
+    host.builds = Builds { of, restarts: Some("router".into()), next: None, on_trial };
+    host.order(Duty::Serve, "1", &[run()]).await;
+    assert_eq!(host.pid(), Some(pid));
+    let lacking = Builds { restarts: Some("c1-1".into()), ..Builds::default() };
+    let builds = std::mem::replace(&mut host.builds, lacking);
+    let lacking = host.order(Duty::Serve, "3", &[run()]).await;
+    assert!(host.pid() == Some(pid) && lacking.troubles[0].contains("not arrived"), "{lacking:?}");
+    host.builds = Builds { restarts: Some("c1-1".into()), ..builds };
+    host.order(Duty::Serve, "1", &[run()]).await;
+    assert_ne!(host.pid(), Some(pid));
+    assert_eq!(["1", "2"].map(|build| host.home.file(&format!("builds/{build}/on-trial")).exists()), [false, true]);
+    host.order(Duty::Leave, "", &[]).await;
 }

@@ -1,12 +1,21 @@
 //! The builds of a host: a directory for each, with the program under all its names. The agent and the package may change without touching them.
 
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
 use super::{
     HostError, at,
     home::{self, Home},
+    wire::Running,
 };
-use crate::limits::hosts::BUILDS_KEPT;
+use crate::{
+    limits::hosts::{BUILD_NAME_MAX, BUILDS_KEPT, CONFIG_CHECK_TIMEOUT},
+    store::format,
+};
 use bulkhead_service::{build, directory};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::{
+    fmt,
     fs::{self, File},
     io,
     os::unix::fs::{OpenOptionsExt as _, symlink},
@@ -15,14 +24,77 @@ use std::{
 
 const NAMES: [&str; 4] = ["bulkhead-cell", "bulkhead-router", "bulkhead-control-plane", "bulkhead-loadtest"];
 
+/// What a program says about itself (`bulkhead about`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct About {
+    pub build: String,
+    pub index: Formats,
+    pub directory: Formats,
+}
+
+/// The formats that a build reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Formats {
+    pub oldest: u8,
+    pub newest: u8,
+}
+
+impl Formats {
+    /// Whether there is a newer one than a group writes.
+    ///
+    /// # Errors
+    /// The group's format is not among them, so the build skips a step.
+    pub fn is_newer_than(self, writes: u8) -> Result<bool, String> {
+        let Self { oldest, newest } = self;
+        let help = match writes {
+            _ if writes > newest => "choose a newer build",
+            _ if writes < oldest => "first roll out and finish a build that reads both",
+            _ => return Ok(newest > writes),
+        };
+        Err(format!("writes format {writes}, and the build reads {oldest} to {newest}: {help}"))
+    }
+}
+
+impl About {
+    /// No build has dropped a format yet.
+    pub fn own(newest_of_index: u8) -> Self {
+        let reads = |newest| Formats { oldest: 1, newest };
+        Self { build: build::own().into(), index: reads(newest_of_index), directory: reads(format::NEWEST) }
+    }
+
+    /// Asks a program.
+    ///
+    /// # Errors
+    /// When it cannot be run here, or does not know the question.
+    pub async fn of(program: &Path) -> Result<Self, HostError> {
+        let mut command = tokio::process::Command::new(program);
+        command.arg0("bulkhead").arg("about").stdin(std::process::Stdio::null()).kill_on_drop(true);
+        let said = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
+        let said = said.map_err(io::Error::other).flatten().map_err(at(program))?;
+        let why = "it does not say which formats it reads: it is not the program `bulkhead`, or older than rollouts";
+        serde_json::from_slice(&said.stdout).map_err(|_| HostError::Invalid { file: program.into(), why: why.into() })
+    }
+}
+
+impl fmt::Display for About {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?)
+    }
+}
+
 /// Checks that a text can name a build, and so is no path.
 ///
 /// # Errors
 /// [`HostError::BuildName`].
 pub fn check_name(build: &str) -> Result<(), HostError> {
     let is_plain = build.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".+-".contains(&byte));
-    let is_name = is_plain && build.len() <= 64 && build.starts_with(|first: char| first.is_ascii_digit());
+    let is_name = is_plain && build.len() <= BUILD_NAME_MAX && build.starts_with(|first: char| first.is_ascii_digit());
     if is_name { Ok(()) } else { Err(HostError::BuildName(build.into())) }
+}
+
+/// The linker's id in the name of a build.
+pub fn id(build: &str) -> Option<&str> {
+    build.split_once('+').map(|(_, id)| id)
 }
 
 /// The directory of a build.
@@ -70,7 +142,6 @@ impl Arrival {
         drop(program);
         let found = build::of(&temporary.join("bulkhead")).map_err(at(&temporary))?;
         // Only the linker's id is read from the file.
-        let id = |build: &str| build.split_once('+').map(|(_, id)| id.to_owned());
         if id(&found) != id(&build) {
             return Err(HostError::Build { build, why: format!("the program that arrived is {found}") });
         }
@@ -91,10 +162,37 @@ pub fn own_program() -> Result<File, HostError> {
 }
 
 /// Installs the running program.
-pub fn install_own(home: &Home, mut program: File) -> Result<(), HostError> {
-    let Some(mut arrival) = Arrival::begin(home, build::own())? else { return Ok(()) };
+pub fn install_own(home: &Home, program: File) -> Result<(), HostError> {
+    install(home, build::own(), program)
+}
+
+/// Installs the program of a process, even if its file is gone.
+pub fn install_running(home: &Home, running: &Running) -> Result<(), HostError> {
+    let program = PathBuf::from(format!("/proc/{}/exe", running.instance.pid));
+    let opened = home::absent_is_none(File::open(&program)).map_err(at(&program))?;
+    opened.map_or(Ok(()), |program| install(home, &running.build, program))
+}
+
+/// Installs a program, unless its build is there.
+pub fn install(home: &Home, build: &str, mut program: File) -> Result<(), HostError> {
+    let Some(mut arrival) = Arrival::begin(home, build)? else { return Ok(()) };
     io::copy(&mut program, &mut arrival.program).map_err(at(&home.file("builds")))?;
     arrival.finish()
+}
+
+/// Marks one build as being on trial, and no other: see [`build::is_on_trial`].
+pub fn set_on_trial(home: &Home, on_trial: Option<&str>) -> Result<(), HostError> {
+    for build in list(home)? {
+        let dir = dir(home, &build)?;
+        let mark = dir.join(build::ON_TRIAL);
+        let changed = match (mark.try_exists().map_err(at(&mark))?, on_trial == Some(&build)) {
+            (false, true) => File::create(&mark).and_then(|_| File::open(&dir)?.sync_all()),
+            (true, false) => fs::remove_file(&mark),
+            (true, true) | (false, false) => Ok(()),
+        };
+        changed.map_err(at(&mark))?;
+    }
+    Ok(())
 }
 
 /// Deletes all but the newest [`BUILDS_KEPT`] of the builds that are not `needed`.
@@ -117,6 +215,14 @@ pub fn prune(home: &Home, needed: &[&str]) -> Result<(), HostError> {
 mod tests {
     use super::*;
     use std::io::Write as _;
+
+    #[test]
+    fn a_build_that_skips_a_step_of_a_format_is_refused() {
+        let reads = Formats { oldest: 3, newest: 5 };
+        assert_eq!([3, 5].map(|writes| reads.is_newer_than(writes)), [Ok(true), Ok(false)]);
+        assert!(reads.is_newer_than(2).is_err_and(|why| why.ends_with("a build that reads both")));
+        assert!(reads.is_newer_than(6).is_err_and(|why| why.ends_with("choose a newer build")));
+    }
 
     #[test]
     fn an_order_cannot_name_a_path_and_another_program_is_not_installed() {

@@ -87,7 +87,7 @@ async fn supervise(mut agent: Agent, client: Client, shared: &Mutex<Shared>) {
         pass.report
             .processes
             .iter_mut()
-            .for_each(|process| process.is_ready = process.runs && ready.contains(&process.name));
+            .for_each(|process| process.is_ready = process.running.is_some() && ready.contains(&process.name));
         let before = shared.lock().report.replace(pass.report.clone()).unwrap_or_default();
         for trouble in pass.report.troubles.iter().filter(|trouble| !before.troubles.contains(trouble)) {
             tracing::warn!("{trouble}");

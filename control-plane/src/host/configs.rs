@@ -79,7 +79,7 @@ impl Configs<'_> {
             restore_days = (RESTORE_DAYS as i64)
             [provision.hosts]
             dir = (text(&self.home.dir))
-            binaries = (text(&builds::dir(self.home, &self.orders.build)?))
+            binaries = (text(&builds::dir(self.home, self.orders.build_of(CONTROL_PLANE))?))
             enrolment = (self.own(ports::ENROLMENT).to_string())
             region = (identity.region.as_str())
             domains = (identity.domains.clone())
@@ -176,7 +176,7 @@ impl Configs<'_> {
         let overrides = overrides.map_err(|why| HostError::Invalid { file: file.clone(), why: why.to_string() })?;
         let is_overridden = overrides.is_some();
         overlay(&mut config, overrides.unwrap_or_default());
-        let program = builds::dir(self.home, &self.orders.build)?.join(format!("bulkhead-{kind}"));
+        let program = builds::dir(self.home, self.orders.build_of(&spec.name))?.join(format!("bulkhead-{kind}"));
         let spec = Spec { argv: vec![text(&program), "--config".into(), text(&config_file)], ..spec };
         let config =
             format!("# Written by bulkhead-host. Changes belong into {}.\n{}", file.display(), to_toml(&config));

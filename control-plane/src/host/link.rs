@@ -7,7 +7,7 @@ use super::{
     wire::{Answer, Duty, Orders, Report, ports},
 };
 use crate::{
-    limits::hosts::{BUILD_BYTES_MAX, BUILD_TIMEOUT, CALL_TIMEOUT},
+    limits::hosts::{BUILD_BYTES_MAX, BUILD_TIMEOUT, CALL_TIMEOUT, READINESS_BYTES_MAX},
     provision::local::files::replace,
 };
 use bulkhead_model::Timestamp;
@@ -77,12 +77,14 @@ impl Link {
 
     /// The names of the processes that say that they are ready.
     pub async fn ready(client: &Client, admins: &BTreeMap<String, SocketAddr>) -> Vec<String> {
-        let ask = async |(name, admin): (&String, &SocketAddr)| {
-            let request = client.request(Method::GET, *admin, "/readyz", full("")).ok()?;
-            let answer = client.call(request, CALL_TIMEOUT, 64 << 10).await.ok()?;
-            answer.status().is_success().then(|| name.clone())
-        };
+        let ask =
+            async |(name, admin): (&String, &SocketAddr)| Self::is_ready(client, *admin).await.then(|| name.clone());
         join_all(admins.iter().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    pub async fn is_ready(client: &Client, admin: SocketAddr) -> bool {
+        let Ok(request) = client.request(Method::GET, admin, "/readyz", full("")) else { return false };
+        client.call(request, CALL_TIMEOUT, READINESS_BYTES_MAX).await.is_ok_and(|answer| answer.status().is_success())
     }
 
     /// Installs the builds that the orders name, from whichever node of the control plane has them.
@@ -93,7 +95,8 @@ impl Link {
         if orders.duty == Duty::Leave {
             return Ok(());
         }
-        let needed: Vec<&str> = std::iter::once(&orders.build).chain(&orders.next_build).map(String::as_str).collect();
+        let needed: Vec<&str> =
+            orders.builds.of.values().chain([&orders.build]).chain(&orders.builds.next).map(String::as_str).collect();
         for build in &needed {
             let mut fetched = Ok(());
             for from in &orders.control_plane {
@@ -105,7 +108,10 @@ impl Link {
                     .flatten();
                 if fetched.is_ok() {
                     tracing::info!(build, "a build is installed");
-                    builds::prune(&self.home, &needed)?;
+                    let runs = self.home.processes().list()?;
+                    let running: Vec<_> = runs.iter().filter_map(|run| Some(run.running()?.build)).collect();
+                    let kept = running.iter().map(String::as_str).chain(needed.iter().copied());
+                    builds::prune(&self.home, &kept.collect::<Vec<_>>())?;
                 }
             }
             fetched?;

@@ -17,7 +17,7 @@ pub mod check;
 pub mod command;
 pub mod configs;
 pub mod home;
-mod link;
+pub(crate) mod link;
 pub mod machine;
 pub mod wire;
 

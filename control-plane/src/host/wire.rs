@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
+use crate::store::record::rollout::Instance;
 use bulkhead_model::{Az, CellId, HostName, NodeId, Timestamp, api::control_plane::CellNode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -147,15 +148,36 @@ pub struct Orders {
     /// Changes with the host's record in the directory.
     pub version: u64,
     pub duty: Duty,
+    /// The build of the processes for which `builds` names none.
     pub build: String,
-    /// A build to fetch for later.
-    pub next_build: Option<String>,
+    #[serde(default)]
+    pub builds: Builds,
     /// The addresses of the control plane's nodes.
     pub control_plane: Vec<IpAddr>,
     /// The id of the control plane's node on this host.
     pub control_plane_node: Option<NodeId>,
     pub router: bool,
     pub nodes: Vec<NodeOrder>,
+}
+
+impl Orders {
+    pub fn build_of(&self, process: &str) -> &str {
+        self.builds.of.get(process).unwrap_or(&self.build)
+    }
+}
+
+/// What the last rollout means for a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Builds {
+    /// The build of each process.
+    pub of: BTreeMap<String, String>,
+    /// The process that may be restarted now, outside the host's turn.
+    pub restarts: Option<String>,
+    /// A build to fetch for later.
+    pub next: Option<String>,
+    /// The build that must not write new formats.
+    pub on_trial: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -238,10 +260,24 @@ pub struct Report {
 pub struct ProcessReport {
     /// [`CONTROL_PLANE`], [`ROUTER`], or a [`NodeRef::name`].
     pub name: String,
-    pub runs: bool,
+    /// `None` if it does not run.
+    pub running: Option<Running>,
+    /// Its last run, whether that has ended or not.
+    pub last: Option<Instance>,
+    /// An operator has stopped it.
+    pub is_held: bool,
     pub is_ready: bool,
     /// The process runs with another build or configuration than it should.
     pub is_outdated: bool,
+}
+
+/// A process that runs, as the kernel describes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Running {
+    pub build: String,
+    pub instance: Instance,
+    /// Resident, without mapped files.
+    pub memory_bytes: u64,
 }
 
 pub const CONTROL_PLANE: &str = "control-plane";
@@ -271,8 +307,8 @@ pub struct Host {
     pub state: HostState,
     /// Why the state does not change yet, and what the host cannot do.
     pub waits_for: Vec<String>,
+    /// The builds that its processes run.
     pub build: String,
-    pub next_build: Option<String>,
     /// The nodes that are placed on it, and not being removed.
     pub nodes: Vec<NodeRef>,
     pub machine: Machine,
@@ -292,13 +328,4 @@ pub enum HostState {
     Stopping,
     /// Its processes have stopped.
     Drained,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Upgrade {
-    pub build: String,
-    /// All hosts if empty.
-    #[serde(default)]
-    pub hosts: Vec<HostName>,
 }

@@ -29,6 +29,7 @@ pub const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 pub const FETCH_PAUSE: Duration = Duration::from_secs(10);
 /// Timeout of an agent's call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+pub const READINESS_BYTES_MAX: usize = 64 << 10;
 /// A host that has not reported for this long is silent.
 pub const SILENT_AFTER: Duration = Duration::from_secs(6);
 const _: () = assert!(SILENT_AFTER.as_millis() > 2 * (CALL_TIMEOUT.as_millis() + REPORT_INTERVAL.as_millis()));
@@ -37,6 +38,8 @@ pub const CONFIG_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// A log is begun anew at this size, and the one before is kept.
 pub const LOG_BYTES_MAX: u64 = 64 << 20;
 
+/// The length of a build's name.
+pub const BUILD_NAME_MAX: usize = 64;
 /// The size of a program, and the time for fetching it.
 pub const BUILD_BYTES_MAX: usize = 1 << 30;
 pub const BUILD_TIMEOUT: Duration = Duration::from_secs(10 * 60);

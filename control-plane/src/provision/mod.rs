@@ -9,11 +9,12 @@ pub mod certifications;
 pub mod hosts;
 pub mod local;
 pub mod nodes;
+pub mod programs;
 pub mod terraform;
 pub mod tokens;
 
 use crate::{
-    host::wire::FleetSecret,
+    host::{HostError, wire::FleetSecret},
     store::{Directory, DirectoryError, record::Cell},
 };
 use blueprints::Blueprints;
@@ -28,6 +29,7 @@ use local::{
     process::ProcessError,
 };
 use nodes::{Nodes, Of, Progress};
+use programs::Programs;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc};
@@ -73,6 +75,8 @@ pub enum ProvisionError {
     Directory(#[from] DirectoryError),
     #[error("{0}")]
     NoHost(String),
+    #[error(transparent)]
+    Build(Box<HostError>),
     #[error("a certificate cannot be issued: {0}")]
     Certificate(#[from] rcgen::Error),
     #[error(
@@ -83,6 +87,12 @@ pub enum ProvisionError {
     OtherCell { home: PathBuf },
     #[error("{} is lost, and a new key would not open the cell's data: put your copy of the file there", file.display())]
     KeyLost { file: PathBuf },
+}
+
+impl From<HostError> for ProvisionError {
+    fn from(error: HostError) -> Self {
+        Self::Build(Box::new(error))
+    }
 }
 
 /// Provisions, certifies and removes cells. Cheap to clone.
@@ -97,6 +107,7 @@ pub struct Provisioner {
     region: String,
     local: Option<Arc<Local>>,
     hosts: Option<Arc<Hosts>>,
+    programs: Option<Arc<dyn Programs>>,
 }
 
 impl Provisioner {
@@ -127,7 +138,7 @@ impl Provisioner {
         let (blueprints, mut local, mut hosts) = (Blueprints::new(cells.clone(), blueprints), None, None);
         let nodes: Arc<dyn Nodes> = match config {
             Provision::Local(config) => {
-                local.insert(Arc::new(Local::new(config.clone(), surroundings, env.clock.clone()))).clone()
+                local.insert(Arc::new(Local::new(config.clone(), surroundings, directory.clone(), env.clone()))).clone()
             }
             Provision::Terraform(config) => Arc::new(Machines {
                 terraform: Terraform::new(config.clone(), env.clone()),
@@ -138,7 +149,8 @@ impl Provisioner {
                 hosts.insert(Arc::new(made)).clone()
             }
         };
-        Self { blueprints, certifications, nodes, tokens, cells, region: region.clone(), local, hosts }
+        let programs = local.clone().map(|local| local as _).or_else(|| hosts.clone().map(|hosts| hosts as _));
+        Self { blueprints, certifications, nodes, tokens, cells, region: region.clone(), local, hosts, programs }
     }
 
     /// The region of cells for which none is given.
@@ -162,6 +174,11 @@ impl Provisioner {
     /// The local provisioner, if nodes are processes of this machine.
     pub fn local(&self) -> Option<&Local> {
         self.local.as_deref()
+    }
+
+    /// What changes the builds of processes. Terraform does not.
+    pub fn programs(&self) -> Option<&Arc<dyn Programs>> {
+        self.programs.as_ref()
     }
 
     /// The hosts, if nodes run on them.

@@ -11,9 +11,14 @@ use crate::{
         headroom::{self, CellHeadroom, Need},
         regions::{self, Region, Standing},
     },
-    limits::{OPERATIONS_KEPT, USAGE_INTERVAL},
+    limits::{OPERATIONS_KEPT, USAGE_INTERVAL, rollouts::UNPROVEN_GRACE},
     provision::Provisioner,
-    store::{Directory, DirectoryError, command::Command, read, record::Cell},
+    store::{
+        Directory, DirectoryError,
+        command::{Command, rollouts::RolloutCommand},
+        format, read,
+        record::Cell,
+    },
 };
 use bulkhead_model::{
     CellId, Timestamp,
@@ -116,12 +121,13 @@ impl Headroom {
     /// When the directory cannot be read.
     pub async fn pass(&self) -> Result<(), DirectoryError> {
         let cells = read::cells(&self.directory.view().await?)?;
+        self.keep_proofs(&cells).await?;
         for (id, cell) in &cells {
-            let step = self.follow(&cells, id, cell)?;
+            let step = self.follow(id, cell)?;
             let next = step.as_ref().map_or(&cell.state, |(to, _)| to);
             // Before the change of state: a cell does not open on an expired certificate.
             if !matches!(next, CellState::Closed { by: ClosedBy::Certificate { .. } })
-                && let Some(command) = self.renewal(&cells, id, cell)?
+                && let Some(command) = self.renewal(id, cell)?
             {
                 tracing::info!(cell = %id, "extending the cell's certificate: a cell with tenants is not certified again");
                 if let Err(error) = self.directory.propose(command).await {
@@ -139,13 +145,19 @@ impl Headroom {
         self.stamp_next().await
     }
 
+    /// Records what certificates prove about their builds, however they came into the directory.
+    async fn keep_proofs(&self, cells: &[(CellId, Cell)]) -> Result<(), DirectoryError> {
+        let has_proofs = self.directory.replica().version() >= format::V10;
+        for proof in cells.iter().filter(|_| has_proofs).filter_map(|(id, cell)| cell.proof(id)) {
+            if read::proofs(&self.directory.local_view())?.lack(&proof) {
+                self.directory.propose(Command::Rollout(RolloutCommand::ProveBuild(proof))).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// The new state of a cell and the reason; `None` when it stays. An invalid certificate takes precedence over a soft limit.
-    fn follow(
-        &self,
-        cells: &[(CellId, Cell)],
-        id: &CellId,
-        cell: &Cell,
-    ) -> Result<Option<(CellState, String)>, DirectoryError> {
+    fn follow(&self, id: &CellId, cell: &Cell) -> Result<Option<(CellState, String)>, DirectoryError> {
         let view = self.directory.local_view();
         if !cell::is_routed(&cell.state) {
             return Ok(None);
@@ -158,7 +170,7 @@ impl Headroom {
         }
         // While a cell is upgraded node by node, its build is not checked; it is once all nodes run the same.
         let build = seen.filter(|seen| seen.whole).and_then(|seen| seen.build.ok());
-        let unvouched = self.certifier.unvouched(&view, cells, id, cell, build.as_deref())?;
+        let unvouched = self.certifier.unvouched(&view, id, cell, build.as_deref())?;
         Ok(match (&cell.state, unvouched) {
             (CellState::Closed { by: ClosedBy::Operator | ClosedBy::Certificate { .. } }, Some(_)) => None,
             (_, Some(why)) => {
@@ -181,9 +193,9 @@ impl Headroom {
     }
 
     /// Extends the certificate of a cell with tenants before it expires.
-    fn renewal(&self, cells: &[(CellId, Cell)], id: &CellId, cell: &Cell) -> Result<Option<Command>, DirectoryError> {
+    fn renewal(&self, id: &CellId, cell: &Cell) -> Result<Option<Command>, DirectoryError> {
         let view = self.directory.local_view();
-        if !cell::is_routed(&cell.state) || self.certifier.unvouched(&view, cells, id, cell, None)?.is_some() {
+        if !cell::is_routed(&cell.state) || self.certifier.unvouched(&view, id, cell, None)?.is_some() {
             return Ok(None);
         }
         Ok(self.certifier.renewal(&view, id, cell)?)
@@ -197,6 +209,9 @@ impl Headroom {
         }
         let view = self.directory.view().await?;
         let cells = read::cells(&view)?;
+        if self.awaits_proof(&view, &cells)? {
+            return Ok(());
+        }
         let all = self.by_region(&view, &cells)?;
         for (region, need) in regions::needs(&all, blueprint, *floor_percent, count(&cells) < *cells_max) {
             match need {
@@ -217,6 +232,17 @@ impl Headroom {
             }
         }
         Ok(())
+    }
+
+    /// Whether a cell is closed for its build, and a rollout may open it soon. Another cell would only make the fleet larger.
+    fn awaits_proof(&self, view: &dyn Reader, cells: &[(CellId, Cell)]) -> Result<bool, StoreError> {
+        let is_rolling = read::rollout(view)?.is_some_and(|rollout| rollout.is_under_way());
+        Ok(cells.iter().any(|(id, cell)| {
+            let runs = self.watch.of(id).and_then(|seen| seen.build.ok());
+            let has_other_build = runs.zip(cell.proof(id)).is_some_and(|(runs, own)| runs != own.build);
+            let is_closed = matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
+            is_closed && has_other_build && (is_rolling || self.clock.wall() < cell.since.plus(UNPROVEN_GRACE))
+        }))
     }
 
     /// The request for the next cell, in this region; `None` without a valid blueprint.

@@ -31,6 +31,7 @@ async fn pass(directory: &Directory, hosts: &Hosts) -> Result<(), ProvisionError
     hosts.forget_removed().await?;
     let view = directory.view().await?;
     let (all, cells) = (hosts.seen(&view)?, read::cells(&view)?);
+    let restarts = read::rollout(&view)?.is_some_and(|rollout| rollout.restart.is_some());
     drop(view);
     if let Err(error) = follow_hosts(directory.replica(), &all).await {
         tracing::info!(%error, "the control plane does not have its hosts as members yet");
@@ -41,7 +42,7 @@ async fn pass(directory: &Directory, hosts: &Hosts) -> Result<(), ProvisionError
         Next::Turn(to) => Some((host, to)),
         Next::Nothing | Next::Waits(_) => None,
     });
-    if let Some((host, to)) = turn {
+    if let Some((host, to)) = turn.filter(|(host, to)| !restarts || host.record.turn.is_out() || !to.is_out()) {
         tracing::info!(host = %host.name, ?to, "a host's turn changes");
         let command = HostCommand::TurnHost { name: host.name.clone(), from: host.record.turn.clone(), to };
         directory.propose(Command::Host(command)).await?;
@@ -62,8 +63,11 @@ async fn follow_hosts(replica: &Replica, all: &[Seen]) -> Result<(), MembershipE
         return replica.set_voters(&staying).await;
     }
     for (host, node) in &wanted {
-        let runs =
-            host.report.as_ref().and_then(|report| report.process(CONTROL_PLANE)).is_some_and(|process| process.runs);
+        let runs = host
+            .report
+            .as_ref()
+            .and_then(|report| report.process(CONTROL_PLANE))
+            .is_some_and(|process| process.running.is_some());
         if runs && !is_in(&group.members, *node) && !is_in(&group.learners, *node) {
             let peer = SocketAddr::new(host.record.address, ports::PEER);
             replica.add_learner(&Member { node: *node, az: host.record.az.clone(), peer }).await?;

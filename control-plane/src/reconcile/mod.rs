@@ -4,6 +4,7 @@
 //! with an unknown outcome are retried. A pass stops when the node loses leadership; for the next leader this is like a crash.
 
 pub mod accounts;
+mod bake;
 pub mod cells;
 #[cfg(test)]
 mod cells_tests;
@@ -15,12 +16,14 @@ pub mod headroom;
 mod headroom_tests;
 pub mod health;
 pub mod hosts;
+mod known_answers;
 pub mod moves;
 pub mod probes;
 pub mod purge;
 mod replacements;
 #[cfg(test)]
 mod replacements_tests;
+pub mod rollouts;
 pub mod settings;
 #[cfg(test)]
 mod settings_tests;

@@ -118,10 +118,7 @@ impl Prober {
             return Ok(signer.clone());
         }
         let secret_access_key = self.api.cells.probe_key(&self.cell).await?.secret_access_key;
-        Ok(self
-            .signer
-            .insert(Signer { region: "us-east-1".into(), access_key_id: probe::KEY.into(), secret_access_key })
-            .clone())
+        Ok(self.signer.insert(Signer::of_probes(secret_access_key)).clone())
     }
 
     /// Makes the requests through one router. Those after a failure count as failed, so that a bad round weighs as much as a good one.

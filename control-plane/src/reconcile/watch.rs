@@ -5,13 +5,10 @@ use crate::{
     domain::{
         cell,
         outage::{self, NodeReport},
-        rollout::Look,
+        rollout::{Look, failing},
         stamping::{Seen, one_build},
     },
-    limits::{
-        FAILING_ONE_IN, FAILING_REQUESTS, OUTAGE_LASTING, RATE_LEAST, RATE_WINDOW, SETTING_SEEN, USAGE_FRESH,
-        USAGE_INTERVAL,
-    },
+    limits::{OUTAGE_LASTING, RATE_LEAST, RATE_WINDOW, SETTING_SEEN, USAGE_FRESH, USAGE_INTERVAL},
     store::{Directory, read, record::Cell},
 };
 use bulkhead_model::{
@@ -268,13 +265,6 @@ fn since(before: &HashMap<NodeId, Counted>, now: &HashMap<NodeId, Counted>, coun
         Some(if earlier <= now { now - earlier } else { now })
     });
     more.sum()
-}
-
-/// Returns both figures if the failures are frequent enough to count as a failing cell.
-fn failing(failed: u64, of: u64) -> Option<(u64, u64)> {
-    // A node updates the two counters separately, so `failed` may briefly be larger.
-    let of = of.max(failed);
-    (failed >= FAILING_REQUESTS && failed * FAILING_ONE_IN >= of).then_some((failed, of))
 }
 
 /// Admissions per thousand seconds since the last observation.

@@ -19,6 +19,7 @@ pub mod hosts;
 pub mod moves;
 pub mod outcome;
 pub mod recovery;
+pub mod rollouts;
 
 pub use outcome::{Done, Outcome, Refusal};
 pub use recovery::RecoveryStep;
@@ -332,6 +333,7 @@ pub enum Command {
     Move(moves::MoveCommand),
     // From here on: version 10.
     Host(hosts::HostCommand),
+    Rollout(rollouts::RolloutCommand),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -430,7 +432,7 @@ impl Command {
             | Self::WriteOffBuckets { .. } => V7,
             Self::NoteChange { .. } | Self::RevokeFirstToken { .. } | Self::NoteProbes { .. } => V8,
             Self::Move(_) => V9,
-            Self::Host(_) => V10,
+            Self::Host(_) | Self::Rollout(_) => V10,
         }
     }
 
@@ -439,6 +441,7 @@ impl Command {
         let shown = match self {
             Self::Move(command) => format!("{command:?}"),
             Self::Host(command) => format!("{command:?}"),
+            Self::Rollout(command) => format!("{command:?}"),
             command => format!("{command:?}"),
         };
         let own = shown.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();

@@ -8,6 +8,7 @@ use super::record::{
     gone::{Deletion, WrittenOff},
     hosts::{HostRecord, Invitation, RemovedHost},
     moves::{CopyRecord, Drain, MoveRecord},
+    rollout::{BuildRollout, Proofs},
     setting::{SettingRecord, SettingsVersion},
 };
 use crate::domain::slo::Probed;
@@ -34,7 +35,7 @@ pub const V7: u8 = 7;
 pub const V8: u8 = 8;
 /// Added moves of accounts, and drains.
 pub const V9: u8 = 9;
-/// Added hosts.
+/// Added hosts, rollouts of builds, and proofs.
 pub const V10: u8 = 10;
 /// The newest format that this build reads.
 pub const NEWEST: u8 = V10;
@@ -71,7 +72,9 @@ records! {
     V10;
     HostRecord => "host",
     Invitation => "invitation",
-    RemovedHost => "removed host";
+    RemovedHost => "removed host",
+    BuildRollout => "rollout",
+    Proofs => "proofs of builds";
 }
 
 impl Record for Account {
@@ -192,7 +195,7 @@ impl Record for Refusal {
                 V7
             }
             Self::CannotMove { .. } => V9,
-            Self::NoSuchHost(_) | Self::Host { .. } => V10,
+            Self::NoSuchHost(_) | Self::Host { .. } | Self::Rollout { .. } => V10,
         }
     }
 }

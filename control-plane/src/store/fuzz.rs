@@ -10,6 +10,7 @@ use super::{
         gone::{Deletion, WrittenOff},
         hosts::{HostRecord, Invitation, RemovedHost},
         moves::{CopyRecord, Drain, MoveRecord},
+        rollout::{BuildRollout, Proofs},
         setting::{SettingRecord, SettingsVersion},
     },
 };
@@ -23,7 +24,7 @@ pub fn directory_records(input: &[u8]) {
     try_each! { input:
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, Deletion, EmailHolder, Envelope, Fleet, IdempotencyKey, Idempotent, Key,
         Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOff, MoveRecord, CopyRecord, Drain,
-        HostRecord, Invitation, RemovedHost,
+        HostRecord, Invitation, RemovedHost, BuildRollout, Proofs,
     }
 }
 

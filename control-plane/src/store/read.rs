@@ -8,6 +8,7 @@ use super::{
         Idempotent, Key, KeyState, Meta, OperationRecord, PublishedChange, TokenRecord,
         fleet::Fleet,
         gone::{Deletion, WrittenOff},
+        rollout::{BuildRollout, Proofs},
         setting::{SettingRecord, SettingsVersion},
     },
 };
@@ -20,6 +21,15 @@ use bulkhead_replica::{Family, Reader, StoreError};
 
 pub(super) fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
     Ok(view.get(family, key)?.map(|bytes| format::decode(&bytes)).transpose()?)
+}
+
+/// The last rollout of a build.
+pub fn rollout(view: &dyn Reader) -> Result<Option<BuildRollout>, StoreError> {
+    get(view, keys::META, keys::ROLLOUT_KEY)
+}
+
+pub fn proofs(view: &dyn Reader) -> Result<Proofs, StoreError> {
+    Ok(get(view, keys::META, keys::PROOFS_KEY)?.unwrap_or_default())
 }
 
 /// Decodes at most `max` entries of a family, starting at key `from`.

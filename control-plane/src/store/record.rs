@@ -21,6 +21,7 @@ pub mod fleet;
 pub mod gone;
 pub mod hosts;
 pub mod moves;
+pub mod rollout;
 pub mod setting;
 
 /// A tenant and its place: cell, epoch, and what is reserved there.
@@ -260,6 +261,14 @@ impl Cell {
             | CellState::Retired
             | CellState::Lost => Some(format!("it is {}", crate::domain::cell::name(&self.state))),
         }
+    }
+
+    /// What the cell's certificate proves about its build.
+    pub fn proof(&self, id: &bulkhead_model::CellId) -> Option<rollout::Proof> {
+        let Vouched::By(Certified { blueprint_hash, build, digest, issued, .. }) = self.vouched.clone() else {
+            return None;
+        };
+        Some(rollout::Proof { build, blueprint_hash, cell: id.clone(), at: issued, certificate: Some(digest) })
     }
 
     /// Why the cell has no valid certificate at `now`; `None` when it has one or needs none.

@@ -138,7 +138,6 @@ impl Bench {
             control_plane: None,
             router: false,
             build: BUILD.into(),
-            next_build: None,
             turn: Turn::None,
             nodes: Vec::new(),
             version: 1,
@@ -169,7 +168,7 @@ impl Bench {
             while stopping.run_until_cancelled(tokio::time::sleep(PAUSE)).await.is_some() {
                 let view = directory.local_view();
                 let record = read_hosts::host(&view, &name).expect("readable").expect("enrolled");
-                let orders = hosts.orders(&view, &record).expect("readable");
+                let orders = hosts.orders(&view, &name, &record).expect("readable");
                 let mut report = agent.pass(Some(&orders)).await.report;
                 report.free_bytes = 1 << 50;
                 hosts.hear(name.clone(), report);

@@ -7,6 +7,7 @@ pub mod api;
 pub mod blueprint;
 pub mod certificate;
 pub mod certification;
+pub mod comparison;
 pub mod fence;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

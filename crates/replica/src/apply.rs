@@ -4,6 +4,7 @@
 //! here stops this node, because going on would make it diverge. Must not know what commands mean.
 
 use crate::{
+    digests,
     limits::{APPLY_BYTES_MAX, APPLY_ENTRIES_MAX, APPLY_HERE_BYTES_MAX, APPLY_HERE_ENTRIES_MAX},
     log::payload_bytes,
     machine::{Machine, StoreError},
@@ -158,7 +159,8 @@ pub(crate) fn apply_batch(
     let mut overlay = Overlay::new(database);
     let mut outcomes = Vec::with_capacity(entries.len());
     let (mut last, mut membership, mut version) = (None, None, None);
-    for entry in entries {
+    let mut changes = vec![0; entries.len()];
+    for (entry, digest) in entries.iter().zip(&mut changes) {
         last = Some(entry.log_id);
         outcomes.push(match &entry.payload {
             EntryPayload::Blank => Outcome::default(),
@@ -178,6 +180,7 @@ pub(crate) fn apply_batch(
             }
             EntryPayload::Normal(command) => {
                 let applied = machine.apply(&overlay, &command.0)?;
+                *digest = digests::of_entry(&applied.mutations);
                 overlay.add(applied.mutations);
                 Outcome(applied.outcome)
             }
@@ -199,6 +202,8 @@ pub(crate) fn apply_batch(
     if let Some(version) = version {
         store.raised(version);
     }
+    let mut digests = store.digests.lock();
+    entries.iter().zip(changes).for_each(|(entry, digest)| digests.add(entry.log_id.index, digest));
     Ok(Some(outcomes))
 }
 

@@ -341,6 +341,11 @@ impl Replica {
         self.parts.store.version()
     }
 
+    /// Digests of what the latest blocks of entries have changed, by the last index of each. Replicas that differ in one have diverged.
+    pub fn digests(&self) -> std::collections::BTreeMap<u64, u64> {
+        self.parts.store.digests.lock().complete()
+    }
+
     /// Adds a part to what this node and the others report to each other once a second. To be called before [`Replica::peer_api`].
     pub fn report(&self, part: Arc<dyn ReportPart>) {
         self.parts.served.reports.add(part);

@@ -15,6 +15,7 @@ pub mod unreplicated;
 pub const LIBRARIES_LOG: &str = "openraft=warn,openraft::core::heartbeat=error,raft_log=warn,chunked_wal=warn";
 
 mod apply;
+mod digests;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod identity;

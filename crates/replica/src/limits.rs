@@ -164,3 +164,7 @@ const _: () = assert!(BLOB_GARBAGE_PERCENT_LEFT < BLOB_GARBAGE_PERCENT_MAX, "or 
 const _: () = assert!(LOG_CACHE_BYTES_MAX >= 2 * LOG_FILE_BYTES_MAX, "the newest file must fit the cache");
 /// How often the log's files are dropped from the page cache at a start. A page that the kernel uses at that moment stays, and is dropped the next time.
 pub const LOG_CACHE_DROPS: usize = 5;
+
+/// The entries of one digest, and the digests that a node keeps: those of a few seconds in a busy cell.
+pub const DIGEST_ENTRIES: u64 = 32;
+pub const DIGESTS_KEPT: usize = 512;

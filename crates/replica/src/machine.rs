@@ -71,6 +71,11 @@ pub trait Machine: Send + Sync + 'static {
         1
     }
 
+    /// Whether this build may still be taken back. A group in use then keeps its format, so that the build before reads all that is written.
+    fn is_on_trial(&self) -> bool {
+        false
+    }
+
     /// The format version of a command, from 1 on. By default its first byte.
     fn format_of(&self, command: &[u8]) -> u8 {
         command.first().copied().unwrap_or_default()

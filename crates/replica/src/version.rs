@@ -108,7 +108,9 @@ impl Raiser {
             if self.gate.machine.newest_format() <= current || !matches!(leader(&self.raft, self.node), Leader::This) {
                 continue;
             }
-            if let Some(raise) = plan(current, self.gate.machine.newest_format(), &members) {
+            if may_raise(current, &*self.gate.machine)
+                && let Some(raise) = plan(current, self.gate.machine.newest_format(), &members)
+            {
                 tracing::info!(to = raise.to, "all members read a newer format: the group's version is raised");
                 let command = Command(raise.encode().into());
                 match time::timeout(FORWARD_DEFAULT, self.raft.client_write(command)).await {
@@ -119,6 +121,11 @@ impl Raiser {
             }
         }
     }
+}
+
+/// A new group has nothing to go back to.
+fn may_raise(current: u8, machine: &dyn Machine) -> bool {
+    current == BASE || !machine.is_on_trial()
 }
 
 /// The command to propose, if every member reads formats above `current`. Pure.
@@ -149,6 +156,24 @@ mod tests {
         assert_eq!(to(&[(1, Some(3)), (2, Some(1)), (3, Some(3))]), None);
         assert_eq!(to(&[(1, Some(3)), (2, None), (3, Some(3))]), None, "one does not respond");
         assert_eq!(to(&[]), None);
+    }
+
+    #[test]
+    fn a_build_on_trial_raises_only_the_version_of_a_new_group() {
+        struct Build(bool);
+        impl Machine for Build {
+            fn families(&self) -> &'static [crate::Family] {
+                &[]
+            }
+            fn is_on_trial(&self) -> bool {
+                self.0
+            }
+            fn apply(&self, _: &dyn crate::Reader, _: &[u8]) -> Result<crate::Applied, StoreError> {
+                Err(StoreError::Store("nothing is applied".into()))
+            }
+        }
+        assert!(may_raise(BASE, &Build(true)) && may_raise(7, &Build(false)));
+        assert!(!may_raise(7, &Build(true)));
     }
 
     #[test]

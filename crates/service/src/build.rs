@@ -18,6 +18,14 @@ pub fn own() -> &'static str {
     OWN.get_or_init(|| of(Path::new("/proc/self/exe")).unwrap_or_else(|_| named(&[])))
 }
 
+/// The file beside a program that says that a rollout may still take its build back.
+pub const ON_TRIAL: &str = "on-trial";
+
+/// Whether the running program has [`ON_TRIAL`] beside it. Asked anew each time. If that cannot be found out, it has.
+pub fn is_on_trial() -> bool {
+    std::env::current_exe().and_then(|program| program.with_file_name(ON_TRIAL).try_exists()).unwrap_or(true)
+}
+
 /// The build of a program file, which must be of this source tree: the version is this crate's.
 ///
 /// # Errors

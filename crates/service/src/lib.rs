@@ -10,6 +10,7 @@ pub mod directory;
 pub mod drill;
 pub mod env;
 pub mod fail_point;
+pub mod flaw;
 pub mod health;
 pub mod http;
 pub mod limits;

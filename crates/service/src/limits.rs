@@ -92,3 +92,8 @@ pub const SETTINGS_POLL: Duration = Duration::from_secs(2);
 pub const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two looks at whether a process is ready, for systemd.
 pub const READINESS_POLL: Duration = Duration::from_millis(200);
+
+/// The flaws of bad builds in tests: how often a request fails, how much memory it leaks, and how many requests do.
+pub const FLAW_FAILS_ONE_IN: u64 = 50;
+pub const FLAW_LEAK_BYTES: usize = 512 << 10;
+pub const FLAW_LEAKS_MAX: u64 = 4_096;

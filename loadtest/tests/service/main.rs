@@ -10,6 +10,7 @@ mod monitoring;
 mod moves;
 mod mutual_tls;
 mod recovery;
+mod rollouts;
 mod stored;
 mod support;
 mod telemetry;
@@ -30,6 +31,7 @@ fn main() -> ExitCode {
         Group { name: "clients", cases: clients::CASES, ground: plain, at_once: 3 },
         Group { name: "cells", cases: cells::CASES, ground: plain, at_once: 1 },
         Group { name: "moves", cases: moves::CASES, ground: plain, at_once: 1 },
+        Group { name: "rollouts", cases: rollouts::CASES, ground: ClusterOptions { ample: true, ..plain }, at_once: 1 },
         Group { name: "certify", cases: certify::CASES, ground: modest, at_once: 1 },
         Group {
             name: "at rest",

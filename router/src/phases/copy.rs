@@ -49,7 +49,13 @@ pub async fn run(router: &Router, head: &Parts, body: RequestBody, cx: &mut Requ
     headers.insert(COPY, HeaderValue::from_static("source"));
     let target = head.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
     // The client has signed the method too.
-    let template = Template { method: head.method.clone(), target, headers, payload: Payload::Whole(Bytes::new()) };
+    let template = Template {
+        method: head.method.clone(),
+        target,
+        headers,
+        payload: Payload::Whole(Bytes::new()),
+        compared: None,
+    };
     let answer = RequestTries::new(&half, false, false).run(router, template, &mut half).await?;
     half.result.status = Some(answer.response.status());
     half.result.complete = true;

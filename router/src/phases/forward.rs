@@ -42,7 +42,7 @@ pub async fn run(router: &Router, head: Parts, body: RequestBody, cx: &mut Reque
     if asks_first && matches!(payload, Payload::Whole(_)) && !is_signed(&header::EXPECT, &headers, &target) {
         headers.remove(header::EXPECT);
     }
-    let template = Template { method: head.method, target, headers, payload };
+    let template = Template { method: head.method, target, headers, payload, compared: None };
     tries.run(router, template, cx).await
 }
 

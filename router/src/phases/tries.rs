@@ -20,14 +20,14 @@ use crate::{
         balance::Preference,
         body::Source,
         breaker::Why,
-        head,
+        compared, head,
         node::InFlight,
         retry::{self, Failure, Remains},
     },
 };
 use bulkhead_model::{
     NodeId, headers,
-    settings::{RETRY_PERCENT, SECOND_TRIES},
+    settings::{COMPARE_NODES, RETRY_PERCENT, SECOND_TRIES},
 };
 use futures::future::{Either, select};
 use http::{HeaderValue, Method, StatusCode};
@@ -41,6 +41,8 @@ pub(super) struct RequestTries {
     takes_long: bool,
     /// Nothing is executed before the node has asked for the body.
     needs_body: bool,
+    /// Every node is as likely as any other, because they are compared.
+    is_spread: bool,
     /// No try begins after this.
     until: Instant,
     tried: Vec<NodeId>,
@@ -64,6 +66,7 @@ impl RequestTries {
             prefers_leader,
             takes_long,
             needs_body,
+            is_spread: false,
             until,
             tried: Vec::new(),
             outcome_open: false,
@@ -87,6 +90,8 @@ impl RequestTries {
             cell.budget().earn(router.settings.number(&RETRY_PERCENT, Some(&cell.id)));
             let account = cx.location.as_ref().map(|location| location.account);
             cx.second_tries = router.settings.choice(&SECOND_TRIES, Some(&cell.id), account);
+            self.is_spread = router.settings.is_on(&COMPARE_NODES, Some(&cell.id), None);
+            template.compared = self.is_spread.then(|| compared::kind(&template.method, cx.identity.call));
         }
         loop {
             let cell = Arc::clone(cx.cell.as_ref().ok_or(Fault::NoHome)?);
@@ -218,7 +223,7 @@ impl RequestTries {
             affinity: is_read,
             // Writes do not show whether reads are fast again.
             trial: can_wait && is_read,
-            explore: is_read && router.env.rng.below(limits::EXPLORE_ONE_IN) == 0,
+            explore: self.is_spread || (is_read && router.env.rng.below(limits::EXPLORE_ONE_IN) == 0),
         };
         let in_flight = router.upstreams.choose(cell, cx.location.as_ref()?.account, &self.tried, wish)?;
         cx.tries += 1;

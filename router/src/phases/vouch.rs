@@ -135,7 +135,7 @@ async fn ask(router: &Router, (scope, token): &Credentials, of: &RequestCx) -> R
         headers.insert("x-amz-security-token", sensitive(token)?);
     }
     let (target, payload) = (PathAndQuery::from_static("/"), Payload::Whole(Bytes::new()));
-    let template = Template { method: Method::GET, target, headers, payload };
+    let template = Template { method: Method::GET, target, headers, payload, compared: None };
     let answer = RequestTries::new(&cx, false, false).run(router, template, &mut cx).await?;
     let status = answer.response.status();
     cx.result.status = Some(status);

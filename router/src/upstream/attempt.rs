@@ -3,12 +3,13 @@
 use super::{
     body::{Gate, NodeBody, Source, TryBody},
     cell::Cell,
+    compared::ComparedTry,
     node::InFlight,
     pool::Upstreams,
     retry::{Failure, Remains},
 };
 use crate::limits;
-use bulkhead_model::headers;
+use bulkhead_model::{comparison::Kind, headers};
 use bulkhead_service::client;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header, uri::PathAndQuery};
@@ -23,6 +24,8 @@ pub struct Template {
     pub target: PathAndQuery,
     pub headers: HeaderMap,
     pub payload: Payload,
+    /// What its tries count as, while the nodes of its cell are compared.
+    pub compared: Option<Kind>,
 }
 
 /// The body of a request.
@@ -84,6 +87,7 @@ impl Template {
     ) -> Result<Answer, Failed> {
         let (request, gate) = self.request(upstreams, &in_flight, patience);
         let sending = upstreams.send(request);
+        let compared = self.compared.map(|kind| ComparedTry::begin(in_flight.node(), kind, &upstreams.env.clock));
         let mut paid = false;
         let exchange = match &self.payload {
             Payload::Whole(_) => {
@@ -100,6 +104,12 @@ impl Template {
                 while_moving(source, sending, may_leave).await
             }
         };
+        if let Some(compared) = compared {
+            compared.end(match &exchange {
+                Ok(response) => refusal(response).map_or(Ok(response.status()), Err),
+                Err((failure, _)) => Err(*failure),
+            });
+        }
         let mut held = TryGuard { in_flight, gate };
         match exchange {
             Ok(response) => {

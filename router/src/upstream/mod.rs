@@ -6,6 +6,7 @@ pub mod balance;
 pub mod body;
 pub mod breaker;
 pub mod cell;
+pub mod compared;
 pub mod guard;
 pub mod head;
 pub mod health;

@@ -7,8 +7,9 @@ use super::{
     latency::Latency,
 };
 use crate::limits;
-use bulkhead_model::routing::NodeRoute;
+use bulkhead_model::{comparison::Tally, routing::NodeRoute};
 use http::uri::Authority;
+use parking_lot::Mutex;
 use std::{
     ops::Deref,
     sync::{
@@ -26,6 +27,8 @@ pub struct Node {
     pub authority: Authority,
     pub latency: Latency,
     pub breaker: Breaker,
+    /// Its tries while the nodes of its cell were compared.
+    pub tally: Mutex<Tally>,
     in_flight: AtomicUsize,
     /// Pieces of [`limits::PIECE_BYTES`] in the answers under way.
     pieces: AtomicUsize,
@@ -49,6 +52,7 @@ impl Node {
             route: route.clone(),
             latency: Latency::default(),
             breaker: Breaker::new(&limits::NODE_BREAKER),
+            tally: Mutex::default(),
             in_flight: AtomicUsize::new(0),
             pieces: AtomicUsize::new(0),
             owed: AtomicUsize::new(0),

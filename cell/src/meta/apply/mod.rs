@@ -123,6 +123,10 @@ impl Machine for Index {
         format::NEWEST
     }
 
+    fn is_on_trial(&self) -> bool {
+        bulkhead_service::build::is_on_trial()
+    }
+
     fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
         self.run(view, format::decode(command)?)
     }

@@ -127,7 +127,7 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
         version: 0,
         duty: Duty::Serve,
         build: build::own().into(),
-        next_build: None,
+        builds: Default::default(),
         control_plane: control_plane.clone(),
         control_plane_node: Some(NodeId(1)),
         router: roles.router,

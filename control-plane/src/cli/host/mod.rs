@@ -2,7 +2,7 @@
 
 pub mod init;
 mod join;
-mod system;
+pub(super) mod system;
 
 use super::{
     CliError, Connection, Output, Settings, bytes,
@@ -13,17 +13,13 @@ use super::{
 };
 use crate::{
     host::{
-        builds,
         home::Home,
-        wire::{Host, HostState, Invite, Invited, Roles, Upgrade},
+        wire::{Host, HostState, Invite, Invited, Roles},
     },
-    limits::{
-        POLL_PAUSE,
-        hosts::{ENROLMENT_PATIENCE, INVITATION_SECONDS, REPORT_INTERVAL},
-    },
+    limits::hosts::{INVITATION_SECONDS, REPORT_INTERVAL},
 };
 use bulkhead_model::{Az, HostName};
-use bulkhead_service::{build, env::Clock};
+use bulkhead_service::env::Clock;
 use clap::Subcommand;
 use std::time::Duration;
 
@@ -81,17 +77,6 @@ pub enum Command {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Restart hosts with another build, one at a time. Run it on a host of the control plane after installing the new package there: the others fetch it.
-    #[command(after_help = "Example: bulkhead host upgrade")]
-    Upgrade {
-        /// Only these hosts.
-        hosts: Vec<HostName>,
-        /// A build that the control plane has, to go back to. Default: that of this program.
-        #[arg(long)]
-        build: Option<String>,
-        #[command(flatten)]
-        wait: Wait,
-    },
 }
 
 /// One letter is short for the AZs of the blueprints that come with the program.
@@ -127,7 +112,6 @@ impl Command {
                 Ok(listed(&until(&api, wait, |all| is_not(all, &host, &[HostState::Serving])).await?))
             }
             Self::Remove { host, yes, wait } => remove(&settings.connect()?, &host, yes, wait).await,
-            Self::Upgrade { hosts, build, wait } => upgrade(settings, hosts, build, wait).await,
         }
     }
 }
@@ -154,7 +138,6 @@ fn listed(all: &[Host]) -> Output {
         let roles = [host.roles.control_plane.then_some("control-plane"), host.roles.router.then_some("router")];
         let runs: Vec<_> =
             roles.into_iter().flatten().map(str::to_owned).chain(host.nodes.iter().map(|node| node.name())).collect();
-        let next = host.next_build.as_ref().map(|next| format!(", then {next}")).unwrap_or_default();
         [
             host.name.to_string(),
             host.az.to_string(),
@@ -162,7 +145,7 @@ fn listed(all: &[Host]) -> Output {
             state(host.state).into(),
             runs.join(", "),
             host.report.as_ref().map(|report| bytes(report.free_bytes)).unwrap_or_default(),
-            format!("{}{next}", host.build),
+            host.build.clone(),
             host.waits_for.join("; "),
         ]
     };
@@ -247,37 +230,4 @@ async fn remove(api: &Connection, name: &HostName, yes: Yes, wait: Wait) -> Resu
         format!(" The control plane lacks a node now: bulkhead host invite --az {} --control-plane", host.az);
     let control_plane = if host.roles.control_plane { &control_plane } else { "" };
     Ok(Output::done(format!("{name} is removed. If it runs, it stops its processes.{control_plane}")))
-}
-
-async fn upgrade(
-    settings: &Settings,
-    hosts: Vec<HostName>,
-    build: Option<String>,
-    wait: Wait,
-) -> Result<Output, CliError> {
-    let (api, clock) = (settings.connect()?, Clock::system());
-    let brings_it = build.is_none() && Home::is_at(&settings.data);
-    if brings_it {
-        let (home, program) = (Home::new(&settings.data)?, builds::own_program()?);
-        system::as_owner(&home, || Ok(builds::install_own(&home, program)?))?;
-    }
-    let wanted = Upgrade { build: build.unwrap_or_else(|| build::own().into()), hosts };
-    let deadline = clock.now() + ENROLMENT_PATIENCE;
-    // The control plane learns of the build with this host's next report.
-    while brings_it && clock.now() < deadline {
-        let all: Vec<Host> = api.get("/v1/hosts").await?;
-        if all.iter().filter_map(|host| host.report.as_ref()).any(|report| report.builds.contains(&wanted.build)) {
-            break;
-        }
-        tokio::time::sleep(POLL_PAUSE).await;
-    }
-    api.put::<_, Vec<Host>>("/v1/builds/next", &wanted).await?;
-    let is_left = |host: &&Host| host.next_build.is_some() || host.state == HostState::Starting;
-    let waits_for = |all: &[Host]| {
-        let left = all.iter().filter(is_left);
-        let next = left.clone().min_by_key(|host| host.state != HostState::Starting)?;
-        Some(format!("{} hosts are left; {}", left.count(), progress(next)))
-    };
-    let certify = "\nCells take no new accounts until one of their blueprint is certified with this build: see `bulkhead fleet`.\n";
-    Ok(listed(&until(&api, wait, waits_for).await?).and(certify))
 }

@@ -7,6 +7,7 @@
 
 mod nodes;
 mod orders;
+mod programs;
 
 use super::{ProvisionError, blueprints::Blueprints};
 use crate::{

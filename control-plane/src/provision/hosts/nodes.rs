@@ -159,7 +159,7 @@ impl Nodes for Hosts {
         let Some((host, placed)) = find(&hosts, of.id, node) else { return Ok(answers) };
         // A silent host stops the node as soon as it is back. Until then routers do not know the node any more.
         let may_run = match host.current() {
-            Some(report) => report.process(&placed.node.name()).is_some_and(|process| process.runs),
+            Some(report) => report.process(&placed.node.name()).is_some_and(|process| process.running.is_some()),
             None => host.report.is_some() || !self.has_listened(),
         };
         Ok(answers || placed.wish == Wish::Run || may_run)

@@ -1,9 +1,9 @@
 //! Makes a host's orders from its record, and its certificate.
 
-use super::Hosts;
+use super::{Hosts, programs};
 use crate::{
     authority,
-    host::wire::{Action, Duty, FleetSecret, NodeOrder, NodeRef, NodeSetup, Orders, Secret},
+    host::wire::{Action, Builds, Duty, FleetSecret, NodeOrder, NodeRef, NodeSetup, Orders, Secret},
     limits::hosts::CERTIFICATE_DAYS,
     provision::{ProvisionError, local::files::to_toml, tokens::derive},
     store::{
@@ -27,7 +27,8 @@ impl Hosts {
 
     /// # Errors
     /// When the directory or a file cannot be read. The same holds for all calls below.
-    pub fn orders(&self, view: &dyn Reader, host: &HostRecord) -> Result<Orders, ProvisionError> {
+    pub fn orders(&self, view: &dyn Reader, name: &HostName, host: &HostRecord) -> Result<Orders, ProvisionError> {
+        let rollout = read::rollout(view)?;
         let mut nodes = Vec::new();
         for placed in &host.nodes {
             let action = match placed.wish {
@@ -45,8 +46,8 @@ impl Hosts {
         Ok(Orders {
             version: host.version,
             duty,
-            build: host.build.clone(),
-            next_build: host.next_build.clone(),
+            build: rollout.as_ref().map_or(host.build.as_str(), |rollout| rollout.build_of("", None)).into(),
+            builds: rollout.map(|rollout| programs::builds(name, host, &rollout)).unwrap_or_default(),
             control_plane: self.control_plane(),
             control_plane_node: host.control_plane,
             router: host.router,
@@ -60,7 +61,7 @@ impl Hosts {
             version: 0,
             duty: Duty::Leave,
             build: String::new(),
-            next_build: None,
+            builds: Builds::default(),
             control_plane: self.control_plane(),
             control_plane_node: None,
             router: false,

@@ -7,6 +7,7 @@
 pub mod files;
 pub mod plan;
 pub mod process;
+pub mod programs;
 pub mod restarts;
 pub mod run_file;
 
@@ -14,13 +15,13 @@ use super::{
     ProvisionError,
     nodes::{Nodes, Of, Progress},
 };
-use crate::limits::CELL_STEP_DEADLINE;
+use crate::{limits::CELL_STEP_DEADLINE, store::Directory};
 use async_trait::async_trait;
 use bulkhead_model::{
     Blueprint, CellId, NodeId,
     api::control_plane::{CellNode, CellState},
 };
-use bulkhead_service::env::Clock;
+use bulkhead_service::Env;
 use parking_lot::Mutex;
 use process::{End, Processes, Spec, Started};
 use restarts::Restarts;
@@ -61,20 +62,20 @@ pub struct LocalConfig {
 }
 
 /// The local provisioner.
-#[derive(Debug)]
 pub struct Local {
     config: LocalConfig,
     processes: Processes,
     surroundings: files::Surroundings,
     restarts: Mutex<Restarts>,
-    clock: Clock,
+    directory: Directory,
+    env: Env,
 }
 
 impl Local {
     /// `surroundings` goes into the configuration of every node.
-    pub fn new(config: LocalConfig, surroundings: files::Surroundings, clock: Clock) -> Self {
+    pub fn new(config: LocalConfig, surroundings: files::Surroundings, directory: Directory, env: Env) -> Self {
         let processes = Processes::new(config.run.clone());
-        Self { config, processes, surroundings, restarts: Mutex::default(), clock }
+        Self { config, processes, surroundings, restarts: Mutex::default(), directory, env }
     }
 
     /// Starts routers of this machine that have ended, unless an operator stopped them.
@@ -83,7 +84,7 @@ impl Local {
     /// When one cannot be started.
     pub fn keep_routers_running(&self) -> Result<(), ProvisionError> {
         for run in self.processes.list()?.into_iter().filter(|run| run.role == Role::Router) {
-            let (name, now) = (run.name.clone(), self.clock.now());
+            let (name, now) = (run.name.clone(), self.env.clock.now());
             if run.is_alive() {
                 self.restarts.lock().alive(&name, now);
             } else if !run.held
@@ -106,10 +107,10 @@ impl Local {
         Ok(self.processes.list()?.into_iter().filter(|run| run.cell.as_ref() == Some(cell)).collect())
     }
 
-    fn spec(&self, cell: &CellId, node: &CellNode) -> Spec {
+    fn spec(&self, cell: &CellId, node: &CellNode) -> Result<Spec, ProvisionError> {
         let home = files::node_dir(&self.config.dir, cell, node.node);
-        let binary = self.config.binaries.join("bulkhead-cell");
-        Spec {
+        let binary = self.programs_of(&Self::process_name(cell, node.node), cell)?.join("bulkhead-cell");
+        Ok(Spec {
             name: Self::process_name(cell, node.node),
             role: Role::Cell,
             cell: Some(cell.clone()),
@@ -118,7 +119,7 @@ impl Local {
             argv: vec![text(&binary), "--config".into(), text(&home.join("config.toml"))],
             addresses: addresses([("s3", node.s3), ("admin", node.admin), ("peer", node.peer)]),
             log: home.join("log"),
-        }
+        })
     }
 }
 
@@ -157,7 +158,7 @@ impl Nodes for Local {
     }
 
     async fn keep_running(&self, Of { id, cell }: Of<'_>, node: &CellNode) -> Result<(), ProvisionError> {
-        let (name, now) = (Self::process_name(id, node.node), self.clock.now());
+        let (name, now) = (Self::process_name(id, node.node), self.env.clock.now());
         let run = self.processes.find(&name)?;
         if run.as_ref().is_some_and(RunFile::is_alive) {
             let mut restarts = self.restarts.lock();
@@ -169,7 +170,7 @@ impl Nodes for Local {
         }
         // The first start does not count as a restart.
         let due = run.is_none() || self.restarts.lock().may_start(&name, now);
-        if due && self.processes.start(&self.spec(id, node), process::Hold::Respect)? == Started::Now {
+        if due && self.processes.start(&self.spec(id, node)?, process::Hold::Respect)? == Started::Now {
             tracing::info!(cell = %id, node = %node.node, "node process started");
             metrics::counter!("bulkhead_control_plane_processes_started_total", "cell" => id.to_string()).increment(1);
         }
@@ -184,7 +185,9 @@ impl Nodes for Local {
     async fn retire(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError> {
         let name = Self::process_name(of.id, node);
         match self.processes.find(&name)? {
-            Some(run) if run.is_alive() || !run.held => Ok(self.processes.end(&name, End::Stop, &self.clock).await?),
+            Some(run) if run.is_alive() || !run.held => {
+                Ok(self.processes.end(&name, End::Stop, &self.env.clock).await?)
+            }
             Some(_) | None => Ok(()),
         }
     }
@@ -215,7 +218,7 @@ impl Nodes for Local {
     async fn dismantle(&self, of: Of<'_>) -> Result<Progress<()>, ProvisionError> {
         for run in self.runs(of.id)? {
             if run.is_alive() {
-                self.processes.end(&run.name, End::Kill, &self.clock).await?;
+                self.processes.end(&run.name, End::Kill, &self.env.clock).await?;
             }
             self.processes.forget(&run.name)?;
         }

@@ -195,6 +195,13 @@ impl Processes {
         self.save(&RunFile { held: false, ..self.get(name)? })
     }
 
+    /// Has a process start with the program of its name in another directory, from its next start on.
+    pub fn set_programs(&self, name: &str, dir: &Path) -> Result<RunFile, ProcessError> {
+        let _lock = self.lock()?;
+        let run = self.get(name)?.with_program_in(dir);
+        self.save(&run).map(|()| run)
+    }
+
     /// Deletes the run file of a process that has ended, if it exists.
     pub fn forget(&self, name: &str) -> Result<(), ProcessError> {
         let _lock = self.lock()?;

@@ -7,7 +7,10 @@
 //! then found by its command line and its log.
 
 use super::process::ProcessError;
+use crate::host::{builds, wire::Running};
+pub use crate::store::record::rollout::Instance;
 use bulkhead_model::{Az, CellId, NodeId};
+use bulkhead_service::build;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -48,16 +51,6 @@ pub struct RunFile {
     pub held: bool,
 }
 
-/// One running process, identified beyond its pid.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Instance {
-    pub pid: u32,
-    /// Clock ticks from boot to its start (`/proc/<pid>/stat`, field 22).
-    pub start_ticks: u64,
-    /// The id of the boot in which the process started.
-    pub boot: String,
-}
-
 impl Instance {
     /// The process that has `pid` now; `None` if there is none, or it has ended and is not reaped yet.
     pub fn of(pid: u32) -> Option<Self> {
@@ -94,6 +87,22 @@ impl RunFile {
             *program = binaries.join(name).to_string_lossy().into_owned();
         }
         self
+    }
+
+    /// `None` if the process does not run.
+    pub fn running(&self) -> Option<Running> {
+        let instance = self.instance.clone()?;
+        let program = PathBuf::from(format!("/proc/{}/exe", instance.pid));
+        // The directory of an installed build has its version too. The program's file has only the id.
+        let (path, found) = (fs::read_link(&program).ok()?, build::of(&program).ok()?);
+        let installed = path.parent().and_then(Path::file_name).and_then(|name| name.to_str());
+        let installed = installed.filter(|name| builds::id(name).is_some() && builds::id(name) == builds::id(&found));
+        let build = installed.map_or_else(|| found.clone(), str::to_owned);
+        let status = fs::read_to_string(format!("/proc/{}/status", instance.pid)).ok()?;
+        let kibibytes =
+            status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.strip_suffix("kB")?.trim().parse().ok());
+        let memory_bytes = kibibytes.unwrap_or(0_u64) << 10;
+        instance.is_alive().then_some(Running { build, instance, memory_bytes })
     }
 
     /// Whether the process still runs.

@@ -17,6 +17,7 @@ use crate::{
             gone::{Deletion, WrittenOff},
             hosts::{HostRecord, Invitation, RemovedHost},
             moves::{CopyRecord, Drain, MoveRecord},
+            rollout::{BuildRollout, Proofs},
             setting::{SettingRecord, SettingsVersion},
         },
     },
@@ -197,6 +198,14 @@ impl<'a> ChangeSet<'a> {
         self.audit(format!("host {name}"), Some(&audited(record.clone())), None);
         self.delete(keys::META, keys::host(name));
         self.put(keys::META, keys::removed_host(&record.token_digest), &RemovedHost { address: record.address });
+    }
+
+    pub fn put_rollout(&mut self, record: &BuildRollout) {
+        self.put(keys::META, keys::ROLLOUT_KEY.into(), record);
+    }
+
+    pub fn put_proofs(&mut self, proofs: &Proofs) {
+        self.put(keys::META, keys::PROOFS_KEY.into(), proofs);
     }
 
     pub fn put_invitation(&mut self, digest: &str, record: Option<&Invitation>) {
@@ -395,6 +404,11 @@ impl<'a> ChangeSet<'a> {
     /// Adds an audit entry without records.
     pub fn note_change(&mut self, what: String, target: String) {
         self.what = what;
+        self.note_change_of(target);
+    }
+
+    /// The same under the command's own name.
+    pub fn note_change_of(&mut self, target: String) {
         self.add_audit(target, None, None);
     }
 

@@ -7,8 +7,8 @@ use crate::{
     limits::hosts::{HOSTS_MAX, INVITATION_KEPT, INVITATIONS_MAX},
     store::{
         command::{Done, Outcome, Refusal, hosts::HostCommand},
-        read_hosts,
-        record::hosts::{HostRecord, Invitation, Placed, Turn, Wish},
+        read, read_hosts,
+        record::hosts::{HostRecord, Invitation, Placed, Wish},
     },
 };
 use bulkhead_model::HostName;
@@ -17,6 +17,7 @@ use std::time::Duration;
 
 pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Result<Outcome, StoreError> {
     let all = read_hosts::hosts(set.view)?;
+    let restart = read::rollout(set.view)?.and_then(|rollout| rollout.restart);
     match command {
         HostCommand::InviteHost { digest, az, roles, seconds } => {
             if let Some(why) = roles.control_plane.then(|| hosts::refuses_control_plane(&all, &az)).flatten() {
@@ -45,27 +46,12 @@ pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Result<Outcome, Sto
             if let Some((other, _)) = other.filter(|_| to.is_out()) {
                 return Err(format!("host {other} of another AZ is not back yet"));
             }
-            if to == Turn::Restarting {
-                record.build = record.next_build.take().unwrap_or_else(|| record.build.clone());
+            if let Some(restart) = restart.filter(|_| to.is_out() && !from.is_out()) {
+                return Err(format!("a rollout restarts {} at the moment", restart.process));
             }
             record.turn = to;
             Ok(())
         }),
-        HostCommand::UpgradeHosts { names, build } => {
-            for name in &names {
-                let outcome = change(set, name, |record| {
-                    if record.turn == Turn::Restarting {
-                        record.build.clone_from(&build);
-                    }
-                    record.next_build = Some(build.clone()).filter(|build| *build != record.build);
-                    Ok(())
-                })?;
-                if outcome.is_err() {
-                    return Ok(outcome);
-                }
-            }
-            Ok(Ok(Done::Ok))
-        }
     }
 }
 

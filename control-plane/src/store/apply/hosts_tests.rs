@@ -11,7 +11,6 @@ use crate::{
     provision::{blueprints::built_in, local::files::to_toml},
     store::{
         command::{Command, hosts::HostCommand},
-        read_hosts,
         record::{
             Cell,
             hosts::{HostRecord, Placed, Turn, Wish},
@@ -51,7 +50,6 @@ pub fn record(n: u8) -> HostRecord {
         control_plane: None,
         router: false,
         build: "1".into(),
-        next_build: None,
         turn: Turn::None,
         nodes: Vec::new(),
         version: 1,
@@ -78,7 +76,7 @@ impl Fleet {
         self.host(HostCommand::EnrolHost { invitation: invitation.into(), name: name(n), record: Box::new(record) })
     }
 
-    fn with_hosts(count: u8) -> Self {
+    pub(super) fn with_hosts(count: u8) -> Self {
         let mut fleet = Self::default();
         for n in 1..=count {
             fleet.invite(&n.to_string());
@@ -87,17 +85,13 @@ impl Fleet {
         fleet
     }
 
-    fn turn(&mut self, n: u8, from: Turn, to: Turn) -> Result<(), String> {
+    pub(super) fn turn(&mut self, n: u8, from: Turn, to: Turn) -> Result<(), String> {
         self.host(HostCommand::TurnHost { name: name(n), from, to })
-    }
-
-    fn builds(&self) -> Vec<String> {
-        read_hosts::hosts(&self.store).expect("readable").into_iter().map(|(_, host)| host.build).collect()
     }
 }
 
 #[track_caller]
-fn says(result: Result<(), String>, words: &str) {
+pub(super) fn says(result: Result<(), String>, words: &str) {
     assert!(result.as_ref().is_err_and(|why| why.contains(words)), "{result:?}");
 }
 
@@ -133,30 +127,22 @@ fn a_host_never_runs_two_nodes_and_is_not_removed_with_one() {
 }
 
 #[test]
-fn hosts_of_two_azs_are_never_out_together_and_a_build_changes_only_in_a_turn() {
+fn hosts_of_two_azs_are_never_out_together() {
     let mut fleet = Fleet::with_hosts(4);
-    let upgrade = |build: &str| HostCommand::UpgradeHosts { names: (1..=4).map(name).collect(), build: build.into() };
-    fleet.host(upgrade("2")).expect("known hosts");
     fleet.turn(1, Turn::None, Turn::Restarting).expect("nobody is out");
-    assert_eq!(fleet.builds(), ["2", "1", "1", "1"]);
     says(fleet.turn(2, Turn::None, Turn::Restarting), "host h1 of another AZ");
     fleet.turn(4, Turn::None, Turn::AwaitsDrain).expect("it only asks");
     fleet.turn(4, Turn::AwaitsDrain, Turn::Drained { boot: "b".into() }).expect("the same AZ");
-    fleet.host(upgrade("1")).expect("known hosts");
-    assert_eq!(fleet.builds(), ["1"; 4], "a host whose new build does not start goes back at once");
 }
 
-/// Hosts 1 to 3, each with a ready node of the cell and a build to take.
+/// Hosts 1 to 3, each with a ready node of the cell whose configuration has changed.
 fn serving() -> (Vec<Seen>, Cell) {
     let seen = |n| {
-        let process = ProcessReport { name: format!("c1-{n}"), runs: true, is_ready: true, is_outdated: false };
-        let report = Report { version: 1, builds: vec!["2".into()], processes: vec![process], ..Report::default() };
+        let process =
+            ProcessReport { name: format!("c1-{n}"), is_ready: true, is_outdated: true, ..Default::default() };
+        let report = Report { version: 1, processes: vec![process], ..Report::default() };
         let nodes = vec![Placed { node: node("c1", n), wish: Wish::Run }];
-        Seen {
-            name: name(n),
-            record: HostRecord { nodes, next_build: Some("2".into()), ..record(n) },
-            report: Some(report),
-        }
+        Seen { name: name(n), record: HostRecord { nodes, ..record(n) }, report: Some(report) }
     };
     let nodes = (1..=3).map(|n| node("c1", n).node).collect();
     (
@@ -181,7 +167,6 @@ fn a_host_has_its_turn_only_while_its_cell_can_spare_it_and_until_its_node_is_re
     assert_eq!(next(|hosts, _| hosts[2].report = None), waits("node c1-3 to be ready"));
     assert_eq!(next(|hosts, _| hosts[2].record.turn = Turn::Restarting), waits("host h3 to be back"));
     assert_eq!(next(|_, cell| cell.state = CellState::Certifying), waits("cell c1 to be certified"));
-    assert_eq!(next(|hosts, _| hosts[0].record.next_build = Some("3".into())), waits("build 3 to arrive"));
     assert_eq!(next(|hosts, _| hosts[0].record.turn = Turn::Restarting), Next::Turn(Turn::None));
     let old_report = next(|hosts, _| (hosts[0].record.turn, hosts[0].record.version) = (Turn::Restarting, 2));
     assert_eq!(old_report, waits("the host to take its orders"));
@@ -208,7 +193,6 @@ fn a_fitted_blueprint_is_valid_and_fits_the_machines_that_it_was_made_for() {
             state: HostState::Serving,
             waits_for: Vec::new(),
             build: String::new(),
-            next_build: None,
             nodes: Vec::new(),
             machine: machine.clone(),
             report: report.clone(),

@@ -2,7 +2,7 @@
 //!
 //! A change of state is written in the same batch as its step in the operation that users watch.
 
-use super::{cells, change_set::ChangeSet};
+use super::{cells, change_set::ChangeSet, rollouts};
 use crate::{
     domain::cell,
     limits::CELLS_MAX,
@@ -149,6 +149,11 @@ pub fn waive(set: &mut ChangeSet<'_>, id: CellId, seen: Timestamp) -> Result<Out
 fn open(set: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> Result<Outcome, StoreError> {
     if !cell::may_be_opened(&record.state) {
         set.put_cell(id, &record)?;
+        return Ok(Ok(Done::Ok));
+    }
+    if record.state == CellState::Certifying && rollouts::end_trial(set, id, record.proof(id))? {
+        set.note_operation(record.operation, Some(note), OperationState::Running)?;
+        enter(set, id, record, CellState::Dismantling { forget: true })?;
         return Ok(Ok(Done::Ok));
     }
     // The latest operation of a closed cell is not about its certificate.

@@ -25,6 +25,9 @@ mod recovery_tests;
 mod replacement_tests;
 mod replacements;
 mod reservations;
+mod rollouts;
+#[cfg(test)]
+mod rollouts_tests;
 mod settings;
 mod tokens;
 mod write_off;
@@ -60,6 +63,10 @@ impl Machine for DirectoryMachine {
 
     fn newest_format(&self) -> u8 {
         format::NEWEST
+    }
+
+    fn is_on_trial(&self) -> bool {
+        bulkhead_service::build::is_on_trial()
     }
 
     fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
@@ -137,6 +144,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::PurgeDeletedAccount { account } => deletions::purge(set, account),
         Command::Move(command) => moves::run(set, command),
         Command::Host(command) => hosts::run(set, command),
+        Command::Rollout(command) => rollouts::run(set, command),
         Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),
         Command::WriteOffAccounts { cell, accounts } => write_off::accounts(set, cell, accounts),
         Command::WriteOffBuckets { cell, buckets } => write_off::buckets(set, cell, buckets),

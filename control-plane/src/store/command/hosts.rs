@@ -36,9 +36,4 @@ pub enum HostCommand {
         from: Turn,
         to: Turn,
     },
-    /// Gives hosts their next build. One that has its turn takes it at once.
-    UpgradeHosts {
-        names: Vec<HostName>,
-        build: String,
-    },
 }

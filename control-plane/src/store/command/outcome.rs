@@ -153,4 +153,6 @@ pub enum Refusal {
     NoSuchHost(HostName),
     #[error("{why}")]
     Host { why: String },
+    #[error("{why}")]
+    Rollout { why: String },
 }

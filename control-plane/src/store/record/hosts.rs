@@ -15,9 +15,8 @@ pub struct HostRecord {
     /// The id of its node of the control plane.
     pub control_plane: Option<NodeId>,
     pub router: bool,
+    /// The build with which it joined. Its processes run it until the first rollout.
     pub build: String,
-    /// Becomes its build in its next turn.
-    pub next_build: Option<String>,
     pub turn: Turn,
     /// The host's nodes, all of one cell.
     pub nodes: Vec<Placed>,

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `POST /admin/v1/form` | [`Form`] | `204`; idempotent |
 //! | `GET /admin/v1/status` | – | [`NodeStatus`] |
+//! | `GET /admin/v1/replica` | – | [`NodeReplica`] |
 //! | `PUT /admin/v1/fleet` | [`JoinFleet`] | `204`; idempotent, or `409` in a cell of another fleet |
 //! | `GET /admin/v1/holdings` | – | [`HoldingsSum`](crate::holdings::HoldingsSum) |
 //! | `GET /admin/v1/holdings/accounts?after=ACCOUNT` | – | `[`[`HeldAccount`]`]`, up to [`HELD_ACCOUNTS_PER_ANSWER`] |
@@ -132,6 +133,15 @@ pub struct NodeStatus {
     /// The node's address for S3 requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<SocketAddr>,
+}
+
+/// What tells a rollout whether builds can share an index.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeReplica {
+    /// The newest format that the cell writes.
+    pub format: u8,
+    /// Digests of what the latest blocks of log entries have changed, by the last index of each block. The same on all nodes.
+    pub digests: BTreeMap<u64, u64>,
 }
 
 /// What the cell holds.

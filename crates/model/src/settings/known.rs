@@ -62,6 +62,16 @@ pub static THROTTLE: Setting = Setting {
     about: "Whether a router itself refuses requests far above the rate that a cell recently accepted from an account.",
 };
 
+/// A rollout switches this on for its first cell, and off again.
+pub static COMPARE_NODES: Setting = Setting {
+    name: "router.compare-nodes",
+    kind: Kind::Switch { default: false },
+    critical: false,
+    reader: Reader::Routers,
+    per_account: false,
+    about: "Whether routers spread a cell's requests evenly over its nodes, and count the errors and latencies of each. Rollouts set it.",
+};
+
 /// The maximum keeps a promise: retries never add more than a tenth to a cell's requests.
 pub static RETRY_PERCENT: Setting = Setting {
     name: "router.retry-percent",
@@ -157,9 +167,10 @@ pub static ENCRYPT_OLD_OBJECTS: Setting = Setting {
 };
 
 /// All settings.
-pub static KNOWN: [&Setting; 12] = [
+pub static KNOWN: [&Setting; 13] = [
     &SECOND_TRIES,
     &THROTTLE,
+    &COMPARE_NODES,
     &RETRY_PERCENT,
     &REPAIR_RATE,
     &COMPACTION,

@@ -63,6 +63,7 @@ pub(crate) struct Store {
     applied: watch::Sender<u64>,
     /// The group's format version, as far as it is applied here.
     version: AtomicU8,
+    pub digests: Mutex<crate::digests::Digests>,
 }
 
 /// What a database has applied.
@@ -104,6 +105,7 @@ impl Store {
         let found = database.applied()?;
         let at = position(found.last.as_ref());
         Ok(Self {
+            digests: Mutex::default(),
             dir,
             families,
             cache_bytes,

@@ -52,6 +52,11 @@ pub async fn encryption_headers(fleet: &Fleet) -> anyhow::Result<Verdict> {
 }
 
 pub async fn run(fleet: &Fleet, script: &[&str]) -> anyhow::Result<Verdict> {
+    run_within(fleet, script, crate::support::tool::TIMEOUT).await
+}
+
+/// The same for a script that may take longer.
+pub async fn run_within(fleet: &Fleet, script: &[&str], timeout: std::time::Duration) -> anyhow::Result<Verdict> {
     let python = match Tool::find("python3", fleet.target(), fleet.scratch()) {
         Ok(python) => python,
         Err(skipped) => return Ok(skipped),
@@ -59,7 +64,7 @@ pub async fn run(fleet: &Fleet, script: &[&str]) -> anyhow::Result<Verdict> {
     if python.run(&["-c", "import boto3"]).await.is_err() {
         return Ok(Verdict::Skipped("boto3 is not installed".into()));
     }
-    let said = python.run(script).await?;
+    let said = python.within(timeout).run(script).await?;
     print!("{said}");
     Ok(Verdict::Passed)
 }

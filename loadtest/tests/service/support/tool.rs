@@ -17,9 +17,10 @@ pub struct Tool<'a> {
     target: &'a Target,
     home: &'a Path,
     setting: Option<(&'static str, &'a Path)>,
+    timeout: Duration,
 }
 
-const TIMEOUT: Duration = Duration::from_secs(180);
+pub const TIMEOUT: Duration = Duration::from_secs(180);
 
 impl<'a> Tool<'a> {
     /// Finds `name` in `PATH`. If it is not there, `Err` has the verdict to return.
@@ -34,7 +35,7 @@ impl<'a> Tool<'a> {
 
     /// The program in this file.
     pub fn at(program: PathBuf, target: &'a Target, home: &'a Path) -> Self {
-        Self { program, target, home, setting: None }
+        Self { program, target, home, setting: None, timeout: TIMEOUT }
     }
 
     /// The same program with the credentials of `target`.
@@ -42,7 +43,7 @@ impl<'a> Tool<'a> {
     where
         'a: 't,
     {
-        Tool { program: self.program.clone(), target, home: self.home, setting: self.setting }
+        Tool { program: self.program.clone(), target, home: self.home, setting: self.setting, timeout: self.timeout }
     }
 
     /// The same program with one environment variable set to a path.
@@ -50,10 +51,15 @@ impl<'a> Tool<'a> {
         Self { setting: Some((name, path)), ..self }
     }
 
+    /// The same program with another timeout than three minutes.
+    pub fn within(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
     /// Runs the program, and returns its output.
     ///
     /// # Errors
-    /// When the program fails or takes longer than three minutes. The error has the end of its error output.
+    /// When the program fails or takes too long. The error has the end of its error output.
     pub async fn run(&self, arguments: &[impl AsRef<OsStr>]) -> anyhow::Result<String> {
         let output = self.output(arguments).await?;
         let said = String::from_utf8_lossy(&output.stderr);
@@ -89,7 +95,7 @@ impl<'a> Tool<'a> {
         if let Some((name, path)) = self.setting {
             command.env(name, path);
         }
-        let output = tokio::time::timeout(TIMEOUT, command.output()).await;
+        let output = tokio::time::timeout(self.timeout, command.output()).await;
         Ok(output.with_context(|| format!("{} took too long", self.line(arguments)))??)
     }
 

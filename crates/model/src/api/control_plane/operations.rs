@@ -29,6 +29,8 @@ pub enum OperationKind {
     DismantleCell,
     ReplaceNode,
     PurgeAccount,
+    /// Brings a build to the fleet, or takes it back.
+    RollOut,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,0 +1,196 @@
+//! `/v1/rollout`: starts, shows and steers the rollout of a build.
+
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
+use super::{
+    Api,
+    error::Failure,
+    extract::Body,
+    routes::{Call, Routes},
+};
+use crate::{
+    domain::waves::{self, Group, Process},
+    host::builds::{self, About, Formats},
+    limits::{
+        BAKE_SECONDS_MAX, CELL_CALL_DEADLINE, POLL_PAUSE,
+        rollouts::{PROCESSES_MAX, WAVE_REQUESTS_MAX},
+    },
+    provision::programs::Programs,
+    reconcile::rollouts::processes,
+    store::{
+        command::{Command, rollouts::RolloutCommand},
+        format, read,
+        record::{
+            Cell, Vouched,
+            rollout::{BuildRollout, Pace, Proof, RolloutState},
+        },
+    },
+};
+use axum::{Json, extract::State};
+use bulkhead_model::CellId;
+use futures::future::try_join_all;
+use http::StatusCode;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, path::PathBuf};
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StartRollout {
+    /// What `bulkhead about` of the build prints. Its program must be in `builds/` of a machine of the control plane.
+    pub about: About,
+    pub pace: Pace,
+    /// Certify the build in a new cell first, unless it is certified for the blueprint.
+    pub new_cell: bool,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct RolloutStatus {
+    /// The last rollout.
+    pub rollout: Option<BuildRollout>,
+    /// The processes that run, by their build.
+    pub builds: BTreeMap<String, Vec<String>>,
+    pub proofs: Vec<Proof>,
+    /// The cells that run a build which is not proven for their blueprint.
+    pub unproven: Vec<CellId>,
+    /// The directory with `builds/` on the machine that answers.
+    pub home: PathBuf,
+}
+
+pub fn routes(routes: Routes) -> Routes {
+    let steer = |path, summary| Call::post(path, summary).answers::<RolloutStatus>();
+    let begin = Call::post("/v1/rollout", "Bring a build to all processes, in waves.").admin().takes::<StartRollout>();
+    routes
+        .call(Call::get("/v1/rollout", "The last rollout, and the builds that run.").answers::<RolloutStatus>(), status)
+        .call(begin.answers_with::<RolloutStatus>(202), start)
+        .call(steer("/v1/rollout/pause", "Restart no further process."), |api| {
+            change(api, RolloutCommand::PauseRollout)
+        })
+        .call(steer("/v1/rollout/resume", "Go on after a pause."), |api| change(api, RolloutCommand::ResumeRollout))
+        .call(steer("/v1/rollout/rollback", "Give every process the build that it had before."), |api| {
+            change(api, RolloutCommand::RollBackRollout)
+        })
+        .call(
+            steer("/v1/rollout/finish", "Let the build write its new formats. There is no rollback then.").admin(),
+            |api| change(api, RolloutCommand::FinishRollout),
+        )
+}
+
+fn programs(api: &Api) -> Result<&dyn Programs, Failure> {
+    let why = "machines that Terraform makes cannot be given another build yet: change the variable `build`, and replace one node after the other";
+    api.provisioner.programs().map(|programs| &**programs).ok_or_else(|| Failure::conflict(why))
+}
+
+fn builds_of(processes: &[Process]) -> impl Iterator<Item = (&Process, &String)> {
+    processes.iter().filter_map(|process| Some((process, &process.running.as_ref()?.build)))
+}
+
+async fn status(State(api): State<Api>) -> Result<Json<RolloutStatus>, Failure> {
+    let (programs, view) = (programs(&api)?, api.directory.view().await?);
+    let (cells, proofs) = (read::cells(&view)?, read::proofs(&view)?);
+    let (processes, mut builds) = (processes(programs, &cells, "")?, BTreeMap::<String, Vec<String>>::new());
+    builds_of(&processes)
+        .for_each(|(process, build)| builds.entry(build.clone()).or_default().push(process.name.clone()));
+    let is_unproven = |(id, cell): &&(CellId, Cell)| {
+        let Vouched::By(certified) = &cell.vouched else { return false };
+        let mut own = builds_of(&processes).filter(|(process, _)| process.group == Group::Cell(id.clone()));
+        own.any(|(_, build)| *build != certified.build && proofs.find(build, &cell.blueprint_hash).is_none())
+    };
+    let unproven = cells.iter().filter(is_unproven).map(|(id, _)| id.clone()).collect();
+    Ok(Json(RolloutStatus {
+        rollout: read::rollout(&view)?,
+        builds,
+        proofs: proofs.0,
+        unproven,
+        home: programs.home(),
+    }))
+}
+
+async fn change(State(api): State<Api>, command: RolloutCommand) -> Result<Json<RolloutStatus>, Failure> {
+    programs(&api)?;
+    api.directory.propose(Command::Rollout(command)).await?;
+    api.wake.notify_waiters();
+    status(State(api)).await
+}
+
+async fn start(
+    State(api): State<Api>,
+    Body(StartRollout { about, pace, new_cell }): Body<StartRollout>,
+) -> Result<(StatusCode, Json<RolloutStatus>), Failure> {
+    builds::check_name(&about.build).map_err(Failure::invalid)?;
+    if pace.bake_seconds > BAKE_SECONDS_MAX || !(1..=WAVE_REQUESTS_MAX).contains(&pace.requests) {
+        return Err(Failure::invalid(format!(
+            "a wave lasts up to {BAKE_SECONDS_MAX} seconds and needs 1 to {WAVE_REQUESTS_MAX} requests, not {} seconds and {} requests",
+            pace.bake_seconds, pace.requests
+        )));
+    }
+    api.relies_on_directory().await?;
+    // A control plane that was just upgraded by hand takes a second to write the format of rollouts.
+    let deadline = api.env.clock.now() + CELL_CALL_DEADLINE;
+    while api.directory.replica().version() < format::V10 && api.env.clock.now() < deadline {
+        tokio::time::sleep(POLL_PAUSE).await;
+    }
+    let view = api.directory.view().await?;
+    let (cells, proofs, last) = (read::cells(&view)?, read::proofs(&view)?, read::rollout(&view)?);
+    drop(view);
+    let processes = processes(programs(&api)?, &cells, &about.build)?;
+    if processes.len() > PROCESSES_MAX {
+        return Err(Failure::refused(format!(
+            "a rollout takes up to {PROCESSES_MAX} processes, not {}",
+            processes.len()
+        )));
+    }
+    if !processes.iter().any(|process| process.group == Group::ControlPlane && process.has_build) {
+        let why = "is not on a machine of the control plane: run `bulkhead rollout start --build PATH` on one";
+        return Err(Failure::not_found(format!("build {} {why}", about.build)));
+    }
+    let has_new_format = has_new_format(&api, &about, &cells).await?;
+    let mut names = (last.map_or(0, |last| last.version) + 1..).map(|number| format!("trial-{number}").parse());
+    let waves = waves::plan(&cells, |cell| {
+        let is_certified =
+            proofs.find(&about.build, &cell.blueprint_hash).is_some_and(|proof| proof.certificate.is_some());
+        let is_free = |name: &CellId| cells.iter().all(|(id, _)| id != name);
+        names.by_ref().take(cells.len() + 1).flatten().find(is_free).filter(|_| new_cell && !is_certified)
+    });
+    let rollout = BuildRollout {
+        pace,
+        has_new_format,
+        state: RolloutState::Running,
+        waves,
+        before: builds_of(&processes).map(|(process, build)| (process.name.clone(), build.clone())).collect(),
+        usual: usual(&processes).unwrap_or_else(|| about.build.clone()),
+        reached: Vec::new(),
+        restart: None,
+        restart_seconds: Vec::new(),
+        progress: "begun".into(),
+        operation: 0,
+        version: 0,
+        build: about.build,
+    };
+    Ok((StatusCode::ACCEPTED, change(State(api), RolloutCommand::StartRollout(Box::new(rollout))).await?))
+}
+
+/// The build of most processes.
+fn usual(processes: &[Process]) -> Option<String> {
+    let mut counts = BTreeMap::<&String, usize>::new();
+    builds_of(processes).for_each(|(_, build)| *counts.entry(build).or_default() += 1);
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(build, _)| build.clone())
+}
+
+/// Whether a build has a format that the directory or a cell does not write yet. A cell that does not name its format is taken to be older.
+///
+/// # Errors
+/// When the build cannot read what one of them writes.
+async fn has_new_format(api: &Api, about: &About, cells: &[(CellId, Cell)]) -> Result<bool, Failure> {
+    let check = |whose: &str, reads: Formats, writes: u8| {
+        reads.is_newer_than(writes).map_err(|why| Failure::refused(format!("{whose} {why}")))
+    };
+    let mut is_newer = check("the control plane", about.directory, api.directory.replica().version())?;
+    let cells: Vec<_> = cells.iter().filter(|(_, cell)| waves::takes_part(cell)).collect();
+    let answers = try_join_all(cells.iter().map(|(id, cell)| api.cells.replicas(id, &cell.nodes))).await?;
+    for ((id, _), replicas) in cells.iter().zip(answers) {
+        let format = replicas.into_iter().filter_map(|(_, replica)| Some(replica.ok()?.format)).max();
+        is_newer |= format.map_or(Ok(true), |format| check(&format!("cell {id}"), about.index, format))?;
+    }
+    Ok(is_newer)
+}

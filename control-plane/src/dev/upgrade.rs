@@ -1,0 +1,70 @@
+//! `dev up` after a rebuild: brings the new build to the fleet that is there, with a short rollout.
+
+use super::{DevError, layout::Layout};
+use crate::{
+    api::rollouts::RolloutStatus,
+    cli::{CliError, Connection, Wait, rollout},
+    limits::{
+        DEV_STAMP_WAIT,
+        rollouts::{DEV_WAVE_REQUESTS, DEV_WAVE_SECONDS},
+    },
+    provision::local::{
+        files,
+        process::{Processes, Spec},
+        run_file::RunFile,
+    },
+    store::record::rollout::Pace,
+};
+use bulkhead_service::build;
+use std::{fs, io, path::Path};
+
+/// Has the build of the last `dev up`. If that is unchanged, the fleet keeps what `bulkhead rollout` has given it since.
+const LAST_BUILD: &str = "build";
+
+/// A process starts with the build that a rollout has given it, and otherwise with the programs beside this one.
+pub fn with_its_program(layout: &Layout, run: RunFile) -> RunFile {
+    if is_kept(layout, &run) { run } else { run.with_program_in(&layout.binaries) }
+}
+
+/// The same for a router or a control plane.
+pub fn with_its_build(layout: &Layout, processes: &Processes, mut spec: Spec) -> Result<Spec, CliError> {
+    if let Some(run) = processes.find(&spec.name)?.filter(|run| is_kept(layout, run)) {
+        spec.argv.splice(..1, run.argv.into_iter().take(1));
+    }
+    Ok(spec)
+}
+
+fn is_kept(layout: &Layout, run: &RunFile) -> bool {
+    run.argv
+        .first()
+        .map(Path::new)
+        .is_some_and(|program| program.starts_with(layout.file("builds")) && program.is_file())
+}
+
+/// Whether this is the first `dev up` of this build here.
+pub fn is_new(layout: &Layout) -> Result<bool, DevError> {
+    let file = layout.file(LAST_BUILD);
+    match fs::read_to_string(&file) {
+        Ok(last) => Ok(last != build::own()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
+        Err(why) => Err(DevError::File { file, why }),
+    }
+}
+
+/// Rolls this build out, unless the fleet runs it and it is proven. Returns whether it did.
+pub async fn upgrade(layout: &Layout, api: &Connection) -> Result<bool, CliError> {
+    let status: RolloutStatus = api.get("/v1/rollout").await?;
+    let is_needed = status.builds.keys().any(|build| build != build::own()) || !status.unproven.is_empty();
+    if is_needed {
+        eprintln!("The fleet is upgraded to build {}.", build::own());
+        let pace = Pace { bake_seconds: DEV_WAVE_SECONDS, requests: DEV_WAVE_REQUESTS, finishes: true };
+        let status =
+            rollout::start(api, &layout.binaries, pace, false, Wait { wait: DEV_STAMP_WAIT.as_secs() }).await?;
+        if let Some(rollout) = status.rollout.filter(|rollout| rollout.is_under_way()) {
+            let why = format!("the upgrade has not ended ({}): `bulkhead rollout status`", rollout.progress);
+            return Err(CliError::Refused(why));
+        }
+    }
+    files::replace(&layout.file(LAST_BUILD), build::own())?;
+    Ok(is_needed)
+}

@@ -1,0 +1,214 @@
+//! Tests of rollouts on a fleet whose processes take two steps to start.
+
+use super::*;
+use crate::store::{apply::hosts_tests::node, record::rollout::Pace};
+
+fn id(name: &str) -> CellId {
+    name.parse().expect("a label")
+}
+
+fn cell(name: &str, accounts: u64) -> (CellId, Cell) {
+    let nodes = (1..=3).map(|n| node(name, n).node).collect();
+    (id(name), Cell { nodes, accounts, ..Cell::new("b".into(), "h".into(), CellState::Active, 9, Timestamp(5)) })
+}
+
+pub fn rollout(waves: Vec<Wave>) -> BuildRollout {
+    BuildRollout {
+        build: "2".into(),
+        pace: Pace { bake_seconds: 60, requests: 100, finishes: false },
+        has_new_format: true,
+        state: RolloutState::Running,
+        waves,
+        before: [("c1-1".into(), "1".into())].into(),
+        usual: "1".into(),
+        reached: Vec::new(),
+        restart: None,
+        restart_seconds: Vec::new(),
+        progress: "begun".into(),
+        operation: 0,
+        version: 0,
+    }
+}
+
+fn running(build: &str, pid: u32) -> Option<Running> {
+    let instance = Instance { pid, start_ticks: 1, boot: "b".into() };
+    Some(Running { build: build.into(), instance, memory_bytes: 100 << 20 })
+}
+
+struct World {
+    rollout: BuildRollout,
+    processes: Vec<Process>,
+    cells: Vec<(CellId, Cell)>,
+    now: Timestamp,
+    restarted: Vec<String>,
+}
+
+impl World {
+    fn new() -> Self {
+        let cells = vec![cell("c1", 7), cell("c2", 2)];
+        let groups = [
+            ("c1", Group::Cell(id("c1"))),
+            ("c2", Group::Cell(id("c2"))),
+            ("r", Group::Routers),
+            ("p", Group::ControlPlane),
+        ];
+        let process = |name: &str, group: &Group, n| Process {
+            name: format!("{name}-{n}"),
+            group: group.clone(),
+            node: NodeId(n),
+            admin: ([127, 0, 0, 1], 1).into(),
+            s3: None,
+            running: running("1", 0),
+            last: running("1", 0).map(|running| running.instance),
+            is_excused: false,
+            has_build: true,
+            is_ready: true,
+            is_whole: true,
+            is_leader: n == 1,
+        };
+        let processes = groups.iter().flat_map(|(name, group)| [1, 2, 3].map(|n| process(name, group, n))).collect();
+        Self { rollout: rollout(plan(&cells, |_| None)), processes, cells, now: Timestamp(0), restarted: Vec::new() }
+    }
+
+    fn process(&mut self, name: &str) -> &mut Process {
+        self.processes.iter_mut().find(|process| process.name == name).expect("known")
+    }
+
+    fn next(&self) -> Next {
+        let (processes, cells) = (&self.processes, &self.cells);
+        next(&self.rollout, &Facts { processes, cells, busy: None, now: self.now, leading_since: Timestamp(0) })
+    }
+
+    /// One pass, in which every bake succeeds.
+    fn step(&mut self) {
+        let next = match self.next() {
+            Next::Bake(_) => end_wave(&self.rollout, "good"),
+            next => next,
+        };
+        if let Next::Change(next, _) = next {
+            self.rollout = *next;
+        }
+        for process in &mut self.processes {
+            let build = self.rollout.build_of(&process.name, None);
+            if self.rollout.restarts(&process.name) && !process.runs(build) {
+                self.restarted.push(process.name.clone());
+                process.running = running(build, self.restarted.len() as u32);
+                process.last = process.running.clone().map(|running| running.instance);
+                (process.is_ready, process.is_whole) = (false, false);
+            } else if process.running.is_some() {
+                // The copies take longer than the decision to go on.
+                (process.is_whole, process.is_ready) = (process.is_ready && self.now.0.is_multiple_of(5), true);
+                process.is_whole |= self.restarted.last() != Some(&process.name) && self.now.0.is_multiple_of(5);
+            }
+        }
+        self.now.0 += 1;
+    }
+
+    fn until(&mut self, is_there: impl Fn(&Self) -> bool) {
+        for _ in 0..1_000 {
+            if is_there(self) {
+                return;
+            }
+            let (before, restarts) = (self.processes.clone(), self.restarted.len());
+            self.step();
+            let restarted = before.iter().find(|one| self.restarted.get(restarts) == Some(&one.name) && one.is_ready);
+            let mut peers = before
+                .iter()
+                .filter(|peer| restarted.is_some_and(|one| one.group == peer.group && one.name != peer.name));
+            assert!(peers.all(|peer| peer.is_ready && peer.is_whole), "{restarted:?} was needed");
+        }
+        panic!("never got there: {:?}", self.next());
+    }
+
+    fn why_back(&self) -> String {
+        match self.next() {
+            Next::Change(ref next, _) if let RolloutState::RollingBack { why } = &next.state => why.clone(),
+            _ => String::new(),
+        }
+    }
+
+    fn is_baking(&self) -> bool {
+        matches!(self.next(), Next::Bake(_))
+    }
+}
+
+#[test]
+fn waves_begin_with_a_small_cell_that_has_tenants_and_grow() {
+    let cells: Vec<_> = (0..100).map(|n| cell(&format!("c{n}"), n)).collect();
+    let shown: Vec<_> = plan(&cells, |_| Some(id("trial-1"))).iter().map(ToString::to_string).collect();
+    let expected = "the new cell trial-1, node c1-3, cell c1, 4 more cells, 20 more cells, the other cells, the routers, the control plane";
+    assert_eq!(shown.join(", "), expected);
+}
+
+#[test]
+fn a_build_reaches_one_process_after_the_other_and_goes_back_in_reverse() {
+    let mut world = World::new();
+    world.until(|world| !world.rollout.is_under_way());
+    let order = "c2-3 c2-2 c2-1 c1-2 c1-3 c1-1 r-2 r-3 r-1 p-2 p-3 p-1";
+    assert_eq!((world.restarted.join(" ").as_str(), &world.rollout.state), (order, &RolloutState::Done));
+    world.rollout.state = RolloutState::RollingBack { why: "asked".into() };
+    world.until(|world| !world.rollout.is_under_way());
+    assert!(world.restarted[12..].iter().eq(order.rsplit(' ')), "{:?}", world.restarted);
+    assert!(world.processes.iter().all(|process| process.runs("1")));
+}
+
+#[test]
+fn a_crash_or_a_leak_turns_back_at_once_and_a_stop_or_a_reboot_does_not() {
+    let why = |change: fn(&mut Process)| {
+        let mut world = World::new();
+        world.until(World::is_baking);
+        world.rollout.state = RolloutState::Paused;
+        change(world.process("c2-3"));
+        world.why_back()
+    };
+    assert_eq!(why(|_| ()), "");
+    assert_eq!(why(|node| node.running = None), "c2-3 has crashed");
+    assert_eq!(why(|node| node.running = running("2", 77)), "c2-3 has crashed", "and was started again");
+    assert!(why(|node| node.running.iter_mut().for_each(|one| one.memory_bytes = 457 << 20)).contains("of memory"));
+    assert_eq!(why(|node| node.running.iter_mut().for_each(|one| one.memory_bytes = 456 << 20)), "");
+    assert_eq!(why(|node| (node.running, node.is_excused) = (None, true)), "");
+    assert_eq!(why(|node| node.running.iter_mut().for_each(|one| one.instance.boot = "next".into())), "");
+}
+
+#[test]
+fn a_process_that_is_not_ready_in_three_times_the_usual_time_turns_back() {
+    let mut world = World::new();
+    world.rollout.restart_seconds = vec![30, 12];
+    world.until(|world| world.rollout.restart.is_some());
+    world.process("c2-3").running = None;
+    assert!(world.why_back().contains("has ended right after its start"));
+    world.process("c2-3").last = None;
+    world.now = Timestamp(89_000);
+    assert_eq!(world.next(), Next::Wait("waits for c2-3 to be ready".into()));
+    world.now = Timestamp(91_000);
+    assert_eq!(world.why_back(), "c2-3 is not ready after 90 s");
+    world.process("c2-3").running = running("1", 77);
+    assert!(world.why_back().contains("has come back with its old build"));
+}
+
+#[test]
+fn nodes_that_are_down_go_back_first_and_without_waiting_for_each_other() {
+    let mut world = World::new();
+    world.until(|world| world.restarted.len() == 6 && world.is_baking());
+    for name in ["c2-3", "c2-1"] {
+        let node = world.process(name);
+        (node.running, node.is_ready) = (None, false);
+    }
+    world.until(|world| world.restarted.len() == 7);
+    assert!(matches!(world.next(), Next::Change(next, _) if next.restarts("c2-3")), "c2-1 has no majority yet");
+    world.until(|world| !world.rollout.is_under_way());
+    assert_eq!(world.restarted[6..].join(" "), "c2-1 c2-3 c1-1 c1-3 c1-2 c2-2");
+}
+
+#[test]
+fn a_new_cell_that_fails_is_removed_and_no_other_gets_the_build() {
+    let mut world = World::new();
+    world.rollout.waves = plan(&world.cells, |_| Some(id("trial-1")));
+    assert_eq!(world.next(), Next::Stamp { cell: id("trial-1"), like: id("c2") });
+    assert_eq!([id("trial-1"), id("c3")].map(|cell| world.rollout.build_of("n", Some(&cell))), ["2", "1"]);
+    let (trial, record) = cell("trial-1", 0);
+    world.cells.push((trial, Cell { state: CellState::Failed { why: "too slow".into() }, ..record }));
+    assert!(world.why_back().contains("too slow"));
+    world.step();
+    assert_eq!((world.next(), world.restarted.len()), (Next::Remove(id("trial-1")), 0));
+}

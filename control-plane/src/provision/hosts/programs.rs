@@ -1,0 +1,86 @@
+//! Rollouts on hosts. Their orders name the build of each process, so their agents do the work.
+
+use super::Hosts;
+use crate::{
+    domain::{
+        hosts::Seen,
+        waves::{Group, Process},
+    },
+    host::wire::{Builds, CONTROL_PLANE, ROUTER, ports},
+    provision::{ProvisionError, programs::Programs},
+    store::record::{hosts::HostRecord, rollout::BuildRollout},
+};
+use async_trait::async_trait;
+use bulkhead_model::{HostName, NodeId};
+use std::{net::SocketAddr, path::PathBuf};
+
+/// The processes of a host, each after the name that the host has for it.
+fn of_host(name: &HostName, host: &HostRecord) -> Vec<(String, Process)> {
+    let process = |name, group, node, admin, s3| Process {
+        name,
+        group,
+        node,
+        admin,
+        s3,
+        running: None,
+        last: None,
+        is_excused: true,
+        has_build: false,
+        is_ready: false,
+        is_whole: false,
+        is_leader: false,
+    };
+    let at = |port| SocketAddr::new(host.address, port);
+    let role = |role: &str, group, node, admin, s3| {
+        (role.to_owned(), process(format!("{role}-{name}"), group, node, at(admin), s3))
+    };
+    let control_plane = host.control_plane.map(|node| role(CONTROL_PLANE, Group::ControlPlane, node, ports::API, None));
+    let router = host.router.then(|| role(ROUTER, Group::Routers, NodeId(1), ports::ROUTER_ADMIN, Some(at(ports::S3))));
+    let nodes = host.running().map(|placed| {
+        let (group, node) = (Group::Cell(placed.cell.clone()), &placed.node);
+        (placed.name(), process(placed.name(), group, node.node, node.admin, Some(node.s3)))
+    });
+    control_plane.into_iter().chain(router).chain(nodes).collect()
+}
+
+/// The builds in a host's orders.
+pub fn builds(name: &HostName, host: &HostRecord, rollout: &BuildRollout) -> Builds {
+    let all = of_host(name, host);
+    let of = |(own, process): &(String, Process)| {
+        let cell = if let Group::Cell(cell) = &process.group { Some(cell) } else { None };
+        (own.clone(), rollout.build_of(&process.name, cell).to_owned())
+    };
+    Builds {
+        of: all.iter().map(of).collect(),
+        restarts: all.iter().find(|(_, process)| rollout.restarts(&process.name)).map(|(own, _)| own.clone()),
+        next: rollout.is_under_way().then(|| rollout.build.clone()),
+        on_trial: rollout.on_trial().map(str::to_owned),
+    }
+}
+
+#[async_trait]
+impl Programs for Hosts {
+    fn home(&self) -> PathBuf {
+        self.config.dir.clone()
+    }
+
+    fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {
+        let described = |Seen { name, record, report }: Seen| {
+            of_host(&name, &record).into_iter().map(move |(own, process)| match &report {
+                Some(report) => Process {
+                    running: report.process(&own).and_then(|process| process.running.clone()),
+                    last: report.process(&own).and_then(|process| process.last.clone()),
+                    is_excused: record.turn.is_out() || report.process(&own).is_some_and(|process| process.is_held),
+                    has_build: report.builds.iter().any(|known| known == build),
+                    ..process
+                },
+                None => process,
+            })
+        };
+        Ok(self.all()?.into_iter().flat_map(described).collect())
+    }
+
+    async fn follow(&self, _: &BuildRollout) -> Result<(), ProvisionError> {
+        Ok(())
+    }
+}

@@ -1,0 +1,18 @@
+//! What a provisioner does for rollouts. The rollout's record says which build each process is to run, and which one may be restarted for it.
+
+use super::ProvisionError;
+use crate::{domain::waves::Process, store::record::rollout::BuildRollout};
+use async_trait::async_trait;
+use std::path::PathBuf;
+
+#[async_trait]
+pub trait Programs: Send + Sync {
+    /// The directory of this machine that has `builds/`.
+    fn home(&self) -> PathBuf;
+
+    /// All nodes, routers and control planes, without what only they know: whether they are ready. `build` is that of the rollout.
+    fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError>;
+
+    /// Carries out what the record says. Called in every pass.
+    async fn follow(&self, rollout: &BuildRollout) -> Result<(), ProvisionError>;
+}

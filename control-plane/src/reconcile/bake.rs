@@ -1,0 +1,183 @@
+//! Watches the processes of one wave: collects what routers have counted, adds requests with known answers where tenants send too few, and compares the
+//! replicas.
+
+use super::known_answers::Load;
+use crate::{
+    api::Api,
+    cells::CellError,
+    domain::{
+        comparison::{Comparison, Verdict},
+        waves::{Group, Process},
+    },
+    limits::CELL_CALL_DEADLINE,
+    store::record::rollout::{BuildRollout, Wave},
+};
+use bulkhead_model::{CellId, NodeId, api::control_plane::CellNode, comparison::Tally};
+use bulkhead_service::env::Clock;
+use futures::future::join_all;
+use http::Method;
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    net::SocketAddr,
+    time::Duration,
+};
+use tokio::time::Instant;
+
+type Tallies = BTreeMap<NodeId, Tally>;
+
+pub struct Bake {
+    /// The rollout's operation, and the waves that it has left.
+    of: (u64, usize),
+    until: Instant,
+    comparison: Comparison,
+    /// What each router had counted at the last look.
+    counted: BTreeMap<SocketAddr, Tallies>,
+    /// The damaged chunks of each node at the first look.
+    damaged: BTreeMap<NodeId, u64>,
+    load: Option<Load>,
+}
+
+impl Bake {
+    pub fn begin(rollout: &BuildRollout, clock: &Clock) -> Self {
+        Self {
+            of: (rollout.operation, rollout.waves.len()),
+            until: clock.now() + Duration::from_secs(rollout.pace.bake_seconds),
+            comparison: Comparison::default(),
+            counted: BTreeMap::new(),
+            damaged: BTreeMap::new(),
+            load: None,
+        }
+    }
+
+    pub fn is_of(&self, rollout: &BuildRollout) -> bool {
+        self.of == (rollout.operation, rollout.waves.len())
+    }
+
+    /// Looks once. A build is good only after the bake time, and while all processes of its group are ready.
+    ///
+    /// # Errors
+    /// When the cell does not give the key of its probes.
+    pub async fn look(
+        &mut self,
+        api: &Api,
+        rollout: &BuildRollout,
+        processes: &[Process],
+        cell: Option<&CellId>,
+    ) -> Result<Verdict, CellError> {
+        let group = match (cell, rollout.waves.first()) {
+            (None, _) => Group::ControlPlane,
+            (Some(_), Some(Wave::Routers)) => Group::Routers,
+            (Some(cell), _) => Group::Cell(cell.clone()),
+        };
+        let members: Vec<&Process> = processes.iter().filter(|process| process.group == group).collect();
+        if let Group::Cell(cell) = &group {
+            if let Some(why) = self.damage(api, cell, &members, &rollout.build).await? {
+                return Ok(Verdict::Worse(why));
+            }
+            let tenants = self.of_routers(api, cell, processes).await;
+            self.add(
+                &rollout.build,
+                members.iter().filter_map(|process| Some((*process, tenants.get(&process.node)?))),
+            );
+        }
+        let verdict = match cell {
+            Some(cell) => self.try_out(api, rollout, &members, cell).await?,
+            None => Verdict::Good("it is ready".into()),
+        };
+        let left = self.until.saturating_duration_since(api.env.clock.now());
+        Ok(match (verdict, members.iter().find(|process| !process.is_ready)) {
+            (Verdict::Good(_), Some(process)) => Verdict::Undecided(format!("{} is not ready", process.name)),
+            (Verdict::Good(found), None) if !left.is_zero() => {
+                Verdict::Undecided(format!("{} s are left; {found}", left.as_secs() + 1))
+            }
+            (verdict, _) => verdict,
+        })
+    }
+
+    async fn try_out(
+        &mut self,
+        api: &Api,
+        rollout: &BuildRollout,
+        members: &[&Process],
+        cell: &CellId,
+    ) -> Result<Verdict, CellError> {
+        if let Verdict::Undecided(_) = self.comparison.verdict(rollout.pace.requests) {
+            let load = match self.load.take() {
+                Some(load) => load,
+                None => Load::new(api, cell).await?,
+            };
+            let tallies = self.load.insert(load).run(members).await;
+            match tallies {
+                Ok(tallies) => self.add(&rollout.build, members.iter().copied().zip(&tallies)),
+                Err(wrong) => return Ok(Verdict::Worse(wrong)),
+            }
+        }
+        Ok(self.comparison.verdict(rollout.pace.requests))
+    }
+
+    fn add<'a>(&mut self, build: &str, tallies: impl Iterator<Item = (&'a Process, &'a Tally)>) {
+        let [mut new, mut old, mut followers] = <[Tally; 3]>::default();
+        for (process, tally) in tallies {
+            if process.runs(build) {
+                new.add(tally);
+                continue;
+            }
+            old.add(tally);
+            if !process.is_leader {
+                followers.add(tally);
+            }
+        }
+        self.comparison.add(&new, &old, &followers);
+    }
+
+    /// The requests of tenants since the last look. A router that does not answer, or is too old to count, adds nothing.
+    async fn of_routers(&mut self, api: &Api, cell: &CellId, processes: &[Process]) -> Tallies {
+        let (client, path) = (api.cells.s3_client(), format!("/tallies/{cell}"));
+        let routers: Vec<_> = processes.iter().filter(|one| one.group == Group::Routers).map(|one| one.admin).collect();
+        let ask =
+            |router: &SocketAddr| client.json::<(), Tallies>(Method::GET, *router, &path, None, CELL_CALL_DEADLINE);
+        let (answers, mut more) = (join_all(routers.iter().map(ask)).await, Tallies::new());
+        for (router, now) in routers.into_iter().zip(answers).filter_map(|(router, now)| Some((router, now.ok()?))) {
+            for (node, before) in self.counted.insert(router, now.clone()).unwrap_or_default() {
+                more.entry(node).or_default().add(&now.get(&node).map(|now| now.since(&before)).unwrap_or_default());
+            }
+        }
+        more
+    }
+
+    /// Whether replicas differ, or a node with the build has found a wrong checksum.
+    async fn damage(
+        &mut self,
+        api: &Api,
+        cell: &CellId,
+        members: &[&Process],
+        build: &str,
+    ) -> Result<Option<String>, CellError> {
+        let record = api.directory.local_cell(cell)?;
+        let nodes: Vec<CellNode> = record.map(|record| record.nodes).unwrap_or_default();
+        let (replicas, storage) =
+            futures::future::try_join(api.cells.replicas(cell, &nodes), api.cells.storage(cell, &nodes)).await?;
+        let mut digests = BTreeMap::new();
+        for (node, replica) in replicas {
+            for (index, digest) in replica.map(|replica| replica.digests).unwrap_or_default() {
+                match digests.entry(index) {
+                    Entry::Vacant(entry) => drop(entry.insert((node, digest))),
+                    Entry::Occupied(entry) if entry.get().1 == digest => {}
+                    Entry::Occupied(entry) => {
+                        let other = entry.get().0;
+                        return Ok(Some(format!(
+                            "nodes {cell}-{other} and {cell}-{node} have applied the log differently before entry {index}. Replace the one with the new build"
+                        )));
+                    }
+                }
+            }
+        }
+        let is_new = |node: NodeId| members.iter().any(|process| process.node == node && process.runs(build));
+        let mut found = storage.into_iter().filter(|one| is_new(one.node)).filter_map(|one| {
+            let storage = one.storage.ok()?;
+            Some((one.node, storage.corrupt + storage.scrub.damaged))
+        });
+        let damaged = found.find(|(node, damaged)| damaged > self.damaged.entry(*node).or_insert(*damaged));
+        Ok(damaged.map(|(node, _)| format!("node {cell}-{node} has found a chunk with a wrong checksum")))
+    }
+}

@@ -1,0 +1,239 @@
+//! Rollouts of builds: looks at all processes, decides one step ([`waves::next`]) and records it. The provisioner then carries out what the record says.
+
+use super::{LeaderSchedule, bake::Bake, settings::look};
+use crate::{
+    api::Api,
+    cells::CellError,
+    domain::{
+        cell,
+        comparison::Verdict,
+        rollout::{Look, of_cell},
+        waves::{self, Facts, Group, Next, Process},
+    },
+    host::link::Link,
+    limits::rollouts::PROGRESS_EVERY,
+    provision::{ProvisionError, programs::Programs},
+    store::{
+        DirectoryError,
+        command::{Command, SetSetting, rollouts::RolloutCommand},
+        read, read_hosts,
+        record::{
+            Cell,
+            rollout::{BuildRollout, Proof, RolloutState, Wave},
+        },
+    },
+};
+use bulkhead_model::{
+    CellId, Timestamp,
+    api::control_plane::Target,
+    settings::{COMPARE_NODES, SettingValue, Value},
+};
+use futures::future::join_all;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+struct Roller {
+    api: Api,
+    programs: Arc<dyn Programs>,
+    leading_since: Timestamp,
+    /// In memory only: the next leader begins the wave's bake anew.
+    bake: Option<Bake>,
+    progress_due: Instant,
+}
+
+/// Runs passes until the process stops.
+pub async fn run(mut schedule: LeaderSchedule, api: Api, programs: Arc<dyn Programs>) {
+    let (leading_since, progress_due) = (api.env.clock.wall(), api.env.clock.now());
+    let stopping = api.env.tasks.stopping();
+    let mut roller = Roller { api, programs, leading_since, bake: None, progress_due };
+    while let Some(round) = schedule.next().await {
+        if round.newly_leading {
+            (roller.leading_since, roller.bake) = (roller.api.env.clock.wall(), None);
+        }
+        if let Some(Some(Err(error))) = stopping.run_until_cancelled(schedule.led(Box::pin(roller.pass()))).await {
+            tracing::warn!(%error, "a step of the rollout failed");
+        }
+    }
+}
+
+/// The processes that take part in rollouts, without what only they know.
+///
+/// # Errors
+/// When the provisioner cannot list them.
+pub fn processes(
+    programs: &dyn Programs,
+    cells: &[(CellId, Cell)],
+    build: &str,
+) -> Result<Vec<Process>, ProvisionError> {
+    let mut all = programs.processes(build)?;
+    all.retain(|process| match &process.group {
+        Group::Cell(id) => cells.iter().any(|(known, cell)| {
+            known == id && waves::takes_part(cell) && cell.nodes.iter().any(|node| node.node == process.node)
+        }),
+        Group::Routers | Group::ControlPlane => true,
+    });
+    Ok(all)
+}
+
+impl Roller {
+    async fn pass(&mut self) -> Result<(), ProvisionError> {
+        if read::rollout(&self.api.directory.local_view())?.is_none() {
+            return Ok(());
+        }
+        let view = self.api.directory.view().await?;
+        let Some(rollout) = read::rollout(&view)? else { return Ok(()) };
+        let (cells, hosts) = (read::cells(&view)?, read_hosts::hosts(&view)?);
+        drop(view);
+        // A build that cannot be started must still be taken back.
+        let trouble = self.programs.follow(&rollout).await.err();
+        let is_deaf = self.api.provisioner.hosts().is_some_and(|hosts| !hosts.has_listened());
+        if !rollout.is_under_way() || is_deaf {
+            self.bake = None;
+            return trouble.map_or(Ok(()), Err);
+        }
+        let mut processes = processes(&*self.programs, &cells, &rollout.build)?;
+        join_all(processes.iter_mut().map(|process| self.ask(process))).await;
+        let out = hosts.iter().find(|(_, host)| host.turn.is_out()).map(|(name, _)| format!("host {name} to be back"));
+        let busy = out.or_else(|| cells.iter().find_map(|(id, cell)| busy(id, cell)));
+        let (now, leading_since) = (self.api.env.clock.wall(), self.leading_since);
+        let facts = Facts { processes: &processes, cells: &cells, busy: busy.as_deref(), now, leading_since };
+        let next = match waves::next(&rollout, &facts) {
+            Next::Bake(cell) => self.bake(&rollout, &facts, cell).await?,
+            Next::Change(next, _) if trouble.is_some() && next.reached.len() > rollout.reached.len() => Next::Nothing,
+            next => {
+                self.bake = None;
+                self.compare_nodes(&rollout, false).await?;
+                next
+            }
+        };
+        match (next, trouble) {
+            (Next::Wait(_) | Next::Nothing, Some(error)) => {
+                self.take(&rollout, &cells, Next::Wait(format!("cannot go on: {error}"))).await?;
+                Err(error)
+            }
+            (next, _) => Ok(self.take(&rollout, &cells, next).await?),
+        }
+    }
+
+    /// Adds what a process says about itself.
+    async fn ask(&self, process: &mut Process) {
+        if let Group::Cell(cell) = &process.group {
+            if let Ok(status) = self.api.cells.status(cell, process.admin).await {
+                (process.is_ready, process.is_whole) = (status.ready, status.missing_copies == Some(0));
+                process.is_leader = status.leader == Some(process.node);
+            }
+        } else {
+            (process.is_ready, process.is_whole) =
+                (Link::is_ready(&self.api.cells.s3_client(), process.admin).await, true);
+            process.is_leader = process.group == Group::ControlPlane && process.node == self.api.node;
+        }
+    }
+
+    /// Has routers spread and count the requests of the cell whose first node is compared, or no longer.
+    async fn compare_nodes(&self, rollout: &BuildRollout, is_on: bool) -> Result<(), DirectoryError> {
+        let Some(Wave::FirstNode { cell, .. }) = rollout.waves.first() else { return Ok(()) };
+        let said = read::setting(&self.api.directory.local_view(), COMPARE_NODES.name)?.unwrap_or_default().said;
+        let to = is_on.then(|| SettingValue::everyone(Value::Switch(true)));
+        if said.cells.contains_key(cell) == is_on && (!is_on || of_cell(&said, None, cell) == to) {
+            return Ok(());
+        }
+        let (setting, target) = (COMPARE_NODES.name.into(), Target::Cell(cell.clone()));
+        let change = SetSetting { setting, target, to, expected: None, bake_seconds: 0 };
+        self.api.directory.propose(Command::SetSetting(change)).await.map(drop)
+    }
+
+    async fn bake(
+        &mut self,
+        rollout: &BuildRollout,
+        facts: &Facts<'_>,
+        cell: Option<CellId>,
+    ) -> Result<Next, DirectoryError> {
+        self.compare_nodes(rollout, true).await?;
+        let begun = self.bake.take().filter(|bake| bake.is_of(rollout));
+        let bake = self.bake.insert(begun.unwrap_or_else(|| Bake::begin(rollout, &self.api.env.clock)));
+        let verdict = match bake.look(&self.api, rollout, facts.processes, cell.as_ref()).await {
+            Ok(verdict) => verdict,
+            Err(CellError::Directory(error)) => return Err(error),
+            Err(error) => Verdict::Undecided(error.to_string()),
+        };
+        let verdict = self.failing_cell(rollout, facts).map_or(verdict, Verdict::Worse);
+        if !matches!(verdict, Verdict::Undecided(_)) {
+            self.compare_nodes(rollout, false).await?;
+        }
+        Ok(match verdict {
+            Verdict::Worse(why) => waves::turn_back(rollout, why),
+            Verdict::Undecided(what) => Next::Wait(format!("undecided: {what}")),
+            Verdict::Good(found) => {
+                let is_of_nodes = !matches!(rollout.waves.first(), Some(Wave::Routers));
+                if let Some((id, cell)) = facts.cells.iter().find(|(id, _)| is_of_nodes && Some(id) == cell.as_ref()) {
+                    let (build, blueprint_hash) = (rollout.build.clone(), cell.blueprint_hash.clone());
+                    let proof = Proof { build, blueprint_hash, cell: id.clone(), at: facts.now, certificate: None };
+                    self.api.directory.propose(Command::Rollout(RolloutCommand::ProveBuild(proof))).await?;
+                }
+                waves::end_wave(rollout, &found)
+            }
+        })
+    }
+
+    /// A cell that has the build on all its nodes has no control group. It is judged as for a new setting.
+    fn failing_cell(&self, rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
+        facts.cells.iter().find_map(|(id, cell)| {
+            let has_it = cell.nodes.iter().all(|node| rollout.has_reached(&format!("{id}-{}", node.node)));
+            match look(Some(cell), id, &self.api.watch) {
+                Look::Failing { failed, of } if has_it => {
+                    Some(format!("{failed} of {of} requests to cell {id} failed"))
+                }
+                Look::Failing { .. } | Look::Ready(_) | Look::Unknown | Look::Silent | Look::Gone => None,
+            }
+        })
+    }
+
+    async fn take(
+        &mut self,
+        rollout: &BuildRollout,
+        cells: &[(CellId, Cell)],
+        next: Next,
+    ) -> Result<(), DirectoryError> {
+        let now = self.api.env.clock.now();
+        let step = |next, step| Command::Rollout(RolloutCommand::StepRollout { next, step });
+        let command = match next {
+            Next::Nothing | Next::Bake(_) => return Ok(()),
+            Next::Wait(progress) if progress == rollout.progress || now < self.progress_due => return Ok(()),
+            Next::Wait(progress) => step(Box::new(BuildRollout { progress, ..rollout.clone() }), None),
+            Next::Change(next, what) => {
+                match (&next.state, &what) {
+                    (RolloutState::RollingBack { .. }, Some(what)) => {
+                        tracing::warn!(build = next.build, "rollout {what}")
+                    }
+                    (_, Some(what)) => tracing::info!(build = next.build, what, "a step of the rollout"),
+                    (_, None) => {}
+                }
+                step(next, what)
+            }
+            Next::Stamp { cell, like } => {
+                let Some((_, like)) = cells.iter().find(|(id, _)| *id == like) else { return Ok(()) };
+                Command::RequestCell {
+                    cell,
+                    blueprint: like.blueprint.clone(),
+                    blueprint_hash: like.blueprint_hash.clone(),
+                    region: like.region(self.api.provisioner.region()).into(),
+                    capacity: like.declared,
+                }
+            }
+            Next::Remove(cell) => Command::DismantleCell { cell, forget: true },
+        };
+        self.progress_due = now + PROGRESS_EVERY;
+        self.api.directory.propose(command).await.map(drop)
+    }
+}
+
+/// The work on a cell that a rollout waits for.
+fn busy(id: &CellId, cell: &Cell) -> Option<String> {
+    if cell::is_being_stamped(&cell.state) {
+        return Some(format!("cell {id} to be certified"));
+    }
+    cell.replacement
+        .as_ref()
+        .filter(|_| waves::takes_part(cell))
+        .map(|_| format!("the replacement of a node of cell {id} to end"))
+}

@@ -1,0 +1,180 @@
+"""What tenants and operators see of rollouts: rollouts.py PROGRAMS DATA CASE [SLOWER_MS]"""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import time
+import tomllib
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+import boto3
+from botocore.config import Config
+from clients.sse import equal
+
+PROGRAMS, DATA, CASE = sys.argv[1:4]
+# On a busy machine, 50 ms are within the tolerance.
+SLOWER_MS = sys.argv[4] if len(sys.argv) > 4 else "600"
+LEADER = "control-plane-1"
+
+
+def command(*words, fails=False, env=None, programs=PROGRAMS):
+    """With `fails=None` the command may fail or not."""
+    done = subprocess.run([f"{programs}/bulkhead", "--data", DATA, *words], capture_output=True, text=True, env=env)
+    assert fails in (None, done.returncode != 0), (words, done.stdout, done.stderr)
+    return done.stderr if fails else done.stdout
+
+
+def ask(*words):
+    return json.loads(command("--json", *words))
+
+
+def until(what, look):
+    deadline = time.monotonic() + 240
+    while not (found := look()):
+        assert time.monotonic() < deadline, f"never seen: {what}\n{command('rollout', 'status')}"
+        time.sleep(0.2)
+    return found
+
+
+def rollout():
+    return json.loads(command("--json", "rollout", "status", fails=None) or "{}").get("rollout") or {}
+
+
+OWN = json.loads(subprocess.check_output([f"{PROGRAMS}/bulkhead", "about"]))["build"]
+
+
+def named(number):
+    return f"{OWN[:-2]}{(int(OWN[-2:], 16) + number) % 256:02x}"
+
+
+@contextmanager
+def another_build(number):
+    """The same program with another id, in a directory."""
+    programs = Path(DATA, f"another-{number}")
+    programs.mkdir()
+    shutil.copy(f"{PROGRAMS}/bulkhead", programs)
+    with open(programs / "bulkhead", "r+b") as program:
+        program.seek(program.read(1 << 20).index(bytes.fromhex(OWN[-12:])))
+        program.write(bytes.fromhex(named(number)[-12:]))
+    for name in ["cell", "router", "control-plane"]:
+        (programs / f"bulkhead-{name}").symlink_to("bulkhead")
+    yield str(programs)
+    shutil.rmtree(programs)
+
+
+def pids():
+    return {process["name"]: process["pid"] for process in ask("node", "list") if process["alive"]}
+
+
+def all_run(build):
+    equal({name: sorted(names) for name, names in ask("rollout", "status")["builds"].items()}, {build: sorted(pids())})
+
+
+def cells():
+    return [cell["cell"] for cell in ask("cell", "list")]
+
+
+def on_trial():
+    return [mark.parent.name for mark in Path(DATA).glob("builds/*/on-trial")]
+
+
+@contextmanager
+def tenants():
+    """A tenant in each cell writes, reads, lists and deletes. No error may get past its SDK's retries, and all objects must be right."""
+    working = True
+
+    def work(made):
+        config = Config(retries={"mode": "standard", "total_max_attempts": 10})
+        s3 = boto3.client("s3", aws_access_key_id=made["access_key_id"], aws_secret_access_key=made["secret_access_key"], config=config)
+        bucket, objects = made["name"], {}
+        while working:
+            key, body = uuid.uuid4().hex, os.urandom(20_000)
+            s3.put_object(Bucket=bucket, Key=key, Body=body)
+            objects[key] = body
+            equal(s3.list_objects_v2(Bucket=bucket, Prefix=key)["KeyCount"], 1)
+            if len(objects) > 50:
+                oldest = next(iter(objects))
+                equal(s3.get_object(Bucket=bucket, Key=oldest)["Body"].read(), objects.pop(oldest))
+                s3.delete_object(Bucket=bucket, Key=oldest)
+            # The pace of the load.
+            time.sleep(0.05)
+        assert objects
+        for key, body in objects.items():
+            equal(s3.get_object(Bucket=bucket, Key=key)["Body"].read(), body)
+
+    def account():
+        name = uuid.uuid4().hex
+        made = ask("account", "create", "--name", name, "--email", f"{name}@example.com", "--apart", group)
+        s3 = boto3.client("s3", aws_access_key_id=made["access_key_id"], aws_secret_access_key=made["secret_access_key"])
+        s3.create_bucket(Bucket=name)
+        return {**made, "name": name}
+
+    group = uuid.uuid4().hex[:8]
+    accounts = [account() for _ in cells()]
+    with ThreadPoolExecutor(len(accounts)) as pool:
+        workers = [pool.submit(work, made) for made in accounts]
+        try:
+            yield
+        finally:
+            working = False
+        for worker in workers:
+            worker.result()
+
+
+def bad_builds():
+    flaws = {"fails": "requests failed with the new build", f"slow:{SLOWER_MS}": "is slower", "leaks": "of memory", "crashes": "has crashed"}
+    # Nodes get the variable from the control plane that starts them.
+    command("node", "stop", LEADER)
+    command("node", "start", LEADER, env={**os.environ, "BULKHEAD_FLAWS": ",".join(f"{named(n)}={flaw}" for n, flaw in enumerate(flaws, 1))})
+    until("the control plane is back", lambda: command("rollout", "status", fails=None))
+    assert "is neither the program" in command("rollout", "start", "--build", "9.9.9", fails=True)
+    assert "does not say which formats" in command("rollout", "start", "--build", "/bin/true", fails=True)
+    for number, (flaw, reason) in enumerate(flaws.items(), 1):
+        before = pids()
+        with another_build(number) as programs:
+            said = command("rollout", "start", "--build", programs, "--no-new-cell", "--requests", "100000", fails=True).splitlines()[-1]
+        print(said)
+        # A crash also fails requests, and those may be counted first.
+        assert "was taken back" in said and (reason in said or (flaw == "crashes" and flaws["fails"] in said)), said
+        equal(len([name for name, pid in pids().items() if pid != before[name]]), 1, "the processes that were restarted")
+        all_run(OWN)
+    equal(ask("setting", "show", "router.compare-nodes").get("cells", {}), {})
+
+
+def rebuild():
+    before, blueprints = cells(), tomllib.loads(Path(DATA, "control-plane.toml").read_text()).get("blueprints")
+    up = ["dev", "up", "--uncertified", *(["--blueprints", blueprints] if blueprints else [])]
+    with another_build(5) as programs:
+        command(*up, programs=programs)
+        all_run(named(5))
+        equal(cells(), before)
+        command("rollout", "rollback")
+        all_run(OWN)
+        command(*up)
+
+
+def good_build():
+    command("cell", "stamp", "--name", "c3")
+    before = cells()
+    with tenants(), another_build(6) as programs:
+        command("rollout", "start", "--build", programs, "--bake-seconds", "1", "--requests", "20", "--wait", "0")
+        until("the second node is restarted", lambda: len(rollout().get("reached", [])) >= 2)
+        command("rollout", "pause")
+        equal(on_trial(), [named(6)])
+        command("rollout", "resume")
+        command("node", "kill", LEADER)
+        command("node", "start", LEADER)
+        until("it has ended", lambda: rollout().get("state") not in (None, "running"))
+    steps = command("operation", "show", str(rollout()["operation"]))
+    assert rollout()["state"] == "finished" and "is removed again" in steps, steps
+    all_run(named(6))
+    equal(cells(), before)
+    until("the build may write its formats", lambda: not on_trial())
+
+
+globals()[CASE]()
