@@ -271,13 +271,17 @@ def power(fleet):
     fleet.say(f"then all of it; {fleet.tenant.verify(fleet.client)} objects are right")
 
 
-def upgrade(fleet):
+def upgrade(fleet, options=""):
     before = fleet.pids(fleet.admin)
     fleet.admin.run("systemctl restart bulkhead-host")
     assert fleet.pids(fleet.admin) == before, "the agent's restart leaves its processes alone"
     build = another_build(fleet.admin, "/srv/bulkhead")
     with Writing(fleet.tenant, fleet.client):
-        fleet.admin.run("sudo bulkhead rollout start --build /srv/bulkhead --no-new-cell --bake-seconds 1 --requests 20")
+        fleet.admin.run(f"sudo bulkhead rollout start --build /srv/bulkhead --bake-seconds 1 --requests 20 {options}")
+    status = fleet.json("rollout status")
+    proofs = [bool(proof["certificate"]) for proof in status["proofs"] if proof["build"].endswith(build)]
+    assert status["rollout"]["state"] == "finished" and proofs == [not options], status
+    fleet.admin.run("bulkhead account create --name later --email later@example.com")
     for machine in fleet.hosts:
         for name, pid in fleet.pids(machine).items():
             assert build in machine.run(f"readlink /proc/{pid}/exe"), f"{name} on {machine.name} runs the old build"
@@ -320,6 +324,7 @@ def three(fleet):
         fleet.admin.run("sudo bulkhead node replace --cell c1 --node 3")
     until("the old node's data are gone", lambda: os.listdir(broken.file(f"{HOME}/nodes")) == ["c1-4"])
     fleet.say(f"a node was replaced on its own host; {fleet.tenant.verify(fleet.client)} objects are right")
+    upgrade(fleet, "--no-new-cell")
 
 
 def main():

@@ -74,7 +74,7 @@ pub struct Shown {
 impl From<RunFile> for Shown {
     fn from(run: RunFile) -> Self {
         let (alive, pid) = (run.is_alive(), run.instance.as_ref().map(|instance| instance.pid));
-        let RunFile { name, role, cell, az, node, instance: _, argv, addresses, log, held } = run;
+        let RunFile { name, role, cell, az, node, instance: _, argv, addresses, log, held, stopped: _ } = run;
         Self { name, role, cell, az, node, pid, alive, held, addresses, argv, log }
     }
 }

@@ -95,7 +95,7 @@ pub async fn up(data: &Path, port: Option<u16>, wanted: Wanted) -> Result<Output
     // All before the first start, so that nothing runs if one cannot.
     specs.iter().try_for_each(|spec| fleet.has_ports(spec))?;
     for spec in specs {
-        fleet.processes.start(&upgrade::with_its_build(&fleet.layout, &fleet.processes, spec)?, Hold::Lift)?;
+        fleet.processes.start(&upgrade::with_its_build(&fleet.layout, &fleet.processes, spec).await?, Hold::Lift)?;
     }
     fleet.control_plane_ready().await?;
     let api = fleet.connect()?;

@@ -6,6 +6,7 @@ use crate::{
     cli::{CliError, Connection, Wait, rollout},
     limits::{
         DEV_STAMP_WAIT,
+        hosts::CONFIG_CHECK_TIMEOUT,
         rollouts::{DEV_WAVE_REQUESTS, DEV_WAVE_SECONDS},
     },
     provision::local::{
@@ -16,7 +17,8 @@ use crate::{
     store::record::rollout::Pace,
 };
 use bulkhead_service::build;
-use std::{fs, io, path::Path};
+use std::{fs, io, path::Path, process::Stdio};
+use tokio::time::timeout;
 
 /// Has the build of the last `dev up`. If that is unchanged, the fleet keeps what `bulkhead rollout` has given it since.
 const LAST_BUILD: &str = "build";
@@ -26,19 +28,23 @@ pub fn with_its_program(layout: &Layout, run: RunFile) -> RunFile {
     if is_kept(layout, &run) { run } else { run.with_program_in(&layout.binaries) }
 }
 
-/// The same for a router or a control plane.
-pub fn with_its_build(layout: &Layout, processes: &Processes, mut spec: Spec) -> Result<Spec, CliError> {
-    if let Some(run) = processes.find(&spec.name)?.filter(|run| is_kept(layout, run)) {
-        spec.argv.splice(..1, run.argv.into_iter().take(1));
+/// The same for a router or a control plane, unless that build cannot read the configuration that this one has written.
+pub async fn with_its_build(layout: &Layout, processes: &Processes, spec: Spec) -> Result<Spec, CliError> {
+    let Some(run) = processes.find(&spec.name)?.filter(|run| is_kept(layout, run) && !run.is_alive()) else {
+        return Ok(spec);
+    };
+    let argv: Vec<String> = run.argv.into_iter().take(1).chain(spec.argv.iter().skip(1).cloned()).collect();
+    let mut check = tokio::process::Command::new(&argv[0]);
+    check.args(&argv[1..]).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
+    if matches!(timeout(CONFIG_CHECK_TIMEOUT, check.output()).await, Ok(Ok(said)) if said.status.success()) {
+        return Ok(Spec { argv, ..spec });
     }
+    eprintln!("{} starts with this build at once: its own does not accept the new configuration.", spec.name);
     Ok(spec)
 }
 
 fn is_kept(layout: &Layout, run: &RunFile) -> bool {
-    run.argv
-        .first()
-        .map(Path::new)
-        .is_some_and(|program| program.starts_with(layout.file("builds")) && program.is_file())
+    run.starts_below(&layout.file("builds")) && Path::new(&run.argv[0]).is_file()
 }
 
 /// Whether this is the first `dev up` of this build here.

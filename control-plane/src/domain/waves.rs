@@ -35,8 +35,10 @@ pub struct Process {
     pub s3: Option<SocketAddr>,
     /// `None` if it does not run.
     pub running: Option<Running>,
-    /// Its last run, whether that has ended or not.
-    pub last: Option<Instance>,
+    /// The installed build with which it was last started.
+    pub started_with: Option<String>,
+    /// The last instance that an operator has stopped, if its provisioner knows.
+    pub stopped: Option<Instance>,
     /// An operator has stopped it, or its host is drained or silent. Its end is no crash.
     pub is_excused: bool,
     /// Its machine has the build of the rollout.
@@ -53,8 +55,10 @@ impl Process {
     }
 
     fn lacks(&self) -> Option<String> {
-        let what = if self.is_ready { "have all its copies" } else { "be ready" };
-        (!self.is_ready || !self.is_whole).then(|| format!("waits for {} to {what}", self.name))
+        // A process whose host has its turn may answer for a moment longer.
+        let serves = self.is_ready && !self.is_excused;
+        let what = if serves { "have all its copies" } else { "be ready" };
+        (!serves || !self.is_whole).then(|| format!("waits for {} to {what}", self.name))
     }
 }
 
@@ -170,7 +174,8 @@ impl Facts<'_> {
     }
 
     fn restart(&self, process: &Process) -> Option<Restart> {
-        Some(Restart { process: process.name.clone(), of: process.last.clone(), since: self.now })
+        let of = process.running.as_ref().map(|running| running.instance.clone());
+        Some(Restart { process: process.name.clone(), of, since: self.now })
     }
 }
 
@@ -178,7 +183,8 @@ impl Facts<'_> {
 fn harm(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
     rollout.reached.iter().find_map(|Reached { process: name, instance }| {
         let process = facts.process(name).filter(|process| !process.is_excused)?;
-        let (first, now) = (instance.as_ref()?, process.running.as_ref());
+        let (first, now) =
+            (instance.as_ref().filter(|first| process.stopped.as_ref() != Some(first))?, process.running.as_ref());
         let Some(now) = now.filter(|now| now.instance == *first || now.instance.boot != first.boot) else {
             return Some(format!("{name} has crashed"));
         };
@@ -216,10 +222,13 @@ fn follow_restart(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<Next> {
     let patience = usual.unwrap_or(RESTART_PATIENCE_MAX).clamp(RESTART_PATIENCE_MIN, RESTART_PATIENCE_MAX);
     let is_another = |running: &Running| of.as_ref().is_some_and(|of| *of != running.instance);
     Some(match &process.running {
-        Some(running) if running.build != rollout.build && is_another(running) => {
+        // A control plane of one node cannot turn back, so whoever has restarted it does.
+        Some(running)
+            if process.group == Group::ControlPlane && running.build != rollout.build && is_another(running) =>
+        {
             turn_back(rollout, format!("{name} has come back with its old build; its log says why"))
         }
-        None if process.last.is_some() && process.last != *of && !process.is_excused => {
+        None if process.started_with.as_ref() == Some(&rollout.build) && !process.is_excused => {
             turn_back(rollout, format!("{name} has ended right after its start; its log says why"))
         }
         _ if took > patience => turn_back(rollout, format!("{name} is not ready after {} s", patience.as_secs())),
@@ -324,11 +333,13 @@ fn back(rollout: &BuildRollout, facts: &Facts<'_>, why: &str) -> Next {
         return Next::Remove(id.clone());
     }
     let has_it = |process: &&Process| {
-        let is_newer = process.runs(&rollout.build) && rollout.build_of(&process.name, None) != rollout.build;
+        let is_newer = process.runs(&rollout.build)
+            && !process.is_excused
+            && rollout.build_of(&process.name, None) != rollout.build;
         rollout.has_reached(&process.name) || (is_newer && !rollout.restarts(&process.name))
     };
     let place = |process: &Process| rollout.reached.iter().position(|reached| reached.process == process.name);
-    let next = facts.processes.iter().filter(has_it).max_by_key(|one| (!one.is_ready, place(one)));
+    let next = facts.processes.iter().filter(has_it).max_by_key(|one| (!one.is_ready, !one.is_whole, place(one)));
     let restarting = rollout.restart.as_ref().filter(|restart| !rollout.has_reached(&restart.process));
     if let Some(process) = restarting.and_then(|restart| facts.process(&restart.process)) {
         let is_back = process.runs(rollout.build_of(&process.name, None));
@@ -342,9 +353,17 @@ fn back(rollout: &BuildRollout, facts: &Facts<'_>, why: &str) -> Next {
     let Some(process) = next else {
         changed.reached.clear();
         changed.state = RolloutState::RolledBack { why: why.into() };
-        return change(changed, "every process has its old build".into());
+        let step = match facts.processes.iter().find(|process| process.is_excused) {
+            Some(away) => {
+                format!("all that answer have their old build. Repeat the rollback when {} is back", away.name)
+            }
+            None => "every process has its old build".into(),
+        };
+        return change(changed, step);
     };
-    if let Some(what) = facts.needs(process).filter(|_| process.is_ready) {
+    // The build may be the reason why a node lacks copies.
+    let is_awaited = |peer: &&Process| !(peer.is_ready && !peer.is_excused && peer.runs(&rollout.build));
+    if let Some(what) = facts.peers(process).filter(is_awaited).find_map(Process::lacks).filter(|_| process.is_ready) {
         return Next::Wait(what);
     }
     changed.reached.retain(|reached| reached.process != process.name);

@@ -59,7 +59,8 @@ impl World {
             admin: ([127, 0, 0, 1], 1).into(),
             s3: None,
             running: running("1", 0),
-            last: running("1", 0).map(|running| running.instance),
+            started_with: None,
+            stopped: None,
             is_excused: false,
             has_build: true,
             is_ready: true,
@@ -93,7 +94,6 @@ impl World {
             if self.rollout.restarts(&process.name) && !process.runs(build) {
                 self.restarted.push(process.name.clone());
                 process.running = running(build, self.restarted.len() as u32);
-                process.last = process.running.clone().map(|running| running.instance);
                 (process.is_ready, process.is_whole) = (false, false);
             } else if process.running.is_some() {
                 // The copies take longer than the decision to go on.
@@ -166,6 +166,10 @@ fn a_crash_or_a_leak_turns_back_at_once_and_a_stop_or_a_reboot_does_not() {
     assert_eq!(why(|node| node.running = running("2", 77)), "c2-3 has crashed", "and was started again");
     assert!(why(|node| node.running.iter_mut().for_each(|one| one.memory_bytes = 457 << 20)).contains("of memory"));
     assert_eq!(why(|node| node.running.iter_mut().for_each(|one| one.memory_bytes = 456 << 20)), "");
+    assert_eq!(
+        why(|node| (node.stopped, node.running) = (node.running.take().map(|one| one.instance), running("2", 77))),
+        ""
+    );
     assert_eq!(why(|node| (node.running, node.is_excused) = (None, true)), "");
     assert_eq!(why(|node| node.running.iter_mut().for_each(|one| one.instance.boot = "next".into())), "");
 }
@@ -176,20 +180,40 @@ fn a_process_that_is_not_ready_in_three_times_the_usual_time_turns_back() {
     world.rollout.restart_seconds = vec![30, 12];
     world.until(|world| world.rollout.restart.is_some());
     world.process("c2-3").running = None;
+    world.process("c2-3").started_with = Some("2".into());
     assert!(world.why_back().contains("has ended right after its start"));
-    world.process("c2-3").last = None;
+    world.process("c2-3").started_with = Some("1".into());
     world.now = Timestamp(89_000);
     assert_eq!(world.next(), Next::Wait("waits for c2-3 to be ready".into()));
     world.now = Timestamp(91_000);
     assert_eq!(world.why_back(), "c2-3 is not ready after 90 s");
-    world.process("c2-3").running = running("1", 77);
+}
+
+#[test]
+fn a_control_plane_that_comes_back_with_its_old_build_turns_back() {
+    let mut world = World::new();
+    world.until(|world| world.rollout.restarts("p-1"));
+    world.process("p-1").running = running("1", 77);
     assert!(world.why_back().contains("has come back with its old build"));
+}
+
+#[test]
+fn a_rollback_waits_for_a_host_in_its_turn_and_not_for_copies_that_the_build_has_missed() {
+    let mut world = World::new();
+    world.until(|world| world.restarted.len() == 3 && world.is_baking());
+    world.rollout.state = RolloutState::RollingBack { why: "asked".into() };
+    (world.process("c2-2").is_whole, world.process("c2-3").is_whole, world.process("c2-1").is_whole) =
+        (false, false, true);
+    assert!(matches!(world.next(), Next::Change(next, _) if next.restarts("c2-2")), "{:?}", world.next());
+    world.process("c2-1").is_excused = true;
+    assert_eq!(world.next(), Next::Wait("waits for c2-1 to be ready".into()));
 }
 
 #[test]
 fn nodes_that_are_down_go_back_first_and_without_waiting_for_each_other() {
     let mut world = World::new();
     world.until(|world| world.restarted.len() == 6 && world.is_baking());
+    world.processes.iter_mut().for_each(|process| process.is_whole = true);
     for name in ["c2-3", "c2-1"] {
         let node = world.process(name);
         (node.running, node.is_ready) = (None, false);

@@ -146,8 +146,7 @@ impl Agent {
     fn with_running_builds(&self, orders: &Orders) -> Result<Orders, HostError> {
         let mut orders = orders.clone();
         for run in self.processes.list()?.into_iter().filter(RunFile::is_alive) {
-            let build = run.argv.first().and_then(|program| Path::new(program).parent()?.file_name()?.to_str());
-            if let Some(build) = build.filter(|_| orders.builds.restarts.as_ref() != Some(&run.name)) {
+            if let Some(build) = run.started_with().filter(|_| orders.builds.restarts.as_ref() != Some(&run.name)) {
                 orders.builds.of.insert(run.name.clone(), build.into());
             }
         }
@@ -316,7 +315,7 @@ impl Agent {
             let is_outdated = outdated.iter().any(|process| process.name == run.name);
             report.processes.push(ProcessReport {
                 running: run.running(),
-                last: run.instance.clone(),
+                started_with: run.started_with().map(str::to_owned),
                 is_held: run.held,
                 is_ready: false,
                 is_outdated,

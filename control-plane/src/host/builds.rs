@@ -166,11 +166,11 @@ pub fn install_own(home: &Home, program: File) -> Result<(), HostError> {
     install(home, build::own(), program)
 }
 
-/// Installs the program of a process, even if its file is gone.
-pub fn install_running(home: &Home, running: &Running) -> Result<(), HostError> {
+/// Installs the program of a process, even if its file is gone. Returns `false` if the process has ended.
+pub fn install_running(home: &Home, running: &Running) -> Result<bool, HostError> {
     let program = PathBuf::from(format!("/proc/{}/exe", running.instance.pid));
     let opened = home::absent_is_none(File::open(&program)).map_err(at(&program))?;
-    opened.map_or(Ok(()), |program| install(home, &running.build, program))
+    opened.map_or(Ok(false), |program| install(home, &running.build, program).map(|()| true))
 }
 
 /// Installs a program, unless its build is there.

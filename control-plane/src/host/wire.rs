@@ -262,8 +262,8 @@ pub struct ProcessReport {
     pub name: String,
     /// `None` if it does not run.
     pub running: Option<Running>,
-    /// Its last run, whether that has ended or not.
-    pub last: Option<Instance>,
+    /// The build with which it was last started.
+    pub started_with: Option<String>,
     /// An operator has stopped it.
     pub is_held: bool,
     pub is_ready: bool,

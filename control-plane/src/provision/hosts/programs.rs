@@ -23,7 +23,8 @@ fn of_host(name: &HostName, host: &HostRecord) -> Vec<(String, Process)> {
         admin,
         s3,
         running: None,
-        last: None,
+        started_with: None,
+        stopped: None,
         is_excused: true,
         has_build: false,
         is_ready: false,
@@ -69,7 +70,7 @@ impl Programs for Hosts {
             of_host(&name, &record).into_iter().map(move |(own, process)| match &report {
                 Some(report) => Process {
                     running: report.process(&own).and_then(|process| process.running.clone()),
-                    last: report.process(&own).and_then(|process| process.last.clone()),
+                    started_with: report.process(&own).and_then(|process| process.started_with.clone()),
                     is_excused: record.turn.is_out() || report.process(&own).is_some_and(|process| process.is_held),
                     has_build: report.builds.iter().any(|known| known == build),
                     ..process

@@ -62,7 +62,7 @@ pub enum Hold {
 
 impl From<RunFile> for Spec {
     fn from(run: RunFile) -> Self {
-        let RunFile { name, role, cell, az, node, argv, addresses, log, instance: _, held: _ } = run;
+        let RunFile { name, role, cell, az, node, argv, addresses, log, instance: _, held: _, stopped: _ } = run;
         Self { name, role, cell, az, node, argv, addresses, log }
     }
 }
@@ -144,11 +144,11 @@ impl Processes {
     /// tokio runtime, which reaps the process.
     pub fn start(&self, spec: &Spec, hold: Hold) -> Result<Started, ProcessError> {
         let _lock = self.lock()?;
-        match self.find(&spec.name)? {
+        let stopped = match self.find(&spec.name)? {
             Some(run) if run.is_alive() => return Ok(Started::Already),
             Some(run) if run.held && hold == Hold::Respect => return Ok(Started::Held),
-            Some(_) | None => {}
-        }
+            run => run.and_then(|run| run.stopped),
+        };
         let run = RunFile {
             name: spec.name.clone(),
             role: spec.role,
@@ -160,6 +160,7 @@ impl Processes {
             addresses: spec.addresses.clone(),
             log: spec.log.clone(),
             held: false,
+            stopped,
         };
         self.save(&run)?;
         let instance = spawn(spec, self.is_shared)?;
@@ -182,7 +183,9 @@ impl Processes {
     pub async fn end(&self, name: &str, end: End, clock: &Clock) -> Result<(), ProcessError> {
         let run = {
             let _lock = self.lock()?;
-            let run = RunFile { held: true, ..self.get(name)? };
+            let run = self.get(name)?;
+            let stopped = run.instance.clone().filter(Instance::is_alive).or(run.stopped);
+            let run = RunFile { held: true, stopped, ..run };
             self.save(&run)?;
             run
         };

@@ -31,13 +31,20 @@ impl Local {
         Ok(kept.filter(|dir| dir.is_dir()).unwrap_or_else(|| self.config.binaries.clone()))
     }
 
-    /// Keeps the programs that run, to go back to: their files may have been replaced already.
+    /// Keeps the programs that run, to go back to: their files may have been replaced already. From now on processes start with these copies.
     async fn keep_programs(&self) -> Result<(), ProvisionError> {
-        let (home, runs) = (self.builds(), self.processes.list()?);
-        let keep =
-            move || runs.iter().filter_map(RunFile::running).try_for_each(|one| builds::install_running(&home, &one));
+        let (home, processes) = (self.builds(), self.processes.clone());
+        let keep = move || -> Result<(), ProvisionError> {
+            for run in processes.list()?.into_iter().filter(|run| !run.starts_below(&home.file("builds"))) {
+                let Some(running) = run.running() else { continue };
+                if builds::install_running(&home, &running)? {
+                    processes.set_programs(&run.name, &builds::dir(&home, &running.build)?)?;
+                }
+            }
+            Ok(())
+        };
         let kept = self.env.tasks.blocking(keep).await;
-        Ok(kept.map_err(|why| ProvisionError::File { file: self.home(), why: std::io::Error::other(why) })??)
+        kept.map_err(|why| ProvisionError::File { file: self.home(), why: std::io::Error::other(why) })?
     }
 
     /// A process cannot restart itself, so a helper does, from the program that is known to work.
@@ -78,7 +85,8 @@ impl Programs for Local {
                 admin: *run.addresses.get("admin").or(run.addresses.get("api"))?,
                 s3: run.addresses.get("s3").copied(),
                 running: run.running(),
-                last: run.instance.clone(),
+                started_with: run.started_with().map(str::to_owned),
+                stopped: run.stopped.clone(),
                 is_excused: run.held,
                 has_build,
                 is_ready: false,
@@ -106,7 +114,9 @@ impl Programs for Local {
             Some(running) if running.build == build => Ok(()),
             // Its helper has started the old build again, and the next step will say so.
             Some(running)
-                if rollout.has_reached(&run.name) && restart.of.as_ref().is_some_and(|of| *of != running.instance) =>
+                if run.role == Role::ControlPlane
+                    && rollout.has_reached(&run.name)
+                    && restart.of.as_ref().is_some_and(|of| *of != running.instance) =>
             {
                 Ok(())
             }
@@ -139,9 +149,7 @@ pub async fn switch_watched(run: &Path, name: &str, to: &Path, clock: &Clock) ->
     let old = processes.get(name)?.running().map(|running| to.with_file_name(running.build));
     let started = switch(&processes, name, to, clock).await;
     let deadline = clock.now() + SWITCH_WATCHED;
-    let has_ended = |run: RunFile| {
-        !run.is_alive() && !run.held && run.argv.first().is_some_and(|program| Path::new(program).starts_with(to))
-    };
+    let has_ended = |run: RunFile| !run.is_alive() && !run.held && run.starts_below(to);
     while started.is_ok() && !has_ended(processes.get(name)?) {
         if clock.now() >= deadline {
             return Ok(true);

@@ -49,6 +49,9 @@ pub struct RunFile {
     pub log: PathBuf,
     /// An operator stopped the process: only an operator starts it again.
     pub held: bool,
+    /// The last instance that an operator has stopped. A rollout does not take its end for a crash.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<Instance>,
 }
 
 impl Instance {
@@ -87,6 +90,16 @@ impl RunFile {
             *program = binaries.join(name).to_string_lossy().into_owned();
         }
         self
+    }
+
+    /// The name of its program's directory, which is the build if that is installed.
+    pub fn started_with(&self) -> Option<&str> {
+        Path::new(self.argv.first()?).parent()?.file_name()?.to_str()
+    }
+
+    /// Whether its program lies below a directory.
+    pub fn starts_below(&self, dir: &Path) -> bool {
+        self.argv.first().is_some_and(|program| Path::new(program).starts_with(dir))
     }
 
     /// `None` if the process does not run.

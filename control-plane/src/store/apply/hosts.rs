@@ -8,7 +8,10 @@ use crate::{
     store::{
         command::{Done, Outcome, Refusal, hosts::HostCommand},
         read, read_hosts,
-        record::hosts::{HostRecord, Invitation, Placed, Wish},
+        record::{
+            hosts::{HostRecord, Invitation, Placed, Wish},
+            rollout::BuildRollout,
+        },
     },
 };
 use bulkhead_model::HostName;
@@ -17,7 +20,12 @@ use std::time::Duration;
 
 pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Result<Outcome, StoreError> {
     let all = read_hosts::hosts(set.view)?;
-    let restart = read::rollout(set.view)?.and_then(|rollout| rollout.restart);
+    let rollout = read::rollout(set.view)?.filter(BuildRollout::is_under_way);
+    let restart = rollout.as_ref().and_then(|rollout| rollout.restart.clone());
+    // A step of the rollout that was decided before this turn is refused.
+    if let (HostCommand::TurnHost { .. }, Some(rollout)) = (&command, rollout) {
+        set.put_rollout(&BuildRollout { version: rollout.version + 1, ..rollout });
+    }
     match command {
         HostCommand::InviteHost { digest, az, roles, seconds } => {
             if let Some(why) = roles.control_plane.then(|| hosts::refuses_control_plane(&all, &az)).flatten() {

@@ -31,7 +31,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: RolloutCommand) -> Result<Outcome, 
     };
     let build = &known.build;
     match (&known.state, &state) {
-        (State::RollingBack { .. } | State::RolledBack { .. }, State::RollingBack { .. }) => return Ok(Ok(Done::Ok)),
+        (State::RollingBack { .. }, State::RollingBack { .. }) => return Ok(Ok(Done::Ok)),
         (from, to) if from == to => return Ok(Ok(Done::Ok)),
         (State::Finished, State::RollingBack { .. }) if known.has_new_format => {
             return refused(format!(

@@ -65,7 +65,9 @@ fn a_build_is_on_trial_until_it_is_finished_and_then_its_format_cannot_be_taken_
 fn a_rollout_and_a_host_never_have_their_turns_together() {
     let mut fleet = Fleet::with_hosts(3);
     fleet.start("2", Vec::new()).expect("the first");
+    let before = fleet.rollout();
     fleet.turn(2, Turn::None, Turn::Restarting).expect("nothing restarts");
+    says(fleet.step(before), "has changed in the meantime");
     says(fleet.step(restarting(fleet.rollout())), "host h2 is not back");
     fleet.turn(2, Turn::Restarting, Turn::None).expect("it is back");
     fleet.step(restarting(fleet.rollout())).expect("no host is out");
