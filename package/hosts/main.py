@@ -280,8 +280,7 @@ def upgrade(fleet, options=""):
         fleet.admin.run(f"sudo bulkhead rollout start --build /srv/bulkhead --bake-seconds 1 --requests 20 {options}")
     status = fleet.json("rollout status")
     proofs = [bool(proof["certificate"]) for proof in status["proofs"] if proof["build"].endswith(build)]
-    assert status["rollout"]["state"] == "finished" and proofs == [not options], status
-    fleet.admin.run("bulkhead account create --name later --email later@example.com")
+    assert status["rollout"]["state"] == "finished" and proofs == [not options] and not status["unproven"], status
     for machine in fleet.hosts:
         for name, pid in fleet.pids(machine).items():
             assert build in machine.run(f"readlink /proc/{pid}/exe"), f"{name} on {machine.name} runs the old build"

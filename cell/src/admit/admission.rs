@@ -131,7 +131,8 @@ impl State {
         let units = held(claim.cost);
         self.held += units;
         *self.accounts.entry(claim.account).or_default() += units;
-        self.admitted += 1;
+        // The control plane takes this for the load of tenants. Its own requests must not close the cell.
+        self.admitted += u64::from(claim.account != AccountId::PROBE);
         HeldUnits { shared: Arc::downgrade(shared), account: claim.account, units, timed: None }
     }
 }

@@ -53,6 +53,14 @@ async fn what_is_executed_holds_its_cost_and_gives_it_back_however_it_ends() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_requests_of_probes_do_not_count_as_load_of_tenants() {
+    let gate = gate();
+    gate.enter(AdmissionRequest { account: AccountId::PROBE, ..ask(&gate, 1, 4) }).await.expect("room");
+    gate.enter(ask(&gate, 1, 4)).await.expect("room");
+    assert_eq!(gate.load().admitted, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_busy_account_leaves_room_for_one_that_is_not() {
     let gate = gate();
     let held = fill(&gate, 1).await;
