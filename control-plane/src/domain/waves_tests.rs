@@ -97,8 +97,8 @@ impl World {
                 (process.is_ready, process.is_whole) = (false, false);
             } else if process.running.is_some() {
                 // The copies take longer than the decision to go on.
-                (process.is_whole, process.is_ready) = (process.is_ready && self.now.0.is_multiple_of(5), true);
-                process.is_whole |= self.restarted.last() != Some(&process.name) && self.now.0.is_multiple_of(5);
+                process.is_whole |= process.is_ready && self.now.0.is_multiple_of(7);
+                process.is_ready = true;
             }
         }
         self.now.0 += 1;
