@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// Connections one listener serves at a time; further clients wait in the kernel's backlog.
 pub const CONNECTIONS_MAX: usize = 4096;
+/// Connections that wait to be accepted. The kernel allows no more than `net.core.somaxconn`.
+pub const LISTEN_BACKLOG: u32 = 4096;
 /// Bytes of a request's head, request line included. S3 allows 8 KiB of headers; presigned URLs and proxies need more.
 pub const HEAD_BYTES_MAX: usize = 32 << 10;
 /// Bytes one connection buffers in each direction. A buffer never shrinks, so clients can make a server hold this much for every connection.

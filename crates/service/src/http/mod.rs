@@ -162,6 +162,14 @@ impl Running {
     }
 }
 
+/// Like [`TcpListener::bind`], whose backlog of 128 lets the kernel drop the rest of a burst of connections. Those clients would wait for seconds.
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { tokio::net::TcpSocket::new_v4() } else { tokio::net::TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(limits::LISTEN_BACKLOG)
+}
+
 /// Says what helps where the system only says what is wrong.
 fn with_advice(error: io::Error) -> io::Error {
     let advice = match error.kind() {
@@ -182,7 +190,7 @@ where
     S: Handler<B>,
     B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
 {
-    let listener = TcpListener::bind(address).await.map_err(with_advice)?;
+    let listener = listen(address).map_err(with_advice)?;
     let running = Running {
         name: options.name,
         address: listener.local_addr()?,
