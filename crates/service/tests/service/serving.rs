@@ -385,3 +385,11 @@ async fn header_names_are_spelled_as_s3_spells_them() {
     let chunked = talk(&mut connect(&server).await, "GET /chunked HTTP/1.1\r\n\r\n", "\r\n\r\n").await;
     assert!(chunked.contains("\r\nTransfer-Encoding: chunked\r\n"), "{chunked}");
 }
+
+#[tokio::test]
+async fn a_burst_of_connections_waits_to_be_accepted() {
+    let server = start(options(), routes()).await;
+    // These calls block the only thread, so the server accepts nothing meanwhile.
+    let burst = (0..400).map(|_| std::net::TcpStream::connect_timeout(&server.address, TIMEOUT));
+    assert_eq!(burst.collect::<Result<Vec<_>, _>>().expect("none is dropped").len(), 400);
+}
