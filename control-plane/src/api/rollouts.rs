@@ -37,7 +37,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StartRollout {
-    /// What `bulkhead about` of the build prints. Its program must be in `builds/` of a machine of the control plane.
+    /// The output of the build's `bulkhead about`. Its program must be in `builds/` of a machine of the control plane.
     pub about: About,
     pub pace: Pace,
     /// Certify the build in a new cell first, unless it is certified for the blueprint.

@@ -22,7 +22,7 @@ pub struct Comparison {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Worse(String),
-    /// What is still needed.
+    /// Names the requests that are still needed.
     Undecided(String),
     Good(String),
 }

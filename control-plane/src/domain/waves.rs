@@ -66,7 +66,7 @@ impl Process {
 pub struct Facts<'a> {
     pub processes: &'a [Process],
     pub cells: &'a [(CellId, Cell)],
-    /// What else restarts processes at the moment, or must not be interrupted.
+    /// Other work that restarts processes at the moment, or must not be interrupted.
     pub busy: Option<&'a str>,
     pub now: Timestamp,
     /// When this node began to lead. Without a leader nothing was done, so no deadline runs before.
@@ -179,7 +179,7 @@ impl Facts<'_> {
     }
 }
 
-/// What stops a rollout at once, without statistics.
+/// A crash or a leak, which stops a rollout without statistics.
 fn harm(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
     rollout.reached.iter().find_map(|Reached { process: name, instance }| {
         let process = facts.process(name).filter(|process| !process.is_excused)?;
@@ -258,7 +258,7 @@ fn forward(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
     // After the last wave come those that have joined the fleet meanwhile.
     let members = || facts.processes.iter().filter(|process| wave.is_none_or(|wave| is_in(wave, process)));
     let left = members().filter(|process| !process.runs(&rollout.build) && !rollout.has_reached(&process.name));
-    // What is down costs nothing. Otherwise a group is finished before the next, with its leader last.
+    // A process that is down costs nothing. Otherwise a group is finished before the next, with its leader last.
     let group = left.clone().next().map(|process| &process.group);
     let left = left.filter(|process| Some(&process.group) == group);
     if let Some(process) = left.min_by_key(|process| (process.is_ready, process.is_leader)) {

@@ -24,7 +24,7 @@ use std::{
 
 const NAMES: [&str; 4] = ["bulkhead-cell", "bulkhead-router", "bulkhead-control-plane", "bulkhead-loadtest"];
 
-/// What a program says about itself (`bulkhead about`).
+/// The build and the formats of a program (`bulkhead about`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct About {
     pub build: String,

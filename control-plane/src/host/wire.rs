@@ -166,7 +166,7 @@ impl Orders {
     }
 }
 
-/// What the last rollout means for a host.
+/// A host's part of the last rollout.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Builds {

@@ -1,4 +1,4 @@
-//! What a provisioner does for rollouts. The rollout's record says which build each process is to run, and which one may be restarted for it.
+//! A provisioner's part in rollouts. The rollout's record says which build each process is to run, and which one may be restarted for it.
 
 use super::ProvisionError;
 use crate::{domain::waves::Process, store::record::rollout::BuildRollout};

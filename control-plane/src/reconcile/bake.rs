@@ -30,7 +30,7 @@ pub struct Bake {
     of: (u64, usize),
     until: Instant,
     comparison: Comparison,
-    /// What each router had counted at the last look.
+    /// The tallies of each router at the last look.
     counted: BTreeMap<SocketAddr, Tallies>,
     /// The damaged chunks of each node at the first look.
     damaged: BTreeMap<NodeId, u64>,

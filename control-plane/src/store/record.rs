@@ -263,7 +263,7 @@ impl Cell {
         }
     }
 
-    /// What the cell's certificate proves about its build.
+    /// The proof that the cell's certificate gives of its build.
     pub fn proof(&self, id: &bulkhead_model::CellId) -> Option<rollout::Proof> {
         let Vouched::By(Certified { blueprint_hash, build, digest, issued, .. }) = self.vouched.clone() else {
             return None;

@@ -1,4 +1,4 @@
-//! What routers and the control plane count about each node while a new build is compared with the old one.
+//! The counts that routers and the control plane keep of each node while a new build is compared with the old one.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Tally {
         self.counters_mut().zip(other.counters()).for_each(|(sum, more)| *sum = sum.saturating_add(more));
     }
 
-    /// What was counted after `earlier`. If a counter has fallen, its process has begun anew.
+    /// The counts since `earlier`. If a counter has fallen, its process has begun anew.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let mut more = self.clone();

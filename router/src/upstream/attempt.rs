@@ -24,7 +24,7 @@ pub struct Template {
     pub target: PathAndQuery,
     pub headers: HeaderMap,
     pub payload: Payload,
-    /// What its tries count as, while the nodes of its cell are compared.
+    /// The kind under which its tries are counted, while the nodes of its cell are compared.
     pub compared: Option<Kind>,
 }
 

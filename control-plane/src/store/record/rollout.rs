@@ -25,7 +25,7 @@ pub struct BuildRollout {
     pub restart: Option<Restart>,
     /// How long the last restarts took, also those of earlier rollouts.
     pub restart_seconds: Vec<u64>,
-    /// What the rollout does or waits for.
+    /// The current step or wait, for operators.
     pub progress: String,
     /// The operation that has its steps.
     pub operation: u64,

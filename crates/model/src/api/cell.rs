@@ -135,7 +135,7 @@ pub struct NodeStatus {
     pub s3: Option<SocketAddr>,
 }
 
-/// What tells a rollout whether builds can share an index.
+/// The format and the digests of a node's index, for rollouts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeReplica {
     /// The newest format that the cell writes.
