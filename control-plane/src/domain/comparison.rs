@@ -90,7 +90,7 @@ fn more_errors(new: u64, old: u64, share: f64) -> f64 {
     largest + ((0..POINTS).map(|point| (ratio(point) - largest).exp()).sum::<f64>() / f64::from(POINTS)).ln()
 }
 
-/// Of all pairs of a new and an old request, the share in which the new one is clearly slower (Mann and Whitney's U, with a tolerance).
+/// Mann and Whitney's U with a tolerance: the share of all pairs of a new and an old request in which the new one is clearly slower.
 fn share_slower(new: &[u64; BUCKETS], old: &[u64; BUCKETS]) -> f64 {
     let is_slower =
         |new: usize, old: usize| bucket_end(new - 1) >= bucket_end(old) * SLOWER_TIMES + SLOWER_BY.as_secs_f64();

@@ -176,7 +176,7 @@ impl Provisioner {
         self.local.as_deref()
     }
 
-    /// What changes the builds of processes. Terraform does not.
+    /// The provisioner's part in rollouts. Terraform has none.
     pub fn programs(&self) -> Option<&Arc<dyn Programs>> {
         self.programs.as_ref()
     }

@@ -175,7 +175,7 @@ pub struct NodeLoad {
     pub held_units: u64,
     /// Requests in the admission queue.
     pub queued: u64,
-    /// Admissions since the process began. Large requests are admitted piece by piece.
+    /// Admissions since the process began, without those of the control plane's probes. Large requests are admitted piece by piece.
     pub admitted: u64,
     /// Requests answered since the process began, without those told to slow down.
     #[serde(default)]
