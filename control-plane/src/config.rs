@@ -232,6 +232,7 @@ backend = { bucket = "terraform-states", key = "cells/{cell}" }
 admin_token = ["/etc/bulkhead/admin-token", "{cell}"]
 program = "terraform"
 plugins = "/usr/share/terraform/plugins"
+supervisor_dir = "/var/lib/bulkhead-supervisor"
 
 [certification]
 key_file = "/etc/bulkhead/certification.key"

@@ -293,9 +293,7 @@ fn start_background(api: &Api, data: PathBuf, backup: Option<BackupConfig>, prob
     if let Some(hosts) = provisioner.hosts() {
         tasks.spawn("look after hosts", crate::reconcile::hosts::run(schedule(), directory.clone(), Arc::clone(hosts)));
     }
-    if let Some(programs) = provisioner.programs() {
-        tasks.spawn("roll out builds", crate::reconcile::rollouts::run(schedule(), api.clone(), Arc::clone(programs)));
-    }
+    tasks.spawn("roll out builds", crate::reconcile::rollouts::run(schedule(), api.clone()));
     if provisioner.local().is_none() {
         let (schedule, provisioner) = (schedule(), provisioner.clone());
         tasks.spawn("leave certifications", cells::leave_certifications(schedule, provisioner, env.clone()));

@@ -53,6 +53,7 @@ use answer::{Answer, NodeHeaders, ResponseBody};
 use body::{Incoming, discard, is_discardable, read_document};
 use bulkhead_model::{AccountId, CellId, NodeId, headers::VOUCH};
 use bulkhead_s3::{Body, Call};
+use bulkhead_service::flaw::{self, Strike};
 use bulkhead_service::http::Boxed;
 use bytes::Bytes;
 use context::Context;
@@ -182,8 +183,10 @@ impl S3Api {
     /// Handles a request. The only place that knows the order of the steps.
     async fn run(&self, cx: &mut Context) -> Result<Answer, Error> {
         self.has_quorum()?;
-        if bulkhead_service::flaw::strikes(&cx.head.method).await {
-            return Err(Code::InternalError.into());
+        match flaw::strikes(&cx.head.method).await {
+            Some(Strike::Failure) => return Err(Code::InternalError.into()),
+            Some(Strike::NotFound) => return Err(Code::NoSuchKey.into()),
+            None => {}
         }
         if cx.head.headers.contains_key(VOUCH) {
             return self.vouch(cx).await;

@@ -13,10 +13,7 @@ use crate::{
         keys,
         turns::{Fleet, Next},
     },
-    host::{
-        builds,
-        wire::{Answer, Host, Invite, Invited, Report, Secret},
-    },
+    host::wire::{Answer, Host, Invite, Invited, Report, Secret},
     limits::hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
     provision::hosts::Hosts,
     store::{
@@ -34,7 +31,6 @@ use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::tls;
 use http::StatusCode;
 use std::{collections::BTreeSet, time::Duration};
-use tokio_util::io::ReaderStream;
 
 pub fn routes(routes: Routes) -> Routes {
     let host = |call: Call| call.answers::<Host>();
@@ -186,7 +182,7 @@ async fn report(State(api): State<Api>, Body(report): Body<Report>) -> Result<Js
         return Ok(Json(Answer { orders: hosts.dismissal(), certificate: None }));
     };
     let is_due = report.certificate_expires_at.is_some_and(|at| at < api.env.clock.machine().plus(CERTIFICATE_RENEWED));
-    hosts.hear(name.clone(), report);
+    hosts.reports.hear(name.clone(), report);
     // An old copy of the directory might order a living node to stop.
     api.relies_on_directory().await?;
     let view = api.directory.view().await?;
@@ -199,9 +195,5 @@ async fn build(State(api): State<Api>, Path(build): Path<String>) -> Result<axum
     if !caller::name().starts_with(HOST) {
         return Err(Failure::forbidden("this host was removed"));
     }
-    let dir = builds::dir(&hosts(&api)?.config.home(), &build).map_err(Failure::invalid)?;
-    let program = tokio::fs::File::open(dir.join("bulkhead")).await;
-    let program =
-        program.map_err(|why| Failure::not_found(format!("node {} of the control plane lacks it: {why}", api.node)))?;
-    Ok(axum::body::Body::from_stream(ReaderStream::with_capacity(program, 256 << 10)))
+    super::rollouts::program(&api, &build).await
 }

@@ -35,6 +35,7 @@ mod reservations;
 pub mod rollouts;
 mod routes;
 mod routing;
+mod servers;
 mod settings;
 pub(crate) mod slo;
 mod status;
@@ -132,7 +133,7 @@ impl Api {
         let first = tokens::FirstToken { digest: access::digest(tokens.admin.as_bytes()) };
         let gatekeeper = Arc::new(Gatekeeper { tokens, directory: self.directory.clone() });
         let routes = of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper)))));
-        let routes = of_lost_cells(of_cells(hosts::routes(moves::routes(rollouts::routes(routes)))));
+        let routes = of_lost_cells(of_cells(hosts::routes(moves::routes(rollouts::routes(servers::routes(routes))))));
         let (router, calls) = of_machines(of_settings(of_auditors(of_the_fleet(routes)))).finish();
         let document = Arc::new(openapi::document(&calls));
         let calls = router

@@ -9,13 +9,16 @@ use super::{
     routes::{Call, Routes},
 };
 use crate::{
-    domain::waves::{self, Group, Process},
-    host::builds::{self, About, Formats},
+    domain::build_rollout::{self, Group, Process},
+    host::{
+        builds::{self, About, Formats},
+        home::Home,
+    },
     limits::{
         BAKE_SECONDS_MAX, CELL_CALL_DEADLINE, POLL_PAUSE,
+        hosts::SILENT_AFTER,
         rollouts::{PROCESSES_MAX, WAVE_REQUESTS_MAX},
     },
-    provision::programs::Programs,
     reconcile::rollouts::processes,
     store::{
         command::{Command, rollouts::RolloutCommand},
@@ -28,11 +31,12 @@ use crate::{
 };
 use axum::{Json, extract::State};
 use bulkhead_model::CellId;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, path::PathBuf};
+use tokio_util::io::ReaderStream;
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -76,9 +80,13 @@ pub fn routes(routes: Routes) -> Routes {
         )
 }
 
-fn programs(api: &Api) -> Result<&dyn Programs, Failure> {
-    let why = "machines that Terraform makes cannot be given another build yet: change the variable `build`, and replace one node after the other";
-    api.provisioner.programs().map(|programs| &**programs).ok_or_else(|| Failure::conflict(why))
+/// The program of a build, for machines that fetch it.
+pub(super) async fn program(api: &Api, build: &str) -> Result<axum::body::Body, Failure> {
+    let dir = builds::dir(&Home { dir: api.provisioner.programs.home() }, build).map_err(Failure::invalid)?;
+    let program = tokio::fs::File::open(dir.join("bulkhead")).await;
+    let program =
+        program.map_err(|why| Failure::not_found(format!("node {} of the control plane lacks it: {why}", api.node)))?;
+    Ok(axum::body::Body::from_stream(ReaderStream::with_capacity(program, 256 << 10)))
 }
 
 fn builds_of(processes: &[Process]) -> impl Iterator<Item = (&Process, &String)> {
@@ -86,7 +94,7 @@ fn builds_of(processes: &[Process]) -> impl Iterator<Item = (&Process, &String)>
 }
 
 async fn status(State(api): State<Api>) -> Result<Json<RolloutStatus>, Failure> {
-    let (programs, view) = (programs(&api)?, api.directory.view().await?);
+    let (programs, view) = (&*api.provisioner.programs, api.directory.view().await?);
     let (cells, proofs) = (read::cells(&view)?, read::proofs(&view)?);
     let (processes, mut builds) = (processes(programs, &cells, "")?, BTreeMap::<String, Vec<String>>::new());
     builds_of(&processes)
@@ -107,7 +115,6 @@ async fn status(State(api): State<Api>) -> Result<Json<RolloutStatus>, Failure> 
 }
 
 async fn change(State(api): State<Api>, command: RolloutCommand) -> Result<Json<RolloutStatus>, Failure> {
-    programs(&api)?;
     api.directory.propose(Command::Rollout(command)).await?;
     api.wake.notify_waiters();
     status(State(api)).await
@@ -133,20 +140,16 @@ async fn start(
     let view = api.directory.view().await?;
     let (cells, proofs, last) = (read::cells(&view)?, read::proofs(&view)?, read::rollout(&view)?);
     drop(view);
-    let processes = processes(programs(&api)?, &cells, &about.build)?;
+    let processes = with_build(&api, &cells, &about.build).await?;
     if processes.len() > PROCESSES_MAX {
         return Err(Failure::refused(format!(
             "a rollout takes up to {PROCESSES_MAX} processes, not {}",
             processes.len()
         )));
     }
-    if !processes.iter().any(|process| process.group == Group::ControlPlane && process.has_build) {
-        let why = "is not on a machine of the control plane: run `bulkhead rollout start --build PATH` on one";
-        return Err(Failure::not_found(format!("build {} {why}", about.build)));
-    }
     let has_new_format = has_new_format(&api, &about, &cells).await?;
     let mut names = (last.map_or(0, |last| last.version) + 1..).map(|number| format!("trial-{number}").parse());
-    let waves = waves::plan(&cells, |cell| {
+    let waves = build_rollout::plan(&cells, |cell| {
         let is_certified =
             proofs.find(&about.build, &cell.blueprint_hash).is_some_and(|proof| proof.certificate.is_some());
         let is_free = |name: &CellId| cells.iter().all(|(id, _)| id != name);
@@ -170,6 +173,22 @@ async fn start(
     Ok((StatusCode::ACCEPTED, change(State(api), RolloutCommand::StartRollout(Box::new(rollout))).await?))
 }
 
+/// All processes, once a machine of the control plane has reported that it has the build.
+async fn with_build(api: &Api, cells: &[(CellId, Cell)], build: &str) -> Result<Vec<Process>, Failure> {
+    let (programs, deadline) = (&*api.provisioner.programs, api.env.clock.now() + SILENT_AFTER);
+    loop {
+        let (has_listened, all) = (programs.has_listened(), processes(programs, cells, build)?);
+        if has_listened && all.iter().any(|process| process.group == Group::ControlPlane && process.has_build) {
+            return Ok(all);
+        }
+        if has_listened && api.env.clock.now() >= deadline {
+            let why = "is not on a machine of the control plane: run `bulkhead rollout start --build PATH` on one";
+            return Err(Failure::not_found(format!("build {build} {why}")));
+        }
+        tokio::time::sleep(POLL_PAUSE).await;
+    }
+}
+
 /// The build of most processes.
 fn usual(processes: &[Process]) -> Option<String> {
     let mut counts = BTreeMap::<&String, usize>::new();
@@ -177,18 +196,23 @@ fn usual(processes: &[Process]) -> Option<String> {
     counts.into_iter().max_by_key(|(_, count)| *count).map(|(build, _)| build.clone())
 }
 
-/// Whether a build has a format that the directory or a cell does not write yet. A cell that does not name its format is taken to be older.
+/// Whether a build has a format that the directory or a cell does not write yet. Builds from before rollouts do not name theirs, which is older.
 ///
 /// # Errors
-/// When the build cannot read what one of them writes.
+/// When the build cannot read what one of them writes, or a cell does not answer.
 async fn has_new_format(api: &Api, about: &About, cells: &[(CellId, Cell)]) -> Result<bool, Failure> {
     let check = |whose: &str, reads: Formats, writes: u8| {
         reads.is_newer_than(writes).map_err(|why| Failure::refused(format!("{whose} {why}")))
     };
     let mut is_newer = check("the control plane", about.directory, api.directory.replica().version())?;
-    let cells: Vec<_> = cells.iter().filter(|(_, cell)| waves::takes_part(cell)).collect();
+    let cells: Vec<_> = cells.iter().filter(|(_, cell)| build_rollout::takes_part(cell)).collect();
     let answers = try_join_all(cells.iter().map(|(id, cell)| api.cells.replicas(id, &cell.nodes))).await?;
-    for ((id, _), replicas) in cells.iter().zip(answers) {
+    for ((id, cell), replicas) in cells.iter().zip(answers) {
+        let statuses = join_all(cell.nodes.iter().map(|node| api.cells.status(id, node.admin)));
+        if replicas.iter().all(|(_, replica)| replica.is_err()) && statuses.await.iter().all(Result::is_err) {
+            let why = "so it is not known whether the build reads its format: start its nodes, or write it off";
+            return Err(Failure::refused(format!("no node of cell {id} answers, {why}")));
+        }
         let format = replicas.into_iter().filter_map(|(_, replica)| Some(replica.ok()?.format)).max();
         is_newer |= format.map_or(Ok(true), |format| check(&format!("cell {id}"), about.index, format))?;
     }

@@ -8,7 +8,7 @@ use super::{
     extract::{self, Body},
 };
 use crate::{
-    domain::rollout::{self, next},
+    domain::setting_rollout::{self, next},
     limits::{BAKE_SECONDS, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN},
     reconcile::settings::look,
     store::{
@@ -146,8 +146,10 @@ pub async fn for_machines(
     let is_read = |name: &str| settings::known(name).is_some_and(|setting| setting.reader == reader);
     let records = read::settings(&view)?.into_iter().filter(|(name, _)| is_read(name));
     let rule = |record: &SettingRecord| match &cell {
-        Some(cell) => Rule { fleet: rollout::of_cell(&record.said, record.rollout.as_ref(), cell), ..Rule::default() },
-        None => rollout::of_fleet(&record.said, record.rollout.as_ref()),
+        Some(cell) => {
+            Rule { fleet: setting_rollout::of_cell(&record.said, record.rollout.as_ref(), cell), ..Rule::default() }
+        }
+        None => setting_rollout::of_fleet(&record.said, record.rollout.as_ref()),
     };
     let rules = records.map(|(name, record)| (name, rule(&record))).collect();
     Ok(Json(SettingsFor { version, rules: Some(rules) }))

@@ -12,11 +12,9 @@ use crate::{
         at,
         builds::{self, About},
         home::Home,
-        wire::Host,
     },
     limits::{
-        POLL_PAUSE,
-        hosts::{ENROLMENT_PATIENCE, REPORT_INTERVAL},
+        hosts::REPORT_INTERVAL,
         rollouts::{WAVE_REQUESTS, WAVE_SECONDS},
     },
     store::record::rollout::{BuildRollout, Pace, RolloutState},
@@ -128,16 +126,6 @@ pub async fn start(
     let path = find(&home, build)?;
     let (about, program) = (About::of(&path).await?, File::open(&path).map_err(at(&path))?);
     system::as_owner(&home, || Ok(builds::install(&home, &about.build, program)?))?;
-    // The control plane learns of the build with this host's next report.
-    let clock = Clock::system();
-    let deadline = clock.now() + ENROLMENT_PATIENCE;
-    while Home::is_at(&home.dir) && clock.now() < deadline {
-        let all: Vec<Host> = api.get("/v1/hosts").await?;
-        if all.iter().filter_map(|host| host.report.as_ref()).any(|report| report.builds.contains(&about.build)) {
-            break;
-        }
-        tokio::time::sleep(POLL_PAUSE).await;
-    }
     api.post::<_, RolloutStatus>(PATH, &StartRollout { about, pace, new_cell }).await?;
     let status = watch(api, wait).await?;
     match &status.rollout {

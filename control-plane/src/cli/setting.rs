@@ -6,7 +6,7 @@ use super::{
     output::{facts, table, time},
 };
 use crate::{
-    domain::rollout::said_after,
+    domain::setting_rollout::said_after,
     limits::{BAKE_SECONDS, POLL_PAUSE},
 };
 use bulkhead_model::{

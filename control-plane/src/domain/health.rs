@@ -7,11 +7,12 @@ use crate::{
     host::wire::{Host, HostState},
     limits::{
         BAKE_SECONDS_MAX, CLOCK_APART, HEADROOM_LOW_PERCENT, JOB_FAILURES_SHOWN, OPERATION_STUCK, PRESENCE_LOST,
-        TROUBLE_AFTER,
+        TROUBLE_AFTER, rollouts::ROLLBACK_SHOWN,
     },
     store::record::{
         Cell, OperationRecord,
         moves::{CopyRecord, MoveRecord},
+        rollout::{BuildRollout, RolloutState},
     },
 };
 use bulkhead_model::{
@@ -344,6 +345,22 @@ pub fn of_operation(id: u64, operation: &OperationRecord, now: Timestamp) -> Opt
             format!("bulkhead operation show {id}"),
         )
     })
+}
+
+/// A build that was taken back, for a day or until the next rollout.
+pub fn of_rollout(rollout: &BuildRollout, operation: Option<&OperationRecord>, now: Timestamp) -> Option<Found> {
+    let (what, tenants) = match &rollout.state {
+        RolloutState::RollingBack { why } => (format!("it is being taken back: {why}"), "the faults of that build"),
+        RolloutState::RolledBack { why } if now < operation?.steps.last()?.at.plus(ROLLBACK_SHOWN) => {
+            (format!("it was taken back: {why}"), "nothing")
+        }
+        RolloutState::RolledBack { .. }
+        | RolloutState::Running
+        | RolloutState::Paused
+        | RolloutState::Done
+        | RolloutState::Finished => return None,
+    };
+    Some(warning(Kind::BuildTakenBack, &format!("build {}", rollout.build), what, tenants, "bulkhead rollout status"))
 }
 
 /// A move that does not go on. From its fence until it is settled, the account is not served.

@@ -1,6 +1,7 @@
 //! Pure decisions: placement, validation, claims, lifecycles. No I/O, no clock. The modules know records, but not the store.
 
 pub mod account;
+pub mod build_rollout;
 pub mod cell;
 pub mod certificate_gate;
 pub mod claims;
@@ -19,7 +20,7 @@ pub mod periods;
 pub mod placement;
 pub mod regions;
 pub mod replacement;
-pub mod rollout;
+pub mod setting_rollout;
 pub mod slo;
 pub mod stamping;
 pub mod troubles;

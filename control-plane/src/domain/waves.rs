@@ -1,376 +1,46 @@
-//! The waves of a build's rollout, and its next step. Pure.
-//!
-//! One process restarts at a time, and only while the others of its group are ready and have all their copies. So no group loses two AZs.
+//! The waves in which a change reaches cells, and the signs that it harms one. Builds and settings share both. Pure.
 
-use super::cell;
-use crate::{
-    cli::bytes,
-    host::wire::Running,
-    limits::rollouts::{
-        LEAK_BYTES, LEAK_TIMES, RESTART_PATIENCE_MAX, RESTART_PATIENCE_MIN, RESTART_TIMES, RESTARTS_KEPT, WAVE_PERCENTS,
-    },
-    store::record::{
-        Cell,
-        rollout::{BuildRollout, Instance, Reached, Restart, RolloutState, Wave},
-    },
-};
-use bulkhead_model::{CellId, NodeId, Timestamp, api::control_plane::CellState};
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use crate::limits::{FAILING_ONE_IN, FAILING_REQUESTS, rollouts::WAVE_PERCENTS};
+use bulkhead_model::CellId;
 
-/// The processes that stand in for each other.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Group {
-    Cell(CellId),
-    Routers,
-    ControlPlane,
+/// The number of cells that have a change at the end of each wave: one, then a growing share of all, then all. Waves of a small fleet may be empty.
+pub fn ends(cells: usize) -> impl Iterator<Item = usize> {
+    let shares = WAVE_PERCENTS.map(|percent| (cells * percent).div_ceil(100));
+    [cells.min(1)].into_iter().chain(shares).chain([cells])
 }
 
-/// A process of the fleet, as its provisioner and the process itself describe it.
-#[derive(Debug, Clone)]
-pub struct Process {
-    pub name: String,
-    pub group: Group,
-    pub node: NodeId,
-    pub admin: SocketAddr,
-    pub s3: Option<SocketAddr>,
-    /// `None` if it does not run.
-    pub running: Option<Running>,
-    /// The installed build with which it was last started.
-    pub started_with: Option<String>,
-    /// The last instance that an operator has stopped, if its provisioner knows.
-    pub stopped: Option<Instance>,
-    /// An operator has stopped it, or its host is drained or silent. Its end is no crash.
-    pub is_excused: bool,
-    /// Its machine has the build of the rollout.
-    pub has_build: bool,
-    pub is_ready: bool,
-    /// A node has all the copies that it should have.
-    pub is_whole: bool,
-    pub is_leader: bool,
+/// Latest observation of a cell.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Look {
+    /// The number of ready nodes, seen a moment ago.
+    Ready(u64),
+    /// Failed requests and all requests between the last two observations.
+    Failing { failed: u64, of: u64 },
+    /// Not observed lately, possibly because nobody looked.
+    Unknown,
+    /// No node of the cell answers.
+    Silent,
+    /// The cell no longer runs.
+    Gone,
 }
 
-impl Process {
-    pub fn runs(&self, build: &str) -> bool {
-        self.running.as_ref().is_some_and(|running| running.build == build)
-    }
-
-    fn lacks(&self) -> Option<String> {
-        // A process whose host has its turn may answer for a moment longer.
-        let serves = self.is_ready && !self.is_excused;
-        let what = if serves { "have all its copies" } else { "be ready" };
-        (!serves || !self.is_whole).then(|| format!("waits for {} to {what}", self.name))
-    }
-}
-
-#[derive(Debug, Clone, Copy)]
-pub struct Facts<'a> {
-    pub processes: &'a [Process],
-    pub cells: &'a [(CellId, Cell)],
-    /// Other work that restarts processes at the moment, or must not be interrupted.
-    pub busy: Option<&'a str>,
-    pub now: Timestamp,
-    /// When this node began to lead. Without a leader nothing was done, so no deadline runs before.
-    pub leading_since: Timestamp,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Next {
-    Nothing,
-    Wait(String),
-    /// Record this, with a step for the operation.
-    Change(Box<BuildRollout>, Option<String>),
-    Stamp {
-        cell: CellId,
-        like: CellId,
-    },
-    Remove(CellId),
-    /// All processes of the wave have the build: watch them, and try them with this cell's requests.
-    Bake(Option<CellId>),
-}
-
-/// Whether a cell's nodes take part in rollouts.
-pub fn takes_part(cell: &Cell) -> bool {
-    cell::runs(&cell.state) && !cell::is_being_stamped(&cell.state)
-}
-
-/// The waves for a fleet. `new_cell` names the cell in which to certify the build for a cell's blueprint, if that is needed.
-pub fn plan(cells: &[(CellId, Cell)], mut new_cell: impl FnMut(&Cell) -> Option<CellId>) -> Vec<Wave> {
-    let mut cells: Vec<_> = cells.iter().filter(|(_, cell)| cell::is_routed(&cell.state)).collect();
-    // Small cells first, but a cell without tenants shows little.
-    cells.sort_by_key(|(id, cell)| (cell.accounts == 0, cell.accounts, id));
-    let mut blueprints = BTreeSet::new();
-    let (first, others): (Vec<_>, Vec<_>) = cells.iter().partition(|(_, cell)| blueprints.insert(&cell.blueprint_hash));
-    let tried = |(like, cell): &&&(CellId, Cell)| Some(Wave::NewCell { cell: new_cell(cell)?, like: like.clone() });
-    let mut waves: Vec<Wave> = first.iter().filter_map(tried).collect();
-    for (id, cell) in first.iter().copied() {
-        let process = cell.nodes.last().map(|node| format!("{id}-{}", node.node));
-        waves.extend(process.map(|process| Wave::FirstNode { cell: id.clone(), process }));
-        waves.push(Wave::Cells(vec![id.clone()]));
-    }
-    let (mut others, mut planned) = (others.iter().map(|(id, _)| id.clone()), first.len());
-    for percent in WAVE_PERCENTS {
-        let wave: Vec<_> =
-            others.by_ref().take((cells.len() * percent).div_ceil(100).saturating_sub(planned)).collect();
-        planned += wave.len();
-        waves.extend((!wave.is_empty()).then_some(Wave::Cells(wave)));
-    }
-    waves.extend([Wave::OtherCells, Wave::Routers, Wave::ControlPlane]);
-    waves
-}
-
-pub fn next(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
-    match &rollout.state {
-        RolloutState::Done | RolloutState::Finished | RolloutState::RolledBack { .. } => Next::Nothing,
-        RolloutState::RollingBack { why } => back(rollout, facts, why),
-        RolloutState::Running | RolloutState::Paused => {
-            if let Some(why) = harm(rollout, facts) {
-                return turn_back(rollout, why);
+impl Look {
+    /// Why a change is to be taken back from a cell that has it. The cell must keep `needed` nodes ready.
+    pub fn harm(self, cell: &CellId, needed: u64) -> Option<String> {
+        match self {
+            Self::Ready(ready) if ready < needed => {
+                Some(format!("cell {cell} has {ready} nodes ready, and had {needed} before it"))
             }
-            match observe(rollout, facts).or_else(|| follow_restart(rollout, facts)) {
-                Some(next) => next,
-                None if rollout.state == RolloutState::Paused => {
-                    Next::Wait("waits for `bulkhead rollout resume`".into())
-                }
-                None => forward(rollout, facts),
-            }
+            Self::Failing { failed, of } => Some(format!("{failed} of {of} requests to cell {cell} failed")),
+            Self::Silent => Some(format!("no node of cell {cell} answers")),
+            Self::Ready(_) | Self::Unknown | Self::Gone => None,
         }
     }
 }
 
-pub fn turn_back(rollout: &BuildRollout, why: String) -> Next {
-    let step = format!("turns back: {why}");
-    change(BuildRollout { state: RolloutState::RollingBack { why }, ..rollout.clone() }, step)
+/// Returns both figures if the failures are frequent enough to count as a failing cell.
+pub fn failing(failed: u64, of: u64) -> Option<(u64, u64)> {
+    // A node updates the two counters separately, so `failed` may briefly be larger.
+    let of = of.max(failed);
+    (failed >= FAILING_REQUESTS && failed * FAILING_ONE_IN >= of).then_some((failed, of))
 }
-
-/// Ends the current wave, which has passed.
-pub fn end_wave(rollout: &BuildRollout, found: &str) -> Next {
-    let Some((wave, left)) = rollout.waves.split_first() else { return Next::Nothing };
-    change(BuildRollout { waves: left.into(), ..rollout.clone() }, format!("passed in {wave}: {found}"))
-}
-
-fn change(rollout: BuildRollout, step: String) -> Next {
-    Next::Change(Box::new(BuildRollout { progress: step.clone(), ..rollout }), Some(step))
-}
-
-impl Facts<'_> {
-    fn process(&self, name: &str) -> Option<&Process> {
-        self.processes.iter().find(|process| process.name == name)
-    }
-
-    fn cell(&self, id: &CellId) -> Option<&Cell> {
-        self.cells.iter().find(|(known, _)| known == id).map(|(_, cell)| cell)
-    }
-
-    fn peers(&self, of: &Process) -> impl Iterator<Item = &Process> {
-        self.processes.iter().filter(move |other| other.group == of.group && other.name != of.name)
-    }
-
-    /// Why a process cannot be spared now.
-    fn needs(&self, process: &Process) -> Option<String> {
-        if process.is_excused {
-            return Some(format!("waits for {}, which is stopped or whose host is away", process.name));
-        }
-        self.peers(process).find_map(Process::lacks)
-    }
-
-    fn restart(&self, process: &Process) -> Option<Restart> {
-        let of = process.running.as_ref().map(|running| running.instance.clone());
-        Some(Restart { process: process.name.clone(), of, since: self.now })
-    }
-}
-
-/// A crash or a leak, which stops a rollout without statistics.
-fn harm(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
-    rollout.reached.iter().find_map(|Reached { process: name, instance }| {
-        let process = facts.process(name).filter(|process| !process.is_excused)?;
-        let (first, now) =
-            (instance.as_ref().filter(|first| process.stopped.as_ref() != Some(first))?, process.running.as_ref());
-        let Some(now) = now.filter(|now| now.instance == *first || now.instance.boot != first.boot) else {
-            return Some(format!("{name} has crashed"));
-        };
-        let old = facts.peers(process).filter(|peer| peer.is_ready && !peer.runs(&rollout.build));
-        let largest = old.filter_map(|peer| Some(peer.running.as_ref()?.memory_bytes)).max()?;
-        // Only nodes of a cell have the same work and the same caches.
-        let leaks = matches!(process.group, Group::Cell(_)) && now.memory_bytes > largest * LEAK_TIMES + LEAK_BYTES;
-        let (new, old) = (bytes(now.memory_bytes), bytes(largest));
-        leaks.then(|| format!("{name} takes {new} of memory, and no node with the old build more than {old}"))
-    })
-}
-
-/// Records the instances that run the build, so that the next leader notices a crash too.
-fn observe(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<Next> {
-    let seen = |reached: &Reached| {
-        let process =
-            facts.process(&reached.process).filter(|process| !process.is_excused && process.runs(&rollout.build));
-        Reached { instance: process.and_then(|process| Some(process.running.clone()?.instance)), ..reached.clone() }
-    };
-    let reached: Vec<_> = rollout.reached.iter().map(seen).collect();
-    (reached != rollout.reached).then(|| Next::Change(Box::new(BuildRollout { reached, ..rollout.clone() }), None))
-}
-
-fn follow_restart(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<Next> {
-    let Restart { process: name, of, since } = rollout.restart.as_ref()?;
-    let mut next = BuildRollout { restart: None, ..rollout.clone() };
-    let Some(process) = facts.process(name) else { return Some(change(next, format!("{name} is gone"))) };
-    let took = Duration::from_millis(facts.now.0.saturating_sub(since.max(&facts.leading_since).0));
-    if process.runs(&rollout.build) && process.is_ready {
-        next.restart_seconds.insert(0, took.as_secs());
-        next.restart_seconds.truncate(RESTARTS_KEPT);
-        return Some(change(next, format!("{name} runs the build")));
-    }
-    let usual = rollout.restart_seconds.iter().max().map(|seconds| Duration::from_secs(*seconds) * RESTART_TIMES);
-    let patience = usual.unwrap_or(RESTART_PATIENCE_MAX).clamp(RESTART_PATIENCE_MIN, RESTART_PATIENCE_MAX);
-    let is_another = |running: &Running| of.as_ref().is_some_and(|of| *of != running.instance);
-    Some(match &process.running {
-        // A control plane of one node cannot turn back, so whoever has restarted it does.
-        Some(running)
-            if process.group == Group::ControlPlane && running.build != rollout.build && is_another(running) =>
-        {
-            turn_back(rollout, format!("{name} has come back with its old build; its log says why"))
-        }
-        None if process.started_with.as_ref() == Some(&rollout.build) && !process.is_excused => {
-            turn_back(rollout, format!("{name} has ended right after its start; its log says why"))
-        }
-        _ if took > patience => turn_back(rollout, format!("{name} is not ready after {} s", patience.as_secs())),
-        _ => Next::Wait(format!("waits for {name} to be ready")),
-    })
-}
-
-fn is_in(wave: &Wave, process: &Process) -> bool {
-    match (wave, &process.group) {
-        (Wave::NewCell { .. }, _) => false,
-        (Wave::FirstNode { process: first, .. }, _) => *first == process.name,
-        (Wave::Cells(cells), group) => matches!(group, Group::Cell(cell) if cells.contains(cell)),
-        (Wave::OtherCells, group) => matches!(group, Group::Cell(_)),
-        (Wave::Routers, group) => *group == Group::Routers,
-        (Wave::ControlPlane, group) => *group == Group::ControlPlane,
-    }
-}
-
-fn forward(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
-    let wave = rollout.waves.first();
-    if let Some(Wave::NewCell { cell, like }) = wave {
-        return new_cell(rollout, facts, cell, like);
-    }
-    if let Some(busy) = facts.busy {
-        return Next::Wait(format!("waits for {busy}"));
-    }
-    // After the last wave come those that have joined the fleet meanwhile.
-    let members = || facts.processes.iter().filter(|process| wave.is_none_or(|wave| is_in(wave, process)));
-    let left = members().filter(|process| !process.runs(&rollout.build) && !rollout.has_reached(&process.name));
-    // A process that is down costs nothing. Otherwise a group is finished before the next, with its leader last.
-    let group = left.clone().next().map(|process| &process.group);
-    let left = left.filter(|process| Some(&process.group) == group);
-    if let Some(process) = left.min_by_key(|process| (process.is_ready, process.is_leader)) {
-        let arrival = (!process.has_build).then(|| format!("waits for the build to arrive at {}", process.name));
-        if let Some(what) = facts.needs(process).or(arrival) {
-            return Next::Wait(what);
-        }
-        let mut next = BuildRollout { restart: facts.restart(process), ..rollout.clone() };
-        next.reached.push(Reached { process: process.name.clone(), instance: None });
-        return change(next, format!("restarts {}", process.name));
-    }
-    match wave {
-        Some(wave) => bake(rollout, facts, wave),
-        None if rollout.has_new_format && !rollout.pace.finishes => change(
-            BuildRollout { state: RolloutState::Done, ..rollout.clone() },
-            "every process runs the build, and writes the old formats until `bulkhead rollout finish`".into(),
-        ),
-        None => change(
-            BuildRollout { state: RolloutState::Finished, ..rollout.clone() },
-            "every process runs the build".into(),
-        ),
-    }
-}
-
-fn new_cell(rollout: &BuildRollout, facts: &Facts<'_>, id: &CellId, like: &CellId) -> Next {
-    match facts.cell(id).map(|cell| &cell.state) {
-        None if facts.cell(like).is_none() => turn_back(rollout, format!("cell {like} is gone")),
-        None => match facts.processes.iter().find(|process| !process.has_build && !process.is_excused) {
-            Some(process) => Next::Wait(format!("waits for the build to arrive at {}", process.name)),
-            None => Next::Stamp { cell: id.clone(), like: like.clone() },
-        },
-        Some(state) if cell::is_being_stamped(state) => {
-            Next::Wait(format!("the new cell {id} is {}", cell::name(state)))
-        }
-        Some(CellState::Failed { why }) => turn_back(
-            rollout,
-            format!("the new cell {id} has failed: {why}. A fleet without room for another cell needs --no-new-cell"),
-        ),
-        Some(state) => turn_back(rollout, format!("the new cell {id} is {}", cell::name(state))),
-    }
-}
-
-fn bake(rollout: &BuildRollout, facts: &Facts<'_>, wave: &Wave) -> Next {
-    let reached = rollout.reached.last().and_then(|last| facts.process(&last.process));
-    let reached = reached.filter(|process| is_in(wave, process));
-    let one = match wave {
-        // The first node is tried even if it ran the build already.
-        Wave::FirstNode { process, .. } => facts.process(process),
-        Wave::NewCell { .. } | Wave::Cells(_) | Wave::OtherCells | Wave::Routers | Wave::ControlPlane => reached,
-    };
-    let Some(one) = one else {
-        return Next::Change(Box::new(BuildRollout { waves: rollout.waves[1..].into(), ..rollout.clone() }), None);
-    };
-    // The bake itself looks at readiness: a build that keeps its node from being ready is judged by its errors.
-    if let Some(what) =
-        facts.peers(one).chain([one]).find(|process| process.is_excused).and_then(|one| facts.needs(one))
-    {
-        return Next::Wait(what);
-    }
-    Next::Bake(match &one.group {
-        Group::Cell(cell) => Some(cell.clone()),
-        Group::Routers => facts.cells.iter().find(|(_, cell)| cell::is_routed(&cell.state)).map(|(id, _)| id.clone()),
-        Group::ControlPlane => None,
-    })
-}
-
-/// Takes the build back, from the processes that are down first, and then from the last one reached.
-fn back(rollout: &BuildRollout, facts: &Facts<'_>, why: &str) -> Next {
-    if let Some(Wave::NewCell { cell: id, .. }) = rollout.waves.first()
-        && facts.cell(id).is_some_and(|cell| cell::may_be_dismantled(&cell.state, true))
-    {
-        return Next::Remove(id.clone());
-    }
-    let has_it = |process: &&Process| {
-        let is_newer = process.runs(&rollout.build)
-            && !process.is_excused
-            && rollout.build_of(&process.name, None) != rollout.build;
-        rollout.has_reached(&process.name) || (is_newer && !rollout.restarts(&process.name))
-    };
-    let place = |process: &Process| rollout.reached.iter().position(|reached| reached.process == process.name);
-    let next = facts.processes.iter().filter(has_it).max_by_key(|one| (!one.is_ready, !one.is_whole, place(one)));
-    let restarting = rollout.restart.as_ref().filter(|restart| !rollout.has_reached(&restart.process));
-    if let Some(process) = restarting.and_then(|restart| facts.process(&restart.process)) {
-        let is_back = process.runs(rollout.build_of(&process.name, None));
-        // Without another one that is down, this one may have no majority.
-        let may_go_on = process.is_ready || next.is_some_and(|next| !next.is_ready);
-        if !(process.is_excused || is_back && may_go_on) {
-            return Next::Wait(format!("waits for {} to be ready with its old build", process.name));
-        }
-    }
-    let mut changed = BuildRollout { restart: None, ..rollout.clone() };
-    let Some(process) = next else {
-        changed.reached.clear();
-        changed.state = RolloutState::RolledBack { why: why.into() };
-        let step = match facts.processes.iter().find(|process| process.is_excused) {
-            Some(away) => {
-                format!("all that answer have their old build. Repeat the rollback when {} is back", away.name)
-            }
-            None => "every process has its old build".into(),
-        };
-        return change(changed, step);
-    };
-    // The build may be the reason why a node lacks copies.
-    let is_awaited = |peer: &&Process| !(peer.is_ready && !peer.is_excused && peer.runs(&rollout.build));
-    if let Some(what) = facts.peers(process).filter(is_awaited).find_map(Process::lacks).filter(|_| process.is_ready) {
-        return Next::Wait(what);
-    }
-    changed.reached.retain(|reached| reached.process != process.name);
-    changed.restart = facts.restart(process);
-    change(changed, format!("restarts {} with its old build", process.name))
-}
-
-#[cfg(test)]
-#[path = "waves_tests.rs"]
-pub(crate) mod tests;

@@ -4,9 +4,13 @@ use super::{
     agent::Agent,
     home::{self, Home},
     link::Link,
+    supervisor,
     wire::{Answer, Orders, Report},
 };
-use crate::limits::hosts::{AGENT_INTERVAL, FETCH_PAUSE, REPORT_INTERVAL};
+use crate::{
+    limits::hosts::{AGENT_INTERVAL, FETCH_PAUSE, REPORT_INTERVAL},
+    provision::local::files::private_dir,
+};
 use anyhow::Context as _;
 use bulkhead_service::{
     Env,
@@ -32,6 +36,9 @@ pub struct Arguments {
     /// Directory with `router.toml`, `cell.toml` and `control-plane.toml`, whose keys are laid over the configurations of those processes.
     #[arg(long, default_value = "/etc/bulkhead/host.d")]
     overrides: PathBuf,
+    /// Instead: run the one server that this file configures, with the build that rollouts give it, as on machines of Terraform. Builds are kept in --data.
+    #[arg(long, value_name = "CONFIG", conflicts_with = "overrides", requires = "data")]
+    supervise: Option<PathBuf>,
 }
 
 /// Runs the program with the arguments of this process.
@@ -51,17 +58,19 @@ struct Shared {
 
 async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let (home, env) = (Home::new(&arguments.data)?, Env::system());
+    let logging = TelemetryConfig { format: Format::Text, ..TelemetryConfig::default() };
+    if let Some(config) = arguments.supervise {
+        let _lock = private_dir(&home.dir).map_err(anyhow::Error::from).and_then(|()| lock(&home))?;
+        let _telemetry = telemetry::init(&env, &logging, &Identity { service: "bulkhead-host", labels: Vec::new() })?;
+        return supervisor::run(home, config, env).await;
+    }
     let identity = home.identity()?.with_context(|| {
         format!(
             "{} is not the directory of a host. Is its disk mounted? A new machine runs `bulkhead init`, or what `bulkhead host invite` prints",
             home.dir.display()
         )
     })?;
-    let lock =
-        File::create(home.file("agent.lock")).with_context(|| format!("{} cannot be written", home.dir.display()))?;
-    lock.try_lock().with_context(|| format!("another agent works in {}", home.dir.display()))?;
-    let labels = vec![("host", identity.name.to_string())];
-    let logging = TelemetryConfig { format: Format::Text, ..TelemetryConfig::default() };
+    let (_lock, labels) = (lock(&home)?, vec![("host", identity.name.to_string())]);
     let _telemetry = telemetry::init(&env, &logging, &Identity { service: "bulkhead-host", labels })?;
     open_files::raise()?;
     let wire = Wire::open(Some(&home.tls()), &[], &env)?;
@@ -72,14 +81,21 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let agent = Agent::new(home, identity, arguments.overrides, env.clone());
     health::tell_systemd(Arc::new(Vec::new)).await;
     tokio::select! {
-        () = supervise(agent, Client::new(None, wire.client()), &shared) => Ok(()),
+        () = carry_out(agent, Client::new(None, wire.client()), &shared) => Ok(()),
         () = report(&link, &first, &shared) => Ok(()),
         () = fetch(&link, &shared) => Ok(()),
         requested = shutdown::requested() => Ok(requested?),
     }
 }
 
-async fn supervise(mut agent: Agent, client: Client, shared: &Mutex<Shared>) {
+fn lock(home: &Home) -> anyhow::Result<File> {
+    let dir = home.dir.display();
+    let lock = File::create(home.file("agent.lock")).with_context(|| format!("{dir} cannot be written"))?;
+    lock.try_lock().with_context(|| format!("another agent works in {dir}"))?;
+    Ok(lock)
+}
+
+async fn carry_out(mut agent: Agent, client: Client, shared: &Mutex<Shared>) {
     loop {
         let orders = shared.lock().orders.clone();
         let mut pass = agent.pass(orders.as_ref()).await;
@@ -129,7 +145,7 @@ async fn fetch(link: &Link, shared: &Mutex<Shared>) {
     loop {
         let orders = shared.lock().orders.clone();
         let trouble = match orders {
-            Some(orders) => link.fetch_builds(&orders).await.err().map(|error| error.to_string()),
+            Some(orders) => link.fetch_ordered(&orders).await.err().map(|error| error.to_string()),
             None => None,
         };
         let pause = if trouble.is_some() { FETCH_PAUSE } else { REPORT_INTERVAL };

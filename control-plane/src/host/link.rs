@@ -91,18 +91,27 @@ impl Link {
     ///
     /// # Errors
     /// When none has, or the disk does not take them.
-    pub async fn fetch_builds(&self, orders: &Orders) -> Result<(), HostError> {
+    pub async fn fetch_ordered(&self, orders: &Orders) -> Result<(), HostError> {
         if orders.duty == Duty::Leave {
             return Ok(());
         }
         let needed: Vec<&str> =
             orders.builds.of.values().chain([&orders.build]).chain(&orders.builds.next).map(String::as_str).collect();
-        for build in &needed {
+        let from: Vec<_> = orders.control_plane.iter().map(|address| SocketAddr::new(*address, ports::API)).collect();
+        self.fetch_builds(&needed, &from, "/v1/host/builds").await
+    }
+
+    /// Installs builds from below `path` of the first address that has them, and deletes old ones.
+    ///
+    /// # Errors
+    /// As above.
+    pub async fn fetch_builds(&self, needed: &[&str], from: &[SocketAddr], path: &str) -> Result<(), HostError> {
+        for build in needed {
             let mut fetched = Ok(());
-            for from in &orders.control_plane {
+            for from in from {
                 let Some(arrival) = Arrival::begin(&self.home, build)? else { break };
                 let late = |_| HostError::Build { build: (*build).into(), why: "it took too long".into() };
-                fetched = tokio::time::timeout(BUILD_TIMEOUT, self.fetch(*from, build, arrival))
+                fetched = tokio::time::timeout(BUILD_TIMEOUT, self.fetch(*from, path, build, arrival))
                     .await
                     .map_err(late)
                     .flatten();
@@ -119,10 +128,10 @@ impl Link {
         Ok(())
     }
 
-    async fn fetch(&self, from: IpAddr, build: &str, mut arrival: Arrival) -> Result<(), HostError> {
+    async fn fetch(&self, from: SocketAddr, path: &str, build: &str, mut arrival: Arrival) -> Result<(), HostError> {
         let failed = |why: String| HostError::Build { build: build.into(), why };
-        let path = format!("/v1/host/builds/{build}");
-        let request = self.client.request(Method::GET, SocketAddr::new(from, ports::API), &path, full(""));
+        let path = format!("{path}/{build}");
+        let request = self.client.request(Method::GET, from, &path, full(""));
         let opened = async { self.client.open(request?, CALL_TIMEOUT).await };
         let (mut body, mut left) =
             (opened.await.map_err(|error| failed(error.to_string()))?.into_body(), BUILD_BYTES_MAX);

@@ -19,6 +19,7 @@ pub mod configs;
 pub mod home;
 pub(crate) mod link;
 pub mod machine;
+pub mod supervisor;
 pub mod wire;
 
 use crate::provision::{ProvisionError, local::process::ProcessError};

@@ -2,11 +2,15 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use crate::store::record::rollout::Instance;
+use crate::{domain::build_rollout::node_name, store::record::rollout::Instance};
 use bulkhead_model::{Az, CellId, HostName, NodeId, Timestamp, api::control_plane::CellNode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fmt, net::IpAddr};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    net::{IpAddr, SocketAddr},
+};
 
 /// The ports of a host's processes. Each host has an address of its own, so they are the same on all.
 pub mod ports {
@@ -204,7 +208,7 @@ pub struct NodeRef {
 impl NodeRef {
     /// The name of its process, such as `c1-2`.
     pub fn name(&self) -> String {
-        format!("{}-{}", self.cell, self.node.node)
+        node_name(&self.cell, self.node.node)
     }
 }
 
@@ -278,6 +282,38 @@ pub struct Running {
     pub instance: Instance,
     /// Resident, without mapped files.
     pub memory_bytes: u64,
+}
+
+/// The server that a supervisor runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Server {
+    Node { cell: CellId, node: NodeId },
+    Router { admin: SocketAddr, s3: SocketAddr },
+    ControlPlane { node: NodeId, api: SocketAddr },
+}
+
+/// The report of a supervisor, to every node of the control plane.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ServerReport {
+    pub server: Server,
+    pub running: Option<Running>,
+    pub started_with: Option<String>,
+    /// The last instance that ended because its supervisor was stopped.
+    pub stopped: Option<Instance>,
+    pub builds: Vec<String>,
+}
+
+/// A server's part of the last rollout, as [`Builds`] is a host's.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ServerOrders {
+    /// `None` before the first rollout: the build of the supervisor.
+    pub build: Option<String>,
+    /// The server may be restarted now.
+    pub restarts: bool,
+    pub next: Option<String>,
+    pub on_trial: Option<String>,
 }
 
 pub const CONTROL_PLANE: &str = "control-plane";

@@ -39,6 +39,12 @@ pub const RESTART_TIMES: u32 = 3;
 pub const RESTARTS_KEPT: usize = 10;
 pub const RESTART_PATIENCE_MIN: Duration = Duration::from_secs(60);
 pub const RESTART_PATIENCE_MAX: Duration = Duration::from_secs(600);
+/// A rollout waits this long for a router whose supervisor is silent. Then its machine counts as replaced.
+pub const SILENT_ROUTER_AWAITED: Duration = Duration::from_secs(900);
+// So a build that silences its machine is taken back first.
+const _: () = assert!(SILENT_ROUTER_AWAITED.as_secs() > RESTART_PATIENCE_MAX.as_secs());
+/// `bulkhead health` names a build that was taken back for this long.
+pub const ROLLBACK_SHOWN: Duration = Duration::from_secs(24 * 60 * 60);
 /// For this long the new process of a local control plane is watched by the one that has started it.
 pub const SWITCH_WATCHED: Duration = Duration::from_secs(10);
 

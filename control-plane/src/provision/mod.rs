@@ -10,6 +10,7 @@ pub mod hosts;
 pub mod local;
 pub mod nodes;
 pub mod programs;
+pub mod reports;
 pub mod terraform;
 pub mod tokens;
 
@@ -33,7 +34,7 @@ use programs::Programs;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc};
-use terraform::{Machines, Terraform, TerraformConfig, TerraformError};
+use terraform::{Machines, Terraform, TerraformConfig, TerraformError, programs::Supervisors};
 use tokens::{TokenError, Tokens};
 
 /// How cells are made: `[provision.local]`, `[provision.hosts]` or `[provision.terraform]`.
@@ -107,7 +108,8 @@ pub struct Provisioner {
     region: String,
     local: Option<Arc<Local>>,
     hosts: Option<Arc<Hosts>>,
-    programs: Option<Arc<dyn Programs>>,
+    supervisors: Option<Arc<Supervisors>>,
+    pub programs: Arc<dyn Programs>,
 }
 
 impl Provisioner {
@@ -135,22 +137,28 @@ impl Provisioner {
         };
         let certifications =
             Certifications::new(cells.clone(), binaries.clone(), key, surroundings.tls.clone(), tokens.clone());
-        let (blueprints, mut local, mut hosts) = (Blueprints::new(cells.clone(), blueprints), None, None);
-        let nodes: Arc<dyn Nodes> = match config {
+        let blueprints = Blueprints::new(cells.clone(), blueprints);
+        let (mut local, mut hosts, mut supervisors) = (None, None, None);
+        let (nodes, programs): (Arc<dyn Nodes>, Arc<dyn Programs>) = match config {
             Provision::Local(config) => {
-                local.insert(Arc::new(Local::new(config.clone(), surroundings, directory.clone(), env.clone()))).clone()
+                let made = Local::new(config.clone(), surroundings, directory.clone(), env.clone());
+                let made = local.insert(Arc::new(made));
+                (made.clone(), made.clone())
             }
-            Provision::Terraform(config) => Arc::new(Machines {
-                terraform: Terraform::new(config.clone(), env.clone()),
-                blueprints: blueprints.clone(),
-            }),
+            Provision::Terraform(config) => {
+                let terraform = Terraform::new(config.clone(), env.clone());
+                let made = Supervisors::new(config.supervisor_dir.clone(), directory.clone(), env.clock.clone());
+                let machines = Machines { terraform, blueprints: blueprints.clone() };
+                (Arc::new(machines), supervisors.insert(Arc::new(made)).clone())
+            }
             Provision::Hosts(config) => {
                 let made = Hosts::new(config.clone(), directory.clone(), blueprints.clone(), env.clock.clone());
-                hosts.insert(Arc::new(made)).clone()
+                let made = hosts.insert(Arc::new(made));
+                (made.clone(), made.clone())
             }
         };
-        let programs = local.clone().map(|local| local as _).or_else(|| hosts.clone().map(|hosts| hosts as _));
-        Self { blueprints, certifications, nodes, tokens, cells, region: region.clone(), local, hosts, programs }
+        let region = region.clone();
+        Self { blueprints, certifications, nodes, tokens, cells, region, local, hosts, supervisors, programs }
     }
 
     /// The region of cells for which none is given.
@@ -176,9 +184,9 @@ impl Provisioner {
         self.local.as_deref()
     }
 
-    /// The provisioner's part in rollouts. Terraform has none.
-    pub fn programs(&self) -> Option<&Arc<dyn Programs>> {
-        self.programs.as_ref()
+    /// The supervisors of machines, if Terraform makes them.
+    pub fn supervisors(&self) -> Option<&Supervisors> {
+        self.supervisors.as_deref()
     }
 
     /// The hosts, if nodes run on them.

@@ -6,8 +6,8 @@ use crate::{
     api::Api,
     cells::CellError,
     domain::{
+        build_rollout::{Group, Process},
         comparison::{Comparison, Verdict},
-        waves::{Group, Process},
     },
     limits::CELL_CALL_DEADLINE,
     store::record::rollout::{BuildRollout, Wave},
@@ -104,7 +104,11 @@ impl Bake {
         if let Verdict::Undecided(_) = self.comparison.verdict(rollout.pace.requests) {
             let load = match self.load.take() {
                 Some(load) => load,
-                None => Load::new(api, cell).await?,
+                None => {
+                    let load = Load::new(api, cell).await?;
+                    join_all(members.first().map(|process| load.clean_up(process))).await;
+                    load
+                }
             };
             let tallies = self.load.insert(load).run(members).await;
             match tallies {

@@ -70,11 +70,14 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
     let running: Vec<_> =
         all.iter().filter(|(_, of)| cell::runs(&of.state) && !cell::is_being_stamped(&of.state)).collect();
     let mut found = of_control_plane(api, &running, &heard(api, &view)?, now);
-    if let Some(hosts) = api.provisioner.hosts().filter(|hosts| hosts.has_listened()) {
+    if let Some(hosts) = api.provisioner.hosts().filter(|hosts| hosts.reports.has_listened()) {
         found.extend(crate::api::hosts::shown(api, hosts, &view)?.iter().filter_map(health::of_host));
     }
     for (id, operation) in read::operations(&view, OPERATIONS_CHECKED)? {
         found.extend(health::of_operation(id, &operation, now));
+    }
+    if let Some(rollout) = read::rollout(&view)? {
+        found.extend(health::of_rollout(&rollout, read::operation(&view, rollout.operation)?.as_ref(), now));
     }
     let (moves, copies) = (read_moves::all_running(&view)?, read_moves::all_copies(&view)?);
     found.extend(moves.iter().filter_map(|(account, record)| health::of_move(*account, record, now)));

@@ -1,9 +1,9 @@
-//! The load of a rollout: writes, reads, listings and deletions in the bucket of a cell's probes, as many at each node or router as at any other.
+//! Requests whose answers are known, in the bucket of a cell's probes. Probes make one round of them, and a rollout as many at each node or router as at any other.
 
 use crate::{
     api::Api,
     cells::CellError,
-    domain::waves::{Group, Process},
+    domain::build_rollout::{Group, Process},
     limits::{
         PROBE_TIMEOUT,
         rollouts::{LOAD_OBJECT_BYTES, LOAD_ROUNDS_MAX, LOAD_TIME},
@@ -18,6 +18,51 @@ use bulkhead_model::{
 use bulkhead_service::{Env, client::Client};
 use futures::future::try_join_all;
 use http::{Method, StatusCode};
+
+/// The keys of a rollout's objects begin with this.
+const PREFIX: &str = "rollout-";
+
+/// An object that is written, read, listed and deleted, in the order of [`Kind::ALL`].
+pub struct TestObject {
+    bucket: String,
+    key: String,
+    path: String,
+    listing: String,
+    content: String,
+}
+
+impl TestObject {
+    /// The key must need no encoding.
+    pub fn new(bucket: &str, key: &str, content: String) -> Self {
+        let (path, listing) = (format!("/{bucket}/{key}"), format!("list-type=2&prefix={key}"));
+        Self { bucket: format!("/{bucket}"), key: key.into(), path, listing, content }
+    }
+
+    /// Method, path and query, and the body.
+    pub fn request(&self, kind: Kind) -> ((Method, &str, &str), &[u8]) {
+        match kind {
+            Kind::Write => ((Method::PUT, &self.path, ""), self.content.as_bytes()),
+            Kind::Read => ((Method::GET, &self.path, ""), b""),
+            Kind::List => ((Method::GET, &self.bucket, &self.listing), b""),
+            Kind::Delete => ((Method::DELETE, &self.path, ""), b""),
+        }
+    }
+
+    /// Whether the body of a success has what was written.
+    pub fn is_right(&self, kind: Kind, answer: &[u8]) -> bool {
+        match kind {
+            Kind::Read => answer == self.content.as_bytes(),
+            Kind::List => element(answer, "Key").any(|key| key == self.key),
+            Kind::Write | Kind::Delete => true,
+        }
+    }
+}
+
+/// The texts of all elements of this name in an XML answer.
+pub fn element<'a>(answer: &'a [u8], name: &'a str) -> impl Iterator<Item = &'a str> {
+    let tags = str::from_utf8(answer).unwrap_or_default().split('<');
+    tags.filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('>'))
+}
 
 pub struct Load {
     client: Client,
@@ -58,31 +103,39 @@ impl Load {
         Ok(tallies)
     }
 
+    /// Deletes a page of the objects whose deletion has failed in earlier waves. The next wave takes what is left.
+    pub async fn clean_up(&self, process: &Process) {
+        let Some(to) = process.s3 else { return };
+        let send = async |object: &TestObject, kind| {
+            let ((request, body), now) = (object.request(kind), self.env.clock.wall());
+            self.signer.send(self.client_of(process), to, request, body, now, PROBE_TIMEOUT).await
+        };
+        let object = |key| TestObject::new(&self.bucket, key, String::new());
+        let Ok(listing) = send(&object(PREFIX), Kind::List).await else { return };
+        for key in element(listing.body(), "Key") {
+            if !send(&object(key), Kind::Delete).await.is_ok_and(|answer| answer.status().is_success()) {
+                return;
+            }
+        }
+    }
+
     async fn round(&self, process: &Process, bytes: usize, tally: &mut Tally) -> Result<(), String> {
         let (Some(to), clock) = (process.s3, &self.env.clock) else { return Ok(()) };
         // A new key each time: a deletion that timed out may still be executed.
-        let key = format!("rollout-{:032x}", self.env.rng.u128());
-        let content = key.repeat(bytes / key.len() + 1);
-        let (object, bucket) = (format!("/{}/{key}", self.bucket), format!("/{}", self.bucket));
-        let (listing, listed) = (format!("list-type=2&prefix={key}"), format!("<Key>{key}</Key>"));
-        let mut is_written = false;
+        let key = format!("{PREFIX}{:032x}", self.env.rng.u128());
+        let (object, mut is_written) = (TestObject::new(&self.bucket, &key, key.repeat(bytes / key.len() + 1)), false);
         for kind in Kind::ALL {
-            let (request, body) = match kind {
-                Kind::Write => ((Method::PUT, &*object, ""), content.as_str()),
-                Kind::Read | Kind::List if !is_written => continue,
-                Kind::Read => ((Method::GET, &*object, ""), ""),
-                Kind::List => ((Method::GET, &*bucket, &*listing), ""),
-                Kind::Delete => ((Method::DELETE, &*object, ""), ""),
-            };
-            let began = clock.now();
-            let answer =
-                self.signer.send(self.client_of(process), to, request, body.as_bytes(), clock.wall(), PROBE_TIMEOUT);
+            if matches!(kind, Kind::Read | Kind::List) && !is_written {
+                continue;
+            }
+            let (began, (request, body)) = (clock.now(), object.request(kind));
+            let answer = self.signer.send(self.client_of(process), to, request, body, clock.wall(), PROBE_TIMEOUT);
             let answer = match answer.await {
                 Ok(answer) if answer.status().is_success() => answer.into_body(),
                 Ok(answer) if answer.status() == StatusCode::NOT_FOUND && kind == Kind::Read => {
                     return Err(format!("{} does not find an object that it has just written", process.name));
                 }
-                Ok(answer) if String::from_utf8_lossy(answer.body()).contains("<Code>SlowDown<") => continue,
+                Ok(answer) if element(answer.body(), "Code").next() == Some("SlowDown") => continue,
                 Ok(_) | Err(_) => {
                     tally.errors += 1;
                     continue;
@@ -90,12 +143,7 @@ impl Load {
             };
             tally.count(kind, clock.now() - began);
             is_written |= kind == Kind::Write;
-            let is_right = match kind {
-                Kind::Read => answer == content.as_bytes(),
-                Kind::List => String::from_utf8_lossy(&answer).contains(&listed),
-                Kind::Write | Kind::Delete => true,
-            };
-            if !is_right {
+            if !object.is_right(kind, &answer) {
                 return Err(format!(
                     "{} answers {} with something else than was just written",
                     process.name,

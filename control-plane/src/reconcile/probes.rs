@@ -1,6 +1,9 @@
 //! Synthetic clients: the leader writes, reads, lists and deletes an object in each cell through each router, and notes the results in the directory.
 
-use super::LeaderSchedule;
+use super::{
+    LeaderSchedule,
+    known_answers::{TestObject, element},
+};
 use crate::{
     api::{Api, slo::objectives},
     cells::CellError,
@@ -16,12 +19,12 @@ use bulkhead_model::{
     CellId,
     api::health::{Health, Kind, Problem},
     certification::Slo,
-    probe,
+    comparison, probe,
 };
 use bulkhead_service::client::Client;
 use bytes::Bytes;
 use futures::future::join_all;
-use http::{Method, Response, StatusCode};
+use http::{Response, StatusCode};
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use tokio::time::Instant;
 
@@ -91,8 +94,7 @@ enum Outcome {
 }
 
 /// The requests of a probe, by their names in metrics.
-const STEPS: [(&str, Method); 4] =
-    [("put", Method::PUT), ("get", Method::GET), ("list", Method::GET), ("delete", Method::DELETE)];
+const STEPS: [&str; 4] = ["put", "get", "list", "delete"];
 
 impl Prober {
     async fn round(&mut self, routers: &[SocketAddr]) {
@@ -126,25 +128,18 @@ impl Prober {
         let (clock, bucket) = (&self.api.env.clock, probe::bucket(&self.cell));
         let key = router.to_string().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
         let content = format!("{:032x}", self.api.env.rng.u128()).repeat(32);
-        let (object, listing) = (format!("/{bucket}/{key}"), format!("list-type=2&prefix={key}"));
-        let (bucket, listed) = (format!("/{bucket}"), format!("<Key>{key}</Key>"));
+        let object = TestObject::new(&bucket, &key, content);
         let Slo { put_p99_ms, get_p99_ms, list_p99_ms, .. } = self.objectives;
-        let requests = [
-            (&object, "", content.as_str(), "", put_p99_ms),
-            (&object, "", "", content.as_str(), get_p99_ms),
-            (&bucket, listing.as_str(), "", listed.as_str(), list_p99_ms),
-            (&object, "", "", "", put_p99_ms),
-        ];
+        let objectives = [put_p99_ms, get_p99_ms, list_p99_ms, put_p99_ms];
         let (deadline, mut outcomes) = (clock.now() + PROBE_TIMEOUT, Vec::new());
-        for ((step, method), (path, query, body, expected, p99_ms)) in STEPS.into_iter().zip(requests) {
-            let began = clock.now();
-            let answer = signer
-                .send(&self.client, router, (method, path, query), body.as_bytes(), clock.wall(), deadline - began)
-                .await;
+        for ((kind, step), p99_ms) in comparison::Kind::ALL.into_iter().zip(STEPS).zip(objectives) {
+            let (began, (request, body)) = (clock.now(), object.request(kind));
+            let answer = signer.send(&self.client, router, request, body, clock.wall(), deadline - began).await;
             let took = clock.now() - began;
             metrics::histogram!("bulkhead_probe_seconds", "cell" => self.cell.to_string(), "operation" => step)
                 .record(took);
-            if let Err(why) = answer.map_err(|error| error.to_string()).and_then(|answer| check(&answer, expected)) {
+            if let Err(why) = answer.map_err(|error| error.to_string()).and_then(|answer| check(&answer, &object, kind))
+            {
                 outcomes.resize_with(STEPS.len(), || Outcome::Failed(format!("{step} through {router}: {why}")));
                 break;
             }
@@ -190,13 +185,11 @@ impl Prober {
 }
 
 /// An answer must be a success, and have what was just written.
-fn check(answer: &Response<Bytes>, expected: &str) -> Result<(), String> {
-    let text = String::from_utf8_lossy(answer.body());
+fn check(answer: &Response<Bytes>, object: &TestObject, kind: comparison::Kind) -> Result<(), String> {
     if !answer.status().is_success() {
-        let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<')).map_or("", |(code, _)| code);
-        return Err(format!("{} {code}", answer.status().as_u16()));
+        return Err(format!("{} {}", answer.status().as_u16(), element(answer.body(), "Code").next().unwrap_or("")));
     }
-    if text.contains(expected) { Ok(()) } else { Err("the answer lacks what was just written".into()) }
+    if object.is_right(kind, answer.body()) { Ok(()) } else { Err("the answer lacks what was just written".into()) }
 }
 
 /// The worst problem that can explain failed or slow probes of a cell.

@@ -1,14 +1,14 @@
-//! Rollouts of builds: looks at all processes, decides one step ([`waves::next`]) and records it. The provisioner then carries out what the record says.
+//! Rollouts of builds: looks at all processes, decides one step ([`build_rollout::next`]) and records it. The provisioner then carries out what the record says.
 
 use super::{LeaderSchedule, bake::Bake, settings::look};
 use crate::{
     api::Api,
     cells::CellError,
     domain::{
+        build_rollout::{self, Facts, Group, Next, Process, node_name},
         cell,
         comparison::Verdict,
-        rollout::{Look, of_cell},
-        waves::{self, Facts, Group, Next, Process},
+        setting_rollout::of_cell,
     },
     host::link::Link,
     limits::rollouts::PROGRESS_EVERY,
@@ -29,12 +29,10 @@ use bulkhead_model::{
     settings::{COMPARE_NODES, SettingValue, Value},
 };
 use futures::future::join_all;
-use std::sync::Arc;
 use tokio::time::Instant;
 
 struct Roller {
     api: Api,
-    programs: Arc<dyn Programs>,
     leading_since: Timestamp,
     /// In memory only: the next leader begins the wave's bake anew.
     bake: Option<Bake>,
@@ -42,10 +40,10 @@ struct Roller {
 }
 
 /// Runs passes until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Api, programs: Arc<dyn Programs>) {
+pub async fn run(mut schedule: LeaderSchedule, api: Api) {
     let (leading_since, progress_due) = (api.env.clock.wall(), api.env.clock.now());
     let stopping = api.env.tasks.stopping();
-    let mut roller = Roller { api, programs, leading_since, bake: None, progress_due };
+    let mut roller = Roller { api, leading_since, bake: None, progress_due };
     while let Some(round) = schedule.next().await {
         if round.newly_leading {
             (roller.leading_since, roller.bake) = (roller.api.env.clock.wall(), None);
@@ -68,7 +66,7 @@ pub fn processes(
     let mut all = programs.processes(build)?;
     all.retain(|process| match &process.group {
         Group::Cell(id) => cells.iter().any(|(known, cell)| {
-            known == id && waves::takes_part(cell) && cell.nodes.iter().any(|node| node.node == process.node)
+            known == id && build_rollout::takes_part(cell) && cell.nodes.iter().any(|node| node.node == process.node)
         }),
         Group::Routers | Group::ControlPlane => true,
     });
@@ -85,19 +83,19 @@ impl Roller {
         let (cells, hosts) = (read::cells(&view)?, read_hosts::hosts(&view)?);
         drop(view);
         // A build that cannot be started must still be taken back.
-        let trouble = self.programs.follow(&rollout).await.err();
-        let is_deaf = self.api.provisioner.hosts().is_some_and(|hosts| !hosts.has_listened());
-        if !rollout.is_under_way() || is_deaf {
+        let programs = &*self.api.provisioner.programs;
+        let trouble = programs.follow(&rollout).await.err();
+        if !rollout.is_under_way() || !programs.has_listened() {
             self.bake = None;
             return trouble.map_or(Ok(()), Err);
         }
-        let mut processes = processes(&*self.programs, &cells, &rollout.build)?;
+        let mut processes = processes(programs, &cells, &rollout.build)?;
         join_all(processes.iter_mut().map(|process| self.ask(process))).await;
         let out = hosts.iter().find(|(_, host)| host.turn.is_out()).map(|(name, _)| format!("host {name} to be back"));
         let busy = out.or_else(|| cells.iter().find_map(|(id, cell)| busy(id, cell)));
         let (now, leading_since) = (self.api.env.clock.wall(), self.leading_since);
         let facts = Facts { processes: &processes, cells: &cells, busy: busy.as_deref(), now, leading_since };
-        let next = match waves::next(&rollout, &facts) {
+        let next = match build_rollout::next(&rollout, &facts) {
             Next::Bake(cell) => self.bake(&rollout, &facts, cell).await?,
             Next::Change(next, _) if trouble.is_some() && next.reached.len() > rollout.reached.len() => Next::Nothing,
             next => {
@@ -161,7 +159,7 @@ impl Roller {
             self.compare_nodes(rollout, false).await?;
         }
         Ok(match verdict {
-            Verdict::Worse(why) => waves::turn_back(rollout, why),
+            Verdict::Worse(why) => build_rollout::turn_back(rollout, why),
             Verdict::Undecided(what) => Next::Wait(format!("undecided: {what}")),
             Verdict::Good(found) => {
                 let is_of_nodes = !matches!(rollout.waves.first(), Some(Wave::Routers));
@@ -170,7 +168,7 @@ impl Roller {
                     let proof = Proof { build, blueprint_hash, cell: id.clone(), at: facts.now, certificate: None };
                     self.api.directory.propose(Command::Rollout(RolloutCommand::ProveBuild(proof))).await?;
                 }
-                waves::end_wave(rollout, &found)
+                build_rollout::end_wave(rollout, &found)
             }
         })
     }
@@ -178,13 +176,9 @@ impl Roller {
     /// A cell that has the build on all its nodes has no control group. It is judged as for a new setting.
     fn failing_cell(&self, rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
         facts.cells.iter().find_map(|(id, cell)| {
-            let has_it = cell.nodes.iter().all(|node| rollout.has_reached(&format!("{id}-{}", node.node)));
-            match look(Some(cell), id, &self.api.watch) {
-                Look::Failing { failed, of } if has_it => {
-                    Some(format!("{failed} of {of} requests to cell {id} failed"))
-                }
-                Look::Failing { .. } | Look::Ready(_) | Look::Unknown | Look::Silent | Look::Gone => None,
-            }
+            let has_it = cell.nodes.iter().all(|node| rollout.has_reached(&node_name(id, node.node)));
+            // The readiness of each node is judged by itself.
+            look(Some(cell), id, &self.api.watch).harm(id, 0).filter(|_| has_it)
         })
     }
 
@@ -234,6 +228,6 @@ fn busy(id: &CellId, cell: &Cell) -> Option<String> {
     }
     cell.replacement
         .as_ref()
-        .filter(|_| waves::takes_part(cell))
+        .filter(|_| build_rollout::takes_part(cell))
         .map(|_| format!("the replacement of a node of cell {id} to end"))
 }

@@ -4,7 +4,8 @@ use super::{LeaderSchedule, watch::Watch};
 use crate::{
     domain::{
         cell,
-        rollout::{Look, Next, next},
+        setting_rollout::{Next, next},
+        waves::Look,
     },
     store::{Directory, DirectoryError, command::Command, read, record::Cell},
 };

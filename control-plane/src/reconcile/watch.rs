@@ -5,8 +5,8 @@ use crate::{
     domain::{
         cell,
         outage::{self, NodeReport},
-        rollout::{Look, failing},
         stamping::{Seen, one_build},
+        waves::{Look, failing},
     },
     limits::{OUTAGE_LASTING, RATE_LEAST, RATE_WINDOW, SETTING_SEEN, USAGE_FRESH, USAGE_INTERVAL},
     store::{Directory, read, record::Cell},

@@ -2,7 +2,7 @@
 
 use super::Lines;
 use crate::{
-    domain::waves::tests::rollout,
+    domain::build_rollout::tests::rollout,
     host::wire::Roles,
     store::{
         apply::hosts_tests::{node, record},

@@ -171,7 +171,7 @@ impl Bench {
                 let orders = hosts.orders(&view, &name, &record).expect("readable");
                 let mut report = agent.pass(Some(&orders)).await.report;
                 report.free_bytes = 1 << 50;
-                hosts.hear(name.clone(), report);
+                hosts.reports.hear(name.clone(), report);
             }
         });
         Ok(())

@@ -26,11 +26,20 @@ enum Flaw {
     Slow(Duration),
     Leaks,
     Crashes,
+    Forgets,
+    Diverges,
+}
+
+/// The wrong answer of a flawed build.
+#[derive(Debug, Clone, Copy)]
+pub enum Strike {
+    Failure,
+    NotFound,
 }
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{VARIABLE} is {0:?}, but only nodes of the dev blueprint may have it, as BUILD=fails, slow:MS, leaks or crashes"
+    "{VARIABLE} is {0:?}, but only nodes of the dev blueprint may have it, as BUILD=fails, slow:MS, leaks, crashes, forgets or diverges"
 )]
 pub struct FlawError(String);
 
@@ -49,6 +58,8 @@ pub fn arm(allowed: bool) -> Result<(), FlawError> {
             }
             Some((build, "leaks")) => (build, Flaw::Leaks),
             Some((build, "crashes")) => (build, Flaw::Crashes),
+            Some((build, "forgets")) => (build, Flaw::Forgets),
+            Some((build, "diverges")) => (build, Flaw::Diverges),
             Some(_) | None => return Err(FlawError(text.to_string())),
         };
         if build == build::own() {
@@ -58,16 +69,22 @@ pub fn arm(allowed: bool) -> Result<(), FlawError> {
     Ok(())
 }
 
-/// Shows the flaw of this build, if it has one, in a request with this method. Returns whether the request is to fail.
-pub async fn strikes(method: &http::Method) -> bool {
-    let Some(flaw) = OWN.get() else { return false };
+/// Shows the flaw of this build, if it has one, in a request with this method.
+pub async fn strikes(method: &http::Method) -> Option<Strike> {
+    let flaw = OWN.get()?;
     let request = REQUESTS.fetch_add(1, Ordering::Relaxed) + 1;
     match flaw {
-        Flaw::Fails => return request.is_multiple_of(FLAW_FAILS_ONE_IN),
+        Flaw::Fails => return request.is_multiple_of(FLAW_FAILS_ONE_IN).then_some(Strike::Failure),
         Flaw::Slow(by) => Box::pin(tokio::time::sleep(*by)).await,
         Flaw::Leaks if request <= FLAW_LEAKS_MAX => _ = std::hint::black_box(vec![1_u8; FLAW_LEAK_BYTES].leak()),
         Flaw::Crashes if method == http::Method::DELETE => std::process::abort(),
-        Flaw::Leaks | Flaw::Crashes => {}
+        Flaw::Forgets if method == http::Method::GET => return Some(Strike::NotFound),
+        Flaw::Leaks | Flaw::Crashes | Flaw::Forgets | Flaw::Diverges => {}
     }
-    false
+    None
+}
+
+/// Whether this build is to name other digests of the log than its peers.
+pub fn diverges() -> bool {
+    matches!(OWN.get(), Some(Flaw::Diverges))
 }

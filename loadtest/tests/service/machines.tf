@@ -24,7 +24,7 @@ locals {
   nodes   = { for node, az in merge(local.planned, var.added) : node => az if !contains(var.removed, node) }
   homes   = { for node in keys(local.nodes) : node => "${var.fleet.machines}/${var.cell}-${node}" }
   ports = {
-    for node in keys(local.nodes) : node => { for at, name in ["s3", "admin", "peer"] : name => var.fleet.port + 3 * tonumber(node) + at }
+    for node in keys(local.nodes) : node => { for at, name in ["s3", "admin", "peer"] : name => var.fleet.port + (var.cell == "t1" ? 0 : 15) + 3 * tonumber(node) + at }
   }
   configs = {
     for node, az in local.nodes : node => templatefile("${path.module}/config.toml.tftpl", {
@@ -54,13 +54,13 @@ resource "terraform_data" "node" {
       cp -r "$SECRETS" "$AT/etc"
       cp '${var.blueprint_file}' "$AT/etc/blueprint.json"
       printf %s "$CONFIG" >"$AT/etc/config.toml"
-      setsid "$PROGRAM" --config "$AT/etc/config.toml" >"$AT/node.log" 2>&1 </dev/null &
+      setsid "$PROGRAM" --data "$AT/supervisor" --supervise "$AT/etc/config.toml" >"$AT/node.log" 2>&1 </dev/null &
       echo $! >"$AT/pid"
     END
   }
   provisioner "local-exec" {
     when    = destroy
-    command = "kill -9 $(cat '${self.input.home}/pid'); rm -r '${self.input.home}'"
+    command = "kill -9 $(cat '${self.input.home}/pid') $(grep -oP 'pid\": \\K[0-9]+' '${self.input.home}/supervisor/run/server.json'); rm -r '${self.input.home}'"
   }
 }
 output "cell" {

@@ -11,6 +11,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from urllib.request import urlopen
 
 import boto3
 from botocore.config import Config
@@ -76,11 +77,24 @@ def all_run(build):
 
 
 def cells():
-    return [cell["cell"] for cell in ask("cell", "list")]
+    return [cell["cell"] for cell in ask("cell", "list") if cell["state"] != "retired"]
 
 
 def on_trial():
     return [mark.parent.name for mark in Path(DATA).glob("builds/*/on-trial")]
+
+
+def client(made, **more):
+    config = Config(retries={"mode": "standard", "total_max_attempts": 10})
+    return boto3.client("s3", aws_access_key_id=made["access_key_id"], aws_secret_access_key=made["secret_access_key"], config=config, **more)
+
+
+def account(group):
+    """An account with a bucket of its name, in a cell that has none of this group yet."""
+    name = uuid.uuid4().hex
+    made = ask("account", "create", "--name", name, "--email", f"{name}@example.com", "--apart", group)
+    client(made).create_bucket(Bucket=name)
+    return {**made, "name": name}
 
 
 @contextmanager
@@ -89,9 +103,7 @@ def tenants():
     working = True
 
     def work(made):
-        config = Config(retries={"mode": "standard", "total_max_attempts": 10})
-        s3 = boto3.client("s3", aws_access_key_id=made["access_key_id"], aws_secret_access_key=made["secret_access_key"], config=config)
-        bucket, objects = made["name"], {}
+        s3, bucket, objects = client(made), made["name"], {}
         while working:
             key, body = uuid.uuid4().hex, os.urandom(20_000)
             s3.put_object(Bucket=bucket, Key=key, Body=body)
@@ -107,15 +119,8 @@ def tenants():
         for key, body in objects.items():
             equal(s3.get_object(Bucket=bucket, Key=key)["Body"].read(), body)
 
-    def account():
-        name = uuid.uuid4().hex
-        made = ask("account", "create", "--name", name, "--email", f"{name}@example.com", "--apart", group)
-        s3 = boto3.client("s3", aws_access_key_id=made["access_key_id"], aws_secret_access_key=made["secret_access_key"])
-        s3.create_bucket(Bucket=name)
-        return {**made, "name": name}
-
     group = uuid.uuid4().hex[:8]
-    accounts = [account() for _ in cells()]
+    accounts = [account(group) for _ in cells()]
     with ThreadPoolExecutor(len(accounts)) as pool:
         workers = [pool.submit(work, made) for made in accounts]
         try:
@@ -128,6 +133,7 @@ def tenants():
 
 def bad_builds():
     flaws = {"fails": "requests failed with the new build", f"slow:{SLOWER_MS}": "is slower", "leaks": "of memory", "crashes": "has crashed"}
+    flaws |= {"forgets": "does not find an object that it has just written", "diverges": "have applied the log differently"}
     # Nodes get the variable from the control plane that starts them.
     command("node", "stop", LEADER)
     command("node", "start", LEADER, env={**os.environ, "BULKHEAD_FLAWS": ",".join(f"{named(n)}={flaw}" for n, flaw in enumerate(flaws, 1))})
@@ -143,15 +149,46 @@ def bad_builds():
         assert "was taken back" in said and (reason in said or (flaw == "crashes" and flaws["fails"] in said)), said
         equal(len([name for name, pid in pids().items() if pid != before[name]]), 1, "the processes that were restarted")
         all_run(OWN)
+    wrong_checksum(len(flaws) + 1)
     equal(ask("setting", "show", "router.compare-nodes").get("cells", {}), {})
+    assert "build-taken-back" in command("--json", "health", fails=None)
+
+
+def wrong_checksum(number):
+    """A byte changes on the disk of the node with the new build."""
+    with another_build(number) as programs:
+        command("rollout", "start", "--build", programs, "--no-new-cell", "--requests", "1", "--bake-seconds", "600", "--wait", "0")
+    until("the first node has all its requests", lambda: "s are left" in rollout().get("progress", ""))
+    node, body, group = rollout()["reached"][0]["process"], os.urandom(1 << 20), uuid.uuid4().hex[:8]
+    cell, its_id = node.rsplit("-", 1)
+    made = next(made for made in (account(group) for _ in cells()) if made["cell"] == cell)
+    addresses = next(process["addresses"] for process in ask("node", "list") if process["name"] == node)
+    s3 = client(made, endpoint_url=f"http://{addresses['s3']}")
+
+    def written():
+        with urlopen(f"http://{addresses['admin']}/metrics") as metrics:
+            return sum(int(line.split()[-1]) for line in metrics if line.startswith(b"bulkhead_chunk_bytes_written_total"))
+
+    before = written()
+    s3.put_object(Bucket=made["name"], Key="damaged", Body=body)
+    until("the node has its own copy", lambda: written() >= before + len(body))
+    with open(max(Path(DATA, "cells", cell, its_id).rglob("*.extent"), key=lambda file: file.stat().st_mtime), "r+b") as extent:
+        # The object lies at the end of what was written.
+        while extent.read(len(body) // 4).strip(b"\0"):
+            pass
+        extent.seek(-len(body) * 5 // 8, os.SEEK_CUR)
+        extent.write(os.urandom(8))
+    equal(s3.get_object(Bucket=made["name"], Key="damaged")["Body"].read(), body)
+    state = until("it is taken back", lambda: isinstance(state := rollout()["state"], dict) and state.get("rolled_back"))
+    equal(state["why"], f"node {node} has found a chunk with a wrong checksum")
 
 
 def rebuild():
     before, blueprints = cells(), tomllib.loads(Path(DATA, "control-plane.toml").read_text()).get("blueprints")
     up = ["dev", "up", "--uncertified", *(["--blueprints", blueprints] if blueprints else [])]
-    with another_build(5) as programs:
+    with another_build(8) as programs:
         command(*up, programs=programs)
-        all_run(named(5))
+        all_run(named(8))
         equal(cells(), before)
         command("rollout", "rollback")
         all_run(OWN)
@@ -161,20 +198,87 @@ def rebuild():
 def good_build():
     command("cell", "stamp", "--name", "c3")
     before = cells()
-    with tenants(), another_build(6) as programs:
+    with tenants(), another_build(9) as programs:
         command("rollout", "start", "--build", programs, "--bake-seconds", "1", "--requests", "20", "--wait", "0")
         until("the second node is restarted", lambda: len(rollout().get("reached", [])) >= 2)
         command("rollout", "pause")
-        equal(on_trial(), [named(6)])
+        equal(on_trial(), [named(9)])
         command("rollout", "resume")
         command("node", "kill", LEADER)
         command("node", "start", LEADER)
         until("it has ended", lambda: rollout().get("state") not in (None, "running"))
     steps = command("operation", "show", str(rollout()["operation"]))
     assert rollout()["state"] == "finished" and "is removed again" in steps, steps
-    all_run(named(6))
+    all_run(named(9))
     equal(cells(), before)
     until("the build may write its formats", lambda: not on_trial())
+
+
+@contextmanager
+def supervisor(name, config):
+    """Runs a process of this machine as a machine of Terraform would."""
+    command("node", "stop", name)
+    words = ["--data", Path(DATA, f"supervisor-{name}"), "--supervise", Path(DATA, config)]
+    with open(Path(DATA, f"supervisor-{name}.log"), "w") as log, subprocess.Popen([f"{PROGRAMS}/bulkhead-host", *words], stdout=log, stderr=log) as running:
+        try:
+            yield
+        finally:
+            running.terminate()
+    equal(running.returncode, 0)
+    command("node", "start", name)
+
+
+def supervised():
+    """The fleet has the cell t1 of Terraform, beside two of this machine."""
+    for cell in ["c1", "c2"]:
+        command("cell", "drain", cell)
+        command("cell", "retire", cell, "--yes")
+
+    def counts():
+        status = json.loads(command("--json", "rollout", "status", fails=None) or "{}")
+        return {build: len(names) for build, names in status.get("builds", {}).items()}
+
+    with supervisor(LEADER, "control-plane.toml"), supervisor("router-1", "router.toml"), another_build(1) as programs:
+        until("all five servers report", lambda: counts() == {OWN: 5})
+        with tenants():
+            command("rollout", "start", "--build", programs, "--bake-seconds", "0", "--requests", "10")
+            equal(counts(), {named(1): 5})
+            assert "is removed again" in command("operation", "show", str(rollout()["operation"]))
+            command("rollout", "rollback")
+            equal(counts(), {OWN: 5})
+
+
+def downgrade():
+    """The fleet runs an earlier build. Its control plane knows no rollouts, so it is upgraded first, and stays so."""
+    command("node", "switch", f"{DATA}/run", LEADER, PROGRAMS)
+    before = ask("rollout", "status")["builds"]
+    made = account(uuid.uuid4().hex[:8])
+    s3, bucket, written = client(made), made["name"], {}
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+
+    def write(number):
+        key, body = f"k{number % 500}", os.urandom(300_000 if number % 20 == 0 else 10_000)
+        version = s3.put_object(Bucket=bucket, Key=key, Body=body, Tagging="a=b")["VersionId"]
+        if number % 3 == 0:
+            s3.delete_object(Bucket=bucket, Key=key, VersionId=version)
+        else:
+            written[key, version] = body
+
+    def read(name):
+        equal(s3.get_object(Bucket=bucket, Key=name[0], VersionId=name[1])["Body"].read(), written[name])
+
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(write, range(100)))
+        command("rollout", "start", "--no-new-cell", "--bake-seconds", "0", "--requests", "10")
+        all_run(OWN)
+        equal(rollout()["state"], "done")
+        # Enough for a checkpoint of the log.
+        list(pool.map(write, range(10_000)))
+        command("rollout", "rollback")
+        equal(ask("rollout", "status")["builds"], before)
+        list(pool.map(write, range(100)))
+        list(pool.map(read, written))
+    print(f"back at the earlier build, with all {len(written)} versions")
 
 
 globals()[CASE]()

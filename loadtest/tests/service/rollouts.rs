@@ -15,16 +15,14 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 pub const CASES: &[Case] = &[
-    ("a_build_that_fails_is_slow_leaks_or_crashes_is_taken_back_from_its_first_node", |fleet| {
-        run(fleet, "bad_builds").boxed_local()
-    }),
+    ("each_kind_of_bad_build_is_taken_back_from_its_first_node", |fleet| run(fleet, "bad_builds").boxed_local()),
     ("dev_up_after_a_rebuild_upgrades_the_fleet_and_a_rollback_undoes_it", |fleet| run(fleet, "rebuild").boxed_local()),
     ("a_good_build_reaches_all_processes_under_load_though_the_control_plane_dies", |fleet| {
         run(fleet, "good_build").boxed_local()
     }),
 ];
 
-async fn run(fleet: &Fleet, case: &str) -> anyhow::Result<Verdict> {
+pub async fn run(fleet: &Fleet, case: &str) -> anyhow::Result<Verdict> {
     let (binaries, data) = (binaries()?, fleet.cluster().data().to_string_lossy());
     boto3::run_within(fleet, &["tests/service/rollouts.py", &binaries.to_string_lossy(), &data, case], TIMEOUT).await
 }

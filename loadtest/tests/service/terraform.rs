@@ -1,10 +1,13 @@
-//! Tests the replacement of a node in a cell that Terraform created, with the real command line, control plane, Terraform and nodes.
+//! Tests the replacement of a node and a rollout in a cell that Terraform created, with the real command line, control plane, Terraform and nodes.
 //!
 //! Only the machines are simulated: each is a local process with the configuration that Terraform gives to a machine, and with mutual TLS.
 
-use crate::support::{
-    fleet::Fleet,
-    suite::{Case, Verdict},
+use crate::{
+    rollouts,
+    support::{
+        fleet::Fleet,
+        suite::{Case, Verdict},
+    },
 };
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::{
@@ -27,7 +30,7 @@ use std::{
 };
 
 pub const CASES: &[Case] =
-    &[("a_node_of_a_cell_that_terraform_made_is_replaced", |fleet| replaced(fleet).boxed_local())];
+    &[("a_cell_that_terraform_made_gets_another_node_and_another_build", |fleet| replaced(fleet).boxed_local())];
 
 const MODULE: &str = include_str!("machines.tf");
 const CONFIG: &str = concat!(
@@ -45,8 +48,8 @@ async fn replaced(fleet: &Fleet) -> anyhow::Result<Verdict> {
         return Ok(Verdict::Skipped(format!("terraform cannot be started: {why}")));
     }
     let machines = Machines(fleet.cluster().data().join("machines"));
-    let outcome = scene(&fleet.site, &machines).await;
-    outcome.with_context(|| machines.logs()).map(|()| Verdict::Passed)
+    scene(&fleet.site, &machines).await.with_context(|| machines.logs())?;
+    rollouts::run(fleet, "supervised").await.with_context(|| machines.logs())
 }
 
 async fn scene(site: &Site, machines: &Machines) -> anyhow::Result<()> {
@@ -103,7 +106,7 @@ async fn provision_by_terraform(cluster: &Cluster, machines: &Machines) -> anyho
     fs::copy(at("tls/ca.crt"), at("secrets/ca.pem"))?;
     let identity = [fs::read(at("tls/fleet.crt"))?, fs::read(at("tls/fleet.key"))?].concat();
     fs::write(at("secrets/tls.pem"), identity)?;
-    for (cell, of) in [("c1", "c1"), ("c2", "c2"), (CELL, "c1")] {
+    for (cell, of) in [("c1", "c1"), ("c2", "c2"), (CELL, "c1"), ("trial-1", "c1")] {
         fs::copy(at("cells").join(of).join("admin.token"), at("tokens").join(cell))?;
     }
 
@@ -114,7 +117,7 @@ async fn provision_by_terraform(cluster: &Cluster, machines: &Machines) -> anyho
     let fleet = format!(
         "{{ \"fleet\": {{ \"control_plane\": {}, \"program\": {:?}, \"machines\": {:?}, \"secrets\": {:?}, \"port\": {} }} }}",
         config["apis"],
-        binaries()?.join("bulkhead-cell"),
+        binaries()?.join("bulkhead-host"),
         machines.0,
         at("secrets"),
         ports.max().context("there are processes")?,
@@ -122,13 +125,14 @@ async fn provision_by_terraform(cluster: &Cluster, machines: &Machines) -> anyho
     fs::write(at("fleet.json"), fleet)?;
     let local = &config["provision"]["local"];
     let terraform = format!(
-        "[terraform]\ndir = {}\nbinaries = {}\nregion = {}\nmodules = {:?}\nvariables = {:?}\nadmin_token = [\"cat\", {:?}]\n",
+        "[terraform]\ndir = {}\nbinaries = {}\nregion = {}\nmodules = {:?}\nvariables = {:?}\nadmin_token = [\"cat\", {:?}]\nsupervisor_dir = {:?}\n",
         local["dir"],
         local["binaries"],
         local["region"],
         at("modules"),
         at("fleet.json"),
         at("tokens/{cell}"),
+        at("supervisor-control-plane-1"),
     );
     config.insert("provision".into(), toml::Value::Table(terraform.parse()?));
     Ok(fs::write(&file, toml::to_string(&config)?)?)
@@ -157,7 +161,7 @@ async fn read(target: &Arc<Target>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A directory that has one for each simulated machine. Dropping it kills their processes.
+/// A directory that has one for each simulated machine. Dropping it stops their supervisors, and so their nodes.
 struct Machines(PathBuf);
 
 impl Machines {
@@ -187,7 +191,7 @@ impl Drop for Machines {
             // The pid may have been reused.
             let line = fs::read(Path::new("/proc").join(&pid).join("cmdline")).unwrap_or_default();
             if !pid.is_empty() && String::from_utf8_lossy(&line).contains(&home.display().to_string()) {
-                let killed = Command::new("kill").args(["-9", &pid]).status();
+                let killed = Command::new("kill").arg(&pid).status();
                 if !killed.is_ok_and(|status| status.success()) {
                     eprintln!("process {pid} could not be ended");
                 }

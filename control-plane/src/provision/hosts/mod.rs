@@ -9,7 +9,7 @@ mod nodes;
 mod orders;
 mod programs;
 
-use super::{ProvisionError, blueprints::Blueprints};
+use super::{ProvisionError, blueprints::Blueprints, reports::Reports};
 use crate::{
     domain::hosts::Seen,
     host::{
@@ -27,11 +27,9 @@ use crate::{
 use bulkhead_model::HostName;
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
-use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use std::{collections::HashMap, net::SocketAddr, path::PathBuf};
-use tokio::time::Instant;
+use std::{net::SocketAddr, path::PathBuf};
 
 /// Instead of `[provision.local]`: the nodes of cells run on hosts (docs/servers.md). `bulkhead-host` writes this.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -60,27 +58,13 @@ pub struct Hosts {
     pub config: HostsConfig,
     directory: Directory,
     blueprints: Blueprints,
-    reports: Mutex<HashMap<HostName, (Instant, Report)>>,
-    began: Instant,
+    pub reports: Reports<HostName, Report>,
     clock: Clock,
 }
 
 impl Hosts {
     pub fn new(config: HostsConfig, directory: Directory, blueprints: Blueprints, clock: Clock) -> Self {
-        Self { config, directory, blueprints, reports: Mutex::default(), began: clock.now(), clock }
-    }
-
-    /// Takes a report, in place of the host's last one.
-    pub fn hear(&self, host: HostName, report: Report) {
-        let (mut reports, now) = (self.reports.lock(), self.clock.now());
-        if reports.insert(host, (now, report)).is_none() {
-            reports.retain(|_, (at, _)| now < *at + SILENT_AFTER);
-        }
-    }
-
-    /// Whether this process has listened for so long that a host without a report is silent.
-    pub fn has_listened(&self) -> bool {
-        self.clock.now() >= self.began + SILENT_AFTER
+        Self { config, directory, blueprints, reports: Reports::new(SILENT_AFTER, clock.clone()), clock }
     }
 
     /// All hosts with their reports.
@@ -88,12 +72,8 @@ impl Hosts {
     /// # Errors
     /// When the directory cannot be read.
     pub fn seen(&self, view: &dyn Reader) -> Result<Vec<Seen>, StoreError> {
-        let (all, now) = (read_hosts::hosts(view)?, self.clock.now());
-        let reports = self.reports.lock();
-        let report = |name: &HostName| {
-            reports.get(name).filter(|(at, _)| now < *at + SILENT_AFTER).map(|(_, report)| report.clone())
-        };
-        Ok(all.into_iter().map(|(name, record)| Seen { report: report(&name), name, record }).collect())
+        let seen = |(name, record)| Seen { report: self.reports.of(&name), name, record };
+        Ok(read_hosts::hosts(view)?.into_iter().map(seen).collect())
     }
 
     /// As this node has them. The leader has all that it wrote, and `apply` checks again.

@@ -53,7 +53,7 @@ impl Hosts {
     }
 
     fn lacks<T>(&self, why: String) -> Result<Progress<T>, ProvisionError> {
-        if self.has_listened() { Err(ProvisionError::NoHost(why)) } else { Ok(Progress::Waits(UNHEARD.into())) }
+        if self.reports.has_listened() { Err(ProvisionError::NoHost(why)) } else { Ok(Progress::Waits(UNHEARD.into())) }
     }
 }
 
@@ -124,7 +124,7 @@ impl Nodes for Hosts {
         }
         let host = match (choose(&hosts, &old.az, &blueprint, 1), in_place(&hosts, of, old)) {
             (Ok(free), _) => free[0],
-            (Err(_), Some(host)) if self.has_listened() => {
+            (Err(_), Some(host)) if self.reports.has_listened() => {
                 self.wish_for(of.id, Wish::Stop, |node| host.record.placed(of.id, node).is_some()).await?;
                 host
             }
@@ -160,7 +160,7 @@ impl Nodes for Hosts {
         // A silent host stops the node as soon as it is back. Until then routers do not know the node any more.
         let may_run = match host.current() {
             Some(report) => report.process(&placed.node.name()).is_some_and(|process| process.running.is_some()),
-            None => host.report.is_some() || !self.has_listened(),
+            None => host.report.is_some() || !self.reports.has_listened(),
         };
         Ok(answers || placed.wish == Wish::Run || may_run)
     }
@@ -187,7 +187,7 @@ impl Nodes for Hosts {
         self.forget_removed().await?;
         let has_node = |host: &Seen| host.record.nodes.iter().any(|placed| placed.node.cell == *of.id);
         let left: Vec<_> = self.all()?.into_iter().filter(has_node).collect();
-        Ok(match left.iter().find(|host| host.report.is_none() && self.has_listened()) {
+        Ok(match left.iter().find(|host| host.report.is_none() && self.reports.has_listened()) {
             Some(Seen { name, .. }) => {
                 Progress::Waits(format!("host {name} is silent: start it, or `bulkhead host remove {name}`"))
             }

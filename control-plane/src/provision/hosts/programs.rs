@@ -3,8 +3,8 @@
 use super::Hosts;
 use crate::{
     domain::{
+        build_rollout::{Group, Process},
         hosts::Seen,
-        waves::{Group, Process},
     },
     host::wire::{Builds, CONTROL_PLANE, ROUTER, ports},
     provision::{ProvisionError, programs::Programs},
@@ -16,31 +16,13 @@ use std::{net::SocketAddr, path::PathBuf};
 
 /// The processes of a host, each after the name that the host has for it.
 fn of_host(name: &HostName, host: &HostRecord) -> Vec<(String, Process)> {
-    let process = |name, group, node, admin, s3| Process {
-        name,
-        group,
-        node,
-        admin,
-        s3,
-        running: None,
-        started_with: None,
-        stopped: None,
-        is_excused: true,
-        has_build: false,
-        is_ready: false,
-        is_whole: false,
-        is_leader: false,
-    };
     let at = |port| SocketAddr::new(host.address, port);
     let role = |role: &str, group, node, admin, s3| {
-        (role.to_owned(), process(format!("{role}-{name}"), group, node, at(admin), s3))
+        (role.to_owned(), Process::silent(format!("{role}-{name}"), group, node, at(admin), s3))
     };
     let control_plane = host.control_plane.map(|node| role(CONTROL_PLANE, Group::ControlPlane, node, ports::API, None));
     let router = host.router.then(|| role(ROUTER, Group::Routers, NodeId(1), ports::ROUTER_ADMIN, Some(at(ports::S3))));
-    let nodes = host.running().map(|placed| {
-        let (group, node) = (Group::Cell(placed.cell.clone()), &placed.node);
-        (placed.name(), process(placed.name(), group, node.node, node.admin, Some(node.s3)))
-    });
+    let nodes = host.running().map(|placed| (placed.name(), Process::of_node(&placed.cell, &placed.node)));
     control_plane.into_iter().chain(router).chain(nodes).collect()
 }
 
@@ -63,6 +45,10 @@ pub fn builds(name: &HostName, host: &HostRecord, rollout: &BuildRollout) -> Bui
 impl Programs for Hosts {
     fn home(&self) -> PathBuf {
         self.config.dir.clone()
+    }
+
+    fn has_listened(&self) -> bool {
+        self.reports.has_listened()
     }
 
     fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {

@@ -90,19 +90,31 @@ pub enum End {
 #[derive(Debug, Clone)]
 pub struct Processes {
     run: PathBuf,
+    mode: Mode,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
     /// A whole fleet shares the machine.
-    is_shared: bool,
+    Shared,
+    Dedicated,
+    Supervised,
 }
 
 impl Processes {
     /// `run` is the directory of the run files; it is created when the first process starts.
     pub fn new(run: PathBuf) -> Self {
-        Self { run, is_shared: true }
+        Self { run, mode: Mode::Shared }
     }
 
     /// The same for processes that may each use all cores.
     pub fn dedicated(run: PathBuf) -> Self {
-        Self { run, is_shared: false }
+        Self { run, mode: Mode::Dedicated }
+    }
+
+    /// The same for a process that writes to the output of this one, and has no log.
+    pub fn supervised(run: PathBuf) -> Self {
+        Self { run, mode: Mode::Supervised }
     }
 
     /// All processes, control plane first, then routers, then cells.
@@ -163,7 +175,7 @@ impl Processes {
             stopped,
         };
         self.save(&run)?;
-        let instance = spawn(spec, self.is_shared)?;
+        let instance = spawn(spec, self.mode)?;
         FailPoint::ProcessStarted.pass();
         self.save(&RunFile { instance, ..run })?;
         Ok(Started::Now)
@@ -289,23 +301,23 @@ fn read(file: &Path) -> Result<Option<RunFile>, ProcessError> {
 }
 
 /// Starts a process. Returns `None` if it has ended already: a fast one may have done its work, and the others have left the reason in their log.
-fn spawn(spec: &Spec, is_shared: bool) -> Result<Option<Instance>, ProcessError> {
+fn spawn(spec: &Spec, mode: Mode) -> Result<Option<Instance>, ProcessError> {
     let (program, arguments) =
         spec.argv.split_first().map_or(("", &[][..]), |(program, rest)| (program.as_str(), rest));
     let failed = |why| ProcessError::Start { name: spec.name.clone(), program: program.into(), why };
-    if let Some(parent) = spec.log.parent() {
-        fs::create_dir_all(parent).map_err(failed)?;
-    }
-    let log = OpenOptions::new().create(true).append(true).open(&spec.log).map_err(failed)?;
-    let errors = log.try_clone().map_err(failed)?;
     let mut command = Command::new(program);
+    if mode != Mode::Supervised {
+        spec.log.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
+        let log = OpenOptions::new().create(true).append(true).open(&spec.log).map_err(failed)?;
+        command.stderr(log.try_clone().map_err(failed)?).stdout(log);
+    }
     command.args(arguments).process_group(0).kill_on_drop(false);
     // Only the service itself talks to systemd.
     command.env_remove("NOTIFY_SOCKET");
-    if is_shared && env::var_os(WORKERS).is_none() {
+    if mode == Mode::Shared && env::var_os(WORKERS).is_none() {
         command.env(WORKERS, workers(thread::available_parallelism().map_or(1, usize::from)).to_string());
     }
-    let child = command.stdin(Stdio::null()).stdout(log).stderr(errors).spawn().map_err(failed)?;
+    let child = command.stdin(Stdio::null()).spawn().map_err(failed)?;
     Ok(child.id().and_then(Instance::of))
 }
 

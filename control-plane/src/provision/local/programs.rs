@@ -7,7 +7,7 @@ use super::{
     text,
 };
 use crate::{
-    domain::waves::{Group, Process},
+    domain::build_rollout::{Group, Process},
     host::{builds, home::Home},
     limits::{POLL_PAUSE, rollouts::SWITCH_WATCHED},
     provision::{ProvisionError, programs::Programs},
@@ -68,6 +68,10 @@ impl Local {
 impl Programs for Local {
     fn home(&self) -> PathBuf {
         self.config.run.parent().unwrap_or(&self.config.run).to_owned()
+    }
+
+    fn has_listened(&self) -> bool {
+        true
     }
 
     fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {

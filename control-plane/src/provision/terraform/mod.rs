@@ -8,6 +8,7 @@
 
 mod command;
 mod nodes;
+pub mod programs;
 mod work;
 
 pub use command::TerraformError;
@@ -57,6 +58,13 @@ pub struct TerraformConfig {
     /// A directory with Terraform's providers, to use instead of the registry.
     #[serde(default)]
     pub plugins: Option<PathBuf>,
+    /// The directory of this machine's supervisor (`bulkhead-host --supervise`), from which the other machines fetch builds.
+    #[serde(default = "supervisor_dir")]
+    pub supervisor_dir: PathBuf,
+}
+
+fn supervisor_dir() -> PathBuf {
+    "/var/lib/bulkhead-supervisor".into()
 }
 
 fn program() -> PathBuf {

@@ -3,7 +3,7 @@
 
 use super::change_set::ChangeSet;
 use crate::{
-    domain::{cell, rollout},
+    domain::{cell, setting_rollout},
     limits::{SETTING_HISTORY_KEPT, SETTING_TARGETS_MAX},
     store::{
         command::{Done, Outcome, Refusal, SetSetting},
@@ -29,7 +29,7 @@ pub fn set(set: &mut ChangeSet<'_>, change: SetSetting) -> Result<Outcome, Store
         let (reached, cells) = (reached.len() as u64, (reached.len() + left.len()) as u64);
         return Ok(Err(Refusal::SettingUnderWay { setting, reached, cells }));
     }
-    let targets = rollout::said_after(record.said.clone(), &target, to.as_ref());
+    let targets = setting_rollout::said_after(record.said.clone(), &target, to.as_ref());
     let targets = (targets.waves.len() + targets.cells.len()) as u64;
     if targets > SETTING_TARGETS_MAX {
         return Ok(Err(Refusal::TooManyTargets { targets, max: SETTING_TARGETS_MAX }));
@@ -130,7 +130,7 @@ pub fn roll_back(
 }
 
 fn settle(set: &ChangeSet<'_>, record: &mut SettingRecord, target: &Target, to: Option<&SettingValue>, by: String) {
-    let after = rollout::said_after(record.said.clone(), target, to);
+    let after = setting_rollout::said_after(record.said.clone(), target, to);
     let said = std::mem::replace(&mut record.said, after);
     record.history.push(PastValues { said, until: set.time(), by });
     let forgotten = record.history.len().saturating_sub(SETTING_HISTORY_KEPT);

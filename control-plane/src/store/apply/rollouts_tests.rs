@@ -2,7 +2,7 @@
 
 use super::{hosts_tests::says, tests::Fleet};
 use crate::{
-    domain::waves::tests::rollout,
+    domain::build_rollout::tests::rollout,
     store::{
         command::{Command, rollouts::RolloutCommand},
         read,

@@ -62,6 +62,7 @@ impl Severity {
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
     BackupOld,
+    BuildTakenBack,
     BuildsDiffer,
     CellClosed,
     CellDown,
@@ -87,8 +88,9 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [(Self, &'static str); 23] = [
+    pub const ALL: [(Self, &'static str); 24] = [
         (Self::BackupOld, "backup-old"),
+        (Self::BuildTakenBack, "build-taken-back"),
         (Self::BuildsDiffer, "builds-differ"),
         (Self::CellClosed, "cell-closed"),
         (Self::CellDown, "cell-down"),

@@ -1,33 +1,18 @@
-//! Rollout of a setting from cell to cell: which cells have the new value, and the next step. Pure.
+//! Rollout of a setting in [waves]: which cells have the new value, and the next step. Pure.
 //!
 //! ```text
-//!  set ─► c1 gets it, and bakes ─► c2 gets it, and bakes ─► … ─► configured for the target
+//!  set ─► a wave gets it, and bakes ─► the next one ─► … ─► configured for the target
 //!              └───────────────────────┴─► rolled back: a cell that has it is less healthy than before
 //! ```
 //! Until its end, a rollout overlays the configured values, so rolling it back is one step at any point.
 
-use crate::limits::{FAILING_ONE_IN, FAILING_REQUESTS};
+use super::waves::{self, Look};
 use bulkhead_model::{
     CellId, Timestamp,
     api::control_plane::{ConfiguredValues, Rollout, Target},
     settings::{Rule, SettingValue},
 };
 use std::time::Duration;
-
-/// Latest observation of a cell.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Look {
-    /// The number of ready nodes, seen a moment ago.
-    Ready(u64),
-    /// Failed requests and all requests between the last two observations.
-    Failing { failed: u64, of: u64 },
-    /// Not observed lately, possibly because nobody looked.
-    Unknown,
-    /// No node of the cell answers.
-    Silent,
-    /// The cell no longer runs.
-    Gone,
-}
 
 /// The next step of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,29 +39,15 @@ pub enum Next {
     },
 }
 
-/// Returns both figures if the failures are frequent enough to count as a failing cell.
-pub fn failing(failed: u64, of: u64) -> Option<(u64, u64)> {
-    // A node updates the two counters separately, so `failed` may briefly be larger.
-    let of = of.max(failed);
-    (failed >= FAILING_REQUESTS && failed * FAILING_ONE_IN >= of).then_some((failed, of))
-}
-
 /// Decides the next step of a rollout.
 pub fn next(rollout: &Rollout, now: Timestamp, look: impl Fn(&CellId) -> Look) -> Next {
-    for reached in &rollout.reached {
-        let (cell, had) = (&reached.cell, reached.ready);
-        match look(cell) {
-            Look::Ready(ready) if ready < had => {
-                return Next::Back { why: format!("cell {cell} has {ready} nodes ready, and had {had} before it") };
-            }
-            Look::Failing { failed, of } => {
-                return Next::Back { why: format!("{failed} of {of} requests to cell {cell} failed") };
-            }
-            Look::Silent => return Next::Back { why: format!("no node of cell {cell} answers") },
-            Look::Ready(_) | Look::Unknown | Look::Gone => {}
-        }
+    let Rollout { reached, left, target, .. } = rollout;
+    if let Some(why) = reached.iter().find_map(|reached| look(&reached.cell).harm(&reached.cell, reached.ready)) {
+        return Next::Back { why };
     }
-    if let Some(last) = rollout.reached.last() {
+    // Cells that an operator has named are a wave each.
+    let ends_wave = *target != Target::Fleet || waves::ends(reached.len() + left.len()).any(|end| end == reached.len());
+    if let Some(last) = reached.last().filter(|_| ends_wave) {
         if now < rollout.since.plus(Duration::from_secs(rollout.bake_seconds)) {
             return Next::Bake;
         }
@@ -205,6 +176,21 @@ mod tests {
             let found = next(&rollout(Target::Fleet, reached, left), now, look);
             assert_eq!(found, expected, "{reached:?} {left:?} {seconds} {c1:?} {c2:?}");
         }
+    }
+
+    #[test]
+    fn a_change_of_the_fleet_bakes_after_the_same_waves_as_a_build_and_named_cells_after_each() {
+        let names: Vec<String> = (0..40).map(|number| format!("c{number}")).collect();
+        let bakes_after = |target: Target| {
+            let bakes = |count: &usize| {
+                let reached: Vec<_> = names[..*count].iter().map(|name| (name.as_str(), 3)).collect();
+                let left: Vec<_> = names[*count..].iter().map(String::as_str).collect();
+                next(&rollout(target.clone(), &reached, &left), BEGAN, |_| Look::Ready(3)) == Next::Bake
+            };
+            (0..=names.len()).filter(bakes).collect::<Vec<_>>()
+        };
+        assert_eq!(bakes_after(Target::Fleet), [1, 2, 10, 40]);
+        assert_eq!(bakes_after(Target::Wave(Vec::new())), Vec::from_iter(1..=40));
     }
 
     #[test]

@@ -1,0 +1,230 @@
+//! The supervisor of a machine that has its own configuration, as Terraform makes them: runs one server, with the build that rollouts give it.
+//!
+//! Unlike the agent of a host, it takes no configuration from the control plane, and its server ends with it.
+
+use super::{
+    HostError, builds,
+    home::{self, Home},
+    link::Link,
+    wire::{Server, ServerOrders, ServerReport},
+};
+use crate::{
+    limits::hosts::{AGENT_INTERVAL, CALL_TIMEOUT, FETCH_PAUSE, REPORT_INTERVAL},
+    provision::local::{
+        process::{End, Hold, Processes, Spec},
+        restarts::Restarts,
+        run_file::Role,
+    },
+};
+use anyhow::Context as _;
+use bulkhead_model::{CellId, NodeId};
+use bulkhead_service::{
+    Env, build,
+    client::{Client, ClientError},
+    config::{self, Validate},
+    shutdown,
+    tls::{TlsConfig, Wire},
+};
+use futures::future::join_all;
+use http::{Method, StatusCode};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+use tokio::time::sleep;
+
+const SERVER: &str = "server";
+const ORDERS: &str = "orders.json";
+
+/// The keys of a server's configuration that say who it is, and how to reach the control plane. The server checks the others.
+#[derive(Deserialize)]
+struct Configured {
+    cell: Option<CellId>,
+    node: Option<NodeId>,
+    s3: Option<SocketAddr>,
+    admin: Option<SocketAddr>,
+    api: Option<SocketAddr>,
+    #[serde(default, alias = "apis")]
+    control_plane: Vec<SocketAddr>,
+    #[serde(alias = "machine_token_file")]
+    control_plane_token_file: PathBuf,
+    tls: Option<TlsConfig>,
+}
+
+impl Configured {
+    fn server(&self) -> Option<Server> {
+        Some(match (&self.cell, self.api) {
+            (Some(cell), _) => Server::Node { cell: cell.clone(), node: self.node? },
+            (None, Some(api)) => Server::ControlPlane { node: self.node?, api },
+            (None, None) => Server::Router { admin: self.admin?, s3: self.s3? },
+        })
+    }
+}
+
+impl Validate for Configured {
+    fn validate(&self) -> Result<(), String> {
+        self.server().map(drop).ok_or_else(|| "it is not of a node, a router or the control plane".into())
+    }
+}
+
+struct Supervisor {
+    server: Server,
+    config: PathBuf,
+    control_plane: Vec<SocketAddr>,
+    link: Link,
+    processes: Processes,
+    /// `None` until the control plane has answered for the first time.
+    orders: Mutex<Option<ServerOrders>>,
+    env: Env,
+}
+
+/// Runs the server of a configuration until this process is told to stop.
+///
+/// # Errors
+/// When the configuration, the token or the directory cannot be used.
+pub async fn run(home: Home, config: PathBuf, env: Env) -> anyhow::Result<()> {
+    let configured: Configured = config::load(&config)?;
+    let server = configured.server().context("the configuration names no server")?;
+    let (token, wire) =
+        (config::read_token(&configured.control_plane_token_file)?, Wire::open(configured.tls.as_ref(), &[], &env)?);
+    let control_plane =
+        if configured.control_plane.is_empty() { Vec::from_iter(configured.api) } else { configured.control_plane };
+    builds::install_own(&home, builds::own_program()?)?;
+    let supervisor = Supervisor {
+        orders: Mutex::new(home::read(&home.file(ORDERS))?),
+        processes: Processes::supervised(home.file("run")),
+        link: Link { client: Client::new(Some(&token), wire.client()), home },
+        server,
+        config,
+        control_plane,
+        env,
+    };
+    tokio::select! {
+        () = supervisor.keep_running() => {}
+        () = supervisor.keep_reporting() => {}
+        () = supervisor.keep_fetching() => {}
+        requested = shutdown::requested() => requested?,
+    }
+    if supervisor.processes.find(SERVER)?.is_some() {
+        supervisor.processes.end(SERVER, End::Stop, &supervisor.env.clock).await?;
+    }
+    Ok(())
+}
+
+/// Logs a trouble when it begins or changes.
+fn warn_once(last: &mut Option<String>, now: Option<String>) {
+    if let Some(trouble) = now.as_ref().filter(|_| now != *last) {
+        tracing::warn!("{trouble}");
+    }
+    *last = now;
+}
+
+impl Supervisor {
+    async fn keep_running(&self) {
+        let (mut restarts, mut trouble) = (Restarts::default(), None);
+        loop {
+            warn_once(&mut trouble, self.pass(&mut restarts).await.err().map(|error| error.to_string()));
+            sleep(AGENT_INTERVAL).await;
+        }
+    }
+
+    /// Starts the server if it does not run, and restarts it in its turn of a rollout.
+    async fn pass(&self, restarts: &mut Restarts) -> Result<(), HostError> {
+        // A new machine waits to be told: the fleet may write formats that this build does not read.
+        let Some(orders) = self.orders.lock().clone() else { return Ok(()) };
+        let (home, now) = (&self.link.home, self.env.clock.now());
+        let build = orders.build.as_deref().unwrap_or(build::own());
+        let dir = builds::dir(home, build)?;
+        if !dir.is_dir() {
+            return Err(HostError::Build { build: build.into(), why: "it has not arrived yet".into() });
+        }
+        builds::set_on_trial(home, orders.on_trial.as_deref())?;
+        match self.processes.find(SERVER)? {
+            Some(run) if run.is_alive() => {
+                restarts.alive(SERVER, now);
+                if !orders.restarts || run.started_with() == Some(build) {
+                    return Ok(());
+                }
+                tracing::info!(build, "the server is restarted with another build");
+                run.end(End::Stop, &self.env.clock).await?;
+            }
+            Some(run) if run.started_with() == Some(build) && !run.held && !restarts.may_start(SERVER, now) => {
+                return Ok(());
+            }
+            Some(_) | None => {}
+        }
+        Ok(self.processes.start(&self.spec(&dir), Hold::Lift).map(drop)?)
+    }
+
+    fn spec(&self, programs: &Path) -> Spec {
+        let (role, program) = match self.server {
+            Server::Node { .. } => (Role::Cell, "bulkhead-cell"),
+            Server::Router { .. } => (Role::Router, "bulkhead-router"),
+            Server::ControlPlane { .. } => (Role::ControlPlane, "bulkhead-control-plane"),
+        };
+        let argv = [&programs.join(program), Path::new("--config"), &self.config];
+        Spec {
+            name: SERVER.into(),
+            role,
+            cell: None,
+            az: None,
+            node: NodeId(0),
+            argv: argv.map(|word| word.to_string_lossy().into_owned()).into(),
+            addresses: BTreeMap::new(),
+            log: PathBuf::new(),
+        }
+    }
+
+    async fn keep_reporting(&self) {
+        let mut trouble = None;
+        loop {
+            let failed = self.report().await.err();
+            warn_once(&mut trouble, failed.map(|why| format!("no orders from the control plane: {why:#}")));
+            sleep(REPORT_INTERVAL).await;
+        }
+    }
+
+    /// Reports to every node of the control plane, and takes the orders of one. Each answer is read linearizably.
+    async fn report(&self) -> anyhow::Result<()> {
+        let (home, run) = (&self.link.home, self.processes.find(SERVER)?);
+        let report = ServerReport {
+            server: self.server.clone(),
+            running: run.as_ref().and_then(|run| run.running()),
+            started_with: run.as_ref().and_then(|run| run.started_with()).map(str::to_owned),
+            stopped: run.and_then(|run| run.stopped),
+            builds: builds::list(home)?,
+        };
+        let (client, path) = (&self.link.client, "/v1/servers/report");
+        let call = |to: &SocketAddr| client.json(Method::POST, *to, path, Some(&report), CALL_TIMEOUT);
+        let answers: Vec<Result<ServerOrders, ClientError>> = join_all(self.control_plane.iter().map(call)).await;
+        let (known, is_control_plane) =
+            (self.orders.lock().clone(), matches!(self.server, Server::ControlPlane { .. }));
+        let orders = match answers.into_iter().reduce(Result::or).context("the configuration names none")? {
+            Ok(orders) => orders,
+            // An older control plane has no orders, and the first one has nobody to ask.
+            Err(error) if known.is_none() && (is_control_plane || error.status() == Some(StatusCode::NOT_FOUND)) => {
+                ServerOrders::default()
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if known.as_ref() != Some(&orders) {
+            home::write(&home.file(ORDERS), &orders)?;
+            *self.orders.lock() = Some(orders);
+        }
+        Ok(())
+    }
+
+    async fn keep_fetching(&self) {
+        let mut trouble = None;
+        loop {
+            let ServerOrders { build, next, .. } = self.orders.lock().clone().unwrap_or_default();
+            let needed: Vec<&str> = [build::own()].into_iter().chain(build.as_deref()).chain(next.as_deref()).collect();
+            let fetched = self.link.fetch_builds(&needed, &self.control_plane, "/v1/servers/builds").await;
+            warn_once(&mut trouble, fetched.err().map(|error| error.to_string()));
+            sleep(if trouble.is_some() { FETCH_PAUSE } else { REPORT_INTERVAL }).await;
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Rollouts on machines that Terraform has made. Each has a [supervisor](crate::host::supervisor), which reports and fetches its orders.
+
+use crate::{
+    domain::build_rollout::{Group, Process, node_name},
+    host::wire::{Server, ServerOrders, ServerReport},
+    limits::rollouts::SILENT_ROUTER_AWAITED,
+    provision::{ProvisionError, programs::Programs, reports::Reports},
+    store::{Directory, read, record::rollout::BuildRollout},
+};
+use async_trait::async_trait;
+use bulkhead_model::NodeId;
+use bulkhead_service::env::Clock;
+use std::path::PathBuf;
+
+pub struct Supervisors {
+    /// The directory of this machine's supervisor.
+    home: PathBuf,
+    reports: Reports<String, ServerReport>,
+    directory: Directory,
+}
+
+fn control_plane_name(node: NodeId) -> String {
+    format!("control-plane-{node}")
+}
+
+fn name(server: &Server) -> String {
+    match server {
+        Server::Node { cell, node } => node_name(cell, *node),
+        Server::Router { admin, .. } => format!("router-{admin}"),
+        Server::ControlPlane { node, .. } => control_plane_name(*node),
+    }
+}
+
+/// A server's part of the last rollout.
+pub fn orders(server: &Server, rollout: &BuildRollout) -> ServerOrders {
+    let (name, cell) = (name(server), if let Server::Node { cell, .. } = server { Some(cell) } else { None });
+    ServerOrders {
+        build: Some(rollout.build_of(&name, cell).into()),
+        restarts: rollout.restarts(&name),
+        next: rollout.is_under_way().then(|| rollout.build.clone()),
+        on_trial: rollout.on_trial().map(str::to_owned),
+    }
+}
+
+impl Supervisors {
+    pub fn new(home: PathBuf, directory: Directory, clock: Clock) -> Self {
+        Self { home, reports: Reports::new(SILENT_ROUTER_AWAITED, clock), directory }
+    }
+
+    pub fn hear(&self, report: ServerReport) {
+        self.reports.hear(name(&report.server), report);
+    }
+}
+
+#[async_trait]
+impl Programs for Supervisors {
+    fn home(&self) -> PathBuf {
+        self.home.clone()
+    }
+
+    fn has_listened(&self) -> bool {
+        self.reports.has_listened()
+    }
+
+    /// The directory names the nodes of cells and of the control plane. Routers come and go, so only their reports do.
+    fn processes(&self, build: &str) -> Result<Vec<Process>, ProvisionError> {
+        let mut all = Vec::new();
+        for member in self.directory.replica().status().members {
+            let name = control_plane_name(member.node);
+            let api = match self.reports.of(&name).map(|report| report.server) {
+                Some(Server::ControlPlane { api, .. }) => api,
+                Some(_) | None => member.peer,
+            };
+            all.push(Process::silent(name, Group::ControlPlane, member.node, api, None));
+        }
+        for ServerReport { server, .. } in self.reports.remembered() {
+            if let Server::Router { admin, s3 } = server {
+                all.push(Process::silent(name(&server), Group::Routers, NodeId(1), admin, Some(s3)));
+            }
+        }
+        for (id, cell) in read::cells(&self.directory.local_view())? {
+            all.extend(cell.nodes.iter().map(|node| Process::of_node(&id, node)));
+        }
+        let described = |process: Process| match self.reports.of(&process.name) {
+            Some(ServerReport { running, started_with, stopped, builds, .. }) => {
+                let has_build = builds.iter().any(|known| known == build);
+                Process { running, started_with, stopped, is_excused: false, has_build, ..process }
+            }
+            None => process,
+        };
+        Ok(all.into_iter().map(described).collect())
+    }
+
+    async fn follow(&self, _: &BuildRollout) -> Result<(), ProvisionError> {
+        Ok(())
+    }
+}
