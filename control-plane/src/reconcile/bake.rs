@@ -15,7 +15,7 @@ use crate::{
 use bulkhead_model::{CellId, NodeId, api::control_plane::CellNode, comparison::Tally};
 use bulkhead_service::env::Clock;
 use futures::future::join_all;
-use http::Method;
+use http::{Method, StatusCode};
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     net::SocketAddr,
@@ -105,7 +105,10 @@ impl Bake {
             let load = match self.load.take() {
                 Some(load) => load,
                 None => {
-                    let load = Load::new(api, cell).await?;
+                    let load = match Load::new(api, cell).await {
+                        Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Ok(self.without_load()),
+                        load => load?,
+                    };
                     join_all(members.first().map(|process| load.clean_up(process))).await;
                     load
                 }
@@ -117,6 +120,16 @@ impl Bake {
             }
         }
         Ok(self.comparison.verdict(rollout.pace.requests))
+    }
+
+    /// A cell gets its probes with a format, and so not while a build is on trial. Without them it has only its tenants' requests, however few.
+    fn without_load(&self) -> Verdict {
+        match self.comparison.verdict(0) {
+            Verdict::Good(found) => {
+                Verdict::Good(format!("{found}; the cell's format is too old for the control plane's own requests"))
+            }
+            verdict => verdict,
+        }
     }
 
     fn add<'a>(&mut self, build: &str, tallies: impl Iterator<Item = (&'a Process, &'a Tally)>) {
