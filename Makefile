@@ -11,6 +11,7 @@ PROFILE ?= quick
 OBJECTS ?= 2000000
 A ?= .bulkhead
 B ?=
+COMMIT ?= 75cca00
 PROMETHEUS ?= 127.0.0.1:19090
 
 CARGO_TARGET_DIR ?= target
@@ -20,7 +21,7 @@ LOADTEST := $(BIN)/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test verify terraform fix bench certify compare neighbours overload gray drill runbooks sim crash partition corrupt wipe moves fill reclaim table index fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test verify terraform fix bench certify compare neighbours overload gray drill runbooks sim crash partition corrupt wipe moves restore downgrade fill reclaim table index fleet mutants fuzz package clean needs build
 
 help: ## list all commands
 	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z]+):.*## /\1\t/' | expand -t 10
@@ -102,6 +103,12 @@ wipe: build ## remove a node's data under load and replace the node; measure dur
 
 moves: build ## move an account 50 times under load, then with crashes at each step; undo a move and drain a cell; 30 minutes (SEED=1)
 	@$(LOADTEST) moves --private-cluster --seed $(SEED)
+
+restore: build ## damage 30% of a million objects, take their account back to the moment before, and verify every object (SEED=1)
+	@$(LOADTEST) restore --private-cluster --seed $(SEED)
+
+downgrade: build ## roll this build out on the fleet of an earlier commit, write, go back, and verify every object; needs boto3 (COMMIT=75cca00)
+	@.ci/downgrade $(COMMIT) $(BULKHEAD_BIN_DIR)
 
 fill: build ## fill a cell to its maximum capacity, and its disks to their reserve; 15 minutes; the disks need root (SEED=1)
 	@$(LOADTEST) fill --private-cluster --seed $(SEED)

@@ -13,6 +13,7 @@ pub mod moves;
 pub mod named_keys;
 mod poison;
 mod s3;
+pub mod undo;
 pub mod usage;
 
 pub use self::{admission::*, chunks::*, index::*, jobs::*, poison::*, s3::*};

@@ -17,8 +17,8 @@ use crate::{
     encryption::start,
     jobs::{
         Context, Jobs, Runner, figures::Figures, journals::KeepJournals, key_uses::RecordKeyUses,
-        named_keys::KeepNamedKeys, outbox::Outbox, pace::Tenants, purge::Purges, root_keys::KeepRootKeys,
-        usage::KeepUsage,
+        named_keys::KeepNamedKeys, outbox::Outbox, pace::Tenants, purge::Purges, restore::Restores,
+        root_keys::KeepRootKeys, usage::KeepUsage,
     },
     journal::Journals,
     limit::{Limiter, exchange::Lending},
@@ -249,6 +249,7 @@ fn start_jobs_of_calls(cell: &NodeContext, config: &Config, jobs: &Runner) {
     let NodeContext { index, names, keyring, env, .. } = cell.clone();
     jobs.start(KeepUsage::new(cell.traffic.clone(), index.clone(), env.clone()));
     jobs.start(RecordKeyUses { uses: cell.key_uses.clone(), index: index.clone(), env: env.clone() });
+    jobs.start(Restores::new(index.clone(), names.clone(), env.clone()));
     jobs.start(Outbox::new(index.clone(), names, env.clone()));
     jobs.start(KeepNamedKeys::new(index.clone(), keyring.clone(), cell.days.clone(), env.clone()));
     jobs.start(KeepRootKeys::new(keyring, (config.file.root_keys(), config.cell_key), index, env));
@@ -271,6 +272,7 @@ fn maintenance(config: &Config, cell: &NodeContext, figures: &Arc<Figures>, purg
         scrub_file: config.file.data.join("scrub.json"),
         census,
         purges: purges.clone(),
+        capacity: config.blueprint.capacity.clone(),
     }
 }
 

@@ -240,6 +240,17 @@ impl Cells {
         self.on_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/access"), Some(body)).await
     }
 
+    /// A call below the path of an account, which may be repeated.
+    pub async fn of_account<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        cell: &CellId,
+        account: AccountId,
+        (method, path): (Method, &str),
+        body: Option<&Q>,
+    ) -> Result<A, CellError> {
+        self.on_any_node(cell, method, &format!("/admin/v1/accounts/{account}/{path}"), body).await
+    }
+
     /// The users of an account.
     pub async fn users(&self, cell: &CellId, account: AccountId) -> Result<Vec<User>, CellError> {
         self.on_any_node(cell, Method::GET, &format!("/admin/v1/accounts/{account}/users"), None::<&()>).await

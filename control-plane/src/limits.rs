@@ -88,6 +88,11 @@ pub const PURGE_LOCKED_PAUSE: Duration = Duration::from_hours(1);
 /// Days for which a deleted account can be restored: what new fleets have, and the maximum.
 pub const RESTORE_DAYS: u64 = 7;
 pub const RESTORE_DAYS_MAX: u64 = 3_650;
+/// The setting `cell.undo-days` of a new fleet.
+pub const NEW_UNDO_DAYS: u64 = 7;
+/// Names that the preview of a restore shows for each kind of change, and how often the command line asks how far a restore is.
+pub const CHANGES_SHOWN: u64 = 3;
+pub const RESTORE_WATCH_PAUSE: Duration = Duration::from_millis(250);
 /// Accounts or bucket names that are read at a time when a cell is written off. Those of the cell then go into one command, or several.
 pub const WRITE_OFF_SCAN: usize = 1_000;
 // A bucket name has at most 63 bytes, and a byte for its length.

@@ -4,7 +4,8 @@ use crate::{
     certify, compare,
     scenario::{
         bench, bigobject, certificates, corrupt, crash, drill, fill, graynode, listing, load, moves, neighbours, null,
-        overload, partition, powercut, racers, reclaim, refusal, rounds, runbooks, sickcell, slowclients, warp, wipe,
+        overload, partition, powercut, racers, reclaim, refusal, restore, rounds, runbooks, sickcell, slowclients,
+        warp, wipe,
     },
 };
 use clap::{Parser, Subcommand};
@@ -43,6 +44,8 @@ pub enum Command {
     Fill(fill::Fill),
     /// Delete most objects; the space must be freed and the remaining objects must be intact
     Reclaim(reclaim::Reclaim),
+    /// Overwrite and delete three objects in ten, take the account back to the moment before, and verify every object
+    Restore(restore::Restore),
     /// Let many clients write one key under a condition; exactly one may succeed
     Racers(racers::Racers),
     /// Run a workload in an open loop; latency counts from when each request was due
@@ -100,6 +103,7 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Wipe(options) => wipe::run(&options).await,
         Command::Moves(options) => moves::run(&options).await,
         Command::Fill(options) => fill::run(&options).await,
+        Command::Restore(options) => restore::run(&options).await,
         Command::Reclaim(options) => reclaim::run(&options).await,
         Command::Racers(racers) => racers::run(&racers).await,
         Command::Bigobject(big) => bigobject::run(&big).await,

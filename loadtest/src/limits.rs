@@ -99,6 +99,8 @@ pub const MOVE_NEIGHBOURS_MAX: f64 = 1.1;
 pub const AMPLE_PER_SECOND: u64 = 100_000;
 /// Time within which a cell must have all copies again, after a fault that requires a full scrub and repair.
 pub const WHOLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Time within which a restore to a moment must end.
+pub const RESTORE_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// Time within which deleted space must be free: epochs close after 5 to 10 minutes, then compaction runs.
 pub const SPACE_TIMEOUT: Duration = Duration::from_secs(25 * 60);
 /// Concurrent clients that write, read or delete a set of objects.

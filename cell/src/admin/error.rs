@@ -162,6 +162,8 @@ fn refused(refusal: &Refusal) -> (StatusCode, &'static str) {
         | Refusal::ImportSkips { .. }
         | Refusal::Standing(_)
         | Refusal::ClockBehind
+        | Refusal::RestoreRuns
+        | Refusal::OutsideUndoLog
         | Refusal::NotImported => (StatusCode::CONFLICT, "conflict"),
         Refusal::OtherFleet { .. } => (StatusCode::CONFLICT, OTHER_FLEET),
     }

@@ -19,6 +19,7 @@ mod probe;
 mod purge;
 mod quarantine;
 mod reserved;
+mod restore;
 mod storage;
 mod usage;
 mod users;
@@ -176,6 +177,9 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
         .route("/admin/v1/accounts/{account}/usage", post(usage::of_account))
         .route("/admin/v1/usage", post(usage::of_all))
         .route("/admin/v1/accounts/{account}/purge", post(purge::run))
+        .route("/admin/v1/accounts/{account}/undo-log", get(restore::show).put(restore::set_days))
+        .route("/admin/v1/accounts/{account}/restores", post(restore::begin))
+        .route("/admin/v1/accounts/{account}/restores/plan", post(restore::plan))
         .route("/admin/v1/accounts/{account}/users", get(users::list).post(users::change))
         .route("/admin/v1/accounts/{account}/access", post(access::explain))
         .route("/admin/v1/accounts/{account}/limits", put(accounts::put_limits))

@@ -13,12 +13,14 @@ pub mod outbox;
 pub mod pace;
 pub mod purge;
 pub mod repair;
+pub mod restore;
 pub mod root_keys;
 mod runner;
 pub mod scrub;
 mod survey;
 mod sweep;
 pub mod ticks;
+pub mod undo;
 pub mod usage;
 
 use crate::{
@@ -29,7 +31,7 @@ use crate::{
         index::{IndexHandle, Origin, SubmitError},
     },
 };
-use bulkhead_model::NodeId;
+use bulkhead_model::{NodeId, blueprint::Capacity};
 use bulkhead_replica::{ReadError, StoreError};
 use bulkhead_service::{Env, env::Tasks, settings::Live};
 use figures::Figures;
@@ -65,12 +67,13 @@ pub struct Jobs {
     pub census: Duration,
     /// Accounts whose data are to be deleted.
     pub purges: purge::Purges,
+    pub capacity: Capacity,
 }
 
 impl Jobs {
     /// Starts all of them.
     pub fn start(self, runner: &Runner) {
-        let Self { cx, node, days, scrub, scrub_file, census, purges } = self;
+        let Self { cx, node, days, scrub, scrub_file, census, purges, capacity } = self;
         let (index, env) = (cx.index.clone(), cx.env.clone());
         runner.start(ticks::Ticks::new(index.clone(), env.clone()));
         runner.start(sweep::Sweep::new(index.clone(), env.clone()));
@@ -81,6 +84,7 @@ impl Jobs {
         runner.start(repair::Repair(cx.clone()));
         runner.start(compact::Compaction::new(cx.clone()));
         runner.start(purge::PurgeAccounts::new(cx.clone(), purges));
+        runner.start(undo::KeepUndoLogs::new(cx.clone(), capacity));
         runner.start(lifecycle::Passes::new(cx, days, node));
     }
 }

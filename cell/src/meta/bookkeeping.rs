@@ -6,6 +6,7 @@ use super::{
     command::Outcome,
     metering::Meter,
     record::{BucketId, Usage},
+    undo::CellUndo,
     version::BucketMode,
 };
 use crate::limits::LIFECYCLE_LEASE;
@@ -39,6 +40,7 @@ pub struct CellState {
     pub metering: Timestamp,
     /// Number of accounts that are fenced or copies.
     pub withheld: u64,
+    pub undo: CellUndo,
 }
 
 /// The fleet that the cell belongs to.

@@ -16,6 +16,7 @@ use super::{
         LimitsRecord, Part, Settings, UploadEpoch, UploadId, Usage,
     },
     residence::MoveCommand,
+    undo::UndoCommand,
     version::{DefaultRetention, Marks, Retention, Tags, VersionId, VersionName},
     website::Website,
 };
@@ -200,6 +201,8 @@ pub enum Command {
     EncryptObject(Box<EncryptObject>),
     // From here on: format 11.
     Move(MoveCommand),
+    // From here on: format 12.
+    Undo(UndoCommand),
 }
 
 /// Sets everything that the control plane decides about an account, as a whole or not at all.

@@ -22,6 +22,8 @@ use super::{
         Segment, Settings, Upload, Usage,
     },
     residence::{AccountSecret, Residence},
+    restore::Restore,
+    undo::{Before, Shares, UndoDays, UndoLog},
     version::{BucketTags, Marker, Version, VersionId},
     website::Website,
 };
@@ -50,8 +52,10 @@ const V9: u8 = 9;
 const V10: u8 = 10;
 /// Adds moves of accounts.
 const V11: u8 = 11;
+/// Adds undo logs and restores.
+const V12: u8 = 12;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V11;
+pub const NEWEST: u8 = V12;
 /// The format from which on buckets can have versions.
 pub const FORMAT_OF_VERSIONS: u8 = V4;
 /// The format from which on accounts can have reservations that differ from their quotas.
@@ -66,6 +70,8 @@ pub const FORMAT_OF_USAGE: u8 = V9;
 pub const FORMAT_OF_ENCRYPTION: u8 = V10;
 /// The format from which on accounts can move, and their sessions and upload ids with them.
 pub const FORMAT_OF_MOVES: u8 = V11;
+/// The format from which on accounts can go back in time.
+pub const FORMAT_OF_UNDO: u8 = V12;
 
 records! {
     V1;
@@ -116,6 +122,12 @@ records! {
     V11;
     Residence => "an account's residence",
     AccountSecret => "an account's secret";
+    V12;
+    UndoLog => "an undo log",
+    UndoDays => "the days of an undo log",
+    Before => "an undo record",
+    Shares => "the shares of a blob",
+    Restore => "a restore";
 }
 
 /// The oldest format that can express this checksum.
@@ -129,9 +141,9 @@ fn of_algorithm(algorithm: Option<ChecksumAlgorithm>) -> u8 {
 
 impl Record for CellState {
     const WHAT: &'static str = "the cell's state";
-    const NEWEST: u8 = V11;
+    const NEWEST: u8 = V12;
 
-    later_fields! { |_| V1; feeds: V9, metering: V9, withheld: V11 }
+    later_fields! { |_| V1; feeds: V9, metering: V9, withheld: V11, undo: V12 }
 }
 
 impl Record for DeletedBucket {
@@ -242,7 +254,7 @@ impl Record for Done {
 
 impl Record for Refusal {
     const WHAT: &'static str = "a refusal";
-    const NEWEST: u8 = V11;
+    const NEWEST: u8 = V12;
 
     fn version(&self) -> u8 {
         match self {
@@ -262,6 +274,7 @@ impl Record for Refusal {
             | Self::NotImported => V9,
             Self::KeysChanged => V10,
             Self::Standing(_) | Self::ClockBehind => V11,
+            Self::RestoreRuns | Self::OutsideUndoLog => V12,
             Self::Moved { .. }
             | Self::NoSuchAccount
             | Self::AccountNotEmpty { .. }
@@ -292,7 +305,7 @@ impl Record for Refusal {
 
 impl Record for RecordedOutcome {
     const WHAT: &'static str = "a recorded outcome";
-    const NEWEST: u8 = V11;
+    const NEWEST: u8 = V12;
 
     fn version(&self) -> u8 {
         self.outcome.version()

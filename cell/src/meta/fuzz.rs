@@ -21,6 +21,8 @@ use super::{
         Upload, Usage,
     },
     residence::{AccountSecret, Residence},
+    restore::Restore,
+    undo::{Before, Shares, UndoDays, UndoLog},
     version::{BucketTags, Marker, VersionId},
     website::Website,
 };
@@ -36,7 +38,7 @@ pub fn records(input: &[u8]) {
         Identity, KeyUse, Lifecycle, LifecyclePass, LifecycleReport, LimitsRecord, ManagedPolicy, Marker, Object, OpenEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, Revision, Segment, Settings, BucketDigest, BucketTags, Feed, FeedEntry, Logging, Upload, Usage, UserKey, VersionId, Website,
         Alias, NamedKey,
-        AccountKey, RootKeys, Residence, AccountSecret,
+        AccountKey, RootKeys, Residence, AccountSecret, Before, Restore, Shares, UndoDays, UndoLog,
     }
     if let Ok(object) = decode::<Object>(input) {
         let head = decode::<ObjectHead>(input).expect("an object has a head");

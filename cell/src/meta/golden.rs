@@ -25,6 +25,7 @@ use std::fmt::Debug;
 
 mod format_10;
 mod format_11;
+mod format_12;
 mod format_4;
 mod format_5;
 mod format_6;
@@ -33,7 +34,7 @@ mod format_8;
 mod format_9;
 mod named_keys;
 
-const PINNED: [&str; 11] = [
+const PINNED: [&str; 12] = [
     include_str!("golden/v1.txt"),
     include_str!("golden/v2.txt"),
     include_str!("golden/v3.txt"),
@@ -45,6 +46,7 @@ const PINNED: [&str; 11] = [
     include_str!("golden/v9.txt"),
     include_str!("golden/v10.txt"),
     include_str!("golden/v11.txt"),
+    include_str!("golden/v12.txt"),
 ];
 
 fn account() -> AccountId {
@@ -320,6 +322,7 @@ fn cell_state(usage: Usage) -> CellState {
         feeds: 0,
         metering: Timestamp(0),
         withheld: 0,
+        undo: Default::default(),
     }
 }
 
@@ -406,6 +409,7 @@ fn lines() -> Vec<String> {
         format_9::add,
         format_10::add,
         format_11::add,
+        format_12::add,
     ] {
         add(&mut lines);
     }

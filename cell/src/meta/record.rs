@@ -76,6 +76,16 @@ pub enum Layout {
     Segments(Vec<Segment>),
 }
 
+impl Layout {
+    /// The number of its blobs.
+    pub fn blobs(&self) -> usize {
+        match self {
+            Self::Inline(_) => 1,
+            Self::Segments(segments) => segments.len(),
+        }
+    }
+}
+
 /// An MD5, and for an object completed from parts the number of them: printed `"<md5>"` or `"<md5>-<parts>"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Etag {

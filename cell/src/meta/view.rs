@@ -17,6 +17,7 @@ use super::{
     },
     logging::Logging,
     named_key::{Alias, NamedKey},
+    past::{Past, PastBucket},
     record::{
         Account, BlobId, Bucket, BucketId, Credential, LimitsRecord, Object, OpenEpoch, Part, Settings, Upload,
         UploadEpoch, UploadId, Usage,
@@ -37,12 +38,19 @@ use bytes::Bytes;
 /// A consistent snapshot of the index.
 pub struct IndexView<R = View> {
     reader: R,
+    /// The bucket whose objects are shown as they once were.
+    past: Option<Box<PastBucket>>,
 }
 
 impl<R: Reader> IndexView<R> {
     /// Reads from `reader`.
     pub fn new(reader: R) -> Self {
-        Self { reader }
+        Self { reader, past: None }
+    }
+
+    /// The same, but objects and listings of this bucket are those of its moment.
+    pub fn with_past(self, bucket: PastBucket) -> Self {
+        Self { past: Some(Box::new(bucket)), ..self }
     }
 
     /// For queries that this type does not offer.
@@ -173,7 +181,7 @@ impl<R: Reader> IndexView<R> {
     /// # Errors
     /// When the store cannot be read.
     pub fn object(&self, bucket: BucketId, key: &str) -> Result<Option<Object>, StoreError> {
-        keys::objects::row(bucket, key).get(&self.reader)
+        self.of_bucket(bucket, |reader| keys::objects::row(bucket, key).get(reader))
     }
 
     /// A version of this key; `None` is the newest one. `None` when it does not exist.
@@ -187,7 +195,7 @@ impl<R: Reader> IndexView<R> {
         if let Some(object) = self.object(bucket.id, key)? {
             return Ok(Some(Found::Current(object)));
         }
-        if bucket.mode.versioning == Versioning::Never {
+        if bucket.mode.versioning == Versioning::Never || self.past.is_some() {
             return Ok(None);
         }
         let walk = Histories::new(&self.reader, bucket.id, From::Prefix(key))?;
@@ -548,7 +556,14 @@ impl<R: Reader> IndexView<R> {
     /// # Errors
     /// When the store cannot be read.
     pub fn list_objects(&self, bucket: BucketId, query: &ListQuery<'_>) -> Result<ListPage, StoreError> {
-        list_objects(&self.reader, bucket, query)
+        self.of_bucket(bucket, |reader| list_objects(reader, bucket, query))
+    }
+
+    fn of_bucket<T>(&self, id: BucketId, read: impl FnOnce(&dyn Reader) -> T) -> T {
+        match self.past.as_deref().filter(|past| past.id == Some(id)) {
+            Some(bucket) => read(&Past { view: &self.reader, bucket }),
+            None => read(&self.reader),
+        }
     }
 
     /// A page of a bucket's versions: see [`list_versions`].

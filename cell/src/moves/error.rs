@@ -28,6 +28,8 @@ pub enum MoveError {
     BadChunk(&'static str),
     #[error("too many accounts arrive at this node")]
     Crowded,
+    #[error("a restore of the account is running")]
+    Restoring,
     #[error("its disks are nearly full")]
     DiskFull,
     #[error("reading the index did not end: {0}")]
@@ -68,6 +70,7 @@ impl From<MoveError> for Failure {
             | MoveError::NoArrival
             | MoveError::BadChunk(_)
             | MoveError::Crowded
+            | MoveError::Restoring
             | MoveError::DiskFull
             | MoveError::Aborted(_)
             | MoveError::Read(_)

@@ -12,6 +12,7 @@ use crate::meta::{
     keys::{
         accounts, credentials,
         tags::{AccountTag, Belongs, CredentialTag},
+        undo,
     },
     record::{Account, BucketId},
     residence::{self, NOT_SERVED},
@@ -24,6 +25,10 @@ use bulkhead_replica::{Reader, StoreError};
 /// # Errors
 /// When the digest of a bucket is not complete, or a secret does not open with `key`.
 pub fn of(view: &dyn Reader, account: AccountId, key: &CellKey) -> Result<Proof, MoveError> {
+    // The undo log stays here, so the restore could not end elsewhere.
+    if undo::restoring(account).get(view)?.is_some() {
+        return Err(MoveError::Restoring);
+    }
     let (mut sum, mut rows) = (Sum::default(), 0);
     let mut add = |family, key: &[u8], value: &[u8]| {
         sum.add(digest::leaf(family, key, value));

@@ -37,7 +37,7 @@ impl Moves {
             return Err(MoveError::DiskFull);
         }
         let (parcel, mut leases): (Parcel, _) = (format::decode(page)?, Vec::new());
-        for _ in 0..translate::blobs(&parcel) {
+        for _ in 0..translate::blobs(&parcel)? {
             leases.push(self.cell.index.lease_blob(self.deadline()).await?);
         }
         let fresh = leases.iter().map(BlobLease::blob).collect();

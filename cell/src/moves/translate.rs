@@ -1,6 +1,6 @@
 //! Gives the blobs of a page this cell's ids, and finds those whose bytes it has already. Pure.
 //!
-//! Invariant: a blob is referenced by one row. So a row takes over a blob only from a row that the same page replaces or deletes, as when an object becomes an
+//! Invariant: an import adds no reference to a blob that the copy has. So a row takes over a blob only from a row that the same page replaces or deletes, as when an object becomes an
 //! old version or gets other tags. All other blobs are new, and their bytes must be brought.
 
 use super::export::Parcel;
@@ -28,9 +28,17 @@ pub struct Translated {
     pub wanted: Vec<(Blob, BlobId)>,
 }
 
-/// How many new ids [`page`] takes at most.
-pub fn blobs(parcel: &Parcel) -> usize {
-    parcel.sources.len() + parcel.page.bodies.len()
+/// How many new ids [`page`] takes at most. Rows that share a blob in the source get one each.
+///
+/// # Errors
+/// When the page cannot be read.
+pub fn blobs(parcel: &Parcel) -> Result<usize, StoreError> {
+    let mut blobs = 0;
+    for RowChange { family, key, value } in parcel.page.buckets.iter().flat_map(|bucket| &bucket.rows) {
+        let layout = value.as_ref().map(|value| copy::layout(keys::family(*family)?, key, value)).transpose()?;
+        blobs += layout.flatten().map_or(0, |layout| layout.blobs());
+    }
+    Ok(blobs)
 }
 
 /// Translates a page for the copy in `view`, with new ids from `fresh`.
@@ -105,7 +113,8 @@ impl Translator<'_> {
 
     fn inline(&mut self, blob: &mut BlobId, encryption: Option<&mut Encryption>) -> Result<(), StoreError> {
         let origin = std::mem::replace(blob, self.fresh()?);
-        self.kept.push((*blob, self.bodies.remove(&origin).ok_or_else(|| malformed("an inline body is missing"))?));
+        self.kept
+            .push((*blob, self.bodies.get(&origin).cloned().ok_or_else(|| malformed("an inline body is missing"))?));
         if let Some(encryption) = encryption {
             encryption.origins.insert(*blob, origin);
         }

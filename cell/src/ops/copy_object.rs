@@ -88,8 +88,19 @@ pub struct Response {
 /// # Errors
 /// As GET for the source (its conditions fail with `412` only) and as PUT for the destination.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { source, bucket, key, directive, headers, names_class, checksum, condition, tags, lock, encryption } =
-        request;
+    let Request {
+        mut source,
+        bucket,
+        key,
+        directive,
+        headers,
+        names_class,
+        checksum,
+        condition,
+        tags,
+        lock,
+        encryption,
+    } = request;
     validate::key(&key)?;
     validate::headers(&headers)?;
     let to_itself = source.bucket == bucket && source.key == key;
@@ -110,6 +121,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         return copied(cell, &view, &target.in_view(&view, caller)?, &key, done);
     }
     retention::check(cell, caller, lock.retention).await?;
+    let view = super::past::resolve(cell, view, caller, &mut source.bucket, Some((&source.key, source.version)))?;
     let (object, source_key, copied) = find(cell, &view, caller, &source).await?;
     if object.len > PART_BYTES_MAX {
         return Err(OpError::InvalidRequest(TOO_LARGE));

@@ -70,6 +70,9 @@ pub enum OpError {
     /// Well-formed, but not allowed in this combination.
     #[error("{0}")]
     InvalidRequest(&'static str),
+    /// The name of a bucket has a moment that the undo log does not have.
+    #[error("{0}")]
+    NoSuchMoment(String),
     /// A list in the request is empty or longer than the schema allows.
     #[error("{0}")]
     MalformedXml(&'static str),

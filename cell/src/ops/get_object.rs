@@ -9,6 +9,7 @@ use super::{
     conditions::ReadConditions,
     download_body::ReadStream,
     encryption::{self, CustomerKey, Place},
+    past,
     range::RangeSpec,
     read::{self, ObjectHead, Selection},
     store::{self, Content},
@@ -43,8 +44,8 @@ pub struct Response {
 /// `NoSuchBucket`, `NoSuchKey`, `NoSuchVersion`, `IsMarker`, [`OpError::NotModified`], [`OpError::ReadConditionFailed`], [`OpError::InvalidRange`],
 /// [`OpError::InvalidPartNumber`], and those of its key.
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, version, range, part_number, conditions, customer_key } = request;
-    let view = cell.view(caller).await?;
+    let Request { mut bucket, key, version, range, part_number, conditions, customer_key } = request;
+    let view = past::resolve(cell, cell.view(caller).await?, caller, &mut bucket, Some((&key, version)))?;
     let record = bucket::in_view(&view, caller, Call::GetObject, (&bucket, &key, version))?;
     let found = read::find(&view, &record, &key, version)
         .map_err(|error| hide_absence(&view, caller, &record, &bucket, error))?;

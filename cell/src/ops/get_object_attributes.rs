@@ -36,8 +36,9 @@ pub struct Response {
 
 /// # Errors
 /// `NoSuchBucket`, `NoSuchKey`.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let view = cell.view(caller).await?;
+pub async fn run(cell: &NodeContext, caller: &Caller, mut request: Request) -> Result<Response, OpError> {
+    let (view, object) = (cell.view(caller).await?, Some((request.key.as_str(), request.version)));
+    let view = super::past::resolve(cell, view, caller, &mut request.bucket, object)?;
     let on = (&request.bucket, &request.key, request.version);
     let bucket = bucket::in_view(&view, caller, Call::GetObjectAttributes, on)?;
     authorise(&view, caller, Call::GetObject, &bucket, on.into())?;

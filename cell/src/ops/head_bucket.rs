@@ -1,6 +1,6 @@
 //! Checks that a bucket exists, and returns what its name leads to: HeadBucket, GetBucketLocation, and calls for settings that no bucket has.
 
-use super::{Caller, NodeContext, OpError, bucket};
+use super::{Caller, NodeContext, OpError, bucket, past};
 use crate::meta::record::Usage;
 use bulkhead_model::AccountId;
 use bulkhead_s3::Call;
@@ -23,8 +23,8 @@ pub struct Response {
 
 /// # Errors
 /// `NoSuchBucket`, or [`OpError::AccessDenied`] when the caller may not make the call.
-pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
-    let view = cell.view(caller).await?;
+pub async fn run(cell: &NodeContext, caller: &Caller, mut request: Request) -> Result<Response, OpError> {
+    let view = past::resolve(cell, cell.view(caller).await?, caller, &mut request.bucket, None)?;
     let bucket = bucket::in_view(&view, caller, request.call, &request.bucket)?;
     let usage = view.bucket_usage(bucket.id)?.filter(|_| caller.is_of(bucket.owner));
     Ok(Response { location: bucket.location, owner: bucket.owner, usage })

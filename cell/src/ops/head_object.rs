@@ -6,6 +6,7 @@ use super::{
     bucket,
     encryption::check_customer_key,
     get_object::Request,
+    past,
     read::{self, ObjectHead, Selection},
 };
 use crate::meta::record::Bucket;
@@ -33,8 +34,8 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
 /// # Errors
 /// As [`run`].
 pub async fn look(cell: &NodeContext, caller: &Caller, call: Call, request: Request) -> Result<Response, OpError> {
-    let Request { bucket, key, version, range, part_number, conditions, customer_key } = request;
-    let view = cell.view(caller).await?;
+    let Request { mut bucket, key, version, range, part_number, conditions, customer_key } = request;
+    let view = past::resolve(cell, cell.view(caller).await?, caller, &mut bucket, Some((&key, version)))?;
     let record = bucket::in_view(&view, caller, call, (&bucket, &key, version))?;
     let found = read::find(&view, &record, &key, version)
         .map_err(|error| hide_absence(&view, caller, &record, &bucket, error))?;

@@ -1,6 +1,6 @@
 //! ListObjects and ListObjectsV2: one page of a bucket's objects in byte order of their keys, grouped by a delimiter.
 
-use super::{Caller, NodeContext, OpError, Owner, bucket, context::off_thread};
+use super::{Caller, NodeContext, OpError, Owner, bucket, context::off_thread, past};
 use crate::{
     limits::LIST_KEYS_MAX,
     meta::{
@@ -54,9 +54,9 @@ pub(super) async fn list(
     cell: &NodeContext,
     caller: &Caller,
     call: Call,
-    request: Request,
+    mut request: Request,
 ) -> Result<Response, OpError> {
-    let view = cell.view(caller).await?;
+    let view = past::resolve(cell, cell.view(caller).await?, caller, &mut request.bucket, None)?;
     let bucket = bucket::in_view(&view, caller, call, &request.bucket)?;
     let owner = Owner::of(&view, bucket.owner)?;
     // Reads from disk key by key, which would block an async thread.

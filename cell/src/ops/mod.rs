@@ -61,6 +61,7 @@ pub mod version_id;
 mod account_key;
 mod acls;
 mod context;
+mod past;
 mod retention;
 
 pub use caller::{Caller, Requester};

@@ -44,7 +44,7 @@ pub async fn run(
     caller: &Caller,
     request: Request,
 ) -> Result<(Response, Option<VersionName>), OpError> {
-    let Request { source, range, bucket, key, upload, number, encryption } = request;
+    let Request { mut source, range, bucket, key, upload, number, encryption } = request;
     validate::key(&key)?;
     validate::part_number(number)?;
     let target = bucket::for_write(cell, caller, Call::UploadPart, uploads::continued((&bucket, &key), upload)).await?;
@@ -58,6 +58,7 @@ pub async fn run(
     {
         return Ok((done, None));
     }
+    let view = super::past::resolve(cell, view, caller, &mut source.bucket, Some((&source.key, source.version)))?;
     let (object, source_key, copied_version) = find(cell, &view, caller, &source).await?;
     let range = within(range, object.len)?;
     let len = range.end - range.start;

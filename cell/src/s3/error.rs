@@ -264,6 +264,9 @@ impl From<OpError> for Error {
             OpError::InvalidLogTarget(why) => Self::new(Code::InvalidTargetBucketForLogging, *why),
             OpError::InvalidRedirect(_) => Code::InvalidRedirectLocation.into(),
             OpError::InvalidRequest(why) => Self::new(Code::InvalidRequest, *why),
+            OpError::NoSuchMoment(why) => {
+                Self::new(Code::InvalidRequest, format!("The bucket cannot be shown: {why}."))
+            }
             OpError::MalformedXml(why) => super::xml::malformed(why),
             OpError::NamesUnavailable(_) => {
                 let message = "Bucket names cannot be claimed at the moment. Please try again.";
@@ -362,6 +365,8 @@ fn refused(refusal: &Refusal) -> Error {
         | Refusal::ImportSkips { .. }
         | Refusal::Standing(_)
         | Refusal::ClockBehind
+        | Refusal::RestoreRuns
+        | Refusal::OutsideUndoLog
         | Refusal::NotImported => Code::InternalError,
         Refusal::BucketAlreadyOwnedByYou => Code::BucketAlreadyOwnedByYou,
         Refusal::BucketAlreadyExists => Code::BucketAlreadyExists,

@@ -103,14 +103,18 @@ async fn change(api: &Api, account: &str, change: UserChange) -> Result<UsersCha
         UserChange::CreateKey { user, .. } => ("CreateUserKey", user),
         UserChange::DeleteKey { user, .. } => ("DeleteUserKey", user),
     };
-    let note = Command::NoteChange { what: what.into(), target: format!("user {user} of account {account}") };
-    // The change is made, and the answer may have the only copy of a secret.
-    if api.directory.replica().version() >= format::V8
-        && let Err(error) = api.directory.propose(note).await
-    {
-        tracing::error!(%account, %error, "the audit log may lack this change of users");
-    }
+    audit(api, what, format!("user {user} of account {account}")).await;
     Ok(changed)
+}
+
+/// Notes a change that a cell has made. A failure is only logged: the answer may have the only copy of a secret.
+pub(super) async fn audit(api: &Api, what: &str, target: String) {
+    if api.directory.replica().version() >= format::V8
+        && let Err(error) =
+            api.directory.propose(Command::NoteChange { what: what.into(), target: target.clone() }).await
+    {
+        tracing::error!(what, target, %error, "the audit log may lack this change");
+    }
 }
 
 fn unexpected() -> Failure {
@@ -118,14 +122,14 @@ fn unexpected() -> Failure {
 }
 
 /// The account with this id, and its cell.
-async fn home(api: &Api, account: &str) -> Result<(AccountId, CellId), Failure> {
+pub(super) async fn home(api: &Api, account: &str) -> Result<(AccountId, CellId), Failure> {
     let account: AccountId = extract::id(account)?;
     let record = read::account(&api.directory.view().await?, account).map_err(DirectoryError::from)?;
     Ok((account, record.ok_or(Refusal::NoSuchAccount(account))?.cell))
 }
 
 /// A refusal of the cell in its own words: it is about what the caller asked for.
-fn refused(error: CellError) -> Failure {
+pub(super) fn refused(error: CellError) -> Failure {
     match error {
         // A node that does not know the call answers without a code.
         CellError::Refused { cell, status: StatusCode::NOT_FOUND, code, .. } if code == UNKNOWN => {

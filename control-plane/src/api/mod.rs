@@ -32,6 +32,7 @@ mod placing;
 mod quarantine;
 mod recovery;
 mod reservations;
+mod restores;
 pub mod rollouts;
 mod routes;
 mod routing;
@@ -132,7 +133,7 @@ impl Api {
     pub fn router(self, tokens: Tokens) -> Router {
         let first = tokens::FirstToken { digest: access::digest(tokens.admin.as_bytes()) };
         let gatekeeper = Arc::new(Gatekeeper { tokens, directory: self.directory.clone() });
-        let routes = of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper)))));
+        let routes = restores::routes(of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper))))));
         let routes = of_lost_cells(of_cells(hosts::routes(moves::routes(rollouts::routes(servers::routes(routes))))));
         let (router, calls) = of_machines(of_settings(of_auditors(of_the_fleet(routes)))).finish();
         let document = Arc::new(openapi::document(&calls));

@@ -6,9 +6,11 @@ use super::{
     operation::{self, Wait},
     output::{facts, table, time},
     question::Yes,
+    restore,
 };
 use bulkhead_model::{
     AccountLimits, CellId,
+    api::cell::SetUndoDays,
     api::control_plane::{
         Account, AccountState, BeginMove, CreateAccount, CreatedAccount, Explained, Operation, Quota, Reservation,
         Status,
@@ -122,9 +124,24 @@ pub enum Command {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Restore a deleted account as it was, with its data, keys, users and settings.
-    #[command(after_help = "Example: bulkhead account restore 123456789012")]
-    Restore { account: Who },
+    /// Restore a deleted account as it was, with its data, keys, users and settings. With --at: take the objects, buckets, users and policies of a living account back to
+    /// a moment. No bytes are copied, and it can be undone in the same way.
+    #[command(after_help = "Example: bulkhead account restore 123456789012 --at 14:05 --bucket photos --show")]
+    Restore {
+        account: Who,
+        #[command(flatten)]
+        moment: restore::Moment,
+    },
+    /// Show how far back an account can be restored, the disk space that this takes, and its last restore.
+    #[command(after_help = "Example: bulkhead account undo-log 123456789012 --days 30")]
+    UndoLog {
+        account: Who,
+        /// Keep records for so many days: 0 to 90, or `default` for those of the setting cell.undo-days.
+        #[arg(long, value_parser = restore::days)]
+        days: Option<SetUndoDays>,
+        #[command(flatten)]
+        yes: Yes,
+    },
 }
 
 impl Command {
@@ -181,7 +198,11 @@ impl Command {
                 api.delete(&format!("/v1/accounts/{account}")).await?;
                 Ok(Output::done(format!("Account {account} is deleted.")))
             }
-            Self::Restore { account } => shown(api.post(&format!("/v1/accounts/{account}/restore"), &()).await?),
+            Self::Restore { account, moment } => match moment.run(api, &account).await? {
+                Some(output) => Ok(output),
+                None => shown(api.post(&format!("/v1/accounts/{account}/restore"), &()).await?),
+            },
+            Self::UndoLog { account, days, yes } => restore::undo_log(api, &account, days, yes).await,
             Self::Delete { account, purge: true, now, yes, wait } => {
                 if yes.asks() {
                     yes.ask(&deleted_text(api, &account, now).await?)?;

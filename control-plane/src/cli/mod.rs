@@ -28,6 +28,7 @@ mod output;
 mod quarantine;
 mod question;
 mod replace;
+mod restore;
 pub(crate) mod rollout;
 mod setting;
 mod slo;

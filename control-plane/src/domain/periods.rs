@@ -27,6 +27,25 @@ pub fn moment(name: &str, text: &str) -> Result<Timestamp, String> {
     })
 }
 
+/// The same, or the last moment up to `now` at which it was a time of day in UTC.
+///
+/// # Errors
+/// What is allowed.
+pub fn past_moment(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, String> {
+    const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+    match moment(name, &format!("1970-01-01T{text}Z")) {
+        Ok(Timestamp(of_day)) if text.contains(':') => {
+            Ok(Timestamp(now.0.saturating_sub((now.0 + DAY_MS - of_day) % DAY_MS)))
+        }
+        Ok(_) | Err(_) => moment(name, text).map_err(|why| format!("{why}, and a time of day in UTC, such as 14:05")),
+    }
+}
+
+/// A moment to the millisecond, as [`moment`] reads it.
+pub fn exact(at: Timestamp) -> String {
+    super::cell::time(at).replace('Z', &format!(".{:03}Z", at.0 % 1_000))
+}
+
 fn date_or_time(text: &str) -> Option<OffsetDateTime> {
     match text.contains('T') {
         true => OffsetDateTime::parse(text, &Iso8601::DEFAULT).ok(),
@@ -86,6 +105,20 @@ fn after(begin: OffsetDateTime, by: By, end: OffsetDateTime) -> OffsetDateTime {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_time_of_day_is_the_last_one_and_milliseconds_are_read_as_they_are_written() {
+        let now = moment("now", "2026-12-02T09:30Z").expect("a time");
+        for (text, expected) in [
+            ("09:30", "2026-12-02T09:30:00.000Z"),
+            ("14:05:07", "2026-12-01T14:05:07.000Z"),
+            ("2026-11-30T15:05+01:00", "2026-11-30T14:05:00.000Z"),
+            ("2026-11-30T23:59:59.999Z", "2026-11-30T23:59:59.999Z"),
+        ] {
+            assert_eq!(past_moment("--at", text, now).map(exact).as_deref(), Ok(expected));
+        }
+        assert!(["14", "25:00", "noon"].iter().all(|text| past_moment("--at", text, now).is_err()));
+    }
 
     /// 2026-12-23T07:50:00Z.
     const NOW: Timestamp = Timestamp(1_798_012_200_000);

@@ -13,11 +13,11 @@ use crate::{
     cells::{CellError, Cells},
     certification::Certifier,
     domain::cell,
-    limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS, COMPARE_PAUSE, IMPORT_BYTES, RECONCILE_INTERVAL},
+    limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS, COMPARE_PAUSE, IMPORT_BYTES, NEW_UNDO_DAYS, RECONCILE_INTERVAL},
     provision::Provisioner,
     store::{
         Directory, DirectoryError,
-        command::{Command, RecoveryStep},
+        command::{Command, RecoveryStep, SetSetting},
         format, read,
         record::{
             Cell,
@@ -25,7 +25,12 @@ use crate::{
         },
     },
 };
-use bulkhead_model::{CellId, ClaimId, FleetId, api::control_plane::CellState, holdings::HoldingsSum};
+use bulkhead_model::{
+    CellId, ClaimId, FleetId,
+    api::control_plane::{CellState, Target},
+    holdings::HoldingsSum,
+    settings::{SettingValue, UNDO_DAYS, Value},
+};
 use bulkhead_service::Env;
 use futures::future::join_all;
 use http::StatusCode;
@@ -178,6 +183,7 @@ impl Keeper {
             }
             (None, _) if !self.directory.reads(format::V7).await => return Ok(None),
             (None, None | Some(Beginning::NewFleet)) => {
+                self.keep_undo_logs().await?;
                 self.step(RecoveryStep::Found { fleet: FleetId(self.env.rng.u128()) }).await?;
             }
             (None, Some(Beginning::Join)) => {
@@ -192,6 +198,17 @@ impl Keeper {
             }
         }
         Ok(read::fleet(&self.directory.view().await?)?)
+    }
+
+    /// Switches undo logs on, unless the fleet has cells already: it is then from before identities.
+    async fn keep_undo_logs(&self) -> Result<(), RecoveryError> {
+        let view = self.directory.view().await?;
+        if read::cells(&view)?.is_empty() && read::setting(&view, UNDO_DAYS.name)?.is_none() {
+            let (setting, to) = (UNDO_DAYS.name.into(), Some(SettingValue::everyone(Value::Number(NEW_UNDO_DAYS))));
+            let change = SetSetting { setting, target: Target::Fleet, to, expected: None, bake_seconds: 0 };
+            self.directory.propose(Command::SetSetting(change)).await?;
+        }
+        Ok(())
     }
 
     /// Reads the copy into the directory.

@@ -39,7 +39,7 @@ pub struct ClusterOptions {
     pub without_isolation: bool,
     /// Nodes run in their own network namespaces.
     pub network: Option<Network>,
-    /// Scrub, garbage collection and census run at the shortest intervals that a blueprint allows.
+    /// Scrub, garbage collection and census run at the shortest intervals that a blueprint allows, and no undo log keeps what is deleted.
     pub brisk: bool,
     /// The capacity of a cell, instead of the blueprint's.
     pub capacity: Option<CapacityLimits>,
@@ -170,6 +170,10 @@ impl PrivateCluster {
         let said = String::from_utf8_lossy(&output.stderr);
         anyhow::ensure!(output.status.success(), "`bulkhead dev up` failed: {}\n{}", said.trim(), private.logs());
         private.check_power().await?;
+        if ground.brisk {
+            let off = ["setting", "set", "cell.undo-days", "0", "--expected-version", "1", "--bake-seconds", "0"];
+            private.cluster().command(&off).await?;
+        }
         Ok(private)
     }
 

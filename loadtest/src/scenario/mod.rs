@@ -23,6 +23,7 @@ mod pulse;
 pub mod racers;
 pub mod reclaim;
 pub mod refusal;
+pub mod restore;
 pub mod rounds;
 pub mod runbooks;
 pub mod sickcell;
@@ -37,8 +38,10 @@ pub use meter::Meter;
 use crate::{
     client::{PayloadHash, Session, Target},
     clock,
-    limits::VERIFY_TIMEOUT,
+    limits::{ACCOUNTS_TRIED, VERIFY_TIMEOUT},
+    settings::Site,
 };
+use bulkhead_model::CellId;
 use std::sync::Arc;
 
 /// Creates the first bucket of a new account. Retries, because a router may not know the account yet.
@@ -54,4 +57,17 @@ pub async fn first_bucket(target: &Arc<Target>, bucket: &str) -> anyhow::Result<
     })
     .await;
     if created { Ok(()) } else { last }
+}
+
+/// Creates another account in the cell, with a bucket.
+async fn neighbour(site: &Site, cell: &CellId) -> anyhow::Result<(Arc<Target>, String)> {
+    for number in 0..ACCOUNTS_TRIED {
+        let (target, found) = site.new_account(&format!("quiet-{number}")).await?;
+        if found == *cell {
+            let bucket = format!("quiet-{}", clock::stamp());
+            first_bucket(&target, &bucket).await?;
+            return Ok((target, bucket));
+        }
+    }
+    anyhow::bail!("none of {ACCOUNTS_TRIED} accounts was placed in cell {cell}")
 }

@@ -95,6 +95,14 @@ impl Objects {
     pub async fn write(&mut self, place: Place<'_>, prefix: &str, lengths: &[u64]) -> anyhow::Result<Done> {
         let keys: Vec<_> =
             lengths.iter().enumerate().map(|(at, length)| (format!("{prefix}/{at:06}"), *length)).collect();
+        self.replace(place, keys).await
+    }
+
+    /// Writes objects of these keys and lengths.
+    ///
+    /// # Errors
+    /// As [`Objects::write`].
+    pub async fn replace(&mut self, place: Place<'_>, keys: Vec<(String, u64)>) -> anyhow::Result<Done> {
         let done = all(place, Deed::Write, &keys).await?;
         self.held.extend(keys);
         Ok(done)

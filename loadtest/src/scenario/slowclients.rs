@@ -4,17 +4,16 @@
 //! The slow clients use their own source addresses (127.0.0.2 and up), because a router limits connections per source. They run on a thread
 //! with the lowest priority, so that their own CPU time does not distort the measurement.
 
-use super::{peaks::Peaks, pulse::Pulse};
+use super::{neighbour, peaks::Peaks, pulse::Pulse};
 use crate::{
     apart::apart,
     client::{Call, PayloadHash, Session, Target},
     clock,
-    limits::{ACCOUNTS_TRIED, SLOW_RESIDENT_BYTES_MAX},
+    limits::SLOW_RESIDENT_BYTES_MAX,
     machine,
-    settings::{Service, Site},
+    settings::Service,
     workload::Content,
 };
-use bulkhead_model::CellId;
 use clap::Args;
 use http::Method;
 use std::{
@@ -164,19 +163,6 @@ pub async fn run(slow: &SlowClients) -> anyhow::Result<()> {
     peaks.check(SLOW_RESIDENT_BYTES_MAX)?;
     println!("slowclients passed");
     Ok(())
-}
-
-/// Creates another account in the cell, with a bucket.
-async fn neighbour(site: &Site, cell: &CellId) -> anyhow::Result<(Arc<Target>, String)> {
-    for number in 0..ACCOUNTS_TRIED {
-        let (target, found) = site.new_account(&format!("quiet-{number}")).await?;
-        if found == *cell {
-            let bucket = format!("quiet-{}", clock::stamp());
-            super::first_bucket(&target, &bucket).await?;
-            return Ok((target, bucket));
-        }
-    }
-    anyhow::bail!("none of {ACCOUNTS_TRIED} accounts was placed in cell {cell}")
 }
 
 /// Runs slow clients, which arrive one after the other, until `ended` resolves.

@@ -7,11 +7,11 @@ use crate::{
     faults::{Cluster, ClusterOptions, ListedProcess, Role},
     limits::{LOOK, MACHINE_FREE_BYTES_MIN, WHOLE_TIMEOUT},
     machine,
-    settings::{Service, Site},
+    settings::{NewAccount, Service, Site},
 };
 use anyhow::Context;
 use bulkhead_model::{
-    CellId, Timestamp,
+    AccountId, CellId, Timestamp,
     api::{cell::NodeStorage, control_plane::CellStorage},
 };
 use rand::{SeedableRng as _, rngs::StdRng};
@@ -19,7 +19,8 @@ use std::{sync::Arc, time::Duration};
 
 /// A cluster and the account that the scenario uses.
 pub struct Stage {
-    site: Site,
+    pub site: Site,
+    pub account: AccountId,
     pub cluster: Cluster,
     pub cell: CellId,
     pub target: Arc<Target>,
@@ -62,12 +63,12 @@ impl Stage {
         let needed = bytes.saturating_add(MACHINE_FREE_BYTES_MIN);
         let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
         anyhow::ensure!(free >= needed, "{:.1} GiB are free, {:.1} GiB are needed", gib(free), gib(needed));
-        let (target, cell) = site.new_account(name).await?;
+        let NewAccount { target, cell, id: account, .. } = site.account(name).await?;
         let bucket = format!("{name}-{}", clock::stamp());
         super::first_bucket(&target, &bucket).await?;
         println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
         let cluster = site.cluster.clone();
-        Ok(Self { site, cluster, cell, target, bucket, dice: StdRng::seed_from_u64(seed) })
+        Ok(Self { site, account, cluster, cell, target, bucket, dice: StdRng::seed_from_u64(seed) })
     }
 
     /// Runs `scene`. If it fails, prints the cell's storage and the logs.

@@ -10,6 +10,7 @@ mod monitoring;
 mod moves;
 mod mutual_tls;
 mod recovery;
+mod restores;
 mod rollouts;
 mod stored;
 mod support;
@@ -39,6 +40,7 @@ fn main() -> ExitCode {
             ground: ClusterOptions { small: true, brisk: true, ..plain },
             at_once: 1,
         },
+        Group { name: "restores", cases: restores::CASES, ground: plain, at_once: 1 },
         Group { name: "commands", cases: clients::COMMAND_CASES, ground: plain, at_once: 1 },
         Group { name: "recovery", cases: recovery::CASES, ground: plain, at_once: 1 },
         Group {

@@ -215,4 +215,5 @@ def hindrances():
         bucket.expect(key, b"body", UNSTATED)
 
 
-globals()[CASE]()
+if __name__ == "__main__":
+    globals()[CASE]()

@@ -418,7 +418,8 @@ impl Boot {
         let runner = Runner::new(admission, env.clone());
         let cx = Context { index, chunks, figures: Arc::clone(&figures), tenants, settings, env, grace: GRACE };
         let scrub_file = self.dir.join(SCRUB_FILE);
-        Jobs { cx, node, days: Days::default(), scrub: SCRUB, scrub_file, census: CENSUS, purges: Purges::default() }
+        let (purges, capacity) = (Purges::default(), blueprint.capacity.clone());
+        Jobs { cx, node, days: Days::default(), scrub: SCRUB, scrub_file, census: CENSUS, purges, capacity }
             .start(&runner);
         Ok(Parts { cell, replica, router, figures, s3 })
     }

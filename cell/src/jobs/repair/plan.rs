@@ -42,11 +42,16 @@ pub fn need<R: Reader>(bytes: &Bytes<R>, chunk: ChunkId) -> Result<Need, StoreEr
     if u64::from(chunk.index) >= chunk_count(len, chunk_bytes) {
         return Ok(Need::Nothing);
     }
+    let view = bytes.view().reader();
+    let account = match keys::buckets::state(bucket).get(view)? {
+        Some(state) => Some(state.owner),
+        None => keys::undo::shares(blob).get(view)?.map(|shares| shares.account),
+    };
     // The bucket is deleted, and the rows of its uploads are being deleted.
-    let Some(state) = keys::buckets::state(bucket).get(bytes.view().reader())? else { return Ok(Need::Later) };
+    let Some(account) = account else { return Ok(Need::Later) };
     let left = len - u64::from(chunk.index) * u64::from(chunk_bytes);
     let len = u32::try_from(left).unwrap_or(u32::MAX).min(chunk_bytes);
-    Ok(Need::Copy(Wanted { chunk, account: state.owner, len }))
+    Ok(Need::Copy(Wanted { chunk, account, len }))
 }
 
 /// A copy to be made.

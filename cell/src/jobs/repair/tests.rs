@@ -4,7 +4,12 @@ use super::*;
 use crate::{
     chunks::ChunkId,
     meta::{
+        apply::tests::{
+            MIB, World, delete, delete_bucket,
+            undo::{DAY, forget, go_back, logged, moment, size, whole},
+        },
         bookkeeping::{BlobState, BucketState, CellState},
+        command::Command,
         format::{self, Record},
         keys::{self, Row},
         metering::Meter,
@@ -64,4 +69,24 @@ fn repair_has_a_floor_and_a_ceiling() {
         assert_eq!(full, (floor, floor), "tenants take everything, but for the floor");
         assert!((floor..=most).contains(&rate(false, 50, most)));
     }
+}
+
+#[test]
+fn chunks_of_a_deleted_bucket_are_repaired_in_the_undo_log_and_after_their_restore() {
+    let mut world = logged(World::new());
+    let bucket = world.bucket("b", 1);
+    let put = world.large(bucket, "k", 1, MIB);
+    let chunk = ChunkId { blob: put.layout.first_blob().expect("it has one").into(), index: 0 };
+    world.must(Command::PutObject(put));
+    let good = moment(&mut world);
+    world.must(delete(bucket, &["k"]));
+    world.must(delete_bucket(bucket, "b"));
+    let is_repaired = |world: &World| {
+        matches!(need(&Bytes::new(world.view(), Duration::ZERO).expect("memory"), chunk), Ok(Need::Copy(_)))
+    };
+    assert!(is_repaired(&world));
+    go_back(&mut world, whole(good));
+    world.time = world.time.plus(8 * DAY);
+    forget(&mut world, None);
+    assert_eq!((size(&world, 1), is_repaired(&world)), (Default::default(), true));
 }

@@ -8,6 +8,7 @@ use crate::{
         command::{CapacityDimension, Done, Refusal, SetAccount},
         keys::{self, within},
         record::{Account, Credential, LimitsRecord, Settings},
+        undo::CellUndo,
     },
 };
 use bulkhead_model::{AccessKeyId, AccountId};
@@ -82,10 +83,7 @@ pub(super) fn delete(draft: &mut Draft<'_>, account: AccountId) -> Decision {
     cursor.seek(&of_account)?;
     while let Some((rest, _)) = within(&*cursor, &of_account) {
         let key = keys::credentials::access_key(rest)?;
-        draft.delete(keys::credentials::by_key(&key));
-        draft.delete(keys::credentials::by_account(account, &key));
-        draft.delete(keys::identities::user_key(&key));
-        draft.delete(keys::identities::key_use(&key));
+        identities::delete_key(draft, account, &key);
         cursor.advance()?;
     }
     identities::delete_all(draft, account)?;
@@ -96,6 +94,12 @@ pub(super) fn delete(draft: &mut Draft<'_>, account: AccountId) -> Decision {
     draft.delete(keys::accounts::settings(account));
     draft.delete(keys::encryption::account_key(account));
     draft.delete(keys::accounts::secret(account));
+    // A job deletes the records of its undo log.
+    if draft.cell.undo != CellUndo::default() || draft.get(&keys::accounts::undo_days(account))?.is_some() {
+        draft.delete(keys::accounts::undo_days(account));
+        draft.delete(keys::undo::restore(account));
+        draft.delete(keys::undo::restoring(account));
+    }
     draft.cell.accounts = draft.cell.accounts.saturating_sub(u64::from(account != AccountId::PROBE));
     Ok(Done::Ok)
 }

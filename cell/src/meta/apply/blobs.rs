@@ -1,7 +1,7 @@
-//! References to blobs of the chunk store. A blob is referenced once, while its epoch is open. A released blob is garbage and is never
+//! References to blobs of the chunk store. A blob gets its first reference while its epoch is open. A released blob is garbage and is never
 //! referenced again.
 
-use super::{Decision, draft::Draft, versions::At};
+use super::{Decision, draft::Draft, shares, versions::At};
 use crate::meta::{
     bookkeeping::BlobState,
     command::Refusal,
@@ -9,6 +9,7 @@ use crate::meta::{
     keys,
     record::{BucketId, Layout, Object, Segment},
 };
+use bulkhead_replica::StoreError;
 use bytes::Bytes;
 
 /// Records that the object or part at `key` references these segments. Refused when the epoch of a blob is closed, since garbage collection
@@ -51,15 +52,20 @@ pub(super) fn keep(draft: &mut Draft<'_>, at: At<'_>, object: &Object, body: Opt
     }
 }
 
-/// Releases an object's bytes.
-pub(super) fn release(draft: &mut Draft<'_>, layout: &Layout) {
-    match layout {
-        Layout::Inline(blob) => draft.delete_body(*blob),
-        Layout::Segments(segments) => release_segments(draft, segments),
+/// Drops an object's references to its bytes. Those that nothing else [shares] are released.
+pub(super) fn release(draft: &mut Draft<'_>, layout: &Layout) -> Result<(), StoreError> {
+    shares::blobs(layout).into_iter().try_for_each(|blob| shares::drop_row(draft, blob))
+}
+
+/// Releases a blob that has lost its last reference.
+pub(super) fn free(draft: &mut Draft<'_>, (blob, segment): shares::Blob) {
+    match segment {
+        Some(segment) => release_segments(draft, &[segment]),
+        None => draft.delete_body(blob),
     }
 }
 
-/// Releases segments: their blobs are garbage from now on.
+/// Releases segments that nothing shares, such as those of parts: their blobs are garbage from now on.
 pub(super) fn release_segments(draft: &mut Draft<'_>, segments: &[Segment]) {
     for segment in segments {
         let at = draft.time();

@@ -71,6 +71,16 @@ impl<'a> Draft<'a> {
         self.delete_at(keys::inline::FAMILY, keys::inline::key(blob));
     }
 
+    /// Takes back this command's change of a row. Returns whether it had one.
+    pub fn take_back(&mut self, family: Family, key: Vec<u8>) -> bool {
+        self.writes.remove(&(family, key)).is_some()
+    }
+
+    /// The state before this command. It outlives borrows of the draft.
+    pub fn view(&self) -> &'a dyn Reader {
+        self.view
+    }
+
     /// The rows that this command changes, with their new values.
     pub fn writes(&self) -> impl Iterator<Item = (&(Family, Vec<u8>), &Option<Vec<u8>>)> {
         self.writes.iter()

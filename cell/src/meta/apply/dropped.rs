@@ -58,7 +58,7 @@ fn clear(
         }
         *room -= 1;
         if let Some(layout) = copy::layout(family, key, value)? {
-            blobs::release(draft, &layout);
+            blobs::release(draft, &layout)?;
         }
         draft.delete_at(family, key.to_vec());
         *done_to = Some(key.to_vec());

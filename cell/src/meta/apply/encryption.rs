@@ -84,7 +84,7 @@ pub(super) fn encrypt(draft: &mut Draft<'_>, command: EncryptObject) -> Decision
     if old.encryption.is_some() || old.layout.first_blob() != replaces {
         return Err(Refusal::NoSuchVersion.into());
     }
-    blobs::release(draft, &old.layout);
+    blobs::release(draft, &old.layout)?;
     let object = Object { layout, encryption: Some(encryption), ..old };
     blobs::keep(draft, versions::At { bucket, key: &key }, &object, body)?;
     draft.put(row, &object);

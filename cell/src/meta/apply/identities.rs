@@ -47,17 +47,20 @@ pub(super) fn change(
                         draft.put(keys::credentials::by_account(account, &key), &());
                         draft.put(keys::identities::user_key(&key), &user_key);
                     }
-                    None => {
-                        draft.delete(by_key);
-                        draft.delete(keys::credentials::by_account(account, &key));
-                        draft.delete(keys::identities::user_key(&key));
-                        draft.delete(keys::identities::key_use(&key));
-                    }
+                    None => delete_key(draft, account, &key),
                 }
             }
         }
     }
     Ok(Done::Ok)
+}
+
+/// Deletes all rows of an access key.
+pub(super) fn delete_key(draft: &mut Draft<'_>, account: AccountId, key: &AccessKeyId) {
+    draft.delete(keys::credentials::by_key(key));
+    draft.delete(keys::credentials::by_account(account, key));
+    draft.delete(keys::identities::user_key(key));
+    draft.delete(keys::identities::key_use(key));
 }
 
 /// Stores a value, or deletes the row.

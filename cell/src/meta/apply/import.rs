@@ -8,7 +8,7 @@
 use super::{
     Decision, accounts, blobs, buckets as by_name,
     draft::Draft,
-    encryption, feeds, moves,
+    encryption, feeds, moves, shares,
     usage::{self, Change},
 };
 use crate::meta::{
@@ -63,7 +63,7 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, (began, step): (Epo
     for BucketPage { name, head, rows } in buckets {
         if let Some((bucket, state)) = put_bucket(draft, account, name, head)? {
             let mut contents =
-                Contents { bucket, state, change: Change::default(), before: BTreeMap::new(), after: BTreeMap::new() };
+                Contents { bucket, state, change: Change::default(), before: Vec::new(), after: Vec::new() };
             rows.into_iter().try_for_each(|row| contents.put(draft, row))?;
             contents.settle(draft, &mut bodies)?;
         }
@@ -190,9 +190,9 @@ struct Contents {
     bucket: BucketId,
     state: BucketState,
     change: Change,
-    /// The blobs of the rows that the page replaces or deletes.
-    before: BTreeMap<BlobId, Held>,
-    after: BTreeMap<BlobId, Held>,
+    /// The blobs of the rows that the page replaces or deletes. In the copy that a source keeps, several rows may share one.
+    before: Vec<(BlobId, Held)>,
+    after: Vec<(BlobId, Held)>,
 }
 
 /// Where a blob is, and who references it.
@@ -285,17 +285,17 @@ impl Contents {
 
     /// Names blobs that are new and releases those that no row references any more. A version that moved to another row keeps its blobs.
     fn settle(self, draft: &mut Draft<'_>, bodies: &mut BTreeMap<BlobId, Bytes>) -> Decision<()> {
+        let mut unused = BTreeMap::<BlobId, Vec<Held>>::new();
+        self.before.into_iter().for_each(|(blob, held)| unused.entry(blob).or_default().push(held));
         for (blob, Held { key, segment, is_encrypted }) in &self.after {
             match segment {
-                _ if self.before.contains_key(blob) => {}
+                _ if unused.get_mut(blob).and_then(Vec::pop).is_some() => {}
                 Some(segment) => blobs::name(draft, self.bucket, key, &[*segment], *is_encrypted)?,
                 None => draft.put_body(*blob, &bodies.remove(blob).ok_or(Refusal::NotImported)?),
             }
         }
-        for (blob, held) in self.before {
-            if !self.after.contains_key(&blob) {
-                blobs::release(draft, &held.segment.map_or(Layout::Inline(blob), |of| Layout::Segments(vec![of])));
-            }
+        for (blob, rows) in unused {
+            rows.iter().try_for_each(|held| shares::drop_row(draft, (blob, held.segment)))?;
         }
         // The quota does not count: an account may hold more than one that was lowered.
         usage::within_capacity(draft, &self.state, self.change)?;

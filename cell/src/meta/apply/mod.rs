@@ -26,7 +26,10 @@ mod moves;
 mod named_keys;
 mod objects;
 mod replays;
+mod restore;
+mod shares;
 mod ticks;
+mod undo;
 mod uploads;
 mod usage;
 mod versions;
@@ -145,9 +148,14 @@ fn decide(
         command,
         Command::Move(_) | Command::Key(KeyCommand::Rewrap(_)) | Command::Meter(MeterCommand::Expire { .. })
     );
+    // Neither changes what tenants see. A record of an old object would keep its plain bytes.
+    let has_no_undo = matches!(command, Command::Move(_) | Command::EncryptObject(_));
     let done = execute(draft, command)?;
     if !may_change_copies {
         moves::check_writes(draft)?;
+    }
+    if !has_no_undo {
+        undo::record(draft)?;
     }
     Ok(done)
 }
@@ -202,6 +210,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::ReportLifecycle { pass, done } => expire::report(draft, &pass, done),
         Command::Feed(command) => feeds::run(draft, command),
         Command::Move(command) => moves::run(draft, command),
+        Command::Undo(command) => undo::run(draft, command),
         Command::Meter(command) => metering::run(draft, command),
         Command::Key(command) => encryption::run(draft, command),
         Command::EncryptObject(command) => encryption::encrypt(draft, *command),

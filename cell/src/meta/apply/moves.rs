@@ -2,7 +2,7 @@
 //!
 //! Which order may follow which is decided by [`Standing::after`]. This file has what each means for the rows.
 
-use super::{Decision, accounts, buckets, draft::Draft, feeds, import};
+use super::{Decision, accounts, buckets, draft::Draft, feeds, import, undo};
 use crate::meta::{
     command::{Done, Refusal},
     keys::{self, within},
@@ -99,6 +99,7 @@ fn carry_out(draft: &mut Draft<'_>, account: AccountId, order: Order, terms: Ter
         Order::Resume { epoch } => set_epoch(draft, account, epoch)?,
         Order::Activate { epoch, .. } => {
             residence.claims = claims;
+            undo::begin(draft, account)?;
             residence.served_from = draft.get(&keys::feeds::feed(account))?.map_or(0, |feed| feed.next);
             set_epoch(draft, account, epoch)?;
         }

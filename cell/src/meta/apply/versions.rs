@@ -178,6 +178,6 @@ fn forget_null(draft: &mut Draft<'_>, at: At<'_>, version: Version) {
 /// Releases the bytes of an object that is deleted for good. Every deletion comes here, so no lock is passed over. Returns what it used.
 fn release(draft: &mut Draft<'_>, object: &Object, bypass: bool) -> Decision<Usage> {
     locks::check(&object.marks, draft.time(), bypass)?;
-    blobs::release(draft, &object.layout);
+    blobs::release(draft, &object.layout)?;
     Ok(Usage { bytes: object.len, objects: 1 })
 }

@@ -189,6 +189,10 @@ pub enum Refusal {
     Standing(Standing),
     #[error("the cell's time is before that of the page")]
     ClockBehind,
+    #[error("another restore of the account is running")]
+    RestoreRuns,
+    #[error("the account's undo log does not have that moment")]
+    OutsideUndoLog,
 }
 
 /// Why a bucket's mode cannot be changed.
@@ -244,6 +248,8 @@ impl Refusal {
             | Self::NotFollowed
             | Self::ImportSkips { .. }
             | Self::Standing(_)
+            | Self::RestoreRuns
+            | Self::OutsideUndoLog
             | Self::NotImported => true,
         }
     }

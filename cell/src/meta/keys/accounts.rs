@@ -7,6 +7,7 @@
 //! | `03`, account | [`LimitsRecord`] |
 //! | `04`, account | [`Settings`] |
 //! | `11`, account | [`AccountSecret`], if the account came from another cell |
+//! | `12`, account | [`UndoDays`], if it does not follow the cell's |
 //!
 //! [`super::identities`], [`super::metering`], [`super::encryption`] and [`super::named_keys`] have further rows in this family.
 
@@ -16,6 +17,7 @@ use crate::meta::{
     format,
     record::{Account, LimitsRecord, Settings},
     residence::AccountSecret,
+    undo::UndoDays,
 };
 use bulkhead_model::AccountId;
 use bulkhead_replica::{Cursor, Family, StoreError};
@@ -55,6 +57,24 @@ pub fn settings(account: AccountId) -> Row<Settings> {
 
 pub fn secret(account: AccountId) -> Row<AccountSecret> {
     Row::new(FAMILY, of_kind(AccountTag::Secret, account))
+}
+
+pub fn undo_days(account: AccountId) -> Row<UndoDays> {
+    Row::new(FAMILY, of_kind(AccountTag::UndoDays, account))
+}
+
+/// The key of a row that has a name, such as a user.
+pub fn named(tag: u8, account: AccountId, name: &str) -> Vec<u8> {
+    [&tagged(tag, account), name.as_bytes()].concat()
+}
+
+/// The account and the name in such a key.
+///
+/// # Errors
+/// When it is none.
+pub fn of_named(key: &[u8]) -> Result<(AccountId, String), StoreError> {
+    const WHAT: &str = "the key of an identity";
+    Ok((account(WHAT, key.get(1..9).unwrap_or_default())?, super::text(WHAT, key.get(9..).unwrap_or_default())?))
 }
 
 /// The totals at `cursor`, with their account; `None` after the last.

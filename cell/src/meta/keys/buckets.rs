@@ -143,13 +143,22 @@ pub fn digest(bucket: BucketId) -> Row<BucketDigest> {
     Row::new(FAMILY, tagged(DIGEST, &bucket.0.to_be_bytes()))
 }
 
-/// The keys of everything that a bucket has in this family, and that it would have in another cell too.
-pub fn settings_of(bucket: BucketId, name: &str) -> Vec<Vec<u8>> {
-    let key = |kind: &BucketTag| match kind {
+/// The kinds of everything that a bucket has in this family, and that it would have in another cell too.
+pub fn settings() -> impl Iterator<Item = BucketTag> {
+    BucketTag::ALL.iter().copied().filter(|kind| kind.belongs() == Belongs::ToTenant)
+}
+
+/// The key of one of those.
+pub fn setting(kind: BucketTag, bucket: BucketId, name: &str) -> Vec<u8> {
+    match kind {
         BucketTag::ByName => by_name(name).key,
-        kind => tagged(*kind as u8, &bucket.0.to_be_bytes()),
-    };
-    BucketTag::ALL.iter().filter(|kind| kind.belongs() == Belongs::ToTenant).map(key).collect()
+        kind => tagged(kind as u8, &bucket.0.to_be_bytes()),
+    }
+}
+
+/// The keys of all of them.
+pub fn settings_of(bucket: BucketId, name: &str) -> Vec<Vec<u8>> {
+    settings().map(|kind| setting(kind, bucket, name)).collect()
 }
 
 /// Whether a key is one of [`by_name`].

@@ -20,6 +20,7 @@ pub mod parts;
 pub mod replays;
 pub mod subject;
 pub mod tags;
+pub mod undo;
 pub mod uploads;
 pub mod versions;
 
@@ -147,8 +148,8 @@ mod escaped {
     const END: [u8; 2] = [0, 1];
 
     /// Appends `key` without an end: the prefix of every escaped key that begins with `key`.
-    pub fn push_open(to: &mut Vec<u8>, key: &str) {
-        for &byte in key.as_bytes() {
+    pub fn push_open(to: &mut Vec<u8>, key: impl AsRef<[u8]>) {
+        for &byte in key.as_ref() {
             if byte == 0 { to.extend_from_slice(&ZERO) } else { to.push(byte) }
         }
     }

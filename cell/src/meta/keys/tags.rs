@@ -56,6 +56,7 @@ tags! {
         NamedKey = 15: ToTenant,
         Alias = 16: ToTenant,
         Secret = 17: ToTenant,
+        UndoDays = 18: ToTenant,
     }
 }
 

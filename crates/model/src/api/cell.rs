@@ -48,6 +48,7 @@ mod jobs;
 mod lifecycle;
 mod locks;
 mod purge;
+mod restore;
 mod users;
 
 pub use access::{
@@ -59,6 +60,10 @@ pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs};
 pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_ANSWER, RuleOutcome};
 pub use locks::{AccountLocks, FindLocks};
 pub use purge::AccountPurge;
+pub use restore::{
+    AskRestorePlan, BeginRestore, Effect, PlannedChange, RestoreCounts, RestorePlan, RestoreStatus, RestoreTarget,
+    SetUndoDays, UNDO_DAYS_MAX, UndoLog,
+};
 pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserKey, UsersChanged};
 
 use super::control_plane::{Figures, Quota};

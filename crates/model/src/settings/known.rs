@@ -1,6 +1,7 @@
 //! The table of all settings. The name of a removed setting is never used again.
 
 use super::{Hosts, Value, hosts::HOSTS_MAX};
+use crate::api::cell::UNDO_DAYS_MAX;
 use std::fmt;
 
 /// The allowed values of a setting, and its default.
@@ -166,8 +167,18 @@ pub static ENCRYPT_OLD_OBJECTS: Setting = Setting {
     about: "Whether objects from before encryption are written again, encrypted. Their ETags, dates, versions and locks stay.",
 };
 
+/// A new fleet sets it to 7. An upgrade must not begin to keep what tenants have deleted, so the default is 0.
+pub static UNDO_DAYS: Setting = Setting {
+    name: "cell.undo-days",
+    kind: Kind::Number { min: 0, max: UNDO_DAYS_MAX as u64, unit: "days", default: 0 },
+    critical: true,
+    reader: Reader::Cells,
+    per_account: false,
+    about: "How far accounts can go back in time. Overwritten and deleted objects take disk space for so long. A lower value deletes older records for good.",
+};
+
 /// All settings.
-pub static KNOWN: [&Setting; 13] = [
+pub static KNOWN: [&Setting; 14] = [
     &SECOND_TRIES,
     &THROTTLE,
     &COMPARE_NODES,
@@ -181,6 +192,7 @@ pub static KNOWN: [&Setting; 13] = [
     &AUDIT_BYTES,
     &ACCESS_LOG_SECONDS,
     &ENCRYPT_OLD_OBJECTS,
+    &UNDO_DAYS,
 ];
 
 pub fn known(name: &str) -> Option<&'static Setting> {

@@ -17,6 +17,11 @@ const HELP: &[(&str, &str)] = &[
     ("cell_list_entries_touched_total", "Index entries read by listings."),
     ("cell_nodes", "Nodes that the cell has."),
     ("cell_nodes_ready", "Nodes of the cell that are ready."),
+    ("cell_undo_log_bytes", "Bytes of overwritten and deleted objects that undo logs keep."),
+    (
+        "cell_undo_log_shortenings_total",
+        "Times that records of an undo log were deleted early, because the cell was full.",
+    ),
     ("cell_used", "What the cell holds, by dimension."),
     ("chunk_batch_chunks", "Chunks written with one sync."),
     ("chunk_bytes_freed_total", "Bytes of chunks found to be garbage."),

@@ -6,6 +6,7 @@ use crate::meta::{
     format::Record,
     keys::versions::Kind,
     record::Object,
+    undo::{Before, OBJECT, UndoSize},
     version::{Marker, VersionId},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,35 +28,24 @@ fn bucket_of(key: &[u8]) -> BucketId {
     BucketId(u64::from_be_bytes(*key.first_chunk().expect("a bucket id")))
 }
 
-/// Panics unless bucket, account and cell usage equal a recount, every blob has one owner, and garbage has none.
+/// Panics unless bucket, account and cell usage equal a recount, every blob has as many references as it counts, and garbage has none.
 pub(super) fn audit(store: &MemoryStore) {
     let cell = keys::meta::cell().get(store).expect("memory").unwrap_or_default();
     let mut counted: BTreeMap<BucketId, (Usage, u64)> = BTreeMap::new();
-    let mut inline = BTreeSet::new();
-    let mut blobs = BTreeSet::new();
-    for (key, object) in rows::<Object>(store, keys::objects::FAMILY, &[]) {
-        let (usage, _) = counted.entry(bucket_of(&key)).or_default();
-        usage.bytes += object.len;
-        usage.objects += 1;
-        match object.layout {
-            Layout::Inline(blob) => assert!(inline.insert(keys::inline::key(blob)), "{blob:?} has two owners"),
-            Layout::Segments(segments) => own(&mut blobs, &segments),
-        }
-    }
-    for (bucket, layout, bytes) in old_versions(store) {
+    let mut layouts = Vec::new();
+    let current = rows::<Object>(store, keys::objects::FAMILY, &[]).into_iter();
+    let current = current.map(|(key, object)| (bucket_of(&key), Some(object.layout), object.len));
+    for (bucket, layout, bytes) in current.chain(old_versions(store)) {
         let (usage, _) = counted.entry(bucket).or_default();
         usage.bytes += bytes;
         usage.objects += 1;
-        match layout {
-            Some(Layout::Inline(blob)) => assert!(inline.insert(keys::inline::key(blob)), "{blob:?} has two owners"),
-            Some(Layout::Segments(segments)) => own(&mut blobs, &segments),
-            None => {}
-        }
+        layouts.extend(layout);
     }
     for (key, part) in rows::<Part>(store, keys::parts::FAMILY, &[]) {
         counted.entry(bucket_of(&key)).or_default().0.bytes += part.len;
-        own(&mut blobs, &part.segments);
+        layouts.push(Layout::Segments(part.segments));
     }
+    let (inline, blobs) = compare_shares(store, &cell, &layouts);
     for (key, _) in rows::<crate::meta::record::Upload>(store, keys::uploads::FAMILY, &[]) {
         counted.entry(bucket_of(&key)).or_default().1 += 1;
     }
@@ -134,10 +124,52 @@ fn compare_usage(store: &MemoryStore, cell: &CellState, counted: &BTreeMap<Bucke
     assert_eq!((cell.usage, cell.buckets), (whole, states.len() as u64), "the cell");
 }
 
-fn own(blobs: &mut BTreeSet<Vec<u8>>, segments: &[Segment]) {
-    for segment in segments {
-        assert!(blobs.insert(keys::blobs::bytes(segment.blob).to_vec()), "{segment:?} has two owners");
+/// Compares the shares of blobs and the sizes of undo logs with the references of rows and records. Returns the keys of all inline bodies and other blobs.
+fn compare_shares(store: &MemoryStore, cell: &CellState, of_rows: &[Layout]) -> (BTreeSet<Vec<u8>>, BTreeSet<Vec<u8>>) {
+    let mut references = BTreeMap::<(BlobId, bool), (u64, u64)>::new();
+    for (blob, segment) in of_rows.iter().flat_map(shares::blobs) {
+        references.entry((blob, segment.is_none())).or_default().0 += 1;
     }
+    let mut whole = UndoSize::default();
+    for account in [account(1), account(2)] {
+        let (times, mut size) =
+            (rows::<()>(store, keys::replays::FAMILY, &keys::undo::times(account)), UndoSize::default());
+        for (rest, ()) in times {
+            let (_, kind, row) = keys::undo::of_time(account, &rest).expect("its own key");
+            let Before(before) = row.get(store).expect("memory").expect("each time has its record");
+            size.records += 1;
+            let Some(object) = before.filter(|_| kind == OBJECT) else { continue };
+            let Object { layout, len, .. } = format::decode(&object).expect("its own bytes");
+            for (blob, segment) in shares::blobs(&layout) {
+                let known = references.entry((blob, segment.is_none())).or_default();
+                size.bytes += if *known == (0, 0) { segment.map_or(len, |segment| segment.len) } else { 0 };
+                known.1 += 1;
+            }
+        }
+        assert_eq!(
+            rows::<Before>(store, keys::replays::FAMILY, &keys::undo::of_account(account)).len() as u64,
+            size.records
+        );
+        assert_eq!(keys::undo::log(account).get(store).expect("memory").unwrap_or_default().size, size);
+        whole = UndoSize { bytes: whole.bytes + size.bytes, records: whole.records + size.records };
+    }
+    let (mut inline, mut blobs, mut shared) = (BTreeSet::new(), BTreeSet::new(), 0);
+    for ((blob, is_inline), counted) in references {
+        let shares = keys::undo::shares(blob).get(store).expect("memory");
+        assert_eq!(
+            shares.map_or((1, 0), |shares| (shares.rows, shares.records)),
+            counted,
+            "the references to {blob:?}"
+        );
+        shared += u64::from(shares.is_some());
+        if is_inline {
+            inline.insert(keys::inline::key(blob))
+        } else {
+            blobs.insert(keys::blobs::bytes(blob).to_vec())
+        };
+    }
+    assert_eq!((cell.undo.size, cell.undo.shared), (whole, shared));
+    (inline, blobs)
 }
 
 fn rows_raw(store: &MemoryStore, family: Family) -> BTreeSet<Vec<u8>> {

@@ -32,7 +32,7 @@ fn changes() -> impl Strategy<Value = (Step, Option<(usize, usize, u8)>)> {
     (step(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)))
 }
 
-fn change_something(world: &mut World, (name, key, what): (usize, usize, u8)) {
+pub(super) fn change_something(world: &mut World, (name, key, what): (usize, usize, u8)) {
     let Ok(Some(bucket)) = world.view().bucket(["one", "two"][name]) else { return };
     let bucket_change = |change| Command::ChangeBucket { bucket: bucket.id, change };
     let tags = vec![("t".to_owned(), what.to_string())];

@@ -13,6 +13,7 @@ mod moves;
 pub mod named_keys;
 mod objects;
 mod replays;
+pub mod undo;
 mod uploads;
 mod versions;
 mod versions_model;

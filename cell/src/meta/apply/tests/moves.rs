@@ -61,7 +61,7 @@ impl Copier {
     pub(super) fn next(&mut self, from: &World, to: &mut World) -> (Command, bool) {
         let known = residence::of(&to.store, account(1)).expect("memory");
         let found = export::page(&from.store, account(1), FOLLOWER, known.position).expect("it is followed");
-        let fresh = (0..translate::blobs(&found.parcel)).map(|_| to.blob()).collect();
+        let fresh = (0..translate::blobs(&found.parcel).expect("its own page")).map(|_| to.blob()).collect();
         let translated = translate::page(&to.store, found.parcel, fresh).expect("a whole page");
         self.brought += translated.wanted.len();
         let (began, step, page) = (self.began, known.step + 1, Box::new(translated.page));

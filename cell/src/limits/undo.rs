@@ -1,0 +1,26 @@
+//! Bounds of undo logs and restores.
+
+use bulkhead_model::names::KEY_BYTES_MAX;
+use std::time::Duration;
+
+/// How often the leader looks whether the cell needs the room of undo logs, and how often it goes through all for records whose time is over.
+pub const UNDO_LOOK: Duration = Duration::from_secs(2);
+pub const UNDO_SCAN_EVERY: Duration = Duration::from_secs(10);
+/// Records are deleted this long after their time, so that one command deletes many.
+pub const UNDO_SLACK: Duration = Duration::from_secs(60);
+/// Records and their blobs that one command deletes. The last record may have more blobs.
+pub const FORGOTTEN_PER_COMMAND: usize = 512;
+/// Accounts whose records one step of the job deletes.
+pub const FORGETTING_ACCOUNTS_MAX: usize = 64;
+
+/// How often the leader looks for restores that have begun.
+pub const RESTORE_LOOK: Duration = Duration::from_secs(1);
+/// Keys that one page of a restore compares.
+pub const COMPARED_PER_PAGE: u64 = 20_000;
+/// Objects and their blobs that one page changes. The last object may have more blobs.
+pub const RESTORED_PER_PAGE: usize = 512;
+const _: () = assert!(RESTORED_PER_PAGE * (KEY_BYTES_MAX + 8) < 1 << 20, "a page must fit an entry of the log");
+/// Users, groups, roles and policies that one page changes: so many that they mostly change together.
+pub const IDENTITIES_PER_PAGE: usize = 2_000;
+/// Failures whose reasons a restore keeps.
+pub const RESTORE_FAILURES_KEPT: usize = 20;

@@ -1,0 +1,239 @@
+//! The undo log of an account: what its objects, bucket settings and identities were before each change, for some days.
+//!
+//! An item's value at a moment is that of its first record after the moment, or else its present one. A new object needs no record, since its date says
+//! that it did not exist before. The log is ordered by item, so a bucket at a moment is read in one pass ([`super::past`]). It stays in its cell.
+
+use super::{
+    format,
+    keys::{self, tags::AccountTag, within},
+    record::ObjectHead,
+    residence,
+    restore::{Page, Target},
+};
+use crate::{
+    date,
+    limits::undo::{FORGETTING_ACCOUNTS_MAX, UNDO_SLACK},
+};
+use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_moves::Standing;
+use bulkhead_replica::{Cursor, Reader, StoreError};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The kind of a current object. Other items have the tag of their row.
+pub const OBJECT: u8 = 0;
+/// The rows of an account itself that the log covers. Access keys and named keys are not among them: once deleted, they never come back.
+pub const IDENTITIES: [AccountTag; 5] =
+    [AccountTag::User, AccountTag::Group, AccountTag::Policy, AccountTag::Role, AccountTag::Provider];
+
+/// A row of an account. Buckets go by their names, so that one which is made again continues its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Item<'i> {
+    /// Empty for an identity.
+    pub bucket: &'i str,
+    pub kind: u8,
+    /// Empty for a setting of a bucket.
+    pub key: &'i str,
+}
+
+/// A record: the encoded value that a change has replaced; `None` if there was none.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Before(pub Option<Bytes>);
+
+/// The days of an account that does not follow the cell's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UndoDays(pub u16);
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UndoLog {
+    /// Every change after this moment has its record.
+    pub since: Timestamp,
+    /// The time of the last record that was deleted.
+    pub forgotten: Timestamp,
+    /// When records were last deleted before their time.
+    pub shortened: Option<Timestamp>,
+    pub size: UndoSize,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UndoSize {
+    /// Of blobs that only records reference.
+    pub bytes: u64,
+    pub records: u64,
+}
+
+/// All undo logs of a cell.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CellUndo {
+    /// The setting `cell.undo-days`, and the version of the settings that it comes from.
+    pub days: u16,
+    pub settings: u64,
+    /// Since when `days` is not 0.
+    pub since: Timestamp,
+    /// An account has had days of its own.
+    pub has_exceptions: bool,
+    pub size: UndoSize,
+    /// Number of [`Shares`] rows.
+    pub shared: u64,
+}
+
+impl CellUndo {
+    /// Whether any account may have an undo log.
+    pub fn is_used(&self) -> bool {
+        self.days > 0 || self.has_exceptions
+    }
+
+    /// The window of an account with these rows.
+    pub fn window(&self, own: Option<UndoDays>, log: Option<UndoLog>) -> Option<Window> {
+        let (days, began) = own.map_or((self.days, self.since), |UndoDays(days)| (days, Timestamp::default()));
+        (days > 0).then(|| Window { days, since: began.max(log.unwrap_or_default().since) })
+    }
+}
+
+/// The references to a blob that has more than one, or only those of records. The blob is released with the last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Shares {
+    pub account: AccountId,
+    pub bytes: u64,
+    /// Objects and versions.
+    pub rows: u64,
+    pub records: u64,
+}
+
+/// How far an account's undo log reaches back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Window {
+    pub days: u16,
+    /// Every change after this moment has its record.
+    pub since: Timestamp,
+}
+
+impl Window {
+    /// The earliest moment that may be asked for.
+    pub fn earliest(self, now: Timestamp) -> Timestamp {
+        self.since.max(now.minus(Duration::from_secs(u64::from(self.days) * 24 * 60 * 60)))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UndoCommand {
+    /// Sets the days of all accounts without their own, unless the cell knows newer settings.
+    SetDefault {
+        days: u16,
+        settings: u64,
+    },
+    SetDays {
+        account: AccountId,
+        days: Option<u16>,
+    },
+    /// Deletes some of an account's oldest records, up to this time. Those that a running restore needs stay.
+    Forget {
+        account: AccountId,
+        to: Timestamp,
+        is_early: bool,
+    },
+    /// Does nothing if the last restore has this id.
+    BeginRestore {
+        account: AccountId,
+        id: u32,
+        target: Target,
+    },
+    /// Does nothing unless the restore has made exactly `step` steps.
+    Restore {
+        account: AccountId,
+        id: u32,
+        step: u64,
+        page: Page,
+    },
+}
+
+/// The window of an account; `None` if it has no undo log.
+///
+/// # Errors
+/// When the store cannot be read. The same holds below.
+pub fn window(view: &dyn Reader, account: AccountId) -> Result<Option<Window>, StoreError> {
+    let cell = keys::meta::cell().get(view)?.unwrap_or_default();
+    Ok(cell.undo.window(keys::accounts::undo_days(account).get(view)?, keys::undo::log(account).get(view)?))
+}
+
+/// Why an account cannot be seen as it was at a moment.
+pub fn refuses(
+    view: &dyn Reader,
+    account: AccountId,
+    at: Timestamp,
+    now: Timestamp,
+) -> Result<Option<String>, StoreError> {
+    let Some(window) = window(view, account)? else { return Ok(Some(format!("account {account} has no undo log"))) };
+    let earliest = window.earliest(now);
+    let [asked, from, to] = [at, earliest, now].map(date::document_date);
+    Ok((!(earliest..=now).contains(&at))
+        .then(|| format!("the undo log of account {account} reaches from {from} to {to}, and does not have {asked}")))
+}
+
+/// The value that an item had at a moment, given its present one. `records` is a cursor of the log's family.
+pub fn value_at(
+    records: &mut dyn Cursor,
+    (account, item): (AccountId, Item<'_>),
+    at: Timestamp,
+    present: Option<&[u8]>,
+) -> Result<Option<Bytes>, StoreError> {
+    records.seek(&keys::undo::before(account, item, Timestamp(at.0.saturating_add(1))).key)?;
+    let value = match within(records, &keys::undo::of_item(account, item)) {
+        Some((_, record)) => format::decode::<Before>(record)?.0,
+        None => present.map(Bytes::copy_from_slice),
+    };
+    match value {
+        Some(object) if item.kind == OBJECT && !existed_at(&object, at)? => Ok(None),
+        value => Ok(value),
+    }
+}
+
+/// Whether an encoded object was written by this moment.
+pub fn existed_at(object: &[u8], at: Timestamp) -> Result<bool, StoreError> {
+    Ok(format::decode::<ObjectHead>(object)?.modified <= at)
+}
+
+/// The measure by which a cell is over its capacity.
+pub type Shortage = fn(UndoSize) -> u64;
+
+/// The commands that are due. With a shortage, the largest log loses its oldest records: so a busy account shortens its own first.
+pub fn due(view: &dyn Reader, now: Timestamp, shortage: Option<Shortage>) -> Result<Vec<UndoCommand>, StoreError> {
+    let (mut logs, mut commands, mut largest) = (view.cursor(keys::replays::FAMILY), Vec::new(), (0, None));
+    logs.seek(&keys::undo::LOGS)?;
+    while let Some((rest, value)) =
+        within(&*logs, &keys::undo::LOGS).filter(|_| commands.len() < FORGETTING_ACCOUNTS_MAX)
+    {
+        let (account, log): (_, UndoLog) = (keys::undo::account(rest)?, format::decode(value)?);
+        logs.advance()?;
+        if keys::undo::restoring(account).get(view)?.is_some() {
+            continue;
+        }
+        let (window, standing) = (window(view, account)?, residence::of(view, account)?.standing);
+        let (to, slack) =
+            match window.filter(|_| matches!(standing, Standing::Serving { .. } | Standing::Fenced { .. })) {
+                Some(window) => (window.earliest(now), UNDO_SLACK),
+                None => (now, Duration::ZERO),
+            };
+        let is_gone = matches!(standing, Standing::Absent { .. });
+        if is_gone || oldest(view, account, &log)?.is_some_and(|oldest| oldest.plus(slack) <= to) {
+            commands.push(UndoCommand::Forget { account, to, is_early: false });
+        }
+        largest = largest.max((shortage.map_or(0, |measure| measure(log.size)), Some(account)));
+    }
+    if let (1.., Some(account)) = largest
+        && commands.is_empty()
+    {
+        commands.push(UndoCommand::Forget { account, to: now, is_early: true });
+    }
+    Ok(commands)
+}
+
+fn oldest(view: &dyn Reader, account: AccountId, log: &UndoLog) -> Result<Option<Timestamp>, StoreError> {
+    if log.size.records == 0 {
+        return Ok(None);
+    }
+    let (mut cursor, times) = (view.cursor(keys::replays::FAMILY), keys::undo::times(account));
+    cursor.seek(&[&times[..], &log.forgotten.0.to_be_bytes()].concat())?;
+    within(&*cursor, &times).map(|(rest, _)| Ok(keys::undo::of_time(account, rest)?.0)).transpose()
+}

@@ -1,0 +1,72 @@
+//! `/v1/accounts/{account}/undo-log` and `/restores`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
+
+use super::{
+    Api,
+    error::Failure,
+    extract::Body,
+    identities::{audit, home, refused},
+    routes::{Call, Routes},
+};
+use crate::domain::cell::time;
+use axum::{
+    Json,
+    extract::{Path, State},
+};
+use bulkhead_model::api::cell::{AskRestorePlan, BeginRestore, RestorePlan, RestoreTarget, SetUndoDays, UndoLog};
+use http::Method;
+
+pub fn routes(routes: Routes) -> Routes {
+    let (log, restores) = ("/v1/accounts/{account}/undo-log", "/v1/accounts/{account}/restores");
+    let days = Call::put(log, "Set for how many days the account can go back. Fewer delete older records for good.");
+    let begin_one = Call::post(restores, "Take the account, a bucket or a prefix back to a moment.");
+    let ask = Call::ask("/v1/accounts/{account}/restores/plan", "A page of what a restore would change.");
+    routes
+        .call(
+            Call::get(log, "How far the account can go back, what that costs, and its last restore.")
+                .answers::<UndoLog>(),
+            show,
+        )
+        .call(days.admin().takes::<SetUndoDays>().answers::<UndoLog>(), set_days)
+        .call(begin_one.admin().takes::<BeginRestore>().answers::<UndoLog>(), begin)
+        // It names the keys of tenants' objects.
+        .call(ask.admin().takes::<AskRestorePlan>().answers::<RestorePlan>(), plan)
+}
+
+async fn show(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<UndoLog>, Failure> {
+    let (account, cell) = home(&api, &account).await?;
+    api.cells.of_account(&cell, account, (Method::GET, "undo-log"), None::<&()>).await.map(Json).map_err(refused)
+}
+
+async fn set_days(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(days): Body<SetUndoDays>,
+) -> Result<Json<UndoLog>, Failure> {
+    let (account, cell) = home(&api, &account).await?;
+    let log: UndoLog =
+        api.cells.of_account(&cell, account, (Method::PUT, "undo-log"), Some(&days)).await.map_err(refused)?;
+    audit(&api, "SetUndoDays", format!("{} days of account {account}", log.days)).await;
+    Ok(Json(log))
+}
+
+async fn begin(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(wanted): Body<BeginRestore>,
+) -> Result<Json<UndoLog>, Failure> {
+    let (account, cell) = home(&api, &account).await?;
+    let log = api.cells.of_account(&cell, account, (Method::POST, "restores"), Some(&wanted)).await.map_err(refused)?;
+    let RestoreTarget { at, bucket, .. } = wanted.target;
+    let part = bucket.map_or_else(|| "everything".to_owned(), |bucket| format!("bucket {bucket}"));
+    audit(&api, "RestoreToMoment", format!("{part} at {} of account {account}", time(at))).await;
+    Ok(Json(log))
+}
+
+async fn plan(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(asked): Body<AskRestorePlan>,
+) -> Result<Json<RestorePlan>, Failure> {
+    let (account, cell) = home(&api, &account).await?;
+    api.cells.of_account(&cell, account, (Method::POST, "restores/plan"), Some(&asked)).await.map(Json).map_err(refused)
+}

@@ -1,0 +1,116 @@
+//! The undo log of an account, and its restore to a moment.
+
+use crate::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The longest time that an undo log may reach back.
+pub const UNDO_DAYS_MAX: u16 = 90;
+
+/// How far an account can go back, and what that costs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct UndoLog {
+    pub days: u16,
+    /// The days are those of the setting `cell.undo-days`.
+    pub is_default: bool,
+    /// The earliest moment to go back to; `None` without an undo log.
+    pub earliest: Option<Timestamp>,
+    /// When records were last deleted before their time, because the cell was full.
+    pub shortened_at: Option<Timestamp>,
+    /// Bytes of objects that only the undo log keeps.
+    pub bytes: u64,
+    pub records: u64,
+    /// The last restore in this cell.
+    pub restore: Option<RestoreStatus>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetUndoDays {
+    /// 0 deletes the undo log. `None` follows the setting `cell.undo-days`.
+    pub days: Option<u16>,
+}
+
+/// The moment to go back to, and the part of the account that does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreTarget {
+    pub at: Timestamp,
+    /// `None` is every bucket, and the account's users, groups, roles and policies.
+    #[serde(default)]
+    pub bucket: Option<String>,
+    /// Only objects whose keys begin with this, and no settings. Needs a bucket.
+    #[serde(default)]
+    pub prefix: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BeginRestore {
+    pub target: RestoreTarget,
+    /// Any number that the last restore did not have. A repeated call with the same one begins nothing.
+    pub id: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestoreStatus {
+    pub id: u32,
+    pub target: RestoreTarget,
+    /// Going back to this moment undoes the restore.
+    pub began: Timestamp,
+    pub ended: Option<Timestamp>,
+    pub counts: RestoreCounts,
+    /// The first things that could not be restored, each with the reason.
+    pub failures: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestoreCounts {
+    /// Keys of objects that were compared.
+    pub compared: u64,
+    /// Objects that come back, or get their earlier bytes, headers or tags.
+    pub restored: u64,
+    /// Objects that did not exist then.
+    pub deleted: u64,
+    /// Buckets that come back, or get their earlier settings.
+    pub buckets: u64,
+    /// Users, groups, roles, policies and identity providers.
+    pub identities: u64,
+    pub failed: u64,
+}
+
+/// Asks for a page of what a restore would change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AskRestorePlan {
+    pub target: RestoreTarget,
+    /// [`RestorePlan::next`] of the page before.
+    #[serde(default)]
+    pub from: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RestorePlan {
+    pub changes: Vec<PlannedChange>,
+    /// Keys of objects that were compared for this page.
+    pub compared: u64,
+    /// `None` on the last page.
+    pub next: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PlannedChange {
+    pub effect: Effect,
+    /// `object`, `bucket`, `user`, `group`, `role`, `policy` or `identity provider`.
+    pub kind: String,
+    /// `BUCKET/KEY` for an object.
+    pub name: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Effect {
+    BringBack,
+    Revert,
+    Delete,
+}
