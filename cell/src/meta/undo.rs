@@ -58,7 +58,7 @@ pub struct UndoLog {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndoSize {
-    /// Of blobs that only records reference.
+    /// The size of the blobs that only records reference.
     pub bytes: u64,
     pub records: u64,
 }

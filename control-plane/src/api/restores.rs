@@ -28,7 +28,7 @@ pub fn routes(routes: Routes) -> Routes {
         )
         .call(days.admin().takes::<SetUndoDays>().answers::<UndoLog>(), set_days)
         .call(begin_one.admin().takes::<BeginRestore>().answers::<UndoLog>(), begin)
-        // It names the keys of tenants' objects.
+        // A plan names the keys of tenants' objects.
         .call(ask.admin().takes::<AskRestorePlan>().answers::<RestorePlan>(), plan)
 }
 

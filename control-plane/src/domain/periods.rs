@@ -30,7 +30,7 @@ pub fn moment(name: &str, text: &str) -> Result<Timestamp, String> {
 /// The same, or the last moment up to `now` at which it was a time of day in UTC.
 ///
 /// # Errors
-/// What is allowed.
+/// Names the forms that are allowed.
 pub fn past_moment(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, String> {
     const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
     match moment(name, &format!("1970-01-01T{text}Z")) {

@@ -25,6 +25,8 @@ const VERSION: u64 = 1;
 #[derive(Debug, Clone, Default)]
 pub struct Objects {
     pub held: BTreeMap<String, u64>,
+    /// Requests at once, if not [`OBJECT_CLIENTS`].
+    pub clients: Option<usize>,
 }
 
 /// Totals of an operation on objects.
@@ -103,7 +105,7 @@ impl Objects {
     /// # Errors
     /// As [`Objects::write`].
     pub async fn replace(&mut self, place: Place<'_>, keys: Vec<(String, u64)>) -> anyhow::Result<Done> {
-        let done = all(place, Deed::Write, &keys).await?;
+        let done = self.all(place, Deed::Write, &keys).await?;
         self.held.extend(keys);
         Ok(done)
     }
@@ -114,7 +116,7 @@ impl Objects {
     /// At the first object that has wrong bytes, is missing, or cannot be read within [`OBJECT_TIMEOUT`].
     pub async fn read(&self, place: Place<'_>) -> anyhow::Result<Done> {
         let keys: Vec<_> = self.held.iter().map(|(key, length)| (key.clone(), *length)).collect();
-        all(place, Deed::Read, &keys).await
+        self.all(place, Deed::Read, &keys).await
     }
 
     /// Deletes objects.
@@ -122,7 +124,7 @@ impl Objects {
     /// # Errors
     /// When the deletion of one is not acknowledged within [`OBJECT_TIMEOUT`].
     pub async fn delete(&mut self, place: Place<'_>, keys: &[(String, u64)]) -> anyhow::Result<Done> {
-        let done = all(place, Deed::Delete, keys).await?;
+        let done = self.all(place, Deed::Delete, keys).await?;
         for (key, _) in keys {
             self.held.remove(key);
         }
@@ -134,26 +136,26 @@ impl Objects {
         let chosen = self.held.iter().filter(|_| dice.random_range(0..100) < percent);
         chosen.map(|(key, length)| (key.clone(), *length)).collect()
     }
-}
 
-async fn all(place: Place<'_>, deed: Deed, keys: &[(String, u64)]) -> anyhow::Result<Done> {
-    let begun = clock::now();
-    let clients = (0..OBJECT_CLIENTS).map(|number| async move {
-        let mut session = Session::new(place.target.clone(), PayloadHash::Unsigned);
-        let mut done = Done::default();
-        for (key, length) in keys.iter().skip(number).step_by(OBJECT_CLIENTS) {
-            done.tries_lost += insist(&mut session, place.bucket, deed, key, *length).await?;
-            done.objects += 1;
-            done.bytes += length;
+    async fn all(&self, place: Place<'_>, deed: Deed, keys: &[(String, u64)]) -> anyhow::Result<Done> {
+        let (begun, count) = (clock::now(), self.clients.unwrap_or(OBJECT_CLIENTS));
+        let clients = (0..count).map(|number| async move {
+            let mut session = Session::new(place.target.clone(), PayloadHash::Unsigned);
+            let mut done = Done::default();
+            for (key, length) in keys.iter().skip(number).step_by(count) {
+                done.tries_lost += insist(&mut session, place.bucket, deed, key, *length).await?;
+                done.objects += 1;
+                done.bytes += length;
+            }
+            anyhow::Ok(done)
+        });
+        let mut total = Done::default();
+        for done in try_join_all(clients).await? {
+            total += done;
         }
-        anyhow::Ok(done)
-    });
-    let mut total = Done::default();
-    for done in try_join_all(clients).await? {
-        total += done;
+        total.took = clock::now() - begun;
+        Ok(total)
     }
-    total.took = clock::now() - begun;
-    Ok(total)
 }
 
 /// Repeats an operation until it succeeds. Returns the number of failed attempts.

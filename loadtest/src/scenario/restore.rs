@@ -11,6 +11,7 @@ use clap::Args;
 use std::time::Duration;
 use time::format_description::well_known::Rfc3339;
 
+const CLIENTS: usize = 64;
 const DAMAGED_PERCENT: u32 = 30;
 /// One object in so many lies in the chunk store, the others in the index.
 const LARGE_ONE_IN: usize = 100;
@@ -41,12 +42,13 @@ pub async fn run(options: &Restore) -> anyhow::Result<()> {
 }
 
 async fn scene(stage: &mut Stage, count: usize) -> anyhow::Result<()> {
-    let lengths: Vec<u64> = (0..count).map(|at| LENGTHS[usize::from(at % LARGE_ONE_IN == 0)]).collect();
-    let mut good = Objects::default();
-    println!("written: {}", good.write(stage.place(), "object", &lengths).await?);
-    let at = clock::wall().format(&Rfc3339)?;
+    // First: new accounts go to the emptier cell.
     let neighbour = super::neighbour(&stage.site, &stage.cell).await?;
     let neighbour = Place { target: &neighbour.0, bucket: &neighbour.1 };
+    let lengths: Vec<u64> = (0..count).map(|at| LENGTHS[usize::from(at % LARGE_ONE_IN == 0)]).collect();
+    let mut good = Objects { clients: Some(CLIENTS), ..Objects::default() };
+    println!("written: {}", good.write(stage.place(), "object", &lengths).await?);
+    let at = clock::wall().format(&Rfc3339)?;
 
     let damaged = good.some(DAMAGED_PERCENT, &mut stage.dice);
     let (overwritten, deleted) = damaged.split_at(damaged.len() / 2);
