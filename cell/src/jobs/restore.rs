@@ -68,7 +68,6 @@ impl Restores {
 
 impl Job for Restores {
     const NAME: &'static str = "restore";
-    const YIELDS: bool = true;
     type Error = RestoreError;
 
     async fn step(&mut self) -> Result<Duration, RestoreError> {
@@ -76,6 +75,7 @@ impl Job for Restores {
         let found = if self.index.replica().is_leader() { next(view.reader(), self.last)? } else { None };
         let Some((account, Restore { id, step, target, position, .. })) = found else { return Ok(RESTORE_LOOK) };
         self.last = Some(account);
+        let began = self.env.clock.now();
         let planned = blocking(&self.env.tasks, move || restore::plan(view.reader(), account, &target, &position));
         let page = self.claimed(account, planned.await?).await?;
         let run = |page| {
@@ -91,6 +91,7 @@ impl Job for Restores {
             }
             Err(error) => return Err(error.into()),
         }
-        Ok(Duration::ZERO)
+        // Half of the time, since other accounts wait for the same log.
+        Ok(self.env.clock.now() - began)
     }
 }

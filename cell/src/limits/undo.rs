@@ -9,7 +9,7 @@ pub const UNDO_SCAN_EVERY: Duration = Duration::from_secs(10);
 /// Records are deleted this long after their time, so that one command deletes many.
 pub const UNDO_SLACK: Duration = Duration::from_secs(60);
 /// Records and their blobs that one command deletes. The last record may have more blobs.
-pub const FORGOTTEN_PER_COMMAND: usize = 512;
+pub const FORGOTTEN_PER_COMMAND: usize = 128;
 /// Accounts whose records one step of the job deletes.
 pub const FORGETTING_ACCOUNTS_MAX: usize = 64;
 
@@ -17,8 +17,8 @@ pub const FORGETTING_ACCOUNTS_MAX: usize = 64;
 pub const RESTORE_LOOK: Duration = Duration::from_secs(1);
 /// Keys that one page of a restore compares.
 pub const COMPARED_PER_PAGE: u64 = 20_000;
-/// Objects and their blobs that one page changes. The last object may have more blobs.
-pub const RESTORED_PER_PAGE: usize = 512;
+/// Objects and their blobs that one page changes. The last object may have more blobs. All requests of the cell wait while a page is applied.
+pub const RESTORED_PER_PAGE: usize = 64;
 const _: () = assert!(RESTORED_PER_PAGE * (KEY_BYTES_MAX + 8) < 1 << 20, "a page must fit an entry of the log");
 /// Users, groups, roles and policies that one page changes: so many that they mostly change together.
 pub const IDENTITIES_PER_PAGE: usize = 2_000;
