@@ -152,8 +152,8 @@ run "it_is_set_up_for_stamping" {
   assert {
     condition = alltrue([
       for script in module.machine.user_data : alltrue([
-        for setting in ["KillMode=process", "RuntimeDirectoryPreserve=yes", "Environment=TMPDIR=/run/bulkhead"] :
-        strcontains(regex("(?s)bulkhead\\.service <<'END'\n(.*?)\nEND", script)[0], "\n${setting}\n")
+        for setting in ["KillMode=process", "StateDirectory=bulkhead-supervisor", "RuntimeDirectoryPreserve=yes", "Environment=TMPDIR=/run/bulkhead"] :
+        strcontains(regex("(?s)bulkhead\\.service <<END\n(.*?)\nEND", script)[0], "\n${setting}\n")
       ])
     ])
     error_message = "A control plane that dies takes neither terraform nor a certification along, nor their temporary files."
