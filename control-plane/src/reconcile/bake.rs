@@ -12,7 +12,11 @@ use crate::{
     limits::CELL_CALL_DEADLINE,
     store::record::rollout::{BuildRollout, Wave},
 };
-use bulkhead_model::{CellId, NodeId, api::control_plane::CellNode, comparison::Tally};
+use bulkhead_model::{
+    CellId, NodeId,
+    api::{cell::DiskCondition, control_plane::CellNode},
+    comparison::Tally,
+};
 use bulkhead_service::env::Clock;
 use futures::future::join_all;
 use http::{Method, StatusCode};
@@ -192,9 +196,12 @@ impl Bake {
         let is_new = |node: NodeId| members.iter().any(|process| process.node == node && process.runs(build));
         let mut found = storage.into_iter().filter(|one| is_new(one.node)).filter_map(|one| {
             let storage = one.storage.ok()?;
-            Some((one.node, storage.corrupt + storage.scrub.damaged))
+            // Repair clears a corrupt chunk between two looks, but its disk stays suspect.
+            let is_suspect = storage.disk.condition != DiskCondition::Healthy;
+            Some((one.node, storage.corrupt + storage.scrub.damaged + u64::from(is_suspect)))
         });
         let damaged = found.find(|(node, damaged)| damaged > self.damaged.entry(*node).or_insert(*damaged));
-        Ok(damaged.map(|(node, _)| format!("node {cell}-{node} has found a chunk with a wrong checksum")))
+        Ok(damaged
+            .map(|(node, _)| format!("node {cell}-{node} has found a wrong checksum, or another fault of its disk")))
     }
 }

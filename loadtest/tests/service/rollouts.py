@@ -180,7 +180,7 @@ def wrong_checksum(number):
         extent.write(os.urandom(8))
     equal(s3.get_object(Bucket=made["name"], Key="damaged")["Body"].read(), body)
     state = until("it is taken back", lambda: isinstance(state := rollout()["state"], dict) and state.get("rolled_back"))
-    equal(state["why"], f"node {node} has found a chunk with a wrong checksum")
+    equal(state["why"], f"node {node} has found a wrong checksum, or another fault of its disk")
 
 
 def rebuild():
