@@ -491,7 +491,7 @@ fn of_settings(routes: Routes) -> Routes {
         )
         .call(setting(Call::get("/v1/settings/{setting}", "One setting.")), settings::show)
         .call(
-            Call::put("/v1/settings/{setting}", "Roll out a change of a setting, cell by cell.")
+            Call::put("/v1/settings/{setting}", "Roll out a change of a setting, in waves.")
                 .takes::<SetSetting>()
                 .answers_with::<Setting>(202),
             settings::set,

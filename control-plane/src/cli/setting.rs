@@ -26,7 +26,7 @@ pub enum Command {
     /// Show a setting: allowed values, current values by cell, the progress of a change, and earlier values.
     #[command(after_help = "Example: bulkhead setting show router.second-tries")]
     Show { setting: String },
-    /// Change a setting, one cell after the other. The change continues in the background, and is rolled back if a cell gets worse.
+    /// Change a setting, in waves of cells. The change continues in the background, and is rolled back if a cell gets worse.
     #[command(
         after_help = "Example: bulkhead setting set router.second-tries off --share 10=reads --share 10=all --wave c1,c2"
     )]

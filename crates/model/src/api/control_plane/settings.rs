@@ -80,7 +80,7 @@ pub struct ConfiguredValues {
     pub cells: BTreeMap<CellId, SettingValue>,
 }
 
-/// A change that is being rolled out cell by cell.
+/// A change that is being rolled out in waves of cells.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rollout {
     pub target: Target,
