@@ -28,6 +28,7 @@ fn store() -> MemoryStore {
             version: None,
             marks: Default::default(),
             encryption: None,
+            replication: None,
         };
         let row = keys::objects::row(BUCKET, &format!("prefix-{}/object-{n:06}", n % 10));
         store.write(vec![Mutation::Put { family: row.family, key: row.key, value: format::encode(&object) }]);

@@ -1,9 +1,10 @@
 //! The control plane: accounts, bucket names, cells, placement, stamping, and the CLI.
 //!
-//! It is on no data path: object traffic continues without it. It must not know object data, and never stores a secret.
+//! It is on no data path: object traffic continues without it. It carries pages and chunks without opening objects, and never stores a secret.
 
 pub mod api;
 pub mod authority;
+pub mod backups;
 pub mod caller;
 pub mod cells;
 pub mod certification;

@@ -1,7 +1,9 @@
 //! All bounds of the control plane. A number that bounds something belongs here.
 
+pub mod backups;
 pub mod hosts;
 pub mod rollouts;
+pub mod standbys;
 
 use std::time::Duration;
 

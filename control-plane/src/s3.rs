@@ -1,12 +1,12 @@
-//! A minimal S3 client: signed requests with small bodies.
+//! Signs requests to S3, and sends small ones to routers.
 
 use bulkhead_model::{Timestamp, probe};
 use bulkhead_service::client::{Client, ClientError, full};
 use bytes::Bytes;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use http::{HeaderValue, Method, Response, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use sha2::{Digest as _, Sha256};
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use time::{OffsetDateTime, macros::format_description};
 
 const ANSWER_BYTES_MAX: usize = 4 << 20;
@@ -39,33 +39,31 @@ impl Signer {
         patience: Duration,
     ) -> Result<Response<Bytes>, ClientError> {
         let target = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
-        let signed = self.sign(&method, &to.to_string(), path, query, body, now);
+        let signed = self.sign((&method, path, query), &[("host", to.to_string())], body, now)?;
         let mut request = client.request(method, to, &target, full(body.to_vec()))?;
-        for (name, value) in signed {
-            let mut value = HeaderValue::try_from(value).map_err(|error| ClientError::Unusable(error.to_string()))?;
-            value.set_sensitive(name == header::AUTHORIZATION.as_str());
-            request.headers_mut().insert(name, value);
-        }
+        request.headers_mut().extend(signed);
         client.call(request, patience, ANSWER_BYTES_MAX).await
     }
 
-    /// Signature Version 4.
-    fn sign(
+    /// Signature Version 4. Returns `headers`, which must name the host, with those of the signature.
+    ///
+    /// # Errors
+    /// When a value is no header.
+    pub fn sign(
         &self,
-        method: &Method,
-        host: &str,
-        path: &str,
-        query: &str,
+        (method, path, query): (&Method, &str, &str),
+        headers: &[(&'static str, String)],
         body: &[u8],
         now: Timestamp,
-    ) -> [(&'static str, String); 3] {
+    ) -> Result<HeaderMap, ClientError> {
         let date = amz_date(now);
         let day = &date[..8];
         let payload = hex::encode(Sha256::digest(body));
-        let names = "host;x-amz-content-sha256;x-amz-date";
-        let canonical = format!(
-            "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{date}\n\n{names}\n{payload}"
-        );
+        let own = [("x-amz-date", date.clone()), ("x-amz-content-sha256", payload.clone())];
+        let mut signed: BTreeMap<_, _> = headers.iter().cloned().chain(own).collect();
+        let names = signed.keys().copied().collect::<Vec<_>>().join(";");
+        let lines: String = signed.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+        let canonical = format!("{method}\n{path}\n{query}\n{lines}\n{names}\n{payload}");
         let scope = format!("{day}/{}/s3/aws4_request", self.region);
         let to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
         let secret = format!("AWS4{}", self.secret_access_key);
@@ -75,7 +73,13 @@ impl Signer {
         let id = &self.access_key_id;
         let authorization =
             format!("AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}");
-        [("x-amz-date", date), ("x-amz-content-sha256", payload), ("authorization", authorization)]
+        signed.insert("authorization", authorization);
+        let header = |(name, value): (&'static str, String)| {
+            let mut value = HeaderValue::try_from(value).map_err(|error| ClientError::Unusable(error.to_string()))?;
+            value.set_sensitive(name == header::AUTHORIZATION.as_str());
+            Ok((HeaderName::from_static(name), value))
+        };
+        signed.into_iter().map(header).collect()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Accounts with a change feed in a cell. Every tick looks at all of them.
+/// Accounts with a change feed in a cell that has never had a standby or a backup. Afterwards each account may have one.
 pub const FEEDS_MAX: u64 = 256;
 /// Followers of one account.
 pub const FOLLOWERS_MAX: usize = 8;

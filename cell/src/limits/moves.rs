@@ -8,6 +8,8 @@ pub const PAGE_ROWS_MAX: usize = 512;
 /// Size of a page's rows and inline bodies, unless it has only one row. The target adds the origins of blobs.
 pub const PAGE_BYTES_MAX: usize = 256 << 10;
 const _: () = assert!(PAGE_BYTES_MAX * 3 <= RAFT_ENTRY_BYTES_MAX);
+/// What a row may take in a page beyond its size in the feed: its inline body, later tags, and its bucket.
+pub const ROW_GROWTH_MAX: usize = 32 << 10;
 /// A page takes no further objects or entries of the feed once its blobs have this size.
 pub const PAGE_BLOB_BYTES: u64 = 32 << 20;
 /// Bytes of the feed that one page covers.
@@ -17,8 +19,17 @@ pub const READ_NOTED_ENTRIES: u64 = 128;
 pub const READ_NOTED_EVERY: Duration = Duration::from_secs(60 * 60);
 /// How long a node keeps a page for whose chunks it waits, after the last one came.
 pub const ARRIVAL_KEPT: Duration = Duration::from_secs(60);
-/// Pages for whose chunks a node waits at once.
-pub const ARRIVALS_MAX: usize = 64;
+/// Pages and objects for whose chunks a node waits at once, and those of one account among them.
+pub const ARRIVALS_MAX: usize = 256;
+pub const ARRIVALS_PER_ACCOUNT_MAX: usize = 64;
+/// Destination buckets in the replication rules of one bucket.
+pub const DESTINATIONS_MAX: usize = 16;
+/// Queues of replication that a cell names at once, versions in one answer, and their size after which it takes no more.
+pub const QUEUES_MAX: usize = 4_096;
+pub const QUEUED_MAX: usize = 128;
+pub const QUEUED_BYTES: usize = 2 << 20;
+/// Unsent changes in one answer, after which it takes no further entry of the feed.
+pub const UNSENT_PER_CALL: usize = 256;
 /// How long the target waits for its clock to reach the source's. Versions are ordered by their times.
 pub const CLOCK_AWAITED: Duration = Duration::from_secs(1);
 /// Commands that one call spends on digests.

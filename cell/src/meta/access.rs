@@ -60,7 +60,7 @@ impl Grantee {
         match (self, caller) {
             (Self::Everyone, _) | (Self::AnyAccount, Caller::Known(_)) => true,
             (Self::Account(id), Caller::Known(identity)) => identity.account().canonical_id() == *id,
-            (Self::AnyAccount | Self::Account(_), Caller::Anonymous | Caller::Web(_) | Caller::LogDelivery(_)) => false,
+            (Self::AnyAccount | Self::Account(_), Caller::Anonymous | Caller::Web(_) | Caller::Service(_)) => false,
         }
     }
 

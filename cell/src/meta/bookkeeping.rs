@@ -41,6 +41,10 @@ pub struct CellState {
     /// Number of accounts that are fenced or copies.
     pub withheld: u64,
     pub undo: CellUndo,
+    /// Some follower was pinned. From then on every account may have a feed.
+    pub has_pins: bool,
+    /// Some version has waited for its replication.
+    pub replicates: bool,
 }
 
 /// The fleet that the cell belongs to.

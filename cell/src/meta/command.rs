@@ -15,6 +15,7 @@ use super::{
         Account, BlobId, BucketId, Checksum, ChecksumAlgorithm, ChecksumKind, ContentHeaders, Credential, Etag, Layout,
         LimitsRecord, Part, Settings, UploadEpoch, UploadId, Usage,
     },
+    replication::{ReplicaCommand, Replication},
     residence::MoveCommand,
     undo::UndoCommand,
     version::{DefaultRetention, Marks, Retention, Tags, VersionId, VersionName},
@@ -203,6 +204,8 @@ pub enum Command {
     Move(MoveCommand),
     // From here on: format 12.
     Undo(UndoCommand),
+    // From here on: format 13.
+    Replica(ReplicaCommand),
 }
 
 /// Sets everything that the control plane decides about an account, as a whole or not at all.
@@ -254,6 +257,8 @@ pub enum BucketChange {
     Logging(Option<Logging>),
     /// Sets the parts of the encryption configuration that it has. Needs format 10.
     Encryption { default: Option<DefaultEncryption>, allows_customer_keys: Option<bool> },
+    /// Replaces the replication configuration; none removes it. Needs format 13.
+    Replication(Option<Replication>),
 }
 
 impl BucketChange {
@@ -272,6 +277,7 @@ impl BucketChange {
             Self::Acl(_) => Call::PutBucketAcl,
             Self::Logging(_) => Call::PutBucketLogging,
             Self::Encryption { .. } => Call::PutBucketEncryption,
+            Self::Replication(_) => Call::PutBucketReplication,
         }
     }
 
@@ -291,6 +297,7 @@ impl BucketChange {
             Self::Ownership(_) | Self::Acl(_) => 6,
             Self::Logging(_) => 9,
             Self::Encryption { .. } => 10,
+            Self::Replication(_) => 13,
         }
     }
 }

@@ -31,9 +31,12 @@ pub struct Follower {
     pub name: String,
     /// Number of the entry that it reads next.
     pub next: u64,
-    /// When it last said so. One that is silent for [`crate::limits::feeds::FEED_KEPT`] is forgotten.
+    /// When it last said so. One that is silent for [`crate::limits::feeds::FEED_KEPT`] is forgotten, unless this is [`PINNED`].
     pub seen: Timestamp,
 }
+
+/// The end of time.
+pub const PINNED: Timestamp = Timestamp(u64::MAX);
 
 /// What one command changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

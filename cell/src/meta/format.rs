@@ -21,7 +21,8 @@ use super::{
         Account, Bucket, Checksum, ChecksumAlgorithm, Credential, LimitsRecord, Object, ObjectHead, OpenEpoch, Part,
         Segment, Settings, Upload, Usage,
     },
-    residence::{AccountSecret, Residence},
+    replication::Replication,
+    residence::{AccountSecret, KeyRegion, Residence},
     restore::Restore,
     undo::{Before, Shares, UndoDays, UndoLog},
     version::{BucketTags, Marker, Version, VersionId},
@@ -54,8 +55,10 @@ const V10: u8 = 10;
 const V11: u8 = 11;
 /// Adds undo logs and restores.
 const V12: u8 = 12;
+/// Adds standbys, backups and replication by bucket.
+const V13: u8 = 13;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V12;
+pub const NEWEST: u8 = V13;
 /// The format from which on buckets can have versions.
 pub const FORMAT_OF_VERSIONS: u8 = V4;
 /// The format from which on accounts can have reservations that differ from their quotas.
@@ -72,6 +75,8 @@ pub const FORMAT_OF_ENCRYPTION: u8 = V10;
 pub const FORMAT_OF_MOVES: u8 = V11;
 /// The format from which on accounts can go back in time.
 pub const FORMAT_OF_UNDO: u8 = V12;
+/// The format from which on accounts can have standbys and backups, and buckets replicas.
+pub const FORMAT_OF_REPLICAS: u8 = V13;
 
 records! {
     V1;
@@ -87,7 +92,6 @@ records! {
     Usage => "a cell's ballast";
     V4;
     VersionId => "a version id",
-    Marker => "a delete marker",
     BucketTags => "a bucket's tags",
     Lifecycle => "lifecycle rules",
     LifecyclePass => "a lifecycle pass",
@@ -128,6 +132,16 @@ records! {
     Before => "an undo record",
     Shares => "the shares of a blob",
     Restore => "a restore";
+    V13;
+    KeyRegion => "the region of an account's keys",
+    Replication => "a bucket's replication rules";
+}
+
+impl Record for Marker {
+    const WHAT: &'static str = "a delete marker";
+    const NEWEST: u8 = V13;
+
+    later_fields! { |_| V4; replication: V13 }
 }
 
 /// The oldest format that can express this checksum.
@@ -141,9 +155,9 @@ fn of_algorithm(algorithm: Option<ChecksumAlgorithm>) -> u8 {
 
 impl Record for CellState {
     const WHAT: &'static str = "the cell's state";
-    const NEWEST: u8 = V12;
+    const NEWEST: u8 = V13;
 
-    later_fields! { |_| V1; feeds: V9, metering: V9, withheld: V11, undo: V12 }
+    later_fields! { |_| V1; feeds: V9, metering: V9, withheld: V11, undo: V12, has_pins: V13, replicates: V13 }
 }
 
 impl Record for DeletedBucket {
@@ -155,7 +169,7 @@ impl Record for DeletedBucket {
 
 impl Record for Object {
     const WHAT: &'static str = "an object";
-    const NEWEST: u8 = V10;
+    const NEWEST: u8 = V13;
 
     later_fields! { |object| of_checksum(object.checksum.as_ref());
         version: V4,
@@ -164,6 +178,7 @@ impl Record for Object {
         marks.legal_hold: V4,
         marks.acl: V6,
         encryption: V10,
+        replication: V13,
     }
 }
 
@@ -227,7 +242,7 @@ impl Record for Settings {
 impl Record for ObjectHead {
     const WHAT: &'static str = "an object's head";
     const IS_FRONT: bool = true;
-    const NEWEST: u8 = V10;
+    const NEWEST: u8 = V13;
 }
 
 impl Record for Done {

@@ -20,7 +20,8 @@ use super::{
         Account, Bucket, BucketId, Credential, LimitsRecord, Object, ObjectHead, OpenEpoch, Part, Segment, Settings,
         Upload, Usage,
     },
-    residence::{AccountSecret, Residence},
+    replication::Replication,
+    residence::{AccountSecret, KeyRegion, Residence},
     restore::Restore,
     undo::{Before, Shares, UndoDays, UndoLog},
     version::{BucketTags, Marker, VersionId},
@@ -38,7 +39,7 @@ pub fn records(input: &[u8]) {
         Identity, KeyUse, Lifecycle, LifecyclePass, LifecycleReport, LimitsRecord, ManagedPolicy, Marker, Object, OpenEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, Revision, Segment, Settings, BucketDigest, BucketTags, Feed, FeedEntry, Logging, Upload, Usage, UserKey, VersionId, Website,
         Alias, NamedKey,
-        AccountKey, RootKeys, Residence, AccountSecret, Before, Restore, Shares, UndoDays, UndoLog,
+        AccountKey, RootKeys, Residence, AccountSecret, Before, Restore, Shares, UndoDays, UndoLog, Replication, KeyRegion,
     }
     if let Ok(object) = decode::<Object>(input) {
         let head = decode::<ObjectHead>(input).expect("an object has a head");

@@ -26,6 +26,7 @@ use std::fmt::Debug;
 mod format_10;
 mod format_11;
 mod format_12;
+mod format_13;
 mod format_4;
 mod format_5;
 mod format_6;
@@ -34,7 +35,7 @@ mod format_8;
 mod format_9;
 mod named_keys;
 
-const PINNED: [&str; 12] = [
+const PINNED: [&str; 13] = [
     include_str!("golden/v1.txt"),
     include_str!("golden/v2.txt"),
     include_str!("golden/v3.txt"),
@@ -47,6 +48,7 @@ const PINNED: [&str; 12] = [
     include_str!("golden/v10.txt"),
     include_str!("golden/v11.txt"),
     include_str!("golden/v12.txt"),
+    include_str!("golden/v13.txt"),
 ];
 
 fn account() -> AccountId {
@@ -112,6 +114,7 @@ fn object() -> Object {
         version: None,
         marks: Marks::default(),
         encryption: None,
+        replication: None,
     }
 }
 
@@ -323,6 +326,8 @@ fn cell_state(usage: Usage) -> CellState {
         metering: Timestamp(0),
         withheld: 0,
         undo: Default::default(),
+        has_pins: false,
+        replicates: false,
     }
 }
 
@@ -410,6 +415,7 @@ fn lines() -> Vec<String> {
         format_10::add,
         format_11::add,
         format_12::add,
+        format_13::add,
     ] {
         add(&mut lines);
     }

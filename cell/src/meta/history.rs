@@ -60,7 +60,7 @@ pub fn old(rows: &impl Rows, bucket: BucketId, key: &str, id: VersionId) -> Resu
         return Ok(Some(Found::Old(object)));
     }
     let marker = rows.row(&versions::marker(bucket, key, id))?;
-    Ok(marker.map(|Marker { is_null }| Found::Marker(Version { id, is_null })))
+    Ok(marker.map(|Marker { is_null, .. }| Found::Marker(Version { id, is_null })))
 }
 
 impl Found {

@@ -33,27 +33,32 @@ pub fn accounts(
 ) -> Result<Vec<HeldAccount>, StoreError> {
     let mut held = Vec::new();
     each_account(view, after, |account, record| {
-        let LimitsRecord { limits, version } = keys::accounts::limits(account).get(view)?.unwrap_or_default();
-        let settings: Settings = keys::accounts::settings(account).get(view)?.unwrap_or_default();
-        let reserved = settings.reservation(default);
-        let Settings { bytes, objects, buckets, suspended, disabled_keys, version: settings_version, .. } = settings;
-        held.push(HeldAccount {
-            account,
-            display_name: record.display_name,
-            email: record.email,
-            epoch: record.epoch,
-            keys: root_keys(view, account)?,
-            limits,
-            limits_version: version,
-            quota: Quota { bytes, objects, buckets },
-            reserved,
-            suspended,
-            disabled_keys,
-            settings_version,
-        });
+        held.push(one(view, default, account, record)?);
         Ok(held.len() < max)
     })?;
     Ok(held)
+}
+
+/// The account that has this record, even if it is a copy.
+pub fn one(view: &dyn Reader, default: &Quota, account: AccountId, record: Account) -> Result<HeldAccount, StoreError> {
+    let LimitsRecord { limits, version } = keys::accounts::limits(account).get(view)?.unwrap_or_default();
+    let settings: Settings = keys::accounts::settings(account).get(view)?.unwrap_or_default();
+    let reserved = settings.reservation(default);
+    let Settings { bytes, objects, buckets, suspended, disabled_keys, version: settings_version, .. } = settings;
+    Ok(HeldAccount {
+        account,
+        display_name: record.display_name,
+        email: record.email,
+        epoch: record.epoch,
+        keys: root_keys(view, account)?,
+        limits,
+        limits_version: version,
+        quota: Quota { bytes, objects, buckets },
+        reserved,
+        suspended,
+        disabled_keys,
+        settings_version,
+    })
 }
 
 /// Up to `max` accounts with an id above `after`, with their names.

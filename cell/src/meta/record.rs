@@ -192,6 +192,8 @@ pub struct Object {
     pub marks: Marks,
     /// `None` for an object from before encryption. All lengths in this record are those of the plain bytes.
     pub encryption: Option<Encryption>,
+    /// `None` unless a rule of replication has selected it, or it is a replica.
+    pub replication: Option<super::replication::Status>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -111,7 +111,27 @@ pub enum MoveCommand {
     },
     /// Does only what every command does: deletes some rows of discarded buckets. Also deletes entries of feeds that nobody needs.
     Sweep,
+    // From here on: format 13.
+    /// Like `Follow`, but the follower is never forgotten, however long it is silent.
+    Pin {
+        account: AccountId,
+        follower: String,
+    },
+    /// Deletes a copy that has this step. Unlike the order `Discard`, it lets a copy begin again at the same epoch.
+    Forget {
+        account: AccountId,
+        step: u64,
+    },
+    /// Records the account's [`KeyRegion`], unless it has one or is not served here.
+    KeepRegion {
+        account: AccountId,
+        region: String,
+    },
 }
+
+/// The region in the ARNs of an account's named keys, which policies and buckets have stored. Only an account that may leave its region has this row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyRegion(pub String);
 
 /// Rows of an account as they were in one state of the source.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

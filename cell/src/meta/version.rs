@@ -149,7 +149,9 @@ impl Retention {
 }
 
 /// A delete marker: the key has no object, although older versions exist.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marker {
     pub is_null: bool,
+    /// Set while it waits for its replication.
+    pub replication: Option<super::replication::Status>,
 }

@@ -1,26 +1,29 @@
-//! Pages for whose chunks this node waits. In memory only: if they are lost, the mover sends the page again and its chunks are garbage.
+//! Pages and objects for whose chunks this node waits. In memory only: if they are lost, they are sent again and their chunks are garbage.
 
-use super::error::MoveError;
+use super::{error::MoveError, objects::Recipher};
 use crate::{
-    limits::moves::{ARRIVAL_KEPT, ARRIVALS_MAX},
-    meta::{bytes::chunk_count, epochs::BlobLease, record::BlobId, residence::MoveCommand},
+    limits::moves::{ARRIVAL_KEPT, ARRIVALS_MAX, ARRIVALS_PER_ACCOUNT_MAX},
+    meta::{bytes::chunk_count, command::Command, epochs::BlobLease, record::BlobId},
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::call::Blob;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use tokio::time::Instant;
 
-/// At most one page for each account.
+/// By account, and by a random number.
 #[derive(Default)]
-pub struct Arrivals(Mutex<BTreeMap<AccountId, Arrival>>);
+pub struct Arrivals(Mutex<BTreeMap<(AccountId, u64), Arrival>>);
 
 pub struct Arrival {
-    pub command: MoveCommand,
+    pub command: Command,
     /// Keep the chunks from being freed until the command has its outcome.
     pub leases: Vec<BlobLease>,
-    /// Tells it from an earlier page of the account.
-    number: u64,
+    /// Set if the chunks get another key here.
+    pub recipher: Option<Arc<Recipher>>,
     blobs: Vec<Expected>,
     touched: Instant,
 }
@@ -35,32 +38,31 @@ struct Expected {
 }
 
 impl Arrival {
-    pub fn new(
-        number: u64,
-        command: MoveCommand,
-        wanted: &[(Blob, BlobId)],
-        leases: Vec<BlobLease>,
-        now: Instant,
-    ) -> Self {
+    pub fn new(command: Command, wanted: &[(Blob, BlobId)], leases: Vec<BlobLease>, now: Instant) -> Self {
         let expected = |&(source, own)| Expected { source, own, stored_to: 0, ahead: BTreeSet::new() };
-        Self { command, leases, number, blobs: wanted.iter().map(expected).collect(), touched: now }
+        Self { command, leases, recipher: None, blobs: wanted.iter().map(expected).collect(), touched: now }
     }
 }
 
 impl Arrivals {
     /// # Errors
     /// When too many pages wait already.
-    pub fn expect(&self, account: AccountId, arrival: Arrival) -> Result<(), MoveError> {
+    pub fn expect(&self, account: AccountId, number: u64, arrival: Arrival) -> Result<(), MoveError> {
         let mut all = self.0.lock();
-        all.retain(|of, waiting| *of != account && arrival.touched < waiting.touched + ARRIVAL_KEPT);
-        if all.len() >= ARRIVALS_MAX {
+        // A page replaces the earlier one of its account.
+        let is_page = |one: &Arrival| matches!(one.command, Command::Move(_));
+        let is_replaced = |of: AccountId, waiting: &Arrival| of == account && is_page(waiting) && is_page(&arrival);
+        all.retain(|(of, _), waiting| !is_replaced(*of, waiting) && arrival.touched < waiting.touched + ARRIVAL_KEPT);
+        if all.len() >= ARRIVALS_MAX
+            || all.range((account, 0)..=(account, u64::MAX)).count() >= ARRIVALS_PER_ACCOUNT_MAX
+        {
             return Err(MoveError::Crowded);
         }
-        all.insert(account, arrival);
+        all.insert((account, number), arrival);
         Ok(())
     }
 
-    /// The blob that a chunk of `len` bytes belongs to.
+    /// The blob that a chunk of `len` bytes belongs to, and how the chunk gets another key.
     ///
     /// # Errors
     /// When no such chunk is expected. The same holds below.
@@ -70,12 +72,16 @@ impl Arrivals {
         number: u64,
         (blob, index): (u32, u32),
         len: usize,
-    ) -> Result<BlobId, MoveError> {
+    ) -> Result<(BlobId, Option<Arc<Recipher>>), MoveError> {
         self.with(account, number, |arrival| {
             let Expected { source, own, .. } = arrival.blobs.get(blob as usize).ok_or(MoveError::NoArrival)?;
             let rest = source.len.saturating_sub(u64::from(index) * u64::from(source.chunk_bytes));
             let fits = len as u64 == rest.min(source.chunk_bytes.into());
-            if fits { Ok(*own) } else { Err(MoveError::BadChunk("a chunk has another length than its blob says")) }
+            if fits {
+                Ok((*own, arrival.recipher.clone()))
+            } else {
+                Err(MoveError::BadChunk("a chunk has another length than its blob says"))
+            }
         })
     }
 
@@ -101,13 +107,13 @@ impl Arrivals {
     /// Takes a page all of whose chunks are durable.
     pub fn take(&self, account: AccountId, number: u64) -> Result<Arrival, MoveError> {
         let mut all = self.0.lock();
-        let arrival = all.get(&account).filter(|arrival| arrival.number == number).ok_or(MoveError::NoArrival)?;
+        let arrival = all.get(&(account, number)).ok_or(MoveError::NoArrival)?;
         let is_whole =
             |blob: &Expected| u64::from(blob.stored_to) == chunk_count(blob.source.len, blob.source.chunk_bytes);
         if !arrival.blobs.iter().all(is_whole) {
             return Err(MoveError::BadChunk("chunks of the page are missing"));
         }
-        all.remove(&account).ok_or(MoveError::NoArrival)
+        all.remove(&(account, number)).ok_or(MoveError::NoArrival)
     }
 
     fn with<T>(
@@ -116,6 +122,6 @@ impl Arrivals {
         number: u64,
         work: impl FnOnce(&mut Arrival) -> Result<T, MoveError>,
     ) -> Result<T, MoveError> {
-        work(self.0.lock().get_mut(&account).filter(|arrival| arrival.number == number).ok_or(MoveError::NoArrival)?)
+        work(self.0.lock().get_mut(&(account, number)).ok_or(MoveError::NoArrival)?)
     }
 }

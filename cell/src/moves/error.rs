@@ -4,13 +4,14 @@ use crate::{
     chunks::{GetError, PutError},
     encryption::KeyError,
     meta::{command::Refusal, format::FormatError, index::SubmitError},
+    ops::OpError,
 };
 use bulkhead_moves::call::Failure;
 use bulkhead_replica::{ReadError, StoreError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum MoveError {
-    #[error("not all of its nodes are known to run a build that moves accounts")]
+    #[error("not all of its nodes are known to run a build that can do this: `bulkhead rollout status`")]
     OlderNodes,
     #[error(
         "the change feed no longer has what the copy needs: the account changes faster than it is copied, or nothing was copied for a day"
@@ -34,6 +35,12 @@ pub enum MoveError {
     DiskFull,
     #[error("reading the index did not end: {0}")]
     Aborted(String),
+    #[error("its chunks do not decrypt")]
+    NotAuthentic,
+    #[error("the object was encrypted by a key that the account does not have any more")]
+    OtherKey,
+    #[error(transparent)]
+    Op(#[from] OpError),
     #[error(transparent)]
     Message(#[from] Failure),
     #[error("a page cannot be read: {0}")]
@@ -58,7 +65,15 @@ impl From<MoveError> for Failure {
     fn from(error: MoveError) -> Self {
         let is_permanent = match &error {
             MoveError::Message(failure) => return failure.clone(),
-            MoveError::Behind | MoveError::Secrets | MoveError::Format(_) => true,
+            MoveError::Behind
+            | MoveError::Secrets
+            | MoveError::Format(_)
+            | MoveError::NotAuthentic
+            | MoveError::OtherKey => true,
+            MoveError::Op(OpError::Refused(refusal)) => refusal.is_final(),
+            MoveError::Op(error) => {
+                matches!(error, OpError::AccessDenied(_) | OpError::InvalidRequest(_) | OpError::Kms(_))
+            }
             MoveError::Refused(refusal) => refusal.is_final(),
             MoveError::Submit(error) => matches!(error, SubmitError::TooLarge { .. }),
             MoveError::Put(error) => matches!(error, PutError::Size { .. }),

@@ -2,10 +2,12 @@
 //!
 //! The feed only says which rows have changed; their values are read as they are now. So a key that changed ten times is sent once, and no page names bytes
 //! that are gone. What is left of a page is filled from a scan of the whole account. A copy equals the account once both are at their end.
+//!
+//! A standby may be activated after any page. So each version lies where the feed has it at the end of the page: see [`super::placed`].
 
-use super::error::MoveError;
+use super::{error::MoveError, placed};
 use crate::{
-    limits::moves::{PAGE_BLOB_BYTES, PAGE_BYTES_MAX, PAGE_FEED_BYTES, PAGE_ROWS_MAX},
+    limits::moves::{PAGE_BLOB_BYTES, PAGE_BYTES_MAX, PAGE_FEED_BYTES, PAGE_ROWS_MAX, ROW_GROWTH_MAX},
     meta::{
         bookkeeping::BucketState,
         command::Refusal,
@@ -14,18 +16,19 @@ use crate::{
         feed::{self, FeedPage, Follower, RowChange},
         format::{self, Record},
         keys::{
-            self, accounts, buckets, credentials, inline, parts,
+            self, accounts, buckets, credentials, inline, objects, parts,
             subject::{Subject, subject},
             tags::Belongs,
-            uploads, within,
+            uploads, versions, within,
         },
         metering::Meter,
-        record::{BlobId, Bucket, BucketId, Layout, Object, Part, Upload},
+        record::{BlobId, Bucket, BucketId, Layout, Object, Part, Segment, Upload},
         residence::{self, BucketHead, BucketPage, Page, Position, Scan},
+        version::Versioning,
     },
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_moves::Standing;
+use bulkhead_moves::{Standing, call::Blob};
 use bulkhead_replica::{Family, Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -59,6 +62,8 @@ pub struct Found {
     /// With this page the copy has everything.
     pub is_last: bool,
     pub follower: Follower,
+    /// The blobs that the page names, as they lie in the chunk store.
+    pub blobs: Vec<Blob>,
 }
 
 /// The page after `from`. Its secrets are still sealed with this cell's keys.
@@ -84,12 +89,13 @@ pub fn page(view: &dyn Reader, account: AccountId, follower: &str, from: Positio
         buckets: BTreeMap::new(),
         bodies: BTreeMap::new(),
         sources: BTreeMap::new(),
+        blobs: BTreeMap::new(),
     };
     // The scan sees what has changed before its first page.
     let feed = builder.changes(from.feed.unwrap_or((kept.next, 0)))?;
     let scan = builder.scan(from.scan)?;
     let is_last = feed == (kept.next, 0) && scan == Scan::Done;
-    let Builder { rows, buckets, bodies, sources, .. } = builder;
+    let Builder { rows, buckets, bodies, sources, blobs, .. } = builder;
     let bucket = |(name, (head, rows))| BucketPage { name, head, rows: listed(rows) };
     let page = Page {
         position: Position { feed: Some(feed), scan },
@@ -100,7 +106,7 @@ pub fn page(view: &dyn Reader, account: AccountId, follower: &str, from: Positio
         buckets: buckets.into_iter().map(bucket).collect(),
         bodies: bodies.into_iter().collect(),
     };
-    Ok(Found { parcel: Parcel { page, sources }, is_last, follower })
+    Ok(Found { parcel: Parcel { page, sources }, is_last, follower, blobs: blobs.into_values().collect() })
 }
 
 /// Values by family and key, which is the order in which they are imported. `None` is a row that does not exist.
@@ -127,6 +133,7 @@ struct Builder<'v> {
     buckets: BTreeMap<String, (Option<BucketHead>, Rows)>,
     bodies: BTreeMap<BlobId, Bytes>,
     sources: BTreeMap<BlobId, BlobId>,
+    blobs: BTreeMap<BlobId, Blob>,
 }
 
 impl Builder<'_> {
@@ -141,7 +148,7 @@ impl Builder<'_> {
                 break;
             }
             for row in entry.rows.iter().skip(done as usize) {
-                if !self.add(keys::family(row.family)?, &row.key)? {
+                if !self.add_change(&entry.rows, row)? {
                     return Ok((next, done));
                 }
                 done += 1;
@@ -149,6 +156,24 @@ impl Builder<'_> {
             (next, done) = (number + 1, 0);
         }
         Ok((next, done))
+    }
+
+    /// Adds a row of an entry. A current object comes in one page with the versions that have changed places with it, unless no page holds them all.
+    fn add_change(&mut self, entry: &[RowChange], row: &RowChange) -> Result<bool, StoreError> {
+        let others = placed::with(entry, row)?;
+        let all = others.iter().copied().chain([row]);
+        let bytes = |row: &RowChange| row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + ROW_GROWTH_MAX;
+        let fits = self.size.rows + others.len() + 2 <= PAGE_ROWS_MAX
+            && self.size.bytes + all.clone().map(bytes).sum::<usize>() <= PAGE_BYTES_MAX;
+        if !fits && !others.is_empty() && self.size.rows > 0 {
+            return Ok(false);
+        }
+        for row in all.skip(if fits { 0 } else { others.len() }) {
+            if !self.add_as(keys::family(row.family)?, &row.key, Some(row))? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Adds rows of the whole account until the page is full. Returns where it has stopped.
@@ -219,13 +244,22 @@ impl Builder<'_> {
 
     /// Adds a row as it is now. Returns false if the page has no room for it.
     fn add(&mut self, family: Family, key: &Bytes) -> Result<bool, StoreError> {
+        self.add_as(family, key, None)
+    }
+
+    /// The same, but a row of a bucket with versions gets the version that it had after the change `then`.
+    fn add_as(&mut self, family: Family, key: &Bytes, then: Option<&RowChange>) -> Result<bool, StoreError> {
+        let mut has_versions = false;
         let bucket = match subject(family, key)? {
             Subject::Cell => return Ok(true),
             Subject::Account(_) | Subject::AccessKey(_) => None,
             Subject::BucketNamed(name) => return self.add_bucket(&name),
             // The rows of a deleted bucket go with it, once the feed names the bucket.
             Subject::Bucket(id) => match buckets::state(id).get(self.view)? {
-                Some(state) => Some((id, state.name)),
+                Some(state) => {
+                    has_versions = state.mode.versioning != Versioning::Never;
+                    Some((id, state.name))
+                }
                 None => return Ok(true),
             },
         };
@@ -234,10 +268,11 @@ impl Builder<'_> {
             Some((_, name)) => self.buckets.get(name).map(|(_, rows)| rows),
             None => Some(&self.rows),
         };
-        if rows.is_some_and(|rows| rows.contains_key(&place)) {
-            return Ok(true);
-        }
-        let value = self.view.get(family, key)?;
+        let value = match then.filter(|_| has_versions && [objects::FAMILY, versions::FAMILY].contains(&family)) {
+            Some(then) => placed::value(self.view, then)?,
+            None if rows.is_some_and(|rows| rows.contains_key(&place)) => return Ok(true),
+            None => self.view.get(family, key)?,
+        };
         let Some((id, name)) = bucket else {
             let fits = self.take_room(key.len() + value.as_ref().map_or(0, Bytes::len));
             self.rows.extend(fits.then_some((place, value)));
@@ -292,9 +327,7 @@ impl Builder<'_> {
             let (mut part, (key, id)): (Part, _) = (format::decode(&value)?, uploads::parse(parts::upload(key))?);
             let upload = uploads::row(bucket, &key, id).get(self.view)?;
             let encryption = upload.and_then(|upload| upload.encryption);
-            part.segments
-                .iter_mut()
-                .for_each(|segment| self.rename(&mut segment.blob, segment.len, encryption.as_ref()));
+            part.segments.iter_mut().for_each(|segment| self.rename(segment, encryption.as_ref()));
             format::encode(&part)
         } else if copy::is_object(family, key)? {
             let mut object: Object = format::decode(&value)?;
@@ -310,7 +343,7 @@ impl Builder<'_> {
                     self.bodies.insert(*blob, body);
                 }
                 Layout::Segments(segments) => {
-                    segments.iter_mut().for_each(|segment| self.rename(&mut segment.blob, segment.len, encryption));
+                    segments.iter_mut().for_each(|segment| self.rename(segment, encryption));
                 }
             }
             object.encryption.iter_mut().for_each(|encryption| encryption.origins.clear());
@@ -321,10 +354,13 @@ impl Builder<'_> {
         Ok(encoded.into())
     }
 
-    fn rename(&mut self, blob: &mut BlobId, len: u64, encryption: Option<&Encryption>) {
-        let own = std::mem::replace(blob, origin(*blob, encryption));
-        self.sources.insert(*blob, own);
-        self.size.blob_bytes += len;
+    fn rename(&mut self, segment: &mut Segment, encryption: Option<&Encryption>) {
+        let Segment { blob: own, len, chunk_bytes } = if encryption.is_some() { segment.encrypted() } else { *segment };
+        segment.blob = origin(own, encryption);
+        self.sources.insert(segment.blob, own);
+        if self.blobs.insert(own, Blob { id: own.into(), len, chunk_bytes }).is_none() {
+            self.size.blob_bytes += len;
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads every chunk of an account that has arrived, before the copy in its last cell is deleted. The digests have proved its rows, but not its bytes.
+//! Reads every chunk of an account that has arrived, before the copy in its last cell is deleted, or of the copy of a drill. The digests have proved its rows, but not its bytes.
 
 use super::{Moves, error::MoveError, export::bucket_from};
 use crate::{
@@ -56,7 +56,7 @@ impl Moves {
 
 fn plan(view: &IndexView, account: AccountId, from: Place) -> Result<Work, MoveError> {
     let standing = residence::of(view.reader(), account)?.standing;
-    if !matches!(standing, Standing::Serving { .. }) {
+    if !matches!(standing, Standing::Serving { .. } | Standing::Copy { .. }) {
         return Err(Refusal::Standing(standing).into());
     }
     let Some((name, bucket)) = bucket_from(view.reader(), account, &from.bucket)? else {

@@ -1,4 +1,4 @@
-//! The cell's part in moving an account: it answers the calls of a mover ([`bulkhead_moves::call`]).
+//! The cell's part in moves, standbys, backups and replication: it answers the calls of the control plane ([`bulkhead_moves::call`]).
 //!
 //! ```text
 //!  source:  export ─► secrets ─► page ══► secrets ─► translate ─► arrivals ─► Import  :target
@@ -8,12 +8,17 @@
 //! Nothing here decides a move. Every change is a command, which `apply` checks against the account's standing. Must not know other cells.
 
 mod arrivals;
+mod backup;
 mod error;
 pub mod export;
 mod inspect;
+mod objects;
+mod placed;
 pub mod proof;
 mod receive;
+pub mod replicas;
 mod secrets;
+pub mod standby;
 pub mod translate;
 
 use crate::{
@@ -24,9 +29,10 @@ use crate::{
     meta::{
         command::{Command, Done, Refusal},
         feed::FeedCommand,
-        format::FORMAT_OF_MOVES,
+        format::{self, FORMAT_OF_MOVES, FORMAT_OF_REPLICAS},
         index::Origin,
         keys,
+        record::BucketId,
         residence::{self, MoveCommand, Position},
         view::IndexView,
     },
@@ -40,10 +46,10 @@ use axum::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
-    call::{self, Call, Chunk, Exported, Failure, Status},
+    call::{self, Call, Chunk, Exported, Failure, Proof, Status},
     limits::MESSAGE_BYTES_MAX,
 };
-use bulkhead_service::auth::Token;
+use bulkhead_service::{auth::Token, flaw};
 use bytes::Bytes;
 use error::MoveError;
 use secrets::TransferKey;
@@ -57,6 +63,15 @@ pub struct Moves {
     cell: NodeContext,
     key: TransferKey,
     arrivals: Arc<Arrivals>,
+}
+
+/// The next page for a follower, and the state that it was read from.
+struct Next {
+    found: export::Found,
+    /// The follower lacks something.
+    is_new: bool,
+    proof: Option<Proof>,
+    view: IndexView,
 }
 
 impl Moves {
@@ -77,7 +92,9 @@ impl Moves {
     }
 
     async fn answer(&self, account: AccountId, call: Call) -> Bytes {
-        if self.cell.index.replica().version() < FORMAT_OF_MOVES {
+        flaw::travel().await;
+        let format = if call.is_of_moves() { FORMAT_OF_MOVES } else { FORMAT_OF_REPLICAS };
+        if self.cell.index.replica().version() < format {
             return encode::<()>(Err(MoveError::OlderNodes));
         }
         let execute = |command| self.execute(command);
@@ -93,8 +110,12 @@ impl Moves {
                 encode(execute(Command::Feed(FeedCommand::Unfollow { account, follower })).await)
             }
             Call::Sum => encode(self.sum(account).await),
-            Call::Export { follower, position } => encode(self.export(account, follower, &position).await),
-            Call::Import { began, step, page } => encode(self.receive(account, (began, step), &page).await),
+            Call::Export { follower, position } => {
+                encode(self.export(account, follower, &position, false).await.map(|(exported, _)| exported))
+            }
+            Call::Import { began, step, page } => {
+                encode(async { self.receive(account, (began, step), format::decode(&page)?).await }.await)
+            }
             Call::ReadChunk { blob, index, len } => encode(self.read_chunk(blob, index, len).await),
             Call::WriteChunk { import, blob, index, chunk } => {
                 encode(self.write_chunk(account, import, (blob, index), chunk).await)
@@ -111,6 +132,28 @@ impl Moves {
                 encode(self.read(move |view| proof::of(view.reader(), account, &key)).await.map(|(proof, _)| proof))
             }
             Call::Inspect { from } => encode(self.inspect(account, from).await),
+            Call::Pin { follower } => encode(self.pin(account, follower).await),
+            Call::Forget { step } => encode(self.change(account, MoveCommand::Forget { account, step }).await),
+            Call::ExportProven { follower, position } => encode(self.export(account, follower, &position, true).await),
+            Call::Lag { position } => encode(self.lag(account, &position).await),
+            Call::Canary(chunk) => encode(self.canary(account, chunk).await),
+            Call::Holdings => encode(self.holdings(account).await),
+            Call::Drop { buckets, keys } => encode(self.drop_from_copy(account, buckets, &keys).await),
+            Call::Unsent { position } => encode(self.unsent(account, &position).await),
+            Call::Back { follower, position, stored, key } => {
+                encode(self.back(account, follower, (&position, &stored), key).await)
+            }
+            Call::Restore { began, step, page, bodies, lost, key } => {
+                encode(self.restore(account, (began, step), (&page, bodies), &lost, key).await)
+            }
+            Call::PutBack { bucket, key, object, body, began } => {
+                encode(self.put_back(account, (&bucket, key), (&object, body), began).await)
+            }
+            Call::KeepRegion => encode(self.keep_region(account).await),
+            Call::Queues => encode(self.queues().await),
+            Call::Queued { queue, after } => encode(self.queued(queue, after).await),
+            Call::Deliver { replica } => encode(self.deliver(account, &replica).await),
+            Call::Settle { bucket, versions } => encode(self.settle(BucketId(bucket), versions).await),
         }
     }
 
@@ -176,32 +219,58 @@ impl Moves {
         Ok(lacking.is_empty())
     }
 
-    async fn export(&self, account: AccountId, follower: String, position: &[u8]) -> Result<Exported, MoveError> {
-        let (from, name): (Position, _) = (call::decode(position)?, follower.clone());
-        let (next, before) = (from.feed.map(|(entry, _)| entry), from.clone());
-        let (mut found, view) = self.read(move |view| export::page(view.reader(), account, &name, from)).await?;
-        // The copy has imported what is before its position, so the feed may forget that.
-        let is_far = next.filter(|next| *next >= found.follower.next + READ_NOTED_ENTRIES).is_some();
+    async fn export(
+        &self,
+        account: AccountId,
+        follower: String,
+        position: &[u8],
+        proves: bool,
+    ) -> Result<(Exported, Option<Proof>), MoveError> {
+        let next = self.next_page(account, follower, (position, position), proves).await?;
+        Ok((self.exported(&next), next.proof))
+    }
+
+    /// The page after `position`, with its secrets sealed for the way. The follower has stored all before `stored`, so the feed may forget that.
+    async fn next_page(
+        &self,
+        account: AccountId,
+        follower: String,
+        (position, stored): (&[u8], &[u8]),
+        proves: bool,
+    ) -> Result<Next, MoveError> {
+        // A backup begins without a position.
+        let read = |bytes: &[u8]| if bytes.is_empty() { Ok(Position::default()) } else { call::decode(bytes) };
+        let (from, next) = (read(position)?, read(stored)?.feed.map(|(entry, _)| entry));
+        let (name, before, key) = (follower.clone(), from.clone(), self.cell.cell_key.clone());
+        let page = move |view: &IndexView| {
+            let found = export::page(view.reader(), account, &name, from)?;
+            let proof = match (proves && found.is_last).then(|| proof::at_any_time(view.reader(), account, &key)) {
+                None | Some(Err(MoveError::NoDigest(_))) => None,
+                Some(proof) => Some(proof?),
+            };
+            Ok((found, proof))
+        };
+        let ((mut found, proof), view) = self.read(page).await?;
+        let is_far = next.is_some_and(|next| next >= found.follower.next + READ_NOTED_ENTRIES);
         if is_far || found.follower.seen.plus(READ_NOTED_EVERY) <= view.time()? {
             self.execute(Command::Feed(FeedCommand::Read { account, follower, next: next.unwrap_or(0) })).await?;
         }
-        let (position, is_last) = (call::encode(&found.parcel.page.position), found.is_last);
-        let mut page = None;
-        if found.parcel.page.position != before {
+        let is_new = found.parcel.page.position != before;
+        if is_new {
             self.seal(&view, account, &mut found.parcel.page).await?;
-            page = Some(found.parcel.encode());
         }
-        Ok(Exported { page, position, is_last, is_busy: self.is_busy() })
+        Ok(Next { found, is_new, proof, view })
+    }
+
+    fn exported(&self, Next { found, is_new, .. }: &Next) -> Exported {
+        let (page, position) = (is_new.then(|| found.parcel.encode()), call::encode(&found.parcel.page.position));
+        Exported { page, position, is_last: found.is_last, is_busy: self.is_busy() }
     }
 
     async fn read_chunk(&self, blob: u128, index: u32, len: u32) -> Result<Chunk, MoveError> {
         let bytes = self.cell.chunks.get(chunk_id(blob.into(), index), 0..len, self.cell.chunk_deadline()).await?;
-        Ok(Chunk { checksum: checksum(&bytes), bytes })
+        Ok(Chunk::new(bytes))
     }
-}
-
-fn checksum(bytes: &[u8]) -> u64 {
-    xxhash_rust::xxh3::xxh3_64(bytes)
 }
 
 fn encode<T: Serialize>(answer: Result<T, MoveError>) -> Bytes {

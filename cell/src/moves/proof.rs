@@ -29,6 +29,14 @@ pub fn of(view: &dyn Reader, account: AccountId, key: &CellKey) -> Result<Proof,
     if undo::restoring(account).get(view)?.is_some() {
         return Err(MoveError::Restoring);
     }
+    at_any_time(view, account, key)
+}
+
+/// The same for an account that stays in its cell.
+///
+/// # Errors
+/// As [`of`].
+pub fn at_any_time(view: &dyn Reader, account: AccountId, key: &CellKey) -> Result<Proof, MoveError> {
     let (mut sum, mut rows) = (Sum::default(), 0);
     let mut add = |family, key: &[u8], value: &[u8]| {
         sum.add(digest::leaf(family, key, value));

@@ -3,7 +3,6 @@
 use super::{
     Moves,
     arrivals::Arrival,
-    checksum,
     error::MoveError,
     export::Parcel,
     translate::{self, Translated},
@@ -11,9 +10,9 @@ use super::{
 use crate::{
     limits::moves::CLOCK_AWAITED,
     meta::{
-        command::Refusal,
+        command::{Command, Refusal},
         epochs::BlobLease,
-        format,
+        record::BlobId,
         residence::{self, MoveCommand},
     },
     ops::range::chunk_id,
@@ -21,7 +20,7 @@ use crate::{
 use bulkhead_model::{AccountId, Epoch, Timestamp};
 use bulkhead_moves::{
     Standing,
-    call::{Chunk, Receipt, Status},
+    call::{Blob, Chunk, Receipt, Status},
 };
 use std::time::Duration;
 
@@ -30,13 +29,13 @@ impl Moves {
         &self,
         account: AccountId,
         (began, step): (Epoch, u64),
-        page: &[u8],
+        parcel: Parcel,
     ) -> Result<Receipt, MoveError> {
         // The index and the log need the reserve, and so do the cell's own tenants.
         if self.cell.chunks.is_room_scarce() {
             return Err(MoveError::DiskFull);
         }
-        let (parcel, mut leases): (Parcel, _) = (format::decode(page)?, Vec::new());
+        let mut leases = Vec::new();
         for _ in 0..translate::blobs(&parcel)? {
             leases.push(self.cell.index.lease_blob(self.deadline()).await?);
         }
@@ -56,17 +55,27 @@ impl Moves {
         };
         self.unseal(&view, account, &mut page).await?;
         self.await_time(page.time, view.time()?).await?;
-        let command = MoveCommand::Import { account, began, step, page: Box::new(page) };
+        let command = Command::Move(MoveCommand::Import { account, began, step, page: Box::new(page) });
+        self.expect(account, Arrival::new(command, &wanted, leases, self.cell.env.clock.now()), wanted).await
+    }
+
+    /// Waits for the chunks of `wanted`. Without any, executes the command at once.
+    pub(super) async fn expect(
+        &self,
+        account: AccountId,
+        arrival: Arrival,
+        wanted: Vec<(Blob, BlobId)>,
+    ) -> Result<Receipt, MoveError> {
         if wanted.is_empty() {
-            return Ok(Receipt::Imported(self.change(account, command).await?));
+            return Ok(Receipt::Imported(self.arrived(account, arrival).await?));
         }
         let import = self.cell.env.rng.u64();
-        self.arrivals.expect(account, Arrival::new(import, command, &wanted, leases, self.cell.env.clock.now()))?;
+        self.arrivals.expect(account, import, arrival)?;
         Ok(Receipt::Needs { import, blobs: wanted.into_iter().map(|(blob, _)| blob).collect() })
     }
 
     /// Waits until the next command has at least the time of the source.
-    async fn await_time(&self, source: Timestamp, index: Timestamp) -> Result<(), MoveError> {
+    pub(super) async fn await_time(&self, source: Timestamp, index: Timestamp) -> Result<(), MoveError> {
         let behind = source.0.saturating_sub(self.cell.env.clock.wall().max(index).0);
         if Duration::from_millis(behind) > CLOCK_AWAITED {
             return Err(MoveError::ClockBehind(behind));
@@ -84,20 +93,32 @@ impl Moves {
         place: (u32, u32),
         chunk: Chunk,
     ) -> Result<(), MoveError> {
-        let blob = self.arrivals.blob(account, import, place, chunk.bytes.len())?;
-        if checksum(&chunk.bytes) != chunk.checksum {
+        let (blob, recipher) = self.arrivals.blob(account, import, place, chunk.bytes.len())?;
+        if !chunk.is_whole() {
             return Err(MoveError::BadChunk("a chunk was damaged on its way"));
         }
-        self.cell.chunks.put(chunk_id(blob, place.1), account, chunk.bytes, self.cell.chunk_deadline()).await?;
+        let bytes = match recipher {
+            Some(recipher) => {
+                let done = self.cell.env.tasks.blocking(move || recipher.chunk(place, chunk.bytes)).await;
+                done.map_err(|error| MoveError::Aborted(error.to_string()))??
+            }
+            None => chunk.bytes,
+        };
+        self.cell.chunks.put(chunk_id(blob, place.1), account, bytes, self.cell.chunk_deadline()).await?;
         self.arrivals.stored(account, import, place, self.cell.env.clock.now())
     }
 
     pub(super) async fn commit(&self, account: AccountId, import: u64) -> Result<Status, MoveError> {
-        let Arrival { command, leases: _held, .. } = self.arrivals.take(account, import)?;
-        let status = self.change(account, command).await;
-        if let Err(MoveError::Refused(Refusal::EpochClosed { blob })) = &status {
+        self.arrived(account, self.arrivals.take(account, import)?).await
+    }
+
+    async fn arrived(&self, account: AccountId, arrival: Arrival) -> Result<Status, MoveError> {
+        let Arrival { command, leases: _held, .. } = arrival;
+        let executed = self.execute(command).await;
+        if let Err(MoveError::Refused(Refusal::EpochClosed { blob })) = &executed {
             self.cell.index.epoch_closed(blob.epoch);
         }
-        status
+        executed?;
+        self.status(account).await
     }
 }

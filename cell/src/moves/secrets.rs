@@ -17,8 +17,10 @@ use crate::{
     },
 };
 use bulkhead_model::AccountId;
-use bulkhead_service::auth::Token;
+use bulkhead_service::{auth::Token, env::Rng};
 use bytes::Bytes;
+
+const OBJECT: &[u8] = b"object";
 
 /// The key of secrets between two cells.
 #[derive(Clone)]
@@ -29,8 +31,21 @@ pub struct TransferKey {
 
 impl TransferKey {
     pub fn new(fleet_token: &Token) -> Self {
-        let wraps = Secret::new(blake3::derive_key("Bulkhead: secrets of accounts that move", fleet_token.as_bytes()));
+        Self::of(blake3::derive_key("Bulkhead: secrets of accounts that move", fleet_token.as_bytes()))
+    }
+
+    pub fn of(bytes: [u8; 32]) -> Self {
+        let wraps = Secret::new(bytes);
         Self { seals: CellKey::new(wraps.derive_bytes("seals secrets", &[])), wraps }
+    }
+
+    /// Wraps the secret of an object. Part of the format of backups.
+    pub fn wrap(&self, rng: &Rng, secret: &Secret) -> Vec<u8> {
+        self.wraps.wrap(rng, secret, OBJECT)
+    }
+
+    pub fn open(&self, wrapped: &[u8]) -> Result<Secret, MoveError> {
+        self.wraps.unwrap(wrapped, OBJECT).map_err(|_| MoveError::Secrets)
     }
 }
 

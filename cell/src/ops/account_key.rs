@@ -14,11 +14,24 @@ use crate::{
 };
 use bulkhead_model::AccountId;
 use futures::future::BoxFuture;
+use std::sync::Arc;
 
 impl NodeContext {
     /// Whether all nodes of the cell can read encrypted objects, as far as this node knows.
     pub fn encrypts(&self) -> bool {
         self.index.replica().version() >= FORMAT_OF_ENCRYPTION
+    }
+
+    /// The region in the ARNs of an account's named keys. It is that of the account's first cell, so the node's own view is good enough.
+    pub fn key_region(&self, account: AccountId) -> Arc<str> {
+        match crate::meta::keys::accounts::key_region(account).get(self.index.local().reader()) {
+            Ok(Some(kept)) => kept.0.into(),
+            Ok(None) => Arc::clone(&self.region),
+            Err(error) => {
+                tracing::error!(%account, %error, "the region of an account's keys cannot be read");
+                Arc::clone(&self.region)
+            }
+        }
     }
 
     /// The key of an account. The node's own view is good enough, because `apply` refuses what another key has encrypted.

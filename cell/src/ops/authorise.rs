@@ -184,7 +184,7 @@ pub fn judge<R: Reader>(
     let decision = decide_for(caller, action, &arn, bucket.owner, facts, policies);
     // PutBucketLogging has checked the permission to write here, so only a denial stops the delivery.
     if decision.reason == Reason::NotAllowedByResource
-        && matches!(caller.requester.identity, bulkhead_policy::Caller::LogDelivery(_))
+        && matches!(caller.requester.identity, bulkhead_policy::Caller::Service(_))
     {
         return Ok(Verdict::Root);
     }
@@ -310,7 +310,7 @@ fn permit(
 /// Whether a caller may be allowed anything in a bucket, by its policy or by ACLs. A bucket whose policy allows something to everyone is closed to
 /// other accounts while its block of public access says so.
 pub fn is_open(access: &BucketAccess, caller: &Caller, bucket: &Bucket, name: &str) -> bool {
-    if let bulkhead_policy::Caller::LogDelivery(account) = caller.requester.identity {
+    if let bulkhead_policy::Caller::Service(account) = caller.requester.identity {
         return account == bucket.owner;
     }
     if caller.is_of(bucket.owner) {

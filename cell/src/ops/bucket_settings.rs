@@ -4,8 +4,10 @@ use super::{Caller, NodeContext, OpError, bucket};
 use crate::meta::{
     access::{BucketAccess, CorsRules},
     encryption::BucketEncryption,
+    keys,
     lifecycle::Lifecycle,
     logging::Logging,
+    replication::Replication,
     version::{BucketMode, Tags},
     website::Website,
 };
@@ -22,6 +24,7 @@ pub struct Response {
     pub lifecycle: Option<Lifecycle>,
     pub access: BucketAccess,
     pub logging: Option<Logging>,
+    pub replication: Option<Replication>,
     pub cors: CorsRules,
     pub website: Option<Website>,
 }
@@ -39,6 +42,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, call: Call, bucket: &Strin
         lifecycle: view.lifecycle(bucket.id)?,
         access: view.bucket_access(bucket.id)?,
         logging: view.logging(bucket.id)?,
+        replication: keys::buckets::replication(bucket.id).get(view.reader())?,
         cors: view.cors(bucket.id)?,
         website: view.website(bucket.id)?,
     })

@@ -1,6 +1,6 @@
 //! Changes a setting of a bucket: PutBucketVersioning and its like.
 
-use super::{Caller, NodeContext, OpError, bucket, context::unexpected, logging};
+use super::{Caller, NodeContext, OpError, bucket, context::unexpected, logging, replication};
 use crate::meta::command::{BucketChange, Command, Done};
 use bulkhead_s3::Call;
 
@@ -21,6 +21,9 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
     if let BucketChange::Logging(Some(logging)) = &change {
         logging::check_target(cell, caller, target.bucket.owner, &bucket, logging).await?;
+    }
+    if !replication::check_change(cell, caller, &bucket, &change).await? {
+        return Ok(());
     }
     if matches!(change, BucketChange::Encryption { .. }) && !cell.encrypts() {
         // This node may only lag behind.

@@ -38,7 +38,7 @@ pub struct NodeContext {
     pub chunks: ChunkStore,
     pub names: Names,
     pub keyring: Keyring,
-    /// The region in the ARNs of named keys.
+    /// The cell's region.
     pub region: Arc<str>,
     pub env: Env,
     pub budgets: Budgets,

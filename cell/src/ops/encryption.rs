@@ -81,7 +81,7 @@ impl Shown {
         Some(match &encryption?.kind {
             KeyKind::Account => Self::Account,
             KeyKind::Named(named) => Self::Named {
-                arn: named.key.arn(&cell.region, owner),
+                arn: named.key.arn(&cell.key_region(owner), owner),
                 context: named.context.clone(),
                 bucket_key: named.bucket_key,
             },
@@ -107,6 +107,10 @@ impl DataKey {
         let secret = account.secret.derive("customer key", &key.0);
         let kind = KeyKind::Customer { check: secret.derive_bytes("check", &[]) };
         Self { encryption: Encryption::new(account.id, kind), secret }
+    }
+
+    pub fn secret(&self) -> &Secret {
+        &self.secret
     }
 
     pub(super) fn cipher(&self, blob: BlobId) -> BlobCipher {
@@ -153,7 +157,7 @@ pub(super) async fn choose(
     is_costly: bool,
 ) -> Result<Chosen, OpError> {
     // As in S3, access logs have SSE-S3 whatever their bucket says.
-    let is_log = matches!(caller.requester.identity, bulkhead_policy::Caller::LogDelivery(_));
+    let is_log = matches!(caller.requester.identity, bulkhead_policy::Caller::Service(_));
     let is_account = match wanted.method {
         Some(Method::Account) => true,
         None => is_log || !(target.bucket.encryption.has_default_key() || is_costly),
@@ -179,14 +183,43 @@ pub(super) async fn choose(
         Method::Customer(_) => return Err(OpError::AccessDenied(Some(BLOCKED.into()))),
         Method::Named { key, context } => {
             let bucket_key = wanted.bucket_key.unwrap_or(configured.default.bucket_key);
-            let using = using(cell, caller, &view, &account, with_arn(&context, target.place(), bucket_key))?;
-            let found = usage::to_encrypt(&using, key.as_deref().unwrap_or(MANAGED_ALIAS))?;
-            let secret = in_context(&found.secret, &context);
-            let named = NamedKeyUse { key: found.key, version: found.version, context, bucket_key };
-            DataKey { encryption: Encryption::new(account.id, KeyKind::Named(Box::new(named))), secret }
+            let key = key.as_deref().unwrap_or(MANAGED_ALIAS);
+            named(cell, caller, (&view, &account), target.place(), (key, context, bucket_key))?
         }
     };
     Ok(Chosen { key: Some(key), is_unconfirmed: false })
+}
+
+/// SSE-KMS with the newest version of the key of this name.
+pub(super) fn named(
+    cell: &NodeContext,
+    caller: &Caller,
+    (view, account): (&IndexView, &OpenKey),
+    place: Place<'_>,
+    (name, context, bucket_key): (&str, EncryptionContext, bool),
+) -> Result<DataKey, OpError> {
+    let found = usage::to_encrypt(&using(cell, caller, view, account, with_arn(&context, place, bucket_key))?, name)?;
+    let secret = in_context(&found.secret, &context);
+    let named = NamedKeyUse { key: found.key, version: found.version, context, bucket_key };
+    Ok(DataKey { encryption: Encryption::new(account.id, KeyKind::Named(Box::new(named))), secret })
+}
+
+/// The secret of a stored object for its backup, whatever policies say. `None` if only its client has it, or its named key is destroyed.
+///
+/// # Errors
+/// When the index cannot be read.
+pub fn for_backup(view: &IndexView, account: &OpenKey, kind: &KeyKind) -> Result<Option<Secret>, OpError> {
+    let named = match kind {
+        KeyKind::Account => return Ok(Some(account.secret.clone())),
+        KeyKind::Customer { .. } => return Ok(None),
+        KeyKind::Named(named) => named,
+    };
+    let managed = usage::managed(account);
+    let secret = match view.named_key(account.account, named.key)? {
+        Some(key) => account.open_version(&key, named.version).ok(),
+        None => (managed.key == named.key).then_some(managed.secret),
+    };
+    Ok(secret.map(|secret| in_context(&secret, &named.context)))
 }
 
 const BLOCKED: &str = "This bucket has blocked upload requests that specify Server Side Encryption with Customer provided \
@@ -283,7 +316,7 @@ fn using<'u>(
             "Requests specifying Server Side Encryption with AWS KMS managed keys require AWS Signature Version 4.",
         ));
     }
-    Ok(Use { view, caller, region: &cell.region, account_key, context })
+    Ok(Use { view, caller, region: cell.key_region(account_key.account), account_key, context })
 }
 
 /// The context as policies see it: S3 adds the ARN of the object, or that of the bucket for a bucket key.

@@ -33,7 +33,7 @@ impl Initiators {
     fn mark_of(&self, upload: UploadId, caller: &Caller) -> u128 {
         let who = match caller {
             Caller::Anonymous => "anonymous".to_owned(),
-            Caller::LogDelivery(_) => bulkhead_policy::LOG_DELIVERY.to_owned(),
+            Caller::Service(_) => bulkhead_policy::LOG_DELIVERY.to_owned(),
             // They assume roles, and begin no uploads.
             Caller::Web(web) => web.provider.clone(),
             // Another user of the same name has another id.

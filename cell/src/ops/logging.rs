@@ -78,7 +78,7 @@ pub async fn deliver(cell: &NodeContext, object: LogObject) -> Result<(), OpErro
 /// The caller that delivers the logs of the bucket `source`.
 fn delivery(cell: &NodeContext, account: AccountId, source: &str) -> Caller {
     let requester = Arc::new(Requester {
-        identity: bulkhead_policy::Caller::LogDelivery(account),
+        identity: bulkhead_policy::Caller::Service(account),
         values: Box::new(SourceArn(format!("arn:aws:s3:::{source}"))),
         ..Requester::root(account)
     });
@@ -86,7 +86,8 @@ fn delivery(cell: &NodeContext, account: AccountId, source: &str) -> Caller {
     Caller { account, requester, request, routed: None, deadline, admitted: None }
 }
 
-struct SourceArn(String);
+/// What conditions may ask when the cell acts for the bucket of this ARN.
+pub(super) struct SourceArn(pub String);
 
 impl Values for SourceArn {
     fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {

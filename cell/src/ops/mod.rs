@@ -48,6 +48,7 @@ pub mod principals;
 pub mod put_object;
 pub mod range;
 pub mod read;
+pub mod replication;
 pub mod store;
 pub mod streamed;
 pub mod upload_body;

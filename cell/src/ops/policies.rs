@@ -10,6 +10,20 @@ use std::{collections::HashMap, sync::Arc};
 #[derive(Debug, Clone, Default)]
 pub struct ParsedPolicies(Arc<Mutex<Kept>>);
 
+/// Refuses a policy that the nodes of a cell at this format cannot all read. They would refuse all whom it is for.
+///
+/// # Errors
+/// [`OpError::NotUpgraded`].
+pub fn check_readable(policy: &Policy, format: u8) -> Result<(), OpError> {
+    if policy.names_kms() && format < crate::meta::format::FORMAT_OF_ENCRYPTION {
+        return Err(OpError::NotUpgraded("A policy that names KMS"));
+    }
+    if policy.names_replication() && format < crate::meta::format::FORMAT_OF_REPLICAS {
+        return Err(OpError::NotUpgraded("A policy that names replication"));
+    }
+    Ok(())
+}
+
 #[derive(Debug, Default)]
 struct Kept {
     by_text: HashMap<String, Arc<Policy>>,

@@ -12,6 +12,7 @@ use crate::meta::{
     history::Found,
     lifecycle::{Day, Subject},
     record::{Bucket, Checksum, ChecksumKind, ContentHeaders, Etag, Object, PartSummary},
+    replication::Status,
     version::{Marks, VersionName, Versioning},
     view::IndexView,
 };
@@ -39,6 +40,7 @@ pub struct ObjectHead {
     pub expiry: Option<Expiry>,
     /// `None` if the object is not encrypted.
     pub encryption: Option<Shown>,
+    pub replication: Option<Status>,
 }
 
 /// The date from which a lifecycle rule deletes an object, and the rule's id.
@@ -161,6 +163,7 @@ impl From<&Object> for ObjectHead {
             marks: object.marks.clone(),
             expiry: None,
             encryption: None,
+            replication: object.replication,
         }
     }
 }

@@ -55,7 +55,7 @@ fn line(cx: &Context, now: Timestamp, owner: AccountId, operation: &str, key: Op
     let took = cx.cell().env.clock.now().saturating_duration_since(cx.started);
     let requester = match &cx.identity {
         Caller::Known(Identity::Root(account)) => Some(account.canonical_id()),
-        Caller::Known(_) | Caller::Anonymous | Caller::Web(_) | Caller::LogDelivery(_) => cx.caller_arn(),
+        Caller::Known(_) | Caller::Anonymous | Caller::Web(_) | Caller::Service(_) => cx.caller_arn(),
     };
     let object_len = match cx.called.filter(|_| answered.code.is_none()) {
         Some((Call::PutObject | Call::UploadPart, _)) => {

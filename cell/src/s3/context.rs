@@ -235,7 +235,7 @@ impl Context {
         match &self.identity {
             bulkhead_policy::Caller::Known(identity) => Some(identity.arn()),
             bulkhead_policy::Caller::Web(web) => Some(web.provider.clone()),
-            bulkhead_policy::Caller::Anonymous | bulkhead_policy::Caller::LogDelivery(_) => None,
+            bulkhead_policy::Caller::Anonymous | bulkhead_policy::Caller::Service(_) => None,
         }
     }
 

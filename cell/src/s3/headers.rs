@@ -147,6 +147,9 @@ pub fn object_headers(object: &ObjectHead, wanted: Wanted, request: &Head) -> Re
     if let Some(version) = object.version {
         put(&mut map, VERSION_ID, &version_id::show(version))?;
     }
+    if let Some(status) = object.replication {
+        put(&mut map, HeaderName::from_static("x-amz-replication-status"), status.name())?;
+    }
     if let Some(expiry) = &object.expiry {
         put(&mut map, EXPIRATION, &expiration(expiry))?;
     }
@@ -248,6 +251,7 @@ mod tests {
             Checksum { algorithm: ChecksumAlgorithm::Crc32, kind: ChecksumKind::Composite, value: vec![0, 0, 0, 1] };
         let etag = Etag { md5: [0xab; 16], parts: Some(2) };
         ObjectHead {
+            replication: None,
             len: 5,
             etag,
             modified: Timestamp(784_111_777_000),

@@ -8,7 +8,7 @@ use super::{
 use crate::store::{
     DirectoryError,
     command::{Command, Done},
-    read,
+    read, read_moves,
 };
 use axum::{
     Json,
@@ -16,6 +16,7 @@ use axum::{
 };
 use bulkhead_model::{
     ClaimId,
+    api::cell::{ClaimSettled, SettleClaim},
     api::control_plane::{Bucket, ClaimBucket, Claimed},
     names,
 };
@@ -56,6 +57,22 @@ pub async fn release(
 ) -> Result<StatusCode, Failure> {
     let Query(Release { claim }) = query.map_err(Failure::invalid)?;
     let claim: ClaimId = extract::id(&claim)?;
-    api.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
+    if !outlives(&api, &bucket, claim).await? {
+        api.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
+    }
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Whether the bucket lives on in its account's cell. After a failover, the cell before may tell of a deletion that it never sent.
+async fn outlives(api: &Api, bucket: &str, claim: ClaimId) -> Result<bool, Failure> {
+    let view = api.directory.view().await?;
+    let Some(account) = read::bucket(&view, bucket)?.filter(|known| known.claim == claim).map(|known| known.account)
+    else {
+        return Ok(false);
+    };
+    let has_failed_over = !read_moves::failovers(&view, account)?.is_empty();
+    let Some(home) = read::account(&view, account)?.filter(|_| has_failed_over) else { return Ok(false) };
+    drop(view);
+    let question = SettleClaim { bucket: bucket.to_owned(), account, claim };
+    Ok(api.cells.settle_claim(&home.cell, &question).await? == ClaimSettled::Exists)
 }

@@ -172,6 +172,8 @@ impl From<Refusal> for Failure {
             | Refusal::CannotMove { .. }
             | Refusal::Host { .. }
             | Refusal::Rollout { .. }
+            | Refusal::Standby { .. }
+            | Refusal::Backup { .. }
             | Refusal::BucketTaken => (StatusCode::CONFLICT, "conflict"),
             Refusal::TooManyKeys { .. }
             | Refusal::TooManyCells { .. }

@@ -5,6 +5,7 @@
 mod access;
 mod accounts;
 mod audit;
+pub(crate) mod backups;
 mod buckets;
 mod cells;
 mod certificates;
@@ -33,12 +34,14 @@ mod quarantine;
 mod recovery;
 mod reservations;
 mod restores;
+pub(crate) mod restoring;
 pub mod rollouts;
 mod routes;
 mod routing;
 mod servers;
 mod settings;
 pub(crate) mod slo;
+mod standbys;
 mod status;
 mod targets;
 mod tokens;
@@ -135,6 +138,7 @@ impl Api {
         let gatekeeper = Arc::new(Gatekeeper { tokens, directory: self.directory.clone() });
         let routes = restores::routes(of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper))))));
         let routes = of_lost_cells(of_cells(hosts::routes(moves::routes(rollouts::routes(servers::routes(routes))))));
+        let routes = backups::routes(standbys::routes(routes));
         let (router, calls) = of_machines(of_settings(of_auditors(of_the_fleet(routes)))).finish();
         let document = Arc::new(openapi::document(&calls));
         let calls = router

@@ -14,7 +14,7 @@ use crate::{
     store::{
         command::{Command, Refusal, moves::MoveCommand},
         read, read_moves,
-        record::moves::{CopyRecord, CopyState, MoveRecord},
+        record::moves::{CopyRecord, CopyState, MoveRecord, Purpose},
     },
 };
 use axum::{
@@ -82,6 +82,7 @@ async fn begin(
             by: caller::name(),
             expected_pause_ms: None,
             pause_ms: None,
+            is_failover: false,
         }));
     }
     let running = read_moves::running(&api.directory.view().await?, id)?;
@@ -92,7 +93,7 @@ async fn begin(
     show(State(api), Path(account)).await
 }
 
-async fn show(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
+pub(super) async fn show(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
     let record = latest(&api, id).await?;
     Ok(Json(shown(&api, id, record).await))
@@ -135,7 +136,9 @@ async fn undo(State(api): State<Api>, Path(account): Path<String>) -> Result<Jso
     if record.state.keeps.is_some() && !record.state.has_ended() {
         return Ok(Json(shown(&api, id, record).await));
     }
-    let Some((cell, _)) = copies.into_iter().find(|(_, copy)| copy.state == CopyState::Following) else {
+    let Some((cell, _)) =
+        copies.into_iter().find(|(_, copy)| copy.state == CopyState::Following && copy.standby.is_none())
+    else {
         return Err(Failure::conflict(match record.state.step {
             Step::Done { .. } | Step::Failed { .. } => {
                 format!(
@@ -151,7 +154,8 @@ async fn undo(State(api): State<Api>, Path(account): Path<String>) -> Result<Jso
 
 async fn release(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Vec<KeptCopy>>, Failure> {
     let account = extract::id(&account)?;
-    let copies = read_moves::copies(&api.directory.view().await?, account)?;
+    let mut copies = read_moves::copies(&api.directory.view().await?, account)?;
+    copies.retain(|(_, copy)| copy.standby.is_none());
     if copies.is_empty() {
         return Err(Failure::not_found(format!(
             "no cell keeps a copy of account {account}; `bulkhead account moves` lists all copies"
@@ -178,7 +182,11 @@ async fn list(State(api): State<Api>) -> Result<Json<Moves>, Failure> {
     let moves = join_all(all.map(|(account, record)| shown(&api, account, record))).await;
     Ok(Json(Moves {
         moves,
-        copies: copies.into_iter().map(|((account, cell), copy)| kept(account, cell, copy)).collect(),
+        copies: copies
+            .into_iter()
+            .filter(|(_, copy)| copy.standby.is_none())
+            .map(|((account, cell), copy)| kept(account, cell, copy))
+            .collect(),
     }))
 }
 
@@ -193,7 +201,7 @@ fn kept(account_id: AccountId, cell: CellId, copy: CopyRecord) -> KeptCopy {
 
 /// A move as the API shows it. While it copies, both cells are asked how far it is.
 async fn shown(api: &Api, account_id: AccountId, record: MoveRecord) -> AccountMove {
-    let MoveRecord { state, began, since, by, trouble, expected_pause_ms, room: _ } = record;
+    let MoveRecord { state, began, since, by, trouble, expected_pause_ms, room: _, purpose } = record;
     let (mut why, mut pause_ms, mut counted) = (trouble, None, None);
     let shown = match state.step {
         Step::Copying => {
@@ -231,6 +239,7 @@ async fn shown(api: &Api, account_id: AccountId, record: MoveRecord) -> AccountM
         progress: counted,
         expected_pause_ms,
         pause_ms,
+        is_failover: purpose == Purpose::Failover,
     }
 }
 

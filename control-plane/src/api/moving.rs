@@ -11,15 +11,18 @@ use crate::{
     store::{
         DirectoryError,
         command::{Command, Refusal, moves::MoveCommand},
-        read, read_moves,
-        record::{Account, Cell, moves::CopyState},
+        read, read_backups, read_moves,
+        record::{
+            Account, Cell,
+            moves::{CopyState, Phase},
+        },
     },
 };
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{Figures, ProposedMove},
 };
-use bulkhead_moves::call::Status;
+use bulkhead_moves::call::{Call, Status};
 use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;
 
@@ -30,7 +33,7 @@ pub struct Plan {
     /// The account in its cell, and what the target has of it.
     pub source: Status,
     pub target: Status,
-    seen: Figures,
+    pub seen: Figures,
 }
 
 /// Begins a move, to the cell with the most room unless `to` names one.
@@ -38,7 +41,17 @@ pub struct Plan {
 /// # Errors
 /// Says why the account cannot move, for each cell.
 pub async fn begin(api: &Api, account: AccountId, to: Option<CellId>) -> Result<(), Failure> {
-    let Plan { to, source, seen, .. } = plan(api, account, to).await?;
+    let Plan { from, to, source, seen, .. } = plan(api, account, to).await?;
+    let region = |cell| {
+        api.directory.local_cell(cell).map(|record| record.map(|of| of.region(api.provisioner.region()).to_owned()))
+    };
+    if region(&from)? != region(&to)?
+        && let Some(link) = api.cells.link(&from, account).await?
+    {
+        link.call::<()>(&Call::KeepRegion)
+            .await
+            .map_err(|why| Refusal::CannotMove { account, why: why.to_string() })?;
+    }
     api.directory.propose(Command::Move(MoveCommand::BeginMove { account, to, seen, holds: holds(&source) })).await?;
     api.wake.notify_waiters();
     Ok(())
@@ -47,6 +60,27 @@ pub async fn begin(api: &Api, account: AccountId, to: Option<CellId>) -> Result<
 /// # Errors
 /// As [`begin`].
 pub async fn plan(api: &Api, id: AccountId, to: Option<CellId>) -> Result<Plan, Failure> {
+    // Unless it is told to, an account does not join its standby in one region.
+    let apart = if to.is_none() { standby_regions(api, &api.directory.view().await?, id)? } else { Vec::new() };
+    plan_in(api, id, to, &|region| !apart.iter().any(|other| other == region)).await
+}
+
+/// The regions of an account's standbys.
+fn standby_regions(api: &Api, view: &dyn Reader, id: AccountId) -> Result<Vec<String>, StoreError> {
+    let mut regions = Vec::new();
+    for (cell, _) in read_moves::copies(view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
+        regions.extend(read::cell(view, &cell)?.map(|record| record.region(api.provisioner.region()).to_owned()));
+    }
+    Ok(regions)
+}
+
+/// The same among the cells of some regions.
+pub(super) async fn plan_in(
+    api: &Api,
+    id: AccountId,
+    to: Option<CellId>,
+    is_wanted: &(dyn Fn(&str) -> bool + Sync),
+) -> Result<Plan, Failure> {
     api.relies_on_directory().await?;
     let view = api.directory.view().await?;
     let (account, known) = (read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?, read::cells(&view)?);
@@ -62,8 +96,9 @@ pub async fn plan(api: &Api, id: AccountId, to: Option<CellId>) -> Result<Plan, 
     let room = moves::room(&account, holds(&source));
     let is_asked = |cell: &CellId| to.as_ref().map_or(*cell != account.cell, |to| to == cell);
     let (mut open, mut left_out) = (Vec::new(), Vec::new());
+    let wanted = known.iter().filter(|(_, record)| is_wanted(record.region(api.provisioner.region())));
     for (cell, record) in
-        known.iter().filter(|(cell, record)| is_asked(cell) && (to.is_some() || cell::is_in_service(&record.state)))
+        wanted.filter(|(cell, record)| is_asked(cell) && (to.is_some() || cell::is_in_service(&record.state)))
     {
         match refuses(api, &view, (id, &account, room), (cell, record))? {
             Some(why) => left_out.push(format!("cell {cell}: {why}")),
@@ -120,6 +155,8 @@ fn refuses(
         has_copy: follows(view, id, cell)?,
         is_apart: is_apart.unwrap_or(false),
         is_drained: read_moves::drain(view, cell)?.is_some(),
+        is_taken: read_moves::copy(view, id, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
+            || read_backups::has_copy(view, id, cell)?,
     };
     let down = || cells::down(api, cell, record).map(|why| format!("it is down: {why}"));
     Ok(target.refuses(account, room, api.env.clock.wall()).or_else(down))
@@ -135,7 +172,7 @@ pub(super) async fn status(api: &Api, cell: &CellId, account: AccountId) -> Resu
     link.ok_or_else(|| format!("cell {cell} is out of service"))?.status().await.map_err(|failure| failure.to_string())
 }
 
-fn holds(status: &Status) -> Figures {
+pub(super) fn holds(status: &Status) -> Figures {
     Figures { bytes: status.bytes, objects: status.objects, ..Figures::default() }
 }
 
@@ -165,7 +202,10 @@ pub async fn proposals(api: &Api) -> Result<Vec<ProposedMove>, DirectoryError> {
             if read_moves::running(&view, id)?.is_some() || moves::cannot_move(&account).is_some() {
                 continue;
             }
-            for target in &known {
+            let apart = standby_regions(api, &view, id)?;
+            for target in
+                known.iter().filter(|(_, of)| !apart.iter().any(|region| region == of.region(api.provisioner.region())))
+            {
                 if let Some(why) = moves::relieves(holds, &load(source), &load(target))
                     && refuses(api, &view, (id, &account, moves::room(&account, holds)), (&target.0, &target.1))?
                         .is_none()

@@ -81,6 +81,7 @@ async fn look(api: &Api, cell: CellId, record: &record::Cell) -> Result<AtStake,
     let nodes = record.nodes.iter().chain(joining).filter(|_| cell::may_be_written_off(&record.state));
     let alive = join_all(nodes.map(|node| why_alive(api, &cell, node))).await;
     let not_lost = alive.into_iter().flatten().next().map(|why| format!("cell {cell} is not lost: {why}"));
+    let not_lost = not_lost.or(super::standbys::could_fail_over(&api.directory.view().await?, &cell)?);
     let (mut accounts, mut buckets, mut largest, mut after) = (0, 0, Vec::new(), None);
     loop {
         let batch = read::accounts_after(&api.directory.view().await?, after, ACCOUNTS_PER_ANSWER)?;
@@ -145,7 +146,7 @@ pub fn missing(view: &dyn Reader, account: AccountId) -> Failure {
 fn cannot_restore(account: AccountId, cell: &CellId) -> Failure {
     Failure::not_found(format!(
         "account {account} was written off with its cell {cell}: its data is lost, and it cannot be restored; `bulkhead cell written-off {cell}` \
-         shows what it had"
+         shows what it had, and `bulkhead backup list {account}` whether it has a backup"
     ))
 }
 

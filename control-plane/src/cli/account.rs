@@ -6,7 +6,7 @@ use super::{
     operation::{self, Wait},
     output::{facts, table, time},
     question::Yes,
-    restore,
+    restore, standby,
 };
 use bulkhead_model::{
     AccountLimits, CellId,
@@ -102,6 +102,25 @@ pub enum Command {
         #[command(subcommand)]
         command: Option<moves::Command>,
     },
+    /// Say which regions may hold an account's data: the account itself, its standbys, backups and replicas.
+    #[command(after_help = "Example: bulkhead account regions 123456789012 eu-west eu-north")]
+    Regions {
+        account: Who,
+        #[arg(required = true)]
+        regions: Vec<String>,
+    },
+    /// List the standbys of accounts in other regions, with their lag. Or add or remove one.
+    #[command(after_help = "Example: bulkhead account standby add 123456789012 --in eu-north")]
+    Standby {
+        #[command(subcommand)]
+        command: Option<standby::Command>,
+    },
+    /// Have standbys serve their accounts. While an account's cell answers, nothing is lost; otherwise its last changes are. Needs a token with role admin.
+    #[command(after_help = "Example: bulkhead account failover --region eu-west")]
+    Failover(standby::FailOver),
+    /// List the changes that an account's last failover has left behind. They are known once its first cell is back.
+    #[command(after_help = "Example: bulkhead account unsent 123456789012")]
+    Unsent { account: Who },
     /// Refuse all requests of an account. Its data is kept.
     #[command(after_help = "Example: bulkhead account suspend 123456789012")]
     Suspend { account: Who },
@@ -192,6 +211,10 @@ impl Command {
                 moves::begin(api, &account, &BeginMove { to, dry_run }, wait).await
             }
             Self::Moves { command } => moves::run(api, command).await,
+            Self::Regions { account, regions } => standby::regions(api, &account, regions).await,
+            Self::Standby { command } => standby::run(api, command).await,
+            Self::Failover(failover) => failover.run(api).await,
+            Self::Unsent { account } => standby::unsent(api, &account).await,
             Self::Suspend { account } => shown(api.post(&format!("/v1/accounts/{account}/suspend"), &()).await?),
             Self::Resume { account } => shown(api.post(&format!("/v1/accounts/{account}/resume"), &()).await?),
             Self::Delete { account, purge: false, .. } => {
@@ -203,17 +226,19 @@ impl Command {
                 None => shown(api.post(&format!("/v1/accounts/{account}/restore"), &()).await?),
             },
             Self::UndoLog { account, days, yes } => restore::undo_log(api, &account, days, yes).await,
-            Self::Delete { account, purge: true, now, yes, wait } => {
-                if yes.asks() {
-                    yes.ask(&deleted_text(api, &account, now).await?)?;
-                }
-                let now = if now { "?now=true" } else { "" };
-                let begun: Operation = api.post(&format!("/v1/accounts/{account}/purge{now}"), &()).await?;
-                let ended = operation::watch(api, begun, wait, "").await?;
-                Ok(Output::new(operation::watched_text(&ended), &ended))
-            }
+            Self::Delete { account, purge: true, now, yes, wait } => purge(api, &account, now, (yes, wait)).await,
         }
     }
+}
+
+async fn purge(api: &Connection, account: &Who, now: bool, (yes, wait): (Yes, Wait)) -> Result<Output, CliError> {
+    if yes.asks() {
+        yes.ask(&deleted_text(api, account, now).await?)?;
+    }
+    let now = if now { "?now=true" } else { "" };
+    let begun: Operation = api.post(&format!("/v1/accounts/{account}/purge{now}"), &()).await?;
+    let ended = operation::watch(api, begun, wait, "").await?;
+    Ok(Output::new(operation::watched_text(&ended), &ended))
 }
 
 /// What is deleted, and whether it can be restored.

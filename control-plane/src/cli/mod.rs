@@ -6,6 +6,7 @@ mod access;
 mod account;
 mod amount;
 mod audit;
+mod backup;
 mod blueprint;
 mod cell;
 mod connection;
@@ -32,6 +33,7 @@ mod restore;
 pub(crate) mod rollout;
 mod setting;
 mod slo;
+mod standby;
 mod status;
 mod storage;
 mod tls;
@@ -108,6 +110,9 @@ enum Command {
     /// Upgrade the fleet in waves, and go back.
     #[command(subcommand, after_help = "Example: bulkhead rollout status")]
     Rollout(rollout::Command),
+    /// Back up accounts to a directory or another S3 store, and restore them.
+    #[command(subcommand, after_help = "Example: bulkhead backup start --all")]
+    Backup(Box<backup::Command>),
     /// Back up the control plane's directory, restore it, and replace its nodes.
     #[command(subcommand, after_help = "Example: bulkhead control-plane backup directory.copy")]
     ControlPlane(control_plane::Command),
@@ -203,6 +208,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Tls(command) => command.run(&Clock::system()),
         Command::ControlPlane(command) => command.run(settings).await,
         Command::Rollout(command) => command.run(&settings.connect()?).await,
+        Command::Backup(command) => command.run(&settings.connect()?).await,
         Command::Fleet => fleet::show(&settings.connect()?).await,
         Command::Dns => dns::zone(&settings.connect()?).await,
         Command::Operation(command) => command.run(&settings.connect()?).await,

@@ -83,7 +83,7 @@ async fn moved(api: &Connection, begun: AccountMove, wait: Wait) -> Result<Outpu
 }
 
 /// Waits for a move to end, and prints its progress on standard error.
-async fn watch(api: &Connection, mut one: AccountMove, wait: Wait) -> Result<AccountMove, CliError> {
+pub(super) async fn watch(api: &Connection, mut one: AccountMove, wait: Wait) -> Result<AccountMove, CliError> {
     let clock = Clock::system();
     let (deadline, mut told) = (clock.now() + Duration::from_secs(wait.wait), None);
     while !matches!(one.state, MoveState::Possible | MoveState::Done | MoveState::Failed) && wait.wait > 0 {

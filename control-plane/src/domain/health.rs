@@ -387,7 +387,8 @@ pub fn of_move(account: AccountId, record: &MoveRecord, now: Timestamp) -> Optio
 
 /// A kept copy that is past its time, and cannot be deleted.
 pub fn of_copy(account: AccountId, cell: &CellId, record: &CopyRecord, now: Timestamp) -> Option<Found> {
-    let trouble = record.trouble.as_ref().filter(|_| record.until.plus(OPERATION_STUCK) < now)?;
+    let trouble =
+        record.trouble.as_ref().filter(|_| record.standby.is_none() && record.until.plus(OPERATION_STUCK) < now)?;
     let (subject, what) = (format!("copy of account {account} in {cell}"), format!("it is not deleted yet: {trouble}"));
     Some(warning(
         Kind::OperationStuck,

@@ -18,6 +18,7 @@ pub mod moves;
 pub mod outage;
 pub mod periods;
 pub mod placement;
+pub mod protection;
 pub mod regions;
 pub mod replacement;
 pub mod setting_rollout;

@@ -43,6 +43,8 @@ pub struct Target<'t> {
     /// The cell has an account of the same anti-affinity group.
     pub is_apart: bool,
     pub is_drained: bool,
+    /// The cell has the account as it was before a failover, or a copy for a drill.
+    pub is_taken: bool,
 }
 
 impl Target<'_> {
@@ -53,6 +55,9 @@ impl Target<'_> {
         }
         if self.is_drained {
             return Some("it is being drained".into());
+        }
+        if self.is_taken {
+            return Some("it has not given up the account since a failover, or holds it for a drill".into());
         }
         if self.is_apart {
             return account.apart.as_ref().map(|group| format!("it has an account of group {group}"));

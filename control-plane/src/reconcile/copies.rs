@@ -43,7 +43,9 @@ struct Seen {
 
 fn look(api: &Api, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
     let view = api.directory.local_view();
-    let Some(record) = read_moves::copy(&view, account, cell)? else { return Ok(None) };
+    let Some(record) = read_moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_none()) else {
+        return Ok(None);
+    };
     let home = read::account(&view, account)?.map(|known| known.cell);
     let is_lost = |id| {
         Ok::<_, DirectoryError>(!read::cell(&view, id)?.is_some_and(|known| crate::domain::cell::runs(&known.state)))

@@ -49,7 +49,10 @@ fn is_crowded(api: &Api, cell: &CellId) -> Result<bool, DirectoryError> {
     let moves = read_moves::all_running(&view)?;
     let leaving = moves.iter().filter(|(_, record)| record.state.from == *cell && record.trouble.is_none()).count();
     let copies = read_moves::all_copies(&view)?;
-    let inspected = copies.iter().filter(|((_, of), record)| of == cell && record.trouble.is_none()).count();
+    let inspected = copies
+        .iter()
+        .filter(|((_, of), record)| of == cell && record.trouble.is_none() && record.standby.is_none())
+        .count();
     Ok(leaving >= api.moves.at_once || inspected >= 4 * api.moves.at_once)
 }
 

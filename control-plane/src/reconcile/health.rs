@@ -8,10 +8,14 @@ use crate::{
         cell,
         disks::compare,
         health::{self, Found, NodeSaid},
+        protection,
     },
     limits::{HEALTH_INTERVAL, OPERATIONS_CHECKED, PROBLEMS_MAX},
     recovery::schedule::{self, BackupConfig},
-    store::{DirectoryError, read, read_hosts, read_moves, record::Cell},
+    store::{
+        DirectoryError, read, read_backups, read_hosts, read_moves,
+        record::{Cell, moves::CopyRecord},
+    },
 };
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
@@ -82,6 +86,7 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
     let (moves, copies) = (read_moves::all_running(&view)?, read_moves::all_copies(&view)?);
     found.extend(moves.iter().filter_map(|(account, record)| health::of_move(*account, record, now)));
     found.extend(copies.iter().filter_map(|((account, cell), record)| health::of_copy(*account, cell, record, now)));
+    found.extend(of_protection(&view, &copies, now)?);
     let (_, headroom) = fleet::headroom(api, &view, &all)?;
     drop(view);
     let idle = all.iter().filter(|(id, _)| running.iter().all(|(other, _)| other != id));
@@ -104,6 +109,26 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
     let health = Health { at: now, asked, problems: lasting(found, latest.as_ref(), now) };
     *latest = Some(health.clone());
     Ok(health)
+}
+
+/// Problems of standbys, backups and drills. Also sets their gauges.
+fn of_protection(
+    view: &dyn Reader,
+    copies: &[(read_moves::CopyId, CopyRecord)],
+    now: Timestamp,
+) -> Result<Vec<Found>, StoreError> {
+    let (plan, backups, drains) = (read_backups::plan(view)?, read_backups::all(view)?, read_moves::drains(view)?);
+    let age = |oldest: Option<Timestamp>| oldest.map_or(0, |at| now.seconds().saturating_sub(at.seconds())) as f64;
+    let in_sync = copies.iter().filter_map(|(_, copy)| Some(copy.standby?.in_sync?.at)).min();
+    let backed_up = backups.iter().filter_map(|(_, record)| Some(record.backup.last.as_ref()?.at)).min();
+    metrics::gauge!("bulkhead_control_plane_standby_sync_age_seconds").set(age(in_sync));
+    metrics::gauge!("bulkhead_control_plane_account_backup_age_seconds").set(age(backed_up));
+    let is_drained = |cell: &CellId| drains.iter().any(|(drained, _)| drained == cell);
+    let standbys = copies
+        .iter()
+        .filter_map(|((account, cell), copy)| protection::of_standby(*account, cell, copy, is_drained(cell), now));
+    let late = backups.iter().filter_map(|(_, record)| protection::of_backup(&plan, record, now));
+    Ok(standbys.chain(late).chain(protection::of_drills(&plan, backed_up.is_some(), now)).collect())
 }
 
 /// The routers and nodes of the control plane that have reported, without the routers of removed hosts.

@@ -4,6 +4,7 @@
 //! with an unknown outcome are retried. A pass stops when the node loses leadership; for the next leader this is like a crash.
 
 pub mod accounts;
+pub mod backups;
 mod bake;
 pub mod cells;
 #[cfg(test)]
@@ -11,6 +12,7 @@ mod cells_tests;
 pub mod claims;
 mod copies;
 mod drains;
+mod failovers;
 pub mod headroom;
 #[cfg(test)]
 mod headroom_tests;
@@ -23,10 +25,13 @@ pub mod purge;
 mod replacements;
 #[cfg(test)]
 mod replacements_tests;
+pub mod replicas;
+mod restores;
 pub mod rollouts;
 pub mod settings;
 #[cfg(test)]
 mod settings_tests;
+mod standbys;
 #[cfg(test)]
 mod tests;
 pub mod watch;

@@ -4,7 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::{LeaderSchedule, copies, drains};
+use super::{LeaderSchedule, copies, drains, failovers, standbys};
 use crate::{
     api::Api,
     cells::CellError,
@@ -16,7 +16,7 @@ use crate::{
         DirectoryError,
         command::{Command, moves::MoveCommand},
         read_moves,
-        record::moves::MoveRecord,
+        record::moves::{MoveRecord, Purpose},
     },
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
@@ -76,6 +76,8 @@ impl MovesConfig {
 enum Work {
     Move(AccountId),
     Copy(AccountId, CellId),
+    Standby(AccountId, CellId),
+    Failover(AccountId),
     Drain(CellId),
     /// Forgets old moves, and begins those that are proposed.
     Upkeep,
@@ -104,6 +106,8 @@ async fn work(api: &Api) -> Result<(), DirectoryError> {
                 let ended = match &work {
                     Work::Move(account) => drive(api, *account).boxed().await,
                     Work::Copy(account, cell) => copies::keep(api, (*account, cell), inspections).boxed().await,
+                    Work::Standby(account, cell) => standbys::keep(api, *account, cell).boxed().await,
+                    Work::Failover(account) => failovers::finish(api, *account).boxed().await,
                     Work::Drain(cell) => drains::drain(api, cell).boxed().await,
                     Work::Upkeep => drains::upkeep(api).boxed().await,
                 };
@@ -125,8 +129,14 @@ async fn work(api: &Api) -> Result<(), DirectoryError> {
 
 fn due(api: &Api) -> Result<Vec<Work>, DirectoryError> {
     let view = api.directory.local_view();
-    let moves = read_moves::all_running(&view)?.into_iter().map(|(account, _)| Work::Move(account));
-    let copies = read_moves::all_copies(&view)?.into_iter().map(|((account, cell), _)| Work::Copy(account, cell));
+    let moves = read_moves::all_running(&view)?.into_iter().map(|(account, record)| match record.purpose {
+        Purpose::Move | Purpose::Switchover => Work::Move(account),
+        Purpose::Failover => Work::Failover(account),
+    });
+    let copies = read_moves::all_copies(&view)?.into_iter().map(|((account, cell), copy)| match copy.standby {
+        Some(_) => Work::Standby(account, cell),
+        None => Work::Copy(account, cell),
+    });
     let drains = read_moves::drains(&view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
     Ok(moves.chain(copies).chain(drains).chain([Work::Upkeep]).collect())
 }
@@ -142,7 +152,10 @@ pub(super) async fn propose(api: &Api, command: MoveCommand) -> Result<(), Direc
 
 /// Advances a move until it has ended, or one of its cells has other nodes.
 async fn drive(api: &Api, account: AccountId) -> Result<(), CellError> {
-    let stored = || Ok::<_, DirectoryError>(read_moves::running(&api.directory.local_view(), account)?);
+    let stored = || {
+        let record = read_moves::running(&api.directory.local_view(), account)?;
+        Ok::<_, DirectoryError>(record.filter(|record| record.purpose != Purpose::Failover))
+    };
     let Some(MoveRecord { state: Move { from, to, began, .. }, .. }) = stored()? else { return Ok(()) };
     let addresses = || Ok::<_, CellError>([api.cells.addresses(&from)?, api.cells.addresses(&to)?]);
     let first = addresses()?;
@@ -191,7 +204,7 @@ async fn drive(api: &Api, account: AccountId) -> Result<(), CellError> {
 }
 
 /// Logs and counts the end of a move.
-fn tell(account: AccountId, Move { from, to, step, .. }: &Move) {
+pub(super) fn tell(account: AccountId, Move { from, to, step, .. }: &Move) {
     let result = match step {
         Step::Done { pause_ms } => {
             tracing::info!(%account, %from, %to, pause_ms, "an account has moved");

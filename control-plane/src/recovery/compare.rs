@@ -233,7 +233,7 @@ fn compare_bucket(
     Ok(())
 }
 
-fn adopted(held: &HeldAccount, keys: Vec<AccessKeyId>) -> AdoptedAccount {
+pub fn adopted(held: &HeldAccount, keys: Vec<AccessKeyId>) -> AdoptedAccount {
     AdoptedAccount {
         account: held.account,
         display_name: held.display_name.clone(),

@@ -2,7 +2,7 @@
 //!
 //! The proposer adds the time, new ids and the placement candidates; `apply` decides. Formats are frozen.
 
-use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9, V10};
+use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11};
 use super::record::{Answered, Certified};
 use crate::domain::slo::ProbeNote;
 use bulkhead_model::{
@@ -15,11 +15,13 @@ use bulkhead_model::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
+pub mod backups;
 pub mod hosts;
 pub mod moves;
 pub mod outcome;
 pub mod recovery;
 pub mod rollouts;
+pub mod standbys;
 
 pub use outcome::{Done, Outcome, Refusal};
 pub use recovery::RecoveryStep;
@@ -334,6 +336,9 @@ pub enum Command {
     // From here on: version 10.
     Host(hosts::HostCommand),
     Rollout(rollouts::RolloutCommand),
+    // From here on: version 11.
+    Standby(standbys::StandbyCommand),
+    Backup(Box<backups::BackupCommand>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -433,6 +438,7 @@ impl Command {
             Self::NoteChange { .. } | Self::RevokeFirstToken { .. } | Self::NoteProbes { .. } => V8,
             Self::Move(_) => V9,
             Self::Host(_) | Self::Rollout(_) => V10,
+            Self::Standby(_) | Self::Backup(_) => V11,
         }
     }
 
@@ -442,6 +448,8 @@ impl Command {
             Self::Move(command) => format!("{command:?}"),
             Self::Host(command) => format!("{command:?}"),
             Self::Rollout(command) => format!("{command:?}"),
+            Self::Standby(command) => format!("{command:?}"),
+            Self::Backup(command) => format!("{command:?}"),
             command => format!("{command:?}"),
         };
         let own = shown.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();

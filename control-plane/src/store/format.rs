@@ -4,10 +4,11 @@ use super::command::{Done, Envelope, Refusal};
 use super::record::{
     Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
     Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
+    backups::{BackupPlan, BackupRecord, RestoreRecord},
     fleet::Fleet,
     gone::{Deletion, WrittenOff},
     hosts::{HostRecord, Invitation, RemovedHost},
-    moves::{CopyRecord, Drain, MoveRecord},
+    moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
     rollout::{BuildRollout, Proofs},
     setting::{SettingRecord, SettingsVersion},
 };
@@ -37,8 +38,10 @@ pub const V8: u8 = 8;
 pub const V9: u8 = 9;
 /// Added hosts, rollouts of builds, and proofs.
 pub const V10: u8 = 10;
+/// Added standbys, failovers and backups of accounts.
+pub const V11: u8 = 11;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V10;
+pub const NEWEST: u8 = V11;
 
 records! {
     V1;
@@ -66,8 +69,6 @@ records! {
     V8;
     Probed => "results of probes";
     V9;
-    MoveRecord => "move",
-    CopyRecord => "copy of an account",
     Drain => "drain";
     V10;
     HostRecord => "host",
@@ -75,6 +76,26 @@ records! {
     RemovedHost => "removed host",
     BuildRollout => "rollout",
     Proofs => "proofs of builds";
+    V11;
+    FailoverRecord => "failover",
+    UnsentPage => "unsent changes",
+    BackupPlan => "plan of backups",
+    BackupRecord => "backups of an account",
+    RestoreRecord => "restore";
+}
+
+impl Record for MoveRecord {
+    const WHAT: &'static str = "move";
+    const NEWEST: u8 = V11;
+
+    later_fields! { |_| V9; purpose: V11 }
+}
+
+impl Record for CopyRecord {
+    const WHAT: &'static str = "copy of an account";
+    const NEWEST: u8 = V11;
+
+    later_fields! { |_| V9; standby: V11 }
 }
 
 impl Record for Account {
@@ -148,7 +169,7 @@ impl Record for Done {
 
 impl Record for Refusal {
     const WHAT: &'static str = "a refusal";
-    const NEWEST: u8 = V10;
+    const NEWEST: u8 = V11;
 
     fn version(&self) -> u8 {
         match self {
@@ -196,6 +217,7 @@ impl Record for Refusal {
             }
             Self::CannotMove { .. } => V9,
             Self::NoSuchHost(_) | Self::Host { .. } | Self::Rollout { .. } => V10,
+            Self::Standby { .. } | Self::Backup { .. } => V11,
         }
     }
 }

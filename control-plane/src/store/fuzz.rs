@@ -6,10 +6,11 @@ use super::{
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
+        backups::{BackupPlan, BackupRecord, RestoreRecord},
         fleet::Fleet,
         gone::{Deletion, WrittenOff},
         hosts::{HostRecord, Invitation, RemovedHost},
-        moves::{CopyRecord, Drain, MoveRecord},
+        moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
         rollout::{BuildRollout, Proofs},
         setting::{SettingRecord, SettingsVersion},
     },
@@ -24,7 +25,7 @@ pub fn directory_records(input: &[u8]) {
     try_each! { input:
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, Deletion, EmailHolder, Envelope, Fleet, IdempotencyKey, Idempotent, Key,
         Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOff, MoveRecord, CopyRecord, Drain,
-        HostRecord, Invitation, RemovedHost, BuildRollout, Proofs,
+        HostRecord, Invitation, RemovedHost, BuildRollout, Proofs, BackupPlan, BackupRecord, RestoreRecord, FailoverRecord, UnsentPage,
     }
 }
 

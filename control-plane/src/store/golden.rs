@@ -210,6 +210,8 @@ fn everything_the_directory_stores_has_the_bytes_it_was_released_with() {
 
 #[path = "golden_v10.rs"]
 mod v10;
+#[path = "golden_v11.rs"]
+mod v11;
 #[path = "golden_v2.rs"]
 mod v2;
 #[path = "golden_v3.rs"]

@@ -22,11 +22,21 @@ fn add_records(lines: &mut Lines) {
         let to = "c2".parse().expect("a label");
         let state = Move { from: cell(), to, began: Epoch(2), epoch: Epoch(4), keeps: Some(Epoch(1)), step };
         let (began, since, by, trouble) = (Timestamp(1), Timestamp(2), "ci".into(), Some("t".into()));
-        let record = MoveRecord { state, room: ROOM, began, since, by, trouble, expected_pause_ms: Some(5) };
+        let record = MoveRecord {
+            state,
+            room: ROOM,
+            began,
+            since,
+            by,
+            trouble,
+            expected_pause_ms: Some(5),
+            purpose: Default::default(),
+        };
         lines.add(&format!("MoveRecord.{name}"), &record);
     }
     for state in [CopyState::Following, CopyState::Stale, CopyState::Unwanted] {
-        let copy = CopyRecord { began: Epoch(1), until: Timestamp(300), state, trouble: Some("t".into()) };
+        let copy =
+            CopyRecord { began: Epoch(1), until: Timestamp(300), state, trouble: Some("t".into()), standby: None };
         lines.add(&format!("CopyRecord.{state:?}"), &copy);
     }
     lines.add("Drain", &Drain { since: Timestamp(300) });

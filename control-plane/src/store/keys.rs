@@ -92,6 +92,14 @@ pub const RUNNING_MOVES: &str = "moving/";
 pub const ENDED_MOVES: &str = "moved/";
 pub const COPIES: &str = "copy/";
 pub const DRAINS: &str = "drain/";
+/// Prefixes of the keys of [`failover`] and [`unsent`].
+pub const FAILOVERS: &str = "failover/";
+pub const UNSENT: &str = "unsent/";
+/// The key in [`META`] of the plan of backups, and the prefixes of the keys of [`of_account`]: its backups, its restore, and its last one.
+pub const BACKUP_PLAN_KEY: &[u8] = b"backups";
+pub const BACKUPS: &str = "backup/";
+pub const RUNNING_RESTORES: &str = "restoring/";
+pub const ENDED_RESTORES: &str = "restored/";
 /// Prefixes of the keys of [`host`], [`invitation`] and [`removed_host`].
 pub const HOSTS: &str = "host/";
 pub const INVITATIONS: &str = "invitation/";
@@ -144,6 +152,21 @@ pub fn ended_move(account: AccountId) -> Vec<u8> {
 /// Key in [`META`] of an account's copy in a cell.
 pub fn copy(account: AccountId, cell: &CellId) -> Vec<u8> {
     format!("{COPIES}{account}/{cell}").into()
+}
+
+/// Key in [`META`] of an account's last failover from a cell.
+pub fn failover(account: AccountId, from: &CellId) -> Vec<u8> {
+    format!("{FAILOVERS}{account}/{from}").into()
+}
+
+/// Key in [`META`] of a page of the changes that this failover has left behind.
+pub fn unsent(account: AccountId, from: &CellId, page: u32) -> Vec<u8> {
+    format!("{UNSENT}{account}/{from}/{page}").into()
+}
+
+/// Key in [`META`] of a record of [`super::record::backups`].
+pub fn of_account(prefix: &str, account: AccountId) -> Vec<u8> {
+    format!("{prefix}{account}").into()
 }
 
 /// Key in [`META`] of a cell's drain.

@@ -13,6 +13,7 @@ pub mod fuzz;
 mod golden;
 pub mod keys;
 pub mod read;
+pub mod read_backups;
 pub mod read_hosts;
 pub mod read_moves;
 pub mod record;

@@ -3,7 +3,7 @@
 use super::{
     keys,
     read::{get, text_id, within},
-    record::moves::{CopyRecord, Drain, MoveRecord},
+    record::moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_replica::{Reader, StoreError};
@@ -47,6 +47,24 @@ pub fn all_copies(view: &dyn Reader) -> Result<Vec<(CopyId, CopyRecord)>, StoreE
         let (account, cell) = (ids.next().unwrap_or_default(), ids.next().unwrap_or_default());
         Ok((text_id("a copy", account)?, text_id("a copy", cell)?))
     })
+}
+
+pub fn failover(view: &dyn Reader, account: AccountId, from: &CellId) -> Result<Option<FailoverRecord>, StoreError> {
+    get(view, keys::META, &keys::failover(account, from))
+}
+
+/// The last failover of an account from each cell.
+pub fn failovers(view: &dyn Reader, account: AccountId) -> Result<Vec<(CellId, FailoverRecord)>, StoreError> {
+    within(view, &format!("{}{account}/", keys::FAILOVERS), |rest| text_id("a failover", rest))
+}
+
+pub fn unsent(
+    view: &dyn Reader,
+    account: AccountId,
+    from: &CellId,
+    page: u32,
+) -> Result<Option<UnsentPage>, StoreError> {
+    get(view, keys::META, &keys::unsent(account, from, page))
 }
 
 pub fn drain(view: &dyn Reader, cell: &CellId) -> Result<Option<Drain>, StoreError> {

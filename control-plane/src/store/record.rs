@@ -17,6 +17,7 @@ use bulkhead_model::{
 };
 use serde::{Deserialize, Serialize};
 
+pub mod backups;
 pub mod fleet;
 pub mod gone;
 pub mod hosts;

@@ -2,8 +2,12 @@
 //!
 //! Every call may be repeated. Cells of another build read these, so variants are only added at the end.
 
-use crate::{Order, Standing};
-use bulkhead_model::{AccountId, CellId, ClaimId, Epoch};
+use crate::{
+    Order, Standing,
+    backup::{BackupKey, Described},
+    limits::{CHUNK_BYTES_AT_ONCE, CHUNKS_AT_ONCE},
+};
+use bulkhead_model::{AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::HeldAccount};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::collections::BTreeMap;
@@ -77,6 +81,141 @@ pub enum Call {
     Inspect {
         from: Option<Bytes>,
     },
+    // From here on: cells of format 13.
+    /// Like `Follow`, but the follower is never forgotten. A follower of [`crate::backup::follower`] replaces earlier ones.
+    Pin {
+        follower: String,
+    },
+    /// Deletes a copy that has this step, without using up its epoch. Answers [`Status`].
+    Forget {
+        step: u64,
+    },
+    /// Like `Export`, and answers the digests too if the page is the last: `(Exported, Option<Proof>)`.
+    ExportProven {
+        follower: String,
+        position: Bytes,
+    },
+    /// Answers [`Lag`].
+    Lag {
+        position: Bytes,
+    },
+    /// Stores a chunk that nothing references, and reads it back. Answers [`Chunk`].
+    Canary(Chunk),
+    /// Answers [`Holdings`].
+    Holdings,
+    /// Deletes buckets and access keys from a copy. Answers [`Status`].
+    Drop {
+        buckets: Vec<String>,
+        keys: Vec<AccessKeyId>,
+    },
+    /// Answers [`Unsent`]: changes that a copy at this position lacks.
+    Unsent {
+        position: Bytes,
+    },
+    /// Answers [`crate::backup::Backed`]. The feed keeps what comes after `stored`.
+    Back {
+        follower: String,
+        position: Bytes,
+        stored: Bytes,
+        key: BackupKey,
+    },
+    /// Like `Import`, for a page of a backup. Rows with one of the `lost` blobs are left out.
+    Restore {
+        began: Epoch,
+        step: u64,
+        page: Bytes,
+        bodies: Vec<(u128, Bytes)>,
+        lost: Vec<u128>,
+        key: BackupKey,
+    },
+    /// Makes an object of a backup the current one, unless its key was written at `began` or later. Answers [`Receipt`].
+    PutBack {
+        bucket: String,
+        key: String,
+        object: Box<Described>,
+        body: Option<Bytes>,
+        began: Timestamp,
+    },
+    /// Has the ARNs of the account's named keys keep their region, wherever it goes. `Pin` does this too.
+    KeepRegion,
+    /// Answers the buckets, of any account, that have versions to replicate: [`crate::replication::Queue`]s.
+    Queues,
+    /// Answers the next versions of a queue: [`crate::replication::Queued`].
+    Queued {
+        queue: crate::replication::Queue,
+        after: Bytes,
+    },
+    /// Stores a replica. Answers [`Receipt`].
+    Deliver {
+        replica: Bytes,
+    },
+    /// Records how the replication of versions has ended.
+    Settle {
+        bucket: u64,
+        versions: Vec<crate::replication::Settled>,
+    },
+}
+
+impl Call {
+    /// Whether cells know the call since they can move accounts. The others came with standbys and backups.
+    pub fn is_of_moves(&self) -> bool {
+        match self {
+            Self::Status
+            | Self::Order(..)
+            | Self::Follow { .. }
+            | Self::Unfollow { .. }
+            | Self::Sum
+            | Self::Export { .. }
+            | Self::Import { .. }
+            | Self::ReadChunk { .. }
+            | Self::WriteChunk { .. }
+            | Self::Commit { .. }
+            | Self::Sample
+            | Self::Try { .. }
+            | Self::AwaitUploads { .. }
+            | Self::Prove
+            | Self::Inspect { .. } => true,
+            Self::Pin { .. }
+            | Self::Forget { .. }
+            | Self::ExportProven { .. }
+            | Self::Lag { .. }
+            | Self::Canary(_)
+            | Self::Holdings
+            | Self::Drop { .. }
+            | Self::Unsent { .. }
+            | Self::Back { .. }
+            | Self::Restore { .. }
+            | Self::PutBack { .. }
+            | Self::KeepRegion
+            | Self::Queues
+            | Self::Queued { .. }
+            | Self::Deliver { .. }
+            | Self::Settle { .. } => false,
+        }
+    }
+}
+
+/// How far a copy is behind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lag {
+    /// Entries of the feed that it lacks.
+    pub changes: u64,
+    /// When the oldest of them was made.
+    pub oldest: Option<Timestamp>,
+}
+
+/// What the directory also knows of an account or its copy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holdings {
+    pub account: HeldAccount,
+    pub buckets: Vec<(String, ClaimId)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unsent {
+    pub changes: Vec<bulkhead_model::api::control_plane::UnsentChange>,
+    /// Where to go on; `None` at the end.
+    pub next: Option<Bytes>,
 }
 
 /// The details of an [`Order`]. Sent through the logs of cells: the format is frozen.
@@ -123,7 +262,7 @@ pub struct Exported {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Receipt {
-    /// The page is imported, or another one was in its place.
+    /// The page or object is stored, or another page was in its place.
     Imported(Status),
     /// The node waits for the chunks of these blobs, and then for [`Call::Commit`].
     Needs { import: u64, blobs: Vec<Blob> },
@@ -138,6 +277,13 @@ pub struct Blob {
 }
 
 impl Blob {
+    /// How many chunks of these blobs may be on their way at once.
+    pub fn at_once(blobs: &[Self]) -> usize {
+        let largest = blobs.iter().map(|blob| blob.len.min(blob.chunk_bytes.into())).max().unwrap_or(0);
+        let fitting = usize::try_from(CHUNK_BYTES_AT_ONCE / largest.max(1)).unwrap_or(usize::MAX);
+        fitting.clamp(*CHUNKS_AT_ONCE.start(), *CHUNKS_AT_ONCE.end())
+    }
+
     /// The index and the length of each chunk.
     pub fn chunks(self) -> impl Iterator<Item = (u32, u32)> {
         let most = self.chunk_bytes.max(1);
@@ -152,6 +298,16 @@ pub struct Chunk {
     pub bytes: Bytes,
     /// Guards the bytes on their way.
     pub checksum: u64,
+}
+
+impl Chunk {
+    pub fn new(bytes: Bytes) -> Self {
+        Self { checksum: xxhash_rust::xxh3::xxh3_64(&bytes), bytes }
+    }
+
+    pub fn is_whole(&self) -> bool {
+        self.checksum == xxhash_rust::xxh3::xxh3_64(&self.bytes)
+    }
 }
 
 /// Digests of all that an account has in a cell, from one state of its index.
@@ -170,6 +326,12 @@ pub struct Digest {
 }
 
 impl Proof {
+    /// The buckets whose digests differ in the copy.
+    pub fn other_buckets<'p>(&'p self, copy: &'p Self) -> std::collections::BTreeSet<&'p str> {
+        let names = self.buckets.keys().chain(copy.buckets.keys());
+        names.filter(|name| self.buckets.get(*name) != copy.buckets.get(*name)).map(String::as_str).collect()
+    }
+
     /// The first difference between an account and its copy.
     pub fn difference(&self, copy: &Self) -> Option<String> {
         let rows = |digest: Option<&Digest>| digest.map_or(0, |digest| digest.rows);

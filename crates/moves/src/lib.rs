@@ -1,15 +1,18 @@
-//! The protocol by which an account moves from one cell to another while it works.
+//! The protocol by which an account moves from one cell to another while it works. Standbys, backups and replicas travel in the same way.
 //!
 //! Cells have no connections to each other, so a [`Mover`] carries everything between them. It keeps nothing that matters: the directory has the [`Move`],
 //! each cell has the account's [`Standing`], and the target knows how far its copy is. So a mover may die at any point, and two may run at once.
 //!
 //! Invariants: at most one cell serves an account. No clock takes part in a decision. Must not know what the pages that it carries contain.
 
+pub mod backup;
 pub mod call;
 pub mod kept;
 pub mod limits;
 mod link;
 mod mover;
+pub mod replication;
+pub mod standby;
 mod standing;
 mod state;
 mod transfer;
@@ -18,4 +21,4 @@ pub use link::Link;
 pub use mover::{Directory, Mover};
 pub use standing::{Order, Standing};
 pub use state::{Event, Move, Step};
-pub use transfer::Pace;
+pub use transfer::{Pace, complete};

@@ -2,7 +2,7 @@
 
 use crate::{
     Order,
-    call::{self, Call, Failure, Status, Terms},
+    call::{self, Call, Chunk, Failure, Status, Terms},
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, ORDER_TIMEOUT},
 };
 use bulkhead_model::{AccountId, CellId};
@@ -37,6 +37,11 @@ impl Link {
         Self { cell, account, client, nodes: nodes.into(), current: Arc::new(first.into()) }
     }
 
+    /// A link that makes its own choice of a node, for calls that run side by side.
+    pub fn fork(&self) -> Self {
+        Self { current: Arc::new(self.current.load(Ordering::Relaxed).into()), ..self.clone() }
+    }
+
     /// The name of this cell's copy as a follower of the account.
     pub fn follower(&self) -> String {
         call::follower(&self.cell)
@@ -50,6 +55,11 @@ impl Link {
 
     pub async fn order(&self, order: Order, terms: Terms) -> Result<Status, Failure> {
         self.on_any_node(&Call::Order(order, terms), ORDER_TIMEOUT).await
+    }
+
+    /// Reads the chunk of a blob that has this index and length.
+    pub async fn chunk(&self, blob: u128, (index, len): (u32, u32)) -> Result<Chunk, Failure> {
+        self.call(&Call::ReadChunk { blob, index, len }).await
     }
 
     /// Calls one node after the other, each at most once, until one answers.

@@ -3,7 +3,7 @@
 use crate::{
     Link, Standing,
     call::{Blob, Call, Chunk, Exported, Failure, Receipt, Status},
-    limits::{BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX, CHUNKS_AT_ONCE},
+    limits::{BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX},
 };
 use bulkhead_model::Epoch;
 use bulkhead_service::env::Clock;
@@ -24,7 +24,7 @@ impl Pace {
     }
 
     /// Gives way to tenants after work that took so long.
-    pub(crate) async fn give_way(&self, took: Duration) {
+    pub async fn give_way(&self, took: Duration) {
         tokio::time::sleep((took * BUSY_PAUSE_FACTOR).min(BUSY_PAUSE_MAX)).await;
     }
 }
@@ -48,36 +48,62 @@ pub async fn page(
     status: Status,
     pace: Option<&Pace>,
 ) -> Result<Transferred, Failure> {
-    if status.standing != (Standing::Copy { began }) {
-        return Err(Failure::Permanent(status.standing.to_string()).of(&target.cell));
-    }
+    is_copy(target, began, &status)?;
     let export = Call::Export { follower: target.follower(), position: status.position.clone() };
-    let Exported { page, position, is_last, is_busy } = source.call(&export).await?;
+    import((source, target), began, status, source.call(&export).await?, pace).await
+}
+
+fn is_copy(target: &Link, began: Epoch, status: &Status) -> Result<(), Failure> {
+    if status.standing == (Standing::Copy { began }) {
+        return Ok(());
+    }
+    Err(Failure::Permanent(status.standing.to_string()).of(&target.cell))
+}
+
+/// The second half of [`page`].
+pub(crate) async fn import(
+    (source, target): (&Link, &Link),
+    began: Epoch,
+    status: Status,
+    Exported { page, position, is_last, is_busy }: Exported,
+    pace: Option<&Pace>,
+) -> Result<Transferred, Failure> {
+    is_copy(target, began, &status)?;
     let Some(page) = page else { return Ok(Transferred { status, has_caught_up: true, is_busy }) };
-    let step = status.step + 1;
-    let status = match target.call(&Call::Import { began, step, page }).await? {
-        Receipt::Imported(status) => status,
-        Receipt::Needs { import, blobs } => {
-            carry(source, target, import, &blobs, pace).await?;
-            target.call_again(&Call::Commit { import }).await?
-        }
-    };
+    let receipt = target.call(&Call::Import { began, step: status.step + 1, page }).await?;
+    let status = complete(receipt, target, pace, |blob, chunk| source.chunk(blob.id, chunk)).await?;
     // If another mover was faster, its page may end earlier.
     let has_caught_up = is_last && status.position == position;
     Ok(Transferred { has_caught_up, is_busy: is_busy || status.is_busy, status })
 }
 
-async fn carry(source: &Link, target: &Link, import: u64, blobs: &[Blob], pace: Option<&Pace>) -> Result<(), Failure> {
-    let chunks =
-        (0..).zip(blobs.to_vec()).flat_map(|(number, blob)| blob.chunks().map(move |chunk| (number, blob.id, chunk)));
-    let one = |(number, blob, (index, len)): (u32, u128, (u32, u32))| async move {
-        let due = pace.map(|pace| pace.clock.now() + pace.of(u64::from(len) * CHUNKS_AT_ONCE as u64));
-        let chunk: Chunk = source.call(&Call::ReadChunk { blob, index, len }).await?;
-        target.call_again::<()>(&Call::WriteChunk { import, blob: number, index, chunk }).await?;
-        if let Some(due) = due {
-            tokio::time::sleep_until(due).await;
-        }
-        Ok(())
+/// Gives the target the chunks that its receipt asks for, and has it commit. `read` gets a chunk by its index and length.
+///
+/// # Errors
+/// When a chunk cannot be read, or the target fails.
+pub async fn complete<F: Future<Output = Result<Chunk, Failure>>>(
+    receipt: Receipt,
+    target: &Link,
+    pace: Option<&Pace>,
+    read: impl Fn(Blob, (u32, u32)) -> F,
+) -> Result<Status, Failure> {
+    let (import, blobs) = match receipt {
+        Receipt::Imported(status) => return Ok(status),
+        Receipt::Needs { import, blobs } => (import, blobs),
     };
-    stream::iter(chunks).map(one).buffer_unordered(CHUNKS_AT_ONCE).try_collect().await
+    let at_once = Blob::at_once(&blobs);
+    let chunks = (0..).zip(blobs).flat_map(|(number, blob)| blob.chunks().map(move |chunk| (number, blob, chunk)));
+    let one = |(number, blob, (index, len)): (u32, Blob, (u32, u32))| {
+        let chunk = read(blob, (index, len));
+        async move {
+            let due = pace.map(|pace| pace.clock.now() + pace.of(u64::from(len) * at_once as u64));
+            target.call_again::<()>(&Call::WriteChunk { import, blob: number, index, chunk: chunk.await? }).await?;
+            if let Some(due) = due {
+                tokio::time::sleep_until(due).await;
+            }
+            Ok::<_, Failure>(())
+        }
+    };
+    stream::iter(chunks).map(one).buffer_unordered(at_once).try_collect::<()>().await?;
+    target.call_again(&Call::Commit { import }).await
 }

@@ -22,6 +22,9 @@ const OF_VERSIONS: [&str; 11] = [
     "s3:ReplicateObject",
 ];
 
+/// Actions that came with replication.
+const OF_REPLICATION: [&str; 3] = ["s3:GetObjectVersionForReplication", "s3:ReplicateDelete", "s3:ReplicateTags"];
+
 /// What an action can be allowed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
@@ -55,7 +58,7 @@ static ACTIONS: LazyLock<Vec<(&'static str, Target)>> = LazyLock::new(|| {
             *known = target;
         }
     }
-    all.extend(OF_VERSIONS.map(|action| (action, Target::Object)));
+    all.extend(OF_VERSIONS.into_iter().chain(OF_REPLICATION).map(|action| (action, Target::Object)));
     all.extend(OF_IDENTITIES.iter().map(|action| (action.permission, Target::Identity)));
     all.extend(OF_KEYS.iter().map(|action| (action.permission, Target::Key)));
     all.into_iter().collect()
@@ -77,6 +80,8 @@ pub struct Actions {
     set: Vec<bool>,
     /// One of the names matches actions of KMS only.
     pub names_kms: bool,
+    /// The same for the actions that came with replication.
+    pub names_replication: bool,
 }
 
 impl Actions {
@@ -85,22 +90,24 @@ impl Actions {
     /// # Errors
     /// The first name that matches no action.
     pub fn parse(names: &[String]) -> Result<Self, String> {
-        let (mut set, mut names_kms) = (vec![false; ACTIONS.len()], false);
+        let (mut set, mut names_kms, mut names_replication) = (vec![false; ACTIONS.len()], false, false);
         for name in names {
             let wanted = Pattern::parse(&name.to_ascii_lowercase(), Syntax { wildcards: true, variables: false })?;
-            let (mut matched, mut is_of_kms) = (false, true);
+            let (mut matched, mut is_of_kms, mut is_of_replication) = (false, true, true);
             for (is_in, (action, target)) in set.iter_mut().zip(ACTIONS.iter()) {
                 if wanted.matches(&action.to_ascii_lowercase(), &NoValues) == Some(true) {
                     (*is_in, matched) = (true, true);
                     is_of_kms &= *target == Target::Key;
+                    is_of_replication &= OF_REPLICATION.contains(action);
                 }
             }
             if !matched {
                 return Err(format!("there is no action {name}"));
             }
             names_kms |= is_of_kms;
+            names_replication |= is_of_replication;
         }
-        Ok(Self { set, names_kms })
+        Ok(Self { set, names_kms, names_replication })
     }
 
     /// All other actions.

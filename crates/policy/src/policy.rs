@@ -6,7 +6,7 @@ use crate::{
     document::{self, Document, Principals, Texts},
     ids::id_behind,
     key::{Key, Values},
-    principal::{Caller, LOG_DELIVERY, Named, Principal, spares},
+    principal::{Caller, LOG_DELIVERY, Named, Principal, REPLICATION, spares},
     resource::Resource,
 };
 
@@ -150,6 +150,14 @@ impl Policy {
         self.statements.iter().any(|statement| {
             statement.principals.iter().any(|among| among.these.contains(&Principal::LogDelivery))
                 || statement.conditions.iter().any(|one| matches!(one.key(), Key::SourceArn | Key::SourceAccount))
+        })
+    }
+
+    /// Whether it names the service that replicates buckets, or an action that only this has.
+    pub fn names_replication(&self) -> bool {
+        self.statements.iter().any(|statement| {
+            statement.actions.names_replication
+                || statement.principals.iter().any(|among| among.these.contains(&Principal::Replication))
         })
     }
 
@@ -306,6 +314,10 @@ fn read_principals(principals: Principals, is_trust: bool) -> Result<Vec<Princip
                 Some(other) => return Err(format!("there is no service {other:?} here; there is {LOG_DELIVERY}")),
                 None => all.extend(names.first().map(|_| Principal::LogDelivery)),
             },
+            "Service" => match names.iter().find(|name| *name != REPLICATION) {
+                Some(other) => return Err(format!("there is no service {other:?} here; there is {REPLICATION}")),
+                None => all.extend(names.first().map(|_| Principal::Replication)),
+            },
             "Federated" if is_trust => {
                 let is_provider =
                     |name: &&String| name.starts_with("arn:aws:iam::") && name.contains(":oidc-provider/");
@@ -318,7 +330,7 @@ fn read_principals(principals: Principals, is_trust: bool) -> Result<Vec<Princip
             }
             other => {
                 return Err(format!(
-                    "there are no principals of the kind {other} here; there are AWS, CanonicalUser, for buckets Service and, for who may assume a role, Federated"
+                    "there are no principals of the kind {other} here; there are AWS, CanonicalUser, Service and, for who may assume a role, Federated"
                 ));
             }
         }

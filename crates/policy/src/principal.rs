@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 /// The name in policies of the service that delivers access logs.
 pub const LOG_DELIVERY: &str = "logging.s3.amazonaws.com";
+/// The service that replicates buckets, as a role's trust policy names it.
+pub const REPLICATION: &str = "s3.amazonaws.com";
 
 /// Who makes a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,14 +17,14 @@ pub enum Caller {
     /// Somebody with a token of an identity provider, who may only assume roles.
     Web(Arc<WebIdentity>),
     Known(Identity),
-    /// The cell, when it delivers access logs of this account.
-    LogDelivery(AccountId),
+    /// The cell, when it acts for this account: it delivers access logs, or assumes the role of a replication.
+    Service(AccountId),
 }
 
 impl Caller {
     pub fn account(&self) -> Option<AccountId> {
         match self {
-            Self::Anonymous | Self::Web(_) | Self::LogDelivery(_) => None,
+            Self::Anonymous | Self::Web(_) | Self::Service(_) => None,
             Self::Known(identity) => Some(identity.account()),
         }
     }
@@ -33,8 +35,8 @@ impl Caller {
             (Self::Known(identity), _) => identity,
             (Self::Anonymous, Key::UserId) => return Some("anonymous".into()),
             (Self::Anonymous, Key::PrincipalType) => return Some("Anonymous".into()),
-            (Self::LogDelivery(account), Key::SourceAccount) => return Some(account.to_string()),
-            (Self::Anonymous | Self::Web(_) | Self::LogDelivery(_), _) => return None,
+            (Self::Service(account), Key::SourceAccount) => return Some(account.to_string()),
+            (Self::Anonymous | Self::Web(_) | Self::Service(_), _) => return None,
         };
         match (key, identity) {
             (Key::PrincipalArn, identity) => Some(identity.principal_arn()),
@@ -147,6 +149,8 @@ pub enum Principal {
     Provider(String),
     /// The service [`LOG_DELIVERY`].
     LogDelivery,
+    /// The service [`REPLICATION`].
+    Replication,
 }
 
 impl Principal {
@@ -200,8 +204,8 @@ impl Principal {
         let identity = match caller {
             Caller::Known(identity) => identity,
             Caller::Web(web) if *self == Self::Provider(web.provider.clone()) => return Named::Itself,
-            Caller::LogDelivery(_) if *self == Self::LogDelivery => return Named::Itself,
-            Caller::Anonymous | Caller::Web(_) | Caller::LogDelivery(_) => return Named::No,
+            Caller::Service(_) if matches!(self, Self::LogDelivery | Self::Replication) => return Named::Itself,
+            Caller::Anonymous | Caller::Web(_) | Caller::Service(_) => return Named::No,
         };
         match identity {
             Identity::Session { .. } | Identity::Federated { .. } if self.is_own_name(identity) => Named::Session,
@@ -217,7 +221,9 @@ impl Principal {
         match self {
             Self::Account(account) => *account == identity.account(),
             Self::Canonical(id) => *id == identity.account().canonical_id(),
-            Self::Everyone | Self::Arn(_) | Self::Id(_) | Self::Provider(_) | Self::LogDelivery => false,
+            Self::Everyone | Self::Arn(_) | Self::Id(_) | Self::Provider(_) | Self::LogDelivery | Self::Replication => {
+                false
+            }
         }
     }
 
@@ -226,7 +232,12 @@ impl Principal {
         match self {
             Self::Arn(arn) => *arn == identity.arn(),
             Self::Id(id) => identity.user_id().as_ref() == Some(id),
-            Self::Everyone | Self::Account(_) | Self::Canonical(_) | Self::Provider(_) | Self::LogDelivery => false,
+            Self::Everyone
+            | Self::Account(_)
+            | Self::Canonical(_)
+            | Self::Provider(_)
+            | Self::LogDelivery
+            | Self::Replication => false,
         }
     }
 
@@ -235,7 +246,12 @@ impl Principal {
         match self {
             Self::Arn(arn) => *arn == identity.principal_arn(),
             Self::Id(id) => identity.principal_id().as_ref() == Some(id),
-            Self::Everyone | Self::Account(_) | Self::Canonical(_) | Self::Provider(_) | Self::LogDelivery => false,
+            Self::Everyone
+            | Self::Account(_)
+            | Self::Canonical(_)
+            | Self::Provider(_)
+            | Self::LogDelivery
+            | Self::Replication => false,
         }
     }
 }
@@ -246,7 +262,7 @@ pub fn spares(principals: &[Principal], caller: &Caller) -> bool {
         return true;
     }
     let Caller::Known(identity) = caller else {
-        return Principal::LogDelivery.names(caller) == Named::Itself && principals.contains(&Principal::LogDelivery);
+        return matches!(caller, Caller::Service(_)) && principals.iter().any(|one| one.names(caller) == Named::Itself);
     };
     let has = |is_meant: fn(&Principal, &Identity) -> bool| principals.iter().any(|one| is_meant(one, identity));
     let is_named = || has(Principal::is_own_name) && has(Principal::is_principal);

@@ -52,7 +52,7 @@ macro_rules! calls {
         GetBucketLifecycleConfiguration:    GET    Bucket,  Read,   Look,                Nothing,  ["lifecycle"], "s3:GetLifecycleConfiguration" => lifecycle::get;
         GetObjectLockConfiguration:         GET    Bucket,  Read,   Look,                Nothing,  ["object-lock"], "s3:GetBucketObjectLockConfiguration" => locks::get_configuration;
         GetBucketWebsite:                   GET    Bucket,  Read,   Look,                Nothing,  ["website"], "s3:GetBucketWebsite" => website::get;
-        GetBucketReplication:               GET    Bucket,  Read,   Look,                Nothing,  ["replication"], "s3:GetReplicationConfiguration" => fixed_settings::replication;
+        GetBucketReplication:               GET    Bucket,  Read,   Look,                Nothing,  ["replication"], "s3:GetReplicationConfiguration" => replication::get;
         GetBucketAccelerateConfiguration:   GET    Bucket,  Read,   Look,                Nothing,  ["accelerate"], "s3:GetAccelerateConfiguration" => fixed_settings::acceleration;
         GetBucketLogging:                   GET    Bucket,  Read,   Look,                Nothing,  ["logging"], "s3:GetBucketLogging" => logging::get;
         GetBucketNotificationConfiguration: GET    Bucket,  Read,   Look,                Nothing,  ["notification"], "s3:GetBucketNotification" => fixed_settings::notifications;
@@ -88,8 +88,8 @@ macro_rules! calls {
         PutObjectLegalHold:                              PUT    Object,  Write,  Commit,                        Document, ["legal-hold", "versionId?"], "s3:PutObjectLegalHold" => locks::put_legal_hold;
         PutBucketWebsite:                                PUT    Bucket,  Write,  Commit,                        Document, ["website"], "s3:PutBucketWebsite" => website::put;
         DeleteBucketWebsite:                             DELETE Bucket,  Delete, Commit,                        Nothing,  ["website"], "s3:DeleteBucketWebsite" => website::delete;
-        PutBucketReplication:                            PUT    Bucket,  Write,  Commit,                        Document, ["replication"], "s3:PutReplicationConfiguration" => unbuilt::answer;
-        DeleteBucketReplication:                         DELETE Bucket,  Delete, Commit,                        Nothing,  ["replication"], "s3:PutReplicationConfiguration" => unbuilt::answer;
+        PutBucketReplication:                            PUT    Bucket,  Write,  Commit,                        Document, ["replication"], "s3:PutReplicationConfiguration" => replication::put;
+        DeleteBucketReplication:                         DELETE Bucket,  Delete, Commit,                        Nothing,  ["replication"], "s3:PutReplicationConfiguration" => replication::delete;
         PutBucketAccelerateConfiguration:                PUT    Bucket,  Write,  Commit,                        Document, ["accelerate"], "s3:PutAccelerateConfiguration" => unbuilt::answer;
         PutBucketLogging:                                PUT    Bucket,  Write,  Commit,                        Document, ["logging"], "s3:PutBucketLogging" => logging::put;
         PutBucketNotificationConfiguration:              PUT    Bucket,  Write,  Commit,                        Document, ["notification"], "s3:PutBucketNotification" => unbuilt::answer;

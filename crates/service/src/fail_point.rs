@@ -48,6 +48,8 @@ pub enum FailPoint {
     MoveStep,
     /// The source of a move is fenced, and the directory has not decided.
     MoveFenced,
+    /// A step of a backup or of a restore from one was taken, and the next one was not.
+    BackupStep,
 }
 
 /// Why a process does not start.
@@ -68,7 +70,7 @@ struct Armed {
 }
 
 impl FailPoint {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 17] = [
         Self::LogAppended,
         Self::LogSynced,
         Self::LogPurged,
@@ -85,6 +87,7 @@ impl FailPoint {
         Self::ProcessStarted,
         Self::MoveStep,
         Self::MoveFenced,
+        Self::BackupStep,
     ];
 
     /// The name in the variable.
@@ -106,6 +109,7 @@ impl FailPoint {
             Self::ProcessStarted => "process-started",
             Self::MoveStep => "move-step",
             Self::MoveFenced => "move-fenced",
+            Self::BackupStep => "backup-step",
         }
     }
 

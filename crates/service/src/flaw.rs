@@ -28,6 +28,7 @@ enum Flaw {
     Crashes,
     Forgets,
     Diverges,
+    Far(Duration),
 }
 
 /// The wrong answer of a flawed build.
@@ -39,7 +40,7 @@ pub enum Strike {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{VARIABLE} is {0:?}, but only nodes of the dev blueprint may have it, as BUILD=fails, slow:MS, leaks, crashes, forgets or diverges"
+    "{VARIABLE} is {0:?}, but only nodes of the dev blueprint may have it, as BUILD=fails, slow:MS, leaks, crashes, forgets, diverges or far:MS"
 )]
 pub struct FlawError(String);
 
@@ -55,6 +56,9 @@ pub fn arm(allowed: bool) -> Result<(), FlawError> {
             Some((build, "fails")) => (build, Flaw::Fails),
             Some((build, flaw)) if let Some(Ok(ms)) = flaw.strip_prefix("slow:").map(str::parse) => {
                 (build, Flaw::Slow(Duration::from_millis(ms)))
+            }
+            Some((build, flaw)) if let Some(Ok(ms)) = flaw.strip_prefix("far:").map(str::parse) => {
+                (build, Flaw::Far(Duration::from_millis(ms)))
             }
             Some((build, "leaks")) => (build, Flaw::Leaks),
             Some((build, "crashes")) => (build, Flaw::Crashes),
@@ -79,9 +83,16 @@ pub async fn strikes(method: &http::Method) -> Option<Strike> {
         Flaw::Leaks if request <= FLAW_LEAKS_MAX => _ = std::hint::black_box(vec![1_u8; FLAW_LEAK_BYTES].leak()),
         Flaw::Crashes if method == http::Method::DELETE => std::process::abort(),
         Flaw::Forgets if method == http::Method::GET => return Some(Strike::NotFound),
-        Flaw::Leaks | Flaw::Crashes | Flaw::Forgets | Flaw::Diverges => {}
+        Flaw::Leaks | Flaw::Crashes | Flaw::Forgets | Flaw::Diverges | Flaw::Far(_) => {}
     }
     None
+}
+
+/// Takes as long as a round trip to a distant region, if this node is to seem in one.
+pub async fn travel() {
+    if let Some(Flaw::Far(by)) = OWN.get() {
+        tokio::time::sleep(*by).await;
+    }
 }
 
 /// Whether this build is to name other digests of the log than its peers.

@@ -1,6 +1,6 @@
 //! Accounts and their access keys.
 
-use super::{Decision, draft::Draft, identities, moves};
+use super::{Decision, draft::Draft, feeds, identities, moves};
 use crate::{
     limits::KEYS_PER_ACCOUNT_MAX,
     meta::{
@@ -88,12 +88,19 @@ pub(super) fn delete(draft: &mut Draft<'_>, account: AccountId) -> Decision {
     }
     identities::delete_all(draft, account)?;
     moves::deleted(draft, account)?;
+    // A pinned follower would keep the feed for good.
+    if draft.cell.has_pins {
+        feeds::unfollow(draft, account, |_| true)?;
+    }
     draft.delete(keys::accounts::record(account));
     draft.delete(keys::accounts::totals(account));
     draft.delete(keys::accounts::limits(account));
     draft.delete(keys::accounts::settings(account));
     draft.delete(keys::encryption::account_key(account));
     draft.delete(keys::accounts::secret(account));
+    if draft.get(&keys::accounts::key_region(account))?.is_some() {
+        draft.delete(keys::accounts::key_region(account));
+    }
     // A job deletes the records of its undo log.
     if draft.cell.undo != CellUndo::default() || draft.get(&keys::accounts::undo_days(account))?.is_some() {
         draft.delete(keys::accounts::undo_days(account));

@@ -141,6 +141,8 @@ pub(super) fn change(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
         BucketChange::Cors(rules) => draft.put(keys::buckets::cors(id), &Cors(rules)),
         BucketChange::Logging(None) => draft.delete(keys::buckets::logging(id)),
         BucketChange::Logging(Some(logging)) => draft.put(keys::buckets::logging(id), &logging),
+        BucketChange::Replication(None) => draft.delete(keys::buckets::replication(id)),
+        BucketChange::Replication(Some(rules)) => draft.put(keys::buckets::replication(id), &rules),
         BucketChange::Website(None) => draft.delete(keys::buckets::website(id)),
         BucketChange::Website(Some(website)) => draft.put(keys::buckets::website(id), &website),
         BucketChange::Encryption { default, allows_customer_keys } => {
@@ -210,7 +212,12 @@ fn remove(draft: &mut Draft<'_>, id: BucketId, state: &BucketState) -> Decision<
         draft.cell.dropped += 1;
     }
     usage::forget_bucket(draft, state)?;
-    for key in keys::buckets::settings_of(id, &state.name) {
+    // Builds before format 13 do not know that row, and all builds must make the same mutations.
+    let replication = keys::buckets::replication(id);
+    let is_replicated = draft.get(&replication)?.is_some();
+    for key in
+        keys::buckets::settings_of(id, &state.name).into_iter().filter(|key| is_replicated || *key != replication.key)
+    {
         draft.delete_at(keys::buckets::FAMILY, key);
     }
     draft.delete(keys::buckets::by_owner(state.owner, &state.name));

@@ -48,7 +48,7 @@ pub(super) fn run(draft: &mut Draft<'_>, complete: &CompleteUpload) -> Decision 
     uploads::forget(draft, at, numbers.into_iter());
 
     let Assembled { len, etag, checksum, segments, parts } = assembled;
-    let object = Object {
+    let mut object = Object {
         len,
         etag,
         modified: draft.time(),
@@ -59,7 +59,10 @@ pub(super) fn run(draft: &mut Draft<'_>, complete: &CompleteUpload) -> Decision 
         version: place.version,
         marks,
         encryption: upload.encryption,
+        replication: None,
     };
+    let selected = crate::meta::replication::Selected::object(at.key, &object);
+    object.replication = super::replicas::status(draft, (at.bucket, &state), selected)?;
     named_keys::keep_for(draft, state.owner, &object)?;
     draft.put(row, &object);
     Ok(versioned(state.mode.versioning, &object, Done::UploadCompleted { etag, checksum, len, parts }))

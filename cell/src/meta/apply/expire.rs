@@ -51,7 +51,8 @@ pub(super) fn run(draft: &mut Draft<'_>, bucket: BucketId, revision: u64, items:
 fn expire(draft: &mut Draft<'_>, bucket: BucketId, rules: &Lifecycle, item: &Expired) -> Decision<Option<u64>> {
     let selects = |key: &str, object: &Object, is_current| {
         let subject = Subject { key, len: object.len, tags: &object.marks.tags };
-        rules.still_selects(&subject, is_current)
+        // As in S3, a version stays until it is replicated.
+        rules.still_selects(&subject, is_current) && !object.replication.is_some_and(|status| status.waits())
     };
     let mut state = usage::bucket(draft, bucket)?;
     match item {

@@ -8,7 +8,7 @@ use crate::{
     meta::{
         command::{Done, Refusal},
         digest::{BucketDigest, Sum},
-        feed::{Feed, FeedCommand, FeedEntry, Follower, RowChange},
+        feed::{Feed, FeedCommand, FeedEntry, Follower, PINNED, RowChange},
         format,
         keys::{
             self, buckets, feeds, objects, parts,
@@ -32,7 +32,7 @@ pub(super) fn run(draft: &mut Draft<'_>, command: FeedCommand) -> Decision {
             change(draft, account, |feed| {
                 let end = feed.next;
                 if let Some(known) = feed.followers.iter_mut().find(|known| known.name == follower) {
-                    (known.next, known.seen) = (known.next.max(next).min(end), now);
+                    (known.next, known.seen) = (known.next.max(next).min(end), known.seen.max(now));
                 }
             })
         }
@@ -50,7 +50,9 @@ fn follow(draft: &mut Draft<'_>, account: AccountId, name: String) -> Decision {
     let row = feeds::feed(account);
     let mut feed = match draft.get(&row)? {
         Some(feed) => feed,
-        None if draft.cell.feeds >= FEEDS_MAX => return Err(Refusal::TooManyFeeds { max: FEEDS_MAX }.into()),
+        None if draft.cell.feeds >= FEEDS_MAX && !draft.cell.has_pins => {
+            return Err(Refusal::TooManyFeeds { max: FEEDS_MAX }.into());
+        }
         None => {
             draft.cell.feeds += 1;
             Feed { first: 1, next: 1, bytes: 0, followers: Vec::new() }
@@ -74,6 +76,14 @@ pub(super) fn keep_following(draft: &mut Draft<'_>, account: AccountId, name: St
     Ok(())
 }
 
+pub(super) fn pin(draft: &mut Draft<'_>, account: AccountId, name: String) -> Decision<()> {
+    draft.cell.has_pins = true;
+    keep_following(draft, account, name.clone())?;
+    let pin =
+        |feed: &mut Feed| feed.followers.iter_mut().filter(|one| one.name == name).for_each(|one| one.seen = PINNED);
+    change(draft, account, pin).map(drop)
+}
+
 pub(super) fn unfollow(draft: &mut Draft<'_>, account: AccountId, ends: impl Fn(&str) -> bool) -> Decision<()> {
     change(draft, account, |feed| feed.followers.retain(|known| !ends(&known.name))).map(drop)
 }
@@ -81,7 +91,8 @@ pub(super) fn unfollow(draft: &mut Draft<'_>, account: AccountId, ends: impl Fn(
 /// Keeps the followers of a copy from being forgotten: they have nothing to read until the cell serves it.
 pub(super) fn keep_followers(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
     let now = draft.time();
-    change(draft, account, |feed| feed.followers.iter_mut().for_each(|follower| follower.seen = now)).map(drop)
+    change(draft, account, |feed| feed.followers.iter_mut().for_each(|follower| follower.seen = follower.seen.max(now)))
+        .map(drop)
 }
 
 /// Gives a new bucket of a followed account its digest, which is complete from the start.
@@ -126,7 +137,11 @@ fn clear(draft: &mut Draft<'_>, account: AccountId, mut feed: Feed) -> Result<()
         }
         delete_first(draft, account, &mut feed)?;
     }
-    let had_followers = draft.get(&feeds::feed(account))?.is_some_and(|before| !before.followers.is_empty());
+    let before = draft.get(&feeds::feed(account))?;
+    if draft.cell.has_pins && !feed.followers.is_empty() && before.as_ref() == Some(&feed) {
+        return Ok(());
+    }
+    let had_followers = before.is_some_and(|before| !before.followers.is_empty());
     if !feed.followers.is_empty() || feed.first < feed.next {
         draft.put(feeds::feed(account), &feed);
     } else {

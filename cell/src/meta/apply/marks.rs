@@ -1,18 +1,20 @@
 //! Changes the tags, locks and ACL of a version. Nothing else of it changes, and no usage.
 
-use super::{Decision, draft::Draft, locks, named_keys, usage, versions::At};
+use super::{Decision, draft::Draft, locks, named_keys, replicas, usage, versions::At};
 use crate::meta::{
     bookkeeping::BucketState,
     command::{Done, ObjectChange, Refusal},
     history::{self, Found},
     keys::{objects, versions},
     record::Object,
+    replication::{Selected, Status},
     version::{Marks, Version, VersionName, Versioning},
 };
 use bulkhead_model::Timestamp;
 
 pub(super) fn change(draft: &mut Draft<'_>, at: At<'_>, name: Option<VersionName>, change: ObjectChange) -> Decision {
-    let BucketState { mode, owner, .. } = usage::bucket(draft, at.bucket)?;
+    let state = usage::bucket(draft, at.bucket)?;
+    let BucketState { mode, owner, .. } = state;
     if mode.object_lock.is_none() && matches!(change, ObjectChange::Retention { .. } | ObjectChange::LegalHold(_)) {
         return Err(Refusal::NoObjectLock.into());
     }
@@ -31,7 +33,14 @@ pub(super) fn change(draft: &mut Draft<'_>, at: At<'_>, name: Option<VersionName
             Found::Marker(version) => return Err(Refusal::IsMarker { version, is_current: false }.into()),
         },
     };
+    // ACLs are not replicated, nor are objects from before the rules.
+    let is_replicated =
+        !matches!(change, ObjectChange::Acl(_)) && object.replication.is_some_and(|status| status != Status::Replica);
     set(&mut object.marks, change, draft.time())?;
+    if is_replicated {
+        object.replication =
+            replicas::status(draft, (at.bucket, &state), Selected::object(at.key, &object))?.or(object.replication);
+    }
     named_keys::keep_for(draft, owner, &object)?;
     draft.put(row, &object);
     Ok(versioned(mode.versioning, &object, Done::Ok))

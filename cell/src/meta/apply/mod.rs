@@ -26,6 +26,7 @@ mod moves;
 mod named_keys;
 mod objects;
 mod replays;
+mod replicas;
 mod restore;
 mod shares;
 mod ticks;
@@ -45,6 +46,7 @@ use super::{
     keys::{self, FAMILIES},
     metering::MeterCommand,
     record::Upload,
+    replication::ReplicaCommand,
     residence::NOT_SERVED,
 };
 use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity};
@@ -111,6 +113,7 @@ impl Index {
         replays::record(&mut draft, envelope.request, &outcome);
         replays::expire(&mut draft, expiring)?;
         dropped::clear_some(&mut draft)?;
+        replicas::index(&mut draft)?;
         metering::count_versions(&mut draft)?;
         feeds::record(&mut draft)?;
         Ok(Applied { mutations: draft.into_mutations(), outcome: format::encode(&outcome).into() })
@@ -148,8 +151,11 @@ fn decide(
         command,
         Command::Move(_) | Command::Key(KeyCommand::Rewrap(_)) | Command::Meter(MeterCommand::Expire { .. })
     );
-    // Neither changes what tenants see. A record of an old object would keep its plain bytes.
-    let has_no_undo = matches!(command, Command::Move(_) | Command::EncryptObject(_));
+    // None changes what a restore brings back. A record of an old object would keep its plain bytes.
+    let has_no_undo = matches!(
+        command,
+        Command::Move(_) | Command::EncryptObject(_) | Command::Replica(ReplicaCommand::Settle { .. })
+    );
     let done = execute(draft, command)?;
     if !may_change_copies {
         moves::check_writes(draft)?;
@@ -211,6 +217,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::Feed(command) => feeds::run(draft, command),
         Command::Move(command) => moves::run(draft, command),
         Command::Undo(command) => undo::run(draft, command),
+        Command::Replica(command) => replicas::run(draft, command),
         Command::Meter(command) => metering::run(draft, command),
         Command::Key(command) => encryption::run(draft, command),
         Command::EncryptObject(command) => encryption::encrypt(draft, *command),

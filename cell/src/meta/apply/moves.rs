@@ -7,7 +7,7 @@ use crate::meta::{
     command::{Done, Refusal},
     keys::{self, within},
     record::Account,
-    residence::{MoveCommand, NOT_SERVED, Position, Residence, Scan},
+    residence::{KeyRegion, MoveCommand, NOT_SERVED, Position, Residence, Scan},
 };
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_moves::{Order, Standing, call::Terms};
@@ -19,6 +19,14 @@ pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
         MoveCommand::Follow { account, follower } => feeds::keep_following(draft, account, follower)?,
         MoveCommand::Import { account, began, step, page } => import::run(draft, account, (began, step), *page)?,
         MoveCommand::Sweep => feeds::expire(draft)?,
+        MoveCommand::Pin { account, follower } => feeds::pin(draft, account, follower)?,
+        MoveCommand::Forget { account, step } => forget(draft, account, step)?,
+        MoveCommand::KeepRegion { account, region } => {
+            let (row, standing) = (keys::accounts::key_region(account), residence(draft, account)?.standing);
+            if matches!(standing, Standing::Serving { .. }) && draft.get(&row)?.is_none() {
+                draft.put(row, &KeyRegion(region));
+            }
+        }
     }
     Ok(Done::Ok)
 }
@@ -112,6 +120,19 @@ fn carry_out(draft: &mut Draft<'_>, account: AccountId, order: Order, terms: Ter
     }
     draft.cell.withheld = draft.cell.withheld + u64::from(after.is_withheld()) - u64::from(before.is_withheld());
     draft.put(keys::meta::residence(account), &Residence { standing: after, ..residence });
+    Ok(())
+}
+
+fn forget(draft: &mut Draft<'_>, account: AccountId, step: u64) -> Decision<()> {
+    let known = residence(draft, account)?;
+    if let Standing::Copy { began } = known.standing
+        && known.step == step
+    {
+        discard(draft, account)?;
+        draft.cell.withheld -= 1;
+        let standing = Standing::Absent { after: Epoch(began.0.saturating_sub(1)) };
+        draft.put(keys::meta::residence(account), &Residence { standing, ..Residence::of(None, None) });
+    }
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use super::{
     draft::Draft,
     encryption::check_key,
     marks::{self, versioned},
-    named_keys,
+    named_keys, replicas,
     usage::{self, Change},
     versions::{self, At, Place},
 };
@@ -16,7 +16,8 @@ use crate::{
         command::{DeleteObject, Deleted, Done, PutObject, Refusal},
         keys,
         record::{BucketId, Object, Usage},
-        version::{Marks, Versioning},
+        replication::Selected,
+        version::{Marker, Marks, VersionName, Versioning},
     },
 };
 use bulkhead_model::Timestamp;
@@ -41,8 +42,10 @@ pub(super) fn put(draft: &mut Draft<'_>, put: PutObject) -> Decision {
     usage::charge(draft, put.bucket, &state, Change { added, removed, ..Change::default() })?;
     let (etag, modified) = (put.etag, draft.time());
     let PutObject { len, checksum, headers, layout, encryption, .. } = put;
-    let object =
-        Object { len, etag, modified, checksum, headers, layout, parts: Vec::new(), version, marks, encryption };
+    let (parts, replication) = (Vec::new(), None);
+    let mut object =
+        Object { len, etag, modified, checksum, headers, layout, parts, version, marks, encryption, replication };
+    object.replication = replicas::status(draft, (put.bucket, &state), Selected::object(&put.key, &object))?;
     blobs::keep(draft, At { bucket: put.bucket, key: &put.key }, &object, put.body)?;
     named_keys::keep_for(draft, state.owner, &object)?;
     draft.put(row, &object);
@@ -116,6 +119,11 @@ fn delete_one(
         }
     }
     let (deleted, markers, removed) = versions::delete(draft, state, at, current.as_ref())?;
+    if let Some(VersionName::Id(id)) = deleted.version
+        && let replication @ Some(_) = replicas::status(draft, (at.bucket, state), Selected::Marker { key: at.key })?
+    {
+        draft.put(keys::versions::marker(at.bucket, at.key, id), &Marker { is_null: false, replication });
+    }
     change.remove(removed);
     change.added.objects += markers;
     if current.is_some() {

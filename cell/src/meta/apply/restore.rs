@@ -5,7 +5,7 @@ use super::{
     draft::Draft,
     moves, named_keys,
     objects::with_default_retention,
-    shares, undo,
+    replicas, shares, undo,
     usage::{self, Change},
     versions::{self, At, Place},
 };
@@ -23,6 +23,7 @@ use crate::{
         lifecycle::{Lifecycle, TransitionMinimum},
         past::{Past, PastBucket},
         record::{Bucket, BucketId, Object, Usage},
+        replication::Selected,
         restore::{self, Counts, Page, Position, Restore, Target, Work},
         version::{Marks, Versioning},
     },
@@ -247,7 +248,8 @@ impl Restorer<'_, '_> {
         let Place { version, removed } = versions::make_way(draft, state, at, now.as_ref())?;
         let marks = Marks { retention: None, legal_hold: false, ..then.marks };
         let marks = with_default_retention(state, marks, draft.time())?;
-        let object = Object { modified: draft.time(), version, marks, ..then };
+        let mut object = Object { modified: draft.time(), version, marks, ..then };
+        object.replication = replicas::status(draft, (at.bucket, state), Selected::object(at.key, &object))?;
         change.remove(removed);
         change.add(Usage { bytes: object.len, objects: 1 });
         named_keys::keep_for(draft, self.account, &object)?;

@@ -73,7 +73,7 @@ pub(super) fn delete(
         draft.delete(objects::row(at.bucket, at.key));
     }
     let Some(version) = version else { return Ok((Deleted::default(), 0, removed)) };
-    draft.put(versions::marker(at.bucket, at.key, version.id), &Marker { is_null: version.is_null });
+    draft.put(versions::marker(at.bucket, at.key, version.id), &Marker { is_null: version.is_null, replication: None });
     if version.is_null {
         draft.put(versions::null(at.bucket, at.key), &version.id);
     }
@@ -142,7 +142,7 @@ fn promote(draft: &mut Draft<'_>, at: At<'_>, from: &[u8]) -> Decision<()> {
 }
 
 /// Stores the current object among the old versions.
-fn keep(draft: &mut Draft<'_>, at: At<'_>, object: &Object) {
+pub(super) fn keep(draft: &mut Draft<'_>, at: At<'_>, object: &Object) {
     let version = object.version();
     draft.put(versions::object(at.bucket, at.key, version.id), object);
     if version.is_null {

@@ -3,7 +3,7 @@
 //! Four commands got their fields with a number of their own in format 4. Without these fields they are still written under their first numbers, so that nodes
 //! that read only older formats can apply them.
 
-use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, of_algorithm, of_checksum};
+use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, of_algorithm, of_checksum};
 use crate::meta::{
     command::{BucketChange, Command, DeleteObject, Envelope, ObjectChange},
     identity::IdentityChange,
@@ -70,7 +70,7 @@ type Front = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>);
 
 impl Record for Envelope {
     const WHAT: &'static str = "a command";
-    const NEWEST: u8 = V12;
+    const NEWEST: u8 = V13;
 
     fn version(&self) -> u8 {
         match &self.command {
@@ -90,6 +90,8 @@ impl Record for Envelope {
             Command::JoinFleet { .. } => V7,
             // Its rows are in the formats of the cell that they come from.
             Command::Move(MoveCommand::Import { page, .. }) => page.formats().fold(V11, u8::max),
+            Command::Move(MoveCommand::Pin { .. } | MoveCommand::Forget { .. } | MoveCommand::KeepRegion { .. })
+            | Command::Replica(_) => V13,
             Command::Move(_) => V11,
             Command::Undo(_) => V12,
             Command::Feed(_) | Command::Meter(_) | Command::SetAccount(_) => V9,

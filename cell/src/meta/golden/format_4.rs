@@ -185,7 +185,7 @@ pub(super) fn add(lines: &mut Lines) {
     };
     lines.add("BucketState.mode", &state);
     lines.add("VersionId", &ID);
-    lines.add("Marker", &Marker { is_null: true });
+    lines.add("Marker", &Marker { is_null: true, replication: None });
     lines.add("Tags", &BucketTags(tags()));
     lines.add("Lifecycle", &Lifecycle { revision: 3, rules: vec![rule()], minimum: TransitionMinimum::All128K });
     lines.add("LifecyclePass", &pass());

@@ -59,6 +59,10 @@ pub fn secret(account: AccountId) -> Row<AccountSecret> {
     Row::new(FAMILY, of_kind(AccountTag::Secret, account))
 }
 
+pub fn key_region(account: AccountId) -> Row<crate::meta::residence::KeyRegion> {
+    Row::new(FAMILY, of_kind(AccountTag::KeyRegion, account))
+}
+
 pub fn undo_days(account: AccountId) -> Row<UndoDays> {
     Row::new(FAMILY, of_kind(AccountTag::UndoDays, account))
 }

@@ -14,6 +14,7 @@
 //! | `0a`, bucket id | [`Website`], if there is one |
 //! | `0b`, bucket id | [`BucketDigest`], if it is kept |
 //! | `0c`, bucket id | [`Logging`], if requests are logged |
+//! | `0d`, bucket id | [`Replication`], if there are rules |
 
 use super::{
     Row,
@@ -27,6 +28,7 @@ use crate::meta::{
     lifecycle::Lifecycle,
     logging::Logging,
     record::{Bucket, BucketId},
+    replication::Replication,
     version::BucketTags,
     website::Website,
 };
@@ -137,6 +139,10 @@ pub fn website(bucket: BucketId) -> Row<Website> {
 
 pub fn logging(bucket: BucketId) -> Row<Logging> {
     Row::new(FAMILY, tagged(LOGGING, &bucket.0.to_be_bytes()))
+}
+
+pub fn replication(bucket: BucketId) -> Row<Replication> {
+    Row::new(FAMILY, tagged(BucketTag::Replication as u8, &bucket.0.to_be_bytes()))
 }
 
 pub fn digest(bucket: BucketId) -> Row<BucketDigest> {

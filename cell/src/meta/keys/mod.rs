@@ -17,6 +17,7 @@ pub mod named_keys;
 pub mod objects;
 pub mod outbox;
 pub mod parts;
+pub mod queues;
 pub mod replays;
 pub mod subject;
 pub mod tags;
@@ -123,6 +124,19 @@ pub fn of_prefix(bucket: BucketId, prefix: &str) -> Vec<u8> {
 ///
 /// # Errors
 /// When the key is shorter.
+/// Bucket and key of a row of `objects` or `versions`, and for the latter what the row is.
+///
+/// # Errors
+/// When the bytes are no such key.
+pub fn version_row(family: Family, row: &[u8]) -> Result<(BucketId, String, Option<versions::Kind>), StoreError> {
+    let (bucket, rest) = take_u64("a version's row", row)?;
+    if family == objects::FAMILY {
+        return Ok((BucketId(bucket), objects::key(rest)?, None));
+    }
+    let (key, kind) = versions::parse(row)?;
+    Ok((BucketId(bucket), key, Some(kind)))
+}
+
 fn take_u64<'k>(what: &'static str, key: &'k [u8]) -> Result<(u64, &'k [u8]), StoreError> {
     let (number, rest) = key.split_first_chunk().ok_or_else(|| short(what))?;
     Ok((u64::from_be_bytes(*number), rest))

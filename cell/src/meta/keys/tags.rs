@@ -57,6 +57,7 @@ tags! {
         Alias = 16: ToTenant,
         Secret = 17: ToTenant,
         UndoDays = 18: ToTenant,
+        KeyRegion = 19: ToTenant,
     }
 }
 
@@ -85,5 +86,6 @@ tags! {
         Website = 10: ToTenant,
         Digest = 11: ToCell,
         Logging = 12: ToTenant,
+        Replication = 13: ToTenant,
     }
 }

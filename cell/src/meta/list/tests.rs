@@ -27,6 +27,7 @@ fn object(len: u64) -> Object {
         version: None,
         marks: Marks::default(),
         encryption: None,
+        replication: None,
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
     },
     ops::{
         OpError,
-        kms::check_readable,
+        policies::check_readable,
         principals::{self, Shown, malformed},
     },
 };
@@ -130,8 +130,11 @@ impl Edit<'_> {
     fn trust(&self, document: &str) -> Result<String, OpError> {
         let mut document = document.to_owned();
         fit([&mut document], "ACLSizePerRole", TRUST_POLICY_CHARACTERS_MAX)?;
-        let policy = super::policies::without_log_delivery(Policy::of_trust(&document).map_err(malformed)?)?;
-        check_readable(&policy, self.encrypts)?;
+        let mut policy = Policy::of_trust(&document).map_err(malformed)?;
+        if !policy.names_replication() {
+            policy = super::policies::without_log_delivery(policy)?;
+        }
+        check_readable(&policy, self.format)?;
         principals::to_store(self.view, &policy)
     }
 

@@ -67,8 +67,8 @@ pub struct Edit<'v> {
     pub(super) request: u128,
     /// The hosts of identity providers that the operator allows.
     provider_hosts: Hosts,
-    /// All nodes of the cell can read policies that name KMS.
-    encrypts: bool,
+    /// The format that all nodes of the cell can read.
+    format: u8,
     /// All nodes of the cell can open sessions that are sealed with the account's secret.
     moves_accounts: bool,
     pub(super) changes: Vec<IdentityChange>,
@@ -95,7 +95,7 @@ pub async fn change<T>(
                 is_repeated,
                 request: caller.request.0,
                 provider_hosts: cell.settings.hosts(&IDENTITY_PROVIDERS),
-                encrypts: cell.encrypts(),
+                format: cell.index.replica().version(),
                 moves_accounts: cell.moves_accounts(),
                 changes: Vec::new(),
             };

@@ -13,18 +13,18 @@ use crate::{
         identity::{Identity, IdentityChange, IdentityKind, ManagedPolicy, NamedPolicy, PolicyVersion},
         version::Tags,
     },
-    ops::{OpError, kms::check_readable},
+    ops::{OpError, policies::check_readable},
 };
 use bulkhead_policy::Policy;
 use std::collections::HashMap;
 
 /// # Errors
 /// `MalformedPolicy`, and those of [`check_readable`].
-pub(super) fn check_document(document: &str, encrypts: bool) -> Result<(), OpError> {
+pub(super) fn check_document(document: &str, format: u8) -> Result<(), OpError> {
     let wrong = |error: bulkhead_policy::InvalidPolicy| {
         IdentityError::MalformedPolicy(format!("The policy is not valid: {error}."))
     };
-    check_readable(&without_log_delivery(Policy::of_identity(document).map_err(wrong)?)?, encrypts)
+    check_readable(&without_log_delivery(Policy::of_identity(document).map_err(wrong)?)?, format)
 }
 
 /// Refuses condition keys that have a value only in the policy of a bucket. Nodes of older builds could not read them either.
@@ -74,7 +74,7 @@ impl Edit<'_> {
     /// `NoSuchEntity`, `MalformedPolicy`, `LimitExceeded`
     pub fn put_policy(&mut self, kind: IdentityKind, of: &str, name: &str, document: &str) -> Result<(), OpError> {
         check_name("policyName", name, 128)?;
-        check_document(document, self.encrypts)?;
+        check_document(document, self.format)?;
         let changed = self.change(kind, of, |identity| {
             identity.policies.retain(|known| known.name != name);
             identity.policies.push(NamedPolicy { name: name.to_owned(), document: document.to_owned() });
@@ -125,7 +125,7 @@ impl Edit<'_> {
         check_name("policyName", name, 128)?;
         check_path(path)?;
         check_tags(&Tags::new(), &tags)?;
-        check_managed(&mut document, self.encrypts)?;
+        check_managed(&mut document, self.format)?;
         let found = self.view.managed_policy(self.account, name)?;
         self.check_new(found.as_ref(), || format!("policy with name {name}"))?;
         if let Some(policy) = found {
@@ -174,7 +174,7 @@ impl Edit<'_> {
         mut document: String,
         is_default: bool,
     ) -> Result<(ManagedPolicy, u32), OpError> {
-        check_managed(&mut document, self.encrypts)?;
+        check_managed(&mut document, self.format)?;
         let mut policy = self.own_managed_policy(name)?;
         if self.is_repeated {
             let last = policy.last;
@@ -295,9 +295,9 @@ impl Edit<'_> {
     }
 }
 
-fn check_managed(document: &mut String, encrypts: bool) -> Result<(), OpError> {
+fn check_managed(document: &mut String, format: u8) -> Result<(), OpError> {
     fit([&mut *document], "PolicySize", MANAGED_POLICY_CHARACTERS_MAX)?;
-    check_document(document, encrypts)
+    check_document(document, format)
 }
 
 fn no_version(number: u32) -> OpError {
@@ -322,9 +322,9 @@ mod tests {
     #[test]
     fn a_policy_that_names_kms_waits_for_the_upgrade() {
         let allowing = |action| format!(r#"{{"Statement":{{"Effect":"Allow","Action":"{action}","Resource":"*"}}}}"#);
-        assert!(matches!(check_document(&allowing("kms:Decrypt"), false), Err(OpError::NotUpgraded(_))));
-        assert!(
-            check_document(&allowing("kms:Decrypt"), true).is_ok() && check_document(&allowing("*"), false).is_ok()
-        );
+        assert!(matches!(check_document(&allowing("s3:ReplicateDelete"), 12), Err(OpError::NotUpgraded(_))));
+        assert!(check_document(&allowing("s3:Replicate*"), 12).is_ok());
+        assert!(matches!(check_document(&allowing("kms:Decrypt"), 9), Err(OpError::NotUpgraded(_))));
+        assert!(check_document(&allowing("kms:Decrypt"), 10).is_ok() && check_document(&allowing("*"), 9).is_ok());
     }
 }

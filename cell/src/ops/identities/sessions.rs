@@ -151,7 +151,7 @@ impl Edit<'_> {
         seconds: u32,
         cell_key: &CellKey,
     ) -> Result<NewSession, OpError> {
-        policy.map_or(Ok(()), |policy| check_session_policy(policy, self.encrypts))?;
+        policy.map_or(Ok(()), |policy| check_session_policy(policy, self.format))?;
         let holder = Holder::Federated { key: key.clone(), name: name.to_owned() };
         let policy = policy.unwrap_or(NOTHING).to_owned();
         self.begin_session(holder, (Some(policy), None), seconds, USER_SESSION_SECONDS_MAX, cell_key)
@@ -173,7 +173,7 @@ impl Edit<'_> {
         if session.len() < 2 {
             return Err(IdentityError::Invalid("RoleSessionName must have at least 2 characters.".into()).into());
         }
-        policy.map_or(Ok(()), |policy| check_session_policy(policy, self.encrypts))?;
+        policy.map_or(Ok(()), |policy| check_session_policy(policy, self.format))?;
         let role = self.identity(IdentityKind::Role, role)?;
         let max = role.role.as_ref().map_or(SESSION_SECONDS_MAX, |role| role.session_seconds_max);
         let holder = Holder::Role { name: role.name, id: role.id, session: session.to_owned() };
@@ -184,8 +184,8 @@ impl Edit<'_> {
 
 /// # Errors
 /// `Invalid`, `MalformedPolicy`
-fn check_session_policy(policy: &str, encrypts: bool) -> Result<(), OpError> {
-    check_document(policy, encrypts)?;
+fn check_session_policy(policy: &str, format: u8) -> Result<(), OpError> {
+    check_document(policy, format)?;
     if policy.len() > SESSION_POLICY_BYTES_MAX {
         let (found, max) = (policy.len(), SESSION_POLICY_BYTES_MAX);
         return Err(IdentityError::Invalid(format!("Policy has {found} bytes, allowed are {max}.")).into());

@@ -27,7 +27,6 @@ use crate::{
 };
 use access::Question;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_policy::Policy;
 use name::{KeyName, alias_arn};
 use std::ops::RangeInclusive;
 use usage::{MANAGED_ALIAS, managed_id};
@@ -83,12 +82,13 @@ pub async fn manage<T>(
         return Err(OpError::NotUpgraded("KMS"));
     }
     let account_key = &cell.account_key(caller, caller.account).await?;
+    let region = &*cell.key_region(caller.account);
     let in_edit = |edit: &mut Edit<'_>| {
         // The key was found in this node's own view, which may be old.
         if edit.view.account_key(edit.account)?.is_none_or(|stored| stored.id != account_key.id) {
             return Err(OpError::NotExecuted("the account has another key by now".into()));
         }
-        decide(&mut Keys { edit, caller, action, account_key, region: &cell.region, day: cell.days.day() })
+        decide(&mut Keys { edit, caller, action, account_key, region, day: cell.days.day() })
     };
     change(cell, caller, in_edit).await
 }
@@ -241,14 +241,6 @@ fn missing_alias(arn: &str) -> OpError {
 
 fn pending(arn: &str) -> OpError {
     KmsError::InvalidState(format!("{arn} is pending deletion.")).into()
-}
-
-/// Refuses a policy that names KMS unless the cell `encrypts`. Nodes of older builds could not read it, and would refuse all whom it is for.
-///
-/// # Errors
-/// [`OpError::NotUpgraded`].
-pub fn check_readable(policy: &Policy, encrypts: bool) -> Result<(), OpError> {
-    if policy.names_kms() && !encrypts { Err(OpError::NotUpgraded("A policy that names KMS")) } else { Ok(()) }
 }
 
 /// Checks a number of a request.

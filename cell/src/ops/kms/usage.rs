@@ -20,7 +20,7 @@ pub struct Use<'u> {
     pub view: &'u IndexView,
     /// Has signed its request.
     pub caller: &'u Caller,
-    pub region: &'u str,
+    pub region: std::sync::Arc<str>,
     /// The key of the bucket's owner, whose named key it is.
     pub account_key: &'u OpenKey,
     /// With `aws:s3:arn`.
@@ -48,8 +48,8 @@ pub(super) fn managed_id(account_key: &OpenKey) -> NamedKeyId {
 /// # Errors
 /// [`OpError::Kms`], [`OpError::AccessDenied`].
 pub fn to_encrypt(using: &Use<'_>, name: &str) -> Result<KeyVersion, OpError> {
-    let name = KeyName::parse(name, using.region, using.account_key.account)?;
-    let id = find_id(using.view, using.region, using.account_key, name)?;
+    let name = KeyName::parse(name, &using.region, using.account_key.account)?;
+    let id = find_id(using.view, &using.region, using.account_key, name)?;
     let Some(key) = using.usable(id, "kms:GenerateDataKey")? else { return Ok(managed(using.account_key)) };
     let version = u32::try_from(key.versions.len().saturating_sub(1)).unwrap_or(u32::MAX);
     Ok(KeyVersion { key: id, version, secret: using.open(&key, version)? })
@@ -70,8 +70,8 @@ impl Use<'_> {
     /// The record of a key that is enabled and that the caller may use for `action`. `None` is the managed key.
     fn usable(&self, id: NamedKeyId, action: &str) -> Result<Option<NamedKey>, OpError> {
         let (caller, owner) = (self.caller, self.account_key.account);
-        let arn = id.arn(self.region, owner);
-        let question = Question { caller, action, arn: &arn, owner, via_s3: Some((self.region, &self.context)) };
+        let arn = id.arn(&self.region, owner);
+        let question = Question { caller, action, arn: &arn, owner, via_s3: Some((&self.region, &self.context)) };
         if id == managed_id(self.account_key) {
             if !caller.is_of(owner) {
                 let message = format!("Only the bucket's owner and its users can use its managed key {MANAGED_ALIAS}.");

@@ -23,6 +23,7 @@ fn object(parts: &[(u16, u64)]) -> Object {
         version: None,
         marks: Marks::default(),
         encryption: None,
+        replication: None,
     }
 }
 

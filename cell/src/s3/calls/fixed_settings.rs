@@ -1,12 +1,7 @@
 //! Settings that clients read and that no bucket can change here.
 
-use super::shared::{bucket_exists, never_set};
-use crate::s3::{
-    answer::Answer,
-    context::Context,
-    error::{Code, Error},
-    xml::Xml,
-};
+use super::shared::bucket_exists;
+use crate::s3::{answer::Answer, context::Context, error::Error, xml::Xml};
 
 /// GetBucketAccelerateConfiguration: no bucket has transfer acceleration.
 pub async fn acceleration(cx: &mut Context) -> Result<Answer, Error> {
@@ -26,11 +21,6 @@ pub async fn storage_class(cx: &mut Context) -> Result<Answer, Error> {
 pub async fn notifications(cx: &mut Context) -> Result<Answer, Error> {
     bucket_exists(cx).await?;
     Ok(Answer::document(Xml::document("NotificationConfiguration", |_| {})))
-}
-
-/// GetBucketReplication: no bucket is replicated to another.
-pub async fn replication(cx: &mut Context) -> Result<Answer, Error> {
-    never_set(cx, Code::ReplicationConfigurationNotFoundError).await
 }
 
 /// GetBucketRequestPayment: the bucket's owner always pays.

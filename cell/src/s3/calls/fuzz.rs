@@ -4,6 +4,7 @@ use super::{
     acl, bucket_encryption, complete_multipart_upload, cors, create_bucket, delete_objects, lifecycle, locks, logging,
     public_access,
     read::range,
+    replication,
     shared::{token, untoken},
     source_name, tags, versioning, website,
 };
@@ -29,6 +30,7 @@ const NOW: Timestamp = Timestamp(1_750_000_000_000);
 
 /// Tries each kind of document.
 pub fn documents(input: &[u8]) {
+    comes_back(input, replication::read, replication::write);
     comes_back(input, website::read, website::write);
     comes_back(input, logging::read, |logging| logging::write(logging.as_ref()));
     comes_back(input, encryption_of_new_bucket, bucket_encryption::write);

@@ -184,7 +184,7 @@ fn noncurrent(expiration: &Element) -> Result<NoncurrentExpiration, Error> {
     Ok(NoncurrentExpiration { days, keep })
 }
 
-fn filter(rule: &Element) -> Result<Filter, Error> {
+pub(super) fn filter(rule: &Element) -> Result<Filter, Error> {
     let filters = (rule.get("Prefix")?, rule.all("Filter").next());
     let (conditions, form) = match filters {
         (Some(prefix), None) => {
@@ -226,11 +226,7 @@ pub fn write(rules: &[Rule]) -> String {
 
 fn write_rule(xml: &mut Xml, rule: &Rule) {
     xml.text("ID", &rule.id);
-    match rule.filter.form {
-        FilterForm::RulePrefix => xml.text("Prefix", rule.filter.prefix.as_deref().unwrap_or_default()),
-        FilterForm::Single => xml.group("Filter", |xml| write_conditions(xml, &rule.filter)),
-        FilterForm::And => xml.group("Filter", |xml| xml.group("And", |xml| write_conditions(xml, &rule.filter))),
-    }
+    write_filter(xml, &rule.filter);
     xml.text("Status", if rule.is_enabled { "Enabled" } else { "Disabled" });
     if let Some(expiration) = rule.expiration {
         xml.group("Expiration", |xml| match expiration {
@@ -251,6 +247,14 @@ fn write_rule(xml: &mut Xml, rule: &Rule) {
     }
     if let Some(days) = rule.abort_uploads_days {
         xml.group("AbortIncompleteMultipartUpload", |xml| xml.value("DaysAfterInitiation", days));
+    }
+}
+
+pub(super) fn write_filter(xml: &mut Xml, filter: &Filter) {
+    match filter.form {
+        FilterForm::RulePrefix => xml.text("Prefix", filter.prefix.as_deref().unwrap_or_default()),
+        FilterForm::Single => xml.group("Filter", |xml| write_conditions(xml, filter)),
+        FilterForm::And => xml.group("Filter", |xml| xml.group("And", |xml| write_conditions(xml, filter))),
     }
 }
 

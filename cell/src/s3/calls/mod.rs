@@ -37,6 +37,7 @@ mod post_object;
 mod public_access;
 mod put_object;
 mod read;
+mod replication;
 mod resource_tags;
 mod shared;
 pub mod tags;

@@ -4,7 +4,7 @@ use super::shared::{bucket_settings, change_bucket, no_content};
 use crate::{
     limits::BUCKET_POLICY_BYTES_MAX,
     meta::{command::BucketChange, format::FORMAT_OF_LOGGING},
-    ops::{OpError, identities::IdentityError, kms, principals},
+    ops::{OpError, identities::IdentityError, policies, principals},
     s3::{
         answer::Answer,
         context::Context,
@@ -45,7 +45,7 @@ pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
         let message = "Policies can name the delivery of access logs once the running upgrade has ended.";
         return Err(Error::new(Code::ServiceUnavailable, message));
     }
-    kms::check_readable(&policy, cx.cell().encrypts())?;
+    policies::check_readable(&policy, cx.cell().index.replica().version())?;
     if policy.is_public() && access.block.is_some_and(|block| block.new_policies) {
         let message = "The policy allows access to everyone, which the BlockPublicPolicy setting of the bucket's public access block \
                        prevents. PutPublicAccessBlock changes it.";

@@ -168,6 +168,7 @@ mod tests {
         let checksum =
             Checksum { algorithm: ChecksumAlgorithm::Crc32, kind: ChecksumKind::FullObject, value: vec![0, 0, 0, 1] };
         let object = ObjectHead {
+            replication: None,
             len: 10,
             etag: Etag { md5: [1; 16], parts: None },
             modified: Timestamp(0),

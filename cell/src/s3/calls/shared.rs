@@ -33,12 +33,6 @@ pub async fn bucket_exists(cx: &Context) -> Result<head_bucket::Response, Error>
     Ok(head_bucket::run(cx.cell(), &cx.caller()?, asked).await?)
 }
 
-/// Answers a call for a setting that no bucket has with S3's error `code` for its absence.
-pub async fn never_set(cx: &Context, code: Code) -> Result<Answer, Error> {
-    bucket_exists(cx).await?;
-    Err(code.into())
-}
-
 /// The settings of the request's bucket.
 pub async fn bucket_settings(cx: &Context, call: Call) -> Result<bucket_settings::Response, Error> {
     Ok(bucket_settings::run(cx.cell(), &cx.caller()?, call, &cx.bucket()).await?)

@@ -176,7 +176,12 @@ impl<'a> ChangeSet<'a> {
     /// Stores or deletes a copy. The audit log has only changes of its state.
     pub fn put_copy(&mut self, id: AccountId, cell: &CellId, record: Option<&CopyRecord>) -> Result<(), StoreError> {
         let before = read_moves::copy(self.view, id, cell)?.map(|before| before.state);
-        self.audit(format!("copy of account {id} in cell {cell}"), before.as_ref(), record.map(|record| &record.state));
+        let what = if record.is_some_and(|record| record.standby.is_some()) { "standby" } else { "copy" };
+        self.audit(
+            format!("{what} of account {id} in cell {cell}"),
+            before.as_ref(),
+            record.map(|record| &record.state),
+        );
         self.put_or_delete(keys::copy(id, cell), record);
         Ok(())
     }
@@ -212,7 +217,8 @@ impl<'a> ChangeSet<'a> {
         self.put_or_delete(keys::invitation(digest), record);
     }
 
-    fn put_or_delete<T: Record>(&mut self, key: Vec<u8>, record: Option<&T>) {
+    /// Stores or deletes a record of [`keys::META`], without an audit entry.
+    pub fn put_or_delete<T: Record>(&mut self, key: Vec<u8>, record: Option<&T>) {
         match record {
             Some(record) => self.put(keys::META, key, record),
             None => self.delete(keys::META, key),
@@ -394,7 +400,7 @@ impl<'a> ChangeSet<'a> {
         self.delete(keys::IDEMPOTENT, keys::idempotent(key));
     }
 
-    fn audit<T: Serialize + PartialEq>(&mut self, target: String, before: Option<&T>, after: Option<&T>) {
+    pub fn audit<T: Serialize + PartialEq>(&mut self, target: String, before: Option<&T>, after: Option<&T>) {
         let json = |record: &T| serde_json::to_string(record).expect("records have string keys and plain values");
         if before != after {
             self.add_audit(target, before.map(json), after.map(json));

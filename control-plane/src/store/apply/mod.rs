@@ -2,6 +2,7 @@
 
 mod access_keys;
 mod accounts;
+mod backups;
 mod buckets;
 mod cells;
 mod change_set;
@@ -29,6 +30,9 @@ mod rollouts;
 #[cfg(test)]
 mod rollouts_tests;
 mod settings;
+mod standbys;
+#[cfg(test)]
+mod standbys_tests;
 mod tokens;
 mod write_off;
 
@@ -51,6 +55,7 @@ use super::{
 };
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
 use change_set::ChangeSet;
+use placement::reserving;
 
 /// The directory as a state machine for `bulkhead-replica`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -114,9 +119,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::ForgetCell { cell } => life::forget(set, cell),
         Command::PlaceAccount(place) => placement::place(set, place, &[], None),
         Command::PlaceAccountWithin { place, defaults } => placement::place(set, place, &defaults, None),
-        Command::PlaceAccountReserving { place, defaults, reserved } => {
-            placement::place(set, place, &defaults, Some(reserved))
-        }
+        Command::PlaceAccountReserving { place, defaults, reserved } => reserving(set, place, &defaults, reserved),
         Command::CapRequests { account, limits } => reservations::cap_requests(set, account, limits),
         Command::CapStorage { account, quota } => reservations::cap_storage(set, account, quota),
         Command::SetReservation { account, reserved, others } => reservations::set(set, account, reserved, others),
@@ -143,6 +146,8 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::RestoreAccount { account } => deletions::restore(set, account),
         Command::PurgeDeletedAccount { account } => deletions::purge(set, account),
         Command::Move(command) => moves::run(set, command),
+        Command::Standby(command) => standbys::run(set, command),
+        Command::Backup(command) => backups::run(set, *command),
         Command::Host(command) => hosts::run(set, command),
         Command::Rollout(command) => rollouts::run(set, command),
         Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),

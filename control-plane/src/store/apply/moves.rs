@@ -9,10 +9,10 @@ use crate::{
     limits::MOVES_MAX,
     store::{
         command::{Done, Outcome, Refusal, moves::MoveCommand},
-        read, read_moves,
+        read, read_backups, read_moves,
         record::{
             Account, Cell,
-            moves::{CopyRecord, CopyState, Drain, MoveRecord},
+            moves::{CopyRecord, CopyState, Drain, MoveRecord, Phase, Purpose},
         },
     },
 };
@@ -70,15 +70,9 @@ fn begin(
     let copy = read_moves::copy(set.view, id, &to)?;
     let keeps = copy.as_ref().filter(|copy| copy.state == CopyState::Following).map(|copy| copy.began);
     let room = moves::room(&account, holds);
-    let is_apart = account.apart.as_ref().map(|group| read::is_apart(set.view, group, &to)).transpose()?;
-    let place = moves::Target {
-        id: &to,
-        cell: &target,
-        seen,
-        has_copy: keeps.is_some(),
-        is_apart: is_apart.unwrap_or(false),
-        is_drained: read_moves::drain(set.view, &to)?.is_some(),
-    };
+    let purpose =
+        if copy.as_ref().is_some_and(|copy| copy.phase().is_some()) { Purpose::Switchover } else { Purpose::Move };
+    let place = moves::Target { has_copy: keeps.is_some(), ..as_target(set, (id, &account), (&to, &target), seen)? };
     let why = match running.iter().find(|(moving, _)| *moving == id) {
         Some((_, record)) if record.state.to == to => return Ok(Ok(Done::Ok)),
         Some((_, record)) => Some(moves::is_moving(id, &record.state)),
@@ -99,14 +93,43 @@ fn begin(
     if let Some(group) = &account.apart {
         set.put_apart(group, &to);
     }
-    let record = new_record(set, Move::new(account.cell, to, account.epoch, keeps), room);
+    let record = MoveRecord { purpose, ..new_record(set, Move::new(account.cell, to, account.epoch, keeps), room) };
     set.put_move(id, &record)?;
     Ok(Ok(Done::Ok))
 }
 
-fn new_record(set: &ChangeSet<'_>, state: Move, room: Figures) -> MoveRecord {
+/// A cell as the target of a move or a standby.
+pub(super) fn as_target<'t>(
+    set: &ChangeSet<'_>,
+    (id, account): (AccountId, &Account),
+    (to, cell): (&'t CellId, &'t Cell),
+    seen: Figures,
+) -> Result<moves::Target<'t>, StoreError> {
+    let is_apart = account.apart.as_ref().map(|group| read::is_apart(set.view, group, to)).transpose()?;
+    let is_deposed = read_moves::copy(set.view, id, to)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed));
+    Ok(moves::Target {
+        id: to,
+        cell,
+        seen,
+        has_copy: false,
+        is_apart: is_apart.unwrap_or(false),
+        is_drained: read_moves::drain(set.view, to)?.is_some(),
+        is_taken: is_deposed || read_backups::has_copy(set.view, id, to)?,
+    })
+}
+
+pub(super) fn new_record(set: &ChangeSet<'_>, state: Move, room: Figures) -> MoveRecord {
     let now = set.time();
-    MoveRecord { state, room, began: now, since: now, by: set.who(), trouble: None, expected_pause_ms: None }
+    MoveRecord {
+        state,
+        room,
+        began: now,
+        since: now,
+        by: set.who(),
+        trouble: None,
+        expected_pause_ms: None,
+        purpose: Purpose::Move,
+    }
 }
 
 fn refuse(set: &mut ChangeSet<'_>, id: AccountId, why: String) -> Result<(), StoreError> {
@@ -135,7 +158,17 @@ fn advance(
         event => event,
     };
     let Some(state) = before.state.after(seen, event, set.meta.last_claim) else { return Ok(()) };
-    let (Move { from, to, .. }, room) = (&state, before.room);
+    enter(set, (id, account), MoveRecord { state, ..before }, keep)
+}
+
+/// Stores a move that has made a step, with all that follows from the step.
+pub(super) fn enter(
+    set: &mut ChangeSet<'_>,
+    (id, account): (AccountId, Option<Account>),
+    record: MoveRecord,
+    keep: Duration,
+) -> Result<(), StoreError> {
+    let (state @ Move { from, to, .. }, room) = (&record.state, record.room);
     match &state.step {
         Step::Copying | Step::Fencing | Step::Resuming { .. } => {}
         Step::Switched { .. } => {
@@ -149,14 +182,14 @@ fn advance(
         }
         Step::Done { .. } => {
             let (began, until) = (state.epoch, set.time().plus(keep));
-            set.put_copy(id, from, Some(&CopyRecord { began, until, state: CopyState::Following, trouble: None }))?;
+            let copy = match record.purpose {
+                Purpose::Move => CopyRecord { began, until, state: CopyState::Following, trouble: None, standby: None },
+                Purpose::Switchover => CopyRecord::of_standby(began, Phase::Copying, None),
+                Purpose::Failover => CopyRecord::of_standby(began, Phase::Deposed, None),
+            };
+            set.put_copy(id, from, Some(&copy))?;
         }
-        Step::Failed { .. } => {
-            change_cell(set, to, |cell| cell.reserved = cell.reserved.zip(room, u64::saturating_sub))?;
-            leave_group(set, account.as_ref(), to);
-            let (began, until) = (state.began, set.time());
-            set.put_copy(id, to, Some(&CopyRecord { began, until, state: CopyState::Unwanted, trouble: None }))?;
-        }
+        Step::Failed { .. } => leave_target(set, (id, account.as_ref()), &record)?,
     }
     if let Some((account, (cell, epoch))) = account.zip(state.published())
         && epoch > account.epoch
@@ -166,7 +199,27 @@ fn advance(
         }
         set.put_account(id, &Account { cell: cell.clone(), epoch, ..account })?;
     }
-    set.put_move(id, &MoveRecord { state, since: set.time(), trouble: None, ..before })
+    set.put_move(id, &MoveRecord { since: set.time(), trouble: None, ..record })
+}
+
+/// Frees what a move that is given up has reserved. Its copy is deleted, or is a standby again.
+pub(super) fn leave_target(
+    set: &mut ChangeSet<'_>,
+    (id, account): (AccountId, Option<&Account>),
+    record: &MoveRecord,
+) -> Result<(), StoreError> {
+    let Move { to, began, keeps, .. } = &record.state;
+    change_cell(set, to, |cell| cell.reserved = cell.reserved.zip(record.room, u64::saturating_sub))?;
+    leave_group(set, account, to);
+    let copy = match record.purpose {
+        Purpose::Move => {
+            CopyRecord { began: *began, until: set.time(), state: CopyState::Unwanted, trouble: None, standby: None }
+        }
+        Purpose::Switchover | Purpose::Failover => {
+            CopyRecord::of_standby(*began, keeps.map_or(Phase::Clearing, |_| Phase::Following), None)
+        }
+    };
+    set.put_copy(id, to, Some(&copy))
 }
 
 /// Why the account must stay where it is, although its copy is complete.
@@ -191,7 +244,11 @@ fn leave_group(set: &mut ChangeSet<'_>, account: Option<&Account>, cell: &CellId
 /// The feed that the account's copies have read ends with its time in that cell.
 fn stop_following(set: &mut ChangeSet<'_>, id: AccountId) -> Result<(), StoreError> {
     for (cell, copy) in read_moves::copies(set.view, id)? {
-        if copy.state == CopyState::Following {
+        if let Some(phase) = copy.phase() {
+            if phase != Phase::Deposed {
+                set.put_copy(id, &cell, Some(&CopyRecord::of_standby(copy.began, Phase::Clearing, None)))?;
+            }
+        } else if copy.state == CopyState::Following {
             let trouble = Some("the account has moved on".into());
             set.put_copy(id, &cell, Some(&CopyRecord { state: CopyState::Stale, trouble, ..copy }))?;
         }
@@ -208,7 +265,13 @@ pub(super) fn overtaken(
 ) -> Result<Vec<(CellId, Figures)>, StoreError> {
     let mut freed = Vec::new();
     for (cell, copy) in read_moves::copies(set.view, id)? {
-        let stale = CopyRecord { state: CopyState::Stale, trouble: Some(RESTORED.into()), ..copy };
+        let stale = match copy.phase() {
+            Some(Phase::Deposed) => copy,
+            Some(Phase::Clearing | Phase::Copying | Phase::Following) => {
+                CopyRecord::of_standby(copy.began, Phase::Clearing, None)
+            }
+            None => CopyRecord { state: CopyState::Stale, trouble: Some(RESTORED.into()), ..copy },
+        };
         set.put_copy(id, &cell, Some(&stale).filter(|_| cell != *home))?;
         freed.extend((cell == *home).then_some((cell, Figures::default())));
     }

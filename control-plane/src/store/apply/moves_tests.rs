@@ -12,9 +12,9 @@ use bulkhead_model::{
 };
 use bulkhead_moves::{Event, Move, Step};
 
-const FINISH: Event = Event::Finish { pause_ms: None };
+pub(super) const FINISH: Event = Event::Finish { pause_ms: None };
 
-fn fleet() -> Fleet {
+pub(super) fn fleet() -> Fleet {
     let mut fleet = Fleet::with_cells(&["c1", "c2", "c3"], 100).and_cells(&["small"], 1).with_account(1);
     fleet.who = Some("ada".into());
     for name in ["c1", "c2", "c3", "small"] {
@@ -25,7 +25,7 @@ fn fleet() -> Fleet {
     fleet
 }
 
-fn begin(fleet: &mut Fleet, to: &str) -> Outcome {
+pub(super) fn begin(fleet: &mut Fleet, to: &str) -> Outcome {
     let holds = Figures { bytes: 300, ..Figures::default() };
     fleet.apply(Command::Move(MoveCommand::BeginMove {
         account: account(1),
@@ -35,7 +35,7 @@ fn begin(fleet: &mut Fleet, to: &str) -> Outcome {
     }))
 }
 
-fn advance(fleet: &mut Fleet, seen: u64, events: impl IntoIterator<Item = Event>) -> Move {
+pub(super) fn advance(fleet: &mut Fleet, seen: u64, events: impl IntoIterator<Item = Event>) -> Move {
     for event in events {
         let command = MoveCommand::AdvanceMove { account: account(1), seen: Epoch(seen), event, keep_seconds: 60 };
         fleet.ok(Command::Move(command));
@@ -43,16 +43,16 @@ fn advance(fleet: &mut Fleet, seen: u64, events: impl IntoIterator<Item = Event>
     read_moves::latest(&fleet.store, account(1)).expect("readable").expect("begun").state
 }
 
-fn home(fleet: &Fleet) -> (String, u64) {
+pub(super) fn home(fleet: &Fleet) -> (String, u64) {
     let known = read::account(&fleet.store, account(1)).expect("readable").expect("created");
     (known.cell.to_string(), known.epoch.0)
 }
 
-fn record(fleet: &Fleet, name: &str) -> Cell {
+pub(super) fn record(fleet: &Fleet, name: &str) -> Cell {
     read::cell(&fleet.store, &cell(name)).expect("readable").expect("stamped")
 }
 
-fn copy_in(fleet: &Fleet, name: &str) -> Option<CopyState> {
+pub(super) fn copy_in(fleet: &Fleet, name: &str) -> Option<CopyState> {
     read_moves::copy(&fleet.store, account(1), &cell(name)).expect("readable").map(|copy| copy.state)
 }
 

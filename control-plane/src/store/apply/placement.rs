@@ -74,6 +74,16 @@ pub fn place(
     Ok(Ok(Done::AccountPlaced { cell, epoch: record.epoch }))
 }
 
+/// The same with a reservation of its own.
+pub fn reserving(
+    set: &mut ChangeSet<'_>,
+    wanted: PlaceAccount,
+    defaults: &[Quota],
+    reserved: Figures,
+) -> Result<Outcome, StoreError> {
+    place(set, wanted, defaults, Some(reserved))
+}
+
 struct Looked {
     cell: Cell,
     load: headroom::Load,

@@ -155,4 +155,9 @@ pub enum Refusal {
     Host { why: String },
     #[error("{why}")]
     Rollout { why: String },
+    // From here on: version 11.
+    #[error("account {account}: {why}")]
+    Standby { account: AccountId, why: String },
+    #[error("{why}")]
+    Backup { why: String },
 }

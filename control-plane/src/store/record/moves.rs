@@ -1,6 +1,9 @@
 //! Records of moves between cells, of the copies that they leave, and of cells that are being drained.
 
-use bulkhead_model::{Epoch, Timestamp, api::control_plane::Figures};
+use bulkhead_model::{
+    CellId, Epoch, Timestamp,
+    api::control_plane::{Figures, InSync, UnsentChange},
+};
 use bulkhead_moves::Move;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +20,17 @@ pub struct MoveRecord {
     /// Why the move does not go on.
     pub trouble: Option<String>,
     pub expected_pause_ms: Option<u64>,
+    pub purpose: Purpose,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Purpose {
+    #[default]
+    Move,
+    /// The target is a standby, and the source becomes one.
+    Switchover,
+    /// The same without the source, which is fenced when it answers again.
+    Failover,
 }
 
 /// A copy of an account in a cell that does not serve it. It counts among that cell's accounts.
@@ -29,7 +43,63 @@ pub struct CopyRecord {
     pub state: CopyState,
     /// Why the copy does not follow, or is not deleted.
     pub trouble: Option<String>,
+    /// Set if the copy follows for good. Then `until` does not count.
+    pub standby: Option<Standby>,
 }
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standby {
+    pub phase: Phase,
+    pub in_sync: Option<InSync>,
+}
+
+/// ```text
+///  Deposed ─► Clearing ─► Copying ─► Following
+///     │          ▲           ▲           │       digests differ, the feed is gone, or the account has moved
+///     │          └───────────┼───────────┘
+///     └──────────────────────┘  nothing was unsent
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// The cell may still believe that it serves the account.
+    Deposed,
+    /// What the cell has of the account is deleted.
+    Clearing,
+    Copying,
+    /// The digests were equal once, so the account can fail over.
+    Following,
+}
+
+impl CopyRecord {
+    pub fn of_standby(began: Epoch, phase: Phase, in_sync: Option<InSync>) -> Self {
+        let state = if phase == Phase::Following { CopyState::Following } else { CopyState::Stale };
+        Self { began, until: Timestamp::default(), state, trouble: None, standby: Some(Standby { phase, in_sync }) }
+    }
+
+    /// The phase of a standby that is wanted.
+    pub fn phase(&self) -> Option<Phase> {
+        self.standby.filter(|_| self.state != CopyState::Unwanted).map(|standby| standby.phase)
+    }
+}
+
+/// The last failover of an account from one cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailoverRecord {
+    pub to: CellId,
+    /// The last epoch that the first cell may have served.
+    pub epoch: Epoch,
+    pub at: Timestamp,
+    pub in_sync: Option<InSync>,
+    /// How far the standby was, once it serves.
+    pub position: Option<Vec<u8>>,
+    /// Stored [`UnsentPage`]s.
+    pub pages: u32,
+    /// Once they are listed: the number of unsent changes, and why the list is not complete.
+    pub unsent: Option<(u64, Option<String>)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnsentPage(pub Vec<UnsentChange>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyState {

@@ -6,14 +6,20 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
+mod backups;
 mod dns;
 mod fleet;
 mod moves;
 mod operations;
 mod settings;
+mod standbys;
 mod tls;
 mod write_off;
 
+pub use backups::{
+    AccountBackup, BackupPoint, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, RestoreOutcome,
+    Restored, StoredBackups,
+};
 pub use dns::{DnsName, DnsPage};
 pub use fleet::{
     BlueprintHeadroom, CellCertificate, Considered, Dimension, Explained, Figures, Fleet, FleetCell, FleetDimension,
@@ -27,6 +33,7 @@ pub use operations::{
 pub use settings::{
     ConfiguredValues, PastValues, RollBackSetting, Rollout, SetSetting, Setting, SettingsFor, Target, UpdatedCell,
 };
+pub use standbys::{AddStandby, BeginFailover, Failover, InSync, SetRegions, Standby, StandbyState, UnsentChange};
 pub use tls::{ExpiringCertificate, Process, ReportCertificates, TlsCertificate, TlsPurpose, TlsStatus};
 pub use write_off::{AccountAtStake, AtStake, WrittenOffAccount};
 

@@ -61,6 +61,7 @@ impl Severity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
+    AccountBackupOld,
     BackupOld,
     BuildTakenBack,
     BuildsDiffer,
@@ -75,6 +76,7 @@ pub enum Kind {
     DiskFailed,
     DiskFull,
     DiskSlow,
+    DrillOld,
     HeadroomLow,
     HostDown,
     HostWaits,
@@ -85,10 +87,12 @@ pub enum Kind {
     OperationStuck,
     ProbesFail,
     RouterDown,
+    StandbyBehind,
 }
 
 impl Kind {
-    pub const ALL: [(Self, &'static str); 24] = [
+    pub const ALL: [(Self, &'static str); 27] = [
+        (Self::AccountBackupOld, "account-backup-old"),
         (Self::BackupOld, "backup-old"),
         (Self::BuildTakenBack, "build-taken-back"),
         (Self::BuildsDiffer, "builds-differ"),
@@ -103,6 +107,7 @@ impl Kind {
         (Self::DiskFailed, "disk-failed"),
         (Self::DiskFull, "disk-full"),
         (Self::DiskSlow, "disk-slow"),
+        (Self::DrillOld, "drill-old"),
         (Self::HeadroomLow, "headroom-low"),
         (Self::HostDown, "host-down"),
         (Self::HostWaits, "host-waits"),
@@ -113,6 +118,7 @@ impl Kind {
         (Self::OperationStuck, "operation-stuck"),
         (Self::ProbesFail, "probes-fail"),
         (Self::RouterDown, "router-down"),
+        (Self::StandbyBehind, "standby-behind"),
     ];
 
     pub fn name(self) -> &'static str {

@@ -13,6 +13,8 @@ mod moves;
 pub mod named_keys;
 mod objects;
 mod replays;
+pub mod replicas;
+mod standbys;
 pub mod undo;
 mod uploads;
 mod versions;

@@ -18,7 +18,7 @@ use bulkhead_moves::{
     call::{Proof, Terms},
 };
 
-const FOLLOWER: &str = "copy";
+pub(super) const FOLLOWER: &str = "copy";
 
 pub(super) fn cell_key() -> CellKey {
     CellKey::new([7; 32])
@@ -38,7 +38,7 @@ pub(super) fn proof(world: &mut World) -> Proof {
     proof::of(&world.store, account(1), &cell_key()).expect("the digests are complete")
 }
 
-fn order(order: Order, served_from: u64) -> Command {
+pub(super) fn order(order: Order, served_from: u64) -> Command {
     let terms = Terms { follower: FOLLOWER.into(), claims: ClaimId(10), served_from };
     Command::Move(MoveCommand::Order { account: account(1), order, terms })
 }

@@ -53,6 +53,9 @@ pub struct AccountMove {
     pub expected_pause_ms: Option<u64>,
     /// How long the account was not served.
     pub pause_ms: Option<u64>,
+    /// The source was not asked, and may have changes that the target lacks.
+    #[serde(default)]
+    pub is_failover: bool,
 }
 
 /// Counted by both cells.

@@ -1,0 +1,230 @@
+//! `/v1/backups`: backups of accounts and restores from them. Recorded here, and carried out by [`crate::reconcile::backups`].
+
+use super::{
+    Api,
+    error::Failure,
+    extract::{self, Body},
+    identities::audit,
+    restoring,
+    routes::{Call, Routes},
+};
+use crate::{
+    backups::{Archive, BackupError},
+    caller,
+    domain::moves::cannot_move,
+    limits::backups::{ACCOUNTS_PER_COMMAND, STORED_PER_ANSWER},
+    reconcile::backups::propose,
+    store::{
+        DirectoryError,
+        command::{Refusal, backups::BackupCommand},
+        read, read_backups,
+    },
+};
+use axum::{
+    Json,
+    extract::{Path, Query, State, rejection::QueryRejection},
+};
+use bulkhead_model::{
+    AccountId,
+    api::control_plane::{
+        BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, RestoreOutcome, StoredBackups,
+    },
+};
+use futures::future::try_join_all;
+use http::StatusCode;
+use serde::Deserialize;
+
+pub fn routes(routes: Routes) -> Routes {
+    let (stored, restore) = ("/v1/accounts/{account}/backups", "/v1/accounts/{account}/backups/restore");
+    let all = |call: Call| call.answers::<Backups>();
+    // A restore names the keys of tenants' objects.
+    let one = |call: Call| call.admin().answers::<BackupRestore>();
+    let target = Call::put("/v1/backups/target", "Set where backups of accounts go, and how often.");
+    let begin = Call::post("/v1/backups/start", "Back up these accounts now, and regularly from now on.");
+    let every = Call::get("/v1/backups/stored", "What the target has, of some accounts at a time.");
+    routes
+        .call(all(Call::get("/v1/backups", "The target, and the last backup of each account.")), show)
+        .call(all(target.admin().takes::<BackupTarget>()), set_target)
+        .call(all(begin.takes::<BackupScope>()), start_scope)
+        .call(
+            all(Call::post("/v1/backups/stop", "Make no more backups of these accounts.")
+                .admin()
+                .takes::<BackupScope>()),
+            stop,
+        )
+        .call(every.query("after", "only accounts after this one").answers::<Vec<StoredBackups>>(), all_stored)
+        .call(
+            Call::get(stored, "The moments to which the account can be restored.").answers::<StoredBackups>(),
+            of_account,
+        )
+        .call(Call::delete(stored, "Remove all backups of an account that is not backed up any more.").admin(), forget)
+        .call(
+            one(Call::post(restore, "Restore the account or some objects, or make a drill.")
+                .takes::<BeginBackupRestore>()),
+            begin_restore,
+        )
+        .call(one(Call::get(restore, "The account's latest restore or drill.")), latest_restore)
+        .call(one(Call::post("/v1/accounts/{account}/backups/restore/cancel", "Give up a restore or a drill.")), cancel)
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        // Not `503`: a client would repeat the request, and hide what is wrong with the target.
+        Self::refused(error)
+    }
+}
+
+pub(super) async fn archive(api: &Api) -> Result<Archive, Failure> {
+    let target = read_backups::plan(&api.directory.view().await?)?.target;
+    let none = || Failure::conflict("backups have no target yet; `bulkhead backup target --help` says how to set one");
+    Ok(Archive::open(target.ok_or_else(none)?, &api.env).await?)
+}
+
+async fn show(State(api): State<Api>) -> Result<Json<Backups>, Failure> {
+    let view = api.directory.view().await?;
+    let (plan, all) = (read_backups::plan(&view)?, read_backups::all(&view)?);
+    let accounts = all.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
+    Ok(Json(Backups { target: plan.target, scopes: plan.scopes, accounts, last_good_drill: plan.last_good_drill }))
+}
+
+async fn set_target(State(api): State<Api>, Body(target): Body<BackupTarget>) -> Result<Json<Backups>, Failure> {
+    if let Some(cell) = &target.drill_cell {
+        read::cell(&api.directory.view().await?, cell)?.ok_or_else(|| Refusal::NoSuchCell(cell.clone()))?;
+    }
+    let target = Archive::create(target, &api.env).await?.target;
+    propose(&api, BackupCommand::SetBackupTarget(target)).await?;
+    show(State(api)).await
+}
+
+/// The accounts of a scope that can be backed up.
+async fn accounts_of(api: &Api, scope: &BackupScope) -> Result<Vec<AccountId>, Failure> {
+    let (view, mut accounts) = (api.directory.view().await?, Vec::new());
+    let cell = match scope {
+        BackupScope::Account(id) => {
+            return Ok(read::account(&view, *id)?.map(|_| vec![*id]).ok_or(Refusal::NoSuchAccount(*id))?);
+        }
+        BackupScope::Cell(cell) => {
+            Some(read::cell(&view, cell)?.map(|_| cell).ok_or_else(|| Refusal::NoSuchCell(cell.clone()))?)
+        }
+        BackupScope::All => None,
+    };
+    read::each_account(&view, |id, account| {
+        accounts
+            .extend((cell.is_none_or(|cell| *cell == account.cell) && cannot_move(&account).is_none()).then_some(id));
+    })?;
+    Ok(accounts)
+}
+
+/// Makes a backup of each due now.
+pub async fn start(api: &Api, accounts: &[AccountId]) -> Result<(), DirectoryError> {
+    for some in accounts.chunks(ACCOUNTS_PER_COMMAND) {
+        propose(api, BackupCommand::StartBackups { accounts: some.to_vec() }).await?;
+    }
+    Ok(())
+}
+
+/// Answers with the accounts of the scope only.
+async fn start_scope(State(api): State<Api>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
+    archive(&api).await?;
+    let accounts = accounts_of(&api, &scope).await?;
+    if !matches!(scope, BackupScope::Account(_)) {
+        propose(&api, BackupCommand::SetBackupScope { scope, is_wanted: true }).await?;
+    }
+    start(&api, &accounts).await?;
+    let Json(mut all) = show(State(api)).await?;
+    all.accounts.retain(|backup| accounts.binary_search(&backup.account_id).is_ok());
+    Ok(Json(all))
+}
+
+async fn stop(State(api): State<Api>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
+    let accounts = accounts_of(&api, &scope).await?;
+    let view = api.directory.view().await?;
+    let scopes = read_backups::plan(&view)?.scopes;
+    let wider = match &scope {
+        BackupScope::Account(id) => read::account(&view, *id)?
+            .map(|known| BackupScope::Cell(known.cell))
+            .into_iter()
+            .chain([BackupScope::All])
+            .collect(),
+        BackupScope::Cell(_) => vec![BackupScope::All],
+        BackupScope::All => Vec::new(),
+    };
+    drop(view);
+    if let Some(wider) = wider.iter().find(|wider| scopes.contains(wider)) {
+        let flag = if let BackupScope::Cell(cell) = wider { format!("--cell {cell}") } else { "--all".into() };
+        return Err(Failure::conflict(format!(
+            "`bulkhead backup start {flag}` has asked for these too; stop that first"
+        )));
+    }
+    for scope in scopes.into_iter().filter(|known| *known == scope || scope == BackupScope::All) {
+        propose(&api, BackupCommand::SetBackupScope { scope, is_wanted: false }).await?;
+    }
+    for some in accounts.chunks(ACCOUNTS_PER_COMMAND) {
+        propose(&api, BackupCommand::StopBackups { accounts: some.to_vec() }).await?;
+    }
+    show(State(api)).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct After {
+    after: Option<AccountId>,
+}
+
+async fn all_stored(
+    State(api): State<Api>,
+    query: Result<Query<After>, QueryRejection>,
+) -> Result<Json<Vec<StoredBackups>>, Failure> {
+    let (Query(After { after }), archive) = (query.map_err(Failure::invalid)?, archive(&api).await?);
+    let accounts =
+        archive.accounts().await?.into_iter().filter(|account| Some(*account) > after).take(STORED_PER_ANSWER);
+    Ok(Json(try_join_all(accounts.map(|account| archive.stored(account))).await?))
+}
+
+async fn of_account(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<StoredBackups>, Failure> {
+    let id = extract::id(&account)?;
+    Ok(Json(archive(&api).await?.stored(id).await?))
+}
+
+async fn forget(State(api): State<Api>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
+    let (id, view) = (extract::id(&account)?, api.directory.view().await?);
+    let is_backed_up = read_backups::backup(&view, id)?.is_some_and(|record| !record.is_stopped)
+        && read::account(&view, id)?.is_some();
+    if is_backed_up || read_backups::restoring(&view, id)?.is_some() {
+        return Err(Failure::conflict(format!(
+            "account {id} is backed up or being restored; `bulkhead backup stop {id}` or `cancel` first"
+        )));
+    }
+    drop(view);
+    let archive = archive(&api).await?;
+    audit(&api, "RemoveBackups", format!("backups of account {id}")).await;
+    archive.forget(id).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn begin_restore(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(wanted): Body<BeginBackupRestore>,
+) -> Result<Json<BackupRestore>, Failure> {
+    restoring::begin(&api, extract::id(&account)?, wanted).await?;
+    latest_restore(State(api), Path(account)).await
+}
+
+async fn latest_restore(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<BackupRestore>, Failure> {
+    let id = extract::id(&account)?;
+    let record = read_backups::latest_restore(&api.directory.view().await?, id)?;
+    record
+        .map(|record| Json(record.restore))
+        .ok_or_else(|| Failure::not_found(format!("account {id} was never restored from a backup")))
+}
+
+async fn cancel(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<BackupRestore>, Failure> {
+    let id = extract::id(&account)?;
+    let record = read_backups::restoring(&api.directory.view().await?, id)?;
+    let BackupRestore { began, outcome, .. } =
+        record.ok_or_else(|| Failure::conflict(format!("no restore of account {id} is under way")))?.restore;
+    let outcome = RestoreOutcome { failed: Some(format!("{} cancelled it", caller::name())), ..outcome };
+    propose(&api, BackupCommand::NoteRestore { account: id, began, outcome, ends: false }).await?;
+    latest_restore(State(api), Path(account)).await
+}

@@ -1,0 +1,141 @@
+//! Chooses the backup and the cell for a restore or a drill, and records it.
+
+use super::{Api, backups, cells, error::Failure, moving};
+use crate::{
+    domain::{cell, headroom},
+    limits::{LEFT_OUT_MAX, backups::EPOCHS_SKIPPED},
+    reconcile::backups::propose,
+    store::{
+        command::{Refusal, backups::BackupCommand},
+        read, read_moves,
+        record::backups::RestoreRecord,
+    },
+};
+use bulkhead_model::{
+    AccountId, CellId, Epoch,
+    api::control_plane::{
+        BackupPoint, BackupRestore, BeginBackupRestore, CellState, Figures, RestoreOutcome, Restored,
+    },
+};
+use bulkhead_moves::Standing;
+
+/// # Errors
+/// Says why the account cannot be restored in this way.
+pub async fn begin(api: &Api, id: AccountId, wanted: BeginBackupRestore) -> Result<(), Failure> {
+    api.relies_on_directory().await?;
+    let BeginBackupRestore { at, mut what, skip_damaged } = wanted;
+    let (archive, known) = (backups::archive(api).await?, check(api, id, &what).await?);
+    let mut stored = archive.stored(id).await?;
+    // An older backup must not be taken in the place of one that cannot be read.
+    if let Some(damage) = stored.damaged.first().filter(|_| at.is_none()) {
+        return Err(Failure::conflict(format!(
+            "{damage}; --at chooses one of the backups that `bulkhead backup list {id}` shows"
+        )));
+    }
+    stored.points.retain(|point| at.is_none_or(|at| point.at.seconds() <= at.seconds()));
+    let none = || {
+        Failure::not_found(format!(
+            "{} has no such backup of account {id}; `bulkhead backup list {id}` shows all",
+            archive.target.to
+        ))
+    };
+    let point = stored.points.into_iter().max_by_key(|point| point.at).ok_or_else(none)?;
+    let copy = match &mut what {
+        Restored::Objects { .. } => None,
+        Restored::Account { to } | Restored::Drill { to } => {
+            let last = archive.chain(id, &point).await?.summaries.pop().map(|(last, _)| last).ok_or_else(none)?;
+            let named = to.clone().or(archive.target.drill_cell.clone().filter(|_| known.is_some()));
+            let regions = known.as_ref().map_or(last.regions, |known| known.regions.clone());
+            let (cell, after) = choose(api, (id, &point), named, &regions).await?;
+            *to = Some(cell.clone());
+            // A drill must leave the cell able to take the account at its present epoch.
+            Some((cell, known.map_or(Epoch(last.epoch.max(after).0 + EPOCHS_SKIPPED), |known| known.epoch)))
+        }
+    };
+    let (began, outcome) = (api.env.clock.wall(), RestoreOutcome::default());
+    let restore = BackupRestore { account_id: id, point, what, skip_damaged, began, ended: None, outcome };
+    Ok(propose(api, BackupCommand::BeginRestore(RestoreRecord { restore, copy })).await?)
+}
+
+/// The account, if the restore needs it to exist.
+async fn check(api: &Api, id: AccountId, what: &Restored) -> Result<Option<crate::store::record::Account>, Failure> {
+    let view = api.directory.view().await?;
+    let known = read::account(&view, id)?;
+    match (what, &known) {
+        (Restored::Account { .. }, Some(known)) => Err(Failure::conflict(format!(
+            "the fleet has account {id}, in cell {}: --bucket restores objects into it. If that cell is lost, write it off first",
+            known.cell
+        ))),
+        (Restored::Account { .. }, None) => match read::written_off(&view, id)? {
+            Some(lost) if read::cell(&view, &lost.cell)?.is_some_and(|cell| cell.state == CellState::Lost) => {
+                Err(Failure::conflict(format!("cell {} is still being written off: try again in a moment", lost.cell)))
+            }
+            Some(_) | None => Ok(None),
+        },
+        (Restored::Objects { .. } | Restored::Drill { .. }, None) => Err(Refusal::NoSuchAccount(id).into()),
+        (Restored::Objects { into, .. }, Some(_))
+            if read::bucket(&view, into)?.is_none_or(|bucket| bucket.account != id) =>
+        {
+            Err(Failure::conflict(format!(
+                "account {id} has no bucket {into}: have its tenant make it, or name another with --into"
+            )))
+        }
+        (Restored::Objects { .. } | Restored::Drill { .. }, Some(_)) => Ok(known),
+    }
+}
+
+/// A cell with room for the backup that has nothing of the account, and the last epoch at which it had. A cell that is named may be closed.
+async fn choose(
+    api: &Api,
+    (id, point): (AccountId, &BackupPoint),
+    named: Option<CellId>,
+    regions: &[String],
+) -> Result<(CellId, Epoch), Failure> {
+    let (view, own) = (api.directory.view().await?, api.provisioner.region());
+    let (all, home) = (read::cells(&view)?, read::account(&view, id)?.map(|known| known.cell));
+    if let Some(named) = named.as_ref().filter(|named| all.iter().all(|(cell, _)| cell != *named)) {
+        return Err(Refusal::NoSuchCell(named.clone()).into());
+    }
+    // An account that names no regions stays in the one that it was in.
+    let was_in = all.iter().find(|(cell, _)| *cell == point.cell).map(|(_, record)| record.region(own));
+    let room = Figures { accounts: 1, bytes: point.bytes, objects: point.objects, requests: 0 };
+    let (mut open, mut left_out) = (Vec::new(), Vec::new());
+    for (cell, record) in
+        all.iter().filter(|(cell, record)| named.as_ref().map_or(cell::is_routed(&record.state), |named| named == cell))
+    {
+        let (region, load) = (record.region(own), record.load(api.watch.figures(cell, record)));
+        // The account's own regions may be gone, so the cell that an operator names for it counts.
+        let is_own = regions.iter().any(|one| one == region)
+            || regions.is_empty() && was_in.is_none_or(|was_in| was_in == region);
+        let is_allowed = is_own || named.is_some() && home.is_none();
+        let why = match () {
+            () if !cell::is_routed(&record.state) => Some(format!("it is {}", cell::name(&record.state))),
+            () if home.as_ref() == Some(cell) || read_moves::copy(&view, id, cell)?.is_some() => {
+                Some("it has the account, or a copy of it".into())
+            }
+            () if read_moves::drain(&view, cell)?.is_some() || record.state == CellState::Draining => {
+                Some("it is being drained".into())
+            }
+            () if !is_allowed => Some(format!("it is in {region}, where the account's data may not be")),
+            () if named.is_some() && home.is_some() => load.refuses(room),
+            () => record.closed(api.env.clock.wall()).or_else(|| load.refuses(room)),
+        };
+        match why.or_else(|| cells::down(api, cell, record).map(|why| format!("it is down: {why}"))) {
+            Some(why) => left_out.push(format!("cell {cell}: {why}")),
+            None => open.push((cell.clone(), load)),
+        }
+    }
+    drop(view);
+    while !open.is_empty() {
+        let loads: Vec<_> = open.iter().map(|(_, load)| *load).collect();
+        let (cell, _) = open.swap_remove(headroom::choose(&loads, room).unwrap_or(0));
+        match moving::status(api, &cell, id).await.map(|status| status.standing) {
+            Ok(Standing::Absent { after }) => return Ok((cell, after)),
+            Ok(standing) => left_out.push(format!("cell {cell}: {standing}")),
+            Err(why) => left_out.push(why),
+        }
+    }
+    left_out.truncate(LEFT_OUT_MAX);
+    left_out.push("`bulkhead cell stamp` makes another cell".into());
+    Err(Failure::conflict(format!("no cell takes the backup: {}", left_out.join("; "))))
+}

@@ -1,0 +1,295 @@
+//! `/v1/standbys` and failovers: recorded here, and carried out by [`crate::reconcile::moves`].
+
+use super::{
+    Api,
+    error::Failure,
+    extract::{self, Body},
+    moves, moving,
+    routes::{Call, Routes},
+};
+use crate::{
+    limits::standbys::{ACCOUNTS_AT_ONCE, LAGS_AWAITED, REGIONS_MAX},
+    store::{
+        command::{Command, Refusal, standbys::StandbyCommand},
+        read, read_backups, read_moves,
+        record::{
+            Account,
+            moves::{CopyRecord, Phase, Purpose},
+        },
+    },
+};
+use axum::{
+    Json,
+    extract::{Path, Query, State, rejection::QueryRejection},
+};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::control_plane::{AccountMove, AddStandby, BeginFailover, Failover, SetRegions, Standby, StandbyState},
+};
+use bulkhead_moves::call::{self, Lag};
+use bulkhead_replica::{Reader, StoreError};
+use futures::{FutureExt as _, StreamExt as _, stream};
+use http::StatusCode;
+use serde::Deserialize;
+
+pub fn routes(routes: Routes) -> Routes {
+    let (standbys, failover) = ("/v1/accounts/{account}/standbys", "/v1/accounts/{account}/failover");
+    let regions = Call::put("/v1/accounts/{account}/regions", "Replace the regions that may hold the account's data.");
+    let add_one = Call::post(standbys, "Keep a copy of the account in another region. May be repeated.");
+    let begin = Call::post(failover, "Have the account's standby serve it. Loses nothing if its cell answers.");
+    let unsent = Call::get(failover, "The account's last failover, with the changes that it has left behind.");
+    routes
+        .call(regions.admin().takes::<SetRegions>().answers::<SetRegions>(), set_regions)
+        .call(Call::get("/v1/standbys", "All standbys with their lag.").answers::<Vec<Standby>>(), list)
+        .call(Call::get(standbys, "The account's standbys with their lag.").answers::<Vec<Standby>>(), of_account)
+        .call(add_one.takes::<AddStandby>().answers::<Vec<Standby>>(), add)
+        .call(Call::delete("/v1/accounts/{account}/standbys/{cell}", "Delete a standby.").admin(), remove)
+        .call(begin.admin().takes::<BeginFailover>().answers::<AccountMove>(), fail_over)
+        // The changes name the keys of tenants' objects.
+        .call(unsent.admin().query("page", "of the changes, from 0 on").answers::<Failover>(), last_failover)
+}
+
+async fn propose(api: &Api, command: StandbyCommand) -> Result<(), Failure> {
+    api.directory.propose(Command::Standby(command)).await?;
+    api.wake.notify_waiters();
+    Ok(())
+}
+
+fn known(view: &dyn Reader, id: AccountId) -> Result<Account, Failure> {
+    Ok(read::account(view, id)?.ok_or(Refusal::NoSuchAccount(id))?)
+}
+
+fn region_of(api: &Api, view: &dyn Reader, cell: &CellId) -> Result<String, StoreError> {
+    Ok(read::cell(view, cell)?.map(|record| record.region(api.provisioner.region()).to_owned()).unwrap_or_default())
+}
+
+async fn set_regions(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(mut wanted): Body<SetRegions>,
+) -> Result<Json<SetRegions>, Failure> {
+    let (account, view) = (extract::id(&account)?, api.directory.view().await?);
+    wanted.regions.sort_unstable();
+    wanted.regions.dedup();
+    if wanted.regions.len() > REGIONS_MAX {
+        return Err(Failure::invalid(format!("an account may name at most {REGIONS_MAX} regions")));
+    }
+    let cells = read::cells(&view)?;
+    let has_cells = |region: &&String| cells.iter().any(|(_, cell)| cell.region(api.provisioner.region()) == *region);
+    let (record, target) = (known(&view, account)?, read_backups::plan(&view)?.target.and_then(|target| target.region));
+    let is_known =
+        |region: &&String| has_cells(region) || record.regions.contains(region) || target.as_ref() == Some(region);
+    if let Some(region) = wanted.regions.iter().find(|region| !is_known(region)) {
+        return Err(Failure::invalid(format!("no cell is in {region:?}; `bulkhead fleet` shows the regions")));
+    }
+    let copies = read_moves::copies(&view, account)?.into_iter().map(|(cell, _)| cell);
+    let moving =
+        read_moves::running(&view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]);
+    for cell in copies.chain(moving).chain([record.cell]) {
+        let region = region_of(&api, &view, &cell)?;
+        if !wanted.regions.contains(&region) {
+            let why = format!(
+                "cell {cell} in {region} has the account or a copy of it: name that region too, or take the data away first"
+            );
+            return Err(Failure::conflict(why));
+        }
+    }
+    drop(view);
+    propose(&api, StandbyCommand::SetRegions { account, regions: wanted.regions.clone() }).await?;
+    Ok(Json(wanted))
+}
+
+async fn add(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(wanted): Body<AddStandby>,
+) -> Result<Json<Vec<Standby>>, Failure> {
+    let (id, view) = (extract::id(&account)?, api.directory.view().await?);
+    let record = known(&view, id)?;
+    let (home, of_cell) = (
+        region_of(&api, &view, &record.cell)?,
+        wanted.cell.as_ref().map(|cell| region_of(&api, &view, cell)).transpose()?,
+    );
+    let region = match (wanted.region, of_cell, &wanted.cell) {
+        (_, Some(region), Some(cell)) if region.is_empty() => return Err(Refusal::NoSuchCell(cell.clone()).into()),
+        (Some(named), Some(region), _) if named != region => {
+            return Err(Failure::invalid(format!("that cell is in {region}")));
+        }
+        (Some(region), ..) | (None, Some(region), _) => region,
+        (None, None, _) => return Err(Failure::invalid("name a region or a cell for the standby")),
+    };
+    let refused = |why| Failure::from(Refusal::Standby { account: id, why });
+    if region == home {
+        return Err(refused(format!("it is in {home} itself; a standby is in another region")));
+    }
+    if !record.regions.contains(&region) {
+        let mut all = if record.regions.is_empty() { vec![home] } else { record.regions };
+        all.push(region.clone());
+        return Err(refused(format!(
+            "its data may not be in {region}; `bulkhead account regions {id} {}` allows that",
+            all.join(" ")
+        )));
+    }
+    let mut has_one = false;
+    for (cell, _) in read_moves::copies(&view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
+        has_one |= wanted.cell.as_ref().map_or(region_of(&api, &view, &cell)? == region, |wanted| *wanted == cell);
+    }
+    drop(view);
+    if !has_one {
+        let plan = moving::plan_in(&api, id, wanted.cell, &|other| other == region).await?;
+        // A cell of an older build refuses this call.
+        for cell in [&plan.from, &plan.to] {
+            if let Some(link) = api.cells.link(cell, id).await? {
+                link.call::<Vec<bulkhead_moves::replication::Queue>>(&call::Call::Queues)
+                    .await
+                    .map_err(|why| refused(why.to_string()))?;
+            }
+        }
+        let holds = moving::holds(&plan.source);
+        propose(&api, StandbyCommand::AddStandby { account: id, cell: plan.to, seen: plan.seen, holds }).await?;
+    }
+    of_account(State(api), Path(account)).await
+}
+
+async fn remove(State(api): State<Api>, Path((account, cell)): Path<(String, String)>) -> Result<StatusCode, Failure> {
+    propose(&api, StandbyCommand::RemoveStandby { account: extract::id(&account)?, cell: extract::id(&cell)? }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn list(State(api): State<Api>) -> Result<Json<Vec<Standby>>, Failure> {
+    let copies = read_moves::all_copies(&api.directory.view().await?)?;
+    shown(&api, copies).await.map(Json)
+}
+
+async fn of_account(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Vec<Standby>>, Failure> {
+    let (id, view) = (extract::id(&account)?, api.directory.view().await?);
+    known(&view, id)?;
+    let copies = read_moves::copies(&view, id)?.into_iter().map(|(cell, copy)| ((id, cell), copy)).collect();
+    drop(view);
+    shown(&api, copies).await.map(Json)
+}
+
+/// The standbys among these copies. Their lags are asked of both cells, as far as time allows.
+async fn shown(api: &Api, copies: Vec<(read_moves::CopyId, CopyRecord)>) -> Result<Vec<Standby>, Failure> {
+    let (view, mut all) = (api.directory.local_view(), Vec::new());
+    for ((account_id, cell), copy) in copies.into_iter().filter(|(_, copy)| copy.standby.is_some()) {
+        let state = match copy.phase() {
+            Some(Phase::Deposed) => StandbyState::Deposed,
+            Some(Phase::Clearing | Phase::Copying) => StandbyState::Copying,
+            Some(Phase::Following) => StandbyState::Following,
+            None => StandbyState::Deleting,
+        };
+        let (home, region) = (read::account(&view, account_id)?.map(|known| known.cell), region_of(api, &view, &cell)?);
+        let (in_sync, why) = (copy.standby.and_then(|standby| standby.in_sync), copy.trouble);
+        all.push(Standby { account_id, home, cell, region, state, lag_changes: None, lag_ms: None, in_sync, why });
+    }
+    drop(view);
+    let deadline = api.env.clock.now() + LAGS_AWAITED;
+    let with_lag = |mut one: Standby| {
+        async move {
+            if let Ok(Some(Lag { changes, oldest })) = tokio::time::timeout_at(deadline, lag(api, &one)).await {
+                one.lag_changes = Some(changes);
+                one.lag_ms = Some(oldest.map_or(0, |oldest| api.env.clock.wall().0.saturating_sub(oldest.0)));
+            }
+            one
+        }
+        .boxed()
+    };
+    Ok(stream::iter(all).map(with_lag).buffered(ACCOUNTS_AT_ONCE).collect().await)
+}
+
+/// `None` if it is not known.
+async fn lag(api: &Api, one: &Standby) -> Option<Lag> {
+    let home = one.home.as_ref().filter(|_| one.state == StandbyState::Following)?;
+    if [home, &one.cell].iter().any(|cell| api.watch.outage(cell).is_some()) {
+        return None;
+    }
+    let position = moving::status(api, &one.cell, one.account_id).await.ok()?.position;
+    api.cells.link(home, one.account_id).await.ok()??.call(&call::Call::Lag { position }).await.ok()
+}
+
+async fn fail_over(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(wanted): Body<BeginFailover>,
+) -> Result<Json<AccountMove>, Failure> {
+    let id = extract::id(&account)?;
+    api.relies_on_directory().await?;
+    let view = api.directory.view().await?;
+    let (home, running) = (known(&view, id)?.cell, read_moves::running(&view, id)?);
+    let mut following: Vec<_> = read_moves::copies(&view, id)?
+        .into_iter()
+        .filter(|(_, copy)| copy.phase() == Some(Phase::Following))
+        .map(|(cell, _)| cell)
+        .collect();
+    drop(view);
+    let switching = running.filter(|record| record.purpose != Purpose::Move).map(|record| record.state.to);
+    if wanted.to.as_ref() == Some(&home) || switching.as_ref() == Some(&home) {
+        return moves::show(State(api), Path(account)).await;
+    }
+    following.extend(switching.clone());
+    following.retain(|cell| wanted.to.as_ref().is_none_or(|to| to == cell));
+    let (mut furthest, mut why) =
+        (None, "it has no complete standby there; `bulkhead account standby` lists all".to_owned());
+    for cell in following {
+        match moving::status(&api, &cell, id).await {
+            Ok(status) if status.read_to.is_none() => why = format!("cell {cell} has lost its copy"),
+            Ok(status) => furthest = furthest.max(Some((status.read_to, cell))),
+            Err(silent) => why = format!("its standby does not answer: {silent}"),
+        }
+    }
+    let (_, to) = furthest.ok_or(Refusal::Standby { account: id, why })?;
+    if wanted.force || api.watch.outage(&home).is_some() || moving::status(&api, &home, id).await.is_err() {
+        propose(&api, StandbyCommand::FailOver { account: id, to }).await?;
+    } else if switching.is_none() {
+        moving::begin(&api, id, Some(to)).await?;
+    }
+    moves::show(State(api), Path(account)).await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Page {
+    #[serde(default)]
+    page: u32,
+}
+
+async fn last_failover(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    query: Result<Query<Page>, QueryRejection>,
+) -> Result<Json<Failover>, Failure> {
+    let (account_id, Query(Page { page })) = (extract::id(&account)?, query.map_err(Failure::invalid)?);
+    let view = api.directory.view().await?;
+    let last = read_moves::failovers(&view, account_id)?.into_iter().max_by_key(|(_, record)| record.epoch);
+    let none =
+        || Failure::not_found(format!("account {account_id} has had no failover that could leave changes behind"));
+    let (from, record) = last.ok_or_else(none)?;
+    let changes = read_moves::unsent(&view, account_id, &from, page)?.map(|page| page.0).unwrap_or_default();
+    let (unsent, why) = record.unsent.map_or((None, None), |(count, why)| (Some(count), why));
+    Ok(Json(Failover {
+        account_id,
+        from,
+        to: record.to,
+        at: record.at,
+        in_sync: record.in_sync,
+        unsent,
+        why,
+        changes,
+        pages: record.pages,
+    }))
+}
+
+/// Why a cell must not be written off yet: some of its accounts could be saved.
+pub(super) fn could_fail_over(view: &dyn Reader, cell: &CellId) -> Result<Option<String>, StoreError> {
+    for ((account, _), copy) in read_moves::all_copies(view)? {
+        if copy.phase() == Some(Phase::Following)
+            && read::account(view, account)?.is_some_and(|known| known.cell == *cell)
+        {
+            return Ok(Some(format!(
+                "account {account} of cell {cell} has a standby: `bulkhead account failover --cell {cell}` first"
+            )));
+        }
+    }
+    Ok(None)
+}

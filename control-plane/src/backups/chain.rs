@@ -1,0 +1,233 @@
+//! A chain: a full backup of an account and those after it, as numbered indexes and the packs that they name.
+
+use super::{
+    Archive, BackupError,
+    cipher::{Cipher, OVERHEAD},
+};
+use crate::limits::backups::{READ_BYTES_MAX, SUMMARIES_AT_ONCE};
+use bulkhead_model::{AccountId, CellId, Epoch, Timestamp, api::control_plane::BackupPoint};
+use bulkhead_moves::{
+    backup::{BackupKey, Catalogue},
+    call::{Blob, Proof},
+};
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// The front of an index. The format is frozen, as are those below.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    pub cell: CellId,
+    pub epoch: Epoch,
+    pub regions: Vec<String>,
+    /// How far the account is read after the last page, in hex.
+    pub position: String,
+    pub packs: Vec<Pack>,
+    /// The size of each page's record.
+    pub pages: Vec<u64>,
+    /// Large blobs in these packs, each with its offset. Later pages name them again instead of storing them.
+    pub blobs: Vec<(u128, u64)>,
+    /// Set if the account is complete with this index.
+    pub point: Option<Point>,
+}
+
+/// The packs of a chain are one stream of records, and this is a part of it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pack {
+    pub name: String,
+    pub offset: u64,
+    pub len: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Point {
+    pub at: Timestamp,
+    pub objects: u64,
+    pub bytes: u64,
+    pub proof: Proof,
+}
+
+/// The front of a page's record. The bodies and the cell's own page follow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PageHead {
+    pub catalogue: Catalogue,
+    /// Each with the offset of its first chunk.
+    pub blobs: Vec<(Blob, u64)>,
+    /// Origin and size.
+    pub bodies: Vec<(u128, usize)>,
+}
+
+pub struct Page {
+    pub head: PageHead,
+    pub bodies: Vec<(u128, Bytes)>,
+    pub rows: Bytes,
+}
+
+impl Page {
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = with_length(&serde_json::to_vec(&self.head).expect("plain data"));
+        self.bodies.iter().for_each(|(_, body)| bytes.extend_from_slice(body));
+        bytes.extend_from_slice(&self.rows);
+        bytes
+    }
+
+    fn decode(mut bytes: Bytes) -> Option<Self> {
+        let mut take = |len: usize| (len <= bytes.len()).then(|| bytes.split_to(len));
+        let len = length(&take(4)?)?;
+        let head: PageHead = serde_json::from_slice(&take(len)?).ok()?;
+        let bodies = head.bodies.iter().map(|(origin, len)| Some((*origin, take(*len)?))).collect::<Option<_>>()?;
+        Some(Self { head, bodies, rows: bytes })
+    }
+}
+
+/// Bytes with their length in front.
+pub fn with_length(bytes: &[u8]) -> Vec<u8> {
+    [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
+}
+
+fn length(bytes: &[u8]) -> Option<usize> {
+    Some(u32::from_be_bytes(bytes.try_into().ok()?) as usize).filter(|len| *len <= READ_BYTES_MAX)
+}
+
+/// When the chain of this name began; `None` if it is no such name.
+pub fn began(name: &str) -> Option<Timestamp> {
+    name.split_once('-')?.0.parse().ok().map(Timestamp)
+}
+
+pub struct Chain {
+    pub name: String,
+    /// `ACCOUNT/NAME`
+    pub(super) path: String,
+    pub(super) cipher: Cipher,
+    pub(super) secrets: BackupKey,
+    /// Those of the indexes from 0 on, each with the offset of its first page.
+    pub summaries: Vec<(Summary, u64)>,
+    /// Why later indexes cannot be used.
+    pub(super) damage: Option<BackupError>,
+}
+
+impl Chain {
+    pub(super) fn new(archive: &Archive, account: AccountId, name: String) -> Self {
+        let path = format!("{account}/{name}");
+        let (cipher, secrets) = archive.key.of_chain(&path);
+        Self { name, path, cipher, secrets, summaries: Vec::new(), damage: None }
+    }
+
+    pub(super) async fn load(archive: &Archive, account: AccountId, name: String) -> Result<Self, BackupError> {
+        let mut chain = Self::new(archive, account, name);
+        let names = archive.store.list(&format!("{}/", chain.path)).await?;
+        let last = names.iter().filter_map(|name| name.strip_suffix(".index")?.parse::<u32>().ok()).max();
+        let mut read = stream::iter(last.into_iter().flat_map(|last| 0..=last))
+            .map(|number| chain.summary(archive, number).boxed())
+            .buffered(SUMMARIES_AT_ONCE);
+        let (mut summaries, mut damage) = (Vec::new(), None);
+        while let Some(summary) = read.next().await.filter(|_| damage.is_none()) {
+            match summary {
+                Ok(summary) => summaries.push(summary),
+                Err(damaged @ BackupError::Damaged { .. }) => damage = Some(damaged),
+                Err(error) => return Err(error),
+            }
+        }
+        drop(read);
+        (chain.summaries, chain.damage) = (summaries, damage);
+        Ok(chain)
+    }
+
+    pub(super) fn index(&self, number: u32) -> String {
+        format!("{}/{number:08}.index", self.path)
+    }
+
+    pub(super) fn pack(&self, name: &str) -> String {
+        format!("{}/packs/{name}.pack", self.path)
+    }
+
+    async fn summary(&self, archive: &Archive, number: u32) -> Result<(Summary, u64), BackupError> {
+        let file = self.index(number);
+        let len = length(&read(archive, &file, 0..4).await?).ok_or_else(|| damaged(&file))? as u64;
+        let plain = self.record(archive, &file, 4..4 + len, &format!("index {number}")).await?;
+        Ok((serde_json::from_slice(&plain).map_err(|_| damaged(&file))?, 4 + len))
+    }
+
+    async fn record(
+        &self,
+        archive: &Archive,
+        file: &str,
+        range: Range<u64>,
+        place: &str,
+    ) -> Result<Bytes, BackupError> {
+        self.cipher.open(place, &read(archive, file, range).await?).ok_or_else(|| damaged(file))
+    }
+
+    pub fn points(&self) -> Vec<BackupPoint> {
+        let (mut points, mut written) = (Vec::new(), 0);
+        for (index, (summary, front)) in (0..).zip(&self.summaries) {
+            written +=
+                front + summary.pages.iter().copied().chain(summary.packs.iter().map(|pack| pack.len)).sum::<u64>();
+            if let Some(Point { at, objects, bytes, .. }) = summary.point {
+                let (chain, cell, written) = (self.name.clone(), summary.cell.clone(), std::mem::take(&mut written));
+                points.push(BackupPoint { at, chain, index, cell, objects, bytes, written });
+            }
+        }
+        points
+    }
+
+    /// All pages in their order: the number of the index, and the page's bytes in it.
+    pub(super) fn pages(&self) -> Vec<(u32, Range<u64>)> {
+        let mut pages = Vec::new();
+        for (number, (summary, front)) in (0..).zip(&self.summaries) {
+            let mut offset = *front;
+            for len in &summary.pages {
+                pages.push((number, offset..offset + len));
+                offset += len;
+            }
+        }
+        pages
+    }
+
+    /// The `step`th page of the chain, counted from 1, which lies there.
+    pub(super) async fn page(
+        &self,
+        archive: &Archive,
+        step: usize,
+        (number, range): (u32, Range<u64>),
+    ) -> Result<Page, BackupError> {
+        let file = self.index(number);
+        Page::decode(self.record(archive, &file, range, &format!("page {step}")).await?).ok_or_else(|| damaged(&file))
+    }
+
+    pub(super) fn packs(&self) -> impl DoubleEndedIterator<Item = &Pack> {
+        self.summaries.iter().flat_map(|(summary, _)| &summary.packs)
+    }
+
+    /// The chunk of this index and length, of a blob that begins at `first`. `packs` are all of the chain.
+    pub(super) async fn chunk(
+        &self,
+        archive: &Archive,
+        packs: &[&Pack],
+        (blob, first): (Blob, u64),
+        (index, len): (u32, u32),
+    ) -> Result<Bytes, BackupError> {
+        let offset = first + u64::from(index) * (u64::from(blob.chunk_bytes) + OVERHEAD);
+        let pack = packs
+            .get(packs.partition_point(|pack| pack.offset + pack.len <= offset))
+            .ok_or_else(|| damaged(&self.path))?;
+        let start = offset.saturating_sub(pack.offset);
+        self.record(
+            archive,
+            &self.pack(&pack.name),
+            start..start + u64::from(len) + OVERHEAD,
+            &format!("chunk {offset}"),
+        )
+        .await
+    }
+}
+
+fn damaged(file: &str) -> BackupError {
+    BackupError::Damaged { file: file.to_owned(), why: "damaged" }
+}
+
+async fn read(archive: &Archive, file: &str, range: Range<u64>) -> Result<Bytes, BackupError> {
+    let missing = || BackupError::Damaged { file: file.to_owned(), why: "missing" };
+    archive.store.read(file, Some(range)).await?.ok_or_else(missing)
+}

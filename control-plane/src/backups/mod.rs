@@ -1,0 +1,208 @@
+//! Backups of accounts in a directory or another S3 store. `docs/backup-format.md` describes the files.
+//!
+//! ```text
+//!  cell ─► pages, chunks ─► writer ─► store ─► reader ─► pages, chunks ─► cell
+//! ```
+//!
+//! A backup is the pages that a copy of the account would have got. Invariant: no file is ever changed, and an index is written after its packs. So whatever
+//! an index names is there, and a crash leaves only packs that nothing names. Must not know the directory.
+
+mod bucket;
+mod chain;
+mod cipher;
+pub mod reader;
+mod store;
+pub mod writer;
+
+pub use chain::{Chain, Summary};
+
+use crate::limits::backups::{DAYS_MAX, EVERY_HOURS_MAX};
+use bulkhead_model::{
+    AccountId, Timestamp,
+    api::control_plane::{BackupPoint, BackupTarget, StoredBackups},
+};
+use bulkhead_moves::call::Failure;
+use bulkhead_service::Env;
+use cipher::MasterKey;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use store::Store;
+
+/// The file that marks a target, and tells a wrong key from damage.
+const MARK: &str = "bulkhead-backups.json";
+const FORMAT: u32 = 1;
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Mark {
+    format: u32,
+    key: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BackupError {
+    /// Another try may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// A file is missing, or has other bytes than were written.
+    #[error("{file} is {why}")]
+    Damaged { file: String, why: &'static str },
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl From<Failure> for BackupError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Transient(why) => Self::Unavailable(why),
+            Failure::Permanent(why) => Self::Refused(why),
+        }
+    }
+}
+
+impl From<crate::store::DirectoryError> for BackupError {
+    fn from(error: crate::store::DirectoryError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
+impl From<crate::cells::CellError> for BackupError {
+    fn from(error: crate::cells::CellError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
+impl From<bulkhead_replica::StoreError> for BackupError {
+    fn from(error: bulkhead_replica::StoreError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
+
+pub fn days(days: u32) -> Duration {
+    Duration::from_secs(u64::from(days) * 24 * 60 * 60)
+}
+
+/// A target with its key.
+pub struct Archive {
+    store: Store,
+    key: MasterKey,
+    env: Env,
+    pub target: BackupTarget,
+}
+
+impl Archive {
+    /// Opens a target, and marks it if it is new.
+    ///
+    /// # Errors
+    /// Names the setting that is wrong, or why the target cannot be used. The same holds below.
+    pub async fn create(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
+        for (flag, value, allowed) in [
+            ("--every-hours", target.every_hours, 1..=EVERY_HOURS_MAX),
+            ("--full-days", target.full_days, 0..=DAYS_MAX),
+            ("--keep-days", target.keep_days, 0..=DAYS_MAX),
+            ("--drill-days", target.drill_days, 0..=DAYS_MAX),
+        ] {
+            if !allowed.contains(&value) {
+                let (least, most) = allowed.into_inner();
+                return Err(BackupError::Refused(format!("{flag} is {value}, but must be from {least} to {most}")));
+            }
+        }
+        let archive = Self::reach(target, env).await?;
+        if !archive.is_marked().await? {
+            let mark = serde_json::to_vec(&Mark { format: FORMAT, key: archive.key.check() }).expect("plain data");
+            archive.store.create(MARK, mark.into(), None).await?;
+        }
+        Ok(archive)
+    }
+
+    /// Opens a target that is marked. So a volume that is not mounted is not taken for a new target.
+    pub async fn open(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
+        let archive = Self::reach(target, env).await?;
+        if archive.is_marked().await? {
+            return Ok(archive);
+        }
+        let to = &archive.target.to;
+        Err(BackupError::Unavailable(format!(
+            "{to} has no {MARK}: is it mounted on every machine of the control plane?"
+        )))
+    }
+
+    async fn reach(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
+        let key = MasterKey::parse(&store::read_text(&target.key_file, env).await?);
+        let key = key.ok_or_else(|| {
+            BackupError::Refused(format!(
+                "{} must have 64 hex digits: `openssl rand -hex 32` makes them",
+                target.key_file
+            ))
+        })?;
+        Ok(Self { store: Store::open(&target, env).await?, key, env: env.clone(), target })
+    }
+
+    async fn is_marked(&self) -> Result<bool, BackupError> {
+        let Some(bytes) = self.store.read(MARK, None).await? else { return Ok(false) };
+        let (to, file) = (&self.target.to, &self.target.key_file);
+        match serde_json::from_slice::<Mark>(&bytes) {
+            Ok(mark) if mark.format > FORMAT => {
+                Err(BackupError::Refused(format!("the backups in {to} are of a newer build")))
+            }
+            Ok(mark) if mark.key == self.key.check() => Ok(true),
+            Ok(_) => {
+                Err(BackupError::Refused(format!("the backups in {to} were made with another key than that in {file}")))
+            }
+            Err(_) => Err(BackupError::Damaged { file: MARK.into(), why: "damaged" }),
+        }
+    }
+
+    /// The accounts that have backups.
+    pub async fn accounts(&self) -> Result<Vec<AccountId>, BackupError> {
+        Ok(self.store.list("").await?.iter().filter_map(|name| name.parse().ok()).collect())
+    }
+
+    /// The names of an account's chains with their beginnings, the oldest first.
+    async fn chains(&self, account: AccountId) -> Result<Vec<(String, Timestamp)>, BackupError> {
+        let names = self.store.list(&format!("{account}/")).await?.into_iter();
+        Ok(names.filter_map(|name| Some((name.clone(), chain::began(&name)?))).collect())
+    }
+
+    /// Every moment to which an account can be restored.
+    pub async fn stored(&self, account_id: AccountId) -> Result<StoredBackups, BackupError> {
+        let mut stored = StoredBackups { account_id, points: Vec::new(), damaged: Vec::new() };
+        for (name, _) in self.chains(account_id).await? {
+            let chain = Chain::load(self, account_id, name).await?;
+            stored.points.extend(chain.points());
+            stored.damaged.extend(chain.damage.map(|damage| damage.to_string()));
+        }
+        Ok(stored)
+    }
+
+    /// The chain of a point, as far as the point needs it.
+    pub async fn chain(&self, account: AccountId, point: &BackupPoint) -> Result<Chain, BackupError> {
+        let mut chain = Chain::load(self, account, point.chain.clone()).await?;
+        if chain.summaries.len() <= point.index as usize {
+            return Err(chain
+                .damage
+                .clone()
+                .unwrap_or(BackupError::Damaged { file: chain.index(point.index), why: "missing" }));
+        }
+        chain.summaries.truncate(point.index as usize + 1);
+        Ok(chain)
+    }
+
+    /// Removes the chains before `current` whose backups are all older than they are kept. A chain ends where the next begins.
+    pub async fn prune(&self, account: AccountId, current: &str) -> Result<(), BackupError> {
+        let oldest = self.env.clock.wall().minus(days(self.target.keep_days));
+        for pair in self.chains(account).await?.windows(2) {
+            if let [(name, _), (_, next)] = pair
+                && name.as_str() < current
+                && *next <= oldest
+            {
+                self.store.remove_all(&format!("{account}/{name}/")).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes all backups of an account.
+    pub async fn forget(&self, account: AccountId) -> Result<(), BackupError> {
+        self.store.remove_all(&format!("{account}/")).await
+    }
+}

@@ -1,0 +1,202 @@
+//! Brings a backup into a cell: all of it as a copy of its account, or some objects into a bucket.
+
+use super::{
+    Archive, BackupError, Chain,
+    chain::{Pack, Page},
+};
+use crate::limits::backups::{KEYS_MAX, NAMED_MAX, OBJECTS_AT_ONCE};
+use bulkhead_model::{Epoch, Timestamp, api::control_plane::RestoreOutcome};
+use bulkhead_moves::{
+    Link, Pace,
+    backup::{Described, parse_id},
+    call::{Blob, Call, Chunk, Failure, Status},
+    complete,
+};
+use bulkhead_service::fail_point::FailPoint;
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
+use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
+use std::collections::{BTreeMap, HashSet};
+
+/// Records how far a restore is. Fails if the restore is to end.
+pub type Progress<'p> = &'p (dyn Fn(RestoreOutcome) -> BoxFuture<'p, Result<(), BackupError>> + Sync);
+
+pub struct Reader<'r> {
+    archive: &'r Archive,
+    chain: &'r Chain,
+    packs: Vec<&'r Pack>,
+    link: &'r Link,
+    pace: Pace,
+}
+
+/// Counts something that is left out, unless it is named already.
+pub fn leave_out(outcome: &mut RestoreOutcome, what: String) {
+    if !outcome.named.contains(&what) {
+        outcome.left_out += 1;
+        outcome.named.extend((outcome.named.len() < NAMED_MAX).then_some(what));
+    }
+}
+
+/// The objects that a restore is for.
+pub struct Selection<'s> {
+    pub bucket: &'s str,
+    pub prefix: &'s str,
+    pub is_one_key: bool,
+    pub into: &'s str,
+    pub began: Timestamp,
+}
+
+impl<'r> Reader<'r> {
+    pub fn new(archive: &'r Archive, chain: &'r Chain, link: &'r Link, pace: Pace) -> Self {
+        Self { archive, chain, packs: chain.packs().collect(), link, pace }
+    }
+
+    /// Makes a call whose receipt may ask for chunks of the page, and gives the cell those.
+    async fn send(&self, page: &Page, call: &Call) -> Result<Status, BackupError> {
+        let (link, failed) = (self.link.fork(), Mutex::new(None));
+        let read = |blob: Blob, chunk| {
+            let (failed, stored) = (&failed, page.head.blobs.iter().find(|(known, _)| known.id == blob.id).copied());
+            async move {
+                let stored = stored.ok_or_else(|| Failure::Permanent("a page of the backup lacks a blob".into()))?;
+                let bytes = self.chain.chunk(self.archive, &self.packs, stored, chunk).await;
+                bytes.map(Chunk::new).map_err(|error| Failure::Transient(failed.lock().insert(error).to_string()))
+            }
+            .boxed()
+        };
+        let sent = complete(link.call(call).await?, &link, Some(&self.pace), read).await;
+        sent.map_err(|failure| failed.lock().take().unwrap_or(failure.into()))
+    }
+
+    /// Imports the pages that the copy `began` lacks. Whatever has a damaged chunk is left out, and named.
+    ///
+    /// # Errors
+    /// When an index is damaged, or the cell or the target fails.
+    pub async fn import(
+        &self,
+        began: Epoch,
+        status: &Status,
+        outcome: &mut RestoreOutcome,
+        progress: Progress<'_>,
+    ) -> Result<(), BackupError> {
+        for (step, place) in (1..).zip(self.chain.pages()).skip(usize::try_from(status.step).unwrap_or(usize::MAX)) {
+            let page = self.chain.page(self.archive, step, place).await?;
+            let call = |lost| {
+                let (bodies, key) = (page.bodies.clone(), self.chain.secrets.clone());
+                Call::Restore { began, step: step as u64, page: page.rows.clone(), bodies, lost, key }
+            };
+            let status = match self.send(&page, &call(Vec::new())).await {
+                Err(BackupError::Damaged { .. }) => {
+                    let lost = self.lost(&page, outcome).await?;
+                    progress(outcome.clone()).await?;
+                    self.send(&page, &call(lost)).await?
+                }
+                sent => sent?,
+            };
+            FailPoint::BackupStep.pass();
+            (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
+            progress(outcome.clone()).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads all blobs of a page, and returns those that are damaged.
+    async fn lost(&self, page: &Page, outcome: &mut RestoreOutcome) -> Result<Vec<u128>, BackupError> {
+        let mut lost = Vec::new();
+        for &(blob, offset) in &page.head.blobs {
+            for chunk in blob.chunks() {
+                match self.chain.chunk(self.archive, &self.packs, (blob, offset), chunk).await {
+                    Ok(_) => {}
+                    Err(damage @ BackupError::Damaged { .. }) => {
+                        leave_out(outcome, format!("{}: {damage}", holder(page, blob.id)));
+                        lost.push(blob.id);
+                        break;
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(lost)
+    }
+
+    /// Stores the selected objects, each whole or not at all. Goes from the last page to the first, so the first word about a key is the one that counts.
+    ///
+    /// # Errors
+    /// As [`Reader::import`].
+    pub async fn put_back(
+        &self,
+        wanted: &Selection<'_>,
+        outcome: &mut RestoreOutcome,
+        progress: Progress<'_>,
+    ) -> Result<(), BackupError> {
+        let (mut claim, mut seen) = (None, HashSet::new());
+        for (step, place) in self.chain.pages().into_iter().enumerate().rev() {
+            let page = self.chain.page(self.archive, step + 1, place).await?;
+            let Some(listed) = page.head.catalogue.buckets.iter().find(|listed| listed.name == wanted.bucket) else {
+                continue;
+            };
+            if *claim.get_or_insert(listed.claim) != listed.claim {
+                continue;
+            }
+            let is_wanted =
+                |key: &str| if wanted.is_one_key { key == wanted.prefix } else { key.starts_with(wanted.prefix) };
+            let mut is_first = |key: &str| seen.insert(Sha256::digest(key).first_chunk::<16>().copied());
+            let objects = listed.objects.iter().filter(|(key, _)| is_wanted(key) && is_first(key));
+            let bodies: BTreeMap<_, _> = page.bodies.iter().cloned().collect();
+            let puts: Vec<_> = objects
+                .filter_map(|(key, object)| Some(self.put(&page, &bodies, wanted, (key, object.as_ref()?)).boxed()))
+                .collect();
+            if seen.len() > KEYS_MAX {
+                return Err(BackupError::Refused(format!(
+                    "more than {KEYS_MAX} keys are selected: restore one prefix after the other"
+                )));
+            }
+            let mut puts = stream::iter(puts).buffer_unordered(OBJECTS_AT_ONCE);
+            while let Some((key, put)) = puts.next().await {
+                match put {
+                    Ok(size) => (outcome.objects, outcome.bytes) = (outcome.objects + 1, outcome.bytes + size),
+                    Err(damage @ BackupError::Damaged { .. }) => {
+                        leave_out(outcome, format!("{}/{key}: {damage}", wanted.bucket))
+                    }
+                    Err(BackupError::Refused(why)) => {
+                        return Err(BackupError::Refused(format!("{}/{key}: {why}", wanted.into)));
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            FailPoint::BackupStep.pass();
+            progress(outcome.clone()).await?;
+        }
+        match claim.flatten() {
+            None => Err(BackupError::Refused(format!("the backup has no bucket {}", wanted.bucket))),
+            Some(_) if outcome.objects + outcome.left_out == 0 => {
+                Err(BackupError::Refused(format!("the backup has no such object in bucket {}", wanted.bucket)))
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    async fn put(
+        &self,
+        page: &Page,
+        bodies: &BTreeMap<u128, Bytes>,
+        wanted: &Selection<'_>,
+        (key, object): (&str, &Described),
+    ) -> (String, Result<u64, BackupError>) {
+        let body = object.body.as_deref().and_then(parse_id).and_then(|origin| bodies.get(&origin).cloned());
+        let (bucket, began) = (wanted.into.to_owned(), wanted.began);
+        let call = Call::PutBack { bucket, key: key.to_owned(), object: Box::new(object.clone()), body, began };
+        (key.to_owned(), self.send(page, &call).await.map(|_| object.size))
+    }
+}
+
+/// What a blob of a page belongs to.
+fn holder(page: &Page, id: u128) -> String {
+    let has = |object: &Option<Described>| {
+        object.iter().flat_map(|object| &object.blobs).any(|blob| parse_id(&blob.id) == Some(id))
+    };
+    let found = page.head.catalogue.buckets.iter().find_map(|bucket| {
+        bucket.objects.iter().find(|(_, object)| has(object)).map(|(key, _)| format!("{}/{key}", bucket.name))
+    });
+    found.unwrap_or_else(|| format!("an old version or a part (blob {id:x})"))
+}

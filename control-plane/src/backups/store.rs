@@ -1,0 +1,128 @@
+//! The files of a target, in a directory or in a bucket. A file appears whole and durable, or not at all, and is never replaced.
+
+use super::{BackupError, bucket::Bucket};
+use crate::limits::backups::{NAMES_MAX, READ_BYTES_MAX};
+use bulkhead_model::{Timestamp, api::control_plane::BackupTarget};
+use bulkhead_service::{Env, directory};
+use bytes::Bytes;
+use std::{
+    fs::{self, File},
+    io::{self, Read as _, Seek as _, Write as _},
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+pub enum Store {
+    Directory(PathBuf, Env),
+    Bucket(Box<Bucket>),
+}
+
+/// Does something with a file, on a thread that may wait for the disk.
+async fn on_disk<T: Send + 'static>(
+    env: &Env,
+    path: PathBuf,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, BackupError> {
+    let shown = path.display().to_string();
+    let done = env.tasks.blocking(move || work(&path)).await.map_err(io::Error::other).flatten();
+    done.map_err(|why| BackupError::Unavailable(format!("{shown}: {why}")))
+}
+
+/// A small file of this machine that the target's settings name.
+pub async fn read_text(file: &str, env: &Env) -> Result<String, BackupError> {
+    if !Path::new(file).is_absolute() {
+        return Err(BackupError::Refused(format!("{file} must be an absolute path")));
+    }
+    on_disk(env, file.into(), |path| io::read_to_string(File::open(path)?.take(1 << 16))).await
+}
+
+impl Store {
+    pub async fn open(target: &BackupTarget, env: &Env) -> Result<Self, BackupError> {
+        let to = &target.to;
+        if to.contains("://") {
+            return Ok(Self::Bucket(Box::new(Bucket::open(target, env).await?)));
+        }
+        if !Path::new(to).is_absolute() {
+            return Err(BackupError::Refused(format!(
+                "the target is {to:?}, but must be an absolute path or https://HOST/BUCKET[/PREFIX]"
+            )));
+        }
+        if target.credentials_file.is_some() || target.ca_file.is_some() || target.compliance {
+            return Err(BackupError::Refused("a directory has no credentials, certificate or object lock".into()));
+        }
+        Ok(Self::Directory(to.into(), env.clone()))
+    }
+
+    /// Fails if the file exists. A bucket with object lock keeps it `until` then.
+    pub async fn create(&self, name: &str, bytes: Bytes, until: Option<Timestamp>) -> Result<(), BackupError> {
+        match self {
+            Self::Bucket(bucket) => bucket.create(name, bytes, until).await,
+            Self::Directory(root, env) => {
+                let random = env.rng.u64();
+                on_disk(env, root.join(name), move |path| create(path, &bytes, random)).await
+            }
+        }
+    }
+
+    /// As much of the range as the file has; `None` if there is no such file.
+    pub async fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, BackupError> {
+        match self {
+            Self::Bucket(bucket) => bucket.read(name, range).await,
+            Self::Directory(root, env) => {
+                let Range { start, end } = range.unwrap_or(0..u64::MAX);
+                let read = move |path: &Path| {
+                    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+                    file.seek(io::SeekFrom::Start(start))?;
+                    file.take((end - start).min(READ_BYTES_MAX as u64)).read_to_end(&mut bytes)?;
+                    Ok(bytes.into())
+                };
+                on_disk(env, root.join(name), move |path| unless_absent(read(path))).await
+            }
+        }
+    }
+
+    /// The names of the files and directories right below a prefix that is empty or ends with a slash, in their order.
+    pub async fn list(&self, prefix: &str) -> Result<Vec<String>, BackupError> {
+        let mut names = match self {
+            Self::Bucket(bucket) => bucket.list(prefix).await?,
+            Self::Directory(root, env) => {
+                let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+                let list = move |path: &Path| {
+                    unless_absent(fs::read_dir(path))?.into_iter().flatten().take(NAMES_MAX + 1).map(name).collect()
+                };
+                on_disk(env, root.join(prefix), list).await?
+            }
+        };
+        if names.len() > NAMES_MAX {
+            return Err(BackupError::Refused(format!("the target has more than {NAMES_MAX} names below {prefix:?}")));
+        }
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    pub async fn remove_all(&self, prefix: &str) -> Result<(), BackupError> {
+        match self {
+            Self::Bucket(bucket) => bucket.remove_all(prefix).await,
+            Self::Directory(root, env) => {
+                on_disk(env, root.join(prefix), |path| unless_absent(fs::remove_dir_all(path))).await.map(drop)
+            }
+        }
+    }
+}
+
+fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Writes under another name, and links the file to its own, which fails if that is taken.
+fn create(path: &Path, bytes: &[u8], random: u64) -> io::Result<()> {
+    let (dir, partial) = (path.parent().unwrap_or(path), path.with_extension(format!("{random:016x}.partial")));
+    directory::make(dir)?;
+    let mut file = File::create_new(&partial)?;
+    let written = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| fs::hard_link(&partial, path));
+    written.and(fs::remove_file(&partial))?;
+    File::open(dir)?.sync_all()
+}

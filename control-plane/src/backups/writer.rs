@@ -1,0 +1,245 @@
+//! Makes one backup of an account: goes on with its newest chain, or begins another.
+
+use super::{
+    Archive, BackupError,
+    chain::{self, Chain, Pack, Page, PageHead, Point, Summary},
+    days,
+};
+use crate::limits::backups::{INDEX_BYTES, INDEX_EVERY, KNOWN_BLOB_BYTES, KNOWN_BLOBS_MAX, PACK_BYTES, PAGE_TRIES};
+use bulkhead_model::{Epoch, Timestamp, api::control_plane::BackupPoint};
+use bulkhead_moves::{
+    Link, Pace,
+    backup::{self, Backed},
+    call::{Blob, Call, Failure},
+};
+use bulkhead_service::fail_point::FailPoint;
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use std::collections::HashMap;
+use tokio::time::Instant;
+
+/// An account in its cell.
+pub struct Source {
+    pub link: Link,
+    pub epoch: Epoch,
+    pub regions: Vec<String>,
+    pub pace: Pace,
+    /// Says false once the backup is not wanted any more.
+    pub is_wanted: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+/// # Errors
+/// When the cell or the target fails. All earlier backups stay as they are, and the next one goes on from the last index.
+pub async fn back_up(archive: &Archive, source: &Source) -> Result<BackupPoint, BackupError> {
+    let (account, now) = (source.link.account, archive.env.clock.wall());
+    if let Some((name, began)) = archive.chains(account).await?.pop() {
+        let chain = Chain::load(archive, account, name).await?;
+        let is_over = !chain.points().is_empty() && began.plus(days(archive.target.full_days)) <= now;
+        let is_here = chain.summaries.last().is_some_and(|(last, _)| last.cell == source.link.cell);
+        let why = match &chain.damage {
+            Some(damage) => Some(damage.to_string()),
+            None if is_over || !is_here => None,
+            None => match lost_pack(archive, &chain).await? {
+                Some(lost) => Some(lost),
+                None => match Writer::new(archive, source, chain).run().await {
+                    // The cell's feed no longer has what the chain needs.
+                    Err(BackupError::Refused(why)) => Some(why),
+                    ended => return ended,
+                },
+            },
+        };
+        why.iter()
+            .for_each(|why| tracing::warn!(%account, why, "a chain of backups cannot go on, so a full backup is made"));
+    }
+    let name = format!("{:013}-{:08x}", archive.env.clock.wall().0, archive.env.rng.u64() >> 32);
+    source.link.call::<()>(&Call::Pin { follower: backup::follower(&name) }).await?;
+    FailPoint::BackupStep.pass();
+    Writer::new(archive, source, Chain::new(archive, account, name)).run().await
+}
+
+/// A pack that the chain names and the target lacks. No further backup may rest on it.
+async fn lost_pack(archive: &Archive, chain: &Chain) -> Result<Option<String>, BackupError> {
+    let names = archive.store.list(&format!("{}/packs/", chain.path)).await?;
+    let lost = chain.packs().find(|pack| names.binary_search(&format!("{}.pack", pack.name)).is_err());
+    Ok(lost.map(|pack| format!("{} is missing", chain.pack(&pack.name))))
+}
+
+struct Writer<'w> {
+    archive: &'w Archive,
+    source: &'w Source,
+    chain: Chain,
+    /// The offsets of the chain's large blobs.
+    known: HashMap<u128, u64>,
+    /// The position of the last index, and that after the last page.
+    stored: Bytes,
+    position: Bytes,
+    /// Pages in the chain so far.
+    step: usize,
+    /// The pack that is being filled, and its offset.
+    pack: Vec<u8>,
+    offset: u64,
+    /// The next index: its summary, and the records of its pages.
+    summary: Summary,
+    pages: Vec<u8>,
+    indexed: Instant,
+}
+
+impl<'w> Writer<'w> {
+    fn new(archive: &'w Archive, source: &'w Source, chain: Chain) -> Self {
+        let last = chain.summaries.last().and_then(|(last, _)| hex::decode(&last.position).ok());
+        let position = Bytes::from(last.unwrap_or_default());
+        let offset = chain.packs().next_back().map_or(0, |last| last.offset + last.len);
+        Self {
+            archive,
+            source,
+            known: chain.summaries.iter().flat_map(|(summary, _)| summary.blobs.iter().copied()).collect(),
+            stored: position.clone(),
+            position,
+            step: chain.summaries.iter().map(|(summary, _)| summary.pages.len()).sum(),
+            pack: Vec::new(),
+            offset,
+            summary: Self::empty(source),
+            pages: Vec::new(),
+            indexed: archive.env.clock.now(),
+            chain,
+        }
+    }
+
+    fn empty(Source { link, epoch, regions, .. }: &Source) -> Summary {
+        let (cell, regions, position) = (link.cell.clone(), regions.clone(), String::new());
+        Summary {
+            cell,
+            epoch: *epoch,
+            regions,
+            position,
+            packs: Vec::new(),
+            pages: Vec::new(),
+            blobs: Vec::new(),
+            point: None,
+        }
+    }
+
+    /// Ends when the pages have caught up with the account, or its feed has run away from them.
+    async fn run(mut self) -> Result<BackupPoint, BackupError> {
+        let (link, clock, mut failures) = (&self.source.link, &self.archive.env.clock, 0);
+        while (self.source.is_wanted)() {
+            let (at, since, packs) = (clock.wall(), clock.now(), self.summary.packs.len());
+            let (position, stored, key) = (self.position.clone(), self.stored.clone(), self.chain.secrets.clone());
+            let back = Call::Back { follower: backup::follower(&self.chain.name), position, stored, key };
+            let mut backed: Backed = link.call(&back).await?;
+            let (proof, is_last, is_busy) = (backed.proof.take(), backed.exported.is_last, backed.exported.is_busy);
+            match self.page(backed).await? {
+                Ok(()) => failures = 0,
+                Err(_) if failures + 1 < PAGE_TRIES => {
+                    failures += 1;
+                    continue;
+                }
+                Err(failure) => return Err(BackupError::Unavailable(failure.to_string())),
+            }
+            if let Some(proof) = proof {
+                let status = link.status().await?;
+                self.write_index(Some(Point { at, objects: status.objects, bytes: status.bytes, proof })).await?;
+                return self.chain.points().pop().ok_or_else(|| BackupError::Refused("the chain has no point".into()));
+            }
+            // Right after a pack, so that the one before the index is the only small one.
+            let is_due =
+                clock.now() >= self.indexed + INDEX_EVERY && (self.summary.packs.len() > packs || self.pack.is_empty());
+            if is_due || self.pages.len() >= INDEX_BYTES {
+                self.write_index(None).await?;
+            }
+            if is_last {
+                while !link.call::<bool>(&Call::Sum).await? && (self.source.is_wanted)() {}
+            } else if is_busy {
+                self.source.pace.give_way(clock.now() - since).await;
+            }
+        }
+        Err(BackupError::Unavailable("it was stopped".into()))
+    }
+
+    /// Stores a page with its chunks. The inner error says that a chunk cannot be read: its object may be deleted by now.
+    async fn page(
+        &mut self,
+        Backed { exported, bodies, blobs, catalogue, .. }: Backed,
+    ) -> Result<Result<(), Failure>, BackupError> {
+        let Some(rows) = exported.page else { return Ok(Ok(())) };
+        let (source, began) = (self.source, self.archive.env.clock.now());
+        let mut offsets: HashMap<_, _> =
+            blobs.iter().filter_map(|blob| Some((blob.id, *self.known.get(&blob.id)?))).collect();
+        let new: Vec<_> = blobs.iter().copied().filter(|blob| !offsets.contains_key(&blob.id)).collect();
+        let chunks = new.clone().into_iter().flat_map(|blob| blob.chunks().map(move |chunk| (blob, chunk)));
+        let read = |(blob, chunk): (Blob, (u32, u32))| {
+            async move { (blob, source.link.fork().chunk(blob.id, chunk).await) }.boxed()
+        };
+        let (mut chunks, mut bytes) = (stream::iter(chunks).map(read).buffered(Blob::at_once(&new)).boxed(), 0);
+        while let Some((blob, chunk)) = chunks.next().await {
+            let chunk = match chunk {
+                Ok(chunk) if chunk.is_whole() => chunk,
+                Ok(_) => return Ok(Err(Failure::Transient("a chunk was damaged on its way".into()))),
+                Err(failure) => return Ok(Err(failure)),
+            };
+            let offset = self.offset + self.pack.len() as u64;
+            offsets.entry(blob.id).or_insert(offset);
+            self.chain.cipher.seal(&self.archive.env.rng, &format!("chunk {offset}"), &chunk.bytes, &mut self.pack);
+            if self.pack.len() >= PACK_BYTES {
+                self.write_pack().await?;
+            }
+            bytes += chunk.bytes.len() as u64;
+            if source.pace.clock.now() < began + source.pace.of(bytes) {
+                tokio::time::sleep_until(began + source.pace.of(bytes)).await;
+            }
+        }
+        let offset = |blob: &Blob| offsets.get(&blob.id).copied().unwrap_or(0);
+        for blob in new
+            .iter()
+            .filter(|blob| blob.len >= KNOWN_BLOB_BYTES)
+            .take(KNOWN_BLOBS_MAX.saturating_sub(self.known.len()))
+        {
+            self.known.insert(blob.id, offset(blob));
+            self.summary.blobs.push((blob.id, offset(blob)));
+        }
+        let (blobs, sizes) =
+            (blobs.iter().map(|blob| (*blob, offset(blob))), bodies.iter().map(|(origin, body)| (*origin, body.len())));
+        let page = Page { head: PageHead { catalogue, blobs: blobs.collect(), bodies: sizes.collect() }, bodies, rows };
+        let before = self.pages.len();
+        (self.step, self.position) = (self.step + 1, exported.position);
+        self.chain.cipher.seal(&self.archive.env.rng, &format!("page {}", self.step), &page.encode(), &mut self.pages);
+        self.summary.pages.push((self.pages.len() - before) as u64);
+        Ok(Ok(()))
+    }
+
+    /// Every file of a chain is needed until its last backup is not kept any more. `None` if that time is over already.
+    fn until(&self) -> Option<Timestamp> {
+        let (target, now) = (&self.archive.target, self.archive.env.clock.wall());
+        let ends = chain::began(&self.chain.name).unwrap_or(now).plus(days(target.full_days)).max(now);
+        Some(ends.plus(days(target.keep_days))).filter(|until| *until > now)
+    }
+
+    async fn write_pack(&mut self) -> Result<(), BackupError> {
+        let (name, bytes) = (format!("{:032x}", self.archive.env.rng.u128()), std::mem::take(&mut self.pack));
+        let len = bytes.len() as u64;
+        self.archive.store.create(&self.chain.pack(&name), bytes.into(), self.until()).await?;
+        FailPoint::BackupStep.pass();
+        self.summary.packs.push(Pack { name, offset: self.offset, len });
+        self.offset += len;
+        Ok(())
+    }
+
+    async fn write_index(&mut self, point: Option<Point>) -> Result<(), BackupError> {
+        if !self.pack.is_empty() {
+            self.write_pack().await?;
+        }
+        let summary = std::mem::replace(&mut self.summary, Self::empty(self.source));
+        let summary = Summary { position: hex::encode(&self.position), point, ..summary };
+        let (number, mut sealed) = (u32::try_from(self.chain.summaries.len()).unwrap_or(u32::MAX), Vec::new());
+        let plain = serde_json::to_vec(&summary).expect("plain data");
+        self.chain.cipher.seal(&self.archive.env.rng, &format!("index {number}"), &plain, &mut sealed);
+        let mut file = chain::with_length(&sealed);
+        let front = file.len() as u64;
+        file.append(&mut self.pages);
+        self.archive.store.create(&self.chain.index(number), file.into(), self.until()).await?;
+        FailPoint::BackupStep.pass();
+        self.chain.summaries.push((summary, front));
+        (self.stored, self.indexed) = (self.position.clone(), self.archive.env.clock.now());
+        Ok(())
+    }
+}

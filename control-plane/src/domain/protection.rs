@@ -1,0 +1,86 @@
+//! Whether standbys, backups and drills are as recent as they should be. Pure.
+
+use super::{cell::time, health::Found};
+use crate::{
+    backups::days,
+    limits::standbys::IN_SYNC_OLD,
+    store::record::{
+        backups::{BackupPlan, BackupRecord},
+        moves::{CopyRecord, Phase},
+    },
+};
+use bulkhead_model::{
+    AccountId, CellId, Timestamp,
+    api::health::{Kind, Severity},
+};
+use std::time::Duration;
+
+fn warning(kind: Kind, subject: String, what: String, help: &str) -> Found {
+    let tenants = "nothing, unless their cell is lost".into();
+    Found { severity: Severity::Warning, kind, subject, what, tenants, help: help.into() }
+}
+
+/// A standby that could not take over, or would lose much.
+pub fn of_standby(
+    account: AccountId,
+    cell: &CellId,
+    copy: &CopyRecord,
+    is_drained: bool,
+    now: Timestamp,
+) -> Option<Found> {
+    let in_sync = copy.standby?.in_sync.map(|in_sync| in_sync.at);
+    let (what, help) = match (copy.phase()?, &copy.trouble) {
+        (Phase::Deposed, _) => (
+            "its cell has not answered since the failover".into(),
+            "start that cell, or write it off and add another standby",
+        ),
+        (_, Some(trouble)) => (format!("it does not follow: {trouble}"), "bulkhead account standby"),
+        (Phase::Clearing | Phase::Copying, None) => ("it is being copied, and cannot take over yet".into(), "wait"),
+        (Phase::Following, None) if is_drained => {
+            ("its cell is being drained".into(), "bulkhead account standby add, and then remove this one")
+        }
+        (Phase::Following, None) => {
+            let last = in_sync.filter(|at| at.plus(IN_SYNC_OLD) < now)?;
+            (format!("it was last in sync at {}", time(last)), "bulkhead account standby")
+        }
+    };
+    Some(warning(Kind::StandbyBehind, format!("standby of account {account} in {cell}"), what, help))
+}
+
+/// A backup that has failed, or is a whole interval late.
+pub fn of_backup(
+    plan: &BackupPlan,
+    BackupRecord { backup, is_stopped }: &BackupRecord,
+    now: Timestamp,
+) -> Option<Found> {
+    let every = Duration::from_secs(u64::from(plan.target.as_ref().filter(|_| !is_stopped)?.every_hours) * 3_600);
+    let last = backup
+        .last
+        .as_ref()
+        .map_or_else(|| "it has none".into(), |last| format!("its last one is of {}", time(last.at)));
+    let what = match &backup.why {
+        Some(why) => format!("{last}, and the next has failed: {why}"),
+        None if backup.due.plus(every) < now => format!("{last}, and the next has been due since {}", time(backup.due)),
+        None => return None,
+    };
+    Some(warning(
+        Kind::AccountBackupOld,
+        format!("backups of account {}", backup.account_id),
+        what,
+        "bulkhead backup list",
+    ))
+}
+
+/// A drill that has failed, or none for a day longer than planned.
+pub fn of_drills(plan: &BackupPlan, has_backups: bool, now: Timestamp) -> Option<Found> {
+    let every = plan.target.as_ref().map(|target| target.drill_days).filter(|every| *every > 0 && has_backups)?;
+    let good = plan.last_good_drill.as_ref().and_then(|drill| drill.ended);
+    let last =
+        good.map_or_else(|| "no drill has succeeded".into(), |at| format!("the last good drill was at {}", time(at)));
+    let what = match &plan.last_drill {
+        Some((_, Some(why))) => format!("{last}; the last one failed: {why}"),
+        Some((_, None)) | None if good.unwrap_or(plan.since).plus(days(every + 1)) < now => last,
+        Some((_, None)) | None => return None,
+    };
+    Some(warning(Kind::DrillOld, "drills".into(), what, "bulkhead backup drill ACCOUNT"))
+}

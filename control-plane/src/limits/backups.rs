@@ -1,0 +1,52 @@
+//! Bounds of the backups of accounts.
+
+use std::time::Duration;
+
+/// A pack is written once it has this size. The last one before an index may be smaller.
+pub const PACK_BYTES: usize = 64 << 20;
+/// An index is written once its pages have this size, or after so long. An interrupted backup goes on from the last one.
+pub const INDEX_BYTES: usize = 64 << 20;
+pub const INDEX_EVERY: Duration = Duration::from_secs(60);
+/// Size of the summary in front of an index, and of any one read.
+pub const READ_BYTES_MAX: usize = 32 << 20;
+/// Blobs of at least this size are stored once in a chain, up to so many.
+pub const KNOWN_BLOB_BYTES: u64 = 1 << 20;
+pub const KNOWN_BLOBS_MAX: usize = 1 << 20;
+/// Tries of one page. Its objects may be deleted while it is read.
+pub const PAGE_TRIES: usize = 5;
+/// Names in one listing of the target, and requests for them.
+pub const NAMES_MAX: usize = 1 << 20;
+pub const LIST_REQUESTS_MAX: usize = 4_096;
+/// Timeout of one request to an S3 store, and its tries.
+pub const STORE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+pub const STORE_TRIES: u32 = 3;
+pub const STORE_RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Summaries that are read at once.
+pub const SUMMARIES_AT_ONCE: usize = 16;
+
+/// Backups and restores that run at once. Each backup holds a pack and an index in memory.
+pub const BACKUPS_AT_ONCE: usize = 2;
+pub const RESTORES_AT_ONCE: usize = 4;
+/// Restores that wait or run.
+pub const RESTORES_MAX: usize = 4_096;
+/// Interval between two searches for backups that are due, and the pause after one that has failed.
+pub const DUE_LOOK: Duration = Duration::from_secs(60);
+pub const BACKUP_RETRY_PAUSE: Duration = Duration::from_secs(5 * 60);
+pub const RESTORE_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Pause after a drill that has failed.
+pub const DRILL_RETRY_PAUSE: Duration = Duration::from_secs(6 * 60 * 60);
+/// Accounts in one command of the directory, and in one answer about the target.
+pub const ACCOUNTS_PER_COMMAND: usize = 512;
+pub const STORED_PER_ANSWER: usize = 16;
+/// Objects that a restore stores at once, and keys that it tells apart in memory.
+pub const OBJECTS_AT_ONCE: usize = 8;
+pub const KEYS_MAX: usize = 10_000_000;
+/// What a restore names of all that it has left out.
+pub const NAMED_MAX: usize = 100;
+/// Interval at which a restore records its progress.
+pub const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+/// A restored account gets an epoch so much higher than that of its backup. It may have moved since.
+pub const EPOCHS_SKIPPED: u64 = 1_000;
+/// The longest interval of backups, and the most days of the other settings.
+pub const EVERY_HOURS_MAX: u32 = 7 * 24;
+pub const DAYS_MAX: u32 = 3_650;

@@ -1,0 +1,35 @@
+//! Bounds of standbys, failovers and replication by bucket.
+
+use std::time::Duration;
+
+/// Standbys of a fleet, and of one account. The control plane's leader asks for the changes of each.
+pub const STANDBYS_MAX: usize = 4_096;
+pub const STANDBYS_PER_ACCOUNT_MAX: usize = 2;
+/// Pause after a standby has caught up. It doubles while the account does not change.
+pub const FOLLOW_PAUSE_MIN: Duration = Duration::from_millis(100);
+pub const FOLLOW_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Interval between two comparisons of digests, each with a canary of this size.
+pub const COMPARE_EVERY: Duration = Duration::from_secs(60);
+pub const CANARY_BYTES: usize = 1 << 10;
+/// `health` names a standby that was not in sync for so long.
+pub const IN_SYNC_OLD: Duration = Duration::from_secs(5 * 60);
+/// Pages of unsent changes that the directory keeps of one failover. Further changes are only counted.
+pub const UNSENT_PAGES_MAX: u32 = 400;
+/// Accounts that the command line fails over at once, and standbys whose lag one request asks for at once.
+pub const ACCOUNTS_AT_ONCE: usize = 32;
+/// How long a list of standbys waits for lags.
+pub const LAGS_AWAITED: Duration = Duration::from_secs(5);
+/// Regions that an account may name.
+pub const REGIONS_MAX: usize = 16;
+
+/// Interval at which each cell is asked for versions to replicate.
+pub const QUEUES_LOOK: Duration = Duration::from_secs(2);
+/// Queues of one cell that are worked on at once, and versions of one queue.
+pub const QUEUES_AT_ONCE: usize = 8;
+pub const REPLICAS_AT_ONCE: usize = 8;
+/// Versions in a row that a destination may leave without an answer before the rest of a pass goes on without it.
+pub const SILENCES_MAX: usize = 2 * REPLICAS_AT_ONCE;
+/// Pause after a pass that has left versions in their queue. It doubles, up to a bound for pending versions and one for failed ones.
+pub const QUEUE_PAUSE_FIRST: Duration = Duration::from_secs(2);
+pub const PENDING_PAUSE_MAX: Duration = Duration::from_secs(30);
+pub const FAILED_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);

@@ -1,0 +1,206 @@
+//! Makes the backups that are due, begins drills, and runs restores. On the leader only.
+//!
+//! Nothing here is needed after a crash: the target knows how far a backup is, and a cell how far a restore.
+
+use super::{LeaderSchedule, moves::pace, restores};
+use crate::{
+    api::{Api, backups::start, restoring},
+    backups::{
+        Archive, BackupError, days,
+        writer::{self, Source},
+    },
+    domain::moves::cannot_move,
+    limits::{
+        RECONCILE_INTERVAL,
+        backups::{BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, DRILL_RETRY_PAUSE, DUE_LOOK, RESTORES_AT_ONCE},
+    },
+    store::{
+        DirectoryError,
+        command::{Command, backups::BackupCommand},
+        read, read_backups,
+        record::backups::{BackupPlan, BackupRecord},
+    },
+};
+use bulkhead_model::{
+    AccountId, Timestamp,
+    api::control_plane::{BackupPoint, BackupScope, BackupTarget, BeginBackupRestore, Restored},
+};
+use bulkhead_moves::{backup, call::Call};
+use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::Duration,
+};
+
+/// A piece of work, done by a future of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Work {
+    Backup(AccountId),
+    Restore(AccountId),
+    /// Finds new accounts, and begins a drill if one is due.
+    Upkeep,
+}
+
+pub async fn propose(api: &Api, command: BackupCommand) -> Result<(), DirectoryError> {
+    api.directory.propose(Command::Backup(Box::new(command))).await.map(drop)
+}
+
+/// Works until the process stops.
+pub async fn run(mut schedule: LeaderSchedule, api: Api) {
+    let stopping = api.env.tasks.stopping();
+    while schedule.next().await.is_some() {
+        let is_used = read_backups::plan(&api.directory.local_view()).map_or(true, |plan| plan.target.is_some());
+        if is_used && let Some(Some(Err(error))) = stopping.run_until_cancelled(schedule.led(work(&api))).await {
+            tracing::warn!(%error, "the backups of accounts could not be read");
+        }
+    }
+}
+
+async fn work(api: &Api) -> Result<(), DirectoryError> {
+    let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
+    let (mut due, mut looked) = (VecDeque::new(), None);
+    let mut look = tokio::time::interval(RECONCILE_INTERVAL);
+    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    while api.standing.doubt(&api.directory)?.is_none() {
+        let (plan, now) = (read_backups::plan(&api.directory.local_view())?, api.env.clock.now());
+        if looked.is_none_or(|(revision, at)| revision != plan.revision || now >= at + DUE_LOOK) {
+            let mut all = read_backups::all(&api.directory.local_view())?;
+            all.retain(|(_, record)| is_due(&plan, record, api.env.clock.wall()));
+            all.sort_by_key(|(_, record)| record.backup.due);
+            (due, looked) = (all.into_iter().map(|(account, _)| account).collect(), Some((plan.revision, now)));
+        }
+        for work in next(api, &begun, &mut due)? {
+            begun.insert(work);
+            running.push(async move {
+                let ended = match work {
+                    Work::Backup(account) => back_up(api, account).boxed().await,
+                    Work::Restore(account) => restores::run(api, account).boxed().await,
+                    Work::Upkeep => upkeep(api).boxed().await,
+                };
+                if let Err(error) = ended {
+                    tracing::warn!(?work, %error, "will be tried again");
+                    tokio::time::sleep(RECONCILE_INTERVAL).await;
+                }
+                work
+            });
+        }
+        tokio::select! {
+            Some(work) = running.next() => drop(begun.remove(&work)),
+            _ = look.tick() => {}
+        }
+    }
+    Ok(())
+}
+
+/// The work for which there is room. An account that is due while its last backup runs stays in the queue.
+fn next(api: &Api, begun: &BTreeSet<Work>, due: &mut VecDeque<AccountId>) -> Result<Vec<Work>, DirectoryError> {
+    let room = |most: usize, is_such: fn(&&Work) -> bool| most.saturating_sub(begun.iter().filter(is_such).count());
+    let mut next: Vec<_> = [Work::Upkeep].into_iter().filter(|work| !begun.contains(work)).collect();
+    for _ in 0..room(BACKUPS_AT_ONCE, |work| matches!(work, Work::Backup(_))) {
+        let first = due.iter().position(|account| !begun.contains(&Work::Backup(*account)));
+        next.extend(first.and_then(|first| due.remove(first)).map(Work::Backup));
+    }
+    let restores = read_backups::all_restoring(&api.directory.local_view())?
+        .into_iter()
+        .map(|(account, _)| Work::Restore(account));
+    next.extend(
+        restores
+            .filter(|work| !begun.contains(work))
+            .take(room(RESTORES_AT_ONCE, |work| matches!(work, Work::Restore(_)))),
+    );
+    Ok(next)
+}
+
+fn is_due(plan: &BackupPlan, BackupRecord { backup, is_stopped }: &BackupRecord, now: Timestamp) -> bool {
+    let is_elsewhere = backup.why.is_none() && backup.last.as_ref().is_some_and(|last| last.at < plan.since);
+    *is_stopped || is_elsewhere || backup.due <= now
+}
+
+async fn back_up(api: &Api, account: AccountId) -> Result<(), BackupError> {
+    let view = api.directory.view().await?;
+    let (plan, record, known) =
+        (read_backups::plan(&view)?, read_backups::backup(&view, account)?, read::account(&view, account)?);
+    drop(view);
+    let began = api.env.clock.wall();
+    let Some((target, record)) = plan.target.clone().zip(record.filter(|record| is_due(&plan, record, began))) else {
+        return Ok(());
+    };
+    let link = match &known {
+        Some(known) => api.cells.link(&known.cell, account).await?,
+        None => None,
+    };
+    let Some((known, link)) = known.zip(link.clone()).filter(|_| !record.is_stopped) else {
+        if let Some(link) = link {
+            // It takes the place of the chain's follower, whatever that is called.
+            let follower = || backup::follower("stopped");
+            link.call::<()>(&Call::Pin { follower: follower() }).await?;
+            link.call::<()>(&Call::Unfollow { follower: follower() }).await?;
+        }
+        return Ok(propose(api, BackupCommand::ForgetBackups { account }).await?);
+    };
+    let (directory, to, every) =
+        (api.directory.clone(), target.to.clone(), Duration::from_secs(u64::from(target.every_hours) * 3_600));
+    let is_wanted = Box::new(move || {
+        let view = directory.local_view();
+        let is_same = read_backups::plan(&view).is_ok_and(|plan| plan.target.is_some_and(|target| target.to == to));
+        is_same && matches!(read_backups::backup(&view, account), Ok(Some(BackupRecord { is_stopped: false, .. })))
+    });
+    let source = Source { link, epoch: known.epoch, regions: known.regions, pace: pace(api), is_wanted };
+    let ended = make(api, target, &source).await.map_err(|error| error.to_string());
+    match &ended {
+        Ok(point) => tracing::info!(%account, chain = point.chain, written = point.written, "an account is backed up"),
+        Err(why) => tracing::warn!(%account, why, "a backup has failed, and is tried again"),
+    }
+    let next = if ended.is_ok() { began.plus(every) } else { api.env.clock.wall().plus(BACKUP_RETRY_PAUSE) };
+    Ok(propose(api, BackupCommand::NoteBackup { account, seen: record.backup.due, ended, next }).await?)
+}
+
+async fn make(api: &Api, target: BackupTarget, source: &Source) -> Result<BackupPoint, BackupError> {
+    let (account, regions) = (source.link.account, &source.regions);
+    if let Some(region) = target.region.as_ref().filter(|region| !regions.contains(region)) {
+        let all = regions.iter().chain([region]).cloned().collect::<Vec<_>>().join(" ");
+        return Err(BackupError::Refused(format!(
+            "the target is in {region}, where its data may not be; `bulkhead account regions {account} {all}` allows that"
+        )));
+    }
+    let archive = Archive::open(target, &api.env).await?;
+    let point = writer::back_up(&archive, source).await?;
+    if let Err(error) = archive.prune(account, &point.chain).await {
+        tracing::warn!(%account, %error, "old backups are not removed yet");
+    }
+    Ok(point)
+}
+
+async fn upkeep(api: &Api) -> Result<(), BackupError> {
+    tokio::time::sleep(DUE_LOOK).await;
+    let (view, now) = (api.directory.local_view(), api.env.clock.wall());
+    let (plan, all, mut new) = (read_backups::plan(&view)?, read_backups::all(&view)?, Vec::new());
+    let known: BTreeSet<_> = all.iter().map(|(account, _)| *account).collect();
+    if !plan.scopes.is_empty() {
+        read::each_account(&view, |id, account| {
+            let is_wanted = plan.scopes.contains(&BackupScope::All)
+                || plan.scopes.contains(&BackupScope::Cell(account.cell.clone()));
+            new.extend((is_wanted && !known.contains(&id) && cannot_move(&account).is_none()).then_some(id));
+        })?;
+    }
+    let is_drilling = read_backups::all_restoring(&view)?
+        .iter()
+        .any(|(_, record)| matches!(record.restore.what, Restored::Drill { .. }));
+    drop(view);
+    start(api, &new).await?;
+    let Some(target) = plan.target.filter(|target| target.drill_days > 0 && !is_drilling) else { return Ok(()) };
+    let pause = |failed: &Option<String>| if failed.is_some() { DRILL_RETRY_PAUSE } else { days(target.drill_days) };
+    let backed_up: Vec<_> = all
+        .iter()
+        .filter(|(_, record)| record.backup.last.as_ref().is_some_and(|last| last.at >= plan.since))
+        .collect();
+    if backed_up.is_empty() || plan.last_drill.is_some_and(|(at, failed)| now < at.plus(pause(&failed))) {
+        return Ok(());
+    }
+    let (account, _) = backed_up[usize::try_from(api.env.rng.below(backed_up.len() as u64)).unwrap_or(0)];
+    let wanted = BeginBackupRestore { at: None, what: Restored::Drill { to: None }, skip_damaged: false };
+    if let Err(failure) = restoring::begin(api, *account, wanted).await {
+        propose(api, BackupCommand::RefuseDrill { why: format!("account {account}: {}", failure.message()) }).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,216 @@
+//! Carries the versions that wait in cells to their destination buckets. On the leader only.
+//!
+//! Nothing here is needed after a crash: a version stays in its queue until all its destinations have it, and a replica may be delivered twice.
+
+use super::{LeaderSchedule, moves::pace};
+use crate::{
+    api::Api,
+    cells::CellError,
+    domain::cell,
+    limits::standbys::{
+        FAILED_PAUSE_MAX, PENDING_PAUSE_MAX, QUEUE_PAUSE_FIRST, QUEUES_AT_ONCE, QUEUES_LOOK, REPLICAS_AT_ONCE,
+        SILENCES_MAX,
+    },
+    store::{DirectoryError, read},
+};
+use bulkhead_model::{AccountId, CellId};
+use bulkhead_moves::{
+    Link,
+    call::{Call, Failure},
+    replication::{self, Outcome, Queue, Queued, Settled},
+};
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _, stream, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+/// Works until the process stops.
+pub async fn run(mut schedule: LeaderSchedule, api: Api) {
+    let stopping = api.env.tasks.stopping();
+    while schedule.next().await.is_some() {
+        if let Some(Some(Err(error))) = stopping.run_until_cancelled(schedule.led(all_cells(&api))).await {
+            tracing::warn!(%error, "the cells could not be read for replication");
+        }
+    }
+}
+
+/// Runs a worker for each cell, so that no cell waits for another.
+async fn all_cells(api: &Api) -> Result<(), DirectoryError> {
+    let (mut begun, mut running, mut look) = (BTreeSet::new(), FuturesUnordered::new(), interval(QUEUES_LOOK * 4));
+    while api.standing.doubt(&api.directory)?.is_none() {
+        for (id, record) in read::cells(&api.directory.local_view())? {
+            if cell::is_routed(&record.state) && begun.insert(id.clone()) {
+                running.push(async move {
+                    if let Err(error) = one_cell(api, &id).boxed().await {
+                        tracing::warn!(cell = %id, %error, "replication will be tried again");
+                    }
+                    tokio::time::sleep(QUEUES_LOOK).await;
+                    id
+                });
+            }
+        }
+        tokio::select! {
+            Some(id) = running.next() => drop(begun.remove(&id)),
+            _ = look.tick() => {}
+        }
+    }
+    Ok(())
+}
+
+/// How far the work on a queue is.
+struct Pass {
+    after: Bytes,
+    /// When its next page is due.
+    due: Instant,
+    /// The pause after this pass, if it leaves versions in the queue.
+    pause: Duration,
+    has_left_some: bool,
+    /// How often in a row each destination has not answered. From [`SILENCES_MAX`] on it is not asked again in this pass.
+    silent: BTreeMap<String, usize>,
+}
+
+/// Works on the queues of a cell, a page at a time and the longest due first, until the cell has other nodes.
+async fn one_cell(api: &Api, id: &CellId) -> Result<(), CellError> {
+    let nodes = api.cells.addresses(id)?;
+    let Some(cell) = api.cells.link(id, AccountId::PROBE).await? else { return Ok(()) };
+    let (mut waiting, mut begun) = (BTreeMap::<Queue, Pass>::new(), BTreeSet::new());
+    let (mut running, mut asking, mut look) = (FuturesUnordered::new(), FuturesUnordered::new(), interval(QUEUES_LOOK));
+    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while api.cells.addresses(id)? == nodes {
+        let now = api.env.clock.now();
+        let mut due: Vec<_> =
+            waiting.iter().filter(|(_, pass)| pass.due <= now).map(|(queue, pass)| (pass.due, *queue)).collect();
+        due.sort_unstable();
+        for (_, queue) in due.into_iter().take(QUEUES_AT_ONCE - running.len()) {
+            let (Some(pass), cell) = (waiting.remove(&queue), cell.fork()) else { continue };
+            begun.insert(queue);
+            running.push(async move { (queue, advance(api, &cell, queue, pass).await) }.boxed());
+        }
+        tokio::select! {
+            Some((queue, pass)) = running.next() => {
+                begun.remove(&queue);
+                waiting.extend(pass.map(|pass| (queue, pass)));
+            }
+            Some(found) = asking.next() => {
+                // A cell that is down, or of an older build, has nothing to send. `health` names the former.
+                let found: Vec<Queue> = Result::unwrap_or_default(found);
+                waiting.retain(|queue, _| found.contains(queue));
+                for queue in found.into_iter().filter(|queue| !begun.contains(queue)) {
+                    waiting.entry(queue).or_insert_with(|| Pass::new(now, QUEUE_PAUSE_FIRST));
+                }
+            }
+            _ = look.tick() => if asking.is_empty() {
+                asking.push(cell.call::<Vec<Queue>>(&Call::Queues).boxed());
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Pass {
+    fn new(due: Instant, pause: Duration) -> Self {
+        Self { after: Bytes::new(), due, pause, has_left_some: false, silent: BTreeMap::new() }
+    }
+}
+
+/// Works on the next page of a queue. Returns how to go on; `None` if the queue is empty.
+async fn advance(api: &Api, cell: &Link, queue: Queue, mut pass: Pass) -> Option<Pass> {
+    let has_more = page(api, cell, queue, &mut pass).await.unwrap_or_else(|failure| {
+        tracing::warn!(account = %queue.account, %failure, "replication will be tried again");
+        pass.has_left_some = true;
+        false
+    });
+    let (now, most) = (api.env.clock.now(), if queue.has_failed { FAILED_PAUSE_MAX } else { PENDING_PAUSE_MAX });
+    if has_more {
+        return Some(Pass { due: now, ..pass });
+    }
+    pass.has_left_some.then(|| Pass::new(now + pass.pause, (pass.pause * 2).min(most)))
+}
+
+/// Returns false at the end of the queue.
+async fn page(api: &Api, cell: &Link, queue: Queue, pass: &mut Pass) -> Result<bool, Failure> {
+    let versions: Vec<Queued> = cell.call(&Call::Queued { queue, after: pass.after.clone() }).await?;
+    let Some(last) = versions.last().map(|last| last.place.clone()) else { return Ok(false) };
+    let (silent, count) = (Mutex::new(std::mem::take(&mut pass.silent)), versions.len());
+    let one = |version| replicate(api, (cell, queue.account), version, &silent).boxed();
+    let ended: Vec<_> = stream::iter(versions).map(one).buffer_unordered(REPLICAS_AT_ONCE).collect().await;
+    let (mut settled, mut last_failure) = (Vec::new(), None);
+    for (version, failure) in ended {
+        let outcome = match &failure {
+            None => Some(version.outcome),
+            Some(Failure::Permanent(_)) => Some(Outcome::Failed).filter(|_| !queue.has_failed),
+            Some(Failure::Transient(_)) => None,
+        };
+        let result = failure.as_ref().map_or("completed", |failure| {
+            if matches!(failure, Failure::Permanent(_)) { "failed" } else { "postponed" }
+        });
+        metrics::counter!("bulkhead_replicas_total", "result" => result).increment(1);
+        settled.extend(outcome.map(|outcome| Settled { outcome, ..version }));
+        last_failure = failure.or(last_failure);
+    }
+    if let Some(failure) = last_failure {
+        tracing::warn!(account = %queue.account, %failure, "versions were not replicated, and are tried again");
+    }
+    (pass.after, pass.silent, pass.has_left_some) =
+        (last, silent.into_inner(), pass.has_left_some || settled.len() < count);
+    if !settled.is_empty() {
+        cell.call::<()>(&Call::Settle { bucket: queue.bucket, versions: settled }).await?;
+    }
+    Ok(true)
+}
+
+/// Delivers a version to all its destinations, whatever one of them does. A refusal counts more than silence.
+async fn replicate(
+    api: &Api,
+    (cell, owner): (&Link, AccountId),
+    Queued { place, revision, replicas }: Queued,
+    silent: &Mutex<BTreeMap<String, usize>>,
+) -> (Settled, Option<Failure>) {
+    let outcome = if replicas.as_ref().is_ok_and(Vec::is_empty) { Outcome::Dropped } else { Outcome::Completed };
+    let mut failure = replicas.as_ref().err().cloned();
+    for (bucket, replica) in replicas.unwrap_or_default() {
+        let delivered = async {
+            if silent.lock().get(&bucket) >= Some(&SILENCES_MAX) {
+                return Err(Failure::Transient(format!("bucket {bucket} takes no replicas at the moment")));
+            }
+            replication::deliver(cell, &destination(api, owner, &bucket).await?, replica, &pace(api)).await
+        };
+        match delivered.await {
+            Ok(()) => drop(silent.lock().remove(&bucket)),
+            Err(Failure::Permanent(why)) => failure = Some(Failure::Permanent(format!("bucket {bucket}: {why}"))),
+            Err(transient) => {
+                *silent.lock().entry(bucket).or_default() += 1;
+                failure = failure.or(Some(transient));
+            }
+        }
+    }
+    (Settled { place, revision, outcome }, failure)
+}
+
+/// The link to the owner of a bucket, if data of the account `source` may go there.
+async fn destination(api: &Api, source: AccountId, bucket: &str) -> Result<Link, Failure> {
+    let find = || {
+        let view = api.directory.local_view();
+        let Some(owner) = read::bucket(&view, bucket)?.map(|known| known.account) else {
+            return Ok(Err("there is none".into()));
+        };
+        let Some(home) = read::account(&view, owner)?.map(|known| known.cell) else {
+            return Ok(Err("it has no owner".into()));
+        };
+        let region = read::cell(&view, &home)?
+            .map(|record| record.region(api.provisioner.region()).to_owned())
+            .unwrap_or_default();
+        let allowed = read::account(&view, source)?.map(|known| known.regions).unwrap_or_default();
+        if !allowed.is_empty() && !allowed.contains(&region) {
+            return Ok(Err(format!("it is in {region}, where the account's data may not be")));
+        }
+        Ok::<_, DirectoryError>(Ok((owner, home)))
+    };
+    let (owner, home) = find().map_err(|error| Failure::Transient(error.to_string()))?.map_err(Failure::Permanent)?;
+    let link = api.cells.link(&home, owner).await.map_err(|error| Failure::Transient(error.to_string()))?;
+    link.ok_or_else(|| Failure::Permanent("it is written off".into()).of(&home))
+}

@@ -1,0 +1,231 @@
+//! Carries out a restore from a backup, or a drill.
+//!
+//! An account is restored as a copy, which nobody sees. Only when its digests are those of the backup does the cell serve it, and the directory take it over.
+
+use super::{backups::propose, moves::pace, standbys};
+use crate::{
+    api::Api,
+    backups::{
+        Archive, BackupError, Chain,
+        reader::{Progress, Reader, Selection, leave_out},
+    },
+    domain::account::unique_email,
+    limits::backups::{ACCOUNTS_PER_COMMAND, PROGRESS_EVERY, RESTORE_RETRY_PAUSE},
+    recovery::compare::adopted,
+    store::{
+        command::{Command, RecoveryStep, backups::BackupCommand, recovery::AdoptedBucket, standbys::StandbyCommand},
+        read, read_backups,
+        record::backups::RestoreRecord,
+    },
+};
+use bulkhead_model::{
+    AccountId, Epoch,
+    api::control_plane::{BackupRestore, RestoreOutcome, Restored},
+};
+use bulkhead_moves::{
+    Link, Order, Standing,
+    call::{Call, Holdings, Proof, Status, Terms},
+    kept, standby,
+};
+use bulkhead_service::fail_point::FailPoint;
+use futures::FutureExt as _;
+use parking_lot::Mutex;
+
+/// Keeps the digests of the copy while it is restored.
+const FOLLOWER: &str = "restore";
+
+/// Tries once. A restore that has not ended is tried again.
+pub(super) async fn run(api: &Api, account: AccountId) -> Result<(), BackupError> {
+    let Some(record) = read_backups::restoring(&api.directory.view().await?, account)? else { return Ok(()) };
+    let (began, mut outcome) =
+        (record.restore.began, RestoreOutcome { trouble: None, ..record.restore.outcome.clone() });
+    let note = |outcome, ends| propose(api, BackupCommand::NoteRestore { account, began, outcome, ends });
+    let noted = Mutex::new((api.env.clock.now(), outcome.left_out));
+    let progress = |outcome: RestoreOutcome| {
+        let (now, mut noted) = (api.env.clock.now(), noted.lock());
+        let is_due = now >= noted.0 + PROGRESS_EVERY || outcome.left_out != noted.1;
+        *noted = if is_due { (now, outcome.left_out) } else { *noted };
+        async move {
+            if is_due {
+                note(outcome, false).await?;
+            }
+            let failed = read_backups::restoring(&api.directory.local_view(), account)?
+                .and_then(|now| now.restore.outcome.failed);
+            failed.map_or(Ok(()), |why| Err(BackupError::Refused(why)))
+        }
+        .boxed()
+    };
+    match attempt(api, &record, &mut outcome, &progress).await {
+        Ok(()) => {
+            tracing::info!(%account, what = ?record.restore.what, failed = outcome.failed, left_out = outcome.left_out, "a restore has ended");
+            Ok(note(outcome, true).await?)
+        }
+        Err(BackupError::Unavailable(why)) => {
+            if record.restore.outcome.trouble.as_ref() != Some(&why) {
+                note(RestoreOutcome { trouble: Some(why), ..outcome }, false).await?;
+            }
+            tokio::time::sleep(RESTORE_RETRY_PAUSE).await;
+            Ok(())
+        }
+        // The next try deletes the copy.
+        Err(error) if outcome.failed.is_none() => {
+            Ok(note(RestoreOutcome { failed: Some(error.to_string()), ..outcome }, false).await?)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+async fn attempt(
+    api: &Api,
+    RestoreRecord { restore, copy }: &RestoreRecord,
+    outcome: &mut RestoreOutcome,
+    progress: Progress<'_>,
+) -> Result<(), BackupError> {
+    let (account, refused) = (restore.account_id, |why: &str| BackupError::Refused(why.into()));
+    let cell = match copy {
+        Some((cell, _)) => Some(cell.clone()),
+        None => read::account(&api.directory.local_view(), account)?.map(|known| known.cell),
+    };
+    let link = match cell {
+        Some(cell) => api.cells.link(&cell, account).await?,
+        None => None,
+    };
+    let has_failed = outcome.failed.is_some();
+    let Some(link) = link.filter(|_| copy.is_some() || !has_failed) else {
+        return if has_failed { Ok(()) } else { Err(refused("its cell is written off, or the account deleted")) };
+    };
+    let is_served = matches!(link.status().await?.standing, Standing::Serving { .. });
+    let is_restored = is_served && matches!(restore.what, Restored::Account { .. });
+    if has_failed && !is_restored {
+        return Ok(standby::forget(&link).await?);
+    }
+    let target =
+        read_backups::plan(&api.directory.local_view())?.target.ok_or_else(|| refused("there is no target"))?;
+    let archive = Archive::open(target, &api.env).await?;
+    let chain = archive.chain(account, &restore.point).await?;
+    let reader = Reader::new(&archive, &chain, &link, pace(api));
+    match (&restore.what, copy) {
+        (Restored::Objects { bucket, prefix, is_one_key, into }, _) => {
+            // What an earlier try has stored is counted again.
+            *outcome = RestoreOutcome::default();
+            let wanted = Selection { bucket, prefix, is_one_key: *is_one_key, into, began: restore.began };
+            reader.put_back(&wanted, outcome, progress).await
+        }
+        (Restored::Account { .. } | Restored::Drill { .. }, None) => Err(refused("it names no cell")),
+        (Restored::Account { .. } | Restored::Drill { .. }, Some((_, began))) => {
+            if !is_restored {
+                let terms = Terms { follower: FOLLOWER.into(), ..Terms::default() };
+                let status = link.order(Order::Prepare { began: *began, keeps: None }, terms).await?;
+                reader.import(*began, &status, outcome, progress).await?;
+                let taken = compare(api, (&link, &chain), restore, outcome).await?;
+                if matches!(restore.what, Restored::Drill { .. }) {
+                    return end_drill(api, &link).await;
+                }
+                activate(api, &link, *began, taken).await?;
+            }
+            outcome.failed = None;
+            adopt(api, (&link, &chain), outcome).await
+        }
+    }
+}
+
+/// Compares the copy with the digests in its backup. Returns the buckets whose names other accounts have now.
+async fn compare(
+    api: &Api,
+    (link, chain): (&Link, &Chain),
+    restore: &BackupRestore,
+    outcome: &mut RestoreOutcome,
+) -> Result<Vec<String>, BackupError> {
+    let stored = chain.summaries.last().and_then(|(last, _)| last.point.as_ref());
+    let stored = &stored.ok_or_else(|| BackupError::Refused("the backup is not complete".into()))?.proof;
+    let (copy, status): (Proof, _) = (link.call(&Call::Prove).await?, link.status().await?);
+    (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
+    let (view, mut taken) = (api.directory.view().await?, Vec::new());
+    for name in stored.buckets.keys() {
+        taken.extend(read::bucket(&view, name)?.filter(|known| known.account != link.account).map(|_| name.clone()));
+    }
+    let differing: Vec<_> =
+        stored.other_buckets(&copy).into_iter().filter(|name| !taken.iter().any(|of| of == name)).collect();
+    let is_drill = matches!(restore.what, Restored::Drill { .. });
+    if stored.account != copy.account || !differing.is_empty() && (outcome.left_out == 0 || !restore.skip_damaged) {
+        let why = match outcome.named.first() {
+            Some(first) if is_drill => first.clone(),
+            Some(first) => format!("{first}; --skip-damaged restores the rest, and --at chooses an earlier backup"),
+            None => stored.difference(&copy).unwrap_or_default(),
+        };
+        return Err(BackupError::Refused(why));
+    }
+    if differing.is_empty() {
+        // What was damaged had been replaced or deleted by the time of the backup.
+        (outcome.left_out, outcome.named) = (0, Vec::new());
+    }
+    Ok(taken)
+}
+
+async fn end_drill(api: &Api, link: &Link) -> Result<(), BackupError> {
+    let mut from = None;
+    while let Some(next) = kept::inspect(link, from, &pace(api)).await? {
+        from = Some(next);
+    }
+    Ok(standby::forget(link).await?)
+}
+
+async fn activate(api: &Api, link: &Link, began: Epoch, taken: Vec<String>) -> Result<(), BackupError> {
+    let held: Holdings = link.call(&Call::Holdings).await?;
+    let (view, email) = (api.directory.view().await?, &held.account.email);
+    if let Some(other) = read::email(&view, &unique_email(email))? {
+        return Err(BackupError::Refused(format!("account {other} has the email address {email} now")));
+    }
+    let (claims, mut keys) = (read::meta(&view)?.last_claim, Vec::new());
+    for key in held.account.keys {
+        keys.extend(read::key(&view, &key)?.map(|_| key));
+    }
+    drop(view);
+    link.call::<Status>(&Call::Drop { buckets: taken, keys }).await?;
+    FailPoint::BackupStep.pass();
+    link.order(Order::Activate { began, epoch: Epoch(began.0 + 1) }, Terms { claims, ..Terms::default() }).await?;
+    FailPoint::BackupStep.pass();
+    Ok(())
+}
+
+/// Has the directory take over the account that the cell serves, as a recovery does.
+async fn adopt(api: &Api, (link, chain): (&Link, &Chain), outcome: &mut RestoreOutcome) -> Result<(), BackupError> {
+    let (account, held): (_, Holdings) = (link.account, link.call(&Call::Holdings).await?);
+    link.call::<()>(&Call::Unfollow { follower: FOLLOWER.into() }).await?;
+    let accounts = vec![adopted(&held.account, held.account.keys.clone())];
+    api.directory.propose(Command::Recover(RecoveryStep::AdoptAccounts { cell: link.cell.clone(), accounts })).await?;
+    FailPoint::BackupStep.pass();
+    if read::account(&api.directory.view().await?, account)?.is_none() {
+        return Err(BackupError::Unavailable(format!(
+            "another account has the email address {} now",
+            held.account.email
+        )));
+    }
+    for some in held.buckets.chunks(ACCOUNTS_PER_COMMAND) {
+        let buckets = some.iter().cloned().map(|(bucket, claim)| AdoptedBucket { bucket, account, claim }).collect();
+        api.directory.propose(Command::Recover(RecoveryStep::AdoptBuckets { buckets })).await?;
+    }
+    let mut regions = chain.summaries.last().map(|(last, _)| last.regions.clone()).unwrap_or_default();
+    let here = api.directory.local_cell(&link.cell)?.map(|cell| cell.region(api.provisioner.region()).to_owned());
+    regions.extend(here.filter(|here| !regions.contains(here)));
+    standbys::propose(api, StandbyCommand::SetRegions { account, regions }).await?;
+    let (view, status) = (api.directory.view().await?, link.status().await?);
+    (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
+    let names = chain
+        .summaries
+        .last()
+        .and_then(|(last, _)| last.point.as_ref())
+        .into_iter()
+        .flat_map(|point| point.proof.buckets.keys());
+    for name in names {
+        if read::bucket(&view, name)?.is_some_and(|known| known.account != account) {
+            leave_out(
+                outcome,
+                format!(
+                    "bucket {name}: another account has its name; --bucket {name} --into NAME restores its objects"
+                ),
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,241 @@
+//! Looks after a standby: copies the account, has the copy follow it, and compares the two every minute.
+
+use super::{
+    failovers,
+    moves::{self, pace},
+};
+use crate::{
+    api::Api,
+    cells::CellError,
+    limits::{
+        COPY_RETRY_PAUSE, TROUBLE_AFTER,
+        standbys::{CANARY_BYTES, COMPARE_EVERY, FOLLOW_PAUSE_MAX, FOLLOW_PAUSE_MIN},
+    },
+    store::{
+        DirectoryError,
+        command::{Command, moves::MoveCommand, standbys::StandbyCommand},
+        read, read_moves,
+        record::moves::{CopyRecord, CopyState, Phase},
+    },
+};
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::InSync};
+use bulkhead_moves::{
+    Link, Standing,
+    call::{self, Call, Chunk, Failure, Status},
+    standby,
+};
+use bulkhead_service::fail_point::FailPoint;
+use std::time::Duration;
+use tokio::time::Instant;
+
+pub(super) async fn propose(api: &Api, command: StandbyCommand) -> Result<(), DirectoryError> {
+    let is_step = !matches!(&command, StandbyCommand::NoteStandby { seen: (_, phase), to, .. } if phase == to);
+    api.directory.propose(Command::Standby(command)).await?;
+    if is_step {
+        FailPoint::MoveStep.pass();
+    }
+    Ok(())
+}
+
+/// A standby as the directory has it now.
+#[derive(PartialEq)]
+struct Seen {
+    record: CopyRecord,
+    /// The account's cell and epoch; `None` if the fleet does not have the account.
+    home: Option<(CellId, Epoch)>,
+    is_written_off: bool,
+    is_moving: bool,
+}
+
+fn look(api: &Api, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
+    let view = api.directory.local_view();
+    let Some(record) = read_moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_some()) else {
+        return Ok(None);
+    };
+    Ok(Some(Seen {
+        record,
+        home: read::account(&view, account)?.map(|known| (known.cell, known.epoch)),
+        is_written_off: read::written_off(&view, account)?.is_some(),
+        is_moving: read_moves::running(&view, account)?.is_some(),
+    }))
+}
+
+/// Works on a standby until it is gone, or a move has taken it over.
+pub(super) async fn keep(api: &Api, account: AccountId, cell: &CellId) -> Result<(), CellError> {
+    let mut keeper = Keeper { api, account, cell, prepared: None, compared: None, pause: FOLLOW_PAUSE_MIN };
+    let mut failing = None;
+    while let Some(seen) = look(api, account, cell)? {
+        let Err(failure) = keeper.step(&seen).await? else {
+            failing = None;
+            continue;
+        };
+        let since = *failing.get_or_insert(api.env.clock.now());
+        if let Some(phase) = seen.record.phase()
+            && seen.record.trouble.is_none()
+            && api.env.clock.now() >= since + TROUBLE_AFTER
+        {
+            tracing::warn!(%account, %cell, %failure, "a standby cannot be looked after");
+            keeper.note(&seen, phase, in_sync(&seen), Some(failure.to_string())).await?;
+        }
+        tokio::time::sleep(COPY_RETRY_PAUSE).await;
+    }
+    Ok(())
+}
+
+fn in_sync(seen: &Seen) -> Option<InSync> {
+    seen.record.standby?.in_sync
+}
+
+struct Keeper<'a> {
+    api: &'a Api,
+    account: AccountId,
+    cell: &'a CellId,
+    /// The links to account and copy, and the copy as it was last seen. `None` after a failure.
+    prepared: Option<(Link, Link, Status)>,
+    /// When the digests were last equal.
+    compared: Option<Instant>,
+    pause: Duration,
+}
+
+type Stepped = Result<Result<(), Failure>, CellError>;
+
+impl Keeper<'_> {
+    async fn note(
+        &self,
+        seen: &Seen,
+        to: Phase,
+        in_sync: Option<InSync>,
+        trouble: Option<String>,
+    ) -> Result<(), DirectoryError> {
+        let Some(phase) = seen.record.phase() else { return Ok(()) };
+        let (account, cell, seen) = (self.account, self.cell.clone(), (seen.record.began, phase));
+        propose(self.api, StandbyCommand::NoteStandby { account, cell, seen, to, in_sync, trouble }).await
+    }
+
+    async fn step(&mut self, seen: &Seen) -> Stepped {
+        let (api, account, phase) = (self.api, self.account, seen.record.phase());
+        let home = match &seen.home {
+            Some((home, _)) => api.cells.link(home, account).await?,
+            None => None,
+        };
+        let (copy, prepared) = (api.cells.link(self.cell, account).await?, self.prepared.take());
+        let (Some(phase), Some(copy)) = (phase, &copy) else { return self.delete(seen, home, copy).await };
+        let home = match home {
+            _ if phase == Phase::Deposed => {
+                return match failovers::depose(api, copy, home.as_ref()).await? {
+                    Ok(next) => Ok(Ok(self.note(seen, next, None, None).await?)),
+                    Err(failure) => Ok(Err(failure)),
+                };
+            }
+            Some(home) => home,
+            // The copy's key must not outlive a deleted account.
+            None if seen.home.is_none() && !seen.is_written_off => {
+                return self.delete(seen, None, Some(copy.clone())).await;
+            }
+            None => {
+                return Ok(Err(Failure::Transient("the account was lost with its cell, so this copy stays".into())));
+            }
+        };
+        if phase == Phase::Clearing {
+            self.compared = None;
+            return match clear(&home, copy).await {
+                Ok(()) => Ok(Ok(self.note(seen, Phase::Copying, None, None).await?)),
+                failed => Ok(failed),
+            };
+        }
+        match self.follow(seen, prepared.filter(|(of, ..)| of.cell == home.cell), (home.clone(), copy.clone())).await {
+            Ok(Some(in_sync)) => self.note(seen, Phase::Following, Some(in_sync), None).await?,
+            Ok(None) if seen.record.trouble.is_some() => self.note(seen, phase, in_sync(seen), None).await?,
+            Ok(None) => {}
+            // The only copy of an account must not be deleted because its cell has lost it, or because it is leaving.
+            Err(Failure::Permanent(why))
+                if is_served(&home).await
+                    && look(api, account, self.cell)?.as_ref() == Some(seen)
+                    && !seen.is_moving =>
+            {
+                tracing::warn!(%account, cell = %self.cell, why, "a standby cannot go on, and is copied anew");
+                self.note(seen, Phase::Clearing, None, Some(why)).await?;
+                tokio::time::sleep(TROUBLE_AFTER).await;
+            }
+            Err(failure) => return Ok(Err(failure)),
+        }
+        Ok(Ok(()))
+    }
+
+    /// Carries one page. Returns the position if the digests were compared.
+    async fn follow(
+        &mut self,
+        seen: &Seen,
+        prepared: Option<(Link, Link, Status)>,
+        links: (Link, Link),
+    ) -> Result<Option<InSync>, Failure> {
+        let (clock, began) = (&self.api.env.clock, seen.record.began);
+        // The links of the last step know the nodes that answer.
+        let (home, copy, status) = match prepared {
+            Some(prepared) => prepared,
+            None => {
+                let prepared = standby::prepare(&links.0, &links.1, began).await;
+                let status = prepared.map_err(|failure| Failure::Transient(failure.to_string()))?;
+                if status.read_to.is_none() && seen.record.phase() == Some(Phase::Following) {
+                    return Err(Failure::Permanent("it has lost its copy".into()).of(self.cell));
+                }
+                (links.0, links.1, status)
+            }
+        };
+        let (at, step) = (clock.wall(), status.step);
+        let proves = self.compared.is_none_or(|compared| clock.now() >= compared + COMPARE_EVERY);
+        let followed = standby::follow((&home, &copy), began, status, proves, &pace(self.api)).await?;
+        let in_sync = InSync { position: followed.status.read_to.unwrap_or(0), at };
+        if followed.is_proven {
+            let mut bytes = vec![0; CANARY_BYTES];
+            self.api.env.rng.fill(&mut bytes);
+            standby::canary(&copy, Chunk::new(bytes.into()))
+                .await
+                .map_err(|why| Failure::Transient(why.to_string()))?;
+            self.compared = Some(clock.now());
+        } else if followed.has_caught_up {
+            let is_idle = followed.status.step == step && !proves;
+            self.pause = if is_idle { (self.pause * 2).min(FOLLOW_PAUSE_MAX) } else { FOLLOW_PAUSE_MIN };
+            tokio::time::sleep(self.pause).await;
+        }
+        self.prepared = Some((home, copy, followed.status));
+        Ok(followed.is_proven.then_some(in_sync))
+    }
+
+    async fn delete(&self, seen: &Seen, home: Option<Link>, copy: Option<Link>) -> Stepped {
+        let (account, cell, began) = (self.account, self.cell.clone(), seen.record.began);
+        if seen.record.state != CopyState::Unwanted {
+            tracing::warn!(%account, %cell, "a standby is given up: its cell is written off, or its account deleted");
+            let (state, trouble) = (CopyState::Unwanted, None);
+            return Ok(Ok(
+                moves::propose(self.api, MoveCommand::NoteCopy { account, cell, began, state, trouble }).await?
+            ));
+        }
+        let deleted = async {
+            if let Some(home) = home {
+                home.call::<()>(&Call::Unfollow { follower: call::follower(&cell) }).await?;
+            }
+            match copy {
+                Some(copy) => standby::forget(&copy).await,
+                None => Ok(()),
+            }
+        };
+        if let Err(failure) = deleted.await {
+            return Ok(Err(failure));
+        }
+        Ok(Ok(moves::propose(self.api, MoveCommand::ForgetCopy { account, cell, began }).await?))
+    }
+}
+
+async fn is_served(home: &Link) -> bool {
+    home.status().await.is_ok_and(|status| matches!(status.standing, Standing::Serving { .. }))
+}
+
+/// Deletes the copy, but only while the account's cell is there to make another.
+async fn clear(home: &Link, copy: &Link) -> Result<(), Failure> {
+    if !is_served(home).await {
+        return Err(Failure::Transient("it does not serve the account".into()).of(&home.cell));
+    }
+    home.call::<()>(&Call::Unfollow { follower: copy.follower() }).await?;
+    standby::forget(copy).await
+}

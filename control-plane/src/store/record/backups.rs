@@ -1,0 +1,36 @@
+//! Records of the backups of accounts, and of restores from them.
+
+use bulkhead_model::{
+    CellId, Epoch, Timestamp,
+    api::control_plane::{AccountBackup, BackupRestore, BackupScope, BackupTarget},
+};
+use serde::{Deserialize, Serialize};
+
+/// What is backed up, and where to.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupPlan {
+    pub target: Option<BackupTarget>,
+    /// Since when backups go there.
+    pub since: Timestamp,
+    /// Cells, or all: their new accounts are backed up too.
+    pub scopes: Vec<BackupScope>,
+    /// Counts the changes after which a backup may be due.
+    pub revision: u64,
+    /// When the last drill ended or could not begin, and why it failed.
+    pub last_drill: Option<(Timestamp, Option<String>)>,
+    pub last_good_drill: Option<BackupRestore>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRecord {
+    pub backup: AccountBackup,
+    /// No more backups are made. The record goes once the account's cell keeps no feed for them.
+    pub is_stopped: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreRecord {
+    pub restore: BackupRestore,
+    /// The cell that gets a copy, and the epoch at which that begins. `None` if objects are restored.
+    pub copy: Option<(CellId, Epoch)>,
+}

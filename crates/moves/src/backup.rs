@@ -1,0 +1,97 @@
+//! What a cell gives to a backup: pages as for a copy, with a description of their objects that needs no knowledge of the index.
+
+use crate::call::{Blob, Exported, Proof};
+use bulkhead_model::{ClaimId, Timestamp};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The beginning of the names under which backups follow an account.
+pub const FOLLOWER: &str = "backup ";
+
+/// The name under which a chain of backups follows an account's change feed.
+pub fn follower(chain: &str) -> String {
+    format!("{FOLLOWER}{chain}")
+}
+
+/// Seals the secrets in the pages of one chain of backups, so that another fleet can open them.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupKey(pub [u8; 32]);
+
+impl std::fmt::Debug for BackupKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("BackupKey(<redacted>)")
+    }
+}
+
+/// The next page of an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backed {
+    /// Its page lacks the inline bodies.
+    pub exported: Exported,
+    /// The account's digests after the page, if that is the last and they are complete.
+    pub proof: Option<Proof>,
+    /// Inline bodies by their origins.
+    pub bodies: Vec<(u128, Bytes)>,
+    /// All blobs that the page names.
+    pub blobs: Vec<Blob>,
+    pub catalogue: Catalogue,
+}
+
+/// The buckets and current objects in a page. Stored in backups as JSON: the format is frozen.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalogue {
+    pub buckets: Vec<Listed>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listed {
+    pub name: String,
+    /// Tells the bucket from earlier ones of its name. `None` if it is deleted.
+    pub claim: Option<ClaimId>,
+    /// By key. `None` if the key has no current object.
+    pub objects: Vec<(String, Option<Described>)>,
+}
+
+/// An object. Ids and bytes are in hex.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Described {
+    pub size: u64,
+    pub modified: Timestamp,
+    pub etag: String,
+    pub key: ObjectKey,
+    /// The origin of its inline body, if it has one.
+    pub body: Option<String>,
+    pub blobs: Vec<DescribedBlob>,
+    /// The index's record, with its headers and tags.
+    pub record: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ObjectKey {
+    /// The object is older than encryption at rest.
+    None,
+    /// The key from which those of its blobs are derived, wrapped by the [`BackupKey`].
+    Wrapped(String),
+    /// Only its client has the key, or it was destroyed.
+    Unknown,
+}
+
+/// A blob with the sizes that it has in the chunk store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DescribedBlob {
+    pub id: String,
+    /// The id under which it was encrypted.
+    pub origin: String,
+    pub len: u64,
+    pub chunk_bytes: u32,
+}
+
+/// The id of a blob as backups have it.
+pub fn hex_id(id: u128) -> String {
+    format!("{id:032x}")
+}
+
+pub fn parse_id(text: &str) -> Option<u128> {
+    u128::from_str_radix(text, 16).ok()
+}

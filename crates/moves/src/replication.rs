@@ -1,0 +1,54 @@
+//! Replication by bucket: the versions that wait in a cell, and their way to another bucket.
+
+use crate::{
+    Link, Pace,
+    call::{Call, Failure},
+    transfer,
+};
+use bulkhead_model::AccountId;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The versions of one bucket that are pending, or those that have failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Queue {
+    pub account: AccountId,
+    pub bucket: u64,
+    pub has_failed: bool,
+}
+
+/// A version in a queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Queued {
+    /// Its place in the queue.
+    pub place: Bytes,
+    /// Changes with its tags and locks.
+    pub revision: u64,
+    /// Each destination bucket with what to deliver there, or why the version cannot be read.
+    pub replicas: Result<Vec<(String, Bytes)>, Failure>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settled {
+    pub place: Bytes,
+    pub revision: u64,
+    pub outcome: Outcome,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    Completed,
+    Failed,
+    /// No rule selects the version any more.
+    Dropped,
+}
+
+/// Carries one replica, with its chunks. May be repeated.
+///
+/// # Errors
+/// [`Failure::Permanent`] when the destination refuses it.
+pub async fn deliver(source: &Link, target: &Link, replica: Bytes, pace: &Pace) -> Result<(), Failure> {
+    let (source, target) = (source.fork(), target.fork());
+    let receipt = target.call(&Call::Deliver { replica }).await?;
+    transfer::complete(receipt, &target, Some(pace), |blob, chunk| source.chunk(blob.id, chunk)).await.map(drop)
+}

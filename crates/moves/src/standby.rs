@@ -1,0 +1,90 @@
+//! A standby: a copy in another region that follows an account for good, and is compared with it.
+
+use crate::{
+    Link, Order, Pace, Standing,
+    call::{Call, Chunk, Exported, Failure, Proof, Status, Terms},
+    transfer,
+};
+use bulkhead_model::Epoch;
+
+/// Has the cell begin the copy `began`, or go on with the one that it has. Both cells then keep their feeds for good.
+///
+/// # Errors
+/// When a cell does not confirm. The same holds below.
+pub async fn prepare(home: &Link, copy: &Link, began: Epoch) -> Result<Status, Failure> {
+    let keeps = match copy.status().await?.standing {
+        Standing::Copy { began } => Some(began),
+        Standing::Absent { .. } | Standing::Serving { .. } | Standing::Fenced { .. } => None,
+    };
+    let terms = Terms { follower: home.follower(), ..Terms::default() };
+    let status = copy.order(Order::Prepare { began, keeps }, terms).await?;
+    // The copy's own feed keeps its digests, and is the way back.
+    copy.call::<()>(&Call::Pin { follower: home.follower() }).await?;
+    // A copy that has read the feed must not follow anew: if its follower is gone, entries are missing.
+    if status.read_to.is_none() {
+        home.call::<()>(&Call::Pin { follower: copy.follower() }).await?;
+    }
+    Ok(status)
+}
+
+/// Deletes whatever copy the cell has.
+pub async fn forget(copy: &Link) -> Result<(), Failure> {
+    let step = copy.status().await?.step;
+    match copy.call::<Status>(&Call::Forget { step }).await?.standing {
+        Standing::Copy { .. } => Err(Failure::Transient("the copy is still being written".into()).of(&copy.cell)),
+        Standing::Absent { .. } | Standing::Serving { .. } | Standing::Fenced { .. } => Ok(()),
+    }
+}
+
+/// The copy after one page.
+pub struct Followed {
+    pub status: Status,
+    pub has_caught_up: bool,
+    /// The digests of account and copy were compared, and are equal.
+    pub is_proven: bool,
+}
+
+/// Carries one page. With `proves`, compares the digests if the copy has everything then.
+///
+/// # Errors
+/// [`Failure::Permanent`] when the feed no longer has what the copy needs, or the copy differs.
+pub async fn follow(
+    (home, copy): (&Link, &Link),
+    began: Epoch,
+    status: Status,
+    proves: bool,
+    pace: &Pace,
+) -> Result<Followed, Failure> {
+    let (since, position) = (pace.clock.now(), status.position.clone());
+    let (exported, proof): (Exported, Option<Proof>) = if proves {
+        home.call(&Call::ExportProven { follower: copy.follower(), position }).await?
+    } else {
+        (home.call(&Call::Export { follower: copy.follower(), position }).await?, None)
+    };
+    // A copy that takes no more pages, as in a full cell, is still better than none.
+    let moved = transfer::import((home, copy), began, status, exported, Some(pace)).await;
+    let moved = moved.map_err(|failure| Failure::Transient(failure.to_string()))?;
+    let mut followed = Followed { status: moved.status, has_caught_up: moved.has_caught_up, is_proven: false };
+    if !moved.has_caught_up {
+        if moved.is_busy && home.status().await?.feed_end <= followed.status.read_to.unwrap_or(0) {
+            pace.give_way(pace.clock.now() - since).await;
+        }
+    } else if proves && home.call::<bool>(&Call::Sum).await? & copy.call::<bool>(&Call::Sum).await? {
+        let Some(proof) = proof else { return Ok(followed) };
+        let difference = proof.difference(&copy.call(&Call::Prove).await?);
+        // An earlier leader may have imported another page.
+        followed.is_proven = copy.status().await?.step == followed.status.step;
+        if let Some(difference) = difference.filter(|_| followed.is_proven) {
+            return Err(Failure::Permanent(difference));
+        }
+    }
+    Ok(followed)
+}
+
+/// Has the cell store bytes and read them back. So an idle account's standby shows that it could take a write.
+pub async fn canary(copy: &Link, sent: Chunk) -> Result<(), Failure> {
+    if copy.call::<Chunk>(&Call::Canary(sent.clone())).await? == sent {
+        return Ok(());
+    }
+    Err(Failure::Transient("the canary came back with other bytes".into()).of(&copy.cell))
+}
