@@ -9,6 +9,7 @@ mod limits;
 mod monitoring;
 mod moves;
 mod mutual_tls;
+mod protection;
 mod recovery;
 mod restores;
 mod rollouts;
@@ -40,6 +41,8 @@ fn main() -> ExitCode {
             ground: ClusterOptions { small: true, brisk: true, ..plain },
             at_once: 1,
         },
+        Group { name: "regions", cases: protection::REGION_CASES, ground: plain, at_once: 1 },
+        Group { name: "backups", cases: protection::BACKUP_CASES, ground: plain, at_once: 1 },
         Group { name: "restores", cases: restores::CASES, ground: plain, at_once: 1 },
         Group { name: "commands", cases: clients::COMMAND_CASES, ground: plain, at_once: 1 },
         Group { name: "recovery", cases: recovery::CASES, ground: plain, at_once: 1 },

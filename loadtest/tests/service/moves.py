@@ -30,7 +30,7 @@ def ask(*words):
 def until(what, look):
     deadline = time.monotonic() + 90
     while not (found := look()):
-        assert time.monotonic() < deadline, f"never seen: {what}\n{command('account', 'moves')}"
+        assert time.monotonic() < deadline, f"never seen: {what}\n{command('account', 'moves', fails=None)}{command('health', fails=None)}"
         time.sleep(0.2)
     return found
 
@@ -40,7 +40,7 @@ class Tenant:
         name = uuid.uuid4().hex
         made = ask("account", "create", "--name", name, "--email", f"{name}@example.com", *options)
         self.id, self.first = made["account_id"], made["cell"]
-        self.other = {"c1": "c2", "c2": "c1"}[self.first]
+        self.other = {"c1": "c2", "c2": "c1"}.get(self.first)
         self.s3, self.iam, self.sts, self.kms = (connect(of, made["access_key_id"], made["secret_access_key"]) for of in ("s3", "iam", "sts", "kms"))
         until("the router knows the account", lambda: not refusal(self.s3.list_buckets))
 
@@ -70,8 +70,8 @@ def described(tenant):
     return found | {name: shown[name] for name in ("quota", "limits", "state")}
 
 
-def everything():
-    tenant = Tenant("--bytes", "1073741824")
+def furnish(tenant):
+    """Gives the account all that it can have. Returns its buckets, its unfinished upload, and a check that all is there."""
     s3, iam = tenant.s3, tenant.iam
     command("account", "limits", tenant.id, "--read-requests", "777")
     files, locked = Bucket.create(s3, f"files-{tenant.id}"), Bucket(s3, f"locked-{tenant.id}")
@@ -115,6 +115,13 @@ def everything():
         equal(refusal(s3.put_object, **files.at("denied"), Body=b""), (403, "AccessDenied"))
         assert b"first" in fetch("GET", url)
 
+    return files, locked, (upload, parts, etags), is_whole
+
+
+def everything():
+    tenant = Tenant("--bytes", "1073741824")
+    s3, iam, (files, locked, (upload, parts, etags), is_whole) = tenant.s3, tenant.iam, furnish(tenant)
+
     def stored():
         """What each bucket holds."""
         buckets = ask("usage", tenant.id)["accounts"][0]["buckets"]
@@ -143,15 +150,47 @@ def everything():
     print(command("account", "moves", "undo", tenant.id, fails=True))
 
 
+def nodes(cell):
+    return [f"{cell}-{node}" for node in (1, 2, 3)]
+
+
+def restart_mover(fail_point=None):
+    command("node", "kill", MOVER)
+    command("node", "start", MOVER, env=os.environ | ({"BULKHEAD_FAIL_POINT": fail_point} if fail_point else {}), fails=None)
+
+
+def is_mover_dead():
+    return not any(row["alive"] for row in ask("node", "list") if row["name"] == MOVER)
+
+
+def through_crashes(point, begin, is_done):
+    """Has the control plane abort after each step at this fail point, until the work is done. Returns the number of crashes."""
+    restart_mover(f"{point}:1")
+    until("the work has begun", lambda: begin() or is_mover_dead())
+    crashes = 0
+    # A step may be repeated after a crash, so each run gets one step further.
+    while until("a crash or the end", lambda: "crash" if is_mover_dead() else is_done()) == "crash":
+        crashes += 1
+        assert crashes < 20, "the work does not end"
+        restart_mover(f"{point}:{crashes + 1}")
+    restart_mover()
+    until("the control plane is back", lambda: attempt("account", "list") is not None)
+    return crashes
+
+
+def attempt(*words):
+    """The answer, or `None` if the command fails."""
+    return json.loads(command("--json", *words, fails=None) or "null")
+
+
 def move_until(tenant, point):
     """Begins a move, and returns when the control plane has died at a fail point."""
-    command("node", "kill", MOVER)
-    command("node", "start", MOVER, env=os.environ | {"BULKHEAD_FAIL_POINT": f"{point}:1"})
+    restart_mover(f"{point}:1")
 
     def is_dead():
         # A control plane that has just started may refuse. And it may abort before it has answered.
         command("account", "move", tenant.id, "--to", tenant.other, "--wait=0", fails=None)
-        return not any(row["alive"] for row in ask("node", "list") if row["name"] == MOVER)
+        return is_mover_dead()
 
     until("the control plane aborts", is_dead)
     command("node", "kill", MOVER)
@@ -191,14 +230,13 @@ def hindrances():
     accounts = ask("cell", "show", tenant.other)["accounts"]
 
     # The target dies after the first step, so the move cannot end.
-    nodes = [f"{tenant.other}-{node}" for node in (1, 2, 3)]
     move_until(tenant, "move-step")
-    command("node", "kill", *nodes)
+    command("node", "kill", *nodes(tenant.other))
     command("node", "start", "--wait=0", MOVER)
     until("the move says what holds it up", lambda: f"cell {tenant.other}: " in command("account", "moves", fails=None))
     bucket.put("meanwhile", b"body", UNSTATED)
     print(command("account", "moves", "cancel", tenant.id))
-    command("node", "start", *nodes)
+    command("node", "start", *nodes(tenant.other))
     until("the copy is deleted", lambda: ask("cell", "show", tenant.other)["accounts"] == accounts)
     equal(tenant.cell(), tenant.first)
 

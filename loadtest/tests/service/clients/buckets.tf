@@ -1,4 +1,4 @@
-# Buckets with versions, object lock, tags, lifecycle rules, policies, CORS rules and encryption, a key and a user. The endpoint, the region and the keys come from the environment.
+# Buckets with versions, object lock, tags, lifecycle rules, policies, CORS rules, encryption and replication, a key and a user. The endpoint, the region and the keys come from the environment.
 terraform {
   required_providers {
     aws = {
@@ -256,5 +256,67 @@ resource "aws_s3_object" "versioned" {
 
   tags = {
     kind = "test"
+  }
+}
+
+resource "aws_s3_bucket" "replicated" {
+  count  = 3
+  bucket = "terraform-replicated-${count.index}"
+}
+
+resource "aws_s3_bucket_versioning" "replicated" {
+  count  = 3
+  bucket = aws_s3_bucket.replicated[count.index].id
+
+  versioning_configuration {
+    status = "Enabled"
+  }
+}
+
+resource "aws_iam_role" "replication" {
+  name = "terraform-replication"
+  assume_role_policy = jsonencode({
+    Version   = "2012-10-17"
+    Statement = [{ Effect = "Allow", Action = "sts:AssumeRole", Principal = { Service = "s3.amazonaws.com" } }]
+  })
+}
+
+resource "aws_s3_bucket_replication_configuration" "with_filter" {
+  depends_on = [aws_s3_bucket_versioning.replicated]
+  bucket     = aws_s3_bucket.replicated[0].id
+  role       = aws_iam_role.replication.arn
+
+  rule {
+    id       = "logs"
+    priority = 1
+    status   = "Enabled"
+
+    filter {
+      prefix = "logs/"
+    }
+
+    delete_marker_replication {
+      status = "Enabled"
+    }
+
+    destination {
+      bucket        = aws_s3_bucket.replicated[2].arn
+      storage_class = "STANDARD"
+    }
+  }
+}
+
+resource "aws_s3_bucket_replication_configuration" "first_version" {
+  depends_on = [aws_s3_bucket_versioning.replicated]
+  bucket     = aws_s3_bucket.replicated[1].id
+  role       = aws_iam_role.replication.arn
+
+  rule {
+    id     = "all"
+    status = "Enabled"
+
+    destination {
+      bucket = aws_s3_bucket.replicated[2].arn
+    }
   }
 }
