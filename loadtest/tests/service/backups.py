@@ -1,6 +1,8 @@
 """What operators see of backups, restores and drills: backups.py PROGRAMS DATA CASE"""
 
+import importlib.util
 import os
+import pwd
 import subprocess
 import sys
 import time
@@ -11,6 +13,8 @@ from moves import DATA, Tenant, ask, attempt, command, described, furnish, nodes
 
 HERE = Path(DATA) / "backup-tests"
 HERE.mkdir(exist_ok=True)
+# The reader needs `cryptography`, which `.ci/clients` installs.
+PYTHON = sys.executable if importlib.util.find_spec("cryptography") else f"{pwd.getpwuid(os.getuid()).pw_dir}/.cache/bulkhead/clients/bin/python3"
 
 
 def written(name, text):
@@ -115,7 +119,7 @@ def lost_cell():
     assert sum(point["written"] for point in points if point["chain"] == points[-1]["chain"]) < 1.5 * len(large), "only what has changed"
 
     extracted = HERE / "extracted"
-    read = subprocess.run([sys.executable, "../package/read-backup", target, KEY, tenant.id, "--extract", extracted], capture_output=True, text=True)
+    read = subprocess.run([PYTHON, "../package/read-backup", target, KEY, tenant.id, "--extract", extracted], capture_output=True, text=True)
     assert all("only its client has the key" in line for line in read.stderr.splitlines()), read.stderr
     for one in tenant.s3.list_objects_v2(Bucket=files.name)["Contents"]:
         if not one["Key"].startswith("SSE-C"):
