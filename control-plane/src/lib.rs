@@ -1,6 +1,6 @@
 //! The control plane: accounts, bucket names, cells, placement, stamping, and the CLI.
 //!
-//! It is on no data path: object traffic continues without it. It carries pages and chunks without opening objects, and never stores a secret.
+//! Tenants read and write without the control plane. For moves, replicas and backups it carries pages and chunks without opening objects, and never stores a secret.
 
 pub mod api;
 pub mod authority;

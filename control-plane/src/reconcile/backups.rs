@@ -131,7 +131,7 @@ async fn back_up(api: &Api, account: AccountId) -> Result<(), BackupError> {
     };
     let Some((known, link)) = known.zip(link.clone()).filter(|_| !record.is_stopped) else {
         if let Some(link) = link {
-            // It takes the place of the chain's follower, whatever that is called.
+            // The name of the chain's follower is not known here. A new pin replaces that follower, and is then removed.
             let follower = || backup::follower("stopped");
             link.call::<()>(&Call::Pin { follower: follower() }).await?;
             link.call::<()>(&Call::Unfollow { follower: follower() }).await?;

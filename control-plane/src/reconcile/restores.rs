@@ -106,7 +106,7 @@ async fn attempt(
     let reader = Reader::new(&archive, &chain, &link, pace(api));
     match (&restore.what, copy) {
         (Restored::Objects { bucket, prefix, is_one_key, into }, _) => {
-            // What an earlier try has stored is counted again.
+            // Each try counts all objects anew, also those that an earlier try has stored.
             *outcome = RestoreOutcome::default();
             let wanted = Selection { bucket, prefix, is_one_key: *is_one_key, into, began: restore.began };
             reader.put_back(&wanted, outcome, progress).await
@@ -156,7 +156,7 @@ async fn compare(
         return Err(BackupError::Refused(why));
     }
     if differing.is_empty() {
-        // What was damaged had been replaced or deleted by the time of the backup.
+        // The damaged objects had been replaced or deleted by the time of the backup.
         (outcome.left_out, outcome.named) = (0, Vec::new());
     }
     Ok(taken)

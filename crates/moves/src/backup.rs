@@ -1,4 +1,4 @@
-//! What a cell gives to a backup: pages as for a copy, with a description of their objects that needs no knowledge of the index.
+//! The pages that a cell gives to a backup: those of a copy, with a description of their objects that needs no knowledge of the index.
 
 use crate::call::{Blob, Exported, Proof};
 use bulkhead_model::{ClaimId, Timestamp};

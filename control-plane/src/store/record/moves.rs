@@ -63,7 +63,7 @@ pub struct Standby {
 pub enum Phase {
     /// The cell may still believe that it serves the account.
     Deposed,
-    /// What the cell has of the account is deleted.
+    /// The cell is deleting its earlier copy of the account.
     Clearing,
     Copying,
     /// The digests were equal once, so the account can fail over.

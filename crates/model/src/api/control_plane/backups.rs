@@ -125,12 +125,12 @@ pub struct BackupRestore {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RestoreOutcome {
-    /// What is restored so far.
+    /// The objects that are restored so far.
     pub objects: u64,
     pub bytes: u64,
     /// Why it has failed, once that is certain.
     pub failed: Option<String>,
-    /// What holds it up.
+    /// Why the restore cannot go on at the moment.
     pub trouble: Option<String>,
     /// The number of things that are left out, and the first of them.
     pub left_out: u64,
