@@ -8,7 +8,9 @@ use super::{
     routes::{Call, Routes},
 };
 use crate::{
-    limits::standbys::{ACCOUNTS_AT_ONCE, LAGS_AWAITED, REGIONS_MAX},
+    limits::standbys::{
+        ACCOUNTS_AT_ONCE, DOWN_FOR_FAILOVER, FAILOVER_ASK_PAUSE, FAILOVER_UNSURE_MAX, LAGS_AWAITED, REGIONS_MAX,
+    },
     store::{
         command::{Command, Refusal, standbys::StandbyCommand},
         read, read_backups, read_moves,
@@ -28,9 +30,11 @@ use bulkhead_model::{
 };
 use bulkhead_moves::call::{self, Lag};
 use bulkhead_replica::{Reader, StoreError};
+use bulkhead_service::env::Clock;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
 use serde::Deserialize;
+use std::time::Duration;
 
 pub fn routes(routes: Routes) -> Routes {
     let (standbys, failover) = ("/v1/accounts/{account}/standbys", "/v1/accounts/{account}/failover");
@@ -239,12 +243,36 @@ async fn fail_over(
         }
     }
     let (_, to) = furthest.ok_or(Refusal::Standby { account: id, why })?;
-    if wanted.force || api.watch.outage(&home).is_some() || moving::status(&api, &home, id).await.is_err() {
+    let ask = || moving::status(&api, &home, id);
+    let unsure = |why| {
+        let why = format!(
+            "cell {home} does not answer, but is not known to be down ({why}); try again, or add --force, which loses unsent changes"
+        );
+        Refusal::Standby { account: id, why }
+    };
+    if wanted.force || is_down(&api.env.clock, || api.watch.down_for(&home), ask).await.map_err(unsure)? {
         propose(&api, StandbyCommand::FailOver { account: id, to }).await?;
     } else if switching.is_none() {
         moving::begin(&api, id, Some(to)).await?;
     }
     moves::show(State(api), Path(account)).await
+}
+
+/// Asks a cell until it answers, or until the observations show that it is down. A failed call alone shows nothing.
+async fn is_down<T, F: Future<Output = Result<T, String>>>(
+    clock: &Clock,
+    down_for: impl Fn() -> Option<Duration>,
+    ask: impl Fn() -> F,
+) -> Result<bool, String> {
+    let deadline = clock.now() + FAILOVER_UNSURE_MAX;
+    while down_for().is_none_or(|time| time < DOWN_FOR_FAILOVER) {
+        match ask().await {
+            Ok(_) => return Ok(false),
+            Err(why) if clock.now() >= deadline => return Err(why),
+            Err(_) => tokio::time::sleep(FAILOVER_ASK_PAUSE).await,
+        }
+    }
+    Ok(true)
 }
 
 #[derive(Deserialize)]
@@ -292,4 +320,27 @@ pub(super) fn could_fail_over(view: &dyn Reader, cell: &CellId) -> Result<Option
         }
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::ready;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failover_leaves_changes_behind_only_when_the_cell_was_seen_down_for_a_while() {
+        let (clock, second) = (Clock::system(), Duration::from_secs(1));
+        for (what, is_seen_down, answers_after, expected) in [
+            ("it answers", false, Duration::ZERO, Ok(false)),
+            ("a few calls fail", false, second, Ok(false)),
+            ("it elects a leader", true, 2 * second, Ok(false)),
+            ("it is down", true, Duration::MAX, Ok(true)),
+            ("only these calls fail", false, Duration::MAX, Err("silent".to_owned())),
+        ] {
+            let began = clock.now();
+            let passed = || clock.now() - began;
+            let ask = || ready(if passed() >= answers_after { Ok(()) } else { Err("silent".to_owned()) });
+            assert_eq!(is_down(&clock, || is_seen_down.then(passed), ask).await, expected, "{what}");
+        }
+    }
 }

@@ -19,6 +19,11 @@ pub const UNSENT_PAGES_MAX: u32 = 400;
 pub const ACCOUNTS_AT_ONCE: usize = 32;
 /// How long a list of standbys waits for lags.
 pub const LAGS_AWAITED: Duration = Duration::from_secs(5);
+/// A failover without `--force` leaves changes behind only when the account's cell has been down for this long: longer than an election takes.
+pub const DOWN_FOR_FAILOVER: Duration = Duration::from_secs(3);
+/// How long it waits for the cell to answer or to be down, and the pause between two questions.
+pub const FAILOVER_UNSURE_MAX: Duration = Duration::from_secs(15);
+pub const FAILOVER_ASK_PAUSE: Duration = Duration::from_millis(250);
 /// Regions that an account may name.
 pub const REGIONS_MAX: usize = 16;
 

@@ -173,6 +173,11 @@ impl Watch {
         Some(Outage { lasting, ..known })
     }
 
+    /// For how long the cell's outage has lasted, if there is one.
+    pub fn down_for(&self, cell: &CellId) -> Option<Duration> {
+        Some(self.clock.now().saturating_duration_since(self.outages.lock().get(cell)?.since))
+    }
+
     fn note_outage(&self, id: &CellId, nodes: &[(NodeId, NodeReport)]) {
         let mut outages = self.outages.lock();
         let Some(why) = outage::why(nodes) else {
