@@ -1,7 +1,7 @@
 //! The parts of a node that the calls use, and how a call submits a command and takes a view of the index.
 
 use super::{
-    Caller, OpError, bucket::AGAIN, budget::Budgets, grantees::CanonicalIds, initiator::Initiators,
+    Caller, OpError, bucket::AGAIN, budget::Budgets, grantees::CanonicalIds, initiator::Initiators, md5_pool::Md5Pool,
     streamed::StreamedUploads, upload_body::ChunkingPolicy,
 };
 use crate::{
@@ -42,6 +42,7 @@ pub struct NodeContext {
     pub region: Arc<str>,
     pub env: Env,
     pub budgets: Budgets,
+    pub md5_pool: Md5Pool,
     /// Admission queue and concurrency limit.
     pub admission: Admission,
     /// Inline and chunk sizes of object bodies.
@@ -84,6 +85,7 @@ impl NodeContext {
             region: "us-east-1".into(),
             env,
             budgets,
+            md5_pool: Md5Pool::default(),
             admission,
             cut,
             drill: None,

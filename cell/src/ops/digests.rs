@@ -4,6 +4,7 @@ use super::{
     OpError,
     body::{BodyError, ChecksumValue, Stated, StatedChecksum},
     error::Digest,
+    md5_pool::Md5Pool,
 };
 use crate::{
     limits::{HASH_INLINE_BYTES_MAX, HASH_STEP_BYTES},
@@ -12,16 +13,13 @@ use crate::{
         record::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag},
     },
 };
+use bulkhead_md5::Md5;
 use bytes::Bytes;
-use md5::Digest as _;
-use tokio::task::{JoinHandle, spawn_blocking};
-
-/// The running hashes of one body.
-pub struct Digests {
-    md5: md5::Md5,
-    sha256: Option<sha2::Sha256>,
-    checksum: Option<(ChecksumAlgorithm, Hasher)>,
-}
+use sha2::Digest as _;
+use tokio::{
+    sync::oneshot,
+    task::{JoinHandle, spawn_blocking},
+};
 
 /// The final hashes of one body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,16 +29,25 @@ pub struct Digested {
     pub checksum: Option<Checksum>,
 }
 
-impl Digests {
-    /// Starts MD5, the checksum `algorithm` and, if `sha256` is set, SHA-256.
-    pub fn new(algorithm: Option<ChecksumAlgorithm>, sha256: bool) -> Self {
-        let checksum = algorithm.map(|algorithm| (algorithm, Hasher::new(algorithm)));
-        Self { md5: md5::Md5::new(), sha256: sha256.then(sha2::Sha256::new), checksum }
-    }
+/// The running hashes of one body. Large pieces are hashed in the background, because a megabyte takes more than a millisecond of MD5.
+pub struct Hashing<'a> {
+    pool: &'a Md5Pool,
+    state: State,
+}
 
-    /// Adds bytes, on this thread.
-    pub fn update(&mut self, bytes: &[u8]) {
-        self.md5.update(bytes);
+enum State {
+    Idle(Md5, Option<Box<Requested>>),
+    Busy(oneshot::Receiver<Md5>, Option<JoinHandle<Box<Requested>>>),
+}
+
+/// The hashes that a client has asked for. Some are slow, so they stay out of the pool, where other bodies would wait for them.
+struct Requested {
+    sha256: Option<sha2::Sha256>,
+    checksum: Option<(ChecksumAlgorithm, Hasher)>,
+}
+
+impl Requested {
+    fn update(&mut self, bytes: &[u8]) {
         if let Some(sha256) = &mut self.sha256 {
             sha256.update(bytes);
         }
@@ -49,34 +56,26 @@ impl Digests {
         }
     }
 
-    /// The hashes of all bytes added.
-    pub fn finish(self) -> Digested {
-        Digested {
-            etag: Etag { md5: self.md5.finalize().into(), parts: None },
-            sha256: self.sha256.map(|sha256| sha256.finalize().into()),
-            checksum: self.checksum.map(|(algorithm, hasher)| Checksum {
-                algorithm,
-                kind: ChecksumKind::FullObject,
-                value: hasher.finish(),
-            }),
-        }
+    fn update_in_background(mut self: Box<Self>, bytes: Bytes) -> JoinHandle<Box<Self>> {
+        spawn_blocking(move || {
+            // Yields between steps, so that on busy cores a small request does not wait for a whole chunk.
+            for step in bytes.chunks(HASH_STEP_BYTES) {
+                self.update(step);
+                std::thread::yield_now();
+            }
+            self
+        })
     }
 }
 
-/// Hashes large pieces on the blocking pool, because a megabyte takes more than a millisecond of MD5. The last piece is hashed in the background.
-pub struct Hashing {
-    state: HashingState,
-}
-
-enum HashingState {
-    Idle(Box<Digests>),
-    Busy(JoinHandle<Box<Digests>>),
-}
-
-impl Hashing {
-    /// Continues `digests`.
-    pub fn new(digests: Digests) -> Self {
-        Self { state: HashingState::Idle(Box::new(digests)) }
+impl<'a> Hashing<'a> {
+    /// Starts MD5, the checksum `algorithm` and, if `sha256` is set, SHA-256.
+    pub fn new(pool: &'a Md5Pool, algorithm: Option<ChecksumAlgorithm>, sha256: bool) -> Self {
+        let requested = (sha256 || algorithm.is_some()).then(|| {
+            let checksum = algorithm.map(|algorithm| (algorithm, Hasher::new(algorithm)));
+            Box::new(Requested { sha256: sha256.then(sha2::Sha256::new), checksum })
+        });
+        Self { pool, state: State::Idle(Md5::default(), requested) }
     }
 
     /// Adds bytes, once the previous ones are hashed.
@@ -84,20 +83,14 @@ impl Hashing {
     /// # Errors
     /// When the process is shutting down.
     pub async fn add(self, bytes: Bytes) -> Result<Self, OpError> {
-        let mut digests = self.idle().await?;
+        let (pool, (mut md5, mut requested)) = (self.pool, self.state.idle().await?);
         if bytes.len() <= HASH_INLINE_BYTES_MAX {
-            digests.update(&bytes);
-            return Ok(Self { state: HashingState::Idle(digests) });
+            md5.update(&bytes);
+            requested.iter_mut().for_each(|requested| requested.update(&bytes));
+            return Ok(Self { pool, state: State::Idle(md5, requested) });
         }
-        let busy = spawn_blocking(move || {
-            // Yields between steps, so that on busy cores a small request does not wait for a whole chunk.
-            for step in bytes.chunks(HASH_STEP_BYTES) {
-                digests.update(step);
-                std::thread::yield_now();
-            }
-            digests
-        });
-        Ok(Self { state: HashingState::Busy(busy) })
+        let requested = requested.map(|requested| requested.update_in_background(bytes.clone()));
+        Ok(Self { pool, state: State::Busy(pool.add(md5, bytes), requested) })
     }
 
     /// The hashes of all bytes added.
@@ -105,17 +98,34 @@ impl Hashing {
     /// # Errors
     /// When the process is shutting down.
     pub async fn finish(self) -> Result<Digested, OpError> {
-        Ok(self.idle().await?.finish())
+        let (md5, requested) = self.state.idle().await?;
+        let (sha256, checksum) = requested.map_or((None, None), |requested| (requested.sha256, requested.checksum));
+        Ok(Digested {
+            etag: Etag { md5: md5.finish(), parts: None },
+            sha256: sha256.map(|sha256| sha256.finalize().into()),
+            checksum: checksum.map(|(algorithm, hasher)| Checksum {
+                algorithm,
+                kind: ChecksumKind::FullObject,
+                value: hasher.finish(),
+            }),
+        })
     }
+}
 
-    async fn idle(self) -> Result<Box<Digests>, OpError> {
-        match self.state {
-            HashingState::Idle(digests) => Ok(digests),
-            HashingState::Busy(busy) => {
-                busy.await.map_err(|error| OpError::NotExecuted(format!("the body was not hashed: {error}")))
+impl State {
+    async fn idle(self) -> Result<(Md5, Option<Box<Requested>>), OpError> {
+        match self {
+            Self::Idle(md5, requested) => Ok((md5, requested)),
+            Self::Busy(md5, None) => Ok((md5.await.map_err(not_hashed)?, None)),
+            Self::Busy(md5, Some(requested)) => {
+                Ok((md5.await.map_err(not_hashed)?, Some(requested.await.map_err(not_hashed)?)))
             }
         }
     }
+}
+
+fn not_hashed(why: impl std::fmt::Display) -> OpError {
+    OpError::NotExecuted(format!("the body was not hashed: {why}"))
 }
 
 /// Compares the digests that the client stated with those of the bytes received.

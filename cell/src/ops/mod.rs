@@ -42,6 +42,7 @@ pub mod list_object_versions;
 pub mod list_objects;
 pub mod list_parts;
 pub mod logging;
+pub mod md5_pool;
 pub mod owner;
 pub mod policies;
 pub mod principals;

@@ -92,7 +92,7 @@ pub(super) async fn take(
     };
     let budget = cell.budgets.incoming.of(caller.account);
     let cipher = key.map(|key| Box::new(key.cipher(blob)));
-    let mut body = caller.before_commit(ingest(body, cut, cipher.as_deref(), &budget, store)).await?;
+    let mut body = caller.before_commit(ingest(body, cut, cipher.as_deref(), &budget, &cell.md5_pool, store)).await?;
     body.etag = key.map_or(body.etag, |key| key.etag(body.etag));
     Ok(StoredBody { lease, body, chunk_bytes: cut.chunk_bytes })
 }

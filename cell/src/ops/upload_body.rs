@@ -9,7 +9,8 @@ use super::{
     OpError,
     body::{Body, BodyError, BodyStream},
     budget::{Budget, Share},
-    digests::{self, Digests, Hashing},
+    digests::{self, Hashing},
+    md5_pool::Md5Pool,
 };
 use crate::{
     encryption::blocks::{BlobCipher, ChunkPlace},
@@ -56,6 +57,7 @@ pub async fn ingest<S, F>(
     cut: ChunkingPolicy,
     cipher: Option<&BlobCipher>,
     budget: &Budget,
+    md5_pool: &Md5Pool,
     store: S,
 ) -> Result<Ingested, OpError>
 where
@@ -67,15 +69,14 @@ where
         within_limit(declared)?;
     }
     let algorithm = stated.checksum.as_ref().map(|checksum| checksum.algorithm);
-    let digests = Digests::new(algorithm, stated.sha256.is_some());
+    let hashing = Hashing::new(md5_pool, algorithm, stated.sha256.is_some());
     let mut intake = Intake::new(stream, declared, cut.chunk_bytes, cipher, budget);
     let first = intake.fill().await?.unwrap_or_default();
     let inline = cut.inline_bytes_max.is_some_and(|max| first.plain.len() <= max as usize) || first.plain.is_empty();
     let (digested, inline) = if inline && intake.ended().await? {
-        let hashing = Hashing::new(digests).add(first.plain).await?;
-        (hashing.finish().await?, Some(first.stored))
+        (hashing.add(first.plain).await?.finish().await?, Some(first.stored))
     } else {
-        (store_chunks(&mut intake, first, Hashing::new(digests), store).await?, None)
+        (store_chunks(&mut intake, first, hashing, store).await?, None)
     };
     digests::compare(stated, &digested)?;
     Ok(Ingested { len: intake.received, etag: digested.etag, checksum: digested.checksum, inline })
@@ -84,7 +85,7 @@ where
 async fn store_chunks<S, F>(
     intake: &mut Intake<'_>,
     first: Chunk,
-    hashing: Hashing,
+    hashing: Hashing<'_>,
     store: S,
 ) -> Result<digests::Digested, OpError>
 where

@@ -10,10 +10,11 @@ use std::{
 const FILE_LINES_MAX: usize = 600;
 
 /// Each crate, and the crates of the workspace it may name.
-const CRATE_DIRECTIONS: [(&str, &[&str]); 13] = [
+const CRATE_DIRECTIONS: [(&str, &[&str]); 14] = [
     // For the fuzz targets of all others.
     ("crates/fuzzing", &[]),
     ("crates/model", &["bulkhead_fuzzing"]),
+    ("crates/md5", &[]),
     ("crates/s3", &["bulkhead_fuzzing"]),
     ("crates/policy", &["bulkhead_fuzzing", "bulkhead_model", "bulkhead_s3"]),
     ("crates/service", &["bulkhead_fuzzing", "bulkhead_model"]),
@@ -30,6 +31,7 @@ const CRATE_DIRECTIONS: [(&str, &[&str]); 13] = [
             "bulkhead_service",
             "bulkhead_replica",
             "bulkhead_moves",
+            "bulkhead_md5",
         ],
     ),
     (

@@ -41,7 +41,7 @@ async fn take(body: Body, cut: ChunkingPolicy) -> (Result<Ingested, OpError>, Ve
         chunks.lock().push((index, chunk));
         ready(Ok(()))
     };
-    let result = ingest(body, cut, None, &budget, store).await;
+    let result = ingest(body, cut, None, &budget, &Md5Pool::default(), store).await;
     let mut chunks = chunks.into_inner();
     chunks.sort_by_key(|(index, _)| *index);
     assert!(chunks.iter().zip(0..).all(|((index, _), expected)| *index == expected));
@@ -135,7 +135,7 @@ async fn a_wrong_md5_or_checksum_is_refused_wherever_it_is_stated() {
 async fn a_chunk_that_is_not_stored_fails_the_body() {
     let budget = Budget::new(64 << 20);
     let store = |index, _| ready(if index == 1 { Err(OpError::NotExecuted("no replica".into())) } else { Ok(()) });
-    let failed = ingest(body(&bytes(3 * CHUNK), None), CUT, None, &budget, store).await;
+    let failed = ingest(body(&bytes(3 * CHUNK), None), CUT, None, &budget, &Md5Pool::default(), store).await;
     assert!(matches!(failed, Err(OpError::NotExecuted(_))));
 }
 
@@ -163,7 +163,7 @@ async fn no_more_than_a_few_chunks_of_a_body_are_in_memory() {
         }
     };
     let content = bytes(total as usize);
-    ingest(body(&content, None), cut, None, &budget, store).await.expect("stored");
+    ingest(body(&content, None), cut, None, &budget, &Md5Pool::default(), store).await.expect("stored");
     let (peak, held) = (peak.into_inner(), held_most.into_inner() / chunk as usize);
     assert!((2..=CHUNKS_IN_FLIGHT_MAX).contains(&peak), "{peak} chunks were being stored at once");
     // The hasher may hold one more, which is stored already.
@@ -174,6 +174,7 @@ async fn no_more_than_a_few_chunks_of_a_body_are_in_memory() {
 #[tokio::test]
 async fn a_small_body_takes_a_small_share_of_the_budget() {
     let budget = Budget::undivided(10);
-    let ingested = ingest(body(&bytes(10), Some(10)), CUT, None, &budget, |_, _| ready(Ok(()))).await;
+    let ingested =
+        ingest(body(&bytes(10), Some(10)), CUT, None, &budget, &Md5Pool::default(), |_, _| ready(Ok(()))).await;
     assert_eq!(ingested.expect("it fits").len, 10);
 }
