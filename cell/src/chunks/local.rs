@@ -114,6 +114,7 @@ impl LocalStore {
             behind_since: None,
             open: None,
             next: recovered.next,
+            had_burst: false,
         };
         let thread = start(writer, &env.tasks)?;
         Ok(Self {
@@ -170,6 +171,13 @@ impl LocalStore {
         sealed.await.map_err(|_| CopyError::Stopping)
     }
 
+    /// After a burst of writes, fills a part of a spare extent for the next one. Returns whether there was something to fill.
+    pub async fn prefill(&self) -> bool {
+        let (done, prefilled) = oneshot::channel();
+        // Without a writer the store is stopping.
+        self.queue.send(Message::Prefill(done)).await.is_ok() && prefilled.await == Ok(true)
+    }
+
     /// The verified blocks that cover bytes `range` of a chunk.
     ///
     /// # Errors
@@ -224,6 +232,11 @@ impl LocalStore {
     /// What the last open found.
     pub fn recovered(&self) -> &Recovered {
         &self.recovered
+    }
+
+    /// Size of one extent file, bytes.
+    pub fn extent_bytes(&self) -> u64 {
+        self.config.extent_bytes
     }
 
     /// The largest chunk, bytes.

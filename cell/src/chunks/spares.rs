@@ -1,15 +1,20 @@
-//! Files of removed extents, kept to become new extents: see [ADR 30](../../../docs/adr/0030-emptied-extents-become-new-ones.md).
+//! Files with written blocks, kept to become new extents: removed extents, and one that is filled with zeros after a burst. See [ADR 30](../../../docs/adr/0030-emptied-extents-become-new-ones.md).
 //!
 //! - A spare has the name of an unfinished extent. A restart keeps such files, and older builds remove them.
 //! - Old records in it are never taken for new ones: see [`crate::chunks::format`].
 //! - Spares take a small part of the free space, and none of the reserve.
+//! - Only the writer's thread takes and prefills spares, so zeros never reach a file that has become an extent.
 
 use crate::{
-    chunks::disk::Disk,
-    limits::{FREED_AT_ONCE_BYTES, SPARES_FRACTION},
+    chunks::disk::{Disk, DiskFile},
+    limits::{FREED_AT_ONCE_BYTES, PREFILL_STEP_BYTES, SPARES_FRACTION},
 };
 use parking_lot::Mutex;
-use std::{collections::VecDeque, io};
+use std::{
+    collections::VecDeque,
+    io::{self, IoSlice},
+    sync::Arc,
+};
 
 /// The spares of one disk.
 pub(super) struct Spares {
@@ -21,6 +26,8 @@ pub(super) struct Spares {
 struct Spare {
     name: String,
     bytes: u64,
+    /// The file and the offset from which it is still to be prefilled.
+    unfilled: Option<(Arc<dyn DiskFile>, u64)>,
 }
 
 impl Spares {
@@ -40,8 +47,34 @@ impl Spares {
         if bytes < self.extent_bytes / 2 {
             return remove(&name, disk);
         }
-        self.held.lock().push_back(Spare { name, bytes });
+        self.held.lock().push_back(Spare { name, bytes, unfilled: None });
         Ok(())
+    }
+
+    /// Creates a spare that is to be prefilled, unless there is a spare already, or too little free space for one.
+    pub(super) fn create(&self, name: String, disk: &dyn Disk) -> io::Result<()> {
+        let (bytes, free) = (self.extent_bytes, disk.free_bytes()?);
+        if self.bytes() == 0 && bytes <= self.allowed(free.saturating_sub(bytes)) {
+            let unfilled = Some((disk.create(&name, bytes)?, 0));
+            self.held.lock().push_back(Spare { name, bytes, unfilled });
+        }
+        Ok(())
+    }
+
+    /// Writes the next zeros into a new spare. Returns whether there was one. After an error it is removed.
+    pub(super) fn prefill(&self, disk: &dyn Disk) -> io::Result<bool> {
+        let next = self.held.lock().front_mut().and_then(|spare| spare.unfilled.take().zip(Some(spare.name.clone())));
+        let Some(((file, at), name)) = next else { return Ok(false) };
+        let end = self.extent_bytes.min(at + PREFILL_STEP_BYTES);
+        let zeros = vec![0; usize::try_from(end - at).expect("at most a step")];
+        if let Err(error) = file.write_at(&mut [IoSlice::new(&zeros)], at).and_then(|()| file.sync()) {
+            self.held.lock().retain(|spare| spare.name != name);
+            return disk.remove(&name).and(Err(error));
+        }
+        if let Some(spare) = self.held.lock().front_mut().filter(|spare| spare.name == name) {
+            spare.unfilled = (end < spare.bytes).then_some((file, end));
+        }
+        Ok(true)
     }
 
     /// The name of a spare, which now belongs to the caller.
@@ -59,8 +92,12 @@ impl Spares {
 
     fn surplus(&self, disk: &dyn Disk) -> Option<Spare> {
         let mut held = self.held.lock();
-        let free = disk.free_bytes().map_or(0, |free| free.saturating_sub(self.reserve_bytes));
-        if sum(&held) <= free / SPARES_FRACTION { None } else { held.pop_front() }
+        if sum(&held) <= self.allowed(disk.free_bytes().unwrap_or(0)) { None } else { held.pop_front() }
+    }
+
+    /// Bytes that spares may take of a disk with so many free ones.
+    fn allowed(&self, free: u64) -> u64 {
+        free.saturating_sub(self.reserve_bytes) / SPARES_FRACTION
     }
 }
 

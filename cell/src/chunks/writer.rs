@@ -19,7 +19,7 @@ use crate::{
         payload::Chunk,
         spares::Spares,
     },
-    limits::{BACKGROUND_WRITE_AGE_MAX, CHUNK_BATCH_BYTES_MAX, COMPACTION_RESERVE_BYTES},
+    limits::{BACKGROUND_WRITE_AGE_MAX, CHUNK_BATCH_BYTES_MAX, COMPACTION_RESERVE_BYTES, PREFILL_AFTER_BURST_MAX},
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::{
@@ -60,6 +60,8 @@ pub enum Message {
     Write(WriteRequest),
     /// Write what came before, then seal this extent if it is the open one.
     Seal(ExtentId, oneshot::Sender<()>),
+    /// Write what came before, then prefill a part of a spare. The answer says whether there was one.
+    Prefill(oneshot::Sender<bool>),
     /// Write what came before, seal the open extent, and end.
     Stop,
 }
@@ -83,6 +85,8 @@ pub struct Writer {
     pub open: Option<OpenExtent>,
     /// Number of the next extent.
     pub next: u32,
+    /// Tenants have filled an extent quickly, and no spare was made for the next such burst yet.
+    pub had_burst: bool,
 }
 
 /// The extent that is written to.
@@ -93,6 +97,7 @@ pub struct OpenExtent {
     entries: Vec<FooterEntry>,
     /// It was created in the disk's reserve.
     reserved: bool,
+    begun: Instant,
 }
 
 impl OpenExtent {
@@ -143,6 +148,13 @@ impl Writer {
                 }
                 if done.send(()).is_err() {
                     tracing::debug!(%extent, "the caller that asked to seal the extent has left");
+                }
+                true
+            }
+            Some(Message::Prefill(done)) => {
+                let prefilled = self.prefill().inspect_err(|error| self.report("prefilling a spare", error));
+                if done.send(prefilled.unwrap_or(false)).is_err() {
+                    tracing::debug!("the caller that asked to prefill a spare has left");
                 }
                 true
             }
@@ -232,7 +244,8 @@ impl Writer {
     /// Makes sure that the open extent has room for the record. An empty one always has.
     fn make_room(&mut self, record: &Record) -> Result<(), CopyError> {
         let needed = record_bytes(record.head.len);
-        if self.open.as_ref().is_some_and(|open| !open.has_room(1, needed, self.extent_bytes)) {
+        if let Some(full) = self.open.as_ref().filter(|open| !open.has_room(1, needed, self.extent_bytes)) {
+            self.had_burst |= !record.is_moved() && self.clock.now() <= full.begun + PREFILL_AFTER_BURST_MAX;
             self.seal();
         }
         if self.open.is_none() {
@@ -272,7 +285,15 @@ impl Writer {
         let (spare, nonce) = (self.spares.take(), self.rng.u64());
         let extent = Arc::new(Extent::create(&*self.disk, self.node, id, nonce, self.extent_bytes, spare)?);
         self.index.add_extent(ExtentEntry::new(Arc::clone(&extent), Usage::new(ExtentState::Open, 0)));
-        Ok(OpenExtent { extent, tail: PAGE_BYTES, entries: Vec::new(), reserved })
+        Ok(OpenExtent { extent, tail: PAGE_BYTES, entries: Vec::new(), reserved, begun: self.clock.now() })
+    }
+
+    fn prefill(&mut self) -> io::Result<bool> {
+        if std::mem::take(&mut self.had_burst) && self.health.writable().is_ok() {
+            self.next += 1;
+            self.spares.create(ExtentId(self.next - 1).unfinished(), &*self.disk)?;
+        }
+        self.spares.prefill(&*self.disk)
     }
 
     /// Writes records that fit the open extent, syncs once, and answers them.

@@ -1,4 +1,5 @@
 //! Runs compaction: lets the chunk store compact extents that are mostly garbage, and empty its trash after the index was asked about it.
+//! When tenants and compaction leave the disk alone, a spare extent is prefilled.
 
 use super::{
     Context, Job, Progress, blocking,
@@ -9,7 +10,7 @@ use crate::{
     chunks::{Budget, ChunkId, Emptied, Inspect, Outcome},
     limits::{
         COMPACTION_BYTES_PER_SECOND_BUSY, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_INTERVAL, COMPACTION_STEP_BYTES,
-        INSPECTION_TIMEOUT,
+        INSPECTION_TIMEOUT, PREFILL_STEPS_MAX, PREFILLED_EXTENT_BYTES_MIN,
     },
     meta::bytes::{Bytes, Verdict},
 };
@@ -62,6 +63,17 @@ impl Compaction {
     pub fn new(cx: Context) -> Self {
         Self { inspector: Inspector(cx.clone()), cx }
     }
+
+    /// Returns the pause before the next step.
+    async fn prefill(&self) -> Duration {
+        let (store, tenants) = (self.cx.chunks.local(), &self.cx.tenants);
+        for _ in 0..PREFILL_STEPS_MAX {
+            if store.extent_bytes() < PREFILLED_EXTENT_BYTES_MIN || tenants.use_node() || !store.prefill().await {
+                return COMPACTION_INTERVAL;
+            }
+        }
+        Duration::ZERO
+    }
 }
 
 impl Job for Compaction {
@@ -82,8 +94,9 @@ impl Job for Compaction {
         report(&emptied);
         match done.outcome {
             Outcome::Sealed(_) | Outcome::Partly(_) | Outcome::Trashed(_) => Ok(Duration::ZERO),
+            Outcome::Nothing => Ok(self.prefill().await),
             // Another step now would achieve nothing.
-            Outcome::Nothing | Outcome::TrashFull | Outcome::Full => Ok(COMPACTION_INTERVAL),
+            Outcome::TrashFull | Outcome::Full => Ok(COMPACTION_INTERVAL),
             Outcome::Failed { why } => Err(why),
         }
     }

@@ -15,8 +15,8 @@ pub const CHUNK_BATCH_BYTES_MAX: usize = 16 << 20;
 /// How long chunks moved by compaction may wait while tenants' chunks keep the writer busy.
 pub const BACKGROUND_WRITE_AGE_MAX: Duration = Duration::from_millis(250);
 /// Size of the buffer for direct writes, and of one such write. Small, because syncs of other files wait for it at the device; smaller
-/// writes would take the device longer.
-pub const DIRECT_WRITE_BYTES: usize = 128 << 10;
+/// writes would take the device longer. A page more than 128 KiB, so that a record's head takes no write of its own.
+pub const DIRECT_WRITE_BYTES: usize = 132 << 10;
 /// Concurrent local reads of chunks. Each holds at most one chunk in memory.
 pub const CHUNK_READS_MAX: usize = 32;
 /// Free space kept for Raft, the index and deletions. No extent is created for ordinary writes, and nothing is added to the index, unless
@@ -41,6 +41,14 @@ pub const COMPACTION_BYTES_PER_SECOND_MAX: u64 = 256 << 20;
 pub const TRASH_EXTENTS_MAX: usize = 4;
 /// Files of removed extents that are kept to become new ones take this fraction of the free space above the reserve: one in this many.
 pub const SPARES_FRACTION: u64 = 32;
+/// A spare is prefilled after tenants have filled an extent within this time. Slower writes would gain nothing that is worth the wear.
+pub const PREFILL_AFTER_BURST_MAX: Duration = Duration::from_secs(120);
+/// Smaller extents are used up too soon for one prefilled spare to help.
+pub const PREFILLED_EXTENT_BYTES_MIN: u64 = 256 << 20;
+/// Zeros that are written and synced in one step, which a tenant's write may have to wait for.
+pub const PREFILL_STEP_BYTES: u64 = 512 << 10;
+/// Such steps between two rounds of compaction.
+pub const PREFILL_STEPS_MAX: usize = 128;
 /// Chunks that the index is asked about at once, before an extent is removed.
 pub const INSPECTED_AT_ONCE_MAX: usize = 1_000;
 /// Extents lost to I/O errors before the disk accepts no more writes. Each keeps its preallocated space until the restart.
@@ -63,6 +71,8 @@ pub const PEER_BREAKER_OPEN: Duration = Duration::from_secs(1);
 /// Bytes of chunks that peers may be sending at once.
 pub const PEER_BODY_BYTES_MAX: usize = 64 << 20;
 const _: () = assert!(CHUNK_BYTES_MAX as usize <= PEER_BODY_BYTES_MAX);
+/// Bytes that a connection from a peer reads at once. Larger than for clients, because there are few of them and each carries whole chunks.
+pub const PEER_BUFFER_BYTES: usize = 256 << 10;
 /// Missing copies in the repair queue: so many on this node, and as many on others. The census finds those that do not fit.
 pub const REPAIRS_QUEUED_MAX: usize = 65_536;
 /// Chunks in one request that asks a peer which of them it has.

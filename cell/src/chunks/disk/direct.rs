@@ -4,6 +4,7 @@
 //! any write.
 
 use crate::{chunks::format::PAGE_BYTES, limits::DIRECT_WRITE_BYTES};
+use memmap2::MmapMut;
 use parking_lot::Mutex;
 use rustix::{fs::OFlags, io::Errno};
 use std::{
@@ -20,19 +21,28 @@ use std::{
 /// Alignment of addresses, lengths and offsets: at least the logical block of any disk.
 const ALIGNMENT: usize = PAGE_BYTES as usize;
 const _: () = assert!(DIRECT_WRITE_BYTES.is_multiple_of(ALIGNMENT));
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+const _: () = assert!(DIRECT_WRITE_BYTES <= HUGE_PAGE_BYTES);
 
-/// An aligned buffer of [`DIRECT_WRITE_BYTES`].
+/// An aligned buffer of [`DIRECT_WRITE_BYTES`]. It lies in a huge page if the kernel has one, because a disk takes contiguous memory faster than scattered pages.
 pub struct Staging {
-    bytes: Vec<u8>,
+    bytes: MmapMut,
     start: usize,
 }
 
 impl Staging {
     /// A buffer for all files of one disk, which has one writer.
-    pub fn shared() -> Arc<Mutex<Self>> {
-        let bytes = vec![0; DIRECT_WRITE_BYTES + ALIGNMENT];
-        let start = bytes.as_ptr().align_offset(ALIGNMENT);
-        Arc::new(Mutex::new(Self { bytes, start }))
+    ///
+    /// # Errors
+    /// When there is no memory for it.
+    pub fn shared() -> io::Result<Arc<Mutex<Self>>> {
+        // Only the half that is aligned is ever touched.
+        let bytes = MmapMut::map_anon(2 * HUGE_PAGE_BYTES)?;
+        let start = bytes.as_ptr().align_offset(HUGE_PAGE_BYTES);
+        if let Err(error) = bytes.advise_range(memmap2::Advice::HugePage, start, HUGE_PAGE_BYTES) {
+            tracing::debug!(%error, "the kernel has no huge pages: chunks are written from ordinary ones");
+        }
+        Ok(Arc::new(Mutex::new(Self { bytes, start })))
     }
 
     fn area(&mut self) -> &mut [u8] {

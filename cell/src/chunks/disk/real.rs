@@ -43,7 +43,12 @@ impl RealDisk {
         directory::make(dir)?;
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(LOCK))?;
         rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
-        Ok(Self { dir: dir.to_owned(), entries: Mutex::new(File::open(dir)?), staging: Staging::shared(), _lock: lock })
+        Ok(Self {
+            dir: dir.to_owned(),
+            entries: Mutex::new(File::open(dir)?),
+            staging: Staging::shared()?,
+            _lock: lock,
+        })
     }
 }
 

@@ -55,6 +55,7 @@ fn writer(disk: &FaultyDisk, index: Arc<ChunkIndex>, queue: mpsc::Receiver<Messa
         behind_since: None,
         open: None,
         next: 0,
+        had_burst: false,
     }
 }
 

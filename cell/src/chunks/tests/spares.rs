@@ -1,4 +1,4 @@
-//! Files of removed extents become new extents.
+//! Files of removed extents, and prefilled ones, become new extents.
 
 use super::{
     compaction::{LEN, Names, compact_all, filled, free},
@@ -10,7 +10,7 @@ use crate::{
         extent::ExtentId,
         format::{PAGE_BYTES, footer_bytes, record_bytes},
     },
-    limits::{DISK_RESERVE_BYTES, SPARES_FRACTION},
+    limits::{DISK_RESERVE_BYTES, PREFILL_STEP_BYTES, SPARES_FRACTION},
 };
 
 fn spares(disk: &FaultyDisk) -> usize {
@@ -93,4 +93,34 @@ async fn a_file_that_is_still_read_is_not_reused() {
     compact_all(&store, &Names::of([0, 5])).await;
     assert_ne!(store.parts.index.get(id(0)), Some(reading.0), "it was moved");
     assert_eq!(spares(&disk), 0);
+}
+
+#[tokio::test]
+async fn one_spare_is_prefilled_after_a_burst_if_there_is_room_to_spare() {
+    let (all, little) = (EXTENT_BYTES / PREFILL_STEP_BYTES, DISK_RESERVE_BYTES + SPARES_FRACTION * EXTENT_BYTES);
+    for (chunks, space, steps) in [(5, ROOM, 0), (6, ROOM, all), (16, ROOM, all), (6, little, 0)] {
+        let disk = FaultyDisk::new(0, space);
+        let store = filled(&disk, 0..chunks).await;
+        for _ in 0..steps {
+            assert!(store.prefill().await, "after {chunks} chunks");
+        }
+        assert!(!store.prefill().await, "after {chunks} chunks");
+        assert_eq!(spares(&disk), usize::from(steps > 0));
+    }
+}
+
+#[tokio::test]
+async fn a_spare_that_becomes_an_extent_while_it_is_prefilled_gets_no_more_zeros() {
+    let disk = disk(0);
+    let store = filled(&disk, 0..6).await;
+    assert!(store.prefill().await);
+    for number in 6..15 {
+        store.put(chunk(number, LEN), deadline()).await.expect("stored");
+    }
+    assert_eq!(spares(&disk), 0, "the third extent took it");
+    assert!(store.prefill().await && store.prefill().await, "another spare is made");
+    let store = open(&disk.crash()).await;
+    for number in 0..15 {
+        assert!(read(&store, number, LEN).await == Ok(bytes(number, LEN)), "chunk {number}");
+    }
 }

@@ -161,7 +161,7 @@ pub(super) async fn serve<IO, S, B>(
         // hyper's limit covers the pause between requests too; the guard has the tighter one for heads.
         .header_read_timeout(options.idle_patience)
         .max_header_size(limits::HEAD_BYTES_MAX)
-        .max_buf_size(limits::CONNECTION_BUFFER_BYTES)
+        .max_buf_size(options.buffer_bytes)
         .serve_connection(TokioIo::new(guard), service);
     let ended = tokio::select! {
         ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => Some(ended),

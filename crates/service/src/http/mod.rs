@@ -76,6 +76,8 @@ pub struct Options {
     pub connections_max: usize,
     /// Connections of one source address; the next is closed as soon as it is accepted.
     pub connections_per_source_max: usize,
+    /// Bytes that one connection buffers in each direction.
+    pub buffer_bytes: usize,
     pub head_patience: Duration,
     pub idle_patience: Duration,
     pub stall_patience: Duration,
@@ -97,6 +99,7 @@ impl Options {
             connections_max: limits::CONNECTIONS_MAX,
             // Our own processes may all have one source; public listeners set a lower limit.
             connections_per_source_max: limits::CONNECTIONS_MAX,
+            buffer_bytes: limits::CONNECTION_BUFFER_BYTES,
             head_patience: limits::HEAD_TIMEOUT,
             idle_patience: limits::IDLE_TIMEOUT,
             stall_patience: limits::STALL_TIMEOUT,
