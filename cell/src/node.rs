@@ -22,7 +22,7 @@ use crate::{
     },
     journal::Journals,
     limit::{Limiter, exchange::Lending},
-    limits::{PEER_BUFFER_BYTES, ROUTER_TIMEOUT},
+    limits::ROUTER_TIMEOUT,
     log_delivery::LogDelivery,
     meta::{apply::Index, encryption::stored_bytes, index::IndexHandle, seal::CellKey},
     moves::Moves,
@@ -159,9 +159,8 @@ impl Node {
         let fleet_key = s3::FleetKey::new(&config.control_plane_token);
         let s3_service = s3::service(cell, key, fleet_key, gates, &s3_identity(&config));
 
-        let peer_options = Options { buffer_bytes: PEER_BUFFER_BYTES, ..Options::new("peer") };
         let [peer_options, admin_options, s3_options] =
-            [peer_options, Options::new("admin"), s3_options()].map(|options| options.over(&wire));
+            [Options::new("peer"), Options::new("admin"), s3_options()].map(|options| options.over(&wire));
         let peer = listen("peer", file.peer, http::serve(&env, file.peer, peer_options, peer_routes)).await?;
         let admin = listen("admin", file.admin, http::serve(&env, file.admin, admin_options, admin_routes)).await?;
         let s3 = listen("s3", file.s3, http::serve(&env, file.s3, s3_options, s3_service)).await?;

@@ -16,9 +16,7 @@ pub const CONNECTIONS_MAX: usize = 8192;
 const _: () = assert!(IN_FLIGHT_MAX <= CONNECTIONS_MAX);
 /// Default for the connections from one source address: an eighth, so that no single source takes them all.
 pub const CONNECTIONS_PER_SOURCE_MAX: usize = 1024;
-/// How much a connection to a node reads ahead of a client that does not read its answer.
-pub const UPSTREAM_BUFFER_BYTES: usize = 64 << 10;
-/// What the kernel buffers in addition. Without this bound, 500 clients that read nothing filled 320 MiB of receive buffers. A node 2 ms
+/// What the kernel buffers of a connection to a node. Without this bound, 500 clients that read nothing filled 320 MiB of receive buffers. A node 2 ms
 /// away can still send 128 MiB/s over one connection.
 pub const UPSTREAM_RECEIVED_BYTES: usize = 256 << 10;
 

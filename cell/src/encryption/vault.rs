@@ -3,6 +3,7 @@
 use crate::limits::encryption::{VAULT_ANSWER_BYTES_MAX, VAULT_CALLS_MAX, VAULT_NAME_BYTES_MAX, VAULT_TIMEOUT};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_service::{
+    buffers::Buffers,
     client::{self, ClientError, Connector, Pool},
     env::Tasks,
     tls,
@@ -91,7 +92,7 @@ impl Vault {
             None => tls::with_system_roots(),
         });
         let tls = tls.transpose().map_err(|error| error.to_string())?;
-        let pool = Pool::new(Connector::network(tls, None), Some(VAULT_ANSWER_BYTES_MAX));
+        let pool = Pool::new(Connector::network(tls, None), Some(Buffers::all_of(VAULT_ANSWER_BYTES_MAX)));
         let key = VaultKey { token_file: directory.join(&key.token_file), ..key.clone() };
         Ok(Self { key, pool, calls: Semaphore::new(VAULT_CALLS_MAX), tasks })
     }

@@ -5,6 +5,7 @@ use crate::limits::identity_providers::{ISSUER_DOCUMENT_BYTES_MAX, ISSUER_HEAD_B
 use bulkhead_model::settings::Hosts;
 use bulkhead_service::{
     Env,
+    buffers::Buffers,
     client::{self, ClientError, Connector, Pool},
     tls,
 };
@@ -33,7 +34,7 @@ pub async fn keys(env: &Env, hosts: &Hosts, issuer: &str) -> Result<IssuerKeys, 
     } else {
         None
     };
-    let pool = Pool::new(Connector::network(tls, None), Some(ISSUER_HEAD_BYTES_MAX));
+    let pool = Pool::new(Connector::network(tls, None), Some(Buffers::all_of(ISSUER_HEAD_BYTES_MAX)));
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
     let found: Discovery = serde_json::from_slice(&get(&pool, hosts, &url).await?)
         .map_err(|error| unusable(&url, format_args!("is no discovery document: {error}")))?;

@@ -71,8 +71,6 @@ pub const PEER_BREAKER_OPEN: Duration = Duration::from_secs(1);
 /// Bytes of chunks that peers may be sending at once.
 pub const PEER_BODY_BYTES_MAX: usize = 64 << 20;
 const _: () = assert!(CHUNK_BYTES_MAX as usize <= PEER_BODY_BYTES_MAX);
-/// Bytes that a connection from a peer reads at once. Larger than for clients, because there are few of them and each carries whole chunks.
-pub const PEER_BUFFER_BYTES: usize = 256 << 10;
 /// Missing copies in the repair queue: so many on this node, and as many on others. The census finds those that do not fit.
 pub const REPAIRS_QUEUED_MAX: usize = 65_536;
 /// Chunks in one request that asks a peer which of them it has.

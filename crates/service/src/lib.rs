@@ -3,6 +3,7 @@
 //! Knows nothing of S3, storage or routing.
 
 pub mod auth;
+pub mod buffers;
 pub mod build;
 pub mod client;
 pub mod config;

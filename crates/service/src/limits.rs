@@ -11,6 +11,9 @@ pub const HEAD_BYTES_MAX: usize = 32 << 10;
 /// Bytes one connection buffers in each direction. A buffer never shrinks, so clients can make a server hold this much for every connection.
 pub const CONNECTION_BUFFER_BYTES: usize = 64 << 10;
 const _: () = assert!(HEAD_BYTES_MAX * 2 <= CONNECTION_BUFFER_BYTES);
+/// The same for a connection with a wide buffer, and how many of a listener or a pool have one at a time.
+pub const WIDE_BUFFER_BYTES: usize = 256 << 10;
+pub const WIDE_BUFFERS_MAX: usize = 128;
 /// Bytes of a response that the kernel holds and has not sent yet. Bytes on their way to the client do not count. Linux only.
 pub const UNSENT_BYTES_MAX: u32 = 256 << 10;
 

@@ -13,7 +13,7 @@ use super::{
 use crate::limits;
 use arc_swap::ArcSwap;
 use bulkhead_model::{AccountId, CellId, NodeId, RoutingTable};
-use bulkhead_service::{Env, client};
+use bulkhead_service::{Env, buffers::Buffers, client};
 use http::{Request, Response};
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -41,7 +41,7 @@ impl Upstreams {
     }
 
     fn with(env: Env, scheme: http::uri::Scheme, connector: client::Connector) -> Self {
-        let connections = client::Pool::new(connector, Some(limits::UPSTREAM_BUFFER_BYTES));
+        let connections = client::Pool::new(connector, Some(Buffers::some_wide()));
         let start = env.clock.now();
         Self { cells: ArcSwap::default(), connections, scheme, env, start }
     }

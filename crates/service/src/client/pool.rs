@@ -4,7 +4,12 @@
 //! wake each other for every request, and small requests would be a tenth slower.
 
 use super::{Connector, Stream};
-use crate::{env::Clock, limits, tls::refusal};
+use crate::{
+    buffers::{Buffer, Buffers},
+    env::Clock,
+    limits,
+    tls::refusal,
+};
 use bytes::Bytes;
 use futures::{
     future::{Either, select},
@@ -62,7 +67,7 @@ pub struct Pool<B: SentBody>(Arc<Shared<B>>);
 
 struct Shared<B: SentBody> {
     connector: Connector,
-    buffer_bytes_max: Option<usize>,
+    buffers: Option<Buffers>,
     clock: Clock,
     hosts: Mutex<Hosts<B>>,
 }
@@ -81,11 +86,11 @@ struct Host<B: SentBody> {
 }
 
 impl<B: SentBody> Pool<B> {
-    /// `buffer_bytes_max` limits what a connection buffers.
-    pub fn new(connector: Connector, buffer_bytes_max: Option<usize>) -> Self {
+    /// Without `buffers`, a connection buffers as much as hyper's default.
+    pub fn new(connector: Connector, buffers: Option<Buffers>) -> Self {
         let clock = Clock::system();
         let hosts = Mutex::new(Hosts { by_address: HashMap::new(), swept: clock.now() });
-        Self(Arc::new(Shared { connector, buffer_bytes_max, clock, hosts }))
+        Self(Arc::new(Shared { connector, buffers, clock, hosts }))
     }
 
     /// Sends a request to the host in its URI and waits for the response to begin. Adds `Host` if it is absent.
@@ -164,11 +169,12 @@ impl<B: SentBody> Shared<B> {
             Err(error) => return Err(self.refusal(address, &*error).unwrap_or(PoolError::Unreachable(error))),
         };
         let mut http = http1::Builder::new();
-        if let Some(bytes) = self.buffer_bytes_max {
-            http.max_buf_size(bytes);
+        let buffer = self.buffers.as_ref().map(Buffers::take);
+        if let Some(buffer) = &buffer {
+            http.max_buf_size(buffer.bytes);
         }
         let (sender, connection) = http.handshake(stream).await.map_err(PoolError::Lost)?;
-        Ok(Box::new(Conn { sender, connection: Some(connection), relay: Arc::default() }))
+        Ok(Box::new(Conn { sender, connection: Some(connection), relay: Arc::default(), _buffer: buffer }))
     }
 
     /// The idle connection that was used last, so that connections that are not needed any more are closed. If there is none, the next one that becomes
@@ -241,6 +247,7 @@ struct Conn<B: SentBody> {
     /// `None` when it has ended. Dropping it gives back a request that was not sent.
     connection: Option<http1::Connection<Stream, B>>,
     relay: Arc<Relay>,
+    _buffer: Option<Buffer>,
 }
 
 impl<B: SentBody> Conn<B> {

@@ -156,12 +156,13 @@ pub(super) async fn serve<IO, S, B>(
         pace,
         ambiguous: guard.ambiguous(),
     };
+    let buffer = options.buffers.take();
     let mut connection = http1::Builder::new()
         .timer(TokioTimer::new())
         // hyper's limit covers the pause between requests too; the guard has the tighter one for heads.
         .header_read_timeout(options.idle_patience)
         .max_header_size(limits::HEAD_BYTES_MAX)
-        .max_buf_size(options.buffer_bytes)
+        .max_buf_size(buffer.bytes)
         .serve_connection(TokioIo::new(guard), service);
     let ended = tokio::select! {
         ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => Some(ended),

@@ -19,7 +19,7 @@ pub use body::{BodyError, RequestBody};
 pub use http2::ALPN as HTTP2;
 pub use spelling::Spelling;
 
-use crate::{Env, limits, tls::Wire};
+use crate::{Env, buffers::Buffers, limits, tls::Wire};
 use bulkhead_model::Network;
 use bytes::Bytes;
 use http::{Request, Response};
@@ -76,8 +76,7 @@ pub struct Options {
     pub connections_max: usize,
     /// Connections of one source address; the next is closed as soon as it is accepted.
     pub connections_per_source_max: usize,
-    /// Bytes that one connection buffers in each direction.
-    pub buffer_bytes: usize,
+    pub buffers: Buffers,
     pub head_patience: Duration,
     pub idle_patience: Duration,
     pub stall_patience: Duration,
@@ -99,7 +98,7 @@ impl Options {
             connections_max: limits::CONNECTIONS_MAX,
             // Our own processes may all have one source; public listeners set a lower limit.
             connections_per_source_max: limits::CONNECTIONS_MAX,
-            buffer_bytes: limits::CONNECTION_BUFFER_BYTES,
+            buffers: Buffers::some_wide(),
             head_patience: limits::HEAD_TIMEOUT,
             idle_patience: limits::IDLE_TIMEOUT,
             stall_patience: limits::STALL_TIMEOUT,
