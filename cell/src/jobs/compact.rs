@@ -67,13 +67,21 @@ impl Compaction {
     /// Returns the pause before the next step.
     async fn prefill(&self) -> Duration {
         let (store, tenants) = (self.cx.chunks.local(), &self.cx.tenants);
-        for _ in 0..PREFILL_STEPS_MAX {
-            if store.extent_bytes() < PREFILLED_EXTENT_BYTES_MIN || tenants.use_node() || !store.prefill().await {
-                return COMPACTION_INTERVAL;
-            }
+        if store.extent_bytes() < PREFILLED_EXTENT_BYTES_MIN {
+            return COMPACTION_INTERVAL;
         }
-        Duration::ZERO
+        while_unused(|| tenants.use_node(), || store.prefill()).await
     }
+}
+
+/// Repeats `step` until tenants use the node or nothing is left to do. Returns the pause before the next round.
+async fn while_unused<F: Future<Output = bool>>(is_used: impl Fn() -> bool, step: impl Fn() -> F) -> Duration {
+    for _ in 0..PREFILL_STEPS_MAX {
+        if is_used() || !step().await {
+            return COMPACTION_INTERVAL;
+        }
+    }
+    Duration::ZERO
 }
 
 impl Job for Compaction {
@@ -133,6 +141,14 @@ fn report(emptied: &Emptied) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::{cell::Cell, future::ready};
+
+    #[tokio::test]
+    async fn prefilling_stops_when_tenants_return() {
+        let steps = Cell::new(0);
+        let pause = while_unused(|| steps.get() >= 3, || ready(steps.replace(steps.get() + 1) < 10)).await;
+        assert_eq!((steps.get(), pause), (3, COMPACTION_INTERVAL));
+    }
     use bulkhead_model::settings::Kind;
 
     #[test]

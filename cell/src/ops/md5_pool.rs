@@ -6,7 +6,12 @@ use crate::limits::{CORES_PER_MD5_THREAD, HASH_STEP_BYTES};
 use bulkhead_md5::{LANES, Md5, update_all};
 use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
-use std::{collections::VecDeque, num::NonZeroUsize, sync::Arc};
+use std::{
+    collections::VecDeque,
+    num::NonZeroUsize,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
 use tokio::{sync::oneshot, task::spawn_blocking};
 
 /// Cheap to clone; clones share the threads.
@@ -48,14 +53,17 @@ impl Md5Pool {
             state.unused_threads -= 1;
             drop(state);
             let pool = self.clone();
-            spawn_blocking(move || pool.work(vec![job]));
+            spawn_blocking(move || pool.work(vec![job], step));
         }
         hashed
     }
 
-    fn work(&self, mut lanes: Vec<Job>) {
+    fn work(&self, mut lanes: Vec<Job>, mut step: impl FnMut(&mut Vec<Job>)) {
         while self.refill(&mut lanes) {
-            step(&mut lanes);
+            // A panic is logged, and fails the uploads in the lanes. The thread must go on: nobody else would serve those that wait.
+            if catch_unwind(AssertUnwindSafe(|| step(&mut lanes))).is_err() {
+                lanes.clear();
+            }
             // On busy cores a small request does not wait for a whole chunk.
             std::thread::yield_now();
         }
@@ -109,6 +117,19 @@ mod tests {
             };
             futures::future::join_all(bodies.iter().map(hash)).await;
         }
+    }
+
+    #[test]
+    fn a_panic_fails_only_the_bodies_in_the_lanes() {
+        let (pool, mut is_first) = (Md5Pool::new(0), true);
+        let mut bodies: Vec<_> = (0..=LANES).map(|_| pool.add(Md5::default(), content(1))).collect();
+        pool.work(Vec::new(), |lanes| {
+            assert!(!std::mem::take(&mut is_first), "on purpose");
+            step(lanes);
+        });
+        let hashed: Vec<bool> = bodies.iter_mut().map(|body| body.try_recv().is_ok()).collect();
+        assert_eq!(hashed, Vec::from_iter((0..=LANES).map(|body| body == LANES)));
+        assert_eq!(pool.0.lock().unused_threads, 1);
     }
 
     #[test]
