@@ -153,7 +153,7 @@ pub struct FailOver {
     /// The cell of the standby. Default: the standby that is furthest.
     #[arg(long)]
     to: Option<CellId>,
-    /// Do not wait for a cell that answers. What it has not sent yet is lost.
+    /// Do not wait for a cell that answers, or that is silent but not known to be down. What it has not sent yet is lost.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
