@@ -3,9 +3,9 @@
 use crate::{
     certify, compare,
     scenario::{
-        bench, bigobject, certificates, corrupt, crash, drill, fill, graynode, listing, load, moves, neighbours, null,
-        overload, partition, powercut, racers, reclaim, refusal, restore, rounds, runbooks, sickcell, slowclients,
-        warp, wipe,
+        bench, bigobject, certificates, corrupt, crash, drill, fill, graynode, growth, listing, load, moves,
+        neighbours, null, overload, partition, powercut, racers, reclaim, refusal, restore, rounds, runbooks, sickcell,
+        slowclients, warp, wipe,
     },
 };
 use clap::{Parser, Subcommand};
@@ -80,6 +80,8 @@ pub enum Command {
     Report(certificates::MakeReport),
     /// List many keys with and without a delimiter, and count the index entries that the cell reads
     Listing(listing::Listing),
+    /// Fill a bucket in steps, and measure PUT, GET, LIST and memory at each number of objects
+    Growth(growth::Growth),
 }
 
 /// Runs one command.
@@ -122,6 +124,7 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Diff(diff) => certificates::diff(&diff),
         Command::Report(make) => certificates::report(&make),
         Command::Listing(listing) => listing::run(&listing).await,
+        Command::Growth(growth) => growth::run(&growth).await,
     }
 }
 

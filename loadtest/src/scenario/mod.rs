@@ -8,6 +8,7 @@ pub mod crash;
 pub mod drill;
 pub mod fill;
 pub mod graynode;
+pub mod growth;
 pub mod listing;
 pub mod load;
 mod meter;

@@ -89,5 +89,6 @@ pub const COMMAND_CASES: &[Case] = &[
     ("racers_have_exactly_one_winner", |fleet| commands::racers(fleet).boxed_local()),
     ("a_delimiter_listing_touches_as_many_keys_as_prefixes", |fleet| commands::listing(fleet).boxed_local()),
     ("a_large_object_passes_through_little_memory", |fleet| commands::bigobject(fleet).boxed_local()),
+    ("a_growing_bucket_is_measured", |fleet| commands::growth(fleet).boxed_local()),
     ("the_benchmark_runs", |fleet| commands::bench(fleet).boxed_local()),
 ];

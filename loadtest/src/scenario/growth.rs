@@ -1,0 +1,196 @@
+//! `growth`: fills one bucket in steps, and measures PUT, GET, LIST and the nodes' memory at each step.
+//!
+//! Keys are written and read in random order, so that neither the index nor its cache gains from neighbouring keys.
+
+use super::meter::Meter;
+use crate::{
+    client::{Condition, ListQuery, PayloadHash, Put, Session, Target},
+    clock,
+    driver::{Done, Pace, Worker, closed_loop},
+    faults::{ListedProcess, Role},
+    machine,
+    report::parse_size,
+    settings::Service,
+    workload::Content,
+};
+use anyhow::{Context as _, ensure};
+use clap::{Args, value_parser};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use std::{ops::Range, sync::Arc, time::Duration};
+use tokio::task::JoinSet;
+
+/// Odd, so that multiplying by it gives every number another key.
+const SCATTER: u64 = 0x9E37_79B9_7F4A_7C15;
+/// Clients that fill the bucket: enough for large batches in the log.
+const FILL_CLIENTS: u64 = 128;
+
+#[derive(Debug, Args)]
+pub struct Growth {
+    #[command(flatten)]
+    service: Service,
+    /// Numbers of objects at which to measure, in ascending order. The account's quota must allow the last one
+    #[arg(long, value_delimiter = ',', default_value = "10000,100000", value_parser = value_parser!(u64).range(1..))]
+    objects: Vec<u64>,
+    /// The size of each object
+    #[arg(long, value_parser = parse_size, default_value = "1KiB")]
+    size: u64,
+    /// Clients that send PUTs and GETs; one client lists
+    #[arg(long, default_value_t = 16, value_parser = value_parser!(u64).range(1..=1024))]
+    clients: u64,
+    /// Seconds per window, after a ramp-up of a quarter of it
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..=3600))]
+    seconds: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Operation {
+    /// Replaces an object by the same bytes.
+    Put,
+    Get,
+    /// The next page of 1,000 keys.
+    List,
+}
+
+/// The bucket, with the objects numbered from 0.
+struct Bucket {
+    target: Arc<Target>,
+    name: String,
+    object_bytes: u64,
+}
+
+impl Bucket {
+    fn session(&self) -> Session {
+        Session::new(self.target.clone(), PayloadHash::Unsigned)
+    }
+
+    fn object(&self, number: u64) -> (String, Content) {
+        let key = format!("objects/{:016x}", number.wrapping_mul(SCATTER));
+        let content = Content::of(&key, 1, self.object_bytes);
+        (key, content)
+    }
+}
+
+/// Fills the bucket and prints a table. The bucket is kept.
+///
+/// # Errors
+/// When a request fails, or a byte is wrong.
+pub async fn run(growth: &Growth) -> anyhow::Result<()> {
+    ensure!(growth.objects.is_sorted_by(|a, b| a < b), "--objects must be in ascending order, like 10000,100000");
+    let site = growth.service.open().await?;
+    let name = format!("growth-{}", clock::stamp());
+    super::first_bucket(&site.target, &name).await?;
+    println!("The objects stay in the bucket {name}. LIST counts pages of up to 1,000 keys.");
+    let bucket = Arc::new(Bucket { target: site.target.clone(), name, object_bytes: growth.size });
+    let processes = site.cluster.list().await.unwrap_or_else(|error| {
+        println!("CPU time and memory are not measured: {error:#}");
+        Vec::new()
+    });
+    let mut held = 0;
+    for &objects in &growth.objects {
+        let begun = clock::now();
+        fill(&bucket, held..objects).await?;
+        let rate = (objects - held) as f64 / (clock::now() - begun).as_secs_f64();
+        println!("{objects} objects, filled at {rate:.0} per second");
+        held = objects;
+        for operation in [Operation::Put, Operation::Get, Operation::List] {
+            measure(growth, &processes, &bucket, operation, objects).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn fill(bucket: &Arc<Bucket>, numbers: Range<u64>) -> anyhow::Result<()> {
+    let mut tasks = JoinSet::new();
+    for client in 0..FILL_CLIENTS {
+        let (bucket, own) = (Arc::clone(bucket), (numbers.start + client..numbers.end).step_by(FILL_CLIENTS as usize));
+        tasks.spawn(async move {
+            let mut session = bucket.session();
+            for (key, content) in own.map(|number| bucket.object(number)) {
+                session.prepare(&bucket.name, &key, 1, content).await.required("filling the bucket")?;
+            }
+            anyhow::Ok(())
+        });
+    }
+    while let Some(filled) = tasks.join_next().await {
+        filled??;
+    }
+    Ok(())
+}
+
+/// Runs one window and prints its row.
+async fn measure(
+    growth: &Growth,
+    processes: &[ListedProcess],
+    bucket: &Arc<Bucket>,
+    operation: Operation,
+    objects: u64,
+) -> anyhow::Result<()> {
+    let meter = Meter::of(processes.iter().filter(|row| row.alive).filter_map(|row| row.pid).collect(), None);
+    let clients = if operation == Operation::List { 1 } else { growth.clients };
+    let client = |number: u64| Client {
+        bucket: Arc::clone(bucket),
+        session: bucket.session(),
+        operation,
+        objects,
+        rng: StdRng::seed_from_u64(number * 3 + operation as u64),
+        token: None,
+    };
+    let (window, mut readings) = (Duration::from_secs(growth.seconds), Vec::new());
+    let pace = Pace { ramp_up: window / 4, window };
+    let sample = closed_loop((0..clients).map(client).collect(), pace, || readings.push(meter.read())).await;
+    ensure!(sample.errors.is_empty(), "{operation:?} failed: {:?}", sample.errors);
+    let [before, after] = readings.first_chunk().context("the window has a start and an end")?;
+    let cpu = after.since(before, &sample).server_cpu_ms_per_operation;
+    let nodes = processes.iter().filter(|row| row.role == Role::Cell);
+    let resident = nodes.filter_map(|row| machine::resident_bytes(row.pid?)).max();
+    let millis = |quantile| sample.latency.value_at_quantile(quantile) as f64 / 1000.0;
+    println!(
+        "  {:<4} {:>7.0}/s   p50 {:>6.1} ms   p99 {:>6.1} ms   CPU time {:>5} ms   largest node {:>4} MiB",
+        format!("{operation:?}").to_uppercase(),
+        sample.per_second(),
+        millis(0.5),
+        millis(0.99),
+        cpu.map_or("-".to_owned(), |ms| format!("{ms:.2}")),
+        resident.map_or("-".to_owned(), |bytes| (bytes >> 20).to_string()),
+    );
+    Ok(())
+}
+
+struct Client {
+    bucket: Arc<Bucket>,
+    session: Session,
+    operation: Operation,
+    objects: u64,
+    rng: StdRng,
+    /// Where the listing goes on. After its last page it begins again.
+    token: Option<String>,
+}
+
+impl Client {
+    async fn request(&mut self) -> anyhow::Result<()> {
+        let (key, content) = self.bucket.object(self.rng.random_range(0..self.objects));
+        let bucket = self.bucket.name.as_str();
+        match self.operation {
+            Operation::Put => {
+                let put = Put { bucket, key: &key, version: 1, content, condition: Condition::Always };
+                self.session.put(&put).await.required("writing")?;
+            }
+            Operation::Get => {
+                let download = self.session.get(bucket, &key).await.required("reading")?;
+                ensure!(download.length == content.len(), "an object has {} bytes", download.length);
+                download.verify(content, 0).await.required("reading")??;
+            }
+            Operation::List => {
+                let query = ListQuery { bucket, ..ListQuery::default() };
+                self.token = self.session.list_page(&query, self.token.as_deref()).await.required("listing")?.next;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Worker for Client {
+    async fn step(&mut self) -> Done {
+        Done { bytes: 0, error: self.request().await.err().map(|error| format!("{error:#}")) }
+    }
+}
