@@ -152,7 +152,7 @@ pub const JSON_TABLE_ENTRIES_MAX: usize = 1_000_000;
 /// How often a leader confirms, while a router waits for changes, that this node is up to date.
 pub const FEED_CONFIRM: Duration = Duration::from_secs(2);
 /// How often the published table is refreshed from the directory. Commands proposed through this node refresh it at once.
-pub const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
+pub const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Bytes of a request body of the API.
 pub const BODY_BYTES_MAX: usize = 512 << 10;
@@ -186,8 +186,8 @@ const _: () = assert!(CREATION_GRACE.as_secs() > 2 * REQUEST_DEADLINE.as_secs())
 pub const FAILED_PASSES_TOLD: u32 = 6;
 /// Interval between the passes of each reconciler.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
-/// How often a running pass checks whether this node still leads.
-pub const LEAD_LOOK: Duration = Duration::from_millis(100);
+/// How often a pass that is waiting checks whether this node still leads. Before each step it checks anyway.
+pub const LEAD_LOOK: Duration = Duration::from_millis(250);
 /// Unsettled items read at a time.
 pub const RECONCILE_BATCH: usize = 64;
 

@@ -11,7 +11,6 @@ use bulkhead_model::api::cell::{JobFailure, JobState, JobStatus};
 use bulkhead_service::Env;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, fmt::Display, future::Future, sync::Arc, time::Duration};
-use tokio::time::sleep;
 
 /// Background work, cut into steps. When the node stops, a step ends at whatever it awaits, so it must leave nothing half done there.
 pub trait Job: Send + 'static {
@@ -85,7 +84,7 @@ impl Runner {
         let _ended = Ended { runner: self, job: J::NAME };
         loop {
             let pause = self.step(&mut job).await;
-            sleep(pause).await;
+            self.env.clock.pause(pause).await;
         }
     }
 
@@ -165,6 +164,7 @@ impl Drop for Ended<'_> {
 mod tests {
     use super::*;
     use std::{collections::VecDeque, convert::Infallible};
+    use tokio::time::sleep;
 
     /// What the next steps do: wait, fail or panic.
     enum Next {

@@ -97,7 +97,7 @@ impl Publisher {
             tokio::select! {
                 () = stopping.cancelled() => return,
                 () = changed => {}
-                () = tokio::time::sleep(PUBLISH_INTERVAL) => {}
+                () = env.clock.pause(PUBLISH_INTERVAL) => {}
             }
         }
     }

@@ -59,8 +59,6 @@ pub async fn run(mut schedule: LeaderSchedule, api: Api) {
 async fn work(api: &Api) -> Result<(), DirectoryError> {
     let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
     let (mut due, mut looked) = (VecDeque::new(), None);
-    let mut look = tokio::time::interval(RECONCILE_INTERVAL);
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while api.standing.doubt(&api.directory)?.is_none() {
         let (plan, now) = (read_backups::plan(&api.directory.local_view())?, api.env.clock.now());
         if looked.is_none_or(|(revision, at)| revision != plan.revision || now >= at + DUE_LOOK) {
@@ -86,7 +84,7 @@ async fn work(api: &Api) -> Result<(), DirectoryError> {
         }
         tokio::select! {
             Some(work) = running.next() => drop(begun.remove(&work)),
-            _ = look.tick() => {}
+            () = api.env.clock.pause(RECONCILE_INTERVAL) => {}
         }
     }
     Ok(())

@@ -62,10 +62,10 @@ pub struct Headroom {
 impl Headroom {
     /// Runs passes until the process stops, and keeps the gauges up to date.
     pub async fn run(self, schedule: LeaderSchedule) {
-        let stopping = schedule.env.tasks.stopping();
+        let (stopping, clock) = (schedule.env.tasks.stopping(), schedule.env.clock.clone());
         let measure = async {
             let mut known = BTreeSet::new();
-            while stopping.run_until_cancelled(tokio::time::sleep(USAGE_INTERVAL)).await.is_some() {
+            while stopping.run_until_cancelled(clock.pause(USAGE_INTERVAL)).await.is_some() {
                 if let Err(error) = self.measure(&mut known) {
                     tracing::warn!(%error, "headroom could not be measured");
                 }

@@ -58,7 +58,7 @@ pub async fn run(api: Api) {
                 Ok(health) => tell(&health),
                 Err(error) => tracing::warn!(%error, "the health of the fleet cannot be determined"),
             }
-            tokio::time::sleep(HEALTH_INTERVAL).await;
+            api.env.clock.pause(HEALTH_INTERVAL).await;
         }
     };
     stopping.run_until_cancelled(ask).await;

@@ -46,7 +46,7 @@ use crate::{
 };
 use bulkhead_service::Env;
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll};
-use tokio::{sync::Notify, time::interval};
+use tokio::sync::Notify;
 
 /// Schedules the passes of a reconciler.
 pub struct LeaderSchedule {
@@ -76,7 +76,7 @@ impl LeaderSchedule {
         tokio::select! {
             () = stopping.cancelled() => None,
             () = self.wake.notified() => Some(()),
-            () = tokio::time::sleep(RECONCILE_INTERVAL) => Some(()),
+            () = self.env.clock.pause(RECONCILE_INTERVAL) => Some(()),
         }
     }
 
@@ -108,9 +108,11 @@ impl LeaderSchedule {
     pub async fn led<T>(&self, pass: impl Future<Output = T>) -> Option<T> {
         let replica = self.directory.replica();
         let mut pass = pin!(pass);
-        let mut look = interval(LEAD_LOOK);
+        let mut look = pin!(self.env.clock.pause(LEAD_LOOK));
         poll_fn(|context| {
-            while look.poll_tick(context).is_ready() {}
+            while look.as_mut().poll(context).is_ready() {
+                look.set(self.env.clock.pause(LEAD_LOOK));
+            }
             if !replica.holds_lead() {
                 tracing::warn!("leadership lost: the next leader finishes this pass");
                 return Poll::Ready(None);

@@ -97,8 +97,6 @@ pub async fn run(mut schedule: LeaderSchedule, api: Api) {
 async fn work(api: &Api) -> Result<(), DirectoryError> {
     let inspections = Semaphore::new(api.moves.at_once);
     let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
-    let mut look = tokio::time::interval(RECONCILE_INTERVAL);
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while api.standing.doubt(&api.directory)?.is_none() {
         for work in due(api)?.into_iter().filter(|work| begun.insert(work.clone())) {
             let inspections = &inspections;
@@ -121,7 +119,7 @@ async fn work(api: &Api) -> Result<(), DirectoryError> {
         tokio::select! {
             Some(work) = running.next() => drop(begun.remove(&work)),
             () = api.wake.notified() => {}
-            _ = look.tick() => {}
+            () = api.env.clock.pause(RECONCILE_INTERVAL) => {}
         }
     }
     Ok(())

@@ -105,7 +105,7 @@ impl Watch {
     /// Observes every cell until the process stops. Runs on every node of the control plane, since each of them places accounts.
     pub async fn run(self, directory: Directory, cells: Cells, env: Env) {
         let stopping = env.tasks.stopping();
-        while stopping.run_until_cancelled(tokio::time::sleep(USAGE_INTERVAL)).await.is_some() {
+        while stopping.run_until_cancelled(env.clock.pause(USAGE_INTERVAL)).await.is_some() {
             let all = match read::cells(&directory.local_view()) {
                 Ok(all) => all,
                 Err(error) => {

@@ -70,6 +70,8 @@ pub const FORWARD_DEFAULT: Duration = Duration::from_secs(10);
 pub const MEET_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two latency probes of the other voters.
 pub const LATENCY_EVERY: Duration = Duration::from_millis(250);
+/// Probes that are left out in a row while the group is idle and well.
+pub const LATENCY_SKIPS_MAX: u32 = 7;
 /// Timeout of a latency probe.
 pub const LATENCY_TIMEOUT: Duration = Duration::from_millis(600);
 /// Probe rounds in a row that must find a leader slow before it hands over.

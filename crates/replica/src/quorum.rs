@@ -1,7 +1,7 @@
 //! Whether a majority of the voters responds. Without one no leader can be elected and no read confirmed, so requests fail at once instead of waiting.
 //!
-//! The [`LatencyProber`](crate::slow_leader::LatencyProber) probes all voters four times a second and reports here which ones responded. During an election the quorum is not lost:
-//! the voters still respond. A command that was already sent keeps its unknown outcome.
+//! The [`LatencyProber`](crate::slow_leader::LatencyProber) probes all voters, four times a second while a request waits, and reports here which ones responded.
+//! During an election the quorum is not lost: the voters still respond. A command that was already sent keeps its unknown outcome.
 
 use crate::limits::QUORUM_LOOKS;
 use parking_lot::Mutex;
@@ -29,6 +29,11 @@ impl Quorum {
     pub async fn lost(&self) {
         // The sender lives as long as `self`.
         let _ = self.lost.subscribe().wait_for(|lost| *lost).await;
+    }
+
+    /// Whether a request is waiting, which must fail soon if the quorum is lost.
+    pub fn is_awaited(&self) -> bool {
+        self.lost.receiver_count() > 0
     }
 
     /// Records which nodes responded in a round, this one included. `configs` are the sets of voters: two while the membership changes.
@@ -78,6 +83,15 @@ mod tests {
         ] {
             assert_eq!(is_majority(&configs, &there), expected, "{there:?} of {configs:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_waiting_request_asks_for_probes() {
+        let quorum = Quorum::default();
+        let mut request = Box::pin(quorum.lost());
+        assert!(futures::poll!(&mut request).is_pending() && quorum.is_awaited());
+        drop(request);
+        assert!(!quorum.is_awaited());
     }
 
     #[test]

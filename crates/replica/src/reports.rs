@@ -18,10 +18,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use tokio::{
-    sync::watch,
-    time::{self, Instant},
-};
+use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 /// A part of the reports, which the owner of a replica adds with [`Replica::report`](crate::Replica::report).
@@ -118,7 +115,7 @@ impl Reporter {
             let began = self.clock.now();
             // A node without others is perhaps about to join a group, which can tell it the time.
             let every = if self.round().await == 0 { REPORT_EVERY_ALONE } else { REPORT_EVERY };
-            time::sleep_until(began + every).await;
+            self.clock.pause((began + every).saturating_duration_since(self.clock.now())).await;
         }
     }
 

@@ -6,10 +6,14 @@
 //! has all committed entries. One that has to catch up first cannot be elected, and looks fast because it does little.
 //!
 //! Everything else that nodes tell each other regularly is in one message ([`crate::reports`]). Probes stay apart: they go out four times a second, because
-//! requests must fail within two seconds of a lost majority ([`crate::quorum`]), and are empty, because their time is the measurement.
+//! requests must fail within two seconds of a lost majority ([`crate::quorum`]), and are empty, because their time is the measurement. An idle
+//! group whose voters all respond quickly probes only every two seconds.
 
 use crate::{
-    limits::{LATENCY_EVERY, LATENCY_FACTOR, LATENCY_JUDGEMENTS, LATENCY_REST, LATENCY_SLOWER_MIN, LATENCY_TIMEOUT},
+    limits::{
+        LATENCY_EVERY, LATENCY_FACTOR, LATENCY_JUDGEMENTS, LATENCY_REST, LATENCY_SKIPS_MAX, LATENCY_SLOWER_MIN,
+        LATENCY_TIMEOUT,
+    },
     medium::Log,
     membership::successors,
     network::{Peers, path},
@@ -61,6 +65,11 @@ impl Latencies {
         measured.sync_us = Some(smoothed(measured.sync_us, took));
     }
 
+    /// Whether all peers respond quickly. One probe that fails or takes long is enough to end that.
+    fn are_low(&self) -> bool {
+        self.0.lock().seen.values().all(|us| u128::from(*us) < LATENCY_SLOWER_MIN.as_micros())
+    }
+
     /// Adds the measurements of a round. Peers that are not in it are forgotten.
     fn answered(&self, round: &[(u64, Duration)]) {
         let measured = &mut *self.0.lock();
@@ -91,9 +100,16 @@ impl LatencyProber {
     /// Runs until the replica stops.
     pub async fn run(self) {
         let (mut appended, mut judge) = (self.log.appended_bytes(), Judge::default());
-        while self.stop.run_until_cancelled(time::sleep(LATENCY_EVERY)).await.is_some() {
-            // An idle log is not synced: the result would mean nothing, and the disk would do a flush for it.
+        let mut skips = 0;
+        while self.stop.run_until_cancelled(self.clock.pause(LATENCY_EVERY)).await.is_some() {
             let before = std::mem::replace(&mut appended, self.log.appended_bytes());
+            if skips < LATENCY_SKIPS_MAX && before == appended && !self.quorum.is_awaited() && self.latencies.are_low()
+            {
+                skips += 1;
+                continue;
+            }
+            skips = 0;
+            // An idle log is not synced: the result would mean nothing, and the disk would do a flush for it.
             let (reports, ()) = futures::future::join(self.ask(), self.time_sync(before != appended)).await;
             let successor = match leader(&self.raft, self.node) {
                 Leader::This => successor(self.node, &reports, &successors(&self.raft.metrics().borrow_watched())),
@@ -212,6 +228,15 @@ mod tests {
             seen: (0..3).filter(|peer| *peer != node).map(|peer| (peer as u64, seen[node][peer] * 1_000)).collect(),
         };
         (0..3).map(report).collect()
+    }
+
+    #[test]
+    fn one_lost_probe_ends_the_rare_probing_of_an_idle_group() {
+        let (latencies, quick) = (Latencies::default(), Duration::from_millis(1));
+        latencies.answered(&[(2, quick), (3, quick)]);
+        assert!(latencies.are_low());
+        latencies.answered(&[(2, quick), (3, LATENCY_TIMEOUT)]);
+        assert!(!latencies.are_low());
     }
 
     #[test]

@@ -18,7 +18,7 @@ use openraft::{RaftMetrics, async_runtime::watch::WatchReceiver};
 use std::sync::Arc;
 use tokio::{
     sync::watch,
-    time::{sleep, timeout},
+    time::{sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -96,9 +96,12 @@ impl Watcher {
                 }
             }
             let fresh = async {
-                sleep(NEWS_PAUSE).await;
                 // Entries age without new metrics too.
-                timeout(LOG_MARK_EVERY, news.changed()).await
+                let changed = timeout(LOG_MARK_EVERY, news.changed()).await;
+                if self.clock.now() < at + NEWS_PAUSE {
+                    sleep_until(at + NEWS_PAUSE).await;
+                }
+                changed
             };
             match self.stop.run_until_cancelled(fresh).await {
                 Some(Ok(Ok(())) | Err(_)) => {}

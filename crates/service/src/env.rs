@@ -2,6 +2,7 @@
 //!
 //! Code that needs the time takes a [`Clock`]; background work is started through [`Tasks`], which joins it at shutdown.
 
+use crate::limits::TIMER_GRID;
 use bulkhead_model::Timestamp;
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
@@ -10,12 +11,15 @@ use std::{
     any::Any,
     future::Future,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
-use tokio::{task::JoinError, time::Instant};
+use tokio::{
+    task::JoinError,
+    time::{Instant, Sleep, sleep_until},
+};
 use tokio_util::{
     sync::CancellationToken,
     task::{AbortOnDropHandle, TaskTracker},
@@ -55,23 +59,38 @@ pub struct Clock {
     agreed: Arc<Mutex<Option<(Timestamp, Instant)>>>,
     /// There are other nodes, and no time has been agreed on with them yet.
     doubted: Arc<AtomicBool>,
+    /// Where the grid of [`Clock::pause`] begins: at its first use.
+    grid: Arc<OnceLock<Instant>>,
 }
 
 impl Clock {
     /// The machine's clock.
     pub fn system() -> Self {
-        Self { manual: None, agreed: Arc::default(), doubted: Arc::default() }
+        Self { manual: None, agreed: Arc::default(), doubted: Arc::default(), grid: Arc::default() }
     }
 
     /// A wall clock that shows `start` until [`Clock::set_wall`] moves it.
     pub fn manual(start: Timestamp) -> Self {
-        Self { manual: Some(Arc::new(Mutex::new(start))), agreed: Arc::default(), doubted: Arc::default() }
+        Self { manual: Some(Arc::new(Mutex::new(start))), ..Self::system() }
     }
 
     /// For timeouts and durations. Never goes back.
     #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the monotonic clock")]
     pub fn now(&self) -> Instant {
         Instant::now()
+    }
+
+    /// The pause between two rounds of periodic work. It ends at the nearest multiple of [`TIMER_GRID`], together with other such pauses, because waking a
+    /// thread costs more than most of that work. A pause that is shorter than the grid is exact.
+    pub fn pause(&self, about: Duration) -> Sleep {
+        let now = self.now();
+        if about < TIMER_GRID {
+            return sleep_until(now + about);
+        }
+        let origin = *self.grid.get_or_init(|| now);
+        let late = now + about + TIMER_GRID / 2;
+        let beyond = late.saturating_duration_since(origin).as_nanos() % TIMER_GRID.as_nanos();
+        sleep_until(late - Duration::from_nanos_u128(beyond))
     }
 
     /// The wall time, for timestamps: the agreed time, carried on by the monotonic clock, else the machine's clock. May jump.
@@ -327,6 +346,18 @@ mod tests {
         assert!(clock.clone().is_doubted());
         clock.agree(Timestamp(6));
         assert!(!clock.is_doubted());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_that_begin_at_different_moments_end_together() {
+        let (clock, ms) = (Clock::system(), Duration::from_millis);
+        let origin = clock.now();
+        for (after, pause, ends) in
+            [(0, 1_000, 1_000), (30, 1_000, 1_000), (400, 500, 1_000), (0, 250, 750), (0, 20, 450)]
+        {
+            tokio::time::advance(ms(after)).await;
+            assert_eq!(clock.clone().pause(ms(pause)).deadline() - origin, ms(ends));
+        }
     }
 
     #[test]

@@ -87,6 +87,9 @@ pub const TOKEN_CHARACTERS_MIN: usize = 32;
 /// With fewer open files than this a server warns: a cell node's index alone keeps up to 512, a router a socket per connection.
 pub const OPEN_FILES_LEAST: u64 = 4_096;
 
+/// The periodic work of a process runs at multiples of this, so that one wake-up serves all of it.
+pub const TIMER_GRID: Duration = Duration::from_millis(250);
+
 /// How often observations are folded into histograms, even when nothing scrapes the metrics.
 pub const METRICS_UPKEEP: Duration = Duration::from_secs(5);
 /// For one export of spans, and for the last one at shutdown.

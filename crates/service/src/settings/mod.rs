@@ -92,7 +92,7 @@ impl Live {
             was_well = step.is_ok();
             // Jitter: processes that started together must not poll together.
             let pause = SETTINGS_POLL / 2 + env.rng.jitter(SETTINGS_POLL);
-            stopping.run_until_cancelled(tokio::time::sleep(pause)).await;
+            stopping.run_until_cancelled(env.clock.pause(pause)).await;
         }
     }
 

@@ -16,7 +16,6 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-use tokio::time::sleep;
 
 /// The certificate in use, and the files that were checked last, whether they were usable or not.
 pub(super) struct Current {
@@ -91,7 +90,7 @@ pub(super) async fn follow(env: Env, file: PathBuf, certificates: impl Renewable
         for warning in watch.look(&certificates.in_use(), env.clock.machine()) {
             tracing::warn!("{warning}");
         }
-        if stopping.run_until_cancelled(sleep(RENEWAL_POLL)).await.is_none() {
+        if stopping.run_until_cancelled(env.clock.pause(RENEWAL_POLL)).await.is_none() {
             return;
         }
         let renewed = certificates.clone();

@@ -7,7 +7,6 @@ use crate::{
 };
 use bulkhead_model::api::control_plane::{Process, ReportCertificates, TlsCertificate};
 use http::Method;
-use tokio::time::sleep;
 
 /// Reports `process` and its certificates until it stops. Every node of the control plane is told, because each answers from its own memory. Nodes of cells are
 /// asked by the control plane anyway, so they report nothing without certificates, and seldom unless these change. `s3` is where a router serves clients.
@@ -40,7 +39,7 @@ pub async fn report(
         let mut left = pause / 2 + env.rng.jitter(pause);
         while !left.is_zero() && in_use() == report.certificates {
             let step = left.min(PRESENCE_INTERVAL);
-            if stopping.run_until_cancelled(sleep(step)).await.is_none() {
+            if stopping.run_until_cancelled(env.clock.pause(step)).await.is_none() {
                 return;
             }
             left -= step;
