@@ -16,7 +16,7 @@ pub const CONNECTIONS_MAX: usize = 8192;
 const _: () = assert!(IN_FLIGHT_MAX <= CONNECTIONS_MAX);
 /// Default for the connections from one source address: an eighth, so that no single source takes them all.
 pub const CONNECTIONS_PER_SOURCE_MAX: usize = 1024;
-/// What the kernel buffers of a connection to a node. Without this bound, 500 clients that read nothing filled 320 MiB of receive buffers. A node 2 ms
+/// The kernel's receive buffer for a connection to a node. Without this bound, 500 clients that read nothing filled 320 MiB of receive buffers. A node 2 ms
 /// away can still send 128 MiB/s over one connection.
 pub const UPSTREAM_RECEIVED_BYTES: usize = 256 << 10;
 

@@ -141,6 +141,7 @@ fn report(emptied: &Emptied) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bulkhead_model::settings::Kind;
     use std::{cell::Cell, future::ready};
 
     #[tokio::test]
@@ -149,7 +150,6 @@ mod tests {
         let pause = while_unused(|| steps.get() >= 3, || ready(steps.replace(steps.get() + 1) < 10)).await;
         assert_eq!((steps.get(), pause), (3, COMPACTION_INTERVAL));
     }
-    use bulkhead_model::settings::Kind;
 
     #[test]
     fn each_pace_of_compaction_is_one_of_its_own_and_none_is_below_the_floor() {
