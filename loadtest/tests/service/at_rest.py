@@ -53,6 +53,8 @@ def start():
     command("node", "start", "--wait=0", *NODES)
     until("every node has opened an epoch", lambda: sum(job["progress"].get("open", 0) > 0 for job in jobs("epochs")) == 3)
     until("the cell serves", lambda: not refusal(s3.list_buckets))
+    # Until its next observation, the control plane places no account in a cell that it saw down.
+    until("the control plane sees that the cell serves", lambda: not ask("cell", "show", CELL).get("down"))
 
 
 def crash():
