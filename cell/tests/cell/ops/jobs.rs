@@ -127,7 +127,8 @@ async fn the_only_copy_is_found_where_the_chunk_was_before_the_nodes_changed() {
 async fn copies_that_are_to_be_on_another_node_of_the_az_go_once_they_are_there() {
     let cell = TestCell::start_of(4).await;
     let [first, second, third, fourth] = &cell.nodes[..] else { panic!("four") };
-    let objects = 12;
+    // Chunk ids are random, and an extent is compacted only if 30% of it go. With 12 objects, one run in a hundred has no such extent.
+    let objects = 48;
     for node in &cell.nodes {
         node.knows(&cell.nodes[..3]);
     }
