@@ -9,10 +9,11 @@ use crate::{
         remote::{Loopback, Remote},
         repairs::MissingCopy,
     },
-    limits::{PEER_FAILURES_MAX, THIRD_COPY_BYTES_MAX, THIRD_COPY_TIMEOUT},
+    limits::THIRD_COPY_BYTES_MAX,
 };
 use async_trait::async_trait;
 use bulkhead_model::api::cell::Member;
+use parking_lot::Mutex;
 use std::{future::pending, ops::Range};
 
 const LEN: u32 = 100_000;
@@ -165,39 +166,58 @@ async fn full_disks_are_named_as_the_reason() {
 }
 
 /// Node 3 takes chunks and never answers.
-struct Hanging(Loopback);
+#[derive(Default)]
+struct Hanging {
+    others: Loopback,
+    /// One for each copy that was sent to node 3. The copy holds a clone until it is cancelled.
+    copies: Mutex<Vec<Arc<()>>>,
+}
+
+impl Hanging {
+    fn copies_in_flight(&self) -> usize {
+        self.copies.lock().iter().filter(|copy| Arc::strong_count(copy) > 1).count()
+    }
+}
 
 #[async_trait]
 impl Remote for Hanging {
     async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), CopyError> {
-        if peer.node == NodeId(3) { pending().await } else { self.0.put(peer, chunk, deadline).await }
+        if peer.node != NodeId(3) {
+            return self.others.put(peer, chunk, deadline).await;
+        }
+        let copy = Arc::new(());
+        self.copies.lock().push(Arc::clone(&copy));
+        pending().await
     }
 
     async fn get(&self, peer: &Member, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Blocks, ReadError> {
-        if peer.node == NodeId(3) { pending().await } else { self.0.get(peer, id, range, deadline).await }
+        if peer.node == NodeId(3) { pending().await } else { self.others.get(peer, id, range, deadline).await }
     }
 
     async fn held(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
-        if peer.node == NodeId(3) { pending().await } else { self.0.held(peer, ids, deadline).await }
+        if peer.node == NodeId(3) { pending().await } else { self.others.held(peer, ids, deadline).await }
     }
 }
 
 #[tokio::test]
 async fn a_node_that_hangs_costs_puts_little_and_memory_is_bounded() {
-    let remote = Hanging(Loopback::default());
+    let hanging = Arc::new(Hanging::default());
     let second = LocalStore::open(config(2), Arc::new(disk(2)), &Env::for_tests(2)).await.expect("opens");
-    remote.0.add(NodeId(2), Arc::new(second));
-    let env = Env::for_tests(1);
-    let store = ChunkStore::open(config(1), Arc::new(disk(1)), Arc::new(remote), env.clone()).await.expect("opens");
+    hanging.others.add(NodeId(2), Arc::new(second));
+    let remote = Arc::clone(&hanging) as Arc<dyn Remote>;
+    let store = ChunkStore::open(config(1), Arc::new(disk(1)), remote, Env::for_tests(1)).await.expect("opens");
     store.set_topology(Topology::new(members()));
-    let (rounds, begun) = (THIRD_COPY_BYTES_MAX as u64 / u64::from(LEN) + 50, env.clock.now());
+    let room = THIRD_COPY_BYTES_MAX / LEN as usize;
+    let (rounds, mut most) = (room + 50, 0);
     for number in 0..rounds {
-        put(&store, number).await.expect("stored on two");
+        put(&store, number as u64).await.expect("stored on two");
+        most = most.max(hanging.copies_in_flight());
     }
+    assert!(most > 0, "each put waited for its third copy");
+    assert!(most <= room, "{most} third copies were in memory");
     let given_up = store.repairs().len();
     assert!(given_up >= 50, "copies beyond the bound are noted for repair: {given_up}");
-    let patience = THIRD_COPY_TIMEOUT * (PEER_FAILURES_MAX + 5);
-    assert!(env.clock.now().duration_since(begun) < patience + Duration::from_secs(20));
+    assert!(hanging.copies.lock().len() < rounds, "each put tried the node that hangs, and waited for room");
 }
 
 #[tokio::test]
@@ -208,10 +228,10 @@ async fn a_replica_that_hangs_is_not_waited_for_when_another_has_the_chunk() {
         order.iter().position(|node| *node == 3) < order.iter().position(|node| *node == 2)
     };
     let number = (0..).find(asks_3_first).expect("half of all chunks");
-    let remote = Hanging(Loopback::default());
+    let remote = Hanging::default();
     let second = LocalStore::open(config(2), Arc::new(disk(2)), &Env::for_tests(2)).await.expect("opens");
     second.put(chunk(number, LEN), deadline()).await.expect("stored");
-    remote.0.add(NodeId(2), Arc::new(second));
+    remote.others.add(NodeId(2), Arc::new(second));
     let store =
         ChunkStore::open(config(1), Arc::new(disk(1)), Arc::new(remote), Env::for_tests(1)).await.expect("opens");
     store.set_topology(Topology::new(members()));
