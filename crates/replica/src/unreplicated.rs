@@ -1,5 +1,5 @@
 //! The state of one node without consensus, for measurements: the store, its options, batches and checkpoints are those of a node, but there is no log and
-//! no other node.
+//! no other node. The position in the log stays as it is, so a stopped node can go on with a state that was filled here.
 
 use crate::{
     apply::apply_batch,
@@ -7,7 +7,7 @@ use crate::{
     medium::Medium,
     snapshot::Checkpoints,
     store::{Make, Stall, Store, View},
-    types::{Command, Entry, LogId, position},
+    types::{Command, Entry, LogId},
 };
 use bytes::Bytes;
 use openraft::{EntryPayload, impls::leader_id_adv::LeaderId};
@@ -46,19 +46,26 @@ impl Unreplicated {
     /// # Errors
     /// When the state cannot be read or written.
     pub fn apply(&mut self, commands: impl IntoIterator<Item = Bytes>) -> Result<Vec<Bytes>, StoreError> {
-        let first = position(self.store.database().applied()?.last.as_ref());
-        let entry = |(index, command): (u64, Bytes)| {
+        let log_id = self.store.database().applied()?.last.unwrap_or(LogId::new(LeaderId { term: 1, node_id: 1 }, 0));
+        let entry = |command: Bytes| {
             self.log_bytes += command.len() as u64;
-            let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
             Entry { log_id, payload: EntryPayload::Normal(Command(command)) }
         };
-        let batch: Vec<Entry> = (first..).zip(commands).map(entry).collect();
+        let batch: Vec<Entry> = commands.into_iter().map(entry).collect();
         let outcomes = apply_batch(&self.store, &*self.machine, &batch, Stall::Wait)?.unwrap_or_default();
         if self.log_bytes >= self.checkpoint_log_bytes {
-            self.log_bytes = 0;
-            self.checkpoints.take(&self.store.database(), self.store.families())?;
+            self.checkpoint()?;
         }
         Ok(outcomes.into_iter().map(|outcome| outcome.0).collect())
+    }
+
+    /// Takes a checkpoint.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub fn checkpoint(&mut self) -> Result<(), StoreError> {
+        self.log_bytes = 0;
+        self.checkpoints.take(&self.store.database(), self.store.families()).map(drop)
     }
 
     /// The current state.

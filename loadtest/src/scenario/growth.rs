@@ -31,6 +31,12 @@ pub struct Growth {
     /// Numbers of objects at which to measure, in ascending order. The account's quota must allow the last one
     #[arg(long, value_delimiter = ',', default_value = "10000,100000", value_parser = value_parser!(u64).range(1..))]
     objects: Vec<u64>,
+    /// The bucket to fill [default: a new one]
+    #[arg(long)]
+    bucket: Option<String>,
+    /// Objects of the same size that an earlier run has left in the bucket. They are read and compared, but not written first
+    #[arg(long, default_value_t = 0, requires = "bucket")]
+    held: u64,
     /// The size of each object
     #[arg(long, value_parser = parse_size, default_value = "1KiB")]
     size: u64,
@@ -62,12 +68,13 @@ impl Bucket {
     fn session(&self) -> Session {
         Session::new(self.target.clone(), PayloadHash::Unsigned)
     }
+}
 
-    fn object(&self, number: u64) -> (String, Content) {
-        let key = format!("objects/{:016x}", number.wrapping_mul(SCATTER));
-        let content = Content::of(&key, 1, self.object_bytes);
-        (key, content)
-    }
+/// The key and the content of the object with this number.
+pub fn object(number: u64, bytes: u64) -> (String, Content) {
+    let key = format!("objects/{:016x}", number.wrapping_mul(SCATTER));
+    let content = Content::of(&key, 1, bytes);
+    (key, content)
 }
 
 /// Fills the bucket and prints a table. The bucket is kept.
@@ -76,8 +83,13 @@ impl Bucket {
 /// When a request fails, or a byte is wrong.
 pub async fn run(growth: &Growth) -> anyhow::Result<()> {
     ensure!(growth.objects.is_sorted_by(|a, b| a < b), "--objects must be in ascending order, like 10000,100000");
+    let mut held = growth.held;
+    ensure!(
+        growth.objects.iter().all(|objects| *objects >= held),
+        "--objects must be at least --held, which is {held}"
+    );
     let site = growth.service.open().await?;
-    let name = format!("growth-{}", clock::stamp());
+    let name = growth.bucket.clone().unwrap_or_else(|| format!("growth-{}", clock::stamp()));
     super::first_bucket(&site.target, &name).await?;
     println!("The objects stay in the bucket {name}. LIST counts pages of up to 1,000 keys.");
     let bucket = Arc::new(Bucket { target: site.target.clone(), name, object_bytes: growth.size });
@@ -85,12 +97,10 @@ pub async fn run(growth: &Growth) -> anyhow::Result<()> {
         println!("CPU time and memory are not measured: {error:#}");
         Vec::new()
     });
-    let mut held = 0;
     for &objects in &growth.objects {
         let begun = clock::now();
         fill(&bucket, held..objects).await?;
-        let rate = (objects - held) as f64 / (clock::now() - begun).as_secs_f64();
-        println!("{objects} objects, filled at {rate:.0} per second");
+        println!("{objects} objects; {} were added in {:.0} s", objects - held, (clock::now() - begun).as_secs_f64());
         held = objects;
         for operation in [Operation::Put, Operation::Get, Operation::List] {
             measure(growth, &processes, &bucket, operation, objects).await?;
@@ -105,7 +115,7 @@ async fn fill(bucket: &Arc<Bucket>, numbers: Range<u64>) -> anyhow::Result<()> {
         let (bucket, own) = (Arc::clone(bucket), (numbers.start + client..numbers.end).step_by(FILL_CLIENTS as usize));
         tasks.spawn(async move {
             let mut session = bucket.session();
-            for (key, content) in own.map(|number| bucket.object(number)) {
+            for (key, content) in own.map(|number| object(number, bucket.object_bytes)) {
                 session.prepare(&bucket.name, &key, 1, content).await.required("filling the bucket")?;
             }
             anyhow::Ok(())
@@ -168,7 +178,7 @@ struct Client {
 
 impl Client {
     async fn request(&mut self) -> anyhow::Result<()> {
-        let (key, content) = self.bucket.object(self.rng.random_range(0..self.objects));
+        let (key, content) = object(self.rng.random_range(0..self.objects), self.bucket.object_bytes);
         let bucket = self.bucket.name.as_str();
         match self.operation {
             Operation::Put => {

@@ -1,6 +1,7 @@
 //! Short runs of this crate's own commands.
 
 use crate::support::{fleet::Fleet, program::loadtest, suite::Verdict};
+use anyhow::{Context as _, ensure};
 
 pub async fn racers(fleet: &Fleet) -> anyhow::Result<Verdict> {
     loadtest(fleet, &["racers"]).await
@@ -15,7 +16,14 @@ pub async fn bigobject(fleet: &Fleet) -> anyhow::Result<Verdict> {
 }
 
 pub async fn growth(fleet: &Fleet) -> anyhow::Result<Verdict> {
-    loadtest(fleet, &["growth", "--objects", "100,1200", "--seconds", "1", "--clients", "4"]).await
+    let growth = async |more: &[&str]| {
+        loadtest(fleet, &[&["growth", "--bucket", "growing", "--seconds", "1", "--clients", "4"], more].concat()).await
+    };
+    growth(&["--objects", "100,1200"]).await?;
+    let missing = growth(&["--held", "1000000000", "--objects", "1000000000"]).await.err();
+    let missing = missing.context("objects that were never written were measured")?;
+    ensure!(missing.to_string().contains("NoSuchKey"), "{missing}");
+    growth(&["--held", "1200", "--objects", "1300"]).await
 }
 
 pub async fn bench(fleet: &Fleet) -> anyhow::Result<Verdict> {
