@@ -70,8 +70,8 @@ async fn main() -> anyhow::Result<()> {
     }
     rustix::fs::sync();
     println!(
-        "Start the fleet, then: bulkhead-loadtest growth --bucket {} --held {}",
-        arguments.bucket, arguments.objects
+        "The bucket has {0} objects. Start the fleet, and give `growth` the option --held {0}.",
+        arguments.objects
     );
     Ok(())
 }

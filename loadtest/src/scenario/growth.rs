@@ -137,12 +137,14 @@ async fn measure(
 ) -> anyhow::Result<()> {
     let meter = Meter::of(processes.iter().filter(|row| row.alive).filter_map(|row| row.pid).collect(), None);
     let clients = if operation == Operation::List { 1 } else { growth.clients };
+    // Each window has other keys: those of an earlier run would still be in the caches.
+    let seed = clock::stamp() << 16;
     let client = |number: u64| Client {
         bucket: Arc::clone(bucket),
         session: bucket.session(),
         operation,
         objects,
-        rng: StdRng::seed_from_u64(number * 3 + operation as u64),
+        rng: StdRng::seed_from_u64(seed + number),
         token: None,
     };
     let (window, mut readings) = (Duration::from_secs(growth.seconds), Vec::new());
