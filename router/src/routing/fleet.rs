@@ -1,5 +1,6 @@
 //! The fleet that the router belongs to, as the first control plane that it followed named it. Kept beside the saved table.
 
+use super::durable;
 use bulkhead_model::{FleetId, headers};
 use http::HeaderMap;
 use parking_lot::Mutex;
@@ -7,6 +8,8 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
 };
+
+const NAME: &str = "fleet";
 
 /// Why a control plane is not followed.
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +26,7 @@ pub enum FleetError {
 /// The router's own fleet.
 #[derive(Debug)]
 pub struct OwnFleet {
-    file: PathBuf,
+    dir: PathBuf,
     known: Mutex<Option<FleetId>>,
 }
 
@@ -33,8 +36,13 @@ impl OwnFleet {
     /// # Errors
     /// When the file exists and cannot be read.
     pub fn load(dir: &Path) -> Result<Self, FleetError> {
-        let file = dir.join("fleet");
+        let file = dir.join(NAME);
         let known = match fs::read_to_string(&file) {
+            // Older builds did not sync the file, so a power cut could leave it empty, or with zeros.
+            Ok(text) if text.bytes().all(|byte| byte == 0) => {
+                tracing::warn!(file = %file.display(), "the fleet's id is lost: the router takes that of its control plane");
+                None
+            }
             Ok(text) => match text.trim().parse() {
                 Ok(fleet) => Some(fleet),
                 Err(why) => return Err(FleetError::File { file, why: io::Error::other(format!("{why}")) }),
@@ -42,7 +50,7 @@ impl OwnFleet {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(why) => return Err(FleetError::File { file, why }),
         };
-        Ok(Self { file, known: Mutex::new(known) })
+        Ok(Self { dir: dir.to_owned(), known: Mutex::new(known) })
     }
 
     /// The fleet, if one is known.
@@ -60,11 +68,8 @@ impl OwnFleet {
         match (theirs, *known) {
             (Some(theirs), Some(own)) if theirs != own => Err(FleetError::Other { own, theirs }),
             (Some(theirs), None) => {
-                let failed = |why| FleetError::File { file: self.file.clone(), why };
-                let temporary = self.file.with_extension("new");
-                let saved = self.file.parent().map_or(Ok(()), fs::create_dir_all);
-                let saved = saved.and_then(|()| fs::write(&temporary, format!("{theirs}\n")));
-                saved.and_then(|()| fs::rename(&temporary, &self.file)).map_err(failed)?;
+                let failed = |why| FleetError::File { file: self.dir.join(NAME), why };
+                durable::replace(&self.dir, NAME, [format!("{theirs}\n")]).map_err(failed)?;
                 *known = Some(theirs);
                 Ok(())
             }
@@ -96,5 +101,14 @@ mod tests {
         assert!(error.contains("goes on serving from its saved table"), "{error}");
         fs::write(below.join("fleet"), "nonsense").expect("writable");
         assert!(OwnFleet::load(&below).is_err());
+    }
+
+    #[test]
+    fn a_router_starts_with_a_file_that_a_power_cut_has_emptied() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        for len in [0, 33] {
+            fs::write(dir.path().join(NAME), vec![0; len]).expect("writable");
+            assert_eq!(OwnFleet::load(dir.path()).expect("it starts").known(), None);
+        }
     }
 }

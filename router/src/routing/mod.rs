@@ -1,5 +1,6 @@
 //! The routing table: in memory, on disk, and kept up to date from the control plane.
 
+mod durable;
 mod fleet;
 mod saved;
 mod sync;

@@ -1,8 +1,8 @@
 //! The routing table on disk, so that a router starts and serves while the control plane is down.
 //!
-//! The file is replaced atomically: written under another name, synced and renamed, then the directory is synced. Format 2 is
-//! the table's [`binary`] form, written and read in pieces. Format 1 was JSON, and is read if there is no other.
+//! Format 2 is the table's [`binary`] form, written and read in pieces. Format 1 was JSON, and is read if there is no other.
 
+use super::durable;
 use bulkhead_model::{
     RoutingTable,
     routing::{Malformed, binary},
@@ -10,7 +10,7 @@ use bulkhead_model::{
 use serde::Deserialize;
 use std::{
     fs::{self, File},
-    io::{self, BufWriter, Read as _, Write as _},
+    io::{self, Read as _},
     path::{Path, PathBuf},
 };
 
@@ -83,20 +83,7 @@ fn load_1(dir: &Path) -> Result<Option<RoutingTable>, SavedError> {
 /// # Errors
 /// When the file cannot be written. The previous one remains.
 pub fn save(dir: &Path, table: &RoutingTable) -> Result<(), SavedError> {
-    let file = dir.join(NAME);
-    write(dir, &file, table).map_err(|why| SavedError::Io { file, why })
-}
-
-fn write(dir: &Path, file: &Path, table: &RoutingTable) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    let aside = dir.join(format!("{NAME}.tmp"));
-    let mut written = BufWriter::new(File::create(&aside)?);
-    for piece in binary::pieces(table) {
-        written.write_all(&piece)?;
-    }
-    written.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-    fs::rename(&aside, file)?;
-    File::open(dir)?.sync_all()
+    durable::replace(dir, NAME, binary::pieces(table)).map_err(|why| SavedError::Io { file: dir.join(NAME), why })
 }
 
 #[cfg(test)]
