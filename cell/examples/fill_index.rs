@@ -19,10 +19,10 @@ use bulkhead_cell::{
         view::IndexView,
     },
 };
-use bulkhead_loadtest::scenario::growth;
 use bulkhead_replica::unreplicated::Unreplicated;
 use clap::Parser;
 use md5::{Digest as _, Md5};
+use sha2::Sha256;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -127,7 +127,7 @@ struct Bucket {
 impl Bucket {
     async fn find(node: &Config, view: IndexView, name: &str) -> anyhow::Result<Self> {
         let bucket = view.bucket(name)?.with_context(|| format!("this cell has no bucket {name}"))?;
-        let sample = view.object(bucket.id, &growth::object(0, 0).0)?.context("`growth` has not filled this bucket")?;
+        let sample = view.object(bucket.id, &object(0, 0).0)?.context("`growth` has not filled this bucket")?;
         ensure!(matches!(sample.layout, Layout::Inline(_)), "the objects must be small enough to lie in the index");
         let held = view.bucket_usage(bucket.id)?.context("the bucket has no usage")?.objects;
         let wrapped = view.account_key(bucket.owner)?.context("the account has no key")?;
@@ -138,9 +138,7 @@ impl Bucket {
     /// Puts the object that has the blob's number.
     fn put(&self, blob: BlobId) -> Command {
         let Object { len, headers, marks, encryption, .. } = self.sample.clone();
-        let (key, content) = growth::object(blob.number, len);
-        let mut plain = vec![0; len as usize];
-        content.fill(0, &mut plain);
+        let (key, plain) = object(blob.number, len as usize);
         Command::PutObject(PutObject {
             bucket: self.id,
             key,
@@ -156,4 +154,19 @@ impl Bucket {
             assumes_no_default_key: false,
         })
     }
+}
+
+/// The key and the bytes that `growth` gives an object. A cell must not depend on the load test, so this repeats its formula; its GETs fail if the two differ.
+fn object(number: u64, len: usize) -> (String, Vec<u8>) {
+    const SCATTER: u64 = 0x9E37_79B9_7F4A_7C15;
+    let key = format!("objects/{:016x}", number.wrapping_mul(SCATTER));
+    let digest = Sha256::new().chain_update(1_u64.to_le_bytes()).chain_update(&key).finalize();
+    let seed = u64::from_le_bytes(std::array::from_fn(|at| digest[at]));
+    let split_mix = |index: u64| {
+        let mut z = seed.wrapping_add(index.wrapping_mul(SCATTER));
+        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+        (z ^ (z >> 31)).to_le_bytes()
+    };
+    (key, (0..).flat_map(split_mix).take(len).collect())
 }
