@@ -11,6 +11,7 @@ pub mod cells;
 mod cells_tests;
 pub mod claims;
 mod copies;
+mod deposed;
 mod drains;
 mod failovers;
 pub mod headroom;

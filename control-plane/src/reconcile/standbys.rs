@@ -1,7 +1,7 @@
 //! Looks after a standby: copies the account, has the copy follow it, and compares the two every minute.
 
 use super::{
-    failovers,
+    deposed,
     moves::{self, pace},
 };
 use crate::{
@@ -122,7 +122,7 @@ impl Keeper<'_> {
         let (Some(phase), Some(copy)) = (phase, &copy) else { return self.delete(seen, home, copy).await };
         let home = match home {
             _ if phase == Phase::Deposed => {
-                return match failovers::depose(api, copy, home.as_ref()).await? {
+                return match deposed::depose(api, copy, home.as_ref()).await? {
                     Ok(next) => Ok(Ok(self.note(seen, next, None, None).await?)),
                     Err(failure) => Ok(Err(failure)),
                 };
