@@ -1,0 +1,121 @@
+//! Problems of a cell as a whole, and of the room in its region.
+
+use super::{Found, outage, warning};
+use crate::{domain::slo::Probed, limits::HEADROOM_LOW_PERCENT, store::record::Cell};
+use bulkhead_model::{
+    CellId, Timestamp,
+    api::{
+        control_plane::{CellState, ClosedBy},
+        health::{Kind, Severity},
+    },
+};
+
+/// Problems of a cell as a whole. `down` says why none of its nodes serves requests.
+pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str>) -> Vec<Found> {
+    let subject = format!("cell {id}");
+    let mut found = Vec::new();
+    if let Some(why) = down {
+        let help = format!("bulkhead cell show {id}: start nodes until most of them run");
+        found.push(outage(
+            Kind::CellDown,
+            &subject,
+            format!("it serves no requests: {why}"),
+            "all requests to the cell fail",
+            help,
+        ));
+    }
+    match &cell.state {
+        CellState::Failed { why } => found.push(warning(
+            Kind::CellFailed,
+            &subject,
+            format!("it could not be made: {why}"),
+            "nothing: it has no accounts",
+            format!("bulkhead cell resume {id}, or bulkhead cell teardown {id}"),
+        )),
+        CellState::Closed { by: ClosedBy::Certificate { why } } => found.push(warning(
+            Kind::CellClosed,
+            &subject,
+            format!("it takes no new accounts: {why}"),
+            "nothing",
+            format!("bulkhead cell certify {id} --certificate FILE"),
+        )),
+        CellState::Requested
+        | CellState::Provisioning
+        | CellState::Forming
+        | CellState::Certifying
+        | CellState::Active
+        | CellState::Closed { .. }
+        | CellState::Draining
+        | CellState::Dismantling { .. }
+        | CellState::Retired
+        | CellState::Lost => {}
+    }
+    if let Some(builds) = builds {
+        let help = "bulkhead rollout status; if none is under way: bulkhead rollout start";
+        found.push(warning(
+            Kind::BuildsDiffer,
+            &subject,
+            format!("its nodes run different builds: {builds}"),
+            "nothing",
+            help,
+        ));
+    }
+    found
+}
+
+/// A cell whose probes fail, unless one of the problems in `found` says why.
+pub fn of_probes(cell: &CellId, probed: &Probed, found: &[Found], now: Timestamp) -> Option<Found> {
+    let subject = format!("cell {cell}");
+    let explains =
+        |one: &Found| one.severity == Severity::Outage && (one.subject == subject || one.kind == Kind::RouterDown);
+    let breach = probed.outage(now).filter(|_| !found.iter().any(explains))?;
+    let (what, help) = (format!("its probes fail: {}", breach.symptom), "bulkhead slo; read the log of that router");
+    if probed.days.values().all(|day| day.failed == day.requests) {
+        let help = "let the control plane reach the routers' s3 port, or set probe_seconds = 0";
+        return Some(warning(Kind::ProbesFail, &subject, what, "not known: no probe has ever got through", help));
+    }
+    Some(outage(Kind::ProbesFail, &subject, what, "their requests fail in the same way", help))
+}
+
+/// A region that will soon have no room for new accounts. `floor` is where its next cell is stamped; 0 stamps none.
+pub fn of_headroom(region: &str, percent: u64, floor: u64, next: &str) -> Option<Found> {
+    let what = format!("the headroom is {percent}% of a cell");
+    let tenants = if percent == 0 { "new accounts are refused" } else { "nothing yet" };
+    let help = if floor == 0 { "bulkhead cell stamp --name NAME" } else { next };
+    (percent < floor.max(HEADROOM_LOW_PERCENT))
+        .then(|| warning(Kind::HeadroomLow, &format!("region {region}"), what, tenants, help))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Timestamp = Timestamp(1_772_323_200_000);
+
+    #[test]
+    fn failing_probes_are_an_outage_of_their_own_only_if_nothing_explains_them() {
+        use crate::domain::slo::{Counts, ProbeNote};
+        let (cell, mut probed) = ("c1".parse().expect("a label"), Probed::default());
+        for at in [NOW.minus(crate::limits::PROBES_FAIL_AFTER), NOW] {
+            probed.add(
+                at,
+                ProbeNote {
+                    counts: Counts { requests: 4, failed: 4, slow: 0 },
+                    symptom: Some("503".into()),
+                    cause: None,
+                },
+            );
+        }
+        let beside =
+            |down| of_probes(&cell, &probed, &[outage(Kind::CellDown, down, "", "", "")], NOW).map(|one| one.kind);
+        assert_eq!((beside("cell c1"), beside("cell c2")), (None, Some(Kind::ProbesFail)));
+    }
+
+    #[test]
+    fn headroom_is_a_problem_before_it_is_gone() {
+        assert_eq!(of_headroom("eu", HEADROOM_LOW_PERCENT, 0, ""), None);
+        let low = of_headroom("eu", 40, 50, "stamp another cell now").expect("it is below the floor");
+        assert_eq!((low.tenants.as_str(), low.help.as_str()), ("nothing yet", "stamp another cell now"));
+        assert_eq!(of_headroom("eu", 0, 0, "").expect("there is none").tenants, "new accounts are refused");
+    }
+}

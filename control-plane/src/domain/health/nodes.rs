@@ -1,0 +1,144 @@
+//! Problems of one node of a cell: its process, its disk, its clock and its jobs.
+
+use super::{Found, NOTHING_YET, outage, warning};
+use crate::limits::{CLOCK_APART, JOB_FAILURES_SHOWN};
+use bulkhead_model::{
+    CellId, NodeId, Timestamp,
+    api::{
+        cell::{DiskCondition, NodeJobs, NodeStatus, NodeStorage},
+        health::Kind,
+    },
+};
+
+/// What a node said about itself.
+pub struct NodeSaid {
+    pub node: NodeId,
+    pub status: Result<NodeStatus, String>,
+    pub storage: Option<NodeStorage>,
+    /// Operations for which its disk is much slower than those of the others.
+    pub slow: Vec<String>,
+    pub jobs: Option<NodeJobs>,
+}
+
+/// Problems of one node. `replaced` says that another takes its place already.
+pub fn of_node(cell: &CellId, said: &NodeSaid, replaced: bool, now: Timestamp) -> Vec<Found> {
+    let (name, node) = (format!("{cell}-{}", said.node), said.node);
+    let subject = format!("node {name}");
+    let replace = format!("bulkhead node replace --cell {cell} --node {node}");
+    let status = match &said.status {
+        Ok(status) => status,
+        Err(why) => {
+            let help = format!("bulkhead node start {name}; if its machine or disk is lost: {replace}");
+            return vec![warning(Kind::NodeDown, &subject, format!("it does not answer: {why}"), NOTHING_YET, help)];
+        }
+    };
+    let mut found = Vec::new();
+    if status.wiped {
+        let what = "it has lost its data, and takes no part in the cell";
+        let help =
+            if replaced { format!("wait: another node takes the place of node {node}") } else { replace.clone() };
+        found.push(warning(Kind::NodeWiped, &subject, what, NOTHING_YET, help));
+    } else if !status.ready {
+        let what = format!("it is not ready: it waits for {}", status.waits_for.join(", "));
+        found.push(warning(Kind::NodeWaits, &subject, what, NOTHING_YET, "wait; if it lasts, read the node's log"));
+    }
+    let Some(storage) = &said.storage else {
+        // Not known is not healthy.
+        if found.is_empty() {
+            let what = "it answers, but does not say how its disk is";
+            found.push(warning(Kind::NodeWaits, &subject, what, NOTHING_YET, "wait; if it lasts, read the node's log"));
+        }
+        return found;
+    };
+    found.extend(of_disk(&subject, storage, &said.slow, &replace));
+    let apart_ms = storage.machine_clock.unwrap_or(storage.now).0.abs_diff(now.0);
+    if u128::from(apart_ms) > CLOCK_APART.as_millis() {
+        let what = format!("its clock is {} s apart from that of the control plane", apart_ms / 1_000);
+        found.push(warning(
+            Kind::ClockApart,
+            &subject,
+            what,
+            "nothing, as long as the clocks of most nodes are right",
+            "synchronise the machine's clock (NTP)",
+        ));
+    }
+    for job in said.jobs.iter().flat_map(|jobs| &jobs.jobs).filter(|job| job.failures >= JOB_FAILURES_SHOWN) {
+        let why = job.last_error.as_ref().map_or("", |error| error.why.as_str());
+        let what = format!("its job {} fails: {why}", job.job);
+        found.push(warning(Kind::JobFails, &subject, what, "nothing yet", format!("bulkhead cell jobs {cell}")));
+    }
+    found
+}
+
+fn of_disk(subject: &str, storage: &NodeStorage, slow: &[String], replace: &str) -> Vec<Found> {
+    let mut found = Vec::new();
+    match &storage.disk.condition {
+        DiskCondition::Healthy => {}
+        DiskCondition::Suspect { why } => {
+            found.push(warning(
+                Kind::DiskFailed,
+                subject,
+                format!("its disk has failed before: {why}"),
+                NOTHING_YET,
+                replace,
+            ));
+        }
+        DiskCondition::Failed { why } => {
+            found.push(warning(
+                Kind::DiskFailed,
+                subject,
+                format!("its disk takes no more writes: {why}"),
+                NOTHING_YET,
+                replace,
+            ));
+        }
+    }
+    if storage.disk.full {
+        let tenants = "writes are refused once most disks of the cell are full";
+        found.push(warning(Kind::DiskFull, subject, "its disk is full", tenants, "free disk space, or delete objects"));
+    }
+    for what in slow {
+        let help = format!("look for other users of the disk; else {replace}");
+        found.push(warning(Kind::DiskSlow, subject, format!("its disk is slow ({what})"), "slower requests", help));
+    }
+    if storage.without_source > 0 {
+        let what = format!("no node has a copy of {} chunks", storage.without_source);
+        found.push(outage(
+            Kind::DataUnreadable,
+            subject,
+            what,
+            "objects cannot be read",
+            "start the nodes that are down: they may have one",
+        ));
+    } else if storage.missing > 0 {
+        let what = format!("{} copies of chunks are missing, and are being made", storage.missing);
+        found.push(warning(Kind::CopiesMissing, subject, what, "nothing", "wait"));
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Timestamp = Timestamp(1_772_323_200_000);
+
+    #[test]
+    fn a_node_that_does_not_answer_is_a_problem_with_the_command_that_helps() {
+        let cell: CellId = "c1".parse().expect("a label");
+        let said =
+            NodeSaid { node: NodeId(2), status: Err("refused".into()), storage: None, slow: Vec::new(), jobs: None };
+        let found = of_node(&cell, &said, false, NOW);
+        assert_eq!(found.len(), 1);
+        assert!(found[0].help.contains("bulkhead node start c1-2"), "{found:?}");
+    }
+
+    #[test]
+    fn a_node_that_does_not_say_how_its_disk_is_is_not_healthy() {
+        let cell: CellId = "c1".parse().expect("a label");
+        let status = crate::domain::replacement::tests::status(2, 1, &[1, 2, 3], &[]);
+        let said = NodeSaid { node: NodeId(2), status: Ok(status), storage: None, slow: Vec::new(), jobs: None };
+        let found = of_node(&cell, &said, false, NOW);
+        assert!(matches!(&found[..], [one] if one.what.contains("how its disk is")), "{found:?}");
+    }
+}

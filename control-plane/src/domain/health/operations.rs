@@ -1,0 +1,124 @@
+//! Operations, rollouts and moves that make no progress.
+
+use super::{Found, outage, warning};
+use crate::{
+    domain::troubles::CANNOT_GO_ON,
+    limits::{BAKE_SECONDS_MAX, OPERATION_STUCK, TROUBLE_AFTER, rollouts::ROLLBACK_SHOWN},
+    store::record::{
+        OperationRecord,
+        moves::{CopyRecord, MoveRecord},
+        rollout::{BuildRollout, RolloutState},
+    },
+};
+use bulkhead_model::{
+    AccountId, CellId, Timestamp,
+    api::{
+        control_plane::{OperationKind, OperationState},
+        health::Kind,
+    },
+};
+use bulkhead_moves::{Move, Step};
+use std::time::Duration;
+
+/// Operations that have stopped moving, or say that they cannot go on.
+pub fn of_operation(id: u64, operation: &OperationRecord, now: Timestamp) -> Option<Found> {
+    let last = operation.steps.last().map_or(operation.began, |step| step.at);
+    let at = operation.steps.last().map_or("", |step| step.what.as_str());
+    // A wave may be watched for a day.
+    let bake = if operation.kind == OperationKind::RollOut { BAKE_SECONDS_MAX } else { 0 };
+    let patience = OPERATION_STUCK + Duration::from_secs(bake);
+    let (has_failed, has_stopped) = (at.starts_with(CANNOT_GO_ON), last.plus(patience) < now);
+    (operation.state == OperationState::Running && (has_failed || has_stopped)).then(|| {
+        let minutes = now.0.saturating_sub(last.0) / 60_000;
+        let what = if has_failed {
+            format!("it {at}")
+        } else {
+            format!("it has not moved for {minutes} minutes; its last step: {at}")
+        };
+        warning(
+            Kind::OperationStuck,
+            &format!("operation {id} on {}", operation.target),
+            what,
+            "nothing",
+            format!("bulkhead operation show {id}"),
+        )
+    })
+}
+
+/// A build that was taken back, for a day or until the next rollout.
+pub fn of_rollout(rollout: &BuildRollout, operation: Option<&OperationRecord>, now: Timestamp) -> Option<Found> {
+    let (what, tenants) = match &rollout.state {
+        RolloutState::RollingBack { why } => (format!("it is being taken back: {why}"), "the faults of that build"),
+        RolloutState::RolledBack { why } if now < operation?.steps.last()?.at.plus(ROLLBACK_SHOWN) => {
+            (format!("it was taken back: {why}"), "nothing")
+        }
+        RolloutState::RolledBack { .. }
+        | RolloutState::Running
+        | RolloutState::Paused
+        | RolloutState::Done
+        | RolloutState::Finished => return None,
+    };
+    Some(warning(Kind::BuildTakenBack, &format!("build {}", rollout.build), what, tenants, "bulkhead rollout status"))
+}
+
+/// A move that does not go on. From its fence until it is settled, the account is not served.
+pub fn of_move(account: AccountId, record: &MoveRecord, now: Timestamp) -> Option<Found> {
+    let (Move { from, to, step, .. }, trouble) = (&record.state, record.trouble.as_deref());
+    let (subject, help) = (format!("move of account {account} from {from} to {to}"), "bulkhead account moves");
+    let what = format!("it cannot go on: {}", trouble.unwrap_or("no mover works on it"));
+    match step {
+        Step::Copying => trouble.map(|_| warning(Kind::OperationStuck, &subject, what, "nothing", help)),
+        Step::Fencing | Step::Switched { .. } | Step::Resuming { .. } => {
+            (record.since.plus(TROUBLE_AFTER) < now).then(|| {
+                outage(
+                    Kind::OperationStuck,
+                    &subject,
+                    what,
+                    "the account's requests may be refused with SlowDown",
+                    help,
+                )
+            })
+        }
+        Step::Done { .. } | Step::Failed { .. } => None,
+    }
+}
+
+/// A kept copy that is past its time, and cannot be deleted.
+pub fn of_copy(account: AccountId, cell: &CellId, record: &CopyRecord, now: Timestamp) -> Option<Found> {
+    let trouble =
+        record.trouble.as_ref().filter(|_| record.standby.is_none() && record.until.plus(OPERATION_STUCK) < now)?;
+    let (subject, what) = (format!("copy of account {account} in {cell}"), format!("it is not deleted yet: {trouble}"));
+    Some(warning(
+        Kind::OperationStuck,
+        &subject,
+        what,
+        "nothing, unless an object cannot be read",
+        "bulkhead account moves",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_model::api::control_plane::OperationStep;
+
+    const NOW: Timestamp = Timestamp(1_772_323_200_000);
+
+    #[test]
+    fn an_operation_is_stuck_when_its_last_step_is_old() {
+        let operation = |at| OperationRecord {
+            kind: OperationKind::StampCell,
+            target: "c3".into(),
+            state: OperationState::Running,
+            steps: vec![OperationStep { at, what: "forming".into() }],
+            began: Timestamp(0),
+            by: String::new(),
+        };
+        assert_eq!(of_operation(7, &operation(NOW), NOW), None);
+        let stuck = of_operation(7, &operation(NOW.minus(OPERATION_STUCK * 2)), NOW).expect("it does not move");
+        assert!(stuck.what.contains("forming"), "{stuck:?}");
+        let mut failing = operation(NOW);
+        failing.steps[0].what = format!("{CANNOT_GO_ON}: no disk");
+        assert!(of_operation(7, &failing, NOW).is_some_and(|stuck| stuck.what.contains("no disk")));
+    }
+}
