@@ -13,7 +13,7 @@ use bulkhead_model::Timestamp;
 use bulkhead_service::{
     Env,
     client::{self, Connector, Pool},
-    directory,
+    directory, durable,
     tls::{self, CertificateFiles, x509},
 };
 use bytes::Bytes;
@@ -31,9 +31,7 @@ use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use std::{
     fs,
-    io::Write as _,
     net::SocketAddr,
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -165,11 +163,8 @@ impl Acme {
     }
 
     fn save(&self, due: Timestamp, chain: &str, key: &KeyPair) -> anyhow::Result<()> {
-        let temporary = self.file.with_extension("new");
-        let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        write!(file, "{}{}\n{chain}\n{}", self.heading(), due.0, key.serialize_pem())?;
-        file.sync_all()?;
-        Ok(fs::rename(&temporary, &self.file)?)
+        let text = format!("{}{}\n{chain}\n{}", self.heading(), due.0, key.serialize_pem());
+        Ok(durable::replace(&self.file, durable::PRIVATE, text.as_bytes())?)
     }
 
     async fn order(&self, env: &Env) -> anyhow::Result<()> {

@@ -1,10 +1,11 @@
 //! Faults that are injected through the operating system. Called on a marked node only.
 
+use bulkhead_service::durable;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rustix::process::{Signal, getpid, kill_process};
 use std::{
-    fs::{File, OpenOptions},
-    io::{self, Write as _},
+    fs::OpenOptions,
+    io,
     os::unix::fs::FileExt as _,
     path::Path,
     process::{Command, Stdio},
@@ -73,13 +74,5 @@ pub(super) fn fill(file: &Path, leave: u64) -> io::Result<()> {
 
 /// Writes a small file so that it is complete and durable on return.
 pub(super) fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let beside = path.with_extension("new");
-    let mut file = File::create(&beside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    std::fs::rename(&beside, path)?;
-    match path.parent() {
-        Some(directory) => File::open(directory)?.sync_all(),
-        None => Ok(()),
-    }
+    durable::replace(path, durable::ORDINARY, bytes)
 }

@@ -20,7 +20,7 @@ pub use shape::Shape;
 use crate::limits::SHAPES_PER_CRASH_MAX;
 use arc_swap::ArcSwap;
 use bulkhead_model::{NodeId, Timestamp};
-use bulkhead_service::env::Clock;
+use bulkhead_service::{durable, env::Clock};
 use judge::{Crash, CrashLog};
 use parking_lot::Mutex;
 use slots::{Noted, Slots};
@@ -245,9 +245,7 @@ impl Poison {
         let Some(memory) = &self.0.memory else { return };
         let _saving = memory.saving.lock();
         let text = serde_json::to_string(&self.known()).expect("numbers and strings");
-        let file = memory.file();
-        let new = file.with_extension("new");
-        if let Err(error) = std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, &file)) {
+        if let Err(error) = durable::replace_unsynced(&memory.file(), text.as_bytes()) {
             tracing::warn!(%error, "could not save the known crashes");
         }
     }

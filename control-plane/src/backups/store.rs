@@ -3,11 +3,11 @@
 use super::{BackupError, bucket::Bucket};
 use crate::limits::backups::{NAMES_MAX, READ_BYTES_MAX};
 use bulkhead_model::{Timestamp, api::control_plane::BackupTarget};
-use bulkhead_service::{Env, directory};
+use bulkhead_service::{Env, directory, durable};
 use bytes::Bytes;
 use std::{
     fs::{self, File},
-    io::{self, Read as _, Seek as _, Write as _},
+    io::{self, Read as _, Seek as _},
     ops::Range,
     path::{Path, PathBuf},
 };
@@ -59,7 +59,11 @@ impl Store {
             Self::Bucket(bucket) => bucket.create(name, bytes, until).await,
             Self::Directory(root, env) => {
                 let random = env.rng.u64();
-                on_disk(env, root.join(name), move |path| create(path, &bytes, random)).await
+                let create = move |path: &Path| {
+                    directory::make(path.parent().unwrap_or(path))?;
+                    durable::create(path, &bytes, random)
+                };
+                on_disk(env, root.join(name), create).await
             }
         }
     }
@@ -115,14 +119,4 @@ fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         other => other.map(Some),
     }
-}
-
-/// Writes under another name, and links the file to its own, which fails if that is taken.
-fn create(path: &Path, bytes: &[u8], random: u64) -> io::Result<()> {
-    let (dir, partial) = (path.parent().unwrap_or(path), path.with_extension(format!("{random:016x}.partial")));
-    directory::make(dir)?;
-    let mut file = File::create_new(&partial)?;
-    let written = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| fs::hard_link(&partial, path));
-    written.and(fs::remove_file(&partial))?;
-    File::open(dir)?.sync_all()
 }

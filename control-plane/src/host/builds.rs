@@ -11,7 +11,7 @@ use crate::{
     limits::hosts::{BUILD_NAME_MAX, BUILDS_KEPT, CONFIG_CHECK_TIMEOUT},
     store::format,
 };
-use bulkhead_service::{build, directory};
+use bulkhead_service::{build, directory, durable};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -147,9 +147,7 @@ impl Arrival {
         }
         let named = || -> io::Result<()> {
             NAMES.iter().try_for_each(|name| symlink("bulkhead", temporary.join(name)))?;
-            File::open(&temporary)?.sync_all()?;
-            fs::rename(&temporary, &dir)?;
-            directory::make(&dir)
+            durable::publish(&temporary, &dir)
         };
         named().map_err(at(&dir))
     }
@@ -206,7 +204,7 @@ pub fn prune(home: &Home, needed: &[&str]) -> Result<(), HostError> {
     spare.iter().rev().skip(BUILDS_KEPT).try_for_each(|(_, dir)| {
         // Under its own name, half of a build would count as installed.
         let old = home.file("builds").join("old");
-        let removed = home::absent_is_none(fs::remove_dir_all(&old)).and_then(|_| fs::rename(dir, &old));
+        let removed = home::absent_is_none(fs::remove_dir_all(&old)).and_then(|_| durable::publish(dir, &old));
         removed.and_then(|()| fs::remove_dir_all(&old)).map_err(at(dir))
     })
 }

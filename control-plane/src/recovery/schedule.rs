@@ -9,7 +9,7 @@ use crate::{
     store::Directory,
 };
 use bulkhead_model::Timestamp;
-use bulkhead_service::{Env, build};
+use bulkhead_service::{Env, build, durable};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{
@@ -124,8 +124,7 @@ pub fn save(
     let temporary = dir.join("unfinished");
     let mut to = io::BufWriter::new(fs::File::create(&temporary).map_err(failed)?);
     write(&mut to)?;
-    let whole = to.into_inner().map_err(io::IntoInnerError::into_error).and_then(|to| to.sync_all());
-    whole.and_then(|()| fs::rename(&temporary, file)).map_err(failed)
+    io::Write::flush(&mut to).and_then(|()| durable::publish(&temporary, file)).map_err(failed)
 }
 
 /// The age of the newest copy in a directory; `None` without one.

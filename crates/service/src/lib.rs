@@ -9,6 +9,7 @@ pub mod client;
 pub mod config;
 pub mod directory;
 pub mod drill;
+pub mod durable;
 pub mod env;
 pub mod fail_point;
 pub mod flaw;

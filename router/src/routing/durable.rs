@@ -1,8 +1,7 @@
 //! Replaces a file so that a power cut leaves the old content or the new one.
 
-use bulkhead_service::directory;
+use bulkhead_service::{directory, durable};
 use std::{
-    fs::{self, File},
     io::{self, BufWriter, Write as _},
     path::Path,
 };
@@ -12,12 +11,9 @@ pub(super) fn replace(dir: &Path, name: &str, pieces: impl IntoIterator<Item: As
     if !dir.is_dir() {
         directory::make(dir)?;
     }
-    let aside = dir.join(format!("{name}.tmp"));
-    let mut written = BufWriter::new(File::create(&aside)?);
-    for piece in pieces {
-        written.write_all(piece.as_ref())?;
-    }
-    written.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-    fs::rename(&aside, dir.join(name))?;
-    File::open(dir)?.sync_all()
+    durable::replace_with(&dir.join(name), durable::ORDINARY, |file| {
+        let mut buffered = BufWriter::new(file);
+        pieces.into_iter().try_for_each(|piece| buffered.write_all(piece.as_ref()))?;
+        buffered.flush()
+    })
 }

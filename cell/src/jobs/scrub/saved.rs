@@ -4,7 +4,7 @@
 
 use crate::chunks::ChunkId;
 use bulkhead_model::Timestamp;
-use bulkhead_service::env::Tasks;
+use bulkhead_service::{durable, env::Tasks};
 use serde::{Deserialize, Serialize};
 use std::{fs, io, path::Path};
 
@@ -65,8 +65,8 @@ impl Saved {
     /// # Errors
     /// When it cannot be written. The old file may still be there.
     pub async fn save(&self, path: &Path, tasks: &Tasks) -> io::Result<()> {
-        let (text, path, beside) = (self.encode(), path.to_owned(), path.with_extension("new"));
-        let saved = tasks.blocking(move || fs::write(&beside, text).and_then(|()| fs::rename(&beside, path)));
+        let (text, path) = (self.encode(), path.to_owned());
+        let saved = tasks.blocking(move || durable::replace_unsynced(&path, text.as_bytes()));
         saved.await.map_err(io::Error::other)?
     }
 }

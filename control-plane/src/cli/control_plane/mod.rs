@@ -15,7 +15,7 @@ use crate::{
     },
 };
 use bulkhead_model::api::control_plane::Recovery;
-use bulkhead_service::config;
+use bulkhead_service::{config, durable};
 use clap::Subcommand;
 use std::path::PathBuf;
 
@@ -72,14 +72,12 @@ impl Command {
 }
 
 async fn backup(api: &Connection, file: PathBuf) -> Result<Output, CliError> {
-    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(std::path::Path::new("."));
     let temporary = file.with_extension("part");
     let failed = |why| CopyError::File { file: file.clone(), why };
     api.download("/v1/backup", &temporary).await?;
     // Only a copy that can be read back gets its name.
     let copy = DirectoryCopy::open(&temporary)?;
-    std::fs::rename(&temporary, &file).map_err(failed)?;
-    std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
+    durable::publish(&temporary, &file).map_err(failed)?;
     let (records, fleet) = (copy.rows, copy.header.fleet);
     let text = format!("{} has {records} records of fleet {fleet}, and was read back.\n", file.display());
     Ok(Output::new(text, &copy.header))

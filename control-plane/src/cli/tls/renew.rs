@@ -4,6 +4,7 @@ use super::{CliError, Output};
 use crate::{authority::Signer, limits::CERTIFICATE_DAYS};
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
+    durable,
     env::Clock,
     tls::{expiry::date, x509::Certificate},
 };
@@ -14,7 +15,7 @@ use std::{
     fs,
     io::{self, Write as _},
     ops::Range,
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown},
+    os::unix::fs::{MetadataExt as _, fchown},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -177,15 +178,12 @@ pub fn fuzz(input: &[u8]) {
 fn exchange(file: &Path, content: &str) -> io::Result<()> {
     // The target of a link is replaced, not the link.
     let file = file.canonicalize()?;
-    let (before, temporary) = (fs::metadata(&file)?, file.with_extension("new"));
-    let mut new = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    let written = new
-        .write_all(content.as_bytes())
-        .and_then(|()| fchown(&new, Some(before.uid()), Some(before.gid())))
-        .and_then(|()| new.set_permissions(before.permissions()))
-        .and_then(|()| new.sync_all())
-        .and_then(|()| fs::rename(&temporary, &file));
-    written.inspect_err(|_| drop(fs::remove_file(&temporary)))
+    let before = fs::metadata(&file)?;
+    durable::replace_with(&file, durable::PRIVATE, |new| {
+        new.write_all(content.as_bytes())?;
+        fchown(&*new, Some(before.uid()), Some(before.gid()))?;
+        new.set_permissions(before.permissions())
+    })
 }
 
 #[cfg(test)]

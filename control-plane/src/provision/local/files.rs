@@ -5,13 +5,12 @@
 use super::LocalConfig;
 use crate::{domain::keys, provision::ProvisionError};
 use bulkhead_model::{CellId, NodeId, Timestamp, api::control_plane::CellNode};
-use bulkhead_service::{env::Rng, tls::TlsConfig};
+use bulkhead_service::{durable, env::Rng, tls::TlsConfig};
 use serde::Serialize;
 use std::{
-    fs,
-    io::{self, Write as _},
+    fs, io,
     net::SocketAddr,
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -186,16 +185,7 @@ pub fn write_once(file: &Path, content: impl FnOnce() -> String) -> Result<(), P
 /// # Errors
 /// When it cannot be written.
 pub fn replace(file: &Path, content: &str) -> Result<(), ProvisionError> {
-    let temporary = file.with_extension("new");
-    let written = || -> io::Result<()> {
-        let mut options = fs::OpenOptions::new();
-        let mut new = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        new.write_all(content.as_bytes())?;
-        new.sync_all()?;
-        fs::rename(&temporary, file)?;
-        fs::File::open(std::path::absolute(file)?.parent().unwrap_or(file))?.sync_all()
-    };
-    written().map_err(|why| failed(file, why))
+    durable::replace(file, durable::PRIVATE, content.as_bytes()).map_err(|why| failed(file, why))
 }
 
 fn failed(file: &Path, why: io::Error) -> ProvisionError {

@@ -6,7 +6,7 @@
 use super::run_file::{Instance, Role, RunFile};
 use crate::limits::{POLL_PAUSE, STOP_TIMEOUT};
 use bulkhead_model::{Az, CellId, NodeId};
-use bulkhead_service::{env::Clock, fail_point::FailPoint};
+use bulkhead_service::{durable, env::Clock, fail_point::FailPoint};
 use rustix::process::Signal;
 use std::{
     collections::BTreeMap,
@@ -236,19 +236,14 @@ impl Processes {
         let file = self.file(&run.name);
         let text =
             serde_json::to_string_pretty(run).map_err(|why| ProcessError::Malformed { file: file.clone(), why })?;
-        let temporary = file.with_extension("new");
-        let written = || {
-            let mut new = File::create(&temporary)?;
-            new.write_all(text.as_bytes())?;
+        let written = durable::replace_with(&file, durable::ORDINARY, |new| {
             // With sudo, the file stays readable for the service that keeps the process running.
             if rustix::process::geteuid().is_root() {
-                fchown(&new, Some(self.run.metadata()?.uid()), None)?;
+                fchown(&*new, Some(self.run.metadata()?.uid()), None)?;
             }
-            // Or a power cut could leave an empty file under the name.
-            new.sync_all()?;
-            fs::rename(&temporary, &file)
-        };
-        written().map_err(|why| ProcessError::File { file: file.clone(), why })
+            new.write_all(text.as_bytes())
+        });
+        written.map_err(|why| ProcessError::File { file: file.clone(), why })
     }
 
     /// Takes the lock of the run directory. It is released when the file is dropped.

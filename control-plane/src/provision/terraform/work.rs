@@ -13,6 +13,7 @@ use crate::{
     store::record::Cell,
 };
 use bulkhead_model::{Az, Blueprint, CellId, NodeId, Timestamp, api::control_plane::CellNode};
+use bulkhead_service::durable;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -139,7 +140,7 @@ async fn prepare(config: &TerraformConfig, wanted: &Wanted) -> Result<Program, T
     if !module.exists() {
         let new = home.join("module.new");
         copy(&config.modules, &new)
-            .and_then(|()| fs::rename(&new, &module))
+            .and_then(|()| durable::publish(&new, &module))
             .map_err(|why| failed(&config.modules, &why))?;
     }
     let root = module.join(&config.root);
@@ -189,7 +190,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
                 copy(&entry.path(), &target)?;
             }
         } else {
-            fs::write(target, fs::read(entry.path())?)?;
+            durable::replace(&target, durable::ORDINARY, &fs::read(entry.path())?)?;
         }
     }
     Ok(())

@@ -2,6 +2,8 @@
 //!
 //! Nothing here is visible under its final name before its bytes are on stable storage.
 
+use bulkhead_service::durable;
+pub use bulkhead_service::durable::publish;
 use std::{
     fs::{self, File},
     io,
@@ -32,18 +34,9 @@ pub fn sync_tree(dir: &Path) -> io::Result<()> {
     sync(dir)
 }
 
-/// Gives a whole, synced directory or file its final name.
-pub fn publish(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    sync(parent(to)?)
-}
-
 /// Replaces a small file atomically.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("tmp");
-    fs::write(&new, bytes)?;
-    sync(&new)?;
-    publish(&new, path)
+    durable::replace(path, durable::ORDINARY, bytes)
 }
 
 /// Copies a database: immutable files are linked, the others copied, everything synced.

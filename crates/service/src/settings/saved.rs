@@ -1,13 +1,9 @@
 //! Settings on disk. The file is replaced atomically.
 
-use crate::directory;
+use crate::{directory, durable};
 use bulkhead_model::settings::Settings;
 use serde::{Deserialize, Serialize};
-use std::{
-    fs::{self, File},
-    io::{self, Write as _},
-    path::Path,
-};
+use std::{fs, io, path::Path};
 
 const NAME: &str = "settings.json";
 /// The format of the file.
@@ -46,10 +42,5 @@ pub fn save(dir: &Path, settings: &Settings) -> io::Result<()> {
     directory::make(dir)?;
     let saved = Saved { format: FORMAT, settings: settings.clone() };
     let text = serde_json::to_vec(&saved).map_err(io::Error::other)?;
-    let aside = dir.join(format!("{NAME}.tmp"));
-    let mut written = File::create(&aside)?;
-    written.write_all(&text)?;
-    written.sync_all()?;
-    fs::rename(&aside, dir.join(NAME))?;
-    File::open(dir)?.sync_all()
+    durable::replace(&dir.join(NAME), durable::ORDINARY, &text)
 }
