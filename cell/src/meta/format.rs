@@ -57,8 +57,10 @@ const V11: u8 = 11;
 const V12: u8 = 12;
 /// Adds standbys, backups and replication by bucket.
 const V13: u8 = 13;
+/// Adds tombstones, and the records that protect data during failovers and restores.
+pub const V14: u8 = 14;
 /// The newest format that this build reads.
-pub const NEWEST: u8 = V13;
+pub const NEWEST: u8 = V14;
 /// The format from which on buckets can have versions.
 pub const FORMAT_OF_VERSIONS: u8 = V4;
 /// The format from which on accounts can have reservations that differ from their quotas.
