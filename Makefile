@@ -42,6 +42,7 @@ verify: needs ## check formatting, lints, documentation, licences, patches of mu
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --quiet
+	@.ci/ruff
 	@.ci/deny
 	@for bug in mutants/*.patch; do git apply -C1 --check $$bug || exit 1; done
 	@.ci/alerts
