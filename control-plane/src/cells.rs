@@ -31,7 +31,7 @@ use bulkhead_service::{
     client::{Client, ClientError},
     tls::Wire,
 };
-use futures::{FutureExt as _, future::select_ok};
+use futures::{FutureExt as _, StreamExt as _, future::select_ok, stream::FuturesUnordered};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
@@ -335,6 +335,18 @@ impl Cells {
         self.on_all_nodes(cell, nodes, "/admin/v1/replica").await
     }
 
+    /// The newest format that a node of the cell writes; `None` if its build is too old to report one.
+    pub async fn index_format(&self, cell: &CellId, nodes: &[CellNode]) -> Result<Option<u8>, CellError> {
+        let formats = self.replicas(cell, nodes).await?.into_iter().filter_map(|(_, one)| Some(one.ok()?.format));
+        if let Some(format) = formats.max() {
+            return Ok(Some(format));
+        }
+        match self.on_first_node(cell, Method::GET, "/admin/v1/replica", None::<()>).await {
+            Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+            answer => answer.map(|replica: NodeReplica| Some(replica.format)),
+        }
+    }
+
     /// Load of all nodes of a cell. A node that does not answer is included with its error.
     pub async fn load(&self, cell: &CellId, nodes: &[CellNode]) -> Result<CellLoad, CellError> {
         let answers = self.on_all_nodes::<NodeLoad>(cell, nodes, "/admin/v1/load").await?.into_iter();
@@ -426,7 +438,7 @@ impl Cells {
         Ok(answered_first(nodes, self.answered.lock().get(cell).copied()))
     }
 
-    /// Calls all nodes at once, and returns the first success or the error of one of them.
+    /// Calls all nodes at once, and returns the first success. Otherwise a refusal is preferred to the silence of another node.
     async fn on_first_node<Q, A>(
         &self,
         cell: &CellId,
@@ -439,18 +451,20 @@ impl Cells {
         A: DeserializeOwned + Send,
     {
         let (client, nodes) = (self.client(cell).await?, self.nodes(cell)?);
-        if nodes.is_empty() {
-            return Err(CellError::Unreachable { cell: cell.clone(), why: "it has no nodes".into() });
-        }
         let ask = |node: CellNode| {
-            let (client, cell, method, body) = (client.clone(), cell.clone(), method.clone(), body.clone());
-            let asked = async move {
-                let answer = client.json(method, node.admin, path, body.as_ref(), CELL_CALL_DEADLINE).await;
-                answer.map_err(|error| cell_error(&cell, error))
-            };
-            asked.boxed()
+            let (client, method, body) = (client.clone(), method.clone(), body.clone());
+            async move { client.json(method, node.admin, path, body.as_ref(), CELL_CALL_DEADLINE).await }.boxed()
         };
-        select_ok(nodes.into_iter().map(ask)).await.map(|(answer, _)| answer)
+        let mut answers: FuturesUnordered<_> = nodes.into_iter().map(ask).collect();
+        let mut failure = CellError::Unreachable { cell: cell.clone(), why: "it has no nodes".into() };
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(answer) => return Ok(answer),
+                Err(_) if matches!(failure, CellError::Refused { .. }) => {}
+                Err(error) => failure = cell_error(cell, error),
+            }
+        }
+        Err(failure)
     }
 
     /// Calls one node after the other until one answers or the deadline passes.

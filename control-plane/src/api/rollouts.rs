@@ -31,7 +31,7 @@ use crate::{
 };
 use axum::{Json, extract::State};
 use bulkhead_model::CellId;
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use http::StatusCode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -206,15 +206,29 @@ async fn has_new_format(api: &Api, about: &About, cells: &[(CellId, Cell)]) -> R
     };
     let mut is_newer = check("the control plane", about.directory, api.directory.replica().version())?;
     let cells: Vec<_> = cells.iter().filter(|(_, cell)| build_rollout::takes_part(cell)).collect();
-    let answers = try_join_all(cells.iter().map(|(id, cell)| api.cells.replicas(id, &cell.nodes))).await?;
-    for ((id, cell), replicas) in cells.iter().zip(answers) {
-        let statuses = join_all(cell.nodes.iter().map(|node| api.cells.status(id, node.admin)));
-        if replicas.iter().all(|(_, replica)| replica.is_err()) && statuses.await.iter().all(Result::is_err) {
+    let formats = join_all(cells.iter().map(|(id, cell)| api.cells.index_format(id, &cell.nodes))).await;
+    for ((id, _), format) in cells.iter().zip(formats) {
+        let format = format.map_err(|error| {
             let why = "so it is not known whether the build reads its format: start its nodes, or write it off";
-            return Err(Failure::refused(format!("no node of cell {id} answers, {why}")));
-        }
-        let format = replicas.into_iter().filter_map(|(_, replica)| Some(replica.ok()?.format)).max();
+            Failure::refused(format!("no node of cell {id} answers ({error}), {why}"))
+        })?;
         is_newer |= format.map_or(Ok(true), |format| check(&format!("cell {id}"), about.index, format))?;
     }
     Ok(is_newer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    #[tokio::test]
+    async fn a_cell_that_fails_to_report_its_format_is_not_taken_for_an_old_one() {
+        let world = World::start().await;
+        let (cells, about) = ([("c1".parse().expect("a label"), world.record("c1"))], About::own(1));
+        world.cell.lock().is_old = true;
+        assert!(has_new_format(&world.api, &about, &cells).await.is_ok_and(|is_newer| is_newer));
+        world.cell.lock().is_old = false;
+        assert!(has_new_format(&world.api, &about, &cells).await.is_err());
+    }
 }

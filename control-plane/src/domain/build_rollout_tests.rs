@@ -30,7 +30,7 @@ pub fn rollout(waves: Vec<Wave>) -> BuildRollout {
     }
 }
 
-fn running(build: &str, pid: u32) -> Option<Running> {
+pub fn running(build: &str, pid: u32) -> Option<Running> {
     let instance = Instance { pid, start_ticks: 1, boot: "b".into() };
     Some(Running { build: build.into(), instance, memory_bytes: 100 << 20 })
 }

@@ -47,12 +47,12 @@ pub fn next(rollout: &Rollout, now: Timestamp, look: impl Fn(&CellId) -> Look) -
     }
     // Cells that an operator has named are a wave each.
     let ends_wave = *target != Target::Fleet || waves::ends(reached.len() + left.len()).any(|end| end == reached.len());
-    if let Some(last) = reached.last().filter(|_| ends_wave) {
+    if ends_wave && !reached.is_empty() {
         if now < rollout.since.plus(Duration::from_secs(rollout.bake_seconds)) {
             return Next::Bake;
         }
-        if look(&last.cell) == Look::Unknown {
-            return Next::Unseen { cell: last.cell.clone() };
+        if let Some(unseen) = reached.iter().find(|reached| look(&reached.cell) == Look::Unknown) {
+            return Next::Unseen { cell: unseen.cell.clone() };
         }
     }
     let Some(cell) = rollout.left.first().cloned() else { return Next::Finish };
@@ -149,7 +149,7 @@ mod tests {
         let silent = || back("no node of cell c1 answers");
         let failing = Failing { failed: 12, of: 900 };
         type Row<'a> = (&'a [(&'a str, u64)], &'a [&'a str], u64, [Look; 2], Next);
-        let table: [Row<'_>; 18] = [
+        let table: [Row<'_>; 19] = [
             (&[], &["c1", "c2"], 0, [Ready(3), Ready(3)], step("c1")),
             (&[], &["c1"], 0, [Ready(0), Ready(3)], unseen("c1")),
             (&[], &["c1"], 0, [Silent, Ready(3)], unseen("c1")),
@@ -169,6 +169,7 @@ mod tests {
             (&[("c1", 3)], &[], 60, [Ready(3), Ready(3)], Next::Finish),
             // Every cell that has the value is watched, not only the last.
             (&[("c1", 3), ("c2", 3)], &[], 60, [Ready(2), Ready(3)], fewer()),
+            (&[("c1", 3), ("c2", 3)], &[], 60, [Unknown, Ready(3)], unseen("c1")),
         ];
         for (reached, left, seconds, [c1, c2], expected) in table {
             let now = BEGAN.plus(Duration::from_secs(seconds));

@@ -114,6 +114,16 @@ pub async fn run(home: Home, config: PathBuf, env: Env) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A directory that has gone back in time may have no record of a rollout. The server then keeps its build, because the supervisor's own may be too old for
+/// its data.
+fn with_known_build(orders: ServerOrders, known: Option<&ServerOrders>) -> ServerOrders {
+    known.filter(|_| orders.build.is_none()).map_or(orders, |known| ServerOrders {
+        build: known.build.clone(),
+        on_trial: known.on_trial.clone(),
+        ..ServerOrders::default()
+    })
+}
+
 /// Logs a trouble when it begins or changes.
 fn warn_once(last: &mut Option<String>, now: Option<String>) {
     if let Some(trouble) = now.as_ref().filter(|_| now != *last) {
@@ -203,7 +213,7 @@ impl Supervisor {
         let (known, is_control_plane) =
             (self.orders.lock().clone(), matches!(self.server, Server::ControlPlane { .. }));
         let orders = match answers.into_iter().reduce(Result::or).context("the configuration names none")? {
-            Ok(orders) => orders,
+            Ok(orders) => with_known_build(orders, known.as_ref()),
             // An older control plane has no orders, and the first one has nobody to ask.
             Err(error) if known.is_none() && (is_control_plane || error.status() == Some(StatusCode::NOT_FOUND)) => {
                 ServerOrders::default()
@@ -226,5 +236,19 @@ impl Supervisor {
             warn_once(&mut trouble, fetched.err().map(|error| error.to_string()));
             sleep(if trouble.is_some() { FETCH_PAUSE } else { REPORT_INTERVAL }).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_keeps_its_build_when_the_directory_has_no_record_of_a_rollout() {
+        let of = |build: &str| ServerOrders { build: Some(build.into()), ..ServerOrders::default() };
+        let known = ServerOrders { restarts: true, ..of("2") };
+        assert_eq!(with_known_build(ServerOrders::default(), Some(&known)), of("2"));
+        assert_eq!(with_known_build(of("3"), Some(&known)), of("3"));
+        assert_eq!(with_known_build(ServerOrders::default(), None), ServerOrders::default());
     }
 }

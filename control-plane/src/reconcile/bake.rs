@@ -74,9 +74,12 @@ impl Bake {
             (Some(cell), _) => Group::Cell(cell.clone()),
         };
         let members: Vec<&Process> = processes.iter().filter(|process| process.group == group).collect();
+        let mut unchecked = None;
         if let Group::Cell(cell) = &group {
-            if let Some(why) = self.damage(api, cell, &members, &rollout.build).await? {
-                return Ok(Verdict::Worse(why));
+            match self.damage(api, cell, &members, &rollout.build).await? {
+                Verdict::Worse(why) => return Ok(Verdict::Worse(why)),
+                Verdict::Undecided(why) => unchecked = Some(why),
+                Verdict::Good(_) => {}
             }
             let tenants = self.of_routers(api, cell, processes).await;
             self.add(
@@ -89,8 +92,9 @@ impl Bake {
             None => Verdict::Good("it is ready".into()),
         };
         let left = self.until.saturating_duration_since(api.env.clock.now());
-        Ok(match (verdict, members.iter().find(|process| !process.is_ready)) {
-            (Verdict::Good(_), Some(process)) => Verdict::Undecided(format!("{} is not ready", process.name)),
+        let unready = members.iter().find(|process| !process.is_ready);
+        Ok(match (verdict, unready.map(|process| format!("{} is not ready", process.name)).or(unchecked)) {
+            (Verdict::Good(_), Some(why)) => Verdict::Undecided(why),
             (Verdict::Good(found), None) if !left.is_zero() => {
                 Verdict::Undecided(format!("{} s are left; {found}", left.as_secs() + 1))
             }
@@ -166,18 +170,24 @@ impl Bake {
         more
     }
 
-    /// Whether replicas differ, or a node with the build has found a wrong checksum.
+    /// Whether replicas differ, or a node with the build has found a wrong checksum. Undecided if such a node does not answer.
     async fn damage(
         &mut self,
         api: &Api,
         cell: &CellId,
         members: &[&Process],
         build: &str,
-    ) -> Result<Option<String>, CellError> {
+    ) -> Result<Verdict, CellError> {
         let record = api.directory.local_cell(cell)?;
         let nodes: Vec<CellNode> = record.map(|record| record.nodes).unwrap_or_default();
         let (replicas, storage) =
             futures::future::try_join(api.cells.replicas(cell, &nodes), api.cells.storage(cell, &nodes)).await?;
+        let is_new = |node: NodeId| members.iter().any(|process| process.node == node && process.runs(build));
+        let failures = replicas.iter().map(|(node, replica)| (*node, replica.as_ref().err()));
+        let mut failures = failures.chain(storage.iter().map(|one| (one.node, one.storage.as_ref().err())));
+        let unchecked = failures.find_map(|(node, why)| {
+            why.filter(|_| is_new(node)).map(|why| format!("node {cell}-{node} could not be checked for damage: {why}"))
+        });
         let mut digests = BTreeMap::new();
         for (node, replica) in replicas {
             for (index, digest) in replica.map(|replica| replica.digests).unwrap_or_default() {
@@ -186,14 +196,13 @@ impl Bake {
                     Entry::Occupied(entry) if entry.get().1 == digest => {}
                     Entry::Occupied(entry) => {
                         let other = entry.get().0;
-                        return Ok(Some(format!(
+                        return Ok(Verdict::Worse(format!(
                             "nodes {cell}-{other} and {cell}-{node} have applied the log differently before entry {index}. Replace the one with the new build"
                         )));
                     }
                 }
             }
         }
-        let is_new = |node: NodeId| members.iter().any(|process| process.node == node && process.runs(build));
         let mut found = storage.into_iter().filter(|one| is_new(one.node)).filter_map(|one| {
             let storage = one.storage.ok()?;
             // Repair clears a corrupt chunk between two looks, but its disk stays suspect.
@@ -201,7 +210,28 @@ impl Bake {
             Some((one.node, storage.corrupt + storage.scrub.damaged + u64::from(is_suspect)))
         });
         let damaged = found.find(|(node, damaged)| damaged > self.damaged.entry(*node).or_insert(*damaged));
-        Ok(damaged
-            .map(|(node, _)| format!("node {cell}-{node} has found a wrong checksum, or another fault of its disk")))
+        if let Some((node, _)) = damaged {
+            let why = format!("node {cell}-{node} has found a wrong checksum, or another fault of its disk");
+            return Ok(Verdict::Worse(why));
+        }
+        Ok(unchecked.map_or_else(|| Verdict::Good("no damage".into()), Verdict::Undecided))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{domain::build_rollout::tests, testing::World};
+
+    #[tokio::test]
+    async fn a_node_with_the_new_build_that_cannot_be_checked_for_damage_is_not_good() {
+        let (world, cell) = (World::start().await, "c1".parse().expect("a label"));
+        let rollout = tests::rollout(vec![Wave::OtherCells]);
+        let node = Process::of_node(&cell, &world.record("c1").nodes[0]);
+        let node = Process { running: tests::running(&rollout.build, 1), ..node };
+        // The simulated cell answers neither of the two calls.
+        let mut bake = Bake::begin(&rollout, &world.api.env.clock);
+        let verdict = bake.damage(&world.api, &cell, &[&node], &rollout.build).await.expect("a verdict");
+        assert!(matches!(&verdict, Verdict::Undecided(why) if why.contains("c1-1")), "{verdict:?}");
     }
 }

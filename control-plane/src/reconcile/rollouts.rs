@@ -9,6 +9,7 @@ use crate::{
         cell,
         comparison::Verdict,
         setting_rollout::of_cell,
+        waves::Look,
     },
     host::link::Link,
     limits::rollouts::PROGRESS_EVERY,
@@ -154,7 +155,8 @@ impl Roller {
             Err(CellError::Directory(error)) => return Err(error),
             Err(error) => Verdict::Undecided(error.to_string()),
         };
-        let verdict = self.failing_cell(rollout, facts).map_or(verdict, Verdict::Worse);
+        let verdict =
+            with_upgraded_cells(verdict, rollout, facts.cells, |id, cell| look(Some(cell), id, &self.api.watch));
         if !matches!(verdict, Verdict::Undecided(_)) {
             self.compare_nodes(rollout, false).await?;
         }
@@ -170,15 +172,6 @@ impl Roller {
                 }
                 build_rollout::end_wave(rollout, &found)
             }
-        })
-    }
-
-    /// A cell that has the build on all its nodes has no control group. It is judged as for a new setting.
-    fn failing_cell(&self, rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
-        facts.cells.iter().find_map(|(id, cell)| {
-            let has_it = cell.nodes.iter().all(|node| rollout.has_reached(&node_name(id, node.node)));
-            // The readiness of each node is judged by itself.
-            look(Some(cell), id, &self.api.watch).harm(id, 0).filter(|_| has_it)
         })
     }
 
@@ -221,6 +214,27 @@ impl Roller {
     }
 }
 
+/// A cell that has the build on all its nodes has no control group, so it is judged as for a new setting. No wave passes while such a cell is unobserved.
+fn with_upgraded_cells(
+    verdict: Verdict,
+    rollout: &BuildRollout,
+    cells: &[(CellId, Cell)],
+    look: impl Fn(&CellId, &Cell) -> Look,
+) -> Verdict {
+    let has_build = |(id, cell): &&(CellId, Cell)| {
+        build_rollout::takes_part(cell) && cell.nodes.iter().all(|node| rollout.has_reached(&node_name(id, node.node)))
+    };
+    let looks: Vec<_> = cells.iter().filter(has_build).map(|(id, cell)| (id, look(id, cell))).collect();
+    // The readiness of each node is judged separately.
+    if let Some(why) = looks.iter().find_map(|(id, look)| look.harm(id, 0)) {
+        return Verdict::Worse(why);
+    }
+    match (verdict, looks.iter().find(|(_, look)| *look == Look::Unknown)) {
+        (Verdict::Good(_), Some((id, _))) => Verdict::Undecided(format!("cell {id} has not been observed recently")),
+        (verdict, _) => verdict,
+    }
+}
+
 /// The work on a cell that a rollout waits for.
 fn busy(id: &CellId, cell: &Cell) -> Option<String> {
     if cell::is_being_stamped(&cell.state) {
@@ -230,4 +244,22 @@ fn busy(id: &CellId, cell: &Cell) -> Option<String> {
         .as_ref()
         .filter(|_| build_rollout::takes_part(cell))
         .map(|_| format!("the replacement of a node of cell {id} to end"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{store::record::rollout::Reached, testing::World};
+
+    #[tokio::test]
+    async fn a_wave_does_not_pass_while_an_upgraded_cell_is_unobserved() {
+        let world = World::start().await;
+        let cells = [("c1".parse().expect("a label"), world.record("c1"))];
+        let reached = vec![Reached { process: "c1-1".into(), instance: None }];
+        let rollout = BuildRollout { reached, ..build_rollout::tests::rollout(vec![Wave::OtherCells]) };
+        let judge = |seen: Look| with_upgraded_cells(Verdict::Good("fine".into()), &rollout, &cells, |_, _| seen);
+        assert!(matches!(judge(Look::Ready(1)), Verdict::Good(_)));
+        assert!(matches!(judge(Look::Unknown), Verdict::Undecided(_)));
+        assert!(matches!(judge(Look::Silent), Verdict::Worse(_)));
+    }
 }

@@ -85,6 +85,7 @@ pub fn routes(cell: Shared) -> Router {
         .route("/admin/v1/load", axum::routing::get(load))
         .route("/admin/v1/lifecycle", axum::routing::get(lifecycle))
         .route("/admin/v1/jobs", axum::routing::get(jobs))
+        .route("/admin/v1/replica", get(replica))
         .route("/admin/v1/claims/settle", post(settle))
         .route("/admin/v1/holdings", get(holdings))
         .route("/admin/v1/holdings/accounts", get(held_accounts))
@@ -100,6 +101,11 @@ fn done(cell: &Shared, act: impl FnOnce(&mut FakeCell)) -> StatusCode {
     }
     act(&mut cell);
     StatusCode::NO_CONTENT
+}
+
+/// An old build does not know the call, and any other fails it.
+async fn replica(State(cell): State<Shared>) -> StatusCode {
+    if cell.lock().is_old { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE }
 }
 
 async fn holdings(State(cell): State<Shared>) -> Result<axum::Json<HoldingsSum>, StatusCode> {
