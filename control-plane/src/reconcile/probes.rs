@@ -53,21 +53,17 @@ pub async fn run(mut schedule: LeaderSchedule, api: Api, every: Duration) {
 /// Keeps one prober for each cell that routers know.
 fn follow_cells(api: &Api, client: &Client, probers: &mut BTreeMap<CellId, Prober>) -> Result<(), DirectoryError> {
     let view = api.directory.local_view();
-    let mut known = std::mem::take(probers);
-    for (id, record) in read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)) {
-        let prober = match known.remove(&id) {
-            Some(prober) => prober,
-            None => Prober {
-                api: api.clone(),
-                client: client.clone(),
-                cell: id.clone(),
-                objectives: objectives(&view, &record)?,
-                signer: None,
-                unnoted: Counts::default(),
-                noted_well: None,
-            },
-        };
-        probers.insert(id, prober);
+    let routed: Vec<_> = read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)).collect();
+    probers.retain(|known, _| routed.iter().any(|(id, _)| id == known));
+    for (cell, record) in routed {
+        if !probers.contains_key(&cell) {
+            let (api, client, objectives) = (api.clone(), client.clone(), objectives(&view, &record)?);
+            let unnoted = ProbeNote::default();
+            probers.insert(
+                cell.clone(),
+                Prober { api, client, cell, objectives, signer: None, unnoted, noted_well: None },
+            );
+        }
     }
     Ok(())
 }
@@ -79,8 +75,8 @@ struct Prober {
     cell: CellId,
     objectives: Slo,
     signer: Option<Signer>,
-    /// Good requests since the last note.
-    unnoted: Counts,
+    /// The results that the directory does not have yet.
+    unnoted: ProbeNote,
     /// When the last note was made, if nothing was wrong in it.
     noted_well: Option<Instant>,
 }
@@ -106,10 +102,6 @@ impl Prober {
                 .collect(),
             // The cell runs an older build.
             Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => return,
-            // So may one that was never probed and has a silent node.
-            Err(_) if read::probed(&self.api.directory.local_view(), &self.cell).is_ok_and(|of| of.days.is_empty()) => {
-                return;
-            }
             Err(error) => (0..routers.len() * STEPS.len()).map(|_| Outcome::Failed(error.to_string())).collect(),
         };
         self.note(outcomes).await;
@@ -163,23 +155,28 @@ impl Prober {
             metrics::counter!("bulkhead_probe_requests_total", "cell" => self.cell.to_string(), "outcome" => outcome)
                 .increment(count);
         }
-        self.unnoted = self.unnoted.plus(Counts { requests, failed, slow });
+        self.unnoted.counts = self.unnoted.counts.plus(Counts { requests, failed, slow });
         let short = |text: String| text.chars().take(BREACH_TEXT_MAX).collect::<String>();
         let symptom = match outcomes.into_iter().max() {
             Some(Outcome::Slow(what) | Outcome::Failed(what)) => Some(short(what)),
             Some(Outcome::Good) | None => None,
         };
-        let (now, is_well) = (self.api.env.clock.now(), symptom.is_none());
+        if let Some(symptom) = symptom {
+            let cause = self.api.health.latest().and_then(|health| cause(&health, &self.cell, failed > 0));
+            (self.unnoted.symptom, self.unnoted.cause) = (Some(symptom), cause.map(short));
+        }
+        let (now, is_well) = (self.api.env.clock.now(), self.unnoted.symptom.is_none());
         if is_well && self.noted_well.is_some_and(|at| now < at + PROBES_NOTED_EVERY) {
             return;
         }
-        let cause = symptom.as_ref().and_then(|_| cause(&self.api.health.latest()?, &self.cell, failed > 0)).map(short);
-        let note = ProbeNote { counts: std::mem::take(&mut self.unnoted), symptom, cause };
+        let note = Command::NoteProbes { cell: self.cell.clone(), note: self.unnoted.clone() };
         self.noted_well = None;
-        match self.api.directory.propose(Command::NoteProbes { cell: self.cell.clone(), note }).await {
-            Ok(_) => self.noted_well = is_well.then_some(now),
-            // Not repeated: it may have been counted.
-            Err(error) => tracing::warn!(cell = %self.cell, %error, "results of probes may be lost"),
+        match self.api.directory.propose(note).await {
+            Ok(_) => (self.unnoted, self.noted_well) = (ProbeNote::default(), is_well.then_some(now)),
+            // They may be counted twice, which is better than a breach that is never recorded.
+            Err(error) => {
+                tracing::warn!(cell = %self.cell, %error, "results of probes will be recorded with the next round")
+            }
         }
     }
 }
@@ -210,4 +207,42 @@ fn cause(health: &Health, cell: &CellId, has_failed: bool) -> Option<String> {
         _ => false,
     };
     health.problems.iter().find(explains).map(|problem| format!("{}: {}", problem.subject, problem.what))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::World;
+
+    async fn prober(world: &World, cell: &str) -> Prober {
+        assert!(world.api.directory.reads(format::V8).await);
+        let mut probers = BTreeMap::new();
+        follow_cells(&world.api, &Client::new(None, None), &mut probers).expect("readable");
+        probers.remove(&cell.parse().expect("a label")).expect("a prober")
+    }
+
+    #[tokio::test]
+    async fn a_cell_that_has_never_answered_fails_its_probes() {
+        let world = World::start().await;
+        std::fs::remove_file(world.cells_dir().join("c1/admin.token")).expect("removable");
+        let mut prober = prober(&world, "c1").await;
+        prober.round(&[([127, 0, 0, 1], 0).into()]).await;
+        let probed = read::probed(&world.api.directory.view().await.expect("a view"), &prober.cell).expect("readable");
+        assert_eq!(probed.breaches.iter().map(|breach| breach.failed).collect::<Vec<_>>(), [4]);
+    }
+
+    #[tokio::test]
+    async fn a_failure_that_could_not_be_recorded_is_recorded_with_the_next_round() {
+        let (down, up) = (World::start().await, World::start().await);
+        let mut prober = prober(&down, "c1").await;
+        down.api.directory.replica().shutdown().await;
+        prober.note(vec![Outcome::Failed("503".into())]).await;
+        prober.api = up.api.clone();
+        prober.note(vec![Outcome::Good]).await;
+        let probed = read::probed(&up.api.directory.view().await.expect("a view"), &prober.cell).expect("readable");
+        assert_eq!(
+            probed.breaches.iter().map(|breach| (breach.failed, &*breach.symptom)).collect::<Vec<_>>(),
+            [(1, "503")]
+        );
+    }
 }
