@@ -8,6 +8,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use bulkhead_model::AccountId;
+use bulkhead_replica::StoreError;
 use http::{StatusCode, Uri, uri::PathAndQuery};
 use percent_encoding::percent_decode_str;
 
@@ -16,7 +17,7 @@ const ACCOUNTS: &str = "/v1/accounts/";
 /// The request with the account's id. An account that is not found stays as it is named, so that the call refuses it: strangers must not learn who is there.
 pub fn with_id(gatekeeper: &Gatekeeper, mut request: Request) -> Request {
     // Finding a name reads all accounts, which strangers must not cause.
-    let find = |name: &str| gatekeeper.knows(request.headers()).then(|| find(&gatekeeper.directory, name))?;
+    let find = |name: &str| gatekeeper.knows(request.headers()).then(|| find(&gatekeeper.directory, name).ok()?)?;
     if let Some(uri) = renamed(request.uri(), find) {
         *request.uri_mut() = uri;
     }
@@ -56,18 +57,18 @@ fn renamed(uri: &Uri, find: impl Fn(&str) -> Option<AccountId>) -> Option<Uri> {
 
 /// The account that a parameter names by id, email address or name.
 pub fn resolve(directory: &Directory, name: &str) -> Result<AccountId, Failure> {
-    name.parse().ok().or_else(|| find(directory, name)).ok_or_else(|| unknown(name))
+    name.parse().or_else(|_| find(directory, name)?.ok_or_else(|| unknown(name)))
 }
 
 /// The account with this email address, or the only one with this name.
-pub fn find(directory: &Directory, name: &str) -> Option<AccountId> {
+pub fn find(directory: &Directory, name: &str) -> Result<Option<AccountId>, StoreError> {
     let view = directory.local_view();
     if name.contains('@') {
-        return read::email(&view, &unique_email(name)).ok()?;
+        return read::email(&view, &unique_email(name));
     }
     let mut same = Vec::new();
-    read::each_account(&view, |id, account| same.extend((account.display_name == name).then_some(id))).ok()?;
-    same.pop().filter(|_| same.is_empty())
+    read::each_account(&view, |id, account| same.extend((account.display_name == name).then_some(id)))?;
+    Ok(same.pop().filter(|_| same.is_empty()))
 }
 
 #[cfg(test)]

@@ -204,7 +204,9 @@ async fn destination(api: &Api, source: AccountId, bucket: &str) -> Result<Link,
         let region = read::cell(&view, &home)?
             .map(|record| record.region(api.provisioner.region()).to_owned())
             .unwrap_or_default();
-        let allowed = read::account(&view, source)?.map(|known| known.regions).unwrap_or_default();
+        let Some(allowed) = read::account(&view, source)?.map(|known| known.regions) else {
+            return Ok(Err("the directory does not know in which regions the source's data may be".into()));
+        };
         if !allowed.is_empty() && !allowed.contains(&region) {
             return Ok(Err(format!("it is in {region}, where the account's data may not be")));
         }

@@ -82,11 +82,8 @@ pub(super) fn write_cell(
         let file = home.join(name);
         write_once(&file, || keys::token(&surroundings.rng)).map(|()| file)
     };
-    let has_data = |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.path().join("data/index").exists());
     let key = home.join("cell.key");
-    if !key.exists()
-        && fs::read_dir(&home).map_err(|why| ProvisionError::File { file: home.clone(), why })?.any(has_data)
-    {
+    if is_key_lost(&home, &key).map_err(|why| failed(&home, why))? {
         return Err(ProvisionError::KeyLost { file: key });
     }
     let (admin, peer, key) = (secret("admin.token")?, secret("peer.token")?, secret("cell.key")?);
@@ -118,6 +115,18 @@ pub(super) fn write_cell(
         replace(&dir.join("config.toml"), &text)?;
     }
     Ok(())
+}
+
+/// Whether a node has an index although the key that encrypts it is missing.
+fn is_key_lost(home: &Path, key: &Path) -> io::Result<bool> {
+    if !key.try_exists()? {
+        for node in entries(home)? {
+            if entries(&node.path().join("data"))?.iter().any(|entry| entry.file_name() == "index") {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Marks the directory of a cell with the time at which the cell was requested, which tells it from every other cell of that name.
@@ -177,7 +186,7 @@ pub fn private_dir(dir: &Path) -> Result<(), ProvisionError> {
 /// # Errors
 /// When it cannot be written.
 pub fn write_once(file: &Path, content: impl FnOnce() -> String) -> Result<(), ProvisionError> {
-    if file.exists() { Ok(()) } else { replace(file, &content()) }
+    if file.try_exists().map_err(|why| failed(file, why))? { Ok(()) } else { replace(file, &content()) }
 }
 
 /// Atomically and durably writes or replaces a file that only its owner may read.
@@ -272,5 +281,14 @@ mod tests {
         ] {
             assert!(text.contains(line), "{line} is not in\n{text}");
         }
+    }
+
+    #[test]
+    fn a_secret_that_cannot_be_looked_up_is_not_replaced() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let key = dir.path().join("cell.key");
+        std::os::unix::fs::symlink(&key, &key).expect("a link to itself");
+        assert!(write_once(&key, || "another key".into()).is_err());
+        assert!(key.is_symlink());
     }
 }

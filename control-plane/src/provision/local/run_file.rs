@@ -11,11 +11,14 @@ use crate::host::{builds, wire::Running};
 pub use crate::store::record::rollout::Instance;
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::build;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::{
+    io::Errno,
+    process::{Pid, Signal, kill_process},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
-    fs,
+    fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
 };
@@ -55,11 +58,19 @@ pub struct RunFile {
 }
 
 impl Instance {
-    /// The process that has `pid` now; `None` if there is none, or it has ended and is not reaped yet.
+    /// The process that has `pid` now; `None` if there is none, or it has ended and is not reaped yet, or `/proc` cannot be read.
     pub fn of(pid: u32) -> Option<Self> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let threads = || fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
-        Some(Self { pid, start_ticks: start_ticks(&stat, threads)?, boot: boot()? })
+        Self::read(Path::new("/proc"), pid).ok()?
+    }
+
+    fn read(proc: &Path, pid: u32) -> io::Result<Option<Self>> {
+        let stat = match fs::read_to_string(proc.join(format!("{pid}/stat"))) {
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::SRCH)) => return Ok(None),
+            stat => stat?,
+        };
+        let boot = fs::read_to_string(proc.join("sys/kernel/random/boot_id"))?.trim().to_owned();
+        let threads = || fs::read_dir(proc.join(format!("{pid}/task"))).map_or(0, Iterator::count);
+        Ok(start_ticks(&stat, threads).map(|start_ticks| Self { pid, start_ticks, boot }))
     }
 
     /// The process with this command line whose output goes to `log`, if there is one.
@@ -75,9 +86,13 @@ impl Instance {
         pids.filter(is_it).find_map(Self::of)
     }
 
-    /// Whether this process still runs, and its pid was not reused.
+    /// Whether this process still runs, and its pid was not reused. If that is unknown it counts as running: it must not be started again or lose its files.
     pub fn is_alive(&self) -> bool {
-        Self::of(self.pid).as_ref() == Some(self)
+        self.may_run(Path::new("/proc"))
+    }
+
+    fn may_run(&self, proc: &Path) -> bool {
+        Self::read(proc, self.pid).map_or(true, |found| found.as_ref() == Some(self))
     }
 }
 
@@ -123,12 +138,12 @@ impl RunFile {
         self.instance.as_ref().is_some_and(Instance::is_alive)
     }
 
-    /// Sends a signal, if the process still runs.
+    /// Sends a signal, if the process certainly still runs.
     ///
     /// # Errors
     /// When the system refuses.
     pub fn signal(&self, signal: Signal) -> Result<(), ProcessError> {
-        let living = self.instance.as_ref().filter(|instance| instance.is_alive());
+        let living = self.instance.as_ref().filter(|instance| Instance::of(instance.pid).as_ref() == Some(instance));
         match living.and_then(|instance| i32::try_from(instance.pid).ok()).and_then(Pid::from_raw) {
             Some(pid) => match kill_process(pid, signal) {
                 // The process ended after the check above.
@@ -153,10 +168,6 @@ fn start_ticks(stat: &str, threads: impl FnOnce() -> usize) -> Option<u64> {
         return None;
     }
     fields.nth(18)?.parse().ok()
-}
-
-fn boot() -> Option<String> {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").ok().map(|id| id.trim().into())
 }
 
 #[cfg(test)]
@@ -193,5 +204,14 @@ mod tests {
         let earlier = Instance { start_ticks: own.start_ticks - 1, ..own.clone() };
         let before_reboot = Instance { boot: "another".into(), ..own };
         assert!(!earlier.is_alive() && !before_reboot.is_alive());
+    }
+
+    #[test]
+    fn a_process_that_cannot_be_looked_up_counts_as_running() {
+        let (proc, instance) =
+            (tempfile::tempdir().expect("a directory"), Instance::of(std::process::id()).expect("runs"));
+        assert!(!instance.may_run(proc.path()));
+        fs::create_dir_all(proc.path().join(format!("{}/stat", instance.pid))).expect("writable");
+        assert!(instance.may_run(proc.path()));
     }
 }

@@ -137,7 +137,7 @@ async fn prepare(config: &TerraformConfig, wanted: &Wanted) -> Result<Program, T
     let failed = |file: &Path, why: &dyn ToString| TerraformError::File { file: file.into(), why: why.to_string() };
     private_dir(&home).map_err(|error| failed(&home, &error))?;
     let module = home.join("module");
-    if !module.exists() {
+    if !module.try_exists().map_err(|why| failed(&module, &why))? {
         let new = home.join("module.new");
         copy(&config.modules, &new)
             .and_then(|()| durable::publish(&new, &module))
