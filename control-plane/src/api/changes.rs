@@ -4,15 +4,18 @@ use super::{Api, error::Failure, names};
 use crate::{
     domain::{cell, periods},
     limits::CELLS_SEARCHED_AT_ONCE,
-    store::read,
+    store::{read, record::Cell},
 };
 use axum::{
     Json,
     extract::{Query, State, rejection::QueryRejection},
 };
 use bulkhead_model::{
-    AccountId, CellId,
-    api::audit::{FindChanges, FoundChanges},
+    AccountId, CellId, Epoch,
+    api::{
+        audit::{FindChanges, FoundChanges},
+        control_plane::CellState,
+    },
 };
 use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;
@@ -40,22 +43,27 @@ pub async fn find(
     };
     let account = account.map(|name| names::resolve(&api.directory, &name)).transpose()?;
     let wanted = FindChanges { from: time("from", from)?, to: time("to", to)?, account, who, what, bucket, object };
-    let cells = cells(&api.directory.view().await?, account)?;
-    let mut all = FoundChanges::default();
-    for some in cells.chunks(CELLS_SEARCHED_AT_ONCE) {
-        for found in join_all(some.iter().map(|cell| api.cells.changes(cell, &wanted))).await {
+    let (cells, mut all) = (cells(&api.directory.view().await?, account)?, FoundChanges::default());
+    let (running, gone): (Vec<_>, Vec<_>) = cells.into_iter().partition(|(_, record)| cell::runs(&record.state));
+    for some in running.chunks(CELLS_SEARCHED_AT_ONCE) {
+        for found in join_all(some.iter().map(|(cell, _)| api.cells.changes(cell, &wanted))).await {
             all.merge(found?);
         }
+    }
+    let searched_from = wanted.from.max(all.more_before);
+    for (id, record) in gone.iter().filter(|(_, record)| searched_from <= Some(record.since)) {
+        let (state, since) = (cell::name(&record.state), cell::time(record.since));
+        all.gaps.push(format!("cell {id} was not searched: it has been {state} since {since}"));
     }
     Ok(Json(all))
 }
 
-/// The account's cell, or else all. The name of a bucket says nothing: it may have had an owner in another cell before.
-fn cells(view: &dyn Reader, account: Option<AccountId>) -> Result<Vec<CellId>, StoreError> {
-    if let Some(record) = account.map(|account| read::account(view, account)).transpose()?.flatten() {
-        return Ok(vec![record.cell]);
-    }
-    let served =
-        read::cells(view)?.into_iter().filter(|(_, of)| cell::runs(&of.state) && !cell::is_being_stamped(&of.state));
-    Ok(served.map(|(id, _)| id).collect())
+/// The cells that may have served the requests. Entries stay in the cell that wrote them, so only an account that has never changed its cell narrows the
+/// search. A bucket does not: its name may have had an owner in another cell.
+fn cells(view: &dyn Reader, account: Option<AccountId>) -> Result<Vec<(CellId, Cell)>, StoreError> {
+    let record = account.map(|account| read::account(view, account)).transpose()?.flatten();
+    let only = record.filter(|record| record.epoch == Epoch(1)).map(|record| record.cell);
+    let has_served = |of: &Cell| !cell::is_being_stamped(&of.state) && !matches!(of.state, CellState::Failed { .. });
+    let is_wanted = |(id, of): &(CellId, Cell)| only.as_ref().map_or_else(|| has_served(of), |only| only == id);
+    Ok(read::cells(view)?.into_iter().filter(is_wanted).collect())
 }

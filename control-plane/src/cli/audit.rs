@@ -73,7 +73,7 @@ impl Audit {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         if self.requests || self.bucket.is_some() || self.object.is_some() {
             let found: FoundChanges = api.get(&format!("/v1/audit/requests?{}", self.query(None))).await?;
-            return Ok(Output::new(requests_text(&found), &found));
+            return Ok(Output::new(requests_text(&found), &found).ending_with((!found.gaps.is_empty()).into()));
         }
         let entries: Vec<AuditEntry> =
             api.get(&format!("/v1/audit?{}", self.query(Some(self.after.to_string())))).await?;

@@ -276,6 +276,9 @@ fn the_documents_a_stranger_needs_are_there_and_short() {
 fn every_test_named_as_evidence_exists() {
     let invariants = fs::read_to_string(root().join("docs/invariants.md")).expect("the document is there");
     let sources = sources();
+    let scripts = fs::read_dir(root().join("loadtest/tests/disasters")).expect("the directory is there");
+    let scripts = scripts.map(|entry| entry.expect("an entry is readable").path()).filter(|path| path.is_file());
+    let disasters: String = scripts.map(|path| fs::read_to_string(path).expect("a script is UTF-8")).collect();
     let rows = invariants.lines().filter(|line| line.starts_with("| P"));
     let evidence = rows.filter_map(|row| row.trim_end_matches('|').rsplit('|').next());
     let names: Vec<&str> = evidence.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
@@ -283,6 +286,7 @@ fn every_test_named_as_evidence_exists() {
     let is_there = |name: &str| {
         let (function, case) = (format!("fn {name}("), format!("\"{name}\""));
         sources.iter().any(|source| source.text.contains(&function) || source.text.contains(&case))
+            || disasters.contains(&format!("def {name}("))
     };
     let missing: Vec<String> = names.into_iter().filter(|name| !is_there(name)).map(str::to_owned).collect();
     assert_none("a test named in docs/invariants.md exists", &missing);

@@ -150,7 +150,8 @@ def slo():
     until("all cells are probed", lambda: all(one["latency"]["requests"] for one in ask("slo")["cells"]))
     since = ask("slo")["to"]
     command("node", "kill", *NODES[1:])
-    assert f"INCOMPLETE  node {NODES[1]}" in command("audit", "--requests")
+    searched = subprocess.run([f"{PROGRAMS}/bulkhead", "--data", DATA, "audit", "--requests"], capture_output=True, text=True)
+    assert searched.returncode == 1 and f"INCOMPLETE  node {NODES[1]}" in searched.stdout, searched
     is_explained = lambda breach: breach["to"] > since and breach["failed"] and CELL in (breach["cause"] or "")
     breached = until("a breach", lambda: [one for one in ask("slo")["cells"] if any(map(is_explained, one["breaches"]))])
     assert [one["cell"] for one in breached] == [CELL] and breached[0]["availability"]["left"] < 0, breached
