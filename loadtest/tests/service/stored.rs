@@ -1,5 +1,5 @@
 //! Data that earlier versions stored open whole in this one. `stored/COMMIT.tar.xz` is the data directory of a fleet that the build of this commit wrote,
-//! `stored/COMMIT.json` what is in it. Their objects are not encrypted, and stay the same when their accounts move and a job encrypts them.
+//! `stored/COMMIT.json` what is in it. The objects stay the same when their accounts move, and when a job encrypts those of the first two.
 
 use crate::support::{
     fleet::Fleet,
@@ -18,6 +18,7 @@ use std::{
 pub const CASES: &[Case] = &[
     ("a_fleet_that_the_first_release_stored_opens_whole", |fleet| opens(fleet, &FIRST).boxed_local()),
     ("a_fleet_with_versions_locks_and_users_opens_whole", |fleet| opens(fleet, &SECOND).boxed_local()),
+    ("an_encrypted_fleet_and_its_backup_open_whole", |fleet| opens(fleet, &THIRD).boxed_local()),
 ];
 
 struct Release {
@@ -36,6 +37,11 @@ const SECOND: Release = Release {
     fleet: include_bytes!("stored/75cca00.tar.xz"),
     content: include_str!("stored/75cca00.json"),
     port: "9700",
+};
+const THIRD: Release = Release {
+    fleet: include_bytes!("stored/e6139a15.tar.xz"),
+    content: include_str!("stored/e6139a15.json"),
+    port: "9500",
 };
 const COMPARE: &str = include_str!("stored/compare.py");
 /// The directory in which the fleet was stored: its configurations name it.
@@ -58,11 +64,18 @@ async fn opens(fleet: &Fleet, release: &Release) -> anyhow::Result<Verdict> {
     let text = |path: &Path| path.to_string_lossy().into_owned();
     tar.run(&["-xJf", &text(&archive), "-C", &text(&data)]).await?;
     move_to(&data)?;
-    let stored = Stored(data);
-    // Tests run in the directory of their crate.
-    stored.bulkhead(&["up", "--uncertified", "--port", release.port, "--blueprints", "../blueprints"])?;
     let (endpoint, program) = (format!("http://127.0.0.1:{}", release.port), binaries()?.join("bulkhead"));
-    python.run(&["-c", COMPARE, &text(&content), &endpoint, &text(&program), &text(&stored.0)]).await?;
+    // A backup is restored into a new fleet.
+    let new_fleet = data.join("stored-backups").is_dir().then(|| at("restored"));
+    for directory in [data.clone()].into_iter().chain(new_fleet) {
+        let running = Stored(directory);
+        // Tests run in the directory of their crate.
+        running.bulkhead(&["up", "--uncertified", "--port", release.port, "--blueprints", "../blueprints"])?;
+        let directories = [text(&running.0), text(&data)];
+        python
+            .run(&["-c", COMPARE, &text(&content), &endpoint, &text(&program), &directories[0], &directories[1]])
+            .await?;
+    }
     Ok(Verdict::Passed)
 }
 

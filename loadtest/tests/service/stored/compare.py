@@ -1,6 +1,7 @@
 """Reads everything of a stored fleet through S3 and IAM, and fails with what differs from its description. Does so again after its objects were encrypted.
 
-Arguments: that file, the endpoint, the program `bulkhead` and the data directory.
+Arguments: that file, the endpoint, the program `bulkhead`, the data directory of the running fleet and that of the stored one. If these differ,
+the stored fleet's backup is restored and compared.
 """
 
 import hashlib
@@ -12,7 +13,7 @@ import time
 import boto3
 from botocore.exceptions import ClientError
 
-description, endpoint, program, data = sys.argv[1:]
+description, endpoint, program, data, stored_in = sys.argv[1:]
 stored = json.load(open(description))
 # The keys that this script writes.
 NEW = ["new", "new copy"]
@@ -63,6 +64,18 @@ def object_of(s3, bucket, key, expected):
         compare(f"{field} of {bucket}/{key}", found.get(field), value)
 
 
+def store_of(account, added):
+    s3, bucket = connect(account), account["store"]["bucket"]
+    objects = {key: expected for key, expected in account["store"]["objects"].items() if expected}
+    pages = s3.get_paginator("list_objects_v2").paginate(Bucket=bucket)
+    compare(f"the listing of {bucket}", sorted(o["Key"] for page in pages for o in page["Contents"]), sorted([*objects, *added]))
+    for key, expected in objects.items():
+        object_of(s3, bucket, key, expected)
+    upload = account["store"]["unfinished"]
+    parts = s3.list_parts(Bucket=bucket, Key=upload["key"], UploadId=upload["upload_id"])["Parts"]
+    compare(f"the upload in {bucket}", {str(part["PartNumber"]): part["ETag"] for part in parts}, upload["parts"])
+
+
 def everything(added):
     """Compares all that was stored. Buckets have these keys too."""
     for call in stored.get("calls", []):
@@ -71,15 +84,7 @@ def everything(added):
         body = connect(user).get_object(Bucket=user["bucket"], Key=user["key"])["Body"].read()
         compare("what a user reads with its key", body, b"after")
     for account in stored["accounts"]:
-        s3, bucket = connect(account), account["store"]["bucket"]
-        objects = {key: expected for key, expected in account["store"]["objects"].items() if expected}
-        pages = s3.get_paginator("list_objects_v2").paginate(Bucket=bucket)
-        compare(f"the listing of {bucket}", sorted(o["Key"] for page in pages for o in page["Contents"]), sorted([*objects, *added]))
-        for key, expected in objects.items():
-            object_of(s3, bucket, key, expected)
-        upload = account["store"]["unfinished"]
-        parts = s3.list_parts(Bucket=bucket, Key=upload["key"], UploadId=upload["upload_id"])["Parts"]
-        compare(f"the upload in {bucket}", {str(part["PartNumber"]): part["ETag"] for part in parts}, upload["parts"])
+        store_of(account, added)
     try:
         connect(stored["suspended"]).list_buckets()
         differences.append("a suspended account is served")
@@ -116,6 +121,14 @@ def until_each_cell(job, ending):
             time.sleep(0.2)
 
 
+backup = stored.get("backup")
+if data != stored_in:
+    account = stored["accounts"][backup["account"]]
+    ask("backup", "target", f"{stored_in}/{backup['directory']}", "--key-file", f"{stored_in}/{backup['key']}", "--drill-days", "0")
+    ask("backup", "restore", account["account_id"])
+    store_of(account, [])
+    sys.exit("\n".join(differences) or None)
+
 # Before anything is written.
 everything([])
 # A cell encrypts once all its nodes are known to be able to.
@@ -125,16 +138,19 @@ for account in stored["accounts"]:
     s3.put_object(Bucket=bucket, Key="new", Body=b"written by this build")
     s3.copy_object(Bucket=bucket, Key="new copy", CopySource={"Bucket": bucket, "Key": "chunk"})
     object_of(s3, bucket, "new copy", {"sha256": account["store"]["objects"]["chunk"]["sha256"]})
-claims(None)
+# Backups are younger than encryption at rest.
+is_unencrypted = not backup
+if is_unencrypted:
+    claims(None)
 
 # Rows of old formats and unencrypted bytes move too.
 for account in ask("account", "list"):
     ask("account", "move", account["account_id"])
-claims(None)
-
-ask("setting", "set", "cell.encrypt-old-objects", "true", "--bake-seconds", "0")
-until_each_cell("old objects", "the last pass left no object unencrypted")
-claims("AES256")
+if is_unencrypted:
+    claims(None)
+    ask("setting", "set", "cell.encrypt-old-objects", "true", "--bake-seconds", "0")
+    until_each_cell("old objects", "the last pass left no object unencrypted")
+    claims("AES256")
 everything(NEW)
 if differences:
     sys.exit("\n".join(differences))
