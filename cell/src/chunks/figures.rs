@@ -107,7 +107,12 @@ impl LocalStore {
     /// Whether the disk has more free space than its reserve; otherwise no data of tenants is accepted. A disk that does not say how much
     /// is free counts as having room until a write fails.
     pub fn has_room(&self) -> bool {
-        self.parts.disk.free_bytes().map_or(true, |free| free >= self.config.reserve_bytes())
+        self.missing_bytes() == 0
+    }
+
+    /// By how many bytes the disk's free space is below its reserve; 0 if the free space is unknown.
+    pub fn missing_bytes(&self) -> u64 {
+        self.parts.disk.free_bytes().map_or(0, |free| self.config.reserve_bytes().saturating_sub(free))
     }
 
     /// Forgets how fast the disk was, after faults were injected into it.

@@ -4,13 +4,13 @@ use super::{Context, IndexError, Job, Progress, blocking, execute};
 use crate::{
     limits::{
         COMMIT_TIMEOUT,
-        undo::{UNDO_LOOK, UNDO_SCAN_EVERY},
+        undo::{SHORTAGE_MARGIN_FRACTION, SPACE_RETURNS_AFTER_GRACE, UNDO_LOOK, UNDO_SCAN_EVERY},
     },
     meta::{
         command::Command,
         format::FORMAT_OF_UNDO,
         keys,
-        undo::{self, Shortage, UndoCommand, UndoSize},
+        undo::{self, DiskShortage, UndoCommand, UndoSize},
     },
 };
 use bulkhead_model::{blueprint::Capacity, settings::UNDO_DAYS};
@@ -23,11 +23,13 @@ pub struct KeepUndoLogs {
     size: UndoSize,
     /// When to look at all logs again, unless the cell is full before.
     due: Instant,
+    /// The bytes that the logs may keep, while they are being shortened because the disks are full.
+    disk_limit: Option<u64>,
 }
 
 impl KeepUndoLogs {
     pub fn new(cx: Context, capacity: Capacity) -> Self {
-        Self { due: cx.env.clock.now(), cx, capacity, size: UndoSize::default() }
+        Self { due: cx.env.clock.now(), cx, capacity, size: UndoSize::default(), disk_limit: None }
     }
 
     async fn run(&self, command: UndoCommand) -> Result<(), IndexError> {
@@ -40,7 +42,8 @@ impl Job for KeepUndoLogs {
     type Error = IndexError;
 
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        let Context { index, settings, chunks, env, .. } = &self.cx;
+        let Context { index, settings, chunks, env, grace, .. } = &self.cx;
+        let disk_limit = self.disk_limit.take();
         let cell = keys::meta::cell().get(index.local().reader())?.unwrap_or_default();
         self.size = cell.undo.size;
         metrics::gauge!("bulkhead_cell_undo_log_bytes").set(self.size.bytes as f64);
@@ -54,18 +57,30 @@ impl Job for KeepUndoLogs {
             self.run(UndoCommand::SetDefault { days, settings: version }).await?;
             self.due = env.clock.now();
         }
-        let shortage: Option<Shortage> = if cell.usage.objects + self.size.records > self.capacity.objects {
-            Some(|size| size.records)
-        } else if cell.usage.bytes + self.size.bytes > self.capacity.bytes || chunks.is_room_scarce() {
-            Some(|size| size.bytes)
-        } else {
-            None
+        let mut limit = UndoSize {
+            bytes: self.capacity.bytes.saturating_sub(cell.usage.bytes),
+            records: self.capacity.objects.saturating_sub(cell.usage.objects),
         };
-        if cell.undo == undo::CellUndo::default() || shortage.is_none() && env.clock.now() < self.due {
+        let shortage = chunks.missing_bytes().map(|missing| DiskShortage {
+            bytes: missing.saturating_add(chunks.local().extent_bytes() / SHORTAGE_MARGIN_FRACTION),
+            delay: *grace + SPACE_RETURNS_AFTER_GRACE,
+        });
+        let is_short = shortage.is_some() || self.size.above(limit) != UndoSize::default();
+        if cell.undo == undo::CellUndo::default() || !is_short && env.clock.now() < self.due {
             return Ok(UNDO_LOOK);
         }
         let view = index.read(env.clock.now() + COMMIT_TIMEOUT).await?;
-        let commands = blocking(&env.tasks, move || undo::due(view.reader(), view.time()?, shortage)).await?;
+        let planned = blocking(&env.tasks, move || {
+            let (reader, now) = (view.reader(), view.time()?);
+            let disk_limit = match shortage {
+                Some(shortage) => undo::disk_limit(reader, now, shortage, disk_limit)?,
+                None => None,
+            };
+            limit.bytes = limit.bytes.min(disk_limit.unwrap_or(u64::MAX));
+            Ok((undo::due(reader, now, Some(limit))?, disk_limit))
+        });
+        let (commands, disk_limit) = planned.await?;
+        self.disk_limit = disk_limit;
         if commands.is_empty() {
             self.due = env.clock.now() + UNDO_SCAN_EVERY;
             return Ok(UNDO_LOOK);

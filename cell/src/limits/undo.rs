@@ -1,5 +1,6 @@
 //! Bounds of undo logs and restores.
 
+use super::{EPOCH_ROTATION, GARBAGE_LINGER};
 use bulkhead_model::names::KEY_BYTES_MAX;
 use std::time::Duration;
 
@@ -12,6 +13,10 @@ pub const UNDO_SLACK: Duration = Duration::from_secs(60);
 pub const FORGOTTEN_PER_COMMAND: usize = 128;
 /// Accounts whose records one step of the job deletes.
 pub const FORGETTING_ACCOUNTS_MAX: usize = 64;
+/// Full disks get this fraction of an extent more than they lack, because compaction ignores an extent with little garbage.
+pub const SHORTAGE_MARGIN_FRACTION: u64 = 3;
+/// Time after the grace period for the upload epochs of released blobs to close, and for garbage collection and compaction to run.
+pub const SPACE_RETURNS_AFTER_GRACE: Duration = EPOCH_ROTATION.saturating_add(GARBAGE_LINGER);
 
 /// How often the leader looks for restores that have begun.
 pub const RESTORE_LOOK: Duration = Duration::from_secs(1);

@@ -3,19 +3,18 @@
 //! An item's value at a moment is that of its first record after the moment, or else its present one. A new object needs no record, since its date says
 //! that it did not exist before. The log is ordered by item, so a bucket at a moment is read in one pass ([`super::past`]). It stays in its cell.
 
+mod expiry;
+
+pub use expiry::{DiskShortage, disk_limit, due};
+
 use super::{
     format,
     keys::{self, tags::AccountTag, within},
     record::ObjectHead,
-    residence,
     restore::{Page, Target},
 };
-use crate::{
-    date,
-    limits::undo::{FORGETTING_ACCOUNTS_MAX, UNDO_SLACK},
-};
+use crate::date;
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_moves::Standing;
 use bulkhead_replica::{Cursor, Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -61,6 +60,13 @@ pub struct UndoSize {
     /// The size of the blobs that only records reference.
     pub bytes: u64,
     pub records: u64,
+}
+
+impl UndoSize {
+    /// By how much this size exceeds `limit`.
+    pub fn above(self, limit: Self) -> Self {
+        Self { bytes: self.bytes.saturating_sub(limit.bytes), records: self.records.saturating_sub(limit.records) }
+    }
 }
 
 /// All undo logs of a cell.
@@ -192,48 +198,4 @@ pub fn value_at(
 /// Whether an encoded object was written by this moment.
 pub fn existed_at(object: &[u8], at: Timestamp) -> Result<bool, StoreError> {
     Ok(format::decode::<ObjectHead>(object)?.modified <= at)
-}
-
-/// The measure by which a cell is over its capacity.
-pub type Shortage = fn(UndoSize) -> u64;
-
-/// The commands that are due. With a shortage, the largest log loses its oldest records: so a busy account shortens its own first.
-pub fn due(view: &dyn Reader, now: Timestamp, shortage: Option<Shortage>) -> Result<Vec<UndoCommand>, StoreError> {
-    let (mut logs, mut commands, mut largest) = (view.cursor(keys::replays::FAMILY), Vec::new(), (0, None));
-    logs.seek(&keys::undo::LOGS)?;
-    while let Some((rest, value)) =
-        within(&*logs, &keys::undo::LOGS).filter(|_| commands.len() < FORGETTING_ACCOUNTS_MAX)
-    {
-        let (account, log): (_, UndoLog) = (keys::undo::account(rest)?, format::decode(value)?);
-        logs.advance()?;
-        if keys::undo::restoring(account).get(view)?.is_some() {
-            continue;
-        }
-        let (window, standing) = (window(view, account)?, residence::of(view, account)?.standing);
-        let (to, slack) =
-            match window.filter(|_| matches!(standing, Standing::Serving { .. } | Standing::Fenced { .. })) {
-                Some(window) => (window.earliest(now), UNDO_SLACK),
-                None => (now, Duration::ZERO),
-            };
-        let is_gone = matches!(standing, Standing::Absent { .. });
-        if is_gone || oldest(view, account, &log)?.is_some_and(|oldest| oldest.plus(slack) <= to) {
-            commands.push(UndoCommand::Forget { account, to, is_early: false });
-        }
-        largest = largest.max((shortage.map_or(0, |measure| measure(log.size)), Some(account)));
-    }
-    if let (1.., Some(account)) = largest
-        && commands.is_empty()
-    {
-        commands.push(UndoCommand::Forget { account, to: now, is_early: true });
-    }
-    Ok(commands)
-}
-
-fn oldest(view: &dyn Reader, account: AccountId, log: &UndoLog) -> Result<Option<Timestamp>, StoreError> {
-    if log.size.records == 0 {
-        return Ok(None);
-    }
-    let (mut cursor, times) = (view.cursor(keys::replays::FAMILY), keys::undo::times(account));
-    cursor.seek(&[&times[..], &log.forgotten.0.to_be_bytes()].concat())?;
-    within(&*cursor, &times).map(|(rest, _)| Ok(keys::undo::of_time(account, rest)?.0)).transpose()
 }

@@ -14,7 +14,7 @@ use crate::meta::{
     record::Credential,
     residence::MoveCommand,
     restore::{self, Restore, Target, Work},
-    undo::{self, UndoCommand, UndoSize},
+    undo::{self, DiskShortage, UndoCommand, UndoSize},
     version::{Tags, VersionName},
 };
 use bulkhead_model::{AccessKeyId, api::cell::Effect};
@@ -72,9 +72,9 @@ pub fn go_back(world: &mut World, target: Target) -> Restore {
 }
 
 /// Does what the job does, until nothing is due.
-pub fn forget(world: &mut World, shortage: Option<fn(UndoSize) -> u64>) {
+pub fn forget(world: &mut World, limit: Option<UndoSize>) {
     for _ in 0..100 {
-        let commands = undo::due(&world.store, world.time, shortage).expect("memory");
+        let commands = undo::due(&world.store, world.time, limit).expect("memory");
         if commands.is_empty() {
             return;
         }
@@ -269,15 +269,42 @@ fn no_moment_is_offered_whose_records_are_gone_or_were_never_written() {
         None,
         "stale settings change nothing"
     );
-    let commands = undo::due(&world.store, world.time, Some(|size| size.bytes)).expect("memory");
-    commands.into_iter().for_each(|command| drop(world.must(Command::Undo(command))));
-    assert_eq!((size(&world, 1).bytes, size(&world, 2).bytes), (0, MIB), "a full cell shortens the largest log");
+    forget(&mut world, Some(UndoSize { bytes: 3 * MIB, records: u64::MAX }));
+    assert_eq!((size(&world, 1).bytes, size(&world, 2).bytes), (2 * MIB, MIB), "a full cell shortens the largest log");
     assert!(is_refused(&mut world, first));
     let last = moment(&mut world);
     for days in [Some(0), None] {
         world.must(Command::Undo(UndoCommand::SetDays { account: account(1), days }));
     }
     assert!(is_refused(&mut world, last), "it was switched off since");
+}
+
+#[test]
+fn full_disks_take_what_they_lack_from_the_largest_log_and_then_wait_for_the_space() {
+    let mut world = logged(World::new());
+    let (bucket, theirs) = (world.bucket("b", 1), world.bucket("theirs", 2));
+    for (bucket, times) in [(theirs, 1), (bucket, 30)] {
+        for tag in 0..=times {
+            put_large(&mut world, bucket, "k", tag);
+            moment(&mut world);
+        }
+    }
+    // Ten steps of the job, during which no space returns.
+    let shortage = |world: &mut World, bytes| {
+        let (shortage, mut limit) = (DiskShortage { bytes, delay: DAY }, None);
+        for _ in 0..10 {
+            limit = undo::disk_limit(&world.store, world.time, shortage, limit).expect("memory");
+            forget(world, limit.map(|bytes| UndoSize { bytes, records: u64::MAX }));
+            moment(world);
+        }
+        (size(world, 1).bytes / MIB, size(world, 2).bytes / MIB)
+    };
+    assert_eq!(shortage(&mut world, 32 * MIB), (30, 1), "all logs together cannot end this shortage");
+    assert_eq!(shortage(&mut world, MIB + 1), (28, 1));
+    assert_eq!(shortage(&mut world, MIB + 1), (28, 1), "a new leader waits too");
+    world.time = world.time.plus(DAY);
+    assert_eq!(shortage(&mut world, MIB), (27, 1), "the space has not been enough");
+    sweep(&mut world);
 }
 
 #[test]
