@@ -13,6 +13,8 @@ pub const UNDO_SLACK: Duration = Duration::from_secs(60);
 pub const FORGOTTEN_PER_COMMAND: usize = 128;
 /// Accounts whose records one step of the job deletes.
 pub const FORGETTING_ACCOUNTS_MAX: usize = 64;
+/// Commands that one call of a mover spends on deleting a copy's leftover records.
+pub const CLEARS_PER_CALL: usize = 16;
 /// Full disks get this fraction of an extent more than they lack, because compaction ignores an extent with little garbage.
 pub const SHORTAGE_MARGIN_FRACTION: u64 = 3;
 /// Time after the grace period for the upload epochs of released blobs to close, and for garbage collection and compaction to run.

@@ -24,7 +24,7 @@ use super::{
     replication::Replication,
     residence::{AccountSecret, KeyRegion, Residence},
     restore::Restore,
-    undo::{Before, Shares, UndoDays, UndoLog},
+    undo::{Before, Shares, UndoDays, UndoLog, transfer::LogPosition},
     version::{BucketTags, Marker, Version, VersionId},
     website::Website,
 };
@@ -129,7 +129,6 @@ records! {
     Residence => "an account's residence",
     AccountSecret => "an account's secret";
     V12;
-    UndoLog => "an undo log",
     UndoDays => "the days of an undo log",
     Before => "an undo record",
     Shares => "the shares of a blob",
@@ -160,6 +159,18 @@ impl Record for CellState {
     const NEWEST: u8 = V13;
 
     later_fields! { |_| V1; feeds: V9, metering: V9, withheld: V11, undo: V12, has_pins: V13, replicates: V13 }
+}
+
+impl Record for UndoLog {
+    const WHAT: &'static str = "an undo log";
+    const NEWEST: u8 = V14;
+
+    later_fields! { |_| V12; arrived: V14 }
+}
+
+records! {
+    V14;
+    LogPosition => "the position of a copied undo log";
 }
 
 impl Record for DeletedBucket {

@@ -23,7 +23,7 @@ use super::{
     replication::Replication,
     residence::{AccountSecret, KeyRegion, Residence},
     restore::Restore,
-    undo::{Before, Shares, UndoDays, UndoLog},
+    undo::{Before, Shares, UndoDays, UndoLog, transfer::LogPosition},
     version::{BucketTags, Marker, VersionId},
     website::Website,
 };
@@ -39,7 +39,7 @@ pub fn records(input: &[u8]) {
         Identity, KeyUse, Lifecycle, LifecyclePass, LifecycleReport, LimitsRecord, ManagedPolicy, Marker, Object, OpenEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, Revision, Segment, Settings, BucketDigest, BucketTags, Feed, FeedEntry, Logging, Upload, Usage, UserKey, VersionId, Website,
         Alias, NamedKey,
-        AccountKey, RootKeys, Residence, AccountSecret, Before, Restore, Shares, UndoDays, UndoLog, Replication, KeyRegion,
+        AccountKey, RootKeys, Residence, AccountSecret, Before, Restore, Shares, UndoDays, UndoLog, LogPosition, Replication, KeyRegion,
     }
     if let Ok(object) = decode::<Object>(input) {
         let head = decode::<ObjectHead>(input).expect("an object has a head");

@@ -1,9 +1,10 @@
 //! The undo log of an account: what its objects, bucket settings and identities were before each change, for some days.
 //!
 //! An item's value at a moment is that of its first record after the moment, or else its present one. A new object needs no record, since its date says
-//! that it did not exist before. The log is ordered by item, so a bucket at a moment is read in one pass ([`super::past`]). It stays in its cell.
+//! that it did not exist before. The log is ordered by item, so a bucket at a moment is read in one pass ([`super::past`]). It moves with its account ([`transfer`]).
 
 mod expiry;
+pub mod transfer;
 
 pub use expiry::{DiskShortage, disk_limit, due};
 
@@ -53,6 +54,8 @@ pub struct UndoLog {
     /// When records were last deleted before their time.
     pub shortened: Option<Timestamp>,
     pub size: UndoSize,
+    /// When the account arrived from another cell with its complete log.
+    pub arrived: Option<Timestamp>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,7 +96,10 @@ impl CellUndo {
     /// The window of an account with these rows.
     pub fn window(&self, own: Option<UndoDays>, log: Option<UndoLog>) -> Option<Window> {
         let (days, began) = own.map_or((self.days, self.since), |UndoDays(days)| (days, Timestamp::default()));
-        (days > 0).then(|| Window { days, since: began.max(log.unwrap_or_default().since) })
+        let log = log.unwrap_or_default();
+        // A log that has arrived covers the time before this cell began to keep logs.
+        let has_arrived = log.arrived.is_some_and(|arrived| arrived >= began);
+        (days > 0).then(|| Window { days, since: if has_arrived { log.since } else { began.max(log.since) } })
     }
 }
 
@@ -151,6 +157,11 @@ pub enum UndoCommand {
         id: u32,
         step: u64,
         page: Page,
+    },
+    // From here on: format 14.
+    Transfer {
+        account: AccountId,
+        transfer: transfer::LogTransfer,
     },
 }
 

@@ -50,7 +50,7 @@ impl Arrivals {
     pub fn expect(&self, account: AccountId, number: u64, arrival: Arrival) -> Result<(), MoveError> {
         let mut all = self.0.lock();
         // A page replaces the earlier one of its account.
-        let is_page = |one: &Arrival| matches!(one.command, Command::Move(_));
+        let is_page = |one: &Arrival| matches!(one.command, Command::Move(_) | Command::Undo(_));
         let is_replaced = |of: AccountId, waiting: &Arrival| of == account && is_page(waiting) && is_page(&arrival);
         all.retain(|(of, _), waiting| !is_replaced(*of, waiting) && arrival.touched < waiting.touched + ARRIVAL_KEPT);
         if all.len() >= ARRIVALS_MAX

@@ -31,6 +31,10 @@ pub enum MoveError {
     Crowded,
     #[error("a restore of the account is running")]
     Restoring,
+    #[error(
+        "it keeps undo logs for {here} days, but the source keeps them for {source_days}: raise its `cell.undo-days`, or run `bulkhead account undo-log {account} --days {source_days}`"
+    )]
+    FewerUndoDays { account: bulkhead_model::AccountId, here: u16, source_days: u16 },
     #[error("its disks are nearly full")]
     DiskFull,
     #[error("reading the index did not end: {0}")]
@@ -86,6 +90,7 @@ impl From<MoveError> for Failure {
             | MoveError::BadChunk(_)
             | MoveError::Crowded
             | MoveError::Restoring
+            | MoveError::FewerUndoDays { .. }
             | MoveError::DiskFull
             | MoveError::Aborted(_)
             | MoveError::Read(_)

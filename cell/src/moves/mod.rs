@@ -20,6 +20,7 @@ pub mod replicas;
 mod secrets;
 pub mod standby;
 pub mod translate;
+pub mod undo;
 
 use crate::{
     limits::{
@@ -154,6 +155,7 @@ impl Moves {
             Call::Queued { queue, after } => encode(self.queued(queue, after).await),
             Call::Deliver { replica } => encode(self.deliver(account, &replica).await),
             Call::Settle { bucket, versions } => encode(self.settle(BucketId(bucket), versions).await),
+            Call::Undo(call) => self.answer_undo(account, call).await,
         }
     }
 

@@ -25,7 +25,7 @@ use bulkhead_replica::{Reader, StoreError};
 /// # Errors
 /// When the digest of a bucket is not complete, or a secret does not open with `key`.
 pub fn of(view: &dyn Reader, account: AccountId, key: &CellKey) -> Result<Proof, MoveError> {
-    // The undo log stays here, so the restore could not end elsewhere.
+    // The progress of a restore does not move, so it could not finish elsewhere.
     if undo::restoring(account).get(view)?.is_some() {
         return Err(MoveError::Restoring);
     }

@@ -154,6 +154,8 @@ pub enum Call {
         bucket: u64,
         versions: Vec<crate::replication::Settled>,
     },
+    /// Moves the account's undo log.
+    Undo(crate::undo::UndoCall),
 }
 
 impl Call {
@@ -174,6 +176,8 @@ impl Call {
             | Self::Try { .. }
             | Self::AwaitUploads { .. }
             | Self::Prove
+            // Its status tells whether the cell can move undo logs.
+            | Self::Undo(_)
             | Self::Inspect { .. } => true,
             Self::Pin { .. }
             | Self::Forget { .. }

@@ -16,6 +16,7 @@ pub mod standby;
 mod standing;
 mod state;
 mod transfer;
+pub mod undo;
 
 pub use link::Link;
 pub use mover::{Directory, Mover};

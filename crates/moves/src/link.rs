@@ -5,8 +5,8 @@ use crate::{
     call::{self, Call, Chunk, Failure, Status, Terms},
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, ORDER_TIMEOUT},
 };
-use bulkhead_model::{AccountId, CellId};
-use bulkhead_service::client::{Client, full};
+use bulkhead_model::{AccountId, CellId, api::cell::UndoLog};
+use bulkhead_service::client::{Client, Endpoints, full};
 use futures::future::join_all;
 use http::{Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -60,6 +60,17 @@ impl Link {
     /// Reads the chunk of a blob that has this index and length.
     pub async fn chunk(&self, blob: u128, (index, len): (u32, u32)) -> Result<Chunk, Failure> {
         self.call(&Call::ReadChunk { blob, index, len }).await
+    }
+
+    /// The account's undo log as the admin API shows it; `None` if the cell does not serve the account, or its build has no undo logs.
+    pub(crate) async fn undo_log(&self) -> Result<Option<UndoLog>, Failure> {
+        let nodes = Endpoints::new(self.client.clone(), &self.nodes);
+        let path = format!("/admin/v1/accounts/{}/undo-log", self.account);
+        match nodes.json(Method::GET, &path, None::<&()>, ORDER_TIMEOUT).await {
+            Ok(log) => Ok(Some(log)),
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
+            Err(error) => Err(Failure::Transient(error.to_string()).of(&self.cell)),
+        }
     }
 
     /// Calls one node after the other, each at most once, until one answers.

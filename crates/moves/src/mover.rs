@@ -5,6 +5,7 @@ use crate::{
     call::{Call, Failure, Proof, Status, Terms},
     limits::{FENCE_PATIENCE, FENCES_MAX, LAST_ROUND_FIRST, LAST_ROUND_MAX, UPLOADS_AWAITED},
     transfer,
+    undo::UndoCopier,
 };
 use bulkhead_model::{ClaimId, Epoch};
 use bulkhead_service::fail_point::FailPoint;
@@ -28,6 +29,9 @@ pub struct Mover {
     pace: Pace,
     /// The copy as it was last seen. `None` until this mover has prepared both cells, and after a failure.
     copy: Option<Status>,
+    undo: UndoCopier,
+    /// Whether the copy has had all of the account's rows once.
+    has_rows: bool,
     /// Whether tenants kept one of the cells busy during the last page.
     is_busy: bool,
     /// Whether the digests are complete and the way back was tried.
@@ -50,6 +54,8 @@ impl Mover {
             target,
             pace,
             copy: None,
+            undo: UndoCopier::default(),
+            has_rows: false,
             is_busy: false,
             is_rehearsed: false,
             last_round,
@@ -127,17 +133,24 @@ impl Mover {
         let (source, target) = self.cells(now)?;
         let status = match self.copy.take() {
             Some(status) => status,
-            None => prepare(&source, &target, now).await?,
+            None => {
+                let status = prepare(&source, &target, now).await?;
+                self.undo.prepare(&source, &target).await?;
+                status
+            }
         };
         // Once it has caught up, a copy that paused would never do so again.
         let feed_end = if self.is_busy && self.round.is_none() { Some(source.status().await?.feed_end) } else { None };
         let began = self.pace.clock.now();
+        // Records share the bytes of the copy's objects. So they come after the first copy, and before the page that replaces those objects.
+        let has_records = self.has_rows && self.undo.page((&source, &target), now.began, Some(&self.pace)).await?;
         let moved = transfer::page((&source, &target), now.began, status, Some(&self.pace)).await?;
         let took = self.pace.clock.now() - began;
         // A copy that paused while it is behind the account's writes could fall behind for good.
         let has_all_changes = feed_end.is_some() && moved.status.read_to >= feed_end;
         (self.copy, self.is_busy) = (Some(moved.status), moved.is_busy);
-        if !moved.has_caught_up {
+        self.has_rows |= moved.has_caught_up;
+        if !(moved.has_caught_up && has_records) {
             if moved.is_busy && has_all_changes {
                 self.pace.give_way(took).await;
             }
@@ -171,6 +184,7 @@ impl Mover {
         }
         source.order(Order::Fence { epoch: now.epoch }, Terms::default()).await?;
         FailPoint::MoveFenced.pass();
+        while !self.undo.page((&source, &target), now.began, None).await? {}
         loop {
             let moved = transfer::page((&source, &target), now.began, status, None).await?;
             status = moved.status;
@@ -200,6 +214,7 @@ impl Mover {
         self.pause = self.pause.or(self.held_since.map(|since| self.pace.clock.now() - since));
         FailPoint::MoveStep.pass();
         if let Some(source) = &self.source {
+            self.undo.keep(source).await?;
             let terms = Terms { served_from, ..Terms::default() };
             source.order(Order::Keep { epoch: now.epoch }, terms).await?;
         }

@@ -102,7 +102,7 @@ def everything():
     command(*restore, at.isoformat())
     command("account", "move", tenant.id, "--to", tenant.other)
     equal(everything(plain, versioned, gone), good, "after a move")
-    assert "reaches from" in command(*restore, at.isoformat(), fails=True)
+    equal(contents(s3, f"{plain}-{at:%Y%m%dt%H%M%Sz}-s3alias"), good[plain], "at a moment before the move")
     damage(s3, plain)
     assert ask("account", "undo-log", tenant.id)["bytes"] > PART
     ask("account", "undo-log", tenant.id, "--days", "0")

@@ -101,6 +101,9 @@ pub(super) fn delete(draft: &mut Draft<'_>, account: AccountId) -> Decision {
     if draft.get(&keys::accounts::key_region(account))?.is_some() {
         draft.delete(keys::accounts::key_region(account));
     }
+    if draft.get(&keys::undo::position(account))?.is_some() {
+        draft.delete(keys::undo::position(account));
+    }
     // A job deletes the records of its undo log.
     if draft.cell.undo != CellUndo::default() || draft.get(&keys::accounts::undo_days(account))?.is_some() {
         draft.delete(keys::accounts::undo_days(account));

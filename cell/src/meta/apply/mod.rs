@@ -31,6 +31,7 @@ mod restore;
 mod shares;
 mod ticks;
 mod undo;
+mod undo_transfer;
 mod uploads;
 mod usage;
 mod versions;

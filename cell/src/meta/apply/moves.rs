@@ -107,7 +107,7 @@ fn carry_out(draft: &mut Draft<'_>, account: AccountId, order: Order, terms: Ter
         Order::Resume { epoch } => set_epoch(draft, account, epoch)?,
         Order::Activate { epoch, .. } => {
             residence.claims = claims;
-            undo::begin(draft, account)?;
+            undo::begin(draft, account, epoch)?;
             residence.served_from = draft.get(&keys::feeds::feed(account))?.map_or(0, |feed| feed.next);
             set_epoch(draft, account, epoch)?;
         }

@@ -52,6 +52,21 @@ pub(super) fn add_record(draft: &mut Draft<'_>, account: AccountId, object: &Obj
     Ok(())
 }
 
+/// Adds the references of a record from another cell. Its blobs are new, unless they are shared with a row or a record.
+pub(super) fn add_imported_record(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    object: &Object,
+    is_shared: bool,
+) -> Result<(), StoreError> {
+    for blob @ (id, segment) in blobs(&object.layout) {
+        let (old, bytes) = (draft.get(&keys::undo::shares(id))?, segment.map_or(object.len, |segment| segment.len));
+        let known = old.unwrap_or(Shares { account, bytes, rows: is_shared.into(), records: 0 });
+        settle(draft, blob, old, Shares { records: known.records + 1, ..known })?;
+    }
+    Ok(())
+}
+
 pub(super) fn drop_record(draft: &mut Draft<'_>, object: &Object) -> Result<(), StoreError> {
     for blob in blobs(&object.layout) {
         let old = recorded(draft, blob.0)?;

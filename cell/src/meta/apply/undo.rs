@@ -1,6 +1,6 @@
 //! Writes the undo logs of accounts, and deletes their old records.
 
-use super::{Decision, draft::Draft, feeds, moves, restore, shares};
+use super::{Decision, draft::Draft, feeds, moves, restore, shares, undo_transfer};
 use crate::{
     limits::undo::FORGOTTEN_PER_COMMAND,
     meta::{
@@ -11,7 +11,7 @@ use crate::{
         undo::{Before, IDENTITIES, Item, OBJECT, UndoCommand, UndoDays, UndoLog, UndoSize, Window, existed_at},
     },
 };
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_model::{AccountId, Epoch, Timestamp};
 use bulkhead_replica::{Family, StoreError};
 use bytes::Bytes;
 use std::collections::{BTreeMap, btree_map::Entry};
@@ -29,6 +29,7 @@ pub(super) fn run(draft: &mut Draft<'_>, command: UndoCommand) -> Decision {
         UndoCommand::Forget { account, to, is_early } => forget(draft, account, to, is_early)?,
         UndoCommand::BeginRestore { account, id, target } => restore::begin(draft, account, id, target)?,
         UndoCommand::Restore { account, id, step, page } => restore::step(draft, account, (id, step), page)?,
+        UndoCommand::Transfer { account, transfer } => undo_transfer::run(draft, account, transfer)?,
     }
     Ok(Done::Ok)
 }
@@ -49,14 +50,21 @@ fn set_days(draft: &mut Draft<'_>, account: AccountId, days: Option<u16>) -> Dec
     Ok(())
 }
 
-/// Begins the log of an account that has arrived: the cell has no records of its changes elsewhere.
-pub(super) fn begin(draft: &mut Draft<'_>, account: AccountId) -> Result<(), StoreError> {
+/// Continues the log of an account that is activated at `epoch`. A log that has not arrived completely begins now.
+pub(super) fn begin(draft: &mut Draft<'_>, account: AccountId, epoch: Epoch) -> Result<(), StoreError> {
     draft.cell.undo.has_exceptions |= draft.get(&accounts::undo_days(account))?.is_some();
     let now = draft.time();
+    if undo_transfer::finish(draft, account, epoch)? {
+        return change_log(draft, account, |log| log.arrived = Some(now));
+    }
     if draft.cell.undo.is_used() { change_log(draft, account, |log| log.since = now) } else { Ok(()) }
 }
 
-fn change_log(draft: &mut Draft<'_>, account: AccountId, change: impl FnOnce(&mut UndoLog)) -> Result<(), StoreError> {
+pub(super) fn change_log(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    change: impl FnOnce(&mut UndoLog),
+) -> Result<(), StoreError> {
     let mut log = draft.get(&keys::undo::log(account))?.unwrap_or_default();
     change(&mut log);
     draft.put(keys::undo::log(account), &log);
@@ -164,7 +172,12 @@ fn changed(
     Ok(of.map(|(account, bucket)| Changed { account, bucket, kind, key, before }))
 }
 
-fn forget(draft: &mut Draft<'_>, account: AccountId, to: Timestamp, is_early: bool) -> Result<(), StoreError> {
+pub(super) fn forget(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    to: Timestamp,
+    is_early: bool,
+) -> Result<(), StoreError> {
     let Some(log) = draft.get(&keys::undo::log(account))? else { return Ok(()) };
     let running = draft.get(&keys::undo::restore(account))?.filter(|restore| restore.ended.is_none());
     let to = running.map_or(to, |restore| to.min(restore.target.at));

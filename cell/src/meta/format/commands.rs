@@ -3,11 +3,12 @@
 //! Four commands got their fields with a number of their own in format 4. Without these fields they are still written under their first numbers, so that nodes
 //! that read only older formats can apply them.
 
-use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, of_algorithm, of_checksum};
+use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, of_algorithm, of_checksum};
 use crate::meta::{
     command::{BucketChange, Command, DeleteObject, Envelope, ObjectChange},
     identity::IdentityChange,
     residence::MoveCommand,
+    undo::{UndoCommand, transfer::LogTransfer},
     version::Marks,
 };
 use bulkhead_model::{AccountId, Epoch, RequestId, Timestamp};
@@ -70,7 +71,7 @@ type Front = (Timestamp, Option<RequestId>, Option<(AccountId, Epoch)>);
 
 impl Record for Envelope {
     const WHAT: &'static str = "a command";
-    const NEWEST: u8 = V13;
+    const NEWEST: u8 = V14;
 
     fn version(&self) -> u8 {
         match &self.command {
@@ -93,6 +94,10 @@ impl Record for Envelope {
             Command::Move(MoveCommand::Pin { .. } | MoveCommand::Forget { .. } | MoveCommand::KeepRegion { .. })
             | Command::Replica(_) => V13,
             Command::Move(_) => V11,
+            Command::Undo(UndoCommand::Transfer { transfer: LogTransfer::Import { page, .. }, .. }) => {
+                page.formats().fold(V14, u8::max)
+            }
+            Command::Undo(UndoCommand::Transfer { .. }) => V14,
             Command::Undo(_) => V12,
             Command::Feed(_) | Command::Meter(_) | Command::SetAccount(_) => V9,
             Command::DeleteObjects { .. }

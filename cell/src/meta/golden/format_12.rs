@@ -13,7 +13,10 @@ pub(super) fn add(lines: &mut Lines) {
     let (account, size, time) = (account(), UndoSize { bytes: 1, records: 2 }, Timestamp(3));
     let undo = CellUndo { days: 7, settings: 4, since: time, has_exceptions: true, size, shared: 5 };
     lines.add("CellState.undo", &CellState { undo, ..CellState::default() });
-    lines.add("UndoLog", &UndoLog { since: time, forgotten: Timestamp(4), shortened: Some(Timestamp(5)), size });
+    lines.add(
+        "UndoLog",
+        &UndoLog { since: time, forgotten: Timestamp(4), shortened: Some(Timestamp(5)), size, arrived: None },
+    );
     lines.add("UndoDays", &UndoDays(7));
     lines.add("Before", &Before(Some(vec![1, 2].into())));
     lines.add("Shares", &Shares { account, bytes: 1, rows: 2, records: 3 });

@@ -8,6 +8,7 @@
 //! | `08`, blob | [`Shares`], unless one row alone references it |
 //! | `09`, account | [`Restore`], the last one |
 //! | `0a`, account | –, while that runs |
+//! | `0f`, account | [`LogPosition`], in a copy whose log is valid |
 //!
 //! An item is the escaped name of its bucket, its kind, and its escaped key. So the records of a bucket's objects are in the order of their keys.
 
@@ -15,7 +16,7 @@ use super::{Row, accounts, blobs, escaped, replays::FAMILY, short, take_u64};
 use crate::meta::{
     record::BlobId,
     restore::Restore,
-    undo::{Before, Item, Shares, UndoLog},
+    undo::{Before, Item, Shares, UndoLog, transfer::LogPosition},
 };
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_replica::StoreError;
@@ -27,6 +28,7 @@ const BY_TIME: u8 = 7;
 const SHARES: u8 = 8;
 const RESTORE: u8 = 9;
 const RESTORING: u8 = 10;
+const POSITION: u8 = 15;
 
 /// Prefixes of the keys of [`log`] and of [`restoring`].
 pub const LOGS: [u8; 1] = [LOG];
@@ -42,6 +44,10 @@ pub fn restore(account: AccountId) -> Row<Restore> {
 
 pub fn restoring(account: AccountId) -> Row<()> {
     Row::new(FAMILY, tagged(RESTORING, account))
+}
+
+pub fn position(account: AccountId) -> Row<LogPosition> {
+    Row::new(FAMILY, tagged(POSITION, account))
 }
 
 /// The account after the prefix [`LOGS`] or [`RESTORINGS`].
@@ -74,6 +80,14 @@ pub fn of_time(account: AccountId, rest: &[u8]) -> Result<(Timestamp, u8, Row<Be
     let (time, item) = take_u64(WHAT, rest)?;
     let kind = *escaped::take(WHAT, item)?.1.first().ok_or_else(|| short(WHAT))?;
     Ok((Timestamp(time), kind, Row::new(FAMILY, [&of_account(account), item, &time.to_be_bytes()].concat())))
+}
+
+/// The time, bucket, kind and key in a key of [`by_time`] after the prefix [`times`].
+pub fn parse_time(rest: &[u8]) -> Result<(Timestamp, String, u8, String), StoreError> {
+    let (time, item) = take_u64(WHAT, rest)?;
+    let (bucket, rest) = escaped::take(WHAT, item)?;
+    let (kind, key) = rest.split_first().ok_or_else(|| short(WHAT))?;
+    Ok((Timestamp(time), bucket, *kind, name(key)?))
 }
 
 /// Prefix of the keys of [`before`]: of an account's records, and below of ever fewer.

@@ -1,6 +1,6 @@
 //! Decides which records of undo logs are deleted: those that are too old, and as many as a full cell requires. Pure.
 
-use super::{Before, OBJECT, UndoCommand, UndoLog, UndoSize, window};
+use super::{Before, OBJECT, UndoCommand, UndoLog, UndoSize, Window, window};
 use crate::{
     limits::undo::{FORGETTING_ACCOUNTS_MAX, FORGOTTEN_PER_COMMAND, UNDO_SLACK},
     meta::{
@@ -16,6 +16,7 @@ use bulkhead_replica::{Cursor, Reader, StoreError};
 use std::time::Duration;
 
 /// The commands that are due. If all logs together exceed `limit`, the largest one loses its oldest records, so a busy account shortens its own first.
+/// The logs of copies are shortened before all others, because the account's own cell has their records too.
 ///
 /// # Errors
 /// When the store cannot be read. The same holds below.
@@ -35,7 +36,13 @@ pub fn due(view: &dyn Reader, now: Timestamp, limit: Option<UndoSize>) -> Result
         }
         let (window, standing) = (window(view, account)?, residence::of(view, account)?.standing);
         let is_served = matches!(standing, Standing::Serving { .. } | Standing::Fenced { .. });
-        let (to, slack) = match window.filter(|_| is_served) {
+        let window = match window {
+            Some(window) if is_served => Some(window),
+            // The records of a copy were written in another cell, possibly before this one kept any.
+            Some(window) => keys::undo::position(account).get(view)?.map(|_| Window { since: log.since, ..window }),
+            None => None,
+        };
+        let (to, slack) = match window {
             Some(window) => (window.earliest(now), UNDO_SLACK),
             None => (now, Duration::ZERO),
         };
@@ -44,10 +51,10 @@ pub fn due(view: &dyn Reader, now: Timestamp, limit: Option<UndoSize>) -> Result
             commands.push(UndoCommand::Forget { account, to, is_early: false });
         }
         if measure(log.size) > 0 {
-            largest = largest.max(Some((measure(log.size), account)));
+            largest = largest.max(Some((!is_served, measure(log.size), account)));
         }
     }
-    if let Some((_, account)) = largest.filter(|_| commands.is_empty() && excess != UndoSize::default()) {
+    if let Some((_, _, account)) = largest.filter(|_| commands.is_empty() && excess != UndoSize::default()) {
         commands.extend(cutoff(view, account, excess)?.map(|to| UndoCommand::Forget { account, to, is_early: true }));
     }
     Ok(commands)

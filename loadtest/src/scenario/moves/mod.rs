@@ -124,6 +124,10 @@ async fn measure(tenant: &mut Tenant<'_>, moves: usize) -> anyhow::Result<Vec<St
     for number in 0..moves {
         if number > 0 && number % 2 == 0 {
             tenant.site.cluster.command(&["account", "moves", "release", &tenant.id.to_string(), "--yes"]).await?;
+            // Otherwise each full copy would carry the overwritten objects of the whole run, and take longer than the one before.
+            for days in ["0", "default"] {
+                tenant.site.cluster.command(&["account", "undo-log", &tenant.id.to_string(), "--days", days]).await?;
+            }
         }
         let begun = clock::now();
         tenant.traffic.acks.mark(begun);

@@ -16,6 +16,7 @@ mod replays;
 pub mod replicas;
 mod standbys;
 pub mod undo;
+mod undo_transfer;
 mod uploads;
 mod versions;
 mod versions_model;
