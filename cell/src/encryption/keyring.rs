@@ -76,6 +76,11 @@ impl Keyring {
         self.0.roots.load().iter().map(|root| root.name.clone()).collect()
     }
 
+    /// This node's root keys, the preferred one first.
+    pub fn roots(&self) -> Arc<Vec<RootKey>> {
+        self.0.roots.load_full()
+    }
+
     /// A root key for messages, with its file if this node has it in one.
     pub fn shown(&self, name: &RootKeyName) -> String {
         find(&self.0.roots.load(), name).map_or_else(|_| format!("\"{name}\""), ToString::to_string)

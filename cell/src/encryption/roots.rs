@@ -4,7 +4,7 @@
 
 use super::{
     KeyError, Secret,
-    vault::{Vault, VaultKey},
+    vault::{self, Vault, VaultKey},
 };
 use crate::{
     limits::encryption::ROOT_KEYS_MAX,
@@ -16,7 +16,10 @@ use bulkhead_service::{
     env::{Rng, Tasks},
 };
 use serde::Deserialize;
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 /// The file of root keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -161,6 +164,23 @@ impl RootKey {
         let stored = self.wrap(rng, account, key).await?;
         self.unwrap(account, &stored).await?;
         Ok(stored)
+    }
+
+    pub fn is_in_vault(&self) -> bool {
+        matches!(self.holder, Holder::Vault(_))
+    }
+
+    /// The version of this key in Vault that has wrapped `stored`. `None` if another root key has, or this key is not in Vault.
+    pub fn version_of(&self, stored: &AccountKey) -> Option<u32> {
+        vault::version_of(&stored.wrapped).filter(|_| self.is_in_vault() && stored.root == self.name)
+    }
+
+    /// Renews the token for Vault, and returns its new lease. `None` if the key is not in Vault.
+    pub async fn renew_token(&self) -> Option<Result<Duration, String>> {
+        match &self.holder {
+            Holder::Node(..) => None,
+            Holder::Vault(vault) => Some(vault.renew_token().await),
+        }
     }
 
     fn unusable(&self, why: String) -> KeyError {

@@ -6,6 +6,11 @@
 //! ```
 //!
 //! No object is touched. Nothing is stored about the progress: a new leader looks at all keys again, and skips those that are done.
+//!
+//! For a root key in Vault, the job also renews the [tokens], and follows the key's [versions].
+
+mod tokens;
+mod versions;
 
 use super::{IndexError, Job, Progress, execute};
 use crate::{
@@ -25,10 +30,12 @@ use crate::{
         keys::encryption::account_keys,
     },
 };
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, api::cell::ROOT_KEY_UNUSABLE};
 use bulkhead_replica::StoreError;
 use bulkhead_service::{Env, config::ConfigError};
 use std::{path::PathBuf, time::Duration};
+use tokens::Tokens;
+use versions::Versions;
 
 pub struct KeepRootKeys {
     keyring: Keyring,
@@ -42,6 +49,10 @@ pub struct KeepRootKeys {
     rotating: Option<(u64, u64)>,
     /// The last account that was looked for, to see whether it is deleted.
     looked_for: Option<AccountId>,
+    tokens: Tokens,
+    versions: Versions,
+    /// Whether the last step found that a node without keys in memory could not serve all accounts.
+    is_unusable: bool,
     doing: String,
     rewrapped: u64,
 }
@@ -54,6 +65,14 @@ pub enum RootKeysError {
     Removed { file: PathBuf, why: KeyError },
     #[error(transparent)]
     Key(#[from] KeyError),
+    /// The cell's current root key has failed its probe.
+    #[error(transparent)]
+    Unusable(KeyError),
+    #[error(
+        "the keys of {keys} accounts, such as {account}, are wrapped by an old version of the root key and cannot be rewrapped: {why}. If \
+         min_decryption_version was raised in Vault, lower it until this job reports that the newest version wraps all keys"
+    )]
+    Outdated { keys: u64, account: AccountId, why: KeyError },
     #[error(transparent)]
     Index(#[from] IndexError),
     #[error("the index cannot be read: {0}")]
@@ -64,8 +83,21 @@ pub enum RootKeysError {
 
 impl KeepRootKeys {
     pub fn new(keyring: Keyring, source: (PathBuf, [u8; 32]), index: IndexHandle, env: Env) -> Self {
-        let doing = String::new();
-        Self { keyring, source, index, env, listed: None, rotating: None, looked_for: None, doing, rewrapped: 0 }
+        let versions = Versions::new(keyring.clone(), index.clone(), env.clone());
+        Self {
+            keyring,
+            source,
+            index,
+            env,
+            listed: None,
+            rotating: None,
+            looked_for: None,
+            tokens: Tokens::default(),
+            versions,
+            is_unusable: false,
+            doing: String::new(),
+            rewrapped: 0,
+        }
     }
 
     async fn read_file(&mut self) -> Result<(), RootKeysError> {
@@ -92,6 +124,13 @@ impl KeepRootKeys {
             }
         }
         Ok(())
+    }
+
+    /// Works toward the root key that the file prefers. Returns whether there is more to do at once.
+    async fn change_root(&mut self, roots: Option<RootKeys>) -> Result<bool, RootKeysError> {
+        self.keyring.offer_preferred(&self.env.rng).await?;
+        let replica = self.index.replica();
+        Ok(replica.is_leader() && replica.version() >= FORMAT_OF_ENCRYPTION && self.rotate(roots).await?)
     }
 
     /// The leader's part. Returns whether there is more to do at once.
@@ -137,13 +176,20 @@ impl KeepRootKeys {
         let preferred = self.keyring.root_names().into_iter().next().filter(|preferred| preferred != current);
         let shown = |name| self.keyring.shown(name);
         let current = shown(current);
+        if self.is_unusable {
+            return format!("{current} cannot unwrap all keys");
+        }
         match (preferred.as_ref().map(shown), self.keyring.agreed()) {
             (Some(preferred), Err(nodes)) if !nodes.is_empty() => {
                 let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 format!("{current} is in use; {preferred} waits to be listed first on the nodes {nodes}")
             }
             (Some(preferred), _) => format!("{current} is in use; {preferred} is next"),
-            (None, _) if retiring.is_empty() => format!("{current} wraps all keys"),
+            (None, _) if retiring.is_empty() => match self.versions.newest() {
+                Some((version, true)) => format!("{current} at version {version} wraps all keys"),
+                Some((version, false)) => format!("{current} is at version {version}; older versions are still needed"),
+                None => format!("{current} wraps all keys"),
+            },
             (None, _) => {
                 let retiring = retiring.iter().map(shown).collect::<Vec<_>>().join(", ");
                 format!("changing to {current}; still needed: {retiring}")
@@ -160,11 +206,17 @@ impl Job for KeepRootKeys {
         self.forget_deleted()?;
         let read = self.read_file().await;
         let roots = self.index.local().root_keys()?;
+        self.tokens.renew(&self.keyring, &self.env.clock).await;
+        let probed = self.versions.step(roots.as_ref().map(|roots| &roots.current)).await;
+        self.is_unusable = matches!(probed, Err(RootKeysError::Unusable(_) | RootKeysError::Outdated { .. }));
         self.doing = self.describe(roots.as_ref());
-        read?;
-        self.keyring.offer_preferred(&self.env.rng).await?;
-        let replica = self.index.replica();
-        let has_more = replica.is_leader() && replica.version() >= FORMAT_OF_ENCRYPTION && self.rotate(roots).await?;
+        // A failed probe must not prevent the change to another root key.
+        let changed = match read {
+            Ok(()) => self.change_root(roots).await,
+            Err(error) => Err(error),
+        };
+        probed?;
+        let has_more = changed?;
         if let Some(failure) = self.keyring.take_failure().filter(|_| !has_more) {
             return Err(failure.into());
         }
@@ -172,6 +224,8 @@ impl Job for KeepRootKeys {
     }
 
     fn progress(&self) -> Progress {
-        Progress { doing: self.doing.clone(), counts: vec![("keys_wrapped_anew", self.rewrapped)] }
+        let mut counts = vec![("keys_wrapped_anew", self.rewrapped + self.versions.rewrapped)];
+        counts.extend(self.is_unusable.then_some((ROOT_KEY_UNUSABLE, 1)));
+        Progress { doing: self.doing.clone(), counts }
     }
 }

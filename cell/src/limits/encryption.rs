@@ -12,6 +12,19 @@ pub const VAULT_NAME_BYTES_MAX: usize = 128;
 pub const VAULT_CALLS_MAX: usize = 16;
 /// How long a request waits for Vault.
 pub const VAULT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Requests of one call to Vault, including redirects and retries. All of them share [`VAULT_TIMEOUT`].
+pub const VAULT_TRIES: u32 = 4;
+/// The pause before the first retry. It doubles with each further one.
+pub const VAULT_RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The most that one call waits between its requests, even if Vault asks for more with `Retry-After`.
+pub const VAULT_PAUSES_MAX: Duration = Duration::from_millis(1_250);
+const _: () = assert!(VAULT_PAUSES_MAX.as_millis() < VAULT_TIMEOUT.as_millis());
+/// How often a node checks that a root key in Vault works, and which version of it is the newest.
+pub const VAULT_PROBE_INTERVAL: Duration = Duration::from_secs(4);
+/// The longest interval between two renewals of a token. Otherwise a token is renewed after a third of its lease.
+pub const VAULT_RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// How long one step rewraps keys after a rotation in Vault, before the node probes the key and renews its token again.
+pub const REWRAP_STEP: Duration = Duration::from_secs(2);
 /// The largest head, and the largest body, of an answer of Vault.
 pub const VAULT_ANSWER_BYTES_MAX: usize = 16 << 10;
 /// How often a node reads its file of root keys.

@@ -56,7 +56,7 @@ pub use access::{
 };
 pub use document::{AccountDocument, AccountVersion, NewKey};
 pub use holdings::{HeldAccount, HeldBucket, JoinFleet, LargeAccount};
-pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs};
+pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs, ROOT_KEY_UNUSABLE};
 pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_ANSWER, RuleOutcome};
 pub use locks::{AccountLocks, FindLocks};
 pub use purge::AccountPurge;

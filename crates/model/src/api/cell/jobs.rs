@@ -5,6 +5,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// A count in [`JobStatus::progress`] that is present while the cell's root key cannot unwrap the keys of all accounts.
+pub const ROOT_KEY_UNUSABLE: &str = "root_key_unusable";
+
 /// What the background jobs of a node are doing. Counts begin anew when the process restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeJobs {
