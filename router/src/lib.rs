@@ -166,15 +166,13 @@ pub fn start(env: Env, config: &Config, metrics: Metrics) -> BoxFuture<'_, Resul
 async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, StartError> {
     let wire = Wire::open(config.tls.as_ref(), &[config.admin], &env)?;
     let token = read_token(&config.control_plane_token_file)?;
-    let fleet = Arc::new(OwnFleet::load(&config.data)?);
-    let mut client = Client::new(Some(&token), wire.client());
-    if let Some(fleet) = fleet.known() {
-        client = client.of_fleet(fleet);
-    }
+    let client = Client::new(Some(&token), wire.client());
+    let fleet = Arc::new(OwnFleet::load(&config.data, client.clone())?);
     let control_plane = Endpoints::new(client, &config.control_plane);
     let upstreams = Upstreams::new(env.clone(), wire.client());
     let settings = Live::open(&config.data, None);
-    env.tasks.spawn("settings", settings.clone().follow(control_plane.clone(), env.clone()));
+    let follow = settings.clone().follow(control_plane.clone(), env.clone());
+    env.tasks.spawn("settings", Arc::clone(&fleet).then(env.clone(), follow));
     let domains = Domains { s3: config.domains.clone(), websites: config.website_domains.clone() };
     let router = Router::new(env.clone(), domains, saved_table(config), upstreams, settings);
     let (table, upstreams) = (Arc::clone(&router.table), Arc::clone(&router.upstreams));
@@ -183,7 +181,7 @@ async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, S
         table: Arc::clone(&table),
         control_plane: control_plane.clone(),
         data: config.data.clone(),
-        fleet,
+        fleet: Arc::clone(&fleet),
     };
     sync.start();
     let refused = |address: SocketAddr| move |why| StartError::Listen { address, why };
@@ -229,7 +227,7 @@ async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, S
     let in_use = move || wire.in_use().into_iter().chain(public.iter().flat_map(tls::Public::in_use)).collect();
     let report =
         tls::report(Process::Router { admin: admin.address }, Some(s3.address), in_use, control_plane, env.clone());
-    env.tasks.spawn("report certificates", report);
+    env.tasks.spawn("report certificates", fleet.then(env.clone(), report));
     Ok(Started { env, s3, s3_tls, admin, table })
 }
 

@@ -81,6 +81,7 @@ impl Sync {
     /// One call to the control plane: for the whole table if that is due, else for the next changes. Returns whether it
     /// answered.
     async fn step(&self, refetch_at: &mut Instant) -> Result<bool, SyncError> {
+        self.fleet.may_follow()?;
         let now = self.env.clock.now();
         if now >= *refetch_at {
             let table = tokio::time::timeout(limits::TABLE_TIMEOUT, self.fetch()).await;

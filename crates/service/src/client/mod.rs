@@ -26,7 +26,12 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
 use serde::{Serialize, de::DeserializeOwned};
-use std::{error::Error, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    error::Error,
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 use tracing::Span;
 
 /// The body of a request: whole or streamed.
@@ -42,8 +47,8 @@ pub fn full(bytes: impl Into<Bytes>) -> Body {
 pub struct Client {
     carrier: Carrier,
     authorization: Option<HeaderValue>,
-    /// The fleet in whose name the calls are made.
-    fleet: Option<HeaderValue>,
+    /// The fleet in whose name the calls are made. Clones share it.
+    fleet: Arc<OnceLock<HeaderValue>>,
     scheme: &'static str,
 }
 
@@ -54,7 +59,7 @@ impl Client {
         Self {
             carrier: Carrier::Pool(Pool::new(Connector::network(tls, None), None)),
             authorization: token.map(Token::header),
-            fleet: None,
+            fleet: Arc::default(),
             scheme,
         }
     }
@@ -62,8 +67,14 @@ impl Client {
     /// Names the caller's fleet on every call, so that a process of another fleet refuses it.
     #[must_use]
     pub fn of_fleet(self, fleet: FleetId) -> Self {
-        let fleet = HeaderValue::try_from(fleet.to_string()).expect("hex digits");
-        Self { fleet: Some(fleet), ..self }
+        let client = Self { fleet: Arc::default(), ..self };
+        client.join_fleet(fleet);
+        client
+    }
+
+    /// As [`Client::of_fleet`], for this client and all its clones. Does nothing if they already have a fleet.
+    pub fn join_fleet(&self, fleet: FleetId) {
+        self.fleet.get_or_init(|| HeaderValue::try_from(fleet.to_string()).expect("hex digits"));
     }
 
     /// Presents `token` on every call; `transport` carries the calls, with no network in between.
@@ -71,7 +82,7 @@ impl Client {
         Self {
             carrier: Carrier::Other(transport),
             authorization: token.map(Token::header),
-            fleet: None,
+            fleet: Arc::default(),
             scheme: "http",
         }
     }
@@ -105,7 +116,7 @@ impl Client {
         if let Some(authorization) = &self.authorization {
             sent.insert(header::AUTHORIZATION, authorization.clone());
         }
-        if let Some(fleet) = &self.fleet {
+        if let Some(fleet) = self.fleet.get() {
             sent.insert(headers::FLEET, fleet.clone());
         }
         let milliseconds = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
