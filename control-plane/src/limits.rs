@@ -140,7 +140,10 @@ pub const BACKUP_SECONDS_MIN: u64 = 60;
 pub const BACKUP_DAYS_MAX: u64 = 3_650;
 
 /// How far a router's table may be ahead of a directory that went back.
-pub const ROUTING_JUMP_MAX: u64 = 1 << 48;
+pub const ROUTING_JUMP_MAX: u64 = 1 << 53;
+/// Distance between the first versions of two generations that start one second apart. Far more changes than the directory can make in a second,
+/// and small enough for versions to be exact in JSON and in metrics until the year 2242.
+pub const GENERATION_VERSIONS: u64 = 1 << 20;
 
 /// Routing changes kept for the feed; a router further behind fetches the full table.
 pub const CHANGES_KEPT: u64 = 10_000;

@@ -24,6 +24,7 @@ use std::convert::Infallible;
 
 pub async fn table(State(api): State<Api>, headers: HeaderMap) -> Result<Response, Failure> {
     api.relies_on_directory().await?;
+    api.publisher.begin_generation(&api.directory).await?;
     // Refreshed from a linearizable view: a stale node must not send a router an older table.
     api.publisher.refresh(&api.directory.view().await?)?;
     let table = api.publisher.table();
@@ -54,6 +55,7 @@ pub async fn changes(
 ) -> Result<Json<Changes>, Failure> {
     let Query(After { after }) = query.map_err(Failure::invalid)?;
     api.relies_on_directory().await?;
+    api.publisher.begin_generation(&api.directory).await?;
     catch_up(&api, after).await?;
     // A waiting router must not delay the end of this process. It gets no changes and asks again.
     let stopping = api.env.tasks.stopping();
@@ -61,8 +63,8 @@ pub async fn changes(
     Ok(Json(news.transpose()?.unwrap_or_default()))
 }
 
-/// Raises the version of the table above that of a router that knows a later one. The directory went back and has taken over since what cells hold, and the
-/// router would refuse an older table.
+/// Raises the version of the table above that of a router that knows a later one, because the router would refuse an older table. A new
+/// generation normally does that; this is for a restore with a clock that is behind, or with a directory format that has no generations.
 async fn catch_up(api: &Api, router: u64) -> Result<(), Failure> {
     let own = read::meta(&api.directory.view().await?)?.routing_version;
     if router <= own {

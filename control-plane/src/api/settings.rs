@@ -71,6 +71,7 @@ pub async fn set(
         )));
     }
     let change = command::SetSetting { setting: name, target, to, expected: expected_version, bake_seconds };
+    api.publisher.begin_generation(&api.directory).await?;
     api.directory.propose(Command::SetSetting(change)).await?;
     Ok((StatusCode::ACCEPTED, done(&api, setting).await?))
 }
@@ -81,6 +82,7 @@ pub async fn roll_back(
     Body(RollBackSetting { expected_version: expected }): Body<RollBackSetting>,
 ) -> Result<Json<Setting>, Failure> {
     let setting = known(&name)?;
+    api.publisher.begin_generation(&api.directory).await?;
     api.directory.propose(Command::RollBackSetting { setting: name, expected, why: None }).await?;
     done(&api, setting).await
 }
@@ -138,7 +140,7 @@ pub async fn for_machines(
     let Query(Asked { known, cell }) = query.map_err(Failure::invalid)?;
     let cell: Option<CellId> = cell.as_deref().map(extract::id).transpose()?;
     let view = api.directory.local_view();
-    let version = read::settings_version(&view)?.0;
+    let version = read::generation(&view)?.published(read::settings_version(&view)?);
     if version == known {
         return Ok(Json(SettingsFor { version, rules: None }));
     }

@@ -1,11 +1,17 @@
 //! The routing table for routers: kept in memory, updated from the directory's changes, served as a snapshot and as a feed.
 //!
-//! Invariant: the table at version *v* is the same whether built from the records or from the changes 1 to *v*.
+//! Invariant: the table at version *v* is the same whether built from the records or from the changes that lead to *v*. A version never stands
+//! for two tables, even if the directory goes back in time: see [`Publisher::begin_generation`].
 
 use crate::{
     domain::cell,
     limits::{CHANGES_PER_ANSWER, FEED_CONFIRM, PUBLISH_INTERVAL},
-    store::{Directory, DirectoryError, read, record::Cell},
+    store::{
+        Directory, DirectoryError,
+        command::Command,
+        format, read,
+        record::{Cell, fleet::Recovery},
+    },
 };
 use bulkhead_model::{
     RoutingTable,
@@ -17,18 +23,40 @@ use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::Env;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 
 /// The routing table as one control-plane node publishes it.
 pub struct Publisher {
     table: Mutex<Arc<RoutingTable>>,
     version: watch::Sender<u64>,
+    /// Set once this process has started a generation.
+    generation: OnceCell<()>,
 }
 
 impl Publisher {
     /// Starts with an empty table; [`Publisher::refresh`] fills it.
     pub fn new() -> Self {
-        Self { table: Mutex::default(), version: watch::Sender::new(0) }
+        Self { table: Mutex::default(), version: watch::Sender::new(0), generation: OnceCell::new() }
+    }
+
+    /// Starts a new generation of version numbers, once in the life of this process. Call it before a version is published.
+    ///
+    /// The directory can go back in time only while the process is stopped, and that cannot always be detected: a disk may have been restored from
+    /// a snapshot. So every start counts as a possible restore. The cost is that each router fetches the whole table once.
+    ///
+    /// # Errors
+    /// When the directory cannot be changed.
+    pub async fn begin_generation(&self, directory: &Directory) -> Result<(), DirectoryError> {
+        if self.generation.initialized() || directory.replica().version() < format::V12 {
+            return Ok(());
+        }
+        // An import that is still to come would overwrite the generation.
+        let fleet = read::fleet(&directory.view().await?)?;
+        if fleet.is_none_or(|fleet| matches!(fleet.recovery, Recovery::Importing { .. })) {
+            return Ok(());
+        }
+        let begin = || async { directory.propose(Command::BeginGeneration).await.map(drop) };
+        self.generation.get_or_try_init(begin).await.copied()
     }
 
     /// The current table.
@@ -133,5 +161,7 @@ fn routes(cell: Cell) -> Vec<NodeRoute> {
     cell.nodes.into_iter().map(route).collect()
 }
 
+#[cfg(test)]
+mod generation_tests;
 #[cfg(test)]
 mod tests;

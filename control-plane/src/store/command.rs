@@ -2,7 +2,7 @@
 //!
 //! The proposer adds the time, new ids and the placement candidates; `apply` decides. Formats are frozen.
 
-use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11};
+use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11, V12};
 use super::record::{Answered, Certified};
 use crate::domain::slo::ProbeNote;
 use bulkhead_model::{
@@ -339,6 +339,8 @@ pub enum Command {
     // From here on: version 11.
     Standby(standbys::StandbyCommand),
     Backup(Box<backups::BackupCommand>),
+    /// Starts a new [generation](super::record::generation) of version numbers.
+    BeginGeneration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -439,6 +441,7 @@ impl Command {
             Self::Move(_) => V9,
             Self::Host(_) | Self::Rollout(_) => V10,
             Self::Standby(_) | Self::Backup(_) => V11,
+            Self::BeginGeneration => V12,
         }
     }
 

@@ -6,6 +6,7 @@ use super::record::{
     Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
     backups::{BackupPlan, BackupRecord, RestoreRecord},
     fleet::Fleet,
+    generation::Generation,
     gone::{Deletion, WrittenOff},
     hosts::{HostRecord, Invitation, RemovedHost},
     moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
@@ -84,6 +85,8 @@ records! {
     BackupPlan => "plan of backups",
     BackupRecord => "backups of an account",
     RestoreRecord => "restore";
+    V12;
+    Generation => "generation";
 }
 
 impl Record for MoveRecord {

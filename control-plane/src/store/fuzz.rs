@@ -8,6 +8,7 @@ use super::{
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
         backups::{BackupPlan, BackupRecord, RestoreRecord},
         fleet::Fleet,
+        generation::Generation,
         gone::{Deletion, WrittenOff},
         hosts::{HostRecord, Invitation, RemovedHost},
         moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
@@ -23,7 +24,7 @@ macro_rules! try_each {
 /// Tries each kind of record.
 pub fn directory_records(input: &[u8]) {
     try_each! { input:
-        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, Deletion, EmailHolder, Envelope, Fleet, IdempotencyKey, Idempotent, Key,
+        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, Deletion, EmailHolder, Envelope, Fleet, Generation, IdempotencyKey, Idempotent, Key,
         Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOff, MoveRecord, CopyRecord, Drain,
         HostRecord, Invitation, RemovedHost, BuildRollout, Proofs, BackupPlan, BackupRecord, RestoreRecord, FailoverRecord, UnsentPage,
     }

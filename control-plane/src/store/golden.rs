@@ -208,6 +208,8 @@ fn everything_the_directory_stores_has_the_bytes_it_was_released_with() {
     assert_eq!(lines, pinned, "now:\n{}\n", lines.join("\n"));
 }
 
+#[path = "golden_generation.rs"]
+mod generation;
 #[path = "golden_v10.rs"]
 mod v10;
 #[path = "golden_v11.rs"]

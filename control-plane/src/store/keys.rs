@@ -80,6 +80,8 @@ pub const COUNTERS_KEY: &[u8] = b"counters";
 pub const SETTINGS_KEY: &[u8] = b"settings";
 /// Key of [`super::record::fleet::Fleet`] in [`META`].
 pub const FLEET_KEY: &[u8] = b"fleet";
+/// The key of [`super::record::generation::Generation`] in [`META`].
+pub const GENERATION_KEY: &[u8] = b"generation";
 /// The keys in [`META`] of the records of [`super::record::rollout`].
 pub const ROLLOUT_KEY: &[u8] = b"rollout";
 pub const PROOFS_KEY: &[u8] = b"proofs";

@@ -365,6 +365,11 @@ pub fn settings_version(view: &dyn Reader) -> Result<SettingsVersion, StoreError
     Ok(get(view, keys::META, keys::SETTINGS_KEY)?.unwrap_or_default())
 }
 
+/// The current generation of version numbers.
+pub fn generation(view: &dyn Reader) -> Result<super::record::generation::Generation, StoreError> {
+    Ok(get(view, keys::META, keys::GENERATION_KEY)?.unwrap_or_default())
+}
+
 /// Whether a reconciler must still finish this item.
 pub fn is_unsettled(view: &dyn Reader, thing: &keys::Unsettled) -> Result<bool, StoreError> {
     Ok(view.get(keys::UNSETTLED, &thing.encode())?.is_some())

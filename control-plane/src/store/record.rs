@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub mod backups;
 pub mod fleet;
+pub mod generation;
 pub mod gone;
 pub mod hosts;
 pub mod moves;

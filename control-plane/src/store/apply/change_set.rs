@@ -325,6 +325,17 @@ impl<'a> ChangeSet<'a> {
         }
     }
 
+    /// Deletes all stored routing changes.
+    pub fn clear_changes(&mut self) -> Result<(), StoreError> {
+        let mut cursor = self.view.cursor(keys::CHANGES);
+        cursor.seek(&[])?;
+        while let Some((key, _)) = cursor.entry() {
+            self.mutations.push(Mutation::Delete { family: keys::CHANGES, key: key.to_vec() });
+            cursor.advance()?;
+        }
+        Ok(())
+    }
+
     /// Starts an operation, and deletes the oldest one kept unless it is still running.
     pub fn begin_operation(&mut self, kind: OperationKind, target: String, step: &str) -> Result<u64, StoreError> {
         self.add_operation(kind, target, step, OperationState::Running)

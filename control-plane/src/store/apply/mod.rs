@@ -8,6 +8,7 @@ mod cells;
 mod change_set;
 mod deletions;
 mod dynamic;
+mod generation;
 mod hosts;
 #[cfg(test)]
 pub(crate) mod hosts_tests;
@@ -134,6 +135,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::BeginIdempotent { key, request } => idempotent::begin(set, key, request),
         Command::FinishIdempotent { key, answer } => idempotent::finish(set, key, answer),
         Command::Recover(step) => recovery::step(set, step),
+        Command::BeginGeneration => generation::begin(set),
         Command::SetSetting(change) => dynamic::set(set, change),
         Command::StepSetting { setting, seen, ready } => dynamic::step(set, setting, seen, ready),
         Command::FinishSetting { setting, seen } => dynamic::finish(set, setting, seen),

@@ -1,0 +1,76 @@
+//! Tests that a version keeps one meaning when the directory goes back in time. Two directories with the same first commands stand for the lost
+//! history and the restored one.
+
+use crate::{
+    store::command::{Command, RecoveryStep},
+    testing::World,
+};
+use bulkhead_model::FleetId;
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// The directory that is lost, and the one that is restored a minute later from an older copy.
+async fn lost_and_restored() -> (World, World) {
+    let (lost, restored) = (World::start().await, World::start().await);
+    for world in [&lost, &restored] {
+        world.propose(Command::Recover(RecoveryStep::Found { fleet: FleetId(1) })).await;
+    }
+    restored.pass(Duration::from_secs(60));
+    (lost, restored)
+}
+
+async fn get(world: &World, path: &str) -> Value {
+    let (status, answer) = world.call(Method::GET, path, None).await;
+    assert_eq!(status, StatusCode::OK, "{answer}");
+    answer
+}
+
+async fn set_retries(world: &World, percent: u64) {
+    let change = json!({ "value": percent, "bake_seconds": 0, "expected_version": 0 });
+    let (status, answer) = world.call(Method::PUT, "/v1/settings/router.retry-percent", Some(change)).await;
+    assert_eq!(status, StatusCode::ACCEPTED, "{answer}");
+}
+
+#[tokio::test]
+async fn a_router_with_a_version_of_the_lost_history_fetches_the_whole_table() {
+    let (lost, restored) = lost_and_restored().await;
+    lost.add_cell("c2", "us-east-1", 100).await;
+    let known = get(&lost, "/v1/routing").await["version"].as_u64().expect("a version");
+    restored.add_cell("c3", "us-east-1", 100).await;
+    restored.add_cell("c4", "us-east-1", 100).await;
+
+    let feed = get(&restored, &format!("/v1/routing/changes?after={known}")).await;
+    assert_eq!(feed, json!({ "reset": true, "changes": [] }));
+    let version = get(&restored, "/v1/routing").await["version"].as_u64().expect("a version");
+    assert!(version > known, "a router refuses version {version} after {known}");
+
+    restored.add_cell("c5", "us-east-1", 100).await;
+    let feed = get(&restored, &format!("/v1/routing/changes?after={version}")).await;
+    assert_eq!((&feed["reset"], &feed["changes"][0]["version"]), (&json!(false), &json!(version + 1)));
+}
+
+#[tokio::test]
+async fn settings_of_the_lost_history_stay_in_force_until_the_next_change() {
+    let (lost, restored) = lost_and_restored().await;
+    set_retries(&lost, 3).await;
+    let known = get(&lost, "/v1/settings/for?known=0").await["version"].as_u64().expect("a version");
+    let poll = format!("/v1/settings/for?known={known}");
+
+    get(&restored, "/v1/routing").await;
+    assert!(get(&restored, &poll).await["version"].as_u64() < Some(known), "the restore alone changes no setting");
+
+    set_retries(&restored, 5).await;
+    let offered = get(&restored, &poll).await;
+    assert!(offered["version"].as_u64() > Some(known), "{offered}");
+    assert_eq!(offered["rules"]["router.retry-percent"]["fleet"]["value"], 5);
+}
+
+#[tokio::test]
+async fn a_new_generation_leaves_the_version_of_unchanged_settings_alone() {
+    let (world, _) = lost_and_restored().await;
+    set_retries(&world, 3).await;
+    let before = get(&world, "/v1/settings/for?known=0").await;
+    world.propose(Command::BeginGeneration).await;
+    assert_eq!(get(&world, "/v1/settings/for?known=0").await, before);
+}
