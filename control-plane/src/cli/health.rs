@@ -3,19 +3,26 @@
 use super::{CliError, Connection, Output, output::time};
 use bulkhead_model::api::health::{Health, Problem, Severity};
 
+/// The exit status during an outage, and when the health cannot be determined. Monitoring systems read it as "critical".
+pub const CRITICAL: u8 = 2;
+
 pub async fn show(api: &Connection) -> Result<Output, CliError> {
     let health: Health = api.get("/v1/health").await?;
     let status = match health.worst() {
         None => 0,
         Some(Severity::Warning) => 1,
-        Some(Severity::Outage) => 2,
+        Some(Severity::Outage) => CRITICAL,
     };
     Ok(Output::new(text(&health), &health).ending_with(status))
 }
 
 fn text(health: &Health) -> String {
+    let mut summary = format!("Asked at {}: {}.\n", time(health.at), health.asked);
+    if !health.backups.is_empty() {
+        summary = format!("{summary}Backups: {}.\n", health.backups);
+    }
     if health.problems.is_empty() {
-        return format!("Nothing is wrong. Asked at {}: {}.\n", time(health.at), health.asked);
+        return format!("Nothing is wrong. {summary}");
     }
     let one = |Problem { severity, subject, what, tenants, since, help, kind }: &Problem| {
         let severity = severity.name().to_uppercase();
@@ -26,13 +33,16 @@ fn text(health: &Health) -> String {
         )
     };
     let shown: String = health.problems.iter().map(one).collect();
-    format!("{shown}Asked at {}: {}.\n", time(health.at), health.asked)
+    shown + &summary
 }
 
-/// The worst problems in a line each, for other commands. Nothing if the control plane cannot say, such as one of an older build.
+/// The worst problems in a line each, for other commands.
 pub async fn worst(api: &Connection) -> String {
     const SHOWN: usize = 3;
-    let Ok(health) = api.get::<Health>("/v1/health").await else { return String::new() };
+    let health: Health = match api.get("/v1/health").await {
+        Ok(health) => health,
+        Err(error) => return format!("\nThe health of the fleet is unknown: {error}\n"),
+    };
     let one = |problem: &Problem| {
         format!("{}  {}: {}\n", problem.severity.name().to_uppercase(), problem.subject, problem.what)
     };

@@ -117,7 +117,7 @@ enum Command {
     #[command(subcommand, after_help = "Example: bulkhead control-plane backup directory.copy")]
     ControlPlane(control_plane::Command),
     /// Show every problem of the fleet, the worst first: what tenants notice, since when, and the command that helps. The exit status is 0 without problems, 1
-    /// with warnings, and 2 if requests of tenants fail.
+    /// with warnings, and 2 if requests of tenants fail or the control plane cannot be asked.
     #[command(after_help = "Example: bulkhead health --json")]
     Health,
     /// Show each cell's state, certificate, build, ready nodes and usage, and what the control plane does next.
@@ -168,7 +168,7 @@ enum Command {
 #[tokio::main]
 pub async fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let json = arguments.json;
+    let (json, is_health) = (arguments.json, matches!(arguments.command, Command::Health));
     let outcome = match run(arguments).await {
         Ok(output) => match output.print(json, &mut std::io::stdout()) {
             Ok(()) if output.status > 0 => return ExitCode::from(output.status),
@@ -176,7 +176,9 @@ pub async fn main() -> ExitCode {
         },
         Err(error) => Err(error.to_string()),
     };
-    shutdown::exit_code("bulkhead", outcome)
+    let is_critical = is_health && outcome.is_err();
+    let status = shutdown::exit_code("bulkhead", outcome);
+    if is_critical { ExitCode::from(health::CRITICAL) } else { status }
 }
 
 /// Runs one command.

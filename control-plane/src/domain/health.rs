@@ -3,11 +3,13 @@
 //! What does not answer counts as a problem, never as healthy.
 
 mod cells;
+mod failover;
 mod nodes;
 mod operations;
 mod processes;
 
 pub use cells::{of_cell, of_headroom, of_probes};
+pub use failover::{Spare, suggest_failover};
 pub use nodes::{NodeSaid, of_node};
 pub use operations::{of_copy, of_move, of_operation, of_rollout};
 pub use processes::{of_backup, of_certificates, of_host, of_processes};
@@ -35,4 +37,15 @@ fn warning(kind: Kind, subject: &str, what: impl Into<String>, tenants: &str, he
 
 fn outage(kind: Kind, subject: &str, what: impl Into<String>, tenants: &str, help: impl Into<String>) -> Found {
     Found { severity: Severity::Outage, ..warning(kind, subject, what, tenants, help) }
+}
+
+/// Something that could not be found out.
+pub fn unknown(subject: &str, what: impl Into<String>) -> Found {
+    warning(
+        Kind::HealthUnknown,
+        subject,
+        what,
+        "not known",
+        "wait a few seconds; if it lasts, read the log of that process",
+    )
 }

@@ -71,6 +71,56 @@ pub fn of_backup(
     ))
 }
 
+/// How many accounts have a backup in the current target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Coverage {
+    has_target: bool,
+    /// The accounts of the fleet.
+    accounts: u64,
+    /// Those for which backups were started.
+    selected: u64,
+    /// Those of them that have a backup in the target.
+    backed_up: u64,
+}
+
+impl Coverage {
+    pub fn new<'r>(plan: &BackupPlan, records: impl Iterator<Item = &'r BackupRecord>, accounts: u64) -> Self {
+        let mut coverage = Self { has_target: plan.target.is_some(), accounts, selected: 0, backed_up: 0 };
+        for record in records.filter(|record| !record.is_stopped) {
+            coverage.selected += 1;
+            coverage.backed_up += u64::from(record.backup.last.as_ref().is_some_and(|last| last.at >= plan.since));
+        }
+        coverage
+    }
+
+    /// A target that no account uses, or accounts that still wait for their first backup. To select only some accounts is the operator's choice.
+    pub fn problem(self) -> Option<Found> {
+        let (what, help) = if !self.has_target || self.accounts == 0 {
+            return None;
+        } else if self.selected == 0 {
+            ("a target is set, but no account is backed up".to_owned(), "bulkhead backup start --all")
+        } else if self.backed_up < self.selected {
+            let (missing, selected) = (self.selected - self.backed_up, self.selected);
+            (
+                format!("{missing} of {selected} selected accounts have no backup in the target yet"),
+                "bulkhead backup list",
+            )
+        } else {
+            return None;
+        };
+        Some(warning(Kind::AccountBackupMissing, "backups".into(), what, help))
+    }
+
+    pub fn summary(self) -> String {
+        if self.has_target {
+            // The record of a purged account stays until its next backup is due.
+            format!("{} of {} accounts are backed up", self.backed_up.min(self.accounts), self.accounts)
+        } else {
+            "no account is backed up, because no target is set".into()
+        }
+    }
+}
+
 /// A drill that has failed, or none for a day longer than planned.
 pub fn of_drills(plan: &BackupPlan, has_backups: bool, now: Timestamp) -> Option<Found> {
     let every = plan.target.as_ref().map(|target| target.drill_days).filter(|every| *every > 0 && has_backups)?;

@@ -7,14 +7,17 @@ use crate::{
     domain::{
         cell,
         disks::compare,
-        health::{self, Found, NodeSaid},
-        protection,
+        health::{self, Found, NodeSaid, Spare},
+        protection::{self, Coverage},
     },
     limits::{HEALTH_INTERVAL, OPERATIONS_CHECKED, PROBLEMS_MAX},
     recovery::schedule::{self, BackupConfig},
     store::{
         DirectoryError, read, read_backups, read_hosts, read_moves,
-        record::{Cell, moves::CopyRecord},
+        record::{
+            Cell,
+            moves::{CopyRecord, Phase},
+        },
     },
 };
 use bulkhead_model::{
@@ -56,12 +59,41 @@ pub async fn run(api: Api) {
         loop {
             match look(&api).await {
                 Ok(health) => tell(&health),
-                Err(error) => tracing::warn!(%error, "the health of the fleet cannot be determined"),
+                Err(error) => {
+                    tracing::warn!(%error, "the health of the fleet cannot be determined");
+                    // The metrics must not keep the last good result.
+                    let (at, found) = (api.env.clock.wall(), health::unknown("control plane", error.to_string()));
+                    tell(&Health {
+                        at,
+                        asked: String::new(),
+                        problems: lasting(vec![found], None, at),
+                        backups: String::new(),
+                    });
+                }
             }
             api.env.clock.pause(HEALTH_INTERVAL).await;
         }
     };
     stopping.run_until_cancelled(ask).await;
+}
+
+/// The last result if it is recent, and otherwise a new one. The result is also new if the directory has a problem that the last result lacks, so
+/// that `bulkhead health` directly after a failed backup reports the failure.
+///
+/// # Errors
+/// When the directory cannot be read.
+pub async fn current(api: &Api) -> Result<Health, DirectoryError> {
+    let now = api.env.clock.wall();
+    if let Some(latest) = api.health.latest().filter(|health| health.at.plus(HEALTH_INTERVAL * 2) > now) {
+        let view = api.directory.local_view();
+        let (found, _) = of_protection(&view, &read_moves::all_copies(&view)?, now)?;
+        let is_listed =
+            |one: &Found| latest.problems.iter().any(|known| (known.kind, &known.subject) == (one.kind, &one.subject));
+        if latest.problems.len() >= PROBLEMS_MAX || found.iter().all(is_listed) {
+            return Ok(latest);
+        }
+    }
+    look(api).await
 }
 
 /// Asks everything now.
@@ -74,8 +106,17 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
     let running: Vec<_> =
         all.iter().filter(|(_, of)| cell::runs(&of.state) && !cell::is_being_stamped(&of.state)).collect();
     let mut found = of_control_plane(api, &running, &heard(api, &view)?, now);
-    if let Some(hosts) = api.provisioner.hosts().filter(|hosts| hosts.reports.has_listened()) {
-        found.extend(crate::api::hosts::shown(api, hosts, &view)?.iter().filter_map(health::of_host));
+    if let Some(hosts) = api.provisioner.hosts() {
+        let shown = crate::api::hosts::shown(api, hosts, &view)?;
+        let mut problems = shown.iter().filter_map(health::of_host);
+        if hosts.reports.has_listened() {
+            found.extend(problems);
+        } else if problems.next().is_some() {
+            found.push(health::unknown(
+                "hosts",
+                "the control plane has just started, and not all hosts have reported yet",
+            ));
+        }
     }
     for (id, operation) in read::operations(&view, OPERATIONS_CHECKED)? {
         found.extend(health::of_operation(id, &operation, now));
@@ -86,7 +127,9 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
     let (moves, copies) = (read_moves::all_running(&view)?, read_moves::all_copies(&view)?);
     found.extend(moves.iter().filter_map(|(account, record)| health::of_move(*account, record, now)));
     found.extend(copies.iter().filter_map(|((account, cell), record)| health::of_copy(*account, cell, record, now)));
-    found.extend(of_protection(&view, &copies, now)?);
+    let (unprotected, coverage) = of_protection(&view, &copies, now)?;
+    found.extend(unprotected);
+    let spares = spares(&view, &copies)?;
     let (_, headroom) = fleet::headroom(api, &view, &all)?;
     drop(view);
     let idle = all.iter().filter(|(id, _)| running.iter().all(|(other, _)| other != id));
@@ -102,11 +145,12 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
     for (id, _) in &running {
         found.extend(health::of_probes(id, &read::probed(&api.directory.local_view(), id)?, &found, now));
     }
+    health::suggest_failover(&mut found, &spares);
     let nodes: usize = running.iter().map(|(_, record)| record.nodes.len()).sum();
     let routers = api.expiries.heard().iter().filter(|(process, _)| matches!(process, Process::Router { .. })).count();
     let asked = format!("{nodes} nodes of {} cells, {routers} routers", running.len());
     let mut latest = api.health.latest.lock();
-    let health = Health { at: now, asked, problems: lasting(found, latest.as_ref(), now) };
+    let health = Health { at: now, asked, problems: lasting(found, latest.as_ref(), now), backups: coverage.summary() };
     *latest = Some(health.clone());
     Ok(health)
 }
@@ -116,7 +160,7 @@ fn of_protection(
     view: &dyn Reader,
     copies: &[(read_moves::CopyId, CopyRecord)],
     now: Timestamp,
-) -> Result<Vec<Found>, StoreError> {
+) -> Result<(Vec<Found>, Coverage), StoreError> {
     let (plan, backups, drains) = (read_backups::plan(view)?, read_backups::all(view)?, read_moves::drains(view)?);
     let age = |oldest: Option<Timestamp>| oldest.map_or(0, |at| now.seconds().saturating_sub(at.seconds())) as f64;
     let in_sync = copies.iter().filter_map(|(_, copy)| Some(copy.standby?.in_sync?.at)).min();
@@ -128,7 +172,20 @@ fn of_protection(
         .iter()
         .filter_map(|((account, cell), copy)| protection::of_standby(*account, cell, copy, is_drained(cell), now));
     let late = backups.iter().filter_map(|(_, record)| protection::of_backup(&plan, record, now));
-    Ok(standbys.chain(late).chain(protection::of_drills(&plan, backed_up.is_some(), now)).collect())
+    let coverage = Coverage::new(&plan, backups.iter().map(|(_, record)| record), read::meta(view)?.accounts);
+    let drills = protection::of_drills(&plan, backed_up.is_some(), now);
+    Ok((standbys.chain(late).chain(drills).chain(coverage.problem()).collect(), coverage))
+}
+
+/// The copies to which their accounts can fail over.
+fn spares(view: &dyn Reader, copies: &[(read_moves::CopyId, CopyRecord)]) -> Result<Vec<Spare>, StoreError> {
+    let mut spares = Vec::new();
+    for ((account, cell), copy) in copies.iter().filter(|(_, copy)| copy.phase() == Some(Phase::Following)) {
+        let is_standby = copy.standby.is_some();
+        let home = read::account(view, *account)?.map(|record| record.cell);
+        spares.extend(home.map(|home| Spare { account: *account, home, cell: cell.clone(), is_standby }));
+    }
+    Ok(spares)
 }
 
 /// The routers and nodes of the control plane that have reported, without the routers of removed hosts.
@@ -251,7 +308,7 @@ mod tests {
         let (first, later) = (Timestamp(1_000), Timestamp(9_000));
         let problems =
             lasting(vec![found(Severity::Warning, Kind::CopiesMissing, "7 copies are missing")], None, first);
-        let before = Health { at: first, asked: String::new(), problems };
+        let before = Health { at: first, asked: String::new(), problems, backups: String::new() };
         let now = vec![
             found(Severity::Warning, Kind::CopiesMissing, "5 copies are missing"),
             found(Severity::Outage, Kind::DataUnreadable, "it is gone"),

@@ -1,11 +1,11 @@
 //! Problems of one node of a cell: its process, its disk, its clock and its jobs.
 
-use super::{Found, NOTHING_YET, outage, warning};
+use super::{Found, NOTHING_YET, outage, unknown, warning};
 use crate::limits::{CLOCK_APART, JOB_FAILURES_SHOWN};
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
     api::{
-        cell::{DiskCondition, NodeJobs, NodeStatus, NodeStorage},
+        cell::{DiskCondition, JobState, JobStatus, NodeJobs, NodeStatus, NodeStorage, ROOT_KEY_UNUSABLE},
         health::Kind,
     },
 };
@@ -62,12 +62,28 @@ pub fn of_node(cell: &CellId, said: &NodeSaid, replaced: bool, now: Timestamp) -
             "synchronise the machine's clock (NTP)",
         ));
     }
-    for job in said.jobs.iter().flat_map(|jobs| &jobs.jobs).filter(|job| job.failures >= JOB_FAILURES_SHOWN) {
-        let why = job.last_error.as_ref().map_or("", |error| error.why.as_str());
-        let what = format!("its job {} fails: {why}", job.job);
-        found.push(warning(Kind::JobFails, &subject, what, "nothing yet", format!("bulkhead cell jobs {cell}")));
+    match &said.jobs {
+        Some(jobs) => found.extend(jobs.jobs.iter().filter_map(|job| of_job(cell, &subject, job))),
+        None if found.is_empty() => found.push(unknown(&subject, "the node does not report its background jobs")),
+        None => {}
     }
     found
+}
+
+fn of_job(cell: &CellId, subject: &str, job: &JobStatus) -> Option<Found> {
+    // A job that has panicked fails only once.
+    let has_panicked = job.state == JobState::Ended && job.failures > 0;
+    if job.failures < JOB_FAILURES_SHOWN && !has_panicked {
+        return None;
+    }
+    let why = job.last_error.as_ref().map_or("", |error| error.why.as_str());
+    if job.progress.contains_key(ROOT_KEY_UNUSABLE) {
+        let tenants = "objects cannot be read or written, unless the node has the account's key in memory";
+        let help = format!("restore access to the key in Vault, and restart no node of cell {cell} until then");
+        return Some(outage(Kind::RootKeyUnusable, subject, why, tenants, help));
+    }
+    let what = format!("its job {} fails: {why}", job.job);
+    Some(warning(Kind::JobFails, subject, what, "nothing yet", format!("bulkhead cell jobs {cell}")))
 }
 
 fn of_disk(subject: &str, storage: &NodeStorage, slow: &[String], replace: &str) -> Vec<Found> {
@@ -140,5 +156,26 @@ mod tests {
         let said = NodeSaid { node: NodeId(2), status: Ok(status), storage: None, slow: Vec::new(), jobs: None };
         let found = of_node(&cell, &said, false, NOW);
         assert!(matches!(&found[..], [one] if one.what.contains("how its disk is")), "{found:?}");
+    }
+
+    #[test]
+    fn a_job_is_a_problem_if_it_keeps_failing_has_panicked_or_cannot_use_the_root_key() {
+        let kind = |state, failures, counts: &[&str]| {
+            let job = JobStatus {
+                job: "root keys".into(),
+                state,
+                doing: String::new(),
+                progress: counts.iter().map(|count| ((*count).to_owned(), 1)).collect(),
+                last_step: None,
+                next_step: None,
+                failures,
+                last_error: None,
+            };
+            of_job(&"c1".parse().expect("a label"), "node c1-1", &job).map(|found| found.kind)
+        };
+        assert_eq!(kind(JobState::Waiting, 1, &[]), None);
+        assert_eq!(kind(JobState::Waiting, JOB_FAILURES_SHOWN, &[]), Some(Kind::JobFails));
+        assert_eq!(kind(JobState::Ended, 1, &[]), Some(Kind::JobFails));
+        assert_eq!(kind(JobState::Waiting, JOB_FAILURES_SHOWN, &[ROOT_KEY_UNUSABLE]), Some(Kind::RootKeyUnusable));
     }
 }

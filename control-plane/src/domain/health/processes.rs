@@ -1,6 +1,6 @@
 //! Problems of routers, hosts, the control plane's own nodes, and TLS certificates.
 
-use super::{Found, NOTHING_YET, outage, warning};
+use super::{Found, NOTHING_YET, outage, unknown, warning};
 use crate::{
     host::wire::{Host, HostState},
     limits::PRESENCE_LOST,
@@ -47,6 +47,12 @@ pub fn of_processes(
         })
         .collect();
     if listening < PRESENCE_LOST {
+        let is_heard =
+            |node: &NodeId| heard.iter().any(|(process, _)| *process == Process::ControlPlane { node: *node });
+        if routers.is_empty() || !control_plane.iter().all(|node| *node == own || is_heard(node)) {
+            let subject = Process::ControlPlane { node: own }.to_string();
+            found.push(unknown(&subject, "the node has just started, and has not heard from all other processes yet"));
+        }
         return found;
     }
     if routers.is_empty() {
@@ -158,6 +164,15 @@ mod tests {
         );
         let silent = [(router(1), NOW), (control_plane(2), gone)];
         assert_eq!(processes(&silent), [(Severity::Warning, "control-plane-2".to_owned())]);
+    }
+
+    #[test]
+    fn a_control_plane_that_has_heard_from_no_router_yet_does_not_report_health() {
+        let kinds = |heard: &[(Process, Timestamp)]| -> Vec<Kind> {
+            of_processes(heard, &[NodeId(1)], NodeId(1), Duration::ZERO, NOW).iter().map(|one| one.kind).collect()
+        };
+        assert_eq!(kinds(&[]), [Kind::HealthUnknown]);
+        assert_eq!(kinds(&[(router(1), NOW)]), []);
     }
 
     #[test]

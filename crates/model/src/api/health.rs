@@ -14,6 +14,9 @@ pub struct Health {
     /// What was asked, such as `6 nodes of 2 cells`.
     pub asked: String,
     pub problems: Vec<Problem>,
+    /// How many accounts have a backup, such as `3 of 4 accounts are backed up`. Empty if the control plane runs an older build.
+    #[serde(default)]
+    pub backups: String,
 }
 
 impl Health {
@@ -61,6 +64,7 @@ impl Severity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
+    AccountBackupMissing,
     AccountBackupOld,
     BackupOld,
     BuildTakenBack,
@@ -78,6 +82,7 @@ pub enum Kind {
     DiskSlow,
     DrillOld,
     HeadroomLow,
+    HealthUnknown,
     HostDown,
     HostWaits,
     JobFails,
@@ -86,12 +91,14 @@ pub enum Kind {
     NodeWiped,
     OperationStuck,
     ProbesFail,
+    RootKeyUnusable,
     RouterDown,
     StandbyBehind,
 }
 
 impl Kind {
-    pub const ALL: [(Self, &'static str); 27] = [
+    pub const ALL: [(Self, &'static str); 30] = [
+        (Self::AccountBackupMissing, "account-backup-missing"),
         (Self::AccountBackupOld, "account-backup-old"),
         (Self::BackupOld, "backup-old"),
         (Self::BuildTakenBack, "build-taken-back"),
@@ -109,6 +116,7 @@ impl Kind {
         (Self::DiskSlow, "disk-slow"),
         (Self::DrillOld, "drill-old"),
         (Self::HeadroomLow, "headroom-low"),
+        (Self::HealthUnknown, "health-unknown"),
         (Self::HostDown, "host-down"),
         (Self::HostWaits, "host-waits"),
         (Self::JobFails, "job-fails"),
@@ -117,6 +125,7 @@ impl Kind {
         (Self::NodeWiped, "node-wiped"),
         (Self::OperationStuck, "operation-stuck"),
         (Self::ProbesFail, "probes-fail"),
+        (Self::RootKeyUnusable, "root-key-unusable"),
         (Self::RouterDown, "router-down"),
         (Self::StandbyBehind, "standby-behind"),
     ];

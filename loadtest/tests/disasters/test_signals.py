@@ -1,0 +1,71 @@
+"""What `health` tells operators, and what routers follow, during a disaster."""
+
+import json
+import os
+import shutil
+from pathlib import Path
+
+from fleet import DEADLINE_SECONDS, read, wait
+
+
+def problems(fleet):
+    """The problems that `health` reports, by kind."""
+    return {problem["kind"]: problem for problem in json.loads(fleet.run("health", "--json", check=False).stdout)["problems"]}
+
+
+def test_health_is_green_only_while_the_data_is_protected(fleet):
+    account = fleet.account("a")
+    fleet.backup_target()
+    assert "backup start --all" in problems(fleet)["account-backup-missing"]["help"]
+    fleet.run("backup", "start", "--all", "--wait", DEADLINE_SECONDS)
+    wait("the backups to be reported", lambda: "account-backup-missing" not in problems(fleet))
+    assert "2 of 2 accounts are backed up" in fleet.run("health", check=False).stdout
+
+    # A file in place of the account's directory makes its next backup fail.
+    shutil.rmtree(Path(fleet.backups, account.id))
+    Path(fleet.backups, account.id).touch()
+    fleet.fails("backup", "start", account.id, "--wait", DEADLINE_SECONDS)
+    assert account.id in problems(fleet)["account-backup-old"]["subject"]
+
+    fleet.control_plane("stop")
+    assert fleet.run("health", check=False).returncode == 2
+
+
+def test_a_router_follows_a_failover_after_the_directory_was_restored(fleet):
+    account, copy = fleet.account("a"), os.path.join(fleet.dir, "directory.copy")
+    account.bucket("older")
+    bodies = account.fill("older", 1, size=1000)
+    home = account.cell()
+    fleet.standby(account)
+    fleet.run("control-plane", "backup", copy)
+    # The router's table is now one change ahead of the copy.
+    account.bucket("younger")
+    fleet.caught_up()
+    fleet.nodes("kill", home)
+    command = f"bulkhead account failover {account.id} --to c3"
+    wait("health to suggest the standby", lambda: command in problems(fleet).get("cell-down", {}).get("help", ""))
+
+    known = fleet.json("status")["routing_version"]
+    fleet.lose_directory()
+    fleet.run("control-plane", "restore", copy, "--wait", 3, check=False)
+    wait("the recovery", lambda: fleet.run("control-plane", "recovery", "--finish"))
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
+    account.assert_holds("older", bodies)
+    # A router fetches the whole table every minute, so being served does not prove that it noticed the change.
+    assert fleet.json("status")["routing_version"] > known, "the router's version stands for another table"
+
+
+def test_a_router_with_an_empty_fleet_id_follows_nobody_until_the_id_is_written(fleet):
+    account, file = fleet.account("a"), Path(fleet.data, "router-1", "fleet")
+    account.bucket("files")
+    bodies = account.fill("files", 1, size=1000)
+    fleet.run("node", "stop", "router-1")
+    file.write_text("")
+    fleet.run("node", "start", "router-1")
+    assert read(account.s3, "files", "k0") == bodies["k0"]
+    wait("health to miss the router", lambda: "router-down" in problems(fleet) or file.read_text())
+    assert file.read_text() == "", "the router has joined the first fleet that answered"
+
+    file.write_text(fleet.json("control-plane", "recovery")["fleet"])
+    fleet.account("b")
+    wait("the router to report", lambda: "router-down" not in problems(fleet))
