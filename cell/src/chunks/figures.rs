@@ -121,10 +121,13 @@ impl LocalStore {
         self.parts.health.reads.clear();
     }
 
-    /// Current figures of the disk and its extents. Asks the disk for its free space, and reads nothing else.
+    /// Current figures of the disk and its extents. Asks the disk for its free space and whether it was emptied, and reads no chunks.
     pub fn figures(&self) -> DiskFigures {
         let now = self.clock.now();
         let Parts { disk, index, health, trash, spares } = &self.parts;
+        if let Err(error) = disk.check() {
+            health.damaged(&error.to_string());
+        }
         DiskFigures {
             extents: index.usages().into_iter().map(ExtentFigures::new).collect(),
             chunks: index.chunks(),

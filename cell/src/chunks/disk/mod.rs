@@ -43,6 +43,11 @@ pub trait Disk: Send + Sync {
 
     /// Bytes that may still be allocated.
     fn free_bytes(&self) -> io::Result<u64>;
+
+    /// Fails if files have disappeared since the disk was opened. Open files do not show that: they stay readable until they are closed.
+    fn check(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// One file. Positions are bytes from its start.

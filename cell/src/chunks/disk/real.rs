@@ -21,7 +21,7 @@ use std::{
 };
 
 /// A file that is locked while the directory is in use.
-const LOCK: &str = "lock";
+pub(super) const LOCK: &str = "lock";
 /// The most buffers that one `pwritev` accepts on Linux.
 const BUFFERS_PER_WRITE_MAX: usize = 1024;
 

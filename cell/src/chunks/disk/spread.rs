@@ -3,7 +3,7 @@
 //! The first disk has all names: a file on a further disk is a symbolic link there. So a lost disk leaves links to files that cannot be opened, their names
 //! are not used again, and they open again if the disk comes back. A link is made before its file and removed after it, so no file is ever without one.
 
-use super::{Disk, DiskFile, RealDisk};
+use super::{Disk, DiskFile, RealDisk, real::LOCK};
 use bulkhead_service::env::Rng;
 use std::{
     fs::{self, File},
@@ -45,6 +45,16 @@ struct Further {
 }
 
 impl Further {
+    /// Fails if the disk was emptied or unmounted, which removes its lock file too.
+    fn check(&self) -> io::Result<()> {
+        if self.dir.join(LOCK).try_exists()? {
+            return Ok(());
+        }
+        Err(io::Error::other(
+            "its files are gone. Restart the node, which then copies their chunks from the other nodes",
+        ))
+    }
+
     fn named<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.map_err(|why| of_further_disk(&self.dir, why))
     }
@@ -119,7 +129,7 @@ impl SpreadDisk {
     /// The further disks that take files, with their free bytes.
     fn usable(&self) -> impl Iterator<Item = (u64, &Arc<Further>, &RealDisk)> {
         self.further.iter().filter(|(further, _)| !further.has_failed.load(Relaxed)).filter_map(|(further, disk)| {
-            let free = further.written(disk.free_bytes());
+            let free = further.written(further.check().and_then(|()| disk.free_bytes()));
             Some((
                 free.inspect_err(|error| tracing::error!(%error, "a disk is not used any more")).ok()?,
                 further,
@@ -198,6 +208,10 @@ impl Disk for SpreadDisk {
         let further = self.usable().map(|(free, _, _)| free.saturating_sub(self.reserve_bytes));
         Ok(if first <= self.reserve_bytes { first } else { further.fold(first, u64::saturating_add) })
     }
+
+    fn check(&self) -> io::Result<()> {
+        self.further.iter().try_for_each(|(further, _)| further.written(further.check()))
+    }
 }
 
 /// A file on a further disk, whose errors name that disk.
@@ -224,7 +238,8 @@ impl DiskFile for FurtherFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.disk.written(self.file.sync())
+        // A deleted file can be synced, but does not survive a restart.
+        self.disk.written(self.file.sync().and_then(|()| self.disk.check()))
     }
 
     fn forget_cached(&self, range: Range<u64>) -> io::Result<()> {

@@ -94,3 +94,20 @@ async fn writes_go_on_when_a_disk_fails_while_the_node_runs() {
     drop(store);
     assert_eq!(disks.held(40).await.0.len(), 40);
 }
+
+#[tokio::test]
+async fn a_disk_that_is_emptied_while_the_node_runs_is_reported_and_acknowledges_nothing() {
+    let Some(disks) = Disks::new() else { return };
+    let store = disks.open().await;
+    store.put(chunk(0, LEN), deadline()).await.expect("stored");
+    for file in fs::read_dir(disks.further()).expect("there") {
+        fs::remove_file(file.expect("listed").path()).expect("removed");
+    }
+    let state = store.figures().state;
+    assert!(matches!(&state, DiskState::Suspect { last, .. } if last.contains("its files are gone")), "{state:?}");
+    assert!(store.put(chunk(1, LEN), deadline()).await.is_err(), "the open extent is deleted");
+    store.put(chunk(2, LEN), deadline()).await.expect("stored on the first disk");
+    store.shutdown().await;
+    drop(store);
+    assert_eq!(disks.held(3).await.0, [2]);
+}
