@@ -3,6 +3,7 @@
 //! Secrets pass through on their way into a cell, and are neither stored nor logged.
 
 mod accounts;
+pub mod damage;
 mod moves;
 
 use crate::{

@@ -1,6 +1,7 @@
 //! All bounds of the control plane. A number that bounds something belongs here.
 
 pub mod backups;
+pub mod damage;
 pub mod hosts;
 pub mod rollouts;
 pub mod standbys;

@@ -275,6 +275,7 @@ fn start_background(api: &Api, data: PathBuf, backup: Option<BackupConfig>, prob
     tasks.spawn("move accounts", crate::reconcile::moves::run(schedule(), api.clone()));
     tasks.spawn("replicate buckets", crate::reconcile::replicas::run(schedule(), api.clone()));
     tasks.spawn("back up accounts", crate::reconcile::backups::run(schedule(), api.clone()));
+    tasks.spawn("repair damaged objects", crate::reconcile::damage::run(schedule(), api.clone()));
     tasks.spawn("write off cells", write_off::run(schedule(), directory.clone()));
     let (provisioner, certifier, watch) = (api.provisioner.clone(), api.certifier.clone(), api.watch.clone());
     let headroom = Headroom {

@@ -6,6 +6,7 @@ mod access;
 mod accounts;
 mod cell;
 mod changes;
+mod damage;
 mod drill;
 mod error;
 mod fleet;
@@ -157,6 +158,7 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
         .route("/admin/v1/holdings/buckets", get(fleet::buckets))
         .route("/admin/v1/holdings/largest", get(fleet::largest))
         .route("/admin/v1/storage", get(storage::show))
+        .route(bulkhead_moves::damage::LOST_CHUNKS_PATH, get(damage::list))
         .route("/admin/v1/load", get(load::show))
         .route("/admin/v1/jobs", get(jobs::list))
         .route("/admin/v1/changes", post(changes::find))

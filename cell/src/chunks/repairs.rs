@@ -25,6 +25,8 @@ pub struct Repairs {
 struct Waiting {
     here: BTreeMap<MissingCopy, bool>,
     elsewhere: BTreeMap<MissingCopy, bool>,
+    /// Chunks of queued copies that no node has, each with whether it is unrecoverable: no other cell and no backup has it either.
+    lost: BTreeMap<ChunkId, bool>,
 }
 
 impl Waiting {
@@ -60,6 +62,7 @@ impl Repairs {
     pub fn settle(&self, settled: &MissingCopy) {
         let mut waiting = self.waiting.lock();
         waiting.set(settled.node == self.node).remove(settled);
+        waiting.lost.remove(&settled.chunk);
         waiting.publish();
     }
 
@@ -76,9 +79,42 @@ impl Repairs {
         waiting.here.len() + waiting.elsewhere.len()
     }
 
-    /// Number of copies missing on this node, of chunks that are referenced.
+    /// Number of copies missing on this node, of chunks that are referenced. Lost chunks do not count, because waiting would not bring them back.
     pub fn here(&self) -> usize {
+        let waiting = self.waiting.lock();
+        waiting.here.iter().filter(|(copy, is_named)| **is_named && !waiting.lost.contains_key(&copy.chunk)).count()
+    }
+
+    /// The same including lost chunks, which take room in the queue.
+    pub fn queued_here(&self) -> usize {
         self.waiting.lock().here.values().filter(|is_named| **is_named).count()
+    }
+
+    /// Notes that no node has an intact copy of a chunk. Ignored unless a copy of it is queued, since [`Self::settle`] ends the note.
+    pub fn note_lost(&self, chunk: ChunkId, is_unrecoverable: bool) {
+        let mut waiting = self.waiting.lock();
+        let copies = || MissingCopy { chunk, node: NodeId(0) }..=MissingCopy { chunk, node: NodeId(u64::MAX) };
+        if waiting.here.range(copies()).chain(waiting.elsewhere.range(copies())).next().is_some() {
+            *waiting.lost.entry(chunk).or_default() |= is_unrecoverable;
+        }
+    }
+
+    /// Notes that some node has a chunk again.
+    pub fn note_found(&self, chunk: ChunkId) {
+        self.waiting.lock().lost.remove(&chunk);
+    }
+
+    pub fn is_lost(&self, chunk: ChunkId) -> bool {
+        self.waiting.lock().lost.contains_key(&chunk)
+    }
+
+    pub fn is_unrecoverable(&self, chunk: ChunkId) -> bool {
+        self.waiting.lock().lost.get(&chunk) == Some(&true)
+    }
+
+    /// All lost chunks, each with whether it is unrecoverable.
+    pub fn lost(&self) -> Vec<(ChunkId, bool)> {
+        self.waiting.lock().lost.iter().map(|(chunk, is_unrecoverable)| (*chunk, *is_unrecoverable)).collect()
     }
 
     /// Whether the queue is empty.
@@ -109,6 +145,23 @@ mod tests {
         assert_eq!((repairs.here(), repairs.list()[0]), (1, mine));
         repairs.settle(&mine);
         assert_eq!(repairs.here(), 0);
+    }
+
+    #[test]
+    fn a_lost_chunk_is_not_waited_for_until_a_copy_is_found() {
+        let (repairs, chunk) = (Repairs::new(NodeId(1)), ChunkId { blob: 7, index: 0 });
+        let mine = MissingCopy { chunk, node: NodeId(1) };
+        repairs.note_lost(chunk, false);
+        assert_eq!(repairs.lost(), [], "no copy is queued");
+        repairs.add(mine);
+        repairs.note_lost(chunk, true);
+        repairs.note_lost(chunk, false);
+        assert_eq!((repairs.here(), repairs.queued_here(), repairs.lost()), (0, 1, vec![(chunk, true)]));
+        repairs.note_found(chunk);
+        assert_eq!((repairs.here(), repairs.is_lost(chunk)), (1, false));
+        repairs.note_lost(chunk, false);
+        repairs.settle(&mine);
+        assert_eq!(repairs.lost(), []);
     }
 
     #[test]

@@ -66,7 +66,13 @@ impl ChunkStore {
         self.shared.remote.held(member, ids, deadline).await
     }
 
-    /// Copies `wanted` to `to` from another node.
+    /// Notes that no node has this chunk, and queues its copies for repair.
+    pub fn note_lost(&self, id: ChunkId, is_unrecoverable: bool) {
+        self.placed_on(id).iter().for_each(|member| self.shared.lacks(id, member.node));
+        self.shared.repairs.note_lost(id, is_unrecoverable);
+    }
+
+    /// Copies `wanted` to `to`, which lacks it, from another node. Notes the chunk as lost if every other node answers that it has no intact copy.
     ///
     /// # Errors
     /// [`RestoreError`] says whether there is an intact copy.
@@ -79,7 +85,10 @@ impl ChunkStore {
         for source in replicas.iter().cloned().chain(others).filter(|source| source.node != to.node) {
             let read = self.shared.read_from(&source, wanted.chunk, 0..wanted.len, deadline).await;
             match read.and_then(|blocks| whole(blocks, wanted)) {
-                Ok(chunk) => return Ok(self.shared.copy_to(to, &chunk, deadline).await?),
+                Ok(chunk) => {
+                    self.shared.repairs.note_found(wanted.chunk);
+                    return Ok(self.shared.copy_to(to, &chunk, deadline).await?);
+                }
                 Err(error) => {
                     if let ReadError::Missing | ReadError::Damaged(_) = error {
                         if replicas.contains(&source) {
@@ -93,7 +102,14 @@ impl ChunkStore {
             }
         }
         let why = why.join("; ");
-        Err(if is_certain { RestoreError::NoSource(why) } else { RestoreError::Unavailable(why) })
+        if !is_certain {
+            return Err(RestoreError::Unavailable(why));
+        }
+        if !self.shared.repairs.is_lost(wanted.chunk) {
+            tracing::error!(chunk = %wanted.chunk, account = %wanted.account, why, "no node has an intact copy of a chunk");
+        }
+        self.note_lost(wanted.chunk, false);
+        Err(RestoreError::NoSource(why))
     }
 
     /// Number of tenants' reads and writes that this node took part in. Never decreases.

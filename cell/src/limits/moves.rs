@@ -37,6 +37,12 @@ pub const SUMS_PER_CALL: usize = 8;
 /// Rows and chunk bytes that one call of an inspection reads.
 pub const INSPECTED_ROWS: usize = 256;
 pub const INSPECTED_BYTES: u64 = 16 << 20;
+/// How long a transfer waits for a lost chunk to be repaired or found unrecoverable, and how often it reads the chunk again.
+pub const LOST_CHUNK_AWAITED: Duration = Duration::from_secs(5);
+pub const LOST_CHUNK_LOOK: Duration = Duration::from_millis(250);
+const _: () = assert!(LOST_CHUNK_AWAITED.as_millis() * 2 <= bulkhead_moves::limits::CALL_TIMEOUT.as_millis());
+/// Lost chunks that a node lists at once.
+pub const LOST_CHUNKS_LISTED: usize = 256;
 /// A node is busy when tenants use more of its concurrency limit.
 pub const BUSY_PERCENT: u64 = 50;
 /// Interval between checks whether the uploads that a fence waits for have ended.

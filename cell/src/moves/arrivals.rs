@@ -6,7 +6,7 @@ use crate::{
     meta::{bytes::chunk_count, command::Command, epochs::BlobLease, record::BlobId},
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::call::Blob;
+use bulkhead_moves::call::{Blob, Failure};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -104,7 +104,19 @@ impl Arrivals {
         })
     }
 
-    /// Takes a page all of whose chunks are durable.
+    /// Stops waiting for a chunk that is unrecoverable at its source, and returns its blob. Only a copy of the account takes a damaged object: a replica or a
+    /// restored object could replace an intact one.
+    pub fn skip(&self, account: AccountId, number: u64, place: (u32, u32), now: Instant) -> Result<BlobId, MoveError> {
+        let blob = self.with(account, number, |arrival| {
+            if !matches!(arrival.command, Command::Move(_) | Command::Undo(_)) {
+                return Err(Failure::Permanent("the object is damaged at its source".into()).into());
+            }
+            Ok(arrival.blobs.get(place.0 as usize).ok_or(MoveError::NoArrival)?.own)
+        })?;
+        self.stored(account, number, place, now).map(|()| blob)
+    }
+
+    /// Takes a page all of whose chunks are durable or skipped.
     pub fn take(&self, account: AccountId, number: u64) -> Result<Arrival, MoveError> {
         let mut all = self.0.lock();
         let arrival = all.get(&(account, number)).ok_or(MoveError::NoArrival)?;

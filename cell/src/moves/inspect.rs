@@ -12,7 +12,6 @@ use crate::{
         residence,
         view::IndexView,
     },
-    ops::range::chunk_id,
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
@@ -48,7 +47,7 @@ impl Moves {
         let ((chunks, next), _) = self.read(move |view| plan(view, account, from)).await?;
         let mut read = 0;
         for (blob, index, len) in chunks {
-            read += self.cell.chunks.get(chunk_id(blob, index), 0..len, self.cell.chunk_deadline()).await?.len() as u64;
+            read += self.read_chunk(blob.into(), index, len).await?.bytes.len() as u64;
         }
         Ok((next.map(|next| call::encode(&next)), read))
     }

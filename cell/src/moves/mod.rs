@@ -9,6 +9,7 @@
 
 mod arrivals;
 mod backup;
+pub mod damage;
 mod error;
 pub mod export;
 mod inspect;
@@ -37,7 +38,7 @@ use crate::{
         residence::{self, MoveCommand, Position},
         view::IndexView,
     },
-    ops::{NodeContext, range::chunk_id},
+    ops::NodeContext,
 };
 use arrivals::Arrivals;
 use axum::{
@@ -47,7 +48,7 @@ use axum::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
-    call::{self, Call, Chunk, Exported, Failure, Proof, Status},
+    call::{self, Call, Exported, Failure, Proof, Status},
     limits::MESSAGE_BYTES_MAX,
 };
 use bulkhead_service::{auth::Token, flaw};
@@ -150,6 +151,7 @@ impl Moves {
             Call::PutBack { bucket, key, object, body, began } => {
                 encode(self.put_back(account, (&bucket, key), (&object, body), began).await)
             }
+            Call::Damage(call) => self.answer_about_damage(account, call).await,
             Call::KeepRegion => encode(self.keep_region(account).await),
             Call::Queues => encode(self.queues().await),
             Call::Queued { queue, after } => encode(self.queued(queue, after).await),
@@ -267,11 +269,6 @@ impl Moves {
     fn exported(&self, Next { found, is_new, .. }: &Next) -> Exported {
         let (page, position) = (is_new.then(|| found.parcel.encode()), call::encode(&found.parcel.page.position));
         Exported { page, position, is_last: found.is_last, is_busy: self.is_busy() }
-    }
-
-    async fn read_chunk(&self, blob: u128, index: u32, len: u32) -> Result<Chunk, MoveError> {
-        let bytes = self.cell.chunks.get(chunk_id(blob.into(), index), 0..len, self.cell.chunk_deadline()).await?;
-        Ok(Chunk::new(bytes))
     }
 }
 

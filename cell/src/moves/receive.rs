@@ -93,6 +93,11 @@ impl Moves {
         place: (u32, u32),
         chunk: Chunk,
     ) -> Result<(), MoveError> {
+        if chunk.is_skipped() {
+            let blob = self.arrivals.skip(account, import, place, self.cell.env.clock.now())?;
+            self.cell.chunks.note_lost(chunk_id(blob, place.1), false);
+            return Ok(());
+        }
         let (blob, recipher) = self.arrivals.blob(account, import, place, chunk.bytes.len())?;
         if !chunk.is_whole() {
             return Err(MoveError::BadChunk("a chunk was damaged on its way"));

@@ -10,6 +10,7 @@ mod buckets;
 mod cells;
 mod certificates;
 mod changes;
+mod damage;
 mod deletions;
 mod dns;
 mod enrolment;
@@ -374,7 +375,7 @@ fn of_cells(routes: Routes) -> Routes {
 
 /// Cells whose data is lost.
 fn of_lost_cells(routes: Routes) -> Routes {
-    routes
+    damage::routes(routes)
         .call(
             Call::get("/v1/cells/{cell}/write-off", "What is given up if the cell is written off.")
                 .answers::<AtStake>(),

@@ -200,7 +200,7 @@ impl Chain {
         self.summaries.iter().flat_map(|(summary, _)| &summary.packs)
     }
 
-    /// The chunk of this index and length, of a blob that begins at `first`. `packs` are all of the chain.
+    /// The chunk of this index and length, of a blob that begins at `first`. `packs` are all of the chain. Empty if the backup skipped the chunk.
     pub(super) async fn chunk(
         &self,
         archive: &Archive,
@@ -213,13 +213,10 @@ impl Chain {
             .get(packs.partition_point(|pack| pack.offset + pack.len <= offset))
             .ok_or_else(|| damaged(&self.path))?;
         let start = offset.saturating_sub(pack.offset);
-        self.record(
-            archive,
-            &self.pack(&pack.name),
-            start..start + u64::from(len) + OVERHEAD,
-            &format!("chunk {offset}"),
-        )
-        .await
+        let file = self.pack(&pack.name);
+        let sealed = read(archive, &file, start..start + u64::from(len) + OVERHEAD).await?;
+        let skipped = || self.cipher.open(&super::damage::skipped_place(offset), &sealed).map(|_| Bytes::new());
+        self.cipher.open(&format!("chunk {offset}"), &sealed).or_else(skipped).ok_or_else(|| damaged(&file))
     }
 }
 

@@ -10,6 +10,7 @@
 mod bucket;
 mod chain;
 mod cipher;
+pub mod damage;
 pub mod reader;
 mod store;
 pub mod writer;

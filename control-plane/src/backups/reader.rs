@@ -59,7 +59,11 @@ impl<'r> Reader<'r> {
             let (failed, stored) = (&failed, page.head.blobs.iter().find(|(known, _)| known.id == blob.id).copied());
             async move {
                 let stored = stored.ok_or_else(|| Failure::Permanent("a page of the backup lacks a blob".into()))?;
-                let bytes = self.chain.chunk(self.archive, &self.packs, stored, chunk).await;
+                let mut bytes = self.chain.chunk(self.archive, &self.packs, stored, chunk).await;
+                if bytes.as_ref().is_ok_and(Bytes::is_empty) && !matches!(call, Call::Restore { .. }) {
+                    let why = "not in the backup, because it was damaged when the backup was made";
+                    bytes = Err(BackupError::Damaged { file: "the object".into(), why });
+                }
                 bytes.map(Chunk::new).map_err(|error| Failure::Transient(failed.lock().insert(error).to_string()))
             }
             .boxed()

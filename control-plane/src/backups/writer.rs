@@ -168,18 +168,22 @@ impl<'w> Writer<'w> {
         let new: Vec<_> = blobs.iter().copied().filter(|blob| !offsets.contains_key(&blob.id)).collect();
         let chunks = new.clone().into_iter().flat_map(|blob| blob.chunks().map(move |chunk| (blob, chunk)));
         let read = |(blob, chunk): (Blob, (u32, u32))| {
-            async move { (blob, source.link.fork().chunk(blob.id, chunk).await) }.boxed()
+            async move { (blob, chunk.1, source.link.fork().chunk(blob.id, chunk).await) }.boxed()
         };
         let (mut chunks, mut bytes) = (stream::iter(chunks).map(read).buffered(Blob::at_once(&new)).boxed(), 0);
-        while let Some((blob, chunk)) = chunks.next().await {
+        while let Some((blob, len, chunk)) = chunks.next().await {
             let chunk = match chunk {
-                Ok(chunk) if chunk.is_whole() => chunk,
+                Ok(chunk) if chunk.is_whole() || chunk.is_skipped() => chunk,
                 Ok(_) => return Ok(Err(Failure::Transient("a chunk was damaged on its way".into()))),
                 Err(failure) => return Ok(Err(failure)),
             };
             let offset = self.offset + self.pack.len() as u64;
             offsets.entry(blob.id).or_insert(offset);
-            self.chain.cipher.seal(&self.archive.env.rng, &format!("chunk {offset}"), &chunk.bytes, &mut self.pack);
+            let (place, plain) = match chunk.is_skipped() {
+                true => (super::damage::skipped_place(offset), vec![0; len as usize].into()),
+                false => (format!("chunk {offset}"), chunk.bytes.clone()),
+            };
+            self.chain.cipher.seal(&self.archive.env.rng, &place, &plain, &mut self.pack);
             if self.pack.len() >= PACK_BYTES {
                 self.write_pack().await?;
             }

@@ -255,7 +255,8 @@ async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Outp
         all.accounts.retain(|one| asked.contains_key(&one.account_id));
     }
     let has_failed = all.accounts.iter().any(|one| one.why.is_some() || wait.wait > 0 && is_running(one));
-    Ok(Output::new(accounts_text(&all.accounts), &all.accounts).ending_with(has_failed.into()))
+    let output = Output::new(accounts_text(&all.accounts), &all.accounts).ending_with(has_failed.into());
+    super::damage::check(api, &asked.into_keys().collect::<Vec<_>>(), output).await
 }
 
 async fn all_stored(api: &Connection) -> Result<Vec<StoredBackups>, CliError> {
@@ -338,7 +339,9 @@ async fn ended(
         one.outcome.failed.is_some() || one.outcome.left_out > 0 || one.ended.is_none() && wait.wait > 0
     };
     let has_failed = !refusals.is_empty() || all.iter().any(is_bad);
-    Ok(Output::new(all.iter().map(sentence).chain([refusals]).collect(), &all).ending_with(has_failed.into()))
+    let output = Output::new(all.iter().map(sentence).chain([refusals]).collect(), &all).ending_with(has_failed.into());
+    let whole = all.iter().filter(|one| matches!(one.what, Restored::Account { .. }));
+    super::damage::check(api, &whole.map(|one| one.account_id).collect::<Vec<_>>(), output).await
 }
 
 fn sentence(BackupRestore { account_id, point, what, began, ended, outcome, .. }: &BackupRestore) -> String {

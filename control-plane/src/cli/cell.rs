@@ -1,7 +1,7 @@
 //! `bulkhead cell`.
 
 use super::{
-    CliError, Connection, Output, fleet, jobs, lifecycle, load, moves,
+    CliError, Connection, Output, damage, fleet, jobs, lifecycle, load, moves,
     operation::{self, Wait},
     output::{facts, table, time},
     quarantine,
@@ -56,6 +56,9 @@ pub enum Command {
     /// Show a cell and its nodes: disk space, missing and damaged chunks, scrub and repair.
     #[command(after_help = "Example: bulkhead cell show c1")]
     Show { cell: CellId },
+    /// List the objects that are damaged on all nodes of a cell. Without a cell, those of all cells.
+    #[command(after_help = "Example: bulkhead cell damaged c1")]
+    Damaged { cell: Option<CellId> },
     /// Print a cell's signed certificate. `bulkhead-loadtest verify` checks it.
     #[command(after_help = "Example: bulkhead cell certificate c1")]
     Certificate { cell: CellId },
@@ -153,6 +156,7 @@ impl Command {
             Self::WriteOff { cell, name, wait } => write_off::begin(api, &cell, name, wait).await,
             Self::WrittenOff { cell } => write_off::list(api, &cell).await,
             Self::Show { cell } => show(api, &cell).await,
+            Self::Damaged { cell } => damage::list(api, cell).await,
             Self::Certificate { cell } => {
                 let document = api.text(&format!("/v1/cells/{cell}/certificate")).await?;
                 let programs: serde_json::Value = serde_json::from_str(&document).unwrap_or_default();
@@ -165,7 +169,9 @@ impl Command {
             }
             Self::Close { cell } => one(api.post(&format!("/v1/cells/{cell}/close"), &()).await?),
             Self::Open { cell } => one(api.post(&format!("/v1/cells/{cell}/open"), &()).await?),
-            Self::Drain { cell, wait } => one(moves::drain(api, &cell, wait).await?),
+            Self::Drain { cell, wait } => {
+                damage::check_drain(api, &cell, one(moves::drain(api, &cell, wait).await?)?).await
+            }
             Self::ReplaceNode(replace) => replace.run(api).await,
             Self::Load { cell } => {
                 let shown: CellLoad = api.get(&format!("/v1/cells/{cell}/load")).await?;

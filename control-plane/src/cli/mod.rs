@@ -11,6 +11,7 @@ mod blueprint;
 mod cell;
 mod connection;
 mod control_plane;
+mod damage;
 mod dev;
 mod dns;
 mod error;

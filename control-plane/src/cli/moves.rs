@@ -79,7 +79,12 @@ async fn moved(api: &Connection, begun: AccountMove, wait: Wait) -> Result<Outpu
     if ended.state == MoveState::Failed {
         return Err(CliError::Refused(sentence(&ended).trim_end().to_owned()));
     }
-    Ok(Output::new(sentence(&ended), &ended))
+    let output = Output::new(sentence(&ended), &ended);
+    if ended.state == MoveState::Done {
+        super::damage::check(api, &[ended.account_id], output).await
+    } else {
+        Ok(output)
+    }
 }
 
 /// Waits for a move to end, and prints its progress on standard error.

@@ -117,7 +117,8 @@ async fn add(api: &Connection, accounts: &[AccountId], wanted: &AddStandby, wait
         let is_copying = all.iter().any(|one| one.state == StandbyState::Copying);
         if !is_copying || clock.now() >= deadline {
             let has_failed = !refusals.is_empty() || is_copying && wait.wait > 0;
-            return Ok(Output::new(list_text(&all) + &refusals, &all).ending_with(has_failed.into()));
+            let output = Output::new(list_text(&all) + &refusals, &all).ending_with(has_failed.into());
+            return super::damage::check(api, accounts, output).await;
         }
         tokio::time::sleep(RECONCILE_INTERVAL).await;
     }

@@ -3,12 +3,14 @@
 //! What does not answer counts as a problem, never as healthy.
 
 mod cells;
+mod damage;
 mod failover;
 mod nodes;
 mod operations;
 mod processes;
 
 pub use cells::{of_cell, of_headroom, of_probes};
+pub use damage::list_damaged;
 pub use failover::{Spare, suggest_failover};
 pub use nodes::{NodeSaid, of_node};
 pub use operations::{of_copy, of_move, of_operation, of_rollout};

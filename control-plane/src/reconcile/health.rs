@@ -258,6 +258,10 @@ async fn of_cell(api: &Api, id: &CellId, record: &Cell, now: Timestamp) -> Vec<F
         let is_replaced = record.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
         found.extend(health::of_node(id, &said, is_replaced, now));
     }
+    if found.iter().any(|one| one.kind == Kind::DataUnreadable) {
+        let lost = api.cells.lost_chunks(id, &record.nodes).await.unwrap_or_default();
+        health::list_damaged(id, &crate::cells::damage::damaged_objects(lost), &mut found);
+    }
     found
 }
 

@@ -11,6 +11,7 @@ pub mod cells;
 mod cells_tests;
 pub mod claims;
 mod copies;
+pub mod damage;
 mod deposed;
 mod drains;
 mod failovers;

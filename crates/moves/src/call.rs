@@ -156,6 +156,7 @@ pub enum Call {
     },
     /// Moves the account's undo log.
     Undo(crate::undo::UndoCall),
+    Damage(crate::damage::DamageCall),
 }
 
 impl Call {
@@ -184,6 +185,7 @@ impl Call {
             | Self::ExportProven { .. }
             | Self::Lag { .. }
             | Self::Canary(_)
+            | Self::Damage(_)
             | Self::Holdings
             | Self::Drop { .. }
             | Self::Unsent { .. }

@@ -7,6 +7,7 @@
 
 pub mod backup;
 pub mod call;
+pub mod damage;
 pub mod kept;
 pub mod limits;
 mod link;

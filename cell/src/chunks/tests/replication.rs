@@ -237,3 +237,19 @@ async fn a_replica_that_hangs_is_not_waited_for_when_another_has_the_chunk() {
     store.set_topology(Topology::new(members()));
     assert_eq!(get(&store, number).await, Ok(bytes(number, LEN)));
 }
+
+#[tokio::test]
+async fn a_chunk_is_lost_only_when_every_node_answers_that_it_has_no_copy() {
+    let cell = cell().await;
+    let (store, wanted) = (&cell.stores[0], crate::chunks::Wanted { chunk: id(1), account: account(), len: LEN });
+    let restore = async || store.restore(wanted, &members()[0], deadline()).await;
+    store.lacks_here(id(1));
+    cell.loopback.remove(NodeId(3));
+    assert!(restore().await.is_err());
+    assert_eq!((store.repairs().is_lost(id(1)), store.repairs().here()), (false, 1));
+    cell.loopback.add(NodeId(3), Arc::clone(cell.stores[2].local()));
+    assert!(restore().await.is_err());
+    assert_eq!((store.repairs().is_lost(id(1)), store.repairs().here()), (true, 0));
+    cell.stores[2].local().put(chunk(1, LEN), deadline()).await.expect("stored");
+    assert_eq!((restore().await, store.repairs().is_lost(id(1))), (Ok(()), false));
+}

@@ -130,7 +130,7 @@ impl Job for Census {
 
     /// Compares one part.
     async fn step(&mut self) -> Result<Duration, IndexError> {
-        if self.cx.chunks.repairs().here() >= REPAIRS_CENSUS_MAX {
+        if self.cx.chunks.repairs().queued_here() >= REPAIRS_CENSUS_MAX {
             return Ok(CENSUS_LOOK);
         }
         let Some(Running { topology, after }) = self.running.clone() else { return Ok(self.begin()) };

@@ -37,6 +37,15 @@ pub enum RepairError {
     Stuck { failed: usize },
 }
 
+/// The result of trying to make one copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    Made,
+    Failed,
+    /// No node has an intact copy of the chunk.
+    Lost,
+}
+
 pub struct Repair(pub Context);
 
 impl Job for Repair {
@@ -53,22 +62,20 @@ impl Job for Repair {
         let missing = self.needed(waiting).await?;
         let chunks = missing.iter().map(|(copy, _)| copy.chunk).collect();
         let survey = Survey::of(&self.0.chunks, chunks, &self.0.env.clock).await;
-        let Plan { tasks, settled, waiting, without_source } =
-            plan(&missing, &survey, |chunk| self.0.chunks.placed_on(chunk));
-        settled.iter().for_each(|copy| self.0.chunks.repairs().settle(copy));
-        self.0.figures.without_source(without_source);
-        if without_source > 0 {
-            tracing::error!(
-                chunks = without_source,
-                "needed chunks are missing on all nodes that should have them: the other nodes are asked"
-            );
-        }
-        let (made, failed) = self.make(tasks).await;
+        let Plan { mut tasks, settled, waiting } = plan(&missing, &survey, |chunk| self.0.chunks.placed_on(chunk));
+        let repairs = self.0.chunks.repairs();
+        settled.iter().for_each(|copy| repairs.settle(copy));
+        // Lost chunks are tried again, since a disk may come back, but after those that can be saved.
+        tasks.sort_by_cached_key(|task| repairs.is_lost(task.wanted.chunk));
+        let attempts = self.make(tasks).await;
+        let count = |such| attempts.iter().filter(|attempt| **attempt == such).count();
+        let (made, failed, lost) = (count(Attempt::Made), count(Attempt::Failed), count(Attempt::Lost));
+        self.0.figures.without_source(repairs.lost().len() as u64);
         if made == 0 && failed > 0 {
             return Err(RepairError::Stuck { failed });
         }
-        // Copies that wait for a node that is down are no failure.
-        Ok(if made == 0 && waiting > 0 { JOB_RETRY_MAX } else { REPAIR_INTERVAL })
+        // Copies that wait for a node that is down are no failure, and lost chunks are reported separately.
+        Ok(if made == 0 && waiting + lost > 0 { JOB_RETRY_MAX } else { REPAIR_INTERVAL })
     }
 
     fn progress(&self) -> Progress {
@@ -101,8 +108,8 @@ impl Repair {
         Ok(missing)
     }
 
-    /// Makes copies in this order, several at a time, until the round is over. Returns how many were made, and how many failed.
-    async fn make(&self, tasks: Vec<Task>) -> (usize, usize) {
+    /// Makes copies in this order, several at a time, until the round is over.
+    async fn make(&self, tasks: Vec<Task>) -> Vec<Attempt> {
         let now = self.0.env.clock.now();
         let until = now + REPAIR_ROUND;
         let pacer = Mutex::new(Pacer::new(now));
@@ -111,10 +118,7 @@ impl Repair {
             .take_while(|_| std::future::ready(self.0.env.clock.now() < until))
             .map(|task| self.make_one(task, &pacer, &unreachable))
             .buffer_unordered(REPAIRS_AT_ONCE);
-        let count = |(made, failed): (usize, usize), is_made| {
-            std::future::ready(if is_made { (made + 1, failed) } else { (made, failed + 1) })
-        };
-        made.fold((0, 0), count).await
+        made.collect().await
     }
 
     async fn make_one(
@@ -122,23 +126,27 @@ impl Repair {
         task: Task,
         pacer: &Mutex<Pacer>,
         unreachable: &Mutex<BTreeSet<bulkhead_model::NodeId>>,
-    ) -> bool {
+    ) -> Attempt {
         if unreachable.lock().contains(&task.to.node) {
-            return false;
+            return Attempt::Failed;
         }
-        sleep_until(self.slot(pacer, task.wanted.len)).await;
+        let is_lost = || self.0.chunks.repairs().is_lost(task.wanted.chunk);
+        if !is_lost() {
+            sleep_until(self.slot(pacer, task.wanted.len)).await;
+        }
         match self.0.chunks.restore(task.wanted, &task.to, self.0.env.clock.now() + REPAIR_TIMEOUT).await {
             Ok(()) => {
                 self.0.chunks.repairs().settle(&MissingCopy { chunk: task.wanted.chunk, node: task.to.node });
                 self.0.figures.repaired(task.wanted.len);
-                true
+                Attempt::Made
             }
+            Err(_) if is_lost() => Attempt::Lost,
             Err(error) => {
                 tracing::debug!(chunk = %task.wanted.chunk, node = %task.to.node, %error, "a copy was not made");
                 if let RestoreError::Target(CopyError::Unreachable(_) | CopyError::Deadline | CopyError::Full) = error {
                     unreachable.lock().insert(task.to.node);
                 }
-                false
+                Attempt::Failed
             }
         }
     }

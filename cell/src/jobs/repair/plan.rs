@@ -72,8 +72,6 @@ pub struct Plan {
     pub settled: Vec<MissingCopy>,
     /// Number of copies that wait because their node does not answer.
     pub waiting: usize,
-    /// Number of tasks whose chunk no other replica has, though all have answered.
-    pub without_source: u64,
 }
 
 /// Sorts the missing copies, and orders those that are to be made.
@@ -97,11 +95,7 @@ pub fn plan(missing: &[(MissingCopy, Wanted)], survey: &Survey, placed_on: impl 
             }
             Some(false) => {}
         }
-        let others = || replicas.iter().filter(|member| member.node != copy.node).map(|member| has(member.node));
-        let copies = others().filter(|has| *has == Some(true)).count();
-        if others().all(|has| has == Some(false)) {
-            plan.without_source += 1;
-        }
+        let copies = replicas.iter().filter(|member| has(member.node) == Some(true)).count();
         plan.tasks.push(Task { wanted: *wanted, to: to.clone(), copies });
     }
     plan.tasks.sort_by_key(|task| task.copies);
@@ -146,15 +140,13 @@ mod tests {
         let order: Vec<_> =
             plan.tasks.iter().map(|task| (task.wanted.chunk.blob, task.to.node.0, task.copies)).collect();
         assert_eq!(order, [(2, 1, 1), (2, 2, 1), (3, 1, 1), (1, 1, 2)]);
-        assert_eq!((plan.settled.len(), plan.without_source), (0, 0));
+        assert_eq!(plan.settled, []);
     }
 
     #[test]
-    fn a_node_that_does_not_answer_counts_as_no_copy_but_not_as_a_loss() {
+    fn a_node_that_does_not_answer_counts_as_no_copy() {
         let silent = plan(&[missing(1, 1)], &survey(&[(1, &[]), (2, &[])]), |_| members());
-        assert_eq!((silent.tasks[0].copies, silent.without_source), (0, 0));
-        let lost = plan(&[missing(1, 1)], &survey(&[(1, &[]), (2, &[]), (3, &[])]), |_| members());
-        assert_eq!((lost.tasks[0].copies, lost.without_source), (0, 1));
+        assert_eq!(silent.tasks[0].copies, 0);
     }
 
     #[test]

@@ -119,13 +119,7 @@ fn of_disk(subject: &str, storage: &NodeStorage, slow: &[String], replace: &str)
     }
     if storage.without_source > 0 {
         let what = format!("no node has a copy of {} chunks", storage.without_source);
-        found.push(outage(
-            Kind::DataUnreadable,
-            subject,
-            what,
-            "objects cannot be read",
-            "start the nodes that are down: they may have one",
-        ));
+        found.push(outage(Kind::DataUnreadable, subject, what, "objects cannot be read", "bulkhead cell damaged"));
     } else if storage.missing > 0 {
         let what = format!("{} copies of chunks are missing, and are being made", storage.missing);
         found.push(warning(Kind::CopiesMissing, subject, what, "nothing", "wait"));

@@ -126,7 +126,7 @@ pub struct NodeStatus {
     /// The node restarted without its earlier data: it takes no part in the cell and must be replaced under a new id.
     pub wiped: bool,
     /// Missing chunk copies known to this node. `None` until it has checked everything it should hold since the cell's members last changed.
-    /// A node replacement is complete only when every node reports 0.
+    /// Chunks of which no node has a copy do not count. A node replacement waits until every node that answers reports 0.
     pub missing_copies: Option<u64>,
     pub usage: CellUsage,
     /// The fleet that the cell belongs to; `None` until it has joined one.

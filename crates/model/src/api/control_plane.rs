@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 mod backups;
+mod damage;
 mod dns;
 mod fleet;
 mod moves;
@@ -20,6 +21,7 @@ pub use backups::{
     AccountBackup, BackupPoint, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, RestoreOutcome,
     Restored, StoredBackups,
 };
+pub use damage::DamagedObject;
 pub use dns::{DnsName, DnsPage};
 pub use fleet::{
     BlueprintHeadroom, CellCertificate, Considered, Dimension, Explained, Figures, Fleet, FleetCell, FleetDimension,

@@ -3,6 +3,7 @@
 mod accounts;
 mod audit;
 mod buckets;
+mod damage;
 mod encryption;
 mod epochs;
 mod feeds;

@@ -1,0 +1,91 @@
+//! Finds intact copies of chunks that a cell has lost, in other cells and in backups, and gives them back to the cell.
+
+use super::{Archive, BackupError, Chain, chain::Page};
+use bulkhead_moves::{
+    Link,
+    call::{Call, Chunk},
+    damage::{ChunkName, DamageCall, LostChunk},
+};
+
+/// The repair of the lost chunks of one account in one cell.
+pub struct Repair {
+    pub link: Link,
+    /// The chunks that have not been found yet.
+    pub lost: Vec<LostChunk>,
+    pub repaired: Vec<(u128, u32)>,
+}
+
+impl Repair {
+    /// The names of the chunks that can be searched for.
+    pub fn names(&self) -> Vec<ChunkName> {
+        self.lost.iter().filter_map(|chunk| chunk.name.clone()).collect()
+    }
+
+    /// Repairs the chunks that another cell has.
+    ///
+    /// # Errors
+    /// When it is unknown whether that cell has one of them, or the chunk cannot be stored. The same holds for backups.
+    pub async fn search_cell(&mut self, source: &Link) -> Result<(), BackupError> {
+        for name in self.names() {
+            if let Some(chunk) = source.call(&Call::Damage(DamageCall::Read(name.clone()))).await? {
+                self.store(&name, chunk, &format!("cell {}", source.cell)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Repairs the chunks that some chain has, the newest first. A damaged file counts as one that lacks the chunk.
+    pub async fn search_backups(&mut self, archive: &Archive) -> Result<(), BackupError> {
+        for (name, _) in archive.chains(self.link.account).await?.into_iter().rev() {
+            let chain = Chain::load(archive, self.link.account, name).await?;
+            for (step, place) in (1..).zip(chain.pages()) {
+                if self.lost.iter().all(|chunk| chunk.name.is_none()) {
+                    return Ok(());
+                }
+                match chain.page(archive, step, place).await {
+                    Err(BackupError::Damaged { .. }) => {}
+                    page => self.search_page(archive, &chain, page?).await?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn search_page(&mut self, archive: &Archive, chain: &Chain, page: Page) -> Result<(), BackupError> {
+        let mut names = self.names();
+        names.retain(|name| page.head.catalogue.buckets.iter().any(|bucket| bucket.name == name.bucket));
+        if names.is_empty() || page.head.blobs.is_empty() {
+            return Ok(());
+        }
+        let find = DamageCall::FindInPage { page: page.rows, names: names.clone() };
+        let ids: Vec<Option<u128>> = self.link.call(&Call::Damage(find)).await?;
+        for (name, id) in names.iter().zip(ids) {
+            let Some(stored) = page.head.blobs.iter().find(|(blob, _)| Some(blob.id) == id) else { continue };
+            let packs: Vec<_> = chain.packs().collect();
+            let chunk = match chain.chunk(archive, &packs, *stored, (name.index, name.len)).await {
+                Err(BackupError::Damaged { .. }) => continue,
+                bytes => Chunk::new(bytes?),
+            };
+            if !chunk.is_skipped() {
+                self.store(name, chunk, &format!("backup {}", chain.name)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn store(&mut self, name: &ChunkName, chunk: Chunk, source: &str) -> Result<(), BackupError> {
+        let Some(at) = self.lost.iter().position(|lost| lost.name.as_ref() == Some(name)) else { return Ok(()) };
+        let id = self.lost[at].id;
+        self.link.call::<()>(&Call::Damage(DamageCall::Write { id, name: name.clone(), chunk })).await?;
+        let (cell, object) = (&self.link.cell, self.lost.swap_remove(at).object);
+        tracing::info!(%cell, %object, source, "a damaged chunk was repaired");
+        self.repaired.push(id);
+        Ok(())
+    }
+}
+
+/// The place for which the record of a skipped chunk is sealed. The record has zeros of the chunk's length, so that later chunks keep their offsets.
+/// Older builds cannot open it, and report the object as damaged.
+pub(super) fn skipped_place(offset: u64) -> String {
+    format!("skipped chunk {offset}")
+}

@@ -1,0 +1,48 @@
+//! The calls that concern chunks which are damaged on all nodes of a cell.
+
+use super::{CellError, Cells};
+use crate::{
+    domain::cell,
+    store::{DirectoryError, read},
+};
+use bulkhead_model::{
+    CellId,
+    api::control_plane::{CellNode, DamagedObject},
+};
+use bulkhead_moves::damage::{LOST_CHUNKS_PATH, LostChunk};
+use futures::future::join_all;
+use std::collections::BTreeMap;
+
+impl Cells {
+    /// The lost chunks that the nodes of a cell report. A chunk is unrecoverable only if every node that reports it knows that.
+    ///
+    /// # Errors
+    /// When the directory cannot be read. A node that does not answer reports nothing.
+    pub async fn lost_chunks(&self, id: &CellId, nodes: &[CellNode]) -> Result<Vec<LostChunk>, CellError> {
+        let mut all = BTreeMap::new();
+        let answers = self.on_all_nodes::<Vec<LostChunk>>(id, nodes, LOST_CHUNKS_PATH).await?;
+        for chunk in answers.into_iter().filter_map(|(_, answer)| answer.ok()).flatten() {
+            let is_unrecoverable = chunk.object.is_unrecoverable;
+            all.entry(chunk.id).or_insert(chunk).object.is_unrecoverable &= is_unrecoverable;
+        }
+        Ok(all.into_values().collect())
+    }
+
+    /// The same for all cells.
+    pub async fn all_lost_chunks(&self) -> Result<Vec<LostChunk>, CellError> {
+        let mut cells = read::cells(&self.directory.local_view()).map_err(DirectoryError::from)?;
+        cells.retain(|(_, record)| cell::runs(&record.state) && !cell::is_being_stamped(&record.state));
+        let answers = join_all(cells.iter().map(|(id, record)| self.lost_chunks(id, &record.nodes))).await;
+        Ok(answers.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
+    }
+}
+
+/// The objects of these chunks, each once. An object is unrecoverable if one of its chunks is.
+pub fn damaged_objects(chunks: Vec<LostChunk>) -> Vec<DamagedObject> {
+    let mut objects = BTreeMap::new();
+    for LostChunk { object, .. } in chunks {
+        *objects.entry(DamagedObject { is_unrecoverable: false, ..object.clone() }).or_insert(false) |=
+            object.is_unrecoverable;
+    }
+    objects.into_iter().map(|(object, is_unrecoverable)| DamagedObject { is_unrecoverable, ..object }).collect()
+}

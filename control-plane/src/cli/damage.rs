@@ -1,0 +1,55 @@
+//! `bulkhead cell damaged`, and the list of damaged objects that transfers print.
+
+use super::{CliError, Connection, Output};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::control_plane::{DamagedObject, MoveState, Moves},
+};
+
+const PATH: &str = "/v1/damaged-objects";
+
+pub async fn list(api: &Connection, cell: Option<CellId>) -> Result<Output, CliError> {
+    let mut all: Vec<DamagedObject> = api.get(PATH).await?;
+    all.retain(|object| cell.as_ref().is_none_or(|cell| object.cell == *cell));
+    let text = if all.is_empty() { "No node reports a damaged object.\n".to_owned() } else { text(&all) };
+    Ok(Output::new(text, &all))
+}
+
+/// The damaged objects that `is_wanted` selects.
+pub async fn objects(
+    api: &Connection,
+    is_wanted: impl Fn(&DamagedObject) -> bool,
+) -> Result<Vec<DamagedObject>, CliError> {
+    match api.get::<Vec<DamagedObject>>(PATH).await {
+        // A control plane without the route skips no objects.
+        Err(CliError::Refused(why)) if why.starts_with("there is no such resource") => Ok(Vec::new()),
+        all => Ok(all?.into_iter().filter(is_wanted).collect()),
+    }
+}
+
+/// Empty without objects.
+pub fn text(objects: &[DamagedObject]) -> String {
+    let line = |object: &DamagedObject| {
+        let state = if object.is_unrecoverable { "no intact copy exists" } else { "searching for an intact copy" };
+        format!("  {object}, in cell {}: {state}\n", object.cell)
+    };
+    let head = if objects.is_empty() { "" } else { "These objects are damaged on all nodes, and cannot be read:\n" };
+    objects.iter().map(line).fold(head.to_owned(), |text, line| text + &line)
+}
+
+/// Fails the transfer of these accounts if one has damaged objects, and lists them on standard error.
+pub async fn check(api: &Connection, accounts: &[AccountId], output: Output) -> Result<Output, CliError> {
+    let damaged = objects(api, |object| accounts.contains(&object.account_id)).await?;
+    if damaged.is_empty() {
+        return Ok(output);
+    }
+    eprintln!("{}Their damaged data is not copied. All other objects are.", text(&damaged));
+    Ok(output.ending_with(1))
+}
+
+/// The same for the accounts that have left a drained cell.
+pub async fn check_drain(api: &Connection, cell: &CellId, output: Output) -> Result<Output, CliError> {
+    let all: Moves = api.get("/v1/moves").await?;
+    let moved = all.moves.iter().filter(|one| one.from == *cell && one.state == MoveState::Done);
+    check(api, &moved.map(|one| one.account_id).collect::<Vec<_>>(), output).await
+}

@@ -1,0 +1,96 @@
+//! Repairs chunks that are damaged on all nodes of a cell from the account's other cells and its backups: see [`bulkhead_moves::damage`]. On the leader only.
+//!
+//! Invariant: a chunk is declared unrecoverable only when every source has answered that it lacks the chunk. Keeps no state that matters after a crash.
+
+use super::LeaderSchedule;
+use crate::{
+    api::Api,
+    backups::{Archive, BackupError, damage::Repair},
+    limits::{
+        CELL_CALL_DEADLINE,
+        damage::{LOST_CHUNKS_LOOK, SEARCH_AGAIN},
+    },
+    store::{read, read_backups, read_moves},
+};
+use bulkhead_model::{AccountId, CellId, api::control_plane::BackupTarget};
+use bulkhead_moves::{
+    call::Call,
+    damage::{DamageCall, LostChunk},
+};
+use bulkhead_replica::{Reader, StoreError};
+use futures::FutureExt as _;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::Instant;
+
+/// Works until the process stops.
+pub async fn run(mut schedule: LeaderSchedule, api: Api) {
+    let (stopping, mut searched) = (api.env.tasks.stopping(), None);
+    while schedule.next().await.is_some() {
+        let pass = async {
+            let began = api.env.clock.now();
+            if let Err(error) = pass(&api, &mut searched).boxed().await {
+                tracing::warn!(%error, "damaged objects could not be listed");
+            }
+            // A search that keeps failing must not read the backups without a break.
+            api.env.clock.pause(LOST_CHUNKS_LOOK.max(api.env.clock.now() - began)).await;
+        };
+        stopping.run_until_cancelled(schedule.led(pass)).await;
+    }
+}
+
+/// `searched` says when, and in which target, unrecoverable chunks were last searched for.
+async fn pass(api: &Api, searched: &mut Option<(Instant, Option<BackupTarget>)>) -> Result<(), BackupError> {
+    let (now, target) = (api.env.clock.now(), read_backups::plan(&api.directory.local_view())?.target);
+    let is_due = searched.as_ref().is_none_or(|(at, then)| now >= *at + SEARCH_AGAIN || *then != target);
+    let mut work: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for chunk in api.cells.all_lost_chunks().await? {
+        if is_due || !chunk.object.is_unrecoverable {
+            work.entry((chunk.object.account_id, chunk.object.cell.clone())).or_default().push(chunk);
+        }
+    }
+    if is_due {
+        *searched = Some((now, target));
+    }
+    for ((account, cell), chunks) in work {
+        if let Err(error) = repair(api, account, &cell, chunks).await {
+            tracing::warn!(%account, %cell, %error, "the search for intact copies of damaged objects will be retried");
+        }
+    }
+    Ok(())
+}
+
+/// The cells that may have data of an account.
+fn holders(view: &dyn Reader, account: AccountId) -> Result<BTreeSet<CellId>, StoreError> {
+    let mut cells: BTreeSet<_> = read_moves::copies(view, account)?.into_iter().map(|(cell, _)| cell).collect();
+    cells.extend(read::account(view, account)?.map(|known| known.cell));
+    cells.extend(
+        read_moves::running(view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]),
+    );
+    Ok(cells)
+}
+
+/// Searches all sources for the lost chunks of one account in one cell, and tells the cell's nodes the result.
+async fn repair(api: &Api, account: AccountId, cell: &CellId, chunks: Vec<LostChunk>) -> Result<(), BackupError> {
+    let Some(link) = api.cells.link(cell, account).await? else { return Ok(()) };
+    let (cells, target) = {
+        let view = api.directory.view().await?;
+        (holders(&view, account)?, read_backups::plan(&view)?.target)
+    };
+    let mut repair = Repair { link: link.clone(), lost: chunks, repaired: Vec::new() };
+    // One source that does not answer must not keep the others from being asked.
+    let mut searched = Ok(());
+    for other in cells.iter().filter(|other| *other != cell) {
+        if let Some(source) = api.cells.link(other, account).await? {
+            searched = searched.and(repair.search_cell(&source).await);
+        }
+    }
+    if let Some(target) = target.filter(|_| !repair.names().is_empty()) {
+        let in_backups = async { repair.search_backups(&Archive::open(target, &api.env).await?).await };
+        searched = searched.and(in_backups.await);
+    }
+    let Repair { lost, repaired, .. } = repair;
+    let unrecoverable = lost.iter().filter(|_| searched.is_ok()).map(|chunk| chunk.id).collect();
+    // A node that misses this still reports the chunk, or finds it lost later.
+    link.call_all(&Call::Damage(DamageCall::Searched { repaired, unrecoverable }), CELL_CALL_DEADLINE).await;
+    if lost.is_empty() { Ok(()) } else { searched }
+}
