@@ -151,6 +151,7 @@ fn in_words(entry: &AuditRecord) -> String {
         "ReplaceNode" | "PlanReplacement" | "MoveReplacement" | "RestartReplacement" | "FinishReplacement" => {
             "node replace"
         }
+        "ReplaceLostNode" => "node replace --lost",
         "CreateToken" => "token create",
         "RevokeToken" => "token revoke",
         "SetSetting" | "StepSetting" | "FinishSetting" => "setting set",

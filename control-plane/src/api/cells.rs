@@ -25,7 +25,8 @@ use axum::{
 use bulkhead_model::{
     Blueprint, CellId, NodeId,
     api::control_plane::{
-        Cell, CellCertificate, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, Figures, Operation, StampCell,
+        Cell, CellCertificate, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, Figures, Operation,
+        ReplaceStep, StampCell,
     },
 };
 use bytes::Bytes;
@@ -243,6 +244,43 @@ pub async fn replace(
         }
         begun => begun?,
     };
+    api.wake.notify_waiters();
+    let Json(cell) = show(State(api), Path(cell)).await?;
+    Ok((StatusCode::ACCEPTED, Json(cell)))
+}
+
+/// Starts the replacement of a node whose data is gone, even if it may have held the last copy of a chunk.
+pub async fn replace_lost(
+    State(api): State<Api>,
+    Path((cell, node)): Path<(String, u64)>,
+) -> Result<(StatusCode, Json<Cell>), Failure> {
+    let (id, node): (CellId, _) = (extract::id(&cell)?, NodeId(node));
+    let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
+    let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
+    let status = async |node| {
+        let known = record.nodes.iter().find(|known| known.node == node)?;
+        api.cells.status(&id, known.admin).await.ok().filter(|status| status.node == node && !status.wiped)
+    };
+    if status(node).await.is_some() {
+        return Err(Failure::conflict(format!(
+            "node {node} of cell {id} is not lost: it answers and has its data. Replace it without --lost"
+        )));
+    }
+    if let Some(other) = record.replacement.as_ref().filter(|one| one.old != node && one.step == ReplaceStep::Swapping)
+    {
+        // Once the voters may have changed, the other replacement must reach its next step, which records them.
+        let is_unchanged = status(other.old)
+            .await
+            .is_some_and(|old| old.ready && old.learners.iter().any(|learner| learner.node == other.new));
+        if !is_unchanged {
+            return Err(Failure::conflict(format!(
+                "node {} of cell {id} is leaving the cell, which cannot be interrupted. Wait for that, or if its data is gone too, \
+                 replace it with --lost first",
+                other.old
+            )));
+        }
+    }
+    api.directory.propose(Command::ReplaceLostNode { cell: id, node }).await?;
     api.wake.notify_waiters();
     let Json(cell) = show(State(api), Path(cell)).await?;
     Ok((StatusCode::ACCEPTED, Json(cell)))

@@ -375,7 +375,9 @@ fn of_cells(routes: Routes) -> Routes {
 
 /// Cells whose data is lost.
 fn of_lost_cells(routes: Routes) -> Routes {
+    let lost = Call::post("/v1/cells/{cell}/nodes/{node}/replace-lost", "Replace a node whose data is gone.");
     damage::routes(routes)
+        .call(lost.admin().answers_with::<Cell>(202), cells::replace_lost)
         .call(
             Call::get("/v1/cells/{cell}/write-off", "What is given up if the cell is written off.")
                 .answers::<AtStake>(),

@@ -1,6 +1,6 @@
 //! `bulkhead node replace`: begins a replacement and waits until the new node holds all its chunks.
 
-use super::{CliError, Connection, Output};
+use super::{CliError, Connection, Output, damage};
 use crate::{
     domain::troubles::CANNOT_GO_ON,
     limits::{POLL_PAUSE, REPLACE_WAIT_SECONDS},
@@ -21,6 +21,10 @@ pub struct Replace {
     /// Number of the node to replace, as `bulkhead cell show` lists it.
     #[arg(long, value_parser = number)]
     pub node: NodeId,
+    /// The node's data is gone for good: do not wait for the node, even if it held the last copy of some objects. Also interrupts the replacement of
+    /// another node. Needs a token with role admin.
+    #[arg(long)]
+    pub lost: bool,
     /// Seconds to wait for the replacement; 0 returns at once. The replacement continues either way.
     #[arg(long, default_value_t = REPLACE_WAIT_SECONDS)]
     pub wait: u64,
@@ -34,7 +38,8 @@ impl Replace {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let clock = Clock::system();
         let deadline = clock.now() + Duration::from_secs(self.wait);
-        let mut cell: Cell = api.post(&format!("/v1/cells/{}/nodes/{}/replace", self.cell, self.node), &()).await?;
+        let call = if self.lost { "replace-lost" } else { "replace" };
+        let mut cell: Cell = api.post(&format!("/v1/cells/{}/nodes/{}/{call}", self.cell, self.node), &()).await?;
         let (begun, mut told, mut trouble) = (cell.replacement.clone(), None, None);
         while let Some(replacement) = &cell.replacement
             && clock.now() < deadline
@@ -42,7 +47,7 @@ impl Replace {
             if told.replace(replacement.step) != Some(replacement.step) {
                 eprint!("{}", progress(replacement));
             }
-            if let Some(number) = cell.operation.filter(|_| replacement.planned.is_none()) {
+            if let Some(number) = cell.operation {
                 let operation: Operation = api.get(&format!("/v1/operations/{number}")).await?;
                 let last = operation
                     .steps
@@ -57,6 +62,13 @@ impl Replace {
             tokio::time::sleep(POLL_PAUSE).await;
             cell = api.get(&format!("/v1/cells/{}", self.cell)).await?;
         }
+        // Another replacement may have taken the place of this one.
+        if cell.replacement.is_none() && cell.nodes.iter().any(|known| known.node == self.node) {
+            return Err(CliError::Refused(format!(
+                "node {} was not replaced, because a lost node was replaced first. Repeat the command.",
+                self.node
+            )));
+        }
         let new = begun.map(|begun| begun.new.to_string()).unwrap_or_default();
         let text = match &cell.replacement {
             None => format!("Node {} of cell {} is replaced by node {new}.\n", self.node, self.cell),
@@ -69,7 +81,9 @@ impl Replace {
                 )));
             }
         };
-        Ok(Output::new(text, &cell))
+        // The new node has every chunk that exists, so damaged objects are no failure of the replacement.
+        let damaged = damage::objects(api, |object| object.cell == self.cell).await?;
+        Ok(Output::new(text + &damage::text(&damaged), &cell))
     }
 }
 

@@ -7,6 +7,9 @@
 //! ```
 //! A node id is never reused, because a node may have voted under it. The old node is stopped only when the new one has caught up, and before it leaves
 //! the group: a node that was removed without knowing it would still count itself as a copy.
+//!
+//! Other nodes may be down, as after the loss of an AZ. Each AZ holds one copy of every chunk, so a node that does not answer is not needed while some AZ is
+//! complete: all of its nodes answer and lack nothing.
 
 use bulkhead_model::{
     NodeId,
@@ -35,6 +38,8 @@ pub struct Seen<'a> {
     pub step: ReplaceStep,
     /// Whether the old node's process runs.
     pub old_runs: bool,
+    /// An operator has declared that the old node's data is gone.
+    pub is_old_lost: bool,
     /// The remaining nodes, the new one included, with their status if they answer.
     pub nodes: &'a [(NodeId, Option<NodeStatus>)],
     /// The old node's status, if it answers.
@@ -45,6 +50,8 @@ pub struct Seen<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     Wait(String),
+    /// Like `Wait`, but an operator may have to act: these nodes are down, and may be needed.
+    WaitFor(Vec<NodeId>),
     /// The leader adds the new node as a learner.
     Add {
         leader: NodeId,
@@ -95,38 +102,70 @@ impl Seen<'_> {
         if !self.old_runs {
             return set();
         }
-        // A serving node is not stopped while the cell needs it or its copies.
-        if let Some(wait) = self.not_ready() {
-            return wait;
-        }
-        let has_copies = self.old_says.is_some_and(|old| !old.wiped);
-        let staying = self.nodes.iter().filter(|(node, _)| *node != self.new.node);
-        if has_copies && let Some(wait) = lacking(staying.filter_map(|(_, says)| says.as_ref())) {
-            return wait;
-        }
+        let wait = match self.old_says {
+            // A serving node is not stopped while the cell needs it or its copies.
+            Some(old) if !old.wiped => {
+                let staying = self.up().filter(|status| status.node != self.new.node);
+                self.wait_for_down().or_else(|| self.not_ready()).or_else(|| lacking(staying))
+            }
+            // A node that does not answer may still vote, and may hold the last copy of a chunk.
+            None if !self.is_old_lost && !self.has_complete_az(leader) => {
+                Some(Action::WaitFor([self.old].into_iter().chain(self.down()).collect()))
+            }
+            Some(_) | None if self.has_majority() => self.not_ready(),
+            Some(_) | None => self.wait_for_down(),
+        };
         // A leader that is removed from the voters hands over first, which saves an election.
-        if leader.node == self.old { set() } else { Action::StopOld }
+        wait.unwrap_or_else(|| if leader.node == self.old { set() } else { Action::StopOld })
     }
 
     fn repairing(&self) -> Action {
+        let Some(leader) = self.leader() else { return wait("the cell has no leader") };
         if let Some(wait) = self.not_ready() {
+            return wait;
+        }
+        let is_spared = !self.down().contains(&self.new.node) && self.has_complete_az(leader);
+        if !is_spared && let Some(wait) = self.wait_for_down() {
             return wait;
         }
         if self.old_runs {
             return Action::StopOld;
         }
-        lacking(self.nodes.iter().filter_map(|(_, says)| says.as_ref())).unwrap_or(Action::Finish)
+        lacking(self.up()).unwrap_or(Action::Finish)
     }
 
-    /// Waits for the first remaining node that is not ready, if there is one.
+    /// The remaining nodes that do not answer, or have lost their data.
+    pub fn down(&self) -> Vec<NodeId> {
+        let is_down = |says: &Option<NodeStatus>| says.as_ref().is_none_or(|status| status.wiped);
+        self.nodes.iter().filter(|(_, says)| is_down(says)).map(|(node, _)| *node).collect()
+    }
+
+    /// The remaining nodes that are not down.
+    fn up(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes.iter().filter_map(|(_, says)| says.as_ref()).filter(|status| !status.wiped)
+    }
+
+    fn wait_for_down(&self) -> Option<Action> {
+        Some(self.down()).filter(|down| !down.is_empty()).map(Action::WaitFor)
+    }
+
+    /// Whether the new node is up, and the other nodes that are up are a majority both before and after the swap.
+    fn has_majority(&self) -> bool {
+        let others = self.up().filter(|status| status.node != self.new.node).count();
+        !self.down().contains(&self.new.node) && others * 2 > self.nodes.len()
+    }
+
+    /// Whether the remaining nodes of some AZ hold a copy of every chunk.
+    fn has_complete_az(&self, leader: &NodeStatus) -> bool {
+        let lacks_nothing =
+            |member: &Member| self.up().any(|status| status.node == member.node && status.missing_copies == Some(0));
+        leader.members.iter().any(|one| leader.members.iter().filter(|other| other.az == one.az).all(lacks_nothing))
+    }
+
+    /// Waits for the first node that is up and not ready, if there is one.
     fn not_ready(&self) -> Option<Action> {
-        self.nodes.iter().find_map(|(node, says)| match says {
-            None => Some(Action::Wait(format!("node {node} does not answer"))),
-            Some(status) if !status.ready => {
-                Some(Action::Wait(format!("node {node} waits for {}", status.waits_for.join(", "))))
-            }
-            Some(_) => None,
-        })
+        let status = self.up().find(|status| !status.ready)?;
+        Some(Action::Wait(format!("node {} waits for {}", status.node, status.waits_for.join(", "))))
     }
 
     fn says(&self, node: NodeId) -> Option<&NodeStatus> {
@@ -163,7 +202,8 @@ pub mod tests {
     const NEW: NodeId = NodeId(4);
 
     fn member(node: u64) -> Member {
-        Member { node: NodeId(node), az: az(), peer: any() }
+        let az = ["az-c", "az-a", "az-b"][node as usize % 3].parse().expect("a label");
+        Member { node: NodeId(node), az, peer: any() }
     }
 
     fn az() -> Az {
@@ -202,7 +242,7 @@ pub mod tests {
     fn decide(step: ReplaceStep, old_runs: bool, says: [Option<NodeStatus>; 3], old: Option<NodeStatus>) -> Action {
         let new = CellNode { node: NEW, az: az(), s3: any(), admin: any(), peer: any() };
         let nodes: Vec<_> = [NodeId(2), NodeId(3), NEW].into_iter().zip(says).collect();
-        Seen { old: OLD, new: &new, step, old_runs, nodes: &nodes, old_says: old.as_ref() }.decide()
+        Seen { old: OLD, new: &new, step, old_runs, is_old_lost: false, nodes: &nodes, old_says: old.as_ref() }.decide()
     }
 
     #[test]
@@ -229,7 +269,7 @@ pub mod tests {
         assert_eq!(first, Action::SetVoters { leader: OLD, voters: wanted.clone() });
         let successor = || Some(status(2, 2, &[1, 2, 3], &[4]));
         let spared = decide(ReplaceStep::Swapping, true, [successor(), None, None], None);
-        assert!(matches!(spared, Action::Wait(_)), "two are silent: the old one is needed");
+        assert!(matches!(spared, Action::WaitFor(_)), "two are silent: the old one is needed");
         assert_eq!(decide(ReplaceStep::Swapping, true, says(2), None), Action::StopOld);
         let lacks = says(2).map(|says| says.map(|says| NodeStatus { missing_copies: Some(5), ..says }));
         let following = status(1, 2, &[1, 2, 3], &[4]);
@@ -254,7 +294,52 @@ pub mod tests {
         assert_eq!(decide(ReplaceStep::Repairing, false, all(Some(0)), None), Action::Finish);
         assert!(matches!(decide(ReplaceStep::Repairing, false, all(None), None), Action::Wait(_)), "nobody knows");
         let [two, three, _] = all(Some(0));
-        assert!(matches!(decide(ReplaceStep::Repairing, false, [two, three, None], None), Action::Wait(_)));
+        assert_eq!(decide(ReplaceStep::Repairing, false, [two, three, None], None), Action::WaitFor(vec![NEW]));
+    }
+
+    /// Node 10 replaces node 1, which does not answer, in a cell of nine. Nodes 1, 4, 7 and 10 are in the same AZ.
+    fn of_nine(step: ReplaceStep, is_old_lost: bool, change: impl Fn(NodeStatus) -> Option<NodeStatus>) -> Action {
+        let is_swapped = step == ReplaceStep::Repairing;
+        let voters: Vec<u64> = if is_swapped { (2..=10).collect() } else { (1..=9).collect() };
+        let nodes: Vec<_> = (2..=10).map(|node| (NodeId(node), change(status(node, 9, &voters, &[])))).collect();
+        let new = CellNode { node: NodeId(10), az: az(), s3: any(), admin: any(), peer: any() };
+        Seen { old: OLD, new: &new, step, old_runs: !is_swapped, is_old_lost, nodes: &nodes, old_says: None }.decide()
+    }
+
+    fn without(down: &[u64]) -> impl Fn(NodeStatus) -> Option<NodeStatus> {
+        move |status| (!down.contains(&status.node.0)).then_some(status)
+    }
+
+    #[test]
+    fn a_node_is_replaced_while_others_are_down_if_one_az_is_complete() {
+        for down in [&[4, 7][..], &[2], &[4, 2]] {
+            assert_eq!(of_nine(ReplaceStep::Swapping, false, without(down)), Action::StopOld, "{down:?}");
+            assert_eq!(of_nine(ReplaceStep::Repairing, false, without(down)), Action::Finish, "{down:?}");
+        }
+        let wiped = |status: NodeStatus| match status.node.0 {
+            4 => Some(NodeStatus { wiped: true, ready: false, missing_copies: None, ..status }),
+            _ => Some(status),
+        };
+        assert_eq!(of_nine(ReplaceStep::Repairing, false, wiped), Action::Finish);
+        let copying = |status: NodeStatus| {
+            let missing_copies = Some(u64::from(status.node.0 == 10));
+            without(&[4, 7])(NodeStatus { missing_copies, ..status })
+        };
+        assert!(matches!(of_nine(ReplaceStep::Repairing, false, copying), Action::Wait(_)));
+    }
+
+    #[test]
+    fn a_silent_node_that_may_hold_the_last_copy_is_kept_until_it_is_declared_lost() {
+        let ids = |nodes: &[u64]| Action::WaitFor(nodes.iter().copied().map(NodeId).collect());
+        assert_eq!(of_nine(ReplaceStep::Swapping, false, without(&[2, 3])), ids(&[1, 2, 3]));
+        assert_eq!(of_nine(ReplaceStep::Swapping, true, without(&[2, 3])), Action::StopOld);
+        assert_eq!(of_nine(ReplaceStep::Repairing, true, without(&[2, 3, 4])), ids(&[2, 3, 4]));
+        for missing_copies in [Some(1), None] {
+            let lacking = |status| Some(NodeStatus { missing_copies, ..status });
+            assert_eq!(of_nine(ReplaceStep::Swapping, false, lacking), ids(&[1]));
+            assert_eq!(of_nine(ReplaceStep::Swapping, true, lacking), Action::StopOld);
+        }
+        assert_eq!(of_nine(ReplaceStep::Swapping, true, without(&[2, 4, 5, 7])), ids(&[2, 4, 5, 7]), "it has a vote");
     }
 
     #[test]

@@ -2,15 +2,19 @@
 
 use super::cells::{CellKeeper, StepError};
 use crate::{
-    domain::replacement::{Action, Seen},
+    domain::{
+        replacement::{Action, Seen},
+        troubles::CANNOT_GO_ON,
+    },
+    limits::TROUBLE_AFTER,
     provision::nodes::{Of, Progress},
-    store::{command::Command, record::Cell},
+    store::{DirectoryError, command::Command, read, record::Cell},
 };
 use bulkhead_model::{
     CellId, NodeId,
     api::{
         cell::{Member, NodeStatus, Voters},
-        control_plane::{CellNode, Replacement},
+        control_plane::{CellNode, OperationState, Replacement},
     },
 };
 use futures::future::join_all;
@@ -42,8 +46,10 @@ impl CellKeeper {
         .await;
         let old_runs = self.provisioner.nodes.may_run(Of { id, cell }, replacement.old, old_says.is_some())?;
         let (old, step) = (replacement.old, replacement.step);
-        let seen = Seen { old, new, step, old_runs, nodes: &nodes, old_says: old_says.as_ref() };
-        self.act(id, cell, replacement, new, seen.decide()).await
+        let lost = read::lost_node(&self.directory.local_view(), id).map_err(DirectoryError::from)?;
+        let is_old_lost = lost.is_some_and(|lost| (lost.cell_created, lost.node) == (cell.created, old));
+        let seen = Seen { old, new, step, old_runs, is_old_lost, nodes: &nodes, old_says: old_says.as_ref() };
+        self.act(id, cell, replacement, &seen).await
     }
 
     async fn plan_replacement(
@@ -65,20 +71,23 @@ impl CellKeeper {
         Ok(())
     }
 
-    async fn act(
-        &self,
-        id: &CellId,
-        cell: &Cell,
-        replacement: &Replacement,
-        new: &CellNode,
-        action: Action,
-    ) -> Result<(), StepError> {
+    async fn act(&self, id: &CellId, cell: &Cell, replacement: &Replacement, seen: &Seen<'_>) -> Result<(), StepError> {
+        let (new, action) = (seen.new, seen.decide());
         let admin_of = |node: NodeId| {
             cell.nodes.iter().chain([new]).find(|known| known.node == node).map_or(new.admin, |known| known.admin)
         };
         tracing::debug!(cell = %id, old = %replacement.old, new = %new.node, ?action, "a node is being replaced");
         match action {
-            Action::Wait(_) => {}
+            Action::WaitFor(down) if replacement.since.plus(TROUBLE_AFTER) <= self.env.clock.wall() => {
+                let what = format!(
+                    "{CANNOT_GO_ON} without {}, which may be needed for a majority or hold the last copy of a chunk. Start each, or if its \
+                     data is gone: bulkhead node replace --cell {id} --node {} --lost",
+                    listed(&down),
+                    down[0]
+                );
+                self.note_once(cell, &what).await?;
+            }
+            Action::Wait(_) | Action::WaitFor(_) => {}
             Action::Add { leader } => {
                 let member = Member { node: new.node, az: new.az.clone(), peer: new.peer };
                 self.cells.add_member(id, admin_of(leader), &member).await?;
@@ -94,6 +103,13 @@ impl CellKeeper {
             Action::Finish => {
                 self.provisioner.nodes.release(Of { id, cell }, replacement.old).await?;
                 tracing::info!(cell = %id, old = %replacement.old, new = %new.node, "node replacement finished");
+                let down = seen.down();
+                if let Some(operation) = cell.operation.filter(|_| !down.is_empty()) {
+                    // Otherwise the last step would say that the cell is whole.
+                    let step = Some(format!("node {} has all its chunks; still down: {}", new.node, listed(&down)));
+                    let state = OperationState::Succeeded;
+                    self.directory.propose(Command::NoteOperation { operation, step, state }).await?;
+                }
                 self.directory.propose(Command::FinishReplacement { cell: id.clone(), node: new.node }).await?;
             }
         }
@@ -105,4 +121,8 @@ impl CellKeeper {
         let status = self.cells.status(id, node.admin).await.ok()?;
         (status.cell == *id && status.node == node.node).then_some(status)
     }
+}
+
+fn listed(nodes: &[NodeId]) -> String {
+    nodes.iter().map(|node| format!("node {node}")).collect::<Vec<_>>().join(", ")
 }

@@ -341,6 +341,11 @@ pub enum Command {
     Backup(Box<backups::BackupCommand>),
     /// Starts a new [generation](super::record::generation) of version numbers.
     BeginGeneration,
+    /// Replaces a node whose data is gone, without waiting for it. Takes the place of the replacement of another node.
+    ReplaceLostNode {
+        cell: CellId,
+        node: NodeId,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -441,7 +446,7 @@ impl Command {
             Self::Move(_) => V9,
             Self::Host(_) | Self::Rollout(_) => V10,
             Self::Standby(_) | Self::Backup(_) => V11,
-            Self::BeginGeneration => V12,
+            Self::BeginGeneration | Self::ReplaceLostNode { .. } => V12,
         }
     }
 

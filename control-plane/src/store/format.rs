@@ -89,6 +89,11 @@ records! {
     Generation => "generation";
 }
 
+records! {
+    V12;
+    super::record::gone::LostNode => "lost node";
+}
+
 impl Record for MoveRecord {
     const WHAT: &'static str = "move";
     const NEWEST: u8 = V11;

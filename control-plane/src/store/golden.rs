@@ -210,6 +210,8 @@ fn everything_the_directory_stores_has_the_bytes_it_was_released_with() {
 
 #[path = "golden_generation.rs"]
 mod generation;
+#[path = "golden_lost_nodes.rs"]
+mod lost_nodes;
 #[path = "golden_v10.rs"]
 mod v10;
 #[path = "golden_v11.rs"]

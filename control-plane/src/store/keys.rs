@@ -141,6 +141,11 @@ pub fn probed(cell: &CellId) -> Vec<u8> {
     format!("{PROBED}{cell}").into()
 }
 
+/// Key in [`META`] of the last node of a cell that was declared lost.
+pub fn lost_node(cell: &CellId) -> Vec<u8> {
+    format!("lost-node/{cell}").into()
+}
+
 /// Key in [`META`] of an account's move that is under way.
 pub fn running_move(account: AccountId) -> Vec<u8> {
     format!("{RUNNING_MOVES}{account}").into()

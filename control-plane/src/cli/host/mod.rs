@@ -221,7 +221,7 @@ async fn remove(api: &Connection, name: &HostName, yes: Yes, wait: Wait) -> Resu
     for node in &host.nodes {
         let cell: bulkhead_model::api::control_plane::Cell = api.get(&format!("/v1/cells/{}", node.cell)).await?;
         if crate::domain::cell::is_routed(&cell.state) && cell.nodes.contains(&node.node) {
-            let replace = Replace { cell: node.cell.clone(), node: node.node.node, wait: wait.wait };
+            let replace = Replace { cell: node.cell.clone(), node: node.node.node, lost: false, wait: wait.wait };
             eprint!("{}", replace.run(api).await?.render(false));
         }
     }

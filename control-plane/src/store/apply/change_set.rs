@@ -146,6 +146,10 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
+    pub fn put_lost_node(&mut self, id: &CellId, lost: &crate::store::record::gone::LostNode) {
+        self.put(keys::META, keys::lost_node(id), lost);
+    }
+
     pub fn note_probes(&mut self, id: &CellId, note: ProbeNote) -> Result<(), StoreError> {
         let mut probed = read::probed(self.view, id)?;
         probed.add(self.time(), note);

@@ -103,6 +103,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::CommitBucket { bucket, claim } => buckets::commit(set, bucket, claim),
         Command::ReleaseBucket { bucket, claim } => buckets::release(set, bucket, claim),
         Command::ReplaceNode { cell, node } => replacements::begin(set, cell, node),
+        Command::ReplaceLostNode { cell, node } => replacements::begin_lost(set, cell, node),
         Command::PlanReplacement { cell, node } => replacements::plan(set, cell, node),
         Command::MoveReplacement { cell, node, to } => replacements::advance(set, cell, node, to),
         Command::FinishReplacement { cell, node } => replacements::finish(set, cell, node),

@@ -6,7 +6,7 @@ use crate::{
     store::{
         command::{Done, Outcome, Refusal},
         read,
-        record::Cell,
+        record::{Cell, gone::LostNode},
     },
 };
 use bulkhead_model::{
@@ -32,6 +32,24 @@ pub fn begin(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<Outcom
         return Ok(Err(Refusal::NoSuchNode { cell: id, node }));
     }
     start(set, id, cell, node)
+}
+
+/// Records that the data of `node` is gone, and replaces the node. The replacement of another node is given up, since it may be waiting for this one.
+pub fn begin_lost(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<Outcome, StoreError> {
+    let Some(cell) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+    let lost = LostNode { cell_created: cell.created, node };
+    let outcome = match &cell.replacement {
+        Some(other) if other.old != node && cell.nodes.iter().any(|known| known.node == node) => {
+            let why = format!("node {node} is lost, and is replaced first");
+            set.note_operation(cell.operation, None, OperationState::Failed { why })?;
+            start(set, id.clone(), cell, node)?
+        }
+        Some(_) | None => begin(set, id.clone(), node)?,
+    };
+    if outcome.is_ok() {
+        set.put_lost_node(&id, &lost);
+    }
+    Ok(outcome)
 }
 
 /// Gives up the new node of a replacement because it is dead, and starts again with the next id. If the dead node is a member already, it is the one

@@ -85,7 +85,7 @@ pub enum Refusal {
     NoSuchNode { cell: CellId, node: NodeId },
     #[error(
         "node {old} of cell {cell} is being replaced by node {new}; the cell cannot spare another until that is done. If node {new} is dead, \
-         replace that one"
+         replace that one. If the replacement waits for a node whose data is gone, replace that node with --lost"
     )]
     ReplacementUnderWay { cell: CellId, old: NodeId, new: NodeId },
     #[error("cell {cell} has no replacement by node {node} in a step that allows this")]

@@ -1,4 +1,4 @@
-//! Accounts that were deleted and can be restored, and accounts that were lost with their cell. Since version 7.
+//! Accounts that were deleted and can be restored, and accounts that were lost with their cell. Since version 7. Since version 12, lost nodes too.
 
 use bulkhead_model::{CellId, Timestamp, api::control_plane::AccountState};
 use serde::{Deserialize, Serialize};
@@ -19,4 +19,12 @@ pub struct WrittenOff {
     pub display_name: String,
     pub email: String,
     pub at: Timestamp,
+}
+
+/// A node whose data an operator has declared gone, so that its replacement does not wait for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostNode {
+    /// Distinguishes the cell from a later one of the same name.
+    pub cell_created: Timestamp,
+    pub node: bulkhead_model::NodeId,
 }

@@ -1,0 +1,100 @@
+"""Nodes that are lost together, and objects that are damaged on all nodes."""
+
+import json
+import os
+import shutil
+from pathlib import Path
+
+from fleet import DEADLINE_SECONDS, blueprint, read, wait
+
+
+def damaged(fleet, cell=None):
+    return [(one["bucket"], one["key"], one["is_unrecoverable"]) for one in fleet.json("cell", "damaged", *filter(None, [cell]))]
+
+
+def is_unreadable(account, key):
+    """The object is listed, and a read fails without returning any bytes as its content."""
+    account.s3.head_object(Bucket="data", Key=key)
+    return isinstance(read(account.s3, "data", key), str)
+
+
+def test_a_damaged_object_is_reported_and_blocks_nothing(fleet):
+    account = fleet.account("a")
+    account.bucket("data", versions=True)
+    account.fill("data", 1, 400_000, "broken")
+    home, other, bodies = account.cell(), account.other_cell(), account.fill("data", 4)
+    version = account.s3.head_object(Bucket="data", Key="broken0")["VersionId"]
+    name = f"data/broken0, version {version}, of account {account.id}"
+    fleet.backup_target()
+    fleet.damage(home)
+    assert is_unreadable(account, "broken0")
+    wait("health", lambda: name in fleet.run("health", check=False).output)
+
+    wait("the search", lambda: damaged(fleet) == [("data", "broken0", True)])
+    assert name in fleet.fails("backup", "start", account.id, "--wait", DEADLINE_SECONDS)
+    assert fleet.json("backup", "list")["accounts"][0]["last"]["objects"] == 5
+
+    fleet.run("node", "kill", f"{home}-1")
+    assert name in fleet.run("node", "replace", "--cell", home, "--node", 1, "--lost", "--wait", DEADLINE_SECONDS).output
+
+    assert name in fleet.fails("cell", "drain", home, "--wait", DEADLINE_SECONDS)
+    assert (account.cell(), fleet.json("cell", "show", home)["accounts"]) == (other, 0)
+    account.assert_holds("data", bodies)
+    assert is_unreadable(account, "broken0")
+
+    fleet.purge(account)
+    assert name in fleet.fails("backup", "restore", account.id, "--wait", DEADLINE_SECONDS)
+    account.assert_holds("data", bodies)
+    assert is_unreadable(account, "broken0")
+
+
+def test_a_damaged_object_is_repaired_from_a_backup_or_a_kept_copy(fleet):
+    account = fleet.account("a")
+    account.bucket("data")
+    home, other, bodies = account.cell(), account.other_cell(), account.fill("data", 1, 400_000, "broken")
+    fleet.backup_target()
+    fleet.run("backup", "start", account.id, "--wait", DEADLINE_SECONDS)
+
+    # A target that is not mounted may still have the object, so a move must not skip it.
+    os.rename(fleet.backups, fleet.backups + ".away")
+    fleet.damage(home)
+    fleet.run("account", "move", account.id, "--to", other, "--wait", 0)
+    wait("the failed search", lambda: "damaged objects will be retried" in fleet.logs())
+    assert (damaged(fleet), account.cell()) == ([("data", "broken0", False)], home)
+    os.rename(fleet.backups + ".away", fleet.backups)
+    wait("the move", lambda: account.cell() == other and "done" in json.dumps(fleet.json("account", "moves")))
+    account.assert_holds("data", bodies)
+
+    fleet.run("backup", "stop", account.id)
+    wait("the removal of the backups", lambda: fleet.run("backup", "remove", account.id, "--yes"))
+    fleet.damage(other)
+    read(account.s3, "data", "broken0")
+    wait("the repair from the kept copy", lambda: repairs(fleet) == 2)
+    account.assert_holds("data", bodies)
+    assert damaged(fleet) == []
+
+
+def repairs(fleet):
+    """The number of chunks that the control plane has repaired."""
+    return sum(log.read_text(errors="replace").count("a damaged chunk was repaired") for log in Path(fleet.data).rglob("*.log"))
+
+
+@blueprint(nodes_per_az=3)
+def test_a_cell_of_nine_nodes_recovers_from_a_lost_az(fleet):
+    account = fleet.account("a")
+    home, every = account.cell(), fleet.json("node", "list")
+    for node in every:
+        if node.get("cell") == account.other_cell():
+            fleet.run("node", "kill", node["name"])
+    account.bucket("data")
+    bodies = account.fill("data", 20, 100_000)
+    lost, second = ([node for node in every if node.get("cell") == home and node["az"] == az] for az in ("az-b", "az-a"))
+    for node in lost:
+        fleet.run("node", "kill", node["name"])
+        shutil.rmtree(os.path.join(fleet.data, "cells", home, str(node["node"]), "data"))
+    bodies |= wait("a write", lambda: account.fill("data", 5, 100_000, "later"))
+    for node in lost:
+        fleet.run("node", "replace", "--cell", home, "--node", node["node"], "--wait", DEADLINE_SECONDS)
+    for node in second:
+        fleet.run("node", "kill", node["name"])
+    account.assert_holds("data", bodies)
