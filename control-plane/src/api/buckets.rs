@@ -9,16 +9,18 @@ use crate::store::{
     DirectoryError,
     command::{Command, Done},
     read, read_moves,
+    record::Account,
 };
 use axum::{
     Json,
     extract::{Path, Query, State},
 };
 use bulkhead_model::{
-    ClaimId,
+    AccountId, ClaimId,
     api::cell::{ClaimSettled, SettleClaim},
     api::control_plane::{Bucket, ClaimBucket, Claimed},
     names,
+    tombstone::{Deleted, Tombstone},
 };
 use http::StatusCode;
 use serde::Deserialize;
@@ -57,22 +59,32 @@ pub async fn release(
 ) -> Result<StatusCode, Failure> {
     let Query(Release { claim }) = query.map_err(Failure::invalid)?;
     let claim: ClaimId = extract::id(&claim)?;
-    if !outlives(&api, &bucket, claim).await? {
-        api.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
+    // A directory that is behind may take a deposed cell for the account's cell. The caller's outbox retries.
+    if read::is_on_hold(&api.directory.view().await?)? {
+        return Err(Failure::unavailable("the directory is being recovered, and no bucket name is released meanwhile"));
     }
+    if let Some((account, home, has_copies)) = copied_owner(&api, &bucket, claim).await? {
+        // After a failover, the previous cell may report a deletion that it never sent to the standby.
+        let question = SettleClaim { bucket: bucket.clone(), account, claim };
+        if api.cells.settle_claim(&home.cell, &question).await? == ClaimSettled::Exists {
+            return Ok(StatusCode::NO_CONTENT);
+        }
+        // A copy that begins later cannot contain the bucket, so other accounts need no tombstone.
+        let tombstone = Tombstone { account, what: Deleted::Bucket { name: bucket.clone(), claim }, epoch: home.epoch };
+        api.directory.add_tombstones(Vec::from_iter(has_copies.then_some(tombstone))).await?;
+    }
+    api.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Whether the bucket lives on in its account's cell. After a failover, the cell before may tell of a deletion that it never sent.
-async fn outlives(api: &Api, bucket: &str, claim: ClaimId) -> Result<bool, Failure> {
+/// The bucket's owner if it has copies in other cells or has ever failed over, and whether it has copies.
+async fn copied_owner(api: &Api, bucket: &str, claim: ClaimId) -> Result<Option<(AccountId, Account, bool)>, Failure> {
     let view = api.directory.view().await?;
     let Some(account) = read::bucket(&view, bucket)?.filter(|known| known.claim == claim).map(|known| known.account)
     else {
-        return Ok(false);
+        return Ok(None);
     };
-    let has_failed_over = !read_moves::failovers(&view, account)?.is_empty();
-    let Some(home) = read::account(&view, account)?.filter(|_| has_failed_over) else { return Ok(false) };
-    drop(view);
-    let question = SettleClaim { bucket: bucket.to_owned(), account, claim };
-    Ok(api.cells.settle_claim(&home.cell, &question).await? == ClaimSettled::Exists)
+    let has_copies = !read_moves::copies(&view, account)?.is_empty() || read_moves::running(&view, account)?.is_some();
+    let is_copied = has_copies || !read_moves::failovers(&view, account)?.is_empty();
+    Ok(read::account(&view, account)?.filter(|_| is_copied).map(|record| (account, record, has_copies)))
 }

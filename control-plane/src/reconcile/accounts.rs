@@ -20,6 +20,7 @@ use bulkhead_model::{
         cell::{AccountDocument, AccountVersion, NewKey},
         control_plane::AccountState,
     },
+    tombstone::{Deleted, Tombstone},
 };
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::Env;
@@ -127,11 +128,16 @@ pub async fn deliver(
     let document = document(&view, &record, new_key).map_err(DirectoryError::from)?;
     let mut confirmations = confirmations(&view, account, &document).map_err(DirectoryError::from)?;
     drop(view);
+    let tombstone = |what| Tombstone { account, what, epoch: record.epoch };
     if record.state == AccountState::Deleting {
         cells.delete_account(&record.cell, account).await?;
+        directory.add_tombstones(vec![tombstone(Deleted::Account)]).await?;
         confirmations = vec![Command::ForgetAccount { account }];
     } else {
         cells.put_account(&record.cell, account, &document).await?;
+        directory
+            .add_tombstones(document.deleted_keys.iter().cloned().map(Deleted::Key).map(tombstone).collect())
+            .await?;
     }
     for command in confirmations {
         directory.propose(command).await?;

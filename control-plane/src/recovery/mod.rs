@@ -12,6 +12,7 @@ pub mod members;
 pub mod schedule;
 pub mod standing;
 
+pub use crate::store::read::is_on_hold;
 pub use beginning::{Beginning, BeginningError};
 pub use keeper::Keeper;
 pub use standing::Standing;

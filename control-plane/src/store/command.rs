@@ -11,6 +11,7 @@ use bulkhead_model::{
         AccountState, CellNode, CellState, Figures, OperationKind, OperationState, Quota, ReplaceStep, Role, Target,
     },
     settings::SettingValue,
+    tombstone::Tombstone,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -339,6 +340,7 @@ pub enum Command {
     // From here on: version 11.
     Standby(standbys::StandbyCommand),
     Backup(Box<backups::BackupCommand>),
+    // From here on: version 12.
     /// Starts a new [generation](super::record::generation) of version numbers.
     BeginGeneration,
     /// Replaces a node whose data is gone, without waiting for it. Takes the place of the replacement of another node.
@@ -346,6 +348,8 @@ pub enum Command {
         cell: CellId,
         node: NodeId,
     },
+    /// Records deletions, each with a path of its own. Skips those of which a later one is recorded.
+    AddTombstones(Vec<Tombstone>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -447,6 +451,7 @@ impl Command {
             Self::Host(_) | Self::Rollout(_) => V10,
             Self::Standby(_) | Self::Backup(_) => V11,
             Self::BeginGeneration | Self::ReplaceLostNode { .. } => V12,
+            Self::AddTombstones(_) => V12,
         }
     }
 

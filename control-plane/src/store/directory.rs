@@ -8,6 +8,7 @@ use crate::{
     caller,
     limits::{DIRECTORY_DEADLINE, POLL_PAUSE, VERSION_TIMEOUT},
 };
+use bulkhead_model::tombstone::Tombstone;
 use bulkhead_replica::{ProposeError, Replica, StoreError, View};
 use bulkhead_service::Env;
 use std::sync::Arc;
@@ -73,6 +74,17 @@ impl Directory {
         };
         self.changed.notify_waiters();
         format::decode::<Outcome>(&outcome).map_err(StoreError::from)?.map_err(DirectoryError::Refused)
+    }
+
+    /// Records deletions. Does nothing while a node of the control plane cannot read tombstones; copies of the deleted data are then kept.
+    ///
+    /// # Errors
+    /// As [`Directory::propose`].
+    pub async fn add_tombstones(&self, tombstones: Vec<Tombstone>) -> Result<(), DirectoryError> {
+        if !tombstones.is_empty() && self.replica.version() >= format::V12 {
+            self.propose(Command::AddTombstones(tombstones)).await?;
+        }
+        Ok(())
     }
 
     /// A linearizable view: it includes everything acknowledged before the call.

@@ -5,9 +5,9 @@ use super::record::{
     Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
     Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
     backups::{BackupPlan, BackupRecord, RestoreRecord},
-    fleet::Fleet,
+    fleet::{Fleet, Hold},
     generation::Generation,
-    gone::{Deletion, WrittenOff},
+    gone::{Deletion, StoredTombstone, WrittenOff},
     hosts::{HostRecord, Invitation, RemovedHost},
     moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
     rollout::{BuildRollout, Proofs},
@@ -91,7 +91,9 @@ records! {
 
 records! {
     V12;
-    super::record::gone::LostNode => "lost node";
+    super::record::gone::LostNode => "lost node",
+    Hold => "hold of a recovery",
+    StoredTombstone => "tombstone";
 }
 
 impl Record for MoveRecord {

@@ -212,6 +212,8 @@ fn everything_the_directory_stores_has_the_bytes_it_was_released_with() {
 mod generation;
 #[path = "golden_lost_nodes.rs"]
 mod lost_nodes;
+#[path = "golden_recovery.rs"]
+mod recovery;
 #[path = "golden_v10.rs"]
 mod v10;
 #[path = "golden_v11.rs"]

@@ -82,6 +82,10 @@ pub const SETTINGS_KEY: &[u8] = b"settings";
 pub const FLEET_KEY: &[u8] = b"fleet";
 /// The key of [`super::record::generation::Generation`] in [`META`].
 pub const GENERATION_KEY: &[u8] = b"generation";
+/// Key of [`super::record::fleet::Hold`] in [`META`].
+pub const HOLD_KEY: &[u8] = b"hold";
+/// Prefix of the keys of [`tombstone`].
+pub const TOMBSTONES: &str = "tombstone/";
 /// The keys in [`META`] of the records of [`super::record::rollout`].
 pub const ROLLOUT_KEY: &[u8] = b"rollout";
 pub const PROOFS_KEY: &[u8] = b"proofs";
@@ -174,6 +178,11 @@ pub fn unsent(account: AccountId, from: &CellId, page: u32) -> Vec<u8> {
 /// Key in [`META`] of a record of [`super::record::backups`].
 pub fn of_account(prefix: &str, account: AccountId) -> Vec<u8> {
     format!("{prefix}{account}").into()
+}
+
+/// Key in [`META`] of the [`super::record::gone::StoredTombstone`] with this path.
+pub fn tombstone(path: &str) -> Vec<u8> {
+    format!("{TOMBSTONES}{path}").into()
 }
 
 /// Key in [`META`] of a cell's drain.

@@ -16,6 +16,7 @@ pub mod read;
 pub mod read_backups;
 pub mod read_hosts;
 pub mod read_moves;
+pub mod read_tombstones;
 pub mod record;
 
 pub use directory::{Directory, DirectoryError};

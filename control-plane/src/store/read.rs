@@ -6,7 +6,7 @@ use super::{
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
         Idempotent, Key, KeyState, Meta, OperationRecord, PublishedChange, TokenRecord,
-        fleet::Fleet,
+        fleet::{Fleet, Hold, Recovery},
         gone::{Deletion, WrittenOff},
         rollout::{BuildRollout, Proofs},
         setting::{SettingRecord, SettingsVersion},
@@ -100,6 +100,16 @@ pub fn meta(view: &dyn Reader) -> Result<Meta, StoreError> {
 /// The fleet that the directory belongs to; `None` in an empty directory, and until one of an earlier format has got its identity.
 pub fn fleet(view: &dyn Reader) -> Result<Option<Fleet>, StoreError> {
     get(view, keys::META, keys::FLEET_KEY)
+}
+
+/// The cells that a recovery waits for.
+pub fn hold(view: &dyn Reader) -> Result<Option<Hold>, StoreError> {
+    get(view, keys::META, keys::HOLD_KEY)
+}
+
+/// Whether the directory may be behind the cells. Nothing may be deleted, given away or resumed then.
+pub fn is_on_hold(view: &dyn Reader) -> Result<bool, StoreError> {
+    Ok(fleet(view)?.is_some_and(|fleet| fleet.recovery != Recovery::Done) || hold(view)?.is_some())
 }
 
 /// An account.

@@ -24,6 +24,7 @@ pub mod router_shards;
 pub mod routing;
 pub mod settings;
 pub mod timestamp;
+pub mod tombstone;
 
 pub use account_limits::{AccountLimits, Limit, Limits};
 pub use blueprint::Blueprint;

@@ -35,6 +35,7 @@ mod standbys;
 #[cfg(test)]
 mod standbys_tests;
 mod tokens;
+mod tombstones;
 mod write_off;
 
 #[cfg(test)]
@@ -151,6 +152,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::Move(command) => moves::run(set, command),
         Command::Standby(command) => standbys::run(set, command),
         Command::Backup(command) => backups::run(set, *command),
+        Command::AddTombstones(all) => tombstones::add(set, all),
         Command::Host(command) => hosts::run(set, command),
         Command::Rollout(command) => rollouts::run(set, command),
         Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),

@@ -1,7 +1,8 @@
 //! The identity of the fleet, since version 7.
 
-use bulkhead_model::{FleetId, Timestamp};
+use bulkhead_model::{CellId, FleetId, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The fleet that the directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,4 +27,11 @@ pub enum Recovery {
     },
     /// The directory was made from a copy or from the cells, and is compared with what the cells hold.
     Comparing,
+}
+
+/// Exists while a recovery waits for cells, also after `control-plane recovery --finish`. Since version 12.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hold {
+    /// The cells that have neither answered nor been written off.
+    pub unheard: BTreeSet<CellId>,
 }

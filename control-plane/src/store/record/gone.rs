@@ -1,6 +1,6 @@
 //! Accounts that were deleted and can be restored, and accounts that were lost with their cell. Since version 7. Since version 12, lost nodes too.
 
-use bulkhead_model::{CellId, Timestamp, api::control_plane::AccountState};
+use bulkhead_model::{CellId, Timestamp, api::control_plane::AccountState, tombstone::Tombstone};
 use serde::{Deserialize, Serialize};
 
 /// What a deleted account needs to be restored.
@@ -27,4 +27,12 @@ pub struct LostNode {
     /// Distinguishes the cell from a later one of the same name.
     pub cell_created: Timestamp,
     pub node: bulkhead_model::NodeId,
+}
+
+/// Since version 12. Kept for good: a cell that still has the deleted data may return at any time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredTombstone {
+    pub tombstone: Tombstone,
+    /// When the directory recorded it.
+    pub at: Timestamp,
 }

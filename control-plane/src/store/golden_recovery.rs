@@ -1,0 +1,26 @@
+//! Golden bytes of the tombstones and the hold of a recovery, which version 12 added.
+
+use super::{Lines, account, cell, key};
+use crate::store::{
+    command::{Command, Envelope},
+    record::{fleet::Hold, gone::StoredTombstone},
+};
+use bulkhead_model::{
+    ClaimId, Epoch, Timestamp,
+    tombstone::{Deleted, Tombstone},
+};
+
+#[test]
+fn tombstones_and_holds_have_the_bytes_they_were_released_with() {
+    let mut lines = Lines::default();
+    let tombstone = |what| Tombstone { account: account(), what, epoch: Epoch(2) };
+    let bucket = Deleted::Bucket { name: "abc".into(), claim: ClaimId(7) };
+    for (name, what) in [("Account", Deleted::Account), ("Key", Deleted::Key(key())), ("Bucket", bucket)] {
+        lines.add(&format!("Tombstone.{name}"), &StoredTombstone { tombstone: tombstone(what), at: Timestamp(300) });
+    }
+    lines.add("Hold", &Hold { unheard: [cell()].into() });
+    let envelope = |command| Envelope { time: Timestamp(300), command, who: Some("ci".into()) };
+    lines.add("Command.AddTombstones", &envelope(Command::AddTombstones(vec![tombstone(Deleted::Account)])));
+    let pinned: Vec<_> = include_str!("golden/v12_recovery.txt").lines().collect();
+    assert_eq!(lines.0, pinned, "now:\n{}\n", lines.0.join("\n"));
+}
