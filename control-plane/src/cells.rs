@@ -5,6 +5,7 @@
 mod accounts;
 pub mod damage;
 mod moves;
+mod recovery;
 
 use crate::{
     domain::disks::Answer,

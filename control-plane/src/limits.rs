@@ -128,6 +128,12 @@ pub const PLACEMENT_ATTEMPTS: usize = 4;
 pub const IMPORT_BYTES: usize = 256 << 10;
 pub const ADOPTED_ACCOUNTS: usize = 200;
 pub const ADOPTED_BUCKETS: usize = 1_000;
+/// Names of cells in the notes that every cell keeps for a recovery. The notes must fit one call of a cell's admin API.
+pub const NOTED_CELLS_MAX: usize = 500;
+/// Addresses of nodes that an operator can give to a running recovery.
+pub const NAMED_NODES_MAX: usize = 10_000;
+/// How long `control-plane recovery --finish` waits for the comparison with the cells that answer.
+pub const FINISH_WAIT: Duration = Duration::from_secs(10);
 /// Contradictions that a comparison with the cells lists.
 pub const CONFLICTS_MAX: usize = 1_000;
 /// Interval between comparisons with cells that did not answer.

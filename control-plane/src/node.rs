@@ -261,10 +261,12 @@ fn start_background(api: &Api, data: PathBuf, backup: Option<BackupConfig>, prob
         certifier: api.certifier.clone(),
         standing: api.standing.clone(),
         data,
+        keep: api.moves.keep(),
         env: env.clone(),
     };
     tasks.spawn("confirm the directory", keeper.run());
-    tasks.spawn("tell cells their fleet", members::run(schedule(), directory.clone(), cells.clone()));
+    tasks
+        .spawn("tell cells their fleet", members::run(schedule(), directory.clone(), cells.clone(), env.clock.clone()));
     if let Some(backup) = backup {
         tasks.spawn("copy the directory", schedule::run(backup, directory.clone(), env.clone()));
     }
@@ -272,8 +274,8 @@ fn start_background(api: &Api, data: PathBuf, backup: Option<BackupConfig>, prob
     tasks.spawn("reconcile accounts", accounts::run(schedule(), directory.clone(), cells.clone(), env.clone()));
     tasks.spawn("reconcile claims", claims::run(schedule(), directory.clone(), cells.clone(), env.clone()));
     tasks.spawn("purge accounts", Purger::new(directory.clone(), cells.clone(), env.clone()).run(schedule()));
-    tasks.spawn("move accounts", crate::reconcile::moves::run(schedule(), api.clone()));
-    tasks.spawn("replicate buckets", crate::reconcile::replicas::run(schedule(), api.clone()));
+    tasks.spawn("move accounts", crate::reconcile::moves::run(schedule().also_on_hold(), api.clone()));
+    tasks.spawn("replicate buckets", crate::reconcile::replicas::run(schedule().also_on_hold(), api.clone()));
     tasks.spawn("back up accounts", crate::reconcile::backups::run(schedule(), api.clone()));
     tasks.spawn("repair damaged objects", crate::reconcile::damage::run(schedule(), api.clone()));
     tasks.spawn("write off cells", write_off::run(schedule(), directory.clone()));
@@ -289,19 +291,28 @@ fn start_background(api: &Api, data: PathBuf, backup: Option<BackupConfig>, prob
     tasks.spawn("roll out settings", settings::run(schedule(), directory.clone(), watch.clone(), env.clone()));
     tasks.spawn("watch health", health_watch::run(api.clone()));
     if probe_seconds > 0 {
-        tasks.spawn("probe cells", probes::run(schedule(), api.clone(), Duration::from_secs(probe_seconds)));
+        tasks.spawn(
+            "probe cells",
+            probes::run(schedule().also_on_hold(), api.clone(), Duration::from_secs(probe_seconds)),
+        );
     }
     tasks.spawn("watch cells", watch.run(directory.clone(), cells.clone(), env.clone()));
     tasks.spawn("follow headroom", headroom.run(schedule()));
     if let Some(hosts) = provisioner.hosts() {
-        tasks.spawn("look after hosts", crate::reconcile::hosts::run(schedule(), directory.clone(), Arc::clone(hosts)));
+        tasks.spawn(
+            "look after hosts",
+            crate::reconcile::hosts::run(schedule().also_on_hold(), directory.clone(), Arc::clone(hosts)),
+        );
     }
     tasks.spawn("roll out builds", crate::reconcile::rollouts::run(schedule(), api.clone()));
     if provisioner.local().is_none() {
         let (schedule, provisioner) = (schedule(), provisioner.clone());
         tasks.spawn("leave certifications", cells::leave_certifications(schedule, provisioner, env.clone()));
     }
-    tasks.spawn("reconcile cells", CellKeeper::new(directory, cells, provisioner, certifier, env).run(schedule()));
+    tasks.spawn(
+        "reconcile cells",
+        CellKeeper::new(directory, cells, provisioner, certifier, env).run(schedule().also_on_hold()),
+    );
 }
 
 fn waits(replica: Replica) -> health::Waits {

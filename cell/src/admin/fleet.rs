@@ -7,7 +7,7 @@ use super::{
 };
 use crate::meta::{
     command::{Command, Refusal},
-    holdings,
+    format, holdings, recovery,
 };
 use axum::{
     Json,
@@ -18,9 +18,13 @@ use axum::{
 };
 use bulkhead_model::{
     AccountId,
-    api::cell::{HELD_ACCOUNTS_PER_ANSWER, HELD_BUCKETS_PER_ANSWER, HeldAccount, HeldBucket, JoinFleet, LargeAccount},
+    api::cell::{
+        HELD_ACCOUNTS_PER_ANSWER, HELD_BUCKETS_PER_ANSWER, HeldAccount, HeldBucket, HeldConfiguration, HeldCopy,
+        JoinFleet, LargeAccount,
+    },
     headers,
     holdings::HoldingsSum,
+    tombstone::Tombstone,
 };
 use http::StatusCode;
 use serde::Deserialize;
@@ -29,6 +33,13 @@ use serde::Deserialize;
 pub(super) async fn join(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
     let JoinFleet { fleet } = json(&body)?;
     admin.execute(Command::JoinFleet { fleet }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `PUT /admin/v1/fleet/notes`
+pub(super) async fn put_notes(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
+    admin.needs_format(format::V14)?;
+    admin.execute(Command::PutFleetNotes(json(&body)?)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -62,6 +73,31 @@ pub(super) async fn buckets(
     let after = after.unwrap_or_default();
     let read = admin.query(move |view| holdings::buckets(view.reader(), &after, HELD_BUCKETS_PER_ANSWER));
     Ok(Json(read.await?))
+}
+
+/// `GET /admin/v1/holdings/copies`
+pub(super) async fn copies(
+    State(admin): State<Admin>,
+    Query(After { after }): Query<After>,
+) -> Result<Json<Vec<HeldCopy>>, AdminError> {
+    let after: Option<AccountId> = after.map(|after| id(&after)).transpose()?;
+    let default = admin.reserved.default;
+    let read = admin.query(move |view| recovery::copies(view.reader(), &default, after, HELD_ACCOUNTS_PER_ANSWER));
+    Ok(Json(read.await?))
+}
+
+/// `GET /admin/v1/holdings/tombstones`
+pub(super) async fn tombstones(
+    State(admin): State<Admin>,
+    Query(After { after }): Query<After>,
+) -> Result<Json<Vec<Tombstone>>, AdminError> {
+    let after = after.unwrap_or_default();
+    Ok(Json(admin.query(move |view| recovery::tombstones(view.reader(), &after, HELD_BUCKETS_PER_ANSWER)).await?))
+}
+
+/// `GET /admin/v1/holdings/configuration`
+pub(super) async fn configuration(State(admin): State<Admin>) -> Result<Json<HeldConfiguration>, AdminError> {
+    Ok(Json(admin.query(|view| recovery::configuration(view.reader())).await?))
 }
 
 /// `GET /admin/v1/holdings/largest`

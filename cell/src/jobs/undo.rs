@@ -53,7 +53,8 @@ impl Job for KeepUndoLogs {
         // The version first: the value is then at least as new.
         let (version, days) =
             (settings.version(), u16::try_from(settings.number(&UNDO_DAYS, None)).unwrap_or(u16::MAX));
-        if days != cell.undo.days && version > cell.undo.settings {
+        // A setting that is missing may have been lost with the directory, and must not delete any undo log.
+        if settings.is_set(&UNDO_DAYS) && days != cell.undo.days && version > cell.undo.settings {
             self.run(UndoCommand::SetDefault { days, settings: version }).await?;
             self.due = env.clock.now();
         }

@@ -206,6 +206,9 @@ pub enum Command {
     Undo(UndoCommand),
     // From here on: format 13.
     Replica(ReplicaCommand),
+    // From here on: format 14.
+    /// Replaces the control plane's notes. From the first one on, the cell writes tombstones.
+    PutFleetNotes(String),
 }
 
 /// Sets everything that the control plane decides about an account, as a whole or not at all.

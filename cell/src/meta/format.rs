@@ -21,6 +21,7 @@ use super::{
         Account, Bucket, Checksum, ChecksumAlgorithm, Credential, LimitsRecord, Object, ObjectHead, OpenEpoch, Part,
         Segment, Settings, Upload, Usage,
     },
+    recovery::{FleetNotes, StoredTombstone},
     replication::Replication,
     residence::{AccountSecret, KeyRegion, Residence},
     restore::Restore,
@@ -136,6 +137,9 @@ records! {
     V13;
     KeyRegion => "the region of an account's keys",
     Replication => "a bucket's replication rules";
+    V14;
+    FleetNotes => "the control plane's notes",
+    StoredTombstone => "a tombstone";
 }
 
 impl Record for Marker {

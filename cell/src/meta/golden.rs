@@ -34,6 +34,7 @@ mod format_7;
 mod format_8;
 mod format_9;
 mod named_keys;
+mod recovery;
 mod undo_transfer;
 
 const PINNED: [&str; 13] = [

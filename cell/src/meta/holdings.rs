@@ -108,6 +108,11 @@ pub fn sum(view: &dyn Reader) -> Result<HoldingsSum, StoreError> {
         adder.claim(format::decode::<Fence>(value)?.claim);
         fences.advance()?;
     }
+    // A cell that is lost may have seen later claims than this one, and its accounts refuse all earlier ones.
+    super::recovery::each_residence(view, |_, residence| {
+        adder.claim(residence.claims);
+        Ok(true)
+    })?;
     Ok(adder.sum())
 }
 

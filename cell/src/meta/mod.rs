@@ -27,6 +27,7 @@ pub mod metering;
 pub mod named_key;
 pub mod past;
 pub mod record;
+pub mod recovery;
 pub mod replication;
 pub mod residence;
 pub mod restore;

@@ -139,7 +139,7 @@ async fn show(State(api): State<Api>, Path(name): Path<String>) -> Result<Json<H
 
 async fn remove(State(api): State<Api>, Path(name): Path<String>) -> Result<StatusCode, Failure> {
     hosts(&api)?;
-    api.relies_on_directory().await?;
+    api.relies_on_routing().await?;
     propose(&api, HostCommand::RemoveHost { name: extract::id(&name)? }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -184,7 +184,7 @@ async fn report(State(api): State<Api>, Body(report): Body<Report>) -> Result<Js
     let is_due = report.certificate_expires_at.is_some_and(|at| at < api.env.clock.machine().plus(CERTIFICATE_RENEWED));
     hosts.reports.hear(name.clone(), report);
     // An old copy of the directory might order a living node to stop.
-    api.relies_on_directory().await?;
+    api.relies_on_routing().await?;
     let view = api.directory.view().await?;
     let record = read_hosts::host(&view, &name)?.ok_or_else(|| Refusal::NoSuchHost(name.clone()))?;
     let certificate = is_due.then(|| hosts.certificate(&name, &record)).transpose()?;

@@ -125,8 +125,14 @@ pub struct Api {
 }
 
 impl Api {
-    /// Refuses what would give something away, or publish it, while the directory may lack what cells hold.
+    /// Refuses what would give something away, move it or delete it, while the directory may lack what cells hold.
     async fn relies_on_directory(&self) -> Result<(), Failure> {
+        self.relies_on_routing().await?;
+        self.standing.why_on_hold(&self.directory)?.map_or(Ok(()), |why| Err(Failure::unavailable(why)))
+    }
+
+    /// Refuses until routers may rely on the directory. For calls that must work while a recovery waits for a lost cell.
+    async fn relies_on_routing(&self) -> Result<(), Failure> {
         match self.standing.settled_doubt(&self.directory, &self.env.clock).await? {
             None => Ok(()),
             Some(why) => Err(Failure::unavailable(why)),
@@ -436,10 +442,17 @@ fn of_the_fleet(routes: Routes) -> Routes {
             recovery::show,
         )
         .call(
-            Call::post("/v1/recovery/finish", "End a recovery without the cells that do not answer.")
+            Call::post("/v1/recovery/finish", "Publish routing and allow failovers although cells do not answer.")
                 .admin()
                 .answers::<Recovery>(),
             recovery::finish,
+        )
+        .call(
+            Call::post("/v1/recovery/nodes", "Give a recovery the address of a node that it cannot find.")
+                .admin()
+                .takes::<crate::recovery::beginning::CellAt>()
+                .answers::<Recovery>(),
+            recovery::add_node,
         )
         .call(
             Call::post("/v1/nodes/{node}/replace", "Replace a node of the control plane that has lost its data.")

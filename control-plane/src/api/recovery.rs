@@ -2,7 +2,11 @@
 
 use super::{Api, error::Failure, extract, status};
 use crate::{
-    recovery::copy::{self, CopyError},
+    limits::{FINISH_WAIT, NAMED_NODES_MAX, POLL_PAUSE},
+    recovery::{
+        beginning::CellAt,
+        copy::{self, CopyError},
+    },
     store::{
         command::{Command, RecoveryStep},
         read,
@@ -22,6 +26,7 @@ use bulkhead_model::{
         control_plane::{Recovery, Status},
     },
 };
+use bulkhead_replica::View;
 use bulkhead_service::build;
 use bytes::Bytes;
 use http::header;
@@ -68,20 +73,56 @@ impl Write for Sending {
 
 /// How far the directory agrees with the cells.
 pub async fn show(State(api): State<Api>) -> Result<Json<Recovery>, Failure> {
-    let fleet = read::fleet(&api.directory.view().await?)?;
-    let is_recovering = fleet.as_ref().is_some_and(|fleet| fleet.recovery != Stage::Done);
+    let view = api.directory.view().await?;
+    let (fleet, is_on_hold) = (read::fleet(&view)?, read::is_on_hold(&view)?);
+    let publishes = fleet.as_ref().is_none_or(|fleet| fleet.recovery == Stage::Done) && api.standing.is_compared();
+    let (hold, mut waits_for) = (read::hold(&view)?, api.standing.waits());
+    if hold.is_some() && !publishes {
+        waits_for.push("`bulkhead control-plane recovery --finish` publishes the routing table without them, so that accounts can fail over".into());
+    }
     Ok(Json(Recovery {
         fleet: fleet.map(|fleet| fleet.id),
-        whole: !is_recovering && api.standing.is_compared(),
-        waits_for: api.standing.waits(),
+        whole: publishes && !is_on_hold,
+        waits_for,
         conflicts: api.standing.conflicts(),
+        unheard: hold.into_iter().flat_map(|hold| hold.unheard).collect(),
+        publishes,
     }))
 }
 
-/// Ends a recovery although some cells did not answer.
+/// Publishes the routing table although some cells did not answer. The directory stays on hold until they do, or are written off.
 pub async fn finish(State(api): State<Api>) -> Result<Json<Recovery>, Failure> {
-    let step = RecoveryStep::Trust { last_claim: ClaimId(0) };
-    api.directory.propose(Command::Recover(step)).await?;
+    let deadline = api.env.clock.now() + FINISH_WAIT;
+    // The hold is recorded once the directory has everything of the cells that do answer.
+    let is_comparing = |view: View| Ok::<_, Failure>(read::is_on_hold(&view)? && read::hold(&view)?.is_none());
+    while is_comparing(api.directory.view().await?)? {
+        if api.env.clock.now() >= deadline {
+            let waits = api.standing.waits().join("; ");
+            return Err(Failure::unavailable(format!(
+                "the cells that answer are still being compared: try again. {waits}"
+            )));
+        }
+        tokio::time::sleep(POLL_PAUSE).await;
+    }
+    if read::hold(&api.directory.view().await?)?.is_some() {
+        api.directory.propose(Command::Recover(RecoveryStep::Trust { last_claim: ClaimId(0) })).await?;
+    }
+    show(State(api)).await
+}
+
+/// Has the recovery ask a node that no provisioner knows.
+pub async fn add_node(
+    State(api): State<Api>,
+    extract::Body(node): extract::Body<CellAt>,
+) -> Result<Json<Recovery>, Failure> {
+    let view = api.directory.view().await?;
+    if read::fleet(&view)?.is_some() && !read::is_on_hold(&view)? {
+        return Err(Failure::conflict("no recovery is running, so no address is needed"));
+    }
+    drop(view);
+    if !api.standing.name(node) {
+        return Err(Failure::invalid(format!("a recovery takes the addresses of at most {NAMED_NODES_MAX} nodes")));
+    }
     show(State(api)).await
 }
 

@@ -23,7 +23,7 @@ use serde::Deserialize;
 use std::convert::Infallible;
 
 pub async fn table(State(api): State<Api>, headers: HeaderMap) -> Result<Response, Failure> {
-    api.relies_on_directory().await?;
+    api.relies_on_routing().await?;
     api.publisher.begin_generation(&api.directory).await?;
     // Refreshed from a linearizable view: a stale node must not send a router an older table.
     api.publisher.refresh(&api.directory.view().await?)?;
@@ -54,7 +54,7 @@ pub async fn changes(
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<Changes>, Failure> {
     let Query(After { after }) = query.map_err(Failure::invalid)?;
-    api.relies_on_directory().await?;
+    api.relies_on_routing().await?;
     api.publisher.begin_generation(&api.directory).await?;
     catch_up(&api, after).await?;
     // A waiting router must not delay the end of this process. It gets no changes and asks again.

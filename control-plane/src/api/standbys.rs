@@ -218,7 +218,7 @@ async fn fail_over(
     Body(wanted): Body<BeginFailover>,
 ) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
-    api.relies_on_directory().await?;
+    api.relies_on_routing().await?;
     let view = api.directory.view().await?;
     let (home, running) = (known(&view, id)?.cell, read_moves::running(&view, id)?);
     let mut following: Vec<_> = read_moves::copies(&view, id)?

@@ -38,7 +38,7 @@ pub async fn at_stake(State(api): State<Api>, Path(cell): Path<String>) -> Resul
 /// Writes the cell off, unless one of its nodes still has data.
 pub async fn begin(State(api): State<Api>, Path(cell): Path<String>) -> Result<(StatusCode, Json<Operation>), Failure> {
     let id: CellId = extract::id(&cell)?;
-    api.relies_on_directory().await?;
+    api.relies_on_routing().await?;
     let record = known(&api, &id).await?;
     let AtStake { not_lost, accounts, buckets, held, .. } = look(&api, id.clone(), &record).await?;
     if let Some(why) = not_lost {

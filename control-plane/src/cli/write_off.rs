@@ -8,7 +8,7 @@ use super::{
 };
 use bulkhead_model::{
     CellId,
-    api::control_plane::{AtStake, Operation, WrittenOffAccount},
+    api::control_plane::{AtStake, Operation, Recovery, WrittenOffAccount},
 };
 
 /// Shows what is lost, and writes the cell off if that is confirmed.
@@ -19,6 +19,15 @@ pub async fn begin(api: &Connection, cell: &CellId, name: TypedName, wait: Wait)
     }
     name.demand(&at_stake_text(&at_stake), cell.as_str())?;
     let begun: Operation = api.post(&format!("/v1/cells/{cell}/write-off"), &()).await?;
+    let Recovery { unheard, .. } = api.get("/v1/recovery").await?;
+    let others: Vec<String> = unheard.iter().filter(|other| *other != cell).map(ToString::to_string).collect();
+    if !others.is_empty() {
+        let text = format!(
+            "Cell {cell} is written off. Its names are freed when the recovery ends, which still waits for these cells: {}.\n",
+            others.join(", ")
+        );
+        return Ok(Output::new(text, &begun));
+    }
     let ended = operation::watch(api, begun, wait, "").await?;
     let hint = format!("`bulkhead cell written-off {cell}` lists its accounts for their owners.\n");
     Ok(Output::new(operation::watched_text(&ended) + &hint, &ended))

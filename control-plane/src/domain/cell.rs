@@ -104,6 +104,11 @@ pub fn may_be_written_off(from: &CellState) -> bool {
     matches!(from, CellState::Active | CellState::Closed { .. } | CellState::Draining)
 }
 
+/// Whether a cell that has this state in an old copy of the directory may have been opened to accounts since.
+pub fn may_be_outdated(state: &CellState) -> bool {
+    may_be_dismantled(state, true) || matches!(state, CellState::Dismantling { forget: true })
+}
+
 /// Whether the cell's processes should run.
 pub fn runs(state: &CellState) -> bool {
     match state {

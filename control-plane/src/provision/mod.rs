@@ -179,6 +179,11 @@ impl Provisioner {
         self.blueprints.of(id, &cell.blueprint, &cell.blueprint_hash)
     }
 
+    /// When a cell of this machine was requested, according to its files. Only a record with that time may change or remove those files.
+    pub fn requested(&self, id: &CellId) -> Option<bulkhead_model::Timestamp> {
+        files::requested(&self.cells.join(id.as_str()))
+    }
+
     /// The local provisioner, if nodes are processes of this machine.
     pub fn local(&self) -> Option<&Local> {
         self.local.as_deref()

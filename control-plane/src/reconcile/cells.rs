@@ -98,7 +98,9 @@ impl CellKeeper {
         let mut taken = ports(&cells);
         let busy = self.certifying(&cells);
         let mut steps = Vec::new();
-        for (id, cell) in cells {
+        let is_on_hold = read::is_on_hold(&self.directory.local_view())?;
+        // While a recovery waits for cells, those in service are kept running, and none is stamped or removed.
+        for (id, cell) in cells.into_iter().filter(|(_, cell)| !is_on_hold || cell::may_be_written_off(&cell.state)) {
             if let Err(error) = self.keep_blueprint(&id, &cell).await {
                 tracing::warn!(cell = %id, %error, "the cell's blueprint could not be stored yet");
             }
@@ -123,7 +125,7 @@ impl CellKeeper {
     /// cell's own blueprint can replace or remove its nodes.
     async fn keep_blueprint(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
         let hash = &cell.blueprint_hash;
-        if cell.state == CellState::Retired || self.kept.lock().get(id) == Some(hash) {
+        if cell.state == CellState::Retired || hash.is_empty() || self.kept.lock().get(id) == Some(hash) {
             return Ok(());
         }
         let known = read::blueprint(&self.directory.local_view(), hash).map_err(DirectoryError::from)?;

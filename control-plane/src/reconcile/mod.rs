@@ -14,6 +14,7 @@ mod copies;
 pub mod damage;
 mod deposed;
 mod drains;
+mod failover_names;
 mod failovers;
 pub mod headroom;
 #[cfg(test)]
@@ -57,6 +58,7 @@ pub struct LeaderSchedule {
     wake: Arc<Notify>,
     standing: Standing,
     led: bool,
+    runs_on_hold: bool,
 }
 
 /// One pass.
@@ -69,7 +71,13 @@ pub struct Round {
 impl LeaderSchedule {
     /// Runs a pass at every interval, and at once when `wake` is notified. Waits while the directory may lack what cells hold.
     pub fn new(directory: Directory, env: Env, wake: Arc<Notify>, standing: Standing) -> Self {
-        Self { directory, env, wake, standing, led: false }
+        Self { directory, env, wake, standing, led: false, runs_on_hold: false }
+    }
+
+    /// Also runs passes while a recovery waits for cells. Only for reconcilers that delete nothing and resume nothing, or that check the hold themselves.
+    #[must_use]
+    pub fn also_on_hold(self) -> Self {
+        Self { runs_on_hold: true, ..self }
     }
 
     /// Waits for the next interval or notification; `None` when the process stops.
@@ -97,8 +105,9 @@ impl LeaderSchedule {
     pub async fn next(&mut self) -> Option<Round> {
         loop {
             self.tick().await?;
-            let leads =
-                self.directory.replica().is_leader() && matches!(self.standing.doubt(&self.directory), Ok(None));
+            let leads = self.directory.replica().is_leader()
+                && matches!(self.standing.doubt(&self.directory), Ok(None))
+                && (self.runs_on_hold || matches!(self.standing.why_on_hold(&self.directory), Ok(None)));
             let led = std::mem::replace(&mut self.led, leads);
             if leads {
                 return Some(Round { newly_leading: !led });

@@ -15,8 +15,8 @@ use crate::{
     store::{
         DirectoryError,
         command::{Command, moves::MoveCommand},
-        read_moves,
-        record::moves::{MoveRecord, Purpose},
+        read, read_moves,
+        record::moves::{MoveRecord, Phase, Purpose},
     },
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
@@ -127,6 +127,9 @@ async fn work(api: &Api) -> Result<(), DirectoryError> {
 
 fn due(api: &Api) -> Result<Vec<Work>, DirectoryError> {
     let view = api.directory.local_view();
+    if crate::recovery::is_on_hold(&view)? {
+        return due_on_hold(&view);
+    }
     let moves = read_moves::all_running(&view)?.into_iter().map(|(account, record)| match record.purpose {
         Purpose::Move | Purpose::Switchover => Work::Move(account),
         Purpose::Failover => Work::Failover(account),
@@ -137,6 +140,19 @@ fn due(api: &Api) -> Result<Vec<Work>, DirectoryError> {
     });
     let drains = read_moves::drains(&view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
     Ok(moves.chain(copies).chain(drains).chain([Work::Upkeep]).collect())
+}
+
+/// While a recovery waits for cells, accounts only fail over, and standbys only follow.
+fn due_on_hold(view: &dyn bulkhead_replica::Reader) -> Result<Vec<Work>, DirectoryError> {
+    let failovers =
+        read_moves::all_running(view)?.into_iter().filter(|(_, record)| record.purpose == Purpose::Failover);
+    let mut due: Vec<Work> = failovers.map(|(account, _)| Work::Failover(account)).collect();
+    for ((account, cell), copy) in read_moves::all_copies(view)? {
+        if matches!(copy.phase(), Some(Phase::Copying | Phase::Following)) && read::account(view, account)?.is_some() {
+            due.push(Work::Standby(account, cell));
+        }
+    }
+    Ok(due)
 }
 
 pub fn pace(api: &Api) -> Pace {

@@ -1,6 +1,8 @@
 //! What a control plane without data may do. Without such a statement it refuses to start: an empty directory is more often an unmounted volume than a new
 //! fleet, and would give away the names of the old one.
 
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
 use crate::provision::local::files::{private_dir, replace};
 use bulkhead_model::CellId;
 use serde::{Deserialize, Serialize};
@@ -25,7 +27,8 @@ pub enum Beginning {
 }
 
 /// A node of a cell, for a recovery.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct CellAt {
     pub cell: CellId,
     /// Its admin address.

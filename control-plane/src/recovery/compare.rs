@@ -7,8 +7,8 @@ use crate::{
     limits::CONFLICTS_MAX,
     store::{
         command::recovery::{AdoptedAccount, AdoptedBucket},
-        read, read_moves,
-        record::{Account, KeyState},
+        read, read_moves, read_tombstones,
+        record::{Account, KeyState, moves::Phase},
     },
 };
 use bulkhead_model::{
@@ -22,9 +22,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 /// What the directory has recorded about one cell, apart from what is being created or deleted.
 #[derive(Debug, Default)]
 pub struct Recorded {
-    accounts: Vec<AccountId>,
-    keys: Vec<AccessKeyId>,
-    buckets: Vec<(String, ClaimId)>,
+    keys: Vec<(AccountId, AccessKeyId)>,
+    buckets: Vec<(AccountId, String, ClaimId)>,
 }
 
 /// What one cell holds.
@@ -46,17 +45,16 @@ pub struct Differences {
     pub conflicts: Vec<String>,
 }
 
-/// Records of what a cell no longer has.
+/// Keys and bucket names that an account no longer has, according to the cell that serves it. [`super::residence`] decides about missing accounts.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Gone {
-    pub accounts: Vec<AccountId>,
     pub keys: Vec<AccessKeyId>,
     pub buckets: Vec<(String, ClaimId)>,
 }
 
 impl Gone {
     pub fn is_empty(&self) -> bool {
-        self.accounts.is_empty() && self.keys.is_empty() && self.buckets.is_empty()
+        self.keys.is_empty() && self.buckets.is_empty()
     }
 }
 
@@ -104,21 +102,20 @@ pub fn recorded(view: &dyn Reader, held: &BTreeMap<CellId, Held>) -> Result<BTre
     }
     let mut homes: HashMap<AccountId, CellId> = HashMap::new();
     read::each_account(view, |id, Account { cell, state, .. }| {
-        if let Some(recorded) = all.get_mut(&cell).filter(|_| is_settled(state) && !moved.contains(&id)) {
-            recorded.accounts.push(id);
+        if all.contains_key(&cell) && is_settled(state) && !moved.contains(&id) {
             homes.insert(id, cell);
         }
     })?;
     read::each_key(view, |key, record| {
         let home = homes.get(&record.account).filter(|_| record.state == KeyState::Active);
         if let Some(recorded) = home.and_then(|cell| all.get_mut(cell)) {
-            recorded.keys.push(key);
+            recorded.keys.push((record.account, key));
         }
     })?;
     read::each_bucket(view, |name, bucket| {
         let home = homes.get(&bucket.account).filter(|_| bucket.committed);
         if let Some(recorded) = home.and_then(|cell| all.get_mut(cell)) {
-            recorded.buckets.push((name, bucket.claim));
+            recorded.buckets.push((bucket.account, name, bucket.claim));
         }
     })?;
     Ok(all)
@@ -135,8 +132,7 @@ pub fn differences(
     let mut found = Differences::default();
     let mut left = BTreeSet::new();
     for account in &held.accounts {
-        // The source of a move holds the account until it hears of the switch.
-        if home(after, account.account)?.is_some_and(|(home, epoch)| home != *cell && epoch > account.epoch) {
+        if is_superseded(cell, account, after, &mut found.conflicts)? {
             left.insert(account.account);
         } else {
             compare_account(cell, account, before, after, &mut found)?;
@@ -146,8 +142,38 @@ pub fn differences(
         compare_bucket(cell, bucket, before, after, &mut found)?;
     }
     found.conflicts.truncate(CONFLICTS_MAX);
-    found.gone = gone(cell, held, recorded, after)?;
+    found.gone = gone(held, recorded, after)?;
     Ok(found)
+}
+
+/// Whether the cell has not heard yet that it has lost the account: by a move, or by a failover after which the account may have been deleted.
+fn is_superseded(
+    cell: &CellId,
+    held: &HeldAccount,
+    view: &dyn Reader,
+    conflicts: &mut Vec<String>,
+) -> Result<bool, StoreError> {
+    let id = held.account;
+    if let Some((home, epoch)) = home(view, id)? {
+        return Ok(home != *cell && epoch > held.epoch);
+    }
+    if read_tombstones::account(view, id)?.is_some_and(|tombstone| tombstone.epoch >= held.epoch) {
+        return Ok(true);
+    }
+    // An account that was deleted before format 12 has no tombstone.
+    let is_deposed = read_moves::copy(view, id, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed));
+    if is_deposed && read::written_off(view, id)?.is_none() {
+        conflicts.push(without_home(id, cell));
+        return Ok(true);
+    }
+    Ok(false)
+}
+
+/// Reports data of an account that no cell serves.
+pub fn without_home(account: AccountId, cell: &CellId) -> String {
+    format!(
+        "account {account}: cell {cell} has a copy, but no cell serves the account and its deletion is not recorded, so the copy is kept"
+    )
 }
 
 fn compare_account(
@@ -254,23 +280,19 @@ fn adopted_bucket(held: &HeldBucket) -> AdoptedBucket {
     AdoptedBucket { bucket: held.bucket.clone(), account: held.account, claim: held.claim }
 }
 
-fn gone(cell: &CellId, held: &Held, recorded: &Recorded, after: &dyn Reader) -> Result<Gone, StoreError> {
+fn gone(held: &Held, recorded: &Recorded, after: &dyn Reader) -> Result<Gone, StoreError> {
     let accounts: BTreeSet<AccountId> = held.accounts.iter().map(|held| held.account).collect();
     let keys: BTreeSet<&AccessKeyId> = held.accounts.iter().flat_map(|held| &held.keys).collect();
     let buckets: BTreeSet<&str> = held.buckets.iter().map(|held| held.bucket.as_str()).collect();
     let mut gone = Gone::default();
-    for id in recorded.accounts.iter().filter(|id| !accounts.contains(id)) {
-        if read::account(after, *id)?.is_some_and(|known| is_settled(known.state) && known.cell == *cell) {
-            gone.accounts.push(*id);
-        }
-    }
-    for key in recorded.keys.iter().filter(|key| !keys.contains(key)) {
+    for (_, key) in recorded.keys.iter().filter(|(of, key)| accounts.contains(of) && !keys.contains(key)) {
         if read::key(after, key)?.is_some_and(|known| known.state == KeyState::Active) {
             gone.keys.push(key.clone());
         }
     }
-    for (name, claim) in recorded.buckets.iter().filter(|(name, _)| !buckets.contains(name.as_str())) {
-        if read::bucket(after, name)?.is_some_and(|known| known.claim == *claim) {
+    for (of, name, claim) in &recorded.buckets {
+        let is_missing = accounts.contains(of) && !buckets.contains(name.as_str());
+        if is_missing && read::bucket(after, name)?.is_some_and(|known| known.claim == *claim) {
             gone.buckets.push((name.clone(), *claim));
         }
     }
@@ -279,4 +301,4 @@ fn gone(cell: &CellId, held: &Held, recorded: &Recorded, after: &dyn Reader) -> 
 
 #[cfg(test)]
 #[path = "compare_tests.rs"]
-mod tests;
+pub(crate) mod tests;

@@ -8,9 +8,10 @@ use crate::store::{
 use bulkhead_model::{
     Epoch,
     api::control_plane::{Figures, Quota},
+    tombstone::{Deleted, Tombstone},
 };
 
-fn held(n: u64) -> HeldAccount {
+pub(crate) fn held(n: u64) -> HeldAccount {
     HeldAccount {
         account: account(n),
         display_name: format!("Account {n}"),
@@ -69,7 +70,8 @@ fn what_only_the_cell_has_is_found_and_what_it_has_lost_too() {
     claim(&mut fleet, "gone");
     claim(&mut fleet, "again");
     let second = HeldAccount { keys: vec![key(2), key(3)], ..held(2) };
-    let held = Held { accounts: vec![second], buckets: vec![bucket("again", 1, 9), bucket("new", 2, 7)] };
+    let first = HeldAccount { keys: Vec::new(), ..held(1) };
+    let held = Held { accounts: vec![first, second], buckets: vec![bucket("again", 1, 9), bucket("new", 2, 7)] };
     let found = compared(&fleet, &held, &fleet);
     assert_eq!(
         found.accounts.iter().map(|found| (found.account, found.keys.len())).collect::<Vec<_>>(),
@@ -78,8 +80,21 @@ fn what_only_the_cell_has_is_found_and_what_it_has_lost_too() {
     let names: Vec<_> = found.buckets.iter().map(|found| (found.bucket.as_str(), found.claim.0)).collect();
     assert_eq!(names, [("again", 9), ("new", 7)]);
     assert_eq!(found.gone.buckets, [("gone".to_owned(), ClaimId(5))]);
-    assert_eq!((found.gone.accounts, found.gone.keys), (vec![account(1)], vec![key(1)]));
+    assert_eq!(found.gone.keys, [key(1)]);
     assert!(found.conflicts.is_empty());
+    assert!(compared(&fleet, &Held::default(), &fleet).gone.is_empty(), "a missing account may be in a silent cell");
+}
+
+#[test]
+fn a_cell_that_holds_a_purged_account_does_not_bring_it_back() {
+    let mut fleet = fleet();
+    fleet.ok(Command::AddTombstones(vec![Tombstone { account: account(2), what: Deleted::Account, epoch: Epoch(2) }]));
+    let at = |epoch| Held {
+        accounts: vec![held(1), HeldAccount { epoch: Epoch(epoch), ..held(2) }],
+        buckets: vec![bucket("erased", 2, 7)],
+    };
+    assert_eq!(compared(&fleet, &at(1), &fleet), Differences::default());
+    assert!(compared(&fleet, &at(3), &fleet).lacks_any(), "it was restored from a backup since");
 }
 
 #[test]

@@ -22,13 +22,9 @@ pub struct FoundCell {
     pub status: NodeStatus,
 }
 
-/// Asks every known node to which cell it belongs. Cells of which no node answers are left out.
-pub async fn find(provisioner: &Provisioner, cells: &Cells, named: &[CellAt]) -> Vec<FoundCell> {
-    let local = provisioner.nodes.known_nodes().unwrap_or_else(|error| {
-        tracing::warn!(%error, "the nodes that the provisioner knows cannot be listed");
-        Vec::new()
-    });
-    let local = local.into_iter().map(|(cell, node)| (cell, node.admin, Some(node)));
+/// Asks every known node to which cell it belongs. Cells of which no node answers are left out. `started` are the nodes that the provisioner knows.
+pub async fn find(started: &[(CellId, CellNode)], cells: &Cells, named: &[CellAt]) -> Vec<FoundCell> {
+    let local = started.iter().cloned().map(|(cell, node)| (cell, node.admin, Some(node)));
     let named = named.iter().map(|at| (at.cell.clone(), at.admin, None));
     let asked = local.chain(named).map(|(cell, admin, node)| async move {
         let status = cells.status(&cell, admin).await.ok().filter(|status| status.cell == cell)?;
@@ -41,9 +37,17 @@ pub async fn find(provisioner: &Provisioner, cells: &Cells, named: &[CellAt]) ->
             let status = status.clone();
             FoundCell { cell, nodes: Vec::new(), status }
         });
-        known.nodes.push(node);
+        if known.nodes.iter().all(|other| other.node != node.node) {
+            known.nodes.push(node);
+        }
         if status.applied > known.status.applied {
             known.status = status;
+        }
+    }
+    // A member that is down must not keep its cell out of the directory.
+    for (cell, node) in started {
+        if let Some(known) = found.get_mut(cell).filter(|known| known.missing().contains(&node.node)) {
+            known.nodes.push(node.clone());
         }
     }
     found.into_values().collect()
@@ -69,7 +73,7 @@ impl FoundCell {
     /// The record for the directory.
     ///
     /// # Errors
-    /// When the cell's blueprint is not on this machine.
+    /// When the addresses of a member are unknown, or the cell's blueprint is not on this machine.
     pub fn adopted(
         &self,
         provisioner: &Provisioner,
@@ -77,6 +81,12 @@ impl FoundCell {
         now: Timestamp,
     ) -> Result<AdoptedCell, String> {
         let (cell, hash) = (&self.cell, &self.status.blueprint_hash);
+        if !self.missing().is_empty() {
+            let nodes = self.missing().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+            return Err(format!(
+                "cell {cell} is not in the directory, and its nodes {nodes} do not answer: start them"
+            ));
+        }
         let blueprint = provisioner.blueprints.with_hash(cell, hash);
         let missing = || format!("cell {cell}: put the file of its blueprint, with hash {hash}, among the blueprints");
         let blueprint = blueprint.ok_or_else(missing)?;
@@ -90,7 +100,7 @@ impl FoundCell {
             capacity: crate::reconcile::headroom::figures(&blueprint.capacity),
             nodes,
             last_node: NodeId(last + NODE_IDS_SKIPPED),
-            created: now,
+            created: provisioner.requested(cell).unwrap_or(now),
             waived: certifier.waives(&blueprint.name),
             blueprint: blueprint.name,
         })

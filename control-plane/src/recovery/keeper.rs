@@ -5,38 +5,35 @@
 use super::{
     Beginning, BeginningError, Standing,
     beginning::{self, CellAt},
-    compare::{self, Differences, Held},
+    census::Census,
     copy::{CopyError, DirectoryCopy},
-    found::{self, FoundCell},
+    found, notes, residence,
+    roster::Roster,
 };
 use crate::{
     cells::{CellError, Cells},
     certification::Certifier,
-    domain::cell,
-    limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS, COMPARE_PAUSE, IMPORT_BYTES, NEW_UNDO_DAYS, RECONCILE_INTERVAL},
+    limits::{COMPARE_PAUSE, CONFLICTS_MAX, IMPORT_BYTES, NEW_UNDO_DAYS, RECONCILE_INTERVAL},
     provision::Provisioner,
     store::{
         Directory, DirectoryError,
-        command::{Command, RecoveryStep, SetSetting},
+        command::{Command, RecoveryStep, SetSetting, hold::HoldCommand},
         format, read,
-        record::{
-            Cell,
-            fleet::{Fleet, Recovery},
-        },
+        record::fleet::{Fleet, Recovery},
     },
 };
 use bulkhead_model::{
-    CellId, ClaimId, FleetId,
-    api::control_plane::{CellState, Target},
-    holdings::HoldingsSum,
+    CellId, Epoch, FleetId,
+    api::control_plane::Target,
     settings::{SettingValue, UNDO_DAYS, Value},
 };
+use bulkhead_moves::{Order, call::Terms};
+use bulkhead_replica::View;
 use bulkhead_service::Env;
-use futures::future::join_all;
-use http::StatusCode;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
+    time::Duration,
 };
 
 /// Why a step failed. It is repeated.
@@ -50,16 +47,11 @@ pub enum RecoveryError {
     Copy(#[from] CopyError),
     #[error(transparent)]
     Beginning(#[from] BeginningError),
+    #[error(transparent)]
+    Cell(#[from] CellError),
     /// What has to happen first.
     #[error("{0}")]
     Waits(String),
-}
-
-/// The comparison with one cell.
-enum Compared {
-    Agrees,
-    Differs,
-    Silent(String),
 }
 
 /// See the module.
@@ -72,18 +64,23 @@ pub struct Keeper {
     pub standing: Standing,
     /// The data directory of this node.
     pub data: PathBuf,
+    /// How long the copy that a move has left is kept.
+    pub keep: Duration,
     pub env: Env,
 }
 
 impl Keeper {
-    /// Runs until every cell was compared once.
+    /// Runs until the process stops. Once every cell was compared, it only watches for a recovery that another node begins.
     pub async fn run(self) {
         let stopping = self.env.tasks.stopping();
-        let mut silent = BTreeSet::new();
+        let (mut silent, mut is_done) = (BTreeSet::new(), false);
         loop {
-            let pause = match stopping.run_until_cancelled(self.pass(&mut silent)).await {
+            let is_idle = is_done && matches!(self.is_on_hold(), Ok(false));
+            let passed =
+                if is_idle { Some(Ok(true)) } else { stopping.run_until_cancelled(self.pass(&mut silent)).await };
+            is_done = matches!(passed, Some(Ok(true))) && silent.is_empty() && self.has_identity();
+            let pause = match passed {
                 None => return,
-                Some(Ok(true)) if silent.is_empty() && self.has_identity() => return,
                 Some(Ok(true)) => COMPARE_PAUSE,
                 Some(Ok(false)) => RECONCILE_INTERVAL,
                 Some(Err(error)) => {
@@ -103,7 +100,7 @@ impl Keeper {
         matches!(read::fleet(&self.directory.local_view()), Ok(Some(_)))
     }
 
-    /// One pass. Returns whether the directory may be relied on; `silent` are the cells that could not be compared yet.
+    /// One pass. Returns whether routers may rely on the directory; `silent` are the cells that could not be compared yet.
     ///
     /// # Errors
     /// What has to happen first.
@@ -116,41 +113,98 @@ impl Keeper {
         if let Recovery::Importing { copy } = &fleet.recovery {
             return Err(RecoveryError::Waits(format!("the copy {copy} is being read")));
         }
-        let mut waits = self.silent_hosts()?;
-        let (mut conflicts, mut changed) = (Vec::new(), self.adopt_cells(fleet.id).await?);
-        let (outcomes, last_claim) = self.compare(silent, &mut conflicts).await?;
-        silent.clear();
-        for (cell, outcome) in outcomes {
-            match outcome {
-                Compared::Agrees => {}
-                Compared::Differs => changed = true,
-                Compared::Silent(why) => {
-                    waits.push(format!("cell {cell} does not answer ({why}): start its nodes"));
-                    silent.insert(cell);
-                }
+        let hosts = self.silent_hosts()?;
+        let roster = self.roster(fleet.id).await?;
+        let before = self.directory.view().await?;
+        let mut census = self.census(&before, silent).await?;
+        *silent = census.silent.keys().cloned().collect();
+        // After each change, the next pass sees the result.
+        if roster.has_changed || census.has_changed {
+            return Ok(false);
+        }
+        if read::is_on_hold(&before)? {
+            let unheard = unheard(&before, &census, roster)?;
+            if self.rebuild(&before, &mut census, unheard.is_empty()).await? {
+                return Ok(false);
             }
-        }
-        if changed {
-            // The next pass sees the result.
+            // A silent host may have a cell that nobody knows. `--finish` accepts that.
+            let hosts = if fleet.recovery == Recovery::Done { Vec::new() } else { hosts };
+            if !unheard.is_empty() || !hosts.is_empty() {
+                return self.hold(&fleet, unheard, hosts, census.conflicts).await;
+            }
+            for command in notes::restore(&before, &census.reports)? {
+                self.propose(command).await?;
+            }
+        } else if self.is_on_hold()? {
+            // Another node has begun a recovery meanwhile.
             return Ok(false);
         }
-        let view = self.directory.view().await?;
-        let is_recovering = read::fleet(&view)?.is_some_and(|fleet| fleet.recovery != Recovery::Done);
-        if is_recovering && !waits.is_empty() {
-            waits.push("`bulkhead control-plane recovery --finish` goes on without them".into());
-            self.standing.wait(waits);
-            return Ok(false);
+        self.end(&before, census).await.map(|()| true)
+    }
+
+    /// Takes over the cells' tombstones and copies, and the cells that they know of. Returns whether anything was changed.
+    async fn rebuild(&self, before: &View, census: &mut Census, are_all_heard: bool) -> Result<bool, RecoveryError> {
+        self.take_tombstones(census).await?;
+        for cell in notes::cells(&census.reports) {
+            census.has_changed |= self.expect(&cell, Vec::new()).await?;
         }
-        let meta = read::meta(&view)?;
-        drop(view);
-        if is_recovering || last_claim > meta.last_claim {
+        if census.has_changed {
+            return Ok(true);
+        }
+        let plan = residence::plan(before, &census.reports, self.env.clock.wall().plus(self.keep))?;
+        census.conflicts.extend(plan.conflicts);
+        let mut has_changed = !plan.commands.is_empty();
+        for cell in &plan.unknown_cells {
+            has_changed |= self.expect(cell, Vec::new()).await?;
+        }
+        for command in plan.commands {
+            self.propose(command).await?;
+        }
+        if has_changed || !are_all_heard {
+            return Ok(has_changed);
+        }
+        for (cell, account, epoch) in &plan.fenced {
+            let Some(link) = self.cells.link(cell, *account).await? else { continue };
+            // As when a move is given up: the epoch in between was the target's.
+            let resumed = link.order(Order::Resume { epoch: Epoch(epoch.0 + 2) }, Terms::default()).await;
+            resumed.map_err(|why| RecoveryError::Waits(format!("account {account} cannot be unfenced: {why}")))?;
+            has_changed = true;
+        }
+        Ok(has_changed)
+    }
+
+    /// Records what the recovery waits for.
+    async fn hold(
+        &self,
+        fleet: &Fleet,
+        unheard: BTreeMap<CellId, String>,
+        hosts: Vec<String>,
+        conflicts: Vec<String>,
+    ) -> Result<bool, RecoveryError> {
+        let (cells, known) = (unheard.keys().cloned().collect(), read::hold(&self.directory.view().await?)?);
+        // Nodes may reach different cells, so only the leader updates the list.
+        if known.is_none_or(|known| known.unheard != cells && self.directory.replica().is_leader()) {
+            self.propose(Command::Hold(HoldCommand::AwaitCells { unheard: cells })).await?;
+        }
+        self.standing.hold(unheard.into_values().chain(hosts).collect(), conflicts);
+        Ok(fleet.recovery == Recovery::Done)
+    }
+
+    /// Ends the comparison, and the recovery if `before` was on hold.
+    async fn end(&self, before: &View, census: Census) -> Result<(), RecoveryError> {
+        let Census { last_claim, mut conflicts, .. } = census;
+        if read::is_on_hold(before)? || last_claim > read::meta(before)?.last_claim {
             self.step(RecoveryStep::Trust { last_claim }).await?;
         }
+        if read::is_on_hold(before)? && read::hold(&self.directory.view().await?)?.is_some() {
+            self.propose(Command::Hold(HoldCommand::LiftHold)).await?;
+        }
+        conflicts.truncate(CONFLICTS_MAX);
         for conflict in &conflicts {
-            tracing::error!(conflict, "two claim the same, which somebody has to settle");
+            tracing::error!(conflict, "the directory and a cell disagree, and an operator has to decide");
         }
         self.standing.end(conflicts);
-        Ok(true)
+        Ok(())
     }
 
     /// A host that has not reported may have a cell that the directory lacks.
@@ -160,8 +214,17 @@ impl Keeper {
         Ok(silent.map(|host| format!("host {} does not report: start its agent", host.name)).collect())
     }
 
-    async fn step(&self, step: RecoveryStep) -> Result<(), DirectoryError> {
+    pub(super) async fn step(&self, step: RecoveryStep) -> Result<(), DirectoryError> {
         self.directory.propose(Command::Recover(step)).await.map(drop)
+    }
+
+    pub(super) async fn propose(&self, command: Command) -> Result<(), RecoveryError> {
+        if !self.directory.reads(command.version()).await {
+            let why =
+                "a node of the control plane runs an older build, and the recovery needs the newer one: upgrade it";
+            return Err(RecoveryError::Waits(why.into()));
+        }
+        Ok(self.directory.propose(command).await.map(drop)?)
     }
 
     /// The identity of the fleet, which is made if there is none. `None` while some node cannot read it.
@@ -173,10 +236,9 @@ impl Keeper {
                 self.import().await?;
             }
             (Some(fleet), beginning) => {
-                if let Some(Beginning::Cells { nodes }) = &beginning {
-                    self.adopt(fleet.id, nodes).await?;
-                }
-                if beginning.is_some() {
+                // The addresses of `--node` are needed until their cells have answered.
+                let is_needed = matches!(beginning, Some(Beginning::Cells { .. })) && self.is_on_hold()?;
+                if beginning.is_some() && !is_needed {
                     Beginning::done(&self.data)?;
                 }
                 return Ok(Some(fleet));
@@ -193,8 +255,6 @@ impl Keeper {
             (None, Some(Beginning::Cells { nodes })) => {
                 let fleet = self.fleet_of_cells(&nodes).await?;
                 self.step(RecoveryStep::Begin { fleet, copy: None }).await?;
-                // Their addresses are known only here, so they stay stated until the cells are recorded.
-                self.adopt(fleet, &nodes).await?;
             }
         }
         Ok(read::fleet(&self.directory.view().await?)?)
@@ -227,7 +287,8 @@ impl Keeper {
 
     /// The fleet that all cells belong to.
     async fn fleet_of_cells(&self, named: &[CellAt]) -> Result<FleetId, RecoveryError> {
-        let found = found::find(&self.provisioner, &self.cells, named).await;
+        let started = self.provisioner.nodes.known_nodes().map_err(|error| RecoveryError::Waits(error.to_string()))?;
+        let found = found::find(&started, &self.cells, &[named.to_vec(), self.standing.named()].concat()).await;
         if found.is_empty() {
             return Err(RecoveryError::Waits(
                 "no node of any cell answers: start them, or name their addresses with `--node CELL=ADDRESS`".into(),
@@ -245,175 +306,40 @@ impl Keeper {
         }
     }
 
-    /// Records cells that the directory lacks. Returns whether there were any.
-    async fn adopt_cells(&self, fleet: FleetId) -> Result<bool, RecoveryError> {
-        self.adopt(fleet, &[]).await
-    }
-
-    async fn adopt(&self, fleet: FleetId, named: &[CellAt]) -> Result<bool, RecoveryError> {
-        let known: BTreeMap<CellId, Cell> = read::cells(&self.directory.view().await?)?.into_iter().collect();
-        let is_recovering = self.is_recovering()?;
-        let mut adopted = false;
-        for found in found::find(&self.provisioner, &self.cells, named).await {
-            let lacks = match known.get(&found.cell) {
-                None => true,
-                // A copy may be older than the end of the stamping.
-                Some(cell) => {
-                    is_recovering && !cell::is_routed(&cell.state) && cell::may_be_dismantled(&cell.state, true)
-                }
-            };
-            if !lacks || found.status.fleet.is_some_and(|own| own != fleet) {
-                continue;
-            }
-            if !found.missing().is_empty() {
-                let missing: Vec<_> = found.missing().iter().map(ToString::to_string).collect();
-                let (cell, nodes) = (&found.cell, missing.join(", "));
-                let why =
-                    format!("cell {cell} is not in the directory, and its nodes {nodes} do not answer: start them");
-                return Err(RecoveryError::Waits(why));
-            }
-            self.doubt().await?;
-            self.adopt_cell(&found).await?;
-            adopted = true;
-        }
-        Ok(adopted)
-    }
-
-    async fn adopt_cell(&self, found: &FoundCell) -> Result<(), RecoveryError> {
-        let id = &found.cell;
-        let record = found.adopted(&self.provisioner, &self.certifier, self.env.clock.wall());
-        let record = record.map_err(RecoveryError::Waits)?;
-        self.step(RecoveryStep::AdoptCell(record)).await?;
-        tracing::warn!(cell = %id, "the directory lacked this cell, and has it now");
-        let view = self.directory.view().await?;
-        let Some(cell) = read::cell(&view, id)?.filter(|cell| cell.unvouched(self.env.clock.wall()).is_some()) else {
-            return Ok(());
-        };
-        let document = self.provisioner.certifications.latest(id).unwrap_or_default();
-        let blueprint = self.provisioner.blueprints.with_hash(id, &cell.blueprint_hash);
-        let (Some(document), Some(blueprint)) = (document, blueprint) else { return Ok(()) };
-        let build = &found.status.build;
-        let judged = self.certifier.judge(&view, id, &cell, &blueprint.certification, document.as_bytes(), build)?;
-        drop(view);
-        match judged {
-            Ok(admitted) => {
-                let certified = admitted.certified;
-                self.directory.propose(Command::CertifyCell { cell: id.clone(), certified, document }).await?;
-            }
-            Err(error) => tracing::warn!(cell = %id, %error, "the cell's certificate does not open it to new accounts"),
-        }
-        Ok(())
-    }
-
-    fn is_recovering(&self) -> Result<bool, RecoveryError> {
-        let fleet = read::fleet(&self.directory.local_view())?;
-        Ok(fleet.is_some_and(|fleet| fleet.recovery != Recovery::Done))
+    pub(super) fn is_on_hold(&self) -> Result<bool, RecoveryError> {
+        Ok(read::is_on_hold(&self.directory.local_view())?)
     }
 
     /// Records that the directory lacks something that cells hold: older data was put back. From now on no node relies on it.
-    async fn doubt(&self) -> Result<(), RecoveryError> {
-        if !self.is_recovering()? {
+    pub(super) async fn doubt(&self) -> Result<(), RecoveryError> {
+        if !self.is_on_hold()? {
             tracing::warn!("the directory lacks what cells hold: nothing is given away until it has taken that over");
             self.step(RecoveryStep::Doubt).await?;
         }
         Ok(())
     }
-
-    /// Compares the directory with its cells, and takes over what it lacks. After the first comparison, only the cells in `only` are left.
-    async fn compare(
-        &self,
-        only: &BTreeSet<CellId>,
-        conflicts: &mut Vec<String>,
-    ) -> Result<(Vec<(CellId, Compared)>, ClaimId), RecoveryError> {
-        let before = self.directory.view().await?;
-        let all = !self.standing.is_compared() || self.is_recovering()?;
-        let has_tenants = |cell: &Cell| cell::is_routed(&cell.state) || cell.state == CellState::Draining;
-        let is_due = |id: &CellId, cell: &Cell| has_tenants(cell) && (all || only.contains(id));
-        let cells = read::cells(&before)?.into_iter().filter(|(id, cell)| is_due(id, cell)).map(|(id, _)| id);
-        let asked = join_all(cells.map(|id| async { (self.cells.holdings(&id).await, id) })).await;
-        let own = compare::sums(&self.directory.view().await?)?;
-        let (mut outcomes, mut differing, mut last_claim) = (Vec::new(), BTreeSet::new(), ClaimId(0));
-        for (answer, id) in asked {
-            match answer {
-                Ok(held) => {
-                    last_claim = last_claim.max(held.last_claim);
-                    if held.agrees(own.get(&id).unwrap_or(&HoldingsSum::of_nothing())) {
-                        outcomes.push((id, Compared::Agrees));
-                    } else {
-                        differing.insert(id);
-                    }
-                }
-                Err(error) => outcomes.push((id, silent(&error, self.is_recovering()?))),
-            }
-        }
-        // All cells first: an account that one lacks may have moved to another.
-        let mut all = BTreeMap::new();
-        for id in differing {
-            match self.held(&id).await {
-                Ok(held) => drop(all.insert(id, held)),
-                Err(error) => outcomes.push((id, Compared::Silent(error.to_string()))),
-            }
-        }
-        let recorded = compare::recorded(&before, &all)?;
-        for ((id, held), recorded) in all.into_iter().zip(recorded.into_values()) {
-            let after = self.directory.view().await?;
-            let found = compare::differences(&id, &held, &recorded, &before, &after)?;
-            drop(after);
-            let outcome = if self.settle(&id, found, conflicts).await? { Compared::Differs } else { Compared::Agrees };
-            outcomes.push((id, outcome));
-        }
-        Ok((outcomes, last_claim))
-    }
-
-    async fn held(&self, cell: &CellId) -> Result<Held, CellError> {
-        Ok(Held { accounts: self.cells.held_accounts(cell).await?, buckets: self.cells.held_buckets(cell).await? })
-    }
-
-    /// Takes over what one cell holds. Returns whether anything was to be done.
-    async fn settle(
-        &self,
-        cell: &CellId,
-        found: Differences,
-        conflicts: &mut Vec<String>,
-    ) -> Result<bool, RecoveryError> {
-        let (lacks, is_recovering) = (found.lacks_any(), self.is_recovering()?);
-        let Differences { accounts, buckets, gone, conflicts: these } = found;
-        conflicts.extend(these);
-        if !lacks && (gone.is_empty() || !is_recovering) {
-            return Ok(false);
-        }
-        self.doubt().await?;
-        let counts = (accounts.len(), buckets.len(), gone.accounts.len(), gone.keys.len(), gone.buckets.len());
-        tracing::warn!(%cell, ?counts, "the directory takes over accounts and buckets, and drops accounts, keys and buckets");
-        // First what is gone: its names and addresses may belong to others now.
-        for buckets in gone.buckets.chunks(ADOPTED_BUCKETS) {
-            self.step(RecoveryStep::DropBuckets { buckets: buckets.to_vec() }).await?;
-        }
-        for keys in gone.keys.chunks(ADOPTED_BUCKETS) {
-            self.step(RecoveryStep::DropAccounts { keys: keys.to_vec(), accounts: Vec::new() }).await?;
-        }
-        for accounts in gone.accounts.chunks(ADOPTED_ACCOUNTS) {
-            self.step(RecoveryStep::DropAccounts { keys: Vec::new(), accounts: accounts.to_vec() }).await?;
-        }
-        for accounts in accounts.chunks(ADOPTED_ACCOUNTS) {
-            self.step(RecoveryStep::AdoptAccounts { cell: cell.clone(), accounts: accounts.to_vec() }).await?;
-        }
-        for buckets in buckets.chunks(ADOPTED_BUCKETS) {
-            self.step(RecoveryStep::AdoptBuckets { buckets: buckets.to_vec() }).await?;
-        }
-        Ok(true)
-    }
 }
 
-/// A cell of an older build cannot list what it holds. That matters only while the directory is recovered.
-fn silent(error: &CellError, is_recovering: bool) -> Compared {
-    match error {
-        CellError::Refused { status: StatusCode::NOT_FOUND, .. } if !is_recovering => Compared::Agrees,
-        CellError::Refused { status: StatusCode::NOT_FOUND, .. } => {
-            Compared::Silent("it runs a build that cannot list what it holds: upgrade its nodes".into())
-        }
-        error => Compared::Silent(error.to_string()),
+/// The cells that keep the directory on hold, each with what the operator can do.
+fn unheard(view: &View, census: &Census, roster: Roster) -> Result<BTreeMap<CellId, String>, RecoveryError> {
+    let mut unheard = BTreeMap::new();
+    for (id, cell) in read::cells(view)? {
+        let why = match census.silent.get(&id) {
+            Some(why) => why.as_str(),
+            None if cell.is_placeholder() => "its nodes have not been identified",
+            None => continue,
+        };
+        let remedy = match cell.nodes.as_slice() {
+            [] => format!("give the address of each node with `bulkhead control-plane recovery --node {id}=ADDRESS`"),
+            [_, ..] => "start its nodes".into(),
+        };
+        let text = format!(
+            "cell {id} does not answer ({why}): {remedy}, or, if it is lost, run `bulkhead cell write-off {id}`"
+        );
+        unheard.insert(id, text);
     }
+    unheard.extend(roster.incomplete);
+    Ok(unheard)
 }
 
 #[cfg(test)]

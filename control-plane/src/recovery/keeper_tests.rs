@@ -3,15 +3,15 @@
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use super::*;
-use crate::testing::World;
+use crate::{reconcile::LeaderSchedule, recovery::compare::Held, store::read_tombstones, testing::World};
 use bulkhead_model::{
-    AccountId, Epoch,
+    AccountId, ClaimId,
     api::{
         cell::{HeldAccount, HeldBucket},
         control_plane::{Figures, Quota},
     },
 };
-use http::Method;
+use http::{Method, StatusCode};
 use serde_json::json;
 
 fn account(n: u64) -> AccountId {
@@ -49,6 +49,7 @@ fn keeper(world: &World) -> Keeper {
         certifier: api.certifier.clone(),
         standing: api.standing.clone(),
         data: world.cells_dir(),
+        keep: api.moves.keep(),
         env: api.env.clone(),
     }
 }
@@ -104,6 +105,49 @@ async fn a_recovery_waits_for_every_cell_and_an_ordinary_start_does_not() {
     let (_, shown) = world.call(Method::GET, "/v1/recovery", None).await;
     assert!(shown["whole"] == json!(false) && shown["waits_for"][0].to_string().contains("cell c1"), "{shown}");
     let (status, shown) = world.call(Method::POST, "/v1/recovery/finish", None).await;
-    assert_eq!((status, &shown["whole"]), (StatusCode::OK, &json!(true)));
+    assert_eq!((status, &shown["publishes"], &shown["whole"]), (StatusCode::OK, &json!(true), &json!(false)));
     assert!(keeper.pass(&mut silent).await.expect("a pass"));
+
+    assert_eq!(shown["unheard"], json!(["c1"]));
+    assert_eq!(world.call(Method::GET, "/v1/routing", None).await.0, StatusCode::OK);
+    assert_eq!(claim(&world, "photos", 2).await, StatusCode::SERVICE_UNAVAILABLE, "the silent cell may have that name");
+    let stamp = json!({ "name": "c2", "blueprint": "dev" });
+    assert_eq!(world.call(Method::POST, "/v1/cells", Some(stamp)).await.0, StatusCode::SERVICE_UNAVAILABLE);
+    let api = &world.api;
+    let schedule =
+        || LeaderSchedule::new(api.directory.clone(), api.env.clone(), Default::default(), api.standing.clone());
+    let (mut held_back, mut exempt) = (schedule(), schedule().also_on_hold());
+    let two_passes = async { (exempt.next().await, exempt.next().await) };
+    tokio::select! {
+        _ = held_back.next() => panic!("a reconciler runs on hold"),
+        _ = two_passes => {}
+    }
+
+    world.cell.lock().held = Some(held());
+    world.cell.lock().broken = None;
+    for _ in 0..3 {
+        keeper.pass(&mut silent).await.expect("a pass");
+    }
+    let (_, shown) = world.call(Method::GET, "/v1/recovery", None).await;
+    assert_eq!((&shown["whole"], &shown["unheard"]), (&json!(true), &json!([])), "{shown}");
+    assert!(held_back.next().await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_a_key_and_an_account_leaves_tombstones() {
+    let world = World::start().await;
+    assert!(world.api.directory.reads(format::V12).await);
+    let (_, created) =
+        world.call(Method::POST, "/v1/accounts", Some(json!({ "name": "Ada", "email": "a@example.com" }))).await;
+    let text = |field: &str| created[field].as_str().expect("a string").to_owned();
+    let (id, key) = (text("account_id").parse().expect("an id"), text("access_key_id").parse().expect("a key"));
+    let view = || world.api.directory.local_view();
+    assert!(world.call(Method::DELETE, &format!("/v1/accounts/{id}/keys/{key}"), None).await.0.is_success());
+    assert!(read_tombstones::is_key_deleted(&view(), id, &key).expect("readable"));
+    assert_eq!(read_tombstones::purged(&view(), id).expect("readable"), None);
+    assert!(world.call(Method::DELETE, &format!("/v1/accounts/{id}"), None).await.0.is_success());
+    assert_eq!(
+        read_tombstones::purged(&view(), id).expect("readable").map(|tombstone| tombstone.epoch),
+        Some(Epoch(1))
+    );
 }

@@ -1,49 +1,76 @@
-//! Tells every cell which fleet it belongs to, once. From then on a cell refuses the control plane of another fleet.
+//! Tells every cell which fleet it belongs to, and keeps the [notes](super::notes) in it up to date. A cell refuses the control plane of another fleet.
 
+use super::notes::Notes;
 use crate::{
     cells::{CellError, Cells},
     reconcile::LeaderSchedule,
     store::{Directory, DirectoryError, read},
 };
-use bulkhead_model::{CellId, Timestamp, api::control_plane::CellState};
+use bulkhead_model::{CellId, FleetId, Timestamp, api::control_plane::CellState};
+use bulkhead_service::env::Clock;
 use futures::future::join_all;
 use http::StatusCode;
 use std::collections::BTreeSet;
 
+/// What this process has told the cells. A cell goes by its name and the time of its creation.
+#[derive(Default)]
+struct Told {
+    have_joined: BTreeSet<(CellId, Timestamp)>,
+    notes: Notes,
+    have_notes: BTreeSet<(CellId, Timestamp)>,
+}
+
 /// Runs passes until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, directory: Directory, cells: Cells) {
-    let mut told = BTreeSet::new();
-    while schedule.next().await.is_some() {
-        if let Some(Err(error)) = schedule.led(pass(&directory, &cells, &mut told)).await {
+pub async fn run(mut schedule: LeaderSchedule, directory: Directory, cells: Cells, clock: Clock) {
+    let mut told = Told::default();
+    while let Some(round) = schedule.next().await {
+        // Another leader may have sent other notes.
+        if round.newly_leading {
+            told.have_notes.clear();
+        }
+        if let Some(Err(error)) = schedule.led(pass(&directory, &cells, clock.wall(), &mut told)).await {
             tracing::warn!(%error, "the cells could not be read");
         }
     }
 }
 
-/// Tells those that have not been told by this process.
-async fn pass(
-    directory: &Directory,
-    cells: &Cells,
-    told: &mut BTreeSet<(CellId, Timestamp)>,
-) -> Result<(), DirectoryError> {
+async fn pass(directory: &Directory, cells: &Cells, now: Timestamp, told: &mut Told) -> Result<(), DirectoryError> {
     let view = directory.local_view();
     let Some(fleet) = read::fleet(&view)?.map(|fleet| fleet.id) else { return Ok(()) };
+    let notes = Notes::of(&view)?;
+    if notes != told.notes {
+        told.notes = notes;
+        told.have_notes.clear();
+    }
     let due = read::cells(&view)?.into_iter().filter(|(_, cell)| is_formed(&cell.state));
-    let due: Vec<_> = due.map(|(id, cell)| (id, cell.created)).filter(|cell| !told.contains(cell)).collect();
+    let due: Vec<_> = due.map(|(id, cell)| (id, cell.created)).filter(|cell| !told.have_notes.contains(cell)).collect();
     drop(view);
-    let answers = join_all(due.into_iter().map(|cell| async { (cells.join_fleet(&cell.0, fleet).await, cell) })).await;
-    for (answer, cell) in answers {
+    let text = told.notes.text(now);
+    let asked = due.iter().map(|cell| tell(cells, &cell.0, (!told.have_joined.contains(cell)).then_some(fleet), &text));
+    let answers = join_all(asked).await;
+    for ((has_joined, answer), cell) in answers.into_iter().zip(due) {
+        told.have_joined.extend(has_joined.then(|| cell.clone()));
         match answer {
-            Ok(()) => drop(told.insert(cell)),
+            Ok(()) => drop(told.have_notes.insert(cell)),
             Err(error @ CellError::Refused { status: StatusCode::CONFLICT, .. }) => {
                 tracing::error!(cell = %cell.0, %error, "the cell is left alone");
-                told.insert(cell);
+                told.have_notes.insert(cell);
             }
             // A cell that is down, or of an older build, is told later.
-            Err(error) => tracing::debug!(cell = %cell.0, %error, "the cell does not know its fleet yet"),
+            Err(error) => tracing::debug!(cell = %cell.0, %error, "the cell does not have its fleet or the notes yet"),
         }
     }
     Ok(())
+}
+
+/// A cell of an older build refuses the notes until it is upgraded. It is not told its fleet again each time, which would be a write.
+async fn tell(cells: &Cells, cell: &CellId, fleet: Option<FleetId>, notes: &str) -> (bool, Result<(), CellError>) {
+    if let Some(fleet) = fleet
+        && let Err(error) = cells.join_fleet(cell, fleet).await
+    {
+        return (false, Err(error));
+    }
+    (true, cells.put_notes(cell, notes).await)
 }
 
 fn is_formed(state: &CellState) -> bool {

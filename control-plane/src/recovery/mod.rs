@@ -1,14 +1,19 @@
 //! Keeps the directory true to the fleet: its identity, copies of it, and the comparison with the cells.
 //!
-//! Cells are the authority for the accounts, keys and bucket names that they hold. A directory that was lost is made again from a copy and from them, or
-//! from them alone. Invariant: while the directory lacks something that a cell holds, it gives nothing away and publishes nothing.
+//! Cells are the authority for what they hold. A lost directory is rebuilt from a copy and from the cells, or from the cells alone, and the highest epoch
+//! of an account wins. Invariant: until every known cell has answered or is written off, the directory is [on hold](is_on_hold). The control plane then
+//! deletes nothing, gives away no name, and resumes no operation.
 
 pub mod beginning;
+pub mod census;
 pub mod compare;
 pub mod copy;
 pub mod found;
 pub mod keeper;
 pub mod members;
+pub mod notes;
+pub mod residence;
+mod roster;
 pub mod schedule;
 pub mod standing;
 

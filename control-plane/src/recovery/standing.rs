@@ -1,12 +1,14 @@
 //! Whether this node may rely on the directory: it may lack what cells hold, if older data was put back.
 
+use super::beginning::CellAt;
 use crate::{
-    limits::{DIRECTORY_DEADLINE, POLL_PAUSE},
+    limits::{DIRECTORY_DEADLINE, NAMED_NODES_MAX, POLL_PAUSE},
     store::{Directory, DirectoryError, read, record::fleet::Recovery},
 };
+use bulkhead_model::CellId;
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// The result of the comparison with the cells since this process began. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -20,6 +22,10 @@ struct State {
     /// What the comparison waits for, and what it could not settle.
     waits: Vec<String>,
     conflicts: Vec<String>,
+    /// Nodes whose addresses an operator has given to this process.
+    named: Vec<CellAt>,
+    /// The cells whose tombstones the present recovery has read.
+    read: BTreeSet<CellId>,
 }
 
 impl Standing {
@@ -35,7 +41,7 @@ impl Standing {
         self.doubt(directory)
     }
 
-    /// Why nothing may be given away or published now; `None` when the directory is whole.
+    /// Why nothing may be published now; `None` when routers may rely on the directory. It may still be on hold: see [`Standing::why_on_hold`].
     ///
     /// # Errors
     /// When the directory cannot be read.
@@ -51,6 +57,20 @@ impl Standing {
         };
         let why = if is_recovering { "recovered" } else { "compared with the cells" };
         Ok(Some(format!("the directory is being {why}, and nothing is given away meanwhile: {waits}")))
+    }
+
+    /// Why nothing may be deleted, given away or resumed now; `None` when the directory is not on hold.
+    ///
+    /// # Errors
+    /// When the directory cannot be read.
+    pub fn why_on_hold(&self, directory: &Directory) -> Result<Option<String>, DirectoryError> {
+        if !read::is_on_hold(&directory.local_view())? {
+            return Ok(None);
+        }
+        let waits = self.waits().join("; ");
+        Ok(Some(format!(
+            "the directory is being recovered, and nothing is created, moved or deleted meanwhile. {waits}"
+        )))
     }
 
     /// What the comparison waits for.
@@ -72,11 +92,47 @@ impl Standing {
         self.state.lock().waits = waits;
     }
 
+    /// Records a comparison that is complete except for the cells and hosts in `waits`.
+    pub fn hold(&self, waits: Vec<String>, conflicts: Vec<String>) {
+        let mut state = self.state.lock();
+        (state.compared, state.waits, state.conflicts) = (true, waits, conflicts);
+    }
+
+    pub fn add_conflict(&self, conflict: String) {
+        let mut state = self.state.lock();
+        if state.conflicts.len() < crate::limits::CONFLICTS_MAX && !state.conflicts.contains(&conflict) {
+            state.conflicts.push(conflict);
+        }
+    }
+
+    pub fn named(&self) -> Vec<CellAt> {
+        self.state.lock().named.clone()
+    }
+
+    /// Adds a node for the recovery to ask. Returns false if there are too many.
+    pub fn name(&self, node: CellAt) -> bool {
+        let mut state = self.state.lock();
+        state.named.retain(|known| known.admin != node.admin);
+        let has_room = state.named.len() < NAMED_NODES_MAX;
+        state.named.extend(has_room.then_some(node));
+        has_room
+    }
+
+    pub(super) fn has_tombstones_of(&self, cell: &CellId) -> bool {
+        self.state.lock().read.contains(cell)
+    }
+
+    pub(super) fn note_tombstones_of(&self, cell: &CellId) {
+        self.state.lock().read.insert(cell.clone());
+    }
+
     /// Ends the first comparison of this process.
     pub fn end(&self, conflicts: Vec<String>) {
         let mut state = self.state.lock();
         state.compared = true;
         state.waits.clear();
+        state.named.clear();
+        state.read.clear();
         state.conflicts = conflicts;
     }
 }

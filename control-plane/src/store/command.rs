@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 pub mod backups;
+pub mod hold;
 pub mod hosts;
 pub mod moves;
 pub mod outcome;
@@ -350,6 +351,7 @@ pub enum Command {
     },
     /// Records deletions, each with a path of its own. Skips those of which a later one is recorded.
     AddTombstones(Vec<Tombstone>),
+    Hold(hold::HoldCommand),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -451,7 +453,7 @@ impl Command {
             Self::Host(_) | Self::Rollout(_) => V10,
             Self::Standby(_) | Self::Backup(_) => V11,
             Self::BeginGeneration | Self::ReplaceLostNode { .. } => V12,
-            Self::AddTombstones(_) => V12,
+            Self::AddTombstones(_) | Self::Hold(_) => V12,
         }
     }
 
@@ -459,6 +461,7 @@ impl Command {
     pub fn name(&self) -> String {
         let shown = match self {
             Self::Move(command) => format!("{command:?}"),
+            Self::Hold(command) => format!("{command:?}"),
             Self::Host(command) => format!("{command:?}"),
             Self::Rollout(command) => format!("{command:?}"),
             Self::Standby(command) => format!("{command:?}"),

@@ -10,6 +10,7 @@ use bulkhead_model::{
     tombstone::{Deleted, Tombstone},
 };
 use bulkhead_replica::{Reader, StoreError};
+use std::collections::BTreeSet;
 
 /// The latest tombstone of an account, or of one of its keys or bucket names.
 ///
@@ -33,6 +34,13 @@ pub fn purged(view: &dyn Reader, id: AccountId) -> Result<Option<Tombstone>, Sto
     let Some(StoredTombstone { tombstone, at }) = stored(view, id, &Deleted::Account)? else { return Ok(None) };
     let is_lost_since = read::written_off(view, id)?.is_some_and(|lost| lost.at >= at);
     Ok((read::account(view, id)?.is_none() && !is_lost_since).then_some(tombstone))
+}
+
+/// All accounts that have a tombstone.
+pub fn accounts(view: &dyn Reader) -> Result<BTreeSet<AccountId>, StoreError> {
+    let all = read::within::<(), StoredTombstone>(view, keys::TOMBSTONES, |_| Ok(()))?;
+    let all = all.into_iter().map(|((), stored)| stored.tombstone);
+    Ok(all.filter(|tombstone| tombstone.what == Deleted::Account).map(|tombstone| tombstone.account).collect())
 }
 
 /// Whether a root access key was deleted, and has not been restored.

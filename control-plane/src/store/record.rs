@@ -216,6 +216,11 @@ impl Cell {
         }
     }
 
+    /// Whether a recovery knows only the cell's name, and perhaps its nodes, because the cell has not answered yet.
+    pub fn is_placeholder(&self) -> bool {
+        self.blueprint_hash.is_empty() && crate::domain::cell::is_routed(&self.state)
+    }
+
     /// Its region. A cell from version 1 has none on record: it is in that of the configuration, `own`.
     pub fn region<'a>(&'a self, own: &'a str) -> &'a str {
         if self.region.is_empty() { own } else { &self.region }

@@ -160,6 +160,11 @@ impl Settings {
         let held = self.held(setting, cell).map(|held| held.of(setting.name, account));
         held.filter(|value| setting.kind.admits(value)).cloned().unwrap_or_else(|| setting.kind.default())
     }
+
+    /// Whether a setting has a configured value, as opposed to its default.
+    pub fn is_set(&self, setting: &Setting) -> bool {
+        self.held(setting, None).is_some()
+    }
 }
 
 #[cfg(test)]

@@ -22,6 +22,11 @@ pub fn follower(cell: &CellId) -> String {
     format!("copy in {cell}")
 }
 
+/// The cell in a name that [`follower`] has made; `None` for other followers.
+pub fn cell_of(follower: &str) -> Option<CellId> {
+    follower.strip_prefix("copy in ")?.parse().ok()
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
     /// Answers [`Status`].

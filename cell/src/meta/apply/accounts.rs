@@ -1,6 +1,6 @@
 //! Accounts and their access keys.
 
-use super::{Decision, draft::Draft, feeds, identities, moves};
+use super::{Decision, draft::Draft, feeds, identities, moves, tombstones};
 use crate::{
     limits::KEYS_PER_ACCOUNT_MAX,
     meta::{
@@ -11,7 +11,7 @@ use crate::{
         undo::CellUndo,
     },
 };
-use bulkhead_model::{AccessKeyId, AccountId};
+use bulkhead_model::{AccessKeyId, AccountId, tombstone::Deleted};
 
 /// Sets a whole account.
 pub(super) fn set(draft: &mut Draft<'_>, whole: &SetAccount) -> Decision {
@@ -142,6 +142,7 @@ pub(super) fn delete_credential(draft: &mut Draft<'_>, key: &AccessKeyId, accoun
     if credential.account != account {
         return Err(Refusal::KeyOfAnotherAccount.into());
     }
+    tombstones::add(draft, account, Deleted::Key(key.clone()))?;
     draft.delete(row);
     draft.delete(keys::credentials::by_account(account, key));
     draft.delete(keys::identities::key_use(key));

@@ -1,6 +1,6 @@
 //! Creates, changes and deletes buckets. A name is used only under a claim from the control plane, and returned through the outbox.
 
-use super::{Decision, draft::Draft, feeds, metering, moves, usage};
+use super::{Decision, draft::Draft, feeds, metering, moves, tombstones, usage};
 use crate::{
     limits::{BUCKET_TAGS_MAX, BUCKETS_PER_ACCOUNT_MAX},
     meta::{
@@ -15,7 +15,7 @@ use crate::{
         version::{BucketMode, BucketTags, ObjectLock, Tags, Versioning},
     },
 };
-use bulkhead_model::{AccountId, ClaimId, fence};
+use bulkhead_model::{AccountId, ClaimId, fence, tombstone::Deleted};
 
 /// Creates a bucket under a claim that is not fenced.
 pub(super) fn create(
@@ -189,6 +189,7 @@ pub(super) fn delete(draft: &mut Draft<'_>, id: BucketId, name: &str) -> Decisio
     }
     metering::end(draft, bucket.id, &state)?;
     remove(draft, bucket.id, &state)?;
+    tombstones::add(draft, bucket.owner, Deleted::Bucket { name: name.to_owned(), claim: bucket.claim })?;
     // This never lowers the fence: the bucket's claim was above it, and no claim is fenced while its bucket exists.
     draft.put(keys::buckets::fence(name), &Fence { claim: bucket.claim });
     draft.cell.last_message += 1;

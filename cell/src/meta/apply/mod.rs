@@ -30,6 +30,7 @@ mod replicas;
 mod restore;
 mod shares;
 mod ticks;
+mod tombstones;
 mod undo;
 mod undo_transfer;
 mod uploads;
@@ -171,7 +172,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
     match command {
         Command::SetAccount(whole) => accounts::set(draft, &whole),
         Command::PutAccount { account, record } => accounts::put(draft, account, &record),
-        Command::DeleteAccount { account } => accounts::delete(draft, account),
+        Command::DeleteAccount { account } => tombstones::delete_account(draft, account),
         Command::PutLimits { account, limits } => accounts::put_limits(draft, account, &limits),
         Command::PutSettings { account, settings } => accounts::put_settings(draft, account, &settings),
         Command::PutCredential { key, credential } => accounts::put_credential(draft, &key, &credential),
@@ -214,6 +215,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         }
         Command::NoteKeyUses { uses } => identities::note_uses(draft, uses),
         Command::JoinFleet { fleet } => join_fleet(draft, fleet),
+        Command::PutFleetNotes(text) => Ok(tombstones::put_notes(draft, text)),
         Command::ReportLifecycle { pass, done } => expire::report(draft, &pass, done),
         Command::Feed(command) => feeds::run(draft, command),
         Command::Move(command) => moves::run(draft, command),

@@ -89,6 +89,7 @@ impl Record for Envelope {
             Command::DeleteObjects { objects, bypass, .. } if !bypass && objects.iter().all(is_plain) => V1,
             Command::ChangeObject { change: ObjectChange::Acl(_), .. } | Command::NoteKeyUses { .. } => V6,
             Command::JoinFleet { .. } => V7,
+            Command::PutFleetNotes(_) => V14,
             // Its rows are in the formats of the cell that they come from.
             Command::Move(MoveCommand::Import { page, .. }) => page.formats().fold(V11, u8::max),
             Command::Move(MoveCommand::Pin { .. } | MoveCommand::Forget { .. } | MoveCommand::KeepRegion { .. })

@@ -11,6 +11,8 @@
 //! | `07`, account | [`Residence`], if the account has taken part in a move |
 //! | `08` | [`VersionsCounted`], once counting has begun |
 //! | `09` | [`RootKeys`], once the cell has one |
+//! | `20` | [`FleetNotes`], once the control plane has stored them |
+//! | `21`, path | [`StoredTombstone`] |
 
 use super::{Row, take_u64};
 use crate::meta::{
@@ -18,6 +20,7 @@ use crate::meta::{
     encryption::RootKeys,
     metering::VersionsCounted,
     record::{BucketId, OpenEpoch, UploadEpoch, Usage},
+    recovery::{FleetNotes, StoredTombstone},
     residence::Residence,
 };
 use bulkhead_model::AccountId;
@@ -35,11 +38,17 @@ const FLEET: u8 = 6;
 const RESIDENCE: u8 = 7;
 const COUNTED: u8 = 8;
 const ROOT_KEYS: u8 = 9;
+const NOTES: u8 = 0x20;
+const TOMBSTONE: u8 = 0x21;
 
 /// Prefix of the keys of [`epoch`].
 pub const EPOCHS: [u8; 1] = [EPOCH];
 /// Prefix of the keys of [`dropped`].
 pub const DROPS: [u8; 1] = [DROPPED];
+/// Prefix of the keys of [`residence`].
+pub const RESIDENCES: [u8; 1] = [RESIDENCE];
+/// Prefix of the keys of [`tombstone`].
+pub const TOMBSTONES: [u8; 1] = [TOMBSTONE];
 
 /// The cell's state.
 pub fn cell() -> Row<CellState> {
@@ -74,6 +83,15 @@ pub fn fleet() -> Row<OwnFleet> {
     Row::new(FAMILY, vec![FLEET])
 }
 
+pub fn notes() -> Row<FleetNotes> {
+    Row::new(FAMILY, vec![NOTES])
+}
+
+/// The tombstone with this [path](bulkhead_model::tombstone::Deleted::path).
+pub fn tombstone(path: &str) -> Row<StoredTombstone> {
+    Row::new(FAMILY, [&TOMBSTONES[..], path.as_bytes()].concat())
+}
+
 pub fn residence(account: AccountId) -> Row<Residence> {
     Row::new(FAMILY, tagged(RESIDENCE, account.value()))
 }
@@ -83,7 +101,7 @@ pub fn dropped(bucket: BucketId) -> Row<DeletedBucket> {
     Row::new(FAMILY, tagged(DROPPED, bucket.0))
 }
 
-/// The number after the prefix [`EPOCHS`] or [`DROPS`].
+/// The number after the prefix [`EPOCHS`], [`DROPS`] or [`RESIDENCES`].
 ///
 /// # Errors
 /// When it is too short.

@@ -11,6 +11,7 @@ use crate::{
     host::home::Home,
     recovery::{
         Beginning,
+        beginning::CellAt,
         copy::{CopyError, DirectoryCopy},
     },
 };
@@ -37,9 +38,14 @@ pub enum Command {
     /// Show whether the directory has everything that the cells hold, and what somebody has to settle.
     #[command(after_help = "Example: bulkhead control-plane recovery")]
     Recovery {
-        /// End a recovery without the cells that do not answer. Names of their newer buckets may then be given away.
+        /// Publish the routing table and allow failovers although some cells do not answer. Nothing is created, moved or deleted until those cells
+        /// answer or are written off.
         #[arg(long)]
         finish: bool,
+        /// A node of a cell that the recovery cannot find: the cell's name and the node's admin address, such as c1=10.64.0.11:9001. Repeat it for
+        /// every node of the cell.
+        #[arg(long, value_parser = restore::cell_at)]
+        node: Vec<CellAt>,
     },
     /// Replace a node of the control plane that has lost its data, while the others run.
     #[command(after_help = "Example: bulkhead control-plane replace-node 2")]
@@ -65,7 +71,7 @@ impl Command {
                 "on hosts, a node goes with its host: `bulkhead host remove NAME`, then `bulkhead host invite --control-plane`".into(),
             )),
             Self::Restore(restore) => restore.run(settings).await,
-            Self::Recovery { finish } => recovery(&settings.connect()?, finish).await,
+            Self::Recovery { finish, node } => recovery(&settings.connect()?, finish, &node).await,
             Self::ReplaceNode(replace) => replace.run(settings).await,
         }
     }
@@ -83,7 +89,10 @@ async fn backup(api: &Connection, file: PathBuf) -> Result<Output, CliError> {
     Ok(Output::new(text, &copy.header))
 }
 
-async fn recovery(api: &Connection, finish: bool) -> Result<Output, CliError> {
+async fn recovery(api: &Connection, finish: bool, nodes: &[CellAt]) -> Result<Output, CliError> {
+    for node in nodes {
+        let _: Recovery = api.post("/v1/recovery/nodes", node).await?;
+    }
     let known: Recovery =
         if finish { api.post("/v1/recovery/finish", &()).await? } else { api.get("/v1/recovery").await? };
     Ok(Output::new(text(&known), &known))
@@ -93,6 +102,7 @@ async fn recovery(api: &Connection, finish: bool) -> Result<Output, CliError> {
 fn text(known: &Recovery) -> String {
     let mut text = match known.whole {
         true => "The directory has everything that the cells hold.\n".to_owned(),
+        false if known.publishes => "The recovery waits for cells. Tenants are served and accounts can fail over; nothing is created, moved or deleted until every cell has answered or is written off.\n".to_owned(),
         false => "The directory is being compared with the cells. Tenants are served; no bucket, account or cell is created until it ends.\n".to_owned(),
     };
     for waits in &known.waits_for {

@@ -26,7 +26,7 @@ pub struct Restore {
     /// A copy that `control-plane backup` or the schedule has made.
     #[arg(required_unless_present = "from_cells", conflicts_with = "from_cells")]
     file: Option<PathBuf>,
-    /// Use no copy. Tokens of the API, settings, the audit log, and the regions and reservations of accounts are lost then.
+    /// Use no copy. Tokens of the API, the audit log, the regions of accounts, and all settings except `cell.undo-days` are lost then.
     #[arg(long)]
     from_cells: bool,
     /// A node of a cell, for cells that do not run on this machine: its name and admin address, such as c1=10.64.0.11:9001. Repeat it for every node.
@@ -41,7 +41,7 @@ pub struct Restore {
     wait: u64,
 }
 
-fn cell_at(text: &str) -> Result<CellAt, String> {
+pub(super) fn cell_at(text: &str) -> Result<CellAt, String> {
     let parsed = text.split_once('=').and_then(|(cell, admin)| Some((cell.parse().ok()?, admin.parse().ok()?)));
     let (cell, admin) = parsed.ok_or("expected a cell and an admin address, such as c1=10.64.0.11:9001")?;
     Ok(CellAt { cell, admin })
@@ -115,7 +115,7 @@ impl Restore {
             let known: Result<Recovery, CliError> = api.get("/v1/recovery").await;
             match known {
                 Ok(known) if known.whole => return Ok(Output::new(text(&known), &known)),
-                Ok(known) if known.waits_for != told => {
+                Ok(known) if known.waits_for != told && clock.now() < deadline => {
                     known.waits_for.iter().for_each(|waits| eprintln!("waits: {waits}"));
                     told = known.waits_for;
                 }

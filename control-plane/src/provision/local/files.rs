@@ -149,6 +149,11 @@ pub fn claim(home: &Path, requested: Timestamp, is_new: bool) -> Result<(), Prov
     }
 }
 
+/// The time in the mark that [`claim`] has written; `None` if it cannot be read.
+pub fn requested(home: &Path) -> Option<Timestamp> {
+    fs::read_to_string(home.join("requested")).ok()?.trim().parse().ok().map(Timestamp)
+}
+
 /// Whether a node has ever run below this directory. An empty file system may be mounted for the data of a node before its first start.
 fn has_data(home: &Path) -> io::Result<bool> {
     for node in entries(home)? {

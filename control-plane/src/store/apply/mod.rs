@@ -9,6 +9,7 @@ mod change_set;
 mod deletions;
 mod dynamic;
 mod generation;
+mod hold;
 mod hosts;
 #[cfg(test)]
 pub(crate) mod hosts_tests;
@@ -153,6 +154,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::Standby(command) => standbys::run(set, command),
         Command::Backup(command) => backups::run(set, *command),
         Command::AddTombstones(all) => tombstones::add(set, all),
+        Command::Hold(command) => hold::run(set, command),
         Command::Host(command) => hosts::run(set, command),
         Command::Rollout(command) => rollouts::run(set, command),
         Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),

@@ -72,7 +72,8 @@ fn import(set: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> Result<Outcome, St
     if !matches!(read::fleet(set.view)?, Some(Fleet { recovery: Recovery::Importing { .. }, .. })) {
         return Ok(Err(Refusal::NotRecovering));
     }
-    for row in rows {
+    // The hold of an earlier recovery would let this one be finished before any cell is compared.
+    for row in rows.into_iter().filter(|row| (row.family, row.key.as_slice()) != (keys::META.index, keys::HOLD_KEY)) {
         let family = keys::FAMILIES.iter().find(|family| family.index == row.family);
         let unknown =
             || StoreError::Corrupt { what: "imported row", why: format!("there is no family {}", row.family) };
@@ -113,12 +114,26 @@ fn trust(set: &mut ChangeSet<'_>, last_claim: ClaimId) -> Result<Outcome, StoreE
 
 /// Records a cell with the addresses that its nodes have now. One that was being stamped when the copy was made has been finished since.
 fn adopt_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, StoreError> {
+    let known = read::cell(set.view, &adopted.cell)?;
+    if known.is_some_and(|known| cell::is_routed(&known.state) && known.nodes == adopted.nodes) {
+        return Ok(Ok(Done::Ok));
+    }
+    put_cell(set, adopted)
+}
+
+/// See [`crate::store::command::hold::HoldCommand::RecordCell`].
+pub(super) fn record_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, StoreError> {
+    let known = read::cell(set.view, &adopted.cell)?;
+    if known.is_none_or(|known| cell::may_be_outdated(&known.state) || known.is_placeholder()) {
+        return put_cell(set, adopted);
+    }
+    Ok(Ok(Done::Ok))
+}
+
+fn put_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, StoreError> {
     let AdoptedCell { cell: id, blueprint, blueprint_hash, region, capacity, nodes, last_node, created, waived } =
         adopted;
     let known = read::cell(set.view, &id)?;
-    if known.as_ref().is_some_and(|known| cell::is_routed(&known.state) && known.nodes == nodes) {
-        return Ok(Ok(Done::Ok));
-    }
     let fresh = Cell::new(blueprint, blueprint_hash, CellState::Active, capacity.accounts, created);
     let before = known.as_ref().unwrap_or(&fresh);
     let mut record = Cell {
@@ -134,6 +149,8 @@ fn adopt_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, 
         ..fresh.clone()
     };
     if let Some(why) = record.unvouched(set.time()) {
+        let why =
+            if record.is_placeholder() { "it has not answered since the directory was restored".into() } else { why };
         record.state = CellState::Closed { by: ClosedBy::Certificate { why } };
     }
     set.put_cell(&id, &record)?;
@@ -306,7 +323,8 @@ fn adopt_buckets(set: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> Result
 }
 
 fn is_recovering(set: &ChangeSet<'_>) -> Result<bool, StoreError> {
-    Ok(read::fleet(set.view)?.is_some_and(|fleet| fleet.recovery == Recovery::Comparing))
+    Ok(read::fleet(set.view)?.is_some_and(|fleet| fleet.recovery == Recovery::Comparing)
+        || read::hold(set.view)?.is_some())
 }
 
 fn drop_buckets(set: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> Result<Outcome, StoreError> {

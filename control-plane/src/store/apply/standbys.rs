@@ -3,7 +3,7 @@
 use super::{change_set::ChangeSet, moves};
 use crate::{
     domain::{cell, moves as rules},
-    limits::standbys::{STANDBYS_MAX, STANDBYS_PER_ACCOUNT_MAX},
+    limits::standbys::{EPOCHS_SKIPPED_ON_HOLD, STANDBYS_MAX, STANDBYS_PER_ACCOUNT_MAX},
     store::{
         command::{Done, Outcome, Refusal, standbys::StandbyCommand},
         keys, read, read_moves,
@@ -133,6 +133,8 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId) -> Result<Outco
         moves::leave_target(set, (id, Some(&account)), &other)?;
     }
     let (from, epoch) = (account.cell.clone(), running.as_ref().map_or(account.epoch, |record| record.state.epoch));
+    // The silent cell may have reached later epochs than a restored directory knows, and must not win when it returns.
+    let epoch = Epoch(epoch.0 + read::hold(set.view)?.map_or(0, |_| EPOCHS_SKIPPED_ON_HOLD));
     let step = Step::Switched { claims: set.meta.last_claim };
     let state = Move { step, ..Move::new(from.clone(), to.clone(), epoch, None) };
     let room = switchover.map(|record| record.room).unwrap_or_default();

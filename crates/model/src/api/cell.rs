@@ -9,6 +9,10 @@
 //! | `GET /admin/v1/holdings` | – | [`HoldingsSum`](crate::holdings::HoldingsSum) |
 //! | `GET /admin/v1/holdings/accounts?after=ACCOUNT` | – | `[`[`HeldAccount`]`]`, up to [`HELD_ACCOUNTS_PER_ANSWER`] |
 //! | `GET /admin/v1/holdings/buckets?after=NAME` | – | `[`[`HeldBucket`]`]`, up to [`HELD_BUCKETS_PER_ANSWER`] |
+//! | `GET /admin/v1/holdings/copies?after=ACCOUNT` | – | `[`[`HeldCopy`]`]`, up to [`HELD_ACCOUNTS_PER_ANSWER`] |
+//! | `GET /admin/v1/holdings/tombstones?after=PATH` | – | `[`[`Tombstone`](crate::tombstone::Tombstone)`]`, up to [`HELD_BUCKETS_PER_ANSWER`] |
+//! | `GET /admin/v1/holdings/configuration` | – | [`HeldConfiguration`] |
+//! | `PUT /admin/v1/fleet/notes` | a string | – |
 //! | `GET /admin/v1/holdings/largest` | – | `[`[`LargeAccount`]`]`: a few |
 //! | `GET /admin/v1/storage` | – | [`NodeStorage`] |
 //! | `GET /admin/v1/load` | – | [`NodeLoad`] |
@@ -55,7 +59,7 @@ pub use access::{
     AccessBlock, AccessExplained, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
 };
 pub use document::{AccountDocument, AccountVersion, NewKey};
-pub use holdings::{HeldAccount, HeldBucket, JoinFleet, LargeAccount};
+pub use holdings::{CopyKind, HeldAccount, HeldBucket, HeldConfiguration, HeldCopy, JoinFleet, LargeAccount};
 pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs, ROOT_KEY_UNUSABLE};
 pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_ANSWER, RuleOutcome};
 pub use locks::{AccountLocks, FindLocks};

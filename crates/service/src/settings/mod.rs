@@ -156,6 +156,11 @@ impl Live {
         self.value(setting, cell, account) == Value::Switch(true)
     }
 
+    /// Whether a setting has a configured value, as opposed to its default.
+    pub fn is_set(&self, setting: &Setting) -> bool {
+        self.0.now.load().is_set(setting)
+    }
+
     /// The value of a number. 0 for settings that are not numbers.
     pub fn number(&self, setting: &Setting, cell: Option<&CellId>) -> u64 {
         match self.value(setting, cell, None) {

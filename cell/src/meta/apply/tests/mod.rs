@@ -16,6 +16,7 @@ mod objects;
 mod replays;
 pub mod replicas;
 mod standbys;
+mod tombstones;
 pub mod undo;
 mod undo_transfer;
 mod uploads;

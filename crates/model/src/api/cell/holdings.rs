@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use super::super::control_plane::{Figures, Quota};
-use crate::{AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, FleetId};
+use crate::{AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, FleetId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -48,4 +48,39 @@ pub struct LargeAccount {
     pub account: AccountId,
     pub bytes: u64,
     pub objects: u64,
+}
+
+/// An account of which the cell has rows that it does not serve.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldCopy {
+    /// Its epoch is the one at which the copy began, or at which the account was fenced.
+    pub account: HeldAccount,
+    pub kind: CopyKind,
+    /// The cell from which the copy gets its changes. Unknown for the copy that a move has left.
+    pub follows: Option<CellId>,
+    /// The copy has all rows, as of some moment.
+    pub is_complete: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyKind {
+    /// The source of a move that has not heard the outcome. Also listed as a [`HeldAccount`].
+    Fenced,
+    Standby,
+    /// The target of a move, or the copy that a move has left in its source.
+    Move,
+    /// A backup that is being restored or checked.
+    Restore,
+}
+
+/// What a cell knows about the fleet's configuration.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldConfiguration {
+    /// The text that the control plane last stored in the cell. The cell does not interpret it.
+    pub notes: Option<String>,
+    /// The cell's value of `cell.undo-days`.
+    pub undo_days: u16,
+    /// The accounts for whose backups the cell keeps a change feed.
+    pub backed_up: Vec<AccountId>,
 }

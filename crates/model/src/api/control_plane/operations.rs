@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use crate::{FleetId, Timestamp};
+use crate::{CellId, FleetId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -131,4 +131,10 @@ pub struct Recovery {
     pub waits_for: Vec<String>,
     /// Names, keys and addresses that two accounts claim. Somebody has to settle them.
     pub conflicts: Vec<String>,
+    /// The cells that have neither answered nor been written off. While there are any, nothing is deleted and no name is given away.
+    #[serde(default)]
+    pub unheard: Vec<CellId>,
+    /// Whether routers get the routing table, and accounts can fail over. True after `--finish`, even if cells are unheard.
+    #[serde(default)]
+    pub publishes: bool,
 }

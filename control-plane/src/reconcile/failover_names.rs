@@ -1,0 +1,138 @@
+//! Reconciles the bucket names and root access keys of an account that fails over with the directory.
+//!
+//! Either side may be behind: the standby may lack the last changes, and the directory may have been restored from an older copy. So the standby loses
+//! only what has a tombstone, and the directory takes over the rest.
+
+use crate::{
+    api::Api,
+    cells::CellError,
+    limits::ADOPTED_BUCKETS,
+    recovery::compare::adopted,
+    store::{
+        DirectoryError,
+        command::{Command, RecoveryStep, recovery::AdoptedBucket},
+        read, read_tombstones,
+        record::{KeyState, moves::MoveRecord},
+    },
+};
+use bulkhead_model::{
+    AccessKeyId, AccountId, CellId, ClaimId, Epoch,
+    api::cell::{ClaimSettled, SettleClaim},
+};
+use bulkhead_moves::{
+    Link, Step,
+    call::{Call, Holdings},
+};
+use bulkhead_replica::{Reader, StoreError};
+
+/// The call that removes the deleted buckets and keys from the copy that began at epoch `began`.
+pub(super) async fn deleted(api: &Api, held: Holdings, began: Epoch) -> Result<Call, DirectoryError> {
+    Ok(drop_call(&api.directory.view().await?, held, began)?)
+}
+
+fn drop_call(view: &dyn Reader, held: Holdings, began: Epoch) -> Result<Call, StoreError> {
+    let (account, mut buckets, mut keys) = (held.account.account, Vec::new(), Vec::new());
+    for (name, claim) in held.buckets {
+        if read_tombstones::is_bucket_deleted(view, account, (&name, claim), began)? {
+            buckets.push(name);
+        }
+    }
+    for key in held.account.keys {
+        let is_being_deleted = read::key(view, &key)?.is_some_and(|known| known.state == KeyState::Deleting);
+        if is_being_deleted || read_tombstones::is_key_deleted(view, account, &key)? {
+            keys.push(key);
+        }
+    }
+    Ok(Call::Drop { buckets, keys })
+}
+
+/// Records the keys, buckets, limits and settings that the account's new cell has and the directory lacks.
+pub(super) async fn adopt(api: &Api, cell: &CellId, held: &Holdings) -> Result<(), DirectoryError> {
+    let (steps, conflicts) = adoption(&api.directory.view().await?, cell, held)?;
+    for step in steps {
+        api.directory.propose(Command::Recover(step)).await?;
+    }
+    for conflict in conflicts {
+        tracing::error!(conflict, "a bucket of an account that has failed over is kept, but cannot be reached");
+        api.standing.add_conflict(conflict);
+    }
+    Ok(())
+}
+
+/// The steps of [`adopt`], and the buckets whose names belong to other accounts.
+fn adoption(view: &dyn Reader, cell: &CellId, held: &Holdings) -> Result<(Vec<RecoveryStep>, Vec<String>), StoreError> {
+    let (account, epoch) = (held.account.account, held.account.epoch);
+    let (mut keys, mut buckets, mut conflicts) = (Vec::new(), Vec::new(), Vec::new());
+    // The cell serves the account already, so something may have been deleted since it listed these.
+    for key in &held.account.keys {
+        if read::key(view, key)?.is_none() && !read_tombstones::is_key_deleted(view, account, key)? {
+            keys.push(key.clone());
+        }
+    }
+    for (name, claim) in &held.buckets {
+        match read::bucket(view, name)? {
+            Some(known) if known.account != account => conflicts.push(format!(
+                "bucket {name}: account {} has the name, and account {account} in cell {cell}",
+                known.account
+            )),
+            Some(known) if known.claim == *claim => {}
+            Some(_) | None if read_tombstones::is_bucket_deleted(view, account, (name, *claim), epoch)? => {}
+            Some(_) | None => buckets.push(AdoptedBucket { bucket: name.clone(), account, claim: *claim }),
+        }
+    }
+    let mut steps =
+        vec![RecoveryStep::AdoptAccounts { cell: cell.clone(), accounts: vec![adopted(&held.account, keys)] }];
+    steps.extend(buckets.chunks(ADOPTED_BUCKETS).map(|some| RecoveryStep::AdoptBuckets { buckets: some.to_vec() }));
+    Ok((steps, conflicts))
+}
+
+/// Frees the bucket names and access keys that never reached the standby.
+pub(super) async fn release(api: &Api, target: &Link, held: Holdings, record: &MoveRecord) -> Result<(), CellError> {
+    let account = target.account;
+    let (keys, names) = lacking(api, account, &held, record).await?;
+    for key in keys {
+        api.directory.propose(Command::BeginDeleteKey { account, key }).await?;
+    }
+    for (bucket, claim) in names {
+        let question = SettleClaim { bucket: bucket.clone(), account, claim };
+        if api.cells.settle_claim(&target.cell, &question).await? == ClaimSettled::Absent {
+            api.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
+        }
+    }
+    Ok(())
+}
+
+type Lacking = (Vec<AccessKeyId>, Vec<(String, ClaimId)>);
+
+/// Keys and names from before the failover that the cell does not have.
+async fn lacking(
+    api: &Api,
+    account: AccountId,
+    held: &Holdings,
+    record: &MoveRecord,
+) -> Result<Lacking, DirectoryError> {
+    let (view, mut keys, mut names) = (api.directory.view().await?, Vec::new(), Vec::new());
+    let (Some(known), Step::Switched { claims }) = (read::account(&view, account)?, &record.state.step) else {
+        return Ok((keys, names));
+    };
+    for key in known.keys.into_iter().filter(|key| !held.account.keys.contains(key)) {
+        if read::key(&view, &key)?.is_some_and(|known| known.state == KeyState::Active && known.created <= record.began)
+        {
+            keys.push(key);
+        }
+    }
+    // Names are not indexed by account, so all are read only if some are missing.
+    if known.buckets != held.buckets.len() as u64 {
+        read::each_bucket(&view, |name, bucket| {
+            let named = (name, bucket.claim);
+            if bucket.account == account && bucket.claim <= *claims && !held.buckets.contains(&named) {
+                names.push(named);
+            }
+        })?;
+    }
+    Ok((keys, names))
+}
+
+#[cfg(test)]
+#[path = "failover_names_tests.rs"]
+mod tests;

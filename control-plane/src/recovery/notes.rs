@@ -1,0 +1,133 @@
+//! The notes that the control plane stores in every cell, and the configuration that a recovery takes back from the cells.
+//!
+//! The notes contain no secrets: a backup target only names the files of its key and credentials.
+
+use super::census::Report;
+use crate::{
+    domain::{cell, setting_rollout},
+    limits::{NOTED_CELLS_MAX, backups::ACCOUNTS_PER_COMMAND},
+    store::{
+        command::{Command, SetSetting, backups::BackupCommand},
+        read, read_backups,
+        record::{backups::RestoreRecord, setting::SettingRecord},
+    },
+};
+use bulkhead_model::{
+    CellId, Timestamp,
+    api::control_plane::{BackupScope, BackupTarget, RestoreOutcome, Restored, Target},
+    settings::{SettingValue, UNDO_DAYS, Value},
+};
+use bulkhead_replica::{Reader, StoreError};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Stored as JSON. Fields may be added.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Notes {
+    /// When the notes were sent. A cell that was down has older ones.
+    pub at: Timestamp,
+    /// The cells that are in service.
+    cells: Vec<CellId>,
+    backup_target: Option<BackupTarget>,
+    backup_target_since: Timestamp,
+    backup_scopes: Vec<BackupScope>,
+}
+
+impl Notes {
+    /// The notes about the directory, without a time.
+    ///
+    /// # Errors
+    /// When the directory cannot be read. The same holds for [`restore`].
+    pub fn of(view: &dyn Reader) -> Result<Self, StoreError> {
+        let in_service = read::cells(view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state));
+        let plan = read_backups::plan(view)?;
+        Ok(Self {
+            at: Timestamp::default(),
+            cells: in_service.map(|(id, _)| id).take(NOTED_CELLS_MAX).collect(),
+            backup_target: plan.target,
+            backup_target_since: plan.since,
+            backup_scopes: plan.scopes.into_iter().take(NOTED_CELLS_MAX).collect(),
+        })
+    }
+
+    /// The text that is stored in a cell at time `at`.
+    pub fn text(&self, at: Timestamp) -> String {
+        serde_json::to_string(&Self { at, ..self.clone() }).expect("plain data with string keys")
+    }
+}
+
+fn newest(reports: &BTreeMap<CellId, Report>) -> Notes {
+    let parse = |(cell, report): (&CellId, &Report)| {
+        let parsed = serde_json::from_str::<Notes>(report.configuration.notes.as_ref()?);
+        parsed.inspect_err(|error| tracing::warn!(%cell, %error, "the notes in this cell cannot be read")).ok()
+    };
+    reports.iter().filter_map(parse).max_by_key(|notes| notes.at).unwrap_or_default()
+}
+
+/// The cells that were last in service.
+pub fn cells(reports: &BTreeMap<CellId, Report>) -> Vec<CellId> {
+    newest(reports).cells
+}
+
+/// The commands that end a recovery. They restore the undo days and the backups, and cancel restores that may have ended since the directory was copied.
+pub fn restore(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<Command>, StoreError> {
+    let (notes, plan, mut backups) = (newest(reports), read_backups::plan(view)?, Vec::new());
+    let is_later = plan.target.is_none() || plan.since < notes.backup_target_since;
+    let target = notes.backup_target.filter(|_| is_later);
+    if target.is_some() {
+        backups.extend(
+            notes.backup_scopes.into_iter().map(|scope| BackupCommand::SetBackupScope { scope, is_wanted: true }),
+        );
+    }
+    let mut accounts = Vec::new();
+    for id in reports.values().flat_map(|report| &report.configuration.backed_up) {
+        let is_lacking = read::account(view, *id)?.is_some() && read_backups::backup(view, *id)?.is_none();
+        accounts.extend((is_lacking && (target.is_some() || plan.target.is_some())).then_some(*id));
+    }
+    backups.extend(
+        accounts.chunks(ACCOUNTS_PER_COMMAND).map(|some| BackupCommand::StartBackups { accounts: some.to_vec() }),
+    );
+    // The target comes last, so that an interrupted recovery repeats the rest.
+    backups.extend(target.map(BackupCommand::SetBackupTarget));
+    for (account, RestoreRecord { restore, .. }) in read_backups::all_restoring(view)? {
+        // Repeating it would overwrite newer objects, or bring back an account that was deleted afterwards.
+        let is_harmful = matches!(restore.what, Restored::Objects { .. }) || read::account(view, account)?.is_none();
+        if is_harmful && restore.outcome.failed.is_none() {
+            let failed = Some("the directory was recovered while it ran: start it again if it is still needed".into());
+            let outcome = RestoreOutcome { failed, ..restore.outcome };
+            backups.push(BackupCommand::NoteRestore { account, began: restore.began, outcome, ends: false });
+        }
+    }
+    let undo_days = undo_days(&read::setting(view, UNDO_DAYS.name)?.unwrap_or_default(), reports);
+    Ok(backups.into_iter().map(|command| Command::Backup(Box::new(command))).chain(undo_days).collect())
+}
+
+/// Raises `cell.undo-days` so that no cell gets fewer days than it has now.
+fn undo_days(record: &SettingRecord, reports: &BTreeMap<CellId, Report>) -> Vec<Command> {
+    let (said, mut raised) = (&record.said, BTreeMap::<Option<&CellId>, u64>::new());
+    for (cell, report) in reports {
+        let (days, value) = (u64::from(report.configuration.undo_days), setting_rollout::of_cell(said, None, cell));
+        if days > 0 && !matches!(value, Some(SettingValue { value: Value::Number(known), .. }) if known >= days) {
+            let has_own = said.cells.contains_key(cell) || said.waves.contains_key(cell);
+            let most = raised.entry(has_own.then_some(cell)).or_default();
+            *most = days.max(*most);
+        }
+    }
+    let change = |(cell, days): (Option<&CellId>, u64)| {
+        let (target, to) =
+            (cell.cloned().map_or(Target::Fleet, Target::Cell), SettingValue::everyone(Value::Number(days)));
+        Command::SetSetting(SetSetting {
+            setting: UNDO_DAYS.name.into(),
+            target,
+            to: Some(to),
+            expected: None,
+            bake_seconds: 0,
+        })
+    };
+    // No other change is accepted during a rollout.
+    let why = Some("the directory was recovered, and cells have more undo days".into());
+    let stop = Command::RollBackSetting { setting: UNDO_DAYS.name.into(), expected: None, why };
+    let stop = (record.rollout.is_some() && !raised.is_empty()).then_some(stop);
+    stop.into_iter().chain(raised.into_iter().map(change)).collect()
+}

@@ -1,0 +1,347 @@
+//! Decides where each account lives, from what the cells report about accounts and copies. Pure.
+//!
+//! The highest epoch wins. It runs once the directory has every account that a cell serves, so what is left are accounts that no cell has reported, cells
+//! with an older epoch, and copies. An account leaves the directory only if it has a tombstone, or if all cells have answered that they have nothing of it.
+
+use super::{
+    census::Report,
+    compare::{adopted, without_home},
+};
+use crate::{
+    domain::{account::unique_email, cell},
+    limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS},
+    store::{
+        command::{Command, RecoveryStep, hold::HoldCommand, moves::MoveCommand},
+        read, read_backups, read_moves, read_tombstones,
+        record::{
+            Account, KeyState,
+            moves::{CopyRecord, CopyState, Phase},
+        },
+    },
+};
+use bulkhead_model::{
+    AccountId, CellId, Epoch, Timestamp,
+    api::{
+        cell::{CopyKind, HeldCopy},
+        control_plane::{AccountState, CellState},
+    },
+};
+use bulkhead_moves::{Move, Step};
+use bulkhead_replica::{Reader, StoreError};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What brings the directory closer to the cells. It is made again until it has no commands.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// Cells that copies follow, and that the directory lacks.
+    pub unknown_cells: BTreeSet<CellId>,
+    pub commands: Vec<Command>,
+    /// Accounts that were fenced by a move of which the directory has no record.
+    pub fenced: Vec<(CellId, AccountId, Epoch)>,
+    pub conflicts: Vec<String>,
+}
+
+/// What the cells have reported about one account.
+#[derive(Default)]
+struct Traces<'r> {
+    /// The cells that serve the account or have fenced it, except those that agree with the directory.
+    holders: BTreeMap<&'r CellId, Epoch>,
+    fenced: BTreeMap<&'r CellId, Epoch>,
+    copies: BTreeMap<&'r CellId, &'r HeldCopy>,
+}
+
+impl<'r> Traces<'r> {
+    /// The complete copy with the highest epoch.
+    fn newest(&self) -> Option<&'r HeldCopy> {
+        self.copies.values().copied().filter(|copy| is_usable(copy)).max_by_key(|copy| copy.account.epoch)
+    }
+
+    fn any_cell(&self) -> Option<&'r CellId> {
+        self.copies.keys().chain(self.holders.keys()).next().copied()
+    }
+}
+
+/// Whether an account could be served from the copy.
+fn is_usable(copy: &HeldCopy) -> bool {
+    copy.is_complete && copy.kind != CopyKind::Restore
+}
+
+struct Planner<'a> {
+    view: &'a dyn Reader,
+    reports: &'a BTreeMap<CellId, Report>,
+    /// The cells that may have accounts and have not answered, including those that are being written off.
+    silent: Vec<CellId>,
+    keep_until: Timestamp,
+    dropped: BTreeSet<AccountId>,
+    plan: Plan,
+}
+
+/// `view` is the directory from before the cells were asked. A copy that a move has left, and that the directory lacks, is kept until `keep_until`.
+///
+/// # Errors
+/// When the directory cannot be read.
+pub fn plan(view: &dyn Reader, reports: &BTreeMap<CellId, Report>, keep_until: Timestamp) -> Result<Plan, StoreError> {
+    let may_have_accounts = |state: &CellState| cell::may_be_written_off(state) || *state == CellState::Lost;
+    let silent =
+        read::cells(view)?.into_iter().filter(|(id, cell)| may_have_accounts(&cell.state) && !reports.contains_key(id));
+    let silent = silent.map(|(id, _)| id).collect();
+    let mut planner = Planner { view, reports, silent, keep_until, dropped: BTreeSet::new(), plan: Plan::default() };
+    for (id, traces) in &traces(view, reports)? {
+        match read::account(view, *id)? {
+            Some(known) => planner.known(*id, &known, traces)?,
+            None => planner.unknown(*id, traces)?,
+        }
+    }
+    planner.drop_accounts()?;
+    planner.activate_keys()?;
+    Ok(planner.plan)
+}
+
+/// Every account that may need a decision.
+fn traces<'r>(
+    view: &dyn Reader,
+    reports: &'r BTreeMap<CellId, Report>,
+) -> Result<BTreeMap<AccountId, Traces<'r>>, StoreError> {
+    let mut all: BTreeMap<AccountId, Traces<'r>> = BTreeMap::new();
+    for (cell, report) in reports {
+        for (id, epoch) in report.accounts.iter().flatten() {
+            all.entry(*id).or_default().holders.insert(cell, *epoch);
+        }
+        for copy in report.copies.iter().flatten() {
+            let traces = all.entry(copy.account.account).or_default();
+            if copy.kind == CopyKind::Fenced {
+                traces.fenced.insert(cell, copy.account.epoch);
+            } else if !read_backups::has_copy(view, copy.account.account, cell)? {
+                traces.copies.insert(cell, copy);
+            }
+        }
+    }
+    let mut recorded: Vec<AccountId> = read_moves::all_copies(view)?.into_iter().map(|((id, _), _)| id).collect();
+    let deleted = read_tombstones::accounts(view)?;
+    read::each_account(view, |id, account| {
+        let differs = reports.get(&account.cell).is_some_and(|report| report.accounts.is_some());
+        recorded.extend((differs || account.state == AccountState::Creating || deleted.contains(&id)).then_some(id));
+    })?;
+    for id in recorded {
+        all.entry(id).or_default();
+    }
+    Ok(all)
+}
+
+impl Planner<'_> {
+    fn known(&mut self, id: AccountId, known: &Account, traces: &Traces<'_>) -> Result<(), StoreError> {
+        let is_heard = self.reports.contains_key(&known.cell);
+        let is_served = self.reports.get(&known.cell).is_some_and(|report| report.accounts.is_none())
+            || traces.holders.contains_key(&known.cell);
+        let deleted_at = read_tombstones::account(self.view, id)?.map(|tombstone| tombstone.epoch);
+        if deleted_at > Some(known.epoch) || deleted_at == Some(known.epoch) && is_heard && !is_served {
+            self.dropped.insert(id);
+            return Ok(());
+        }
+        if matches!(known.state, AccountState::Creating | AccountState::Deleting) {
+            // The creation has succeeded since the directory was copied, so it must not be undone.
+            let exists = known.state == AccountState::Creating && (is_served || traces.any_cell().is_some());
+            let key = known.keys.first().filter(|_| exists);
+            self.plan.commands.extend(key.map(|key| Command::ActivateAccount { account: id, key: key.clone() }));
+            return Ok(());
+        }
+        let running = read_moves::running(self.view, id)?.map(|record| record.state);
+        let moving = running.as_ref().filter(|state| self.may_continue(state, is_served, traces));
+        let newest = traces.newest().map_or(known.epoch, |copy| copy.account.epoch.max(known.epoch));
+        let decided = moving.map_or(known.epoch, |state| state.epoch.max(known.epoch));
+        if newest > decided || moving.is_none() && is_heard && !is_served {
+            match self.destination(traces, running.as_ref())? {
+                Some(to) => {
+                    self.hold(HoldCommand::RelocateAccount { account: id, seen: known.epoch, to, epoch: newest })
+                }
+                None => self.without_home(id, traces),
+            }
+            return Ok(());
+        }
+        if let Some(epoch) = traces.fenced.get(&known.cell).filter(|_| running.is_none()) {
+            self.plan.fenced.push((known.cell.clone(), id, *epoch));
+        }
+        let is_moving = |cell: &CellId| moving.is_some_and(|state| state.from == *cell || state.to == *cell);
+        for (cell, epoch) in traces.holders.iter().filter(|(cell, epoch)| **epoch < known.epoch && !is_moving(cell)) {
+            if **cell != known.cell {
+                self.depose(id, Some(known.epoch), cell, *epoch)?;
+            }
+        }
+        for (cell, copy) in traces.copies.iter().filter(|(cell, _)| ***cell != known.cell && !is_moving(cell)) {
+            self.copy(id, Some((known, is_served)), cell, copy)?;
+        }
+        self.check_standbys(id, known, is_served, traces)
+    }
+
+    /// Whether the cells are still in the state that the recorded move expects, as far as is known.
+    fn may_continue(&self, state: &Move, is_served: bool, traces: &Traces<'_>) -> bool {
+        if !matches!(state.step, Step::Switched { .. }) {
+            return is_served || !self.reports.contains_key(&state.from);
+        }
+        let can_list = self.reports.get(&state.to).is_some_and(|report| report.copies.is_some());
+        is_served || !can_list || traces.copies.get(&state.to).is_some_and(|copy| copy.account.epoch <= state.epoch)
+    }
+
+    /// The silent cell in which an account must be. A wrong guess is corrected when the right cell answers, because that cell has a higher epoch.
+    fn destination(&mut self, traces: &Traces<'_>, running: Option<&Move>) -> Result<Option<CellId>, StoreError> {
+        let followed: Vec<&CellId> = traces
+            .newest()
+            .into_iter()
+            .chain(traces.copies.values().copied())
+            .filter_map(|copy| copy.follows.as_ref())
+            .collect();
+        for cell in &followed {
+            if read::cell(self.view, cell)?.is_none() {
+                self.plan.unknown_cells.insert((*cell).clone());
+                return Ok(None);
+            }
+        }
+        let mut likely = followed.into_iter().chain(running.map(|state| &state.to));
+        Ok(likely.find(|cell| self.silent.contains(cell)).or(self.silent.first()).cloned())
+    }
+
+    /// Handles an account that no cell serves, although all cells have answered.
+    fn without_home(&mut self, id: AccountId, traces: &Traces<'_>) {
+        let cannot_list = self.reports.iter().find(|(_, report)| report.copies.is_none());
+        match (traces.any_cell(), cannot_list) {
+            (Some(cell), _) => self.plan.conflicts.push(without_home(id, cell)),
+            (None, Some((cell, _))) => self.plan.conflicts.push(format!(
+                "account {id}: no cell serves it, and cell {cell} cannot list its copies: upgrade that cell"
+            )),
+            (None, None) => drop(self.dropped.insert(id)),
+        }
+    }
+
+    fn unknown(&mut self, id: AccountId, traces: &Traces<'_>) -> Result<(), StoreError> {
+        let deleted_at = read_tombstones::account(self.view, id)?.map(|tombstone| tombstone.epoch);
+        let newest = traces.newest().filter(|copy| Some(copy.account.epoch) > deleted_at);
+        // A cell that serves the account at a later epoch has a conflict of its own.
+        let is_held = traces.holders.values().any(|epoch| Some(*epoch) > deleted_at);
+        if let Some(copy) = newest.filter(|_| !is_held)
+            && read::written_off(self.view, id)?.is_none()
+        {
+            let is_free = read::email(self.view, &unique_email(&copy.account.email))?.is_none();
+            if let Some(cell) = self.destination(traces, None)?.filter(|_| is_free) {
+                // Its keys and buckets are taken over when it fails over.
+                let accounts = vec![adopted(&copy.account, Vec::new())];
+                self.plan.commands.push(Command::Recover(RecoveryStep::AdoptAccounts { cell, accounts }));
+                return Ok(());
+            }
+            self.plan.conflicts.extend(traces.any_cell().map(|cell| without_home(id, cell)));
+        }
+        for (cell, epoch) in traces.holders.iter().filter(|(_, epoch)| Some(**epoch) <= deleted_at) {
+            self.depose(id, None, cell, *epoch)?;
+        }
+        for (cell, copy) in &traces.copies {
+            self.copy(id, None, cell, copy)?;
+        }
+        Ok(())
+    }
+
+    /// Has a cell that holds an account at an older epoch fenced, as after a failover.
+    fn depose(&mut self, id: AccountId, seen: Option<Epoch>, cell: &CellId, epoch: Epoch) -> Result<(), StoreError> {
+        if read_moves::copy(self.view, id, cell)?.is_none_or(|record| record.phase() != Some(Phase::Deposed)) {
+            let copy = CopyRecord::of_standby(epoch, Phase::Deposed, None);
+            self.hold(HoldCommand::RecordCopy { account: id, seen, cell: cell.clone(), copy });
+        }
+        Ok(())
+    }
+
+    /// Records a copy that the directory lacks or has in an earlier state. `home` is the account, and whether its cell has reported it.
+    fn copy(
+        &mut self,
+        id: AccountId,
+        home: Option<(&Account, bool)>,
+        cell: &CellId,
+        held: &HeldCopy,
+    ) -> Result<(), StoreError> {
+        let began = held.account.epoch;
+        // While the account's cell is silent, this may be the last copy, whatever the directory had planned for it.
+        let is_needed = is_usable(held) && home.is_some_and(|(_, is_served)| !is_served);
+        let is_outdated = |record: CopyRecord| {
+            let follows = record.state == CopyState::Following;
+            record.began < began || is_needed && !follows || follows && !held.is_complete
+        };
+        if !read_moves::copy(self.view, id, cell)?.is_none_or(is_outdated) {
+            return Ok(());
+        }
+        let copy = if held.kind == CopyKind::Standby {
+            CopyRecord::of_standby(began, if held.is_complete { Phase::Following } else { Phase::Copying }, None)
+        } else {
+            let has_just_left = held.follows.is_none() && home.is_some_and(|(known, _)| known.epoch.0 == began.0 + 1);
+            let follows = is_needed || is_usable(held) && has_just_left;
+            let state = if follows { CopyState::Following } else { CopyState::Stale };
+            CopyRecord { began, until: self.keep_until, state, trouble: None, standby: None }
+        };
+        let seen = home.map(|(known, _)| known.epoch);
+        self.hold(HoldCommand::RecordCopy { account: id, seen, cell: cell.clone(), copy });
+        Ok(())
+    }
+
+    /// Corrects the records of copies that their cells do not have.
+    fn check_standbys(
+        &mut self,
+        id: AccountId,
+        known: &Account,
+        is_served: bool,
+        traces: &Traces<'_>,
+    ) -> Result<(), StoreError> {
+        for (cell, record) in read_moves::copies(self.view, id)? {
+            let can_list = self.reports.get(&cell).is_some_and(|report| report.copies.is_some());
+            let is_absent = can_list && !traces.copies.contains_key(&cell) && !traces.holders.contains_key(&cell);
+            if cell == known.cell && is_served {
+                self.plan.commands.push(Command::Move(MoveCommand::ForgetCopy {
+                    account: id,
+                    cell,
+                    began: record.began,
+                }));
+            } else if is_absent && record.state == CopyState::Following {
+                let copy = match record.standby {
+                    Some(_) => CopyRecord::of_standby(known.epoch, Phase::Clearing, None),
+                    None => CopyRecord { state: CopyState::Stale, ..record },
+                };
+                self.hold(HoldCommand::RecordCopy { account: id, seen: Some(known.epoch), cell, copy });
+            }
+        }
+        Ok(())
+    }
+
+    fn drop_accounts(&mut self) -> Result<(), StoreError> {
+        if self.dropped.is_empty() {
+            return Ok(());
+        }
+        let mut names = Vec::new();
+        read::each_bucket(self.view, |name, bucket| {
+            names.extend(self.dropped.contains(&bucket.account).then_some((name, bucket.claim)));
+        })?;
+        let accounts: Vec<AccountId> = self.dropped.iter().copied().collect();
+        let buckets = names.chunks(ADOPTED_BUCKETS).map(|some| RecoveryStep::DropBuckets { buckets: some.to_vec() });
+        let accounts = accounts.chunks(ADOPTED_ACCOUNTS);
+        let accounts = accounts.map(|some| RecoveryStep::DropAccounts { keys: Vec::new(), accounts: some.to_vec() });
+        self.plan.commands.extend(buckets.chain(accounts).map(Command::Recover));
+        Ok(())
+    }
+
+    /// A key that was being created when the directory was copied may be in use now, so its creation must not be undone. If its cell does not have the
+    /// key, the next comparison removes it.
+    fn activate_keys(&mut self) -> Result<(), StoreError> {
+        let mut creating = Vec::new();
+        read::each_key(self.view, |key, record| {
+            creating.extend((record.state == KeyState::Creating).then_some((key, record.account)));
+        })?;
+        for (key, id) in creating.into_iter().filter(|(_, id)| !self.dropped.contains(id)) {
+            if read::account(self.view, id)?.is_some_and(|known| known.state == AccountState::Active) {
+                self.plan.commands.push(Command::ActivateKey { key });
+            }
+        }
+        Ok(())
+    }
+
+    fn hold(&mut self, command: HoldCommand) {
+        self.plan.commands.push(Command::Hold(command));
+    }
+}
+
+#[cfg(test)]
+#[path = "residence_tests.rs"]
+mod tests;

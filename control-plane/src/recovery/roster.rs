@@ -1,0 +1,134 @@
+//! Records the cells that the directory lacks. A cell that does not answer gets a placeholder, which reserves its name and can be written off.
+
+use super::{
+    Beginning, Keeper,
+    found::{self, FoundCell},
+    keeper::RecoveryError,
+};
+use crate::{
+    domain::cell,
+    limits::NODE_IDS_SKIPPED,
+    store::{
+        command::{Command, RecoveryStep, hold::HoldCommand, recovery::AdoptedCell},
+        read,
+        record::Cell,
+    },
+};
+use bulkhead_model::{
+    CellId, FleetId, NodeId,
+    api::control_plane::{CellNode, Figures},
+};
+use std::collections::BTreeMap;
+
+/// The result of one search for cells.
+#[derive(Debug, Default)]
+pub(super) struct Roster {
+    /// Why cells that answer cannot be recorded in full.
+    pub incomplete: BTreeMap<CellId, String>,
+    pub has_changed: bool,
+}
+
+impl Keeper {
+    /// Records the cells that the provisioner knows, or whose addresses an operator has given.
+    pub(super) async fn roster(&self, fleet: FleetId) -> Result<Roster, RecoveryError> {
+        let mut named = self.standing.named();
+        if let Some(Beginning::Cells { nodes }) = Beginning::of(&self.data)? {
+            named.extend(nodes);
+        }
+        let started = self.provisioner.nodes.known_nodes().map_err(|error| {
+            RecoveryError::Waits(format!("the nodes that the provisioner knows cannot be listed: {error}"))
+        })?;
+        let mut expected: BTreeMap<CellId, Vec<CellNode>> =
+            named.iter().map(|at| (at.cell.clone(), Vec::new())).collect();
+        for (cell, node) in &started {
+            expected.entry(cell.clone()).or_default().push(node.clone());
+        }
+        let mut roster = Roster::default();
+        for found in found::find(&started, &self.cells, &named).await {
+            expected.remove(&found.cell);
+            if found.status.fleet.is_none_or(|own| own == fleet) && self.lacks(&found.cell)? {
+                self.doubt().await?;
+                match found.adopted(&self.provisioner, &self.certifier, self.env.clock.wall()) {
+                    Ok(record) => {
+                        self.adopt(&found, record).await?;
+                        roster.has_changed = true;
+                    }
+                    Err(why) => {
+                        roster.incomplete.insert(found.cell.clone(), why);
+                        expected.insert(found.cell, found.nodes);
+                    }
+                }
+            }
+        }
+        // At an ordinary start, the provisioner may know leftovers of removed cells.
+        if self.is_on_hold()? {
+            for (cell, nodes) in expected {
+                roster.has_changed |= self.expect(&cell, nodes).await?;
+            }
+        }
+        Ok(roster)
+    }
+
+    /// Whether the directory has no record of the cell that can be relied on.
+    fn lacks(&self, id: &CellId) -> Result<bool, RecoveryError> {
+        let is_on_hold = self.is_on_hold()?;
+        let is_outdated = |known: Cell| is_on_hold && (cell::may_be_outdated(&known.state) || known.is_placeholder());
+        Ok(self.directory.local_cell(id)?.is_none_or(is_outdated))
+    }
+
+    /// Records a placeholder for a cell that the directory lacks. Returns whether that was a change.
+    pub(super) async fn expect(&self, id: &CellId, mut nodes: Vec<CellNode>) -> Result<bool, RecoveryError> {
+        let known = self.directory.local_cell(id)?;
+        let has_placeholder =
+            known.as_ref().is_some_and(|known| known.is_placeholder() && known.nodes.len() >= nodes.len());
+        if has_placeholder || !self.lacks(id)? {
+            return Ok(false);
+        }
+        if nodes.is_empty() {
+            nodes = known.map(|known| known.nodes).unwrap_or_default();
+        }
+        nodes.sort_by_key(|node| node.node);
+        let placeholder = AdoptedCell {
+            cell: id.clone(),
+            blueprint: String::new(),
+            blueprint_hash: String::new(),
+            region: String::new(),
+            capacity: Figures::default(),
+            last_node: NodeId(nodes.last().map_or(0, |node| node.node.0) + NODE_IDS_SKIPPED),
+            nodes,
+            created: self.provisioner.requested(id).unwrap_or(self.env.clock.wall()),
+            waived: false,
+        };
+        self.propose(Command::Hold(HoldCommand::RecordCell(placeholder))).await?;
+        tracing::warn!(cell = %id, "the directory lacked this cell, which has not answered yet");
+        Ok(true)
+    }
+
+    async fn adopt(&self, found: &FoundCell, record: AdoptedCell) -> Result<(), RecoveryError> {
+        let id = &found.cell;
+        let command = match self.directory.local_cell(id)? {
+            Some(known) if known.is_placeholder() => Command::Hold(HoldCommand::RecordCell(record)),
+            Some(_) | None => Command::Recover(RecoveryStep::AdoptCell(record)),
+        };
+        self.propose(command).await?;
+        tracing::warn!(cell = %id, "the directory lacked this cell, and has it now");
+        let view = self.directory.view().await?;
+        let Some(cell) = read::cell(&view, id)?.filter(|cell| cell.unvouched(self.env.clock.wall()).is_some()) else {
+            return Ok(());
+        };
+        let document = self.provisioner.certifications.latest(id).unwrap_or_default();
+        let blueprint = self.provisioner.blueprints.with_hash(id, &cell.blueprint_hash);
+        let (Some(document), Some(blueprint)) = (document, blueprint) else { return Ok(()) };
+        let build = &found.status.build;
+        let judged = self.certifier.judge(&view, id, &cell, &blueprint.certification, document.as_bytes(), build)?;
+        drop(view);
+        match judged {
+            Ok(admitted) => {
+                let certified = admitted.certified;
+                self.directory.propose(Command::CertifyCell { cell: id.clone(), certified, document }).await?;
+            }
+            Err(error) => tracing::warn!(cell = %id, %error, "the cell's certificate does not open it to new accounts"),
+        }
+        Ok(())
+    }
+}
