@@ -22,6 +22,7 @@ mod quarantine;
 mod reserved;
 mod restore;
 mod storage;
+mod timers;
 mod usage;
 mod users;
 
@@ -186,6 +187,9 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
         .route("/admin/v1/accounts/{account}/undo-log", get(restore::show).put(restore::set_days))
         .route("/admin/v1/accounts/{account}/restores", post(restore::begin))
         .route("/admin/v1/accounts/{account}/restores/plan", post(restore::plan))
+        .route("/admin/v1/accounts/{account}/restores/cancel", post(restore::cancel))
+        .route("/admin/v1/accounts/{account}/timers", get(timers::show))
+        .route("/admin/v1/accounts/{account}/timers/confirm", post(timers::confirm))
         .route("/admin/v1/accounts/{account}/users", get(users::list).post(users::change))
         .route("/admin/v1/accounts/{account}/access", post(access::explain))
         .route("/admin/v1/accounts/{account}/limits", put(accounts::put_limits))

@@ -3,9 +3,9 @@
 use super::{Admin, accounts::id, error::AdminError};
 use crate::meta::{
     command::Command,
-    format::FORMAT_OF_UNDO,
+    format::{FORMAT_OF_UNDO, V14},
     keys,
-    restore::{self, Counts, Planned, Position, Restore, Target, Work},
+    restore::{self, Counts, Planned, Position, Restore, RestoreCommand, Target, Work},
     undo::{self, UndoCommand},
     view::IndexView,
 };
@@ -16,14 +16,14 @@ use axum::{
 use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::{
-        AskRestorePlan, BeginRestore, PlannedChange, RestoreCounts, RestorePlan, RestoreStatus, RestoreTarget,
-        SetUndoDays, UNDO_DAYS_MAX, UndoLog,
+        AskRestorePlan, BeginRestore, CancelRestore, Effect, PlannedChange, RestoreCounts, RestorePlan, RestoreStatus,
+        RestoreTarget, SetUndoDays, UNDO_DAYS_MAX, UndoLog,
     },
     names::KEY_BYTES_MAX,
 };
 
 /// A view of an account that the cell serves.
-async fn served(admin: &Admin, account: &str) -> Result<(AccountId, IndexView), AdminError> {
+pub(super) async fn served(admin: &Admin, account: &str) -> Result<(AccountId, IndexView), AdminError> {
     admin.needs_format(FORMAT_OF_UNDO)?;
     let (account, view) = (id(account)?, admin.index.read(admin.deadline()).await?);
     view.epoch(account)?.ok_or(AdminError::NotFound)?;
@@ -46,10 +46,19 @@ pub(super) async fn show(State(admin): State<Admin>, Path(account): Path<String>
 }
 
 fn status(restore: Restore) -> RestoreStatus {
-    let Restore { id, target: Target { at, bucket, prefix }, began, ended, counts, failures, .. } = restore;
+    let Restore { id, target: Target { at, bucket, prefix }, began, ended, counts, failures, is_cancelled, .. } =
+        restore;
     let Counts { compared, restored, deleted, buckets, identities, failed } = counts;
     let counts = RestoreCounts { compared, restored, deleted, buckets, identities, failed };
-    RestoreStatus { id, target: RestoreTarget { at, bucket, prefix }, began, ended, counts, failures }
+    RestoreStatus {
+        id,
+        target: RestoreTarget { at, bucket, prefix },
+        began,
+        ended,
+        counts,
+        failures,
+        cancelled: is_cancelled,
+    }
 }
 
 pub(super) async fn set_days(
@@ -91,8 +100,27 @@ pub(super) async fn begin(
     let (account, view) = served(&admin, &given).await?;
     let target = checked(&view, account, target, admin.env.clock.wall())?;
     drop(view);
-    admin.execute(Command::Undo(UndoCommand::BeginRestore { account, id, target })).await?;
+    let command = if admin.index.replica().version() >= V14 {
+        Command::Restore(RestoreCommand::Begin { account, id, target, day_ms: admin.calls.days.day().millis() })
+    } else {
+        Command::Undo(UndoCommand::BeginRestore { account, id, target })
+    };
+    admin.execute(command).await?;
     show(State(admin), Path(given)).await
+}
+
+/// Stops a restore. One that has already ended stays as it is, which the answer shows.
+pub(super) async fn cancel(
+    State(admin): State<Admin>,
+    Path(given): Path<String>,
+    Json(CancelRestore { id }): Json<CancelRestore>,
+) -> Result<Json<RestoreStatus>, AdminError> {
+    let (account, _) = served(&admin, &given).await?;
+    admin.needs_format(V14)?;
+    admin.execute(Command::Restore(RestoreCommand::Cancel { account, id })).await?;
+    let last = admin.query(move |view| keys::undo::restore(account).get(view.reader())).await?;
+    let missing = || AdminError::Missing(format!("the last restore of account {account} does not have the id {id}"));
+    Ok(Json(status(last.filter(|last| last.id == id).ok_or_else(missing)?)))
 }
 
 pub(super) async fn plan(
@@ -104,8 +132,14 @@ pub(super) async fn plan(
     let target = checked(&view, account, target, admin.env.clock.wall())?;
     let from = from.map_or_else(|| Ok(target.start()), |from| serde_json::from_str(&from));
     let from = from.map_err(|_| AdminError::Invalid("`from` is not the `next` of a page".into()))?;
-    let Planned { page, effects } =
-        admin.query(move |view| restore::plan(view.reader(), account, &target, &from)).await?;
+    let read = move |view: &IndexView| {
+        let planned = restore::plan(view.reader(), account, &target, &from)?;
+        let Work::Bucket { name, .. } = &planned.page.work else { return Ok((planned, Vec::new())) };
+        let revived = restore::rule_changes(view.reader(), account, name, target.at)?.revived;
+        let revived: Vec<_> = revived.into_iter().map(|id| format!("{name}/{id}")).collect();
+        Ok((planned, revived))
+    };
+    let (Planned { page, effects }, revived) = admin.query(read).await?;
     let items: Vec<_> = match page.work {
         Work::Identities(items) => items.into_iter().map(|(kind, name)| (restore::kind_name(kind), name)).collect(),
         Work::Bucket { name, .. } => vec![("bucket", name)],
@@ -114,6 +148,8 @@ pub(super) async fn plan(
     };
     let changes =
         items.into_iter().zip(effects).map(|((kind, name), effect)| PlannedChange { effect, kind: kind.into(), name });
+    let rule = |name| PlannedChange { effect: Effect::BringBack, kind: "paused lifecycle rule".into(), name };
+    let changes = changes.chain(revived.into_iter().map(rule));
     let next = (page.next != Position::Done).then(|| serde_json::to_string(&page.next)).transpose();
     Ok(Json(RestorePlan {
         changes: changes.collect(),

@@ -12,7 +12,7 @@ use crate::{
     },
     names::{ClaimError, Names},
 };
-use bulkhead_model::{AccountId, api::cell::Effect};
+use bulkhead_model::{AccountId, Timestamp, api::cell::Effect};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::Env;
 use std::time::Duration;
@@ -48,6 +48,26 @@ fn next(view: &dyn Reader, last: Option<AccountId>) -> Result<Option<(AccountId,
     Ok(None)
 }
 
+/// A restore of format 12 cannot pause lifecycle rules or keep replication rules. It skips the settings of an existing bucket where that matters.
+fn without_rule_changes(
+    view: &dyn Reader,
+    account: AccountId,
+    at: Timestamp,
+    planned: Planned,
+) -> Result<Planned, StoreError> {
+    let (Work::Bucket { name, .. }, [Effect::Revert]) = (&planned.page.work, &planned.effects[..]) else {
+        return Ok(planned);
+    };
+    let changes = restore::rule_changes(view, account, name, at)?;
+    if changes.revived.is_empty() && !changes.replication_differs {
+        return Ok(planned);
+    }
+    let work = Work::Fail(format!(
+        "the settings of bucket {name}: its lifecycle or replication rules have changed; repeat the restore when all nodes of the cell are upgraded"
+    ));
+    Ok(Planned { page: Page { work, ..planned.page }, effects: Vec::new() })
+}
+
 impl Restores {
     pub fn new(index: IndexHandle, names: Names, env: Env) -> Self {
         Self { index, names, env, last: None }
@@ -73,10 +93,15 @@ impl Job for Restores {
     async fn step(&mut self) -> Result<Duration, RestoreError> {
         let view = self.index.local();
         let found = if self.index.replica().is_leader() { next(view.reader(), self.last)? } else { None };
-        let Some((account, Restore { id, step, target, position, .. })) = found else { return Ok(RESTORE_LOOK) };
+        let Some((account, Restore { id, step, target, position, is_guarded, .. })) = found else {
+            return Ok(RESTORE_LOOK);
+        };
         self.last = Some(account);
         let began = self.env.clock.now();
-        let planned = blocking(&self.env.tasks, move || restore::plan(view.reader(), account, &target, &position));
+        let planned = blocking(&self.env.tasks, move || {
+            let planned = restore::plan(view.reader(), account, &target, &position)?;
+            if is_guarded { Ok(planned) } else { without_rule_changes(view.reader(), account, target.at, planned) }
+        });
         let page = self.claimed(account, planned.await?).await?;
         let run = |page| {
             let command = Command::Undo(UndoCommand::Restore { account, id, step, page });

@@ -29,5 +29,7 @@ pub const RESTORED_PER_PAGE: usize = 64;
 const _: () = assert!(RESTORED_PER_PAGE * (KEY_BYTES_MAX + 8) < 1 << 20, "a page must fit an entry of the log");
 /// Users, groups, roles and policies that one page changes: so many that they mostly change together.
 pub const IDENTITIES_PER_PAGE: usize = 2_000;
+/// Paused lifecycle rules of one bucket whose ids the admin API lists.
+pub const PAUSED_RULES_SHOWN: usize = 3;
 /// Failures whose reasons a restore keeps.
 pub const RESTORE_FAILURES_KEPT: usize = 20;

@@ -17,6 +17,7 @@ use super::{
     },
     replication::{ReplicaCommand, Replication},
     residence::MoveCommand,
+    restore::RestoreCommand,
     undo::UndoCommand,
     version::{DefaultRetention, Marks, Retention, Tags, VersionId, VersionName},
     website::Website,
@@ -209,6 +210,7 @@ pub enum Command {
     // From here on: format 14.
     /// Replaces the control plane's notes. From the first one on, the cell writes tombstones.
     PutFleetNotes(String),
+    Restore(RestoreCommand),
 }
 
 /// Sets everything that the control plane decides about an account, as a whole or not at all.

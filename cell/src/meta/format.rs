@@ -22,7 +22,7 @@ use super::{
         Segment, Settings, Upload, Usage,
     },
     recovery::{FleetNotes, StoredTombstone},
-    replication::Replication,
+    replication::{Replication, Status},
     residence::{AccountSecret, KeyRegion, Residence},
     restore::Restore,
     undo::{Before, Shares, UndoDays, UndoLog, transfer::LogPosition},
@@ -96,7 +96,6 @@ records! {
     V4;
     VersionId => "a version id",
     BucketTags => "a bucket's tags",
-    Lifecycle => "lifecycle rules",
     LifecyclePass => "a lifecycle pass",
     LifecycleReport => "a lifecycle report";
     V5;
@@ -132,14 +131,27 @@ records! {
     V12;
     UndoDays => "the days of an undo log",
     Before => "an undo record",
-    Shares => "the shares of a blob",
-    Restore => "a restore";
+    Shares => "the shares of a blob";
     V13;
     KeyRegion => "the region of an account's keys",
     Replication => "a bucket's replication rules";
     V14;
     FleetNotes => "the control plane's notes",
     StoredTombstone => "a tombstone";
+}
+
+impl Record for Lifecycle {
+    const WHAT: &'static str = "lifecycle rules";
+    const NEWEST: u8 = V14;
+
+    later_fields! { |_| V4; paused: V14 }
+}
+
+impl Record for Restore {
+    const WHAT: &'static str = "a restore";
+    const NEWEST: u8 = V14;
+
+    later_fields! { |_| V12; is_guarded: V14, is_cancelled: V14 }
 }
 
 impl Record for Marker {
@@ -186,9 +198,9 @@ impl Record for DeletedBucket {
 
 impl Record for Object {
     const WHAT: &'static str = "an object";
-    const NEWEST: u8 = V13;
+    const NEWEST: u8 = V14;
 
-    later_fields! { |object| of_checksum(object.checksum.as_ref());
+    later_fields! { |object| if object.replication == Some(Status::HeldReplica) { V14 } else { of_checksum(object.checksum.as_ref()) };
         version: V4,
         marks.tags: V4,
         marks.retention: V4,
@@ -259,7 +271,7 @@ impl Record for Settings {
 impl Record for ObjectHead {
     const WHAT: &'static str = "an object's head";
     const IS_FRONT: bool = true;
-    const NEWEST: u8 = V13;
+    const NEWEST: u8 = V14;
 }
 
 impl Record for Done {

@@ -35,6 +35,7 @@ mod format_8;
 mod format_9;
 mod named_keys;
 mod recovery;
+mod restores;
 mod undo_transfer;
 
 const PINNED: [&str; 13] = [

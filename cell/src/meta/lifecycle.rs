@@ -3,7 +3,7 @@
 use super::version::Tags;
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// The lifecycle configuration of a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,6 +12,8 @@ pub struct Lifecycle {
     pub revision: u64,
     pub rules: Vec<Rule>,
     pub minimum: TransitionMinimum,
+    /// The ids of the rules that a restore or failover has brought back. They delete nothing until they are confirmed.
+    pub paused: BTreeSet<String>,
 }
 
 /// `x-amz-transition-default-minimum-object-size`. Kept for clients that wait for it; there are no transitions.
@@ -128,7 +130,7 @@ impl Day {
         Timestamp(time.0 - time.0 % self.millis())
     }
 
-    fn millis(self) -> u64 {
+    pub fn millis(self) -> u64 {
         u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX).max(1)
     }
 
@@ -142,7 +144,13 @@ impl Day {
 
 impl Lifecycle {
     fn enabled(&self) -> impl Iterator<Item = &Rule> {
-        self.rules.iter().filter(|rule| rule.is_enabled)
+        self.rules.iter().filter(|rule| rule.is_enabled && !self.paused.contains(&rule.id))
+    }
+
+    /// The ids of the enabled rules that are not in force in `present`: missing, different, disabled or paused.
+    pub fn revived(&self, present: Option<&Self>) -> BTreeSet<String> {
+        let is_in_force = |rule: &Rule| present.is_some_and(|present| present.enabled().any(|other| other == rule));
+        self.rules.iter().filter(|rule| rule.is_enabled && !is_in_force(rule)).map(|rule| rule.id.clone()).collect()
     }
 
     /// When the current object expires, and by which rule. The earliest date wins.
@@ -223,7 +231,7 @@ mod tests {
     }
 
     fn of(rules: Vec<Rule>) -> Lifecycle {
-        Lifecycle { revision: 1, rules, minimum: TransitionMinimum::default() }
+        Lifecycle { revision: 1, rules, minimum: TransitionMinimum::default(), paused: BTreeSet::new() }
     }
 
     fn subject(key: &str) -> Subject<'_> {

@@ -57,6 +57,8 @@ pub enum Status {
     /// A destination has refused the version. It is tried again.
     Failed,
     Replica,
+    /// A replica whose legal hold was placed by its source, which may therefore remove it. Needs format 14.
+    HeldReplica,
 }
 
 impl Status {
@@ -65,8 +67,12 @@ impl Status {
             Self::Pending => "PENDING",
             Self::Completed => "COMPLETED",
             Self::Failed => "FAILED",
-            Self::Replica => "REPLICA",
+            Self::Replica | Self::HeldReplica => "REPLICA",
         }
+    }
+
+    pub fn is_replica(self) -> bool {
+        matches!(self, Self::Replica | Self::HeldReplica)
     }
 
     /// Whether some destination still lacks the version.
@@ -139,6 +145,11 @@ pub enum Received {
         object: Bytes,
         body: Option<Bytes>,
         began: Timestamp,
+    },
+    /// Like `Replica`, but keeps a legal hold that the bucket's owner has placed. Needs format 14.
+    Version {
+        object: Bytes,
+        body: Option<Bytes>,
     },
 }
 

@@ -15,10 +15,12 @@ use super::{
     undo::{self, IDENTITIES, Item},
 };
 use crate::limits::undo::{COMPARED_PER_PAGE, IDENTITIES_PER_PAGE, RESTORED_PER_PAGE};
-use bulkhead_model::{AccountId, ClaimId, Timestamp, api::cell::Effect};
+use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, api::cell::Effect};
+use bulkhead_moves::call::Terms;
 use bulkhead_replica::{Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// The moment to go back to, and the part of the account that does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +43,23 @@ pub struct Restore {
     pub position: Position,
     pub counts: Counts,
     pub failures: Vec<String>,
+    /// Set by [`RestoreCommand::Begin`]. A restore of format 12 does not pause the lifecycle rules that it brings back, replicate its deletions, keep
+    /// replication rules, or skip objects whose named key is destroyed.
+    pub is_guarded: bool,
+    pub is_cancelled: bool,
+}
+
+/// Commands that return an account to an earlier state. All need format 14. `day_ms` is the length of a day for the waiting periods of named keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RestoreCommand {
+    /// Begins a restore to a moment, and restarts pending key deletions. Does nothing if the last restore has this id.
+    Begin { account: AccountId, id: u32, target: Target, day_ms: u64 },
+    /// Stops the restore with this id, if it is running. Its changes so far stay.
+    Cancel { account: AccountId, id: u32 },
+    /// The order `Activate` for a copy that may lack changes. Also pauses its lifecycle rules and restarts its pending key deletions.
+    Activate { account: AccountId, began: Epoch, epoch: Epoch, terms: Terms, day_ms: u64 },
+    /// Resumes the paused lifecycle rules of the account, or of one bucket.
+    ConfirmRules { account: AccountId, bucket: Option<String> },
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -187,6 +206,33 @@ pub fn settings(view: &dyn Reader, of: &PastBucket) -> Result<Vec<(BucketTag, Op
     Ok(differing)
 }
 
+/// What a restore of a bucket's settings would bring back or change.
+#[derive(Debug, Default)]
+pub struct RuleChanges {
+    /// The ids of the lifecycle rules that are not in force now.
+    pub revived: BTreeSet<String>,
+    /// The bucket exists, and its replication rules were different.
+    pub replication_differs: bool,
+}
+
+pub fn rule_changes(
+    view: &dyn Reader,
+    account: AccountId,
+    name: &str,
+    at: Timestamp,
+) -> Result<RuleChanges, StoreError> {
+    let id = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account).map(|bucket| bucket.id);
+    let mut changes = RuleChanges::default();
+    for (kind, then) in settings(view, &PastBucket { account, name: name.into(), id, at })? {
+        changes.replication_differs |= kind == BucketTag::Replication && id.is_some();
+        if let (BucketTag::Lifecycle, Some(then)) = (kind, then) {
+            let present = id.map(|id| buckets::lifecycle(id).get(view)).transpose()?.flatten();
+            changes.revived = format::decode::<Lifecycle>(&then)?.revived(present.as_ref());
+        }
+    }
+    Ok(changes)
+}
+
 /// The page that begins at `from`.
 pub fn plan(view: &dyn Reader, account: AccountId, target: &Target, from: &Position) -> Result<Planned, StoreError> {
     let nothing = |next| Planned { page: Page { work: Work::Nothing, compared: 0, next }, effects: Vec::new() };
@@ -203,7 +249,7 @@ pub fn plan(view: &dyn Reader, account: AccountId, target: &Target, from: &Posit
                 [Some(_), None] => Effect::BringBack,
                 [Some(_), Some(now)] if target.prefix.is_none() => {
                     let past = PastBucket { account, name: name.clone(), id: Some(now.id), at: target.at };
-                    if settings(view, &past)?.is_empty() {
+                    if settings(view, &past)?.iter().all(|(kind, _)| *kind == BucketTag::Replication) {
                         return Ok(nothing(next));
                     }
                     Effect::Revert

@@ -14,6 +14,7 @@ mod error;
 pub mod export;
 mod inspect;
 mod objects;
+mod outdated;
 mod placed;
 pub mod proof;
 mod receive;
@@ -152,6 +153,9 @@ impl Moves {
                 encode(self.put_back(account, (&bucket, key), (&object, body), began).await)
             }
             Call::Damage(call) => self.answer_about_damage(account, call).await,
+            Call::ActivateOutdated { began, epoch, terms } => {
+                encode(self.activate_outdated(account, (began, epoch), terms).await)
+            }
             Call::KeepRegion => encode(self.keep_region(account).await),
             Call::Queues => encode(self.queues().await),
             Call::Queued { queue, after } => encode(self.queued(queue, after).await),

@@ -160,13 +160,20 @@ impl Moves {
         let object = sent.as_ref().map(|sent| format::decode::<Object>(&sent.record)).transpose()?;
         let bucket = rights::admit((&view, &role), (&to, &key), object.as_ref())?;
         self.await_time(version.written(), view.time()?).await?;
-        let is_known = history::find(view.reader(), bucket.id, &key, VersionName::Id(version))?.is_some();
+        let known = history::find(view.reader(), bucket.id, &key, VersionName::Id(version))?;
+        let knows_holds = self.cell.index.replica().version() >= format::V14;
+        let command = move |object, body| {
+            if knows_holds { Received::Version { object, body } } else { Received::Replica { object, body } }
+        };
         let received = match object.zip(sent) {
             None => Received::Marker(version),
             // Only its tags and locks count.
-            Some((object, _)) if is_known => {
+            Some((mut object, _)) if known.is_some() => {
+                // Format 13 does not record who has placed a legal hold, so every hold stays.
+                object.marks.legal_hold |=
+                    !knows_holds && known.and_then(Found::object).is_some_and(|known| known.marks.legal_hold);
                 let object = Object { layout: Layout::Segments(Vec::new()), encryption: None, ..object };
-                Received::Replica { object: format::encode(&object).into(), body: None }
+                command(format::encode(&object).into(), None)
             }
             Some((object, Sent { sources, body, secret, .. })) => {
                 let keys =
@@ -175,7 +182,7 @@ impl Moves {
                         None => None,
                     };
                 let incoming = Incoming { bucket: bucket.id, key, object, sources, body };
-                return self.take(account, incoming, keys, |object, body| Received::Replica { object, body }).await;
+                return self.take(account, incoming, keys, command).await;
             }
         };
         self.execute(Command::Replica(ReplicaCommand::Receive { bucket: bucket.id, key, version: received })).await?;

@@ -162,6 +162,12 @@ pub enum Call {
     /// Moves the account's undo log.
     Undo(crate::undo::UndoCall),
     Damage(crate::damage::DamageCall),
+    /// The order `Activate` for a copy that may lack changes: see [`crate::Link::activate_outdated`]. Answers [`Status`].
+    ActivateOutdated {
+        began: Epoch,
+        epoch: Epoch,
+        terms: Terms,
+    },
 }
 
 impl Call {
@@ -201,6 +207,7 @@ impl Call {
             | Self::Queues
             | Self::Queued { .. }
             | Self::Deliver { .. }
+            | Self::ActivateOutdated { .. }
             | Self::Settle { .. } => false,
         }
     }
@@ -368,7 +375,15 @@ pub enum Failure {
     Permanent(String),
 }
 
+/// Older builds send this text when they do not know a call, so it must not change.
+const UNREADABLE: &str = "a message of the move cannot be read";
+
 impl Failure {
+    /// Whether the call or its answer could not be decoded, as when a node of an older build does not know the call.
+    pub fn is_unreadable(&self) -> bool {
+        matches!(self, Self::Permanent(why) if why.contains(UNREADABLE))
+    }
+
     /// Names the cell that the failure comes from.
     pub fn of(self, cell: &CellId) -> Self {
         match self {
@@ -385,6 +400,5 @@ pub fn encode(message: &impl Serialize) -> Bytes {
 /// # Errors
 /// When the bytes are no such message, as when they come from a newer build.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
-    postcard::from_bytes(bytes)
-        .map_err(|error| Failure::Permanent(format!("a message of the move cannot be read: {error}")))
+    postcard::from_bytes(bytes).map_err(|error| Failure::Permanent(format!("{UNREADABLE}: {error}")))
 }

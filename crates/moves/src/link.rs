@@ -5,7 +5,7 @@ use crate::{
     call::{self, Call, Chunk, Failure, Status, Terms},
     limits::{CALL_TIMEOUT, MESSAGE_BYTES_MAX, ORDER_TIMEOUT},
 };
-use bulkhead_model::{AccountId, CellId, api::cell::UndoLog};
+use bulkhead_model::{AccountId, CellId, Epoch, api::cell::UndoLog};
 use bulkhead_service::client::{Client, Endpoints, full};
 use futures::future::join_all;
 use http::{Method, StatusCode};
@@ -55,6 +55,15 @@ impl Link {
 
     pub async fn order(&self, order: Order, terms: Terms) -> Result<Status, Failure> {
         self.on_any_node(&Call::Order(order, terms), ORDER_TIMEOUT).await
+    }
+
+    /// Activates a copy that may lack changes, such as a restored backup or the standby of a lost cell. The cell pauses its lifecycle rules and restarts
+    /// its pending key deletions in the same step. A cell with nodes of an older build only activates the copy.
+    pub async fn activate_outdated(&self, began: Epoch, epoch: Epoch, terms: Terms) -> Result<Status, Failure> {
+        match self.on_any_node(&Call::ActivateOutdated { began, epoch, terms: terms.clone() }, ORDER_TIMEOUT).await {
+            Err(failure) if failure.is_unreadable() => self.order(Order::Activate { began, epoch }, terms).await,
+            answer => answer,
+        }
     }
 
     /// Reads the chunk of a blob that has this index and length.

@@ -47,7 +47,8 @@ fn put(world: &mut World, bucket: BucketId, key: &str, tag: &str) {
 
 /// All that is due, with the id of its rule.
 fn due(world: &World, bucket: BucketId, rules: &[Rule]) -> Vec<(String, String)> {
-    let lifecycle = Lifecycle { revision: 1, rules: rules.to_vec(), minimum: TransitionMinimum::All128K };
+    let lifecycle =
+        Lifecycle { revision: 1, rules: rules.to_vec(), minimum: TransitionMinimum::All128K, paused: [].into() };
     let rules = Rules { lifecycle: &lifecycle, now: world.time, day: Day::default() };
     let mut found = Vec::new();
     let mut after = None;

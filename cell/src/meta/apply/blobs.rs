@@ -1,7 +1,7 @@
 //! References to blobs of the chunk store. A blob gets its first reference while its epoch is open. A released blob is garbage and is never
 //! referenced again.
 
-use super::{Decision, draft::Draft, shares, versions::At};
+use super::{Decision, draft::Draft, shares, write::At};
 use crate::meta::{
     bookkeeping::BlobState,
     command::Refusal,

@@ -16,6 +16,7 @@ use crate::{
     },
 };
 use bulkhead_model::{AccountId, ClaimId, fence, tombstone::Deleted};
+use std::collections::BTreeSet;
 
 /// Creates a bucket under a claim that is not fenced.
 pub(super) fn create(
@@ -122,7 +123,7 @@ pub(super) fn change(draft: &mut Draft<'_>, id: BucketId, change: BucketChange) 
             if rules.is_empty() {
                 draft.delete(keys::buckets::lifecycle(id));
             } else {
-                let lifecycle = Lifecycle { revision: state.last_lifecycle, rules, minimum };
+                let lifecycle = Lifecycle { revision: state.last_lifecycle, rules, minimum, paused: BTreeSet::new() };
                 draft.put(keys::buckets::lifecycle(id), &lifecycle);
             }
         }

@@ -5,19 +5,16 @@
 use super::{
     Decision, blobs, checksum, condition,
     draft::Draft,
-    marks::versioned,
-    named_keys,
-    objects::with_default_retention,
     uploads::{self, At},
-    usage::{self, Change},
-    versions,
+    usage,
+    write::{self, Content, Limit, versioned},
 };
 use crate::{
     limits::{OBJECT_BYTES_MAX, PART_BYTES_MIN},
     meta::{
         command::{CompleteUpload, Done, ListedPart, Refusal},
         keys,
-        record::{Checksum, Etag, Layout, Object, Part, PartSummary, Upload, Usage},
+        record::{Checksum, Etag, Layout, Object, Part, PartSummary, Upload},
     },
 };
 use std::collections::BTreeMap;
@@ -26,29 +23,23 @@ use std::collections::BTreeMap;
 pub(super) fn run(draft: &mut Draft<'_>, complete: &CompleteUpload) -> Decision {
     let CompleteUpload { bucket, key, upload, .. } = complete;
     let at = At { bucket: *bucket, key, upload: *upload };
-    let mut state = usage::bucket(draft, at.bucket)?;
+    let state = usage::bucket(draft, at.bucket)?;
     let upload = uploads::find(draft, at)?;
-    let row = keys::objects::row(at.bucket, at.key);
-    let old = draft.get(&row)?;
+    // A failed condition takes precedence over an invalid list of parts.
+    let old = draft.get(&keys::objects::row(at.bucket, at.key))?;
     condition::check(&complete.condition, old.as_ref().map(|object| object.etag))?;
     let mut left = uploads::parts(draft, at)?;
     let numbers: Vec<u16> = left.keys().copied().collect();
     let part_bytes = left.values().map(|part| part.len).sum::<u64>();
     let assembled = assemble(&upload, &mut left, complete)?;
 
-    let marks = with_default_retention(&state, upload.marks, draft.time())?;
-    let place = versions::make_way(draft, &mut state, versions::At { bucket: at.bucket, key: at.key }, old.as_ref())?;
-    let added = Usage { bytes: assembled.len, objects: 1 };
-    let mut change = Change { added, removed: place.removed, uploads_removed: 1, ..Change::default() };
-    change.removed.bytes += part_bytes;
-    usage::charge(draft, at.bucket, &state, change)?;
     for part in left.values() {
         blobs::release_segments(draft, &part.segments);
     }
     uploads::forget(draft, at, numbers.into_iter());
 
     let Assembled { len, etag, checksum, segments, parts } = assembled;
-    let mut object = Object {
+    let object = Object {
         len,
         etag,
         modified: draft.time(),
@@ -56,16 +47,16 @@ pub(super) fn run(draft: &mut Draft<'_>, complete: &CompleteUpload) -> Decision 
         headers: upload.headers,
         layout: Layout::Segments(segments),
         parts: parts.clone(),
-        version: place.version,
-        marks,
+        version: None,
+        marks: upload.marks,
         encryption: upload.encryption,
         replication: None,
     };
-    let selected = crate::meta::replication::Selected::object(at.key, &object);
-    object.replication = super::replicas::status(draft, (at.bucket, &state), selected)?;
-    named_keys::keep_for(draft, state.owner, &object)?;
-    draft.put(row, &object);
-    Ok(versioned(state.mode.versioning, &object, Done::UploadCompleted { etag, checksum, len, parts }))
+    let versioning = state.mode.versioning;
+    let object = write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
+        writer.put(at.key, &complete.condition, object, Content::Upload { part_bytes })
+    })?;
+    Ok(versioned(versioning, &object, Done::UploadCompleted { etag, checksum, len, parts }))
 }
 
 /// The object made of the listed parts.

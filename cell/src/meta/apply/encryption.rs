@@ -3,7 +3,7 @@
 //! Invariants: an account's key is never replaced by another, and no object is stored whose account lacks the key that encrypted it. Every stored key is
 //! wrapped by a root key that [`RootKeys`] names.
 
-use super::{Decision, blobs, draft::Draft, usage, versions};
+use super::{Decision, blobs, draft::Draft, usage, write};
 use crate::meta::{
     command::{Done, Refusal},
     encryption::{AccountKey, EncryptObject, Encryption, KeyCommand, RootKeyName, RootKeys},
@@ -86,7 +86,7 @@ pub(super) fn encrypt(draft: &mut Draft<'_>, command: EncryptObject) -> Decision
     }
     blobs::release(draft, &old.layout)?;
     let object = Object { layout, encryption: Some(encryption), ..old };
-    blobs::keep(draft, versions::At { bucket, key: &key }, &object, body)?;
+    blobs::keep(draft, write::At { bucket, key: &key }, &object, body)?;
     draft.put(row, &object);
     Ok(Done::Ok)
 }

@@ -6,9 +6,8 @@
 use super::{
     Decision, Stop,
     draft::Draft,
-    uploads,
-    usage::{self, Change},
-    versions::{self, At},
+    uploads, usage,
+    write::{self, At, Limit, Replicate},
 };
 use crate::{
     limits::DELETE_COMMAND_KEYS_MAX,
@@ -18,7 +17,7 @@ use crate::{
         history::{self, Found},
         keys,
         lifecycle::{Lifecycle, Subject},
-        record::{BucketId, Object, Usage},
+        record::{BucketId, Object},
         version::{VersionId, VersionName},
     },
 };
@@ -54,25 +53,28 @@ fn expire(draft: &mut Draft<'_>, bucket: BucketId, rules: &Lifecycle, item: &Exp
         // As in S3, a version stays until it is replicated.
         rules.still_selects(&subject, is_current) && !object.replication.is_some_and(|status| status.waits())
     };
-    let mut state = usage::bucket(draft, bucket)?;
+    let state = usage::bucket(draft, bucket)?;
     match item {
         Expired::Current { key, version } => {
-            let at = At { bucket, key };
             let current = draft.get(&keys::objects::row(bucket, key))?;
             let is_due = |object: &Object| object.version().id == *version && selects(key, object, true);
-            let Some(current) = current.filter(is_due) else { return Ok(None) };
-            let (_, markers, removed) = versions::delete(draft, &mut state, at, Some(&current))?;
-            let added = Usage { bytes: 0, objects: markers };
-            settle(draft, bucket, &state, Change { added, removed, hiding: markers, ..Change::default() })
+            if !current.as_ref().is_some_and(is_due) {
+                return Ok(None);
+            }
+            write::batch(draft, (bucket, state), Limit::Quota, |writer| {
+                // As in S3, what lifecycle rules do is not replicated.
+                writer.delete(key, Replicate::Never, |_| Ok(()))?;
+                Ok(Some(writer.freed()))
+            })
         }
         Expired::Noncurrent { key, version } => {
             let at = At { bucket, key };
             match history::old(draft, bucket, key, *version)? {
                 Some(Found::Old(object)) if selects(key, &object, false) => {
-                    remove(draft, &state, at, object.version().name())
+                    remove(draft, state, at, object.version().name())
                 }
                 Some(Found::Marker(marker)) if !is_newest(draft, at, *version)? => {
-                    remove(draft, &state, at, marker.name())
+                    remove(draft, state, at, marker.name())
                 }
                 Some(_) | None => Ok(None),
             }
@@ -83,7 +85,7 @@ fn expire(draft: &mut Draft<'_>, bucket: BucketId, rules: &Lifecycle, item: &Exp
             if !is_newest(draft, at, *version)? || has_older(draft, at, *version)? {
                 return Ok(None);
             }
-            remove(draft, &state, at, marker.name())
+            remove(draft, state, at, marker.name())
         }
         Expired::Upload { key, upload } => {
             let at = uploads::At { bucket, key, upload: *upload };
@@ -94,14 +96,11 @@ fn expire(draft: &mut Draft<'_>, bucket: BucketId, rules: &Lifecycle, item: &Exp
     }
 }
 
-fn remove(draft: &mut Draft<'_>, state: &BucketState, at: At<'_>, name: VersionName) -> Decision<Option<u64>> {
-    let (_, removed) = versions::remove(draft, at, name, false, |_| Ok(()))?;
-    settle(draft, at.bucket, state, Change { removed, ..Change::default() })
-}
-
-fn settle(draft: &mut Draft<'_>, bucket: BucketId, state: &BucketState, change: Change) -> Decision<Option<u64>> {
-    usage::charge(draft, bucket, state, change)?;
-    Ok(Some(change.removed.bytes))
+fn remove(draft: &mut Draft<'_>, state: BucketState, at: At<'_>, name: VersionName) -> Decision<Option<u64>> {
+    write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
+        writer.remove(at.key, name, false, |_| Ok(()))?;
+        Ok(Some(writer.freed()))
+    })
 }
 
 /// Whether a delete marker is the newest version of its key.

@@ -20,22 +20,21 @@ mod garbage;
 mod identities;
 mod import;
 mod locks;
-mod marks;
 mod metering;
 mod moves;
-mod named_keys;
 mod objects;
 mod replays;
 mod replicas;
 mod restore;
 mod shares;
 mod ticks;
+mod timers;
 mod tombstones;
 mod undo;
 mod undo_transfer;
 mod uploads;
 mod usage;
-mod versions;
+mod write;
 
 #[cfg(test)]
 pub mod tests;
@@ -188,7 +187,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::PutObject(put) => objects::put(draft, put),
         Command::DeleteObjects { bucket, objects, bypass } => objects::delete(draft, bucket, objects, bypass),
         Command::ChangeObject { bucket, key, version, change } => {
-            marks::change(draft, versions::At { bucket, key: &key }, version, change)
+            write::change_marks(draft, write::At { bucket, key: &key }, version, change)
         }
         Command::CreateUpload { bucket, key, upload, headers, checksum, marks, encryption } => {
             let record = Upload { initiated: draft.time(), headers, checksum, marks, encryption };
@@ -221,6 +220,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::Move(command) => moves::run(draft, command),
         Command::Undo(command) => undo::run(draft, command),
         Command::Replica(command) => replicas::run(draft, command),
+        Command::Restore(command) => restore::run(draft, command),
         Command::Meter(command) => metering::run(draft, command),
         Command::Key(command) => encryption::run(draft, command),
         Command::EncryptObject(command) => encryption::encrypt(draft, *command),

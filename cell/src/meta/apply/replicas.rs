@@ -1,23 +1,20 @@
-//! Marks new versions for replication, keeps the queues of those that wait, and stores versions that come from other buckets and from backups.
+//! Stores versions that come from other buckets and from backups, and keeps the queues of those that wait for their replication.
 
 use super::{
-    Decision, blobs,
+    Decision,
     draft::Draft,
-    encryption::check_key,
-    locks, marks, named_keys,
-    objects::with_default_retention,
-    usage::{self, Change},
-    versions::{self, At, Place},
+    usage,
+    write::{self, At, Content, Holds, Limit, with_row},
 };
 use crate::meta::{
     bookkeeping::BucketState,
-    command::{Done, Refusal},
+    command::{Condition, Done, Refusal},
     format::{self, FORMAT_OF_REPLICAS},
-    history::{self, Found},
+    history,
     keys::{self, Row, objects, queues, versions::Kind},
-    record::{BucketId, Object, Usage},
-    replication::{self, Received, ReplicaCommand, Selected, Settlement, Status},
-    version::{Marker, Marks, Version, VersionId, VersionName, Versioning},
+    record::{BucketId, Object},
+    replication::{self, Received, ReplicaCommand, Settlement, Status},
+    version::{Marker, Marks, Version, VersionId, VersionName},
 };
 use bulkhead_model::Timestamp;
 use bulkhead_replica::{Family, StoreError};
@@ -28,11 +25,12 @@ pub(super) fn run(draft: &mut Draft<'_>, command: ReplicaCommand) -> Decision {
     let read = |object: Bytes| format::decode::<Object>(&object).map_err(|_| Refusal::NotImported);
     match command {
         ReplicaCommand::Receive { bucket, key, version } => {
-            let (at, state) = (At { bucket, key: &key }, usage::bucket(draft, bucket)?);
+            let to = (At { bucket, key: &key }, usage::bucket(draft, bucket)?);
             match version {
-                Received::Replica { object, body } => replica(draft, (at, &state), read(object)?, body)?,
-                Received::Marker(id) => marker(draft, (at, &state), id)?,
-                Received::Restored { object, body, began } => restored(draft, (at, state), read(object)?, body, began)?,
+                Received::Version { object, body } => replica(draft, to, read(object)?, body, Holds::ByOrigin)?,
+                Received::Replica { object, body } => replica(draft, to, read(object)?, body, Holds::Overwritten)?,
+                Received::Marker(id) => marker(draft, to, id)?,
+                Received::Restored { object, body, began } => restored(draft, to, read(object)?, body, began)?,
             }
         }
         ReplicaCommand::Settle { bucket, versions } => {
@@ -42,130 +40,47 @@ pub(super) fn run(draft: &mut Draft<'_>, command: ReplicaCommand) -> Decision {
     Ok(Done::Ok)
 }
 
-/// The status of a version that is new or has changed: pending, if a rule selects it.
-pub(super) fn status(
-    draft: &Draft<'_>,
-    (bucket, state): (BucketId, &BucketState),
-    version: Selected<'_>,
-) -> Result<Option<Status>, StoreError> {
-    if state.mode.versioning != Versioning::Enabled {
-        return Ok(None);
-    }
-    let rules = draft.get(&keys::buckets::replication(bucket))?;
-    Ok(rules.filter(|rules| !rules.destinations(version).is_empty()).map(|_| Status::Pending))
-}
-
-/// Whether a version of this id is newer than all of its key. Makes sure that later writes here get higher ids.
-fn place(draft: &mut Draft<'_>, (at, state): (At<'_>, &BucketState), id: VersionId, change: Change) -> Decision<bool> {
-    if state.mode.versioning != Versioning::Enabled {
-        return Err(Refusal::NotImported.into());
-    }
-    if draft.time() < id.written() {
-        return Err(Refusal::ClockBehind.into());
-    }
-    let newest = match draft.get(&objects::row(at.bucket, at.key))? {
-        Some(current) => Some(current.version().id),
-        None => marks::newest_marker(draft, at)?.map(|marker| marker.id),
-    };
-    let state = BucketState { last_version: state.last_version.max(id.number()), ..state.clone() };
-    usage::charge(draft, at.bucket, &state, change)?;
-    Ok(newest.is_none_or(|newest| newest < id))
-}
-
 fn replica(
     draft: &mut Draft<'_>,
-    (at, state): (At<'_>, &BucketState),
+    (at, state): (At<'_>, BucketState),
     object: Object,
     body: Option<Bytes>,
+    holds: Holds,
 ) -> Decision<()> {
     let Some(Version { id, is_null: false }) = object.version else { return Err(Refusal::NotImported.into()) };
-    let marks = with_default_retention(state, object.marks.clone(), object.modified)?;
-    if let Some(found) = history::find(draft, at.bucket, at.key, VersionName::Id(id))? {
-        let (row, mut known) = with_row(at, found).ok_or(Refusal::NotImported)?;
-        if (known.replication, known.etag) != (Some(Status::Replica), object.etag) {
-            return Err(Refusal::NotImported.into());
-        }
-        // A lock of the replica is never shortened.
-        let may_change = locks::check_change(known.marks.retention, marks.retention, draft.time(), false).is_ok();
-        let retention = if may_change { marks.retention } else { known.marks.retention };
-        known.marks = Marks { retention, acl: known.marks.acl, ..marks };
-        named_keys::keep_for(draft, state.owner, &known)?;
-        draft.put(row, &known);
-        return Ok(());
+    match history::find(draft, at.bucket, at.key, VersionName::Id(id))? {
+        Some(found) => write::update_replica(draft, (at, &state), found, object, holds),
+        None => write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
+            writer.put_replica(at.key, object, body, holds)
+        }),
     }
-    check_key(draft, state.owner, object.encryption.as_ref())?;
-    let object = Object { marks, replication: Some(Status::Replica), ..object };
-    let added = Usage { bytes: object.len, objects: 1 };
-    let is_newest = place(draft, (at, state), id, Change { added, ..Change::default() })?;
-    blobs::keep(draft, at, &object, body)?;
-    named_keys::keep_for(draft, state.owner, &object)?;
-    if is_newest {
-        retire_current(draft, at)?;
-        draft.put(objects::row(at.bucket, at.key), &object);
-    } else {
-        versions::keep(draft, at, &object);
-    }
-    Ok(())
 }
 
-fn marker(draft: &mut Draft<'_>, (at, state): (At<'_>, &BucketState), id: VersionId) -> Decision<()> {
+fn marker(draft: &mut Draft<'_>, (at, state): (At<'_>, BucketState), id: VersionId) -> Decision<()> {
     if history::find(draft, at.bucket, at.key, VersionName::Id(id))?.is_some() {
         return Ok(());
     }
-    let added = Usage { bytes: 0, objects: 1 };
-    if place(draft, (at, state), id, Change { added, ..Change::default() })? {
-        retire_current(draft, at)?;
-    }
-    draft.put(keys::versions::marker(at.bucket, at.key, id), &Marker::default());
-    Ok(())
-}
-
-/// Makes the current object an old version.
-fn retire_current(draft: &mut Draft<'_>, at: At<'_>) -> Decision<()> {
-    if let Some(current) = draft.get(&objects::row(at.bucket, at.key))? {
-        versions::keep(draft, at, &current);
-        draft.delete(objects::row(at.bucket, at.key));
-    }
-    Ok(())
+    write::batch(draft, (at.bucket, state), Limit::Quota, |writer| writer.put_replica_marker(at.key, id))
 }
 
 fn restored(
     draft: &mut Draft<'_>,
-    (at, mut state): (At<'_>, BucketState),
+    (at, state): (At<'_>, BucketState),
     object: Object,
     body: Option<Bytes>,
     began: Timestamp,
 ) -> Decision<()> {
-    let row = objects::row(at.bucket, at.key);
-    let current = draft.get(&row)?;
-    let written = match &current {
+    let written = match draft.get(&objects::row(at.bucket, at.key))? {
         Some(current) => Some(current.modified),
-        None => marks::newest_marker(draft, at)?.map(|marker| marker.id.written()),
+        None => write::newest_marker(draft, at)?.map(|marker| marker.id.written()),
     };
     if written >= Some(began) {
         return Ok(());
     }
-    check_key(draft, state.owner, object.encryption.as_ref())?;
-    let marks = Marks { tags: object.marks.tags.clone(), ..Marks::default() };
-    let marks = with_default_retention(&state, marks, draft.time())?;
-    let Place { version, removed } = versions::make_way(draft, &mut state, at, current.as_ref())?;
-    let added = Usage { bytes: object.len, objects: 1 };
-    usage::charge(draft, at.bucket, &state, Change { added, removed, ..Change::default() })?;
-    let mut object = Object { modified: draft.time(), version, marks, ..object };
-    object.replication = status(draft, (at.bucket, &state), Selected::object(at.key, &object))?;
-    blobs::keep(draft, at, &object, body)?;
-    named_keys::keep_for(draft, state.owner, &object)?;
-    draft.put(row, &object);
-    Ok(())
-}
-
-/// An object with the row that it is in; `None` for a delete marker.
-fn with_row(at: At<'_>, found: Found) -> Option<(Row<Object>, Object)> {
-    match found {
-        Found::Current(object) => Some((objects::row(at.bucket, at.key), object)),
-        Found::Old(object) => Some((keys::versions::object(at.bucket, at.key, object.version().id), object)),
-        Found::Marker(_) => None,
-    }
+    let object = Object { marks: Marks { tags: object.marks.tags, ..Marks::default() }, ..object };
+    write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
+        writer.put(at.key, &Condition::default(), object, Content::New(body)).map(drop)
+    })
 }
 
 fn settle(draft: &mut Draft<'_>, bucket: BucketId, settlement: &Settlement) -> Decision<()> {

@@ -3,18 +3,16 @@
 use super::{
     Decision, Stop, buckets as bucket_rows,
     draft::Draft,
-    moves, named_keys,
-    objects::with_default_retention,
-    replicas, shares, undo,
-    usage::{self, Change},
-    versions::{self, At, Place},
+    moves, timers, undo, usage,
+    write::{self, Content, Limit, Replicate},
 };
 use crate::{
     limits::undo::RESTORE_FAILURES_KEPT,
     meta::{
-        bookkeeping::BucketState,
-        command::{BucketChange, Refusal},
-        copy, format,
+        command::{BucketChange, Condition, Done, Refusal},
+        copy,
+        encryption::KeyKind,
+        format,
         identity::{Identity, Revision},
         keys::{
             self, accounts, buckets, objects,
@@ -22,18 +20,44 @@ use crate::{
         },
         lifecycle::{Lifecycle, TransitionMinimum},
         past::{Past, PastBucket},
-        record::{Bucket, BucketId, Object, Usage},
-        replication::Selected,
-        restore::{self, Counts, Page, Position, Restore, Target, Work},
+        record::{Bucket, BucketId, Object},
+        residence::MoveCommand,
+        restore::{self, Counts, Page, Position, Restore, RestoreCommand, Target, Work},
         version::{Marks, Versioning},
     },
 };
 use bulkhead_model::{AccountId, ClaimId, Timestamp};
-use bulkhead_moves::Standing;
+use bulkhead_moves::{Order, Standing};
 use bulkhead_replica::Reader as _;
 use bytes::Bytes;
+use std::collections::BTreeSet;
 
-pub(super) fn begin(draft: &mut Draft<'_>, account: AccountId, id: u32, target: Target) -> Decision<()> {
+pub(super) fn run(draft: &mut Draft<'_>, command: RestoreCommand) -> Decision {
+    match command {
+        RestoreCommand::Begin { account, id, target, day_ms } => begin(draft, account, id, target, Some(day_ms))?,
+        RestoreCommand::Cancel { account, id } => cancel(draft, account, id)?,
+        RestoreCommand::Activate { account, began, epoch, terms, day_ms } => {
+            let was_copy = matches!(moves::residence(draft, account)?.standing, Standing::Copy { .. });
+            moves::run(draft, MoveCommand::Order { account, order: Order::Activate { began, epoch }, terms })?;
+            // A repeated command must not pause rules that were confirmed in between.
+            if was_copy {
+                timers::pause_rules(draft, account)?;
+                timers::restart_key_deletions(draft, account, day_ms)?;
+            }
+        }
+        RestoreCommand::ConfirmRules { account, bucket } => timers::confirm_rules(draft, account, bucket.as_deref())?,
+    }
+    Ok(Done::Ok)
+}
+
+/// The command of format 12 has no `day_ms`, and begins a restore that is not [guarded](Restore::is_guarded).
+pub(super) fn begin(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    id: u32,
+    target: Target,
+    day_ms: Option<u64>,
+) -> Decision<()> {
     match moves::residence(draft, account)?.standing {
         Standing::Serving { .. } => {}
         standing => return Err(Refusal::Standing(standing).into()),
@@ -51,9 +75,37 @@ pub(super) fn begin(draft: &mut Draft<'_>, account: AccountId, id: u32, target: 
     // So `began` is a moment before all that the restore changes.
     draft.cell.time = Timestamp(began.0 + 1);
     let (position, counts) = (target.start(), Counts::default());
-    let restore = Restore { id, target, began, ended: None, step: 0, position, counts, failures: Vec::new() };
+    let (failures, is_guarded, is_cancelled) = (Vec::new(), day_ms.is_some(), false);
+    let restore =
+        Restore { id, target, began, ended: None, step: 0, position, counts, failures, is_guarded, is_cancelled };
     draft.put(keys::undo::restore(account), &restore);
     draft.put(keys::undo::restoring(account), &());
+    // Restored objects may need a key that is about to be destroyed.
+    day_ms.map_or(Ok(()), |day_ms| timers::restart_key_deletions(draft, account, day_ms))
+}
+
+fn cancel(draft: &mut Draft<'_>, account: AccountId, id: u32) -> Decision<()> {
+    let row = keys::undo::restore(account);
+    let Some(mut restore) = draft.get(&row)?.filter(|known| (known.id, known.ended) == (id, None)) else {
+        return Ok(());
+    };
+    let rest = match &restore.position {
+        Position::Identities { .. } => "the remaining users, groups, roles and policies, and all buckets".into(),
+        Position::Bucket { from } if from.is_empty() => "all buckets".into(),
+        Position::Bucket { from } => match from.strip_suffix('\0') {
+            Some(done) => format!("everything after bucket {done}"),
+            None => format!("everything from bucket {from} on"),
+        },
+        Position::Objects { bucket, from } if from.is_empty() => {
+            format!("everything from the objects of bucket {bucket} on")
+        }
+        Position::Objects { bucket, from } => format!("everything from key {from:?} of bucket {bucket} on"),
+        Position::Done => String::from("the rest"),
+    };
+    restore.failures.insert(0, format!("{rest}: the restore was cancelled"));
+    restore.counts.failed += 1;
+    draft.put(row, &Restore { ended: Some(draft.time()), is_cancelled: true, ..restore });
+    draft.delete(keys::undo::restoring(account));
     Ok(())
 }
 
@@ -156,7 +208,9 @@ impl Restorer<'_, '_> {
             (None, None) => return Err(Refusal::NoSuchBucket.into()),
         };
         for (kind, value) in restore::settings(view, &past(at))? {
-            if changed_since.iter().all(|(changed, _)| *changed != kind) {
+            // An existing bucket keeps its replication rules: its destinations rely on them.
+            let stays = kind == BucketTag::Replication && now.is_some() && self.restore.is_guarded;
+            if !stays && changed_since.iter().all(|(changed, _)| *changed != kind) {
                 self.setting(id, name, kind, value)?;
             }
         }
@@ -190,8 +244,10 @@ impl Restorer<'_, '_> {
                 BucketChange::Lifecycle { rules: Vec::new(), minimum: TransitionMinimum::default() }
             }
             (BucketTag::Lifecycle, Some(lifecycle)) => {
-                let Lifecycle { rules, minimum, .. } = format::decode(&lifecycle)?;
-                BucketChange::Lifecycle { rules, minimum }
+                let (then, now): (Lifecycle, _) =
+                    (format::decode(&lifecycle)?, self.draft.get(&buckets::lifecycle(id))?);
+                let paused = if self.restore.is_guarded { then.revived(now.as_ref()) } else { BTreeSet::new() };
+                return timers::set_rules(self.draft, id, Lifecycle { paused, ..then });
             }
             (kind, value) => {
                 self.draft.put_or_delete(buckets::FAMILY, &buckets::setting(kind, id, name), value);
@@ -210,7 +266,7 @@ impl Restorer<'_, '_> {
         };
         let past = |at| PastBucket { account, name: name.into(), id: Some(bucket.id), at };
         let (then, began) = (past(self.restore.target.at), past(self.restore.began));
-        let (mut state, mut change) = (usage::bucket(self.draft, bucket.id)?, Change::default());
+        let mut changes = Vec::new();
         for key in keys {
             let row = objects::row(bucket.id, key);
             let now = view.get(row.family, &row.key)?;
@@ -219,42 +275,35 @@ impl Restorer<'_, '_> {
             }
             let (then, now) =
                 (row.get(&Past { view, bucket: &then })?, now.as_deref().map(format::decode).transpose()?);
-            if restore::object_effect(then.as_ref(), now.as_ref()).is_some() {
-                self.object(&mut state, At { bucket: bucket.id, key }, (then, now), &mut change)?;
+            if restore::object_effect(then.as_ref(), now.as_ref()).is_none() {
+                continue;
+            }
+            if self.restore.is_guarded && self.needs_destroyed_key(then.as_ref())? {
+                self.fail(format!("object {key:?} of bucket {name}: its KMS key has been destroyed"));
+            } else {
+                changes.push((key, then));
             }
         }
-        // The quota does not count: the account has held these objects before.
-        usage::within_capacity(self.draft, &state, change)?;
-        usage::count(self.draft, bucket.id, &state, change)
+        let replicate = if self.restore.is_guarded { Replicate::ByRules } else { Replicate::Never };
+        let (state, counts) = (usage::bucket(self.draft, bucket.id)?, &mut self.restore.counts);
+        write::batch(self.draft, (bucket.id, state), Limit::Capacity, |writer| {
+            for (key, then) in changes {
+                if let Some(then) = then {
+                    let object = Object { marks: Marks { retention: None, legal_hold: false, ..then.marks }, ..then };
+                    writer.put(key, &Condition::default(), object, Content::Recorded)?;
+                    counts.restored += 1;
+                } else {
+                    writer.delete(key, replicate, |_| Ok(()))?;
+                    counts.deleted += 1;
+                }
+            }
+            Ok(())
+        })
     }
 
-    fn object(
-        &mut self,
-        state: &mut BucketState,
-        at: At<'_>,
-        (then, now): (Option<Object>, Option<Object>),
-        change: &mut Change,
-    ) -> Decision<()> {
-        let draft = &mut *self.draft;
-        let Some(then) = then else {
-            let (_, markers, removed) = versions::delete(draft, state, at, now.as_ref())?;
-            change.remove(removed);
-            (change.added.objects, change.hiding) = (change.added.objects + markers, change.hiding + markers);
-            self.restore.counts.deleted += 1;
-            return Ok(());
-        };
-        // First, as the present object may have the same blobs.
-        shares::add_row(draft, at.bucket, &then)?;
-        let Place { version, removed } = versions::make_way(draft, state, at, now.as_ref())?;
-        let marks = Marks { retention: None, legal_hold: false, ..then.marks };
-        let marks = with_default_retention(state, marks, draft.time())?;
-        let mut object = Object { modified: draft.time(), version, marks, ..then };
-        object.replication = replicas::status(draft, (at.bucket, state), Selected::object(at.key, &object))?;
-        change.remove(removed);
-        change.add(Usage { bytes: object.len, objects: 1 });
-        named_keys::keep_for(draft, self.account, &object)?;
-        draft.put(objects::row(at.bucket, at.key), &object);
-        self.restore.counts.restored += 1;
-        Ok(())
+    fn needs_destroyed_key(&self, object: Option<&Object>) -> Decision<bool> {
+        let kind = object.and_then(|object| object.encryption.as_ref()).map(|encryption| &encryption.kind);
+        let Some(KeyKind::Named(named)) = kind else { return Ok(false) };
+        Ok(self.draft.get(&keys::named_keys::key(self.account, named.key))?.is_none())
     }
 }

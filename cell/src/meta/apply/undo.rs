@@ -27,7 +27,7 @@ pub(super) fn run(draft: &mut Draft<'_>, command: UndoCommand) -> Decision {
         }
         UndoCommand::SetDays { account, days } => set_days(draft, account, days)?,
         UndoCommand::Forget { account, to, is_early } => forget(draft, account, to, is_early)?,
-        UndoCommand::BeginRestore { account, id, target } => restore::begin(draft, account, id, target)?,
+        UndoCommand::BeginRestore { account, id, target } => restore::begin(draft, account, id, target, None)?,
         UndoCommand::Restore { account, id, step, page } => restore::step(draft, account, (id, step), page)?,
         UndoCommand::Transfer { account, transfer } => undo_transfer::run(draft, account, transfer)?,
     }

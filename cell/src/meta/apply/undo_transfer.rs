@@ -1,6 +1,6 @@
 //! Imports the undo log of an account into its copy, and decides how far back the log reaches when the copy is activated.
 
-use super::{Decision, blobs, draft::Draft, moves, shares, undo, versions::At};
+use super::{Decision, blobs, draft::Draft, moves, shares, undo, write::At};
 use crate::meta::{
     bookkeeping::BlobState,
     command::{CapacityDimension, Refusal},

@@ -7,6 +7,7 @@ use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, of_algorithm, o
 use crate::meta::{
     command::{BucketChange, Command, DeleteObject, Envelope, ObjectChange},
     identity::IdentityChange,
+    replication::{Received, ReplicaCommand},
     residence::MoveCommand,
     undo::{UndoCommand, transfer::LogTransfer},
     version::Marks,
@@ -90,6 +91,8 @@ impl Record for Envelope {
             Command::ChangeObject { change: ObjectChange::Acl(_), .. } | Command::NoteKeyUses { .. } => V6,
             Command::JoinFleet { .. } => V7,
             Command::PutFleetNotes(_) => V14,
+            Command::Restore(_)
+            | Command::Replica(ReplicaCommand::Receive { version: Received::Version { .. }, .. }) => V14,
             // Its rows are in the formats of the cell that they come from.
             Command::Move(MoveCommand::Import { page, .. }) => page.formats().fold(V11, u8::max),
             Command::Move(MoveCommand::Pin { .. } | MoveCommand::Forget { .. } | MoveCommand::KeepRegion { .. })

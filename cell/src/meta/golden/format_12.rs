@@ -27,7 +27,18 @@ pub(super) fn add(lines: &mut Lines) {
     let (began, ended, failures) = (Timestamp(4), Some(Timestamp(5)), vec!["f".into()]);
     lines.add(
         "Restore",
-        &Restore { id: 1, target: target(), began, ended, step: 2, position: Position::Done, counts, failures },
+        &Restore {
+            id: 1,
+            target: target(),
+            began,
+            ended,
+            step: 2,
+            position: Position::Done,
+            counts,
+            failures,
+            is_guarded: false,
+            is_cancelled: false,
+        },
     );
     let step = |work, next| UndoCommand::Restore { account, id: 1, step: 2, page: Page { work, compared: 3, next } };
     let (name, from) = (|| "b".to_owned(), || "k".to_owned());

@@ -187,7 +187,10 @@ pub(super) fn add(lines: &mut Lines) {
     lines.add("VersionId", &ID);
     lines.add("Marker", &Marker { is_null: true, replication: None });
     lines.add("Tags", &BucketTags(tags()));
-    lines.add("Lifecycle", &Lifecycle { revision: 3, rules: vec![rule()], minimum: TransitionMinimum::All128K });
+    lines.add(
+        "Lifecycle",
+        &Lifecycle { revision: 3, rules: vec![rule()], minimum: TransitionMinimum::All128K, paused: [].into() },
+    );
     lines.add("LifecyclePass", &pass());
     lines.add("LifecycleReport", &report());
     for (name, command) in commands() {

@@ -39,7 +39,7 @@ pub fn documents(input: &[u8]) {
     comes_back(input, locks::configuration, |default| locks::write_configuration(*default));
     comes_back(input, |document| tags::read(document, tags::Tagged::Bucket), write_tags);
     if let Some(rules) = comes_back(input, lifecycle::read, |rules| lifecycle::write(rules)) {
-        let lifecycle = Lifecycle { revision: 1, rules, minimum: TransitionMinimum::default() };
+        let lifecycle = Lifecycle { revision: 1, rules, minimum: TransitionMinimum::default(), paused: [].into() };
         let subject = Subject { key: "logs/a", len: 5, tags: &[] };
         let _ = (lifecycle.expiry(&subject, NOW, Day::default()), lifecycle.marker_expiry("a", NOW, Day::default()));
         let _ = lifecycle.noncurrent_expiry(&subject, Some(3), NOW, Day::default());

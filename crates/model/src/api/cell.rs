@@ -65,8 +65,8 @@ pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_ANS
 pub use locks::{AccountLocks, FindLocks};
 pub use purge::AccountPurge;
 pub use restore::{
-    AskRestorePlan, BeginRestore, Effect, PlannedChange, RestoreCounts, RestorePlan, RestoreStatus, RestoreTarget,
-    SetUndoDays, UNDO_DAYS_MAX, UndoLog,
+    AskRestorePlan, BeginRestore, CancelRestore, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange,
+    RestoreCounts, RestorePlan, RestoreStatus, RestoreTarget, SetUndoDays, Timers, UNDO_DAYS_MAX, UndoLog,
 };
 pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserKey, UsersChanged};
 

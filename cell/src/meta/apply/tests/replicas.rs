@@ -37,7 +37,7 @@ pub fn rules() -> Replication {
     Replication { role: "role".into(), rules: vec![rule] }
 }
 
-fn replicated(world: &mut World) -> BucketId {
+pub(super) fn replicated(world: &mut World) -> BucketId {
     let bucket = world.bucket("one", 1);
     for change in [BucketChange::Versioning { enabled: true }, BucketChange::Replication(Some(rules()))] {
         world.must(Command::ChangeBucket { bucket, change });
@@ -46,7 +46,7 @@ fn replicated(world: &mut World) -> BucketId {
 }
 
 /// The keys in the queue of pending versions, and in that of failed ones.
-fn waiting(world: &World) -> [Vec<String>; 2] {
+pub(super) fn waiting(world: &World) -> [Vec<String>; 2] {
     let bucket = world.view().bucket("one").expect("memory").expect("made").id;
     [false, true].map(|has_failed| {
         let (prefix, mut cursor, mut found) =

@@ -13,7 +13,7 @@ use crate::meta::{
     past::PastBucket,
     record::Credential,
     residence::MoveCommand,
-    restore::{self, Restore, Target, Work},
+    restore::{self, Restore, RestoreCommand, Target, Work},
     undo::{self, DiskShortage, UndoCommand, UndoSize},
     version::{Tags, VersionName},
 };
@@ -36,17 +36,17 @@ pub fn moment(world: &mut World) -> Timestamp {
     now
 }
 
-fn begin(world: &mut World, target: Target) -> Outcome {
+pub(super) fn begin(world: &mut World, target: Target) -> Outcome {
     let id = last(world).map_or(0, |last| last.id + 1);
-    world.run(Command::Undo(UndoCommand::BeginRestore { account: account(1), id, target }))
+    world.run(Command::Restore(RestoreCommand::Begin { account: account(1), id, target, day_ms: 86_400_000 }))
 }
 
-fn last(world: &World) -> Option<Restore> {
+pub(super) fn last(world: &World) -> Option<Restore> {
     keys::undo::restore(account(1)).get(&world.store).expect("memory")
 }
 
 /// Does what the job does, and repeats every command.
-fn finish(world: &mut World) -> Restore {
+pub(super) fn finish(world: &mut World) -> Restore {
     for claim in 1_000..2_000 {
         let known = last(world).expect("it has begun");
         let Restore { id, step, target, position, ended: None, .. } = &known else { return known };

@@ -62,6 +62,48 @@ pub struct RestoreStatus {
     pub counts: RestoreCounts,
     /// The first things that could not be restored, each with the reason.
     pub failures: Vec<String>,
+    /// An operator has stopped the restore. The first failure says how far it had come.
+    #[serde(default)]
+    pub cancelled: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CancelRestore {
+    /// [`RestoreStatus::id`].
+    pub id: u32,
+}
+
+/// The timers of an account that a restore or a forced failover pauses or restarts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Timers {
+    pub paused_rules: Vec<PausedRules>,
+    pub key_deletions: Vec<KeyDeletion>,
+}
+
+/// The lifecycle rules of a bucket that delete nothing until they are confirmed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PausedRules {
+    pub bucket: String,
+    pub count: u64,
+    /// The ids of the first few.
+    pub rules: Vec<String>,
+}
+
+/// A KMS key that is pending deletion.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KeyDeletion {
+    pub key: String,
+    /// The earliest time at which the key is destroyed.
+    pub at: Timestamp,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConfirmRules {
+    /// `None` is every bucket of the account.
+    #[serde(default)]
+    pub bucket: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -101,9 +143,9 @@ pub struct RestorePlan {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedChange {
     pub effect: Effect,
-    /// `object`, `bucket`, `user`, `group`, `role`, `policy` or `identity provider`.
+    /// `object`, `bucket`, `paused lifecycle rule`, `user`, `group`, `role`, `policy` or `identity provider`.
     pub kind: String,
-    /// `BUCKET/KEY` for an object.
+    /// `BUCKET/KEY` for an object, and `BUCKET/ID` for a lifecycle rule.
     pub name: String,
 }
 

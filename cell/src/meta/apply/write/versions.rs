@@ -3,8 +3,9 @@
 //! The current object is in the family `objects`, so that a GET is one lookup and a listing never meets old versions. All other versions are in the
 //! family `versions`. A key without a current object has a delete marker as its newest version, or no versions at all.
 
-use super::{Decision, blobs, draft::Draft, locks};
+use super::At;
 use crate::meta::{
+    apply::{Decision, blobs, draft::Draft, locks},
     bookkeeping::BucketState,
     command::{Deleted, Refusal},
     history::{self, Found},
@@ -12,16 +13,9 @@ use crate::meta::{
         objects,
         versions::{self, Kind},
     },
-    record::{BucketId, Object, Usage},
+    record::{Object, Usage},
     version::{Marker, Version, VersionId, VersionName, Versioning},
 };
-
-/// A key of a bucket.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct At<'c> {
-    pub bucket: BucketId,
-    pub key: &'c str,
-}
 
 /// The place that a new version takes.
 pub(super) struct Place {
@@ -58,6 +52,42 @@ pub(super) fn make_way(
     state.last_version += 1;
     let id = VersionId::new(draft.time(), state.last_version);
     Ok(Place { version: Some(Version { id, is_null: versioning == Versioning::Suspended }), removed })
+}
+
+/// Makes way for a replica with this id, and ensures that later writes get higher ids. Returns whether it is the newest version of its key. If so, the
+/// current object has become an old version.
+pub(super) fn make_way_for_replica(
+    draft: &mut Draft<'_>,
+    state: &mut BucketState,
+    at: At<'_>,
+    id: VersionId,
+) -> Decision<bool> {
+    if state.mode.versioning != Versioning::Enabled {
+        return Err(Refusal::NotImported.into());
+    }
+    if draft.time() < id.written() {
+        return Err(Refusal::ClockBehind.into());
+    }
+    state.last_version = state.last_version.max(id.number());
+    let row = objects::row(at.bucket, at.key);
+    let Some(current) = draft.get(&row)? else {
+        return Ok(newest_marker(draft, at)?.is_none_or(|marker| marker.id < id));
+    };
+    let is_newest = current.version().id < id;
+    if is_newest {
+        keep(draft, at, &current);
+        draft.delete(row);
+    }
+    Ok(is_newest)
+}
+
+/// The delete marker of a key without a current object; `None` when the key has no versions.
+pub(in crate::meta::apply) fn newest_marker(draft: &Draft<'_>, at: At<'_>) -> Decision<Option<Version>> {
+    let of_key = versions::versions_of(at.bucket, at.key);
+    let Some(row) = draft.first(versions::FAMILY, &of_key, &of_key)? else { return Ok(None) };
+    let Kind::Marker(id) = versions::parse(&row)?.1 else { return Ok(None) };
+    let is_null = draft.get(&versions::marker(at.bucket, at.key, id))?.is_some_and(|marker| marker.is_null);
+    Ok(Some(Version { id, is_null }))
 }
 
 /// Deletes as a DELETE without a version does: the object itself in a bucket without versioning, else by a delete marker. Also returns how many

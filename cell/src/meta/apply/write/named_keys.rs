@@ -2,8 +2,13 @@
 //!
 //! The job that destroys keys looks for the versions that were locked before. It cannot see one that is locked behind it.
 
-use super::{Decision, draft::Draft};
-use crate::meta::{identity::Revision, keys, named_key::KeyState, record::Object};
+use crate::meta::{
+    apply::{Decision, draft::Draft},
+    identity::Revision,
+    keys,
+    named_key::KeyState,
+    record::Object,
+};
 use bulkhead_model::AccountId;
 
 /// Called for each version that is stored or gets another retention.
