@@ -1,4 +1,4 @@
-//! `/v1/accounts/{account}/undo-log` and `/restores`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
+//! `/v1/accounts/{account}/undo-log`, `/restores` and `/timers`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
 
 use super::{
     Api,
@@ -12,7 +12,10 @@ use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_model::api::cell::{AskRestorePlan, BeginRestore, RestorePlan, RestoreTarget, SetUndoDays, UndoLog};
+use bulkhead_model::api::cell::{
+    AskRestorePlan, BeginRestore, CancelRestore, ConfirmRules, RestorePlan, RestoreStatus, RestoreTarget, SetUndoDays,
+    Timers, UndoLog,
+};
 use http::Method;
 
 pub fn routes(routes: Routes) -> Routes {
@@ -20,7 +23,13 @@ pub fn routes(routes: Routes) -> Routes {
     let days = Call::put(log, "Set for how many days the account can go back. Fewer delete older records for good.");
     let begin_one = Call::post(restores, "Take the account, a bucket or a prefix back to a moment.");
     let ask = Call::ask("/v1/accounts/{account}/restores/plan", "A page of what a restore would change.");
+    let stop = Call::post("/v1/accounts/{account}/restores/cancel", "Stop a restore. Its changes so far stay.");
+    let list = Call::get("/v1/accounts/{account}/timers", "Paused lifecycle rules, and KMS keys pending deletion.");
+    let resume = Call::post("/v1/accounts/{account}/timers/confirm", "Let paused lifecycle rules delete again.");
     routes
+        .call(stop.admin().takes::<CancelRestore>().answers::<RestoreStatus>(), cancel)
+        .call(list.answers::<Timers>(), timers)
+        .call(resume.admin().takes::<ConfirmRules>().answers::<Timers>(), confirm)
         .call(
             Call::get(log, "How far the account can go back, what that costs, and its last restore.")
                 .answers::<UndoLog>(),
@@ -69,4 +78,40 @@ async fn plan(
 ) -> Result<Json<RestorePlan>, Failure> {
     let (account, cell) = home(&api, &account).await?;
     api.cells.of_account(&cell, account, (Method::POST, "restores/plan"), Some(&asked)).await.map(Json).map_err(refused)
+}
+
+async fn cancel(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(wanted): Body<CancelRestore>,
+) -> Result<Json<RestoreStatus>, Failure> {
+    let (account, cell) = home(&api, &account).await?;
+    let restore: RestoreStatus = api
+        .cells
+        .of_account(&cell, account, (Method::POST, "restores/cancel"), Some(&wanted))
+        .await
+        .map_err(refused)?;
+    if restore.cancelled {
+        audit(&api, "CancelRestoreToMoment", format!("restore to {} of account {account}", time(restore.target.at)))
+            .await;
+    }
+    Ok(Json(restore))
+}
+
+async fn timers(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Timers>, Failure> {
+    let (account, cell) = home(&api, &account).await?;
+    api.cells.of_account(&cell, account, (Method::GET, "timers"), None::<&()>).await.map(Json).map_err(refused)
+}
+
+async fn confirm(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(wanted): Body<ConfirmRules>,
+) -> Result<Json<Timers>, Failure> {
+    let (account, cell) = home(&api, &account).await?;
+    let timers =
+        api.cells.of_account(&cell, account, (Method::POST, "timers/confirm"), Some(&wanted)).await.map_err(refused)?;
+    let part = wanted.bucket.map_or_else(|| "all buckets".to_owned(), |bucket| format!("bucket {bucket}"));
+    audit(&api, "ConfirmLifecycleRules", format!("{part} of account {account}")).await;
+    Ok(Json(timers))
 }

@@ -6,7 +6,7 @@ use super::{
     operation::{self, Wait},
     output::{facts, table, time},
     question::Yes,
-    restore, standby,
+    restore, standby, timers,
 };
 use bulkhead_model::{
     AccountLimits, CellId,
@@ -151,6 +151,9 @@ pub enum Command {
         #[command(flatten)]
         moment: restore::Moment,
     },
+    /// List the lifecycle rules that a restore or a forced failover has paused, and the KMS keys that are pending deletion. Or confirm the rules.
+    #[command(after_help = "Example: bulkhead account timers 123456789012 --confirm")]
+    Timers(timers::Command),
     /// Show how far back an account can be restored, the disk space that this takes, and its last restore.
     #[command(after_help = "Example: bulkhead account undo-log 123456789012 --days 30")]
     UndoLog {
@@ -225,6 +228,7 @@ impl Command {
                 Some(output) => Ok(output),
                 None => shown(api.post(&format!("/v1/accounts/{account}/restore"), &()).await?),
             },
+            Self::Timers(command) => command.run(api).await,
             Self::UndoLog { account, days, yes } => restore::undo_log(api, &account, days, yes).await,
             Self::Delete { account, purge: true, now, yes, wait } => purge(api, &account, now, (yes, wait)).await,
         }

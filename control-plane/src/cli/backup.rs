@@ -339,7 +339,12 @@ async fn ended(
         one.outcome.failed.is_some() || one.outcome.left_out > 0 || one.ended.is_none() && wait.wait > 0
     };
     let has_failed = !refusals.is_empty() || all.iter().any(is_bad);
-    let output = Output::new(all.iter().map(sentence).chain([refusals]).collect(), &all).ending_with(has_failed.into());
+    let is_served = |one: &&BackupRestore| {
+        matches!(one.what, Restored::Account { .. }) && one.ended.is_some() && one.outcome.failed.is_none()
+    };
+    let timers = super::timers::notice(api, all.iter().filter(is_served).map(|one| one.account_id).collect()).await;
+    let output =
+        Output::new(all.iter().map(sentence).chain([refusals, timers]).collect(), &all).ending_with(has_failed.into());
     let whole = all.iter().filter(|one| matches!(one.what, Restored::Account { .. }));
     super::damage::check(api, &whole.map(|one| one.account_id).collect::<Vec<_>>(), output).await
 }

@@ -37,6 +37,7 @@ mod slo;
 mod standby;
 mod status;
 mod storage;
+mod timers;
 mod tls;
 mod token;
 mod usage;

@@ -5,15 +5,19 @@ use super::{
     operation::Wait,
     output::{facts, table, time},
     question::Yes,
+    timers,
     who::Who,
 };
 use crate::{
     domain::periods::{exact, past_moment},
     limits::{CHANGES_SHOWN, RESTORE_WATCH_PAUSE},
 };
-use bulkhead_model::api::cell::{
-    AskRestorePlan, BeginRestore, Effect, PlannedChange, RestoreCounts, RestorePlan, RestoreStatus, RestoreTarget,
-    SetUndoDays, UndoLog,
+use bulkhead_model::api::{
+    cell::{
+        AskRestorePlan, BeginRestore, CancelRestore, Effect, PlannedChange, RestoreCounts, RestorePlan, RestoreStatus,
+        RestoreTarget, SetUndoDays, UndoLog,
+    },
+    control_plane::Account,
 };
 use bulkhead_service::Env;
 use clap::Args;
@@ -34,6 +38,9 @@ pub struct Moment {
     /// Show what would change, and change nothing.
     #[arg(long, requires = "at")]
     show: bool,
+    /// Stop the running restore to a moment, and report what it has changed. Those changes stay.
+    #[arg(long, conflicts_with = "at")]
+    cancel: bool,
     #[command(flatten)]
     yes: Yes,
     #[command(flatten)]
@@ -53,7 +60,10 @@ struct Preview {
 impl Moment {
     /// `None` if no moment is given.
     pub async fn run(self, api: &Connection, account: &Who) -> Result<Option<Output>, CliError> {
-        let (Self { at: Some(at), bucket, prefix, show, yes, wait }, env) = (self, Env::system()) else {
+        if self.cancel {
+            return cancel(api, account).await.map(Some);
+        }
+        let (Self { at: Some(at), bucket, prefix, show, yes, wait, .. }, env) = (self, Env::system()) else {
             return Ok(None);
         };
         let at = past_moment("--at", &at, env.clock.wall()).map_err(CliError::Refused)?;
@@ -74,8 +84,8 @@ impl Moment {
                 return Err(CliError::Refused(format!("account {account} {why}: repeat the command with --show")));
             };
             if restore.ended.is_some() || env.clock.now() >= deadline {
-                let output = Output::new(facts(&restore_facts(&restore, account)), &restore);
-                return Ok(Some(output.ending_with(u8::from(restore.counts.failed > 0))));
+                let is_incomplete = restore.counts.failed > 0 || restore.ended.is_none() && wait.wait > 0;
+                return Ok(Some(report(api, account, &restore).await.ending_with(is_incomplete.into())));
             }
             tokio::time::sleep(RESTORE_WATCH_PAUSE).await;
             log = api.get(&format!("{path}/undo-log")).await.inspect_err(|_| {
@@ -83,6 +93,31 @@ impl Moment {
             })?;
         }
     }
+}
+
+async fn cancel(api: &Connection, account: &Who) -> Result<Output, CliError> {
+    let log: UndoLog = api.get(&format!("/v1/accounts/{account}/undo-log")).await?;
+    let Some(last) = log.restore else {
+        return Err(CliError::Refused(format!("account {account} has no restore to cancel")));
+    };
+    let restore: RestoreStatus =
+        api.post(&format!("/v1/accounts/{account}/restores/cancel"), &CancelRestore { id: last.id }).await?;
+    let output = report(api, account, &restore).await;
+    if restore.cancelled {
+        return Ok(output);
+    }
+    Ok(output.and("Nothing was cancelled, because the restore had already ended.\n").ending_with(1))
+}
+
+/// What a restore has done, and the timers that it has paused or restarted.
+async fn report(api: &Connection, account: &Who, restore: &RestoreStatus) -> Output {
+    let timers = match api.get::<Account>(&format!("/v1/accounts/{account}")).await {
+        Ok(known) => timers::notice(api, vec![known.account_id]).await,
+        Err(error) => {
+            format!("Paused lifecycle rules are not known ({error}). Run `bulkhead account timers {account}`.\n")
+        }
+    };
+    Output::new(facts(&restore_facts(restore, account)) + &timers, restore)
 }
 
 async fn preview(api: &Connection, path: &str, target: &RestoreTarget) -> Result<Preview, CliError> {
@@ -130,9 +165,12 @@ fn restore_facts(restore: &RestoreStatus, account: &Who) -> Vec<(&'static str, S
     let part = option("bucket", bucket) + &option("prefix", prefix);
     let state = match ended {
         Some(ended) => {
-            format!("ended after {:.1} s", Duration::from_millis(ended.0.saturating_sub(began.0)).as_secs_f64())
+            let how = if restore.cancelled { "cancelled" } else { "ended" };
+            format!("{how} after {:.1} s", Duration::from_millis(ended.0.saturating_sub(began.0)).as_secs_f64())
         }
-        None => format!("running; `bulkhead account undo-log {account}` shows how far it is"),
+        None => format!(
+            "running; `bulkhead account undo-log {account}` shows how far it is, and `bulkhead account restore {account} --cancel` stops it"
+        ),
     };
     let mut lines = vec![
         ("restore", format!("to {}{part}, {state}", time(*at))),

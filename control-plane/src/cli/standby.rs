@@ -34,7 +34,7 @@ pub struct Accounts {
 }
 
 impl Accounts {
-    async fn find(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
+    pub async fn find(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
         if let Some(account) = &self.account {
             return Ok(vec![api.get::<Account>(&format!("/v1/accounts/{account}")).await?.account_id]);
         }
@@ -202,6 +202,8 @@ impl FailOver {
             &all.iter().map(row).collect::<Vec<_>>(),
             "No account is served there.",
         );
+        let forced = all.iter().filter(|one| one.is_forced && one.why.is_none()).map(|one| one.account_id).collect();
+        let text = text + &super::timers::notice(api, forced).await;
         Ok(Output::new(text, &all).ending_with(all.iter().any(|one| one.to.is_none()).into()))
     }
 

@@ -16,7 +16,7 @@ use crate::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
-    Event, Link, Order, Standing, Step,
+    Event, Link, Standing, Step,
     call::{Call, Failure, Status, Terms},
 };
 use bulkhead_service::fail_point::FailPoint;
@@ -61,8 +61,7 @@ async fn activate(api: &Api, target: &Link, record: &MoveRecord) -> Result<(), F
         let drop = failover_names::deleted(api, target.call(&Call::Holdings).await?, began).await.map_err(transient)?;
         target.call::<Status>(&drop).await?;
         FailPoint::MoveStep.pass();
-        let order = Order::Activate { began, epoch: state.home().1 };
-        status = target.order(order, Terms { claims, ..Terms::default() }).await?;
+        status = target.activate_outdated(began, state.home().1, Terms { claims, ..Terms::default() }).await?;
         FailPoint::MoveStep.pass();
     }
     if !matches!(status.standing, Standing::Serving { .. }) {

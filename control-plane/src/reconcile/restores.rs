@@ -183,7 +183,7 @@ async fn activate(api: &Api, link: &Link, began: Epoch, taken: Vec<String>) -> R
     drop(view);
     link.call::<Status>(&Call::Drop { buckets: taken, keys }).await?;
     FailPoint::BackupStep.pass();
-    link.order(Order::Activate { began, epoch: Epoch(began.0 + 1) }, Terms { claims, ..Terms::default() }).await?;
+    link.activate_outdated(began, Epoch(began.0 + 1), Terms { claims, ..Terms::default() }).await?;
     FailPoint::BackupStep.pass();
     Ok(())
 }
