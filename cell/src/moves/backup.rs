@@ -1,22 +1,20 @@
 //! Gives pages to a backup and takes them back. Their secrets are sealed with the backup's own key, so that another fleet can open them.
 
-use super::{Moves, error::MoveError, export::Parcel, objects::Incoming, secrets::TransferKey};
+use super::{Moves, error::MoveError, export::Parcel, secrets::TransferKey};
 use crate::{
     encryption::OpenKey,
     meta::{
-        command::Refusal,
         copy, format,
         keys::{self, objects},
         record::{BlobId, Layout, Object},
-        replication::Received,
         view::IndexView,
     },
     ops::{encryption::for_backup, etag},
 };
-use bulkhead_model::{AccountId, Epoch, Timestamp};
+use bulkhead_model::{AccountId, Epoch};
 use bulkhead_moves::{
-    backup::{Backed, BackupKey, Catalogue, Described, DescribedBlob, Listed, ObjectKey, hex_id, parse_id},
-    call::{Failure, Receipt},
+    backup::{Backed, BackupKey, Catalogue, Described, DescribedBlob, Listed, ObjectKey, hex_id},
+    call::Receipt,
 };
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -110,32 +108,5 @@ impl Moves {
             }
         }
         self.with_key(key).receive(account, step, parcel).await
-    }
-
-    pub(super) async fn put_back(
-        &self,
-        account: AccountId,
-        (bucket, key): (&str, String),
-        (described, body): (&Described, Option<Bytes>),
-        began: Timestamp,
-    ) -> Result<Receipt, MoveError> {
-        let unreadable = || Failure::Permanent("the description of an object cannot be read".into());
-        let object: Object = format::decode(&hex::decode(&described.record).map_err(|_| unreadable())?)?;
-        let sources = described.blobs.iter().map(|blob| parse_id(&blob.id).map(BlobId::from).ok_or_else(unreadable));
-        let sources = sources.collect::<Result<_, _>>()?;
-        let view = self.serving(account).await?;
-        let bucket = view.bucket(bucket)?.filter(|bucket| bucket.owner == account).ok_or(Refusal::NoSuchBucket)?;
-        let is_same = |now: &Object| {
-            (now.etag, &now.headers, &now.marks.tags) == (object.etag, &object.headers, &object.marks.tags)
-        };
-        if view.object(bucket.id, &key)?.is_some_and(|now| now.modified >= began || is_same(&now)) {
-            return Ok(Receipt::Imported(self.status(account).await?));
-        }
-        let own = view.account_key(account)?.map(|key| key.id);
-        if object.encryption.as_ref().is_some_and(|encryption| Some(encryption.account_key) != own) {
-            return Err(MoveError::OtherKey);
-        }
-        let incoming = Incoming { bucket: bucket.id, key, object, sources, body };
-        self.take(account, incoming, None, |object, body| Received::Restored { object, body, began }).await
     }
 }

@@ -41,8 +41,6 @@ pub enum MoveError {
     Aborted(String),
     #[error("its chunks do not decrypt")]
     NotAuthentic,
-    #[error("the object was encrypted by a key that the account does not have any more")]
-    OtherKey,
     #[error(transparent)]
     Op(#[from] OpError),
     #[error(transparent)]
@@ -69,11 +67,7 @@ impl From<MoveError> for Failure {
     fn from(error: MoveError) -> Self {
         let is_permanent = match &error {
             MoveError::Message(failure) => return failure.clone(),
-            MoveError::Behind
-            | MoveError::Secrets
-            | MoveError::Format(_)
-            | MoveError::NotAuthentic
-            | MoveError::OtherKey => true,
+            MoveError::Behind | MoveError::Secrets | MoveError::Format(_) | MoveError::NotAuthentic => true,
             MoveError::Op(OpError::Refused(refusal)) => refusal.is_final(),
             MoveError::Op(error) => {
                 matches!(error, OpError::AccessDenied(_) | OpError::InvalidRequest(_) | OpError::Kms(_))

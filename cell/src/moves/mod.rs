@@ -19,6 +19,7 @@ mod placed;
 pub mod proof;
 mod receive;
 pub mod replicas;
+mod restore_object;
 mod secrets;
 pub mod standby;
 pub mod translate;
@@ -50,6 +51,7 @@ use axum::{
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
     call::{self, Call, Exported, Failure, Proof, Status},
+    backup::RestoreObject,
     limits::MESSAGE_BYTES_MAX,
 };
 use bulkhead_service::{auth::Token, flaw};
@@ -150,12 +152,14 @@ impl Moves {
                 encode(self.restore(account, (began, step), (&page, bodies), &lost, key).await)
             }
             Call::PutBack { bucket, key, object, body, began } => {
-                encode(self.put_back(account, (&bucket, key), (&object, body), began).await)
+                let wanted = RestoreObject { bucket, key, object: *object, body, began, verified: 0 };
+                encode(self.put_back(account, wanted).await)
             }
             Call::Damage(call) => self.answer_about_damage(account, call).await,
             Call::ActivateOutdated { began, epoch, terms } => {
                 encode(self.activate_outdated(account, (began, epoch), terms).await)
             }
+            Call::RestoreObject(wanted) => encode(self.restore_object(account, *wanted).await),
             Call::KeepRegion => encode(self.keep_region(account).await),
             Call::Queues => encode(self.queues().await),
             Call::Queued { queue, after } => encode(self.queued(queue, after).await),

@@ -1,6 +1,6 @@
 //! The pages that a cell gives to a backup: those of a copy, with a description of their objects that needs no knowledge of the index.
 
-use crate::call::{Blob, Exported, Proof};
+use crate::call::{Blob, Exported, Proof, Receipt};
 use bulkhead_model::{ClaimId, Timestamp};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -85,6 +85,30 @@ pub struct DescribedBlob {
     pub origin: String,
     pub len: u64,
     pub chunk_bytes: u32,
+}
+
+/// Makes an object of a backup the current version of its key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreObject {
+    pub bucket: String,
+    pub key: String,
+    pub object: Described,
+    pub body: Option<Bytes>,
+    /// The start of the restore. A key that was written or deleted since then is not changed.
+    pub began: Timestamp,
+    /// The number of chunks of the current object that earlier calls have read.
+    pub verified: u64,
+}
+
+/// The answer to [`RestoreObject`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObjectRestore {
+    /// The object is being stored.
+    Storing(Receipt),
+    /// The current object has the same ETag, headers and tags, and `bytes` more of it could be read. With `next`, the caller repeats the call for the rest.
+    Intact { next: Option<u64>, bytes: u64 },
+    /// The object is not restored, for this reason.
+    Skipped(String),
 }
 
 /// The id of a blob as backups have it.

@@ -168,6 +168,8 @@ pub enum Call {
         epoch: Epoch,
         terms: Terms,
     },
+    /// Replaces `PutBack`. Answers [`crate::backup::ObjectRestore`].
+    RestoreObject(Box<crate::backup::RestoreObject>),
 }
 
 impl Call {
@@ -203,6 +205,7 @@ impl Call {
             | Self::Back { .. }
             | Self::Restore { .. }
             | Self::PutBack { .. }
+            | Self::RestoreObject(_)
             | Self::KeepRegion
             | Self::Queues
             | Self::Queued { .. }
