@@ -50,8 +50,8 @@ use axum::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
-    call::{self, Call, Exported, Failure, Proof, Status},
     backup::RestoreObject,
+    call::{self, Call, Exported, Failure, Proof, Status},
     limits::MESSAGE_BYTES_MAX,
 };
 use bulkhead_service::{auth::Token, flaw};

@@ -13,7 +13,7 @@ use crate::{
     caller,
     domain::moves::cannot_move,
     limits::backups::{ACCOUNTS_PER_COMMAND, STORED_PER_ANSWER},
-    reconcile::backups::propose,
+    reconcile::{backup_target, backups::propose},
     store::{
         DirectoryError,
         command::{Refusal, backups::BackupCommand},
@@ -40,11 +40,13 @@ pub fn routes(routes: Routes) -> Routes {
     // A restore names the keys of tenants' objects.
     let one = |call: Call| call.admin().answers::<BackupRestore>();
     let target = Call::put("/v1/backups/target", "Set where backups of accounts go, and how often.");
+    let own = Call::post("/v1/backups/take-over", "Make this fleet the only one that writes to the target.");
     let begin = Call::post("/v1/backups/start", "Back up these accounts now, and regularly from now on.");
     let every = Call::get("/v1/backups/stored", "What the target has, of some accounts at a time.");
     routes
         .call(all(Call::get("/v1/backups", "The target, and the last backup of each account.")), show)
         .call(all(target.admin().takes::<BackupTarget>()), set_target)
+        .call(all(own.admin()), take_over)
         .call(all(begin.takes::<BackupScope>()), start_scope)
         .call(
             all(Call::post("/v1/backups/stop", "Make no more backups of these accounts.")
@@ -84,15 +86,29 @@ async fn show(State(api): State<Api>) -> Result<Json<Backups>, Failure> {
     let view = api.directory.view().await?;
     let (plan, all) = (read_backups::plan(&view)?, read_backups::all(&view)?);
     let accounts = all.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
-    Ok(Json(Backups { target: plan.target, scopes: plan.scopes, accounts, last_good_drill: plan.last_good_drill }))
+    let (target, scopes, last_good_drill) = (plan.target, plan.scopes, plan.last_good_drill);
+    Ok(Json(Backups { target, scopes, accounts, last_good_drill, read_only: None }))
 }
 
 async fn set_target(State(api): State<Api>, Body(target): Body<BackupTarget>) -> Result<Json<Backups>, Failure> {
     if let Some(cell) = &target.drill_cell {
         read::cell(&api.directory.view().await?, cell)?.ok_or_else(|| Refusal::NoSuchCell(cell.clone()))?;
     }
-    let target = Archive::create(target, &api.env).await?.target;
-    propose(&api, BackupCommand::SetBackupTarget(target)).await?;
+    let mut archive = Archive::create(target, &api.env).await?;
+    propose(&api, BackupCommand::SetBackupTarget(archive.target.clone())).await?;
+    let read_only = match backup_target::claim(&api, &mut archive).await {
+        Ok(()) => None,
+        Err(BackupError::ReadOnly(why)) => Some(why),
+        Err(error) => return Err(Failure::refused(format!("the target is set, but cannot be written to: {error}"))),
+    };
+    Ok(Json(Backups { read_only, ..show(State(api)).await?.0 }))
+}
+
+async fn take_over(State(api): State<Api>) -> Result<Json<Backups>, Failure> {
+    let mut archive = archive(&api).await?;
+    let fleet = backup_target::fleet(&api.directory.view().await?)?;
+    audit(&api, "TakeOverBackupTarget", "target of backups".to_owned()).await;
+    archive.take_over(fleet).await?;
     show(State(api)).await
 }
 
@@ -125,7 +141,7 @@ pub async fn start(api: &Api, accounts: &[AccountId]) -> Result<(), DirectoryErr
 
 /// Answers with the accounts of the scope only.
 async fn start_scope(State(api): State<Api>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
-    archive(&api).await?;
+    backup_target::claim(&api, &mut archive(&api).await?).await?;
     let accounts = accounts_of(&api, &scope).await?;
     if !matches!(scope, BackupScope::Account(_)) {
         propose(&api, BackupCommand::SetBackupScope { scope, is_wanted: true }).await?;
@@ -178,12 +194,23 @@ async fn all_stored(
     let (Query(After { after }), archive) = (query.map_err(Failure::invalid)?, archive(&api).await?);
     let accounts =
         archive.accounts().await?.into_iter().filter(|account| Some(*account) > after).take(STORED_PER_ANSWER);
-    Ok(Json(try_join_all(accounts.map(|account| archive.stored(account))).await?))
+    Ok(Json(try_join_all(accounts.map(|account| stored(&api, &archive, account))).await?))
 }
 
 async fn of_account(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<StoredBackups>, Failure> {
     let id = extract::id(&account)?;
-    Ok(Json(archive(&api).await?.stored(id).await?))
+    Ok(Json(stored(&api, &archive(&api).await?, id).await?))
+}
+
+/// What the target has of an account, together with what the directory knows about the account.
+async fn stored(api: &Api, archive: &Archive, id: AccountId) -> Result<StoredBackups, Failure> {
+    let stored = archive.stored(id).await?;
+    let view = api.directory.view().await?;
+    let (known, lost) = (read::account(&view, id)?, read::written_off(&view, id)?);
+    let purged = known.is_none() && stored.purged;
+    let cell = known.as_ref().map(|known| known.cell.clone());
+    let name = known.map(|known| known.display_name).or(lost.map(|lost| lost.display_name));
+    Ok(StoredBackups { display_name: name.or(stored.display_name), purged, cell, ..stored })
 }
 
 async fn forget(State(api): State<Api>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
@@ -196,7 +223,8 @@ async fn forget(State(api): State<Api>, Path(account): Path<String>) -> Result<S
         )));
     }
     drop(view);
-    let archive = archive(&api).await?;
+    let mut archive = archive(&api).await?;
+    backup_target::claim(&api, &mut archive).await?;
     audit(&api, "RemoveBackups", format!("backups of account {id}")).await;
     archive.forget(id).await?;
     Ok(StatusCode::NO_CONTENT)

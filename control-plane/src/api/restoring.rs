@@ -4,15 +4,15 @@ use super::{Api, backups, cells, error::Failure, moving};
 use crate::{
     domain::{cell, headroom},
     limits::{LEFT_OUT_MAX, backups::EPOCHS_SKIPPED},
-    reconcile::backups::propose,
+    reconcile::{backup_target, backups::propose},
     store::{
         command::{Refusal, backups::BackupCommand},
-        read, read_moves,
+        read, read_backups, read_moves,
         record::backups::RestoreRecord,
     },
 };
 use bulkhead_model::{
-    AccountId, CellId, Epoch,
+    AccountId, CellId, Epoch, Timestamp,
     api::control_plane::{
         BackupPoint, BackupRestore, BeginBackupRestore, CellState, Figures, RestoreOutcome, Restored,
     },
@@ -25,11 +25,19 @@ pub async fn begin(api: &Api, id: AccountId, wanted: BeginBackupRestore) -> Resu
     api.relies_on_directory().await?;
     let BeginBackupRestore { at, mut what, skip_damaged } = wanted;
     let (archive, known) = (backups::archive(api).await?, check(api, id, &what).await?);
-    let mut stored = archive.stored(id).await?;
+    // Read before the target is, because a backup may finish meanwhile.
+    let last = last_backup(api, id).await?;
+    let (mut stored, damage) = archive.survey(id).await?;
+    let newest = stored.points.iter().map(|point| point.at).max();
+    let missing = last.filter(|last| newest.is_some_and(|newest| newest < *last));
+    let missing = missing.map(|last| format!("the backup of {} is missing from the target", cell::time(last)));
     // An older backup must not be taken in the place of one that cannot be read.
-    if let Some(damage) = stored.damaged.first().filter(|_| at.is_none()) {
+    if at.is_none()
+        && let Some(why) = damage.map(|damage| damage.to_string()).or(missing)
+    {
+        backup_target::back_up_now(api, id).await?;
         return Err(Failure::conflict(format!(
-            "{damage}; --at chooses one of the backups that `bulkhead backup list {id}` shows"
+            "{why}; --at chooses one of the backups that `bulkhead backup list {id}` shows"
         )));
     }
     stored.points.retain(|point| at.is_none_or(|at| point.at.seconds() <= at.seconds()));
@@ -55,6 +63,13 @@ pub async fn begin(api: &Api, id: AccountId, wanted: BeginBackupRestore) -> Resu
     let (began, outcome) = (api.env.clock.wall(), RestoreOutcome::default());
     let restore = BackupRestore { account_id: id, point, what, skip_damaged, began, ended: None, outcome };
     Ok(propose(api, BackupCommand::BeginRestore(RestoreRecord { restore, copy })).await?)
+}
+
+/// The time of the last backup that this fleet has written to its present target.
+async fn last_backup(api: &Api, id: AccountId) -> Result<Option<Timestamp>, Failure> {
+    let view = api.directory.view().await?;
+    let (since, record) = (read_backups::plan(&view)?.since, read_backups::backup(&view, id)?);
+    Ok(record.and_then(|record| record.backup.last).map(|last| last.at).filter(|at| *at >= since))
 }
 
 /// The account, if the restore needs it to exist.
@@ -99,11 +114,13 @@ async fn choose(
     // An account that names no regions stays in the one that it was in.
     let was_in = all.iter().find(|(cell, _)| *cell == point.cell).map(|(_, record)| record.region(own));
     let room = Figures { accounts: 1, bytes: point.bytes, objects: point.objects, requests: 0 };
+    let running = read_backups::all_restoring(&view)?;
     let (mut open, mut left_out) = (Vec::new(), Vec::new());
     for (cell, record) in
         all.iter().filter(|(cell, record)| named.as_ref().map_or(cell::is_routed(&record.state), |named| named == cell))
     {
-        let (region, load) = (record.region(own), record.load(api.watch.figures(cell, record)));
+        let (region, mut load) = (record.region(own), record.load(api.watch.figures(cell, record)));
+        load.used = load.used.zip(expected(&running, cell), u64::saturating_add);
         // The account's own regions may be gone, so the cell that an operator names for it counts.
         let is_own = regions.iter().any(|one| one == region)
             || regions.is_empty() && was_in.is_none_or(|was_in| was_in == region);
@@ -138,4 +155,14 @@ async fn choose(
     left_out.truncate(LEFT_OUT_MAX);
     left_out.push("`bulkhead cell stamp` makes another cell".into());
     Err(Failure::conflict(format!("no cell takes the backup: {}", left_out.join("; "))))
+}
+
+/// What the restores that are under way have yet to bring into a cell. Without this, accounts that are restored together would all choose the same cell.
+fn expected(running: &[(AccountId, RestoreRecord)], cell: &CellId) -> Figures {
+    let here = running.iter().filter(|(_, record)| record.copy.as_ref().is_some_and(|(to, _)| to == cell));
+    here.fold(Figures::default(), |sum, (_, RestoreRecord { restore: BackupRestore { point, outcome, .. }, .. })| {
+        let (bytes, objects) =
+            (point.bytes.saturating_sub(outcome.bytes), point.objects.saturating_sub(outcome.objects));
+        sum.zip(Figures { accounts: 1, bytes, objects, requests: 0 }, u64::saturating_add)
+    })
 }

@@ -1,6 +1,12 @@
 //! A target in a bucket of another S3 store: conditional writes, and object lock if the bucket has it.
+//!
+//! Only a response that says so means that a file or a setting is absent. Every other error means that it is unknown.
 
-use super::{BackupError, store::read_text};
+use super::{
+    BackupError,
+    responses::{Entry, Listing, S3Error, element, error, is_retryable},
+    store::read_text,
+};
 use crate::{
     domain::cell::time,
     limits::backups::{LIST_REQUESTS_MAX, NAMES_MAX, READ_BYTES_MAX, STORE_RETRY_PAUSE, STORE_TIMEOUT, STORE_TRIES},
@@ -18,12 +24,13 @@ use futures::{FutureExt as _, future::BoxFuture};
 use http::{Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::{Deserialize, de::DeserializeOwned};
 use sha2::{Digest as _, Sha256};
 use std::{net::IpAddr, ops::Range, path::Path};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
+/// The file with which conditional writes are tested.
+const PROBE: &str = "write-probe";
 
 pub struct Bucket {
     /// Scheme and host.
@@ -37,31 +44,6 @@ pub struct Bucket {
     /// The mode of object lock, if the bucket has it.
     lock: Option<&'static str>,
     env: Env,
-}
-
-/// An answer to ListObjectsV2 or ListObjectVersions.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct Listing {
-    contents: Vec<Entry>,
-    common_prefixes: Vec<Entry>,
-    version: Vec<Entry>,
-    next_continuation_token: Option<String>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct Entry {
-    key: String,
-    prefix: String,
-    version_id: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct S3Error {
-    code: String,
-    message: String,
 }
 
 impl Bucket {
@@ -100,22 +82,29 @@ impl Bucket {
             lock: None,
             env: env.clone(),
         };
-        match opened.send(Method::GET, None, &[("object-lock", "")], &[], Bytes::new()).await? {
-            (StatusCode::OK, body) if String::from_utf8_lossy(&body).contains(">Enabled<") => {
-                opened.lock = Some(if target.compliance { "COMPLIANCE" } else { "GOVERNANCE" });
-            }
-            (status, body) if status == StatusCode::FORBIDDEN || error(&body).code == "NoSuchBucket" => {
-                return Err(opened.failed("GetObjectLockConfiguration", (status, body)));
-            }
-            _ if target.compliance => {
-                return Err(refused(format!("--compliance needs object lock, which {to} does not have")));
-            }
-            _ => {}
+        let lock = opened.setting("object-lock", "ObjectLockConfiguration").await?;
+        if lock.is_some_and(|lock| lock.contains(">Enabled<")) {
+            opened.lock = Some(if target.compliance { "COMPLIANCE" } else { "GOVERNANCE" });
+        } else if target.compliance {
+            return Err(refused(format!("--compliance needs object lock, which {to} does not have")));
         }
         Ok(opened)
     }
 
-    /// Sends a request for a file, or for the bucket. `query` is sorted. Repeats it if the store fails or does not answer.
+    /// The document of a bucket setting. `None` if the store says that the bucket has none, or does not implement the setting.
+    async fn setting(&self, name: &str, root: &str) -> Result<Option<String>, BackupError> {
+        let (status, body) = self.send(Method::GET, None, &[(name, "")], &[], Bytes::new()).await?;
+        match (status, element(&body).as_deref(), error(&body).code.as_str()) {
+            (StatusCode::OK, Some(found), _) if found == root => Ok(Some(String::from_utf8_lossy(&body).into_owned())),
+            // A store that does not know the parameter may ignore it, and list the bucket.
+            (StatusCode::OK, Some("ListBucketResult"), _)
+            | (StatusCode::NOT_FOUND, _, "ObjectLockConfigurationNotFoundError")
+            | (StatusCode::NOT_IMPLEMENTED, _, "NotImplemented") => Ok(None),
+            _ => Err(self.failed(&format!("GET ?{name}"), (status, body))),
+        }
+    }
+
+    /// Sends a request for a file, or for the bucket. `query` is sorted. Retries after a temporary error or a timeout.
     async fn send(
         &self,
         method: Method,
@@ -151,7 +140,7 @@ impl Bucket {
                 Ok::<_, String>((answer.status(), whole(answer.into_body()).await?))
             };
             match tokio::time::timeout(STORE_TIMEOUT, sent).await.unwrap_or_else(|_| Err("it does not answer".into())) {
-                Ok(answer) if !answer.0.is_server_error() || tries >= STORE_TRIES => return Ok(answer),
+                Ok(answer) if !is_retryable(answer.0, &answer.1) || tries >= STORE_TRIES => return Ok(answer),
                 Err(why) if tries >= STORE_TRIES => {
                     return Err(BackupError::Unavailable(format!("{}: {why}", self.origin)));
                 }
@@ -171,7 +160,41 @@ impl Bucket {
         ))
     }
 
+    /// Succeeds too if the file exists with these bytes: a PUT may have been stored although its response was an error, or was lost.
     pub async fn create(&self, name: &str, bytes: Bytes, until: Option<Timestamp>) -> Result<(), BackupError> {
+        if self.put_if_absent(name, bytes.clone(), until).await? || self.holds(name, &bytes).await? {
+            return Ok(());
+        }
+        Err(BackupError::Unavailable(format!("{}/{} already has a different {name}", self.origin, self.bucket)))
+    }
+
+    /// Fails unless the store refuses to overwrite a file. Otherwise two writers could replace each other's indexes.
+    pub async fn check_conditional_writes(&self) -> Result<(), BackupError> {
+        for _ in 0..2 {
+            if !self.put_if_absent(PROBE, Bytes::from_static(b"Tests If-None-Match.\n"), None).await? {
+                return Ok(());
+            }
+        }
+        Err(BackupError::Refused(format!(
+            "{} ignores If-None-Match, so backups could overwrite each other; upgrade that store or choose another target",
+            self.origin
+        )))
+    }
+
+    async fn holds(&self, name: &str, bytes: &[u8]) -> Result<bool, BackupError> {
+        // The last range extends past the end, so that a longer file differs.
+        for start in (0..=bytes.len()).step_by(READ_BYTES_MAX) {
+            let end = start + READ_BYTES_MAX;
+            let stored = self.read(name, Some(start as u64..end as u64)).await?;
+            if stored.as_deref() != Some(&bytes[start..end.min(bytes.len())]) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns false if the file exists.
+    async fn put_if_absent(&self, name: &str, bytes: Bytes, until: Option<Timestamp>) -> Result<bool, BackupError> {
         let hashed = bytes.clone();
         let checksum = self.env.tasks.blocking(move || BASE64.encode(Sha256::digest(hashed))).await;
         let checksum = checksum.map_err(|error| BackupError::Unavailable(error.to_string()))?;
@@ -183,16 +206,23 @@ impl Bucket {
             ]);
         }
         match self.send(Method::PUT, Some(name), &[], &headers, bytes).await? {
-            (StatusCode::OK, _) => Ok(()),
+            (StatusCode::OK, _) => Ok(true),
+            (StatusCode::PRECONDITION_FAILED, _) => Ok(false),
             refusal => Err(self.failed(&format!("the PUT of {name}"), refusal)),
         }
     }
 
     pub async fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, BackupError> {
-        let range = range
+        let header = (range.as_ref())
             .map(|range| ("range", format!("bytes={}-{}", range.start, range.end.saturating_sub(1).max(range.start))));
-        match self.send(Method::GET, Some(name), &[], range.as_slice(), Bytes::new()).await? {
-            (StatusCode::OK | StatusCode::PARTIAL_CONTENT, body) => Ok(Some(body)),
+        match self.send(Method::GET, Some(name), &[], header.as_slice(), Bytes::new()).await? {
+            (StatusCode::PARTIAL_CONTENT, body) => Ok(Some(body)),
+            // HTTP allows a server to ignore the range.
+            (StatusCode::OK, body) => {
+                let Range { start, end } = range.unwrap_or(0..u64::MAX);
+                let within = |offset| usize::try_from(offset).unwrap_or(usize::MAX).min(body.len());
+                Ok(Some(body.slice(within(start)..within(end))))
+            }
             (StatusCode::RANGE_NOT_SATISFIABLE, _) => Ok(Some(Bytes::new())),
             (StatusCode::NOT_FOUND, body) if error(&body).code == "NoSuchKey" => Ok(None),
             refusal => Err(self.failed(&format!("the GET of {name}"), refusal)),
@@ -201,7 +231,7 @@ impl Bucket {
 
     async fn listing(&self, query: &[(&str, &str)]) -> Result<Listing, BackupError> {
         match self.send(Method::GET, None, query, &[], Bytes::new()).await? {
-            (StatusCode::OK, body) => parse(&body)
+            (StatusCode::OK, body) => Listing::parse(&body)
                 .ok_or_else(|| BackupError::Unavailable(format!("{} lists in a form that is not S3's", self.origin))),
             refusal => Err(self.failed("a listing", refusal)),
         }
@@ -214,13 +244,12 @@ impl Bucket {
             let query: Vec<_> =
                 query.chain([("delimiter", "/"), ("list-type", "2"), ("prefix", prefix.as_str())]).collect();
             let page = self.listing(&query).await?;
-            let found = page
-                .contents
-                .into_iter()
-                .map(|entry| entry.key)
-                .chain(page.common_prefixes.into_iter().map(|entry| entry.prefix));
+            let found = page.files.into_iter().map(|entry| entry.key).chain(page.prefixes);
             names.extend(found.filter_map(|name| Some(name.strip_prefix(&prefix)?.trim_end_matches('/').to_owned())));
-            token = page.next_continuation_token.filter(|token| !token.is_empty());
+            token = page.next;
+            if page.is_truncated && token.is_none() {
+                break;
+            }
             if token.is_none() || names.len() > NAMES_MAX {
                 return Ok(names);
             }
@@ -230,8 +259,8 @@ impl Bucket {
 
     /// Deletes by version if the bucket has versioning: a delete marker would free nothing.
     pub async fn remove_all(&self, prefix: &str) -> Result<(), BackupError> {
-        let (status, body) = self.send(Method::GET, None, &[("versioning", "")], &[], Bytes::new()).await?;
-        let has_versions = status == StatusCode::OK && String::from_utf8_lossy(&body).contains("<Status>");
+        let versioning = self.setting("versioning", "VersioningConfiguration").await?;
+        let has_versions = versioning.is_some_and(|versioning| versioning.contains("<Status>"));
         let prefix = format!("{}{prefix}", self.prefix);
         let query = if has_versions {
             [("prefix", prefix.as_str()), ("versions", "")]
@@ -240,10 +269,10 @@ impl Bucket {
         };
         for _ in 0..LIST_REQUESTS_MAX {
             let page = self.listing(&query).await?;
-            if page.contents.is_empty() && page.version.is_empty() {
+            if page.files.is_empty() && !page.is_truncated {
                 return Ok(());
             }
-            for Entry { key, version_id, .. } in page.contents.into_iter().chain(page.version) {
+            for Entry { key, version_id, .. } in page.files {
                 let (name, version) = (
                     key.strip_prefix(&self.prefix).unwrap_or(&key),
                     has_versions.then_some(("versionId", version_id.as_str())),
@@ -256,14 +285,6 @@ impl Bucket {
         }
         Err(BackupError::Unavailable(format!("{} still has files below {prefix}", self.origin)))
     }
-}
-
-fn parse<T: DeserializeOwned>(document: &[u8]) -> Option<T> {
-    quick_xml::de::from_str(std::str::from_utf8(document).ok()?).ok()
-}
-
-fn error(document: &[u8]) -> S3Error {
-    parse(document).unwrap_or_default()
 }
 
 /// Boxed, because the compiler cannot see otherwise that the future may change threads.

@@ -30,6 +30,30 @@ pub struct Summary {
     pub blobs: Vec<(u128, u64)>,
     /// Set if the account is complete with this index.
     pub point: Option<Point>,
+    /// The account's name. Earlier builds did not write it.
+    #[serde(default)]
+    pub name: Option<String>,
+}
+
+/// An empty file in a chain's directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Note {
+    /// A drill, a restore or a verification has failed. No backup is added to the chain.
+    Damaged,
+    /// All chunks of the chain were read back once, before older chains were removed.
+    Verified,
+    /// The account was purged while this was its newest chain.
+    Purged,
+}
+
+impl Note {
+    pub(super) fn file(self) -> &'static str {
+        match self {
+            Self::Damaged => "damaged",
+            Self::Verified => "verified",
+            Self::Purged => "purged",
+        }
+    }
 }
 
 /// The packs of a chain are one stream of records, and this is a part of it.
@@ -105,13 +129,15 @@ pub struct Chain {
     pub summaries: Vec<(Summary, u64)>,
     /// Why later indexes cannot be used.
     pub(super) damage: Option<BackupError>,
+    /// The names in the chain's directory when it was loaded.
+    files: Vec<String>,
 }
 
 impl Chain {
     pub(super) fn new(archive: &Archive, account: AccountId, name: String) -> Self {
         let path = format!("{account}/{name}");
         let (cipher, secrets) = archive.key.of_chain(&path);
-        Self { name, path, cipher, secrets, summaries: Vec::new(), damage: None }
+        Self { name, path, cipher, secrets, summaries: Vec::new(), damage: None, files: Vec::new() }
     }
 
     pub(super) async fn load(archive: &Archive, account: AccountId, name: String) -> Result<Self, BackupError> {
@@ -130,8 +156,12 @@ impl Chain {
             }
         }
         drop(read);
-        (chain.summaries, chain.damage) = (summaries, damage);
+        (chain.summaries, chain.damage, chain.files) = (summaries, damage, names);
         Ok(chain)
+    }
+
+    pub(super) fn has(&self, note: Note) -> bool {
+        self.files.iter().any(|name| name == note.file())
     }
 
     pub(super) fn index(&self, number: u32) -> String {
@@ -220,11 +250,11 @@ impl Chain {
     }
 }
 
-fn damaged(file: &str) -> BackupError {
+pub(super) fn damaged(file: &str) -> BackupError {
     BackupError::Damaged { file: file.to_owned(), why: "damaged" }
 }
 
-async fn read(archive: &Archive, file: &str, range: Range<u64>) -> Result<Bytes, BackupError> {
+pub(super) async fn read(archive: &Archive, file: &str, range: Range<u64>) -> Result<Bytes, BackupError> {
     let missing = || BackupError::Damaged { file: file.to_owned(), why: "missing" };
     archive.store.read(file, Some(range)).await?.ok_or_else(missing)
 }

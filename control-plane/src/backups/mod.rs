@@ -11,15 +11,21 @@ mod bucket;
 mod chain;
 mod cipher;
 pub mod damage;
+mod owner;
+mod prune;
 pub mod reader;
+mod responses;
 mod store;
+#[cfg(test)]
+mod tests;
+mod verify;
 pub mod writer;
 
-pub use chain::{Chain, Summary};
+pub use chain::{Chain, Note, Summary};
 
 use crate::limits::backups::{DAYS_MAX, EVERY_HOURS_MAX};
 use bulkhead_model::{
-    AccountId, Timestamp,
+    AccountId, FleetId, Timestamp,
     api::control_plane::{BackupPoint, BackupTarget, StoredBackups},
 };
 use bulkhead_moves::call::Failure;
@@ -49,6 +55,9 @@ pub enum BackupError {
     Damaged { file: String, why: &'static str },
     #[error("{0}")]
     Refused(String),
+    /// This fleet does not own the target.
+    #[error("{0}")]
+    ReadOnly(String),
 }
 
 impl From<Failure> for BackupError {
@@ -82,12 +91,14 @@ pub fn days(days: u32) -> Duration {
     Duration::from_secs(u64::from(days) * 24 * 60 * 60)
 }
 
-/// A target with its key.
+/// A target with its key. Read-only until [`Archive::claim`] or [`Archive::take_over`] has succeeded.
 pub struct Archive {
     store: Store,
     key: MasterKey,
     env: Env,
     pub target: BackupTarget,
+    /// The fleet on whose behalf files are written and removed.
+    writer: Option<FleetId>,
 }
 
 impl Archive {
@@ -109,6 +120,7 @@ impl Archive {
         }
         let archive = Self::reach(target, env).await?;
         if !archive.is_marked().await? {
+            archive.check_conditional_writes().await?;
             let mark = serde_json::to_vec(&Mark { format: FORMAT, key: archive.key.check() }).expect("plain data");
             archive.store.create(MARK, mark.into(), None).await?;
         }
@@ -135,7 +147,7 @@ impl Archive {
                 target.key_file
             ))
         })?;
-        Ok(Self { store: Store::open(&target, env).await?, key, env: env.clone(), target })
+        Ok(Self { store: Store::open(&target, env).await?, key, env: env.clone(), target, writer: None })
     }
 
     async fn is_marked(&self) -> Result<bool, BackupError> {
@@ -153,6 +165,11 @@ impl Archive {
         }
     }
 
+    /// Fails if the target would let one writer overwrite the files of another.
+    pub async fn check_conditional_writes(&self) -> Result<(), BackupError> {
+        self.store.check_conditional_writes().await
+    }
+
     /// The accounts that have backups.
     pub async fn accounts(&self) -> Result<Vec<AccountId>, BackupError> {
         Ok(self.store.list("").await?.iter().filter_map(|name| name.parse().ok()).collect())
@@ -166,13 +183,24 @@ impl Archive {
 
     /// Every moment to which an account can be restored.
     pub async fn stored(&self, account_id: AccountId) -> Result<StoredBackups, BackupError> {
-        let mut stored = StoredBackups { account_id, points: Vec::new(), damaged: Vec::new() };
+        Ok(self.survey(account_id).await?.0)
+    }
+
+    /// As [`Archive::stored`]. Also returns the damage, if any, that may hide a backup newer than all that are listed.
+    pub async fn survey(&self, account_id: AccountId) -> Result<(StoredBackups, Option<BackupError>), BackupError> {
+        let (points, damaged, mut hiding) = (Vec::new(), Vec::new(), None);
+        let mut stored = StoredBackups { account_id, points, damaged, display_name: None, purged: false, cell: None };
         for (name, _) in self.chains(account_id).await? {
             let chain = Chain::load(self, account_id, name).await?;
-            stored.points.extend(chain.points());
-            stored.damaged.extend(chain.damage.map(|damage| damage.to_string()));
+            let points = chain.points();
+            hiding = chain.damage.clone().or(hiding.filter(|_| points.is_empty()));
+            stored.points.extend(points);
+            stored.damaged.extend(chain.damage.as_ref().map(ToString::to_string));
+            stored.purged = chain.has(Note::Purged);
+            let name = chain.summaries.last().and_then(|(last, _)| last.name.clone());
+            stored.display_name = name.or(stored.display_name);
         }
-        Ok(stored)
+        Ok((stored, hiding))
     }
 
     /// The chain of a point, as far as the point needs it.
@@ -188,22 +216,32 @@ impl Archive {
         Ok(chain)
     }
 
-    /// Removes the chains before `current` whose backups are all older than they are kept. A chain ends where the next begins.
-    pub async fn prune(&self, account: AccountId, current: &str) -> Result<(), BackupError> {
-        let oldest = self.env.clock.wall().minus(days(self.target.keep_days));
-        for pair in self.chains(account).await?.windows(2) {
-            if let [(name, _), (_, next)] = pair
-                && name.as_str() < current
-                && *next <= oldest
-            {
-                self.store.remove_all(&format!("{account}/{name}/")).await?;
-            }
+    /// Adds a note to a chain, unless it has that note already.
+    pub async fn note(&self, account: AccountId, chain: &str, note: Note) -> Result<(), BackupError> {
+        let path = format!("{account}/{chain}/");
+        if self.store.list(&path).await?.iter().any(|name| name == note.file()) {
+            return Ok(());
         }
-        Ok(())
+        self.write(&format!("{path}{}", note.file()), bytes::Bytes::new(), self.locked_until(chain)).await
+    }
+
+    /// Records that the account was purged after its newest backup.
+    pub async fn note_purge(&self, account: AccountId) -> Result<(), BackupError> {
+        match self.chains(account).await?.pop() {
+            Some((newest, _)) => self.note(account, &newest, Note::Purged).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Every file of a chain is needed until its last backup is not kept any more. `None` if that time is over already.
+    fn locked_until(&self, chain: &str) -> Option<Timestamp> {
+        let now = self.env.clock.wall();
+        let ends = chain::began(chain).unwrap_or(now).plus(days(self.target.full_days)).max(now);
+        Some(ends.plus(days(self.target.keep_days))).filter(|until| *until > now)
     }
 
     /// Removes all backups of an account.
     pub async fn forget(&self, account: AccountId) -> Result<(), BackupError> {
-        self.store.remove_all(&format!("{account}/")).await
+        self.remove_all(&format!("{account}/")).await
     }
 }

@@ -8,8 +8,8 @@ use crate::limits::backups::{KEYS_MAX, NAMED_MAX, OBJECTS_AT_ONCE};
 use bulkhead_model::{Epoch, Timestamp, api::control_plane::RestoreOutcome};
 use bulkhead_moves::{
     Link, Pace,
-    backup::{Described, parse_id},
-    call::{Blob, Call, Chunk, Failure, Status},
+    backup::{Described, ObjectRestore, RestoreObject, parse_id},
+    call::{Blob, Call, Chunk, Failure, Receipt, Status},
     complete,
 };
 use bulkhead_service::fail_point::FailPoint;
@@ -17,7 +17,10 @@ use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use std::collections::{BTreeMap, HashSet};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 /// Records how far a restore is. Fails if the restore is to end.
 pub type Progress<'p> = &'p (dyn Fn(RestoreOutcome) -> BoxFuture<'p, Result<(), BackupError>> + Sync);
@@ -28,6 +31,7 @@ pub struct Reader<'r> {
     packs: Vec<&'r Pack>,
     link: &'r Link,
     pace: Pace,
+    has_found_damage: AtomicBool,
 }
 
 /// Counts something that is left out, unless it is named already.
@@ -49,18 +53,36 @@ pub struct Selection<'s> {
 
 impl<'r> Reader<'r> {
     pub fn new(archive: &'r Archive, chain: &'r Chain, link: &'r Link, pace: Pace) -> Self {
-        Self { archive, chain, packs: chain.packs().collect(), link, pace }
+        Self { archive, chain, packs: chain.packs().collect(), link, pace, has_found_damage: AtomicBool::new(false) }
+    }
+
+    /// Whether a chunk of the backup was damaged or missing.
+    pub fn has_found_damage(&self) -> bool {
+        self.has_found_damage.load(Ordering::Relaxed)
     }
 
     /// Makes a call whose receipt may ask for chunks of the page, and gives the cell those.
     async fn send(&self, page: &Page, call: &Call) -> Result<Status, BackupError> {
-        let (link, failed) = (self.link.fork(), Mutex::new(None));
+        let link = self.link.fork();
+        self.send_chunks(page, &link, link.call(call).await?, false).await
+    }
+
+    /// Sends the chunks that a receipt asks for to the node that has issued it. With `must_be_whole`, fails at a chunk that the backup has skipped.
+    async fn send_chunks(
+        &self,
+        page: &Page,
+        link: &Link,
+        receipt: Receipt,
+        must_be_whole: bool,
+    ) -> Result<Status, BackupError> {
+        let failed = Mutex::new(None);
         let read = |blob: Blob, chunk| {
             let (failed, stored) = (&failed, page.head.blobs.iter().find(|(known, _)| known.id == blob.id).copied());
             async move {
                 let stored = stored.ok_or_else(|| Failure::Permanent("a page of the backup lacks a blob".into()))?;
                 let mut bytes = self.chain.chunk(self.archive, &self.packs, stored, chunk).await;
-                if bytes.as_ref().is_ok_and(Bytes::is_empty) && !matches!(call, Call::Restore { .. }) {
+                self.has_found_damage.fetch_or(matches!(bytes, Err(BackupError::Damaged { .. })), Ordering::Relaxed);
+                if must_be_whole && bytes.as_ref().is_ok_and(Bytes::is_empty) {
                     let why = "not in the backup, because it was damaged when the backup was made";
                     bytes = Err(BackupError::Damaged { file: "the object".into(), why });
                 }
@@ -68,7 +90,7 @@ impl<'r> Reader<'r> {
             }
             .boxed()
         };
-        let sent = complete(link.call(call).await?, &link, Some(&self.pace), read).await;
+        let sent = complete(receipt, link, Some(&self.pace), read).await;
         sent.map_err(|failure| failed.lock().take().unwrap_or(failure.into()))
     }
 
@@ -148,7 +170,10 @@ impl<'r> Reader<'r> {
             let objects = listed.objects.iter().filter(|(key, _)| is_wanted(key) && is_first(key));
             let bodies: BTreeMap<_, _> = page.bodies.iter().cloned().collect();
             let puts: Vec<_> = objects
-                .filter_map(|(key, object)| Some(self.put(&page, &bodies, wanted, (key, object.as_ref()?)).boxed()))
+                .filter_map(|(key, object)| {
+                    let put = self.put(&page, &bodies, wanted, (key, object.as_ref()?));
+                    Some(put.map(move |put| (key, put)).boxed())
+                })
                 .collect();
             if seen.len() > KEYS_MAX {
                 return Err(BackupError::Refused(format!(
@@ -158,7 +183,8 @@ impl<'r> Reader<'r> {
             let mut puts = stream::iter(puts).buffer_unordered(OBJECTS_AT_ONCE);
             while let Some((key, put)) = puts.next().await {
                 match put {
-                    Ok(size) => (outcome.objects, outcome.bytes) = (outcome.objects + 1, outcome.bytes + size),
+                    Ok(Ok(size)) => (outcome.objects, outcome.bytes) = (outcome.objects + 1, outcome.bytes + size),
+                    Ok(Err(why)) => leave_out(outcome, format!("{}/{key}: {why}", wanted.bucket)),
                     Err(damage @ BackupError::Damaged { .. }) => {
                         leave_out(outcome, format!("{}/{key}: {damage}", wanted.bucket))
                     }
@@ -180,17 +206,32 @@ impl<'r> Reader<'r> {
         }
     }
 
+    /// Restores one object. Returns its size, or the reason why the cell has skipped it.
     async fn put(
         &self,
         page: &Page,
         bodies: &BTreeMap<u128, Bytes>,
         wanted: &Selection<'_>,
         (key, object): (&str, &Described),
-    ) -> (String, Result<u64, BackupError>) {
+    ) -> Result<Result<u64, String>, BackupError> {
         let body = object.body.as_deref().and_then(parse_id).and_then(|origin| bodies.get(&origin).cloned());
-        let (bucket, began) = (wanted.into.to_owned(), wanted.began);
-        let call = Call::PutBack { bucket, key: key.to_owned(), object: Box::new(object.clone()), body, began };
-        (key.to_owned(), self.send(page, &call).await.map(|_| object.size))
+        let (bucket, key, began) = (wanted.into.to_owned(), key.to_owned(), wanted.began);
+        let mut call = RestoreObject { bucket, key, object: object.clone(), body, began, verified: 0 };
+        let link = self.link.fork();
+        loop {
+            let since = self.pace.clock.now();
+            match link.call(&Call::RestoreObject(Box::new(call.clone()))).await? {
+                ObjectRestore::Storing(receipt) => {
+                    return self.send_chunks(page, &link, receipt, true).await.map(|_| Ok(object.size));
+                }
+                ObjectRestore::Skipped(why) => return Ok(Err(why)),
+                ObjectRestore::Intact { next, bytes } => {
+                    tokio::time::sleep_until(since + self.pace.of(bytes * OBJECTS_AT_ONCE as u64)).await;
+                    let Some(next) = next else { return Ok(Ok(object.size)) };
+                    call.verified = next;
+                }
+            }
+        }
     }
 }
 

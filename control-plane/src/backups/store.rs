@@ -68,6 +68,14 @@ impl Store {
         }
     }
 
+    /// Fails if [`Store::create`] could replace a file.
+    pub async fn check_conditional_writes(&self) -> Result<(), BackupError> {
+        match self {
+            Self::Bucket(bucket) => bucket.check_conditional_writes().await,
+            Self::Directory(..) => Ok(()),
+        }
+    }
+
     /// As much of the range as the file has; `None` if there is no such file.
     pub async fn read(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, BackupError> {
         match self {

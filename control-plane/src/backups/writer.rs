@@ -2,11 +2,11 @@
 
 use super::{
     Archive, BackupError,
-    chain::{self, Chain, Pack, Page, PageHead, Point, Summary},
+    chain::{self, Chain, Note, Pack, Page, PageHead, Point, Summary},
     days,
 };
 use crate::limits::backups::{INDEX_BYTES, INDEX_EVERY, KNOWN_BLOB_BYTES, KNOWN_BLOBS_MAX, PACK_BYTES, PAGE_TRIES};
-use bulkhead_model::{Epoch, Timestamp, api::control_plane::BackupPoint};
+use bulkhead_model::{Epoch, api::control_plane::BackupPoint};
 use bulkhead_moves::{
     Link, Pace,
     backup::{self, Backed},
@@ -21,6 +21,7 @@ use tokio::time::Instant;
 /// An account in its cell.
 pub struct Source {
     pub link: Link,
+    pub name: String,
     pub epoch: Epoch,
     pub regions: Vec<String>,
     pub pace: Pace,
@@ -32,36 +33,33 @@ pub struct Source {
 /// When the cell or the target fails. All earlier backups stay as they are, and the next one goes on from the last index.
 pub async fn back_up(archive: &Archive, source: &Source) -> Result<BackupPoint, BackupError> {
     let (account, now) = (source.link.account, archive.env.clock.wall());
-    if let Some((name, began)) = archive.chains(account).await?.pop() {
+    let newest = archive.chains(account).await?.pop();
+    if let Some((name, began)) = newest.clone() {
         let chain = Chain::load(archive, account, name).await?;
         let is_over = !chain.points().is_empty() && began.plus(days(archive.target.full_days)) <= now;
         let is_here = chain.summaries.last().is_some_and(|(last, _)| last.cell == source.link.cell);
-        let why = match &chain.damage {
-            Some(damage) => Some(damage.to_string()),
-            None if is_over || !is_here => None,
-            None => match lost_pack(archive, &chain).await? {
-                Some(lost) => Some(lost),
-                None => match Writer::new(archive, source, chain).run().await {
-                    // The cell's feed no longer has what the chain needs.
-                    Err(BackupError::Refused(why)) => Some(why),
-                    ended => return ended,
-                },
-            },
-        };
-        why.iter()
-            .for_each(|why| tracing::warn!(%account, why, "a chain of backups cannot go on, so a full backup is made"));
+        if chain.damage.is_some() || is_here && !is_over && !chain.has(Note::Purged) {
+            match extend(archive, source, chain).await {
+                // The chain is damaged, or the cell's feed no longer has what the chain needs.
+                Err(why @ (BackupError::Damaged { .. } | BackupError::Refused(_))) => {
+                    tracing::warn!(%account, %why, "a chain of backups cannot be continued, so a full backup is made");
+                }
+                ended => return ended,
+            }
+        }
     }
-    let name = format!("{:013}-{:08x}", archive.env.clock.wall().0, archive.env.rng.u64() >> 32);
+    // Chains are ordered by their names, even if the clock has gone back.
+    let began = archive.env.clock.wall().0.max(newest.map_or(0, |(_, began)| began.0.saturating_add(1)));
+    let name = format!("{began:013}-{:08x}", archive.env.rng.u64() >> 32);
     source.link.call::<()>(&Call::Pin { follower: backup::follower(&name) }).await?;
     FailPoint::BackupStep.pass();
     Writer::new(archive, source, Chain::new(archive, account, name)).run().await
 }
 
-/// A pack that the chain names and the target lacks. No further backup may rest on it.
-async fn lost_pack(archive: &Archive, chain: &Chain) -> Result<Option<String>, BackupError> {
-    let names = archive.store.list(&format!("{}/packs/", chain.path)).await?;
-    let lost = chain.packs().find(|pack| names.binary_search(&format!("{}.pack", pack.name)).is_err());
-    Ok(lost.map(|pack| format!("{} is missing", chain.pack(&pack.name))))
+/// Adds a backup to a chain, if the files that it depends on are intact.
+async fn extend(archive: &Archive, source: &Source, chain: Chain) -> Result<BackupPoint, BackupError> {
+    chain.verify_files(archive).await?;
+    Writer::new(archive, source, chain).run().await
 }
 
 struct Writer<'w> {
@@ -105,7 +103,7 @@ impl<'w> Writer<'w> {
         }
     }
 
-    fn empty(Source { link, epoch, regions, .. }: &Source) -> Summary {
+    fn empty(Source { link, name, epoch, regions, .. }: &Source) -> Summary {
         let (cell, regions, position) = (link.cell.clone(), regions.clone(), String::new());
         Summary {
             cell,
@@ -116,6 +114,7 @@ impl<'w> Writer<'w> {
             pages: Vec::new(),
             blobs: Vec::new(),
             point: None,
+            name: Some(name.clone()),
         }
     }
 
@@ -211,17 +210,14 @@ impl<'w> Writer<'w> {
         Ok(Ok(()))
     }
 
-    /// Every file of a chain is needed until its last backup is not kept any more. `None` if that time is over already.
-    fn until(&self) -> Option<Timestamp> {
-        let (target, now) = (&self.archive.target, self.archive.env.clock.wall());
-        let ends = chain::began(&self.chain.name).unwrap_or(now).plus(days(target.full_days)).max(now);
-        Some(ends.plus(days(target.keep_days))).filter(|until| *until > now)
+    async fn write(&self, name: &str, bytes: Vec<u8>) -> Result<(), BackupError> {
+        self.archive.write(name, bytes.into(), self.archive.locked_until(&self.chain.name)).await
     }
 
     async fn write_pack(&mut self) -> Result<(), BackupError> {
         let (name, bytes) = (format!("{:032x}", self.archive.env.rng.u128()), std::mem::take(&mut self.pack));
         let len = bytes.len() as u64;
-        self.archive.store.create(&self.chain.pack(&name), bytes.into(), self.until()).await?;
+        self.write(&self.chain.pack(&name), bytes).await?;
         FailPoint::BackupStep.pass();
         self.summary.packs.push(Pack { name, offset: self.offset, len });
         self.offset += len;
@@ -240,7 +236,7 @@ impl<'w> Writer<'w> {
         let mut file = chain::with_length(&sealed);
         let front = file.len() as u64;
         file.append(&mut self.pages);
-        self.archive.store.create(&self.chain.index(number), file.into(), self.until()).await?;
+        self.write(&self.chain.index(number), file).await?;
         FailPoint::BackupStep.pass();
         self.chain.summaries.push((summary, front));
         (self.stored, self.indexed) = (self.position.clone(), self.archive.env.clock.now());

@@ -1,7 +1,9 @@
 //! `bulkhead backup`.
 
 use super::{
-    CliError, Connection, Output, bytes,
+    CliError, Connection, Output,
+    backup_selection::{self, all_stored},
+    bytes,
     operation::Wait,
     output::{facts, table, time},
     question::{TypedName, Yes},
@@ -29,6 +31,12 @@ pub enum Command {
         after_help = "Example: bulkhead backup target https://s3.example.org/backups --key-file backup.key --credentials-file backup.credentials"
     )]
     Target(Target),
+    /// Make this fleet the owner of its target. The former owner stops writing to it. Needs a token with role admin.
+    #[command(after_help = "Example: bulkhead backup take-over --yes")]
+    TakeOver {
+        #[command(flatten)]
+        yes: TypedName,
+    },
     /// Back up accounts now, and regularly from now on: in full once, and then what has changed.
     #[command(after_help = "Example: bulkhead backup start --cell c1")]
     Start {
@@ -51,7 +59,7 @@ pub enum Command {
         #[arg(long, conflicts_with = "account")]
         stored: bool,
     },
-    /// Restore an account that the fleet has lost, all those of a lost cell, or objects into a living account. Needs a token with role admin.
+    /// Restore a lost account, the accounts of a lost cell or fleet, or objects into an existing account. Needs a token with role admin.
     #[command(after_help = "Example: bulkhead backup restore 123456789012 --bucket photos --key 2026/a.jpg")]
     Restore(Restore),
     /// Restore an account's last backup into another cell, compare its digests, read it, and delete it again. Needs a token with role admin.
@@ -64,7 +72,7 @@ pub enum Command {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Give up an account's restore or drill. Objects that were restored into a living account stay.
+    /// Cancel an account's restore or drill. Objects that were already restored into an existing account stay.
     #[command(after_help = "Example: bulkhead backup cancel 123456789012")]
     Cancel {
         account: Who,
@@ -134,11 +142,14 @@ pub struct Scope {
 #[derive(Debug, Args)]
 pub struct Restore {
     /// The id of the account; for a living one also its name.
-    #[arg(required_unless_present = "cell")]
+    #[arg(required_unless_present_any = ["cell", "all"])]
     account: Option<Who>,
-    /// All accounts whose last backup was made in this cell.
+    /// The accounts that were written off with this cell. In a new fleet: those whose last backup was made in a cell of this name.
     #[arg(long, conflicts_with_all = ["account", "bucket"])]
     cell: Option<CellId>,
+    /// All accounts that have backups or were written off, except those that the fleet has or that were purged.
+    #[arg(long, conflicts_with_all = ["account", "cell", "bucket"])]
+    all: bool,
     /// The last backup up to this time, such as 2026-12-01T14:05Z. Default: the last of all.
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
@@ -171,6 +182,13 @@ impl Command {
         let shown = |all: Backups| Output::new(list_text(&all), &all);
         match self {
             Self::Target(target) => Ok(shown(api.put("/v1/backups/target", &target.wanted()?).await?)),
+            Self::TakeOver { yes } => {
+                let what = "This makes this fleet the owner of the backup target. The fleet that has used it so far can make no more backups there.";
+                yes.demand(what, "take-over")?;
+                let all: Backups = api.post("/v1/backups/take-over", &()).await?;
+                let done = "This fleet now owns the target. `bulkhead backup start --all` backs up its accounts.\n";
+                Ok(Output::new(done.into(), &all))
+            }
             Self::Start { scope, wait } => start(api, &scope.find(api).await?, wait).await,
             Self::Stop { scope } => Ok(shown(api.post("/v1/backups/stop", &scope.find(api).await?).await?)),
             Self::List { account: None, stored: false } => Ok(shown(api.get("/v1/backups").await?)),
@@ -186,10 +204,7 @@ impl Command {
                 let wanted = BeginBackupRestore { at: None, what: Restored::Drill { to }, skip_damaged: false };
                 ended(api, vec![api.post(&path(&account), &wanted).await?], String::new(), wait).await
             }
-            Self::Cancel { account, wait } => {
-                let begun = api.post(&format!("{}/cancel", path(&account)), &()).await?;
-                Ok(ended(api, vec![begun], String::new(), wait).await?.ending_with(0))
-            }
+            Self::Cancel { account, wait } => cancel(api, &account, wait).await,
             Self::Remove { account, yes } => {
                 yes.demand(&format!("This removes all backups of account {account} for good."), &account.to_string())?;
                 api.delete(&format!("/v1/accounts/{account}/backups")).await?;
@@ -259,16 +274,17 @@ async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Outp
     super::damage::check(api, &asked.into_keys().collect::<Vec<_>>(), output).await
 }
 
-async fn all_stored(api: &Connection) -> Result<Vec<StoredBackups>, CliError> {
-    let mut all: Vec<StoredBackups> = Vec::new();
-    loop {
-        let after = all.last().map(|last| format!("?after={}", last.account_id)).unwrap_or_default();
-        let more: Vec<_> = api.get(&format!("/v1/backups/stored{after}")).await?;
-        if more.is_empty() {
-            return Ok(all);
-        }
-        all.extend(more);
-    }
+/// Succeeds only if the restore has ended without being completed.
+async fn cancel(api: &Connection, account: &Who, wait: Wait) -> Result<Output, CliError> {
+    let mut all = [api.post(&format!("{}/cancel", path(account)), &()).await?];
+    watch(api, &mut all, wait).await?;
+    let [one] = &all;
+    let (more, has_failed) = match (one.ended, &one.outcome.failed) {
+        (Some(_), Some(_)) => ("", false),
+        (Some(_), None) => ("It was too late to cancel.\n", true),
+        (None, _) => ("It ends when its cell answers or is written off.\n", wait.wait > 0),
+    };
+    Ok(Output::new(sentence(one) + more, &all).ending_with(has_failed.into()))
 }
 
 impl Restore {
@@ -294,38 +310,42 @@ impl Restore {
         if let Some(account) = &self.account {
             return ended(api, vec![api.post(&path(account), &wanted).await?], String::new(), self.wait).await;
         }
-        let (mut begun, mut refusals) = (Vec::new(), String::new());
-        for StoredBackups { account_id, points, damaged } in all_stored(api).await? {
-            match points.iter().max_by_key(|point| point.at) {
-                Some(last) if Some(&last.cell) != self.cell.as_ref() => {}
-                Some(_) => match api.post(&path(&account_id), &wanted).await {
-                    Ok(one) => begun.push(one),
-                    Err(error) => refusals.push_str(&format!("Account {account_id} is not restored: {error}\n")),
-                },
-                None => damaged.iter().for_each(|damage| {
-                    refusals.push_str(&format!("The cell of account {account_id} is not known: {damage}\n"))
-                }),
+        let selected = backup_selection::select(api, self.cell.as_ref()).await?;
+        let (mut begun, mut refusals) = (Vec::new(), selected.failures);
+        for account in selected.accounts {
+            match begin(api, account, &wanted).await {
+                Ok(one) => begun.push(one),
+                Err(error) => refusals.push_str(&format!("Account {account} is not restored: {error}\n")),
             }
         }
         if begun.is_empty() && refusals.is_empty() {
-            return Err(CliError::Refused(
-                "the target has no backups from that cell; `bulkhead backup list --stored` shows all".into(),
-            ));
+            return Err(CliError::Refused(format!(
+                "there is no account to restore; `bulkhead backup list --stored` shows what the target has\n{}",
+                selected.notes
+            )));
         }
-        ended(api, begun, refusals, self.wait).await
+        Ok(ended(api, begun, refusals, self.wait).await?.and(&selected.notes))
     }
 }
 
+/// Begins the restore of an account, or joins the one that an interrupted command has begun.
+async fn begin(api: &Connection, account: AccountId, wanted: &BeginBackupRestore) -> Result<BackupRestore, CliError> {
+    let refusal = match api.post(&path(&account), wanted).await {
+        Ok(begun) => return Ok(begun),
+        Err(refusal) => refusal,
+    };
+    let is_same = |one: &BackupRestore| {
+        let is_running = one.ended.is_none() && one.outcome.failed.is_none();
+        is_running && matches!(one.what, Restored::Account { .. }) && wanted.at.is_none()
+    };
+    api.get(&path(&account)).await.ok().filter(is_same).ok_or(refusal)
+}
+
 /// Waits for restores to end, and prints their progress on standard error.
-async fn ended(
-    api: &Connection,
-    mut all: Vec<BackupRestore>,
-    refusals: String,
-    wait: Wait,
-) -> Result<Output, CliError> {
+async fn watch(api: &Connection, all: &mut [BackupRestore], wait: Wait) -> Result<(), CliError> {
     let clock = Clock::system();
     let (deadline, mut told) = (clock.now() + Duration::from_secs(wait.wait), clock.now());
-    for one in &mut all {
+    for one in all {
         while one.ended.is_none() && clock.now() < deadline {
             if clock.now() >= told + MOVE_TOLD_EVERY {
                 eprint!("{}  {}", time(clock.wall()), sentence(one));
@@ -335,6 +355,17 @@ async fn ended(
             *one = api.get(&path(&one.account_id)).await?;
         }
     }
+    Ok(())
+}
+
+/// Waits for restores, and reports them. Fails if anything was not restored.
+async fn ended(
+    api: &Connection,
+    mut all: Vec<BackupRestore>,
+    refusals: String,
+    wait: Wait,
+) -> Result<Output, CliError> {
+    watch(api, &mut all, wait).await?;
     let is_bad = |one: &BackupRestore| {
         one.outcome.failed.is_some() || one.outcome.left_out > 0 || one.ended.is_none() && wait.wait > 0
     };
@@ -364,11 +395,15 @@ fn sentence(BackupRestore { account_id, point, what, began, ended, outcome, .. }
             ended.0.saturating_sub(began.0).div_ceil(1_000)
         ),
         (None, _, Some(why)) => format!("{what} cannot go on at the moment: {why}\n"),
-        (None, _, None) => format!("{what} is under way: {amount} so far.\n"),
+        (None, Some(why), None) => format!("{what} is being stopped: {why}\n"),
+        (None, None, None) => format!("{what} is under way: {amount} so far.\n"),
     };
     if ended.is_some() && outcome.left_out > 0 {
         text.push_str(&format!("Left out ({}):\n", outcome.left_out));
         outcome.named.iter().for_each(|one| text.push_str(&format!("  {one}\n")));
+        if let more @ 1.. = outcome.left_out.saturating_sub(outcome.named.len() as u64) {
+            text.push_str(&format!("  and {more} more; restore by --prefix to list them\n"));
+        }
     }
     text
 }
@@ -390,7 +425,10 @@ fn list_text(all: &Backups) -> String {
         ("new accounts", if scopes.is_empty() { "none".into() } else { scopes.join(", ") }),
         ("last good drill", drill.unwrap_or_else(|| "none".into())),
     ]);
-    format!("{head}\n{}", accounts_text(&all.accounts))
+    match &all.read_only {
+        Some(why) => format!("{head}\nThe target is read-only: {why}.\n"),
+        None => format!("{head}\n{}", accounts_text(&all.accounts)),
+    }
 }
 
 fn accounts_text(accounts: &[AccountBackup]) -> String {
@@ -407,22 +445,23 @@ fn accounts_text(accounts: &[AccountBackup]) -> String {
 }
 
 fn stored_text(all: &[StoredBackups]) -> String {
-    let points = all.iter().flat_map(|one| one.points.iter().map(move |point| (one.account_id, point)));
+    let points = all.iter().flat_map(|one| one.points.iter().map(move |point| (one, point)));
     let rows: Vec<_> = points
-        .map(|(id, of)| {
+        .map(|(one, of)| {
             [
-                id.to_string(),
+                one.account_id.to_string(),
                 time(of.at),
                 of.cell.to_string(),
                 of.objects.to_string(),
                 bytes(of.bytes),
                 bytes(of.written),
                 of.chain.clone(),
+                one.display_name.as_deref().unwrap_or("-").to_owned() + if one.purged { " (purged)" } else { "" },
             ]
         })
         .collect();
     let text = table(
-        ["account", "backup", "cell", "objects", "size", "written", "chain"],
+        ["account", "backup", "cell", "objects", "size", "written", "chain", "name"],
         &rows,
         "The target has no such backups.",
     );

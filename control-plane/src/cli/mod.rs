@@ -7,6 +7,7 @@ mod account;
 mod amount;
 mod audit;
 mod backup;
+mod backup_selection;
 mod blueprint;
 mod cell;
 mod connection;

@@ -33,7 +33,8 @@ pub async fn begin(api: &Connection, cell: &CellId, name: TypedName, wait: Wait)
     Ok(Output::new(operation::watched_text(&ended) + &hint, &ended))
 }
 
-pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
+/// The accounts that were written off with a cell.
+pub async fn accounts(api: &Connection, cell: &CellId) -> Result<Vec<WrittenOffAccount>, CliError> {
     let path = format!("/v1/cells/{cell}/written-off");
     let mut all: Vec<WrittenOffAccount> = api.get(&path).await?;
     let mut last = all.last().map(|account| account.account_id);
@@ -42,6 +43,11 @@ pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
         last = more.last().map(|account| account.account_id);
         all.extend(more);
     }
+    Ok(all)
+}
+
+pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
+    let all = accounts(api, cell).await?;
     let row = |one: &WrittenOffAccount| {
         let buckets = if one.buckets.is_empty() { "-".into() } else { one.buckets.join(" ") };
         [one.account_id.to_string(), one.display_name.clone(), one.email.clone(), time(one.written_off_at), buckets]

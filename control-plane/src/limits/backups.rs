@@ -19,14 +19,16 @@ pub const NAMES_MAX: usize = 1 << 20;
 pub const LIST_REQUESTS_MAX: usize = 4_096;
 /// Timeout of one request to an S3 store, and its tries.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-pub const STORE_TRIES: u32 = 3;
+pub const STORE_TRIES: u32 = 4;
 pub const STORE_RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Summaries that are read at once.
+/// Summaries or pages that are read at once.
 pub const SUMMARIES_AT_ONCE: usize = 16;
 
 /// Backups and restores that run at once. Each backup holds a pack and an index in memory.
 pub const BACKUPS_AT_ONCE: usize = 2;
 pub const RESTORES_AT_ONCE: usize = 4;
+/// Cancelled or failed restores that clean up in addition to those.
+pub const CLEANUPS_AT_ONCE: usize = 16;
 /// Restores that wait or run.
 pub const RESTORES_MAX: usize = 4_096;
 /// Interval between two searches for backups that are due, and the pause after one that has failed.

@@ -2,7 +2,7 @@
 //!
 //! Nothing here is needed after a crash: the target knows how far a backup is, and a cell how far a restore.
 
-use super::{LeaderSchedule, moves::pace, restores};
+use super::{LeaderSchedule, backup_target, moves::pace, restores};
 use crate::{
     api::{Api, backups::start, restoring},
     backups::{
@@ -12,7 +12,9 @@ use crate::{
     domain::moves::cannot_move,
     limits::{
         RECONCILE_INTERVAL,
-        backups::{BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, DRILL_RETRY_PAUSE, DUE_LOOK, RESTORES_AT_ONCE},
+        backups::{
+            BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, CLEANUPS_AT_ONCE, DRILL_RETRY_PAUSE, DUE_LOOK, RESTORES_AT_ONCE,
+        },
     },
     store::{
         DirectoryError,
@@ -23,7 +25,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, Timestamp,
-    api::control_plane::{BackupPoint, BackupScope, BackupTarget, BeginBackupRestore, Restored},
+    api::control_plane::{BackupPoint, BackupScope, BackupTarget, BeginBackupRestore, RestoreOutcome, Restored},
 };
 use bulkhead_moves::{backup, call::Call};
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
@@ -61,7 +63,8 @@ async fn work(api: &Api) -> Result<(), DirectoryError> {
     let (mut due, mut looked) = (VecDeque::new(), None);
     while api.standing.doubt(&api.directory)?.is_none() {
         let (plan, now) = (read_backups::plan(&api.directory.local_view())?, api.env.clock.now());
-        if looked.is_none_or(|(revision, at)| revision != plan.revision || now >= at + DUE_LOOK) {
+        let looks = looked.is_none_or(|(revision, at)| revision != plan.revision || now >= at + DUE_LOOK);
+        if looks {
             let mut all = read_backups::all(&api.directory.local_view())?;
             all.retain(|(_, record)| is_due(&plan, record, api.env.clock.wall()));
             all.sort_by_key(|(_, record)| record.backup.due);
@@ -98,15 +101,24 @@ fn next(api: &Api, begun: &BTreeSet<Work>, due: &mut VecDeque<AccountId>) -> Res
         let first = due.iter().position(|account| !begun.contains(&Work::Backup(*account)));
         next.extend(first.and_then(|first| due.remove(first)).map(Work::Backup));
     }
-    let restores = read_backups::all_restoring(&api.directory.local_view())?
-        .into_iter()
-        .map(|(account, _)| Work::Restore(account));
-    next.extend(
-        restores
-            .filter(|work| !begun.contains(work))
-            .take(room(RESTORES_AT_ONCE, |work| matches!(work, Work::Restore(_)))),
-    );
+    let mut waiting = read_backups::all_restoring(&api.directory.local_view())?;
+    waiting.retain(|(account, _)| !begun.contains(&Work::Restore(*account)));
+    let running = begun.iter().filter(|work| matches!(work, Work::Restore(_))).count();
+    let waiting = waiting.iter().map(|(account, record)| (*account, &record.restore.outcome)).collect();
+    next.extend(admitted(waiting, running).into_iter().map(Work::Restore));
     Ok(next)
+}
+
+/// The restores to start beside those that are `running`. Cancelled and failed ones only clean up, and do not wait for the others. Those that could
+/// not continue come last, so that they hold up none that can.
+fn admitted(mut waiting: Vec<(AccountId, &RestoreOutcome)>, running: usize) -> Vec<AccountId> {
+    waiting.sort_by_key(|(_, outcome)| (outcome.trouble.is_some(), outcome.failed.is_none()));
+    let mut admitted = Vec::new();
+    for (account, outcome) in waiting {
+        let most = RESTORES_AT_ONCE + if outcome.failed.is_some() { CLEANUPS_AT_ONCE } else { 0 };
+        admitted.extend((running + admitted.len() < most).then_some(account));
+    }
+    admitted
 }
 
 fn is_due(plan: &BackupPlan, BackupRecord { backup, is_stopped }: &BackupRecord, now: Timestamp) -> bool {
@@ -143,7 +155,14 @@ async fn back_up(api: &Api, account: AccountId) -> Result<(), BackupError> {
         let is_same = read_backups::plan(&view).is_ok_and(|plan| plan.target.is_some_and(|target| target.to == to));
         is_same && matches!(read_backups::backup(&view, account), Ok(Some(BackupRecord { is_stopped: false, .. })))
     });
-    let source = Source { link, epoch: known.epoch, regions: known.regions, pace: pace(api), is_wanted };
+    let source = Source {
+        link,
+        name: known.display_name,
+        epoch: known.epoch,
+        regions: known.regions,
+        pace: pace(api),
+        is_wanted,
+    };
     let ended = make(api, target, &source).await.map_err(|error| error.to_string());
     match &ended {
         Ok(point) => tracing::info!(%account, chain = point.chain, written = point.written, "an account is backed up"),
@@ -161,10 +180,15 @@ async fn make(api: &Api, target: BackupTarget, source: &Source) -> Result<Backup
             "the target is in {region}, where its data may not be; `bulkhead account regions {account} {all}` allows that"
         )));
     }
-    let archive = Archive::open(target, &api.env).await?;
+    let mut archive = Archive::open(target, &api.env).await?;
+    backup_target::claim(api, &mut archive).await?;
+    archive.check_conditional_writes().await?;
     let point = writer::back_up(&archive, source).await?;
-    if let Err(error) = archive.prune(account, &point.chain).await {
-        tracing::warn!(%account, %error, "old backups are not removed yet");
+    match archive.prune(account, &point.chain).await {
+        Ok(()) => {}
+        // The backup that was just made depends on the damaged file.
+        Err(damage @ BackupError::Damaged { .. }) => return Err(damage),
+        Err(error) => tracing::warn!(%account, %error, "old backups are not removed yet"),
     }
     Ok(point)
 }
@@ -201,4 +225,24 @@ async fn upkeep(api: &Api) -> Result<(), BackupError> {
         propose(api, BackupCommand::RefuseDrill { why: format!("account {account}: {}", failure.message()) }).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn account(n: u64) -> AccountId {
+        AccountId::new(AccountId::FIRST + n).expect("in range")
+    }
+
+    #[test]
+    fn neither_running_nor_stuck_restores_delay_a_cancellation() {
+        let (new, why) = (RestoreOutcome::default(), Some("why".to_owned()));
+        let stuck = RestoreOutcome { trouble: why.clone(), ..new.clone() };
+        let cancelled = RestoreOutcome { failed: why, ..new.clone() };
+        let waiting = vec![(account(1), &stuck), (account(2), &new), (account(3), &cancelled)];
+        assert_eq!(admitted(waiting.clone(), RESTORES_AT_ONCE), [account(3)]);
+        assert_eq!(admitted(waiting.clone(), RESTORES_AT_ONCE - 2), [account(3), account(2)]);
+        assert_eq!(admitted(waiting, RESTORES_AT_ONCE + CLEANUPS_AT_ONCE), []);
+    }
 }

@@ -4,6 +4,7 @@
 //! with an unknown outcome are retried. A pass stops when the node loses leadership; for the next leader this is like a crash.
 
 pub mod accounts;
+pub mod backup_target;
 pub mod backups;
 mod bake;
 pub mod cells;

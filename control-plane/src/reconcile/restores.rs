@@ -1,16 +1,20 @@
 //! Carries out a restore from a backup, or a drill.
 //!
 //! An account is restored as a copy, which nobody sees. Only when its digests are those of the backup does the cell serve it, and the directory take it over.
+//! Until the cell serves the account, the restore can be cancelled.
 
-use super::{backups::propose, moves::pace, standbys};
+use super::{backup_target, backups::propose, moves::pace, standbys};
 use crate::{
     api::Api,
     backups::{
-        Archive, BackupError, Chain,
+        Archive, BackupError, Chain, Summary,
         reader::{Progress, Reader, Selection, leave_out},
     },
     domain::account::unique_email,
-    limits::backups::{ACCOUNTS_PER_COMMAND, PROGRESS_EVERY, RESTORE_RETRY_PAUSE},
+    limits::{
+        RECONCILE_INTERVAL,
+        backups::{ACCOUNTS_PER_COMMAND, PROGRESS_EVERY, RESTORE_RETRY_PAUSE},
+    },
     recovery::compare::adopted,
     store::{
         command::{Command, RecoveryStep, backups::BackupCommand, recovery::AdoptedBucket, standbys::StandbyCommand},
@@ -49,9 +53,7 @@ pub(super) async fn run(api: &Api, account: AccountId) -> Result<(), BackupError
             if is_due {
                 note(outcome, false).await?;
             }
-            let failed = read_backups::restoring(&api.directory.local_view(), account)?
-                .and_then(|now| now.restore.outcome.failed);
-            failed.map_or(Ok(()), |why| Err(BackupError::Refused(why)))
+            check_wanted(api, account)
         }
         .boxed()
     };
@@ -75,58 +77,150 @@ pub(super) async fn run(api: &Api, account: AccountId) -> Result<(), BackupError
     }
 }
 
+/// Fails once the restore has been cancelled.
+fn check_wanted(api: &Api, account: AccountId) -> Result<(), BackupError> {
+    let record = read_backups::restoring(&api.directory.local_view(), account)?;
+    record.and_then(|record| record.restore.outcome.failed).map_or(Ok(()), |why| Err(BackupError::Refused(why)))
+}
+
+/// Abandons `work` when the restore is cancelled, even if the target or a cell does not answer.
+async fn unless_cancelled<T>(
+    api: &Api,
+    account: AccountId,
+    work: impl Future<Output = Result<T, BackupError>>,
+) -> Result<T, BackupError> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        tokio::select! {
+            ended = &mut work => return ended,
+            () = api.env.clock.pause(RECONCILE_INTERVAL) => check_wanted(api, account)?,
+        }
+    }
+}
+
 async fn attempt(
     api: &Api,
     RestoreRecord { restore, copy }: &RestoreRecord,
     outcome: &mut RestoreOutcome,
     progress: Progress<'_>,
 ) -> Result<(), BackupError> {
-    let (account, refused) = (restore.account_id, |why: &str| BackupError::Refused(why.into()));
+    let (account, has_failed) = (restore.account_id, outcome.failed.is_some());
     let cell = match copy {
         Some((cell, _)) => Some(cell.clone()),
+        None if has_failed => None,
         None => read::account(&api.directory.local_view(), account)?.map(|known| known.cell),
     };
     let link = match cell {
         Some(cell) => api.cells.link(&cell, account).await?,
         None => None,
     };
-    let has_failed = outcome.failed.is_some();
-    let Some(link) = link.filter(|_| copy.is_some() || !has_failed) else {
-        return if has_failed { Ok(()) } else { Err(refused("its cell is written off, or the account deleted")) };
+    let Some(link) = link else {
+        let gone = BackupError::Refused("its cell is written off, or the account deleted".into());
+        return if has_failed { Ok(()) } else { Err(gone) };
     };
-    let is_served = matches!(link.status().await?.standing, Standing::Serving { .. });
-    let is_restored = is_served && matches!(restore.what, Restored::Account { .. });
-    if has_failed && !is_restored {
+    let Some((_, began)) = *copy else {
+        let read = read_backup(api, (restore, None), &link, outcome, progress);
+        return unless_cancelled(api, account, read.boxed()).await.map(drop);
+    };
+    let is_drill = matches!(restore.what, Restored::Drill { .. });
+    let is_served = |status: Status| !is_drill && matches!(status.standing, Standing::Serving { .. });
+    if has_failed {
+        // This changes nothing if the cell serves the account, and keeps it from doing so otherwise.
+        standby::forget(&link).await?;
+    }
+    if is_served(link.status().await?) {
+        return finish_served(api, restore, &link, outcome).await;
+    }
+    if has_failed {
+        return Ok(());
+    }
+    let terms = Terms { follower: FOLLOWER.into(), ..Terms::default() };
+    let status = link.order(Order::Prepare { began, keeps: None }, terms).await?;
+    let read = read_backup(api, (restore, Some((began, &status))), &link, outcome, progress);
+    let (chain, taken) = unless_cancelled(api, account, read.boxed()).await?;
+    if is_drill {
         return Ok(standby::forget(&link).await?);
     }
-    let target =
-        read_backups::plan(&api.directory.local_view())?.target.ok_or_else(|| refused("there is no target"))?;
-    let archive = Archive::open(target, &api.env).await?;
+    check_wanted(api, account)?;
+    activate(api, &link, began, taken).await?;
+    adopt(api, &link, chain.summaries.last().map(|(last, _)| last), outcome).await
+}
+
+async fn open(api: &Api) -> Result<Archive, BackupError> {
+    let target = read_backups::plan(&api.directory.local_view())?.target;
+    Archive::open(target.ok_or_else(|| BackupError::Refused("there is no target".into()))?, &api.env).await
+}
+
+/// Stores the selected objects, or fills the `copy` and compares it. Returns the chain, and the buckets whose names other accounts have now.
+///
+/// Damage and a failed drill end the chain, so that no further backup depends on it.
+async fn read_backup(
+    api: &Api,
+    (restore, copy): (&BackupRestore, Option<(Epoch, &Status)>),
+    link: &Link,
+    outcome: &mut RestoreOutcome,
+    progress: Progress<'_>,
+) -> Result<(Chain, Vec<String>), BackupError> {
+    let (account, is_drill) = (restore.account_id, matches!(restore.what, Restored::Drill { .. }));
+    let mut archive = open(api).await?;
     let chain = archive.chain(account, &restore.point).await?;
-    let reader = Reader::new(&archive, &chain, &link, pace(api));
-    match (&restore.what, copy) {
-        (Restored::Objects { bucket, prefix, is_one_key, into }, _) => {
+    let reader = Reader::new(&archive, &chain, link, pace(api));
+    let read = async {
+        if let Restored::Objects { bucket, prefix, is_one_key, into } = &restore.what {
             // Each try counts all objects anew, also those that an earlier try has stored.
             *outcome = RestoreOutcome::default();
             let wanted = Selection { bucket, prefix, is_one_key: *is_one_key, into, began: restore.began };
-            reader.put_back(&wanted, outcome, progress).await
+            return reader.put_back(&wanted, outcome, progress).await.map(|()| Vec::new());
         }
-        (Restored::Account { .. } | Restored::Drill { .. }, None) => Err(refused("it names no cell")),
-        (Restored::Account { .. } | Restored::Drill { .. }, Some((_, began))) => {
-            if !is_restored {
-                let terms = Terms { follower: FOLLOWER.into(), ..Terms::default() };
-                let status = link.order(Order::Prepare { began: *began, keeps: None }, terms).await?;
-                reader.import(*began, &status, outcome, progress).await?;
-                let taken = compare(api, (&link, &chain), restore, outcome).await?;
-                if matches!(restore.what, Restored::Drill { .. }) {
-                    return end_drill(api, &link).await;
-                }
-                activate(api, &link, *began, taken).await?;
-            }
-            outcome.failed = None;
-            adopt(api, (&link, &chain), outcome).await
+        let (began, status) = copy.ok_or_else(|| BackupError::Refused("it names no cell".into()))?;
+        reader.import(began, status, outcome, progress).await?;
+        let taken = compare(api, (link, &chain), restore, outcome).await?;
+        if is_drill {
+            inspect(api, link).await?;
         }
+        Ok(taken)
+    };
+    let read = read.await;
+    let is_suspect = match &read {
+        Err(BackupError::Damaged { .. }) => true,
+        Err(BackupError::Refused(_)) if is_drill && check_wanted(api, account).is_ok() => true,
+        Ok(_) | Err(BackupError::Refused(_) | BackupError::Unavailable(_) | BackupError::ReadOnly(_)) => {
+            reader.has_found_damage()
+        }
+    };
+    if is_suspect && let Err(error) = backup_target::end_chain(api, &mut archive, account, &chain.name).await {
+        if is_drill {
+            return Err(error);
+        }
+        // A target that cannot be written must not hold up a real restore.
+        tracing::warn!(%account, chain = chain.name, %error, "a damaged chain of backups could not be marked");
     }
+    Ok((chain, read?))
+}
+
+/// Finishes a restore whose cell serves the account already. That cannot be undone, so a cancellation only ends the wait for the target.
+async fn finish_served(
+    api: &Api,
+    restore: &BackupRestore,
+    link: &Link,
+    outcome: &mut RestoreOutcome,
+) -> Result<(), BackupError> {
+    let account = restore.account_id;
+    let chain = async { open(api).await?.chain(account, &restore.point).await }.await;
+    let last = match chain {
+        Ok(mut chain) => chain.summaries.pop().map(|(last, _)| last),
+        Err(why) if outcome.failed.is_some() => {
+            leave_out(
+                outcome,
+                format!("the account's regions ({why}); set them with `bulkhead account regions {account}`"),
+            );
+            None
+        }
+        Err(error) => return Err(error),
+    };
+    adopt(api, link, last.as_ref(), outcome).await?;
+    outcome.failed = None;
+    Ok(())
 }
 
 /// Compares the copy with the digests in its backup. Returns the buckets whose names other accounts have now.
@@ -162,12 +256,13 @@ async fn compare(
     Ok(taken)
 }
 
-async fn end_drill(api: &Api, link: &Link) -> Result<(), BackupError> {
+/// Has the cell read all bytes of the copy.
+async fn inspect(api: &Api, link: &Link) -> Result<(), BackupError> {
     let mut from = None;
     while let Some(next) = kept::inspect(link, from, &pace(api)).await? {
         from = Some(next);
     }
-    Ok(standby::forget(link).await?)
+    Ok(())
 }
 
 async fn activate(api: &Api, link: &Link, began: Epoch, taken: Vec<String>) -> Result<(), BackupError> {
@@ -189,7 +284,12 @@ async fn activate(api: &Api, link: &Link, began: Epoch, taken: Vec<String>) -> R
 }
 
 /// Has the directory take over the account that the cell serves, as a recovery does.
-async fn adopt(api: &Api, (link, chain): (&Link, &Chain), outcome: &mut RestoreOutcome) -> Result<(), BackupError> {
+async fn adopt(
+    api: &Api,
+    link: &Link,
+    last: Option<&Summary>,
+    outcome: &mut RestoreOutcome,
+) -> Result<(), BackupError> {
     let (account, held): (_, Holdings) = (link.account, link.call(&Call::Holdings).await?);
     link.call::<()>(&Call::Unfollow { follower: FOLLOWER.into() }).await?;
     let accounts = vec![adopted(&held.account, held.account.keys.clone())];
@@ -205,18 +305,13 @@ async fn adopt(api: &Api, (link, chain): (&Link, &Chain), outcome: &mut RestoreO
         let buckets = some.iter().cloned().map(|(bucket, claim)| AdoptedBucket { bucket, account, claim }).collect();
         api.directory.propose(Command::Recover(RecoveryStep::AdoptBuckets { buckets })).await?;
     }
-    let mut regions = chain.summaries.last().map(|(last, _)| last.regions.clone()).unwrap_or_default();
+    let mut regions = last.map(|last| last.regions.clone()).unwrap_or_default();
     let here = api.directory.local_cell(&link.cell)?.map(|cell| cell.region(api.provisioner.region()).to_owned());
     regions.extend(here.filter(|here| !regions.contains(here)));
     standbys::propose(api, StandbyCommand::SetRegions { account, regions }).await?;
     let (view, status) = (api.directory.view().await?, link.status().await?);
     (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
-    let names = chain
-        .summaries
-        .last()
-        .and_then(|(last, _)| last.point.as_ref())
-        .into_iter()
-        .flat_map(|point| point.proof.buckets.keys());
+    let names = last.and_then(|last| last.point.as_ref()).into_iter().flat_map(|point| point.proof.buckets.keys());
     for name in names {
         if read::bucket(&view, name)?.is_some_and(|known| known.account != account) {
             leave_out(

@@ -126,6 +126,8 @@ def lost_cell():
             assert (extracted / files.name / one["Key"]).read_bytes() == tenant.s3.get_object(**files.at(one["Key"]))["Body"].read(), one
     assert not (extracted / files.name / "deleted").exists()
 
+    # Otherwise the failed drill would be followed by a full backup.
+    command("backup", "stop", "--cell", "doomed")
     missing, flipped, _ = sorted((target / damaged.id).glob("*/packs/*.pack"), key=lambda pack: pack.stat().st_mtime_ns)
     missing.unlink()
     flipped.write_bytes(b"x" * 99 + flipped.read_bytes()[99:])

@@ -76,6 +76,9 @@ pub struct Backups {
     pub scopes: Vec<BackupScope>,
     pub accounts: Vec<AccountBackup>,
     pub last_good_drill: Option<BackupRestore>,
+    /// Only in the response to setting the target: why this fleet can restore from the target, but not write to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_only: Option<String>,
 }
 
 /// What the target has of an account.
@@ -86,6 +89,15 @@ pub struct StoredBackups {
     pub points: Vec<BackupPoint>,
     /// Files that cannot be read.
     pub damaged: Vec<String>,
+    /// The account's name, if this fleet or a backup has it.
+    #[serde(default)]
+    pub display_name: Option<String>,
+    /// The account was purged after its newest backup.
+    #[serde(default)]
+    pub purged: bool,
+    /// The account's cell, if this fleet has the account.
+    #[serde(default)]
+    pub cell: Option<CellId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

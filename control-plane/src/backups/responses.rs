@@ -1,0 +1,102 @@
+//! Parses the responses of an S3 store. Pure.
+
+use http::StatusCode;
+use quick_xml::{Reader, events::Event};
+use serde::{Deserialize, de::DeserializeOwned};
+
+/// A response to ListObjectsV2 or ListObjectVersions.
+#[derive(Default)]
+pub struct Listing {
+    /// Objects, or versions and delete markers.
+    pub files: Vec<Entry>,
+    pub prefixes: Vec<String>,
+    pub is_truncated: bool,
+    pub next: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Entry {
+    pub key: String,
+    pub version_id: String,
+    prefix: String,
+}
+
+/// The children of a listing in their order, because versions and delete markers alternate.
+#[derive(Deserialize)]
+struct Children {
+    #[serde(rename = "$value", default)]
+    all: Vec<Child>,
+}
+
+#[derive(Deserialize)]
+enum Child {
+    Contents(Entry),
+    Version(Entry),
+    DeleteMarker(Entry),
+    CommonPrefixes(Entry),
+    IsTruncated(bool),
+    NextContinuationToken(String),
+    #[serde(other)]
+    Other,
+}
+
+impl Listing {
+    /// `None` for any other document, such as the error page of a proxy: that must not look like an empty listing.
+    pub fn parse(document: &[u8]) -> Option<Self> {
+        element(document).filter(|root| root.starts_with("List") && root.ends_with("Result"))?;
+        let mut listing = Self::default();
+        for child in parse::<Children>(document)?.all {
+            match child {
+                Child::Contents(entry) | Child::Version(entry) | Child::DeleteMarker(entry) => {
+                    listing.files.push(entry)
+                }
+                Child::CommonPrefixes(entry) => listing.prefixes.push(entry.prefix),
+                Child::IsTruncated(is_truncated) => listing.is_truncated = is_truncated,
+                Child::NextContinuationToken(token) => listing.next = Some(token).filter(|token| !token.is_empty()),
+                Child::Other => {}
+            }
+        }
+        Some(listing)
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct S3Error {
+    pub code: String,
+    pub message: String,
+}
+
+/// Empty unless the document is an error of S3.
+pub fn error(document: &[u8]) -> S3Error {
+    parse(document).unwrap_or_default()
+}
+
+/// Whether the same request may succeed in a moment.
+pub fn is_retryable(status: StatusCode, body: &[u8]) -> bool {
+    match status {
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => true,
+        StatusCode::BAD_REQUEST | StatusCode::CONFLICT => {
+            ["RequestTimeout", "ConditionalRequestConflict", "OperationAborted"].contains(&error(body).code.as_str())
+        }
+        StatusCode::NOT_IMPLEMENTED => false,
+        _ => status.is_server_error(),
+    }
+}
+
+/// The name of a document's root element.
+pub fn element(document: &[u8]) -> Option<String> {
+    let mut reader = Reader::from_str(std::str::from_utf8(document).ok()?);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(root) | Event::Empty(root) => return Some(root.local_name().as_ref().to_owned()),
+            Event::Eof => return None,
+            _ => {}
+        }
+    }
+}
+
+fn parse<T: DeserializeOwned>(document: &[u8]) -> Option<T> {
+    quick_xml::de::from_str(std::str::from_utf8(document).ok()?).ok()
+}

@@ -1,0 +1,123 @@
+//! A cell with one bucket, whose objects have one chunk each.
+
+use axum::{Router, extract::State, routing::post};
+use bulkhead_model::{ClaimId, Epoch, Timestamp};
+use bulkhead_moves::{
+    Standing,
+    backup::{
+        Backed, Catalogue, Described, DescribedBlob, Listed, ObjectKey, ObjectRestore, RestoreObject, hex_id, parse_id,
+    },
+    call::{self, Blob, Call, Chunk, Digest, Exported, Failure, Proof, Receipt, Status},
+};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::Serialize;
+use std::{collections::BTreeMap, sync::Arc};
+
+const SERVING: Standing = Standing::Serving { epoch: Epoch(1) };
+const OBJECT_BYTES: u32 = 1_000;
+
+#[derive(Default)]
+pub struct Cell {
+    /// The keys in the order of their writes. An object's blob has its position here as its id.
+    pub keys: Vec<String>,
+    /// The chunks that restores have sent, by the id of their blob.
+    pub restored: BTreeMap<u64, Bytes>,
+}
+
+pub fn content(blob: u64) -> Bytes {
+    vec![u8::try_from(blob).expect("few objects"); OBJECT_BYTES as usize].into()
+}
+
+fn blob(id: u128) -> Blob {
+    Blob { id, len: OBJECT_BYTES.into(), chunk_bytes: OBJECT_BYTES }
+}
+
+fn ok(answer: impl Serialize) -> Bytes {
+    call::encode(&Ok::<_, Failure>(answer))
+}
+
+pub fn routes(cell: Arc<Mutex<Cell>>) -> Router {
+    Router::new().route("/admin/v1/accounts/{account}/move", post(answer)).with_state(cell)
+}
+
+async fn answer(State(cell): State<Arc<Mutex<Cell>>>, body: Bytes) -> Bytes {
+    let (mut cell, call): (_, Call) = (cell.lock(), call::decode(&body).expect("a call"));
+    if let Call::Back { position, .. } = call {
+        ok(cell.page(position.first().copied().unwrap_or(0)))
+    } else if let Call::ReadChunk { blob, .. } = call {
+        ok(Chunk::new(content(u64::try_from(blob).expect("few objects"))))
+    } else if let Call::RestoreObject(wanted) = call {
+        ok(restore(&wanted))
+    } else if let Call::WriteChunk { import, chunk, .. } = call {
+        cell.restored.insert(import, chunk.bytes);
+        ok(())
+    } else if let Call::Pin { .. } = call {
+        ok(())
+    } else {
+        assert!(matches!(call, Call::Status | Call::Commit { .. }), "{call:?}");
+        ok(cell.status())
+    }
+}
+
+/// The key says what the cell finds.
+fn restore(wanted: &RestoreObject) -> ObjectRestore {
+    let id = parse_id(&wanted.object.blobs[0].id).expect("an id");
+    match (wanted.key.as_str(), wanted.verified) {
+        ("skipped", _) => ObjectRestore::Skipped("the cell's reason".into()),
+        ("intact" | "damaged at its end", 0) => ObjectRestore::Intact { next: Some(4), bytes: 1 },
+        ("intact", 4) => ObjectRestore::Intact { next: None, bytes: 1 },
+        _ => ObjectRestore::Storing(Receipt::Needs {
+            import: u64::try_from(id).expect("few objects"),
+            blobs: vec![blob(id)],
+        }),
+    }
+}
+
+impl Cell {
+    /// One page with all objects after the first `known`.
+    fn page(&self, known: u8) -> Backed {
+        let new: Vec<_> = (0..).zip(&self.keys).skip(known.into()).collect();
+        let describe = |id: u128| Described {
+            size: OBJECT_BYTES.into(),
+            modified: Timestamp(1),
+            etag: String::new(),
+            key: ObjectKey::None,
+            body: None,
+            blobs: vec![DescribedBlob {
+                id: hex_id(id),
+                origin: hex_id(id),
+                len: OBJECT_BYTES.into(),
+                chunk_bytes: OBJECT_BYTES,
+            }],
+            record: String::new(),
+        };
+        let objects = new.iter().map(|(id, key)| ((*key).clone(), Some(describe(*id)))).collect();
+        let position = vec![u8::try_from(self.keys.len()).expect("few objects")].into();
+        Backed {
+            exported: Exported { page: Some(Bytes::from_static(b"rows")), position, is_last: true, is_busy: false },
+            proof: Some(Proof {
+                standing: SERVING,
+                account: Digest { rows: 0, sum: [0; 4] },
+                buckets: BTreeMap::new(),
+            }),
+            bodies: Vec::new(),
+            blobs: new.iter().map(|(id, _)| blob(*id)).collect(),
+            catalogue: Catalogue { buckets: vec![Listed { name: "bucket".into(), claim: Some(ClaimId(1)), objects }] },
+        }
+    }
+
+    fn status(&self) -> Status {
+        Status {
+            standing: SERVING,
+            step: 0,
+            position: Bytes::new(),
+            read_to: None,
+            feed_end: 0,
+            served_from: 0,
+            objects: self.keys.len() as u64,
+            bytes: 0,
+            is_busy: false,
+        }
+    }
+}

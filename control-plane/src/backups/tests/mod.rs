@@ -1,0 +1,110 @@
+//! Tests of backups, with a simulated cell and a simulated S3 store on loopback.
+
+mod bucket;
+mod cell;
+mod chains;
+mod owner;
+mod s3;
+
+use super::{
+    Archive, BackupError,
+    writer::{self, Source},
+};
+use bulkhead_model::{
+    AccountId, Epoch, FleetId, Timestamp,
+    api::control_plane::{BackupPoint, BackupTarget},
+};
+use bulkhead_moves::{Link, Pace};
+use bulkhead_service::{
+    Env,
+    client::Client,
+    http::{self as server, Options},
+};
+use parking_lot::Mutex;
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use tempfile::TempDir;
+
+const FLEET: FleetId = FleetId(1);
+
+fn account() -> AccountId {
+    AccountId::new(AccountId::FIRST).expect("in range")
+}
+
+async fn serve(env: &Env, routes: axum::Router) -> SocketAddr {
+    let running = server::serve(env, ([127, 0, 0, 1], 0).into(), Options::new("simulated"), routes);
+    running.await.expect("a free port").address
+}
+
+/// An account in a simulated cell, and the settings of a target in a directory. Wall time stands still until a test advances it.
+struct Setup {
+    env: Env,
+    dir: TempDir,
+    cell: Arc<Mutex<cell::Cell>>,
+    source: Source,
+    target: BackupTarget,
+}
+
+impl Setup {
+    async fn new() -> Self {
+        let (env, dir, cell) = (Env::for_tests(1), TempDir::new().expect("a temporary directory"), Arc::default());
+        let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
+        std::fs::write(path("key"), "0f".repeat(32)).expect("writable");
+        let target = BackupTarget {
+            to: path("target"),
+            key_file: path("key"),
+            credentials_file: None,
+            ca_file: None,
+            signing_region: "us-east-1".into(),
+            region: None,
+            compliance: false,
+            every_hours: 24,
+            full_days: 30,
+            keep_days: 30,
+            drill_days: 0,
+            drill_cell: None,
+        };
+        let node = serve(&env, cell::routes(Arc::clone(&cell))).await;
+        let source = Source {
+            link: Link::new("c1".parse().expect("a label"), account(), Client::new(None, None), &[node]),
+            name: "team".into(),
+            epoch: Epoch(1),
+            regions: Vec::new(),
+            pace: Pace { clock: env.clock.clone(), bytes_per_second: u64::MAX },
+            is_wanted: Box::new(|| true),
+        };
+        Self { env, dir, cell, source, target }
+    }
+
+    /// The target as `fleet` has it after setting it now.
+    async fn open_as(&self, fleet: FleetId) -> (Archive, Result<(), BackupError>) {
+        let mut archive = Archive::create(self.target.clone(), &self.env).await.expect("a usable target");
+        let claimed = archive.claim(fleet, self.env.clock.wall(), || Ok(false)).await;
+        (archive, claimed)
+    }
+
+    async fn open(&self) -> Archive {
+        let (archive, claimed) = self.open_as(FLEET).await;
+        claimed.expect("its own target");
+        archive
+    }
+
+    /// Writes an object, and makes a backup a second later.
+    async fn back_up(&self, archive: &Archive, key: &str) -> Result<BackupPoint, BackupError> {
+        self.cell.lock().keys.push(key.into());
+        self.pass(Duration::from_secs(1));
+        writer::back_up(archive, &self.source).await
+    }
+
+    fn pass(&self, time: Duration) {
+        self.env.clock.set_wall(self.env.clock.wall().plus(time));
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join("target").join(name)
+    }
+}
+
+async fn chain_names(archive: &Archive) -> Vec<String> {
+    let chains: Vec<(String, Timestamp)> = archive.chains(account()).await.expect("listed");
+    chains.into_iter().map(|(name, _)| name).collect()
+}

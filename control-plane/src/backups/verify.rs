@@ -1,0 +1,53 @@
+//! Reads a chain back from its target, before a backup depends on it or older chains are removed.
+
+use super::{
+    Archive, BackupError, Chain, Note,
+    chain::{Pack, damaged, read},
+};
+use crate::limits::backups::SUMMARIES_AT_ONCE;
+use bulkhead_moves::call::Blob;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
+
+impl Chain {
+    /// Authenticates every page of every index, and checks that no pack is missing or too short. Does not read the chunks.
+    pub(super) async fn verify_files(&self, archive: &Archive) -> Result<(), BackupError> {
+        if let Some(damage) = &self.damage {
+            return Err(damage.clone());
+        }
+        if self.has(Note::Damaged) {
+            return Err(BackupError::Damaged { file: self.path.clone(), why: "marked as damaged" });
+        }
+        let pages = (1..)
+            .zip(self.pages())
+            .map(|(step, place)| self.page(archive, step, place).map(|page| page.map(drop)).boxed());
+        let packs = self.packs().map(|pack| self.verify_length(archive, pack).boxed());
+        let checks: Vec<_> = pages.chain(packs).collect();
+        stream::iter(checks).buffered(SUMMARIES_AT_ONCE).try_collect().await
+    }
+
+    async fn verify_length(&self, archive: &Archive, pack: &Pack) -> Result<(), BackupError> {
+        let file = self.pack(&pack.name);
+        let last = read(archive, &file, pack.len.saturating_sub(1)..pack.len).await?;
+        if last.is_empty() { Err(damaged(&file)) } else { Ok(()) }
+    }
+
+    /// Authenticates every chunk that a page refers to.
+    pub(super) async fn verify_chunks(&self, archive: &Archive) -> Result<(), BackupError> {
+        let (packs, mut read_to) = (self.packs().collect::<Vec<_>>(), None);
+        for (step, place) in (1..).zip(self.pages()) {
+            let mut blobs = self.page(archive, step, place).await?.head.blobs;
+            // A blob that an earlier page has stored lies before all that are new in this one.
+            blobs.retain(|(blob, offset)| blob.len > 0 && Some(*offset) > read_to);
+            read_to = blobs.iter().map(|(_, offset)| *offset).max().max(read_to);
+            let at_once = Blob::at_once(&blobs.iter().map(|(blob, _)| *blob).collect::<Vec<_>>());
+            let mut reads = Vec::new();
+            for (blob, offset) in blobs {
+                for chunk in blob.chunks() {
+                    reads.push(self.chunk(archive, &packs, (blob, offset), chunk).map(|read| read.map(drop)).boxed());
+                }
+            }
+            stream::iter(reads).buffered(at_once).try_collect::<()>().await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,125 @@
+//! Chooses the accounts for `bulkhead backup restore --cell` and `--all`.
+
+use super::{CliError, Connection, write_off};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::control_plane::{Cell, CellState, StoredBackups},
+};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub struct Selected {
+    pub accounts: Vec<AccountId>,
+    /// A line for each account that is lost and cannot be restored.
+    pub failures: String,
+    /// A line for each account that needs no restore.
+    pub notes: String,
+}
+
+/// What the target has, of all accounts.
+pub async fn all_stored(api: &Connection) -> Result<Vec<StoredBackups>, CliError> {
+    let mut all: Vec<StoredBackups> = Vec::new();
+    loop {
+        let after = all.last().map(|last| format!("?after={}", last.account_id)).unwrap_or_default();
+        let more: Vec<_> = api.get(&format!("/v1/backups/stored{after}")).await?;
+        if more.is_empty() {
+            return Ok(all);
+        }
+        all.extend(more);
+    }
+}
+
+/// The lost accounts of a cell, or of the whole fleet.
+pub async fn select(api: &Connection, only: Option<&CellId>) -> Result<Selected, CliError> {
+    let (mut cells, mut lost): (Vec<Cell>, _) = (api.get("/v1/cells").await?, Vec::new());
+    cells.retain(|cell| only.is_none_or(|only| *only == cell.cell));
+    for Cell { cell, state, .. } in &cells {
+        if *state == CellState::Lost {
+            return Err(CliError::Refused(format!("cell {cell} is still being written off; try again in a moment")));
+        }
+        lost.extend(write_off::accounts(api, cell).await?.into_iter().map(|one| one.account_id));
+    }
+    let mut stored: BTreeMap<_, _> = all_stored(api).await?.into_iter().map(|one| (one.account_id, one)).collect();
+    let mut candidates = Vec::new();
+    for account in lost {
+        candidates.push(match stored.remove(&account) {
+            Some(one) => one,
+            None => api.get(&format!("/v1/accounts/{account}/backups")).await?,
+        });
+    }
+    // The directory knows which accounts a cell had when it was written off. A backup only says where its account was earlier.
+    let is_gone = |cell: &Cell| matches!(cell.state, CellState::Dismantling { .. } | CellState::Retired);
+    let (has_list, mut unlisted) = (only.is_some() && cells.iter().any(is_gone), String::new());
+    for one in stored.into_values().filter(|one| only.is_none_or(|cell| may_have_been_in(one, cell))) {
+        if !has_list || one.purged {
+            candidates.push(one);
+        } else if one.cell.is_none() {
+            let id = one.account_id;
+            unlisted += &format!(
+                "Account {id} was not written off with this cell. If it is lost, run `bulkhead backup restore {id}`.\n"
+            );
+        }
+    }
+    let selected = sort(candidates.iter());
+    Ok(Selected { notes: selected.notes + &unlisted, ..selected })
+}
+
+/// Whether the account's last backup was made in the cell. If none can be read, that is unknown.
+fn may_have_been_in(stored: &StoredBackups, cell: &CellId) -> bool {
+    let last = stored.points.iter().max_by_key(|point| point.at);
+    last.map_or(!stored.damaged.is_empty(), |last| last.cell == *cell)
+}
+
+fn sort<'s>(candidates: impl Iterator<Item = &'s StoredBackups>) -> Selected {
+    let mut selected = Selected::default();
+    for StoredBackups { account_id, points, damaged, display_name, purged, cell } in candidates {
+        let name = display_name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
+        let account = format!("Account {account_id}{name}");
+        if let Some(cell) = cell {
+            selected.notes += &format!("{account} exists in cell {cell}. If that cell is lost, write it off first.\n");
+        } else if *purged {
+            selected.notes +=
+                &format!("{account} was purged. Only `bulkhead backup restore {account_id}` restores it.\n");
+        } else if points.is_empty() {
+            let why = damaged.first().map_or("it has no complete backup", String::as_str);
+            selected.failures += &format!("{account} is not restored: {why}\n");
+        } else {
+            selected.accounts.push(*account_id);
+        }
+    }
+    selected
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_model::{Timestamp, api::control_plane::BackupPoint};
+
+    #[test]
+    fn only_lost_accounts_are_restored_and_one_without_a_backup_is_a_failure() {
+        let cell: CellId = "c1".parse().expect("a label");
+        let (at, chain) = (Timestamp(1), "1-a".to_owned());
+        let point = BackupPoint { at, chain, index: 0, cell: cell.clone(), objects: 0, bytes: 0, written: 0 };
+        let stored = |n, name: &str| StoredBackups {
+            account_id: AccountId::new(AccountId::FIRST + n).expect("in range"),
+            points: vec![point.clone()],
+            damaged: Vec::new(),
+            display_name: Some(name.into()),
+            purged: false,
+            cell: None,
+        };
+        let all = [
+            stored(0, "lost"),
+            StoredBackups { purged: true, ..stored(1, "erased") },
+            StoredBackups { cell: Some(cell), ..stored(2, "alive") },
+            StoredBackups { points: Vec::new(), ..stored(3, "unprotected") },
+        ];
+        let Selected { accounts, failures, notes } = sort(all.iter());
+        assert_eq!(accounts, [all[0].account_id]);
+        assert!(notes.contains("(erased) was purged") && notes.contains("(alive) exists in cell c1"), "{notes}");
+        assert_eq!(
+            failures,
+            format!("Account {} (unprotected) is not restored: it has no complete backup\n", all[3].account_id)
+        );
+    }
+}

@@ -1,0 +1,62 @@
+//! What the directory contributes to a backup target: the fleet that writes to it, the chains that must end, and the accounts that were purged.
+
+use super::backups::propose;
+use crate::{
+    api::Api,
+    backups::{Archive, BackupError, Note},
+    store::{command::backups::BackupCommand, read, read_backups},
+};
+use bulkhead_model::{AccountId, FleetId};
+use bulkhead_replica::Reader;
+
+/// # Errors
+/// When the directory cannot be read, or has no fleet id yet.
+pub fn fleet(view: &dyn Reader) -> Result<FleetId, BackupError> {
+    let fleet = read::fleet(view)?.map(|fleet| fleet.id);
+    fleet.ok_or_else(|| BackupError::Unavailable("the fleet has no id yet; try again in a moment".into()))
+}
+
+/// Makes the archive writable.
+///
+/// # Errors
+/// [`BackupError::ReadOnly`] if the target belongs to another fleet.
+pub async fn claim(api: &Api, archive: &mut Archive) -> Result<(), BackupError> {
+    let view = api.directory.view().await?;
+    let (fleet, since) = (fleet(&view)?, read_backups::plan(&view)?.since);
+    drop(view);
+    let has_backups = || {
+        let all = read_backups::all(&api.directory.local_view())?;
+        Ok(all.iter().any(|(_, record)| record.backup.last.as_ref().is_some_and(|last| last.at >= since)))
+    };
+    archive.claim(fleet, since, has_backups).await
+}
+
+/// Marks a chain as damaged, and has a full backup made. Does nothing in the target of another fleet.
+pub(super) async fn end_chain(
+    api: &Api,
+    archive: &mut Archive,
+    account: AccountId,
+    chain: &str,
+) -> Result<(), BackupError> {
+    match claim(api, archive).await {
+        Err(BackupError::ReadOnly(_)) => return Ok(()),
+        claimed => claimed?,
+    }
+    archive.note(account, chain, Note::Damaged).await?;
+    back_up_now(api, account).await
+}
+
+/// Makes the next backup of an account due now, if the account is backed up.
+///
+/// # Errors
+/// When the directory cannot be read or changed.
+pub async fn back_up_now(api: &Api, account: AccountId) -> Result<(), BackupError> {
+    let view = api.directory.view().await?;
+    let is_backed_up = read_backups::backup(&view, account)?.is_some_and(|record| !record.is_stopped)
+        && read::account(&view, account)?.is_some();
+    drop(view);
+    if is_backed_up {
+        propose(api, BackupCommand::StartBackups { accounts: vec![account] }).await?;
+    }
+    Ok(())
+}
