@@ -9,6 +9,8 @@
 
 mod arrivals;
 mod backup;
+#[cfg(test)]
+mod backup_tests;
 pub mod damage;
 mod error;
 pub mod export;
