@@ -17,7 +17,7 @@ use crate::{
     store::{
         DirectoryError,
         command::{Refusal, backups::BackupCommand},
-        read, read_backups,
+        read, read_backups, read_tombstones,
     },
 };
 use axum::{
@@ -207,7 +207,11 @@ async fn stored(api: &Api, archive: &Archive, id: AccountId) -> Result<StoredBac
     let stored = archive.stored(id).await?;
     let view = api.directory.view().await?;
     let (known, lost) = (read::account(&view, id)?, read::written_off(&view, id)?);
-    let purged = known.is_none() && stored.purged;
+    // The directory also knows whether the account has been restored since its purge.
+    let purged = match read_tombstones::account(&view, id)? {
+        Some(_) => read_tombstones::purged(&view, id)?.is_some(),
+        None => stored.purged && known.is_none() && lost.is_none(),
+    };
     let cell = known.as_ref().map(|known| known.cell.clone());
     let name = known.map(|known| known.display_name).or(lost.map(|lost| lost.display_name));
     Ok(StoredBackups { display_name: name.or(stored.display_name), purged, cell, ..stored })

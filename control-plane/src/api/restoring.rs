@@ -7,7 +7,7 @@ use crate::{
     reconcile::{backup_target, backups::propose},
     store::{
         command::{Refusal, backups::BackupCommand},
-        read, read_backups, read_moves,
+        read, read_backups, read_moves, read_tombstones,
         record::backups::RestoreRecord,
     },
 };
@@ -56,6 +56,9 @@ pub async fn begin(api: &Api, id: AccountId, wanted: BeginBackupRestore) -> Resu
             let regions = known.as_ref().map_or(last.regions, |known| known.regions.clone());
             let (cell, after) = choose(api, (id, &point), named, &regions).await?;
             *to = Some(cell.clone());
+            // An account that was purged must return at an epoch that its tombstone does not cover.
+            let tombstone = read_tombstones::account(&api.directory.view().await?, id)?;
+            let after = tombstone.map_or(after, |tombstone| after.max(tombstone.epoch));
             // A drill must leave the cell able to take the account at its present epoch.
             Some((cell, known.map_or(Epoch(last.epoch.max(after).0 + EPOCHS_SKIPPED), |known| known.epoch)))
         }

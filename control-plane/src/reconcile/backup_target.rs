@@ -4,10 +4,12 @@ use super::backups::propose;
 use crate::{
     api::Api,
     backups::{Archive, BackupError, Note},
-    store::{command::backups::BackupCommand, read, read_backups},
+    store::{command::backups::BackupCommand, read, read_backups, read_tombstones},
 };
-use bulkhead_model::{AccountId, FleetId};
+use bulkhead_model::{AccountId, Epoch, FleetId};
 use bulkhead_replica::Reader;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 
 /// # Errors
 /// When the directory cannot be read, or has no fleet id yet.
@@ -59,4 +61,29 @@ pub async fn back_up_now(api: &Api, account: AccountId) -> Result<(), BackupErro
         propose(api, BackupCommand::StartBackups { accounts: vec![account] }).await?;
     }
     Ok(())
+}
+
+/// The tombstones that this leader has already recorded in the target.
+#[derive(Default)]
+pub(super) struct Purges(Mutex<BTreeSet<(AccountId, Epoch)>>);
+
+impl Purges {
+    /// Copies the tombstones of accounts to their backups, so that a fleet that is rebuilt from the target alone does not revive them.
+    pub(super) async fn record(&self, api: &Api) -> Result<(), BackupError> {
+        let Some(target) = read_backups::plan(&api.directory.local_view())?.target else { return Ok(()) };
+        let mut archive = Archive::open(target, &api.env).await?;
+        match claim(api, &mut archive).await {
+            Err(BackupError::ReadOnly(_)) => return Ok(()),
+            claimed => claimed?,
+        }
+        for account in archive.accounts().await? {
+            let Some(tombstone) = read_tombstones::purged(&api.directory.local_view(), account)? else { continue };
+            let purge = (account, tombstone.epoch);
+            if !self.0.lock().contains(&purge) {
+                archive.note_purge(account).await?;
+                self.0.lock().insert(purge);
+            }
+        }
+        Ok(())
+    }
 }

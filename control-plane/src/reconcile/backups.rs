@@ -41,6 +41,8 @@ enum Work {
     Restore(AccountId),
     /// Finds new accounts, and begins a drill if one is due.
     Upkeep,
+    /// Records in the target which accounts were purged.
+    Purges,
 }
 
 pub async fn propose(api: &Api, command: BackupCommand) -> Result<(), DirectoryError> {
@@ -59,6 +61,7 @@ pub async fn run(mut schedule: LeaderSchedule, api: Api) {
 }
 
 async fn work(api: &Api) -> Result<(), DirectoryError> {
+    let purges = &backup_target::Purges::default();
     let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
     let (mut due, mut looked) = (VecDeque::new(), None);
     while api.standing.doubt(&api.directory)?.is_none() {
@@ -70,13 +73,15 @@ async fn work(api: &Api) -> Result<(), DirectoryError> {
             all.sort_by_key(|(_, record)| record.backup.due);
             (due, looked) = (all.into_iter().map(|(account, _)| account).collect(), Some((plan.revision, now)));
         }
-        for work in next(api, &begun, &mut due)? {
+        let periodic = Some(Work::Purges).filter(|work| looks && !begun.contains(work));
+        for work in next(api, &begun, &mut due)?.into_iter().chain(periodic) {
             begun.insert(work);
             running.push(async move {
                 let ended = match work {
                     Work::Backup(account) => back_up(api, account).boxed().await,
                     Work::Restore(account) => restores::run(api, account).boxed().await,
                     Work::Upkeep => upkeep(api).boxed().await,
+                    Work::Purges => purges.record(api).boxed().await,
                 };
                 if let Err(error) = ended {
                     tracing::warn!(?work, %error, "will be tried again");
