@@ -89,7 +89,7 @@ def test_a_move_to_a_cell_with_fewer_undo_days_waits_and_says_why(fleet):
     neighbour = fleet.account("neighbour")
     if neighbour.cell() != target:
         fleet.run("account", "move", neighbour.id, "--to", target, *WAIT)
-    fleet.run("setting", "set", "cell.undo-days", 0, "--cell", target, "--expected-version", 0, "--bake-seconds", 0)
+    fleet.run("setting", "set", "cell.undo-days", 0, "--cell", target, "--expected-version", 1, "--bake-seconds", 0)
     wait("the setting", lambda: fleet.json("account", "undo-log", neighbour.id)["days"] == 0)
 
     fleet.run("account", "move", account.id, "--to", target, "--wait", 0)
