@@ -143,14 +143,19 @@ impl Mover {
         let feed_end = if self.is_busy && self.round.is_none() { Some(source.status().await?.feed_end) } else { None };
         let began = self.pace.clock.now();
         // Records share the bytes of the copy's objects. So they come after the first copy, and before the page that replaces those objects.
-        let has_records = self.has_rows && self.undo.page((&source, &target), now.began, Some(&self.pace)).await?;
+        let has_records = if self.has_rows {
+            self.undo.page((&source, &target), now.began, Some(&self.pace)).await
+        } else {
+            Ok(false)
+        };
         let moved = transfer::page((&source, &target), now.began, status, Some(&self.pace)).await?;
         let took = self.pace.clock.now() - began;
         // A copy that paused while it is behind the account's writes could fall behind for good.
         let has_all_changes = feed_end.is_some() && moved.status.read_to >= feed_end;
         (self.copy, self.is_busy) = (Some(moved.status), moved.is_busy);
         self.has_rows |= moved.has_caught_up;
-        if !(moved.has_caught_up && has_records) {
+        // The rows are copied even while the log cannot be, because a change of the account's undo days is among them.
+        if !(has_records? && moved.has_caught_up) {
             if moved.is_busy && has_all_changes {
                 self.pace.give_way(took).await;
             }
