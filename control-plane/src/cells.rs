@@ -126,8 +126,14 @@ impl Cells {
     ///
     /// # Errors
     /// [`CellError`] says whether the call may have been executed. The same holds for all calls below.
-    pub async fn purge(&self, cell: &CellId, account: AccountId) -> Result<AccountPurge, CellError> {
-        self.on_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/purge"), None::<&()>).await
+    pub async fn purge(
+        &self,
+        cell: &CellId,
+        account: AccountId,
+        epoch: bulkhead_model::Epoch,
+    ) -> Result<AccountPurge, CellError> {
+        let path = format!("/admin/v1/accounts/{account}/purge?epoch={epoch}");
+        self.on_any_node(cell, Method::POST, &path, None::<&()>).await
     }
 
     /// What an account holds.

@@ -164,6 +164,7 @@ fn refused(refusal: &Refusal) -> (StatusCode, &'static str) {
         | Refusal::ClockBehind
         | Refusal::RestoreRuns
         | Refusal::OutsideUndoLog
+        | Refusal::MayBeLastCopy
         | Refusal::NotImported => (StatusCode::CONFLICT, "conflict"),
         Refusal::OtherFleet { .. } => (StatusCode::CONFLICT, OTHER_FLEET),
     }

@@ -298,7 +298,7 @@ impl Record for Done {
 
 impl Record for Refusal {
     const WHAT: &'static str = "a refusal";
-    const NEWEST: u8 = V12;
+    const NEWEST: u8 = V14;
 
     fn version(&self) -> u8 {
         match self {
@@ -319,6 +319,7 @@ impl Record for Refusal {
             Self::KeysChanged => V10,
             Self::Standing(_) | Self::ClockBehind => V11,
             Self::RestoreRuns | Self::OutsideUndoLog => V12,
+            Self::MayBeLastCopy => V14,
             Self::Moved { .. }
             | Self::NoSuchAccount
             | Self::AccountNotEmpty { .. }

@@ -3,12 +3,16 @@
 //! The record of an account that the cell does not serve has epoch 0, which no router sends. So the check of the epoch needs no other row.
 
 use super::{
-    feed::RowChange,
+    feed::{Feed, RowChange},
     keys,
     record::{BlobId, Bucket, BucketId},
 };
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp};
-use bulkhead_moves::{Order, Standing, call::Terms};
+use bulkhead_moves::{
+    Order, Standing,
+    call::Terms,
+    discard::{DiscardProof, RESTORE_FOLLOWER},
+};
 use bulkhead_replica::{Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -32,6 +36,12 @@ pub struct Residence {
 }
 
 impl Residence {
+    /// Whether a copy with this feed never became complete, or was made from a backup.
+    pub fn is_provisional(&self, feed: Option<&Feed>) -> bool {
+        let is_restored = feed.is_some_and(|feed| feed.followers.iter().any(|known| known.name == RESTORE_FOLLOWER));
+        is_restored || self.position.scan != Scan::Done
+    }
+
     /// The residence of an account as its record implies it, if it has no row of its own. The record's epoch counts while the cell serves it.
     pub fn of(stored: Option<Self>, epoch: Option<Epoch>) -> Self {
         let served = epoch.map(|epoch| Standing::Serving { epoch });
@@ -126,6 +136,20 @@ pub enum MoveCommand {
     KeepRegion {
         account: AccountId,
         region: String,
+    },
+    // From here on: format 14.
+    /// Like `Order`, but deletes a copy only if the proof covers it.
+    ProvenOrder {
+        account: AccountId,
+        order: Order,
+        terms: Terms,
+        proof: DiscardProof,
+    },
+    /// The same for `Forget`.
+    ProvenForget {
+        account: AccountId,
+        step: u64,
+        proof: DiscardProof,
     },
 }
 

@@ -12,6 +12,7 @@ mod backup;
 #[cfg(test)]
 mod backup_tests;
 pub mod damage;
+mod discard;
 mod error;
 pub mod export;
 mod inspect;
@@ -104,18 +105,11 @@ impl Moves {
         if self.cell.index.replica().version() < format {
             return encode::<()>(Err(MoveError::OlderNodes));
         }
-        let execute = |command| self.execute(command);
         match call {
             Call::Status => encode(self.status(account).await),
-            Call::Order(order, terms) => {
-                encode(self.change(account, MoveCommand::Order { account, order, terms }).await)
-            }
-            Call::Follow { follower } => {
-                encode(execute(Command::Move(MoveCommand::Follow { account, follower })).await)
-            }
-            Call::Unfollow { follower } => {
-                encode(execute(Command::Feed(FeedCommand::Unfollow { account, follower })).await)
-            }
+            Call::Order(order, terms) => encode(self.order(account, (order, terms), None).await),
+            Call::Follow { follower } => encode(self.follow(account, follower).await),
+            Call::Unfollow { follower } => encode(self.unfollow(account, follower).await),
             Call::Sum => encode(self.sum(account).await),
             Call::Export { follower, position } => {
                 encode(self.export(account, follower, &position, false).await.map(|(exported, _)| exported))
@@ -140,7 +134,10 @@ impl Moves {
             }
             Call::Inspect { from } => encode(self.inspect(account, from).await),
             Call::Pin { follower } => encode(self.pin(account, follower).await),
-            Call::Forget { step } => encode(self.change(account, MoveCommand::Forget { account, step }).await),
+            Call::Forget { step } => encode(self.forget(account, step, None).await),
+            Call::ProvenOrder { order, terms, proof } => encode(self.order(account, (order, terms), Some(proof)).await),
+            Call::ProvenForget { step, proof } => encode(self.forget(account, step, Some(proof)).await),
+            Call::IsProvisional => encode(self.is_provisional(account).await),
             Call::ExportProven { follower, position } => encode(self.export(account, follower, &position, true).await),
             Call::Lag { position } => encode(self.lag(account, &position).await),
             Call::Canary(chunk) => encode(self.canary(account, chunk).await),
@@ -181,6 +178,14 @@ impl Moves {
 
     async fn execute(&self, command: Command) -> Result<(), MoveError> {
         self.run(command).await.map(drop)
+    }
+
+    async fn follow(&self, account: AccountId, follower: String) -> Result<(), MoveError> {
+        self.execute(Command::Move(MoveCommand::Follow { account, follower })).await
+    }
+
+    async fn unfollow(&self, account: AccountId, follower: String) -> Result<(), MoveError> {
+        self.execute(Command::Feed(FeedCommand::Unfollow { account, follower })).await
     }
 
     /// Executes a command, and returns the status after it.

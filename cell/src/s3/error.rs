@@ -367,6 +367,7 @@ fn refused(refusal: &Refusal) -> Error {
         | Refusal::ClockBehind
         | Refusal::RestoreRuns
         | Refusal::OutsideUndoLog
+        | Refusal::MayBeLastCopy
         | Refusal::NotImported => Code::InternalError,
         Refusal::BucketAlreadyOwnedByYou => Code::BucketAlreadyOwnedByYou,
         Refusal::BucketAlreadyExists => Code::BucketAlreadyExists,

@@ -28,6 +28,7 @@ use serde::Deserialize;
 pub async fn claim(State(api): State<Api>, Body(wanted): Body<ClaimBucket>) -> Result<Json<Claimed>, Failure> {
     names::check_bucket_name(&wanted.bucket).map_err(Failure::invalid)?;
     api.relies_on_directory().await?;
+    super::copies::check_name(&api.directory.local_view(), &wanted.bucket, wanted.account)?;
     let command = Command::ClaimBucket { bucket: wanted.bucket, account: wanted.account };
     match api.directory.propose(command).await? {
         Done::Claimed { claim } => Ok(Json(Claimed { claim })),

@@ -12,14 +12,14 @@ use crate::{
     limits::MOVES_SHOWN,
     reconcile,
     store::{
-        command::{Command, Refusal, moves::MoveCommand},
+        command::Refusal,
         read, read_moves,
-        record::moves::{CopyRecord, CopyState, MoveRecord, Purpose},
+        record::moves::{CopyRecord, CopyState, MoveRecord, Phase, Purpose},
     },
 };
 use axum::{
     Json,
-    extract::{Path, State},
+    extract::{Path, Query, State, rejection::QueryRejection},
 };
 use bulkhead_model::{
     AccountId, CellId,
@@ -27,6 +27,7 @@ use bulkhead_model::{
 };
 use bulkhead_moves::{Event, Standing, Step, call::Status};
 use futures::future::{join, join_all};
+use serde::Deserialize;
 
 pub fn routes(routes: Routes) -> Routes {
     let one = |call: Call| call.answers::<AccountMove>();
@@ -48,9 +49,10 @@ pub fn routes(routes: Routes) -> Routes {
         .call(
             Call::post(
                 "/v1/accounts/{account}/move/release",
-                "Delete the account's kept copies now, without an inspection.",
+                "Delete the account's kept copies as soon as its cell has read all of its bytes.",
             )
             .admin()
+            .query("force", "true deletes them now, and removed standbys too, even if they are the last copies")
             .answers::<Vec<KeptCopy>>(),
             release,
         )
@@ -152,24 +154,31 @@ async fn undo(State(api): State<Api>, Path(account): Path<String>) -> Result<Jso
     show(State(api), Path(account)).await
 }
 
-async fn release(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Vec<KeptCopy>>, Failure> {
-    let account = extract::id(&account)?;
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Release {
+    #[serde(default)]
+    force: bool,
+}
+
+async fn release(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    query: Result<Query<Release>, QueryRejection>,
+) -> Result<Json<Vec<KeptCopy>>, Failure> {
+    let (account, Query(Release { force })) = (extract::id(&account)?, query.map_err(Failure::invalid)?);
     let mut copies = read_moves::copies(&api.directory.view().await?, account)?;
-    copies.retain(|(_, copy)| copy.standby.is_none());
+    let exists = read::account(&api.directory.view().await?, account)?.is_some();
+    let is_given_up = |copy: &CopyRecord| copy.phase().is_none_or(|phase| !exists && phase != Phase::Deposed);
+    copies.retain(|(_, copy)| copy.standby.is_none() || force && is_given_up(copy));
     if copies.is_empty() {
         return Err(Failure::not_found(format!(
             "no cell keeps a copy of account {account}; `bulkhead account moves` lists all copies"
         )));
     }
-    let mut released = Vec::new();
-    for (cell, copy) in copies {
-        let (state, began) = (CopyState::Unwanted, copy.began);
-        api.directory
-            .propose(Command::Move(MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble: None }))
-            .await?;
-        released.push(kept(account, cell, CopyRecord { state, trouble: None, ..copy }));
-    }
-    Ok(Json(released))
+    super::copies::release(&api, account, &copies, force).await?;
+    let released = |(cell, copy)| kept(account, cell, CopyRecord { state: CopyState::Unwanted, trouble: None, ..copy });
+    Ok(Json(copies.into_iter().map(released).collect()))
 }
 
 async fn list(State(api): State<Api>) -> Result<Json<Moves>, Failure> {

@@ -1,10 +1,10 @@
 //! `/v1/standbys` and failovers: recorded here, and carried out by [`crate::reconcile::moves`].
 
 use super::{
-    Api,
+    Api, copies,
     error::Failure,
     extract::{self, Body},
-    moves, moving,
+    moves, moving, revival,
     routes::{Call, Routes},
 };
 use crate::{
@@ -40,7 +40,10 @@ pub fn routes(routes: Routes) -> Routes {
     let (standbys, failover) = ("/v1/accounts/{account}/standbys", "/v1/accounts/{account}/failover");
     let regions = Call::put("/v1/accounts/{account}/regions", "Replace the regions that may hold the account's data.");
     let add_one = Call::post(standbys, "Keep a copy of the account in another region. May be repeated.");
-    let begin = Call::post(failover, "Have the account's standby serve it. Loses nothing if its cell answers.");
+    let begin = Call::post(
+        failover,
+        "Have the account's standby, or else the copy that a move has left, serve it. Loses nothing if its cell answers.",
+    );
     let unsent = Call::get(failover, "The account's last failover, with the changes that it has left behind.");
     routes
         .call(regions.admin().takes::<SetRegions>().answers::<SetRegions>(), set_regions)
@@ -219,6 +222,9 @@ async fn fail_over(
 ) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
     api.relies_on_routing().await?;
+    if let Some(revived) = revival::run(&api, id, &wanted).await? {
+        return Ok(Json(revived));
+    }
     let view = api.directory.view().await?;
     let (home, running) = (known(&view, id)?.cell, read_moves::running(&view, id)?);
     let mut following: Vec<_> = read_moves::copies(&view, id)?
@@ -242,20 +248,35 @@ async fn fail_over(
             Err(silent) => why = format!("its standby does not answer: {silent}"),
         }
     }
-    let (_, to) = furthest.ok_or(Refusal::Standby { account: id, why })?;
-    let ask = || moving::status(&api, &home, id);
-    let unsure = |why| {
+    if let Some((_, to)) = furthest {
+        if wanted.force || is_lost(&api, &home, id).await? {
+            propose(&api, StandbyCommand::FailOver { account: id, to }).await?;
+        } else if switching.is_none() {
+            moving::begin(&api, id, Some(to)).await?;
+        }
+    } else {
+        let copy = copies::choose(&api, id, &wanted, why).await?;
+        if !wanted.force && !is_lost(&api, &home, id).await? {
+            let why = format!(
+                "it has no complete standby, and cell {home} answers; `bulkhead account moves undo {id}` moves it to its copy in cell {}",
+                copy.link.cell
+            );
+            return Err(copies::refused(id, why));
+        }
+        copies::fail_over(&api, &home, copy).await?;
+    }
+    moves::show(State(api), Path(account)).await
+}
+
+/// Whether the account's cell is down. Refuses if that is not known.
+async fn is_lost(api: &Api, home: &CellId, id: AccountId) -> Result<bool, Failure> {
+    let ask = || moving::status(api, home, id);
+    is_down(&api.env.clock, || api.watch.down_for(home), ask).await.map_err(|why| {
         let why = format!(
             "cell {home} does not answer, but is not known to be down ({why}); try again, or add --force, which loses unsent changes"
         );
-        Refusal::Standby { account: id, why }
-    };
-    if wanted.force || is_down(&api.env.clock, || api.watch.down_for(&home), ask).await.map_err(unsure)? {
-        propose(&api, StandbyCommand::FailOver { account: id, to }).await?;
-    } else if switching.is_none() {
-        moving::begin(&api, id, Some(to)).await?;
-    }
-    moves::show(State(api), Path(account)).await
+        copies::refused(id, why)
+    })
 }
 
 /// Asks a cell until it answers, or until the observations show that it is down. A failed call alone shows nothing.

@@ -82,6 +82,16 @@ async fn look(api: &Api, cell: CellId, record: &record::Cell) -> Result<AtStake,
     let alive = join_all(nodes.map(|node| why_alive(api, &cell, node))).await;
     let not_lost = alive.into_iter().flatten().next().map(|why| format!("cell {cell} is not lost: {why}"));
     let not_lost = not_lost.or(super::standbys::could_fail_over(&api.directory.view().await?, &cell)?);
+    let copies = super::copies::at_stake(&api.directory.view().await?, &cell)?;
+    // A copy whose cell is down too must not block the write-off. It can still be served afterwards.
+    let usable = copies.iter().find(|copy| copy.follows && api.watch.outage(&copy.cell).is_none());
+    let not_lost = not_lost.or(usable.filter(|_| cell::may_be_written_off(&record.state)).map(|copy| {
+        let (account, other) = (copy.account_id, &copy.cell);
+        format!(
+            "cell {other} has a copy of account {account} of cell {cell}: run `bulkhead account failover --cell {cell}` first, or delete the \
+             copy with `bulkhead account moves release {account} --force`"
+        )
+    }));
     let (mut accounts, mut buckets, mut largest, mut after) = (0, 0, Vec::new(), None);
     loop {
         let batch = read::accounts_after(&api.directory.view().await?, after, ACCOUNTS_PER_ANSWER)?;
@@ -97,7 +107,7 @@ async fn look(api: &Api, cell: CellId, record: &record::Cell) -> Result<AtStake,
         largest.truncate(AT_STAKE_SHOWN);
     }
     let held = api.watch.last_figures(&cell).map(|last| StorageAmount { bytes: last.bytes, objects: last.objects });
-    Ok(AtStake { cell, not_lost, accounts, buckets, held, largest })
+    Ok(AtStake { cell, not_lost, accounts, buckets, held, largest, copies })
 }
 
 /// Why a node speaks against writing off its cell; `None` if it does not answer, or restarted with an empty disk.

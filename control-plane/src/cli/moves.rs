@@ -33,12 +33,17 @@ pub enum Command {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Delete the copies that an account's moves have left, now and without an inspection. Needs a token with role admin.
+    /// Delete the copies that an account's moves have left, as soon as its cell has read all of its bytes. Needs a token with role admin.
     #[command(after_help = "Example: bulkhead account moves release 123456789012")]
     Release {
         account: Who,
+        /// Delete them now, and removed standbys too, even if they hold the only readable data. A last copy with locked versions is refused.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         yes: Yes,
+        #[command(flatten)]
+        wait: Wait,
     },
 }
 
@@ -55,19 +60,40 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
         Some(Command::Undo { account, wait }) => {
             moved(api, api.post(&format!("/v1/accounts/{account}/move/undo"), &()).await?, wait).await
         }
-        Some(Command::Release { account, yes }) => {
+        Some(Command::Release { account, force, yes, wait }) => {
             if yes.asks() {
-                yes.ask(&format!(
-                    "This deletes the copies of account {account} in other cells. Its move cannot be undone then."
-                ))?;
+                let loss = if force { "Data that only they have is lost" } else { "Its move cannot be undone then" };
+                yes.ask(&format!("This deletes the copies of account {account} in other cells. {loss}."))?;
             }
-            let copies: Vec<KeptCopy> = api.post(&format!("/v1/accounts/{account}/move/release"), &()).await?;
-            let line = |copy: &KeptCopy| {
-                format!("The copy of account {} in cell {} is being deleted.\n", copy.account_id, copy.cell)
-            };
-            Ok(Output::new(copies.iter().map(line).collect(), &copies))
+            release(api, &account, force, wait).await
         }
     }
+}
+
+/// Releases an account's copies, and waits until they are deleted or one has a reason to stay.
+async fn release(api: &Connection, account: &Who, force: bool, wait: Wait) -> Result<Output, CliError> {
+    let path = format!("/v1/accounts/{account}/move/release{}", if force { "?force=true" } else { "" });
+    let (copies, clock): (Vec<KeptCopy>, _) = (api.post(&path, &()).await?, Clock::system());
+    let deadline = clock.now() + Duration::from_secs(wait.wait);
+    let is_released = |one: &KeptCopy| {
+        one.until == Timestamp::default()
+            && copies.iter().any(|copy| (copy.account_id, &copy.cell) == (one.account_id, &one.cell))
+    };
+    let mut is_deleted = force;
+    while !is_deleted && wait.wait > 0 {
+        tokio::time::sleep(POLL_PAUSE).await;
+        let left = api.get::<Moves>("/v1/moves").await?.copies.into_iter().find(is_released);
+        is_deleted = left.is_none();
+        if let Some(KeptCopy { cell, why, .. }) = left.filter(|left| left.why.is_some() || clock.now() >= deadline) {
+            let why = why.unwrap_or_else(|| "the account is still being read".into());
+            return Err(CliError::Refused(format!(
+                "the copy of account {account} in cell {cell} is not deleted yet: {why}; the deletion is retried, and `bulkhead account moves` shows it"
+            )));
+        }
+    }
+    let state = if is_deleted { "was deleted" } else { "is being deleted" };
+    let line = |copy: &KeptCopy| format!("The copy of account {} in cell {} {state}.\n", copy.account_id, copy.cell);
+    Ok(Output::new(copies.iter().map(line).collect(), &copies))
 }
 
 pub async fn begin(api: &Connection, account: &Who, wanted: &BeginMove, wait: Wait) -> Result<Output, CliError> {

@@ -11,7 +11,8 @@ use crate::limits::{RECONCILE_INTERVAL, standbys::ACCOUNTS_AT_ONCE};
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{
-        Account, AccountMove, AddStandby, BeginFailover, Cell, Failover, MoveState, SetRegions, Standby, StandbyState,
+        Account, AccountMove, AddStandby, AtStake, BeginFailover, Cell, CellState, Failover, MoveState, SetRegions,
+        Standby, StandbyState,
     },
 };
 use bulkhead_service::env::Clock;
@@ -34,12 +35,36 @@ pub struct Accounts {
 }
 
 impl Accounts {
+    /// Like [`Self::find`], but includes accounts that were written off and still have a copy.
+    async fn find_with_lost(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
+        if let Some(id) = self.account.as_ref().and_then(|who| who.to_string().parse().ok()) {
+            return Ok(vec![id]);
+        }
+        let mut all = self.find(api).await?;
+        if self.account.is_none() {
+            let cells: Vec<Cell> = api.get("/v1/cells").await?;
+            let serves =
+                |cell: &Cell| matches!(cell.state, CellState::Active | CellState::Closed { .. } | CellState::Draining);
+            for cell in cells.iter().filter(|cell| self.includes(cell) && !serves(cell)) {
+                let lost: AtStake = api.get(&format!("/v1/cells/{}/write-off", cell.cell)).await?;
+                all.extend(lost.copies.iter().map(|copy| copy.account_id));
+            }
+            all.sort_unstable();
+            all.dedup();
+        }
+        Ok(all)
+    }
+
+    fn includes(&self, cell: &Cell) -> bool {
+        self.cell.as_ref() == Some(&cell.cell) || self.region.as_ref() == Some(&cell.region)
+    }
+
     pub async fn find(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
         if let Some(account) = &self.account {
             return Ok(vec![api.get::<Account>(&format!("/v1/accounts/{account}")).await?.account_id]);
         }
         let mut cells: Vec<Cell> = api.get("/v1/cells").await?;
-        cells.retain(|cell| self.cell.as_ref() == Some(&cell.cell) || self.region.as_ref() == Some(&cell.region));
+        cells.retain(|cell| self.includes(cell));
         if cells.is_empty() {
             return Err(CliError::Refused("there is no such cell or region; `bulkhead fleet` shows all".into()));
         }
@@ -67,7 +92,7 @@ pub enum Command {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Delete an account's standby. Needs a token with role admin.
+    /// Delete an account's standby, once the account's cell has read all of its bytes. Needs a token with role admin.
     #[command(after_help = "Example: bulkhead account standby remove 123456789012 c3")]
     Remove {
         account: Who,
@@ -96,7 +121,9 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
                 yes.ask(&format!("This deletes the standby of account {account} in cell {cell}."))?;
             }
             api.delete(&format!("/v1/accounts/{account}/standbys/{cell}")).await?;
-            Ok(Output::done(format!("The standby of account {account} in cell {cell} is being deleted.")))
+            Ok(Output::done(format!(
+                "The standby of account {account} in cell {cell} is being deleted, once the account has been read in its own cell; `bulkhead account standby` shows the progress."
+            )))
         }
     }
 }
@@ -151,7 +178,7 @@ fn list_text(all: &[Standby]) -> String {
 pub struct FailOver {
     #[command(flatten)]
     accounts: Accounts,
-    /// The cell of the standby. Default: the standby that is furthest.
+    /// The cell of the standby or copy. Default: the standby that is furthest, or else the copy that the last move has left.
     #[arg(long)]
     to: Option<CellId>,
     /// Do not wait for a cell that answers, or that is silent but not known to be down. What it has not sent yet is lost.
@@ -176,7 +203,7 @@ struct Switched {
 
 impl FailOver {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let accounts = self.accounts.find(api).await?;
+        let accounts = self.accounts.find_with_lost(api).await?;
         if self.yes.asks() {
             let count = accounts.len();
             self.yes.ask(&format!("This has standbys serve {count} accounts. Of a cell that does not answer, the changes that were not sent are lost."))?;
@@ -217,11 +244,11 @@ impl FailOver {
             Ok(AccountMove { state: MoveState::Failed, why, .. }) => {
                 Switched { account_id, to: None, is_forced: false, why }
             }
-            Ok(AccountMove { state, to, is_failover, .. }) => Switched {
+            Ok(AccountMove { state, to, is_failover, why, .. }) => Switched {
                 account_id,
                 to,
                 is_forced: is_failover,
-                why: (state != MoveState::Done).then(|| "under way".into()),
+                why: if state == MoveState::Done { why } else { Some("under way".into()) },
             },
             Err(error) => Switched { account_id, to: None, is_forced: false, why: Some(error.to_string()) },
         }

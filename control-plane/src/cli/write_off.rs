@@ -8,7 +8,7 @@ use super::{
 };
 use bulkhead_model::{
     CellId,
-    api::control_plane::{AtStake, Operation, Recovery, WrittenOffAccount},
+    api::control_plane::{AtStake, CopyAtStake, Operation, Recovery, WrittenOffAccount},
 };
 
 /// Shows what is lost, and writes the cell off if that is confirmed.
@@ -26,11 +26,22 @@ pub async fn begin(api: &Connection, cell: &CellId, name: TypedName, wait: Wait)
             "Cell {cell} is written off. Its names are freed when the recovery ends, which still waits for these cells: {}.\n",
             others.join(", ")
         );
-        return Ok(Output::new(text, &begun));
+        return Ok(Output::new(text + &copies_text(&at_stake.copies), &begun));
     }
     let ended = operation::watch(api, begun, wait, "").await?;
     let hint = format!("`bulkhead cell written-off {cell}` lists its accounts for their owners.\n");
-    Ok(Output::new(operation::watched_text(&ended) + &hint, &ended))
+    Ok(Output::new(operation::watched_text(&ended) + &hint + &copies_text(&at_stake.copies), &ended))
+}
+
+fn copies_text(copies: &[CopyAtStake]) -> String {
+    let line = |CopyAtStake { account_id, cell, follows }: &CopyAtStake| {
+        let (kind, force) = if *follows { ("a", "") } else { ("an old or incomplete", " --force") };
+        format!(
+            "Cell {cell} keeps {kind} copy of account {account_id}, and its bucket names stay reserved. \
+             `bulkhead account failover {account_id} --to {cell}{force}` serves a complete copy.\n"
+        )
+    };
+    copies.iter().map(line).collect()
 }
 
 /// The accounts that were written off with a cell.
@@ -58,7 +69,8 @@ pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
 }
 
 fn at_stake_text(at_stake: &AtStake) -> String {
-    let AtStake { cell, not_lost: _, accounts, buckets, held, largest } = at_stake;
+    let AtStake { cell, not_lost: _, accounts, buckets, held, largest, copies } = at_stake;
+    let copies = copies_text(copies);
     let held = held.map_or_else(
         || "What it held is not known: the control plane has started since.".to_owned(),
         |held| format!("It last held {} bytes in {} objects.", held.bytes, held.objects),
@@ -71,7 +83,7 @@ fn at_stake_text(at_stake: &AtStake) -> String {
     let more = if more > 0 { format!("and {more} more accounts\n") } else { String::new() };
     let accounts_text = table(["account", "name", "email", "buckets"], &rows, "It has no accounts.");
     format!(
-        "This gives up cell {cell} for ever, with {accounts} accounts and {buckets} buckets. {held}\n{accounts_text}{more}\
+        "This gives up cell {cell} for ever, with {accounts} accounts and {buckets} buckets. {held}\n{accounts_text}{more}{copies}\
          Their bucket names, keys and email addresses are free again, and the cell's machines and files are removed."
     )
 }
@@ -95,6 +107,7 @@ mod tests {
             buckets: 9,
             held: Some(StorageAmount { bytes: 4_096, objects: 2 }),
             largest: vec![AccountAtStake { account_id, display_name, email, buckets: 7 }],
+            copies: Vec::new(),
         };
         let text = at_stake_text(&at_stake);
         for part in ["cell c3", "3 accounts and 9 buckets", "4096 bytes", "ada@example.com", "and 2 more accounts"] {

@@ -1,8 +1,11 @@
 //! Looks after the copy that a move has left in a cell: has it follow the account, and deletes it when its time is over.
 //!
-//! A copy is deleted only after the account's cell has read all of its bytes, unless the copy or the account is not wanted any more.
+//! A copy is deleted only with a proof from [`super::discards`].
 
-use super::moves::{pace, propose};
+use super::{
+    discards::Prover,
+    moves::{pace, propose},
+};
 use crate::{
     api::Api,
     cells::CellError,
@@ -16,20 +19,20 @@ use crate::{
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{
-    call::{self, Failure},
+    Link,
+    call::{self, Call, Failure},
+    discard::{self, DiscardProof},
     kept,
 };
-use bytes::Bytes;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 
 /// The next thing to do with a copy.
 #[derive(Debug, PartialEq, Eq)]
 enum Need {
     Follow,
-    Inspect,
-    Discard,
-    /// The account was lost with its cell, and this is all that is left of it.
-    Rescue,
+    DiscardIfProven,
+    /// The account was lost and restored after this copy was made, so the copy may have data that the account lacks.
+    AwaitRelease,
     Nothing,
 }
 
@@ -51,14 +54,16 @@ fn look(api: &Api, account: AccountId, cell: &CellId) -> Result<Option<Seen>, Di
         Ok::<_, DirectoryError>(!read::cell(&view, id)?.is_some_and(|known| crate::domain::cell::runs(&known.state)))
     };
     let is_due = record.until <= api.env.clock.wall() || read_moves::drain(&view, cell)?.is_some();
+    let made = record.until.minus(api.moves.keep());
     let need = match &home {
-        _ if record.state == CopyState::Unwanted || is_lost(cell)? => Need::Discard,
-        None if read::written_off(&view, account)?.is_some() => Need::Rescue,
-        // The copy's key must not outlive a deleted account.
-        None => Need::Discard,
-        Some(home) if is_lost(home)? => Need::Rescue,
+        _ if record.state == CopyState::Unwanted || is_lost(cell)? => Need::DiscardIfProven,
+        None => Need::DiscardIfProven,
+        Some(home) if is_lost(home)? => Need::DiscardIfProven,
         Some(_) if read_moves::running(&view, account)?.is_some() => Need::Nothing,
-        Some(_) if is_due => Need::Inspect,
+        Some(_) if is_due && read::written_off(&view, account)?.is_some_and(|lost| made <= lost.at) => {
+            Need::AwaitRelease
+        }
+        Some(_) if is_due => Need::DiscardIfProven,
         Some(_) if record.state == CopyState::Following => Need::Follow,
         Some(_) => Need::Nothing,
     };
@@ -71,7 +76,7 @@ pub(super) async fn keep(
     (account, cell): (AccountId, &CellId),
     inspections: &Semaphore,
 ) -> Result<(), CellError> {
-    let mut keeper = Keeper { api, account, cell, inspections, inspection: None };
+    let mut keeper = Keeper { api, account, cell, prover: Prover::new(api, inspections) };
     let mut failing = None;
     while let Some(seen) = look(api, account, cell)? {
         let began = seen.record.began;
@@ -106,9 +111,7 @@ struct Keeper<'a> {
     api: &'a Api,
     account: AccountId,
     cell: &'a CellId,
-    inspections: &'a Semaphore,
-    /// The cell that is being inspected, and how far that is.
-    inspection: Option<(CellId, Option<Bytes>, SemaphorePermit<'a>)>,
+    prover: Prover<'a>,
 }
 
 impl Keeper<'_> {
@@ -119,32 +122,32 @@ impl Keeper<'_> {
             Some(home) => api.cells.link(home, account).await?,
             None => None,
         };
-        let inspection = self.inspection.take();
         match (&seen.need, &home, &copy) {
             (Need::Follow, Some(home), Some(copy)) => match kept::follow(home, copy, began, &pace(api)).await {
                 Ok(true) => tokio::time::sleep(COPY_FOLLOW_EVERY).await,
                 followed => return Ok(followed.map(drop)),
             },
-            (Need::Inspect, Some(link), _) => {
-                let (from, permit) = match inspection.filter(|(inspected, _, _)| *inspected == link.cell) {
-                    Some((_, from, permit)) => (from, permit),
-                    None => (None, self.inspections.acquire().await.expect("the semaphore is never closed")),
+            (Need::DiscardIfProven, _, Some(copy)) => {
+                // The proof may take long, and a failover needs a recent copy until then.
+                if let Some(home) = home.as_ref().filter(|_| seen.record.state == CopyState::Following)
+                    && let Err(failure) = kept::follow(home, copy, began, &pace(api)).await
+                {
+                    tracing::debug!(%account, %failure, "a copy that is due for deletion does not follow");
+                }
+                return match self.prover.advance(copy).await? {
+                    Ok(Some(proof)) => self.discard(seen, home.as_ref(), Some((copy, proof))).await,
+                    unproven => Ok(unproven.map(drop)),
                 };
-                let (next, inspected) = match kept::inspect(link, from.clone(), &pace(api)).await {
-                    Ok(None) => return self.discard(seen, home.as_ref(), copy.as_ref()).await,
-                    Ok(next) => (next, Ok(())),
-                    // Other copies must not wait for an account with a damaged object.
-                    Err(failure) if seen.record.trouble.is_some() => return Ok(Err(failure)),
-                    Err(failure) => (from, Err(failure)),
-                };
-                self.inspection = Some((link.cell.clone(), next, permit));
-                return Ok(inspected);
             }
-            (Need::Discard, ..) => return self.discard(seen, home.as_ref(), copy.as_ref()).await,
-            (Need::Rescue, ..) => {
-                return Ok(Err(Failure::Transient("the account was lost with its cell, so this copy stays".into())));
+            // The copy's cell is written off, so only the record is left.
+            (Need::DiscardIfProven, _, None) => return self.discard(seen, home.as_ref(), None).await,
+            (Need::AwaitRelease, ..) => {
+                return Ok(Err(Failure::Transient(format!(
+                    "the account was written off and restored since, so this copy may have data that it lacks; \
+                     `bulkhead account moves release {account}` deletes the copy"
+                ))));
             }
-            (Need::Follow | Need::Inspect | Need::Nothing, ..) => tokio::time::sleep(COPY_RETRY_PAUSE).await,
+            (Need::Follow | Need::Nothing, ..) => tokio::time::sleep(COPY_RETRY_PAUSE).await,
         }
         Ok(Ok(()))
     }
@@ -152,26 +155,27 @@ impl Keeper<'_> {
     async fn discard(
         &self,
         seen: &Seen,
-        home: Option<&bulkhead_moves::Link>,
-        copy: Option<&bulkhead_moves::Link>,
+        home: Option<&Link>,
+        copy: Option<(&Link, DiscardProof)>,
     ) -> Result<Result<(), Failure>, CellError> {
         let (account, cell, began) = (self.account, self.cell.clone(), seen.record.began);
-        // From here on no move goes on from this copy. One that has begun meanwhile has taken it over.
-        propose(
-            self.api,
-            MoveCommand::NoteCopy {
-                account,
-                cell: cell.clone(),
-                began,
-                state: CopyState::Unwanted,
-                trouble: seen.record.trouble.clone(),
-            },
-        )
-        .await?;
-        if look(self.api, account, &cell)?.is_none_or(|now| now.record.began != began) {
+        // From here on no move continues from this copy. A move or failover that has begun meanwhile has taken it over.
+        let (state, trouble) = (CopyState::Unwanted, seen.record.trouble.clone());
+        propose(self.api, MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble }).await?;
+        let now = read_moves::copy(&self.api.directory.view().await?, account, &cell).map_err(DirectoryError::from)?;
+        if now.is_none_or(|now| now.began != began) {
             return Ok(Ok(()));
         }
-        if let Err(failure) = kept::discard(home, call::follower(&cell), copy, began).await {
+        let deleted = async {
+            if let Some(home) = home {
+                home.call::<()>(&Call::Unfollow { follower: call::follower(&cell) }).await?;
+            }
+            match copy {
+                Some((copy, proof)) => discard::up_to(copy, began, proof).await,
+                None => Ok(()),
+            }
+        };
+        if let Err(failure) = deleted.await {
             return Ok(Err(failure));
         }
         tracing::info!(%account, %cell, "a copy of an account was deleted");

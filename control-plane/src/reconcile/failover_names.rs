@@ -26,7 +26,7 @@ use bulkhead_moves::{
 use bulkhead_replica::{Reader, StoreError};
 
 /// The call that removes the deleted buckets and keys from the copy that began at epoch `began`.
-pub(super) async fn deleted(api: &Api, held: Holdings, began: Epoch) -> Result<Call, DirectoryError> {
+pub(crate) async fn deleted(api: &Api, held: Holdings, began: Epoch) -> Result<Call, DirectoryError> {
     Ok(drop_call(&api.directory.view().await?, held, began)?)
 }
 
@@ -47,7 +47,7 @@ fn drop_call(view: &dyn Reader, held: Holdings, began: Epoch) -> Result<Call, St
 }
 
 /// Records the keys, buckets, limits and settings that the account's new cell has and the directory lacks.
-pub(super) async fn adopt(api: &Api, cell: &CellId, held: &Holdings) -> Result<(), DirectoryError> {
+pub(crate) async fn adopt(api: &Api, cell: &CellId, held: &Holdings) -> Result<(), DirectoryError> {
     let (steps, conflicts) = adoption(&api.directory.view().await?, cell, held)?;
     for step in steps {
         api.directory.propose(Command::Recover(step)).await?;

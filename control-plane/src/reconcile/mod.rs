@@ -14,8 +14,9 @@ pub mod claims;
 mod copies;
 pub mod damage;
 mod deposed;
+mod discards;
 mod drains;
-mod failover_names;
+pub(crate) mod failover_names;
 mod failovers;
 pub mod headroom;
 #[cfg(test)]

@@ -104,7 +104,7 @@ async fn work(api: &Api) -> Result<(), DirectoryError> {
                 let ended = match &work {
                     Work::Move(account) => drive(api, *account).boxed().await,
                     Work::Copy(account, cell) => copies::keep(api, (*account, cell), inspections).boxed().await,
-                    Work::Standby(account, cell) => standbys::keep(api, *account, cell).boxed().await,
+                    Work::Standby(account, cell) => standbys::keep(api, (*account, cell), inspections).boxed().await,
                     Work::Failover(account) => failovers::finish(api, *account).boxed().await,
                     Work::Drain(cell) => drains::drain(api, cell).boxed().await,
                     Work::Upkeep => drains::upkeep(api).boxed().await,

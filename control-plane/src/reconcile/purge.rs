@@ -117,7 +117,7 @@ impl Purger {
             // The account's own keys must be disabled first.
             return Ok(accounts::deliver(&self.directory, &self.cells, id, None).await?);
         }
-        let is_empty = match self.cells.purge(&record.cell, id).await {
+        let is_empty = match self.cells.purge(&record.cell, id, record.epoch).await {
             Ok(purge) => self.purged(record, &purge).await?,
             // A node of an older build does not know the call, or has not told the cell that the account is suspended.
             Err(CellError::Refused { .. }) => self.purge_through_s3(id, record).await?,

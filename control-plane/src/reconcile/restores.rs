@@ -36,7 +36,7 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 
 /// Keeps the digests of the copy while it is restored.
-const FOLLOWER: &str = "restore";
+const FOLLOWER: &str = bulkhead_moves::discard::RESTORE_FOLLOWER;
 
 /// Tries once. A restore that has not ended is tried again.
 pub(super) async fn run(api: &Api, account: AccountId) -> Result<(), BackupError> {

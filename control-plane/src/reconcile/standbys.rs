@@ -2,6 +2,7 @@
 
 use super::{
     deposed,
+    discards::{self, Prover},
     moves::{self, pace},
 };
 use crate::{
@@ -14,19 +15,19 @@ use crate::{
     store::{
         DirectoryError,
         command::{Command, moves::MoveCommand, standbys::StandbyCommand},
-        read, read_moves,
+        read, read_moves, read_tombstones,
         record::moves::{CopyRecord, CopyState, Phase},
     },
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::InSync};
 use bulkhead_moves::{
-    Link, Standing,
+    Link,
     call::{self, Call, Chunk, Failure, Status},
-    standby,
+    discard, standby,
 };
 use bulkhead_service::fail_point::FailPoint;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::{sync::Semaphore, time::Instant};
 
 pub(super) async fn propose(api: &Api, command: StandbyCommand) -> Result<(), DirectoryError> {
     let is_step = !matches!(&command, StandbyCommand::NoteStandby { seen: (_, phase), to, .. } if phase == to);
@@ -43,7 +44,7 @@ struct Seen {
     record: CopyRecord,
     /// The account's cell and epoch; `None` if the fleet does not have the account.
     home: Option<(CellId, Epoch)>,
-    is_written_off: bool,
+    is_purged: bool,
     is_moving: bool,
 }
 
@@ -55,14 +56,19 @@ fn look(api: &Api, account: AccountId, cell: &CellId) -> Result<Option<Seen>, Di
     Ok(Some(Seen {
         record,
         home: read::account(&view, account)?.map(|known| (known.cell, known.epoch)),
-        is_written_off: read::written_off(&view, account)?.is_some(),
+        is_purged: read_tombstones::purged(&view, account)?.is_some(),
         is_moving: read_moves::running(&view, account)?.is_some(),
     }))
 }
 
 /// Works on a standby until it is gone, or a move has taken it over.
-pub(super) async fn keep(api: &Api, account: AccountId, cell: &CellId) -> Result<(), CellError> {
-    let mut keeper = Keeper { api, account, cell, prepared: None, compared: None, pause: FOLLOW_PAUSE_MIN };
+pub(super) async fn keep(
+    api: &Api,
+    (account, cell): (AccountId, &CellId),
+    inspections: &Semaphore,
+) -> Result<(), CellError> {
+    let prover = Prover::new(api, inspections);
+    let mut keeper = Keeper { api, account, cell, prover, prepared: None, compared: None, pause: FOLLOW_PAUSE_MIN };
     let mut failing = None;
     while let Some(seen) = look(api, account, cell)? {
         let Err(failure) = keeper.step(&seen).await? else {
@@ -70,12 +76,17 @@ pub(super) async fn keep(api: &Api, account: AccountId, cell: &CellId) -> Result
             continue;
         };
         let since = *failing.get_or_insert(api.env.clock.now());
-        if let Some(phase) = seen.record.phase()
-            && seen.record.trouble.is_none()
-            && api.env.clock.now() >= since + TROUBLE_AFTER
-        {
+        // A standby that is to be copied anew has the cause of that as its trouble.
+        let is_news = match seen.record.phase() {
+            Some(Phase::Clearing) | None => seen.record.trouble != Some(failure.to_string()),
+            Some(Phase::Deposed | Phase::Copying | Phase::Following) => seen.record.trouble.is_none(),
+        };
+        if is_news && api.env.clock.now() >= since + TROUBLE_AFTER {
             tracing::warn!(%account, %cell, %failure, "a standby cannot be looked after");
-            keeper.note(&seen, phase, in_sync(&seen), Some(failure.to_string())).await?;
+            match seen.record.phase() {
+                Some(phase) => keeper.note(&seen, phase, in_sync(&seen), Some(failure.to_string())).await?,
+                None => keeper.give_up(&seen, Some(failure.to_string())).await?,
+            }
         }
         tokio::time::sleep(COPY_RETRY_PAUSE).await;
     }
@@ -90,6 +101,7 @@ struct Keeper<'a> {
     api: &'a Api,
     account: AccountId,
     cell: &'a CellId,
+    prover: Prover<'a>,
     /// The links to account and copy, and the copy as it was last seen. `None` after a failure.
     prepared: Option<(Link, Link, Status)>,
     /// When the digests were last equal.
@@ -129,18 +141,16 @@ impl Keeper<'_> {
             }
             Some(home) => home,
             // The copy's key must not outlive a deleted account.
-            None if seen.home.is_none() && !seen.is_written_off => {
+            None if seen.is_purged => {
                 return self.delete(seen, None, Some(copy.clone())).await;
             }
-            None => {
-                return Ok(Err(Failure::Transient("the account was lost with its cell, so this copy stays".into())));
-            }
+            None => return Ok(Err(discards::last_copy(account, self.cell))),
         };
         if phase == Phase::Clearing {
             self.compared = None;
-            return match clear(&home, copy).await {
-                Ok(()) => Ok(Ok(self.note(seen, Phase::Copying, None, None).await?)),
-                failed => Ok(failed),
+            return match self.clear(seen, Some(&home), Some(copy)).await? {
+                Ok(true) => Ok(Ok(self.note(seen, Phase::Copying, None, None).await?)),
+                unfinished => Ok(unfinished.map(drop)),
             };
         }
         match self.follow(seen, prepared.filter(|(of, ..)| of.cell == home.cell), (home.clone(), copy.clone())).await {
@@ -149,7 +159,7 @@ impl Keeper<'_> {
             Ok(None) => {}
             // The only copy of an account must not be deleted because its cell has lost it, or because it is leaving.
             Err(Failure::Permanent(why))
-                if is_served(&home).await
+                if discard::served_epoch(&home).await.is_ok()
                     && look(api, account, self.cell)?.as_ref() == Some(seen)
                     && !seen.is_moving =>
             {
@@ -202,40 +212,51 @@ impl Keeper<'_> {
         Ok(followed.is_proven.then_some(in_sync))
     }
 
-    async fn delete(&self, seen: &Seen, home: Option<Link>, copy: Option<Link>) -> Stepped {
+    async fn give_up(&self, seen: &Seen, trouble: Option<String>) -> Result<(), DirectoryError> {
+        let (account, cell, began, state) = (self.account, self.cell.clone(), seen.record.began, CopyState::Unwanted);
+        moves::propose(self.api, MoveCommand::NoteCopy { account, cell, began, state, trouble }).await
+    }
+
+    async fn delete(&mut self, seen: &Seen, home: Option<Link>, copy: Option<Link>) -> Stepped {
         let (account, cell, began) = (self.account, self.cell.clone(), seen.record.began);
         if seen.record.state != CopyState::Unwanted {
             tracing::warn!(%account, %cell, "a standby is given up: its cell is written off, or its account deleted");
-            let (state, trouble) = (CopyState::Unwanted, None);
-            return Ok(Ok(
-                moves::propose(self.api, MoveCommand::NoteCopy { account, cell, began, state, trouble }).await?
-            ));
+            return Ok(Ok(self.give_up(seen, None).await?));
         }
+        match self.clear(seen, home.as_ref(), copy.as_ref()).await? {
+            Ok(true) => Ok(Ok(moves::propose(self.api, MoveCommand::ForgetCopy { account, cell, began }).await?)),
+            unfinished => Ok(unfinished.map(drop)),
+        }
+    }
+
+    /// Works on the proof for deleting the copy, and deletes it then. Returns whether it is gone. A cell that is written off is `None`.
+    async fn clear(
+        &mut self,
+        seen: &Seen,
+        home: Option<&Link>,
+        copy: Option<&Link>,
+    ) -> Result<Result<bool, Failure>, CellError> {
+        let proven = match copy {
+            Some(copy) => match self.prover.advance(copy).await? {
+                Ok(Some(proof)) => Some((copy, proof)),
+                unproven => return Ok(unproven.map(|_| false)),
+            },
+            None => None,
+        };
+        // A move or a failover may have taken over the copy meanwhile.
+        if look(self.api, self.account, self.cell)?.as_ref() != Some(seen) {
+            return Ok(Ok(false));
+        }
+        let cell = self.cell;
         let deleted = async {
             if let Some(home) = home {
-                home.call::<()>(&Call::Unfollow { follower: call::follower(&cell) }).await?;
+                home.call::<()>(&Call::Unfollow { follower: call::follower(cell) }).await?;
             }
-            match copy {
-                Some(copy) => standby::forget(&copy).await,
+            match proven {
+                Some((copy, proof)) => discard::forget(copy, proof).await,
                 None => Ok(()),
             }
         };
-        if let Err(failure) = deleted.await {
-            return Ok(Err(failure));
-        }
-        Ok(Ok(moves::propose(self.api, MoveCommand::ForgetCopy { account, cell, began }).await?))
+        Ok(deleted.await.map(|()| true))
     }
-}
-
-async fn is_served(home: &Link) -> bool {
-    home.status().await.is_ok_and(|status| matches!(status.standing, Standing::Serving { .. }))
-}
-
-/// Deletes the copy, but only while the account's cell is there to make another.
-async fn clear(home: &Link, copy: &Link) -> Result<(), Failure> {
-    if !is_served(home).await {
-        return Err(Failure::Transient("it does not serve the account".into()).of(&home.cell));
-    }
-    home.call::<()>(&Call::Unfollow { follower: copy.follower() }).await?;
-    standby::forget(copy).await
 }

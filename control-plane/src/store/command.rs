@@ -451,6 +451,7 @@ impl Command {
             Self::NoteChange { .. } | Self::RevokeFirstToken { .. } | Self::NoteProbes { .. } => V8,
             Self::Move(_) => V9,
             Self::Host(_) | Self::Rollout(_) => V10,
+            Self::Standby(standbys::StandbyCommand::FailOverToCopy { .. }) => super::format::V12,
             Self::Standby(_) | Self::Backup(_) => V11,
             Self::BeginGeneration | Self::ReplaceLostNode { .. } => V12,
             Self::AddTombstones(_) | Self::Hold(_) => V12,

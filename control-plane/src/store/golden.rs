@@ -218,6 +218,8 @@ mod recovery;
 mod v10;
 #[path = "golden_v11.rs"]
 mod v11;
+#[path = "golden_v12_copies.rs"]
+mod v12_copies;
 #[path = "golden_v2.rs"]
 mod v2;
 #[path = "golden_v3.rs"]

@@ -5,6 +5,7 @@
 use crate::{
     Order, Standing,
     backup::{BackupKey, Described},
+    discard::DiscardProof,
     limits::{CHUNK_BYTES_AT_ONCE, CHUNKS_AT_ONCE},
 };
 use bulkhead_model::{AccessKeyId, AccountId, CellId, ClaimId, Epoch, Timestamp, api::cell::HeldAccount};
@@ -170,6 +171,19 @@ pub enum Call {
     },
     /// Replaces `PutBack`. Answers [`crate::backup::ObjectRestore`].
     RestoreObject(Box<crate::backup::RestoreObject>),
+    /// Like `Order`, with the proof for deleting a copy. From format 14 on, `Order` and `Forget` delete only provisional copies.
+    ProvenOrder {
+        order: Order,
+        terms: Terms,
+        proof: DiscardProof,
+    },
+    /// Like `Forget`, with the proof.
+    ProvenForget {
+        step: u64,
+        proof: DiscardProof,
+    },
+    /// Answers false if the cell has a copy that [`DiscardProof::Provisional`] does not cover.
+    IsProvisional,
 }
 
 impl Call {
@@ -192,6 +206,9 @@ impl Call {
             | Self::Prove
             // Its status tells whether the cell can move undo logs.
             | Self::Undo(_)
+            | Self::ProvenOrder { .. }
+            | Self::ProvenForget { .. }
+            | Self::IsProvisional
             | Self::Inspect { .. } => true,
             Self::Pin { .. }
             | Self::Forget { .. }

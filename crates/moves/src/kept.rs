@@ -1,8 +1,8 @@
 //! The copy that a source keeps after a move: it follows the account, so that the move can be undone, and is deleted after an inspection.
 
 use crate::{
-    Link, Order, Pace,
-    call::{Call, Failure, Terms},
+    Link, Pace,
+    call::{Call, Failure},
     transfer,
 };
 use bulkhead_model::Epoch;
@@ -30,18 +30,4 @@ pub async fn inspect(home: &Link, from: Option<Bytes>, pace: &Pace) -> Result<Op
     let (next, bytes): (Option<Bytes>, u64) = home.call(&Call::Inspect { from }).await?;
     tokio::time::sleep_until(since + pace.of(bytes)).await;
     Ok(next)
-}
-
-/// Deletes the copy `began`. A cell that is written off is `None`.
-///
-/// # Errors
-/// When a cell does not confirm.
-pub async fn discard(home: Option<&Link>, follower: String, copy: Option<&Link>, began: Epoch) -> Result<(), Failure> {
-    if let Some(home) = home {
-        home.call::<()>(&Call::Unfollow { follower }).await?;
-    }
-    if let Some(copy) = copy {
-        copy.order(Order::Discard { began }, Terms::default()).await?;
-    }
-    Ok(())
 }

@@ -8,6 +8,7 @@
 pub mod backup;
 pub mod call;
 pub mod damage;
+pub mod discard;
 pub mod kept;
 pub mod limits;
 mod link;

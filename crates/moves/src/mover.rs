@@ -3,6 +3,7 @@
 use crate::{
     Event, Link, Move, Order, Pace, Standing, Step,
     call::{Call, Failure, Proof, Status, Terms},
+    discard::{self, Verification},
     limits::{FENCE_PATIENCE, FENCES_MAX, LAST_ROUND_FIRST, LAST_ROUND_MAX, UPLOADS_AWAITED},
     transfer,
     undo::UndoCopier,
@@ -44,6 +45,8 @@ pub struct Mover {
     pause: Option<Duration>,
     /// How long the last round of catching up took.
     round: Option<Duration>,
+    /// Reads the source before an earlier copy in the target is deleted.
+    verification: Verification,
 }
 
 impl Mover {
@@ -62,6 +65,7 @@ impl Mover {
             held_since: None,
             pause: None,
             round: None,
+            verification: Verification::default(),
         }
     }
 
@@ -128,12 +132,26 @@ impl Mover {
         Ok((link(&self.source, &now.from)?, link(&self.target, &now.to)?))
     }
 
+    /// Works on deleting an earlier copy in the target that this move cannot continue from. Returns true once there is none.
+    async fn clear_target(&mut self, source: &Link, target: &Link, now: &Move) -> Result<bool, Failure> {
+        let Standing::Copy { began } = target.status().await?.standing else { return Ok(true) };
+        if began >= now.began || now.keeps == Some(began) {
+            return Ok(true);
+        }
+        let Some(proof) = self.verification.advance(source, target, &self.pace).await? else { return Ok(false) };
+        discard::up_to(target, began, proof).await?;
+        Ok(true)
+    }
+
     /// Carries one page. Returns whether the source can be fenced.
     async fn copy(&mut self, now: &Move) -> Result<bool, Failure> {
         let (source, target) = self.cells(now)?;
         let status = match self.copy.take() {
             Some(status) => status,
             None => {
+                if !self.clear_target(&source, &target, now).await? {
+                    return Ok(false);
+                }
                 let status = prepare(&source, &target, now).await?;
                 self.undo.prepare(&source, &target).await?;
                 status

@@ -3,6 +3,7 @@
 use crate::{
     Link, Order, Pace, Standing,
     call::{Call, Chunk, Exported, Failure, Proof, Status, Terms},
+    discard::{self, DiscardProof},
     transfer,
 };
 use bulkhead_model::Epoch;
@@ -27,13 +28,12 @@ pub async fn prepare(home: &Link, copy: &Link, began: Epoch) -> Result<Status, F
     Ok(status)
 }
 
-/// Deletes whatever copy the cell has.
+/// Deletes the copy that a restore or a drill has made. A complete copy of any other origin stays.
 pub async fn forget(copy: &Link) -> Result<(), Failure> {
-    let step = copy.status().await?.step;
-    match copy.call::<Status>(&Call::Forget { step }).await?.standing {
-        Standing::Copy { .. } => Err(Failure::Transient("the copy is still being written".into()).of(&copy.cell)),
-        Standing::Absent { .. } | Standing::Serving { .. } | Standing::Fenced { .. } => Ok(()),
+    if copy.call(&Call::IsProvisional).await == Ok(false) {
+        return Ok(());
     }
+    discard::forget(copy, DiscardProof::Provisional).await
 }
 
 /// The copy after one page.

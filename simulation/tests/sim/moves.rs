@@ -13,7 +13,11 @@ use crate::{
 };
 use bulkhead_model::{CellId, ClaimId, Epoch, routing::Home};
 use bulkhead_moves::{
-    Directory, Event, Link, Move, Mover, Pace, Standing, Step, call::Failure, kept, limits::FENCES_MAX,
+    Directory, Event, Link, Move, Mover, Pace, Standing, Step,
+    call::Failure,
+    discard::{self, Verification},
+    kept,
+    limits::FENCES_MAX,
 };
 use bulkhead_service::{Env, client::Client, env::Rng};
 use futures::{FutureExt as _, future::BoxFuture};
@@ -128,11 +132,20 @@ impl Register {
         let (home, copy) = (self.link(&last.to), self.link(&last.from));
         // Decided by the move, so that all movers agree, as they do through the directory.
         let (looked, keeps) = match last.epoch.0 % 3 {
-            0 => (kept::discard(None, copy.follower(), Some(&copy), last.epoch).await, None),
+            0 => (discard_verified(&home, &copy, last.epoch, pace).await, None),
             _ => (kept::follow(&home, &copy, last.epoch, pace).await.map(drop), Some(last.epoch)),
         };
         self.wires.note(format_args!("the kept copy: {looked:?}"));
         keeps
+    }
+}
+
+async fn discard_verified(home: &Link, copy: &Link, began: Epoch, pace: &Pace) -> Result<(), Failure> {
+    let mut verification = Verification::default();
+    loop {
+        if let Some(proof) = verification.advance(home, copy, pace).await? {
+            return discard::up_to(copy, began, proof).await;
+        }
     }
 }
 

@@ -10,6 +10,7 @@ mod checksum;
 mod claims;
 mod complete;
 pub mod condition;
+mod discard;
 mod draft;
 mod dropped;
 mod encryption;

@@ -2,25 +2,29 @@
 //!
 //! Which order may follow which is decided by [`Standing::after`]. This file has what each means for the rows.
 
-use super::{Decision, accounts, buckets, draft::Draft, feeds, import, undo};
+use super::{Decision, accounts, discard, draft::Draft, feeds, import, undo};
 use crate::meta::{
     command::{Done, Refusal},
-    keys::{self, within},
+    keys,
     record::Account,
     residence::{KeyRegion, MoveCommand, NOT_SERVED, Position, Residence, Scan},
 };
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_moves::{Order, Standing, call::Terms};
+use bulkhead_moves::{Order, Standing, call::Terms, discard::DiscardProof};
 use bulkhead_replica::StoreError;
 
 pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
     match command {
-        MoveCommand::Order { account, order, terms } => carry_out(draft, account, order, terms)?,
+        MoveCommand::Order { account, order, terms } => carry_out(draft, account, order, terms, None)?,
+        MoveCommand::ProvenOrder { account, order, terms, proof } => {
+            carry_out(draft, account, order, terms, Some(&proof))?
+        }
         MoveCommand::Follow { account, follower } => feeds::keep_following(draft, account, follower)?,
         MoveCommand::Import { account, began, step, page } => import::run(draft, account, (began, step), *page)?,
         MoveCommand::Sweep => feeds::expire(draft)?,
         MoveCommand::Pin { account, follower } => feeds::pin(draft, account, follower)?,
-        MoveCommand::Forget { account, step } => forget(draft, account, step)?,
+        MoveCommand::Forget { account, step } => forget(draft, account, step, None)?,
+        MoveCommand::ProvenForget { account, step, proof } => forget(draft, account, step, Some(&proof))?,
         MoveCommand::KeepRegion { account, region } => {
             let (row, standing) = (keys::accounts::key_region(account), residence(draft, account)?.standing);
             if matches!(standing, Standing::Serving { .. }) && draft.get(&row)?.is_none() {
@@ -85,7 +89,13 @@ pub(super) fn deleted(draft: &mut Draft<'_>, account: AccountId) -> Decision<()>
     Ok(())
 }
 
-fn carry_out(draft: &mut Draft<'_>, account: AccountId, order: Order, terms: Terms) -> Decision<()> {
+fn carry_out(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    order: Order,
+    terms: Terms,
+    proof: Option<&DiscardProof>,
+) -> Decision<()> {
     let mut residence = residence(draft, account)?;
     let before = residence.standing;
     let after = before.after(order).ok_or(Refusal::Standing(before))?;
@@ -96,7 +106,7 @@ fn carry_out(draft: &mut Draft<'_>, account: AccountId, order: Order, terms: Ter
     match order {
         Order::Prepare { keeps, .. } => {
             if keeps.map(|began| Standing::Copy { began }) != Some(before) {
-                discard(draft, account)?;
+                discard::account(draft, account, proof)?;
                 residence = Residence::of(None, None);
                 let record = Account { display_name: String::new(), email: String::new(), epoch: NOT_SERVED };
                 accounts::put(draft, account, &record)?;
@@ -116,19 +126,19 @@ fn carry_out(draft: &mut Draft<'_>, account: AccountId, order: Order, terms: Ter
             // This cell's feed of the account ends here.
             feeds::unfollow(draft, account, |_| true)?;
         }
-        Order::Discard { .. } => discard(draft, account)?,
+        Order::Discard { .. } => discard::account(draft, account, proof)?,
     }
     draft.cell.withheld = draft.cell.withheld + u64::from(after.is_withheld()) - u64::from(before.is_withheld());
     draft.put(keys::meta::residence(account), &Residence { standing: after, ..residence });
     Ok(())
 }
 
-fn forget(draft: &mut Draft<'_>, account: AccountId, step: u64) -> Decision<()> {
+fn forget(draft: &mut Draft<'_>, account: AccountId, step: u64, proof: Option<&DiscardProof>) -> Decision<()> {
     let known = residence(draft, account)?;
     if let Standing::Copy { began } = known.standing
         && known.step == step
     {
-        discard(draft, account)?;
+        discard::account(draft, account, proof)?;
         draft.cell.withheld -= 1;
         let standing = Standing::Absent { after: Epoch(began.0.saturating_sub(1)) };
         draft.put(keys::meta::residence(account), &Residence { standing, ..Residence::of(None, None) });
@@ -140,19 +150,4 @@ fn set_epoch(draft: &mut Draft<'_>, account: AccountId, epoch: Epoch) -> Decisio
     let record = draft.get(&keys::accounts::record(account))?.ok_or(Refusal::NoSuchAccount)?;
     draft.put(keys::accounts::record(account), &Account { epoch, ..record });
     Ok(())
-}
-
-/// Deletes a copy, locked versions included: the account itself is elsewhere. Its bucket names stay claimed.
-fn discard(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
-    feeds::unfollow(draft, account, |_| true)?;
-    let of_owner = keys::buckets::of_owner(account);
-    let mut cursor = draft.cursor(keys::buckets::FAMILY);
-    cursor.seek(&of_owner)?;
-    while let Some((name, _)) = within(&*cursor, &of_owner) {
-        if let Some(bucket) = draft.get(&keys::buckets::by_name(&keys::buckets::name(name)?))? {
-            buckets::discard(draft, bucket.id)?;
-        }
-        cursor.advance()?;
-    }
-    accounts::delete(draft, account).map(drop)
 }

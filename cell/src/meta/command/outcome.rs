@@ -193,6 +193,10 @@ pub enum Refusal {
     RestoreRuns,
     #[error("the account's undo log does not have that moment")]
     OutsideUndoLog,
+    #[error(
+        "it has a complete copy of the account, and no proof that the account was deleted or can be read elsewhere"
+    )]
+    MayBeLastCopy,
 }
 
 /// Why a bucket's mode cannot be changed.
@@ -211,6 +215,7 @@ impl Refusal {
             Self::Moved { .. }
             | Self::EpochClosed { .. }
             | Self::ClaimFenced
+            | Self::MayBeLastCopy
             | Self::TooManyRecent { .. }
             | Self::IdentitiesChanged
             | Self::ClockBehind

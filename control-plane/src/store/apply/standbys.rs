@@ -37,7 +37,10 @@ pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Result<Outcome, 
                 )?;
             }
         }
-        StandbyCommand::FailOver { account, to } => return fail_over(set, account, to),
+        StandbyCommand::FailOver { account, to } => return fail_over(set, account, to, Successor::Standby),
+        StandbyCommand::FailOverToCopy { account, to, is_stale } => {
+            return fail_over(set, account, to, if is_stale { Successor::StaleCopy } else { Successor::KeptCopy });
+        }
         StandbyCommand::NoteFailover { account, from, epoch, position } => {
             note(set, (account, &from, epoch), |_, record| record.position = Some(position))?;
         }
@@ -106,16 +109,35 @@ fn remove(set: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Result<Outco
     Ok(Ok(Done::Ok))
 }
 
-/// Switches the account to its standby. A move that is not decided ends here: its source may never answer again.
-fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId) -> Result<Outcome, StoreError> {
+/// The kind of copy that takes over in a failover.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Successor {
+    Standby,
+    KeptCopy,
+    StaleCopy,
+}
+
+impl Successor {
+    fn accepts(self, copy: &CopyRecord) -> bool {
+        match self {
+            Self::Standby => copy.phase() == Some(Phase::Following),
+            Self::KeptCopy => copy.state == CopyState::Following,
+            Self::StaleCopy => copy.phase() != Some(Phase::Deposed),
+        }
+    }
+}
+
+/// Switches the account to a copy. A move that is not decided ends here: its source may never answer again.
+fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Successor) -> Result<Outcome, StoreError> {
     let Some(account) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
     if account.cell == to {
         return Ok(Ok(Done::Ok));
     }
     let (copy, running) = (read_moves::copy(set.view, id, &to)?, read_moves::running(set.view, id)?);
-    let switchover = running.as_ref().filter(|record| record.purpose == Purpose::Switchover && record.state.to == to);
-    let follows = copy.as_ref().is_some_and(|copy| copy.phase() == Some(Phase::Following));
-    if !follows && switchover.is_none_or(|record| record.state.keeps.is_none()) {
+    let purpose = if successor == Successor::Standby { Purpose::Switchover } else { Purpose::Move };
+    let switchover = running.as_ref().filter(|record| record.purpose == purpose && record.state.to == to);
+    let is_usable = copy.as_ref().is_some_and(|copy| successor.accepts(copy));
+    if !is_usable && switchover.is_none_or(|record| record.state.keeps.is_none()) {
         return refused(id, format!("cell {to} has no complete standby of it"));
     }
     if !read::cell(set.view, &to)?.is_some_and(|record| cell::is_routed(&record.state)) {
@@ -148,7 +170,9 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId) -> Result<Outco
         set.put_or_delete::<UnsentPage>(keys::unsent(id, &from, page), None);
     }
     let in_sync = copy.and_then(|copy| copy.standby?.in_sync);
-    let failover = FailoverRecord { to, epoch, at: set.time(), in_sync, position: None, pages: 0, unsent: None };
+    // The position of a stale copy may belong to the feed of another cell, so it does not show what was sent.
+    let unsent = (successor == Successor::StaleCopy).then(|| (0, Some("the copy had stopped following".to_owned())));
+    let failover = FailoverRecord { to, epoch, at: set.time(), in_sync, position: None, pages: 0, unsent };
     set.put_or_delete(keys::failover(id, &from), Some(&failover));
     Ok(Ok(Done::Ok))
 }

@@ -87,3 +87,40 @@ fn a_standby_outlasts_a_cancelled_switchover_and_is_copied_anew_when_its_account
     note(&mut fleet, "c2", (1, Phase::Following), Phase::Following);
     assert_eq!(phase(&fleet, "c2"), Some(Phase::Clearing), "a late note changes nothing");
 }
+
+fn fail_over_to_copy(fleet: &mut Fleet, to: &str, is_stale: bool) -> Outcome {
+    fleet.apply(Command::Standby(StandbyCommand::FailOverToCopy { account: account(1), to: cell(to), is_stale }))
+}
+
+#[test]
+fn the_copy_that_a_move_has_left_takes_over_even_during_a_move_back_to_it() {
+    for is_moving_back in [false, true] {
+        let mut fleet = fleet();
+        begin(&mut fleet, "c2").expect("there is room");
+        assert!(fail_over_to_copy(&mut fleet, "c2", true).is_err(), "the first copy is not complete");
+        advance(&mut fleet, 1, [Event::Fence, Event::Switch, FINISH]);
+        if is_moving_back {
+            begin(&mut fleet, "c1").expect("it has the copy");
+        }
+        assert!(fail_over(&mut fleet, "c1").is_err(), "the older command keeps its meaning");
+        fail_over_to_copy(&mut fleet, "c1", false).expect("it follows");
+        advance(&mut fleet, 2, [FINISH]);
+        assert_eq!((home(&fleet), phase(&fleet, "c2")), (("c1".into(), 3), Some(Phase::Deposed)));
+        assert_eq!(["c1", "c2"].map(|name| record(&fleet, name).accounts), [1, 1]);
+        assert_eq!(record(&fleet, "c1").reserved, Figures::default());
+        assert!(fail_over_to_copy(&mut fleet, "c2", true).is_err(), "it is not fenced yet");
+    }
+}
+
+#[test]
+fn after_a_failover_to_a_stale_copy_the_unsent_changes_are_unknown() {
+    let mut fleet = fleet();
+    for (to, epoch) in [("c2", 1), ("c3", 2)] {
+        begin(&mut fleet, to).expect("there is room");
+        advance(&mut fleet, epoch, [Event::Fence, Event::Switch, FINISH]);
+    }
+    assert!(fail_over_to_copy(&mut fleet, "c1", false).is_err(), "it has stopped following");
+    fail_over_to_copy(&mut fleet, "c1", true).expect("it is complete");
+    let failover = read_moves::failover(&fleet.store, account(1), &cell("c3")).expect("readable").expect("recorded");
+    assert!(matches!(failover.unsent, Some((0, Some(_)))), "{failover:?}");
+}

@@ -61,4 +61,10 @@ pub enum StandbyCommand {
         changes: u64,
         why: Option<String>,
     },
+    /// Like `FailOver`, for the copy that a move has left. With `is_stale` the copy may be any complete one that no longer follows. Format 12.
+    FailOverToCopy {
+        account: AccountId,
+        to: CellId,
+        is_stale: bool,
+    },
 }

@@ -37,7 +37,7 @@ pub use settings::{
 };
 pub use standbys::{AddStandby, BeginFailover, Failover, InSync, SetRegions, Standby, StandbyState, UnsentChange};
 pub use tls::{ExpiringCertificate, Process, ReportCertificates, TlsCertificate, TlsPurpose, TlsStatus};
-pub use write_off::{AccountAtStake, AtStake, WrittenOffAccount};
+pub use write_off::{AccountAtStake, AtStake, CopyAtStake, WrittenOffAccount};
 
 use crate::{
     AccessKeyId, AccountId, AccountLimits, Az, CellId, ClaimId, Epoch, NodeId, Timestamp,

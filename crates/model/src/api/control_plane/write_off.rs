@@ -19,6 +19,17 @@ pub struct AtStake {
     pub held: Option<StorageAmount>,
     /// The accounts with the most buckets. There may be more than are listed here.
     pub largest: Vec<AccountAtStake>,
+    /// Copies of its accounts in other cells. They outlive the write-off, and a failover can serve those that are complete.
+    #[serde(default)]
+    pub copies: Vec<CopyAtStake>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CopyAtStake {
+    pub account_id: AccountId,
+    pub cell: CellId,
+    /// False for a copy that had stopped following its account, or never became complete.
+    pub follows: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -1,0 +1,172 @@
+//! What operators do with a copy that is not a following standby: fail over to it, or give it up.
+
+use super::{Api, error::Failure, locks, moving};
+use crate::{
+    domain::cell,
+    store::{
+        command::{Command, Refusal, moves::MoveCommand, standbys::StandbyCommand},
+        keys, read, read_moves,
+        record::moves::{CopyRecord, CopyState, Phase},
+    },
+};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::control_plane::{BeginFailover, CopyAtStake},
+};
+use bulkhead_moves::{
+    Link, Standing,
+    call::{self, Call},
+    discard::{self, DiscardProof},
+};
+use bulkhead_replica::{Reader, StoreError};
+
+pub(super) fn refused(account: AccountId, why: impl ToString) -> Failure {
+    Refusal::Standby { account, why: why.to_string() }.into()
+}
+
+/// A complete copy whose cell answers.
+pub(super) struct Usable {
+    pub link: Link,
+    /// The copy had stopped following the account.
+    pub is_stale: bool,
+}
+
+/// Chooses the copy for a failover. A stale one is taken only if it is named and the failover forced. `why` is the refusal if there is no copy.
+pub(super) async fn choose(
+    api: &Api,
+    id: AccountId,
+    wanted: &BeginFailover,
+    mut why: String,
+) -> Result<Usable, Failure> {
+    let view = api.directory.view().await?;
+    let mut all: Vec<_> = read_moves::copies(&view, id)?
+        .into_iter()
+        .filter(|(_, copy)| copy.phase() != Some(Phase::Deposed))
+        .map(|(cell, copy)| (copy.state != CopyState::Following, cell))
+        .collect();
+    // A move back has taken over the record of its copy.
+    let undoing = read_moves::running(&view, id)?.filter(|record| record.state.keeps.is_some());
+    all.extend(undoing.map(|record| (false, record.state.to)));
+    drop(view);
+    all.retain(|(_, cell)| wanted.to.as_ref().is_none_or(|to| to == cell));
+    all.sort();
+    for (is_stale, cell) in all {
+        let Some(link) = api.cells.link(&cell, id).await? else { continue };
+        match is_complete(&link, is_stale).await {
+            Ok(true) if is_stale && !(wanted.force && wanted.to.is_some()) => {
+                let why = format!(
+                    "its copy in cell {cell} has stopped following it and may be old; --to {cell} --force serves that copy without the later changes"
+                );
+                return Err(refused(id, why));
+            }
+            Ok(true) => return Ok(Usable { link, is_stale }),
+            Ok(false) => {}
+            Err(silent) => why = format!("the cell with its copy does not answer: {silent}"),
+        }
+    }
+    Err(refused(id, why))
+}
+
+async fn is_complete(link: &Link, is_stale: bool) -> Result<bool, call::Failure> {
+    let status = link.status().await?;
+    if !matches!(status.standing, Standing::Copy { .. }) || status.read_to.is_none() {
+        return Ok(false);
+    }
+    Ok(!is_stale || !link.call::<bool>(&Call::IsProvisional).await?)
+}
+
+/// Switches an account to a copy. The caller has found its cell `home` down, or the failover is forced.
+pub(super) async fn fail_over(api: &Api, home: &CellId, Usable { link, is_stale }: Usable) -> Result<(), Failure> {
+    let (account, to) = (link.account, link.cell.clone());
+    if is_stale && is_served(api, home, account).await {
+        let why = format!(
+            "cell {home} serves it, and the copy in cell {to} is old; `bulkhead account move {account} --to {to}` loses nothing"
+        );
+        return Err(refused(account, why));
+    }
+    // As in a standby, the copy's own feed is the way back for the first cell.
+    let pin = Call::Pin { follower: call::follower(home) };
+    link.call::<()>(&pin).await.map_err(|why| refused(account, why))?;
+    api.directory.propose(Command::Standby(StandbyCommand::FailOverToCopy { account, to, is_stale })).await?;
+    api.wake.notify_waiters();
+    Ok(())
+}
+
+pub(super) async fn is_served(api: &Api, cell: &CellId, account: AccountId) -> bool {
+    moving::status(api, cell, account).await.is_ok_and(|status| matches!(status.standing, Standing::Serving { .. }))
+}
+
+/// Marks copies as unwanted, so that they are deleted after the account has been read in its cell. With `force` they are deleted now.
+pub(super) async fn release(
+    api: &Api,
+    account: AccountId,
+    copies: &[(CellId, CopyRecord)],
+    force: bool,
+) -> Result<(), Failure> {
+    api.relies_on_directory().await?;
+    let home = read::account(&api.directory.view().await?, account)?.map(|known| known.cell);
+    let is_last = match &home {
+        Some(home) => !is_served(api, home, account).await,
+        None => true,
+    };
+    if is_last && !force {
+        return Err(Failure::conflict(format!(
+            "no cell serves account {account} now, so a copy may be all that is left of it; `bulkhead account failover {account}` serves the copy, \
+             and --force deletes it"
+        )));
+    }
+    for (cell, _) in copies {
+        if is_last && api.cells.addresses(cell)?.is_some() {
+            locks::check(api, cell, account).await?;
+        }
+    }
+    for (cell, copy) in copies {
+        let (state, began) = (CopyState::Unwanted, copy.began);
+        let note = MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble: None };
+        api.directory.propose(Command::Move(note)).await?;
+        if force {
+            delete(api, account, cell).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes an unwanted copy in its cell, unless a move or a failover has taken it over. The reconciler then removes its record.
+async fn delete(api: &Api, account: AccountId, cell: &CellId) -> Result<(), Failure> {
+    let record = read_moves::copy(&api.directory.view().await?, account, cell)?;
+    let record = record.filter(|record| record.state == CopyState::Unwanted);
+    let Some((record, link)) = record.zip(api.cells.link(cell, account).await?) else { return Ok(()) };
+    let deleted = match record.standby {
+        Some(_) => discard::forget(&link, DiscardProof::Released).await,
+        None => discard::up_to(&link, record.began, DiscardProof::Released).await,
+    };
+    deleted.map_err(|why| Failure::unknown(format!("the deletion of the copy is not confirmed: {why}; try again")))?;
+    tracing::warn!(%account, %cell, "a copy of an account was deleted without verification, as an administrator asked");
+    Ok(())
+}
+
+/// The copies, in cells that are in service, of the accounts that are in `lost` or were written off with it.
+pub(super) fn at_stake(view: &dyn Reader, lost: &CellId) -> Result<Vec<CopyAtStake>, StoreError> {
+    let mut found = Vec::new();
+    for ((account_id, cell), copy) in read_moves::all_copies(view)? {
+        let home = match read::account(view, account_id)? {
+            Some(known) => Some(known.cell),
+            None => read::written_off(view, account_id)?.map(|record| record.cell),
+        };
+        if home.as_ref() == Some(lost) && read::cell(view, &cell)?.is_some_and(|known| cell::is_routed(&known.state)) {
+            found.push(CopyAtStake { account_id, cell, follows: copy.state == CopyState::Following });
+        }
+    }
+    Ok(found)
+}
+
+/// Refuses a bucket name of a written-off account while a copy of that account exists. A new bucket of that name would replace the copy's.
+pub(super) fn check_name(view: &dyn Reader, name: &str, claimant: AccountId) -> Result<(), Failure> {
+    for ((account, _), _) in read_moves::all_copies(view)? {
+        let had_name = view.get(keys::WRITTEN_OFF, &keys::written_off_bucket(account, name))?.is_some();
+        if had_name && account != claimant && read::account(view, account)?.is_none() {
+            return Err(Failure::conflict("the bucket name belongs to a written-off account that still has a copy"));
+        }
+    }
+    Ok(())
+}

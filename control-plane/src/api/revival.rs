@@ -1,0 +1,127 @@
+//! The failover of an account that was written off with its cell: a copy serves it, and the directory takes it over as after a restore.
+//!
+//! The record of the copy is removed last, so that an interrupted call can be repeated.
+
+use super::{
+    Api,
+    copies::{self, refused},
+    error::Failure,
+};
+use crate::{
+    caller,
+    domain::account::unique_email,
+    limits::backups::EPOCHS_SKIPPED,
+    reconcile::failover_names,
+    store::{
+        command::{Command, moves::MoveCommand},
+        read, read_backups, read_moves, read_tombstones,
+    },
+};
+use bulkhead_model::{
+    AccountId, CellId, Epoch,
+    api::control_plane::{AccountMove, BeginFailover, CellState, MoveState},
+};
+use bulkhead_moves::{
+    Link, Standing,
+    call::{Call, Holdings, Status, Terms},
+};
+use bulkhead_replica::Reader;
+
+/// Has a copy serve a written-off account. Returns `None` for any other account.
+pub(super) async fn run(api: &Api, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
+    let view = api.directory.view().await?;
+    let Some(from) = read::written_off(&view, id)?.map(|record| record.cell) else { return Ok(None) };
+    let (home, copies) = (read::account(&view, id)?.map(|known| known.cell), read_moves::copies(&view, id)?);
+    if home.is_some_and(|home| copies.iter().all(|(cell, _)| *cell != home)) {
+        return Ok(None);
+    }
+    check(&view, id, &from)?;
+    drop(view);
+    api.relies_on_directory().await?;
+    let mut activated = None;
+    for (cell, _) in copies.iter().filter(|(cell, _)| *cell != from) {
+        if copies::is_served(api, cell, id).await {
+            activated = api.cells.link(cell, id).await?;
+        }
+    }
+    let link = match activated {
+        Some(link) => link,
+        None => {
+            let none = format!(
+                "it was written off with cell {from} and has no complete copy; try `bulkhead backup restore {id}`"
+            );
+            let link = copies::choose(api, id, wanted, none).await?.link;
+            activate(api, &link).await?;
+            link
+        }
+    };
+    adopt(api, &link).await?;
+    tracing::warn!(account = %id, cell = %link.cell, "a copy serves an account that was written off");
+    let now = api.env.clock.wall();
+    Ok(Some(AccountMove {
+        account_id: id,
+        from,
+        to: Some(link.cell),
+        state: MoveState::Done,
+        why: Some("its cell is written off, so changes that the copy lacks are lost".into()),
+        began_at: now,
+        since: now,
+        by: caller::name(),
+        progress: None,
+        expected_pause_ms: None,
+        pause_ms: None,
+        is_failover: true,
+    }))
+}
+
+fn check(view: &dyn Reader, id: AccountId, from: &CellId) -> Result<(), Failure> {
+    let why = if read_tombstones::purged(view, id)?.is_some() {
+        "it was purged".to_owned()
+    } else if read::cell(view, from)?.is_some_and(|cell| cell.state == CellState::Lost) {
+        format!("cell {from} is still being written off; try again in a moment")
+    } else if read_backups::restoring(view, id)?.is_some() {
+        format!("it is being restored from a backup; `bulkhead backup cancel {id}` ends that")
+    } else if read_moves::running(view, id)?.is_some() {
+        "its last move is still ending; try again in a moment".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(refused(id, why))
+}
+
+async fn activate(api: &Api, link: &Link) -> Result<(), Failure> {
+    let (id, failed) = (link.account, |why| refused(link.account, why));
+    let Standing::Copy { began } = link.status().await.map_err(failed)?.standing else {
+        return Err(refused(id, "its copy has changed meanwhile; try again"));
+    };
+    let held: Holdings = link.call(&Call::Holdings).await.map_err(failed)?;
+    let view = api.directory.view().await?;
+    let email = &held.account.email;
+    if let Some(other) = read::email(&view, &unique_email(email))? {
+        return Err(refused(
+            id,
+            format!("account {other} has its email address {email} now; delete that account first"),
+        ));
+    }
+    let claims = read::meta(&view)?.last_claim;
+    drop(view);
+    let deleted = failover_names::deleted(api, held, began).await?;
+    link.call::<Status>(&deleted).await.map_err(failed)?;
+    // The account may have moved on since this copy began.
+    let epoch = Epoch(began.0 + EPOCHS_SKIPPED + 1);
+    link.activate_outdated(began, epoch, Terms { claims, ..Terms::default() }).await.map(drop).map_err(failed)
+}
+
+async fn adopt(api: &Api, link: &Link) -> Result<(), Failure> {
+    let (account, cell) = (link.account, link.cell.clone());
+    let held: Holdings = link.call(&Call::Holdings).await.map_err(|why| refused(account, why))?;
+    failover_names::adopt(api, &cell, &held).await?;
+    if read::account(&api.directory.view().await?, account)?.is_none() {
+        return Err(refused(account, format!("another account has its email address {} now", held.account.email)));
+    }
+    let record = read_moves::copy(&api.directory.view().await?, account, &cell)?;
+    if let Some(record) = record {
+        api.directory.propose(Command::Move(MoveCommand::ForgetCopy { account, cell, began: record.began })).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,96 @@
+//! Obtains the proof for deleting a kept copy or a standby: a tombstone of the account, or a full read in the cell that serves it.
+//!
+//! A missing record proves nothing. The copy then stays, and its record says why.
+
+use super::moves::pace;
+use crate::{
+    api::Api,
+    cells::CellError,
+    recovery,
+    store::{DirectoryError, read, read_tombstones},
+};
+use bulkhead_model::{AccountId, CellId};
+use bulkhead_moves::{
+    Link, Standing,
+    call::Failure,
+    discard::{DiscardProof, Verification},
+};
+use bulkhead_replica::{Reader, StoreError};
+use tokio::sync::Semaphore;
+
+/// What the directory knows about an account outside one of its copies.
+#[derive(Debug, PartialEq, Eq)]
+enum Elsewhere {
+    Home(CellId),
+    Deleted(DiscardProof),
+    Unknown,
+    /// The directory may be behind the cells.
+    OnHold,
+}
+
+fn elsewhere(view: &dyn Reader, account: AccountId) -> Result<Elsewhere, StoreError> {
+    if recovery::is_on_hold(view)? {
+        return Ok(Elsewhere::OnHold);
+    }
+    if let Some(known) = read::account(view, account)? {
+        return Ok(Elsewhere::Home(known.cell));
+    }
+    let tombstone = read_tombstones::purged(view, account)?;
+    Ok(tombstone.map_or(Elsewhere::Unknown, |found| Elsewhere::Deleted(DiscardProof::Tombstone { epoch: found.epoch })))
+}
+
+/// The reason for keeping a copy of an account that no cell serves.
+pub(super) fn last_copy(account: AccountId, cell: &CellId) -> Failure {
+    Failure::Transient(format!(
+        "no cell serves the account and it was not deleted, so this copy stays; `bulkhead account failover {account} --to {cell}` \
+         serves it, and `bulkhead account moves release {account} --force` deletes it"
+    ))
+}
+
+/// Works towards the proof for one copy.
+pub(super) struct Prover<'a> {
+    api: &'a Api,
+    /// Bounds the accounts that are being read at the same time.
+    inspections: &'a Semaphore,
+    verification: Verification,
+}
+
+impl<'a> Prover<'a> {
+    pub(super) fn new(api: &'a Api, inspections: &'a Semaphore) -> Self {
+        Self { api, inspections, verification: Verification::default() }
+    }
+
+    /// Does one bounded step. Returns the proof once there is one, or why the copy must stay for now.
+    pub(super) async fn advance(&mut self, copy: &Link) -> Result<Result<Option<DiscardProof>, Failure>, CellError> {
+        let (api, account) = (self.api, copy.account);
+        let standing = match copy.status().await {
+            Ok(status) => status.standing,
+            Err(failure) => return Ok(Err(failure)),
+        };
+        let known = elsewhere(&api.directory.view().await?, account).map_err(DirectoryError::from)?;
+        let home = match (standing, known) {
+            (Standing::Serving { .. }, known)
+                if known == Elsewhere::Unknown || known == Elsewhere::Home(copy.cell.clone()) =>
+            {
+                let why = format!(
+                    "a failover to this copy has not finished; run `bulkhead account failover {account}` again"
+                );
+                return Ok(Err(Failure::Transient(why)));
+            }
+            // The cell has no copy, so nothing will be deleted.
+            (Standing::Absent { .. } | Standing::Serving { .. } | Standing::Fenced { .. }, _) => {
+                return Ok(Ok(Some(DiscardProof::Provisional)));
+            }
+            (Standing::Copy { .. }, Elsewhere::OnHold) => {
+                let why = "nothing is deleted until every cell has answered after the recovery of the directory";
+                return Ok(Err(Failure::Transient(why.into())));
+            }
+            (Standing::Copy { .. }, Elsewhere::Deleted(proof)) => return Ok(Ok(Some(proof))),
+            (Standing::Copy { .. }, Elsewhere::Home(home)) => api.cells.link(&home, account).await?,
+            (Standing::Copy { .. }, Elsewhere::Unknown) => None,
+        };
+        let Some(home) = home else { return Ok(Err(last_copy(account, &copy.cell))) };
+        let _permit = self.inspections.acquire().await.expect("the semaphore is never closed");
+        Ok(self.verification.advance(&home, copy, &pace(api)).await)
+    }
+}

@@ -1,0 +1,92 @@
+"""The last copy of an account is never deleted automatically, and the copy that a move leaves can serve the account."""
+
+from botocore.exceptions import ClientError
+from fleet import code, compliance, read, wait
+
+
+def kept(fleet, account):
+    return [copy for copy in fleet.json("account", "moves")["copies"] if copy["account_id"] == account.id]
+
+
+def standbys(fleet, account):
+    return [one for one in fleet.json("account", "standby") if one["account_id"] == account.id]
+
+
+def account_in(fleet, name, cell):
+    """An account in the cell, with one bucket of its name and no copy."""
+    account = fleet.account(name)
+    if account.cell() != cell:
+        fleet.run("account", "move", account.id, "--to", cell)
+        fleet.run("account", "moves", "release", account.id, "--yes")
+        wait("the deletion of the copy", lambda: not kept(fleet, account))
+    account.bucket(name, lock=name == "late")
+    return account
+
+
+def test_a_kept_copy_serves_before_and_after_the_new_cell_is_written_off(fleet):
+    accounts = {name: account_in(fleet, name, "c1") for name in ("early", "late")}
+    early, late = accounts.values()
+    late.s3.put_object(Bucket="late", Key="locked", Body=b"locked", **compliance())
+    bodies = {}
+    for name, account in accounts.items():
+        bodies[name] = account.fill(name, 1, prefix="before")
+        fleet.run("account", "move", account.id, "--to", "c2")
+        bodies[name] |= account.fill(name, 1, prefix="after")
+    wait("the copies to follow", lambda: fleet.objects("c1") >= 5)
+
+    fleet.nodes("kill", "c2")
+    assert "account failover --cell c2" in fleet.fails("cell", "write-off", "c2", "--yes")
+    assert "all that is left" in fleet.fails("account", "moves", "release", late.id, "--yes")
+    assert "object lock" in fleet.fails("account", "moves", "release", late.id, "--yes", "--force")
+    fleet.run("account", "failover", early.id, "--force", "--yes")
+    early.assert_holds("early", bodies["early"])
+
+    # The write-off succeeds while the cell with the copy is down too.
+    fleet.nodes("kill", "c1")
+    written_off = wait("the write-off", lambda: fleet.run("cell", "write-off", "c2", "--yes"))
+    assert f"account failover {late.id} --to c1" in written_off.output
+    fleet.nodes("start", "c1")
+    early.assert_holds("early", bodies["early"])
+    try:
+        early.bucket("late")
+        raise AssertionError("another account has taken the bucket name")
+    except ClientError as error:
+        assert code(error) == "BucketAlreadyExists"
+
+    fleet.run("account", "failover", "--cell", "c2", "--yes")
+    late.assert_holds("late", bodies["late"] | {"locked": b"locked"})
+    late.assert_holds("late", late.fill("late", 1, prefix="again"))
+    assert (late.cell(), kept(fleet, late)) == ("c1", [])
+
+
+def test_a_copy_is_deleted_only_after_a_tombstone_or_a_read_of_the_surviving_copy(fleet):
+    removed, released = account_in(fleet, "removed", "c1"), account_in(fleet, "released", "c2")
+    lost, purged = account_in(fleet, "lost", "c1"), account_in(fleet, "purged", "c1")
+    bodies = {"removed": removed.fill("removed", 1, 400_000), "released": released.fill("released", 1, 400_000)}
+    fleet.run("account", "move", released.id, "--to", "c1")
+    bodies["lost"] = lost.fill("lost", 1, 100)
+    for account in (removed, lost, purged):
+        fleet.standby(account)
+    fleet.purge(purged)
+    wait("the deletion of the purged account's standby", lambda: not standbys(fleet, purged))
+
+    # A copy may go only once the damaged object has been repaired from it.
+    fleet.damage("c1", 200_000)
+    fleet.damage("c1", 600_000)
+    fleet.run("account", "standby", "remove", removed.id, "c3", "--yes")
+    fleet.run("account", "moves", "release", released.id, "--yes", check=False)
+    deleted_too_early = []
+    for name, account, copies in (("removed", removed, standbys), ("released", released, kept)):
+        wait("a deletion or its refusal", lambda copies=copies, account=account: all(copy["why"] for copy in copies(fleet, account)))
+        if not copies(fleet, account) and read(account.s3, name, "k0") != bodies[name]["k0"]:
+            deleted_too_early.append(name)
+    assert not deleted_too_early, deleted_too_early
+
+    # A standby that is removed while its account's cell is lost is the last copy.
+    fleet.nodes("kill", "c1")
+    fleet.run("account", "standby", "remove", lost.id, "c3", "--yes")
+    fleet.run("cell", "write-off", "c1", "--yes")
+    wait("the reason", lambda: "this copy stays" in (standbys(fleet, lost)[0]["why"] or ""))
+    assert "--to c3 --force" in fleet.fails("account", "failover", lost.id, "--yes")
+    fleet.run("account", "failover", lost.id, "--to", "c3", "--force", "--yes")
+    lost.assert_holds("lost", bodies["lost"])
