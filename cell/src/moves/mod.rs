@@ -25,6 +25,8 @@ pub mod replicas;
 mod restore_object;
 mod secrets;
 pub mod standby;
+#[cfg(test)]
+mod tests;
 pub mod translate;
 pub mod undo;
 
