@@ -19,9 +19,7 @@ def restore_without(fleet, cell, *source):
     fleet.nodes("kill", cell)
     fleet.lose_directory()
     fleet.fails("control-plane", "restore", *source, "--wait", 1)
-    wait("the recovery to wait for the cell", lambda: recovery(fleet)["unheard"] == [cell])
-    finished = fleet.json("control-plane", "recovery", "--finish")
-    assert (finished["publishes"], finished["whole"], finished["unheard"]) == (True, False, [cell])
+    return wait("the cells that answer", lambda: fleet.json("control-plane", "recovery", "--finish"))
 
 
 def standby_states(fleet, account):
@@ -75,12 +73,13 @@ def test_a_restore_from_cells_waits_for_a_stopped_cell_and_recovers_standbys_bac
     fleet.standby(protected)
     fleet.caught_up()
 
-    restore_without(fleet, "c2", "--from-cells")
+    finished = restore_without(fleet, "c2", "--from-cells")
     try:
         other.bucket("plain")
         raise AssertionError("another account got the name of a bucket in the stopped cell")
     except other.s3.exceptions.ClientError as error:
         assert error.response["ResponseMetadata"]["HTTPStatusCode"] == 503
+    assert (finished["publishes"], finished["whole"], finished["unheard"]) == (True, False, ["c2"])
     assert "being recovered" in fleet.fails("cell", "stamp", "--name", "c2", "--blueprint", "dev")
     fleet.run("account", "failover", protected.id, "--force", "--yes")
     protected.assert_holds("protected", bodies)
