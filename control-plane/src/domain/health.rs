@@ -41,6 +41,18 @@ fn outage(kind: Kind, subject: &str, what: impl Into<String>, tenants: &str, hel
     Found { severity: Severity::Outage, ..warning(kind, subject, what, tenants, help) }
 }
 
+/// A recovery of the directory that has not ended, or that has left conflicts.
+pub fn of_recovery(is_on_hold: bool, conflicts: usize) -> Option<Found> {
+    let (what, tenants) = match (is_on_hold, conflicts) {
+        (true, _) => ("it is being recovered, and no backups are made".to_owned(), "buckets cannot be created"),
+        (false, 0) => return None,
+        (false, _) => {
+            (format!("it has {conflicts} conflicts with the cells"), "some buckets or accounts may be unreachable")
+        }
+    };
+    Some(warning(Kind::ControlPlaneDown, "directory", what, tenants, "bulkhead control-plane recovery"))
+}
+
 /// Something that could not be found out.
 pub fn unknown(subject: &str, what: impl Into<String>) -> Found {
     warning(

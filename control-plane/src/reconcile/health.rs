@@ -106,6 +106,7 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
     let running: Vec<_> =
         all.iter().filter(|(_, of)| cell::runs(&of.state) && !cell::is_being_stamped(&of.state)).collect();
     let mut found = of_control_plane(api, &running, &heard(api, &view)?, now);
+    found.extend(health::of_recovery(read::is_on_hold(&view)?, api.standing.conflicts().len()));
     if let Some(hosts) = api.provisioner.hosts() {
         let shown = crate::api::hosts::shown(api, hosts, &view)?;
         let mut problems = shown.iter().filter_map(health::of_host);

@@ -258,18 +258,22 @@ impl Planner<'_> {
         let began = held.account.epoch;
         // While the account's cell is silent, this may be the last copy, whatever the directory had planned for it.
         let is_needed = is_usable(held) && home.is_some_and(|(_, is_served)| !is_served);
-        let is_outdated = |record: CopyRecord| {
-            let follows = record.state == CopyState::Following;
-            record.began < began || is_needed && !follows || follows && !held.is_complete
+        let known = read_moves::copy(self.view, id, cell)?.filter(|record| record.began >= began);
+        let is_outdated = |record: &CopyRecord| match record.state {
+            CopyState::Following => !held.is_complete,
+            // The copy that a move has left never catches up again, but a standby may have since the directory was copied.
+            CopyState::Stale => is_needed && record.standby.is_some(),
+            CopyState::Unwanted => is_needed,
         };
-        if !read_moves::copy(self.view, id, cell)?.is_none_or(is_outdated) {
+        if !known.as_ref().is_none_or(is_outdated) {
             return Ok(());
         }
         let copy = if held.kind == CopyKind::Standby {
             CopyRecord::of_standby(began, if held.is_complete { Phase::Following } else { Phase::Copying }, None)
         } else {
-            let has_just_left = held.follows.is_none() && home.is_some_and(|(known, _)| known.epoch.0 == began.0 + 1);
-            let follows = is_needed || is_usable(held) && has_just_left;
+            let has_just_left =
+                held.follows.is_none() && home.is_some_and(|(account, _)| account.epoch.0 == began.0 + 1);
+            let follows = known.is_none() && is_usable(held) && (is_needed || has_just_left);
             let state = if follows { CopyState::Following } else { CopyState::Stale };
             CopyRecord { began, until: self.keep_until, state, trouble: None, standby: None }
         };

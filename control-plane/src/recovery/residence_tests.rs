@@ -146,6 +146,19 @@ fn an_incomplete_copy_is_not_offered_for_a_failover_and_an_unwanted_one_is_kept_
 }
 
 #[test]
+fn the_copy_that_a_move_left_is_not_taken_for_current_once_it_is_known_to_be_stale() {
+    let mut fleet = recovering().with_account(1);
+    let reports = reports([("c2", report(None, copy(CopyKind::Move, 1, None)))]);
+    settle(&mut fleet, &reports);
+    for state in [CopyState::Stale, CopyState::Unwanted] {
+        let (account, cell, began) = (account(1), cell("c2"), Epoch(1));
+        fleet.ok(Command::Move(MoveCommand::NoteCopy { account, cell, began, state, trouble: None }));
+        settle(&mut fleet, &reports);
+        assert_eq!(record(&fleet, "c2").state, CopyState::Stale);
+    }
+}
+
+#[test]
 fn a_creation_that_has_succeeded_since_is_not_undone_and_a_forgotten_fence_is_found() {
     let mut fleet = recovering();
     let HeldAccount { display_name, email, limits, .. } = held(1);

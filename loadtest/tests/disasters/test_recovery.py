@@ -80,6 +80,7 @@ def test_a_restore_from_cells_waits_for_a_stopped_cell_and_recovers_standbys_bac
     except other.s3.exceptions.ClientError as error:
         assert error.response["ResponseMetadata"]["HTTPStatusCode"] == 503
     assert (finished["publishes"], finished["whole"], finished["unheard"]) == (True, False, ["c2"])
+    wait("health to report the hold", lambda: "being recovered" in fleet.fails("health"))
     assert "being recovered" in fleet.fails("cell", "stamp", "--name", "c2", "--blueprint", "dev")
     fleet.run("account", "failover", protected.id, "--force", "--yes")
     protected.assert_holds("protected", bodies)
