@@ -147,7 +147,7 @@ impl Planner<'_> {
         }
         let running = read_moves::running(self.view, id)?.map(|record| record.state);
         let moving = running.as_ref().filter(|state| self.may_continue(state, is_served, traces));
-        let newest = traces.newest().map_or(known.epoch, |copy| copy.account.epoch.max(known.epoch));
+        let newest = self.newest_unrecorded(id, traces)?.map_or(known.epoch, |epoch| epoch.max(known.epoch));
         let decided = moving.map_or(known.epoch, |state| state.epoch.max(known.epoch));
         if newest > decided || moving.is_none() && is_heard && !is_served {
             match self.destination(traces, running.as_ref())? {
@@ -171,6 +171,17 @@ impl Planner<'_> {
             self.copy(id, Some((known, is_served)), cell, copy)?;
         }
         self.check_standbys(id, known, is_served, traces)
+    }
+
+    /// The highest epoch of the complete copies that the directory lacks. A recorded copy may be from before a restore from a backup, at any epoch.
+    fn newest_unrecorded(&self, id: AccountId, traces: &Traces<'_>) -> Result<Option<Epoch>, StoreError> {
+        let mut newest: Option<Epoch> = None;
+        for (cell, copy) in traces.copies.iter().filter(|(_, copy)| is_usable(copy)) {
+            if read_moves::copy(self.view, id, cell)?.is_none_or(|record| record.began < copy.account.epoch) {
+                newest = newest.max(Some(copy.account.epoch));
+            }
+        }
+        Ok(newest)
     }
 
     /// Whether the cells are still in the state that the recorded move expects, as far as is known.
