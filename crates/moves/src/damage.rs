@@ -22,7 +22,7 @@ pub struct LostChunk {
     /// The id of its blob in this cell, and its index in the blob.
     pub id: (u128, u32),
     pub object: DamagedObject,
-    /// `None` if no version of an object references the chunk.
+    /// `None` if the chunk cannot be recognised in another cell.
     pub name: Option<ChunkName>,
 }
 

@@ -3,6 +3,7 @@
 use super::{
     encryption::{by_key, create, key},
     moves::{Copier, FOLLOWER, target},
+    undo::{logged, moment},
     *,
 };
 use crate::{
@@ -58,4 +59,41 @@ fn the_chunk_of_a_deleted_object_has_no_owner() {
     assert_eq!(owner.version_id.as_deref(), Some("null"));
     world.must(delete(bucket, &["k"]));
     assert_eq!(names::of(&world.store, chunk).expect("memory"), None);
+}
+
+#[test]
+fn a_chunk_keeps_its_name_in_the_undo_log_of_a_deleted_bucket() {
+    let mut world = logged(World::new());
+    let bucket = world.bucket("one", 1);
+    let chunk = put(&mut world, bucket, false);
+    let before = names::of(&world.store, chunk).expect("memory").expect("referenced");
+    moment(&mut world);
+    world.must(delete(bucket, &["k"]));
+    world.must(delete_bucket(bucket, "one"));
+    let name = before.name.clone().expect("a version has it");
+    assert_eq!(names::of(&world.store, chunk).expect("memory"), Some(names::Owner { version_id: None, ..before }));
+    assert_eq!(names::find(&world.store, account(1), &name).expect("memory"), Some(chunk));
+}
+
+#[test]
+fn the_chunk_of_a_part_is_found_in_a_copy_and_in_a_backup() {
+    let (mut from, mut to) = (World::new(), target());
+    from.must(create(1, key(1, "root")));
+    let bucket = from.bucket("one", 1);
+    let mut begin = create_upload(bucket, "k", upload(1));
+    let Command::CreateUpload { encryption, .. } = &mut begin else { panic!("it begins an upload") };
+    *encryption = Some(by_key(1));
+    from.must(begin);
+    let part = from.part(bucket, "k", upload(1), 1, 1, MIB);
+    let Command::PutPart { part: stored, .. } = &part else { panic!("it puts a part") };
+    let chunk = ChunkId { blob: stored.segments[0].blob.into(), index: 0 };
+    from.must(part);
+    Copier::begin(&mut from, &mut to, 1, None).catch_up(&from, &mut to);
+
+    let found = names::of(&from.store, chunk).expect("memory").expect("referenced");
+    let name = found.name.clone().expect("the part is encrypted");
+    let in_copy = names::find(&to.store, account(1), &name).expect("memory").expect("it was copied");
+    assert_eq!(names::of(&to.store, in_copy).expect("memory"), Some(found));
+    let page = export::page(&from.store, account(1), FOLLOWER, Default::default()).expect("it is followed").parcel;
+    assert_eq!(names::find_in_page(&page, &[name]).expect("a whole page"), [Some(chunk.blob)]);
 }

@@ -9,7 +9,7 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct DamagedObject {
     pub account_id: AccountId,
-    /// `null` if the bucket is deleted, and the object is in the undo log.
+    /// `null` if the bucket is deleted and its name is not known.
     pub bucket: Option<String>,
     pub key: String,
     /// The version id, which is the string `null` without versioning. Absent for a part of an unfinished upload, and for an object in the undo log.
