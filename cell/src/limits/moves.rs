@@ -30,6 +30,8 @@ pub const QUEUED_MAX: usize = 128;
 pub const QUEUED_BYTES: usize = 2 << 20;
 /// Unsent changes in one answer, after which it takes no further entry of the feed.
 pub const UNSENT_PER_CALL: usize = 256;
+/// Days for which a version that a failover left behind is kept, unless it is locked for longer.
+pub const UNSENT_KEPT_DAYS: u32 = 30;
 /// How long the target waits for its clock to reach the source's. Versions are ordered by their times.
 pub const CLOCK_AWAITED: Duration = Duration::from_secs(1);
 /// Commands that one call spends on digests.

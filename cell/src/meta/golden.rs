@@ -38,6 +38,7 @@ mod named_keys;
 mod recovery;
 mod restores;
 mod undo_transfer;
+mod unsent;
 
 const PINNED: [&str; 13] = [
     include_str!("golden/v1.txt"),

@@ -1,6 +1,6 @@
 //! What the cell holds that the control plane's directory also knows: accounts, the keys of their root users, and bucket names.
 //!
-//! Leaves out accounts of certifications and the keys of users, of which the directory has never heard, and copies of accounts that other cells serve.
+//! Leaves out accounts of certifications and the keys of users, of which the directory has never heard, hidden buckets, and copies of accounts that other cells serve.
 
 use super::{
     bookkeeping::Fence,
@@ -184,7 +184,7 @@ fn each_bucket(view: &dyn Reader, after: &str, mut see: impl FnMut(String, Bucke
     while let Some((name, value)) = within(&*cursor, &keys::buckets::NAMES) {
         let (name, record): (String, Bucket) = (keys::buckets::name(name)?, format::decode(value)?);
         let is_held = !record.owner.is_reserved() && (!has_copies || held_at(view, record.owner)?.is_some());
-        if is_held && !see(name, record) {
+        if is_held && !super::unsent::is_hidden(&name) && !see(name, record) {
             break;
         }
         cursor.advance()?;

@@ -34,6 +34,7 @@ pub mod restore;
 pub mod seal;
 pub mod traffic;
 pub mod undo;
+pub mod unsent;
 pub mod version;
 pub mod view;
 pub mod website;

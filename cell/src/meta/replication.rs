@@ -129,6 +129,11 @@ pub enum ReplicaCommand {
     Receive { bucket: BucketId, key: String, version: Received },
     /// Sets the status of versions, unless their revision is another by now.
     Settle { bucket: BucketId, versions: Vec<Settlement> },
+    // From here on: format 14.
+    /// Creates the account's hidden bucket ([`super::unsent`]), unless it has one.
+    OpenUnsent { account: bulkhead_model::AccountId },
+    /// Moves a version from that hidden bucket into its own. Does nothing if it is not kept any more.
+    MergeUnsent { bucket: BucketId, id: String },
 }
 
 /// Objects are in their stored format, with this cell's ids of blobs.
@@ -148,6 +153,11 @@ pub enum Received {
     },
     /// Like `Replica`, but keeps a legal hold that the bucket's owner has placed. Needs format 14.
     Version {
+        object: Bytes,
+        body: Option<Bytes>,
+    },
+    /// From a deposed cell, for a hidden bucket. If it is there already, only its locks are added. Needs format 14.
+    Unsent {
         object: Bytes,
         body: Option<Bytes>,
     },

@@ -272,6 +272,8 @@ pub fn plan(view: &dyn Reader, account: AccountId, target: &Target, from: &Posit
 
 /// The first bucket from this name on that the account has, or has records of.
 pub fn next_bucket(view: &dyn Reader, account: AccountId, from: &str) -> Result<Option<String>, StoreError> {
+    // Versions that a failover left behind do not go back in time.
+    let from = from.max(super::unsent::AFTER_HIDDEN);
     let (mut owned, of_owner) = (view.cursor(buckets::FAMILY), buckets::of_owner(account));
     owned.seek(&buckets::by_owner(account, from).key)?;
     let owned = within(&*owned, &of_owner).map(|(name, _)| buckets::name(name)).transpose()?;

@@ -157,7 +157,7 @@ impl<R: Reader> IndexView<R> {
     /// # Errors
     /// When the store cannot be read.
     pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StoreError> {
-        keys::buckets::by_name(name).get(&self.reader)
+        Ok(keys::buckets::by_name(name).get(&self.reader)?.filter(|_| !super::unsent::is_hidden(name)))
     }
 
     /// Where the access logs of a bucket go.

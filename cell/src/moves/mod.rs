@@ -22,6 +22,7 @@ mod placed;
 pub mod proof;
 mod receive;
 pub mod replicas;
+pub mod rescue;
 mod restore_object;
 mod secrets;
 pub mod standby;
@@ -146,6 +147,7 @@ impl Moves {
             Call::Holdings => encode(self.holdings(account).await),
             Call::Drop { buckets, keys } => encode(self.drop_from_copy(account, buckets, &keys).await),
             Call::Unsent { position } => encode(self.unsent(account, &position).await),
+            Call::Rescue(call) => Box::pin(self.rescue(account, call)).await,
             Call::Back { follower, position, stored, key } => {
                 encode(self.back(account, follower, (&position, &stored), key).await)
             }

@@ -53,6 +53,7 @@ impl Moves {
         let Some(Translated { mut page, wanted }) = translated else {
             return Ok(Receipt::Imported(self.status(account).await?));
         };
+        super::rescue::check_evictions(&view, account, &page)?;
         self.unseal(&view, account, &mut page).await?;
         self.await_time(page.time, view.time()?).await?;
         let command = Command::Move(MoveCommand::Import { account, began, step, page: Box::new(page) });

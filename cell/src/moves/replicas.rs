@@ -36,13 +36,13 @@ struct Replica {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Sent {
+pub(super) struct Sent {
     /// Names its blobs by their origins.
-    record: Bytes,
-    sources: Vec<BlobId>,
-    body: Option<Bytes>,
+    pub record: Bytes,
+    pub sources: Vec<BlobId>,
+    pub body: Option<Bytes>,
     /// Its secret, wrapped for the way.
-    secret: Option<Vec<u8>>,
+    pub secret: Option<Vec<u8>>,
 }
 
 impl Record for Replica {
@@ -204,7 +204,7 @@ impl Moves {
 }
 
 /// An object for another bucket. Its ACL stays here: it names who may read this bucket's objects.
-fn by_origins(view: &IndexView, mut object: Object, secret: Option<Vec<u8>>) -> Result<Sent, StoreError> {
+pub(super) fn by_origins(view: &IndexView, mut object: Object, secret: Option<Vec<u8>>) -> Result<Sent, StoreError> {
     let origins =
         object.encryption.as_mut().map(|encryption| std::mem::take(&mut encryption.origins)).unwrap_or_default();
     let rename = |blob: &mut BlobId| std::mem::replace(blob, origins.get(blob).copied().unwrap_or(*blob));

@@ -17,6 +17,7 @@ use crate::{
         },
         record::Object,
         residence::{self, BucketPage, MoveCommand, Page, Position},
+        unsent::is_hidden,
         version::VersionName,
     },
     ops::{range::chunk_id, version_id},
@@ -74,8 +75,8 @@ impl Moves {
     pub(super) async fn holdings(&self, account: AccountId) -> Result<Holdings, MoveError> {
         let held = move |view: &dyn Reader| {
             let record = accounts::record(account).get(view)?.ok_or(Refusal::NoSuchAccount)?;
-            let buckets =
-                copy::buckets(view, account)?.into_iter().map(|(name, bucket)| (name, bucket.claim)).collect();
+            let buckets = copy::buckets(view, account)?.into_iter().filter(|(name, _)| !is_hidden(name));
+            let buckets = buckets.map(|(name, bucket)| (name, bucket.claim)).collect();
             Ok(Holdings { account: holdings::one(view, &Quota::default(), account, record)?, buckets })
         };
         Ok(self.read(move |view| held(view.reader())).await?.0)

@@ -12,10 +12,12 @@ use crate::{
         access::{BucketAccess, Ownership},
         command::{BucketChange, Command, Done, Refusal},
         index::Origin,
+        residence,
     },
     names::{ClaimError, ReleaseError},
 };
 use bulkhead_model::{ClaimId, names, settings::BUCKETS_WITH_ACLS};
+use bulkhead_moves::Standing;
 use bulkhead_s3::Call;
 
 /// The claim id of a name that was not claimed. The control plane's ids begin at 1.
@@ -61,7 +63,11 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         let claim = caller.before_commit(claim).await?;
         let (location, changes) = (location.clone(), changes.clone());
         let command = Command::CreateBucket { name: name.clone(), owner, claim, location, changes };
-        match cell.execute(caller, request, command, caller.deadline).await {
+        let created = async {
+            check_eviction(cell, caller, &name).await?;
+            cell.execute(caller, request, command, caller.deadline).await
+        };
+        match created.await {
             Ok(Done::BucketCreated { .. }) => return Ok(()),
             Ok(other) => return Err(unexpected(&other)),
             // The control plane settled the claim meanwhile: release it, and try once more with a new one.
@@ -84,6 +90,23 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
         }
     }
     Err(Refusal::ClaimFenced.into())
+}
+
+/// A new bucket may replace another account's bucket only in a copy. An account that is fenced after a failover may have versions that no other cell has.
+async fn check_eviction(cell: &NodeContext, caller: &Caller, name: &str) -> Result<(), OpError> {
+    // Such a bucket is old enough to be in this node's own state.
+    if cell.index.local().bucket(name)?.is_none_or(|known| known.owner == caller.account) {
+        return Ok(());
+    }
+    let view = cell.view(caller).await?;
+    let Some(other) = view.bucket(name)?.filter(|known| known.owner != caller.account) else { return Ok(()) };
+    match residence::of(view.reader(), other.owner)?.standing {
+        Standing::Serving { .. } => Err(Refusal::BucketAlreadyExists.into()),
+        Standing::Fenced { .. } => {
+            Err(OpError::NamesUnavailable("an earlier bucket of this name is still being removed".into()))
+        }
+        Standing::Copy { .. } | Standing::Absent { .. } => Ok(()),
+    }
 }
 
 /// Whether the new bucket may have the ACL that is asked for.

@@ -222,6 +222,23 @@ pub fn for_backup(view: &IndexView, account: &OpenKey, kind: &KeyKind) -> Result
     Ok(secret.map(|secret| in_context(&secret, &named.context)))
 }
 
+/// The key for an object that was encrypted under `theirs`, the account's key in a deposed cell, with a secret that this cell lacks: the newest version of
+/// the same KMS key if the account has that, and else SSE-S3.
+///
+/// # Errors
+/// When the index cannot be read.
+pub fn successor(view: &IndexView, (theirs, own): (&OpenKey, &OpenKey), kind: &KeyKind) -> Result<DataKey, OpError> {
+    let KeyKind::Named(named) = kind else { return Ok(DataKey::of_account(own.clone())) };
+    let key = if named.key == usage::managed(theirs).key { usage::managed(own).key } else { named.key };
+    let versions = view.named_key(own.account, key)?.map_or(1, |known| known.versions.len());
+    let version = u32::try_from(versions.saturating_sub(1)).unwrap_or(u32::MAX);
+    let kind = KeyKind::Named(Box::new(NamedKeyUse { key, version, ..NamedKeyUse::clone(named) }));
+    Ok(match for_backup(view, own, &kind)? {
+        Some(secret) => DataKey { encryption: Encryption::new(own.id, kind), secret },
+        None => DataKey::of_account(own.clone()),
+    })
+}
+
 const BLOCKED: &str = "This bucket has blocked upload requests that specify Server Side Encryption with Customer provided \
                        keys (SSE-C). Use another type, or allow it: PutBucketEncryption with BlockedEncryptionTypes NONE.";
 

@@ -42,7 +42,7 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     let Request { prefix, after, max } = request;
     let query = BucketsQuery {
         prefix: prefix.as_deref().unwrap_or_default(),
-        after: after.as_deref(),
+        after: after.as_deref().max(Some(crate::meta::unsent::AFTER_HIDDEN)),
         max_buckets: max.unwrap_or(usize::MAX),
     };
     let BucketsPage { buckets, next } = view.list_buckets(caller.account, &query)?;

@@ -180,6 +180,7 @@ pub async fn explain(State(api): State<Api>, Path(account): Path<String>) -> Res
 
 pub async fn delete(State(api): State<Api>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
     let id: AccountId = extract::id(&account)?;
+    super::unsent::check_none_kept(&api, id).await?;
     api.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
     match accounts::deliver(&api.directory, &api.cells, id, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),

@@ -48,6 +48,7 @@ mod standbys;
 mod status;
 mod targets;
 mod tokens;
+mod unsent;
 mod usage;
 mod write_off;
 
@@ -147,7 +148,7 @@ impl Api {
         let gatekeeper = Arc::new(Gatekeeper { tokens, directory: self.directory.clone() });
         let routes = restores::routes(of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper))))));
         let routes = of_lost_cells(of_cells(hosts::routes(moves::routes(rollouts::routes(servers::routes(routes))))));
-        let routes = backups::routes(standbys::routes(routes));
+        let routes = backups::routes(unsent::routes(standbys::routes(routes)));
         let (router, calls) = of_machines(of_settings(of_auditors(of_the_fleet(routes)))).finish();
         let document = Arc::new(openapi::document(&calls));
         let calls = router

@@ -118,9 +118,9 @@ pub enum Command {
     /// Have standbys serve their accounts. While an account's cell answers, nothing is lost; otherwise its last changes are. Needs a token with role admin.
     #[command(after_help = "Example: bulkhead account failover --region eu-west")]
     Failover(standby::FailOver),
-    /// List the changes that an account's last failover has left behind. They are known once its first cell is back.
-    #[command(after_help = "Example: bulkhead account unsent 123456789012")]
-    Unsent { account: Who },
+    /// List, download or merge the writes that a failover left behind. They are known once the account's first cell is back. Needs a token with role admin.
+    #[command(after_help = "Example: bulkhead account unsent 123456789012 --merge")]
+    Unsent(super::unsent::Unsent),
     /// Refuse all requests of an account. Its data is kept.
     #[command(after_help = "Example: bulkhead account suspend 123456789012")]
     Suspend { account: Who },
@@ -217,7 +217,7 @@ impl Command {
             Self::Regions { account, regions } => standby::regions(api, &account, regions).await,
             Self::Standby { command } => standby::run(api, command).await,
             Self::Failover(failover) => failover.run(api).await,
-            Self::Unsent { account } => standby::unsent(api, &account).await,
+            Self::Unsent(unsent) => unsent.run(api).await,
             Self::Suspend { account } => shown(api.post(&format!("/v1/accounts/{account}/suspend"), &()).await?),
             Self::Resume { account } => shown(api.post(&format!("/v1/accounts/{account}/resume"), &()).await?),
             Self::Delete { account, purge: false, .. } => {

@@ -41,6 +41,7 @@ mod storage;
 mod timers;
 mod tls;
 mod token;
+mod unsent;
 mod usage;
 mod user;
 mod who;

@@ -1,4 +1,4 @@
-//! `bulkhead account standby`, `failover`, `unsent` and `regions`.
+//! `bulkhead account standby`, `failover` and `regions`.
 
 use super::{
     CliError, Connection, Output, moves,
@@ -11,8 +11,8 @@ use crate::limits::{RECONCILE_INTERVAL, standbys::ACCOUNTS_AT_ONCE};
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{
-        Account, AccountMove, AddStandby, AtStake, BeginFailover, Cell, CellState, Failover, MoveState, SetRegions,
-        Standby, StandbyState,
+        Account, AccountMove, AddStandby, AtStake, BeginFailover, Cell, CellState, MoveState, SetRegions, Standby,
+        StandbyState,
     },
 };
 use bulkhead_service::env::Clock;
@@ -181,7 +181,7 @@ pub struct FailOver {
     /// The cell of the standby or copy. Default: the standby that is furthest, or else the copy that the last move has left.
     #[arg(long)]
     to: Option<CellId>,
-    /// Do not wait for a cell that answers, or that is silent but not known to be down. What it has not sent yet is lost.
+    /// Do not wait for a cell that answers, or that is silent but not known to be down. What it has not sent yet is missing until `account unsent --merge`.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -206,7 +206,7 @@ impl FailOver {
         let accounts = self.accounts.find_with_lost(api).await?;
         if self.yes.asks() {
             let count = accounts.len();
-            self.yes.ask(&format!("This has standbys serve {count} accounts. Of a cell that does not answer, the changes that were not sent are lost."))?;
+            self.yes.ask(&format!("This has standbys serve {count} accounts. Of a cell that does not answer, the changes that were not sent are missing afterwards."))?;
         }
         let all: Vec<_> = stream::iter(accounts)
             .map(|account| self.one(api, account).boxed())
@@ -218,7 +218,7 @@ impl FailOver {
             let details = match (&one.why, one.is_forced) {
                 (Some(why), _) => why.clone(),
                 (None, true) => {
-                    format!("`bulkhead account unsent {id}` lists what was lost, once its first cell is back")
+                    format!("`bulkhead account unsent {id}` lists what was not sent, once its first cell is back")
                 }
                 (None, false) => "nothing was lost".into(),
             };
@@ -253,35 +253,4 @@ impl FailOver {
             Err(error) => Switched { account_id, to: None, is_forced: false, why: Some(error.to_string()) },
         }
     }
-}
-
-pub async fn unsent(api: &Connection, account: &Who) -> Result<Output, CliError> {
-    let mut last: Failover = api.get(&format!("/v1/accounts/{account}/failover")).await?;
-    for page in 1..last.pages {
-        last.changes
-            .extend(api.get::<Failover>(&format!("/v1/accounts/{account}/failover?page={page}")).await?.changes);
-    }
-    let Failover { account_id, from, to, at, .. } = &last;
-    let mut text = format!("Account {account_id} failed over from {from} to {to} at {}.\n", time(*at));
-    let Some(count) = last.unsent else {
-        text.push_str(&format!("What was not sent is known once cell {from} is back.\n"));
-        last.in_sync
-            .iter()
-            .for_each(|in_sync| text.push_str(&format!("Nothing from before {} is lost.\n", time(in_sync.at))));
-        return Ok(Output::new(text, &last));
-    };
-    let row = |one: &bulkhead_model::api::control_plane::UnsentChange| {
-        let [bucket, name, version] =
-            [&one.bucket, &one.name, &one.version].map(|field| field.clone().unwrap_or_default());
-        [time(one.at), one.what.clone(), bucket, name.escape_debug().to_string(), version]
-    };
-    let rows: Vec<_> = last.changes.iter().map(row).collect();
-    text.push_str(&match &last.why {
-        Some(why) => format!("At least {count} changes were not sent. The list is not complete: {why}\n"),
-        None => format!("{count} changes were not sent.\n"),
-    });
-    if !rows.is_empty() {
-        text.push_str(&table(["time", "change", "bucket", "name", "version"], &rows, ""));
-    }
-    Ok(Output::new(text, &last))
 }

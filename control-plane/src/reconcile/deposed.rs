@@ -1,20 +1,29 @@
 //! Takes an account away from the cell that lost it in a failover, when that cell answers again.
+//!
+//! ```text
+//!  fence ─► list the unsent changes ─► copy the versions that only this cell has to the serving cell ─► make it a copy
+//! ```
+//!
+//! A copy may be deleted, and a fenced account may not. So the account stays fenced until every such version is safe.
 
-use super::standbys::propose;
+use super::{moves::pace, standbys::propose};
 use crate::{
     api::Api,
-    limits::standbys::UNSENT_PAGES_MAX,
+    limits::standbys::{RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
     store::{
         DirectoryError,
         command::standbys::StandbyCommand,
-        read_moves,
+        read, read_moves, read_tombstones,
         record::moves::{FailoverRecord, Phase},
     },
 };
+use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
     Link, Order, Standing,
     call::{Call, Failure, Terms, Unsent},
+    rescue::{Rescue, Search},
 };
+use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::fail_point::FailPoint;
 use bytes::Bytes;
 
@@ -22,31 +31,71 @@ fn transient(error: impl ToString) -> Failure {
     Failure::Transient(error.to_string())
 }
 
-/// Fences the cell that has lost an account by a failover, lists what it had not sent, and makes its account a copy. Returns the copy's phase.
+/// What the directory knows about the end of a cell's time with an account.
+pub struct Known {
+    record: Option<FailoverRecord>,
+    /// Whether the account still has everything that the standby had. A later failover or a restore from a backup may have lost more.
+    has_all_sent: bool,
+}
+
+impl Known {
+    /// `epoch` is the last one that the cell has served.
+    ///
+    /// # Errors
+    /// When the directory cannot be read.
+    pub fn read(view: &dyn Reader, account: AccountId, cell: &CellId, epoch: Epoch) -> Result<Self, StoreError> {
+        // A directory that was restored from an older copy may have the record of an earlier failover.
+        let record = read_moves::failover(view, account, cell)?.filter(|record| record.epoch >= epoch);
+        let last = read_moves::failovers(view, account)?.into_iter().map(|(_, record)| record.epoch).max();
+        let created = read::account(view, account)?.map(|known| known.created);
+        let is_continued =
+            |record: &FailoverRecord| last == Some(record.epoch) && created.is_some_and(|at| at <= record.at);
+        Ok(Self { has_all_sent: record.as_ref().is_some_and(is_continued), record })
+    }
+
+    /// A pass over the versions that changed after the standby's position, or over all versions if that position is unknown or says too little.
+    pub fn rescue<'l>(&self, deposed: &'l Link, home: &'l Link) -> Rescue<'l> {
+        let placed = self.record.as_ref().and_then(|record| Some((record.at, record.position.clone()?)));
+        let failed_over = placed.as_ref().map(|(at, _)| *at);
+        let feed = placed.filter(|_| self.has_all_sent).map(|(_, position)| Search::Feed(position.into()));
+        Rescue { deposed, home, search: Some(feed.unwrap_or(Search::ALL)), failed_over }
+    }
+}
+
+/// Fences the cell that has lost an account by a failover, keeps what it had not sent, and makes its account a copy. Returns the copy's phase.
 pub(super) async fn depose(
     api: &Api,
     old: &Link,
     home: Option<&Link>,
 ) -> Result<Result<Phase, Failure>, DirectoryError> {
-    let record = read_moves::failover(&api.directory.view().await?, old.account, &old.cell)?;
+    let (epoch, is_fenced) = match fence(old).await {
+        Ok(Standing::Fenced { epoch }) => (epoch, true),
+        Ok(Standing::Copy { began: epoch } | Standing::Absent { after: epoch }) => (epoch, false),
+        Ok(serving @ Standing::Serving { .. }) => return Ok(Err(transient(serving).of(&old.cell))),
+        Err(failure) => return Ok(Err(failure)),
+    };
+    let view = api.directory.view().await?;
+    let known = Known::read(&view, old.account, &old.cell, epoch)?;
+    let is_purged = read_tombstones::purged(&view, old.account)?.is_some_and(|tombstone| tombstone.epoch >= epoch);
+    drop(view);
     let deposed = async {
-        let mut standing = old.status().await?.standing;
-        if let Standing::Serving { epoch } = standing {
-            standing = old.order(Order::Fence { epoch }, Terms::default()).await?.standing;
-            FailPoint::MoveStep.pass();
-        }
-        let unsent = match &record {
+        let unsent = match &known.record {
             Some(FailoverRecord { unsent: Some(unsent), .. }) => Some(unsent.clone()),
             Some(record) => Some(list_unsent(api, old, record).await?),
             None => None,
         };
-        let home = home.filter(|home| record.as_ref().is_some_and(|record| record.to == home.cell));
+        let has_sent_all = known.has_all_sent && unsent == Some((0, None));
+        if is_fenced && !has_sent_all && !is_purged {
+            let lost = || transient("no cell serves the account, so its unsent versions stay here");
+            rescue(api, known.rescue(old, home.ok_or_else(lost)?)).await?;
+        }
+        let home = home.filter(|home| known.record.as_ref().is_some_and(|record| record.to == home.cell));
         // Without unsent changes the cell has what the standby had, and goes on from there.
-        let served_from = match home.filter(|_| unsent == Some((0, None))) {
+        let served_from = match home.filter(|_| has_sent_all) {
             Some(home) => Some(home.status().await?.served_from),
             None => None,
         };
-        if let Standing::Fenced { epoch } = standing {
+        if is_fenced {
             let terms = Terms { served_from: served_from.unwrap_or(0), ..Terms::default() };
             old.order(Order::Keep { epoch }, terms).await?;
             FailPoint::MoveStep.pass();
@@ -54,6 +103,37 @@ pub(super) async fn depose(
         Ok(if served_from.is_some() { Phase::Copying } else { Phase::Clearing })
     };
     Ok(deposed.await)
+}
+
+async fn fence(old: &Link) -> Result<Standing, Failure> {
+    let standing = old.status().await?.standing;
+    let Standing::Serving { epoch } = standing else { return Ok(standing) };
+    let fenced = old.order(Order::Fence { epoch }, Terms::default()).await?;
+    FailPoint::MoveStep.pass();
+    Ok(fenced.standing)
+}
+
+/// Succeeds only if the serving cell has all versions of the deposed one.
+async fn rescue(api: &Api, pass: Rescue<'_>) -> Result<(), Failure> {
+    let (account, cell) = (pass.deposed.account, pass.deposed.cell.clone());
+    let why = match pass.run(&pace(api)).await {
+        Ok(None) => return Ok(()),
+        Ok(Some((count, first))) => format!("{count} unsent versions cannot be copied, first {first}"),
+        Err(Failure::Permanent(why)) => {
+            format!("unsent versions cannot be found; both cells must run the current build: {why}")
+        }
+        Err(silent @ Failure::Transient(_)) => return Err(silent),
+    };
+    // This replaces the reason from the time when the cell was down.
+    let copy = read_moves::copy(&api.directory.local_view(), account, &cell).map_err(transient)?;
+    if let Some(copy) = copy.filter(|copy| copy.trouble.as_ref() != Some(&why)) {
+        tracing::warn!(%account, %cell, why, "a deposed cell keeps an account, because it has versions that no other cell has");
+        let (seen, to, trouble) = ((copy.began, Phase::Deposed), Phase::Deposed, Some(why.clone()));
+        let note = StandbyCommand::NoteStandby { account, cell, seen, to, in_sync: None, trouble };
+        propose(api, note).await.map_err(transient)?;
+    }
+    tokio::time::sleep(RESCUE_RETRY_PAUSE).await;
+    Err(Failure::Transient(why))
 }
 
 /// Stores the changes that the standby lacked. Returns their number, and why the list is not complete.

@@ -13,7 +13,7 @@ mod cells_tests;
 pub mod claims;
 mod copies;
 pub mod damage;
-mod deposed;
+pub mod deposed;
 mod discards;
 mod drains;
 pub(crate) mod failover_names;

@@ -184,6 +184,8 @@ pub enum Call {
     },
     /// Answers false if the cell has a copy that [`DiscardProof::Provisional`] does not cover.
     IsProvisional,
+    /// Keeps, lists, merges or reads versions that a failover left behind.
+    Rescue(crate::rescue::Call),
 }
 
 impl Call {
@@ -219,6 +221,7 @@ impl Call {
             | Self::Holdings
             | Self::Drop { .. }
             | Self::Unsent { .. }
+            | Self::Rescue(_)
             | Self::Back { .. }
             | Self::Restore { .. }
             | Self::PutBack { .. }

@@ -14,6 +14,7 @@ pub mod limits;
 mod link;
 mod mover;
 pub mod replication;
+pub mod rescue;
 pub mod standby;
 mod standing;
 mod state;

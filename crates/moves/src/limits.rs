@@ -11,6 +11,8 @@ pub const ORDER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Chunks of one page that are on their way at once. Small ones may be more, up to these bytes: between regions each takes a long round trip.
 pub const CHUNKS_AT_ONCE: std::ops::RangeInclusive<usize> = 4..=32;
 pub const CHUNK_BYTES_AT_ONCE: u64 = 2 << 20;
+/// Versions that are copied from a deposed cell at once.
+pub const RESCUES_AT_ONCE: usize = 8;
 
 /// The source is fenced once a round of catching up takes at most this long. The bound doubles with each round that takes longer.
 pub const LAST_ROUND_FIRST: Duration = Duration::from_millis(50);

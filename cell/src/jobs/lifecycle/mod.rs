@@ -152,9 +152,22 @@ impl Passes {
             pass.bucket = Some(Bucket { next, ..bucket });
             return Ok(None);
         }
+        self.remove_if_spent(id).await?;
         let Bucket { lifecycle, began, rules, .. } = bucket;
         let ended = self.cx.index.local().time()?;
         Ok(Some(LifecycleReport { revision: lifecycle.revision, began, ended, rules }))
+    }
+
+    /// Deletes a hidden bucket whose last version has expired, because it counts among the account's buckets.
+    async fn remove_if_spent(&self, bucket: BucketId) -> Result<(), IndexError> {
+        let state = self.cx.index.local().bucket_state(bucket)?;
+        let spent = state.filter(|state| crate::meta::unsent::is_hidden(&state.name) && state.usage.objects == 0);
+        let Some(state) = spent else { return Ok(()) };
+        match self.execute(Command::DeleteBucket { bucket, name: state.name }).await {
+            // The bucket has got another version, or is gone already.
+            Ok(_) | Err(IndexError::Refused(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Reads a page on another thread, deletes what is due, and adds to the report. Returns where the next page begins.

@@ -29,6 +29,7 @@ pub(super) fn run(draft: &mut Draft<'_>, command: ReplicaCommand) -> Decision {
             match version {
                 Received::Version { object, body } => replica(draft, to, read(object)?, body, Holds::ByOrigin)?,
                 Received::Replica { object, body } => replica(draft, to, read(object)?, body, Holds::Overwritten)?,
+                Received::Unsent { object, body } => write::unsent::keep(draft, to, read(object)?, body)?,
                 Received::Marker(id) => marker(draft, to, id)?,
                 Received::Restored { object, body, began } => restored(draft, to, read(object)?, body, began)?,
             }
@@ -36,6 +37,8 @@ pub(super) fn run(draft: &mut Draft<'_>, command: ReplicaCommand) -> Decision {
         ReplicaCommand::Settle { bucket, versions } => {
             versions.iter().try_for_each(|settlement| settle(draft, bucket, settlement))?;
         }
+        ReplicaCommand::OpenUnsent { account } => write::unsent::open(draft, account)?,
+        ReplicaCommand::MergeUnsent { bucket, id } => write::unsent::merge(draft, bucket, &id)?,
     }
     Ok(Done::Ok)
 }

@@ -93,6 +93,11 @@ impl Record for Envelope {
             Command::PutFleetNotes(_) => V14,
             Command::Restore(_)
             | Command::Replica(ReplicaCommand::Receive { version: Received::Version { .. }, .. }) => V14,
+            Command::Replica(
+                ReplicaCommand::Receive { version: Received::Unsent { .. }, .. }
+                | ReplicaCommand::OpenUnsent { .. }
+                | ReplicaCommand::MergeUnsent { .. },
+            ) => V14,
             // Its rows are in the formats of the cell that they come from.
             Command::Move(MoveCommand::Import { page, .. }) => page.formats().fold(V11, u8::max),
             Command::Move(MoveCommand::Pin { .. } | MoveCommand::Forget { .. } | MoveCommand::KeepRegion { .. })

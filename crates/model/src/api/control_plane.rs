@@ -15,6 +15,7 @@ mod operations;
 mod settings;
 mod standbys;
 mod tls;
+mod unsent;
 mod write_off;
 
 pub use backups::{
@@ -37,6 +38,9 @@ pub use settings::{
 };
 pub use standbys::{AddStandby, BeginFailover, Failover, InSync, SetRegions, Standby, StandbyState, UnsentChange};
 pub use tls::{ExpiringCertificate, Process, ReportCertificates, TlsCertificate, TlsPurpose, TlsStatus};
+pub use unsent::{
+    Abandoned, AwaitedCell, KeptBytes, KeptMerged, KeptVersion, KeptVersions, ListKept, MergeKept, ReadKept,
+};
 pub use write_off::{AccountAtStake, AtStake, CopyAtStake, WrittenOffAccount};
 
 use crate::{

@@ -21,6 +21,7 @@ mod standbys;
 mod tombstones;
 pub mod undo;
 mod undo_transfer;
+mod unsent;
 mod uploads;
 mod versions;
 mod versions_model;

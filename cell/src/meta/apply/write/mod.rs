@@ -9,6 +9,7 @@
 
 mod marks;
 mod named_keys;
+pub(super) mod unsent;
 mod versions;
 
 use super::{
@@ -57,6 +58,8 @@ pub(super) enum Content {
     Upload { part_bytes: u64 },
     /// The blobs of an undo record.
     Recorded,
+    /// The blobs of a version that leaves the account's hidden bucket with this write.
+    Kept,
 }
 
 /// Whether the bucket's replication rules apply to a delete marker.
@@ -95,6 +98,7 @@ impl Writer<'_, '_> {
         let (at, row, now) = (At { bucket: self.bucket, key }, objects::row(self.bucket, key), self.draft.time());
         match content {
             Content::New(_) => check_key(self.draft, self.state.owner, object.encryption.as_ref())?,
+            Content::Kept => {}
             Content::Upload { part_bytes } => {
                 self.change.remove(Usage { bytes: part_bytes, objects: 0 });
                 self.change.uploads_removed += 1;

@@ -1,0 +1,154 @@
+//! `/v1/accounts/{account}/unsent`: the versions that failovers left behind, which the account's cell keeps.
+
+use super::{
+    Api,
+    error::Failure,
+    extract::{self, Body},
+    routes::{Call, Routes},
+};
+use crate::{
+    limits::standbys::ABANDONED_MAX,
+    reconcile::deposed::Known,
+    store::{command::Refusal, read, read_moves, record::moves::Phase},
+};
+use axum::{
+    Json,
+    extract::{Path, State},
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::control_plane::{
+        Abandoned, AwaitedCell, KeptBytes, KeptMerged, KeptVersion, KeptVersions, ListKept, MergeKept, ReadKept,
+    },
+};
+use bulkhead_moves::{
+    Link, Order, Standing,
+    call::{self, Chunk, Terms},
+    rescue,
+};
+use bulkhead_replica::{Reader, StoreError};
+
+pub fn routes(routes: Routes) -> Routes {
+    let page = Call::ask("/v1/accounts/{account}/unsent/list", "A page of the versions that failovers left behind.");
+    let bytes = Call::ask("/v1/accounts/{account}/unsent/read", "The next bytes of such a version, decrypted.");
+    let one =
+        Call::post("/v1/accounts/{account}/unsent/merge", "Move such a version into its bucket. May be repeated.");
+    let give_up = "Give up the versions that cannot be copied from a deposed cell, unless one is locked.";
+    routes
+        .call(page.admin().takes::<ListKept>().answers::<KeptVersions>(), list)
+        .call(bytes.admin().takes::<ReadKept>().answers::<KeptBytes>(), download)
+        .call(one.admin().takes::<MergeKept>().answers::<KeptMerged>(), merge)
+        .call(Call::post("/v1/accounts/{account}/unsent/abandon", give_up).admin().answers::<Abandoned>(), abandon)
+}
+
+fn failed(failure: call::Failure) -> Failure {
+    match failure {
+        call::Failure::Transient(why) => Failure::unavailable(why),
+        call::Failure::Permanent(why) => Failure::conflict(why),
+    }
+}
+
+async fn link(api: &Api, cell: &CellId, account: AccountId) -> Result<Link, Failure> {
+    api.cells.link(cell, account).await?.ok_or_else(|| Failure::unavailable(format!("cell {cell} is out of service")))
+}
+
+async fn home(api: &Api, account: AccountId) -> Result<Link, Failure> {
+    let known = read::account(&api.directory.view().await?, account)?.ok_or(Refusal::NoSuchAccount(account))?;
+    link(api, &known.cell, account).await
+}
+
+fn awaited(view: &dyn Reader, account: AccountId) -> Result<Vec<AwaitedCell>, StoreError> {
+    let deposed =
+        read_moves::copies(view, account)?.into_iter().filter(|(_, copy)| copy.phase() == Some(Phase::Deposed));
+    Ok(deposed.map(|(cell, copy)| AwaitedCell { cell, why: copy.trouble }).collect())
+}
+
+async fn page(api: &Api, account: AccountId, after: String) -> Result<(Vec<KeptVersion>, bool), Failure> {
+    home(api, account).await?.call(&rescue::Call::List { after }.into()).await.map_err(failed)
+}
+
+async fn list(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(ListKept { after }): Body<ListKept>,
+) -> Result<Json<KeptVersions>, Failure> {
+    let account = extract::id(&account)?;
+    // Read first: the versions of a cell that is not awaited any more are then in the list.
+    let awaited = awaited(&api.directory.view().await?, account)?;
+    let (versions, has_more) = page(&api, account, after).await?;
+    Ok(Json(KeptVersions { versions, has_more, awaited }))
+}
+
+async fn download(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(ReadKept { id, offset }): Body<ReadKept>,
+) -> Result<Json<KeptBytes>, Failure> {
+    let home = home(&api, extract::id(&account)?).await?;
+    if offset == 0 {
+        tracing::info!(account = %home.account, "an operator downloads a version that a failover left behind");
+    }
+    let chunk: Chunk = home.call(&rescue::Call::Download { id, offset }.into()).await.map_err(failed)?;
+    if !chunk.is_whole() {
+        return Err(Failure::unavailable("the bytes were damaged on their way from the cell; try again"));
+    }
+    Ok(Json(KeptBytes { base64: STANDARD.encode(chunk.bytes) }))
+}
+
+async fn merge(
+    State(api): State<Api>,
+    Path(account): Path<String>,
+    Body(MergeKept { id, allow_sse_s3 }): Body<MergeKept>,
+) -> Result<Json<KeptMerged>, Failure> {
+    let home = home(&api, extract::id(&account)?).await?;
+    match home.call::<()>(&rescue::Call::Merge { id, allow_sse_s3 }.into()).await {
+        Ok(()) => Ok(Json(KeptMerged { skipped: None })),
+        Err(call::Failure::Permanent(why)) => Ok(Json(KeptMerged { skipped: Some(why) })),
+        Err(call::Failure::Transient(why)) => Err(Failure::unknown(format!("{why}; the merge can be repeated"))),
+    }
+}
+
+async fn abandon(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Abandoned>, Failure> {
+    api.relies_on_directory().await?;
+    let home = home(&api, extract::id(&account)?).await?;
+    let (account, mut versions) = (home.account, Vec::new());
+    let deposed = awaited(&api.directory.view().await?, account)?;
+    // Without a reason, the versions are still being copied.
+    let Some(AwaitedCell { cell, .. }) = deposed.into_iter().find(|one| one.why.is_some()) else {
+        return Err(Failure::conflict(format!("no cell has failed to hand over versions of account {account}")));
+    };
+    let old = link(&api, &cell, account).await?;
+    let Standing::Fenced { epoch } = old.status().await.map_err(failed)?.standing else {
+        return Err(Failure::conflict(format!("cell {cell} is not fenced; try again in a minute")));
+    };
+    let known = Known::read(&api.directory.view().await?, account, &cell, epoch)?;
+    let mut pass = known.rescue(&old, &home);
+    while let Some(lacking) = pass.lacking().await.map_err(failed)? {
+        if let Some(locked) = lacking.iter().find(|one| one.is_locked) {
+            return Err(Failure::conflict(format!("nothing was given up, because {} is locked", locked.name)));
+        }
+        versions.extend(lacking.into_iter().map(|one| one.name));
+        if versions.len() > ABANDONED_MAX {
+            let why = format!("cell {cell} still has more than {ABANDONED_MAX} versions; fix the reason that it gives");
+            return Err(Failure::conflict(why));
+        }
+    }
+    if !versions.is_empty() {
+        tracing::warn!(%account, %cell, versions = versions.len(), "an operator gives up unsent versions");
+        old.order(Order::Keep { epoch }, Terms::default()).await.map_err(failed)?;
+    }
+    Ok(Json(Abandoned { versions }))
+}
+
+/// Refuses to delete an account that has no buckets, but kept versions. Its cell would refuse only after the directory has begun.
+pub(super) async fn check_none_kept(api: &Api, account: AccountId) -> Result<(), Failure> {
+    let has_failed_over = !read_moves::failovers(&api.directory.view().await?, account)?.is_empty();
+    // If the cell does not answer now, its own refusal protects the versions.
+    if has_failed_over && page(api, account, String::new()).await.is_ok_and(|(kept, _)| !kept.is_empty()) {
+        return Err(Failure::conflict(format!(
+            "account {account} has writes that a failover left behind; `bulkhead account unsent {account}` lists them, and --purge deletes them"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,120 @@
+//! Rescues the versions that a failover left behind: copies them from the deposed cell into a hidden bucket of the account in the cell that serves it.
+//!
+//! Every call may be repeated. Cells of another build read these types, so variants are only added at the end.
+
+use crate::{
+    Link, Pace,
+    call::{self, Failure},
+    limits::RESCUES_AT_ONCE,
+    transfer,
+};
+use bulkhead_model::Timestamp;
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Call {
+    /// To the deposed cell. Answers [`Candidates`].
+    Candidates { from: Search, failed_over: Option<Timestamp> },
+    /// To the serving cell. Answers the [`Candidate`]s that it lacks, or has with weaker locks.
+    Lacking(Vec<Candidate>),
+    /// To the deposed cell. Answers what [`Call::Store`] needs for the candidate with this summary.
+    Read { summary: Bytes },
+    /// To the serving cell. Answers [`call::Receipt`].
+    Store { version: Bytes },
+    /// Answers the next kept versions as `(Vec<KeptVersion>, has_more)`, in the order of their ids.
+    List { after: String },
+    /// Moves a kept version into its bucket. Fails permanently if that is not possible.
+    Merge { id: String, allow_sse_s3: bool },
+    /// Answers a [`call::Chunk`] with the decrypted bytes of a kept version that begin at `offset`.
+    Download { id: String, offset: u64 },
+}
+
+impl From<Call> for call::Call {
+    fn from(call: Call) -> Self {
+        Self::Rescue(call)
+    }
+}
+
+/// A position in the search for unsent versions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Search {
+    /// The versions that changed after this position of the standby. If the feed no longer has it, the search continues with all versions.
+    Feed(Bytes),
+    /// All versions, from the first bucket whose name is not before `bucket`, and there after the row with this family and key.
+    All { bucket: String, after: Option<(u8, Bytes)> },
+}
+
+impl Search {
+    pub const ALL: Self = Self::All { bucket: String::new(), after: None };
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidates {
+    pub found: Vec<Candidate>,
+    /// `None` at the end.
+    pub next: Option<Search>,
+}
+
+/// A version that may not have been sent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Candidate {
+    /// Bucket, key and version, for messages.
+    pub name: String,
+    pub is_locked: bool,
+    /// Only cells read this.
+    pub summary: Bytes,
+}
+
+/// One pass over a fenced account.
+pub struct Rescue<'l> {
+    pub deposed: &'l Link,
+    pub home: &'l Link,
+    /// `None` at the end.
+    pub search: Option<Search>,
+    /// The time of the failover, if it is known.
+    pub failed_over: Option<Timestamp>,
+}
+
+impl Rescue<'_> {
+    /// Returns the next versions that only the deposed cell has, or `None` at the end.
+    ///
+    /// # Errors
+    /// When a cell does not answer.
+    pub async fn lacking(&mut self) -> Result<Option<Vec<Candidate>>, Failure> {
+        let Some(from) = self.search.clone() else { return Ok(None) };
+        let search = Call::Candidates { from, failed_over: self.failed_over };
+        let Candidates { found, next } = self.deposed.call(&search.into()).await?;
+        let lacking = if found.is_empty() { found } else { self.home.call(&Call::Lacking(found).into()).await? };
+        self.search = next;
+        Ok(Some(lacking))
+    }
+
+    /// Copies every version that only the deposed cell has. Returns how many could not be copied and why the first one failed, if any did.
+    ///
+    /// # Errors
+    /// When a cell does not answer.
+    pub async fn run(mut self, pace: &Pace) -> Result<Option<(u64, String)>, Failure> {
+        let mut failed = None;
+        while let Some(lacking) = self.lacking().await? {
+            let links = (self.deposed, self.home);
+            let copies: Vec<_> = lacking.into_iter().map(|one| copy(links, one, pace).boxed()).collect();
+            let outcomes: Vec<_> = stream::iter(copies).buffered(RESCUES_AT_ONCE).collect().await;
+            for why in outcomes.into_iter().filter_map(Result::err) {
+                failed.get_or_insert((0, why)).0 += 1;
+            }
+        }
+        Ok(failed)
+    }
+}
+
+async fn copy((deposed, home): (&Link, &Link), candidate: Candidate, pace: &Pace) -> Result<(), String> {
+    let (deposed, home, Candidate { name, summary, .. }) = (deposed.fork(), home.fork(), candidate);
+    let copied = async {
+        let version = deposed.call(&Call::Read { summary }.into()).await?;
+        let receipt = home.call(&Call::Store { version }.into()).await?;
+        transfer::complete(receipt, &home, Some(pace), |blob, chunk| deposed.chunk(blob.id, chunk)).await
+    };
+    copied.await.map(drop).map_err(|failure: Failure| format!("{name}: {failure}"))
+}
