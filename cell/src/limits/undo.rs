@@ -13,6 +13,8 @@ pub const UNDO_SLACK: Duration = Duration::from_secs(60);
 pub const FORGOTTEN_PER_COMMAND: usize = 128;
 /// Accounts whose records one step of the job deletes.
 pub const FORGETTING_ACCOUNTS_MAX: usize = 64;
+/// Size of a page of a moving log, unless it has only one record. Values count twice, because the target adds the origins of blobs.
+pub const LOG_PAGE_BYTES_MAX: usize = 2 * super::moves::PAGE_BYTES_MAX;
 /// Commands that one call of a mover spends on deleting a copy's leftover records.
 pub const CLEARS_PER_CALL: usize = 16;
 /// Full disks get this fraction of an extent more than they lack, because compaction ignores an extent with little garbage.

@@ -13,6 +13,8 @@ pub const CHUNKS_AT_ONCE: std::ops::RangeInclusive<usize> = 4..=32;
 pub const CHUNK_BYTES_AT_ONCE: u64 = 2 << 20;
 /// Versions that are copied from a deposed cell at once.
 pub const RESCUES_AT_ONCE: usize = 8;
+/// Pages of an undo log between two pages of rows. While the log is behind, rows mostly bring objects that are replaced before their records can share them.
+pub const UNDO_PAGES_PER_ROUND: usize = 16;
 
 /// The source is fenced once a round of catching up takes at most this long. The bound doubles with each round that takes longer.
 pub const LAST_ROUND_FIRST: Duration = Duration::from_millis(50);

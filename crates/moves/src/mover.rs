@@ -158,14 +158,11 @@ impl Mover {
             }
         };
         // Once it has caught up, a copy that paused would never do so again.
-        let feed_end = if self.is_busy && self.round.is_none() { Some(source.status().await?.feed_end) } else { None };
+        let feed_end = if self.is_busy && !self.has_rows { Some(source.status().await?.feed_end) } else { None };
         let began = self.pace.clock.now();
         // Records share the bytes of the copy's objects. So they come after the first copy, and before the page that replaces those objects.
-        let has_records = if self.has_rows {
-            self.undo.page((&source, &target), now.began, Some(&self.pace)).await
-        } else {
-            Ok(false)
-        };
+        let has_records =
+            if self.has_rows { self.undo.pages((&source, &target), now.began, &self.pace).await } else { Ok(false) };
         let moved = transfer::page((&source, &target), now.began, status, Some(&self.pace)).await?;
         let took = self.pace.clock.now() - began;
         // A copy that paused while it is behind the account's writes could fall behind for good.

@@ -5,6 +5,7 @@
 use crate::{
     Link, Pace,
     call::{Call, Failure},
+    limits::UNDO_PAGES_PER_ROUND,
     transfer,
 };
 use bulkhead_model::Epoch;
@@ -71,6 +72,16 @@ impl UndoCopier {
         }
         let why = format!("cell {} has nodes of a build that cannot move undo logs: upgrade them", older.cell);
         Err(explained(source, Failure::Permanent(why)))
+    }
+
+    /// Carries pages until the copy has caught up, or the rows must have their turn. Returns whether it has caught up.
+    pub async fn pages(&mut self, cells: (&Link, &Link), began: Epoch, pace: &Pace) -> Result<bool, Failure> {
+        for _ in 0..UNDO_PAGES_PER_ROUND {
+            if self.page(cells, began, Some(pace)).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Carries one page. Returns whether the copy has all records that the source had when it was asked.

@@ -3,7 +3,10 @@
 //! Records are read in the order of time and item. The current millisecond can still get records before the last one read, so it is left for a later page.
 
 use crate::{
-    limits::moves::{PAGE_BLOB_BYTES, PAGE_BYTES_MAX, PAGE_ROWS_MAX},
+    limits::{
+        moves::{PAGE_BLOB_BYTES, PAGE_ROWS_MAX},
+        undo::LOG_PAGE_BYTES_MAX,
+    },
     meta::{
         command::Refusal,
         format::{self, Record, V14},
@@ -75,10 +78,11 @@ pub fn page(view: &dyn Reader, account: AccountId, from: Option<LogPosition>) ->
     let (mut is_full, mut is_held_back) = (false, false);
     while let Some((rest, _)) = within(&*cursor, &times) {
         let (record, blobs) = read(view, account, rest)?;
-        bytes += rest.len() + [&record.before, &record.body].into_iter().flatten().map(Bytes::len).sum::<usize>();
+        let [value, body] = [&record.before, &record.body].map(|part| part.as_ref().map_or(0, Bytes::len));
+        bytes += rest.len() + 2 * value + body;
         is_held_back = record.time >= time;
         is_full = records.len() == PAGE_ROWS_MAX
-            || !records.is_empty() && (bytes > PAGE_BYTES_MAX || blob_bytes >= PAGE_BLOB_BYTES);
+            || !records.is_empty() && (bytes > LOG_PAGE_BYTES_MAX || blob_bytes >= PAGE_BLOB_BYTES);
         if is_held_back || is_full {
             break;
         }
