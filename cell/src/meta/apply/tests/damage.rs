@@ -29,6 +29,7 @@ fn each_version_has_its_own_chunk_in_a_copy_and_in_a_backup() {
         let bucket = from.bucket("one", 1);
         from.must(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
         let chunks = [(); 2].map(|()| put(&mut from, bucket, is_encrypted));
+        to.time = from.time;
         Copier::begin(&mut from, &mut to, 1, None).catch_up(&from, &mut to);
         let page = export::page(&from.store, account(1), FOLLOWER, Default::default()).expect("it is followed").parcel;
         let later = put(&mut from, bucket, is_encrypted);
@@ -88,6 +89,7 @@ fn the_chunk_of_a_part_is_found_in_a_copy_and_in_a_backup() {
     let Command::PutPart { part: stored, .. } = &part else { panic!("it puts a part") };
     let chunk = ChunkId { blob: stored.segments[0].blob.into(), index: 0 };
     from.must(part);
+    to.time = from.time;
     Copier::begin(&mut from, &mut to, 1, None).catch_up(&from, &mut to);
 
     let found = names::of(&from.store, chunk).expect("memory").expect("referenced");
