@@ -141,7 +141,8 @@ pub async fn for_machines(
     let cell: Option<CellId> = cell.as_deref().map(extract::id).transpose()?;
     let view = api.directory.local_view();
     let version = read::generation(&view)?.published(read::settings_version(&view)?);
-    if version == known {
+    // A recovery restores `cell.undo-days` only at its end. Until then, the directory's value could make a cell delete undo logs.
+    if version == known || (cell.is_some() && read::is_on_hold(&view)?) {
         return Ok(Json(SettingsFor { version, rules: None }));
     }
     let reader = if cell.is_some() { Reader::Cells } else { Reader::Routers };

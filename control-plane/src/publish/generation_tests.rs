@@ -74,3 +74,13 @@ async fn a_new_generation_leaves_the_version_of_unchanged_settings_alone() {
     world.propose(Command::BeginGeneration).await;
     assert_eq!(get(&world, "/v1/settings/for?known=0").await, before);
 }
+
+#[tokio::test]
+async fn cells_keep_their_settings_while_the_directory_is_recovered() {
+    let (world, _) = lost_and_restored().await;
+    set_retries(&world, 3).await;
+    let poll = "/v1/settings/for?known=0&cell=c1";
+    assert!(get(&world, poll).await["rules"].is_object());
+    world.propose(Command::Recover(RecoveryStep::Doubt)).await;
+    assert!(get(&world, poll).await["rules"].is_null());
+}
