@@ -16,7 +16,7 @@ use crate::{
         DirectoryError, read, read_backups, read_hosts, read_moves,
         record::{
             Cell,
-            moves::{CopyRecord, Phase},
+            moves::{CopyRecord, CopyState, Phase},
         },
     },
 };
@@ -181,7 +181,10 @@ fn of_protection(
 /// The copies to which their accounts can fail over.
 fn spares(view: &dyn Reader, copies: &[(read_moves::CopyId, CopyRecord)]) -> Result<Vec<Spare>, StoreError> {
     let mut spares = Vec::new();
-    for ((account, cell), copy) in copies.iter().filter(|(_, copy)| copy.phase() == Some(Phase::Following)) {
+    // A copy that a move has left has no phase.
+    let follows =
+        |copy: &CopyRecord| copy.state == CopyState::Following && matches!(copy.phase(), None | Some(Phase::Following));
+    for ((account, cell), copy) in copies.iter().filter(|(_, copy)| follows(copy)) {
         let is_standby = copy.standby.is_some();
         let home = read::account(view, *account)?.map(|record| record.cell);
         spares.extend(home.map(|home| Spare { account: *account, home, cell: cell.clone(), is_standby }));

@@ -69,3 +69,16 @@ def test_a_router_with_an_empty_fleet_id_follows_nobody_until_the_id_is_written(
     file.write_text(fleet.json("control-plane", "recovery")["fleet"])
     fleet.account("b")
     wait("the router to report", lambda: "router-down" not in problems(fleet))
+
+
+def test_health_suggests_the_copy_that_a_move_has_left(fleet):
+    account = fleet.account("a")
+    account.bucket("files")
+    bodies = account.fill("files", 1, size=1000)
+    first, second = account.cell(), account.other_cell()
+    fleet.run("account", "move", account.id, "--to", second, "--wait", DEADLINE_SECONDS)
+    fleet.nodes("kill", second)
+    command = f"account failover {account.id} --to {first}"
+    wait("health to suggest the copy", lambda: problems(fleet).get("cell-down", {}).get("help", "").endswith(command))
+    fleet.run(*command.split(), "--yes")
+    account.assert_holds("files", bodies)
