@@ -6,7 +6,7 @@ use crate::{
     store::{
         command::{Command, Refusal, moves::MoveCommand, standbys::StandbyCommand},
         keys, read, read_moves,
-        record::moves::{CopyRecord, CopyState, Phase},
+        record::moves::{CopyRecord, CopyState},
     },
 };
 use bulkhead_model::{
@@ -41,7 +41,6 @@ pub(super) async fn choose(
     let view = api.directory.view().await?;
     let mut all: Vec<_> = read_moves::copies(&view, id)?
         .into_iter()
-        .filter(|(_, copy)| copy.phase() != Some(Phase::Deposed))
         .map(|(cell, copy)| (copy.state != CopyState::Following, cell))
         .collect();
     // A move back has taken over the record of its copy.
@@ -69,6 +68,10 @@ pub(super) async fn choose(
 
 async fn is_complete(link: &Link, is_stale: bool) -> Result<bool, call::Failure> {
     let status = link.status().await?;
+    // A deposed cell stays fenced until another cell has its unsent versions, and has the whole account meanwhile.
+    if is_stale && matches!(status.standing, Standing::Fenced { .. }) {
+        return Ok(true);
+    }
     if !matches!(status.standing, Standing::Copy { .. }) || status.read_to.is_none() {
         return Ok(false);
     }

@@ -30,7 +30,11 @@ pub fn of_standby(
 ) -> Option<Found> {
     let in_sync = copy.standby?.in_sync.map(|in_sync| in_sync.at);
     let (what, help) = match (copy.phase()?, &copy.trouble) {
-        (Phase::Deposed, _) => (
+        (Phase::Deposed, Some(trouble)) => (
+            format!("its cell has not handed over its unsent writes since the failover: {trouble}"),
+            "start that cell, or write it off and add another standby; bulkhead account unsent",
+        ),
+        (Phase::Deposed, None) => (
             "its cell has not answered since the failover".into(),
             "start that cell, or write it off and add another standby",
         ),

@@ -68,7 +68,7 @@ pub(super) async fn depose(
     old: &Link,
     home: Option<&Link>,
 ) -> Result<Result<Phase, Failure>, DirectoryError> {
-    let (epoch, is_fenced) = match fence(old).await {
+    let (epoch, is_fenced) = match fence(api, old).await {
         Ok(Standing::Fenced { epoch }) => (epoch, true),
         Ok(Standing::Copy { began: epoch } | Standing::Absent { after: epoch }) => (epoch, false),
         Ok(serving @ Standing::Serving { .. }) => return Ok(Err(transient(serving).of(&old.cell))),
@@ -105,9 +105,14 @@ pub(super) async fn depose(
     Ok(deposed.await)
 }
 
-async fn fence(old: &Link) -> Result<Standing, Failure> {
+async fn fence(api: &Api, old: &Link) -> Result<Standing, Failure> {
     let standing = old.status().await?.standing;
     let Standing::Serving { epoch } = standing else { return Ok(standing) };
+    // Read after the status: another failover may have given the account back to this cell.
+    let known = read::account(&api.directory.view().await.map_err(transient)?, old.account).map_err(transient)?;
+    if known.is_some_and(|known| known.cell == old.cell) {
+        return Ok(standing);
+    }
     let fenced = old.order(Order::Fence { epoch }, Terms::default()).await?;
     FailPoint::MoveStep.pass();
     Ok(fenced.standing)

@@ -16,7 +16,7 @@ use crate::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
-    Event, Link, Standing, Step,
+    Event, Link, Order, Standing, Step,
     call::{Call, Failure, Status, Terms},
 };
 use bulkhead_service::fail_point::FailPoint;
@@ -53,6 +53,12 @@ async fn activate(api: &Api, target: &Link, record: &MoveRecord) -> Result<(), F
     let (account, state) = (target.account, &record.state);
     let Step::Switched { claims } = state.step else { return Ok(()) };
     let mut status = target.status().await?;
+    // The target was deposed by an earlier failover, and still has its unsent versions.
+    if let Standing::Fenced { epoch } = status.standing
+        && epoch <= state.epoch
+    {
+        status = target.order(Order::Keep { epoch }, Terms::default()).await?;
+    }
     if let Standing::Copy { began } = status.standing {
         if began > state.epoch {
             // The record is from an old copy of the directory, and the recovery will end it.

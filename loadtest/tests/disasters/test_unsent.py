@@ -117,3 +117,27 @@ def test_a_deposed_cell_keeps_what_it_cannot_hand_over_until_the_operator_gives_
     assert "left behind" in fleet.fails("account", "delete", account.id)
     fleet.purge(account)
     wait("the cells to be empty", lambda: fleet.objects(home) == fleet.objects("c3") == 0)
+
+
+def test_a_deposed_cell_takes_over_again_and_neither_cell_loses_its_writes(fleet):
+    account = fleet.account("a")
+    account.bucket("worm", lock=True)
+    fleet.standby(account)
+
+    def write(key):
+        account.s3.put_object(Bucket="worm", Key=key, Body=key, **compliance())
+
+    home = fail_over_without(fleet, account, lambda: write("first"))
+    write("second")
+    fleet.nodes("kill", "c3")
+    fleet.nodes("start", home)
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--to", home, "--force", "--yes"))
+    account.assert_holds("worm", {"first": b"first"})
+    # The first cell never followed the second one, so no feed tells what it lacks.
+    fleet.nodes("start", "c3")
+    fleet.caught_up()
+    assert kept(fleet, account) == [("worm", "second")]
+    assert merge(fleet, account) == {}
+    account.assert_holds("worm", {"first": b"first", "second": b"second"})
+    assert kept(fleet, account) == []
+    fleet.caught_up()

@@ -103,7 +103,12 @@ fn remove(set: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Result<Outco
         return refused(id, format!("it has no standby in cell {cell}"));
     };
     if copy.phase() == Some(Phase::Deposed) {
-        return refused(id, format!("cell {cell} must be fenced first: start its nodes, or write it off"));
+        return refused(
+            id,
+            format!(
+                "cell {cell} must be fenced first, and hand over its unsent writes: start its nodes, or write it off"
+            ),
+        );
     }
     set.put_copy(id, cell, Some(&CopyRecord { state: CopyState::Unwanted, trouble: None, ..copy }))?;
     Ok(Ok(Done::Ok))
@@ -122,7 +127,7 @@ impl Successor {
         match self {
             Self::Standby => copy.phase() == Some(Phase::Following),
             Self::KeptCopy => copy.state == CopyState::Following,
-            Self::StaleCopy => copy.phase() != Some(Phase::Deposed),
+            Self::StaleCopy => true,
         }
     }
 }
@@ -136,7 +141,10 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
     let (copy, running) = (read_moves::copy(set.view, id, &to)?, read_moves::running(set.view, id)?);
     let purpose = if successor == Successor::Standby { Purpose::Switchover } else { Purpose::Move };
     let switchover = running.as_ref().filter(|record| record.purpose == purpose && record.state.to == to);
-    let is_usable = copy.as_ref().is_some_and(|copy| successor.accepts(copy));
+    // The unsent changes of a deposed cell are listed after it is fenced.
+    let is_unfenced = copy.as_ref().is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
+        && read_moves::failover(set.view, id, &to)?.is_some_and(|earlier| earlier.unsent.is_none());
+    let is_usable = !is_unfenced && copy.as_ref().is_some_and(|copy| successor.accepts(copy));
     if !is_usable && switchover.is_none_or(|record| record.state.keeps.is_none()) {
         return refused(id, format!("cell {to} has no complete standby of it"));
     }
