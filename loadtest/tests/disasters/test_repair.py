@@ -5,7 +5,7 @@ import os
 import shutil
 from pathlib import Path
 
-from fleet import DEADLINE_SECONDS, blueprint, read, wait
+from fleet import DEADLINE_SECONDS, FAR, NEAR, blueprint, read, wait
 
 
 def damaged(fleet, cell=None):
@@ -72,6 +72,24 @@ def test_a_damaged_object_is_repaired_from_a_backup_or_a_kept_copy(fleet):
     wait("the repair from the kept copy", lambda: repairs(fleet) == 2)
     account.assert_holds("data", bodies)
     assert damaged(fleet) == []
+
+
+def test_a_standby_repairs_a_damaged_object_and_skips_one_that_it_never_had(fleet):
+    account = fleet.account("a")
+    account.bucket("data")
+    account.fill("data", 1, 400_000, "broken")
+    home, bodies = account.cell(), account.fill("data", 1, 400_000)
+    fleet.damage(home)
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", "dev", "--region", FAR)
+    fleet.run("account", "regions", account.id, NEAR, FAR)
+    assert "data/broken0" in fleet.fails("account", "standby", "add", account.id, "--in", FAR, "--wait", DEADLINE_SECONDS)
+    fleet.caught_up()
+
+    fleet.damage(home, at=600_000)
+    read(account.s3, "data", "k0")
+    wait("the repair from the standby", lambda: repairs(fleet) == 1)
+    account.assert_holds("data", bodies)
+    assert is_unreadable(account, "broken0")
 
 
 def repairs(fleet):
