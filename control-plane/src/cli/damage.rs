@@ -43,7 +43,7 @@ pub async fn check(api: &Connection, accounts: &[AccountId], output: Output) -> 
     if damaged.is_empty() {
         return Ok(output);
     }
-    eprintln!("{}Their damaged data is not copied. All other objects are.", text(&damaged));
+    eprintln!("{}Their damaged data cannot be copied: see docs/runbooks.md#data-unreadable.", text(&damaged));
     Ok(output.ending_with(1))
 }
 
