@@ -190,6 +190,8 @@ pub struct FailOver {
     wait: Wait,
 }
 
+const UNDER_WAY: &str = "under way";
+
 /// What has become of one account.
 #[derive(Serialize)]
 struct Switched {
@@ -229,7 +231,8 @@ impl FailOver {
             &all.iter().map(row).collect::<Vec<_>>(),
             "No account is served there.",
         );
-        let forced = all.iter().filter(|one| one.is_forced && one.why.is_none()).map(|one| one.account_id).collect();
+        let is_served = |one: &&Switched| one.is_forced && one.why.as_deref() != Some(UNDER_WAY);
+        let forced = all.iter().filter(is_served).map(|one| one.account_id).collect();
         let text = text + &super::timers::notice(api, forced).await;
         Ok(Output::new(text, &all).ending_with(all.iter().any(|one| one.to.is_none()).into()))
     }
@@ -248,7 +251,7 @@ impl FailOver {
                 account_id,
                 to,
                 is_forced: is_failover,
-                why: if state == MoveState::Done { why } else { Some("under way".into()) },
+                why: if state == MoveState::Done { why } else { Some(UNDER_WAY.into()) },
             },
             Err(error) => Switched { account_id, to: None, is_forced: false, why: Some(error.to_string()) },
         }
