@@ -52,6 +52,9 @@ mod tests {
     async fn a_suspended_account_is_purged_only_for_a_deletion_at_its_epoch() {
         let node = Node::formed().await;
         node.put_account(ACCOUNT, 2).await;
+        while node.admin.index.replica().version() < super::FORMAT_OF_VERSIONS {
+            tokio::task::yield_now().await;
+        }
         let settings = Settings { suspended: true, version: 1, ..Settings::default() };
         node.admin.execute(Command::PutSettings { account: account(1), settings }).await.expect("it exists");
         for (query, expected) in

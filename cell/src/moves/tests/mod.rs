@@ -93,8 +93,11 @@ impl Cell {
         };
         let replica = Replica::open(config, Arc::new(Index::new(blueprint.capacity)), env.clone()).await.expect("new");
         replica.form(&[member(1)]).await.expect("one node needs no other");
-        assert!(replica.wait_ready(env.clock.now() + TIMEOUT).await);
-        replica.report_now().await;
+        let deadline = env.clock.now() + TIMEOUT;
+        while !replica.status().ready || replica.version() < crate::meta::format::NEWEST {
+            assert!(env.clock.now() < deadline, "the group does not reach the newest format");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
         let disks = vec![FaultyDisk::new(1, 1 << 40), FaultyDisk::new(2, 1 << 40)];
         let (index, chunks) = (IndexHandle::new(replica, env.clone(), node), chunk_store(&disks, &env).await);
         let names = Names::new(Endpoints::new(Client::new(None, None), &[]), env.clock.clone());
