@@ -12,6 +12,11 @@ def standbys(fleet, account):
     return [one for one in fleet.json("account", "standby") if one["account_id"] == account.id]
 
 
+def has_followed(fleet, account, cell):
+    progress = fleet.json("account", "move", account.id, "--to", cell, "--dry-run")["progress"]
+    return progress["objects_copied"] == progress["objects"]
+
+
 def account_in(fleet, name, cell):
     """An account in the cell, with one bucket of its name and no copy."""
     account = fleet.account(name)
@@ -32,7 +37,7 @@ def test_a_kept_copy_serves_before_and_after_the_new_cell_is_written_off(fleet):
         bodies[name] = account.fill(name, 1, prefix="before")
         fleet.run("account", "move", account.id, "--to", "c2")
         bodies[name] |= account.fill(name, 1, prefix="after")
-    wait("the copies to follow", lambda: fleet.objects("c1") >= 5)
+    wait("the copies to follow", lambda: all(has_followed(fleet, account, "c1") for account in (early, late)))
 
     fleet.nodes("kill", "c2")
     assert "account failover --cell c2" in fleet.fails("cell", "write-off", "c2", "--yes")
