@@ -13,7 +13,7 @@ use crate::{
     reconcile::headroom,
     store::{
         DirectoryError,
-        command::{Command, Refusal, moves::MoveCommand},
+        command::{Command, DisasterCommand, Refusal, moves::MoveCommand},
         read, record,
     },
 };
@@ -280,7 +280,7 @@ pub async fn replace_lost(
             )));
         }
     }
-    api.directory.propose(Command::ReplaceLostNode { cell: id, node }).await?;
+    api.directory.propose(Command::Disaster(DisasterCommand::ReplaceLostNode { cell: id, node })).await?;
     api.wake.notify_waiters();
     let Json(cell) = show(State(api), Path(cell)).await?;
     Ok((StatusCode::ACCEPTED, Json(cell)))

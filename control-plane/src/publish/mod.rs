@@ -8,7 +8,7 @@ use crate::{
     limits::{CHANGES_PER_ANSWER, FEED_CONFIRM, PUBLISH_INTERVAL},
     store::{
         Directory, DirectoryError,
-        command::Command,
+        command::{Command, DisasterCommand},
         format, read,
         record::{Cell, fleet::Recovery},
     },
@@ -55,7 +55,7 @@ impl Publisher {
         if fleet.is_none_or(|fleet| matches!(fleet.recovery, Recovery::Importing { .. })) {
             return Ok(());
         }
-        let begin = || async { directory.propose(Command::BeginGeneration).await.map(drop) };
+        let begin = || async { directory.propose(Command::Disaster(DisasterCommand::BeginGeneration)).await.map(drop) };
         self.generation.get_or_try_init(begin).await.copied()
     }
 

@@ -1,6 +1,7 @@
 //! Tests of what a failover drops from the standby, and what the directory takes over from it.
 
 use super::*;
+use crate::store::command::DisasterCommand;
 use crate::{
     recovery::compare::tests::held,
     store::apply::tests::{Fleet, account, cell, key},
@@ -20,9 +21,9 @@ fn fleet() -> Fleet {
     let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1).with_account(2);
     let bucket = |name: &str| Deleted::Bucket { name: name.into(), claim: ClaimId(5) };
     let deleted = [bucket("deleted"), bucket("created-again"), Deleted::Key(key(8))];
-    fleet.ok(Command::AddTombstones(
+    fleet.ok(Command::Disaster(DisasterCommand::AddTombstones(
         deleted.map(|what| Tombstone { account: account(1), what, epoch: Epoch(1) }).into(),
-    ));
+    )));
     fleet.ok(Command::ClaimBucket { bucket: "of-another".into(), account: account(2) });
     fleet
 }

@@ -17,7 +17,7 @@ use crate::{
     provision::Provisioner,
     store::{
         Directory, DirectoryError,
-        command::{Command, RecoveryStep, SetSetting, hold::HoldCommand},
+        command::{Command, DisasterCommand, RecoveryStep, SetSetting, hold::HoldCommand},
         format, read,
         record::fleet::{Fleet, Recovery},
     },
@@ -184,7 +184,7 @@ impl Keeper {
         let (cells, known) = (unheard.keys().cloned().collect(), read::hold(&self.directory.view().await?)?);
         // Nodes may reach different cells, so only the leader updates the list.
         if known.is_none_or(|known| known.unheard != cells && self.directory.replica().is_leader()) {
-            self.propose(Command::Hold(HoldCommand::AwaitCells { unheard: cells })).await?;
+            self.propose(Command::Disaster(DisasterCommand::Hold(HoldCommand::AwaitCells { unheard: cells }))).await?;
         }
         self.standing.hold(unheard.into_values().chain(hosts).collect(), conflicts);
         Ok(fleet.recovery == Recovery::Done)
@@ -197,7 +197,7 @@ impl Keeper {
             self.step(RecoveryStep::Trust { last_claim }).await?;
         }
         if read::is_on_hold(before)? && read::hold(&self.directory.view().await?)?.is_some() {
-            self.propose(Command::Hold(HoldCommand::LiftHold)).await?;
+            self.propose(Command::Disaster(DisasterCommand::Hold(HoldCommand::LiftHold))).await?;
         }
         conflicts.truncate(CONFLICTS_MAX);
         for conflict in &conflicts {

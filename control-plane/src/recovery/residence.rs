@@ -11,7 +11,7 @@ use crate::{
     domain::{account::unique_email, cell},
     limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS},
     store::{
-        command::{Command, RecoveryStep, hold::HoldCommand, moves::MoveCommand},
+        command::{Command, DisasterCommand, RecoveryStep, hold::HoldCommand, moves::MoveCommand},
         read, read_backups, read_moves, read_tombstones,
         record::{
             Account, KeyState,
@@ -353,7 +353,7 @@ impl Planner<'_> {
     }
 
     fn hold(&mut self, command: HoldCommand) {
-        self.plan.commands.push(Command::Hold(command));
+        self.plan.commands.push(Command::Disaster(DisasterCommand::Hold(command)));
     }
 }
 

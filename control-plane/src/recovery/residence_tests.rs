@@ -1,6 +1,7 @@
 //! Tests of where a recovery places accounts, and of the copies that it records.
 
 use super::*;
+use crate::store::command::DisasterCommand;
 use crate::{
     limits::standbys::EPOCHS_SKIPPED_ON_HOLD,
     recovery::compare::tests::held,
@@ -64,7 +65,7 @@ fn counts(fleet: &Fleet) -> Vec<u64> {
 
 fn purge(fleet: &mut Fleet, epoch: u64) {
     let tombstone = Tombstone { account: account(1), what: Deleted::Account, epoch: Epoch(epoch) };
-    fleet.ok(Command::AddTombstones(vec![tombstone]));
+    fleet.ok(Command::Disaster(DisasterCommand::AddTombstones(vec![tombstone])));
 }
 
 #[test]
@@ -78,7 +79,7 @@ fn an_account_that_moved_to_a_lost_cell_keeps_its_copies_and_fails_over_above_an
         (CopyState::Following, Some(Phase::Following))
     );
 
-    fleet.ok(Command::Hold(HoldCommand::AwaitCells { unheard: [cell("c2")].into() }));
+    fleet.ok(Command::Disaster(DisasterCommand::Hold(HoldCommand::AwaitCells { unheard: [cell("c2")].into() })));
     fleet.ok(Command::Standby(StandbyCommand::FailOver { account: account(1), to: cell("c3") }));
     assert_eq!(home(&fleet), Some((cell("c3"), EPOCHS_SKIPPED_ON_HOLD + 2)));
 }

@@ -9,7 +9,7 @@ use crate::{
     domain::cell,
     limits::NODE_IDS_SKIPPED,
     store::{
-        command::{Command, RecoveryStep, hold::HoldCommand, recovery::AdoptedCell},
+        command::{Command, DisasterCommand, RecoveryStep, hold::HoldCommand, recovery::AdoptedCell},
         read,
         record::Cell,
     },
@@ -99,7 +99,7 @@ impl Keeper {
             created: self.provisioner.requested(id).unwrap_or(self.env.clock.wall()),
             waived: false,
         };
-        self.propose(Command::Hold(HoldCommand::RecordCell(placeholder))).await?;
+        self.propose(Command::Disaster(DisasterCommand::Hold(HoldCommand::RecordCell(placeholder)))).await?;
         tracing::warn!(cell = %id, "the directory lacked this cell, which has not answered yet");
         Ok(true)
     }
@@ -107,7 +107,9 @@ impl Keeper {
     async fn adopt(&self, found: &FoundCell, record: AdoptedCell) -> Result<(), RecoveryError> {
         let id = &found.cell;
         let command = match self.directory.local_cell(id)? {
-            Some(known) if known.is_placeholder() => Command::Hold(HoldCommand::RecordCell(record)),
+            Some(known) if known.is_placeholder() => {
+                Command::Disaster(DisasterCommand::Hold(HoldCommand::RecordCell(record)))
+            }
             Some(_) | None => Command::Recover(RecoveryStep::AdoptCell(record)),
         };
         self.propose(command).await?;

@@ -2,6 +2,8 @@
 //!
 //! The proposer adds the time, new ids and the placement candidates; `apply` decides. Formats are frozen.
 
+pub use disaster::DisasterCommand;
+
 use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11, V12};
 use super::record::{Answered, Certified};
 use crate::domain::slo::ProbeNote;
@@ -11,12 +13,12 @@ use bulkhead_model::{
         AccountState, CellNode, CellState, Figures, OperationKind, OperationState, Quota, ReplaceStep, Role, Target,
     },
     settings::SettingValue,
-    tombstone::Tombstone,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 pub mod backups;
+mod disaster;
 pub mod hold;
 pub mod hosts;
 pub mod moves;
@@ -342,16 +344,7 @@ pub enum Command {
     Standby(standbys::StandbyCommand),
     Backup(Box<backups::BackupCommand>),
     // From here on: version 12.
-    /// Starts a new [generation](super::record::generation) of version numbers.
-    BeginGeneration,
-    /// Replaces a node whose data is gone, without waiting for it. Takes the place of the replacement of another node.
-    ReplaceLostNode {
-        cell: CellId,
-        node: NodeId,
-    },
-    /// Records deletions, each with a path of its own. Skips those of which a later one is recorded.
-    AddTombstones(Vec<Tombstone>),
-    Hold(hold::HoldCommand),
+    Disaster(DisasterCommand),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -453,8 +446,7 @@ impl Command {
             Self::Host(_) | Self::Rollout(_) => V10,
             Self::Standby(standbys::StandbyCommand::FailOverToCopy { .. }) => super::format::V12,
             Self::Standby(_) | Self::Backup(_) => V11,
-            Self::BeginGeneration | Self::ReplaceLostNode { .. } => V12,
-            Self::AddTombstones(_) | Self::Hold(_) => V12,
+            Self::Disaster(_) => V12,
         }
     }
 
@@ -462,7 +454,8 @@ impl Command {
     pub fn name(&self) -> String {
         let shown = match self {
             Self::Move(command) => format!("{command:?}"),
-            Self::Hold(command) => format!("{command:?}"),
+            Self::Disaster(DisasterCommand::Hold(command)) => format!("{command:?}"),
+            Self::Disaster(command) => format!("{command:?}"),
             Self::Host(command) => format!("{command:?}"),
             Self::Rollout(command) => format!("{command:?}"),
             Self::Standby(command) => format!("{command:?}"),

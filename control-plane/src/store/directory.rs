@@ -1,7 +1,7 @@
 //! The handle to the replicated directory: propose a command, read a view. Cheap to clone.
 
 use super::{
-    command::{Command, Done, Envelope, Outcome, Refusal},
+    command::{Command, DisasterCommand, Done, Envelope, Outcome, Refusal},
     format,
 };
 use crate::{
@@ -82,7 +82,7 @@ impl Directory {
     /// As [`Directory::propose`].
     pub async fn add_tombstones(&self, tombstones: Vec<Tombstone>) -> Result<(), DirectoryError> {
         if !tombstones.is_empty() && self.replica.version() >= format::V12 {
-            self.propose(Command::AddTombstones(tombstones)).await?;
+            self.propose(Command::Disaster(DisasterCommand::AddTombstones(tombstones))).await?;
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use super::{Lines, cell};
 use crate::store::{
-    command::{Command, Envelope},
+    command::{Command, DisasterCommand, Envelope},
     record::gone::LostNode,
 };
 use bulkhead_model::{NodeId, Timestamp};
@@ -10,7 +10,7 @@ use bulkhead_model::{NodeId, Timestamp};
 #[test]
 fn a_lost_node_has_the_bytes_it_was_released_with() {
     let mut lines = Lines::default();
-    let command = Command::ReplaceLostNode { cell: cell(), node: NodeId(4) };
+    let command = Command::Disaster(DisasterCommand::ReplaceLostNode { cell: cell(), node: NodeId(4) });
     lines.add("Command.ReplaceLostNode", &Envelope { time: Timestamp(300), command, who: Some("ci".into()) });
     lines.add("LostNode", &LostNode { cell_created: Timestamp(300), node: NodeId(4) });
     let pinned: Vec<_> = include_str!("golden/lost_nodes.txt").lines().collect();

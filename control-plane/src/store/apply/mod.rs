@@ -53,7 +53,7 @@ pub(crate) mod tests;
 mod write_off_tests;
 
 use super::{
-    command::{Command, Done, Envelope, Outcome},
+    command::{Command, DisasterCommand, Done, Envelope, Outcome},
     format, keys,
 };
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
@@ -86,6 +86,15 @@ impl Machine for DirectoryMachine {
     }
 }
 
+fn disaster(set: &mut ChangeSet<'_>, command: DisasterCommand) -> Result<Outcome, StoreError> {
+    match command {
+        DisasterCommand::BeginGeneration => generation::begin(set),
+        DisasterCommand::ReplaceLostNode { cell, node } => replacements::begin_lost(set, cell, node),
+        DisasterCommand::AddTombstones(all) => tombstones::add(set, all),
+        DisasterCommand::Hold(command) => hold::run(set, command),
+    }
+}
+
 fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreError> {
     match command {
         Command::CreateAccount(create) => accounts::create(set, create),
@@ -96,16 +105,13 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::ActivateKey { key } => access_keys::activate(set, key),
         Command::BeginDeleteKey { account, key } => access_keys::begin_delete(set, account, key),
         Command::ForgetKey { key } => access_keys::forget(set, key),
-        Command::StampCell { cell, blueprint, blueprint_hash, capacity } => {
-            cells::stamp(set, cell, blueprint, blueprint_hash, capacity)
-        }
+        Command::StampCell { cell, blueprint: b, blueprint_hash: h, capacity: c } => cells::stamp(set, cell, b, h, c),
         Command::PlanCell { cell, nodes } => cells::plan(set, cell, nodes),
         Command::MoveCell { cell, to } => cells::change_state(set, cell, to),
         Command::ClaimBucket { bucket, account } => buckets::claim(set, bucket, account),
         Command::CommitBucket { bucket, claim } => buckets::commit(set, bucket, claim),
         Command::ReleaseBucket { bucket, claim } => buckets::release(set, bucket, claim),
         Command::ReplaceNode { cell, node } => replacements::begin(set, cell, node),
-        Command::ReplaceLostNode { cell, node } => replacements::begin_lost(set, cell, node),
         Command::PlanReplacement { cell, node } => replacements::plan(set, cell, node),
         Command::MoveReplacement { cell, node, to } => replacements::advance(set, cell, node, to),
         Command::FinishReplacement { cell, node } => replacements::finish(set, cell, node),
@@ -138,7 +144,6 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::BeginIdempotent { key, request } => idempotent::begin(set, key, request),
         Command::FinishIdempotent { key, answer } => idempotent::finish(set, key, answer),
         Command::Recover(step) => recovery::step(set, step),
-        Command::BeginGeneration => generation::begin(set),
         Command::SetSetting(change) => dynamic::set(set, change),
         Command::StepSetting { setting, seen, ready } => dynamic::step(set, setting, seen, ready),
         Command::FinishSetting { setting, seen } => dynamic::finish(set, setting, seen),
@@ -153,8 +158,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::Move(command) => moves::run(set, command),
         Command::Standby(command) => standbys::run(set, command),
         Command::Backup(command) => backups::run(set, *command),
-        Command::AddTombstones(all) => tombstones::add(set, all),
-        Command::Hold(command) => hold::run(set, command),
+        Command::Disaster(command) => disaster(set, command),
         Command::Host(command) => hosts::run(set, command),
         Command::Rollout(command) => rollouts::run(set, command),
         Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),
