@@ -29,7 +29,7 @@ async fn get(world: &World, path: &str) -> Value {
 }
 
 async fn set_retries(world: &World, percent: u64) {
-    let change = json!({ "value": percent, "bake_seconds": 0, "expected_version": 0 });
+    let change = Value::from_iter([("value", percent), ("bake_seconds", 0), ("expected_version", 0)]);
     let (status, answer) = world.call(Method::PUT, "/v1/settings/router.retry-percent", Some(change)).await;
     assert_eq!(status, StatusCode::ACCEPTED, "{answer}");
 }
@@ -49,7 +49,7 @@ async fn a_router_with_a_version_of_the_lost_history_fetches_the_whole_table() {
 
     restored.add_cell("c5", "us-east-1", 100).await;
     let feed = get(&restored, &format!("/v1/routing/changes?after={version}")).await;
-    assert_eq!((&feed["reset"], &feed["changes"][0]["version"]), (&json!(false), &json!(version + 1)));
+    assert_eq!((&feed["reset"], &feed["changes"][0]["version"]), (&json!(false), &Value::from(version + 1)));
 }
 
 #[tokio::test]
