@@ -155,8 +155,8 @@ pub fn missing(view: &dyn Reader, account: AccountId) -> Failure {
 
 fn cannot_restore(account: AccountId, cell: &CellId) -> Failure {
     Failure::not_found(format!(
-        "account {account} was written off with its cell {cell}: its data is lost, and it cannot be restored; `bulkhead cell written-off {cell}` \
-         shows what it had, and `bulkhead backup list {account}` whether it has a backup"
+        "account {account} was written off with its cell {cell}, so it can come back only from a backup; `bulkhead backup list {account}` shows \
+         its backups, and `bulkhead cell written-off {cell}` what it had"
     ))
 }
 
@@ -203,7 +203,7 @@ mod tests {
         let (status, begun) = write_off().await;
         assert_eq!((status, &begun["state"]), (StatusCode::ACCEPTED, &json!("running")), "{begun}");
         let restore = async || world.call(Method::POST, &format!("/v1/accounts/{eve}/restore"), None).await;
-        assert!(message(&restore().await.1).contains("it cannot be restored"), "{:?}", restore().await);
+        assert!(message(&restore().await.1).contains("only from a backup"), "{:?}", restore().await);
         write_off::pass(&world.api.directory).await.expect("readable");
         let (status, gone) = restore().await;
         assert_eq!(status, StatusCode::NOT_FOUND);
