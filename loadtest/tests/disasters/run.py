@@ -14,7 +14,7 @@ from pathlib import Path
 from fleet import Fleet
 
 # The tests mostly wait for their fleets.
-AT_ONCE = int(os.environ.get("DISASTERS_AT_ONCE", "2"))
+AT_ONCE = int(os.environ.get("DISASTERS_AT_ONCE", "3"))
 
 
 def find(parts):
