@@ -46,12 +46,13 @@ def test_a_kept_copy_serves_before_and_after_the_new_cell_is_written_off(fleet):
     fleet.run("account", "failover", early.id, "--force", "--yes")
     early.assert_holds("early", bodies["early"])
 
-    # The write-off succeeds while the cell with the copy is down too.
+    # The write-off begins while the cell with the copy is down too, and ends when that cell is back.
     fleet.nodes("kill", "c1")
-    written_off = wait("the write-off", lambda: fleet.run("cell", "write-off", "c2", "--yes"))
+    written_off = wait("the write-off", lambda: fleet.run("cell", "write-off", "c2", "--yes", "--wait", 0))
     assert f"account failover {late.id} --to c1" in written_off.output
     fleet.nodes("start", "c1")
     early.assert_holds("early", bodies["early"])
+    wait("the end of the write-off", lambda: any(cell["state"] == "retired" for cell in fleet.json("cell", "list")))
     try:
         early.bucket("late")
         raise AssertionError("another account has taken the bucket name")
