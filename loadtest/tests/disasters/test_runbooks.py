@@ -69,8 +69,8 @@ def test_the_runbook_for_a_lost_cell_brings_back_every_protected_account(fleet):
     runbook.step(4)
     assert bare.id in runbook.step(5, status=1)
     backed.assert_holds("backed", of_backed)
-    missing = runbook.step(6)
-    assert bare.id in missing and backed.id not in missing and standby.id not in missing
+    written_off = runbook.step(6)
+    assert bare.id in written_off and backed.id in written_off and standby.id not in written_off
     runbook.step(7)
     runbook.step(8)
     runbook.assert_finished()
