@@ -116,8 +116,11 @@ fn earliest(world: &World) -> Timestamp {
     undo::window(&world.store, account(1)).expect("memory").expect("it has a log").since
 }
 
-/// Account 1's objects at a moment, by bucket and key. Each has the ids that decrypt it instead of its own, and its inline body.
-fn past(world: &World, at: Timestamp) -> BTreeMap<(String, String), (Object, Vec<BlobId>, Option<Bytes>)> {
+/// An object without its ids of blobs, the ids that decrypt it, and its inline body.
+type Portable = (Object, Vec<BlobId>, Option<Bytes>);
+
+/// Account 1's objects at a moment, by bucket and key.
+fn past(world: &World, at: Timestamp) -> BTreeMap<(String, String), Portable> {
     assert_eq!(undo::refuses(&world.store, account(1), at, world.time).expect("memory"), None);
     let (mut found, mut from) = (BTreeMap::new(), String::new());
     while let Some(name) = restore::next_bucket(&world.store, account(1), &from).expect("memory") {
