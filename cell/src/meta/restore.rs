@@ -43,8 +43,8 @@ pub struct Restore {
     pub position: Position,
     pub counts: Counts,
     pub failures: Vec<String>,
-    /// Set by [`RestoreCommand::Begin`]. A restore of format 12 does not pause the lifecycle rules that it brings back, replicate its deletions, keep
-    /// replication rules, or skip objects whose named key is destroyed.
+    /// Set by [`RestoreCommand::Begin`]. A restore of format 12 does not pause the lifecycle rules that it brings back, replicate its deletions, or keep
+    /// replication rules.
     pub is_guarded: bool,
     pub is_cancelled: bool,
 }

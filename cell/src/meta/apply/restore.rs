@@ -10,9 +10,7 @@ use crate::{
     limits::undo::RESTORE_FAILURES_KEPT,
     meta::{
         command::{BucketChange, Condition, Done, Refusal},
-        copy,
-        encryption::KeyKind,
-        format,
+        copy, format,
         identity::{Identity, Revision},
         keys::{
             self, accounts, buckets, objects,
@@ -275,12 +273,7 @@ impl Restorer<'_, '_> {
             }
             let (then, now) =
                 (row.get(&Past { view, bucket: &then })?, now.as_deref().map(format::decode).transpose()?);
-            if restore::object_effect(then.as_ref(), now.as_ref()).is_none() {
-                continue;
-            }
-            if self.restore.is_guarded && self.needs_destroyed_key(then.as_ref())? {
-                self.fail(format!("object {key:?} of bucket {name}: its KMS key has been destroyed"));
-            } else {
+            if restore::object_effect(then.as_ref(), now.as_ref()).is_some() {
                 changes.push((key, then));
             }
         }
@@ -299,11 +292,5 @@ impl Restorer<'_, '_> {
             }
             Ok(())
         })
-    }
-
-    fn needs_destroyed_key(&self, object: Option<&Object>) -> Decision<bool> {
-        let kind = object.and_then(|object| object.encryption.as_ref()).map(|encryption| &encryption.kind);
-        let Some(KeyKind::Named(named)) = kind else { return Ok(false) };
-        Ok(self.draft.get(&keys::named_keys::key(self.account, named.key))?.is_none())
     }
 }
