@@ -101,7 +101,8 @@ pub(super) async fn begin(
     let target = checked(&view, account, target, admin.env.clock.wall())?;
     drop(view);
     let command = if admin.index.replica().version() >= V14 {
-        Command::Restore(RestoreCommand::Begin { account, id, target, day_ms: admin.calls.days.day().millis() })
+        let (day_ms, managed_key) = (admin.calls.days.day().millis(), admin.calls.managed_key_id(account).await?);
+        Command::Restore(RestoreCommand::Begin { account, id, target, day_ms, managed_key })
     } else {
         Command::Undo(UndoCommand::BeginRestore { account, id, target })
     };

@@ -151,7 +151,7 @@ impl Record for Restore {
     const WHAT: &'static str = "a restore";
     const NEWEST: u8 = V14;
 
-    later_fields! { |_| V12; is_guarded: V14, is_cancelled: V14 }
+    later_fields! { |_| V12; is_guarded: V14, is_cancelled: V14, managed_key: V14 }
 }
 
 impl Record for Marker {

@@ -3,6 +3,7 @@
 //! Pages are planned from one node's state, and only name items. `apply` compares each of them again.
 
 use super::{
+    encryption::NamedKeyId,
     format,
     keys::{
         self, accounts, buckets,
@@ -47,13 +48,15 @@ pub struct Restore {
     /// replication rules.
     pub is_guarded: bool,
     pub is_cancelled: bool,
+    /// The account's managed KMS key, which has no row. An object with any other key that has no row is skipped, because that key is destroyed.
+    pub managed_key: Option<NamedKeyId>,
 }
 
 /// Commands that return an account to an earlier state. All need format 14. `day_ms` is the length of a day for the waiting periods of named keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RestoreCommand {
     /// Begins a restore to a moment, and restarts pending key deletions. Does nothing if the last restore has this id.
-    Begin { account: AccountId, id: u32, target: Target, day_ms: u64 },
+    Begin { account: AccountId, id: u32, target: Target, day_ms: u64, managed_key: Option<NamedKeyId> },
     /// Stops the restore with this id, if it is running. Its changes so far stay.
     Cancel { account: AccountId, id: u32 },
     /// The order `Activate` for a copy that may lack changes. Also pauses its lifecycle rules and restarts its pending key deletions.

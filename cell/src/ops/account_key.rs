@@ -6,7 +6,7 @@ use crate::{
     limits::encryption::KEY_CREATION_TRIES,
     meta::{
         command::{Command, Refusal},
-        encryption::{AccountKey, AccountKeyId, KeyCommand},
+        encryption::{AccountKey, AccountKeyId, KeyCommand, NamedKeyId},
         format::FORMAT_OF_ENCRYPTION,
         index::Origin,
         view::IndexView,
@@ -47,6 +47,15 @@ impl NodeContext {
             Some(stored) => slowly(caller, self.unwrap_key(account, &stored)).await,
             None => slowly(caller, self.create_key(caller, account)).await,
         }
+    }
+
+    /// The id of the account's managed KMS key; `None` if the account has never encrypted anything.
+    ///
+    /// # Errors
+    /// [`OpError::KeyUnavailable`].
+    pub async fn managed_key_id(&self, account: AccountId) -> Result<Option<NamedKeyId>, OpError> {
+        let Some(stored) = self.index.local().account_key(account)? else { return Ok(None) };
+        Ok(Some(super::kms::usage::managed(&self.unwrap_key(account, &stored).await?).key))
     }
 
     async fn unwrap_key(&self, account: AccountId, stored: &AccountKey) -> Result<OpenKey, OpError> {

@@ -10,7 +10,9 @@ use crate::{
     limits::undo::RESTORE_FAILURES_KEPT,
     meta::{
         command::{BucketChange, Condition, Done, Refusal},
-        copy, format,
+        copy,
+        encryption::{KeyKind, NamedKeyId},
+        format,
         identity::{Identity, Revision},
         keys::{
             self, accounts, buckets, objects,
@@ -32,7 +34,9 @@ use std::collections::BTreeSet;
 
 pub(super) fn run(draft: &mut Draft<'_>, command: RestoreCommand) -> Decision {
     match command {
-        RestoreCommand::Begin { account, id, target, day_ms } => begin(draft, account, id, target, Some(day_ms))?,
+        RestoreCommand::Begin { account, id, target, day_ms, managed_key } => {
+            begin(draft, account, id, target, Some((day_ms, managed_key)))?
+        }
         RestoreCommand::Cancel { account, id } => cancel(draft, account, id)?,
         RestoreCommand::Activate { account, began, epoch, terms, day_ms } => {
             let was_copy = matches!(moves::residence(draft, account)?.standing, Standing::Copy { .. });
@@ -48,13 +52,13 @@ pub(super) fn run(draft: &mut Draft<'_>, command: RestoreCommand) -> Decision {
     Ok(Done::Ok)
 }
 
-/// The command of format 12 has no `day_ms`, and begins a restore that is not [guarded](Restore::is_guarded).
+/// The command of format 12 has no `guards` (the length of a day and the managed key), and begins a restore that is not [guarded](Restore::is_guarded).
 pub(super) fn begin(
     draft: &mut Draft<'_>,
     account: AccountId,
     id: u32,
     target: Target,
-    day_ms: Option<u64>,
+    guards: Option<(u64, Option<NamedKeyId>)>,
 ) -> Decision<()> {
     match moves::residence(draft, account)?.standing {
         Standing::Serving { .. } => {}
@@ -73,13 +77,25 @@ pub(super) fn begin(
     // So `began` is a moment before all that the restore changes.
     draft.cell.time = Timestamp(began.0 + 1);
     let (position, counts) = (target.start(), Counts::default());
-    let (failures, is_guarded, is_cancelled) = (Vec::new(), day_ms.is_some(), false);
-    let restore =
-        Restore { id, target, began, ended: None, step: 0, position, counts, failures, is_guarded, is_cancelled };
+    let (failures, is_guarded, is_cancelled) = (Vec::new(), guards.is_some(), false);
+    let managed_key = guards.and_then(|(_, managed_key)| managed_key);
+    let restore = Restore {
+        id,
+        target,
+        began,
+        ended: None,
+        step: 0,
+        position,
+        counts,
+        failures,
+        is_guarded,
+        is_cancelled,
+        managed_key,
+    };
     draft.put(keys::undo::restore(account), &restore);
     draft.put(keys::undo::restoring(account), &());
     // Restored objects may need a key that is about to be destroyed.
-    day_ms.map_or(Ok(()), |day_ms| timers::restart_key_deletions(draft, account, day_ms))
+    guards.map_or(Ok(()), |(day_ms, _)| timers::restart_key_deletions(draft, account, day_ms))
 }
 
 fn cancel(draft: &mut Draft<'_>, account: AccountId, id: u32) -> Decision<()> {
@@ -273,7 +289,12 @@ impl Restorer<'_, '_> {
             }
             let (then, now) =
                 (row.get(&Past { view, bucket: &then })?, now.as_deref().map(format::decode).transpose()?);
-            if restore::object_effect(then.as_ref(), now.as_ref()).is_some() {
+            if restore::object_effect(then.as_ref(), now.as_ref()).is_none() {
+                continue;
+            }
+            if self.needs_destroyed_key(then.as_ref())? {
+                self.fail(format!("object {key:?} of bucket {name}: its KMS key has been destroyed"));
+            } else {
                 changes.push((key, then));
             }
         }
@@ -292,5 +313,11 @@ impl Restorer<'_, '_> {
             }
             Ok(())
         })
+    }
+
+    fn needs_destroyed_key(&self, object: Option<&Object>) -> Decision<bool> {
+        let kind = object.and_then(|object| object.encryption.as_ref()).map(|encryption| &encryption.kind);
+        let (Some(KeyKind::Named(named)), Some(managed)) = (kind, self.restore.managed_key) else { return Ok(false) };
+        Ok(named.key != managed && self.draft.get(&keys::named_keys::key(self.account, named.key))?.is_none())
     }
 }

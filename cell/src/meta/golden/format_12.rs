@@ -38,6 +38,7 @@ pub(super) fn add(lines: &mut Lines) {
             failures,
             is_guarded: false,
             is_cancelled: false,
+            managed_key: None,
         },
     );
     let step = |work, next| UndoCommand::Restore { account, id: 1, step: 2, page: Page { work, compared: 3, next } };

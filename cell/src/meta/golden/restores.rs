@@ -30,13 +30,17 @@ fn guarded_restores_have_the_bytes_they_were_released_with() {
         failures: Vec::new(),
         is_guarded: true,
         is_cancelled: false,
+        managed_key: None,
     };
     lines.add("Restore.is_guarded", &restore);
     let version = Received::Version { object: Bytes::from_static(&[1]), body: None };
     let (began, epoch, terms) = (Epoch(1), Epoch(2), Terms::default());
     for (name, command) in [
         ("Version", Command::Replica(ReplicaCommand::Receive { bucket: BucketId(1), key: "k".into(), version })),
-        ("Begin", Command::Restore(RestoreCommand::Begin { account, id: 1, target: target(), day_ms: 4 })),
+        (
+            "Begin",
+            Command::Restore(RestoreCommand::Begin { account, id: 1, target: target(), day_ms: 4, managed_key: None }),
+        ),
         ("Cancel", Command::Restore(RestoreCommand::Cancel { account, id: 1 })),
         ("Activate", Command::Restore(RestoreCommand::Activate { account, began, epoch, terms, day_ms: 4 })),
         ("ConfirmRules", Command::Restore(RestoreCommand::ConfirmRules { account, bucket: Some("b".into()) })),

@@ -194,19 +194,25 @@ fn a_restore_of_format_12_keeps_its_meaning() {
 }
 
 #[test]
-fn a_restore_brings_back_objects_of_the_managed_key() {
+fn a_restore_skips_and_reports_an_object_whose_kms_key_is_destroyed() {
     let mut world = logged(World::new());
     world.must(create(1, key(1, "root")));
     let bucket = world.bucket("one", 1);
-    // The managed key has no row in the index.
-    let named = NamedKeyUse { key: named_keys::key(1).id, version: 0, context: [].into(), bucket_key: false };
-    let encryption = Some(Encryption { kind: KeyKind::Named(Box::new(named)), ..by_key(1) });
-    let put = PutObject { encryption, ..world.large(bucket, "k", 1, 9) };
-    world.must(Command::PutObject(put));
+    world.named_key(1, named_keys::key(2));
+    // Neither the managed key nor a destroyed one has a row.
+    let names = ["managed", "named", "destroyed"];
+    for (name, n) in names.into_iter().zip(1..) {
+        let named = NamedKeyUse { key: named_keys::key(n).id, version: 0, context: [].into(), bucket_key: false };
+        let encryption = Some(Encryption { kind: KeyKind::Named(Box::new(named)), ..by_key(1) });
+        let put = PutObject { encryption, ..world.large(bucket, name, 1, 9) };
+        world.must(Command::PutObject(put));
+    }
     let then = moment(&mut world);
-    write(&mut world, bucket, "k", 2);
-    let counts = go_back(&mut world, whole(then)).counts;
-    assert_eq!((counts.restored, counts.failed), (1, 0));
+    names.into_iter().for_each(|key| write(&mut world, bucket, key, 2));
+    let restore = go_back(&mut world, whole(then));
+    assert_eq!(restore.failures, [r#"object "destroyed" of bucket one: its KMS key has been destroyed"#]);
+    let tag = |key| world.view().object(bucket, key).expect("memory").expect("it exists").etag.md5[0];
+    assert_eq!((names.map(tag), restore.counts.restored), ([1, 1, 2], 2));
 }
 
 #[test]

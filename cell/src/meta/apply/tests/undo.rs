@@ -38,7 +38,8 @@ pub fn moment(world: &mut World) -> Timestamp {
 
 pub(super) fn begin(world: &mut World, target: Target) -> Outcome {
     let id = last(world).map_or(0, |last| last.id + 1);
-    world.run(Command::Restore(RestoreCommand::Begin { account: account(1), id, target, day_ms: 86_400_000 }))
+    let (day_ms, managed_key) = (86_400_000, Some(super::named_keys::key(1).id));
+    world.run(Command::Restore(RestoreCommand::Begin { account: account(1), id, target, day_ms, managed_key }))
 }
 
 pub(super) fn last(world: &World) -> Option<Restore> {
