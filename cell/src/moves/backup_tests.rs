@@ -3,7 +3,7 @@
 use super::Moves;
 use crate::{
     chunks::{
-        ChunkStore, Topology,
+        ChunkStore, LocalConfig, Topology,
         disk::FaultyDisk,
         remote::{Loopback, Remote},
     },
@@ -12,6 +12,7 @@ use crate::{
     meta::{
         apply::Index,
         command::Command,
+        encryption::stored_bytes,
         format::NEWEST,
         identity::IdentityChange,
         index::IndexHandle,
@@ -64,12 +65,13 @@ struct Setup {
 
 async fn start_cell(dir: &TempDir) -> (NodeContext, Vec<ChunkStore>) {
     let (env, peer) = (Env::system(), ([127, 0, 0, 1], 0).into());
-    let mut blueprint = Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("valid");
-    blueprint.sizes.extent_bytes = 4 << 20;
+    let blueprint = Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("valid");
     let members = (1..).zip(blueprint.topology.azs).map(|(node, az)| Member { node: NodeId(node), az, peer });
     let (members, loopback, mut stores) = (members.collect::<Vec<_>>(), Arc::new(Loopback::default()), Vec::new());
     for Member { node, .. } in &members {
-        let (config, disk) = (crate::node::chunk_store(*node, &blueprint.sizes), FaultyDisk::new(node.0, 1 << 40));
+        let config =
+            LocalConfig { node: *node, extent_bytes: 4 << 20, chunk_bytes: stored_bytes(blueprint.sizes.chunk_bytes) };
+        let disk = FaultyDisk::new(node.0, 1 << 40);
         let remote = Arc::clone(&loopback) as Arc<dyn Remote>;
         let store = ChunkStore::open(config, Arc::new(disk), remote, env.clone()).await.expect("empty");
         store.set_topology(Topology::new(members.clone()));

@@ -222,7 +222,7 @@ fn files_are_renamed_by_one_helper() {
     let word = ["fs::", "rename("].concat();
     let checked = sources().into_iter().filter(|source| !others.iter().any(|other| source.path.starts_with(other)));
     let broken: Vec<_> = checked.flat_map(|source| source.code_lines(|line| line.contains(&word))).collect();
-    assert_none("use bulkhead_service::durable, which also syncs the directory", &broken);
+    assert_none("use the module `durable` of crates/service, which also syncs the directory", &broken);
 }
 
 #[test]
