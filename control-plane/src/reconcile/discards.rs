@@ -7,9 +7,9 @@ use crate::{
     api::Api,
     cells::CellError,
     recovery,
-    store::{DirectoryError, read, read_tombstones},
+    store::{DirectoryError, read, read_moves, read_tombstones, record::moves::CopyState},
 };
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
     Link, Standing,
     call::Failure,
@@ -47,6 +47,29 @@ pub(super) fn last_copy(account: AccountId, cell: &CellId) -> Failure {
     ))
 }
 
+/// The cell that lost the account to `home` in a failover and has not returned, if the copy that began at `began` was following that cell. A copy that an
+/// operator has given up does not count.
+fn missing_source(view: &dyn Reader, copy: &Link, began: Epoch, home: &CellId) -> Result<Option<CellId>, StoreError> {
+    if read_moves::copy(view, copy.account, &copy.cell)?.is_some_and(|record| record.state == CopyState::Unwanted) {
+        return Ok(None);
+    }
+    let last = read_moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
+    let missing = last.filter(|(_, record)| record.to == *home && began <= record.epoch && record.unsent.is_none());
+    Ok(missing.map(|(from, _)| from).filter(|from| *from != copy.cell))
+}
+
+/// Fails if a copy has read further in the feed of `lost` than `home` had when it took over. The copy may then have the only instance of some writes.
+async fn check_not_ahead(copy: &Link, read_to: Option<u64>, home: &Link, lost: &CellId) -> Result<(), Failure> {
+    if read_to <= home.status().await?.read_to {
+        return Ok(());
+    }
+    Err(Failure::Transient(format!(
+        "this copy has writes from cell {lost} that cell {0} lacks, so it stays until cell {lost} returns or you remove it. To get those writes, stop cell {0} \
+         and run `bulkhead account failover {1} --to {2} --force`",
+        home.cell, copy.account, copy.cell
+    )))
+}
+
 /// Works towards the proof for one copy.
 pub(super) struct Prover<'a> {
     api: &'a Api,
@@ -63,8 +86,8 @@ impl<'a> Prover<'a> {
     /// Does one bounded step. Returns the proof once there is one, or why the copy must stay for now.
     pub(super) async fn advance(&mut self, copy: &Link) -> Result<Result<Option<DiscardProof>, Failure>, CellError> {
         let (api, account) = (self.api, copy.account);
-        let standing = match copy.status().await {
-            Ok(status) => status.standing,
+        let (standing, read_to) = match copy.status().await {
+            Ok(status) => (status.standing, status.read_to),
             Err(failure) => return Ok(Err(failure)),
         };
         let known = elsewhere(&api.directory.view().await?, account).map_err(DirectoryError::from)?;
@@ -90,6 +113,14 @@ impl<'a> Prover<'a> {
             (Standing::Copy { .. }, Elsewhere::Unknown) => None,
         };
         let Some(home) = home else { return Ok(Err(last_copy(account, &copy.cell))) };
+        if let Standing::Copy { began } = standing {
+            let lost = missing_source(&api.directory.view().await?, copy, began, &home.cell);
+            if let Some(lost) = lost.map_err(DirectoryError::from)?
+                && let Err(failure) = check_not_ahead(copy, read_to, &home, &lost).await
+            {
+                return Ok(Err(failure));
+            }
+        }
         let _permit = self.inspections.acquire().await.expect("the semaphore is never closed");
         Ok(self.verification.advance(&home, copy, &pace(api)).await)
     }
