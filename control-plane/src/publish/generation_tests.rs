@@ -1,8 +1,6 @@
 //! Tests that a version keeps one meaning when the directory goes back in time. Two directories with the same first commands stand for the lost
 //! history and the restored one.
 
-#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
-
 use crate::{
     store::command::{Command, DisasterCommand, RecoveryStep},
     testing::World,
