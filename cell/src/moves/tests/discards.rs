@@ -1,6 +1,7 @@
 //! The proof that a cell requires before it deletes a copy.
 
-use super::{Cell, FLEET_TOKEN, FOLLOWER, LARGE, body};
+use super::{Cell, FLEET_TOKEN, FOLLOWER, LARGE, account, body};
+use crate::meta::{command::Command, undo::UndoCommand};
 use bulkhead_model::Epoch;
 use bulkhead_moves::{
     Order, Standing,
@@ -71,4 +72,16 @@ async fn no_proof_deletes_an_account_that_is_served_or_fenced() {
         (Order::Prepare { began: Epoch(5), keeps: None }, Terms { follower: FOLLOWER.into(), ..Terms::default() });
     assert!(cell.call::<Status>(Call::ProvenOrder { order, terms, proof: verified(5) }).await.is_err());
     assert_eq!(cell.status().await.objects, 2);
+}
+
+#[tokio::test]
+async fn an_inspection_reads_the_chunks_that_only_the_undo_log_references() {
+    let cell = Cell::source().await;
+    let with_object = cell.inspect().await.expect("nothing is damaged");
+    let keep = UndoCommand::SetDays { account: account(1), days: Some(7) };
+    cell.moves.execute(Command::Undo(keep)).await.expect("the account exists");
+    cell.put("large", body(3, 100)).await;
+    assert_eq!(cell.inspect().await, Ok(with_object));
+    cell.damage();
+    assert!(cell.inspect().await.is_err());
 }
