@@ -90,7 +90,7 @@ pub(super) async fn depose(
             rescue(api, known.rescue(old, home.ok_or_else(lost)?)).await?;
         }
         let home = home.filter(|home| known.record.as_ref().is_some_and(|record| record.to == home.cell));
-        // Without unsent changes the cell has what the standby had, and goes on from there.
+        // Without unsent changes the cell has what the standby had, and continues from there.
         let served_from = match home.filter(|_| has_sent_all) {
             Some(home) => Some(home.status().await?.served_from),
             None => None,

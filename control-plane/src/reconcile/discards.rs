@@ -12,7 +12,7 @@ use crate::{
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
     Link, Standing,
-    call::Failure,
+    call::{Call, Failure},
     discard::{DiscardProof, Verification},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -47,10 +47,12 @@ pub(super) fn last_copy(account: AccountId, cell: &CellId) -> Failure {
     ))
 }
 
-/// The cell that lost the account to `home` in a failover and has not returned, if the copy that began at `began` was following that cell. A copy that an
-/// operator has given up does not count.
+/// The cell that lost the account to `home` in a failover and has not returned, if the copy that began at `began` was following that cell.
+///
+/// A standby that an operator has removed does not count. Any other unwanted copy does, because a failover marks the target of a running move as unwanted.
 fn missing_source(view: &dyn Reader, copy: &Link, began: Epoch, home: &CellId) -> Result<Option<CellId>, StoreError> {
-    if read_moves::copy(view, copy.account, &copy.cell)?.is_some_and(|record| record.state == CopyState::Unwanted) {
+    let record = read_moves::copy(view, copy.account, &copy.cell)?;
+    if record.is_some_and(|record| record.standby.is_some() && record.state == CopyState::Unwanted) {
         return Ok(None);
     }
     let last = read_moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
@@ -60,11 +62,13 @@ fn missing_source(view: &dyn Reader, copy: &Link, began: Epoch, home: &CellId) -
 
 /// Fails if a copy has read further in the feed of `lost` than `home` had when it took over. The copy may then have the only instance of some writes.
 async fn check_not_ahead(copy: &Link, read_to: Option<u64>, home: &Link, lost: &CellId) -> Result<(), Failure> {
-    if read_to <= home.status().await?.read_to {
+    // An incomplete copy cannot be served, however far it has read.
+    if read_to <= home.status().await?.read_to || copy.call(&Call::IsProvisional).await == Ok(true) {
         return Ok(());
     }
     Err(Failure::Transient(format!(
-        "this copy has writes from cell {lost} that cell {0} lacks, so it stays until cell {lost} returns or you remove it. To get those writes, stop cell {0} \
+        "this copy has writes from cell {lost} that cell {0} lacks, so it stays until cell {lost} returns or you remove it (`bulkhead account standby remove`, or \
+         `bulkhead account moves release --force`). To get those writes, stop cell {0} \
          and run `bulkhead account failover {1} --to {2} --force`",
         home.cell, copy.account, copy.cell
     )))

@@ -76,7 +76,7 @@ pub(super) async fn keep(
             continue;
         };
         let since = *failing.get_or_insert(api.env.clock.now());
-        // A standby that is to be copied anew has the cause of that as its trouble.
+        // A standby that is to be copied again has the cause of that as its trouble.
         let is_news = match seen.record.phase() {
             Some(Phase::Clearing) | None => seen.record.trouble != Some(failure.to_string()),
             Some(Phase::Deposed | Phase::Copying | Phase::Following) => seen.record.trouble.is_none(),
