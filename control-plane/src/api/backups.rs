@@ -209,6 +209,7 @@ async fn stored(api: &Api, archive: &Archive, id: AccountId) -> Result<StoredBac
     let (known, lost) = (read::account(&view, id)?, read::written_off(&view, id)?);
     // The directory also knows whether the account has been restored since its purge.
     let purged = match read_tombstones::account(&view, id)? {
+        _ if read_tombstones::was_deleted_when_lost(&view, id)? => true,
         Some(_) => read_tombstones::purged(&view, id)?.is_some(),
         None => stored.purged && known.is_none() && lost.is_none(),
     };

@@ -79,7 +79,7 @@ fn sort<'s>(candidates: impl Iterator<Item = &'s StoredBackups>) -> Selected {
             selected.notes += &format!("{account} exists in cell {cell}. If that cell is lost, write it off first.\n");
         } else if *purged {
             selected.notes +=
-                &format!("{account} was purged. Only `bulkhead backup restore {account_id}` restores it.\n");
+                &format!("{account} was deleted. Only `bulkhead backup restore {account_id}` restores it.\n");
         } else if points.is_empty() {
             let why = damaged.first().map_or("it has no complete backup", String::as_str);
             selected.failures += &format!("{account} is not restored: {why}\n");
@@ -116,7 +116,7 @@ mod tests {
         ];
         let Selected { accounts, failures, notes } = sort(all.iter());
         assert_eq!(accounts, [all[0].account_id]);
-        assert!(notes.contains("(erased) was purged") && notes.contains("(alive) exists in cell c1"), "{notes}");
+        assert!(notes.contains("(erased) was deleted") && notes.contains("(alive) exists in cell c1"), "{notes}");
         assert_eq!(
             failures,
             format!("Account {} (unprotected) is not restored: it has no complete backup\n", all[3].account_id)

@@ -7,8 +7,8 @@ use crate::{
     limits::{WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
     store::{
         Directory, DirectoryError,
-        command::{Command, Refusal},
-        read,
+        command::{Command, DisasterCommand, Refusal},
+        format, read,
     },
 };
 use bulkhead_model::{CellId, api::control_plane::CellState};
@@ -57,8 +57,13 @@ async fn remove_accounts(directory: &Directory, id: &CellId) -> Result<(), Direc
         after = Some(*last);
         let here = batch.iter().filter(|(_, record)| record.cell == *id).map(|(account, _)| *account);
         for some in here.collect::<Vec<_>>().chunks(WRITE_OFF_ACCOUNTS) {
-            let accounts = some.iter().copied().collect();
-            directory.propose(Command::WriteOffAccounts { cell: id.clone(), accounts }).await?;
+            let (cell, accounts) = (id.clone(), some.iter().copied().collect());
+            let command = if directory.replica().version() >= format::V12 {
+                Command::Disaster(DisasterCommand::WriteOffAccounts { cell, accounts })
+            } else {
+                Command::WriteOffAccounts { cell, accounts }
+            };
+            directory.propose(command).await?;
             FailPoint::CellStepRecorded.pass();
         }
     }

@@ -150,6 +150,11 @@ pub fn lost_node(cell: &CellId) -> Vec<u8> {
     format!("lost-node/{cell}").into()
 }
 
+/// Key in [`META`] that says that an account had been deleted when its cell was written off. Since version 12.
+pub fn deleted_when_lost(account: AccountId) -> Vec<u8> {
+    format!("deleted-when-lost/{account}").into()
+}
+
 /// Key in [`META`] of an account's move that is under way.
 pub fn running_move(account: AccountId) -> Vec<u8> {
     format!("{RUNNING_MOVES}{account}").into()

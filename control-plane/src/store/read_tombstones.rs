@@ -36,6 +36,11 @@ pub fn purged(view: &dyn Reader, id: AccountId) -> Result<Option<Tombstone>, Sto
     Ok((read::account(view, id)?.is_none() && !is_lost_since).then_some(tombstone))
 }
 
+/// Whether an account had been deleted, but not yet purged, when its cell was written off, and has not been restored.
+pub fn was_deleted_when_lost(view: &dyn Reader, id: AccountId) -> Result<bool, StoreError> {
+    Ok(view.get(keys::META, &keys::deleted_when_lost(id))?.is_some() && read::account(view, id)?.is_none())
+}
+
 /// All accounts that have a tombstone.
 pub fn accounts(view: &dyn Reader) -> Result<BTreeSet<AccountId>, StoreError> {
     let all = read::within::<(), StoredTombstone>(view, keys::TOMBSTONES, |_| Ok(()))?;

@@ -89,7 +89,7 @@ def test_damage_starts_a_new_chain_and_every_restore_can_be_cancelled(fleet):
 
     # A purged account returns only if it is asked for by its id.
     fleet.purge(account)
-    assert "was purged" in fleet.fails("backup", "restore", "--all")
+    assert "was deleted" in fleet.fails("backup", "restore", "--all")
     wait("a restore to begin", lambda: fleet.run("backup", "restore", account.id, "--wait", 0))
     assert "cancelled it" in fleet.run("backup", "cancel", account.id).output
     assert not fleet.has(account)
@@ -142,3 +142,24 @@ def test_a_rehearsal_only_reads_the_target_and_a_lost_cell_gets_exactly_its_acco
     rehearsal.run("backup", "take-over", "--yes")
     rehearsal.run("backup", "start", "--all")
     assert "another fleet" in fleet.fails("backup", "start", moved.id)
+
+
+def test_restoring_a_lost_cell_skips_accounts_that_were_deleted_but_not_purged(fleet):
+    active, deleted = fleet.account("active"), fleet.account("deleted")
+    lost = active.cell()
+    if deleted.cell() != lost:
+        fleet.run("account", "move", deleted.id, "--to", lost)
+        fleet.run("account", "moves", "release", deleted.id)
+    deleted.bucket("files")
+    bodies = deleted.fill("files", 1)
+    fleet.backup_target()
+    fleet.run("backup", "start", "--all")
+    fleet.run("account", "delete", deleted.id, "--purge", "--yes")
+    fleet.nodes("kill", lost)
+    wait("the write-off", lambda: fleet.run("cell", "write-off", lost, "--yes"))
+
+    report = fleet.run("backup", "restore", "--cell", lost).output
+    assert not fleet.has(deleted) and "(deleted) was deleted" in report, report
+    assert fleet.has(active)
+    fleet.run("backup", "restore", deleted.id)
+    deleted.assert_holds("files", bodies)

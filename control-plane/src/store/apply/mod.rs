@@ -92,6 +92,7 @@ fn disaster(set: &mut ChangeSet<'_>, command: DisasterCommand) -> Result<Outcome
         DisasterCommand::ReplaceLostNode { cell, node } => replacements::begin_lost(set, cell, node),
         DisasterCommand::AddTombstones(all) => tombstones::add(set, all),
         DisasterCommand::Hold(command) => hold::run(set, command),
+        DisasterCommand::WriteOffAccounts { cell, accounts } => write_off::accounts_and_deletions(set, cell, accounts),
     }
 }
 

@@ -13,13 +13,13 @@ use crate::{
     domain::{account, cell as rules},
     store::{
         command::{Done, Outcome, Refusal},
-        read,
+        keys, read,
         record::{Cell, gone::WrittenOff},
     },
 };
 use bulkhead_model::{
     AccountId, CellId,
-    api::control_plane::{CellState, OperationKind, OperationState},
+    api::control_plane::{AccountState, CellState, OperationKind, OperationState},
 };
 use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
@@ -66,6 +66,22 @@ pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountI
     set.note_operation(home.operation, done, OperationState::Running)?;
     set.reserve(&id, &home);
     Ok(Ok(Done::Ok))
+}
+
+/// As [`accounts`], and records which of them had been deleted, so that a restore of the whole cell does not bring them back.
+pub fn accounts_and_deletions(
+    set: &mut ChangeSet<'_>,
+    id: CellId,
+    all: BTreeSet<AccountId>,
+) -> Result<Outcome, StoreError> {
+    for &account in &all {
+        if let Some(record) = read::account(set.view, account)?.filter(|record| record.cell == id) {
+            let is_deleted =
+                matches!(record.state, AccountState::Deleted | AccountState::Purging | AccountState::Deleting);
+            set.put_or_delete(keys::deleted_when_lost(account), is_deleted.then_some(&()));
+        }
+    }
+    accounts(set, id, all)
 }
 
 /// Frees bucket names of accounts that were written off with the cell. Skips other names.

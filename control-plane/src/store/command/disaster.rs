@@ -1,8 +1,9 @@
 //! Commands that prepare for the loss of a node, a cell or the directory, and that recover from it. Since version 12. The formats are frozen.
 
 use super::hold::HoldCommand;
-use bulkhead_model::{CellId, NodeId, tombstone::Tombstone};
+use bulkhead_model::{AccountId, CellId, NodeId, tombstone::Tombstone};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DisasterCommand {
@@ -16,4 +17,9 @@ pub enum DisasterCommand {
     /// Records deletions, each with a path of its own. Skips those of which a later one is recorded.
     AddTombstones(Vec<Tombstone>),
     Hold(HoldCommand),
+    /// As [`super::Command::WriteOffAccounts`], and also records which of the accounts had been deleted.
+    WriteOffAccounts {
+        cell: CellId,
+        accounts: BTreeSet<AccountId>,
+    },
 }
