@@ -3,7 +3,7 @@
 //!
 //! `cargo run -p bulkhead-cell --example chunk_bench -- --dir /some/disk`
 
-use bulkhead_cell::chunks::{
+use bulkhead_cell_chunks::{
     ChunkId, LocalConfig, LocalStore,
     disk::{Disk, DiskFile, RealDisk},
     payload::{Chunk, Payload},

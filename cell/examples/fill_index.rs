@@ -4,20 +4,18 @@
 //! interrupted run leaves the nodes different. So it is only for a fleet that is deleted after the measurement.
 
 use anyhow::{Context as _, bail, ensure};
-use bulkhead_cell::{
-    chunks::disk::RealDisk,
-    config::Config,
-    encryption::{
-        Keyring, OpenKey,
-        blocks::{BlobCipher, ChunkPlace},
-    },
-    meta::{
-        apply::Index,
-        command::{Command, Condition, Done, Envelope, Outcome, PutObject},
-        format,
-        record::{BlobId, BucketId, Etag, Layout, Object},
-        view::IndexView,
-    },
+use bulkhead_cell::config::Config;
+use bulkhead_cell_chunks::disk::RealDisk;
+use bulkhead_cell_index::{
+    apply::Index,
+    command::{Command, Condition, Done, Envelope, Outcome, PutObject},
+    format,
+    record::{BlobId, BucketId, Etag, Layout, Object},
+    view::IndexView,
+};
+use bulkhead_cell_ops::encryption::{
+    Keyring, OpenKey,
+    blocks::{BlobCipher, ChunkPlace},
 };
 use bulkhead_replica::unreplicated::Unreplicated;
 use clap::Parser;

@@ -4,19 +4,17 @@
 //! Every size gets the same requests, for random keys.
 
 use anyhow::{Context as _, ensure};
-use bulkhead_cell::{
-    limits::{REPLAY_TICKS, REPLAYS_MAX},
-    meta::{
-        apply::Index,
-        command::{Command, Condition, Done, Envelope, Outcome, PutObject},
-        feed::FeedCommand,
-        format,
-        list::ListQuery,
-        record::{Account, BlobId, BucketId, ContentHeaders, Etag, Layout, UploadEpoch},
-        version::Marks,
-        view::IndexView,
-    },
+use bulkhead_cell_index::{
+    apply::Index,
+    command::{Command, Condition, Done, Envelope, Outcome, PutObject},
+    feed::FeedCommand,
+    format,
+    list::ListQuery,
+    record::{Account, BlobId, BucketId, ContentHeaders, Etag, Layout, UploadEpoch},
+    version::Marks,
+    view::IndexView,
 };
+use bulkhead_cell_limits::{REPLAY_TICKS, REPLAYS_MAX};
 use bulkhead_model::{AccountId, Blueprint, ClaimId, Epoch, NodeId, RequestId, Timestamp};
 use bulkhead_replica::unreplicated::{BlocksRead, StoreMemory, Unreplicated};
 use bulkhead_service::env::Rng;

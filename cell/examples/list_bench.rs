@@ -2,7 +2,7 @@
 //!
 //! It is the cost of the listing itself: cursor steps through a trait object, decoding of heads, building of pages.
 
-use bulkhead_cell::meta::{
+use bulkhead_cell_index::{
     format, keys,
     list::{ListQuery, list_objects},
     record::{BlobId, BucketId, ContentHeaders, Etag, Layout, Object, UploadEpoch},

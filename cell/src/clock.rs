@@ -3,7 +3,7 @@
 //! Between two comparisons with the other nodes' clocks, this node's time advances by its monotonic clock. It is used for timestamps and
 //! for the age of signed requests only. Must not know what is stored.
 
-use crate::limits::CLOCKS_AGREE;
+use bulkhead_cell_limits::CLOCKS_AGREE;
 use bulkhead_model::Timestamp;
 use bulkhead_replica::Replica;
 use bulkhead_service::Env;

@@ -2,7 +2,6 @@
 
 use crate::{
     config::{Config, File},
-    limits,
     node::Node,
 };
 use anyhow::Context as _;
@@ -54,7 +53,7 @@ async fn run(mut config: Config) -> anyhow::Result<()> {
     if let Err(error) = &end {
         tracing::error!(%error, "the node ends");
     }
-    node.stop(limits::SHUTDOWN_TIMEOUT).await;
+    node.stop(bulkhead_cell_limits::SHUTDOWN_TIMEOUT).await;
     telemetry.shutdown().await;
     end
 }

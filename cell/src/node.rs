@@ -6,34 +6,27 @@
 //!                               └──► chunks ◄────────────┘
 //! ```
 
-use crate::{
-    admin::{self, Admin},
-    admit::Admission,
-    chunks::{self, ChunkStore, LocalConfig, Topology, disk::SpreadDisk},
-    clock,
-    config::Config,
-    day::Days,
-    drill::Drill,
-    encryption::start,
-    jobs::{
-        Context, Jobs, Runner, figures::Figures, journals::KeepJournals, key_uses::RecordKeyUses,
-        named_keys::KeepNamedKeys, outbox::Outbox, pace::Tenants, purge::Purges, restore::Restores,
-        root_keys::KeepRootKeys, usage::KeepUsage,
-    },
-    journal::Journals,
-    limit::{Limiter, exchange::Lending},
-    limits::ROUTER_TIMEOUT,
-    log_delivery::LogDelivery,
-    meta::{apply::Index, encryption::stored_bytes, index::IndexHandle, seal::CellKey},
-    moves::Moves,
-    names::Names,
-    old_objects::EncryptOldObjects,
-    ops::NodeContext,
-    peer::{self, PeerClient},
+use crate::{clock, config::Config, start_keys};
+use bulkhead_cell_admin::{Admin, moves::Moves};
+use bulkhead_cell_admission::{
+    Admission,
     poison::Poison,
-    s3::{self, Protection},
-    start_room::StartRoom,
+    rates::{Limiter, exchange::Lending},
 };
+use bulkhead_cell_chunks::{
+    ChunkStore, LocalConfig, Topology,
+    disk::SpreadDisk,
+    peer::{self, PeerClient},
+};
+use bulkhead_cell_index::{apply::Index, day::Days, encryption::stored_bytes, index::IndexHandle, seal::CellKey};
+use bulkhead_cell_jobs::{
+    Context, Jobs, Runner, figures::Figures, journals::KeepJournals, key_uses::RecordKeyUses,
+    log_delivery::LogDelivery, named_keys::KeepNamedKeys, old_objects::EncryptOldObjects, outbox::Outbox,
+    pace::Tenants, purge::Purges, restore::Restores, root_keys::KeepRootKeys, start_room::StartRoom, usage::KeepUsage,
+};
+use bulkhead_cell_limits::ROUTER_TIMEOUT;
+use bulkhead_cell_ops::{NodeContext, drill::Drill, encryption::start, journal::Journals, names::Names};
+use bulkhead_cell_s3::Protection;
 use bulkhead_model::{
     Limits, NodeId,
     api::{cell::Member, control_plane::Process},
@@ -63,11 +56,11 @@ pub enum StartError {
     #[error("the index cannot be read")]
     Read(#[from] bulkhead_replica::StoreError),
     #[error("the chunk store did not open")]
-    Chunks(#[from] chunks::OpenError),
+    Chunks(#[from] bulkhead_cell_chunks::OpenError),
     #[error("the disk of the chunk store did not open")]
     Disk(#[from] std::io::Error),
     #[error(transparent)]
-    Keys(#[from] start::WrongKeys),
+    Keys(#[from] start_keys::WrongKeys),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("cannot listen for {what} on {address}: {why}")]
@@ -100,7 +93,7 @@ impl Node {
         let sizes = config.blueprint.sizes.clone();
         let (replica, chunks, start_room) = open_stores(&config, &sizes, &wire, &env).await?;
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
-        let (key, keyring) = (CellKey::new(config.cell_key), start::keyring(&config, &index.local(), &env.tasks)?);
+        let (key, keyring) = (CellKey::new(config.cell_key), start_keys::keyring(&config, &index.local(), &env.tasks)?);
         let control_plane = control_plane(&config, &wire);
         report_certificates(&config, &wire, &control_plane, &env);
         let names = Names::new(control_plane.clone(), env.clock.clone());
@@ -147,17 +140,17 @@ impl Node {
             calls: cell.clone(),
             moves: Moves::new(cell.clone(), &config.control_plane_token),
             account_limits: config.blueprint.account_limits,
-            reserved: Arc::new(admin::Reserved::new(config.blueprint.account_quota())),
+            reserved: Arc::new(bulkhead_cell_admin::Reserved::new(config.blueprint.account_quota())),
             poison: poison.clone(),
             drill,
             env: env.clone(),
             waits: waits_for(&cell, &limiter),
         };
-        let metrics = admin::with_gauges(metrics, admin.clone(), config.blueprint.capacity.clone());
-        let admin_routes = admin::routes(admin, Arc::new([config.admin_token.clone()]), metrics);
+        let metrics = bulkhead_cell_admin::with_gauges(metrics, admin.clone(), config.blueprint.capacity.clone());
+        let admin_routes = bulkhead_cell_admin::routes(admin, Arc::new([config.admin_token.clone()]), metrics);
         let gates = Protection { limiter, poison };
-        let fleet_key = s3::FleetKey::new(&config.control_plane_token);
-        let s3_service = s3::service(cell, key, fleet_key, gates, &s3_identity(&config));
+        let fleet_key = bulkhead_cell_s3::FleetKey::new(&config.control_plane_token);
+        let s3_service = bulkhead_cell_s3::service(cell, key, fleet_key, gates, &s3_identity(&config));
 
         let [peer_options, admin_options, s3_options] =
             [Options::new("peer"), Options::new("admin"), s3_options()].map(|options| options.over(&wire));
@@ -302,8 +295,8 @@ fn poison(config: &Config, env: &Env) -> Poison {
     })
 }
 
-fn admin_identity(config: &Config) -> admin::Identity {
-    admin::Identity {
+fn admin_identity(config: &Config) -> bulkhead_cell_admin::Identity {
+    bulkhead_cell_admin::Identity {
         cell: config.file.cell.clone(),
         node: config.file.node,
         az: config.file.az.clone(),
@@ -314,8 +307,8 @@ fn admin_identity(config: &Config) -> admin::Identity {
     }
 }
 
-fn s3_identity(config: &Config) -> s3::Identity {
-    s3::Identity {
+fn s3_identity(config: &Config) -> bulkhead_cell_s3::Identity {
+    bulkhead_cell_s3::Identity {
         cell: config.file.cell.clone(),
         node: config.file.node,
         region: config.file.region.clone(),

@@ -218,7 +218,7 @@ fn only_replica_names_raft_and_rocksdb() {
 #[test]
 fn files_are_renamed_by_one_helper() {
     // The chunk store has its own disk interface, and the load test and the manual pages store nothing that must last.
-    let others = ["crates/service/src/durable.rs", "cell/src/chunks/", "loadtest/", "bulkhead/src/pages.rs"];
+    let others = ["crates/service/src/durable.rs", "cell/chunks/src/", "loadtest/", "bulkhead/src/pages.rs"];
     let word = ["fs::", "rename("].concat();
     let checked = sources().into_iter().filter(|source| !others.iter().any(|other| source.path.starts_with(other)));
     let broken: Vec<_> = checked.flat_map(|source| source.code_lines(|line| line.contains(&word))).collect();

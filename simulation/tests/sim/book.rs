@@ -1,7 +1,7 @@
 //! Records what the clients did and saw, and checks it.
 
 use crate::{ledger::Ledger, versions};
-use bulkhead_cell::meta::record::Etag;
+use bulkhead_cell_index::record::Etag;
 use bulkhead_loadtest::oracle::{Action, Operation, history};
 use bytes::Bytes;
 use md5::Digest as _;

@@ -1,7 +1,7 @@
 //! The faults of a run, drawn at random from its seed.
 
 use crate::{host::Down, net::Moment};
-use bulkhead_cell::chunks::disk;
+use bulkhead_cell_chunks::disk;
 use bulkhead_service::env::Rng;
 
 /// One of the cell's three places for a node, counted from 1. A replacement gets the slot of the old node. Those of a second cell follow.

@@ -5,19 +5,17 @@ use crate::{
     host::Parts,
     world::World,
 };
-use bulkhead_cell::{
-    limits::feeds::FEED_KEPT,
-    meta::{
-        command::{Command, Done},
-        copy,
-        digest::{BucketDigest, Sum},
-        feed::{self, FeedCommand, FeedPage, RowChange},
-        index::Origin,
-        keys::{FAMILIES, tags::Belongs},
-        view::IndexView,
-    },
-    ops::OpError,
+use bulkhead_cell_index::{
+    command::{Command, Done},
+    copy,
+    digest::{BucketDigest, Sum},
+    feed::{self, FeedCommand, FeedPage, RowChange},
+    index::Origin,
+    keys::{FAMILIES, tags::Belongs},
+    view::IndexView,
 };
+use bulkhead_cell_limits::feeds::FEED_KEPT;
+use bulkhead_cell_ops::OpError;
 use bulkhead_model::Timestamp;
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -126,7 +124,7 @@ fn rows(view: &IndexView) -> Result<Rows, OpError> {
     Ok(all.into_iter().filter_map(row).collect())
 }
 
-fn contents(view: &IndexView, bucket: bulkhead_cell::meta::record::BucketId) -> Result<Vec<RowChange>, OpError> {
+fn contents(view: &IndexView, bucket: bulkhead_cell_index::record::BucketId) -> Result<Vec<RowChange>, OpError> {
     Ok(copy::contents(view.reader(), bucket, None, MANY)?)
 }
 

@@ -6,14 +6,12 @@ use crate::{
     host::{CELLS, Parts, cell_key, members},
     world::World,
 };
-use bulkhead_cell::{
-    meta::{
-        command::{BucketChange, Command},
-        index::Origin,
-        record::Account,
-    },
-    ops::OpError,
+use bulkhead_cell_index::{
+    command::{BucketChange, Command},
+    index::Origin,
+    record::Account,
 };
+use bulkhead_cell_ops::OpError;
 use bulkhead_model::{ClaimId, Epoch, RequestId, RoutingTable};
 use bulkhead_service::env::Rng;
 use futures::{FutureExt as _, future::BoxFuture};

@@ -8,27 +8,23 @@ use crate::{
     line::Door,
     net::{HostId, Moment, PEER_PORT, S3_PORT, Uplink, Wires, address},
 };
-use bulkhead_cell::{
-    chunks::{ChunkStore, disk::FaultyDisk},
-    clock,
-    day::Days,
-    encryption::Keyring,
-    jobs::{Context, Jobs, Runner, figures::Figures, pace::Tenants, purge::Purges},
-    limit::{Limiter, exchange::Lending},
-    meta::{
-        apply::Index,
-        bytes::{Bytes, Verdict},
-        index::IndexHandle,
-        seal::CellKey,
-    },
-    moves::Moves,
-    names::Names,
-    node,
-    ops::NodeContext,
-    peer,
+use bulkhead_cell::{clock, node};
+use bulkhead_cell_admin::moves::Moves;
+use bulkhead_cell_admission::{
     poison::Poison,
-    s3::{self, Protection},
+    rates::{Limiter, exchange::Lending},
 };
+use bulkhead_cell_chunks::{ChunkStore, disk::FaultyDisk, peer};
+use bulkhead_cell_index::{
+    apply::Index,
+    bytes::{Bytes, Verdict},
+    day::Days,
+    index::IndexHandle,
+    seal::CellKey,
+};
+use bulkhead_cell_jobs::{Context, Jobs, Runner, figures::Figures, pace::Tenants, purge::Purges};
+use bulkhead_cell_ops::{NodeContext, encryption::Keyring, names::Names};
+use bulkhead_cell_s3::Protection;
 use bulkhead_model::{Blueprint, NodeId, Timestamp, api::cell::Member, routing::NodeRoute};
 use bulkhead_replica::{MemoryDisk, Replica, ReplicaConfig, memory::Counts};
 use bulkhead_service::{
@@ -93,7 +89,7 @@ pub struct Parts {
     pub replica: Replica,
     pub router: axum::Router,
     pub figures: Arc<Figures>,
-    s3: s3::Service,
+    s3: bulkhead_cell_s3::Service,
 }
 
 impl Parts {
@@ -406,13 +402,19 @@ impl Boot {
         let cell = cell.with_key(&key);
         let router = router.merge(Moves::new(cell.clone(), &token()).routes());
         let gates = Protection { limiter, poison: Poison::forgetful(node, env.clock.clone()) };
-        let identity = s3::Identity {
+        let identity = bulkhead_cell_s3::Identity {
             cell: CELLS[self.cell].parse().expect("a label"),
             node,
             region: REGION.to_owned(),
             domains: Vec::new(),
         };
-        let s3 = s3::service(cell.clone(), cell_key(self.cell), s3::FleetKey::new(&token()), gates, &identity);
+        let s3 = bulkhead_cell_s3::service(
+            cell.clone(),
+            cell_key(self.cell),
+            bulkhead_cell_s3::FleetKey::new(&token()),
+            gates,
+            &identity,
+        );
         let (admission, settings) = (cell.admission.clone(), Live::default());
         let tenants = Tenants::new(admission.clone(), chunks.clone(), env.clock.clone());
         let runner = Runner::new(admission, env.clone());

@@ -2,7 +2,7 @@
 //!
 //! A moment is one of the book's logical clock, which orders what clients did. Dates and `now` are wall time in milliseconds.
 
-use bulkhead_cell::limits::CLOCKS_AGREE;
+use bulkhead_cell_limits::CLOCKS_AGREE;
 use bulkhead_service::env::Rng;
 use std::{
     cmp::Reverse,

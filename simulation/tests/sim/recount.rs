@@ -1,14 +1,12 @@
 //! Compares the usage that the cell reports with a recount, at the end of a run.
 
 use crate::{client::BUCKET, host::Parts};
-use bulkhead_cell::{
-    meta::{
-        apply::Index,
-        list::{ListQuery, PartsQuery, UploadsQuery, VersionsQuery},
-        record::Usage,
-    },
-    ops::OpError,
+use bulkhead_cell_index::{
+    apply::Index,
+    list::{ListQuery, PartsQuery, UploadsQuery, VersionsQuery},
+    record::Usage,
 };
+use bulkhead_cell_ops::OpError;
 use bulkhead_model::Blueprint;
 use bulkhead_replica::{Machine as _, Reader as _, Replica};
 use std::cmp::Reverse;

@@ -7,12 +7,10 @@ use crate::{
     recount,
     world::World,
 };
-use bulkhead_cell::{
-    chunks::{ChunkId, Health},
-    meta::{
-        bookkeeping::BlobState,
-        bytes::{Bytes, chunk_count},
-    },
+use bulkhead_cell_chunks::{ChunkId, Health};
+use bulkhead_cell_index::{
+    bookkeeping::BlobState,
+    bytes::{Bytes, chunk_count},
 };
 use bulkhead_model::Timestamp;
 use std::{collections::BTreeMap, time::Duration};

@@ -7,7 +7,7 @@ use crate::{
     replace::Replacement,
     world::World,
 };
-use bulkhead_cell::chunks::disk;
+use bulkhead_cell_chunks::disk;
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Rng;
 use std::time::Duration;

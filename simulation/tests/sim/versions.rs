@@ -9,7 +9,7 @@ use crate::{
     ledger::{Fate, Place, Stored},
     workload::new_content,
 };
-use bulkhead_cell::ops::etag;
+use bulkhead_cell_ops::etag;
 use bulkhead_loadtest::client::{Call, Payload, Refusal};
 use http::Method;
 use std::{cmp::Reverse, collections::BTreeMap};

@@ -6,7 +6,8 @@ use crate::{
     furnish::BucketKind,
     versions::{self, remember},
 };
-use bulkhead_cell::{meta::record::Etag, ops::etag};
+use bulkhead_cell_index::record::Etag;
+use bulkhead_cell_ops::etag;
 use bulkhead_loadtest::{
     client::{Call, Condition, ListQuery, Part, Payload, Upload},
     oracle::{Action, Operation, When},

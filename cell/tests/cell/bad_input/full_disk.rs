@@ -1,7 +1,8 @@
 //! A node whose disk was filled to the last byte. Its disk is a loop device on a file, which only root can mount.
 
 use super::cluster::config;
-use bulkhead_cell::{limits::DISK_RESERVE_BYTES, node::Node};
+use bulkhead_cell::node::Node;
+use bulkhead_cell_limits::DISK_RESERVE_BYTES;
 use bulkhead_service::{Env, telemetry::Metrics};
 use rustix::{
     fs::{FallocateFlags, fallocate},

@@ -6,7 +6,7 @@ use super::{
     cluster::Cluster,
     expect, md5_of,
 };
-use bulkhead_cell::limits::{CHUNK_HEADER_BYTES_MAX, PART_NUMBER_MAX, TRAILER_BYTES_MAX, USER_METADATA_BYTES_MAX};
+use bulkhead_cell_limits::{CHUNK_HEADER_BYTES_MAX, PART_NUMBER_MAX, TRAILER_BYTES_MAX, USER_METADATA_BYTES_MAX};
 use bulkhead_model::AccountLimits;
 use bulkhead_service::limits::HEAD_BYTES_MAX;
 

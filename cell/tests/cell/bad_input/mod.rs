@@ -17,7 +17,7 @@ mod tolerated;
 mod versions;
 mod website;
 
-use bulkhead_cell::limits::{DOCUMENT_BYTES_MAX, PART_BYTES_MAX};
+use bulkhead_cell_limits::{DOCUMENT_BYTES_MAX, PART_BYTES_MAX};
 use client::{Answer, Ask, Client};
 use cluster::Cluster;
 use time::Duration;

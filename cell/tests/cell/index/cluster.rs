@@ -1,6 +1,6 @@
 //! The indexes of three nodes in one process, each with its own directory, port and wall clock.
 
-use bulkhead_cell::meta::{
+use bulkhead_cell_index::{
     apply::Index,
     command::{Command, Condition, Envelope, Outcome, PutObject},
     index::{IndexHandle, SubmitError},

@@ -2,14 +2,12 @@
 
 mod cluster;
 
-use bulkhead_cell::{
-    limits::{BUCKETS_PER_ACCOUNT_MAX, REPLAY_TICKS},
-    meta::{
-        command::{Command, Condition, DeleteObject, Done, EtagMatch, Refusal},
-        index::Origin,
-        record::BucketId,
-    },
+use bulkhead_cell_index::{
+    command::{Command, Condition, DeleteObject, Done, EtagMatch, Refusal},
+    index::Origin,
+    record::BucketId,
 };
+use bulkhead_cell_limits::{BUCKETS_PER_ACCOUNT_MAX, REPLAY_TICKS};
 use bulkhead_model::{Timestamp, blueprint::Capacity};
 use cluster::{Cluster, HOUR, START, create_bucket, deadline, put};
 use futures::future::join_all;

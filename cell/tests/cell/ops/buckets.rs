@@ -1,15 +1,13 @@
 //! Buckets belong to one account, and a node's stale record of a bucket does no harm.
 
 use super::harness::{TestCell, account, bytes, delete_request, get_request, until};
-use bulkhead_cell::{
-    meta::{
-        command::{BucketChange, Command, Refusal},
-        index::Origin,
-        record::Settings,
-    },
-    ops::{
-        OpError, change_bucket, create_bucket, delete_bucket, delete_object, head_bucket, head_object, list_buckets,
-    },
+use bulkhead_cell_index::{
+    command::{BucketChange, Command, Refusal},
+    index::Origin,
+    record::Settings,
+};
+use bulkhead_cell_ops::{
+    OpError, change_bucket, create_bucket, delete_bucket, delete_object, head_bucket, head_object, list_buckets,
 };
 use bulkhead_s3::Call;
 

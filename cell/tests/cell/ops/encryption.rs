@@ -1,22 +1,19 @@
 //! Encryption at rest: what lies in the files, what a changed chunk does, rotation of the root key, and objects from before.
 
 use super::harness::{CELL_KEY, TestCell, account, bytes, collect, get_request, put_request, until};
-use bulkhead_cell::{
+use bulkhead_cell_index::{
+    command::{Command, PutObject},
+    format::FORMAT_OF_ENCRYPTION,
+    index::Origin,
+    record::{Etag, Layout, Object, Segment},
+};
+use bulkhead_cell_jobs::{Job as _, old_objects::EncryptOldObjects, root_keys::KeepRootKeys};
+use bulkhead_cell_ops::{
+    OpError,
+    data_keys::{Method, Shown, Wanted},
     encryption::{Keyring, roots::RootKey},
-    jobs::{Job as _, root_keys::KeepRootKeys},
-    meta::{
-        command::{Command, PutObject},
-        format::FORMAT_OF_ENCRYPTION,
-        index::Origin,
-        record::{Etag, Layout, Object, Segment},
-    },
-    old_objects::EncryptOldObjects,
-    ops::{
-        OpError,
-        encryption::{Method, Shown, Wanted},
-        get_object, put_object,
-        range::{RangeSpec, chunk_id},
-    },
+    get_object, put_object,
+    range::{RangeSpec, chunk_id},
 };
 use bulkhead_service::env::Rng;
 use bytes::Bytes;

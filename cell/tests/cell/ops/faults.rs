@@ -1,15 +1,12 @@
 //! A cell keeps serving after it lost a node, or while its disks are full.
 
 use super::harness::{EXTENT_BYTES, TestCell, bytes};
-use bulkhead_cell::{
-    chunks::disk::FaultyDisk,
-    limit::Limiter,
-    limits::DISK_RESERVE_BYTES,
-    meta::seal::CellKey,
-    ops::OpError,
-    poison::Poison,
-    s3::{self, Protection},
-};
+use bulkhead_cell_admission::{poison::Poison, rates::Limiter};
+use bulkhead_cell_chunks::disk::FaultyDisk;
+use bulkhead_cell_index::seal::CellKey;
+use bulkhead_cell_limits::DISK_RESERVE_BYTES;
+use bulkhead_cell_ops::OpError;
+use bulkhead_cell_s3::Protection;
 use bulkhead_model::{Limits, NodeId, headers};
 use bulkhead_service::auth::Token;
 use bytes::Bytes;
@@ -52,13 +49,18 @@ async fn writes_and_reads_go_on_without_the_leader() {
 }
 
 /// The S3 API of the first node.
-fn first_door(cell: &TestCell) -> s3::Service {
+fn first_door(cell: &TestCell) -> bulkhead_cell_s3::Service {
     let (node, clock) = (NodeId(1), cell.nodes[0].env.clock.clone());
     let limiter = Limiter::new(Arc::new(|_| Limits::none()), clock.clone());
     let gates = Protection { limiter, poison: Poison::forgetful(node, clock) };
-    let identity = s3::Identity { cell: "c1".parse().expect("a label"), node, region: "here".into(), domains: vec![] };
-    let fleet_key = s3::FleetKey::new(&Token::new(&"t".repeat(32)).expect("long enough"));
-    s3::service(cell.node(0).clone(), CellKey::new([7; 32]), fleet_key, gates, &identity)
+    let identity = bulkhead_cell_s3::Identity {
+        cell: "c1".parse().expect("a label"),
+        node,
+        region: "here".into(),
+        domains: vec![],
+    };
+    let fleet_key = bulkhead_cell_s3::FleetKey::new(&Token::new(&"t".repeat(32)).expect("long enough"));
+    bulkhead_cell_s3::service(cell.node(0).clone(), CellKey::new([7; 32]), fleet_key, gates, &identity)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,22 +6,21 @@ use axum::{
     http::StatusCode,
     routing::{delete, post},
 };
-use bulkhead_cell::{
-    chunks::{
-        ChunkStore, Topology,
-        disk::{Disk, RealDisk},
-    },
-    encryption::Keyring,
-    meta::{
-        apply::Index,
-        command::{Command, Condition, DeleteObject, EtagMatch},
-        format::NEWEST,
-        index::{IndexHandle, Origin},
-        record::{Account, ContentHeaders},
-    },
-    names,
-    ops::{Caller, NodeContext, OpError, Requester, body::Body, create_bucket, delete_object, get_object, put_object},
+use bulkhead_cell_chunks::{
+    ChunkStore, Topology,
+    disk::{Disk, RealDisk},
     peer,
+};
+use bulkhead_cell_index::{
+    apply::Index,
+    command::{Command, Condition, DeleteObject, EtagMatch},
+    format::NEWEST,
+    index::{IndexHandle, Origin},
+    record::{Account, ContentHeaders},
+};
+use bulkhead_cell_ops::{
+    Caller, NodeContext, OpError, Requester, body::Body, create_bucket, delete_object, encryption::Keyring, get_object,
+    names, put_object,
 };
 use bulkhead_model::{
     AccountId, Blueprint, ClaimId, Epoch, NodeId, RequestId,
@@ -358,7 +357,7 @@ pub fn bytes(len: usize) -> Bytes {
     (0..len).map(|at| (at / 7 + at % 251) as u8).collect()
 }
 
-pub async fn collect(body: bulkhead_cell::ops::download_body::ReadStream) -> Bytes {
+pub async fn collect(body: bulkhead_cell_ops::download_body::ReadStream) -> Bytes {
     let append = |mut all: BytesMut, piece: Bytes| async move {
         all.extend_from_slice(&piece);
         Ok(all)

@@ -1,11 +1,11 @@
 //! The background jobs for chunks: lost copies are restored, and garbage is freed.
 
 use super::harness::{TestCell, TestNode, account, bytes, delete_request, until};
-use bulkhead_cell::{
-    chunks::ChunkId,
-    jobs::{Context, Runner, census::Census, compact::Compaction, figures::Figures, pace::Tenants, repair::Repair},
-    ops::{Caller, delete_object},
+use bulkhead_cell_chunks::ChunkId;
+use bulkhead_cell_jobs::{
+    Context, Runner, census::Census, compact::Compaction, figures::Figures, pace::Tenants, repair::Repair,
 };
+use bulkhead_cell_ops::{Caller, delete_object};
 use bulkhead_service::settings::Live;
 use std::{sync::Arc, time::Duration};
 
@@ -57,7 +57,7 @@ async fn copies_that_were_lost_are_found_and_made_anew() {
     for chunk in all {
         let deadline = cell.nodes[0].env.clock.now() + TIMEOUT;
         let health = cell.nodes[0].cell.chunks.local().verify(chunk, deadline).await;
-        assert!(matches!(health, Ok(bulkhead_cell::chunks::Health::Whole { .. })), "{chunk}: {health:?}");
+        assert!(matches!(health, Ok(bulkhead_cell_chunks::Health::Whole { .. })), "{chunk}: {health:?}");
     }
 }
 

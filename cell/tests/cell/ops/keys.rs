@@ -1,10 +1,8 @@
 //! The last use of an access key is recorded for all nodes, and goes with the key.
 
 use super::harness::{TestCell, account, until};
-use bulkhead_cell::{
-    limits::KEY_USE_EVERY,
-    meta::{command::Command, format::NEWEST, identity::KeyUse, index::Origin, seal::CellKey},
-};
+use bulkhead_cell_index::{command::Command, format::NEWEST, identity::KeyUse, index::Origin, seal::CellKey};
+use bulkhead_cell_limits::KEY_USE_EVERY;
 use bulkhead_model::{AccessKeyId, Timestamp};
 use std::time::Duration;
 

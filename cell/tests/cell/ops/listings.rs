@@ -1,7 +1,7 @@
 //! Listings, read page by page.
 
 use super::harness::{TestCell, bytes};
-use bulkhead_cell::ops::list_objects::{self, Request};
+use bulkhead_cell_ops::list_objects::{self, Request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_put_together_are_the_whole_listing() {

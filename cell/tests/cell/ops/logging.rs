@@ -1,12 +1,9 @@
 //! Access logs reach their target once, however often the node crashes, and no other bucket.
 
 use super::harness::{TestCell, account};
-use bulkhead_cell::{
-    jobs::Job as _,
-    journal::{Journals, access::AccessEntry},
-    log_delivery::LogDelivery,
-    meta::logging::{KeyFormat, Logging},
-};
+use bulkhead_cell_index::logging::{KeyFormat, Logging};
+use bulkhead_cell_jobs::{Job as _, log_delivery::LogDelivery};
+use bulkhead_cell_ops::journal::{Journals, access::AccessEntry};
 use bulkhead_model::Timestamp;
 use std::{sync::Arc, time::Duration};
 

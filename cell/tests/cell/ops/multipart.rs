@@ -1,20 +1,17 @@
 //! Multipart uploads: created, completed, read and aborted.
 
 use super::harness::{TestCell, bytes, collect, get_request, put_request};
-use bulkhead_cell::{
-    meta::{
-        command::{Condition, Refusal},
-        hasher::Hasher,
-        record::{ChecksumAlgorithm, ChecksumKind, ContentHeaders, Etag, UploadId},
-    },
-    ops::{
-        OpError, abort_multipart_upload,
-        body::Body,
-        complete_multipart_upload::{self, Listed},
-        copy_object::Source,
-        create_multipart_upload, get_object, list_multipart_uploads, list_parts, put_object, upload_part,
-        upload_part_copy,
-    },
+use bulkhead_cell_index::{
+    command::{Condition, Refusal},
+    hasher::Hasher,
+    record::{ChecksumAlgorithm, ChecksumKind, ContentHeaders, Etag, UploadId},
+};
+use bulkhead_cell_ops::{
+    OpError, abort_multipart_upload,
+    body::Body,
+    complete_multipart_upload::{self, Listed},
+    copy_object::Source,
+    create_multipart_upload, get_object, list_multipart_uploads, list_parts, put_object, upload_part, upload_part_copy,
 };
 use bytes::Bytes;
 

@@ -1,16 +1,14 @@
 //! The job that rotates and destroys named keys, in a running cell.
 
 use super::harness::{TestCell, account, until};
-use bulkhead_cell::{
-    jobs::{Job as _, named_keys::KeepNamedKeys},
-    meta::{
-        command::Command,
-        identity::IdentityChange,
-        index::Origin,
-        named_key::{Deletion, KeyState, NamedKey, Rotation},
-    },
-    ops::kms::{NewKey, manage},
+use bulkhead_cell_index::{
+    command::Command,
+    identity::IdentityChange,
+    index::Origin,
+    named_key::{Deletion, KeyState, NamedKey, Rotation},
 };
+use bulkhead_cell_jobs::{Job as _, named_keys::KeepNamedKeys};
+use bulkhead_cell_ops::kms::{NewKey, manage};
 use bulkhead_model::Timestamp;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,21 +1,19 @@
 //! Objects: put, read, conditions, copies, deletion.
 
 use super::harness::{TestCell, bytes, collect, delete_request, get_request, if_absent, put_request, until};
-use bulkhead_cell::{
-    admit::{AdmissionRequest, AdmittedRequest, Priority, cost::Cost},
-    limits::{BUDGET_SMALL_FRACTION, DELETE_KEYS_MAX, WEIGHT_NORMAL},
-    meta::{
-        command::{BucketChange, Condition, EtagMatch, Refusal},
-        record::ContentHeaders,
-        version::{Marks, Retention, RetentionMode},
-    },
-    ops::{
-        Caller, OpError,
-        body::{Body, Stated},
-        copy_object::{self, MetadataDirective, Source},
-        create_bucket, delete_object, delete_objects, get_object, head_object, put_object,
-        range::RangeSpec,
-    },
+use bulkhead_cell_admission::{AdmissionRequest, AdmittedRequest, Priority, cost::Cost};
+use bulkhead_cell_index::{
+    command::{BucketChange, Condition, EtagMatch, Refusal},
+    record::ContentHeaders,
+    version::{Marks, Retention, RetentionMode},
+};
+use bulkhead_cell_limits::{BUDGET_SMALL_FRACTION, DELETE_KEYS_MAX, WEIGHT_NORMAL};
+use bulkhead_cell_ops::{
+    Caller, OpError,
+    body::{Body, Stated},
+    copy_object::{self, MetadataDirective, Source},
+    create_bucket, delete_object, delete_objects, get_object, head_object, put_object,
+    range::RangeSpec,
 };
 use bulkhead_model::Timestamp;
 use bulkhead_s3::Class;

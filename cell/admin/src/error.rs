@@ -1,0 +1,182 @@
+//! Errors of the admin API: one JSON body, and a status that says how to react.
+
+use axum::{Json, response::IntoResponse};
+use bulkhead_cell_index::{command::Refusal, index::SubmitError};
+use bulkhead_cell_ops::{OpError, drill::DrillError, identities::IdentityError};
+use bulkhead_model::{
+    api::error::{ApiError, OTHER_FLEET},
+    headers,
+};
+use bulkhead_replica::{FormError, MembershipError, ReadError, StoreError};
+use http::StatusCode;
+
+/// Why an admin call failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AdminError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("no such account")]
+    NotFound,
+    /// Something that the call names does not exist.
+    #[error("{0}")]
+    Missing(String),
+    #[error("no request of this shape is refused here")]
+    NoSuchShape,
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Submit(#[from] SubmitError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Form(#[from] FormError),
+    #[error(transparent)]
+    Membership(#[from] MembershipError),
+    #[error(transparent)]
+    Drill(#[from] DrillError),
+    #[error("the membership change is not committed yet")]
+    Unconfirmed,
+    #[error("the index cannot be read")]
+    Store(#[from] StoreError),
+    #[error("the index returned an unexpected outcome")]
+    Unexpected,
+    #[error("internal error; the log of the node has the cause")]
+    Internal(OpError),
+}
+
+impl From<OpError> for AdminError {
+    fn from(error: OpError) -> Self {
+        match error {
+            OpError::Refused(refusal) => Self::Refused(refusal),
+            OpError::Identity(error) => Self::Identity(error),
+            OpError::NotExecuted(why) => Self::Submit(SubmitError::NotExecuted(why)),
+            OpError::Unknown(why) => Self::Submit(SubmitError::Unknown(why)),
+            other => Self::Internal(other),
+        }
+    }
+}
+
+impl AdminError {
+    fn status_and_code(&self) -> (StatusCode, &'static str) {
+        match self {
+            Self::Invalid(_) => (StatusCode::BAD_REQUEST, "invalid"),
+            Self::NotFound | Self::Missing(_) | Self::NoSuchShape => (StatusCode::NOT_FOUND, "not_found"),
+            Self::Refused(refusal) => refused(refusal),
+            Self::Identity(error) => identity(error),
+            Self::Submit(SubmitError::NotExecuted(_)) | Self::Read(_) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
+            }
+            Self::Submit(SubmitError::Unknown(_)) => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
+            Self::Submit(SubmitError::TooLarge { .. }) => (StatusCode::PAYLOAD_TOO_LARGE, "invalid"),
+            Self::Form(_) | Self::Membership(_) => (StatusCode::CONFLICT, "conflict"),
+            Self::Drill(error) => drill(error),
+            Self::Unconfirmed => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
+            Self::Store(_) | Self::Unexpected | Self::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
+        }
+    }
+
+    /// Whether the call certainly had no effect, so that it may be sent to another node.
+    fn is_not_executed(&self) -> bool {
+        match self {
+            Self::Submit(SubmitError::NotExecuted(_)) | Self::Read(_) => true,
+            Self::Invalid(_)
+            | Self::NotFound
+            | Self::Missing(_)
+            | Self::NoSuchShape
+            | Self::Refused(_)
+            | Self::Identity(_)
+            | Self::Submit(SubmitError::Unknown(_) | SubmitError::TooLarge { .. })
+            | Self::Form(_)
+            | Self::Membership(_)
+            | Self::Drill(_)
+            | Self::Unconfirmed
+            | Self::Store(_)
+            | Self::Unexpected
+            | Self::Internal(_) => false,
+        }
+    }
+}
+
+fn identity(error: &IdentityError) -> (StatusCode, &'static str) {
+    match error {
+        IdentityError::NoSuchEntity(_) => (StatusCode::NOT_FOUND, "not_found"),
+        IdentityError::AlreadyExists(_) | IdentityError::DeleteConflict(_) => (StatusCode::CONFLICT, "conflict"),
+        IdentityError::LimitExceeded { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "limit"),
+        IdentityError::MalformedPolicy(_) | IdentityError::Invalid(_) => (StatusCode::BAD_REQUEST, "invalid"),
+    }
+}
+
+fn drill(error: &DrillError) -> (StatusCode, &'static str) {
+    match error {
+        DrillError::NotMarked
+        | DrillError::NotCertifying
+        | DrillError::HasBuckets { .. }
+        | DrillError::NoDrillsHere => (StatusCode::CONFLICT, "conflict"),
+        DrillError::Seconds(_) | DrillError::NoSuchNode(_) => (StatusCode::BAD_REQUEST, "invalid"),
+        DrillError::Disk(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
+    }
+}
+
+fn refused(refusal: &Refusal) -> (StatusCode, &'static str) {
+    match refusal {
+        Refusal::NoSuchAccount
+        | Refusal::NoSuchBucket
+        | Refusal::NoSuchKey
+        | Refusal::NoSuchVersion
+        | Refusal::NoSuchUpload => (StatusCode::NOT_FOUND, "not_found"),
+        Refusal::CellFull { .. } | Refusal::AccountFull { .. } => (StatusCode::INSUFFICIENT_STORAGE, "full"),
+        Refusal::TooManyRecent { .. } => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+        Refusal::Moved { .. }
+        | Refusal::AccountNotEmpty { .. }
+        | Refusal::KeyOfAnotherAccount
+        | Refusal::BucketAlreadyOwnedByYou
+        | Refusal::BucketAlreadyExists
+        | Refusal::ClaimFenced
+        | Refusal::BucketNotEmpty
+        | Refusal::PreconditionFailed
+        | Refusal::EpochClosed { .. }
+        | Refusal::InvalidPart { .. }
+        | Refusal::InvalidPartOrder
+        | Refusal::EntityTooSmall { .. }
+        | Refusal::EntityTooLarge { .. }
+        | Refusal::BadDigest
+        | Refusal::TooManyBuckets { .. }
+        | Refusal::TooManyKeys { .. }
+        | Refusal::TooManyUploads { .. }
+        | Refusal::Locked { .. }
+        | Refusal::TooManyTags { .. }
+        | Refusal::NoObjectLock
+        | Refusal::BucketMode(_)
+        | Refusal::IsMarker { .. }
+        | Refusal::TooManyDeletes { .. }
+        | Refusal::IdentitiesChanged
+        | Refusal::KeysChanged
+        | Refusal::TooManyFeeds { .. }
+        | Refusal::TooManyFollowers { .. }
+        | Refusal::NotFollowed
+        | Refusal::ImportSkips { .. }
+        | Refusal::Standing(_)
+        | Refusal::ClockBehind
+        | Refusal::RestoreRuns
+        | Refusal::OutsideUndoLog
+        | Refusal::MayBeLastCopy
+        | Refusal::NotImported => (StatusCode::CONFLICT, "conflict"),
+        Refusal::OtherFleet { .. } => (StatusCode::CONFLICT, OTHER_FLEET),
+    }
+}
+
+impl IntoResponse for AdminError {
+    fn into_response(self) -> axum::response::Response {
+        let (status, code) = self.status_and_code();
+        if status.is_server_error() {
+            tracing::warn!(error = ?self, %status, "an admin call failed");
+        }
+        let body = Json(ApiError::new(code, self.to_string()));
+        if self.is_not_executed() {
+            return (status, [(headers::NOT_EXECUTED, "1")], body).into_response();
+        }
+        (status, body).into_response()
+    }
+}

@@ -1,0 +1,137 @@
+//! Pages and objects for whose chunks this node waits. In memory only: if they are lost, they are sent again and their chunks are garbage.
+
+use super::{error::MoveError, objects::Recipher};
+use bulkhead_cell_index::{bytes::chunk_count, command::Command, epochs::BlobLease, record::BlobId};
+use bulkhead_cell_limits::moves::{ARRIVAL_KEPT, ARRIVALS_MAX, ARRIVALS_PER_ACCOUNT_MAX};
+use bulkhead_model::AccountId;
+use bulkhead_moves::call::{Blob, Failure};
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use tokio::time::Instant;
+
+/// By account, and by a random number.
+#[derive(Default)]
+pub struct Arrivals(Mutex<BTreeMap<(AccountId, u64), Arrival>>);
+
+pub struct Arrival {
+    pub command: Command,
+    /// Keep the chunks from being freed until the command has its outcome.
+    pub leases: Vec<BlobLease>,
+    /// Set if the chunks get another key here.
+    pub recipher: Option<Arc<Recipher>>,
+    blobs: Vec<Expected>,
+    touched: Instant,
+}
+
+struct Expected {
+    source: Blob,
+    own: BlobId,
+    /// All chunks before this one are stored.
+    stored_to: u32,
+    /// The stored ones behind it. Chunks come almost in order, so these are few.
+    ahead: BTreeSet<u32>,
+}
+
+impl Arrival {
+    pub fn new(command: Command, wanted: &[(Blob, BlobId)], leases: Vec<BlobLease>, now: Instant) -> Self {
+        let expected = |&(source, own)| Expected { source, own, stored_to: 0, ahead: BTreeSet::new() };
+        Self { command, leases, recipher: None, blobs: wanted.iter().map(expected).collect(), touched: now }
+    }
+}
+
+impl Arrivals {
+    /// # Errors
+    /// When too many pages wait already.
+    pub fn expect(&self, account: AccountId, number: u64, arrival: Arrival) -> Result<(), MoveError> {
+        let mut all = self.0.lock();
+        // A page replaces the earlier one of its account.
+        let is_page = |one: &Arrival| matches!(one.command, Command::Move(_) | Command::Undo(_));
+        let is_replaced = |of: AccountId, waiting: &Arrival| of == account && is_page(waiting) && is_page(&arrival);
+        all.retain(|(of, _), waiting| !is_replaced(*of, waiting) && arrival.touched < waiting.touched + ARRIVAL_KEPT);
+        if all.len() >= ARRIVALS_MAX
+            || all.range((account, 0)..=(account, u64::MAX)).count() >= ARRIVALS_PER_ACCOUNT_MAX
+        {
+            return Err(MoveError::Crowded);
+        }
+        all.insert((account, number), arrival);
+        Ok(())
+    }
+
+    /// The blob that a chunk of `len` bytes belongs to, and how the chunk gets another key.
+    ///
+    /// # Errors
+    /// When no such chunk is expected. The same holds below.
+    pub fn blob(
+        &self,
+        account: AccountId,
+        number: u64,
+        (blob, index): (u32, u32),
+        len: usize,
+    ) -> Result<(BlobId, Option<Arc<Recipher>>), MoveError> {
+        self.with(account, number, |arrival| {
+            let Expected { source, own, .. } = arrival.blobs.get(blob as usize).ok_or(MoveError::NoArrival)?;
+            let rest = source.len.saturating_sub(u64::from(index) * u64::from(source.chunk_bytes));
+            let fits = len as u64 == rest.min(source.chunk_bytes.into());
+            if fits {
+                Ok((*own, arrival.recipher.clone()))
+            } else {
+                Err(MoveError::BadChunk("a chunk has another length than its blob says"))
+            }
+        })
+    }
+
+    /// Notes that a chunk is durable.
+    pub fn stored(
+        &self,
+        account: AccountId,
+        number: u64,
+        (blob, index): (u32, u32),
+        now: Instant,
+    ) -> Result<(), MoveError> {
+        self.with(account, number, |arrival| {
+            arrival.touched = now;
+            let blob = arrival.blobs.get_mut(blob as usize).ok_or(MoveError::NoArrival)?;
+            blob.ahead.extend(Some(index).filter(|index| *index >= blob.stored_to));
+            while blob.ahead.remove(&blob.stored_to) {
+                blob.stored_to += 1;
+            }
+            Ok(())
+        })
+    }
+
+    /// Stops waiting for a chunk that is unrecoverable at its source, and returns its blob. Only a copy of the account takes a damaged object: a replica or a
+    /// restored object could replace an intact one.
+    pub fn skip(&self, account: AccountId, number: u64, place: (u32, u32), now: Instant) -> Result<BlobId, MoveError> {
+        let blob = self.with(account, number, |arrival| {
+            if !matches!(arrival.command, Command::Move(_) | Command::Undo(_)) {
+                return Err(Failure::Permanent("the object is damaged at its source".into()).into());
+            }
+            Ok(arrival.blobs.get(place.0 as usize).ok_or(MoveError::NoArrival)?.own)
+        })?;
+        self.stored(account, number, place, now).map(|()| blob)
+    }
+
+    /// Takes a page all of whose chunks are durable or skipped.
+    pub fn take(&self, account: AccountId, number: u64) -> Result<Arrival, MoveError> {
+        let mut all = self.0.lock();
+        let arrival = all.get(&(account, number)).ok_or(MoveError::NoArrival)?;
+        let is_whole =
+            |blob: &Expected| u64::from(blob.stored_to) == chunk_count(blob.source.len, blob.source.chunk_bytes);
+        if !arrival.blobs.iter().all(is_whole) {
+            return Err(MoveError::BadChunk("chunks of the page are missing"));
+        }
+        all.remove(&(account, number)).ok_or(MoveError::NoArrival)
+    }
+
+    fn with<T>(
+        &self,
+        account: AccountId,
+        number: u64,
+        work: impl FnOnce(&mut Arrival) -> Result<T, MoveError>,
+    ) -> Result<T, MoveError> {
+        work(self.0.lock().get_mut(&(account, number)).ok_or(MoveError::NoArrival)?)
+    }
+}

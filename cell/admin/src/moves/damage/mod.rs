@@ -1,0 +1,88 @@
+//! The cell's part in repairing chunks that are damaged on all of its nodes, and in transfers that meet one: see [`bulkhead_moves::damage`].
+
+pub mod names;
+
+use super::{Moves, encode, error::MoveError, export::Parcel};
+use bulkhead_cell_chunks::{ChunkId, GetError};
+use bulkhead_cell_index::{bookkeeping::BlobState, format, keys};
+use bulkhead_cell_limits::moves::{LOST_CHUNK_AWAITED, LOST_CHUNK_LOOK};
+use bulkhead_model::AccountId;
+use bulkhead_moves::{
+    call::Chunk,
+    damage::{ChunkName, DamageCall},
+};
+use bytes::Bytes;
+
+impl Moves {
+    /// Reads a chunk for a transfer or an inspection. Answers [`Chunk::skipped`] if it is unrecoverable.
+    pub(super) async fn read_chunk(&self, blob: u128, index: u32, len: u32) -> Result<Chunk, MoveError> {
+        let (id, until) = (ChunkId { blob, index }, self.cell.env.clock.now() + LOST_CHUNK_AWAITED);
+        loop {
+            match self.cell.chunks.get(id, 0..len, self.cell.chunk_deadline()).await {
+                Err(GetError::Missing { .. }) if self.cell.chunks.repairs().is_unrecoverable(id) => {
+                    return Ok(Chunk::skipped());
+                }
+                Err(GetError::Missing { .. }) if self.cell.env.clock.now() < until && self.is_referenced(id)? => {
+                    tokio::time::sleep(LOST_CHUNK_LOOK).await;
+                }
+                read => return Ok(Chunk::new(read?)),
+            }
+        }
+    }
+
+    /// Usually a missing chunk belongs to an object that was deleted after its page was read, and is not worth waiting for.
+    fn is_referenced(&self, id: ChunkId) -> Result<bool, MoveError> {
+        let state = keys::blobs::row(id.blob.into()).get(self.cell.index.local().reader())?;
+        Ok(matches!(state, Some(BlobState::Named { .. })))
+    }
+
+    pub(super) async fn answer_about_damage(&self, account: AccountId, call: DamageCall) -> Bytes {
+        match call {
+            DamageCall::Read(name) => encode(self.read_named(account, name).await),
+            DamageCall::FindInPage { page, names } => encode(find_in_page(&page, &names)),
+            DamageCall::Write { id: (blob, index), name, chunk } => {
+                encode(self.write_lost(account, ChunkId { blob, index }, name, chunk).await)
+            }
+            DamageCall::Searched { repaired, unrecoverable } => {
+                let (chunks, id) = (&self.cell.chunks, |(blob, index)| ChunkId { blob, index });
+                repaired.into_iter().for_each(|chunk| chunks.repairs().note_found(id(chunk)));
+                unrecoverable.into_iter().for_each(|chunk| chunks.note_lost(id(chunk), true));
+                encode(Ok(()))
+            }
+        }
+    }
+
+    async fn read_named(&self, account: AccountId, name: ChunkName) -> Result<Option<Chunk>, MoveError> {
+        let len = name.len;
+        let (Some(id), _) = self.read(move |view| Ok(names::find(view.reader(), account, &name)?)).await? else {
+            return Ok(None);
+        };
+        match self.cell.chunks.get(id, 0..len, self.cell.chunk_deadline()).await {
+            // A read asks only the nodes that should have the chunk. Repair asks all of them before it calls the chunk lost.
+            Err(GetError::Missing { .. }) if self.cell.chunks.repairs().is_lost(id) => Ok(None),
+            read => Ok(Some(Chunk::new(read?))),
+        }
+    }
+
+    async fn write_lost(
+        &self,
+        account: AccountId,
+        id: ChunkId,
+        name: ChunkName,
+        chunk: Chunk,
+    ) -> Result<(), MoveError> {
+        if !chunk.is_whole() || chunk.bytes.len() != name.len as usize {
+            return Err(MoveError::BadChunk("a chunk was damaged on its way"));
+        }
+        let (found, _) = self.read(move |view| Ok(names::of(view.reader(), id)?)).await?;
+        if found.is_none_or(|found| found.account != account || found.name != Some(name)) {
+            return Err(MoveError::BadChunk("the object of the chunk was deleted or replaced"));
+        }
+        Ok(self.cell.chunks.put(id, account, chunk.bytes, self.cell.chunk_deadline()).await?)
+    }
+}
+
+fn find_in_page(page: &[u8], wanted: &[ChunkName]) -> Result<Vec<Option<u128>>, MoveError> {
+    let parcel: Parcel = format::decode(page)?;
+    Ok(names::find_in_page(&parcel, wanted)?)
+}

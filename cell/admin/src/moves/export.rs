@@ -1,0 +1,405 @@
+//! Reads the next page of an account for its copy, from one state of the index. Pure.
+//!
+//! The feed only says which rows have changed; their values are read as they are now. So a key that changed ten times is sent once, and no page names bytes
+//! that are gone. What is left of a page is filled from a scan of the whole account. A copy equals the account once both are at their end.
+//!
+//! A standby may be activated after any page. So each version lies where the feed has it at the end of the page: see [`super::placed`].
+
+use super::{error::MoveError, placed};
+use bulkhead_cell_index::{
+    bookkeeping::BucketState,
+    command::Refusal,
+    copy,
+    encryption::Encryption,
+    feed::{self, FeedPage, Follower, RowChange},
+    format::{self, Record},
+    keys::{
+        self, accounts, buckets, credentials, inline, objects, parts,
+        subject::{Subject, subject},
+        tags::Belongs,
+        uploads, versions, within,
+    },
+    metering::Meter,
+    record::{BlobId, Bucket, BucketId, Layout, Object, Part, Segment, Upload},
+    residence::{self, BucketHead, BucketPage, Page, Position, Scan},
+    version::Versioning,
+};
+use bulkhead_cell_limits::moves::{PAGE_BLOB_BYTES, PAGE_BYTES_MAX, PAGE_FEED_BYTES, PAGE_ROWS_MAX, ROW_GROWTH_MAX};
+use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_moves::{Standing, call::Blob};
+use bulkhead_replica::{Family, Reader, StoreError};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A page on its way. Its rows name each blob by its origin: the id under which it was encrypted, which is the same in all cells.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Parcel {
+    pub page: Page,
+    /// The source's id of each blob in its chunk store, by origin.
+    pub sources: BTreeMap<BlobId, BlobId>,
+}
+
+impl Record for Parcel {
+    const WHAT: &'static str = "a page of an account";
+    const NEWEST: u8 = format::FORMAT_OF_MOVES;
+
+    fn version(&self) -> u8 {
+        Self::NEWEST
+    }
+}
+
+impl Parcel {
+    pub fn encode(&self) -> Bytes {
+        format::encode(self).into()
+    }
+}
+
+pub struct Found {
+    pub parcel: Parcel,
+    /// With this page the copy has everything.
+    pub is_last: bool,
+    pub follower: Follower,
+    /// The blobs that the page names, as they lie in the chunk store.
+    pub blobs: Vec<Blob>,
+}
+
+/// The page after `from`. Its secrets are still sealed with this cell's keys.
+///
+/// # Errors
+/// [`MoveError::Behind`] when the feed was not kept for `follower` all the time.
+pub fn page(view: &dyn Reader, account: AccountId, follower: &str, from: Position) -> Result<Found, MoveError> {
+    let residence = residence::of(view, account)?;
+    if let Standing::Absent { .. } | Standing::Copy { .. } = residence.standing {
+        return Err(Refusal::Standing(residence.standing).into());
+    }
+    let kept = keys::feeds::feed(account).get(view)?.ok_or(MoveError::Behind)?;
+    let follower = kept.followers.iter().find(|known| known.name == follower).cloned().ok_or(MoveError::Behind)?;
+    let cell = keys::meta::cell().get(view)?.unwrap_or_default();
+    // A cell that does not count yet has counted nothing until now.
+    let metering = Some(cell.metering).filter(|began| *began != Timestamp::default()).unwrap_or(cell.time);
+    let mut builder = Builder {
+        view,
+        account,
+        metering,
+        size: Size::default(),
+        rows: Rows::new(),
+        buckets: BTreeMap::new(),
+        bodies: BTreeMap::new(),
+        sources: BTreeMap::new(),
+        blobs: BTreeMap::new(),
+    };
+    // The scan sees what has changed before its first page.
+    let feed = builder.changes(from.feed.unwrap_or((kept.next, 0)))?;
+    let scan = builder.scan(from.scan)?;
+    let is_last = feed == (kept.next, 0) && scan == Scan::Done;
+    let Builder { rows, buckets, bodies, sources, blobs, .. } = builder;
+    let bucket = |(name, (head, rows))| BucketPage { name, head, rows: listed(rows) };
+    let page = Page {
+        position: Position { feed: Some(feed), scan },
+        time: cell.time,
+        metered_since: residence.metered_since.unwrap_or(metering),
+        last_bucket: cell.last_bucket,
+        rows: listed(rows),
+        buckets: buckets.into_iter().map(bucket).collect(),
+        bodies: bodies.into_iter().collect(),
+    };
+    Ok(Found { parcel: Parcel { page, sources }, is_last, follower, blobs: blobs.into_values().collect() })
+}
+
+/// Values by family and key, which is the order in which they are imported. `None` is a row that does not exist.
+type Rows = BTreeMap<(u8, Bytes), Option<Bytes>>;
+
+fn listed(rows: Rows) -> Vec<RowChange> {
+    rows.into_iter().map(|((family, key), value)| RowChange { family, key, value }).collect()
+}
+
+#[derive(Default)]
+struct Size {
+    rows: usize,
+    bytes: usize,
+    blob_bytes: u64,
+}
+
+struct Builder<'v> {
+    view: &'v dyn Reader,
+    account: AccountId,
+    /// Since when this cell counts usage.
+    metering: Timestamp,
+    size: Size,
+    rows: Rows,
+    buckets: BTreeMap<String, (Option<BucketHead>, Rows)>,
+    bodies: BTreeMap<BlobId, Bytes>,
+    sources: BTreeMap<BlobId, BlobId>,
+    blobs: BTreeMap<BlobId, Blob>,
+}
+
+impl Builder<'_> {
+    /// Adds the rows that the feed names from this entry and row on. Returns where it has stopped.
+    fn changes(&mut self, (mut next, mut done): (u64, u32)) -> Result<(u64, u32), MoveError> {
+        let FeedPage::Entries(entries) = feed::read(self.view, self.account, next, PAGE_FEED_BYTES)? else {
+            return Err(MoveError::Behind);
+        };
+        for (number, entry) in entries {
+            // Blobs pass from one row to another within an entry. In one page the target needs them only once.
+            if self.size.blob_bytes >= PAGE_BLOB_BYTES {
+                break;
+            }
+            for row in entry.rows.iter().skip(done as usize) {
+                if !self.add_change(&entry.rows, row)? {
+                    return Ok((next, done));
+                }
+                done += 1;
+            }
+            (next, done) = (number + 1, 0);
+        }
+        Ok((next, done))
+    }
+
+    /// Adds a row of an entry. A current object comes in one page with the versions that have changed places with it, unless no page holds them all.
+    fn add_change(&mut self, entry: &[RowChange], row: &RowChange) -> Result<bool, StoreError> {
+        let others = placed::with(entry, row)?;
+        let all = others.iter().copied().chain([row]);
+        let bytes = |row: &RowChange| row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + ROW_GROWTH_MAX;
+        let fits = self.size.rows + others.len() + 2 <= PAGE_ROWS_MAX
+            && self.size.bytes + all.clone().map(bytes).sum::<usize>() <= PAGE_BYTES_MAX;
+        if !fits && !others.is_empty() && self.size.rows > 0 {
+            return Ok(false);
+        }
+        for row in all.skip(if fits { 0 } else { others.len() }) {
+            if !self.add_as(keys::family(row.family)?, &row.key, Some(row))? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Adds rows of the whole account until the page is full. Returns where it has stopped.
+    fn scan(&mut self, mut scan: Scan) -> Result<Scan, StoreError> {
+        // Each round adds a row, or goes on to the next part.
+        loop {
+            let (rows, then) = self.following(&scan)?;
+            for (family, key, reached) in rows {
+                if self.size.blob_bytes >= PAGE_BLOB_BYTES || !self.add(family, &key)? {
+                    return Ok(scan);
+                }
+                scan = reached.unwrap_or(scan);
+            }
+            match then {
+                Some(Scan::Done) => return Ok(Scan::Done),
+                Some(then) => scan = then,
+                None => {}
+            }
+        }
+    }
+
+    /// The next rows of the scan, each with the position after it if that changes. Then the next part, if this one ends with them.
+    #[expect(clippy::type_complexity, reason = "used in one place")]
+    fn following(&self, scan: &Scan) -> Result<(Vec<(Family, Bytes, Option<Scan>)>, Option<Scan>), StoreError> {
+        let (view, account, max) = (self.view, self.account, PAGE_ROWS_MAX);
+        Ok(match scan {
+            Scan::NotBegun => (Vec::new(), Some(Scan::Account { after: Bytes::new() })),
+            Scan::Account { after } => {
+                let rows = copy::account(view, account, &[Belongs::ToTenant, Belongs::ToUsage], after, max)?;
+                let then = (rows.len() < max).then(|| Scan::AccessKeys { after: Bytes::new() });
+                let row = |row: RowChange| (accounts::FAMILY, row.key.clone(), Some(Scan::Account { after: row.key }));
+                (rows.into_iter().map(row).collect(), then)
+            }
+            Scan::AccessKeys { after } => {
+                let (ids, mut rows) = (copy::access_keys(view, account, after, max)?, Vec::new());
+                for id in &ids {
+                    rows.extend(credentials::rows_of(id).map(|key| (credentials::FAMILY, Bytes::from(key), None)));
+                    if let Some((_, _, reached)) = rows.last_mut() {
+                        *reached = Some(Scan::AccessKeys { after: Bytes::copy_from_slice(id.as_str().as_bytes()) });
+                    }
+                }
+                (rows, (ids.len() < max).then(|| Scan::Bucket { name: String::new(), after: None }))
+            }
+            Scan::Bucket { name: from, after } => {
+                let Some((name, bucket)) = bucket_from(view, account, from)? else {
+                    return Ok((Vec::new(), Some(Scan::Done)));
+                };
+                // The position may be in another bucket, which was deleted meanwhile.
+                let after = after.as_ref().filter(|(_, key)| key.starts_with(&bucket.id.0.to_be_bytes()));
+                let mut rows = Vec::new();
+                if after.is_none() {
+                    rows.extend(
+                        copy::settings(view, bucket.id, &name)?.into_iter().map(|row| (buckets::FAMILY, row.key, None)),
+                    );
+                }
+                let contents = copy::contents(view, bucket.id, after.map(|(family, key)| (*family, &key[..])), max)?;
+                // No name contains a zero byte, so this is before the next one.
+                let then = (contents.len() < max).then(|| Scan::Bucket { name: format!("{name}\0"), after: None });
+                for RowChange { family, key, .. } in contents {
+                    let reached = Scan::Bucket { name: name.clone(), after: Some((family, key.clone())) };
+                    rows.push((keys::family(family)?, key, Some(reached)));
+                }
+                (rows, then)
+            }
+            Scan::Done => (Vec::new(), Some(Scan::Done)),
+        })
+    }
+
+    /// Adds a row as it is now. Returns false if the page has no room for it.
+    fn add(&mut self, family: Family, key: &Bytes) -> Result<bool, StoreError> {
+        self.add_as(family, key, None)
+    }
+
+    /// The same, but a row of a bucket with versions gets the version that it had after the change `then`.
+    fn add_as(&mut self, family: Family, key: &Bytes, then: Option<&RowChange>) -> Result<bool, StoreError> {
+        let mut has_versions = false;
+        let bucket = match subject(family, key)? {
+            Subject::Cell => return Ok(true),
+            Subject::Account(_) | Subject::AccessKey(_) => None,
+            Subject::BucketNamed(name) => return self.add_bucket(&name),
+            // The rows of a deleted bucket go with it, once the feed names the bucket.
+            Subject::Bucket(id) => match buckets::state(id).get(self.view)? {
+                Some(state) => {
+                    has_versions = state.mode.versioning != Versioning::Never;
+                    Some((id, state.name))
+                }
+                None => return Ok(true),
+            },
+        };
+        let place = (family.index, key.clone());
+        let rows = match &bucket {
+            Some((_, name)) => self.buckets.get(name).map(|(_, rows)| rows),
+            None => Some(&self.rows),
+        };
+        let value = match then.filter(|_| has_versions && [objects::FAMILY, versions::FAMILY].contains(&family)) {
+            Some(then) => placed::value(self.view, then)?,
+            None if rows.is_some_and(|rows| rows.contains_key(&place)) => return Ok(true),
+            None => self.view.get(family, key)?,
+        };
+        let Some((id, name)) = bucket else {
+            let fits = self.take_room(key.len() + value.as_ref().map_or(0, Bytes::len));
+            self.rows.extend(fits.then_some((place, value)));
+            return Ok(fits);
+        };
+        // The target learns from its upload how a part is encrypted.
+        let upload = (family == parts::FAMILY).then(|| Bytes::copy_from_slice(parts::upload(key)));
+        if !self.add_bucket(&name)? || !upload.map_or(Ok(true), |upload| self.add(uploads::FAMILY, &upload))? {
+            return Ok(false);
+        }
+        // A bucket's settings are small together, and the scan has no position between them.
+        if !self.take_room(key.len() + value.as_ref().map_or(0, Bytes::len)) && family != buckets::FAMILY {
+            return Ok(false);
+        }
+        let value = value.map(|value| self.by_origins(id, family, key, value)).transpose()?;
+        self.buckets.entry(name).or_default().1.insert(place, value);
+        Ok(true)
+    }
+
+    /// Counts a row, unless the page is full. Every page has room for a bucket, an upload and one more row, however large.
+    fn take_room(&mut self, bytes: usize) -> bool {
+        let Size { rows, bytes: taken, .. } = self.size;
+        let fits = rows < 3 && taken < PAGE_BYTES_MAX || rows < PAGE_ROWS_MAX && taken + bytes <= PAGE_BYTES_MAX;
+        if fits {
+            (self.size.rows, self.size.bytes) = (rows + 1, taken + bytes);
+        }
+        fits
+    }
+
+    /// Adds the account's bucket of this name, or that it has none. Returns false if the page has no room for that.
+    fn add_bucket(&mut self, name: &str) -> Result<bool, StoreError> {
+        if self.buckets.contains_key(name) {
+            return Ok(true);
+        }
+        if !self.take_room(name.len()) {
+            return Ok(false);
+        }
+        let bucket = buckets::by_name(name).get(self.view)?.filter(|bucket| bucket.owner == self.account);
+        let state = bucket.as_ref().map(|bucket| buckets::state(bucket.id).get(self.view)).transpose()?.flatten();
+        let head = bucket.zip(state).map(|(bucket, state)| head(bucket, state, self.metering));
+        self.buckets.insert(name.to_owned(), (head, Rows::new()));
+        Ok(true)
+    }
+
+    /// The value with its blobs named by their origins. Adds where the target gets their bytes.
+    fn by_origins(&mut self, bucket: BucketId, family: Family, key: &[u8], value: Bytes) -> Result<Bytes, StoreError> {
+        let encoded = if family == uploads::FAMILY {
+            let mut upload: Upload = format::decode(&value)?;
+            upload.encryption.iter_mut().for_each(|encryption| encryption.origins.clear());
+            format::encode(&upload)
+        } else if family == parts::FAMILY {
+            let (mut part, (key, id)): (Part, _) = (format::decode(&value)?, uploads::parse(parts::upload(key))?);
+            let upload = uploads::row(bucket, &key, id).get(self.view)?;
+            let encryption = upload.and_then(|upload| upload.encryption);
+            part.segments.iter_mut().for_each(|segment| self.rename(segment, encryption.as_ref()));
+            format::encode(&part)
+        } else if copy::is_object(family, key)? {
+            let mut object: Object = format::decode(&value)?;
+            let encryption = object.encryption.as_ref();
+            match &mut object.layout {
+                Layout::Inline(blob) => {
+                    let absent =
+                        || StoreError::Corrupt { what: "an inline body", why: format!("{blob:?} is named but absent") };
+                    let body =
+                        format::decode_body(&self.view.get(inline::FAMILY, &inline::key(*blob))?.ok_or_else(absent)?)?;
+                    *blob = origin(*blob, encryption);
+                    self.size.bytes += body.len();
+                    self.bodies.insert(*blob, body);
+                }
+                Layout::Segments(segments) => {
+                    segments.iter_mut().for_each(|segment| self.rename(segment, encryption));
+                }
+            }
+            object.encryption.iter_mut().for_each(|encryption| encryption.origins.clear());
+            format::encode(&object)
+        } else {
+            return Ok(value);
+        };
+        Ok(encoded.into())
+    }
+
+    fn rename(&mut self, segment: &mut Segment, encryption: Option<&Encryption>) {
+        let Segment { blob: own, len, chunk_bytes } = if encryption.is_some() { segment.encrypted() } else { *segment };
+        segment.blob = origin(own, encryption);
+        self.sources.insert(segment.blob, own);
+        if self.blobs.insert(own, Blob { id: own.into(), len, chunk_bytes }).is_none() {
+            self.size.blob_bytes += len;
+        }
+    }
+}
+
+fn origin(blob: BlobId, encryption: Option<&Encryption>) -> BlobId {
+    encryption.map_or(blob, |encryption| encryption.origin(blob))
+}
+
+/// The account's first bucket whose name is not before `from`.
+pub(super) fn bucket_from(
+    view: &dyn Reader,
+    account: AccountId,
+    from: &str,
+) -> Result<Option<(String, Bucket)>, StoreError> {
+    let mut cursor = view.cursor(buckets::FAMILY);
+    cursor.seek(&buckets::by_owner(account, from).key)?;
+    let Some((name, _)) = within(&*cursor, &buckets::of_owner(account)) else { return Ok(None) };
+    let name = buckets::name(name)?;
+    Ok(buckets::by_name(&name).get(view)?.map(|bucket| (name, bucket)))
+}
+
+fn head(bucket: Bucket, state: BucketState, metering: Timestamp) -> BucketHead {
+    // Without `..`, so that a new field must say here whether it moves. Those that are left out follow from the bucket and its rows.
+    let BucketState {
+        owner: _,
+        name: _,
+        usage: _,
+        uploads: _,
+        mode: _,
+        has_default_key: _,
+        last_version,
+        last_lifecycle,
+        metered,
+        metered_as,
+    } = state;
+    let Meter { byte_ms, to, versions: _ } = metered;
+    let to = if metered_as.is_some() { to } else { to.max(metering) };
+    BucketHead {
+        last_version,
+        last_lifecycle,
+        metered_as: metered_as.unwrap_or(bucket.id),
+        held: (byte_ms, to),
+        bucket,
+    }
+}

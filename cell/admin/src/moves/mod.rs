@@ -1,0 +1,294 @@
+//! The cell's part in moves, standbys, backups and replication: it answers the calls of the control plane ([`bulkhead_moves::call`]).
+//!
+//! ```text
+//!  source:  export ─► secrets ─► page ══► secrets ─► translate ─► arrivals ─► Import  :target
+//!                               chunks ═══════════════════════════════┘
+//! ```
+//!
+//! Nothing here decides a move. Every change is a command, which `apply` checks against the account's standing. Must not know other cells.
+
+mod arrivals;
+mod backup;
+#[cfg(test)]
+mod backup_tests;
+pub mod damage;
+mod discard;
+mod error;
+pub mod export;
+mod inspect;
+mod objects;
+mod outdated;
+mod placed;
+pub mod proof;
+mod receive;
+pub mod replicas;
+pub mod rescue;
+mod restore_object;
+mod secrets;
+pub mod standby;
+#[cfg(test)]
+mod tests;
+pub mod translate;
+pub mod undo;
+
+use arrivals::Arrivals;
+use axum::{
+    Router,
+    extract::{DefaultBodyLimit, Path, State},
+    routing::post,
+};
+use bulkhead_cell_index::{
+    command::{Command, Done, Refusal},
+    feed::FeedCommand,
+    format::{self, FORMAT_OF_MOVES, FORMAT_OF_REPLICAS},
+    index::Origin,
+    keys,
+    record::BucketId,
+    residence::{self, MoveCommand, Position},
+    view::IndexView,
+};
+use bulkhead_cell_limits::{
+    COMMIT_TIMEOUT,
+    moves::{BUSY_PERCENT, READ_NOTED_ENTRIES, READ_NOTED_EVERY, SUMS_PER_CALL},
+};
+use bulkhead_cell_ops::NodeContext;
+use bulkhead_model::AccountId;
+use bulkhead_moves::{
+    backup::RestoreObject,
+    call::{self, Call, Exported, Failure, Proof, Status},
+    limits::MESSAGE_BYTES_MAX,
+};
+use bulkhead_service::{auth::Token, flaw};
+use bytes::Bytes;
+use error::MoveError;
+use secrets::TransferKey;
+use serde::Serialize;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Moves {
+    cell: NodeContext,
+    key: TransferKey,
+    arrivals: Arc<Arrivals>,
+}
+
+/// The next page for a follower, and the state that it was read from.
+struct Next {
+    found: export::Found,
+    /// The follower lacks something.
+    is_new: bool,
+    proof: Option<Proof>,
+    view: IndexView,
+}
+
+impl Moves {
+    /// All cells of a fleet present `fleet_token` to the control plane. The key for secrets on their way is derived from it.
+    pub fn new(cell: NodeContext, fleet_token: &Token) -> Self {
+        Self { cell, key: TransferKey::new(fleet_token), arrivals: Arc::default() }
+    }
+
+    /// The route of the calls. The caller adds the check of the token.
+    pub fn routes<S: Clone + Send + Sync + 'static>(self) -> Router<S> {
+        let serve =
+            async |State(moves): State<Self>, Path(account): Path<AccountId>, body: Bytes| match call::decode(&body) {
+                Ok(call) => Box::pin(moves.answer(account, call)).await,
+                Err(failure) => call::encode(&Err::<(), _>(failure)),
+            };
+        let route = post(serve).layer(DefaultBodyLimit::max(MESSAGE_BYTES_MAX));
+        Router::new().route("/admin/v1/accounts/{account}/move", route).with_state(self)
+    }
+
+    async fn answer(&self, account: AccountId, call: Call) -> Bytes {
+        flaw::travel().await;
+        let format = if call.is_of_moves() { FORMAT_OF_MOVES } else { FORMAT_OF_REPLICAS };
+        if self.cell.index.replica().version() < format {
+            return encode::<()>(Err(MoveError::OlderNodes));
+        }
+        match call {
+            Call::Status => encode(self.status(account).await),
+            Call::Order(order, terms) => encode(self.order(account, (order, terms), None).await),
+            Call::Follow { follower } => encode(self.follow(account, follower).await),
+            Call::Unfollow { follower } => encode(self.unfollow(account, follower).await),
+            Call::Sum => encode(self.sum(account).await),
+            Call::Export { follower, position } => {
+                encode(self.export(account, follower, &position, false).await.map(|(exported, _)| exported))
+            }
+            Call::Import { began, step, page } => {
+                encode(async { self.receive(account, (began, step), format::decode(&page)?).await }.await)
+            }
+            Call::ReadChunk { blob, index, len } => encode(self.read_chunk(blob, index, len).await),
+            Call::WriteChunk { import, blob, index, chunk } => {
+                encode(self.write_chunk(account, import, (blob, index), chunk).await)
+            }
+            Call::Commit { import } => encode(self.commit(account, import).await),
+            Call::Sample => encode(self.sample(account).await),
+            Call::Try { page } => encode(self.try_sample(account, &page).await),
+            Call::AwaitUploads { epoch } => {
+                self.cell.streamed.hold((account, epoch), &self.cell.env.clock).await;
+                encode(Ok(()))
+            }
+            Call::Prove => {
+                let key = self.cell.cell_key.clone();
+                encode(self.read(move |view| proof::of(view.reader(), account, &key)).await.map(|(proof, _)| proof))
+            }
+            Call::Inspect { from } => encode(self.inspect(account, from).await),
+            Call::Pin { follower } => encode(self.pin(account, follower).await),
+            Call::Forget { step } => encode(self.forget(account, step, None).await),
+            Call::ProvenOrder { order, terms, proof } => encode(self.order(account, (order, terms), Some(proof)).await),
+            Call::ProvenForget { step, proof } => encode(self.forget(account, step, Some(proof)).await),
+            Call::IsProvisional => encode(self.is_provisional(account).await),
+            Call::ExportProven { follower, position } => encode(self.export(account, follower, &position, true).await),
+            Call::Lag { position } => encode(self.lag(account, &position).await),
+            Call::Canary(chunk) => encode(self.canary(account, chunk).await),
+            Call::Holdings => encode(self.holdings(account).await),
+            Call::Drop { buckets, keys } => encode(self.drop_from_copy(account, buckets, &keys).await),
+            Call::Unsent { position } => encode(self.unsent(account, &position).await),
+            Call::Rescue(call) => Box::pin(self.rescue(account, call)).await,
+            Call::Back { follower, position, stored, key } => {
+                encode(self.back(account, follower, (&position, &stored), key).await)
+            }
+            Call::Restore { began, step, page, bodies, lost, key } => {
+                encode(self.restore(account, (began, step), (&page, bodies), &lost, key).await)
+            }
+            Call::PutBack { bucket, key, object, body, began } => {
+                let wanted = RestoreObject { bucket, key, object: *object, body, began, verified: 0 };
+                encode(self.put_back(account, wanted).await)
+            }
+            Call::Damage(call) => self.answer_about_damage(account, call).await,
+            Call::ActivateOutdated { began, epoch, terms } => {
+                encode(self.activate_outdated(account, (began, epoch), terms).await)
+            }
+            Call::RestoreObject(wanted) => encode(self.restore_object(account, *wanted).await),
+            Call::KeepRegion => encode(self.keep_region(account).await),
+            Call::Queues => encode(self.queues().await),
+            Call::Queued { queue, after } => encode(self.queued(queue, after).await),
+            Call::Deliver { replica } => encode(self.deliver(account, &replica).await),
+            Call::Settle { bucket, versions } => encode(self.settle(BucketId(bucket), versions).await),
+            Call::Undo(call) => self.answer_undo(account, call).await,
+        }
+    }
+
+    fn deadline(&self) -> Instant {
+        self.cell.env.clock.now() + COMMIT_TIMEOUT
+    }
+
+    async fn run(&self, command: Command) -> Result<Done, MoveError> {
+        Ok(self.cell.index.execute(Origin::default(), command, self.deadline()).await??)
+    }
+
+    async fn execute(&self, command: Command) -> Result<(), MoveError> {
+        self.run(command).await.map(drop)
+    }
+
+    async fn follow(&self, account: AccountId, follower: String) -> Result<(), MoveError> {
+        self.execute(Command::Move(MoveCommand::Follow { account, follower })).await
+    }
+
+    async fn unfollow(&self, account: AccountId, follower: String) -> Result<(), MoveError> {
+        self.execute(Command::Feed(FeedCommand::Unfollow { account, follower })).await
+    }
+
+    /// Executes a command, and returns the status after it.
+    async fn change(&self, account: AccountId, command: MoveCommand) -> Result<Status, MoveError> {
+        self.execute(Command::Move(command)).await?;
+        self.status(account).await
+    }
+
+    /// Reads a linearizable view, on a thread where that does not delay requests. Also returns the view.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&IndexView) -> Result<T, MoveError> + Send + 'static,
+    ) -> Result<(T, IndexView), MoveError> {
+        let view = self.cell.index.read(self.deadline()).await?;
+        let read = self.cell.env.tasks.blocking(move || Ok((read(&view)?, view))).await;
+        read.map_err(|error| MoveError::Aborted(error.to_string()))?
+    }
+
+    fn is_busy(&self) -> bool {
+        self.cell.admission.utilisation() > BUSY_PERCENT
+    }
+
+    async fn status(&self, account: AccountId) -> Result<Status, MoveError> {
+        let view = self.cell.index.read(self.deadline()).await?;
+        let (residence, usage) = (residence::of(view.reader(), account)?, view.account_totals(account)?.usage);
+        Ok(Status {
+            standing: residence.standing,
+            step: residence.step,
+            position: call::encode(&residence.position),
+            read_to: residence.position.feed.map(|(entry, _)| entry),
+            feed_end: keys::feeds::feed(account).get(view.reader())?.map_or(0, |feed| feed.next),
+            served_from: residence.served_from,
+            objects: usage.objects,
+            bytes: usage.bytes,
+            is_busy: self.is_busy(),
+        })
+    }
+
+    /// Works on the digests of the account's buckets. Returns whether all are complete.
+    async fn sum(&self, account: AccountId) -> Result<bool, MoveError> {
+        let (mut lacking, _) = self.read(move |view| Ok(proof::without_digest(view.reader(), account)?)).await?;
+        for _ in 0..SUMS_PER_CALL {
+            let Some(&bucket) = lacking.last() else { break };
+            match self.run(Command::Feed(FeedCommand::Sum { bucket })).await {
+                Ok(Done::Summed { is_complete: false }) => {}
+                Ok(_) | Err(MoveError::Refused(Refusal::NoSuchBucket)) => drop(lacking.pop()),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(lacking.is_empty())
+    }
+
+    async fn export(
+        &self,
+        account: AccountId,
+        follower: String,
+        position: &[u8],
+        proves: bool,
+    ) -> Result<(Exported, Option<Proof>), MoveError> {
+        let next = self.next_page(account, follower, (position, position), proves).await?;
+        Ok((self.exported(&next), next.proof))
+    }
+
+    /// The page after `position`, with its secrets sealed for the way. The follower has stored all before `stored`, so the feed may forget that.
+    async fn next_page(
+        &self,
+        account: AccountId,
+        follower: String,
+        (position, stored): (&[u8], &[u8]),
+        proves: bool,
+    ) -> Result<Next, MoveError> {
+        // A backup begins without a position.
+        let read = |bytes: &[u8]| if bytes.is_empty() { Ok(Position::default()) } else { call::decode(bytes) };
+        let (from, next) = (read(position)?, read(stored)?.feed.map(|(entry, _)| entry));
+        let (name, before, key) = (follower.clone(), from.clone(), self.cell.cell_key.clone());
+        let page = move |view: &IndexView| {
+            let found = export::page(view.reader(), account, &name, from)?;
+            let proof = match (proves && found.is_last).then(|| proof::at_any_time(view.reader(), account, &key)) {
+                None | Some(Err(MoveError::NoDigest(_))) => None,
+                Some(proof) => Some(proof?),
+            };
+            Ok((found, proof))
+        };
+        let ((mut found, proof), view) = self.read(page).await?;
+        let is_far = next.is_some_and(|next| next >= found.follower.next + READ_NOTED_ENTRIES);
+        if is_far || found.follower.seen.plus(READ_NOTED_EVERY) <= view.time()? {
+            self.execute(Command::Feed(FeedCommand::Read { account, follower, next: next.unwrap_or(0) })).await?;
+        }
+        let is_new = found.parcel.page.position != before;
+        if is_new {
+            self.seal(&view, account, &mut found.parcel.page).await?;
+        }
+        Ok(Next { found, is_new, proof, view })
+    }
+
+    fn exported(&self, Next { found, is_new, .. }: &Next) -> Exported {
+        let (page, position) = (is_new.then(|| found.parcel.encode()), call::encode(&found.parcel.page.position));
+        Exported { page, position, is_last: found.is_last, is_busy: self.is_busy() }
+    }
+}
+
+fn encode<T: Serialize>(answer: Result<T, MoveError>) -> Bytes {
+    call::encode(&answer.map_err(Failure::from))
+}

@@ -1,0 +1,116 @@
+//! Takes one object into a bucket that the cell serves: gives its blobs new ids, and another key if need be, and waits for its chunks.
+
+use super::{Moves, arrivals::Arrival, error::MoveError};
+use bulkhead_cell_index::{
+    bytes::chunk_count,
+    command::{Command, Refusal},
+    format,
+    record::{BlobId, BucketId, Layout, Object, Segment},
+    replication::{Received, ReplicaCommand},
+    residence::NOT_SERVED,
+    view::IndexView,
+};
+use bulkhead_cell_ops::{
+    data_keys::DataKey,
+    encryption::{
+        Secret,
+        blocks::{BlobCipher, ChunkPlace},
+    },
+};
+use bulkhead_model::AccountId;
+use bulkhead_moves::call::{Blob, Receipt};
+use bytes::Bytes;
+use std::sync::Arc;
+
+/// An object from elsewhere. It names its blobs by their origins.
+pub struct Incoming {
+    pub bucket: BucketId,
+    pub key: String,
+    pub object: Object,
+    /// For each segment, the id under which its chunks are read.
+    pub sources: Vec<BlobId>,
+    pub body: Option<Bytes>,
+}
+
+/// Decrypts the chunks of an object, and encrypts them with another key. Their sizes stay the same.
+pub struct Recipher {
+    from: Secret,
+    to: Secret,
+    /// Each segment as it comes, with its id here.
+    blobs: Vec<(Segment, BlobId)>,
+}
+
+impl Recipher {
+    /// # Errors
+    /// When the bytes are not that chunk of that blob.
+    pub fn chunk(&self, (blob, index): (u32, u32), stored: Bytes) -> Result<Bytes, MoveError> {
+        let (segment, own) = self.blobs.get(blob as usize).ok_or(MoveError::NoArrival)?;
+        let rest = segment.len.saturating_sub(u64::from(index) * u64::from(segment.chunk_bytes));
+        let len = u32::try_from(rest).map_or(segment.chunk_bytes, |rest| rest.min(segment.chunk_bytes));
+        let place =
+            ChunkPlace { index, len, is_last: u64::from(index) + 1 >= chunk_count(segment.len, segment.chunk_bytes) };
+        let plain = BlobCipher::new(&self.from, segment.blob).decrypt(place, &(0..len), stored);
+        Ok(BlobCipher::new(&self.to, *own).encrypt(place, &plain.map_err(|_| MoveError::NotAuthentic)?).into())
+    }
+}
+
+impl Moves {
+    /// A linearizable view in which the cell serves the account.
+    pub(super) async fn serving(&self, account: AccountId) -> Result<IndexView, MoveError> {
+        let view = self.cell.index.read(self.deadline()).await?;
+        if view.epoch(account)?.is_none_or(|epoch| epoch == NOT_SERVED) {
+            return Err(Refusal::Moved { current: NOT_SERVED }.into());
+        }
+        Ok(view)
+    }
+
+    /// `keys` are the object's secret and its new key; without them its bytes stay as they are.
+    pub(super) async fn take(
+        &self,
+        account: AccountId,
+        incoming: Incoming,
+        keys: Option<(Secret, DataKey)>,
+        received: impl FnOnce(Bytes, Option<Bytes>) -> Received,
+    ) -> Result<Receipt, MoveError> {
+        if self.cell.chunks.is_room_scarce() {
+            return Err(MoveError::DiskFull);
+        }
+        let Incoming { bucket, key, mut object, sources, mut body } = incoming;
+        let len = u32::try_from(object.len).unwrap_or(u32::MAX);
+        let (mut leases, mut blobs) = (Vec::new(), Vec::new());
+        let mut segments = match &object.layout {
+            Layout::Inline(blob) => vec![Segment { blob: *blob, len: object.len, chunk_bytes: len }],
+            Layout::Segments(segments) if segments.len() == sources.len() => segments.clone(),
+            Layout::Segments(_) => return Err(Refusal::NotImported.into()),
+        };
+        for segment in &mut segments {
+            let lease = self.cell.index.lease_blob(self.deadline()).await?;
+            blobs.push((*segment, lease.blob()));
+            segment.blob = lease.blob();
+            leases.push(lease);
+        }
+        let wanted = segments.iter().zip(sources).map(|(segment, source)| {
+            let Segment { blob, len, chunk_bytes } =
+                if object.encryption.is_some() { segment.encrypted() } else { *segment };
+            (Blob { id: source.into(), len, chunk_bytes }, blob)
+        });
+        let wanted: Vec<_> = wanted.collect();
+        object.layout = match (&object.layout, segments.first()) {
+            (Layout::Inline(_), Some(only)) => Layout::Inline(only.blob),
+            _ => Layout::Segments(segments),
+        };
+        let mut recipher = None;
+        if let Some((from, to)) = keys {
+            let new = Recipher { from, to: to.secret().clone(), blobs };
+            body = body.map(|body| new.chunk((0, 0), body)).transpose()?;
+            (object.encryption, recipher) = (Some(to.encryption), Some(Arc::new(new)));
+        } else if let Some(encryption) = &mut object.encryption {
+            encryption.origins = blobs.into_iter().map(|(segment, own)| (own, segment.blob)).collect();
+        }
+        let version = received(format::encode(&object).into(), body);
+        let command = Command::Replica(ReplicaCommand::Receive { bucket, key, version });
+        let mut arrival = Arrival::new(command, &wanted, leases, self.cell.env.clock.now());
+        arrival.recipher = recipher;
+        self.expect(account, arrival, wanted).await
+    }
+}

@@ -1,0 +1,128 @@
+//! Takes a page at the target: its chunks first, and then the command that references them.
+
+use super::{
+    Moves,
+    arrivals::Arrival,
+    error::MoveError,
+    export::Parcel,
+    translate::{self, Translated},
+};
+use bulkhead_cell_index::{
+    command::{Command, Refusal},
+    epochs::BlobLease,
+    record::BlobId,
+    residence::{self, MoveCommand},
+};
+use bulkhead_cell_limits::moves::CLOCK_AWAITED;
+use bulkhead_cell_ops::range::chunk_id;
+use bulkhead_model::{AccountId, Epoch, Timestamp};
+use bulkhead_moves::{
+    Standing,
+    call::{Blob, Chunk, Receipt, Status},
+};
+use std::time::Duration;
+
+impl Moves {
+    pub(super) async fn receive(
+        &self,
+        account: AccountId,
+        (began, step): (Epoch, u64),
+        parcel: Parcel,
+    ) -> Result<Receipt, MoveError> {
+        // The index and the log need the reserve, and so do the cell's own tenants.
+        if self.cell.chunks.is_room_scarce() {
+            return Err(MoveError::DiskFull);
+        }
+        let mut leases = Vec::new();
+        for _ in 0..translate::blobs(&parcel)? {
+            leases.push(self.cell.index.lease_blob(self.deadline()).await?);
+        }
+        let fresh = leases.iter().map(BlobLease::blob).collect();
+        let (translated, view) = self
+            .read(move |view| {
+                let known = residence::of(view.reader(), account)?;
+                if known.standing != (Standing::Copy { began }) {
+                    return Err(Refusal::Standing(known.standing).into());
+                }
+                // The translation holds for the copy as it is after the step before, and for no other.
+                Ok((known.step + 1 == step).then(|| translate::page(view.reader(), parcel, fresh)).transpose()?)
+            })
+            .await?;
+        let Some(Translated { mut page, wanted }) = translated else {
+            return Ok(Receipt::Imported(self.status(account).await?));
+        };
+        super::rescue::check_evictions(&view, account, &page)?;
+        self.unseal(&view, account, &mut page).await?;
+        self.await_time(page.time, view.time()?).await?;
+        let command = Command::Move(MoveCommand::Import { account, began, step, page: Box::new(page) });
+        self.expect(account, Arrival::new(command, &wanted, leases, self.cell.env.clock.now()), wanted).await
+    }
+
+    /// Waits for the chunks of `wanted`. Without any, executes the command at once.
+    pub(super) async fn expect(
+        &self,
+        account: AccountId,
+        arrival: Arrival,
+        wanted: Vec<(Blob, BlobId)>,
+    ) -> Result<Receipt, MoveError> {
+        if wanted.is_empty() {
+            return Ok(Receipt::Imported(self.arrived(account, arrival).await?));
+        }
+        let import = self.cell.env.rng.u64();
+        self.arrivals.expect(account, import, arrival)?;
+        Ok(Receipt::Needs { import, blobs: wanted.into_iter().map(|(blob, _)| blob).collect() })
+    }
+
+    /// Waits until the next command has at least the time of the source.
+    pub(super) async fn await_time(&self, source: Timestamp, index: Timestamp) -> Result<(), MoveError> {
+        let behind = source.0.saturating_sub(self.cell.env.clock.wall().max(index).0);
+        if Duration::from_millis(behind) > CLOCK_AWAITED {
+            return Err(MoveError::ClockBehind(behind));
+        }
+        if behind > 0 {
+            tokio::time::sleep(Duration::from_millis(behind)).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn write_chunk(
+        &self,
+        account: AccountId,
+        import: u64,
+        place: (u32, u32),
+        chunk: Chunk,
+    ) -> Result<(), MoveError> {
+        if chunk.is_skipped() {
+            let blob = self.arrivals.skip(account, import, place, self.cell.env.clock.now())?;
+            self.cell.chunks.note_lost(chunk_id(blob, place.1), false);
+            return Ok(());
+        }
+        let (blob, recipher) = self.arrivals.blob(account, import, place, chunk.bytes.len())?;
+        if !chunk.is_whole() {
+            return Err(MoveError::BadChunk("a chunk was damaged on its way"));
+        }
+        let bytes = match recipher {
+            Some(recipher) => {
+                let done = self.cell.env.tasks.blocking(move || recipher.chunk(place, chunk.bytes)).await;
+                done.map_err(|error| MoveError::Aborted(error.to_string()))??
+            }
+            None => chunk.bytes,
+        };
+        self.cell.chunks.put(chunk_id(blob, place.1), account, bytes, self.cell.chunk_deadline()).await?;
+        self.arrivals.stored(account, import, place, self.cell.env.clock.now())
+    }
+
+    pub(super) async fn commit(&self, account: AccountId, import: u64) -> Result<Status, MoveError> {
+        self.arrived(account, self.arrivals.take(account, import)?).await
+    }
+
+    async fn arrived(&self, account: AccountId, arrival: Arrival) -> Result<Status, MoveError> {
+        let Arrival { command, leases: _held, .. } = arrival;
+        let executed = self.execute(command).await;
+        if let Err(MoveError::Refused(Refusal::EpochClosed { blob })) = &executed {
+            self.cell.index.epoch_closed(blob.epoch);
+        }
+        executed?;
+        self.status(account).await
+    }
+}

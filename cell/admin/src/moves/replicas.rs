@@ -1,0 +1,215 @@
+//! Replication by bucket: reads the versions that wait, and stores those that other buckets send. [`bulkhead_cell_ops::replication`] decides who may.
+
+use super::{Moves, error::MoveError, objects::Incoming};
+use bulkhead_cell_index::{
+    command::{Command, Refusal},
+    format::{self, FORMAT_OF_REPLICAS, Record},
+    history::{self, Found},
+    keys::{self, queues, within},
+    record::{BlobId, Bucket, BucketId, Layout, Object},
+    replication::{self, Destination, Received, ReplicaCommand, Replication, Selected, Settlement, Status},
+    version::{VersionId, VersionName},
+    view::IndexView,
+};
+use bulkhead_cell_limits::moves::{QUEUED_BYTES, QUEUED_MAX, QUEUES_MAX};
+use bulkhead_cell_ops::replication::{self as rights, Role};
+use bulkhead_model::AccountId;
+use bulkhead_moves::{
+    call::{Failure, Receipt},
+    replication::{Outcome, Queue, Queued, Settled},
+};
+use bulkhead_replica::{Reader, StoreError};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// A version on its way to one destination.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Replica {
+    role: Role,
+    to: Destination,
+    key: String,
+    version: VersionId,
+    /// `None` for a delete marker.
+    object: Option<Sent>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Sent {
+    /// Names its blobs by their origins.
+    pub record: Bytes,
+    pub sources: Vec<BlobId>,
+    pub body: Option<Bytes>,
+    /// Its secret, wrapped for the way.
+    pub secret: Option<Vec<u8>>,
+}
+
+impl Record for Replica {
+    const WHAT: &'static str = "a replica";
+    const NEWEST: u8 = FORMAT_OF_REPLICAS;
+
+    fn version(&self) -> u8 {
+        Self::NEWEST
+    }
+}
+
+/// A bucket whose versions are read.
+struct Source {
+    view: IndexView,
+    name: String,
+    bucket: Bucket,
+    rules: Option<Replication>,
+}
+
+/// The queues of the accounts that the cell serves.
+pub fn all_queues(view: &IndexView) -> Result<Vec<Queue>, StoreError> {
+    let (mut cursor, mut found) = (view.reader().cursor(keys::replays::FAMILY), Vec::new());
+    cursor.seek(&queues::ALL)?;
+    while let Some((rest, _)) = within(&*cursor, &queues::ALL).filter(|_| found.len() < QUEUES_MAX) {
+        let (bucket, has_failed) = queues::of(rest)?;
+        if let Some(state) = view.bucket_state(bucket)?
+            && !view.is_withheld(state.owner)?
+        {
+            found.push(Queue { account: state.owner, bucket: bucket.0, has_failed });
+        }
+        let Some(next) = keys::after_prefix(&queues::queue(bucket, has_failed)) else { break };
+        cursor.seek(&next)?;
+    }
+    Ok(found)
+}
+
+fn places(view: &dyn Reader, queue: Queue, after: &[u8]) -> Result<Vec<Bytes>, StoreError> {
+    let prefix = queues::queue(BucketId(queue.bucket), queue.has_failed);
+    let (mut cursor, mut found) = (view.cursor(keys::replays::FAMILY), Vec::new());
+    cursor.seek(&[&prefix, after, &[0]].concat())?;
+    while let Some((place, _)) = within(&*cursor, &prefix).filter(|_| found.len() < QUEUED_MAX) {
+        found.push(Bytes::copy_from_slice(place));
+        cursor.advance()?;
+    }
+    Ok(found)
+}
+
+impl Moves {
+    /// From this node's own state: the control plane asks every cell all the time, and what is missed is found the next time.
+    pub(super) async fn queues(&self) -> Result<Vec<Queue>, MoveError> {
+        let view = self.cell.index.local();
+        if !keys::meta::cell().get(view.reader())?.is_some_and(|cell| cell.replicates) {
+            return Ok(Vec::new());
+        }
+        let found = self.cell.env.tasks.blocking(move || all_queues(&view)).await;
+        Ok(found.map_err(|error| MoveError::Aborted(error.to_string()))??)
+    }
+
+    pub(super) async fn queued(&self, queue: Queue, after: Bytes) -> Result<Vec<Queued>, MoveError> {
+        let (places, view) = self.read(move |view| Ok(places(view.reader(), queue, &after)?)).await?;
+        let id = BucketId(queue.bucket);
+        let state = view.bucket_state(id)?.filter(|state| state.owner == queue.account);
+        let bucket = state.as_ref().map(|state| view.bucket(&state.name)).transpose()?.flatten();
+        let Some((state, bucket)) = state.zip(bucket) else { return Ok(Vec::new()) };
+        if view.is_withheld(queue.account)? {
+            return Ok(Vec::new());
+        }
+        let rules = keys::buckets::replication(id).get(view.reader())?;
+        let source = Source { view, name: state.name, bucket, rules };
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        for place in places {
+            let (key, version) = queues::version(&place)?;
+            let object =
+                history::find(source.view.reader(), id, &key, VersionName::Id(version))?.and_then(Found::object);
+            let revision = object.as_ref().map_or(0, |object| replication::revision(&object.marks));
+            let replicas = self.replicas(&source, (key, version), object).await.map_err(Failure::from);
+            bytes += replicas.iter().flatten().map(|(_, replica)| replica.len()).sum::<usize>();
+            all.push(Queued { place, revision, replicas });
+            if bytes >= QUEUED_BYTES {
+                break;
+            }
+        }
+        Ok(all)
+    }
+
+    /// A version for each of its destinations.
+    async fn replicas(
+        &self,
+        Source { view, name, bucket, rules }: &Source,
+        (key, version): (String, VersionId),
+        object: Option<Object>,
+    ) -> Result<Vec<(String, Bytes)>, MoveError> {
+        let selected = object.as_ref().map_or(Selected::Marker { key: &key }, |object| Selected::object(&key, object));
+        let destinations = rules.as_ref().map(|rules| rules.destinations(selected)).unwrap_or_default();
+        let Some(rules) = rules.as_ref().filter(|_| !destinations.is_empty()) else { return Ok(Vec::new()) };
+        let role = Role::assume(&self.cell, view, (name, bucket), &rules.role)?;
+        let mut sent = None;
+        if let Some(object) = object {
+            let caller = role.caller(&self.cell, bucket.owner)?;
+            let data_key = rights::read(&self.cell, &caller, (view, bucket), (name, &key), &object).await?;
+            let secret = data_key.map(|key| self.key.wrap(&self.cell.env.rng, key.secret()));
+            sent = Some(by_origins(view, object, secret)?);
+        }
+        let one = |to: &Destination| {
+            let replica =
+                Replica { role: role.clone(), to: to.clone(), key: key.clone(), version, object: sent.clone() };
+            (to.bucket.clone(), format::encode(&replica).into())
+        };
+        Ok(destinations.into_iter().map(one).collect())
+    }
+
+    pub(super) async fn deliver(&self, account: AccountId, replica: &[u8]) -> Result<Receipt, MoveError> {
+        let Replica { role, to, key, version, object: sent } = format::decode(replica)?;
+        let (view, role) = (self.serving(account).await?, role.caller(&self.cell, account)?);
+        let object = sent.as_ref().map(|sent| format::decode::<Object>(&sent.record)).transpose()?;
+        let bucket = rights::admit((&view, &role), (&to, &key), object.as_ref())?;
+        self.await_time(version.written(), view.time()?).await?;
+        let known = history::find(view.reader(), bucket.id, &key, VersionName::Id(version))?;
+        let knows_holds = self.cell.index.replica().version() >= format::V14;
+        let command = move |object, body| {
+            if knows_holds { Received::Version { object, body } } else { Received::Replica { object, body } }
+        };
+        let received = match object.zip(sent) {
+            None => Received::Marker(version),
+            // Only its tags and locks count.
+            Some((mut object, _)) if known.is_some() => {
+                // Format 13 does not record who has placed a legal hold, so every hold stays.
+                object.marks.legal_hold |=
+                    !knows_holds && known.and_then(Found::object).is_some_and(|known| known.marks.legal_hold);
+                let object = Object { layout: Layout::Segments(Vec::new()), encryption: None, ..object };
+                command(format::encode(&object).into(), None)
+            }
+            Some((object, Sent { sources, body, secret, .. })) => {
+                let keys =
+                    match rights::key_of_replica(&self.cell, (&view, &role), (&bucket, &to, &key), &object).await? {
+                        Some(new) => Some((self.key.open(&secret.ok_or(Refusal::NotImported)?)?, new)),
+                        None => None,
+                    };
+                let incoming = Incoming { bucket: bucket.id, key, object, sources, body };
+                return self.take(account, incoming, keys, command).await;
+            }
+        };
+        self.execute(Command::Replica(ReplicaCommand::Receive { bucket: bucket.id, key, version: received })).await?;
+        Ok(Receipt::Imported(self.status(account).await?))
+    }
+
+    pub(super) async fn settle(&self, bucket: BucketId, versions: Vec<Settled>) -> Result<(), MoveError> {
+        let one = |Settled { place, revision, outcome }| {
+            let status = match outcome {
+                Outcome::Completed => Some(Status::Completed),
+                Outcome::Failed => Some(Status::Failed),
+                Outcome::Dropped => None,
+            };
+            queues::version(&place).map(|(key, version)| Settlement { key, version, revision, status })
+        };
+        let versions = versions.into_iter().map(one).collect::<Result<_, _>>()?;
+        self.execute(Command::Replica(ReplicaCommand::Settle { bucket, versions })).await
+    }
+}
+
+/// An object for another bucket. Its ACL stays here: it names who may read this bucket's objects.
+pub(super) fn by_origins(view: &IndexView, mut object: Object, secret: Option<Vec<u8>>) -> Result<Sent, StoreError> {
+    let origins =
+        object.encryption.as_mut().map(|encryption| std::mem::take(&mut encryption.origins)).unwrap_or_default();
+    let rename = |blob: &mut BlobId| std::mem::replace(blob, origins.get(blob).copied().unwrap_or(*blob));
+    let (sources, body) = match &mut object.layout {
+        Layout::Inline(blob) => (Vec::new(), Some(view.inline_body(rename(blob))?)),
+        Layout::Segments(segments) => (segments.iter_mut().map(|segment| rename(&mut segment.blob)).collect(), None),
+    };
+    object.marks.acl = Default::default();
+    Ok(Sent { record: format::encode(&object).into(), sources, body, secret })
+}

@@ -1,0 +1,132 @@
+//! Carries one version from a deposed cell into the hidden bucket of the serving cell.
+//!
+//! The version keeps its encryption if the serving cell has the same keys. Keys that were made or rotated shortly before the failover may be missing there.
+
+use super::{permanent, search::Summary};
+use crate::moves::{
+    Moves,
+    error::MoveError,
+    objects::Incoming,
+    replicas::{Sent, by_origins},
+};
+use bulkhead_cell_index::{
+    command::{Command, Refusal},
+    encryption::{KeyCommand, KeyKind},
+    format,
+    record::Object,
+    replication::{Received, ReplicaCommand},
+    unsent::{self, Kept},
+    view::IndexView,
+};
+use bulkhead_cell_ops::{
+    data_keys::{DataKey, for_backup, successor},
+    encryption::{OpenKey, Secret},
+};
+use bulkhead_model::AccountId;
+use bulkhead_moves::call::{self, Receipt};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, Deserialize)]
+struct Carried {
+    kept: Kept,
+    sent: Sent,
+    /// The account's key in the deposed cell, wrapped for the way.
+    account_key: Option<Vec<u8>>,
+}
+
+/// What becomes of the encryption of a version.
+enum Keys {
+    Same,
+    /// Its secret, and its new key.
+    Other(Secret, DataKey),
+    /// Its KMS key was destroyed before the failover, so nobody can read it.
+    Destroyed,
+}
+
+impl Moves {
+    pub(super) async fn read_unsent(&self, account: AccountId, summary: &[u8]) -> Result<Bytes, MoveError> {
+        let Summary { place: (bucket, key, id), kept, .. } = call::decode(summary)?;
+        let view = self.cell.index.read(self.deadline()).await?;
+        view.bucket_state(bucket)?.filter(|state| state.owner == account).ok_or(Refusal::NoSuchBucket)?;
+        let object = unsent::version(view.reader(), bucket, &key, id)?.ok_or(Refusal::NoSuchVersion)?;
+        let (mut account_key, mut secret) = (None, None);
+        if let Some(encryption) = &object.encryption {
+            let own = self.open_account_key(&view, account).await?.ok_or(Refusal::KeysChanged)?;
+            let wrap = |secret: Secret| self.key.wrap(&self.cell.env.rng, &secret);
+            secret = for_backup(&view, &own, &encryption.kind)?.map(wrap);
+            account_key = Some(wrap(own.secret));
+        }
+        let acl = object.marks.acl.clone();
+        let mut sent = by_origins(&view, object, secret)?;
+        // The version returns to the bucket that it came from, so its ACL still applies.
+        let mut object: Object = format::decode(&sent.record)?;
+        object.marks.acl = acl;
+        sent.record = format::encode(&object).into();
+        Ok(call::encode(&Carried { kept, sent, account_key }))
+    }
+
+    pub(super) async fn store_unsent(&self, account: AccountId, version: &[u8]) -> Result<Receipt, MoveError> {
+        let Carried { mut kept, sent: Sent { record, sources, body, secret }, account_key } = call::decode(version)?;
+        let object: Object = format::decode(&record)?;
+        let open = |wrapped: Option<Vec<u8>>| wrapped.map(|wrapped| self.key.open(&wrapped)).transpose();
+        let keys = match self.keys_for(account, &object, open(account_key)?, open(secret)?).await? {
+            Keys::Same => None,
+            Keys::Other(secret, new) => Some((secret, new)),
+            Keys::Destroyed => return Ok(Receipt::Imported(self.status(account).await?)),
+        };
+        if let Some(((_, new), old)) = keys.as_ref().zip(object.encryption.as_ref()) {
+            kept.origin.has_lost_key |= old.kind != KeyKind::Account && new.encryption.kind == KeyKind::Account;
+        }
+        if unsent::bucket(self.serving(account).await?.reader(), account)?.is_none() {
+            self.execute(Command::Replica(ReplicaCommand::OpenUnsent { account })).await?;
+        }
+        let hidden = unsent::bucket(self.serving(account).await?.reader(), account)?.ok_or(Refusal::NoSuchBucket)?;
+        let incoming = Incoming { bucket: hidden.id, key: kept.id(), object, sources, body };
+        self.take(account, incoming, keys, |object, body| Received::Unsent { object, body }).await
+    }
+
+    async fn keys_for(
+        &self,
+        account: AccountId,
+        object: &Object,
+        account_key: Option<Secret>,
+        secret: Option<Secret>,
+    ) -> Result<Keys, MoveError> {
+        let Some(encryption) = &object.encryption else { return Ok(Keys::Same) };
+        let theirs = account_key.ok_or(MoveError::Secrets)?;
+        let (view, own) = self.own_or_adopted(account, &theirs).await?;
+        let has_account_key = own.id == encryption.account_key;
+        let Some(secret) = secret else {
+            return match encryption.kind {
+                _ if has_account_key => Ok(Keys::Same),
+                KeyKind::Customer { .. } => Err(permanent(
+                    "it has SSE-C and cannot be encrypted again, but both cells made their own key for the account",
+                )),
+                KeyKind::Account | KeyKind::Named(_) => Ok(Keys::Destroyed),
+            };
+        };
+        // After a rotation in both cells, one version of a KMS key stands for two secrets.
+        let print = |secret: &Secret| secret.derive_bytes::<16>("comparison of secrets", &[]);
+        if has_account_key
+            && for_backup(&view, &own, &encryption.kind)?.is_some_and(|own| print(&own) == print(&secret))
+        {
+            return Ok(Keys::Same);
+        }
+        let theirs = OpenKey { account, id: encryption.account_key, secret: theirs };
+        Ok(Keys::Other(secret, successor(&view, (&theirs, &own), &encryption.kind)?))
+    }
+
+    /// The account's key. An account whose first write was not sent has none, and gets that of the deposed cell.
+    async fn own_or_adopted(&self, account: AccountId, theirs: &Secret) -> Result<(IndexView, OpenKey), MoveError> {
+        let mut view = self.serving(account).await?;
+        if view.account_key(account)?.is_none() {
+            let root = self.cell.keyring.root_for_new_key(view.root_keys()?);
+            let key = self.cell.keyring.wrap(&self.cell.env.rng, &root, account, theirs).await?;
+            self.execute(Command::Key(KeyCommand::Create { account, key })).await?;
+            view = self.serving(account).await?;
+        }
+        let own = self.open_account_key(&view, account).await?.ok_or(Refusal::KeysChanged)?;
+        Ok((view, own))
+    }
+}

@@ -1,0 +1,169 @@
+//! Lists, merges and reads the versions in an account's hidden bucket.
+
+use super::permanent;
+use crate::moves::{Moves, error::MoveError};
+use bulkhead_cell_index::{
+    bytes::chunk_count,
+    command::{Command, Refusal},
+    encryption::{KeyKind, stored_bytes},
+    format,
+    keys::{objects, within},
+    lifecycle::Day,
+    record::{BucketId, Layout, Object, Segment},
+    replication::ReplicaCommand,
+    unsent::{self, Kept, Locks},
+    view::IndexView,
+};
+use bulkhead_cell_limits::moves::{UNSENT_KEPT_DAYS, UNSENT_PER_CALL};
+use bulkhead_cell_ops::{
+    data_keys::for_backup,
+    encryption::{
+        Secret,
+        blocks::{BlobCipher, ChunkPlace},
+    },
+    etag,
+    range::chunk_id,
+    version_id,
+};
+use bulkhead_model::{AccountId, api::control_plane::KeptVersion};
+use bulkhead_moves::call::Chunk;
+use bulkhead_replica::Reader as _;
+
+const KEY_DESTROYED: &str = "its KMS key has been destroyed";
+
+impl Moves {
+    pub(super) async fn list_kept(
+        &self,
+        account: AccountId,
+        after: String,
+    ) -> Result<(Vec<KeptVersion>, bool), MoveError> {
+        let view = self.serving(account).await?;
+        let listed = self.cell.env.tasks.blocking(move || list(&view, account, &after)).await;
+        listed.map_err(|error| MoveError::Aborted(error.to_string()))?
+    }
+
+    /// Succeeds if the version is not kept any more, so that a merge can be repeated.
+    pub(super) async fn merge_kept(&self, account: AccountId, id: String, allow_sse_s3: bool) -> Result<(), MoveError> {
+        let kept = Kept::parse(&id).ok_or_else(|| permanent("this is not the id of a kept version"))?;
+        let view = self.serving(account).await?;
+        let Some((bucket, object)) = find(&view, account, &id)? else { return Ok(()) };
+        if kept.origin.has_lost_key && !allow_sse_s3 {
+            return Err(permanent("the account does not have its KMS key; --allow-sse-s3 merges it with SSE-S3"));
+        }
+        if object.encryption.as_ref().is_some_and(|encryption| matches!(encryption.kind, KeyKind::Named(_))) {
+            self.secret_of(&view, account, &object).await?;
+        }
+        match self.execute(Command::Replica(ReplicaCommand::MergeUnsent { bucket, id })).await {
+            Err(MoveError::Refused(refusal)) => Err(explain(&refusal).map_or_else(|| refusal.into(), permanent)),
+            outcome => outcome,
+        }
+    }
+
+    pub(super) async fn download_kept(&self, account: AccountId, id: &str, offset: u64) -> Result<Chunk, MoveError> {
+        let view = self.serving(account).await?;
+        let (_, object) = find(&view, account, id)?.ok_or_else(|| permanent("it has been merged or has expired"))?;
+        let secret = self.secret_of(&view, account, &object).await?;
+        let (segment, place) =
+            chunk_at(&object, offset).ok_or_else(|| permanent(format!("no chunk of it begins at byte {offset}")))?;
+        let stored = match &object.layout {
+            Layout::Inline(blob) => view.inline_body(*blob)?,
+            Layout::Segments(_) => {
+                let len = if secret.is_some() { stored_bytes(place.len) } else { place.len };
+                self.cell.chunks.get(chunk_id(segment.blob, place.index), 0..len, self.cell.chunk_deadline()).await?
+            }
+        };
+        let Some((secret, encryption)) = secret.zip(object.encryption) else { return Ok(Chunk::new(stored)) };
+        let cipher = BlobCipher::new(&secret, encryption.origin(segment.blob));
+        let plain = self.cell.env.tasks.blocking(move || cipher.decrypt(place, &(0..place.len), stored)).await;
+        let plain = plain.map_err(|error| MoveError::Aborted(error.to_string()))?;
+        Ok(Chunk::new(plain.map_err(|_| MoveError::NotAuthentic)?))
+    }
+
+    /// `None` for an object that is not encrypted.
+    async fn secret_of(
+        &self,
+        view: &IndexView,
+        account: AccountId,
+        object: &Object,
+    ) -> Result<Option<Secret>, MoveError> {
+        let Some(encryption) = &object.encryption else { return Ok(None) };
+        let own = self.open_account_key(view, account).await?.ok_or(Refusal::KeysChanged)?;
+        let why = match encryption.kind {
+            KeyKind::Customer { .. } => "it has SSE-C, so only the tenant can read it, after a merge",
+            KeyKind::Account | KeyKind::Named(_) => KEY_DESTROYED,
+        };
+        for_backup(view, &own, &encryption.kind)?.map(Some).ok_or_else(|| permanent(why))
+    }
+}
+
+fn find(view: &IndexView, account: AccountId, id: &str) -> Result<Option<(BucketId, Object)>, MoveError> {
+    let Some(hidden) = unsent::bucket(view.reader(), account)? else { return Ok(None) };
+    Ok(view.object(hidden.id, id)?.map(|object| (hidden.id, object)))
+}
+
+fn list(view: &IndexView, account: AccountId, after: &str) -> Result<(Vec<KeptVersion>, bool), MoveError> {
+    let Some(hidden) = unsent::bucket(view.reader(), account)? else { return Ok((Vec::new(), false)) };
+    let (mut cursor, mut found, now) = (view.reader().cursor(objects::FAMILY), Vec::new(), view.time()?);
+    cursor.seek(&[objects::at(hidden.id, after.as_bytes()), vec![0]].concat())?;
+    while let Some((id, value)) = within(&*cursor, &objects::at(hidden.id, &[])) {
+        if found.len() == UNSENT_PER_CALL {
+            return Ok((found, true));
+        }
+        let (id, object): (_, Object) = (objects::key(id)?, format::decode(value)?);
+        let Kept { bucket, key, origin } =
+            Kept::parse(&id).ok_or_else(|| permanent(format!("the kept version {id:?} has an invalid id")))?;
+        let (locks, expiry) = (Locks::of(&object.marks, now), Day::default().after(object.modified, UNSENT_KEPT_DAYS));
+        let until = locks.retention.map_or(expiry, |retention| retention.until.max(expiry));
+        found.push(KeptVersion {
+            id,
+            bucket,
+            key,
+            version: version_id::show(origin.version.name()),
+            size: object.len,
+            etag: etag::show(&object.etag),
+            written: origin.modified,
+            kept_until: (!locks.legal_hold).then_some(until),
+            is_locked: locks.is_locked(),
+        });
+        cursor.advance()?;
+    }
+    Ok((found, false))
+}
+
+/// What the refusal of a merge means to the operator.
+fn explain(refusal: &Refusal) -> Option<&'static str> {
+    let reasons = [
+        (Refusal::NoSuchBucket, "the account does not have the bucket; create it, or download the version"),
+        (Refusal::NoObjectLock, "it is locked, but the bucket has no object lock; enable object lock"),
+        (
+            Refusal::PreconditionFailed,
+            "it would replace an object that may be newer; enable versioning, or download the version",
+        ),
+        (Refusal::NoSuchVersion, "it has a version id, but the bucket has no versioning; enable versioning"),
+        (Refusal::NotImported, "another object has its version id; download the version"),
+    ];
+    let locked = matches!(refusal, Refusal::Locked { .. })
+        .then_some("the bucket has this version with a retention of another mode; change that retention first");
+    reasons.into_iter().find(|(known, _)| known == refusal).map(|(_, why)| why).or(locked)
+}
+
+/// The chunk that begins at this plain byte of an object.
+fn chunk_at(object: &Object, mut offset: u64) -> Option<(Segment, ChunkPlace)> {
+    let segments = match &object.layout {
+        Layout::Inline(blob) => {
+            vec![Segment { blob: *blob, len: object.len, chunk_bytes: object.len.try_into().ok()? }]
+        }
+        Layout::Segments(segments) => segments.clone(),
+    };
+    for segment in segments {
+        if offset >= segment.len {
+            offset -= segment.len;
+            continue;
+        }
+        let size = u64::from(segment.chunk_bytes.max(1));
+        let (index, len) = (u32::try_from(offset / size).ok()?, u32::try_from(size.min(segment.len - offset)).ok()?);
+        let is_last = u64::from(index) + 1 >= chunk_count(segment.len, segment.chunk_bytes);
+        return offset.is_multiple_of(size).then_some((segment, ChunkPlace { index, len, is_last }));
+    }
+    None
+}

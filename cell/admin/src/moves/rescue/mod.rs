@@ -1,0 +1,64 @@
+//! The cell's part in keeping the versions that a failover left behind ([`bulkhead_moves::rescue`], [`bulkhead_cell_index::unsent`]).
+
+mod carry;
+mod kept;
+pub mod search;
+
+use super::{Moves, encode, error::MoveError};
+use bulkhead_cell_index::{
+    format::V14,
+    keys::buckets,
+    residence::{self, Page},
+    view::IndexView,
+};
+use bulkhead_cell_ops::encryption::OpenKey;
+use bulkhead_model::AccountId;
+use bulkhead_moves::{Standing, call::Failure, rescue::Call};
+use bytes::Bytes;
+
+impl Moves {
+    pub(super) async fn rescue(&self, account: AccountId, call: Call) -> Bytes {
+        if matches!(call, Call::Store { .. } | Call::Merge { .. }) && self.cell.index.replica().version() < V14 {
+            return encode::<()>(Err(MoveError::OlderNodes));
+        }
+        match call {
+            Call::Candidates { from, failed_over } => {
+                let read = self.read(move |view| search::candidates(view, account, from, failed_over));
+                encode(read.await.map(|(found, _)| found))
+            }
+            Call::Lacking(candidates) => {
+                let read = self.read(move |view| search::lacking(view, account, candidates));
+                encode(read.await.map(|(lacking, _)| lacking))
+            }
+            Call::Read { summary } => encode(self.read_unsent(account, &summary).await),
+            Call::Store { version } => encode(self.store_unsent(account, &version).await),
+            Call::List { after } => encode(self.list_kept(account, after).await),
+            Call::Merge { id, allow_sse_s3 } => encode(self.merge_kept(account, id, allow_sse_s3).await),
+            Call::Download { id, offset } => encode(self.download_kept(account, &id, offset).await),
+        }
+    }
+
+    async fn open_account_key(&self, view: &IndexView, account: AccountId) -> Result<Option<OpenKey>, MoveError> {
+        match view.account_key(account)? {
+            Some(stored) => Ok(Some(self.cell.keyring.open(account, &stored).await?)),
+            None => Ok(None),
+        }
+    }
+}
+
+fn permanent(why: impl Into<String>) -> MoveError {
+    Failure::Permanent(why.into()).into()
+}
+
+/// Refuses a page that would replace a bucket of another account which is fenced here. That bucket may have versions that no other cell has.
+pub(super) fn check_evictions(view: &IndexView, account: AccountId, page: &Page) -> Result<(), MoveError> {
+    for name in page.buckets.iter().filter(|bucket| bucket.head.is_some()).map(|bucket| &bucket.name) {
+        if let Some(other) = buckets::by_name(name).get(view.reader())?.filter(|known| known.owner != account)
+            && let Standing::Fenced { .. } = residence::of(view.reader(), other.owner)?.standing
+        {
+            let why = format!("account {} is fenced here and still has an earlier bucket {name}", other.owner);
+            return Err(Failure::Transient(why).into());
+        }
+    }
+    Ok(())
+}

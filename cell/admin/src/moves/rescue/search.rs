@@ -1,0 +1,167 @@
+//! Finds the versions that only a deposed cell has. Pure.
+
+use super::permanent;
+use crate::moves::{error::MoveError, export::bucket_from};
+use bulkhead_cell_index::{
+    command::Refusal,
+    copy,
+    feed::{self, FeedEntry, FeedPage, RowChange},
+    format,
+    keys::{self, objects},
+    record::{BucketId, Etag, Object},
+    residence::{self, Position},
+    unsent::{self, Kept, Locks, Origin},
+    version::VersionId,
+    view::IndexView,
+};
+use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_PER_CALL};
+use bulkhead_cell_ops::version_id;
+use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_moves::{
+    Standing, call,
+    rescue::{Candidate, Candidates, Search},
+};
+use bulkhead_replica::Reader;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// A version in the deposed cell: its bucket, key and id there.
+pub(super) type Place = (BucketId, String, VersionId);
+
+/// What the serving cell needs to decide whether it has a version.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Summary {
+    pub place: Place,
+    pub kept: Kept,
+    etag: Etag,
+    locks: Locks,
+}
+
+/// The next versions of a fenced account that may not have been sent.
+///
+/// # Errors
+/// When the account is not fenced, or the store cannot be read.
+pub fn candidates<R: Reader>(
+    view: &IndexView<R>,
+    account: AccountId,
+    from: Search,
+    failed_over: Option<Timestamp>,
+) -> Result<Candidates, MoveError> {
+    let (reader, now) = (view.reader(), view.time()?);
+    let standing = residence::of(reader, account)?.standing;
+    if !matches!(standing, Standing::Fenced { .. }) {
+        return Err(Refusal::Standing(standing).into());
+    }
+    let (places, next) = match from {
+        Search::Feed(position) => in_feed(reader, account, call::decode(&position)?)?,
+        Search::All { bucket, after } => in_buckets(reader, account, &bucket, after)?,
+    };
+    let mut found = Vec::new();
+    for place in places {
+        let (bucket, key, id) = &place;
+        // A version that the tenant has deleted or overwritten since is not kept.
+        let Some(state) = view.bucket_state(*bucket)? else { continue };
+        let Some(object) = unsent::version(reader, *bucket, key, *id)? else { continue };
+        let kept = if unsent::is_hidden(&state.name) {
+            Kept::parse(key).ok_or_else(|| permanent(format!("the kept version {key:?} has an invalid id")))?
+        } else {
+            let (version, modified) = (object.version(), object.modified);
+            let replica = object.replication.filter(|status| status.is_replica());
+            let origin = Origin { version, modified, failed_over, has_lost_key: false, replica };
+            Kept { bucket: state.name, key: key.clone(), origin }
+        };
+        let version = version_id::show(kept.origin.version.name());
+        let name = format!("{}/{} (version {version})", kept.bucket, kept.key.escape_debug());
+        let locks = Locks::of(&object.marks, now);
+        let summary = call::encode(&Summary { place, kept, etag: object.etag, locks });
+        found.push(Candidate { name, is_locked: locks.is_locked(), summary });
+    }
+    Ok(Candidates { found, next })
+}
+
+type Found = (BTreeSet<Place>, Option<Search>);
+
+fn in_feed(view: &dyn Reader, account: AccountId, from: Position) -> Result<Found, MoveError> {
+    let mut places = BTreeSet::new();
+    let Some((mut next, mut done)) = from.feed else { return Ok((places, Some(Search::ALL))) };
+    let FeedPage::Entries(entries) = feed::read(view, account, next, PAGE_FEED_BYTES)? else {
+        return Ok((places, Some(Search::ALL)));
+    };
+    'entries: for (number, entry) in &entries {
+        for row in entry.rows.iter().skip(done as usize) {
+            if places.len() >= UNSENT_PER_CALL {
+                break 'entries;
+            }
+            places.extend(written(row)?.filter(|place| !is_displaced(entry, row, place)));
+            done += 1;
+        }
+        (next, done) = (number + 1, 0);
+    }
+    let position = Position { feed: Some((next, done)), ..from };
+    Ok((places, (!entries.is_empty()).then(|| Search::Feed(call::encode(&position)))))
+}
+
+/// Whether the row only keeps a former current object among the old versions, which is no new write of that object.
+fn is_displaced(entry: &FeedEntry, row: &RowChange, (bucket, key, _): &Place) -> bool {
+    let current = objects::row(*bucket, key).key;
+    let current = (objects::FAMILY.index, &current[..]);
+    row.family != current.0 && entry.rows.binary_search_by(|other| (other.family, &other.key[..]).cmp(&current)).is_ok()
+}
+
+fn in_buckets(
+    view: &dyn Reader,
+    account: AccountId,
+    from: &str,
+    after: Option<(u8, Bytes)>,
+) -> Result<Found, MoveError> {
+    let mut places = BTreeSet::new();
+    let Some((name, bucket)) = bucket_from(view, account, from)? else { return Ok((places, None)) };
+    let after = after.filter(|_| name == from);
+    let rows =
+        copy::contents(view, bucket.id, after.as_ref().map(|(family, key)| (*family, &key[..])), UNSENT_PER_CALL)?;
+    for row in &rows {
+        places.extend(written(row)?);
+    }
+    let next = match rows.last().filter(|_| rows.len() >= UNSENT_PER_CALL) {
+        Some(last) => Search::All { bucket: name, after: Some((last.family, last.key.clone())) },
+        // No name contains a zero byte, so this is before the next one.
+        None => Search::All { bucket: format!("{name}\0"), after: None },
+    };
+    Ok((places, Some(next)))
+}
+
+/// The version in a row, if the row has an object.
+fn written(row: &RowChange) -> Result<Option<Place>, MoveError> {
+    let (family, Some(value)) = (keys::family(row.family)?, &row.value) else { return Ok(None) };
+    if !copy::is_object(family, &row.key)? {
+        return Ok(None);
+    }
+    let (bucket, key, _) = keys::version_row(family, &row.key)?;
+    Ok(Some((bucket, key, format::decode::<Object>(value)?.version().id)))
+}
+
+/// The candidates that the cell lacks, or has with weaker locks.
+///
+/// # Errors
+/// When the cell does not serve the account, or the store cannot be read.
+pub fn lacking<R: Reader>(
+    view: &IndexView<R>,
+    account: AccountId,
+    candidates: Vec<Candidate>,
+) -> Result<Vec<Candidate>, MoveError> {
+    let standing = residence::of(view.reader(), account)?.standing;
+    if !matches!(standing, Standing::Serving { .. }) {
+        return Err(Refusal::Standing(standing).into());
+    }
+    let mut lacking = Vec::new();
+    for candidate in candidates {
+        let Summary { kept, etag, locks, .. } = call::decode(&candidate.summary)?;
+        // The deposed cell has decided which of its retentions have ended, so this cell's time does not count.
+        let is_it = |own: &Object| own.etag == etag && Locks::of(&own.marks, Timestamp::default()).covers(locks);
+        if !unsent::instances(view.reader(), account, &kept)?.iter().any(is_it) {
+            lacking.push(candidate);
+        }
+    }
+    Ok(lacking)
+}

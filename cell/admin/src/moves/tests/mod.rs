@@ -1,0 +1,262 @@
+//! Round trips between two cells in one process. Each has a real index, chunk stores on simulated disks, and keys of its own.
+
+mod discards;
+mod objects;
+mod pages;
+
+use super::Moves;
+use bulkhead_cell_chunks::{ChunkStore, LocalConfig, Topology, disk::FaultyDisk, remote::Loopback};
+use bulkhead_cell_index::{apply::Index, command::Command, index::IndexHandle, record::Account, testing::account};
+use bulkhead_cell_ops::{
+    Caller, NodeContext, Requester, body::Body, encryption::Keyring, get_object, names::Names, put_object,
+};
+use bulkhead_model::{Blueprint, ClaimId, Epoch, NodeId, RequestId, api::cell::Member};
+use bulkhead_moves::{
+    Order,
+    call::{self, Blob, Call, Chunk, Exported, Failure, Proof, Receipt, Status, Terms},
+};
+use bulkhead_replica::{Replica, ReplicaConfig};
+use bulkhead_service::{
+    Env,
+    auth::Token,
+    client::{Client, Endpoints},
+    env::Rng,
+};
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use serde::de::DeserializeOwned;
+use std::{sync::Arc, time::Duration};
+use tempfile::TempDir;
+
+const FLEET_TOKEN: &str = "a-token-of-more-than-32-characters";
+const FOLLOWER: &str = "copy";
+const BUCKET: &str = "bucket";
+const CHUNK_BYTES: u32 = 64 << 10;
+/// An object of three chunks.
+const LARGE: usize = 150_000;
+/// Only a failing test takes this long.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Cell {
+    moves: Moves,
+    disks: Vec<FaultyDisk>,
+    _dir: TempDir,
+}
+
+fn member(node: u64) -> Member {
+    let az = format!("az-{node}").parse().expect("a label");
+    Member { node: NodeId(node), az, peer: ([127, 0, 0, 1], 1).into() }
+}
+
+fn body(seed: u64, len: usize) -> Bytes {
+    let mut bytes = vec![0; len];
+    Rng::from_seed(seed).fill(&mut bytes);
+    bytes.into()
+}
+
+/// The chunk store of node 1. Node 3 is down, so that a chunk is on all running nodes once it is acknowledged.
+async fn chunk_store(disks: &[FaultyDisk], env: &Env) -> ChunkStore {
+    let (loopback, mut stores) = (Arc::new(Loopback::default()), Vec::new());
+    for (node, disk) in (1..).map(NodeId).zip(disks) {
+        let config = LocalConfig { node, extent_bytes: 1 << 20, chunk_bytes: 2 * CHUNK_BYTES };
+        let store =
+            ChunkStore::open(config, Arc::new(disk.clone()), loopback.clone(), env.clone()).await.expect("empty");
+        store.set_topology(Topology::new((1..=3).map(member).collect()));
+        loopback.add(node, Arc::clone(store.local()));
+        stores.push(store);
+    }
+    stores.swap_remove(0)
+}
+
+impl Cell {
+    async fn start(key: u8, fleet_token: &str) -> Self {
+        let (env, dir) = (Env::system(), TempDir::new().expect("a temporary directory"));
+        let mut blueprint = Blueprint::parse(include_str!("../../../../../blueprints/dev.toml")).expect("valid");
+        blueprint.sizes.chunk_bytes = CHUNK_BYTES;
+        let Member { node, az, peer } = member(1);
+        let config = ReplicaConfig {
+            dir: dir.path().to_owned(),
+            node,
+            az,
+            peer,
+            cache_bytes: 8 << 20,
+            checkpoint_log_bytes: 64 << 20,
+            peer_token: None,
+            wire: Default::default(),
+        };
+        let replica = Replica::open(config, Arc::new(Index::new(blueprint.capacity)), env.clone()).await.expect("new");
+        replica.form(&[member(1)]).await.expect("one node needs no other");
+        let deadline = env.clock.now() + TIMEOUT;
+        while !replica.status().ready || replica.version() < bulkhead_cell_index::format::NEWEST {
+            assert!(env.clock.now() < deadline, "the group does not reach the newest format");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let disks = vec![FaultyDisk::new(1, 1 << 40), FaultyDisk::new(2, 1 << 40)];
+        let (index, chunks) = (IndexHandle::new(replica, env.clone(), node), chunk_store(&disks, &env).await);
+        let names = Names::new(Endpoints::new(Client::new(None, None), &[]), env.clock.clone());
+        let cell = NodeContext::new(index, chunks, names, Keyring::of_cell_key([key; 32]), env, &blueprint.sizes);
+        let moves = Moves::new(cell.with_key(&[key; 32]), &Token::new(fleet_token).expect("long enough"));
+        Self { moves, disks, _dir: dir }
+    }
+
+    /// A cell that serves the account at epoch 1, with the objects `large` and `small`.
+    async fn source() -> Self {
+        let cell = Self::start(1, FLEET_TOKEN).await;
+        let record = Account { display_name: "ada".into(), email: "ada@example.org".into(), epoch: Epoch(1) };
+        cell.moves.execute(Command::PutAccount { account: account(1), record }).await.expect("a new account");
+        let (name, owner, claim) = (BUCKET.into(), account(1), ClaimId(1));
+        let create = Command::CreateBucket { name, owner, claim, location: None, changes: Vec::new() };
+        cell.moves.execute(create).await.expect("a new bucket");
+        cell.put("large", body(1, LARGE)).await;
+        cell.put("small", body(2, 100)).await;
+        cell
+    }
+
+    /// A source, and a target whose copy has begun and is empty.
+    async fn pair() -> (Self, Self) {
+        let (source, target) = (Self::source().await, Self::start(2, FLEET_TOKEN).await);
+        target.begin_copy(&source).await;
+        (source, target)
+    }
+
+    async fn call<A: DeserializeOwned>(&self, call: Call) -> Result<A, Failure> {
+        call::decode(&Box::pin(self.moves.answer(account(1), call)).await).expect("the answer has the call's type")
+    }
+
+    async fn must<A: DeserializeOwned>(&self, call: Call) -> A {
+        self.call(call).await.expect("the call succeeds")
+    }
+
+    async fn status(&self) -> Status {
+        self.must(Call::Status).await
+    }
+
+    async fn order(&self, order: Order) -> Result<Status, Failure> {
+        self.call(Call::Order(order, Terms { follower: FOLLOWER.into(), ..Terms::default() })).await
+    }
+
+    async fn begin_copy(&self, source: &Self) {
+        self.order(Order::Prepare { began: Epoch(1), keeps: None }).await.expect("the cell has no copy");
+        source.must::<()>(Call::Follow { follower: FOLLOWER.into() }).await;
+    }
+
+    /// The page that this cell's copy needs next.
+    async fn next_page(&self, source: &Self) -> Option<Bytes> {
+        let export = Call::Export { follower: FOLLOWER.into(), position: self.status().await.position };
+        source.must::<Exported>(export).await.page
+    }
+
+    async fn import(&self, step: u64, page: Bytes) -> Result<Receipt, Failure> {
+        self.call(Call::Import { began: Epoch(1), step, page }).await
+    }
+
+    /// Brings the chunks that a receipt asks for, and commits. Returns their number.
+    async fn complete(&self, source: &Self, receipt: Receipt) -> usize {
+        let Receipt::Needs { import, blobs } = receipt else { return 0 };
+        let chunks = source.chunks(&blobs).await.expect("the source reads its chunks");
+        for (blob, index, chunk) in chunks.clone() {
+            self.must::<()>(Call::WriteChunk { import, blob, index, chunk }).await;
+        }
+        self.must::<Status>(Call::Commit { import }).await;
+        chunks.len()
+    }
+
+    /// Each chunk with the number of its blob and its index.
+    async fn chunks(&self, blobs: &[Blob]) -> Result<Vec<(u32, u32, Chunk)>, Failure> {
+        let mut all = Vec::new();
+        for (number, blob) in (0..).zip(blobs) {
+            for (index, len) in blob.chunks() {
+                all.push((number, index, self.call(Call::ReadChunk { blob: blob.id, index, len }).await?));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Imports pages until the copy has everything. Returns the number of chunks that were brought.
+    async fn catch_up(&self, source: &Self) -> usize {
+        let mut brought = 0;
+        for _ in 0..100 {
+            let Some(page) = self.next_page(source).await else { return brought };
+            let receipt = self.import(self.status().await.step + 1, page).await.expect("the next page");
+            brought += self.complete(source, receipt).await;
+        }
+        panic!("the copy does not catch up");
+    }
+
+    /// Does the rest of a move. The source keeps its copy.
+    async fn take_over(&self, source: &Self) {
+        source.order(Order::Fence { epoch: Epoch(1) }).await.expect("it serves");
+        self.catch_up(source).await;
+        assert_eq!(source.digests().await.difference(&self.digests().await), None);
+        let served_from = self.activate(2).await.served_from;
+        let terms = Terms { served_from, ..Terms::default() };
+        source.must::<Status>(Call::Order(Order::Keep { epoch: Epoch(1) }, terms)).await;
+    }
+
+    async fn activate(&self, epoch: u64) -> Status {
+        self.order(Order::Activate { began: Epoch(1), epoch: Epoch(epoch) }).await.expect("it has the copy")
+    }
+
+    async fn digests(&self) -> Proof {
+        assert!(self.must::<bool>(Call::Sum).await, "one call completes the digest of a small bucket");
+        self.must(Call::Prove).await
+    }
+
+    /// Returns the number of bytes read.
+    async fn inspect(&self) -> Result<u64, Failure> {
+        let (mut from, mut total) = (None, 0);
+        loop {
+            let (next, bytes): (Option<Bytes>, u64) = self.call(Call::Inspect { from }).await?;
+            (from, total) = (next, total + bytes);
+            if from.is_none() {
+                return Ok(total);
+            }
+        }
+    }
+
+    /// Damages the first chunk on every node.
+    fn damage(&self) {
+        for disk in &self.disks {
+            disk.names().iter().for_each(|name| disk.flip(name, 8 * 40_000));
+        }
+    }
+
+    fn caller(&self) -> Caller {
+        let env = &self.moves.cell.env;
+        Caller {
+            account: account(1),
+            requester: Arc::new(Requester::root(account(1))),
+            request: RequestId(env.rng.u128()),
+            routed: None,
+            deadline: env.clock.now() + TIMEOUT,
+            admitted: None,
+        }
+    }
+
+    async fn put(&self, key: &str, bytes: Bytes) {
+        let request = put_object::Request {
+            bucket: BUCKET.into(),
+            key: key.into(),
+            headers: Default::default(),
+            condition: Default::default(),
+            marks: Default::default(),
+            encryption: Default::default(),
+            body: Body::from_bytes(bytes),
+        };
+        put_object::run(&self.moves.cell, &self.caller(), request).await.expect("stored");
+    }
+
+    async fn has(&self, key: &str, expected: &[u8]) -> bool {
+        let request = get_object::Request {
+            bucket: BUCKET.into(),
+            key: key.into(),
+            version: None,
+            range: None,
+            part_number: None,
+            conditions: Default::default(),
+            customer_key: None,
+        };
+        let Ok(response) = get_object::run(&self.moves.cell, &self.caller(), request).await else { return false };
+        response.body.try_collect::<Vec<Bytes>>().await.is_ok_and(|pieces| pieces.concat() == expected)
+    }
+}

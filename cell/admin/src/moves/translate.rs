@@ -1,0 +1,182 @@
+//! Gives the blobs of a page this cell's ids, and finds those whose bytes it has already. Pure.
+//!
+//! Invariant: an import adds no reference to a blob that the copy has. So a row takes over a blob only from a row that the same page replaces or deletes, as when an object becomes an
+//! old version or gets other tags. All other blobs are new, and their bytes must be brought.
+
+use super::export::Parcel;
+use bulkhead_cell_index::{
+    copy,
+    encryption::Encryption,
+    feed::RowChange,
+    format,
+    keys::{self, buckets, parts, uploads},
+    record::{BlobId, BucketId, Layout, Object, Part, Segment, Upload},
+    residence::{BucketPage, Page},
+};
+use bulkhead_moves::call::Blob;
+use bulkhead_replica::{Reader, StoreError};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The ids under which blobs were encrypted, by their ids here.
+type Origins = BTreeMap<BlobId, BlobId>;
+
+/// A page that can be imported once the bytes of `wanted` are stored.
+pub struct Translated {
+    pub page: Page,
+    /// Blobs of the source, each with its id here.
+    pub wanted: Vec<(Blob, BlobId)>,
+}
+
+/// How many new ids [`page`] takes at most. Rows that share a blob in the source get one each.
+///
+/// # Errors
+/// When the page cannot be read.
+pub fn blobs(parcel: &Parcel) -> Result<usize, StoreError> {
+    let mut blobs = 0;
+    for RowChange { family, key, value } in parcel.page.buckets.iter().flat_map(|bucket| &bucket.rows) {
+        let layout = value.as_ref().map(|value| copy::layout(keys::family(*family)?, key, value)).transpose()?;
+        blobs += layout.flatten().map_or(0, |layout| layout.blobs());
+    }
+    Ok(blobs)
+}
+
+/// Translates a page for the copy in `view`, with new ids from `fresh`.
+///
+/// # Errors
+/// When the store or the page cannot be read.
+pub fn page(view: &dyn Reader, parcel: Parcel, fresh: Vec<BlobId>) -> Result<Translated, StoreError> {
+    let Parcel { mut page, sources } = parcel;
+    let bodies = std::mem::take(&mut page.bodies).into_iter().collect();
+    let mut translator = Translator { view, fresh, sources, bodies, kept: Vec::new(), wanted: Vec::new() };
+    for bucket in &mut page.buckets {
+        translator.bucket(bucket)?;
+    }
+    page.bodies = translator.kept;
+    Ok(Translated { page, wanted: translator.wanted })
+}
+
+struct Translator<'v> {
+    view: &'v dyn Reader,
+    fresh: Vec<BlobId>,
+    sources: BTreeMap<BlobId, BlobId>,
+    /// Inline bodies by origin, and by their new ids.
+    bodies: BTreeMap<BlobId, Bytes>,
+    kept: Vec<(BlobId, Bytes)>,
+    wanted: Vec<(Blob, BlobId)>,
+}
+
+/// The copy's blobs in the rows that a page replaces.
+#[derive(Default)]
+struct Replaced {
+    /// Encrypted blobs, by origin. Others have no id that holds in all cells.
+    blobs: BTreeMap<BlobId, BlobId>,
+    /// The origins of the parts that stay, by the key of their upload in the page.
+    uploads: BTreeMap<Bytes, Origins>,
+}
+
+impl Translator<'_> {
+    fn bucket(&mut self, BucketPage { name, head, rows }: &mut BucketPage) -> Result<(), StoreError> {
+        let Some(head) = head else { return Ok(()) };
+        let own = buckets::by_name(name).get(self.view)?;
+        let own = own.filter(|own| (own.owner, own.claim) == (head.bucket.owner, head.bucket.claim));
+        let mut replaced = own.map(|own| replaced(self.view, own.id, rows)).transpose()?.unwrap_or_default();
+        let mut in_page: BTreeMap<Bytes, Upload> = BTreeMap::new();
+        for RowChange { family, key, value } in rows.iter_mut() {
+            let (family, Some(value)) = (keys::family(*family)?, value) else { continue };
+            if family == uploads::FAMILY {
+                let mut upload: Upload = format::decode(value)?;
+                if let Some(encryption) = &mut upload.encryption {
+                    encryption.origins = replaced.uploads.remove(key).unwrap_or_default();
+                }
+                in_page.insert(key.clone(), upload);
+            } else if family == parts::FAMILY {
+                let mut part: Part = format::decode(value)?;
+                let upload =
+                    in_page.get_mut(parts::upload(key)).ok_or_else(|| malformed("a part comes without its upload"))?;
+                self.segments(&mut part.segments, upload.encryption.as_mut(), &mut replaced)?;
+                *value = format::encode(&part).into();
+            } else if copy::is_object(family, key)? {
+                let mut object: Object = format::decode(value)?;
+                match &mut object.layout {
+                    Layout::Inline(blob) => self.inline(blob, object.encryption.as_mut())?,
+                    Layout::Segments(segments) => self.segments(segments, object.encryption.as_mut(), &mut replaced)?,
+                }
+                *value = format::encode(&object).into();
+            }
+        }
+        for row in rows.iter_mut().filter(|row| row.family == uploads::FAMILY.index) {
+            row.value = in_page.get(&row.key).map(|upload| format::encode(upload).into());
+        }
+        Ok(())
+    }
+
+    fn inline(&mut self, blob: &mut BlobId, encryption: Option<&mut Encryption>) -> Result<(), StoreError> {
+        let origin = std::mem::replace(blob, self.fresh()?);
+        self.kept
+            .push((*blob, self.bodies.get(&origin).cloned().ok_or_else(|| malformed("an inline body is missing"))?));
+        if let Some(encryption) = encryption {
+            encryption.origins.insert(*blob, origin);
+        }
+        Ok(())
+    }
+
+    fn segments(
+        &mut self,
+        segments: &mut [Segment],
+        mut encryption: Option<&mut Encryption>,
+        replaced: &mut Replaced,
+    ) -> Result<(), StoreError> {
+        for segment in segments {
+            let origin = segment.blob;
+            segment.blob = match encryption.as_ref().and_then(|_| replaced.blobs.remove(&origin)) {
+                Some(own) => own,
+                None => {
+                    let source = *self.sources.get(&origin).ok_or_else(|| malformed("a blob has no source"))?;
+                    let Segment { len, chunk_bytes, .. } =
+                        if encryption.is_some() { segment.encrypted() } else { *segment };
+                    let own = self.fresh()?;
+                    self.wanted.push((Blob { id: source.into(), len, chunk_bytes }, own));
+                    own
+                }
+            };
+            // A blob that has stayed in its first cell needs no entry.
+            if let Some(encryption) = encryption.as_mut().filter(|_| segment.blob != origin) {
+                encryption.origins.insert(segment.blob, origin);
+            }
+        }
+        Ok(())
+    }
+
+    fn fresh(&mut self) -> Result<BlobId, StoreError> {
+        self.fresh.pop().ok_or_else(|| malformed("it has more blobs than it lists"))
+    }
+}
+
+/// Reads the copy's rows that have the keys of `rows`. Uploads come before their parts.
+fn replaced(view: &dyn Reader, bucket: BucketId, rows: &[RowChange]) -> Result<Replaced, StoreError> {
+    let mut found = Replaced::default();
+    for row in rows {
+        let family = keys::family(row.family)?;
+        let Some(value) = view.get(family, &keys::in_bucket(family, &row.key, bucket))? else { continue };
+        if family == uploads::FAMILY {
+            let encryption = format::decode::<Upload>(&value)?.encryption;
+            found.uploads.extend(encryption.map(|encryption| (row.key.clone(), encryption.origins)));
+        } else if family == parts::FAMILY {
+            let Some(origins) = found.uploads.get_mut(parts::upload(&row.key)) else { continue };
+            for Segment { blob, .. } in format::decode::<Part>(&value)?.segments {
+                found.blobs.insert(origins.remove(&blob).unwrap_or(blob), blob);
+            }
+        } else if copy::is_object(family, &row.key)?
+            && let Object { layout: Layout::Segments(segments), encryption: Some(encryption), .. } =
+                format::decode(&value)?
+        {
+            found.blobs.extend(segments.iter().map(|segment| (encryption.origin(segment.blob), segment.blob)));
+        }
+    }
+    Ok(found)
+}
+
+fn malformed(why: &str) -> StoreError {
+    StoreError::Corrupt { what: "a page of an account", why: why.into() }
+}

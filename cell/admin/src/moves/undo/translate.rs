@@ -1,0 +1,161 @@
+//! Gives the objects in a page of an undo log this cell's ids of blobs. Pure.
+//!
+//! A record shares the blobs of a version or an earlier record of the same key that has the same bytes. So a change of tags, or an overwrite in a bucket with
+//! versions, copies no bytes.
+
+use super::export::LogParcel;
+use crate::moves::error::MoveError;
+use bulkhead_cell_index::{
+    command::Refusal,
+    format,
+    keys::{self, within},
+    record::{BlobId, Layout, Object, Segment},
+    residence,
+    undo::{
+        self, Before, Item, Window,
+        transfer::{LogPage, LogTransfer},
+    },
+};
+use bulkhead_model::{AccountId, Epoch};
+use bulkhead_moves::{Standing, call::Blob};
+use bulkhead_replica::{Reader, StoreError};
+use std::collections::BTreeMap;
+
+/// The command that the copy `began` needs before it can import a page: it has leftover records, or has deleted records that the source still offers.
+///
+/// # Errors
+/// When the copy cannot take the log, as when this cell would keep it for fewer days than the source.
+pub fn clearing(
+    view: &dyn Reader,
+    (account, began): (AccountId, Epoch),
+    parcel: &LogParcel,
+) -> Result<Option<LogTransfer>, MoveError> {
+    let standing = residence::of(view, account)?.standing;
+    if standing != (Standing::Copy { began }) {
+        return Err(Refusal::Standing(standing).into());
+    }
+    if keys::undo::restoring(account).get(view)?.is_some() {
+        return Err(MoveError::Restoring);
+    }
+    let days = undo::window(view, account)?.map_or(0, |window| window.days);
+    if parcel.has_records && days < parcel.days {
+        return Err(MoveError::FewerUndoDays { account, here: days, source_days: parcel.days });
+    }
+    let now = keys::meta::cell().get(view)?.unwrap_or_default().time;
+    let earliest = Window { days: parcel.days, since: parcel.page.since }.earliest(now);
+    let (seen, log) = (keys::undo::position(account).get(view)?, keys::undo::log(account).get(view)?);
+    let must_clear = log.is_some_and(|log| if seen.is_some() { log.since > earliest } else { log.size.records > 0 });
+    Ok(must_clear.then_some(LogTransfer::Clear { seen }))
+}
+
+/// How many new ids [`page`] takes at most.
+///
+/// # Errors
+/// When the page or the store cannot be read. The same holds below.
+pub fn blobs(page: &LogPage) -> Result<usize, StoreError> {
+    let objects = page.records.iter().filter_map(|record| record.object());
+    objects.map(|object| Ok(format::decode::<Object>(object)?.layout.blobs())).sum()
+}
+
+/// Translates a page for the copy in `view`, with new ids from `fresh`. Also returns the blobs to copy from the source, each with its id here.
+pub fn page(
+    view: &dyn Reader,
+    account: AccountId,
+    mut page: LogPage,
+    mut fresh: Vec<BlobId>,
+) -> Result<(LogPage, Vec<(Blob, BlobId)>), StoreError> {
+    let (mut wanted, mut in_page) = (Vec::new(), BTreeMap::<(String, String), Object>::new());
+    for mut record in std::mem::take(&mut page.records) {
+        if keys::undo::by_time(account, record.item(), record.time).get(view)?.is_some() {
+            continue;
+        }
+        if let Some(mut object) = record.object().map(|object| format::decode::<Object>(object)).transpose()? {
+            let name = (record.bucket.clone(), record.key.clone());
+            let mut candidates =
+                stored(view, account, record.item(), &object)?.into_iter().chain(in_page.remove(&name));
+            let ids = match candidates.find(|own| has_same_bytes(own, &object)) {
+                Some(own) => {
+                    (record.is_shared, record.body) = (true, None);
+                    ids(&own.layout)
+                }
+                None => {
+                    let too_few = || StoreError::Corrupt { what: "a page of an undo log", why: "too few ids".into() };
+                    let ids = fresh.split_off(fresh.len().checked_sub(object.layout.blobs()).ok_or_else(too_few)?);
+                    wanted.extend(chunked(&object).into_iter().zip(ids.iter().copied()));
+                    ids
+                }
+            };
+            rename(&mut object, &ids);
+            record.before = Some(format::encode(&object).into());
+            in_page.insert(name, object);
+        }
+        page.records.push(record);
+    }
+    Ok((page, wanted))
+}
+
+/// The copy's objects that may have the bytes of `object`: the current one, the version with its id, and the first records since it was written.
+fn stored(view: &dyn Reader, account: AccountId, item: Item<'_>, object: &Object) -> Result<Vec<Object>, StoreError> {
+    let mut found = Vec::new();
+    if let Some(bucket) = keys::buckets::by_name(item.bucket).get(view)?.filter(|bucket| bucket.owner == account) {
+        found.extend(keys::objects::row(bucket.id, item.key).get(view)?);
+        found.extend(keys::versions::object(bucket.id, item.key, object.version().id).get(view)?);
+    }
+    let (mut records, of_item) = (view.cursor(keys::replays::FAMILY), keys::undo::of_item(account, item));
+    records.seek(&keys::undo::before(account, item, object.modified).key)?;
+    // The first record may be that of the write itself, which has the object before.
+    for _ in 0..2 {
+        let Some((_, record)) = within(&*records, &of_item) else { break };
+        found.extend(format::decode::<Before>(record)?.0.map(|object| format::decode::<Object>(&object)).transpose()?);
+        records.advance()?;
+    }
+    Ok(found)
+}
+
+/// Whether two objects of one key, in different cells, have the same stored bytes.
+fn has_same_bytes(own: &Object, other: &Object) -> bool {
+    let sizes = |object| chunked(object).into_iter().map(|blob| (blob.len, blob.chunk_bytes)).collect::<Vec<_>>();
+    let is_same_write = match (&own.encryption, &other.encryption) {
+        (Some(_), Some(_)) => origins(own) == origins(other),
+        // Unencrypted blobs have no id that holds in all cells.
+        (None, None) => {
+            (own.modified, own.version, own.layout.blobs()) == (other.modified, other.version, other.layout.blobs())
+        }
+        (Some(_), None) | (None, Some(_)) => false,
+    };
+    is_same_write && (own.etag, own.len) == (other.etag, other.len) && sizes(own) == sizes(other)
+}
+
+fn ids(layout: &Layout) -> Vec<BlobId> {
+    match layout {
+        Layout::Inline(blob) => vec![*blob],
+        Layout::Segments(segments) => segments.iter().map(|segment| segment.blob).collect(),
+    }
+}
+
+/// The ids under which an object's blobs were encrypted.
+fn origins(object: &Object) -> Vec<BlobId> {
+    let origin = |blob| object.encryption.as_ref().map_or(blob, |encryption| encryption.origin(blob));
+    ids(&object.layout).into_iter().map(origin).collect()
+}
+
+/// An object's blobs with their sizes in the chunk store. An inline object has none.
+fn chunked(object: &Object) -> Vec<Blob> {
+    let Layout::Segments(segments) = &object.layout else { return Vec::new() };
+    let stored =
+        segments.iter().map(|segment| if object.encryption.is_some() { segment.encrypted() } else { *segment });
+    stored.map(|Segment { blob, len, chunk_bytes }| Blob { id: blob.into(), len, chunk_bytes }).collect()
+}
+
+/// Gives an object's blobs these ids, one each.
+fn rename(object: &mut Object, ids: &[BlobId]) {
+    let origins = ids.iter().copied().zip(origins(object));
+    if let Some(encryption) = &mut object.encryption {
+        encryption.origins = origins.filter(|(own, origin)| own != origin).collect();
+    }
+    let blobs = match &mut object.layout {
+        Layout::Inline(blob) => vec![blob],
+        Layout::Segments(segments) => segments.iter_mut().map(|segment| &mut segment.blob).collect(),
+    };
+    blobs.into_iter().zip(ids).for_each(|(blob, id)| *blob = *id);
+}

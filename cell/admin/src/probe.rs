@@ -1,0 +1,49 @@
+//! `POST /admin/v1/probe`: creates the account and the bucket for [`probe`]s, unless they exist, and returns the secret.
+
+use super::{Admin, error::AdminError};
+use axum::{Json, extract::State};
+use bulkhead_cell_index::{
+    command::{Command, Refusal, SetAccount},
+    format::FORMAT_OF_DOCUMENTS,
+    record::{Account, LimitsRecord, Settings},
+};
+use bulkhead_cell_limits::{PROBE_BYTES_MAX, PROBE_OBJECTS_MAX};
+use bulkhead_cell_ops::create_bucket::UNCLAIMED;
+use bulkhead_model::{
+    AccountId,
+    api::{cell::PutKey, control_plane::Figures},
+    probe,
+};
+
+pub(super) async fn prepare(State(admin): State<Admin>) -> Result<Json<PutKey>, AdminError> {
+    admin.needs_format(FORMAT_OF_DOCUMENTS)?;
+    let (account, key, name) = (AccountId::PROBE, probe::key(), probe::bucket(&admin.identity.cell));
+    let secret = admin.cell_key.secret_of(&key);
+    if admin.index.local().bucket(&name)?.is_none() {
+        let credential = admin.cell_key.seal(&admin.env.rng, account, &key, &secret);
+        let (bytes, objects) = (Some(PROBE_BYTES_MAX), Some(PROBE_OBJECTS_MAX));
+        let whole = SetAccount {
+            account,
+            creates: true,
+            record: Account { display_name: "probes".into(), email: String::new(), epoch: probe::EPOCH },
+            limits: LimitsRecord::default(),
+            settings: Settings {
+                bytes,
+                objects,
+                reserved: Some(Figures::default()),
+                version: 1,
+                ..Settings::default()
+            },
+            new_key: Some((key, credential)),
+            deleted_keys: Vec::new(),
+        };
+        admin.execute(Command::SetAccount(Box::new(whole))).await?;
+        let create =
+            Command::CreateBucket { name, owner: account, claim: UNCLAIMED, location: None, changes: Vec::new() };
+        match admin.execute(create).await {
+            Ok(_) | Err(AdminError::Refused(Refusal::BucketAlreadyOwnedByYou)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Json(PutKey { secret_access_key: secret }))
+}

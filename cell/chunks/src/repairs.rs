@@ -1,0 +1,179 @@
+//! Queue of missing copies that wait for repair. Only a hint: the census finds again what does not fit or is lost by a restart.
+
+use crate::ChunkId;
+use bulkhead_cell_limits::REPAIRS_QUEUED_MAX;
+use bulkhead_model::NodeId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+
+/// A copy that a node should have and lacks, or has damaged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MissingCopy {
+    pub chunk: ChunkId,
+    pub node: NodeId,
+}
+
+/// Two bounded sets of missing copies, those of this node and those of others, so that a dead node's copies never displace this node's.
+#[derive(Debug)]
+pub struct Repairs {
+    node: NodeId,
+    waiting: Mutex<Waiting>,
+}
+
+/// Holds for each copy whether the chunk is referenced, which is assumed until the index was asked. A chunk that is still being written is
+/// not referenced yet, and does not count as missing.
+#[derive(Debug, Default)]
+struct Waiting {
+    here: BTreeMap<MissingCopy, bool>,
+    elsewhere: BTreeMap<MissingCopy, bool>,
+    /// Chunks of queued copies that no node has, each with whether it is unrecoverable: no other cell and no backup has it either.
+    lost: BTreeMap<ChunkId, bool>,
+}
+
+impl Waiting {
+    fn set(&mut self, is_here: bool) -> &mut BTreeMap<MissingCopy, bool> {
+        if is_here { &mut self.here } else { &mut self.elsewhere }
+    }
+
+    fn publish(&self) {
+        let queued = self.here.len() + self.elsewhere.len();
+        metrics::gauge!("bulkhead_chunk_repairs_queued").set(u32::try_from(queued).unwrap_or(u32::MAX));
+    }
+}
+
+impl Repairs {
+    /// The queue of `node`.
+    pub fn new(node: NodeId) -> Self {
+        Self { node, waiting: Mutex::default() }
+    }
+
+    /// Adds a missing copy. When its set is full, the copy is dropped and counted.
+    pub fn add(&self, missing: MissingCopy) {
+        let mut waiting = self.waiting.lock();
+        let set = waiting.set(missing.node == self.node);
+        if set.len() < REPAIRS_QUEUED_MAX {
+            set.entry(missing).or_insert(true);
+            waiting.publish();
+        } else {
+            metrics::counter!("bulkhead_chunk_repairs_dropped_total").increment(1);
+        }
+    }
+
+    /// Removes a copy that exists now or is not needed any more.
+    pub fn settle(&self, settled: &MissingCopy) {
+        let mut waiting = self.waiting.lock();
+        waiting.set(settled.node == self.node).remove(settled);
+        waiting.lost.remove(&settled.chunk);
+        waiting.publish();
+    }
+
+    /// Notes whether the index references the chunk.
+    pub fn judged(&self, copy: &MissingCopy, is_named: bool) {
+        if let Some(known) = self.waiting.lock().set(copy.node == self.node).get_mut(copy) {
+            *known = is_named;
+        }
+    }
+
+    /// Number of missing copies in the queue.
+    pub fn len(&self) -> usize {
+        let waiting = self.waiting.lock();
+        waiting.here.len() + waiting.elsewhere.len()
+    }
+
+    /// Number of copies missing on this node, of chunks that are referenced. Lost chunks do not count, because waiting would not bring them back.
+    pub fn here(&self) -> usize {
+        let waiting = self.waiting.lock();
+        waiting.here.iter().filter(|(copy, is_named)| **is_named && !waiting.lost.contains_key(&copy.chunk)).count()
+    }
+
+    /// The same including lost chunks, which take room in the queue.
+    pub fn queued_here(&self) -> usize {
+        self.waiting.lock().here.values().filter(|is_named| **is_named).count()
+    }
+
+    /// Notes that no node has an intact copy of a chunk. Ignored unless a copy of it is queued, since [`Self::settle`] ends the note.
+    pub fn note_lost(&self, chunk: ChunkId, is_unrecoverable: bool) {
+        let mut waiting = self.waiting.lock();
+        let copies = || MissingCopy { chunk, node: NodeId(0) }..=MissingCopy { chunk, node: NodeId(u64::MAX) };
+        if waiting.here.range(copies()).chain(waiting.elsewhere.range(copies())).next().is_some() {
+            *waiting.lost.entry(chunk).or_default() |= is_unrecoverable;
+        }
+    }
+
+    /// Notes that some node has a chunk again.
+    pub fn note_found(&self, chunk: ChunkId) {
+        self.waiting.lock().lost.remove(&chunk);
+    }
+
+    pub fn is_lost(&self, chunk: ChunkId) -> bool {
+        self.waiting.lock().lost.contains_key(&chunk)
+    }
+
+    pub fn is_unrecoverable(&self, chunk: ChunkId) -> bool {
+        self.waiting.lock().lost.get(&chunk) == Some(&true)
+    }
+
+    /// All lost chunks, each with whether it is unrecoverable.
+    pub fn lost(&self) -> Vec<(ChunkId, bool)> {
+        self.waiting.lock().lost.iter().map(|(chunk, is_unrecoverable)| (*chunk, *is_unrecoverable)).collect()
+    }
+
+    /// Whether the queue is empty.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// All missing copies in the queue.
+    pub fn list(&self) -> Vec<MissingCopy> {
+        let waiting = self.waiting.lock();
+        waiting.here.keys().chain(waiting.elsewhere.keys()).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_dead_node_lacks_does_not_crowd_out_what_this_one_does() {
+        let (repairs, own) = (Repairs::new(NodeId(1)), |number| ChunkId { blob: number, index: 0 });
+        for number in 0..REPAIRS_QUEUED_MAX as u128 + 10 {
+            repairs.add(MissingCopy { chunk: own(number), node: NodeId(2) });
+        }
+        assert_eq!((repairs.len(), repairs.here()), (REPAIRS_QUEUED_MAX, 0));
+        let mine = MissingCopy { chunk: own(7), node: NodeId(1) };
+        repairs.add(mine);
+        assert_eq!((repairs.here(), repairs.list()[0]), (1, mine));
+        repairs.settle(&mine);
+        assert_eq!(repairs.here(), 0);
+    }
+
+    #[test]
+    fn a_lost_chunk_is_not_waited_for_until_a_copy_is_found() {
+        let (repairs, chunk) = (Repairs::new(NodeId(1)), ChunkId { blob: 7, index: 0 });
+        let mine = MissingCopy { chunk, node: NodeId(1) };
+        repairs.note_lost(chunk, false);
+        assert_eq!(repairs.lost(), [], "no copy is queued");
+        repairs.add(mine);
+        repairs.note_lost(chunk, true);
+        repairs.note_lost(chunk, false);
+        assert_eq!((repairs.here(), repairs.queued_here(), repairs.lost()), (0, 1, vec![(chunk, true)]));
+        repairs.note_found(chunk);
+        assert_eq!((repairs.here(), repairs.is_lost(chunk)), (1, false));
+        repairs.note_lost(chunk, false);
+        repairs.settle(&mine);
+        assert_eq!(repairs.lost(), []);
+    }
+
+    #[test]
+    fn what_has_no_name_yet_waits_and_is_not_missing() {
+        let repairs = Repairs::new(NodeId(1));
+        let mine = MissingCopy { chunk: ChunkId { blob: 7, index: 0 }, node: NodeId(1) };
+        repairs.add(mine);
+        repairs.judged(&mine, false);
+        repairs.add(mine);
+        assert_eq!((repairs.here(), repairs.list()), (0, vec![mine]));
+        repairs.judged(&mine, true);
+        assert_eq!(repairs.here(), 1);
+    }
+}

@@ -1,0 +1,192 @@
+//! A node's handle to the cell's chunk store: puts and gets chunks, replicated over the AZs. Cheap to clone.
+//!
+//! A put succeeds only when two copies in different AZs are durable. A failed put may leave copies, which nothing references: they are
+//! garbage.
+
+use crate::{
+    ChunkId, CopyError, GetError, OpenError, PutError, ReadError, Topology,
+    disk::Disk,
+    local::{LocalConfig, LocalStore},
+    payload::{Blocks, Chunk, Payload},
+    peer_breakers::PeerBreakers,
+    remote::Remote,
+    repairs::{MissingCopy, Repairs},
+    room::DiskSpaceWatch,
+};
+use arc_swap::ArcSwapOption;
+use bulkhead_cell_limits::{COPY_TIMEOUT_MAX, THIRD_COPY_BYTES_MAX};
+use bulkhead_model::{AccountId, NodeId, api::cell::Member};
+use bulkhead_service::Env;
+use bytes::Bytes;
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::AtomicU64},
+};
+use tokio::{sync::Semaphore, time::Instant};
+
+/// Durable copies, each in another AZ, that are needed to acknowledge a chunk.
+pub const COPIES_NEEDED: usize = 2;
+
+/// The cell's chunk store, as one node uses it.
+#[derive(Clone)]
+pub struct ChunkStore {
+    pub(super) shared: Arc<Shared>,
+}
+
+pub(super) struct Shared {
+    pub node: NodeId,
+    pub local: Arc<LocalStore>,
+    pub remote: Arc<dyn Remote>,
+    pub topology: ArcSwapOption<Topology>,
+    pub breakers: PeerBreakers,
+    pub rooms: DiskSpaceWatch,
+    pub repairs: Repairs,
+    /// Bounds the bytes of third copies that continue in the background.
+    pub third_copies: Arc<Semaphore>,
+    /// Reads and writes of tenants. Background jobs tell from it whether the disk is idle.
+    pub operations: AtomicU64,
+    pub env: Env,
+}
+
+impl ChunkStore {
+    /// Opens the extents on `disk`. `remote` reaches the other nodes.
+    ///
+    /// # Errors
+    /// When the disk cannot be read, or holds another node's extents.
+    pub async fn open(
+        config: LocalConfig,
+        disk: Arc<dyn Disk>,
+        remote: Arc<dyn Remote>,
+        env: Env,
+    ) -> Result<Self, OpenError> {
+        let local = Arc::new(LocalStore::open(config, disk, &env).await?);
+        let shared = Shared {
+            node: config.node,
+            local,
+            remote,
+            topology: ArcSwapOption::empty(),
+            breakers: PeerBreakers::default(),
+            rooms: DiskSpaceWatch::default(),
+            repairs: Repairs::new(config.node),
+            third_copies: Arc::new(Semaphore::new(THIRD_COPY_BYTES_MAX)),
+            operations: AtomicU64::new(0),
+            env,
+        };
+        Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Sets the nodes that hold chunks. Before that, puts fail with [`PutError::NotEnoughReplicas`].
+    pub fn set_topology(&self, topology: Topology) {
+        self.shared.topology.store(Some(Arc::new(topology)));
+    }
+
+    /// Stores a chunk. On return it is durable on two nodes in different AZs; the third copy continues in the background.
+    ///
+    /// Repeating a put with the same id and bytes is harmless.
+    ///
+    /// # Errors
+    /// [`PutError`] says what was missing. The bytes may be durable somewhere all the same.
+    pub async fn put(&self, id: ChunkId, account: AccountId, data: Bytes, deadline: Instant) -> Result<(), PutError> {
+        self.count_operation();
+        let max = self.shared.local.chunk_bytes();
+        if data.is_empty() || data.len() > max as usize {
+            return Err(PutError::Size { bytes: data.len(), max });
+        }
+        let chunk = Chunk { id, account, payload: Payload::seal(data) };
+        super::put::put(&self.shared, chunk, deadline).await
+    }
+
+    /// Reads and verifies bytes `range` of a chunk: from this node when its copy is intact, else from another.
+    ///
+    /// # Errors
+    /// [`GetError`] says whether the chunk is gone or only out of reach.
+    pub async fn get(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Bytes, GetError> {
+        self.count_operation();
+        super::get::get(&self.shared, id, range, deadline).await
+    }
+
+    /// The store of this node's own chunks.
+    pub fn local(&self) -> &Arc<LocalStore> {
+        &self.shared.local
+    }
+
+    /// The queue of missing copies.
+    pub fn repairs(&self) -> &Repairs {
+        &self.shared.repairs
+    }
+
+    /// Notes that this node was asked for a chunk that it lacks. Repair finds out whether it should have it.
+    pub fn lacks_here(&self, id: ChunkId) {
+        self.shared.lacks(id, self.shared.node);
+    }
+
+    /// Writes what is queued and seals the open extent.
+    pub async fn shutdown(&self) {
+        self.shared.local.shutdown().await;
+    }
+}
+
+impl Shared {
+    /// The nodes that hold `id`: this one first, and those that recently did not answer last.
+    pub fn replicas(&self, id: ChunkId) -> Vec<Member> {
+        let Some(topology) = self.topology.load_full() else { return Vec::new() };
+        let now = self.env.clock.now();
+        let mut replicas: Vec<Member> = topology.replicas(id).into_iter().cloned().collect();
+        replicas.sort_by_key(|member| (member.node != self.node, self.breakers.is_suspect(member.node, now)));
+        replicas
+    }
+
+    /// Stores a copy on one node.
+    pub async fn copy_to(&self, member: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), CopyError> {
+        if member.node == self.node {
+            return self.local.put(chunk.clone(), deadline).await;
+        }
+        let deadline = deadline.min(self.env.clock.now() + COPY_TIMEOUT_MAX);
+        let outcome = self.remote.put(member, chunk, deadline).await;
+        match &outcome {
+            Err(CopyError::Unreachable(_) | CopyError::Deadline | CopyError::Stopping) => {
+                self.breakers.failed(member.node, self.env.clock.now());
+            }
+            Ok(())
+            | Err(
+                CopyError::Full
+                | CopyError::Disk(_)
+                | CopyError::Conflict
+                | CopyError::Size { .. }
+                | CopyError::Damaged(_)
+                | CopyError::Protocol(_),
+            ) => self.breakers.answered(member.node),
+        }
+        outcome
+    }
+
+    /// Reads blocks from one node.
+    pub async fn read_from(
+        &self,
+        member: &Member,
+        id: ChunkId,
+        range: Range<u32>,
+        deadline: Instant,
+    ) -> Result<Blocks, ReadError> {
+        if member.node == self.node {
+            return self.local.read(id, range, deadline).await;
+        }
+        let deadline = deadline.min(self.env.clock.now() + COPY_TIMEOUT_MAX);
+        let outcome = self.remote.get(member, id, range, deadline).await;
+        match &outcome {
+            Err(ReadError::Unreachable(_) | ReadError::Deadline | ReadError::Stopping) => {
+                self.breakers.failed(member.node, self.env.clock.now());
+            }
+            Ok(_)
+            | Err(ReadError::Missing | ReadError::Damaged(_) | ReadError::Range { .. } | ReadError::Protocol(_)) => {
+                self.breakers.answered(member.node);
+            }
+        }
+        outcome
+    }
+
+    /// Notes that `node` lacks a copy it should have.
+    pub fn lacks(&self, chunk: ChunkId, node: NodeId) {
+        self.repairs.add(MissingCopy { chunk, node });
+    }
+}

@@ -1,0 +1,139 @@
+//! Stores versions that come from other buckets and from backups, and keeps the queues of those that wait for their replication.
+
+use super::{
+    Decision,
+    draft::Draft,
+    usage,
+    write::{self, At, Content, Holds, Limit, with_row},
+};
+use crate::{
+    bookkeeping::BucketState,
+    command::{Condition, Done, Refusal},
+    format::{self, FORMAT_OF_REPLICAS},
+    history,
+    keys::{self, Row, objects, queues, versions::Kind},
+    record::{BucketId, Object},
+    replication::{self, Received, ReplicaCommand, Settlement, Status},
+    version::{Marker, Marks, Version, VersionId, VersionName},
+};
+use bulkhead_model::Timestamp;
+use bulkhead_replica::{Family, StoreError};
+use bytes::Bytes;
+
+pub(super) fn run(draft: &mut Draft<'_>, command: ReplicaCommand) -> Decision {
+    // Bytes of another cell that cannot be read are refused. They must not stop this cell, as its own would.
+    let read = |object: Bytes| format::decode::<Object>(&object).map_err(|_| Refusal::NotImported);
+    match command {
+        ReplicaCommand::Receive { bucket, key, version } => {
+            let to = (At { bucket, key: &key }, usage::bucket(draft, bucket)?);
+            match version {
+                Received::Version { object, body } => replica(draft, to, read(object)?, body, Holds::ByOrigin)?,
+                Received::Replica { object, body } => replica(draft, to, read(object)?, body, Holds::Overwritten)?,
+                Received::Unsent { object, body } => write::unsent::keep(draft, to, read(object)?, body)?,
+                Received::Marker(id) => marker(draft, to, id)?,
+                Received::Restored { object, body, began } => restored(draft, to, read(object)?, body, began)?,
+            }
+        }
+        ReplicaCommand::Settle { bucket, versions } => {
+            versions.iter().try_for_each(|settlement| settle(draft, bucket, settlement))?;
+        }
+        ReplicaCommand::OpenUnsent { account } => write::unsent::open(draft, account)?,
+        ReplicaCommand::MergeUnsent { bucket, id } => write::unsent::merge(draft, bucket, &id)?,
+    }
+    Ok(Done::Ok)
+}
+
+fn replica(
+    draft: &mut Draft<'_>,
+    (at, state): (At<'_>, BucketState),
+    object: Object,
+    body: Option<Bytes>,
+    holds: Holds,
+) -> Decision<()> {
+    let Some(Version { id, is_null: false }) = object.version else { return Err(Refusal::NotImported.into()) };
+    match history::find(draft, at.bucket, at.key, VersionName::Id(id))? {
+        Some(found) => write::update_replica(draft, (at, &state), found, object, holds),
+        None => write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
+            writer.put_replica(at.key, object, body, holds)
+        }),
+    }
+}
+
+fn marker(draft: &mut Draft<'_>, (at, state): (At<'_>, BucketState), id: VersionId) -> Decision<()> {
+    if history::find(draft, at.bucket, at.key, VersionName::Id(id))?.is_some() {
+        return Ok(());
+    }
+    write::batch(draft, (at.bucket, state), Limit::Quota, |writer| writer.put_replica_marker(at.key, id))
+}
+
+fn restored(
+    draft: &mut Draft<'_>,
+    (at, state): (At<'_>, BucketState),
+    object: Object,
+    body: Option<Bytes>,
+    began: Timestamp,
+) -> Decision<()> {
+    let written = match draft.get(&objects::row(at.bucket, at.key))? {
+        Some(current) => Some(current.modified),
+        None => write::newest_marker(draft, at)?.map(|marker| marker.id.written()),
+    };
+    if written >= Some(began) {
+        return Ok(());
+    }
+    let object = Object { marks: Marks { tags: object.marks.tags, ..Marks::default() }, ..object };
+    write::batch(draft, (at.bucket, state), Limit::Quota, |writer| {
+        writer.put(at.key, &Condition::default(), object, Content::New(body)).map(drop)
+    })
+}
+
+fn settle(draft: &mut Draft<'_>, bucket: BucketId, settlement: &Settlement) -> Decision<()> {
+    let Settlement { key, version, revision, status } = settlement;
+    let Some(found) = history::find(draft, bucket, key, VersionName::Id(*version))? else { return Ok(()) };
+    let Some((row, object)) = with_row(At { bucket, key }, found) else {
+        let row = keys::versions::marker(bucket, key, *version);
+        if draft.get(&row)?.is_some_and(|marker| marker.replication.is_some()) {
+            draft.put(row, &Marker { is_null: false, replication: status.filter(|status| status.waits()) });
+        }
+        return Ok(());
+    };
+    if object.replication.is_some_and(Status::waits) && replication::revision(&object.marks) == *revision {
+        draft.put(row, &Object { replication: *status, ..object });
+    }
+    Ok(())
+}
+
+/// Brings the queues up to what the command has changed, whatever command that is. Costs no read in a cell that has never had a status.
+pub(super) fn index(draft: &mut Draft<'_>) -> Result<(), StoreError> {
+    let (mut gone, mut new, mut is_used) = (Vec::new(), Vec::new(), draft.cell.replicates);
+    for ((family, key), value) in draft.writes() {
+        if *family != objects::FAMILY && *family != keys::versions::FAMILY {
+            continue;
+        }
+        if let Some(row) = queued(*family, key, value.as_deref())? {
+            new.push(row);
+            is_used = true;
+        }
+        if draft.cell.replicates {
+            gone.extend(queued(*family, key, draft.stored(*family, key)?.as_deref())?);
+        }
+    }
+    draft.cell.replicates = is_used;
+    gone.into_iter().for_each(|row| draft.delete(row));
+    new.into_iter().for_each(|row| draft.put(row, &()));
+    Ok(())
+}
+
+/// The row in a queue that a version with this value has.
+fn queued(family: Family, row: &[u8], value: Option<&[u8]>) -> Result<Option<Row<()>>, StoreError> {
+    let Some(value) = value.filter(|value| value.first() >= Some(&FORMAT_OF_REPLICAS)) else { return Ok(None) };
+    let (bucket, key, kind) = keys::version_row(family, row)?;
+    let (id, status) = match kind {
+        Some(Kind::Null) => return Ok(None),
+        Some(Kind::Marker(id)) => (id, format::decode::<Marker>(value)?.replication),
+        Some(Kind::Object(_)) | None => {
+            let object: Object = format::decode(value)?;
+            (object.version().id, object.replication)
+        }
+    };
+    Ok(status.filter(|status| status.waits()).map(|status| queues::row(bucket, status == Status::Failed, &key, id)))
+}

@@ -1,0 +1,321 @@
+//! Carries out a restore to a moment, page by page. Its writes are ordinary ones: they make versions, keep locked ones, and have undo records.
+
+use super::{
+    Decision, Stop, buckets as bucket_rows,
+    draft::Draft,
+    moves, timers, undo, usage,
+    write::{self, Content, Limit, Replicate},
+};
+use crate::{
+    command::{BucketChange, Condition, Done, Refusal},
+    copy,
+    encryption::{KeyKind, NamedKeyId},
+    format,
+    identity::{Identity, Revision},
+    keys::{
+        self, accounts, buckets, objects,
+        tags::{AccountTag, BucketTag},
+    },
+    lifecycle::{Lifecycle, TransitionMinimum},
+    past::{Past, PastBucket},
+    record::{Bucket, BucketId, Object},
+    residence::MoveCommand,
+    restore::{self, Counts, Page, Position, Restore, RestoreCommand, Target, Work},
+    version::{Marks, Versioning},
+};
+use bulkhead_cell_limits::undo::RESTORE_FAILURES_KEPT;
+use bulkhead_model::{AccountId, ClaimId, Timestamp};
+use bulkhead_moves::{Order, Standing};
+use bulkhead_replica::Reader as _;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+
+pub(super) fn run(draft: &mut Draft<'_>, command: RestoreCommand) -> Decision {
+    match command {
+        RestoreCommand::Begin { account, id, target, day_ms, managed_key } => {
+            begin(draft, account, id, target, Some((day_ms, managed_key)))?
+        }
+        RestoreCommand::Cancel { account, id } => cancel(draft, account, id)?,
+        RestoreCommand::Activate { account, began, epoch, terms, day_ms } => {
+            let was_copy = matches!(moves::residence(draft, account)?.standing, Standing::Copy { .. });
+            moves::run(draft, MoveCommand::Order { account, order: Order::Activate { began, epoch }, terms })?;
+            // A repeated command must not pause rules that were confirmed in between.
+            if was_copy {
+                timers::pause_rules(draft, account)?;
+                timers::restart_key_deletions(draft, account, day_ms)?;
+            }
+        }
+        RestoreCommand::ConfirmRules { account, bucket } => timers::confirm_rules(draft, account, bucket.as_deref())?,
+    }
+    Ok(Done::Ok)
+}
+
+/// The command of format 12 has no `guards` (the length of a day and the managed key), and begins a restore that is not [guarded](Restore::is_guarded).
+pub(super) fn begin(
+    draft: &mut Draft<'_>,
+    account: AccountId,
+    id: u32,
+    target: Target,
+    guards: Option<(u64, Option<NamedKeyId>)>,
+) -> Decision<()> {
+    match moves::residence(draft, account)?.standing {
+        Standing::Serving { .. } => {}
+        standing => return Err(Refusal::Standing(standing).into()),
+    }
+    match draft.get(&keys::undo::restore(account))? {
+        Some(last) if last.id == id => return Ok(()),
+        Some(last) if last.ended.is_none() => return Err(Refusal::RestoreRuns.into()),
+        Some(_) | None => {}
+    }
+    let began = draft.time();
+    let earliest = undo::window(draft, account)?.map(|window| window.earliest(began));
+    if earliest.is_none_or(|earliest| !(earliest..=began).contains(&target.at)) {
+        return Err(Refusal::OutsideUndoLog.into());
+    }
+    // So `began` is a moment before all that the restore changes.
+    draft.cell.time = Timestamp(began.0 + 1);
+    let (position, counts) = (target.start(), Counts::default());
+    let (failures, is_guarded, is_cancelled) = (Vec::new(), guards.is_some(), false);
+    let managed_key = guards.and_then(|(_, managed_key)| managed_key);
+    let restore = Restore {
+        id,
+        target,
+        began,
+        ended: None,
+        step: 0,
+        position,
+        counts,
+        failures,
+        is_guarded,
+        is_cancelled,
+        managed_key,
+    };
+    draft.put(keys::undo::restore(account), &restore);
+    draft.put(keys::undo::restoring(account), &());
+    // Restored objects may need a key that is about to be destroyed.
+    guards.map_or(Ok(()), |(day_ms, _)| timers::restart_key_deletions(draft, account, day_ms))
+}
+
+fn cancel(draft: &mut Draft<'_>, account: AccountId, id: u32) -> Decision<()> {
+    let row = keys::undo::restore(account);
+    let Some(mut restore) = draft.get(&row)?.filter(|known| (known.id, known.ended) == (id, None)) else {
+        return Ok(());
+    };
+    let rest = match &restore.position {
+        Position::Identities { .. } => "the remaining users, groups, roles and policies, and all buckets".into(),
+        Position::Bucket { from } if from.is_empty() => "all buckets".into(),
+        Position::Bucket { from } => match from.strip_suffix('\0') {
+            Some(done) => format!("everything after bucket {done}"),
+            None => format!("everything from bucket {from} on"),
+        },
+        Position::Objects { bucket, from } if from.is_empty() => {
+            format!("everything from the objects of bucket {bucket} on")
+        }
+        Position::Objects { bucket, from } => format!("everything from key {from:?} of bucket {bucket} on"),
+        Position::Done => String::from("the rest"),
+    };
+    restore.failures.insert(0, format!("{rest}: the restore was cancelled"));
+    restore.counts.failed += 1;
+    draft.put(row, &Restore { ended: Some(draft.time()), is_cancelled: true, ..restore });
+    draft.delete(keys::undo::restoring(account));
+    Ok(())
+}
+
+pub(super) fn step(draft: &mut Draft<'_>, account: AccountId, (id, step): (u32, u64), page: Page) -> Decision<()> {
+    let known = draft.get(&keys::undo::restore(account))?;
+    let Some(restore) = known.filter(|known| (known.id, known.step, known.ended) == (id, step, None)) else {
+        return Ok(());
+    };
+    let mut restorer = Restorer { draft, account, restore };
+    restorer.restore.position = page.next;
+    // Without its records the account's past would be made up.
+    if undo::window(restorer.draft, account)?.is_none_or(|window| window.since > restorer.restore.target.at) {
+        restorer.restore.position = Position::Done;
+        restorer.fail("the rest: the undo log was switched off".into());
+    } else {
+        restorer.work(page.work)?;
+    }
+    let Restorer { draft, mut restore, .. } = restorer;
+    (restore.step, restore.counts.compared) = (step + 1, restore.counts.compared + page.compared);
+    if restore.position == Position::Done {
+        restore.ended = Some(draft.time());
+        draft.delete(keys::undo::restoring(account));
+    }
+    draft.put(keys::undo::restore(account), &restore);
+    Ok(())
+}
+
+struct Restorer<'r, 'd> {
+    draft: &'r mut Draft<'d>,
+    account: AccountId,
+    restore: Restore,
+}
+
+impl Restorer<'_, '_> {
+    fn work(&mut self, work: Work) -> Decision<()> {
+        match work {
+            Work::Identities(items) => items.iter().try_for_each(|(kind, name)| self.identity(*kind, name))?,
+            Work::Bucket { name, claim } => self.bucket(&name, claim)?,
+            Work::Objects { bucket, keys } => self.objects(&bucket, &keys)?,
+            Work::Fail(why) => self.fail(why),
+            Work::Nothing => {}
+        }
+        Ok(())
+    }
+
+    fn fail(&mut self, why: String) {
+        self.restore.counts.failed += 1;
+        if self.restore.failures.len() < RESTORE_FAILURES_KEPT {
+            self.restore.failures.push(why);
+        }
+    }
+
+    fn identity(&mut self, kind: u8, name: &str) -> Decision<()> {
+        let (view, account, Restore { target, began, .. }) = (self.draft.view(), self.account, &self.restore);
+        let [then, now] = restore::identity(view, account, (kind, name), target.at)?;
+        if then == now || restore::identity(view, account, (kind, name), *began)?[0] != now {
+            return Ok(());
+        }
+        if kind == AccountTag::User as u8 {
+            let user = |value: &Option<Bytes>| value.as_deref().map(format::decode::<Identity>).transpose();
+            let kept = user(&then)?.map(|user| user.id);
+            if user(&now)?.is_some_and(|user| Some(user.id) != kept) {
+                self.delete_keys(name)?;
+            }
+        }
+        self.draft.put_or_delete(accounts::FAMILY, &accounts::named(kind, account, name), then);
+        let row = keys::identities::revision(account);
+        let Revision(revision) = self.draft.get(&row)?.unwrap_or_default();
+        self.draft.put(row, &Revision(revision + 1));
+        self.restore.counts.identities += 1;
+        Ok(())
+    }
+
+    /// Deletes the access keys of a user that did not exist then. An earlier one of the same name must not get them.
+    fn delete_keys(&mut self, user: &str) -> Decision<()> {
+        for key in copy::access_keys(self.draft.view(), self.account, &[], usize::MAX)? {
+            if self.draft.get(&keys::identities::user_key(&key))?.is_some_and(|of| of.user.eq_ignore_ascii_case(user)) {
+                super::identities::delete_key(self.draft, self.account, &key);
+            }
+        }
+        Ok(())
+    }
+
+    fn bucket(&mut self, name: &str, claim: Option<ClaimId>) -> Decision<()> {
+        let (view, account, at) = (self.draft.view(), self.account, self.restore.target.at);
+        let [Some(then), now] = restore::bucket(view, account, name, at)? else { return Ok(()) };
+        let past = |at| PastBucket { account, name: name.into(), id: now.as_ref().map(|now| now.id), at };
+        let (id, changed_since) = match (&now, claim) {
+            (Some(now), _) => (now.id, restore::settings(view, &past(self.restore.began))?),
+            (None, Some(claim)) => match self.make_again(name, then, claim) {
+                Ok(id) => (id, Vec::new()),
+                Err(Stop::Refused(refusal)) if refusal.is_final() => {
+                    self.restore.position = Position::after_bucket(name);
+                    self.fail(format!("bucket {name}: {refusal}"));
+                    return Ok(());
+                }
+                Err(stop) => return Err(stop),
+            },
+            // Deleted since the page was planned: the next one has a claim.
+            (None, None) => return Err(Refusal::NoSuchBucket.into()),
+        };
+        for (kind, value) in restore::settings(view, &past(at))? {
+            // An existing bucket keeps its replication rules: its destinations rely on them.
+            let stays = kind == BucketTag::Replication && now.is_some() && self.restore.is_guarded;
+            if !stays && changed_since.iter().all(|(changed, _)| *changed != kind) {
+                self.setting(id, name, kind, value)?;
+            }
+        }
+        self.restore.counts.buckets += 1;
+        Ok(())
+    }
+
+    fn make_again(&mut self, name: &str, then: Bucket, claim: ClaimId) -> Decision<BucketId> {
+        let versioning = match then.mode.versioning {
+            Versioning::Never => None,
+            mode => Some(BucketChange::Versioning { enabled: mode == Versioning::Enabled }),
+        };
+        let lock = then.mode.object_lock.map(|lock| BucketChange::ObjectLock { default: lock.default });
+        let changes = versioning.into_iter().chain(lock).collect();
+        bucket_rows::create(self.draft, name.into(), self.account, claim, then.location, changes)?;
+        Ok(self.draft.get(&buckets::by_name(name))?.ok_or(Refusal::NoSuchBucket)?.id)
+    }
+
+    fn setting(&mut self, id: BucketId, name: &str, kind: BucketTag, value: Option<Bytes>) -> Decision<()> {
+        // These two have counterparts in the bucket's other rows.
+        let change = match (kind, value) {
+            (BucketTag::ByName, None) => return Ok(()),
+            (BucketTag::ByName, Some(bucket)) => {
+                let then = format::decode::<Bucket>(&bucket)?.encryption;
+                BucketChange::Encryption {
+                    default: Some(then.default),
+                    allows_customer_keys: Some(then.allows_customer_keys),
+                }
+            }
+            (BucketTag::Lifecycle, None) => {
+                BucketChange::Lifecycle { rules: Vec::new(), minimum: TransitionMinimum::default() }
+            }
+            (BucketTag::Lifecycle, Some(lifecycle)) => {
+                let (then, now): (Lifecycle, _) =
+                    (format::decode(&lifecycle)?, self.draft.get(&buckets::lifecycle(id))?);
+                let paused = if self.restore.is_guarded { then.revived(now.as_ref()) } else { BTreeSet::new() };
+                return timers::set_rules(self.draft, id, Lifecycle { paused, ..then });
+            }
+            (kind, value) => {
+                self.draft.put_or_delete(buckets::FAMILY, &buckets::setting(kind, id, name), value);
+                return Ok(());
+            }
+        };
+        bucket_rows::change(self.draft, id, change).map(drop)
+    }
+
+    fn objects(&mut self, name: &str, keys: &[String]) -> Decision<()> {
+        let (view, account) = (self.draft.view(), self.account);
+        let Some(bucket) = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account) else {
+            self.restore.position = Position::after_bucket(name);
+            self.fail(format!("bucket {name}: it was deleted during the restore"));
+            return Ok(());
+        };
+        let past = |at| PastBucket { account, name: name.into(), id: Some(bucket.id), at };
+        let (then, began) = (past(self.restore.target.at), past(self.restore.began));
+        let mut changes = Vec::new();
+        for key in keys {
+            let row = objects::row(bucket.id, key);
+            let now = view.get(row.family, &row.key)?;
+            if (Past { view, bucket: &began }).get(row.family, &row.key)? != now {
+                continue;
+            }
+            let (then, now) =
+                (row.get(&Past { view, bucket: &then })?, now.as_deref().map(format::decode).transpose()?);
+            if restore::object_effect(then.as_ref(), now.as_ref()).is_none() {
+                continue;
+            }
+            if self.needs_destroyed_key(then.as_ref())? {
+                self.fail(format!("object {key:?} of bucket {name}: its KMS key has been destroyed"));
+            } else {
+                changes.push((key, then));
+            }
+        }
+        let replicate = if self.restore.is_guarded { Replicate::ByRules } else { Replicate::Never };
+        let (state, counts) = (usage::bucket(self.draft, bucket.id)?, &mut self.restore.counts);
+        write::batch(self.draft, (bucket.id, state), Limit::Capacity, |writer| {
+            for (key, then) in changes {
+                if let Some(then) = then {
+                    let object = Object { marks: Marks { retention: None, legal_hold: false, ..then.marks }, ..then };
+                    writer.put(key, &Condition::default(), object, Content::Recorded)?;
+                    counts.restored += 1;
+                } else {
+                    writer.delete(key, replicate, |_| Ok(()))?;
+                    counts.deleted += 1;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn needs_destroyed_key(&self, object: Option<&Object>) -> Decision<bool> {
+        let kind = object.and_then(|object| object.encryption.as_ref()).map(|encryption| &encryption.kind);
+        let (Some(KeyKind::Named(named)), Some(managed)) = (kind, self.restore.managed_key) else { return Ok(false) };
+        Ok(named.key != managed && self.draft.get(&keys::named_keys::key(self.account, named.key))?.is_none())
+    }
+}

@@ -1,0 +1,75 @@
+//! Stops the timers that destroy data when an account returns to an earlier state.
+//!
+//! That state may have a lifecycle rule which its tenant has since removed, or a key deletion which the tenant has since cancelled.
+
+use super::{Decision, buckets, draft::Draft};
+use crate::{
+    command::{BucketChange, Refusal},
+    copy,
+    identity::Revision,
+    keys,
+    lifecycle::Lifecycle,
+    named_key::KeyState,
+    record::BucketId,
+};
+use bulkhead_model::AccountId;
+use std::{collections::BTreeSet, time::Duration};
+
+/// Starts the waiting period again for each named key that is pending deletion. No deletion becomes earlier.
+pub(super) fn restart_key_deletions(draft: &mut Draft<'_>, account: AccountId, day_ms: u64) -> Decision<()> {
+    let mut has_changed = false;
+    for id in keys::named_keys::ids(draft.view(), account)? {
+        let row = keys::named_keys::key(account, id);
+        let Some(mut key) = draft.get(&row)? else { continue };
+        let KeyState::PendingDeletion(deletion) = &mut key.state else { continue };
+        let period = Duration::from_millis(day_ms.saturating_mul(deletion.days.into()));
+        deletion.at = deletion.at.max(draft.time().plus(period));
+        draft.put(row, &key);
+        has_changed = true;
+    }
+    if has_changed {
+        // A destruction that was decided before this command is refused.
+        let row = keys::identities::revision(account);
+        let Revision(revision) = draft.get(&row)?.unwrap_or_default();
+        draft.put(row, &Revision(revision + 1));
+    }
+    Ok(())
+}
+
+/// Pauses every enabled lifecycle rule of an account.
+pub(super) fn pause_rules(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
+    for (_, bucket) in copy::buckets(draft.view(), account)? {
+        if let Some(lifecycle) = draft.get(&keys::buckets::lifecycle(bucket.id))? {
+            let paused = lifecycle.revived(None);
+            set_rules(draft, bucket.id, Lifecycle { paused, ..lifecycle })?;
+        }
+    }
+    Ok(())
+}
+
+/// Resumes the paused rules of an account, or of one of its buckets.
+pub(super) fn confirm_rules(draft: &mut Draft<'_>, account: AccountId, only: Option<&str>) -> Decision<()> {
+    let mut all = copy::buckets(draft.view(), account)?;
+    all.retain(|(name, _)| only.is_none_or(|only| only == name));
+    if only.is_some() && all.is_empty() {
+        return Err(Refusal::NoSuchBucket.into());
+    }
+    for (_, bucket) in all {
+        let lifecycle = draft.get(&keys::buckets::lifecycle(bucket.id))?;
+        if let Some(lifecycle) = lifecycle.filter(|lifecycle| !lifecycle.paused.is_empty()) {
+            set_rules(draft, bucket.id, Lifecycle { paused: BTreeSet::new(), ..lifecycle })?;
+        }
+    }
+    Ok(())
+}
+
+/// Stores a configuration under a new revision, so that deletions which were planned under the previous one are ignored.
+pub(super) fn set_rules(draft: &mut Draft<'_>, bucket: BucketId, lifecycle: Lifecycle) -> Decision<()> {
+    let Lifecycle { rules, minimum, paused, .. } = lifecycle;
+    buckets::change(draft, bucket, BucketChange::Lifecycle { rules, minimum })?;
+    let row = keys::buckets::lifecycle(bucket);
+    if let Some(stored) = draft.get(&row)? {
+        draft.put(row, &Lifecycle { paused, ..stored });
+    }
+    Ok(())
+}

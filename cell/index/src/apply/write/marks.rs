@@ -1,0 +1,123 @@
+//! Changes the tags, locks and ACL of a version, for its owner or for the source of a replica. Usage does not change.
+
+use super::{At, named_keys, newest_marker, status, versioned, with_default_retention};
+use crate::{
+    apply::{Decision, draft::Draft, locks, usage},
+    bookkeeping::BucketState,
+    command::{Done, ObjectChange, Refusal},
+    history::{self, Found},
+    keys::{Row, objects, versions},
+    record::Object,
+    replication::{Selected, Status},
+    version::{Marks, VersionName},
+};
+use bulkhead_model::Timestamp;
+
+/// How the legal hold of a replica follows its source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::apply) enum Holds {
+    /// The source can remove only a hold that it has placed itself.
+    ByOrigin,
+    /// The source's value replaces the replica's. Commands of format 13 mean this.
+    Overwritten,
+}
+
+impl Holds {
+    /// The status of a replica whose legal hold is that of its source.
+    pub(super) fn status(self, legal_hold: bool) -> Status {
+        if self == Self::ByOrigin && legal_hold { Status::HeldReplica } else { Status::Replica }
+    }
+}
+
+/// Makes a change that the bucket's owner has requested.
+pub(in crate::apply) fn change_marks(
+    draft: &mut Draft<'_>,
+    at: At<'_>,
+    name: Option<VersionName>,
+    change: ObjectChange,
+) -> Decision {
+    let state = usage::bucket(draft, at.bucket)?;
+    if state.mode.object_lock.is_none() && matches!(change, ObjectChange::Retention { .. } | ObjectChange::LegalHold(_))
+    {
+        return Err(Refusal::NoObjectLock.into());
+    }
+    let found = match name {
+        None => match draft.get(&objects::row(at.bucket, at.key))? {
+            Some(object) => Found::Current(object),
+            None => Found::Marker(newest_marker(draft, at)?.ok_or(Refusal::NoSuchKey)?),
+        },
+        Some(name) => history::find(draft, at.bucket, at.key, name)?.ok_or(Refusal::NoSuchVersion)?,
+    };
+    let version = found.version();
+    let (row, mut object) = with_row(at, found).ok_or(Refusal::IsMarker { version, is_current: false })?;
+    // ACLs are not replicated, nor are objects from before the rules.
+    let is_replicated =
+        !matches!(change, ObjectChange::Acl(_)) && object.replication.is_some_and(|status| !status.is_replica());
+    if matches!(change, ObjectChange::LegalHold(_)) && object.replication == Some(Status::HeldReplica) {
+        // The hold is the owner's from now on.
+        object.replication = Some(Status::Replica);
+    }
+    set(&mut object.marks, change, draft.time())?;
+    if is_replicated {
+        object.replication =
+            status(draft, (at.bucket, &state), Selected::object(at.key, &object))?.or(object.replication);
+    }
+    store(draft, &state, row, &object)?;
+    Ok(versioned(state.mode.versioning, &object, Done::Ok))
+}
+
+/// Gives an existing replica the tags and locks of its source, as far as its own locks allow.
+pub(in crate::apply) fn update_replica(
+    draft: &mut Draft<'_>,
+    (at, state): (At<'_>, &BucketState),
+    found: Found,
+    source: Object,
+    holds: Holds,
+) -> Decision<()> {
+    let Marks { tags, retention, legal_hold, .. } = with_default_retention(state, source.marks, source.modified)?;
+    let (row, mut replica) = with_row(at, found).ok_or(Refusal::NotImported)?;
+    if !replica.replication.is_some_and(Status::is_replica) || replica.etag != source.etag {
+        return Err(Refusal::NotImported.into());
+    }
+    let now = draft.time();
+    set(&mut replica.marks, ObjectChange::Tags(tags), now)?;
+    match set(&mut replica.marks, ObjectChange::Retention { retention, bypass: false }, now) {
+        // The replica keeps a retention that the source's would shorten.
+        Ok(()) | Err(Refusal::Locked { .. }) => {}
+        Err(refusal) => return Err(refusal.into()),
+    }
+    let is_held_by_owner = replica.marks.legal_hold && replica.replication == Some(Status::Replica);
+    if !is_held_by_owner || holds == Holds::Overwritten {
+        set(&mut replica.marks, ObjectChange::LegalHold(legal_hold), now)?;
+        replica.replication = Some(holds.status(legal_hold));
+    }
+    store(draft, state, row, &replica)
+}
+
+fn set(marks: &mut Marks, change: ObjectChange, now: Timestamp) -> Result<(), Refusal> {
+    match change {
+        ObjectChange::Tags(tags) => marks.tags = tags,
+        ObjectChange::LegalHold(on) => marks.legal_hold = on,
+        ObjectChange::Acl(grants) => marks.acl = grants,
+        ObjectChange::Retention { retention, bypass } => {
+            locks::check_change(marks.retention, retention, now, bypass)?;
+            marks.retention = retention;
+        }
+    }
+    Ok(())
+}
+
+fn store(draft: &mut Draft<'_>, state: &BucketState, row: Row<Object>, object: &Object) -> Decision<()> {
+    named_keys::keep_for(draft, state.owner, object)?;
+    draft.put(row, object);
+    Ok(())
+}
+
+/// An object with the row that it is in; `None` for a delete marker.
+pub(in crate::apply) fn with_row(at: At<'_>, found: Found) -> Option<(Row<Object>, Object)> {
+    match found {
+        Found::Current(object) => Some((objects::row(at.bucket, at.key), object)),
+        Found::Old(object) => Some((versions::object(at.bucket, at.key, object.version().id), object)),
+        Found::Marker(_) => None,
+    }
+}

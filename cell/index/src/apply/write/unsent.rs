@@ -1,0 +1,160 @@
+//! Keeps the versions that a failover left behind in the account's hidden bucket, and merges them into their own buckets.
+//!
+//! The account held these versions before the failover, so its quota does not apply. A merge moves a version in one command, without copying its bytes.
+
+use super::{At, Content, Limit, Writer, batch, change_marks, newest_marker, status, versions, with_default_retention};
+use crate::{
+    apply::{Decision, blobs, buckets, draft::Draft, shares, usage},
+    bookkeeping::{BlobState, BucketState},
+    command::{BucketChange, Condition, ObjectChange, Refusal},
+    encryption::BucketEncryption,
+    keys::{self, objects},
+    lifecycle::{Expiration, Filter, Rule, TransitionMinimum},
+    record::{Bucket, BucketId, Object, Usage},
+    replication::Selected,
+    unsent::{self, Kept, Locks, Origin},
+    version::{BucketMode, ObjectLock, Version, Versioning},
+};
+use bulkhead_cell_limits::moves::UNSENT_KEPT_DAYS;
+use bulkhead_model::{AccountId, ClaimId};
+use bytes::Bytes;
+
+/// Creates the account's hidden bucket, unless it has one.
+pub(in crate::apply) fn open(draft: &mut Draft<'_>, owner: AccountId) -> Decision<()> {
+    if unsent::bucket(draft.view(), owner)?.is_some() {
+        return Ok(());
+    }
+    let (created, encryption) = (draft.time(), BucketEncryption::default());
+    // Purges and the destruction of KMS keys look for locked versions only in buckets with object lock.
+    let mode = BucketMode { object_lock: Some(ObjectLock::default()), ..BucketMode::default() };
+    let bucket = Bucket { id: BucketId(0), owner, created, claim: ClaimId(0), location: None, mode, encryption };
+    let id = buckets::add(draft, unsent::bucket_name(owner, created, draft.cell.last_bucket), bucket)?;
+    let rule = Rule {
+        id: "unsent".into(),
+        is_enabled: true,
+        filter: Filter::default(),
+        expiration: Some(Expiration::Days(UNSENT_KEPT_DAYS)),
+        noncurrent: None,
+        abort_uploads_days: None,
+    };
+    let change = BucketChange::Lifecycle { rules: vec![rule], minimum: TransitionMinimum::default() };
+    buckets::change(draft, id, change).map(drop)
+}
+
+/// Stores a version in the hidden bucket. Its days count from now.
+pub(in crate::apply) fn keep(
+    draft: &mut Draft<'_>,
+    (at, state): (At<'_>, BucketState),
+    object: Object,
+    body: Option<Bytes>,
+) -> Decision<()> {
+    if !unsent::is_hidden(&state.name) || Kept::parse(at.key).is_none() {
+        return Err(Refusal::NotImported.into());
+    }
+    match draft.get(&objects::row(at.bucket, at.key))? {
+        Some(known) if known.etag == object.etag => add_locks(draft, at, &known, &object),
+        Some(_) => Err(Refusal::NotImported.into()),
+        None => batch(draft, (at.bucket, state), Limit::Capacity, |writer| {
+            writer.put(at.key, &Condition::default(), object, Content::New(body)).map(drop)
+        }),
+    }
+}
+
+/// Moves a version from the hidden bucket into its own. Does nothing if it is not kept any more.
+pub(in crate::apply) fn merge(draft: &mut Draft<'_>, hidden: BucketId, id: &str) -> Decision<()> {
+    let state = draft.get(&keys::buckets::state(hidden))?.filter(|state| unsent::is_hidden(&state.name));
+    let Some((state, object)) = state.zip(draft.get(&objects::row(hidden, id))?) else { return Ok(()) };
+    let Kept { bucket, key, origin } = Kept::parse(id).ok_or(Refusal::NotImported)?;
+    // Another account may have the name by now.
+    let own = draft.get(&keys::buckets::by_name(&bucket))?.filter(|own| own.owner == state.owner);
+    let at = At { bucket: own.ok_or(Refusal::NoSuchBucket)?.id, key: &key };
+    let (name, is_last) = (state.name.clone(), state.usage.objects == 1);
+    batch(draft, (hidden, state), Limit::Capacity, |writer| {
+        writer.change.remove(Usage { bytes: object.len, objects: 1 });
+        writer.draft.delete(objects::row(hidden, id));
+        Ok(())
+    })?;
+    let known = unsent::version(&*draft, at.bucket, &key, origin.version.id)?;
+    if let Some(known) = known.filter(|known| known.etag == object.etag) {
+        // Only a lock was not sent.
+        add_locks(draft, at, &known, &object)?;
+        blobs::release(draft, &object.layout)?;
+    } else {
+        hand_over_blobs(draft, at, &object)?;
+        let state = usage::bucket(draft, at.bucket)?;
+        batch(draft, (at.bucket, state), Limit::Capacity, |writer| match writer.state.mode.versioning {
+            Versioning::Enabled => insert(writer, at, origin, object),
+            Versioning::Never | Versioning::Suspended => overwrite(writer, at, origin, object),
+        })?;
+    }
+    if is_last {
+        buckets::delete(draft, hidden, &name)?;
+    }
+    Ok(())
+}
+
+/// Gives a version its place in the key's history, so that a newer write stays current. A `null` version gets an id.
+fn insert(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Object) -> Decision<()> {
+    let Origin { version: Version { id, .. }, modified, replica, .. } = origin;
+    if unsent::version(&*writer.draft, at.bucket, at.key, id)?.is_some() {
+        return Err(Refusal::NotImported.into());
+    }
+    let marks = with_default_retention(&writer.state, object.marks, modified)?;
+    let mut object = Object { modified, version: Some(Version { id, is_null: false }), marks, ..object };
+    let pending = status(writer.draft, (at.bucket, &writer.state), Selected::object(at.key, &object))?;
+    object.replication = replica.or(pending);
+    let is_newest = versions::make_way_for_replica(writer.draft, &mut writer.state, at, id)?;
+    writer.admit(at, &object, Content::Kept)?;
+    if is_newest {
+        writer.draft.put(objects::row(at.bucket, at.key), &object);
+    } else {
+        versions::keep(writer.draft, at, &object);
+    }
+    Ok(())
+}
+
+/// Repeats a PUT in a bucket that keeps no history, if what it replaces is certainly older.
+fn overwrite(writer: &mut Writer<'_, '_>, at: At<'_>, origin: Origin, object: Object) -> Decision<()> {
+    if !origin.version.is_null {
+        return Err(Refusal::NoSuchVersion.into());
+    }
+    let newest = match writer.draft.get(&objects::row(at.bucket, at.key))? {
+        Some(current) => Some(current.modified),
+        None => newest_marker(writer.draft, at)?.map(|marker| marker.id.written()),
+    };
+    if newest.is_some_and(|newest| newest > origin.modified || Some(newest) >= origin.failed_over) {
+        return Err(Refusal::PreconditionFailed.into());
+    }
+    let stored = writer.put(at.key, &Condition::default(), object, Content::Kept)?;
+    // Without a version id, only its date identifies the object.
+    if stored.version.is_none() {
+        writer.draft.put(objects::row(at.bucket, at.key), &Object { modified: origin.modified, ..stored });
+    }
+    Ok(())
+}
+
+/// Adds the locks of `other` to those of a stored version.
+fn add_locks(draft: &mut Draft<'_>, at: At<'_>, known: &Object, other: &Object) -> Decision<()> {
+    let [own, wanted] = [known, other].map(|object| Locks::of(&object.marks, draft.time()));
+    let both = own.union(wanted).ok_or(Refusal::Locked { until: own.retention.map(|retention| retention.until) })?;
+    let name = Some(known.version().name());
+    if both.retention != own.retention {
+        // Only for a change from governance to compliance: the new retention covers the old one.
+        change_marks(draft, at, name, ObjectChange::Retention { retention: both.retention, bypass: true })?;
+    }
+    if both.legal_hold != own.legal_hold {
+        change_marks(draft, at, name, ObjectChange::LegalHold(true))?;
+    }
+    Ok(())
+}
+
+/// Repair finds the account and the key of a blob by these rows.
+fn hand_over_blobs(draft: &mut Draft<'_>, at: At<'_>, object: &Object) -> Decision<()> {
+    for (blob, _) in shares::blobs(&object.layout) {
+        let row = keys::blobs::row(blob);
+        if let Some(BlobState::Named { len, chunk_bytes, .. }) = draft.get(&row)? {
+            draft.put(row, &BlobState::Named { bucket: at.bucket, key: at.key.to_owned(), len, chunk_bytes });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,258 @@
+//! The index's records of encryption at rest: wrapped keys, and which key an object needs. No key is stored in the clear.
+//!
+//! ```text
+//!  root key ─wraps─► account key ─┬───────────────────────┬─derives─► key of a blob
+//!                                 ├─wraps─► named key ────┤
+//!                                 └─with the customer's ──┘
+//! ```
+
+use super::{
+    record::{BlobId, BucketId, Layout, Segment},
+    version::VersionName,
+};
+use bulkhead_model::AccountId;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, fmt, str::FromStr};
+
+/// Plain bytes that are encrypted and authenticated together. Part of the stored format.
+pub const BLOCK_BYTES: u32 = 64 << 10;
+/// The authentication tag behind each block.
+pub const TAG_BYTES: u32 = 16;
+
+/// The size of a chunk or an inline body of `plain` bytes, once it is encrypted.
+pub const fn stored_bytes(plain: u32) -> u32 {
+    plain.saturating_add(plain.div_ceil(BLOCK_BYTES) * TAG_BYTES)
+}
+
+impl Segment {
+    /// The sizes that this segment has in the chunk store if it is encrypted. The number of chunks is the same.
+    pub fn encrypted(self) -> Self {
+        let plain = u64::from(self.chunk_bytes.max(1));
+        let rest = u32::try_from(self.len % plain).expect("less than a chunk");
+        let chunk_bytes = stored_bytes(self.chunk_bytes);
+        let len = (self.len / plain).saturating_mul(chunk_bytes.into()).saturating_add(stored_bytes(rest).into());
+        Self { blob: self.blob, len, chunk_bytes }
+    }
+}
+
+/// How an object, or the parts of an upload, are encrypted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Encryption {
+    pub account_key: AccountKeyId,
+    pub kind: KeyKind,
+    /// Kept for multipart uploads only, whose later calls policies judge by it.
+    pub stated: Stated,
+    /// For blobs that came from another cell: the id under which each was encrypted, by its id in this cell.
+    pub origins: BTreeMap<BlobId, BlobId>,
+}
+
+impl Encryption {
+    pub fn new(account_key: AccountKeyId, kind: KeyKind) -> Self {
+        Self { account_key, kind, stated: Stated::Nothing, origins: BTreeMap::new() }
+    }
+
+    /// The id from which the key of a blob is derived.
+    pub fn origin(&self, blob: BlobId) -> BlobId {
+        self.origins.get(&blob).copied().unwrap_or(blob)
+    }
+}
+
+/// The key from which the keys of an object's blobs are derived.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyKind {
+    /// SSE-S3: the account's key.
+    Account,
+    /// SSE-KMS.
+    Named(Box<NamedKeyUse>),
+    /// SSE-C: a key that the client sends with each call. `check` is derived from it, and tells a wrong key from the right one.
+    Customer { check: [u8; 16] },
+}
+
+/// The encryption context of SSE-KMS: names and values that are bound to the ciphertext, and that policies can ask for.
+pub type EncryptionContext = BTreeMap<String, String>;
+
+/// A version of a named key, as one object uses it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedKeyUse {
+    pub key: NamedKeyId,
+    /// Counted from 0. Each rotation adds one.
+    pub version: u32,
+    /// As the client stated it, without the ARN that S3 adds.
+    pub context: EncryptionContext,
+    /// The ARN in the context is that of the bucket, not that of the object.
+    pub bucket_key: bool,
+}
+
+/// What the headers of the request that began an upload said about its encryption.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stated {
+    Nothing,
+    Algorithm,
+    /// The algorithm, and this name of a key.
+    Key(String),
+}
+
+/// Id of a named key. Clients see it as a UUID.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct NamedKeyId(pub [u8; 16]);
+
+impl NamedKeyId {
+    pub fn arn(self, region: &str, account: AccountId) -> String {
+        format!("arn:aws:kms:{region}:{account}:key/{self}")
+    }
+}
+
+impl fmt::Display for NamedKeyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let hex = hex::encode(self.0);
+        write!(f, "{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+    }
+}
+
+/// The text is not the id of a named key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the id of a key is a UUID in lower case")]
+pub struct InvalidKeyId;
+
+impl FromStr for NamedKeyId {
+    type Err = InvalidKeyId;
+
+    fn from_str(text: &str) -> Result<Self, InvalidKeyId> {
+        let mut id = Self([0; 16]);
+        hex::decode_to_slice(text.replace('-', ""), &mut id.0).map_err(|_| InvalidKeyId)?;
+        if id.to_string() == text { Ok(id) } else { Err(InvalidKeyId) }
+    }
+}
+
+/// Id of an account's key. It is derived from the key, so it shows whether unwrapping gave the right one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct AccountKeyId(pub [u8; 8]);
+
+/// The key of an account, wrapped by a root key. Made at the account's first write, and deleted with the account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountKey {
+    pub id: AccountKeyId,
+    pub root: RootKeyName,
+    pub wrapped: Bytes,
+}
+
+/// Names a root key in the index and in messages. It says nothing about the key's bytes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootKeyName(pub String);
+
+impl fmt::Display for RootKeyName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The root keys that the cell's account keys need.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootKeys {
+    /// Wraps every account key that is stored from now on.
+    pub current: RootKeyName,
+    /// Earlier root keys, which may still wrap some.
+    pub retiring: Vec<RootKeyName>,
+    /// Counts the changes of `current`.
+    pub revision: u64,
+}
+
+impl RootKeys {
+    pub fn needed(&self) -> impl Iterator<Item = &RootKeyName> {
+        std::iter::once(&self.current).chain(&self.retiring)
+    }
+}
+
+/// A bucket's encryption configuration. The default is that of a new bucket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketEncryption {
+    pub default: DefaultEncryption,
+    /// Whether new objects may have SSE-C.
+    pub allows_customer_keys: bool,
+}
+
+impl BucketEncryption {
+    /// Whether new objects get SSE-KMS unless their requests say otherwise.
+    pub fn has_default_key(&self) -> bool {
+        self.default.key != DefaultKey::Account
+    }
+}
+
+/// The encryption of new objects whose requests name none.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DefaultEncryption {
+    pub key: DefaultKey,
+    /// See [`NamedKeyUse::bucket_key`].
+    pub bucket_key: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DefaultKey {
+    #[default]
+    Account,
+    /// By id, ARN or alias; `None` is the account's managed key.
+    Named(Option<String>),
+}
+
+/// Changes the keys of accounts, or the root key that wraps them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyCommand {
+    /// Gives an account its key. Does nothing if it has one.
+    Create { account: AccountId, key: AccountKey },
+    /// Makes this the current root key.
+    UseRoot(RootKeyName),
+    /// Replaces keys by the same ones, wrapped by the current root key.
+    Rewrap(Vec<(AccountId, AccountKey)>),
+    /// The current root key of this revision wraps all account keys: the earlier ones are not needed any more.
+    Retire { revision: u64 },
+}
+
+/// Replaces the bytes of an unencrypted version by the same bytes, encrypted. Nothing else of the version changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EncryptObject {
+    pub bucket: BucketId,
+    pub key: String,
+    pub version: VersionName,
+    /// The first blob of the version that was read: see [`Layout::first_blob`]. A version that has another one was replaced meanwhile.
+    pub replaces: Option<BlobId>,
+    pub layout: Layout,
+    pub body: Option<Bytes>,
+    pub encryption: Encryption,
+}
+
+impl Layout {
+    /// `None` for an empty object that was made of parts.
+    pub fn first_blob(&self) -> Option<BlobId> {
+        match self {
+            Self::Inline(blob) => Some(*blob),
+            Self::Segments(segments) => segments.first().map(|segment| segment.blob),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{bytes::chunk_count, record::UploadEpoch};
+
+    proptest::proptest! {
+        #[test]
+        fn an_encrypted_segment_has_the_same_chunks_with_a_tag_for_each_block(len in 0_u64..3_000_000, chunk_bytes in 65_536_u32..600_000) {
+            let plain = Segment { blob: BlobId { epoch: UploadEpoch(1), number: 1 }, len, chunk_bytes };
+            let stored = plain.encrypted();
+            proptest::prop_assert_eq!(chunk_count(stored.len, stored.chunk_bytes), chunk_count(len, chunk_bytes));
+            let chunks = (0..len).step_by(chunk_bytes as usize).map(|start| (len - start).min(chunk_bytes.into()));
+            proptest::prop_assert_eq!(stored.len, chunks.map(|chunk| chunk + chunk.div_ceil(65_536) * 16).sum::<u64>());
+        }
+    }
+
+    #[test]
+    fn the_id_of_a_named_key_is_a_uuid() {
+        let (id, text) = (NamedKeyId([0xab; 16]), "abababab-abab-abab-abab-abababababab");
+        assert_eq!((id.to_string().as_str(), text.parse()), (text, Ok(id)));
+        for wrong in ["", "alias/a", &text.replace('-', ""), &text.to_uppercase()] {
+            assert_eq!(wrong.parse::<NamedKeyId>(), Err(InvalidKeyId), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The records and values that format 4 has brought.
+
+use super::{Lines, account, condition, etag, headers, object, put_object};
+use crate::{
+    bookkeeping::{BucketState, LifecyclePass, LifecycleReport, RecordedOutcome, RuleReport},
+    command::{
+        BucketChange, Command, DeleteObject, Deleted, Done, Envelope, Expired, ExpiredItem, ModeConflict, ObjectChange,
+        Outcome, PutObject, Refusal,
+    },
+    lifecycle::{Expiration, Filter, FilterForm, Lifecycle, NoncurrentExpiration, Rule, TransitionMinimum},
+    metering::Meter,
+    record::{Bucket, BucketId, ChecksumAlgorithm, ChecksumKind, Object, Upload, UploadId, Usage},
+    version::{
+        BucketMode, BucketTags, DefaultRetention, Marker, Marks, ObjectLock, Period, Retention, RetentionMode, Tags,
+        Version, VersionId, VersionName, Versioning,
+    },
+};
+use bulkhead_model::{ClaimId, Timestamp};
+
+const ID: VersionId = VersionId((300 << 64) | 7);
+
+fn tags() -> Tags {
+    vec![("a".into(), "b".into())]
+}
+
+fn retention() -> Retention {
+    Retention { mode: RetentionMode::Compliance, until: Timestamp(300) }
+}
+
+fn marks() -> Marks {
+    Marks { tags: tags(), retention: Some(retention()), legal_hold: true, ..Marks::default() }
+}
+
+fn mode() -> BucketMode {
+    let default = Some(DefaultRetention { mode: RetentionMode::Governance, period: Period::Years(2) });
+    BucketMode { versioning: Versioning::Enabled, object_lock: Some(ObjectLock { default }), has_lifecycle: true }
+}
+
+fn rule() -> Rule {
+    Rule {
+        id: "r".into(),
+        is_enabled: true,
+        filter: Filter {
+            form: FilterForm::And,
+            prefix: Some("p".into()),
+            tags: tags(),
+            larger_than: Some(1),
+            smaller_than: Some(300),
+        },
+        expiration: Some(Expiration::Days(3)),
+        noncurrent: Some(NoncurrentExpiration { days: 4, keep: Some(5) }),
+        abort_uploads_days: Some(6),
+    }
+}
+
+fn pass() -> LifecyclePass {
+    LifecyclePass { began: Timestamp(300), node: 2, reported: Timestamp(3), next: Some(BucketId(4)) }
+}
+
+fn report() -> LifecycleReport {
+    let rules = vec![RuleReport { rule: "r".into(), examined: 1, expired: 2, freed_bytes: 3, locked: 4, left: 5 }];
+    LifecycleReport { revision: 3, began: Timestamp(1), ended: Timestamp(2), rules }
+}
+
+fn changes() -> Vec<BucketChange> {
+    vec![
+        BucketChange::Versioning { enabled: true },
+        BucketChange::ObjectLock { default: mode().object_lock.and_then(|lock| lock.default) },
+        BucketChange::Tags(tags()),
+        BucketChange::MergeTags { put: tags(), remove: vec!["c".into()] },
+        BucketChange::Lifecycle { rules: vec![rule()], minimum: TransitionMinimum::VariesByClass },
+    ]
+}
+
+fn commands() -> Vec<(&'static str, Command)> {
+    let (bucket, key, upload) = (BucketId(1), || "k".to_owned(), UploadId(7));
+    let checksum = Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite));
+    let deletion = DeleteObject {
+        key: key(),
+        version: Some(VersionName::Id(ID)),
+        condition: condition(),
+        modified: Some(Timestamp(1)),
+        len: Some(2),
+    };
+    let change = |change| Command::ChangeObject { bucket, key: key(), version: Some(VersionName::Null), change };
+    vec![
+        (
+            "CreateBucketAs",
+            Command::CreateBucket {
+                name: "bucket".into(),
+                owner: account(),
+                claim: ClaimId(5),
+                location: None,
+                changes: changes(),
+            },
+        ),
+        ("ChangeBucket", Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: false } }),
+        ("PutMarkedObject", Command::PutObject(PutObject { marks: marks(), ..put_object() })),
+        (
+            "CreateMarkedUpload",
+            Command::CreateUpload {
+                bucket,
+                key: key(),
+                upload,
+                headers: headers(),
+                checksum,
+                marks: marks(),
+                encryption: None,
+            },
+        ),
+        ("DeleteVersions", Command::DeleteObjects { bucket, objects: vec![deletion], bypass: true }),
+        ("ChangeObject.Tags", change(ObjectChange::Tags(tags()))),
+        ("ChangeObject.Retention", change(ObjectChange::Retention { retention: Some(retention()), bypass: false })),
+        ("ChangeObject.LegalHold", change(ObjectChange::LegalHold(true))),
+        (
+            "Expire",
+            Command::Expire {
+                bucket,
+                revision: 2,
+                items: vec![
+                    Expired::Current { key: key(), version: ID },
+                    Expired::Noncurrent { key: key(), version: ID },
+                    Expired::Marker { key: key(), version: ID },
+                    Expired::Upload { key: key(), upload },
+                ],
+            },
+        ),
+        ("ReportLifecycle", Command::ReportLifecycle { pass: pass(), done: Some((bucket, report())) }),
+    ]
+}
+
+fn outcomes() -> Vec<(&'static str, Outcome)> {
+    let put = Box::new(Done::ObjectPut { etag: etag(), modified: Timestamp(9) });
+    let deleted = vec![
+        Ok(Deleted { version: Some(VersionName::Id(ID)), is_marker: true }),
+        Err(Refusal::Locked { until: Some(Timestamp(300)) }),
+    ];
+    vec![
+        ("Versioned", Ok(Done::Versioned { version: ID, done: put })),
+        ("VersionsDeleted", Ok(Done::VersionsDeleted(deleted))),
+        (
+            "Expired",
+            Ok(Done::Expired(vec![ExpiredItem::Done { freed: 300 }, ExpiredItem::Locked, ExpiredItem::Changed])),
+        ),
+        ("Locked", Err(Refusal::Locked { until: None })),
+        ("NoSuchVersion", Err(Refusal::NoSuchVersion)),
+        ("TooManyTags", Err(Refusal::TooManyTags { tags: 51, max: 50 })),
+        ("NoObjectLock", Err(Refusal::NoObjectLock)),
+        ("LockWithoutVersioning", Err(Refusal::BucketMode(ModeConflict::LockWithoutVersioning))),
+        ("SuspendedUnderLock", Err(Refusal::BucketMode(ModeConflict::SuspendedUnderLock))),
+        ("IsMarker", Err(Refusal::IsMarker { version: Version { id: ID, is_null: true }, is_current: true })),
+    ]
+}
+
+pub(super) fn add(lines: &mut Lines) {
+    let (owner, claim, usage) = (account(), ClaimId(5), Usage { bytes: 300, objects: 2 });
+    let version = Some(Version { id: ID, is_null: true });
+    lines.add("Object.version", &Object { version, marks: marks(), ..object() });
+    lines.add(
+        "Upload.marks",
+        &Upload { initiated: Timestamp(1), headers: headers(), checksum: None, marks: marks(), encryption: None },
+    );
+    let bucket = Bucket {
+        id: BucketId(1),
+        owner,
+        created: Timestamp(2),
+        claim,
+        location: None,
+        mode: mode(),
+        encryption: Default::default(),
+    };
+    lines.add("Bucket.mode", &bucket);
+    let (name, mode) = ("bucket".into(), mode());
+    let state = BucketState {
+        owner,
+        name,
+        usage,
+        uploads: 1,
+        mode,
+        last_version: 300,
+        last_lifecycle: 4,
+        metered: Meter::default(),
+        has_default_key: false,
+        metered_as: None,
+    };
+    lines.add("BucketState.mode", &state);
+    lines.add("VersionId", &ID);
+    lines.add("Marker", &Marker { is_null: true, replication: None });
+    lines.add("Tags", &BucketTags(tags()));
+    lines.add(
+        "Lifecycle",
+        &Lifecycle { revision: 3, rules: vec![rule()], minimum: TransitionMinimum::All128K, paused: [].into() },
+    );
+    lines.add("LifecyclePass", &pass());
+    lines.add("LifecycleReport", &report());
+    for (name, command) in commands() {
+        let envelope = Envelope { time: Timestamp(1), request: None, routed: None, command };
+        lines.add(&format!("Command.{name}"), &envelope);
+    }
+    for (name, outcome) in outcomes() {
+        lines.add(&format!("Outcome.{name}"), &outcome);
+    }
+    let outcome = Err(Refusal::NoSuchVersion);
+    lines.add("Replay.NoSuchVersion", &RecordedOutcome { applied: 3, outcome });
+}

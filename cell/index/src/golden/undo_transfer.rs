@@ -1,0 +1,34 @@
+//! The records and commands of format 14 that move undo logs.
+
+use super::{Lines, account};
+use crate::{
+    command::{Command, Envelope},
+    undo::{
+        UndoCommand, UndoLog,
+        transfer::{LogEnd, LogPage, LogPosition, LogTransfer, MovedRecord},
+    },
+};
+use bulkhead_model::{Epoch, Timestamp};
+
+#[test]
+fn the_transfer_of_undo_logs_has_the_bytes_it_was_released_with() {
+    let (mut lines, time) = (Lines::default(), Timestamp(3));
+    let position = || LogPosition { after: vec![1].into(), end: Some(LogEnd { epoch: Epoch(2), feed: 4 }) };
+    lines.add("UndoLog.arrived", &UndoLog { arrived: Some(time), ..UndoLog::default() });
+    lines.add("LogPosition", &position());
+    let (before, body) = (Some(vec![5].into()), Some(vec![6].into()));
+    let records =
+        vec![MovedRecord { time, bucket: "b".into(), kind: 0, key: "k".into(), before, body, is_shared: true }];
+    let page =
+        LogPage { from: None, to: position(), time, since: Timestamp(7), shortened: Some(Timestamp(8)), records };
+    for (name, transfer) in [
+        ("Advance", LogTransfer::Advance),
+        ("Import", LogTransfer::Import { began: Epoch(9), page: Box::new(page) }),
+        ("Clear", LogTransfer::Clear { seen: Some(position()) }),
+        ("Keep", LogTransfer::Keep(position())),
+    ] {
+        let command = Command::Undo(UndoCommand::Transfer { account: account(), transfer });
+        lines.add(&format!("Command.Undo.{name}"), &Envelope { time, request: None, routed: None, command });
+    }
+    assert_eq!(lines.0, include_str!("v14_undo_transfer.txt").lines().collect::<Vec<_>>());
+}

@@ -1,0 +1,33 @@
+//! The records and commands of versions that a failover left behind, which format 14 has brought.
+
+use super::{Lines, account};
+use crate::{
+    command::{Command, Envelope},
+    record::BucketId,
+    replication::{Received, ReplicaCommand, Status},
+    unsent::{Kept, Origin},
+    version::{Version, VersionId},
+};
+use bulkhead_model::Timestamp;
+use bytes::Bytes;
+
+#[test]
+fn kept_versions_have_the_bytes_they_were_released_with() {
+    let (mut lines, bucket, time) = (Lines(Vec::new()), BucketId(1), Timestamp(3));
+    let (version, failed_over) = (Version { id: VersionId(2), is_null: true }, Some(Timestamp(4)));
+    let origin = Origin { version, modified: time, failed_over, has_lost_key: true, replica: Some(Status::Replica) };
+    lines.add("Origin", &origin);
+    let kept = Kept { bucket: "b".into(), key: "k/l".into(), origin };
+    lines.0.push(format!("id {}", kept.id()));
+    assert_eq!(Kept::parse(&kept.id()), Some(kept));
+    let version = Received::Unsent { object: Bytes::from_static(&[1]), body: Some(Bytes::from_static(&[2])) };
+    for (name, command) in [
+        ("OpenUnsent", ReplicaCommand::OpenUnsent { account: account() }),
+        ("Unsent", ReplicaCommand::Receive { bucket, key: "k".into(), version }),
+        ("MergeUnsent", ReplicaCommand::MergeUnsent { bucket, id: "k".into() }),
+    ] {
+        let command = Command::Replica(command);
+        lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, command });
+    }
+    assert_eq!(lines.0, include_str!("v14_unsent.txt").lines().collect::<Vec<_>>());
+}

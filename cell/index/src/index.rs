@@ -1,0 +1,161 @@
+//! A node's handle to the index: submits commands, reads views, gives out blob ids. Cheap to clone.
+//!
+//! Sets the time of commands and decides nothing else. Errors say whether a command may have been executed.
+
+use super::{
+    command::{Command, Done, Envelope, Outcome},
+    epochs::{BlobLease, Opening, UploadEpochs},
+    format,
+    record::{UploadEpoch, UploadId},
+    view::IndexView,
+};
+use bulkhead_model::{AccountId, Epoch, NodeId, RequestId, Timestamp};
+use bulkhead_replica::{ProposeError, ReadError, Replica};
+use bulkhead_service::Env;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// Why a command has no outcome.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SubmitError {
+    /// Not executed, and never will be: it may be submitted again, here or on another node.
+    #[error("not executed: {0}")]
+    NotExecuted(String),
+    /// May have been executed, or may still be.
+    #[error("outcome unknown: {0}")]
+    Unknown(String),
+    #[error("a command of {bytes} bytes is larger than the {max} bytes an entry may have")]
+    TooLarge { bytes: usize, max: usize },
+}
+
+impl From<ProposeError> for SubmitError {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotExecuted(why) => Self::NotExecuted(why),
+            ProposeError::Unknown(why) => Self::Unknown(why),
+            ProposeError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
+        }
+    }
+}
+
+/// Fields of a client's request that its command carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Origin {
+    /// A repeated request returns the recorded outcome.
+    pub request: Option<RequestId>,
+    /// The account's epoch as the router knows it.
+    pub routed: Option<(AccountId, Epoch)>,
+}
+
+/// A node's handle to the index.
+#[derive(Clone)]
+pub struct IndexHandle {
+    replica: Replica,
+    env: Env,
+    node: NodeId,
+    epochs: Arc<UploadEpochs>,
+}
+
+impl IndexHandle {
+    /// A handle for `node` on its replica.
+    pub fn new(replica: Replica, env: Env, node: NodeId) -> Self {
+        let epochs = Arc::new(UploadEpochs::new(&env.rng));
+        Self { replica, env, node, epochs }
+    }
+
+    /// Adds the time to `command` and submits it. While this node does not know the cell's time, it sends time 0, which changes nothing:
+    /// time never goes back.
+    ///
+    /// # Errors
+    /// As [`IndexHandle::submit`].
+    pub async fn execute(&self, origin: Origin, command: Command, deadline: Instant) -> Result<Outcome, SubmitError> {
+        let Origin { request, routed } = origin;
+        self.submit(Envelope { time: self.time()?, request, routed, command }, deadline).await
+    }
+
+    /// The time for a command. An error while neither this node nor the index knows the time, since nothing's age could be told.
+    fn time(&self) -> Result<Timestamp, SubmitError> {
+        let clock = &self.env.clock;
+        if !clock.is_doubted() {
+            return Ok(clock.wall());
+        }
+        match self.local().time() {
+            Ok(known) if known > Timestamp::default() => Ok(Timestamp::default()),
+            Ok(_) => Err(SubmitError::NotExecuted("the time of the cell is not known yet".into())),
+            Err(error) => Err(SubmitError::NotExecuted(error.to_string())),
+        }
+    }
+
+    /// Proposes a command and waits until it is applied. The outcome is durable on a majority when it is returned.
+    ///
+    /// # Errors
+    /// [`SubmitError`] says whether the command may have been executed.
+    pub async fn submit(&self, envelope: Envelope, deadline: Instant) -> Result<Outcome, SubmitError> {
+        let command = format::encode(&envelope).into();
+        let outcome = self.replica.propose(command, deadline).await?;
+        format::decode(&outcome).map_err(|error| SubmitError::Unknown(error.to_string()))
+    }
+
+    /// A view that includes everything acknowledged before this call, on any node.
+    ///
+    /// # Errors
+    /// When no leader confirms it before `deadline`.
+    pub async fn read(&self, deadline: Instant) -> Result<IndexView, ReadError> {
+        Ok(IndexView::new(self.replica.view(deadline).await?))
+    }
+
+    /// This node's own state, which may lag behind: for credentials and metrics.
+    pub fn local(&self) -> IndexView {
+        IndexView::new(self.replica.local_view())
+    }
+
+    /// Opens another upload epoch for this node, and closes its epochs without uploads. The first call closes all epochs of earlier
+    /// processes. Called at start and every few minutes.
+    ///
+    /// # Errors
+    /// As [`IndexHandle::submit`].
+    pub async fn rotate_epoch(&self, deadline: Instant) -> Result<(), SubmitError> {
+        self.epochs.rotate(self.env.clock.now(), |opening| self.propose_epoch(opening, deadline)).await
+    }
+
+    /// A blob id that is never used again. Its epoch stays open while the lease is held, for at most [`bulkhead_cell_limits::EPOCH_LIFE`]. Opens
+    /// an upload epoch when there is none.
+    ///
+    /// # Errors
+    /// As [`IndexHandle::submit`], when an epoch had to be opened and could not be.
+    pub async fn lease_blob(&self, deadline: Instant) -> Result<BlobLease, SubmitError> {
+        self.epochs.lease(self.env.clock.now(), |opening| self.propose_epoch(opening, deadline)).await
+    }
+
+    /// Reports that a command was refused because this epoch is closed: the next blob id comes from a new one.
+    pub fn epoch_closed(&self, epoch: UploadEpoch) {
+        self.epochs.close(epoch);
+    }
+
+    /// Upload epochs of this node that are not known to be closed.
+    pub fn open_epochs(&self) -> usize {
+        self.epochs.open_count()
+    }
+
+    /// A fresh id for a multipart upload initiated now.
+    pub fn upload_id(&self) -> UploadId {
+        UploadId::mint(self.env.clock.wall(), self.env.rng.u64())
+    }
+
+    /// The replica underneath, to form the Raft group and to read its status.
+    pub fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    async fn propose_epoch(&self, opening: Opening, deadline: Instant) -> Result<UploadEpoch, SubmitError> {
+        let node = self.node;
+        let command = match opening {
+            Opening::First => Command::OpenEpoch { node },
+            Opening::Next { to, keep } => Command::RotateEpoch { node, to, keep },
+        };
+        match self.execute(Origin::default(), command, deadline).await? {
+            Ok(Done::EpochOpened { epoch }) => Ok(epoch),
+            other => Err(SubmitError::Unknown(format!("opening an upload epoch had the unexpected outcome {other:?}"))),
+        }
+    }
+}

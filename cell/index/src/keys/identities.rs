@@ -1,0 +1,78 @@
+//! Users, groups, roles and managed policies, in the family `accounts`, and the access keys of users, in the family `credentials`.
+//!
+//! | family | key | value |
+//! |---|---|---|
+//! | `accounts` | `05`, account | [`Revision`] |
+//! | `accounts` | `06`, account, name in lower case | [`Identity`], a user |
+//! | `accounts` | `07`, account, name in lower case | [`Identity`], a group |
+//! | `accounts` | `08`, account, name in lower case | [`ManagedPolicy`] |
+//! | `accounts` | `09`, account, name in lower case | [`Identity`], a role |
+//! | `accounts` | `0a`, account, name | [`IdentityProvider`] |
+//! | `credentials` | `03`, access key id | [`UserKey`] |
+//! | `credentials` | `04`, access key id | [`KeyUse`] |
+
+use super::{
+    Row, accounts, credentials,
+    tags::{AccountTag, CredentialTag},
+};
+use crate::identity::{Identity, IdentityKind, IdentityProvider, KeyUse, ManagedPolicy, Revision, UserKey};
+use bulkhead_model::{AccessKeyId, AccountId};
+
+const REVISION: u8 = AccountTag::Revision as u8;
+const USER: u8 = AccountTag::User as u8;
+const GROUP: u8 = AccountTag::Group as u8;
+const POLICY: u8 = AccountTag::Policy as u8;
+const ROLE: u8 = AccountTag::Role as u8;
+const PROVIDER: u8 = AccountTag::Provider as u8;
+const USER_KEY: u8 = CredentialTag::UserKey as u8;
+const KEY_USE: u8 = CredentialTag::KeyUse as u8;
+
+pub fn revision(account: AccountId) -> Row<Revision> {
+    Row::new(accounts::FAMILY, prefix(REVISION, account))
+}
+
+pub fn identity(account: AccountId, kind: IdentityKind, name: &str) -> Row<Identity> {
+    Row::new(accounts::FAMILY, [of_kind(account, kind), name.to_ascii_lowercase().into_bytes()].concat())
+}
+
+/// Prefix of the keys of all users, groups or roles of an account.
+pub fn of_kind(account: AccountId, kind: IdentityKind) -> Vec<u8> {
+    let tag = match kind {
+        IdentityKind::User => USER,
+        IdentityKind::Group => GROUP,
+        IdentityKind::Role => ROLE,
+    };
+    prefix(tag, account)
+}
+
+pub fn policy(account: AccountId, name: &str) -> Row<ManagedPolicy> {
+    Row::new(accounts::FAMILY, [policies(account), name.to_ascii_lowercase().into_bytes()].concat())
+}
+
+/// Prefix of the keys of all managed policies of an account.
+pub fn policies(account: AccountId) -> Vec<u8> {
+    prefix(POLICY, account)
+}
+
+/// Case counts in the paths of providers.
+pub fn provider(account: AccountId, name: &str) -> Row<IdentityProvider> {
+    Row::new(accounts::FAMILY, [providers(account), name.as_bytes().to_vec()].concat())
+}
+
+/// Prefix of the keys of all identity providers of an account.
+pub fn providers(account: AccountId) -> Vec<u8> {
+    prefix(PROVIDER, account)
+}
+
+pub fn user_key(key: &AccessKeyId) -> Row<UserKey> {
+    Row::new(credentials::FAMILY, [&[USER_KEY], key.as_str().as_bytes()].concat())
+}
+
+/// The last use of an access key.
+pub fn key_use(key: &AccessKeyId) -> Row<KeyUse> {
+    Row::new(credentials::FAMILY, [&[KEY_USE], key.as_str().as_bytes()].concat())
+}
+
+fn prefix(tag: u8, account: AccountId) -> Vec<u8> {
+    [&[tag][..], &account.value().to_be_bytes()].concat()
+}

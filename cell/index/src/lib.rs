@@ -1,0 +1,46 @@
+//! The index: the cell's metadata, as a state machine on `bulkhead-replica`. Must not know HTTP or chunks.
+
+pub mod access;
+pub mod apply;
+pub mod bookkeeping;
+pub mod bytes;
+pub mod command;
+pub mod copy;
+pub mod date;
+pub mod day;
+pub mod digest;
+pub mod encryption;
+pub mod epochs;
+pub mod feed;
+pub mod format;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+pub mod hasher;
+pub mod history;
+pub mod holdings;
+pub mod identity;
+pub mod index;
+pub mod key_uses;
+pub mod keys;
+pub mod lifecycle;
+pub mod list;
+pub mod logging;
+pub mod metering;
+pub mod named_key;
+pub mod past;
+pub mod record;
+pub mod recovery;
+pub mod replication;
+pub mod residence;
+pub mod restore;
+pub mod seal;
+pub mod testing;
+pub mod traffic;
+pub mod undo;
+pub mod unsent;
+pub mod version;
+pub mod view;
+pub mod website;
+
+#[cfg(test)]
+mod golden;

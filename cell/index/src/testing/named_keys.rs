@@ -1,0 +1,36 @@
+//! KMS keys for a [`World`](super::World).
+
+use super::{World, account};
+use crate::{
+    command::Command,
+    encryption::NamedKeyId,
+    identity::IdentityChange,
+    named_key::{Alias, KeyState, NamedKey},
+};
+use bulkhead_model::Timestamp;
+
+/// An enabled key with one version, which nothing can unwrap.
+pub fn key(n: u8) -> NamedKey {
+    NamedKey {
+        id: NamedKeyId([n; 16]),
+        created: Timestamp(1),
+        description: String::new(),
+        state: KeyState::Enabled,
+        policy: String::new(),
+        tags: Vec::new(),
+        rotation: None,
+        rotations_on_demand: 0,
+        versions: vec![vec![n].into()],
+    }
+}
+
+impl World {
+    /// Stores a key, with the alias `alias/ID`.
+    pub fn named_key(&mut self, owner: u64, key: NamedKey) {
+        let (id, name, account) = (key.id, format!("alias/{}", key.id), account(owner));
+        let alias = Some(Alias { name: name.clone(), key: id, created: self.time, updated: self.time });
+        let changes = vec![IdentityChange::NamedKey { id, key: Some(key) }, IdentityChange::Alias { name, alias }];
+        let revision = self.view().identities_revision(account).expect("memory does not fail");
+        self.must(Command::ChangeIdentities { account, revision, changes });
+    }
+}

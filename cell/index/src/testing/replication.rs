@@ -1,0 +1,30 @@
+//! Replication rules for tests.
+
+use super::account;
+use crate::{
+    lifecycle::Filter,
+    replication::{Destination, Replication, Rule},
+};
+
+pub fn rules() -> Replication {
+    let destination = Destination {
+        bucket: "two".into(),
+        account: Some(account(2)),
+        key: None,
+        names_class: true,
+        names_owner: false,
+    };
+    let filter = Filter { prefix: Some("a".into()), ..Filter::default() };
+    let (markers, named_keys, disables) = (Some(true), Some(false), (false, true));
+    let rule = Rule {
+        id: "r".into(),
+        priority: Some(1),
+        is_enabled: true,
+        filter,
+        markers,
+        named_keys,
+        disables,
+        destination,
+    };
+    Replication { role: "role".into(), rules: vec![rule] }
+}

@@ -1,0 +1,79 @@
+//! Drives the undo log and rewinds in a [`World`](super::World).
+
+use super::{World, account};
+use crate::{
+    command::{Command, Outcome},
+    keys,
+    restore::{self, Restore, RestoreCommand, Target, Work},
+    undo::{self, UndoCommand, UndoSize},
+};
+use bulkhead_model::{ClaimId, Timestamp, api::cell::Effect};
+use std::time::Duration;
+
+pub fn size(world: &World, n: u64) -> UndoSize {
+    keys::undo::log(account(n)).get(&world.store).expect("memory").unwrap_or_default().size
+}
+
+/// Lets time pass, and returns a moment after all that has happened.
+pub fn moment(world: &mut World) -> Timestamp {
+    let now = world.time.max(world.view().time().expect("memory"));
+    world.time = now.plus(SECOND);
+    now
+}
+
+pub const SECOND: Duration = Duration::from_secs(1);
+
+/// Does what the job does, until nothing is due.
+pub fn forget(world: &mut World, limit: Option<UndoSize>) {
+    for _ in 0..100 {
+        let commands = undo::due(&world.store, world.time, limit).expect("memory");
+        if commands.is_empty() {
+            return;
+        }
+        commands.into_iter().for_each(|command| drop(world.must(Command::Undo(command))));
+    }
+    panic!("forgetting does not end");
+}
+
+pub const DAY: Duration = Duration::from_secs(24 * 3600);
+
+pub fn whole(at: Timestamp) -> Target {
+    Target { at, bucket: None, prefix: None }
+}
+
+pub fn go_back(world: &mut World, target: Target) -> Restore {
+    begin(world, target).expect("within the window");
+    finish(world)
+}
+
+/// Does what the job does, and repeats every command.
+pub fn finish(world: &mut World) -> Restore {
+    for claim in 1_000..2_000 {
+        let known = last(world).expect("it has begun");
+        let Restore { id, step, target, position, ended: None, .. } = &known else { return known };
+        let restore::Planned { mut page, effects } =
+            restore::plan(&world.store, account(1), target, position).expect("memory");
+        if let (Work::Bucket { claim: wanted, .. }, [Effect::BringBack]) = (&mut page.work, &effects[..]) {
+            *wanted = Some(ClaimId(claim + 1_000 * u64::from(*id)));
+        }
+        let command = Command::Undo(UndoCommand::Restore { account: account(1), id: *id, step: *step, page });
+        world.must(command.clone());
+        world.must(command);
+    }
+    panic!("the restore does not end")
+}
+
+pub fn last(world: &World) -> Option<Restore> {
+    keys::undo::restore(account(1)).get(&world.store).expect("memory")
+}
+
+pub fn begin(world: &mut World, target: Target) -> Outcome {
+    let id = last(world).map_or(0, |last| last.id + 1);
+    let (day_ms, managed_key) = (86_400_000, Some(super::named_keys::key(1).id));
+    world.run(Command::Restore(RestoreCommand::Begin { account: account(1), id, target, day_ms, managed_key }))
+}
+
+pub fn logged(mut world: World) -> World {
+    world.must(Command::Undo(UndoCommand::SetDefault { days: 7, settings: 1 }));
+    world
+}

@@ -1,0 +1,134 @@
+//! Decides which records of undo logs are deleted: those that are too old, and as many as a full cell requires. Pure.
+
+use super::{Before, OBJECT, UndoCommand, UndoLog, UndoSize, Window, window};
+use crate::{
+    format,
+    keys::{self, within},
+    record::{Layout, Object},
+    residence,
+};
+use bulkhead_cell_limits::undo::{FORGETTING_ACCOUNTS_MAX, FORGOTTEN_PER_COMMAND, UNDO_SLACK};
+use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_moves::Standing;
+use bulkhead_replica::{Cursor, Reader, StoreError};
+use std::time::Duration;
+
+/// The commands that are due. If all logs together exceed `limit`, the largest one loses its oldest records, so a busy account shortens its own first.
+/// The logs of copies are shortened before all others, because the account's own cell has their records too.
+///
+/// # Errors
+/// When the store cannot be read. The same holds below.
+pub fn due(view: &dyn Reader, now: Timestamp, limit: Option<UndoSize>) -> Result<Vec<UndoCommand>, StoreError> {
+    let size = keys::meta::cell().get(view)?.unwrap_or_default().undo.size;
+    let excess = limit.map_or_else(UndoSize::default, |limit| size.above(limit));
+    let measure = |size: UndoSize| if excess.records > 0 { size.records } else { size.bytes };
+    let (mut logs, mut commands, mut largest) = (view.cursor(keys::replays::FAMILY), Vec::new(), None);
+    logs.seek(&keys::undo::LOGS)?;
+    while let Some((rest, value)) =
+        within(&*logs, &keys::undo::LOGS).filter(|_| commands.len() < FORGETTING_ACCOUNTS_MAX)
+    {
+        let (account, log): (_, UndoLog) = (keys::undo::account(rest)?, format::decode(value)?);
+        logs.advance()?;
+        if keys::undo::restoring(account).get(view)?.is_some() {
+            continue;
+        }
+        let (window, standing) = (window(view, account)?, residence::of(view, account)?.standing);
+        let is_served = matches!(standing, Standing::Serving { .. } | Standing::Fenced { .. });
+        let window = match window {
+            Some(window) if is_served => Some(window),
+            // The records of a copy were written in another cell, possibly before this one kept any.
+            Some(window) => keys::undo::position(account).get(view)?.map(|_| Window { since: log.since, ..window }),
+            None => None,
+        };
+        let (to, slack) = match window {
+            Some(window) => (window.earliest(now), UNDO_SLACK),
+            None => (now, Duration::ZERO),
+        };
+        let is_gone = matches!(standing, Standing::Absent { .. });
+        if is_gone || oldest(view, account, &log)?.is_some_and(|oldest| oldest.plus(slack) <= to) {
+            commands.push(UndoCommand::Forget { account, to, is_early: false });
+        }
+        if measure(log.size) > 0 {
+            largest = largest.max(Some((!is_served, measure(log.size), account)));
+        }
+    }
+    if let Some((_, _, account)) = largest.filter(|_| commands.is_empty() && excess != UndoSize::default()) {
+        commands.extend(cutoff(view, account, excess)?.map(|to| UndoCommand::Forget { account, to, is_early: true }));
+    }
+    Ok(commands)
+}
+
+/// Disks that are below their reserve.
+#[derive(Debug, Clone, Copy)]
+pub struct DiskShortage {
+    /// The bytes of objects that must be deleted to end the shortage.
+    pub bytes: u64,
+    /// How long the disks take to get back the space of deleted objects.
+    pub delay: Duration,
+}
+
+/// The bytes that all logs may keep during a shortage; `None` if no log is to be shortened now. `current` is the result of the previous call.
+///
+/// The limit is set once and holds until the logs have reached it. No new one is set until the freed space has had time to return.
+/// Logs that are too small to end the shortage are left alone.
+pub fn disk_limit(
+    view: &dyn Reader,
+    now: Timestamp,
+    shortage: DiskShortage,
+    current: Option<u64>,
+) -> Result<Option<u64>, StoreError> {
+    let bytes = keys::meta::cell().get(view)?.unwrap_or_default().undo.size.bytes;
+    if current.is_some_and(|limit| bytes > limit) {
+        return Ok(current);
+    }
+    let mut logs = view.cursor(keys::replays::FAMILY);
+    logs.seek(&keys::undo::LOGS)?;
+    while let Some((_, value)) = within(&*logs, &keys::undo::LOGS) {
+        if format::decode::<UndoLog>(value)?.shortened.is_some_and(|at| now < at.plus(shortage.delay)) {
+            return Ok(None);
+        }
+        logs.advance()?;
+    }
+    Ok(bytes.checked_sub(shortage.bytes))
+}
+
+/// The time up to which one command must delete records to free `wanted`, or as much of it as one command can.
+fn cutoff(view: &dyn Reader, account: AccountId, wanted: UndoSize) -> Result<Option<Timestamp>, StoreError> {
+    let log = keys::undo::log(account).get(view)?.unwrap_or_default();
+    let (mut cursor, times) = (at_oldest(view, account, &log)?, keys::undo::times(account));
+    let (mut freed, mut last) = (UndoSize::default(), None);
+    while let Some((rest, _)) = within(&*cursor, &times)
+        && wanted.above(freed) != UndoSize::default()
+        && freed.records < FORGOTTEN_PER_COMMAND as u64
+    {
+        let (time, kind, row) = keys::undo::of_time(account, rest)?;
+        if let Some(Before(Some(object))) = row.get(view)?.filter(|_| kind == OBJECT) {
+            let blobs = match format::decode::<Object>(&object)?.layout {
+                Layout::Inline(blob) => vec![blob],
+                Layout::Segments(segments) => segments.iter().map(|segment| segment.blob).collect(),
+            };
+            for blob in blobs {
+                let shares = keys::undo::shares(blob).get(view)?;
+                freed.bytes += shares.filter(|shares| shares.rows == 0).map_or(0, |shares| shares.bytes);
+            }
+        }
+        (freed.records, last) = (freed.records + 1, Some(time));
+        cursor.advance()?;
+    }
+    Ok(last)
+}
+
+fn oldest(view: &dyn Reader, account: AccountId, log: &UndoLog) -> Result<Option<Timestamp>, StoreError> {
+    if log.size.records == 0 {
+        return Ok(None);
+    }
+    let cursor = at_oldest(view, account, log)?;
+    within(&*cursor, &keys::undo::times(account)).map(|(rest, _)| Ok(keys::undo::of_time(account, rest)?.0)).transpose()
+}
+
+/// A cursor at the account's oldest record, in the order of time. The seek skips the tombstones of deleted records.
+fn at_oldest<'v>(view: &'v dyn Reader, account: AccountId, log: &UndoLog) -> Result<Box<dyn Cursor + 'v>, StoreError> {
+    let mut cursor = view.cursor(keys::replays::FAMILY);
+    cursor.seek(&[&keys::undo::times(account)[..], &log.forgotten.0.to_be_bytes()].concat())?;
+    Ok(cursor)
+}

@@ -1,0 +1,206 @@
+//! The census: compares all chunks on this node with all chunks that the index places here, in the order of chunk ids.
+//!
+//! Frees chunks that nobody needs, and reports missing ones to repair. It finds what the fast paths miss: chunks that were never
+//! referenced, deletions while the node was down, and everything, on a node that came back empty.
+//!
+//! Where an AZ has several nodes, a replacement moves chunks between them. A copy that now belongs on another node is freed when every node
+//! that should have the chunk has it, and not before a complete census since the nodes changed: two nodes that see the cell differently
+//! could otherwise free each other's copy.
+
+#[cfg(test)]
+mod tests;
+
+use super::{
+    Context, IndexError, Job, Progress, blocking,
+    figures::Census as Counts,
+    survey::{Copies, Survey},
+};
+use bulkhead_cell_chunks::{ChunkId, Topology};
+use bulkhead_cell_index::{
+    bookkeeping::BlobState,
+    bytes::{Bytes, Verdict, chunk_count},
+    record::BlobId,
+};
+use bulkhead_cell_limits::{
+    CENSUS_BLOBS, CENSUS_CHUNKS, CENSUS_LOOK, CENSUS_PAGE, CENSUS_PAUSE, CENSUS_TIMEOUT, REPAIRS_CENSUS_MAX,
+};
+use bulkhead_replica::{Reader, StoreError};
+use std::{collections::HashSet, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// A page of this node's chunks, in the order of their ids.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChunkPage {
+    pub chunks: Vec<ChunkId>,
+    /// No more chunks follow.
+    pub is_all: bool,
+}
+
+/// Result of a part of the census.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Part {
+    /// Chunks here that nobody needs.
+    pub free: Vec<ChunkId>,
+    /// Needed chunks that are placed here, but not in the page of held chunks.
+    pub missing: Vec<ChunkId>,
+    /// Needed chunks that are here, but placed on other nodes only.
+    pub misplaced: Vec<ChunkId>,
+    /// The last chunk id that this part covers; `None` when it covers all that follow.
+    pub to: Option<ChunkId>,
+}
+
+/// Compares the chunks after `after` with the index, as far as both pages reach. Pure.
+///
+/// # Errors
+/// When the index cannot be read.
+pub fn plan<R: Reader>(
+    bytes: &Bytes<R>,
+    after: Option<ChunkId>,
+    held: &ChunkPage,
+    is_placed_here: impl Fn(ChunkId) -> bool,
+) -> Result<Part, StoreError> {
+    let Some(from) = first_blob(after) else { return Ok(Part::default()) };
+    let (rows, is_all) = bytes.blobs(from, CENSUS_BLOBS, CENSUS_CHUNKS)?;
+    let held_to = if held.is_all { None } else { held.chunks.last().copied() };
+    let rows_to = if is_all { None } else { rows.last().map(|(blob, _)| last_chunk(*blob)) };
+    let to = held_to.into_iter().chain(rows_to).min();
+    let within = |chunk: &ChunkId| after.is_none_or(|after| *chunk > after) && to.is_none_or(|to| *chunk <= to);
+
+    let mut part = Part { to, ..Part::default() };
+    let mut last: Option<(u128, Verdict)> = None;
+    for chunk in held.chunks.iter().filter(|chunk| within(chunk)) {
+        let verdict = match last {
+            Some((blob, verdict)) if blob == chunk.blob => verdict,
+            Some(_) | None => bytes.verdict(chunk.blob.into())?,
+        };
+        last = Some((chunk.blob, verdict));
+        match verdict {
+            Verdict::Free => part.free.push(*chunk),
+            Verdict::Needed if !is_placed_here(*chunk) => part.misplaced.push(*chunk),
+            Verdict::Needed | Verdict::Kept => {}
+        }
+    }
+    let here: HashSet<_> = held.chunks.iter().collect();
+    for (blob, state) in &rows {
+        let needed = chunks_needed(*blob, state).filter(within);
+        part.missing.extend(needed.filter(|chunk| !here.contains(chunk) && is_placed_here(*chunk)));
+    }
+    Ok(part)
+}
+
+/// The first blob that may have chunks after `after`; `None` when there is none.
+fn first_blob(after: Option<ChunkId>) -> Option<BlobId> {
+    let Some(after) = after else { return Some(0.into()) };
+    if after.index < u32::MAX { Some(after.blob.into()) } else { Some(after.blob.checked_add(1)?.into()) }
+}
+
+fn last_chunk(blob: BlobId) -> ChunkId {
+    ChunkId { blob: blob.into(), index: u32::MAX }
+}
+
+fn chunks_needed(blob: BlobId, state: &BlobState) -> impl Iterator<Item = ChunkId> + use<> {
+    let count = match state {
+        BlobState::Named { len, chunk_bytes, .. } => chunk_count(*len, *chunk_bytes),
+        BlobState::Released { .. } => 0,
+    };
+    (0..u32::try_from(count).unwrap_or(u32::MAX)).map(move |index| ChunkId { blob: blob.into(), index })
+}
+
+/// Takes a census at start and then repeatedly.
+pub struct Census {
+    cx: Context,
+    /// Pause between the end of one census and the beginning of the next.
+    interval: Duration,
+    /// When the next one begins, unless the cell's nodes change before.
+    due: Instant,
+    running: Option<Running>,
+}
+
+/// A census that has begun.
+#[derive(Clone)]
+struct Running {
+    /// The topology when the census began.
+    topology: Option<Arc<Topology>>,
+    after: Option<ChunkId>,
+}
+
+impl Job for Census {
+    const NAME: &'static str = "census";
+    type Error = IndexError;
+
+    /// Compares one part.
+    async fn step(&mut self) -> Result<Duration, IndexError> {
+        if self.cx.chunks.repairs().queued_here() >= REPAIRS_CENSUS_MAX {
+            return Ok(CENSUS_LOOK);
+        }
+        let Some(Running { topology, after }) = self.running.clone() else { return Ok(self.begin()) };
+        if let Some(to) = self.part(after).await?.to {
+            self.running = Some(Running { topology, after: Some(to) });
+            return Ok(CENSUS_PAUSE);
+        }
+        self.running = None;
+        self.cx.figures.census_ended(self.cx.env.clock.wall(), topology);
+        self.due = self.cx.env.clock.now() + self.interval + self.cx.env.rng.jitter(self.interval / 8);
+        Ok(CENSUS_LOOK)
+    }
+
+    fn progress(&self) -> Progress {
+        let Counts { chunks, freed, missing, .. } = self.cx.figures.snapshot().census;
+        let doing = if self.running.is_some() { "compares chunks with the index" } else { "waits for the next census" };
+        Progress { doing: doing.to_owned(), counts: vec![("chunks", chunks), ("freed", freed), ("missing", missing)] }
+    }
+}
+
+impl Census {
+    pub fn new(cx: Context, interval: Duration) -> Self {
+        Self { interval, due: cx.env.clock.now(), running: None, cx }
+    }
+
+    /// Begins a census if it is due: at once when the cell's nodes have changed, since other chunks may be placed here. The nodes must be
+    /// known, since they decide the placement, and the index must not be far behind. Returns the pause before the next step.
+    fn begin(&mut self) -> Duration {
+        let Context { index, chunks, figures, env, .. } = &self.cx;
+        let topology = chunks.topology();
+        let is_due = env.clock.now() >= self.due || !figures.covers(topology.as_ref());
+        if !is_due || topology.is_none() || !index.replica().status().ready {
+            return CENSUS_LOOK;
+        }
+        figures.census_began(env.clock.wall());
+        self.running = Some(Running { topology, after: None });
+        Duration::ZERO
+    }
+
+    async fn part(&self, after: Option<ChunkId>) -> Result<Part, IndexError> {
+        let chunks = self.cx.chunks.local().page(after, CENSUS_PAGE);
+        let held = ChunkPage { is_all: chunks.len() < CENSUS_PAGE, chunks };
+        let seen = held.chunks.len();
+        // Read after the page, so that this view has every reference that its chunks had by then.
+        let view = self.cx.index.read(self.cx.env.clock.now() + CENSUS_TIMEOUT).await?;
+        let (grace, store) = (self.cx.grace, self.cx.chunks.clone());
+        let is_placed_here = move |chunk| store.is_placed_here(chunk);
+        let mut part =
+            blocking(&self.cx.env.tasks, move || plan(&Bytes::new(view, grace)?, after, &held, is_placed_here)).await?;
+        part.free.extend(self.spare(&part.misplaced).await);
+        self.cx.figures.freed(self.cx.chunks.local().free(&part.free));
+        // Most of these were written since the page was taken.
+        part.missing.retain(|chunk| !self.cx.chunks.local().has(*chunk));
+        for chunk in &part.missing {
+            self.cx.chunks.lacks_here(*chunk);
+        }
+        self.cx.figures.census_part(seen, part.free.len(), part.missing.len());
+        Ok(part)
+    }
+
+    /// Of these chunks, which are placed on other nodes, returns those that all of these nodes have.
+    async fn spare(&self, misplaced: &[ChunkId]) -> Vec<ChunkId> {
+        let is_settled = || self.cx.figures.covers(self.cx.chunks.topology().as_ref());
+        if misplaced.is_empty() || !is_settled() {
+            return Vec::new();
+        }
+        let survey = Survey::of(&self.cx.chunks, misplaced.iter().copied().collect(), &self.cx.env.clock).await;
+        let is_spare = |chunk: &ChunkId| survey.copies(*chunk, &self.cx.chunks.placed_on(*chunk)) == Copies::All;
+        let spare = misplaced.iter().copied().filter(is_spare).collect();
+        // The nodes may have changed meanwhile, so that the chunks are placed here again.
+        if is_settled() { spare } else { Vec::new() }
+    }
+}

@@ -1,0 +1,120 @@
+//! Background jobs of a node: one file each. The [`Runner`] runs them, and `bulkhead cell jobs` lists them.
+
+pub mod census;
+pub mod compact;
+pub mod epochs;
+pub mod figures;
+pub mod garbage;
+pub mod journals;
+pub mod key_uses;
+pub mod lifecycle;
+pub mod log_delivery;
+pub mod named_keys;
+pub mod old_objects;
+pub mod outbox;
+pub mod pace;
+pub mod purge;
+pub mod repair;
+pub mod restore;
+pub mod root_keys;
+mod runner;
+pub mod scrub;
+pub mod start_room;
+mod survey;
+mod sweep;
+pub mod ticks;
+pub mod undo;
+pub mod usage;
+
+use bulkhead_cell_chunks::ChunkStore;
+use bulkhead_cell_index::{
+    command::{Command, Done, Refusal},
+    day::Days,
+    index::{IndexHandle, Origin, SubmitError},
+};
+use bulkhead_model::{NodeId, blueprint::Capacity};
+use bulkhead_replica::{ReadError, StoreError};
+use bulkhead_service::{Env, env::Tasks, settings::Live};
+use figures::Figures;
+use pace::Tenants;
+pub use runner::{Job, Progress, Runner};
+use std::{path::PathBuf, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// What the jobs that maintain a node's data work with. Cheap to clone.
+#[derive(Clone)]
+pub struct Context {
+    pub index: IndexHandle,
+    pub chunks: ChunkStore,
+    pub figures: Arc<Figures>,
+    pub tenants: Tenants,
+    pub settings: Live,
+    pub env: Env,
+    /// How long released bytes are kept.
+    pub grace: Duration,
+}
+
+/// The jobs that maintain a node's data, with their settings.
+pub struct Jobs {
+    pub cx: Context,
+    pub node: NodeId,
+    /// The length of a day for lifecycle rules.
+    pub days: Days,
+    /// Every byte is read within this period.
+    pub scrub: Duration,
+    /// Where scrub saves its progress.
+    pub scrub_file: PathBuf,
+    /// Pause between two censuses.
+    pub census: Duration,
+    /// Accounts whose data are to be deleted.
+    pub purges: purge::Purges,
+    pub capacity: Capacity,
+}
+
+impl Jobs {
+    /// Starts all of them.
+    pub fn start(self, runner: &Runner) {
+        let Self { cx, node, days, scrub, scrub_file, census, purges, capacity } = self;
+        let (index, env) = (cx.index.clone(), cx.env.clone());
+        runner.start(ticks::Ticks::new(index.clone(), env.clone()));
+        runner.start(sweep::Sweep::new(index.clone(), env.clone()));
+        runner.start(epochs::Epochs { index, env });
+        runner.start(garbage::Garbage::new(cx.clone()));
+        runner.start(census::Census::new(cx.clone(), census));
+        runner.start(scrub::Scrub::new(cx.clone(), scrub, scrub_file));
+        runner.start(repair::Repair(cx.clone()));
+        runner.start(compact::Compaction::new(cx.clone()));
+        runner.start(purge::PurgeAccounts::new(cx.clone(), purges));
+        runner.start(undo::KeepUndoLogs::new(cx.clone(), capacity));
+        runner.start(lifecycle::Passes::new(cx, days, node));
+    }
+}
+
+/// Why a job failed to read or change the index.
+#[derive(Debug, thiserror::Error)]
+pub enum IndexError {
+    #[error("the index cannot be read: {0}")]
+    Store(#[from] StoreError),
+    #[error("the index cannot be read: {0}")]
+    Read(#[from] ReadError),
+    #[error("a command was not committed: {0}")]
+    Submit(#[from] SubmitError),
+    #[error("a command was refused: {0}")]
+    Refused(#[from] Refusal),
+}
+
+/// Changes the index.
+async fn execute(index: &IndexHandle, command: Command, deadline: Instant) -> Result<Done, IndexError> {
+    Ok(index.execute(Origin::default(), command, deadline).await??)
+}
+
+/// Runs a longer read of the index on a thread where it does not delay requests.
+async fn blocking<T: Send + 'static>(
+    tasks: &Tasks,
+    work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, StoreError> {
+    match tasks.blocking(work).await {
+        Ok(result) => result,
+        Err(error) => Err(StoreError::Store(format!("reading it did not end: {error}"))),
+    }
+}

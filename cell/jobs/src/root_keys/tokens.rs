@@ -1,0 +1,50 @@
+//! Renews the tokens of the root keys that are in Vault.
+//!
+//! A failed renewal is only logged, because some tokens need none or are renewed by an agent. A token that has expired fails the
+//! [probe](super::versions).
+
+use bulkhead_cell_limits::encryption::{VAULT_PROBE_INTERVAL, VAULT_RENEWAL_INTERVAL_MAX};
+use bulkhead_cell_ops::encryption::Keyring;
+use bulkhead_service::env::Clock;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+/// The renewals, by the name of the root key.
+#[derive(Default)]
+pub(super) struct Tokens(BTreeMap<String, Renewal>);
+
+struct Renewal {
+    due: Instant,
+    /// Failed renewals in a row.
+    failures: u32,
+}
+
+impl Tokens {
+    /// Renews the tokens that are due.
+    pub async fn renew(&mut self, keyring: &Keyring, clock: &Clock) {
+        let roots = keyring.roots();
+        self.0.retain(|name, _| roots.iter().any(|root| root.name.0 == *name));
+        for root in roots.iter() {
+            let now = clock.now();
+            let renewal = self.0.entry(root.name.0.clone()).or_insert(Renewal { due: now, failures: 0 });
+            if now < renewal.due {
+                continue;
+            }
+            let pause = match root.renew_token().await {
+                None => VAULT_RENEWAL_INTERVAL_MAX,
+                Some(Ok(lease)) => {
+                    renewal.failures = 0;
+                    lease / 3
+                }
+                Some(Err(why)) => {
+                    if renewal.failures == 0 {
+                        tracing::warn!(root_key = %root.name, why, "the token for Vault was not renewed");
+                    }
+                    renewal.failures = renewal.failures.saturating_add(1);
+                    VAULT_PROBE_INTERVAL.saturating_mul(renewal.failures)
+                }
+            };
+            renewal.due = now + pause.min(VAULT_RENEWAL_INTERVAL_MAX);
+        }
+    }
+}

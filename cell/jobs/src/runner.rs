@@ -1,0 +1,260 @@
+//! Runs the background jobs of a node. Each is a task that works in steps, with a pause after each step, until the node stops.
+//!
+//! The runner does what all jobs have in common: pauses, exponential backoff after failures, priorities, stopping, and the status that
+//! `bulkhead cell jobs` shows.
+
+use bulkhead_cell_admission::Admission;
+use bulkhead_cell_limits::{JOB_RETRY_MAX, JOB_RETRY_MIN, USED_PERCENT_MAX};
+use bulkhead_model::api::cell::{JobFailure, JobState, JobStatus};
+use bulkhead_service::Env;
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, fmt::Display, future::Future, sync::Arc, time::Duration};
+
+/// Background work, cut into steps. When the node stops, a step ends at whatever it awaits, so it must leave nothing half done there.
+pub trait Job: Send + 'static {
+    /// The name in `bulkhead cell jobs`, in logs and in metrics.
+    const NAME: &'static str;
+    /// Whether tenants come first: while they use much of the node, the pause after a step is at least as long as the step.
+    const YIELDS: bool = false;
+    type Error: Display + Send;
+
+    /// Does the next piece of work. Returns the pause before the one after it. After an error the runner chooses the pause.
+    fn step(&mut self) -> impl Future<Output = Result<Duration, Self::Error>> + Send;
+
+    /// What the job is at, and how far it is. Asked after each step.
+    fn progress(&self) -> Progress {
+        Progress::default()
+    }
+}
+
+/// What a job is at, and counts that say how far it is.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Progress {
+    pub doing: String,
+    pub counts: Vec<(&'static str, u64)>,
+}
+
+impl<const N: usize> From<[(&'static str, u64); N]> for Progress {
+    fn from(counts: [(&'static str, u64); N]) -> Self {
+        Self { doing: String::new(), counts: counts.into() }
+    }
+}
+
+/// Starts jobs and knows their status. Cheap to clone.
+#[derive(Clone)]
+pub struct Runner {
+    /// Says how much of the node tenants use.
+    admission: Admission,
+    env: Env,
+    jobs: Arc<Mutex<BTreeMap<&'static str, JobStatus>>>,
+}
+
+impl Runner {
+    pub fn new(admission: Admission, env: Env) -> Self {
+        Self { admission, env, jobs: Arc::default() }
+    }
+
+    /// Starts a job. Its first step begins at once.
+    pub fn start<J: Job>(&self, job: J) {
+        let new = JobStatus {
+            job: J::NAME.to_owned(),
+            state: JobState::Waiting,
+            doing: String::new(),
+            progress: BTreeMap::new(),
+            last_step: None,
+            next_step: None,
+            failures: 0,
+            last_error: None,
+        };
+        self.jobs.lock().insert(J::NAME, new);
+        let (this, stopping) = (self.clone(), self.env.tasks.stopping());
+        self.env.tasks.spawn(J::NAME, async move {
+            stopping.run_until_cancelled(this.repeat(job)).await;
+        });
+    }
+
+    /// The status of all jobs, in the order of their names.
+    pub fn list(&self) -> Vec<JobStatus> {
+        self.jobs.lock().values().cloned().collect()
+    }
+
+    async fn repeat<J: Job>(&self, mut job: J) {
+        let _ended = Ended { runner: self, job: J::NAME };
+        loop {
+            let pause = self.step(&mut job).await;
+            self.env.clock.pause(pause).await;
+        }
+    }
+
+    /// Runs one step. Returns the pause after it.
+    async fn step<J: Job>(&self, job: &mut J) -> Duration {
+        let (clock, began) = (&self.env.clock, self.env.clock.now());
+        self.note(J::NAME, |status| {
+            (status.state, status.last_step, status.next_step) = (JobState::Working, Some(clock.wall()), None);
+        });
+        let outcome = job.step().await;
+        let took = clock.now().saturating_duration_since(began);
+        let pause = match outcome {
+            Ok(pause) => {
+                self.note(J::NAME, |status| status.failures = 0);
+                if J::YIELDS && self.admission.utilisation() > USED_PERCENT_MAX { pause.max(took) } else { pause }
+            }
+            Err(error) => self.failed(J::NAME, &error),
+        };
+        let Progress { doing, counts } = job.progress();
+        self.note(J::NAME, |status| {
+            (status.state, status.next_step) = (JobState::Waiting, Some(clock.wall().plus(pause)));
+            (status.doing, status.progress) = (doing, counts.into_iter().map(|(of, n)| (of.to_owned(), n)).collect());
+        });
+        pause
+    }
+
+    /// Records a failure. Returns the pause before the next try.
+    fn failed(&self, job: &'static str, error: &dyn Display) -> Duration {
+        let (at, why) = (self.env.clock.wall(), error.to_string());
+        let failures = self.note(job, |status| {
+            status.failures = status.failures.saturating_add(1);
+            status.last_error = Some(JobFailure { at, why: why.clone() });
+            status.failures
+        });
+        metrics::counter!("bulkhead_job_failures_total", "job" => job).increment(1);
+        // A job that fails for hours must not fill the log.
+        if failures == Some(1) {
+            tracing::warn!(job, why, "a background job failed; it tries again");
+        } else {
+            tracing::debug!(job, why, ?failures, "a background job failed again");
+        }
+        backoff(failures.unwrap_or(1), &self.env)
+    }
+
+    fn note<T>(&self, job: &'static str, change: impl FnOnce(&mut JobStatus) -> T) -> Option<T> {
+        self.jobs.lock().get_mut(job).map(change)
+    }
+}
+
+/// Exponential backoff: the pause after this many failures in a row. It doubles each time, up to a bound, and half of it is random.
+fn backoff(failures: u32, env: &Env) -> Duration {
+    let whole = JOB_RETRY_MIN.saturating_mul(1 << failures.min(16)).min(JOB_RETRY_MAX);
+    whole / 2 + env.rng.jitter(whole / 2)
+}
+
+/// Marks a job as ended when its task ends: at shutdown, or because it panicked.
+struct Ended<'r> {
+    runner: &'r Runner,
+    job: &'static str,
+}
+
+impl Drop for Ended<'_> {
+    fn drop(&mut self) {
+        let at = self.runner.env.clock.wall();
+        self.runner.note(self.job, |status| {
+            (status.state, status.next_step) = (JobState::Ended, None);
+            if std::thread::panicking() {
+                let why = "it panicked, as the node's log says: restart the node to run it again".to_owned();
+                (status.failures, status.last_error) =
+                    (status.failures.saturating_add(1), Some(JobFailure { at, why }));
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{collections::VecDeque, convert::Infallible};
+    use tokio::time::sleep;
+
+    /// What the next steps do: wait, fail or panic.
+    enum Next {
+        Waits(Duration),
+        Fails(&'static str),
+        Panics,
+    }
+
+    struct Scripted(VecDeque<Next>);
+
+    impl Job for Scripted {
+        const NAME: &'static str = "scripted";
+        type Error = &'static str;
+
+        async fn step(&mut self) -> Result<Duration, Self::Error> {
+            match self.0.pop_front() {
+                Some(Next::Waits(pause)) => Ok(pause),
+                Some(Next::Fails(why)) => Err(why),
+                Some(Next::Panics) => panic!("on purpose"),
+                None => std::future::pending().await,
+            }
+        }
+
+        fn progress(&self) -> Progress {
+            [("left", self.0.len() as u64)].into()
+        }
+    }
+
+    fn runner() -> Runner {
+        let env = Env::for_tests(1);
+        Runner::new(Admission::new(env.clock.clone(), true), env)
+    }
+
+    fn only(runner: &Runner) -> JobStatus {
+        runner.list().pop().expect("one was started")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_job_that_fails_is_listed_with_its_error_and_tries_again() {
+        let (runner, minute) = (runner(), Duration::from_secs(60));
+        runner.start(Scripted([Next::Fails("the disk is gone"), Next::Waits(minute)].into()));
+        tokio::task::yield_now().await;
+        let status = only(&runner);
+        let why = status.last_error.as_ref().map(|error| error.why.as_str());
+        assert_eq!((status.state, status.failures, why), (JobState::Waiting, 1, Some("the disk is gone")));
+        assert_eq!(status.progress, [("left".to_owned(), 1)].into());
+        sleep(JOB_RETRY_MAX).await;
+        let again = only(&runner);
+        assert_eq!((again.state, again.failures, again.last_error), (JobState::Waiting, 0, status.last_error));
+        assert_eq!(again.next_step, again.last_step.map(|began| began.plus(minute)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_job_that_panics_is_listed_as_ended() {
+        let runner = runner();
+        runner.start(Scripted([Next::Panics].into()));
+        tokio::task::yield_now().await;
+        let status = only(&runner);
+        assert_eq!((status.state, status.failures), (JobState::Ended, 1));
+        assert!(status.last_error.is_some_and(|error| error.why.contains("panicked")));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stopping_ends_all_jobs_at_once_whether_they_work_or_wait() {
+        struct Waits;
+        impl Job for Waits {
+            const NAME: &'static str = "waits";
+            type Error = Infallible;
+            async fn step(&mut self) -> Result<Duration, Infallible> {
+                Ok(Duration::from_secs(3_600))
+            }
+        }
+        let runner = runner();
+        runner.start(Waits);
+        // Its first step never ends.
+        runner.start(Scripted(VecDeque::new()));
+        tokio::task::yield_now().await;
+        let states: Vec<_> = runner.list().iter().map(|job| job.state).collect();
+        assert_eq!(states, [JobState::Working, JobState::Waiting]);
+        let began = runner.env.clock.now();
+        assert!(runner.env.tasks.shutdown(Duration::from_secs(60)).await, "a job goes on");
+        assert_eq!(runner.env.clock.now(), began, "stopping took time");
+        assert!(runner.list().iter().all(|job| job.state == JobState::Ended));
+    }
+
+    #[test]
+    fn the_pause_grows_with_failures_up_to_a_bound() {
+        let env = Env::for_tests(1);
+        for failures in 1..40 {
+            let bound = JOB_RETRY_MIN.saturating_mul(1 << failures.min(16)).min(JOB_RETRY_MAX);
+            let pause = backoff(failures, &env);
+            assert!((bound / 2..=bound).contains(&pause), "{failures}: {pause:?}");
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Keeps the undo logs within their days, and within the room that tenants leave unused. On the leader only.
+
+use super::{Context, IndexError, Job, Progress, blocking, execute};
+use bulkhead_cell_index::{
+    command::Command,
+    format::FORMAT_OF_UNDO,
+    keys,
+    undo::{self, DiskShortage, UndoCommand, UndoSize},
+};
+use bulkhead_cell_limits::{
+    COMMIT_TIMEOUT,
+    undo::{SHORTAGE_MARGIN_FRACTION, SPACE_RETURNS_AFTER_GRACE, UNDO_LOOK, UNDO_SCAN_EVERY},
+};
+use bulkhead_model::{blueprint::Capacity, settings::UNDO_DAYS};
+use std::time::Duration;
+use tokio::time::Instant;
+
+pub struct KeepUndoLogs {
+    cx: Context,
+    capacity: Capacity,
+    size: UndoSize,
+    /// When to look at all logs again, unless the cell is full before.
+    due: Instant,
+    /// The bytes that the logs may keep, while they are being shortened because the disks are full.
+    disk_limit: Option<u64>,
+}
+
+impl KeepUndoLogs {
+    pub fn new(cx: Context, capacity: Capacity) -> Self {
+        Self { due: cx.env.clock.now(), cx, capacity, size: UndoSize::default(), disk_limit: None }
+    }
+
+    async fn run(&self, command: UndoCommand) -> Result<(), IndexError> {
+        execute(&self.cx.index, Command::Undo(command), self.cx.env.clock.now() + COMMIT_TIMEOUT).await.map(drop)
+    }
+}
+
+impl Job for KeepUndoLogs {
+    const NAME: &'static str = "undo logs";
+    type Error = IndexError;
+
+    async fn step(&mut self) -> Result<Duration, IndexError> {
+        let Context { index, settings, chunks, env, grace, .. } = &self.cx;
+        let disk_limit = self.disk_limit.take();
+        let cell = keys::meta::cell().get(index.local().reader())?.unwrap_or_default();
+        self.size = cell.undo.size;
+        metrics::gauge!("bulkhead_cell_undo_log_bytes").set(self.size.bytes as f64);
+        if !index.replica().is_leader() || index.replica().version() < FORMAT_OF_UNDO {
+            return Ok(UNDO_LOOK);
+        }
+        // The version first: the value is then at least as new.
+        let (version, days) =
+            (settings.version(), u16::try_from(settings.number(&UNDO_DAYS, None)).unwrap_or(u16::MAX));
+        // A setting that is missing may have been lost with the directory, and must not delete any undo log.
+        if settings.is_set(&UNDO_DAYS) && days != cell.undo.days && version > cell.undo.settings {
+            self.run(UndoCommand::SetDefault { days, settings: version }).await?;
+            self.due = env.clock.now();
+        }
+        let mut limit = UndoSize {
+            bytes: self.capacity.bytes.saturating_sub(cell.usage.bytes),
+            records: self.capacity.objects.saturating_sub(cell.usage.objects),
+        };
+        let shortage = chunks.missing_bytes().map(|missing| DiskShortage {
+            bytes: missing.saturating_add(chunks.local().extent_bytes() / SHORTAGE_MARGIN_FRACTION),
+            delay: *grace + SPACE_RETURNS_AFTER_GRACE,
+        });
+        let is_short = shortage.is_some() || self.size.above(limit) != UndoSize::default();
+        if cell.undo == undo::CellUndo::default() || !is_short && env.clock.now() < self.due {
+            return Ok(UNDO_LOOK);
+        }
+        let view = index.read(env.clock.now() + COMMIT_TIMEOUT).await?;
+        let planned = blocking(&env.tasks, move || {
+            let (reader, now) = (view.reader(), view.time()?);
+            let disk_limit = match shortage {
+                Some(shortage) => undo::disk_limit(reader, now, shortage, disk_limit)?,
+                None => None,
+            };
+            limit.bytes = limit.bytes.min(disk_limit.unwrap_or(u64::MAX));
+            Ok((undo::due(reader, now, Some(limit))?, disk_limit))
+        });
+        let (commands, disk_limit) = planned.await?;
+        self.disk_limit = disk_limit;
+        if commands.is_empty() {
+            self.due = env.clock.now() + UNDO_SCAN_EVERY;
+            return Ok(UNDO_LOOK);
+        }
+        for command in commands {
+            if let UndoCommand::Forget { is_early: true, .. } = command {
+                metrics::counter!("bulkhead_cell_undo_log_shortenings_total").increment(1);
+            }
+            self.run(command).await?;
+        }
+        Ok(Duration::ZERO)
+    }
+
+    fn progress(&self) -> Progress {
+        [("bytes", self.size.bytes), ("records", self.size.records)].into()
+    }
+}

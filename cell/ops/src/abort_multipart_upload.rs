@@ -1,0 +1,28 @@
+//! AbortMultipartUpload: deletes an upload and frees its parts.
+
+use super::{Caller, NodeContext, OpError, bucket, context::unexpected, uploads};
+use bulkhead_cell_index::{
+    command::{Command, Done},
+    record::UploadId,
+};
+use bulkhead_s3::Call;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    pub bucket: String,
+    pub key: String,
+    pub upload: UploadId,
+}
+
+/// # Errors
+/// `NoSuchUpload`.
+pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
+    let Request { bucket, key, upload } = request;
+    let on = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload)?;
+    let target = bucket::for_write(cell, caller, Call::AbortMultipartUpload, on).await?;
+    let command = |bucket| Command::AbortUpload { bucket, key: key.clone(), upload };
+    match target.execute(cell, caller, caller.request, caller.deadline, command).await? {
+        Done::Ok => Ok(()),
+        other => Err(unexpected(&other)),
+    }
+}

@@ -1,0 +1,90 @@
+//! Request bodies: a stream of bytes, with the length and digests that the client states.
+
+use bulkhead_cell_index::record::ChecksumAlgorithm;
+use bulkhead_model::refusal::Reason;
+use bytes::Bytes;
+use futures::Stream;
+use std::pin::Pin;
+
+/// Decoded bytes of a request's body, in order. Dropping it stops reading from the client.
+pub type BodyStream = Pin<Box<dyn Stream<Item = Result<Bytes, BodyError>> + Send>>;
+
+/// Why a body could not be read to its end.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BodyError {
+    /// The connection closed early, or the framing stopped short.
+    #[error("the body ended early: {0}")]
+    Incomplete(String),
+    #[error("a chunk of the body, or its trailer, has a wrong signature")]
+    SignatureMismatch,
+    #[error("the body's framing is malformed: {0}")]
+    Malformed(String),
+    #[error("the client sent the body too slowly")]
+    TooSlow,
+    /// The file of a form has more bytes than its policy allows.
+    #[error("the body has more than {max} bytes")]
+    TooLarge { max: u64 },
+    /// The file of a form has fewer bytes than its policy demands.
+    #[error("the body has fewer than {min} bytes")]
+    TooSmall { min: u64 },
+    /// The body is that of a copy, whose source cannot be read.
+    #[error("the bytes to copy cannot be read: {0}")]
+    Unreadable(String),
+    /// The body is that of a copy, and admission refused to read more of its source.
+    #[error("the bytes to copy cannot be read now: {0}")]
+    Refused(Reason),
+}
+
+/// A request's body and what the client states about it.
+pub struct Body {
+    pub stream: BodyStream,
+    /// Bytes after decoding (`x-amz-decoded-content-length`, else `Content-Length`).
+    pub len: Option<u64>,
+    pub stated: Stated,
+}
+
+/// The digests that the client states. All are verified before the object or part is committed.
+#[derive(Default)]
+pub struct Stated {
+    /// `Content-MD5`, decoded.
+    pub md5: Option<[u8; 16]>,
+    /// `x-amz-content-sha256`, if it is a digest.
+    pub sha256: Option<[u8; 32]>,
+    pub checksum: Option<StatedChecksum>,
+}
+
+/// A checksum to compute, store and return, and the value to compare it with.
+pub struct StatedChecksum {
+    pub algorithm: ChecksumAlgorithm,
+    pub value: ChecksumValue,
+}
+
+/// Reads the trailer's checksum, raw bytes. Called once, after the stream has ended; `None` when the trailer lacks it.
+pub type Trailer = Box<dyn FnOnce() -> Option<Vec<u8>> + Send>;
+
+/// Where the client states a checksum.
+pub enum ChecksumValue {
+    /// The client states the algorithm at most: the checksum is computed and stored, but not compared.
+    Unstated,
+    /// In a header, raw bytes.
+    Header(Vec<u8>),
+    Trailer(Trailer),
+}
+
+impl StatedChecksum {
+    /// A checksum to compute and store, without a value to compare it with.
+    pub fn unstated(algorithm: ChecksumAlgorithm) -> Self {
+        Self { algorithm, value: ChecksumValue::Unstated }
+    }
+}
+
+impl Body {
+    /// A body that is in memory already.
+    pub fn from_bytes(bytes: Bytes) -> Self {
+        Self {
+            len: Some(bytes.len() as u64),
+            stream: Box::pin(futures::stream::iter([Ok(bytes)])),
+            stated: Stated::default(),
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Reads the settings of a bucket.
+
+use super::{Caller, NodeContext, OpError, bucket};
+use bulkhead_cell_index::{
+    access::{BucketAccess, CorsRules},
+    encryption::BucketEncryption,
+    keys,
+    lifecycle::Lifecycle,
+    logging::Logging,
+    replication::Replication,
+    version::{BucketMode, Tags},
+    website::Website,
+};
+use bulkhead_model::AccountId;
+use bulkhead_s3::Call;
+
+/// The settings of a bucket, as [`run`] returns them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Response {
+    pub owner: AccountId,
+    pub mode: BucketMode,
+    pub encryption: BucketEncryption,
+    pub tags: Tags,
+    pub lifecycle: Option<Lifecycle>,
+    pub access: BucketAccess,
+    pub logging: Option<Logging>,
+    pub replication: Option<Replication>,
+    pub cors: CorsRules,
+    pub website: Option<Website>,
+}
+
+/// # Errors
+/// `NoSuchBucket`.
+pub async fn run(cell: &NodeContext, caller: &Caller, call: Call, bucket: &String) -> Result<Response, OpError> {
+    let view = cell.view(caller).await?;
+    let bucket = bucket::in_view(&view, caller, call, bucket)?;
+    Ok(Response {
+        owner: bucket.owner,
+        mode: bucket.mode,
+        encryption: bucket.encryption,
+        tags: view.bucket_tags(bucket.id)?,
+        lifecycle: view.lifecycle(bucket.id)?,
+        access: view.bucket_access(bucket.id)?,
+        logging: view.logging(bucket.id)?,
+        replication: keys::buckets::replication(bucket.id).get(view.reader())?,
+        cors: view.cors(bucket.id)?,
+        website: view.website(bucket.id)?,
+    })
+}

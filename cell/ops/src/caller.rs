@@ -1,0 +1,115 @@
+//! The caller of a call, and its deadline. The S3 layer creates it after verifying the signature; the calls trust it.
+
+use super::OpError;
+use super::policies::ParsedPolicies;
+use bulkhead_cell_admission::{AdmittedRequest, HeldUnits, cost::Cost};
+use bulkhead_model::{AccountId, Epoch, RequestId};
+use bulkhead_policy::{Identity, NoValues, Policies, Policy, Values};
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// The policies of a caller.
+#[derive(Debug, Clone, Default)]
+pub struct OwnPolicies {
+    /// Those of a user and of its groups, or of a role.
+    pub identity: Arc<[Arc<Policy>]>,
+    /// The policy that limits a session of a role.
+    pub session: Option<Arc<Policy>>,
+}
+
+impl OwnPolicies {
+    /// All policies that count for a request, with that of the resource.
+    pub(super) fn with<'p>(&'p self, identity: &'p [&'p Policy], resource: Option<&'p Policy>) -> Policies<'p> {
+        Policies { identity, session: self.session.as_deref(), resource }
+    }
+}
+
+/// Who makes a request, and what policies may ask about it.
+pub struct Requester {
+    pub identity: bulkhead_policy::Caller,
+    pub own: OwnPolicies,
+    /// The values of the request itself.
+    pub values: Box<dyn Values + Send + Sync>,
+    pub policies: ParsedPolicies,
+}
+
+impl Requester {
+    /// The root user of an account, with a request of which nothing is known.
+    pub fn root(account: AccountId) -> Self {
+        let identity = bulkhead_policy::Caller::Known(Identity::Root(account));
+        Self { identity, own: OwnPolicies::default(), values: Box::new(NoValues), policies: ParsedPolicies::default() }
+    }
+}
+
+impl std::fmt::Debug for Requester {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.identity.fmt(f)
+    }
+}
+
+/// The caller of one call.
+#[derive(Debug, Clone)]
+pub struct Caller {
+    /// The account whose limits and budgets the call uses: that of the requester, or the bucket's owner if the request is not signed.
+    pub account: AccountId,
+    pub requester: Arc<Requester>,
+    /// Makes writes idempotent: a retry under the same id gets the recorded outcome.
+    pub request: RequestId,
+    /// The account and its epoch according to the router; the call fails with `Moved` if the cell has another epoch.
+    pub routed: Option<(AccountId, Epoch)>,
+    /// Deadline for reads and writes of the index. After a streamed body the commit gets a new one ([`bulkhead_cell_limits::COMMIT_TIMEOUT`]), because
+    /// the client decides how long the body takes.
+    pub deadline: Instant,
+    /// The call's share of the node's concurrency limit; `None` if it is not subject to admission.
+    pub admitted: Option<Arc<AdmittedRequest>>,
+}
+
+impl Caller {
+    /// Whether `owner` itself or one of its users makes the call.
+    pub(super) fn is_of(&self, owner: AccountId) -> bool {
+        matches!(&self.requester.identity, bulkhead_policy::Caller::Known(identity) if identity.account() == owner)
+    }
+
+    /// Whether the root user of `owner` makes the call.
+    pub(super) fn is_root_of(&self, owner: AccountId) -> bool {
+        self.requester.identity == bulkhead_policy::Caller::Known(Identity::Root(owner))
+    }
+
+    /// Waits until the concurrency limit has room for a piece of work that costs `cost`. Dropping the result frees it.
+    ///
+    /// # Errors
+    /// [`OpError::Overloaded`] when admission refuses the piece.
+    pub(super) async fn stage(&self, cost: Cost) -> Result<Option<HeldUnits>, OpError> {
+        match &self.admitted {
+            Some(admitted) => Ok(Some(admitted.stage(cost).await?)),
+            None => Ok(None),
+        }
+    }
+
+    /// Frees the call's share of the concurrency limit until its next piece of work.
+    pub(super) fn park(&self) {
+        if let Some(admitted) = &self.admitted {
+            admitted.park();
+        }
+    }
+
+    /// Awaits the client's body or another server's answer, then admits the commit that follows. If `taking` lasts longer than
+    /// [`PARK_AFTER`](bulkhead_cell_limits::PARK_AFTER), the call frees its share of the concurrency limit meanwhile.
+    ///
+    /// # Errors
+    /// Those of `taking`; [`OpError::Overloaded`] when admission refuses the commit.
+    pub(super) async fn before_commit<T>(
+        &self,
+        taking: impl Future<Output = Result<T, OpError>>,
+    ) -> Result<T, OpError> {
+        match &self.admitted {
+            Some(admitted) => admitted.before_commit(taking).await,
+            None => taking.await,
+        }
+    }
+
+    /// The request id of the `n`th command of a call that needs several. Ids are random 128-bit numbers, so the following ones are free.
+    pub fn nth_request(&self, n: usize) -> RequestId {
+        RequestId(self.request.0.wrapping_add(n as u128))
+    }
+}

@@ -1,0 +1,40 @@
+//! Changes a setting of a bucket: PutBucketVersioning and its like.
+
+use super::{Caller, NodeContext, OpError, bucket, context::unexpected, logging, replication};
+use bulkhead_cell_index::command::{BucketChange, Command, Done};
+use bulkhead_s3::Call;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    pub call: Call,
+    pub bucket: String,
+    pub change: BucketChange,
+}
+
+/// # Errors
+/// `NoSuchBucket`, `BucketMode`, [`OpError::AclsOff`].
+pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<(), OpError> {
+    let Request { call, bucket, change } = request;
+    let target = bucket::for_write(cell, caller, call, &bucket).await?;
+    if let BucketChange::Acl(grants) = &change {
+        target.check_acl(cell, caller, grants).await?;
+    }
+    if let BucketChange::Logging(Some(logging)) = &change {
+        logging::check_target(cell, caller, target.bucket.owner, &bucket, logging).await?;
+    }
+    if !replication::check_change(cell, caller, &bucket, &change).await? {
+        return Ok(());
+    }
+    if matches!(change, BucketChange::Encryption { .. }) && !cell.encrypts() {
+        // This node may only lag behind.
+        cell.view(caller).await?;
+        if !cell.encrypts() {
+            return Err(OpError::NotUpgraded("Server-side encryption"));
+        }
+    }
+    let command = |bucket| Command::ChangeBucket { bucket, change: change.clone() };
+    match target.execute(cell, caller, caller.request, caller.deadline, command).await? {
+        Done::Ok => Ok(()),
+        other => Err(unexpected(&other)),
+    }
+}

@@ -1,0 +1,164 @@
+//! Conditional reads, and conditions on a copy's source: a pure function with the precedence of RFC 9110 §13.2.2.
+//!
+//! `If-Match` overrides `If-Unmodified-Since`, `If-None-Match` overrides `If-Modified-Since`; a failure of the first pair is
+//! `412`, of the second `304`. Conditions on writes are decided inside `apply`, not here.
+
+use bulkhead_cell_index::{command::EtagMatch, record::Etag};
+use bulkhead_model::Timestamp;
+
+/// The conditions of a read. Dates have HTTP's resolution: whole seconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ReadConditions {
+    pub if_match: Option<EtagMatch>,
+    pub if_none_match: Option<EtagMatch>,
+    pub if_modified_since: Option<Timestamp>,
+    pub if_unmodified_since: Option<Timestamp>,
+    pub if_range: Option<IfRange>,
+}
+
+/// `If-Range`: unless the object still matches, all of it is sent instead of the range.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IfRange {
+    Etag(EtagMatch),
+    Unmodified(Timestamp),
+}
+
+impl ReadConditions {
+    /// Whether to honour the requested range. Not if `If-Range` shows that the client holds part of another version.
+    pub fn allow_range(&self, etag: &Etag, modified: Timestamp) -> bool {
+        match &self.if_range {
+            None => true,
+            Some(IfRange::Etag(wanted)) => matches(wanted, etag),
+            Some(IfRange::Unmodified(since)) => modified.seconds() == since.seconds(),
+        }
+    }
+}
+
+/// One condition, to name it in the error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadCondition {
+    IfMatch,
+    IfNoneMatch,
+    IfModifiedSince,
+    IfUnmodifiedSince,
+}
+
+impl std::fmt::Display for ReadCondition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::IfMatch => "If-Match",
+            Self::IfNoneMatch => "If-None-Match",
+            Self::IfModifiedSince => "If-Modified-Since",
+            Self::IfUnmodifiedSince => "If-Unmodified-Since",
+        })
+    }
+}
+
+/// The result of evaluating the conditions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Proceed,
+    NotModified(ReadCondition),
+    Failed(ReadCondition),
+}
+
+/// Evaluates the conditions against an object's ETag and modification time. An `If-Modified-Since` later than both `now` and the modification
+/// time is ignored, since the object may still change before that date.
+pub fn evaluate(conditions: &ReadConditions, etag: &Etag, modified: Timestamp, now: Timestamp) -> Verdict {
+    let modified = modified.seconds();
+    if let Some(wanted) = &conditions.if_match {
+        if !matches(wanted, etag) {
+            return Verdict::Failed(ReadCondition::IfMatch);
+        }
+    } else if let Some(since) = conditions.if_unmodified_since
+        && modified > since.seconds()
+    {
+        return Verdict::Failed(ReadCondition::IfUnmodifiedSince);
+    }
+    if let Some(unwanted) = &conditions.if_none_match {
+        if matches(unwanted, etag) {
+            return Verdict::NotModified(ReadCondition::IfNoneMatch);
+        }
+    } else if let Some(since) = conditions.if_modified_since
+        && modified <= since.seconds()
+        && since.seconds() <= modified.max(now.seconds())
+    {
+        return Verdict::NotModified(ReadCondition::IfModifiedSince);
+    }
+    Verdict::Proceed
+}
+
+/// Whether an object's ETag is one of those named.
+pub fn matches(named: &EtagMatch, etag: &Etag) -> bool {
+    match named {
+        EtagMatch::Any => true,
+        EtagMatch::OneOf(etags) => etags.contains(etag),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MODIFIED: Timestamp = Timestamp(100_900);
+    const ETAG: Etag = Etag { md5: [1; 16], parts: None };
+
+    fn same() -> Option<EtagMatch> {
+        Some(EtagMatch::OneOf(vec![ETAG]))
+    }
+
+    fn other() -> Option<EtagMatch> {
+        Some(EtagMatch::OneOf(vec![Etag { md5: [1; 16], parts: Some(1) }]))
+    }
+
+    fn seconds(seconds: u64) -> Option<Timestamp> {
+        Some(Timestamp(seconds * 1000))
+    }
+
+    #[test]
+    fn a_range_of_another_version_does_not_count() {
+        let allows = |if_range| ReadConditions { if_range, ..ReadConditions::default() }.allow_range(&ETAG, MODIFIED);
+        let etag = |wanted: Option<EtagMatch>| wanted.map(IfRange::Etag);
+        assert!(allows(None) && allows(etag(same())) && !allows(etag(other())));
+        let since = |seconds: u64| Some(IfRange::Unmodified(Timestamp(seconds * 1000)));
+        assert!(allows(since(100)) && !allows(since(99)) && !allows(since(101)));
+    }
+
+    #[test]
+    fn each_condition_alone_and_each_precedence() {
+        use ReadCondition::{IfMatch, IfModifiedSince, IfNoneMatch, IfUnmodifiedSince};
+        use Verdict::{Failed, NotModified, Proceed};
+        let any = || Some(EtagMatch::Any);
+        // If-Match, If-None-Match, If-Modified-Since, If-Unmodified-Since
+        for (if_match, if_none_match, modified, unmodified, expected) in [
+            (None, None, None, None, Proceed),
+            (same(), None, None, None, Proceed),
+            (any(), None, None, None, Proceed),
+            (other(), None, None, None, Failed(IfMatch)),
+            (None, same(), None, None, NotModified(IfNoneMatch)),
+            (None, any(), None, None, NotModified(IfNoneMatch)),
+            (None, other(), None, None, Proceed),
+            (None, None, seconds(99), None, Proceed),
+            (None, None, seconds(100), None, NotModified(IfModifiedSince)),
+            (None, None, seconds(101), None, NotModified(IfModifiedSince)),
+            (None, None, seconds(102), None, Proceed),
+            (None, None, None, seconds(99), Failed(IfUnmodifiedSince)),
+            (None, None, None, seconds(100), Proceed),
+            (same(), None, None, seconds(99), Proceed),
+            (None, other(), seconds(100), None, Proceed),
+            (None, same(), seconds(99), None, NotModified(IfNoneMatch)),
+            (other(), same(), None, None, Failed(IfMatch)),
+            (same(), same(), None, None, NotModified(IfNoneMatch)),
+            (None, same(), None, seconds(99), Failed(IfUnmodifiedSince)),
+        ] {
+            let conditions = ReadConditions {
+                if_match,
+                if_none_match,
+                if_modified_since: modified,
+                if_unmodified_since: unmodified,
+                if_range: None,
+            };
+            assert_eq!(evaluate(&conditions, &ETAG, MODIFIED, Timestamp(101_000)), expected, "{conditions:?}");
+        }
+    }
+}

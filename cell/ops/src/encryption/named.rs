@@ -1,0 +1,64 @@
+//! The versions of named keys: random secrets, each wrapped by the account's key and bound to the id of its key and its number.
+
+use super::{NotAuthentic, OpenKey, Secret};
+use bulkhead_cell_index::{encryption::NamedKeyId, named_key::NamedKey};
+use bulkhead_service::env::Rng;
+
+impl OpenKey {
+    /// Gives a named key of the account its first or its next version.
+    pub fn add_version(&self, rng: &Rng, key: &mut NamedKey) {
+        let wrapped = self.secret.wrap(rng, &Secret::random(rng), &bound(key.id, key.versions.len()));
+        key.versions.push(wrapped.into());
+    }
+
+    /// The secret of a version of a named key.
+    ///
+    /// # Errors
+    /// When the key has no such version, or its bytes were made for another account, key or version.
+    pub fn open_version(&self, key: &NamedKey, version: u32) -> Result<Secret, NotAuthentic> {
+        let version = usize::try_from(version).map_err(|_| NotAuthentic)?;
+        self.secret.unwrap(key.versions.get(version).ok_or(NotAuthentic)?, &bound(key.id, version))
+    }
+}
+
+/// Part of the stored format.
+fn bound(key: NamedKeyId, version: usize) -> Vec<u8> {
+    [&b"named key"[..], &key.0, &(version as u64).to_be_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_cell_index::{
+        encryption::AccountKeyId,
+        testing::{account, named_keys::key},
+    };
+
+    fn account_key(byte: u8) -> OpenKey {
+        OpenKey { account: account(1), id: AccountKeyId([byte; 8]), secret: Secret::new([byte; 32]) }
+    }
+
+    #[test]
+    fn a_version_opens_only_in_its_own_place() {
+        let (rng, own) = (Rng::from_seed(1), account_key(1));
+        let mut named = NamedKey { versions: Vec::new(), ..key(1) };
+        let open = |key: &NamedKey, version| own.open_version(key, version).map(|secret| *secret.bytes());
+        own.add_version(&rng, &mut named);
+        let first = open(&named, 0).expect("its own");
+        own.add_version(&rng, &mut named);
+        assert_eq!(open(&named, 0), Ok(first));
+        assert_ne!(open(&named, 1).expect("its own"), first);
+        assert!(open(&named, 2).is_err() && account_key(2).open_version(&named, 0).is_err());
+        assert!(open(&NamedKey { id: key(2).id, ..named.clone() }, 0).is_err());
+        named.versions.swap(0, 1);
+        assert!(open(&named, 0).is_err() && open(&named, 1).is_err());
+    }
+
+    #[test]
+    fn a_stored_version_stays_readable() {
+        const STORED: &str = "54743dc5e24d2a413b159584ac5e097fc1763ffa6abd3cba997f2a849db7\
+                              ac416ca6dc8bc78fe297f473050d8e9e1d15378106b3f2ca38f0f577ea15";
+        let named = NamedKey { versions: vec![hex::decode(STORED).expect("hex digits").into()], ..key(1) };
+        assert!(account_key(1).open_version(&named, 0).is_ok());
+    }
+}

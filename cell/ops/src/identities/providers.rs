@@ -1,0 +1,130 @@
+//! Identity providers (OpenID Connect): whose tokens may be exchanged for sessions of roles.
+
+use super::{Edit, IdentityError};
+use crate::{OpError, issuers::host_among};
+use bulkhead_cell_index::{
+    identity::{IdentityChange, IdentityProvider},
+    version::Tags,
+};
+use bulkhead_cell_limits::{
+    IDENTITY_TAGS_MAX,
+    identity_providers::{
+        IDENTITY_PROVIDERS_MAX, PROVIDER_CLIENTS_MAX, PROVIDER_TEXT_CHARACTERS_MAX, PROVIDER_THUMBPRINTS_MAX,
+    },
+};
+use bulkhead_model::AccountId;
+
+/// The name of a provider in ARNs and condition keys: its URL without `https://`.
+pub fn provider_name(issuer: &str) -> &str {
+    issuer.split_once("://").map_or(issuer, |(_, name)| name)
+}
+
+pub fn provider_arn(account: AccountId, name: &str) -> String {
+    format!("arn:aws:iam::{account}:oidc-provider/{name}")
+}
+
+impl Edit<'_> {
+    /// The provider with this ARN.
+    ///
+    /// # Errors
+    /// `NoSuchEntity`
+    pub fn provider(&self, arn: &str) -> Result<IdentityProvider, OpError> {
+        let name = arn.strip_prefix(&provider_arn(self.account, ""));
+        let found = name.map(|name| self.view.identity_provider(self.account, name)).transpose()?.flatten();
+        Ok(found.ok_or_else(|| IdentityError::NoSuchEntity(format!("OpenIDConnect provider {arn}")))?)
+    }
+
+    /// # Errors
+    /// `AlreadyExists`, `LimitExceeded`, `Invalid`, also when the operator does not allow the host.
+    pub fn create_provider(
+        &mut self,
+        issuer: &str,
+        clients: Vec<String>,
+        thumbprints: Vec<String>,
+        tags: Tags,
+    ) -> Result<IdentityProvider, OpError> {
+        check_url(issuer)?;
+        host_among(&self.provider_hosts, issuer).map_err(|error| IdentityError::Invalid(error.to_string()))?;
+        let name = provider_name(issuer);
+        let found = self.view.identity_provider(self.account, name)?;
+        self.check_new(found.as_ref(), || format!("provider with url {issuer}"))?;
+        if let Some(provider) = found {
+            return Ok(provider);
+        }
+        if self.view.identity_providers(self.account)?.len() >= IDENTITY_PROVIDERS_MAX {
+            let what = "OpenIdConnectProvidersPerAccount";
+            return Err(IdentityError::LimitExceeded { what, max: IDENTITY_PROVIDERS_MAX }.into());
+        }
+        let provider = IdentityProvider { issuer: issuer.to_owned(), clients, thumbprints, tags, created: self.time };
+        check(&provider)?;
+        self.put_provider(provider.clone());
+        Ok(provider)
+    }
+
+    /// Changes the provider with this ARN.
+    ///
+    /// # Errors
+    /// `NoSuchEntity`, `LimitExceeded`, `Invalid`
+    pub fn change_provider(&mut self, arn: &str, change: impl FnOnce(&mut IdentityProvider)) -> Result<(), OpError> {
+        let before = self.provider(arn)?;
+        let mut provider = before.clone();
+        change(&mut provider);
+        check(&provider)?;
+        if provider != before {
+            self.put_provider(provider);
+        }
+        Ok(())
+    }
+
+    /// Deletes the provider with this ARN. As in IAM, it is no error if there is none.
+    pub fn delete_provider(&mut self, arn: &str) {
+        if let Ok(provider) = self.provider(arn) {
+            let name = provider_name(&provider.issuer).to_owned();
+            self.changes.push(IdentityChange::Provider { name, provider: None });
+        }
+    }
+
+    fn put_provider(&mut self, provider: IdentityProvider) {
+        let name = provider_name(&provider.issuer).to_owned();
+        self.changes.push(IdentityChange::Provider { name, provider: Some(provider) });
+    }
+}
+
+/// # Errors
+/// `Invalid` with what URLs of providers look like.
+fn check_url(issuer: &str) -> Result<(), OpError> {
+    let is_plain = issuer.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/.-_~%[]+=,@".contains(&byte));
+    if is_plain && issuer.len() <= PROVIDER_TEXT_CHARACTERS_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "Invalid Open ID Connect Provider URL. It must have at most {PROVIDER_TEXT_CHARACTERS_MAX} characters, and no query and no fragment."
+    );
+    Err(IdentityError::Invalid(message).into())
+}
+
+/// # Errors
+/// `LimitExceeded`, `Invalid`
+fn check(provider: &IdentityProvider) -> Result<(), OpError> {
+    let IdentityProvider { clients, thumbprints, tags, .. } = provider;
+    for (what, found, max) in [
+        ("ClientIdsPerOpenIdConnectProvider", clients.len(), PROVIDER_CLIENTS_MAX),
+        ("ThumbprintsPerOpenIdConnectProvider", thumbprints.len(), PROVIDER_THUMBPRINTS_MAX),
+        ("TagsPerOpenIdConnectProvider", tags.len(), IDENTITY_TAGS_MAX),
+    ] {
+        if found > max {
+            return Err(IdentityError::LimitExceeded { what, max }.into());
+        }
+    }
+    if let Some(client) = clients.iter().find(|client| !(1..=PROVIDER_TEXT_CHARACTERS_MAX).contains(&client.len())) {
+        let (found, max) = (client.len(), PROVIDER_TEXT_CHARACTERS_MAX);
+        return Err(IdentityError::Invalid(format!("A client ID has {found} bytes, allowed are 1 to {max}.")).into());
+    }
+    let is_thumbprint = |text: &String| text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    match thumbprints.iter().find(|text| !is_thumbprint(text)) {
+        Some(other) => {
+            Err(IdentityError::Invalid(format!("{other} is no thumbprint, which has 40 hex digits.")).into())
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,224 @@
+//! Temporary credentials. The session token says for whom they are and until when, encrypted with the cell's key, so any node of the cell can
+//! check it and none has to remember it.
+
+use super::{Edit, IdentityError, policies::check_document};
+use crate::OpError;
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bulkhead_cell_index::{identity::IdentityKind, seal::CellKey};
+use bulkhead_cell_limits::{
+    SESSION_POLICY_BYTES_MAX, SESSION_SECONDS_MAX, SESSION_SECONDS_MIN, SESSION_TOKEN_CHARACTERS_MAX,
+    USER_SESSION_SECONDS_MAX,
+};
+use bulkhead_model::{AccessKeyId, AccountId, Timestamp};
+use bulkhead_policy::WebIdentity;
+use bulkhead_service::env::Rng;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The first byte of a token. Another form of [`Session`] gets another number.
+const FORMAT: u8 = 1;
+/// The first byte of a token that has a policy behind the session. Versions that do not know such policies refuse it.
+const FORMAT_WITH_POLICY: u8 = 2;
+/// The first byte of a token that has the policy, if there is one, and the web identity behind the session.
+const FORMAT_WITH_WEB_IDENTITY: u8 = 3;
+/// Keeps a token from being taken for something else that the cell has encrypted.
+const BOUND: &[u8] = b"session token";
+/// The policy of a federated user without one. It allows what nobody can be denied.
+const NOTHING: &str = r#"{"Statement":{"Effect":"Allow","Action":"sts:GetCallerIdentity","Resource":"*"}}"#;
+
+/// The content of a token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Session {
+    pub account: AccountId,
+    /// The access key id that belongs to the token.
+    pub key: AccessKeyId,
+    pub expires: Timestamp,
+    pub holder: Holder,
+    /// The session may do only what this policy allows too.
+    #[serde(skip)]
+    pub policy: Option<String>,
+    /// Who has assumed the role with the token of an identity provider.
+    #[serde(skip)]
+    pub web: Option<WebIdentity>,
+}
+
+/// Whose rights the session has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Holder {
+    /// Those of whoever holds this access key, as long as it is valid.
+    Key(AccessKeyId),
+    Role {
+        name: String,
+        id: String,
+        session: String,
+    },
+    /// Those that the holder of this access key has, under another name.
+    Federated {
+        key: AccessKeyId,
+        name: String,
+    },
+}
+
+/// New temporary credentials.
+pub struct NewSession {
+    pub session: Session,
+    pub secret: String,
+    pub token: String,
+}
+
+impl Session {
+    /// The session of a token; `None` if this key has not sealed it.
+    pub fn open(token: &str, cell_key: &CellKey) -> Option<Self> {
+        let sealed = Some(token).filter(|token| token.len() <= SESSION_TOKEN_CHARACTERS_MAX)?;
+        let bytes = cell_key.open_bytes(&BASE64.decode(sealed).ok()?, BOUND).ok()?;
+        let (format, bytes) = bytes.split_first()?;
+        let (session, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        let (policy, web) = match *format {
+            FORMAT => (None, None),
+            FORMAT_WITH_POLICY => (Some(String::from_utf8(rest.to_vec()).ok()?), None),
+            FORMAT_WITH_WEB_IDENTITY => postcard::from_bytes(rest).ok()?,
+            _ => return None,
+        };
+        Some(Self { policy, web, ..session })
+    }
+
+    fn seal(&self, cell_key: &CellKey, rng: &Rng) -> String {
+        let known = "plain data, and a vector takes all of it";
+        let begun = |format| postcard::to_extend(self, vec![format]).expect(known);
+        let bytes = match (&self.policy, &self.web) {
+            (None, None) => begun(FORMAT),
+            (Some(policy), None) => [begun(FORMAT_WITH_POLICY).as_slice(), policy.as_bytes()].concat(),
+            more => postcard::to_extend(&more, begun(FORMAT_WITH_WEB_IDENTITY)).expect(known),
+        };
+        BASE64.encode(cell_key.seal_bytes(rng, &bytes, BOUND))
+    }
+}
+
+/// Fuzz target: a token, and what is in one, which only the cell's key can make.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(input: &[u8]) {
+    let (key, rng) = (CellKey::new([1; 32]), Rng::from_seed(1));
+    assert!(std::str::from_utf8(input).ok().and_then(|token| Session::open(token, &key)).is_none(), "a forged token");
+    if let Some(session) = Session::open(&BASE64.encode(key.seal_bytes(&rng, input, BOUND)), &key) {
+        assert_eq!(Session::open(&session.seal(&key, &rng), &key), Some(session));
+    }
+}
+
+impl Edit<'_> {
+    /// Makes temporary credentials. Nothing is stored.
+    ///
+    /// # Errors
+    /// `Invalid` when they shall last too short or too long; `max` is the most that is allowed.
+    pub fn begin_session(
+        &self,
+        holder: Holder,
+        (policy, web): (Option<String>, Option<WebIdentity>),
+        seconds: u32,
+        max: u32,
+        cell_key: &CellKey,
+    ) -> Result<NewSession, OpError> {
+        let min = SESSION_SECONDS_MIN;
+        if !(min..=max).contains(&seconds) {
+            let message = format!("DurationSeconds is {seconds} and must be from {min} to {max}.");
+            return Err(IdentityError::Invalid(message).into());
+        }
+        let key = AccessKeyId::of_user(self.account, self.rng.u64());
+        let expires = self.time.plus(Duration::from_secs(seconds.into()));
+        let session = Session { account: self.account, key, expires, holder, policy, web };
+        // With the account's secret the session stays valid when the account moves.
+        let of_account = CellKey::new(cell_key.of_account(self.view.reader(), self.account)?);
+        let cell_key = if self.moves_accounts { &of_account } else { cell_key };
+        let token = session.seal(cell_key, self.rng);
+        if token.len() > SESSION_TOKEN_CHARACTERS_MAX {
+            let message =
+                "The policy of the session and the claims of the identity provider's token are too long together.";
+            return Err(IdentityError::Invalid(message.into()).into());
+        }
+        Ok(NewSession { secret: cell_key.secret_of(&session.key), session, token })
+    }
+
+    /// Credentials for somebody else, who may do only what both `policy` and the policies of the key's holder allow. Without a policy that is nothing.
+    ///
+    /// # Errors
+    /// `Invalid`, `MalformedPolicy`
+    pub fn federate(
+        &self,
+        key: &AccessKeyId,
+        name: &str,
+        policy: Option<&str>,
+        seconds: u32,
+        cell_key: &CellKey,
+    ) -> Result<NewSession, OpError> {
+        policy.map_or(Ok(()), |policy| check_session_policy(policy, self.format))?;
+        let holder = Holder::Federated { key: key.clone(), name: name.to_owned() };
+        let policy = policy.unwrap_or(NOTHING).to_owned();
+        self.begin_session(holder, (Some(policy), None), seconds, USER_SESSION_SECONDS_MAX, cell_key)
+    }
+
+    /// A session of a role, limited by a policy if there is one. Whether the caller may assume the role is decided before.
+    ///
+    /// # Errors
+    /// `NoSuchEntity`, `Invalid`, `MalformedPolicy`
+    pub fn assume_role(
+        &self,
+        role: &str,
+        session: &str,
+        (policy, web): (Option<&str>, Option<&WebIdentity>),
+        seconds: u32,
+        cell_key: &CellKey,
+    ) -> Result<NewSession, OpError> {
+        super::check_name("roleSessionName", session, 64)?;
+        if session.len() < 2 {
+            return Err(IdentityError::Invalid("RoleSessionName must have at least 2 characters.".into()).into());
+        }
+        policy.map_or(Ok(()), |policy| check_session_policy(policy, self.format))?;
+        let role = self.identity(IdentityKind::Role, role)?;
+        let max = role.role.as_ref().map_or(SESSION_SECONDS_MAX, |role| role.session_seconds_max);
+        let holder = Holder::Role { name: role.name, id: role.id, session: session.to_owned() };
+        let more = (policy.map(str::to_owned), web.map(WebIdentity::of_session));
+        self.begin_session(holder, more, seconds, max, cell_key)
+    }
+}
+
+/// # Errors
+/// `Invalid`, `MalformedPolicy`
+fn check_session_policy(policy: &str, format: u8) -> Result<(), OpError> {
+    check_document(policy, format)?;
+    if policy.len() > SESSION_POLICY_BYTES_MAX {
+        let (found, max) = (policy.len(), SESSION_POLICY_BYTES_MAX);
+        return Err(IdentityError::Invalid(format!("Policy has {found} bytes, allowed are {max}.")).into());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_token_of_the_cell_is_a_session() {
+        let (cell, rng) = (CellKey::new([7; 32]), Rng::from_seed(1));
+        let account = AccountId::new(AccountId::FIRST).expect("in range");
+        let key = AccessKeyId::of_user(account, 5);
+        let (holder, expires) = (Holder::Key(key.clone()), Timestamp(9));
+        let session = Session { account, key, expires, holder, policy: None, web: None };
+        let bytes = postcard::to_extend(&session, vec![FORMAT]).expect("plain data");
+        let token = |cell: &CellKey, bytes: &[u8], bound: &[u8]| BASE64.encode(cell.seal_bytes(&rng, bytes, bound));
+        assert_eq!(Session::open(&token(&cell, &bytes, BOUND), &cell), Some(session.clone()));
+        let web = Some(WebIdentity { provider: "p".into(), claims: vec![("sub".into(), vec!["s".into()])] });
+        for (policy, web) in [(Some("{}".to_owned()), None), (None, web.clone()), (Some("{}".to_owned()), web)] {
+            let limited = Session { policy, web, ..session.clone() };
+            assert_eq!(Session::open(&limited.seal(&cell, &rng), &cell), Some(limited));
+        }
+        let newer = [&[FORMAT_WITH_WEB_IDENTITY + 1], &bytes[1..]].concat();
+        for other in [
+            token(&CellKey::new([8; 32]), &bytes, BOUND),
+            token(&cell, &bytes, b"another use"),
+            token(&cell, &newer, BOUND),
+            "A".repeat(SESSION_TOKEN_CHARACTERS_MAX + 4),
+            "not base64".into(),
+        ] {
+            assert_eq!(Session::open(&other, &cell), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Identity providers: checks their tokens with keys that are fetched from them, and kept.
+//!
+//! Accounts name the providers, so their issuers may be slow, broken or hostile. A node asks only hosts that the operator allows. Keys are kept for
+//! each account by itself: whatever its issuers do, others neither wait for them nor lose keys. Everything has a bound in [`bulkhead_cell_limits`].
+
+mod fetch;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod keys;
+mod token;
+
+pub use token::{Claims, Token};
+
+use bulkhead_cell_limits::identity_providers::{
+    ISSUER_FETCH_EVERY, ISSUER_FETCH_TIMEOUT, ISSUER_FETCHES_MAX, ISSUER_FETCHES_PER_ACCOUNT_MAX, ISSUER_KEYS_FRESH,
+    ISSUER_KEYS_OLD, ISSUER_WAITING_MAX, ISSUERS_KEPT_MAX, ISSUERS_KEPT_PER_ACCOUNT_MAX,
+};
+use bulkhead_model::{
+    AccountId,
+    settings::{Host, Hosts, IDENTITY_PROVIDERS},
+};
+use bulkhead_service::{Env, settings::Live};
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, Shared},
+};
+use keys::IssuerKeys;
+use parking_lot::Mutex;
+use std::{collections::HashMap, sync::Arc};
+use tokio::time::{Instant, timeout, timeout_at};
+
+/// Why a token is refused. The texts are for clients.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("Token expired: it was valid until {0}.")]
+    Expired(String),
+    /// The issuer's keys cannot be had at the moment.
+    #[error("{0}")]
+    Unreachable(String),
+}
+
+/// Checks that the URL is at one of the hosts that the operator allows.
+///
+/// # Errors
+/// Names the host and the setting.
+pub fn host_among(hosts: &Hosts, url: &str) -> Result<(), TokenError> {
+    let Some(host) = Host::of(url) else {
+        return Err(TokenError::Invalid(format!("{url} must begin with https:// and the name of a host.")));
+    };
+    if hosts.contains(&host) {
+        return Ok(());
+    }
+    let setting = IDENTITY_PROVIDERS.name;
+    let message = format!(
+        "Keys of identity providers may not be fetched from {host}. An operator can allow it with `bulkhead setting set {setting}`."
+    );
+    Err(TokenError::Invalid(message))
+}
+
+/// The keys of issuers, by the account that names the issuer.
+pub struct Issuers {
+    env: Env,
+    settings: Live,
+    kept: Arc<Mutex<HashMap<Named, Issuer>>>,
+}
+
+/// An account, and the URL of an issuer.
+type Named = (AccountId, String);
+
+/// What is known of an issuer.
+struct Issuer {
+    /// The last keys, and when they were fetched.
+    keys: Option<(Instant, Arc<IssuerKeys>)>,
+    /// When a fetch ended last, and why it failed.
+    tried: Option<(Instant, Option<TokenError>)>,
+    fetch: Option<Fetch>,
+    used: Instant,
+}
+
+/// A fetch under way. It ends when [`Issuer`] has the result.
+type Fetch = Shared<BoxFuture<'static, ()>>;
+
+/// The next step for a token.
+enum Step {
+    Verify(Arc<IssuerKeys>),
+    Wait(Fetch),
+}
+
+impl Issuers {
+    pub fn new(env: Env, settings: Live) -> Self {
+        Self { env, settings, kept: Arc::default() }
+    }
+
+    /// Verifies the signature of a token whose issuer the account names. Fetches the issuer's keys if they are not known.
+    ///
+    /// # Errors
+    /// [`TokenError`]; `Unreachable` if the keys are not there before `deadline`.
+    pub async fn verify(&self, account: AccountId, token: &Token, deadline: Instant) -> Result<(), TokenError> {
+        let issuer = &token.claims.issuer;
+        let hosts = self.settings.hosts(&IDENTITY_PROVIDERS);
+        host_among(&hosts, issuer)?;
+        loop {
+            let fetch = match self.step((account, issuer.clone()), &hosts, token)? {
+                Step::Verify(keys) if keys.verify(token) => return Ok(()),
+                Step::Verify(_) => {
+                    return Err(TokenError::Invalid("The ID token provided has a wrong signature.".into()));
+                }
+                Step::Wait(fetch) => fetch,
+            };
+            // After a fetch there is no other one for a while, so this ends.
+            if timeout_at(deadline, fetch).await.is_err() {
+                return Err(late(issuer));
+            }
+        }
+    }
+
+    /// Decides about a token, and begins a fetch if one is needed and there is room for it.
+    fn step(&self, named: Named, hosts: &Hosts, token: &Token) -> Result<Step, TokenError> {
+        let (now, mut kept) = (self.env.clock.now(), self.kept.lock());
+        if let Some(issuer) = kept.get_mut(&named) {
+            issuer.used = now;
+            if let Some(step) = issuer.step(token, now)? {
+                return Ok(step);
+            }
+        }
+        if !has_room(&mut kept, &named) {
+            return Err(busy());
+        }
+        let fetch = self.fetch(named.clone(), hosts.clone());
+        let issuer = kept.entry(named).or_insert(Issuer { keys: None, tried: None, fetch: None, used: now });
+        issuer.fetch = Some(fetch.clone());
+        Ok(Step::Wait(fetch))
+    }
+
+    /// Fetches in a task of its own, so that it ends even if nobody waits any more.
+    fn fetch(&self, named: Named, hosts: Hosts) -> Fetch {
+        let (env, kept) = (self.env.clone(), Arc::clone(&self.kept));
+        let work = async move {
+            let fetched = timeout(ISSUER_FETCH_TIMEOUT, fetch::keys(&env, &hosts, &named.1)).await;
+            let fetched = fetched.unwrap_or_else(|_| Err(late(&named.1)));
+            if let Err(error) = &fetched {
+                tracing::info!(account = %named.0, issuer = named.1, %error, "the keys of an identity provider were not fetched");
+            }
+            if let Some(issuer) = kept.lock().get_mut(&named) {
+                issuer.take(fetched, env.clock.now());
+            }
+        };
+        let fetch = work.boxed().shared();
+        self.env.tasks.spawn("keys of an identity provider", fetch.clone());
+        fetch
+    }
+}
+
+impl Issuer {
+    /// What to do with a token. `None` if the keys must be fetched.
+    fn step(&self, token: &Token, now: Instant) -> Result<Option<Step>, TokenError> {
+        let known = self.keys.as_ref().filter(|(since, keys)| now < *since + ISSUER_KEYS_OLD && keys.has_key_of(token));
+        if let Some((_, keys)) = known.filter(|(since, _)| now < *since + ISSUER_KEYS_FRESH) {
+            return Ok(Some(Step::Verify(Arc::clone(keys))));
+        }
+        if let Some(fetch) = &self.fetch {
+            let has_room = fetch.strong_count().is_none_or(|waiting| waiting < ISSUER_WAITING_MAX);
+            return if has_room { Ok(Some(Step::Wait(fetch.clone()))) } else { Err(busy()) };
+        }
+        let Some((_, failure)) = self.tried.as_ref().filter(|(at, _)| now < *at + ISSUER_FETCH_EVERY) else {
+            return Ok(None);
+        };
+        match (known, failure) {
+            // The issuer does not answer now, but it did not long ago.
+            (Some((_, keys)), _) => Ok(Some(Step::Verify(Arc::clone(keys)))),
+            (None, Some(error)) => Err(error.clone()),
+            (None, None) => {
+                let key = token.key.as_deref().unwrap_or("without a name");
+                Err(TokenError::Invalid(format!(
+                    "The identity provider has no key {key} that fits the ID token provided."
+                )))
+            }
+        }
+    }
+
+    /// Takes the result of a fetch.
+    fn take(&mut self, fetched: Result<IssuerKeys, TokenError>, now: Instant) {
+        self.fetch = None;
+        match fetched {
+            Ok(keys) => (self.keys, self.tried) = (Some((now, Arc::new(keys))), Some((now, None))),
+            Err(error) => self.tried = Some((now, Some(error))),
+        }
+    }
+}
+
+/// Whether a fetch for this issuer may begin. Forgets the issuer that was not used for longest if there is no room for a new one.
+fn has_room(kept: &mut HashMap<Named, Issuer>, named: &Named) -> bool {
+    let is_of_account = |other: &Named| other.0 == named.0;
+    let fetches = kept.iter().filter(|(_, issuer)| issuer.fetch.is_some());
+    let (all, own) = fetches.fold((0, 0), |(all, own), (other, _)| (all + 1, own + usize::from(is_of_account(other))));
+    if all >= ISSUER_FETCHES_MAX || own >= ISSUER_FETCHES_PER_ACCOUNT_MAX {
+        return false;
+    }
+    if kept.contains_key(named) {
+        return true;
+    }
+    let own = kept.keys().filter(|other| is_of_account(other)).count();
+    if own < ISSUERS_KEPT_PER_ACCOUNT_MAX && kept.len() < ISSUERS_KEPT_MAX {
+        return true;
+    }
+    let idle = kept.iter().filter(|(other, issuer)| {
+        issuer.fetch.is_none() && (own < ISSUERS_KEPT_PER_ACCOUNT_MAX || is_of_account(other))
+    });
+    let Some(oldest) = idle.min_by_key(|(_, issuer)| issuer.used).map(|(other, _)| other.clone()) else { return false };
+    kept.remove(&oldest);
+    true
+}
+
+fn late(issuer: &str) -> TokenError {
+    TokenError::Unreachable(format!("The identity provider {issuer} has not answered in time."))
+}
+
+fn busy() -> TokenError {
+    TokenError::Unreachable("The keys of too many identity providers are being fetched. Please try again.".into())
+}
+
+#[cfg(test)]
+mod tests;

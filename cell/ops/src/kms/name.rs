@@ -1,0 +1,95 @@
+//! The names by which requests refer to a key: its id, an alias, or the ARN of either.
+
+use super::KmsError;
+use bulkhead_cell_index::encryption::NamedKeyId;
+use bulkhead_cell_limits::named_keys::ALIAS_BYTES_MAX;
+use bulkhead_model::AccountId;
+
+const ALIAS: &str = "alias/";
+/// Aliases that begin so are reserved for managed keys.
+const RESERVED: &str = "alias/aws/";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyName<'n> {
+    Id(NamedKeyId),
+    /// With its `alias/`.
+    Alias(&'n str),
+}
+
+impl<'n> KeyName<'n> {
+    /// Reads the name of a key that must belong to `owner`.
+    ///
+    /// # Errors
+    /// `NotFound`, with the reason why `owner` can have no such key.
+    pub fn parse(text: &'n str, region: &str, owner: AccountId) -> Result<Self, KmsError> {
+        let wrong = |why: String| KmsError::NotFound(format!("Invalid keyId '{text}': {why}."));
+        let malformed = || wrong("allowed are the id of a key, alias/NAME, and the ARN of either".into());
+        let (path, id) =
+            match text.strip_prefix("arn:aws:kms:").map(|rest| rest.splitn(3, ':').collect::<Vec<_>>()).as_deref() {
+                None => (text, Some(text)),
+                Some(&[_, account, _]) if account != owner.to_string() => {
+                    return Err(wrong(format!(
+                        "the key belongs to another account, and only keys of {owner} can be used here"
+                    )));
+                }
+                Some(&[named, ..]) if named != region => {
+                    return Err(wrong(format!("the region of all keys is {region}")));
+                }
+                Some(&[_, _, path]) => (path, path.strip_prefix("key/")),
+                Some(_) => return Err(malformed()),
+            };
+        if path.starts_with(ALIAS) {
+            return Ok(Self::Alias(path));
+        }
+        id.and_then(|id| id.parse().ok()).map(Self::Id).ok_or_else(malformed)
+    }
+}
+
+pub fn alias_arn(region: &str, account: AccountId, name: &str) -> String {
+    format!("arn:aws:kms:{region}:{account}:{name}")
+}
+
+/// Checks the name of an alias that a client creates, changes or deletes.
+///
+/// # Errors
+/// `InvalidAliasName`, with what aliases look like.
+pub fn check_alias(name: &str) -> Result<(), KmsError> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/_-".contains(&byte);
+    let is_valid = name.strip_prefix(ALIAS).is_some_and(|rest| !rest.is_empty() && rest.bytes().all(is_allowed));
+    if is_valid && name.len() <= ALIAS_BYTES_MAX && !name.starts_with(RESERVED) {
+        return Ok(());
+    }
+    Err(KmsError::InvalidAliasName(format!(
+        "The alias '{name}' is not valid. It must begin with {ALIAS} but not with {RESERVED}, and have at most \
+         {ALIAS_BYTES_MAX} of A-Z, a-z, 0-9 and /_-"
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_named_by_id_alias_or_arn_in_its_own_account_and_region() {
+        let (owner, id) = (AccountId::new(AccountId::FIRST).expect("in range"), NamedKeyId([0xab; 16]));
+        for (text, expected) in [
+            (id.to_string(), KeyName::Id(id)),
+            (id.arn("r", owner), KeyName::Id(id)),
+            ("alias/a/b".into(), KeyName::Alias("alias/a/b")),
+            (alias_arn("r", owner, "alias/a"), KeyName::Alias("alias/a")),
+        ] {
+            assert_eq!(KeyName::parse(&text, "r", owner), Ok(expected), "{text}");
+        }
+        for (text, reason) in [
+            (format!("arn:aws:kms:r:100000000001:key/{id}"), "another account"),
+            (id.arn("other", owner), "region"),
+            (format!("arn:aws:kms:r:{owner}:{id}"), "allowed are"),
+            (format!("key/{id}"), "allowed are"),
+            ("arn:aws:kms:r".into(), "allowed are"),
+            (String::new(), "allowed are"),
+        ] {
+            let refused = KeyName::parse(&text, "r", owner).expect_err(&text);
+            assert!(refused.to_string().contains(reason), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The rotation, the policy and the tags of a key.
+
+use super::{Keys, KmsError, in_range};
+use crate::{
+    OpError,
+    identities::{IdentityError, check_tags, merge_tags},
+    principals::{self, Shown, malformed},
+};
+use bulkhead_cell_index::{
+    encryption::NamedKeyId,
+    named_key::{KeyState, NamedKey, Rotation},
+    version::Tags,
+};
+use bulkhead_cell_limits::named_keys::{
+    KEY_POLICY_BYTES_MAX, KEY_VERSIONS_MAX, ROTATION_DAYS, ROTATION_DAYS_DEFAULT, ROTATIONS_ON_DEMAND_MAX,
+};
+use bulkhead_policy::Policy;
+use std::collections::HashSet;
+
+impl Keys<'_, '_> {
+    /// Switches automatic rotation on, or changes its period. A period that has begun goes on.
+    ///
+    /// # Errors
+    /// As [`Self::key`]; `Invalid`, `Disabled`, `InvalidState`.
+    pub fn enable_rotation(&mut self, name: &str, days: Option<i64>) -> Result<(), OpError> {
+        let days = days.map(|days| in_range("RotationPeriodInDays", days, ROTATION_DAYS)).transpose()?;
+        let changed = self.change(name, |keys, key| {
+            let before = key.rotation.unwrap_or(Rotation { days: ROTATION_DAYS_DEFAULT, since: keys.edit.time });
+            key.rotation = Some(Rotation { days: days.unwrap_or(before.days), ..before });
+            keys.refuse_unless_enabled(key)
+        });
+        changed.map(drop)
+    }
+
+    /// # Errors
+    /// As [`Self::key`]; `Disabled`, `InvalidState`.
+    pub fn disable_rotation(&mut self, name: &str) -> Result<(), OpError> {
+        let changed = self.change(name, |keys, key| {
+            key.rotation = None;
+            keys.refuse_unless_enabled(key)
+        });
+        changed.map(drop)
+    }
+
+    /// Gives a key a new version at once. The date of its next automatic rotation stays.
+    ///
+    /// # Errors
+    /// As [`Self::key`]; `Disabled`, `InvalidState`, `LimitExceeded`.
+    pub fn rotate(&mut self, name: &str) -> Result<NamedKey, OpError> {
+        self.change(name, |keys, key| {
+            keys.refuse_unless_enabled(key)?;
+            for (what, used, max) in [
+                ("OnDemandRotationsPerKey", key.rotations_on_demand as usize, ROTATIONS_ON_DEMAND_MAX),
+                ("VersionsPerKey", key.versions.len(), KEY_VERSIONS_MAX),
+            ] {
+                if used >= max {
+                    return Err(IdentityError::LimitExceeded { what, max }.into());
+                }
+            }
+            key.rotations_on_demand += 1;
+            keys.account_key.add_version(keys.edit.rng, key);
+            Ok(())
+        })
+    }
+
+    /// The policy of a key as clients read it.
+    ///
+    /// # Errors
+    /// As [`Self::key`].
+    pub fn policy(&self, name: &str) -> Result<String, OpError> {
+        Shown::new(self.edit.view).policy(&self.key(name)?.policy)
+    }
+
+    /// Replaces the policy of a key. Unless `may_lock_out`, the new one must let the caller replace it again.
+    ///
+    /// # Errors
+    /// As [`Self::key`]; `MalformedPolicy`, `LimitExceeded`.
+    pub fn put_policy(&mut self, name: &str, document: &str, may_lock_out: bool) -> Result<(), OpError> {
+        let changed = self.change(name, |keys, key| {
+            key.policy = keys.policy_to_store(key.id, document, may_lock_out)?;
+            Ok(())
+        });
+        changed.map(drop)
+    }
+
+    /// Adds tags, and replaces those of the same key.
+    ///
+    /// # Errors
+    /// As [`Self::key`]; `InvalidTag`, `LimitExceeded`, `InvalidState`.
+    pub fn tag(&mut self, name: &str, tags: Tags) -> Result<(), OpError> {
+        let changed = self.change(name, |keys, key| {
+            key.tags = merged_tags(&key.tags, tags)?;
+            keys.refuse_if_pending(key)
+        });
+        changed.map(drop)
+    }
+
+    /// # Errors
+    /// As [`Self::key`].
+    pub fn untag(&mut self, name: &str, tag_keys: &[String]) -> Result<(), OpError> {
+        let changed = self.change(name, |_, key| {
+            key.tags.retain(|(tag, _)| !tag_keys.contains(tag));
+            Ok(())
+        });
+        changed.map(drop)
+    }
+
+    pub(super) fn policy_to_store(
+        &self,
+        id: NamedKeyId,
+        document: &str,
+        may_lock_out: bool,
+    ) -> Result<String, OpError> {
+        if document.len() > KEY_POLICY_BYTES_MAX {
+            return Err(IdentityError::LimitExceeded { what: "KeyPolicyBytes", max: KEY_POLICY_BYTES_MAX }.into());
+        }
+        let stored = principals::to_store(self.edit.view, &Policy::of_key(document).map_err(malformed)?)?;
+        let policy = self.caller.requester.policies.of_key(&stored)?;
+        if !may_lock_out && self.question("kms:PutKeyPolicy", &self.arn(id)).authorise(&policy).is_err() {
+            let why = "The new key policy will not allow you to update the key policy in the future. Allow yourself \
+                       kms:PutKeyPolicy in it, or set BypassPolicyLockoutSafetyCheck.";
+            return Err(IdentityError::MalformedPolicy(why.into()).into());
+        }
+        Ok(stored)
+    }
+
+    fn refuse_unless_enabled(&self, key: &NamedKey) -> Result<(), OpError> {
+        if key.state == KeyState::Disabled {
+            return Err(KmsError::Disabled(format!("{} is disabled.", self.arn(key.id))).into());
+        }
+        self.refuse_if_pending(key)
+    }
+}
+
+/// The tags that a key has after `more` were added.
+pub(super) fn merged_tags(before: &Tags, more: Tags) -> Result<Tags, OpError> {
+    let mut seen = HashSet::new();
+    let is_reserved = |key: &str| key.get(..4).is_some_and(|front| front.eq_ignore_ascii_case("aws:"));
+    if let Some((key, _)) = more.iter().find(|(key, _)| is_reserved(key) || !seen.insert(key)) {
+        let message = format!("The tag {key:?} is invalid. A key may be there once, and must not begin with aws:.");
+        return Err(KmsError::InvalidTag(message).into());
+    }
+    let mut tags = before.clone();
+    merge_tags(&mut tags, more);
+    check_tags(before, &tags)?;
+    Ok(tags)
+}

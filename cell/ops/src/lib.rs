@@ -1,0 +1,79 @@
+//! The calls of the S3 API as typed functions: one file per call with its `Request`, its `Response` and `run`.
+//!
+//! Knows no HTTP and no XML. A write stores its bytes, then commits the index entry that refers to them, and is answered once that is applied.
+//! A read takes one linearizable view of the index and uses it to the end.
+
+pub mod abort_multipart_upload;
+pub mod authorise;
+pub mod body;
+pub mod bucket;
+pub mod bucket_settings;
+pub mod budget;
+pub mod caller;
+pub mod change_bucket;
+pub mod change_object;
+pub mod checksum;
+pub mod complete_multipart_upload;
+pub mod conditions;
+pub mod copy_object;
+pub mod create_bucket;
+pub mod create_multipart_upload;
+pub mod data_keys;
+pub mod delete_bucket;
+pub mod delete_object;
+pub mod delete_objects;
+pub mod digests;
+pub mod download_body;
+pub mod drill;
+pub mod encrypt_object;
+pub mod encryption;
+pub mod error;
+pub mod etag;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+pub mod get_acl;
+pub mod get_object;
+pub mod get_object_attributes;
+pub mod grantees;
+pub mod head_bucket;
+pub mod head_object;
+pub mod identities;
+pub mod initiator;
+pub mod issuers;
+pub mod journal;
+pub mod kms;
+pub mod list_buckets;
+pub mod list_multipart_uploads;
+pub mod list_object_versions;
+pub mod list_objects;
+pub mod list_parts;
+pub mod logging;
+pub mod md5_pool;
+pub mod names;
+pub mod owner;
+pub mod policies;
+pub mod principals;
+pub mod put_object;
+pub mod range;
+pub mod read;
+pub mod replication;
+pub mod store;
+pub mod streamed;
+pub mod upload_body;
+pub mod upload_id;
+pub mod upload_part;
+pub mod upload_part_copy;
+pub mod uploads;
+pub mod validate;
+pub mod version_id;
+
+mod account_key;
+mod acls;
+mod context;
+mod past;
+mod retention;
+
+pub use caller::{Caller, Requester};
+pub use context::NodeContext;
+pub use error::OpError;
+pub use owner::Owner;

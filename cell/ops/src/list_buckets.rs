@@ -1,0 +1,51 @@
+//! ListBuckets: the caller's buckets in the order of their names.
+
+use super::{Caller, NodeContext, OpError, Owner, authorise::authorise_in_account};
+use bulkhead_cell_index::{
+    list::{BucketsPage, BucketsQuery},
+    record::Bucket,
+};
+use bulkhead_model::Timestamp;
+use bulkhead_s3::Call;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Request {
+    pub prefix: Option<String>,
+    /// The last name of the previous page.
+    pub after: Option<String>,
+    /// Maximum number of buckets; no limit if absent.
+    pub max: Option<usize>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Response {
+    pub owner: Owner,
+    pub buckets: Vec<Entry>,
+    /// [`Request::after`] for the next page; `None` if this is the last.
+    pub next: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    pub name: String,
+    pub created: Timestamp,
+    /// `None` is `us-east-1`.
+    pub location: Option<String>,
+}
+
+/// # Errors
+/// When the index cannot be read in time.
+pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+    authorise_in_account(caller, Call::ListBuckets.permission(), "arn:aws:s3:::*")?;
+    let view = cell.view(caller).await?;
+    let owner = Owner::of(&view, caller.account)?;
+    let Request { prefix, after, max } = request;
+    let query = BucketsQuery {
+        prefix: prefix.as_deref().unwrap_or_default(),
+        after: after.as_deref().max(Some(bulkhead_cell_index::unsent::AFTER_HIDDEN)),
+        max_buckets: max.unwrap_or(usize::MAX),
+    };
+    let BucketsPage { buckets, next } = view.list_buckets(caller.account, &query)?;
+    let entry = |(name, bucket): (String, Bucket)| Entry { name, created: bucket.created, location: bucket.location };
+    Ok(Response { owner, buckets: buckets.into_iter().map(entry).collect(), next })
+}

@@ -1,0 +1,66 @@
+//! ListMultipartUploads: the uploads of a bucket in the order of their keys, then of their ids.
+
+use super::{Caller, NodeContext, OpError, Owner, bucket, context::off_thread};
+use bulkhead_cell_index::{
+    list::{ListedUpload, UploadMarker, UploadsPage, UploadsQuery},
+    record::{ChecksumAlgorithm, ChecksumKind, UploadId},
+};
+use bulkhead_cell_limits::LIST_KEYS_MAX;
+use bulkhead_model::Timestamp;
+use bulkhead_s3::Call;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Request {
+    pub bucket: String,
+    /// Empty for all keys.
+    pub prefix: String,
+    /// Never `Some("")`.
+    pub delimiter: Option<String>,
+    /// `key-marker` and `upload-id-marker`: list only what comes after that upload or, without an id, after all uploads of the key.
+    pub after: Option<(String, Option<UploadId>)>,
+    /// Uploads and common prefixes together, capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
+    pub max: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Response {
+    pub uploads: Vec<Entry>,
+    pub prefixes: Vec<String>,
+    /// Marker for the next page: the last upload of this one with its key, or a common prefix alone.
+    pub next: Option<(String, Option<UploadId>)>,
+    pub owner: Owner,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    pub key: String,
+    pub upload: UploadId,
+    pub initiated: Timestamp,
+    pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
+}
+
+/// # Errors
+/// `NoSuchBucket`.
+pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+    let view = cell.view(caller).await?;
+    let bucket = bucket::in_view(&view, caller, Call::ListMultipartUploads, &request.bucket)?;
+    let owner = Owner::of(&view, bucket.owner)?;
+    let page = off_thread(cell, move || {
+        let query = UploadsQuery {
+            prefix: &request.prefix,
+            delimiter: request.delimiter.as_deref(),
+            key_marker: request.after.as_ref().map(|(key, _)| key.as_str()),
+            upload_id_marker: request.after.as_ref().and_then(|(_, upload)| *upload),
+            max_uploads: request.max.min(LIST_KEYS_MAX),
+        };
+        Ok(view.list_uploads(bucket.id, &query)?)
+    });
+    let UploadsPage { uploads, common_prefixes, next, touched } = page.await?;
+    metrics::counter!("bulkhead_cell_list_entries_touched_total").increment(touched);
+    let next = next.map(|UploadMarker { key, upload }| (key, upload));
+    Ok(Response { uploads: uploads.into_iter().map(entry).collect(), prefixes: common_prefixes, next, owner })
+}
+
+fn entry(ListedUpload { key, upload, record }: ListedUpload) -> Entry {
+    Entry { key, upload, initiated: record.initiated, checksum: record.checksum }
+}

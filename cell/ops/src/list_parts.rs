@@ -1,0 +1,72 @@
+//! ListParts: the parts of an upload, in the order of their numbers.
+
+use super::{
+    Caller, NodeContext, OpError, Owner, bucket,
+    context::off_thread,
+    data_keys::{CustomerKey, check_customer_key},
+    uploads,
+};
+use bulkhead_cell_index::{
+    command::Refusal,
+    list::{PartsPage, PartsQuery},
+    record::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag, Part, UploadId},
+};
+use bulkhead_cell_limits::LIST_KEYS_MAX;
+use bulkhead_model::Timestamp;
+use bulkhead_s3::Call;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    pub bucket: String,
+    pub key: String,
+    pub upload: UploadId,
+    /// Only parts with a greater number; 0 for all.
+    pub after: u16,
+    /// Capped at [`bulkhead_cell_limits::LIST_KEYS_MAX`].
+    pub max: usize,
+    /// Not needed, but checked if the request has one.
+    pub customer_key: Option<CustomerKey>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Response {
+    pub parts: Vec<Entry>,
+    /// The last part of this page, if more pages follow.
+    pub next: Option<u16>,
+    pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
+    pub owner: Owner,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    pub number: u16,
+    pub len: u64,
+    pub etag: Etag,
+    pub modified: Timestamp,
+    pub checksum: Option<Checksum>,
+}
+
+/// # Errors
+/// `NoSuchUpload`.
+pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Result<Response, OpError> {
+    let Request { bucket, key, upload, after, max, customer_key } = request;
+    let view = cell.view(caller).await?;
+    let on = uploads::resource(cell, &caller.requester.identity, (&bucket, &key), upload)?;
+    let bucket = bucket::in_view(&view, caller, Call::ListParts, on)?;
+    let owner = Owner::of(&view, bucket.owner)?;
+    let record = view.upload(bucket.id, &key, upload)?.ok_or(Refusal::NoSuchUpload)?;
+    if let Some(key) = &customer_key {
+        check_customer_key(cell, caller, &view, (bucket.owner, record.encryption.as_ref()), Some(key)).await?;
+    }
+    let page = off_thread(cell, move || {
+        let query = PartsQuery { key: &key, upload, after, max_parts: max.min(LIST_KEYS_MAX) };
+        Ok(view.list_parts(bucket.id, &query)?)
+    });
+    let PartsPage { parts, next } = page.await?;
+    Ok(Response { parts: parts.into_iter().map(entry).collect(), next, checksum: record.checksum, owner })
+}
+
+fn entry((number, part): (u16, Part)) -> Entry {
+    let Part { len, etag, modified, checksum, .. } = part;
+    Entry { number, len, etag, modified, checksum }
+}

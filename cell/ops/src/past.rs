@@ -1,0 +1,50 @@
+//! Read-only names of buckets at a moment: `photos-20261226t140500z-s3alias` is `photos` as it was at that second.
+//!
+//! No bucket can be created with this suffix. So routers send such a request to the signer's cell, and only the owner's account finds the bucket.
+
+use super::{
+    Caller, NodeContext, OpError,
+    authorise::{Resource, authorise_action},
+    bucket,
+};
+use bulkhead_cell_index::{command::Refusal, date, past::PastBucket, undo, version::VersionName, view::IndexView};
+use bulkhead_model::Timestamp;
+use bulkhead_s3::Call;
+
+/// The bucket and the moment in a name of this form.
+fn bucket_at(name: &str) -> Option<(&str, Timestamp)> {
+    let (bucket, time) = name.strip_suffix("-s3alias")?.rsplit_once('-')?;
+    Some((bucket, date::parse_basic(&time.to_ascii_uppercase())?))
+}
+
+/// The view and the name of the bucket that a read is for. Any name but one of a moment changes neither.
+///
+/// The past has objects that were deleted, so reading it also needs the permissions for old versions.
+///
+/// # Errors
+/// `NoSuchBucket`, [`OpError::AccessDenied`], [`OpError::NoSuchMoment`].
+pub fn resolve(
+    cell: &NodeContext,
+    view: IndexView,
+    caller: &Caller,
+    name: &mut String,
+    object: Option<(&str, Option<VersionName>)>,
+) -> Result<IndexView, OpError> {
+    let Some((real, at)) = bucket_at(name) else { return Ok(view) };
+    let found = view.bucket(real)?.filter(|bucket| caller.is_of(bucket.owner)).ok_or(Refusal::NoSuchBucket)?;
+    *name = real.to_owned();
+    bucket::in_view(&view, caller, Call::ListObjectVersions, &*name)?;
+    if let Some(why) = undo::refuses(view.reader(), found.owner, at, cell.env.clock.wall())? {
+        return Err(OpError::NoSuchMoment(why));
+    }
+    let view = view.with_past(PastBucket { account: found.owner, name: name.clone(), id: Some(found.id), at });
+    match object {
+        Some((_, Some(_))) => return Err(OpError::InvalidRequest("A bucket at a moment has no versions.")),
+        Some((key, None)) => {
+            let on = Resource { key: Some(key), ..Resource::from(&*name) };
+            authorise_action(&view, caller, Call::GetObject.permission_for_version(), &found, on)?;
+        }
+        None => {}
+    }
+    Ok(view)
+}

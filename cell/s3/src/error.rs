@@ -1,0 +1,520 @@
+//! S3's error responses: code, status and message, and the headers that tell clients and routers whether to retry.
+//!
+//! The errors of [`bulkhead_cell_ops`] are mapped without a `_` arm, so a new one does not compile until it is mapped here.
+
+use super::headers::{DELETE_MARKER, VERSION_ID};
+use bulkhead_cell_index::{
+    command::{ModeConflict, Refusal},
+    date::http_date,
+    version::Version,
+};
+use bulkhead_cell_ops::{
+    OpError, body::BodyError, checksum, error::Digest, etag, identities::IdentityError, issuers::TokenError,
+    kms::KmsError, read::ObjectHead, version_id,
+};
+use bulkhead_model::{Timestamp, headers, refusal::Reason};
+use http::{HeaderName, HeaderValue, StatusCode, header};
+use std::borrow::Cow;
+
+/// S3's error codes, each with its status and default message. `as` gives a name that is no identifier.
+macro_rules! codes {
+    ($($code:ident $(as $name:literal)? $status:literal $message:literal;)+) => {
+        #[allow(clippy::upper_case_acronyms)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Code { $($code),+ }
+
+        impl Code {
+            pub fn name(self) -> &'static str {
+                match self { $(Self::$code => [$($name,)? stringify!($code)][0]),+ }
+            }
+
+            pub fn status(self) -> StatusCode {
+                let status = match self { $(Self::$code => $status),+ };
+                StatusCode::from_u16(status).expect("the table has statuses alone")
+            }
+
+            pub fn message(self) -> &'static str {
+                match self { $(Self::$code => $message),+ }
+            }
+        }
+    };
+}
+
+codes! {
+    AccessControlListNotSupported 400 "The bucket does not allow ACLs";
+    AccessDenied 403 "Access Denied";
+    AccessForbidden 403 "CORSResponse: CORS is not enabled for this bucket.";
+    AuthorizationHeaderMalformed 400 "The authorization header that you provided is not valid.";
+    AuthorizationQueryParametersError 400 "The parameters that sign the request are not valid.";
+    BadDigest 400 "The Content-MD5 you specified did not match what we received.";
+    BadRequest 400 "Insufficient information. Origin request header needed.";
+    BucketAlreadyExists 409 "The requested bucket name is not available. The bucket namespace is shared by all users of the system. Please select a different name and try again.";
+    BucketAlreadyOwnedByYou 409 "Your previous request to create the named bucket succeeded and you already own it.";
+    BucketNotEmpty 409 "The bucket you tried to delete is not empty";
+    DeleteConflict 409 "The entity is still in use.";
+    EntityAlreadyExists 409 "The entity already exists.";
+    EntityTooLarge 400 "Your proposed upload exceeds the maximum allowed size";
+    EntityTooSmall 400 "Your proposed upload is smaller than the minimum allowed size";
+    ExpiredToken 400 "The provided token has expired.";
+    ExpiredTokenException 400 "The web identity token that was passed is expired.";
+    IDPCommunicationError 400 "The identity provider cannot be reached.";
+    IncompleteBody 400 "You did not provide the number of bytes specified by the Content-Length HTTP header.";
+    InsufficientStorage 507 "The cell has no storage left.";
+    InternalError 500 "We encountered an internal error. Please try again.";
+    InvalidAccessKeyId 403 "The AWS Access Key Id you provided does not exist in our records.";
+    InvalidAction 400 "The action is not implemented.";
+    InvalidAliasNameException 400 "The alias is not valid.";
+    InvalidArgument 400 "Invalid Argument";
+    InvalidBucketAclWithObjectOwnership 400 "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting";
+    InvalidBucketName 400 "The specified bucket is not valid.";
+    InvalidBucketState 409 "The request is not valid for the current state of the bucket.";
+    InvalidDigest 400 "The Content-MD5 you specified was invalid.";
+    InvalidEncryptionAlgorithmError 400 "The Encryption request you specified is not valid. Supported value: AES256.";
+    InvalidIdentityToken 400 "The web identity token that was passed could not be validated.";
+    InvalidLocationConstraint 400 "The specified location-constraint is not valid";
+    InvalidMarkerException 400 "The marker is not valid.";
+    InvalidPart 400 "One or more of the specified parts could not be found. The part may not have been uploaded, or the specified entity tag may not match the part's entity tag.";
+    InvalidPartNumber 416 "The requested partnumber is not satisfiable";
+    InvalidPartOrder 400 "The list of parts was not in ascending order. Parts must be ordered by part number.";
+    InvalidPolicyDocument 400 "The policy of the form is not valid.";
+    InvalidRange 416 "The requested range is not satisfiable";
+    InvalidRedirectLocation 400 "The website redirect location must begin with '/', 'http://' or 'https://'.";
+    InvalidRequest 400 "Invalid Request";
+    InvalidTag 400 "The tag provided was not a valid tag. This error can occur if the tag did not pass input validation.";
+    InvalidStorageClass 400 "The storage class you specified is not valid: only STANDARD is supported.";
+    InvalidTargetBucketForLogging 400 "The target bucket for logging is not valid.";
+    InvalidToken 400 "The provided token is malformed or otherwise invalid.";
+    InvalidURI 400 "Couldn't parse the specified URI.";
+    KeyTooLongError 400 "Your key is too long";
+    KmsDisabled as "KMS.DisabledException" 400 "The key is disabled.";
+    KmsInvalidState as "KMS.KMSInvalidStateException" 400 "The key is pending deletion.";
+    KmsNotFound as "KMS.NotFoundException" 400 "The key does not exist.";
+    IllegalVersioningConfigurationException 400 "The Versioning element must be specified";
+    MalformedXML 400 "The XML you provided was not well-formed or did not validate against our published schema";
+    LimitExceeded 409 "A quota of the account is used up.";
+    MalformedPolicyDocument 400 "The policy is not valid.";
+    MalformedPolicy 400 "The policy is not valid.";
+    MaxMessageLengthExceeded 400 "Your request was too large.";
+    MetadataTooLarge 400 "Your metadata headers exceed the maximum allowed metadata size";
+    MethodNotAllowed 405 "The specified method is not allowed against this resource.";
+    MissingContentLength 411 "You must provide the Content-Length HTTP header.";
+    MissingRequestBodyError 400 "Request Body is empty";
+    Moved 421 "The account is not served here under this epoch.";
+    NoSuchBucket 404 "The specified bucket does not exist";
+    NoSuchBucketPolicy 404 "The bucket policy does not exist";
+    NoSuchCORSConfiguration 404 "The CORS configuration does not exist";
+    NoSuchEntity 404 "The entity does not exist.";
+    NoSuchKey 404 "The specified key does not exist.";
+    NoSuchLifecycleConfiguration 404 "The lifecycle configuration does not exist";
+    NoSuchObjectLockConfiguration 404 "The specified object does not have a ObjectLock configuration";
+    NoSuchPublicAccessBlockConfiguration 404 "The public access block configuration was not found";
+    NoSuchTagSet 404 "The TagSet does not exist";
+    NoSuchUpload 404 "The specified upload does not exist. The upload ID may be invalid, or the upload may have been aborted or completed.";
+    NoSuchVersion 404 "The specified version does not exist.";
+    MissingSecurityHeader 400 "Your request was missing a required header";
+    NoSuchWebsiteConfiguration 404 "The specified bucket does not have a website configuration";
+    NotImplemented 501 "A header or parameter you provided implies functionality that is not implemented.";
+    NotModified 304 "Not Modified";
+    ObjectLockConfigurationNotFoundError 404 "Object Lock configuration does not exist for this bucket";
+    OperationAborted 409 "A conflicting conditional operation is currently in progress against this resource. Please try again.";
+    OwnershipControlsNotFoundError 404 "The bucket ownership controls were not found";
+    PreconditionFailed 412 "At least one of the pre-conditions you specified did not hold";
+    QuotaExceeded 403 "The account has reached its storage quota.";
+    ReplicationConfigurationNotFoundError 404 "The replication configuration was not found";
+    RequestQuarantined 403 "Requests like this one have crashed the servers that executed them.";
+    RequestTimeout 400 "Your socket connection to the server was not read from or written to within the timeout period.";
+    RequestTimeTooSkewed 403 "The difference between the request time and the current time is too large.";
+    SerializationException 400 "The request is not valid JSON.";
+    ServerSideEncryptionConfigurationNotFoundError 404 "The server side encryption configuration was not found";
+    ServiceUnavailable 503 "Service is unable to handle request.";
+    SignatureDoesNotMatch 403 "The request signature we calculated does not match the signature you provided. Check your key and signing method.";
+    SlowDown 503 "Please reduce your request rate.";
+    TooManyBuckets 400 "You have attempted to create more buckets than allowed";
+    UnknownOperationException 400 "There is no such action.";
+    UnsupportedOperationException 400 "The action is not implemented.";
+    UserKeyMustBeSpecified 400 "User key must be specified.";
+    ValidationError 400 "A parameter is not valid.";
+    XAmzContentSHA256Mismatch 400 "The provided 'x-amz-content-sha256' header does not match what was computed.";
+}
+
+/// An error response.
+#[derive(Debug, Clone)]
+pub struct Error {
+    pub code: Code,
+    pub message: Cow<'static, str>,
+    pub headers: Vec<(HeaderName, HeaderValue)>,
+    /// Set if the request is refused for load or for want of room.
+    pub reason: Option<Reason>,
+}
+
+impl Error {
+    pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
+        Self { code, message: message.into(), headers: Vec::new(), reason: None }
+    }
+
+    /// Adds a header, or omits it if its value is not valid: clients can do without.
+    #[must_use]
+    pub fn with(mut self, name: HeaderName, value: impl TryInto<HeaderValue>) -> Self {
+        if let Ok(value) = value.try_into() {
+            self.headers.push((name, value));
+        }
+        self
+    }
+
+    /// Names the reason of a refusal, also in the message.
+    #[must_use]
+    pub fn because(self, reason: Reason) -> Self {
+        Self { message: format!("{} (reason: {reason})", self.message).into(), reason: Some(reason), ..self }
+    }
+
+    /// Marks the request as not executed, so that the router may try another node.
+    #[must_use]
+    pub fn not_executed(self) -> Self {
+        self.with(HeaderName::from_static(headers::NOT_EXECUTED), "1")
+    }
+
+    /// Whether the router may try another node.
+    pub fn is_not_executed(&self) -> bool {
+        self.headers.iter().any(|(name, _)| name == headers::NOT_EXECUTED)
+    }
+
+    /// Tells the client after how many seconds to retry.
+    #[must_use]
+    pub fn retry_after(self, seconds: u64) -> Self {
+        self.with(header::RETRY_AFTER, HeaderValue::from(seconds))
+    }
+
+    /// States how many refused requests of the account this one counts for ([`headers::REFUSED`]).
+    #[must_use]
+    pub fn counts_for(self, requests: u64) -> Self {
+        self.with(HeaderName::from_static(headers::REFUSED), HeaderValue::from(requests))
+    }
+}
+
+impl From<Code> for Error {
+    fn from(code: Code) -> Self {
+        Self::new(code, code.message())
+    }
+}
+
+impl From<bulkhead_cell_admission::AdmissionError> for Error {
+    fn from(refused: bulkhead_cell_admission::AdmissionError) -> Self {
+        OpError::from(refused).into()
+    }
+}
+
+impl From<TokenError> for Error {
+    fn from(error: TokenError) -> Self {
+        let code = match error {
+            TokenError::Invalid(_) => Code::InvalidIdentityToken,
+            TokenError::Expired(_) => Code::ExpiredTokenException,
+            TokenError::Unreachable(_) => Code::IDPCommunicationError,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+impl From<BodyError> for Error {
+    fn from(fault: BodyError) -> Self {
+        OpError::from(fault).into()
+    }
+}
+
+impl From<OpError> for Error {
+    fn from(error: OpError) -> Self {
+        match &error {
+            OpError::Refused(refusal) => refused(refusal),
+            OpError::AccessDenied(None) => Code::AccessDenied.into(),
+            OpError::AccessDenied(Some(why)) => Self::new(Code::AccessDenied, why.clone()),
+            OpError::AclsOff => acls_off(),
+            OpError::Identity(error) => identity(error),
+            OpError::Kms(error) => kms(error),
+            OpError::KeyUnavailable => {
+                let message = "The account's encryption key cannot be used at the moment. Please try again.";
+                Self::new(Code::SlowDown, message).because(Reason::KeyUnavailable).retry_after(5)
+            }
+            OpError::NotUpgraded(_) => Self::new(Code::NotImplemented, error.to_string()),
+            OpError::NotModified(head) => not_modified(head),
+            OpError::ReadConditionFailed(condition) => {
+                Self::new(Code::PreconditionFailed, format!("{}: {condition}", Code::PreconditionFailed.message()))
+            }
+            OpError::InvalidRange { len } => {
+                Self::from(Code::InvalidRange).with(header::CONTENT_RANGE, format!("bytes */{len}"))
+            }
+            OpError::InvalidPartNumber { .. } => Code::InvalidPartNumber.into(),
+            OpError::BadDigest(digest) => bad_digest(*digest),
+            OpError::IncompleteBody { .. } => Code::IncompleteBody.into(),
+            OpError::BodyLongerThanDeclared { .. } => Self::new(
+                Code::IncompleteBody,
+                "You provided more bytes than specified by the Content-Length HTTP header.",
+            ),
+            OpError::Body(fault) => body_fault(fault),
+            OpError::KeyTooLong { .. } => Code::KeyTooLongError.into(),
+            OpError::MetadataTooLarge { .. } => Code::MetadataTooLarge.into(),
+            OpError::InvalidBucketName(why) => {
+                Self::new(Code::InvalidBucketName, format!("The specified bucket is not valid: {why}."))
+            }
+            OpError::InvalidArgument { .. } => Self::new(Code::InvalidArgument, error.to_string()),
+            OpError::InvalidLogTarget(why) => Self::new(Code::InvalidTargetBucketForLogging, *why),
+            OpError::InvalidRedirect(_) => Code::InvalidRedirectLocation.into(),
+            OpError::InvalidRequest(why) => Self::new(Code::InvalidRequest, *why),
+            OpError::NoSuchMoment(why) => {
+                Self::new(Code::InvalidRequest, format!("The bucket cannot be shown: {why}."))
+            }
+            OpError::MalformedXml(why) => super::xml::malformed(why),
+            OpError::NamesUnavailable(_) => {
+                let message = "Bucket names cannot be claimed at the moment. Please try again.";
+                Self::new(Code::ServiceUnavailable, message).retry_after(1)
+            }
+            OpError::SlowDown(reason) => Self::from(Code::SlowDown).because(*reason).retry_after(1).not_executed(),
+            // Without `not_executed`: the router's retries for one account would use up the retry budget of its neighbours.
+            OpError::Overloaded(reason) => Self::from(Code::SlowDown).because(*reason).retry_after(1),
+            // Without `not_executed`: the whole cell is full, so other nodes would refuse the request too.
+            OpError::DiskFull => Self::new(
+                Code::SlowDown,
+                "The disks of the cell that holds this bucket are full: nothing can be written until space is freed. \
+                 Reading, listing and deleting work.",
+            )
+            .because(Reason::DiskFull)
+            .retry_after(30),
+            OpError::NotExecuted(_) => Self::from(Code::ServiceUnavailable).retry_after(1).not_executed(),
+            OpError::NoQuorum => no_quorum(),
+            OpError::Unknown(_) => {
+                let message = "The outcome of the request is not known. It may have been carried out.";
+                let unknown = HeaderName::from_static(headers::OUTCOME_UNKNOWN);
+                Self::new(Code::ServiceUnavailable, message).retry_after(1).with(unknown, "1")
+            }
+            OpError::Internal(_) => Code::InternalError.into(),
+        }
+    }
+}
+
+/// The error while this node cannot reach a majority of its cell.
+pub fn no_quorum() -> Error {
+    let message = "Most nodes of the cell that holds this account do not answer. Nothing was carried out, and nothing can be read \
+                   or written until they are back. Please try again.";
+    let lacks = HeaderName::from_static(headers::NO_QUORUM);
+    Error::new(Code::ServiceUnavailable, message)
+        .because(Reason::NoQuorum)
+        .retry_after(1)
+        .with(lacks, "1")
+        .not_executed()
+}
+
+fn acls_off() -> Error {
+    let code = Code::AccessControlListNotSupported;
+    let advice = "Use a bucket policy instead, or switch ACLs on with PutBucketOwnershipControls.";
+    Error::new(code, format!("{}. {advice}", code.message()))
+}
+
+fn identity(error: &IdentityError) -> Error {
+    let code = match error {
+        IdentityError::NoSuchEntity(_) => Code::NoSuchEntity,
+        IdentityError::AlreadyExists(_) => Code::EntityAlreadyExists,
+        IdentityError::DeleteConflict(_) => Code::DeleteConflict,
+        IdentityError::LimitExceeded { .. } => Code::LimitExceeded,
+        IdentityError::MalformedPolicy(_) => Code::MalformedPolicyDocument,
+        IdentityError::Invalid(_) => Code::ValidationError,
+    };
+    Error::new(code, error.to_string())
+}
+
+fn kms(error: &KmsError) -> Error {
+    let code = match error {
+        KmsError::NotFound(_) => Code::KmsNotFound,
+        KmsError::Disabled(_) => Code::KmsDisabled,
+        KmsError::InvalidState(_) => Code::KmsInvalidState,
+        KmsError::InvalidAliasName(_) => Code::InvalidAliasNameException,
+        KmsError::InvalidMarker => Code::InvalidMarkerException,
+        KmsError::InvalidTag(_) => Code::InvalidTag,
+        KmsError::Unsupported(_) => Code::UnsupportedOperationException,
+    };
+    Error::new(code, error.to_string())
+}
+
+/// `304`, with the headers that a cache needs to keep its copy.
+fn not_modified(head: &ObjectHead) -> Error {
+    let error = Error::from(Code::NotModified)
+        .with(header::ETAG, format!("\"{}\"", etag::show(&head.etag)))
+        .with(header::LAST_MODIFIED, http_date(head.modified));
+    let stored = [(header::CACHE_CONTROL, &head.headers.cache_control), (header::EXPIRES, &head.headers.expires)];
+    let stored = stored.into_iter().filter_map(|(name, value)| Some((name, value.clone()?)));
+    stored.fold(error, |error, (name, value)| error.with(name, value))
+}
+
+fn refused(refusal: &Refusal) -> Error {
+    let code = match refusal {
+        Refusal::Moved { current } => {
+            return Error::from(Code::Moved).with(HeaderName::from_static(headers::MOVED), current.to_string());
+        }
+        Refusal::NoSuchAccount => Code::AccessDenied,
+        // Only commands of the admin API get these.
+        Refusal::AccountNotEmpty { .. }
+        | Refusal::KeyOfAnotherAccount
+        | Refusal::TooManyKeys { .. }
+        | Refusal::OtherFleet { .. }
+        | Refusal::TooManyFeeds { .. }
+        | Refusal::TooManyFollowers { .. }
+        | Refusal::NotFollowed
+        | Refusal::ImportSkips { .. }
+        | Refusal::Standing(_)
+        | Refusal::ClockBehind
+        | Refusal::RestoreRuns
+        | Refusal::OutsideUndoLog
+        | Refusal::MayBeLastCopy
+        | Refusal::NotImported => Code::InternalError,
+        Refusal::BucketAlreadyOwnedByYou => Code::BucketAlreadyOwnedByYou,
+        Refusal::BucketAlreadyExists => Code::BucketAlreadyExists,
+        Refusal::ClaimFenced => Code::OperationAborted,
+        Refusal::NoSuchBucket => Code::NoSuchBucket,
+        Refusal::BucketNotEmpty => Code::BucketNotEmpty,
+        Refusal::NoSuchKey => Code::NoSuchKey,
+        Refusal::PreconditionFailed => Code::PreconditionFailed,
+        Refusal::EpochClosed { .. }
+        | Refusal::TooManyRecent { .. }
+        | Refusal::IdentitiesChanged
+        | Refusal::KeysChanged => {
+            return Error::from(Code::ServiceUnavailable).retry_after(1).not_executed();
+        }
+        Refusal::NoSuchUpload => Code::NoSuchUpload,
+        Refusal::InvalidPart { number } => {
+            return Error::new(Code::InvalidPart, format!("{} (part {number})", Code::InvalidPart.message()));
+        }
+        Refusal::InvalidPartOrder => Code::InvalidPartOrder,
+        Refusal::EntityTooSmall { .. } => return explained(Code::EntityTooSmall, refusal),
+        Refusal::EntityTooLarge { .. } => return explained(Code::EntityTooLarge, refusal),
+        Refusal::BadDigest => {
+            return Error::new(Code::BadDigest, "The checksum you specified does not match that of the whole object.");
+        }
+        // Clients do not retry this status, and a retry could not help.
+        Refusal::CellFull { .. } => return Error::new(Code::InsufficientStorage, refusal.to_string()),
+        // The code that other S3 stores with quotas use.
+        Refusal::AccountFull { .. } => return Error::new(Code::QuotaExceeded, refusal.to_string()),
+        Refusal::TooManyBuckets { .. } => return explained(Code::TooManyBuckets, refusal),
+        Refusal::TooManyDeletes { .. } => return explained(Code::MalformedXML, refusal),
+        Refusal::Locked { until } => return locked(*until),
+        Refusal::NoSuchVersion => Code::NoSuchVersion,
+        Refusal::TooManyTags { .. } => return Error::new(Code::BadRequest, refusal.to_string()),
+        Refusal::NoObjectLock => {
+            return Error::new(Code::InvalidRequest, "Bucket is missing Object Lock Configuration");
+        }
+        Refusal::BucketMode(conflict) => return Error::new(Code::InvalidBucketState, conflict_message(*conflict)),
+        Refusal::IsMarker { version, is_current } => return delete_marker(*version, *is_current),
+        Refusal::TooManyUploads { .. } => {
+            return Error::new(Code::InvalidRequest, format!("There are too many uploads in progress: {refusal}"));
+        }
+    };
+    code.into()
+}
+
+fn locked(until: Option<Timestamp>) -> Error {
+    let until =
+        until.map_or_else(|| "while it has a legal hold".to_owned(), |until| format!("until {}", http_date(until)));
+    Error::new(
+        Code::AccessDenied,
+        format!("Access Denied because object protected by object lock: this version is kept {until}."),
+    )
+}
+
+fn conflict_message(conflict: ModeConflict) -> &'static str {
+    match conflict {
+        ModeConflict::LockWithoutVersioning => {
+            "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration"
+        }
+        ModeConflict::SuspendedUnderLock => {
+            "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed."
+        }
+    }
+}
+
+/// `404` if a plain read meets a delete marker, `405` if the client names it as the version.
+fn delete_marker(version: Version, is_current: bool) -> Error {
+    let error = if is_current {
+        Error::from(Code::NoSuchKey)
+    } else {
+        let error = Error::from(Code::MethodNotAllowed).with(header::ALLOW, "DELETE");
+        error.with(header::LAST_MODIFIED, http_date(version.id.written()))
+    };
+    error.with(DELETE_MARKER, "true").with(VERSION_ID, version_id::show(version.name()))
+}
+
+fn explained(code: Code, refusal: &Refusal) -> Error {
+    Error::new(code, format!("{}: {refusal}", code.message()))
+}
+
+fn bad_digest(digest: Digest) -> Error {
+    match digest {
+        Digest::ContentMd5 => Code::BadDigest.into(),
+        Digest::ContentSha256 => Code::XAmzContentSHA256Mismatch.into(),
+        Digest::Checksum(algorithm) => {
+            let name = checksum::name(algorithm);
+            Error::new(Code::BadDigest, format!("The {name} you specified did not match the calculated checksum."))
+        }
+    }
+}
+
+fn body_fault(fault: &BodyError) -> Error {
+    match fault {
+        BodyError::Incomplete(_) => Error::new(Code::IncompleteBody, "The request body terminated unexpectedly"),
+        BodyError::SignatureMismatch => Error::new(
+            Code::SignatureDoesNotMatch,
+            "The chunk or trailer signature we calculated does not match the signature you provided.",
+        ),
+        BodyError::Malformed(why) => {
+            Error::new(Code::InvalidRequest, format!("The aws-chunked body is malformed: {why}."))
+        }
+        // The source of a copy.
+        BodyError::Unreadable(_) => Code::InternalError.into(),
+        BodyError::Refused(reason) => OpError::Overloaded(*reason).into(),
+        BodyError::TooSlow => Code::RequestTimeout.into(),
+        BodyError::TooLarge { .. } => {
+            Error::new(Code::EntityTooLarge, format!("{}: {fault}", Code::EntityTooLarge.message()))
+        }
+        BodyError::TooSmall { .. } => {
+            Error::new(Code::EntityTooSmall, format!("{}: {fault}", Code::EntityTooSmall.message()))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_cell_index::record::ChecksumAlgorithm;
+    use bulkhead_model::Epoch;
+
+    #[test]
+    fn errors_say_what_a_client_or_its_router_may_do() {
+        let says = |error: OpError, header: &str| Error::from(error).headers.iter().any(|(name, _)| name == header);
+        for (error, not_executed, unknown) in [
+            (OpError::SlowDown(Reason::BodyMemory), true, false),
+            (OpError::NotExecuted(String::new()), true, false),
+            (OpError::NoQuorum, true, false),
+            // Retries would use up the neighbours' retry budget, or reach a cell that is full.
+            (OpError::Overloaded(Reason::QueueFull), false, false),
+            (OpError::DiskFull, false, false),
+            (OpError::Unknown(String::new()), false, true),
+            (OpError::Internal(String::new()), false, false),
+        ] {
+            assert_eq!(says(error.clone(), headers::NOT_EXECUTED), not_executed, "{error}");
+            assert_eq!(says(error.clone(), headers::OUTCOME_UNKNOWN), unknown, "{error}");
+        }
+        let moved = Error::from(OpError::from(Refusal::Moved { current: Epoch(3) }));
+        assert_eq!(moved.code.status().as_u16(), 421);
+        assert_eq!(moved.headers, [(HeaderName::from_static(headers::MOVED), HeaderValue::from_static("3"))]);
+    }
+
+    #[test]
+    fn a_wrong_checksum_is_named() {
+        let error = Error::from(OpError::BadDigest(Digest::Checksum(ChecksumAlgorithm::Crc32)));
+        assert_eq!((error.code.name(), error.code.status().as_u16()), ("BadDigest", 400));
+        assert!(error.message.starts_with("The CRC32 you specified"));
+    }
+
+    #[test]
+    fn a_full_disk_is_told_as_such_and_what_still_works() {
+        let message = Error::from(OpError::DiskFull).message;
+        for said in ["disks", "full", "written", "Reading", "deleting"] {
+            assert!(message.contains(said), "{said:?} is not in {message:?}");
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Refuses headers that are not implemented and would change what is stored, returned or permitted. Pure.
+
+use super::{
+    calls::source_name,
+    encryption,
+    error::{Code, Error},
+    head::Head,
+};
+use bulkhead_model::AccountId;
+use bulkhead_s3::Call;
+
+/// Refused with any value. A name that ends in `-` is a prefix.
+const NEVER: &[&str] = &[
+    "x-amz-object-lock-event-hold",
+    "x-amz-object-lock-event-hold-",
+    "x-amz-write-offset-bytes",
+    "x-amz-rename-source",
+    "x-amz-if-match-initiated-time",
+];
+
+/// Implemented for these calls only, and refused with others that write.
+const OF_CALLS: &[(&str, &[Call])] = &[
+    ("x-amz-tagging", NEW_OBJECTS),
+    ("x-amz-object-lock-mode", NEW_OBJECTS),
+    ("x-amz-object-lock-retain-until-date", NEW_OBJECTS),
+    ("x-amz-object-lock-legal-hold", NEW_OBJECTS),
+    ("x-amz-bucket-object-lock-enabled", &[Call::CreateBucket]),
+    ("x-amz-object-ownership", &[Call::CreateBucket]),
+    ("x-amz-if-match-last-modified-time", &[Call::DeleteObject]),
+    ("x-amz-if-match-size", &[Call::DeleteObject]),
+];
+
+const NEW_OBJECTS: &[Call] = &[Call::PutObject, Call::PostObject, Call::CopyObject, Call::CreateMultipartUpload];
+
+/// Accepted with these values only, in any case: they ask for what Bulkhead does anyway.
+const ONLY: &[(&str, &[&str])] = &[
+    ("x-amz-bucket-namespace", &["global"]),
+    ("x-amz-bucket-object-lock-enabled", &["true", "false"]),
+    ("x-amz-tagging-directive", &["COPY", "REPLACE"]),
+    ("x-amz-metadata-directive", &["COPY", "REPLACE"]),
+];
+
+/// Headers that nearly every request has, and that need no check.
+const ORDINARY: &[&str] = &["x-amz-checksum-mode", "x-amz-content-sha256", "x-amz-date", "x-amz-security-token"];
+
+/// Checks the headers of a call. `owner_of` finds the owner of a bucket.
+///
+/// # Errors
+/// The S3 error that names the header.
+pub fn check(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountId>) -> Result<(), Error> {
+    if head.headers.keys().any(|name| name.as_str().starts_with("x-amz-") && !ORDINARY.contains(&name.as_str())) {
+        check_amz(call, head, owner_of)?;
+    }
+    conditions(call, head)
+}
+
+/// Checks the headers whose names begin with `x-amz-`.
+fn check_amz(call: Call, head: &Head, owner_of: impl Fn(&str) -> Option<AccountId>) -> Result<(), Error> {
+    let is_never =
+        |name: &str| NEVER.iter().any(|never| name == *never || (never.ends_with('-') && name.starts_with(never)));
+    if let Some(name) = head.headers.keys().map(|name| name.as_str()).find(|name| is_never(name)) {
+        return Err(Error::new(Code::NotImplemented, format!("The header {name} is not implemented.")));
+    }
+    encryption::check_names(call, head)?;
+    for (name, calls) in OF_CALLS {
+        if call.class().writes() && !calls.contains(&call) && head.headers.contains_key(*name) {
+            let message = format!("The header {name} is not implemented for {}.", call.name());
+            return Err(Error::new(Code::NotImplemented, message));
+        }
+    }
+    for (name, allowed) in ONLY {
+        if let Some(value) = head.text(name)?
+            && !allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case(value))
+        {
+            let message = format!("The header {name} is implemented for {} only.", allowed.join(", "));
+            return Err(Error::new(Code::NotImplemented, message));
+        }
+    }
+    if head.text("x-amz-storage-class")?.is_some_and(|class| !class.eq_ignore_ascii_case("STANDARD")) {
+        return Err(Code::InvalidStorageClass.into());
+    }
+    let source = head.text("x-amz-copy-source")?.and_then(|source| source_name(source).ok()).map(|(bucket, ..)| bucket);
+    for (name, bucket) in [
+        ("x-amz-expected-bucket-owner", head.address.bucket.as_ref()),
+        ("x-amz-source-expected-bucket-owner", source.as_ref()),
+    ] {
+        if let (Some(expected), Some(bucket)) = (head.text(name)?, bucket)
+            && owner_of(bucket).is_some_and(|owner| owner.to_string() != expected)
+        {
+            return Err(Code::AccessDenied.into());
+        }
+    }
+    Ok(())
+}
+
+/// A condition on a write that the call does not evaluate must not be ignored.
+fn conditions(call: Call, head: &Head) -> Result<(), Error> {
+    if !call.class().writes() {
+        return Ok(());
+    }
+    let evaluated: &[&str] = match call {
+        Call::PutObject | Call::CompleteMultipartUpload | Call::CopyObject => &["if-match", "if-none-match"],
+        Call::DeleteObject => &["if-match"],
+        _ => &[],
+    };
+    let implies = |what: String| {
+        let message = format!("A header you provided implies functionality that is not implemented: {what}");
+        Err(Error::new(Code::NotImplemented, message))
+    };
+    for name in ["if-match", "if-none-match", "if-modified-since", "if-unmodified-since"] {
+        if head.headers.contains_key(name) && !evaluated.contains(&name) {
+            return implies(format!("{name} on {}.", call.name()));
+        }
+    }
+    match head.text("if-none-match")? {
+        None | Some("*") => Ok(()),
+        Some(_) => implies("If-None-Match on a write takes * only.".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::head::tests::head;
+
+    fn code(call: Call, name: &str, value: &str) -> Option<Code> {
+        let owner = AccountId::new(AccountId::FIRST).ok();
+        check(call, &head("PUT", "/b/k", &[(name, value)]), |_| owner).err().map(|error| error.code)
+    }
+
+    #[test]
+    fn a_header_that_asks_for_what_is_not_built_is_refused_by_name() {
+        for (name, value, expected) in [
+            ("x-amz-server-side-encryption-other", "a", Code::NotImplemented),
+            ("x-amz-copy-source-server-side-encryption-customer-key", "a", Code::InvalidArgument),
+            ("x-amz-object-ownership", "BucketOwnerPreferred", Code::NotImplemented),
+            ("x-amz-bucket-namespace", "account-regional", Code::NotImplemented),
+            ("x-amz-storage-class", "GLACIER", Code::InvalidStorageClass),
+            ("x-amz-bucket-object-lock-enabled", "true", Code::NotImplemented),
+            ("x-amz-if-match-size", "5", Code::NotImplemented),
+            ("x-amz-object-lock-event-hold", "ON", Code::NotImplemented),
+            ("x-amz-object-lock-event-hold-duration-days", "5", Code::NotImplemented),
+            ("x-amz-write-offset-bytes", "5", Code::NotImplemented),
+            ("x-amz-expected-bucket-owner", "123456789012", Code::AccessDenied),
+            ("if-none-match", "\"abc\"", Code::NotImplemented),
+            ("if-unmodified-since", "Wed, 21 Oct 2015 07:28:00 GMT", Code::NotImplemented),
+        ] {
+            assert_eq!(code(Call::PutObject, name, value), Some(expected), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_header_that_asks_for_what_is_the_case_passes_whatever_its_case() {
+        for (name, value) in [
+            ("x-amz-storage-class", "standard"),
+            ("x-amz-metadata-directive", "copy"),
+            ("x-amz-tagging", "a=b"),
+            ("x-amz-object-lock-mode", "GOVERNANCE"),
+            ("x-amz-bypass-governance-retention", "true"),
+            ("x-amz-checksum-mode", "enabled"),
+            ("if-none-match", "*"),
+            ("if-match", "\"abc\""),
+        ] {
+            assert_eq!(code(Call::PutObject, name, value), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_condition_that_a_write_does_not_evaluate_is_refused() {
+        for call in [Call::UploadPart, Call::CreateMultipartUpload, Call::DeleteObjects, Call::CreateBucket] {
+            assert_eq!(code(call, "if-match", "\"a\""), Some(Code::NotImplemented), "{}", call.name());
+        }
+        assert_eq!(code(Call::DeleteObject, "if-none-match", "*"), Some(Code::NotImplemented));
+        assert_eq!(code(Call::UploadPart, "x-amz-tagging", "a=b"), Some(Code::NotImplemented));
+        assert_eq!(code(Call::DeleteObject, "x-amz-if-match-size", "5"), None);
+        assert_eq!(code(Call::GetObject, "if-modified-since", "x"), None);
+    }
+}

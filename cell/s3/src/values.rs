@@ -1,0 +1,210 @@
+//! Values of a request that conditions in policies compare, by condition key.
+
+use super::{
+    calls::{locks, tags},
+    head::Head,
+    xml::Element,
+};
+use bulkhead_cell_index::{
+    date::{document_date, parse_basic},
+    version::{Marks, Tags},
+};
+use bulkhead_cell_limits::LIST_KEYS_MAX;
+use bulkhead_model::{Timestamp, headers};
+use bulkhead_policy::{Key, Values, WebIdentity};
+use bulkhead_s3::Call;
+use bytes::Bytes;
+use percent_encoding::percent_decode_str;
+use std::{borrow::Cow, sync::Arc};
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// A request whose document was read.
+pub struct RequestValues {
+    pub head: Arc<Head>,
+    pub document: Bytes,
+    pub time: Timestamp,
+    /// The algorithm that signed the policy of a form.
+    pub form: Option<&'static str>,
+    /// What an identity provider says about the caller.
+    pub web: Option<Arc<WebIdentity>>,
+}
+
+impl RequestValues {
+    fn header(&self, name: &str) -> Option<Cow<'_, str>> {
+        self.head.headers.get(name).and_then(|value| value.to_str().ok()).map(Cow::Borrowed)
+    }
+
+    fn parameter(&self, name: &str) -> Option<Cow<'_, str>> {
+        self.head.query.get(name).map(Cow::Borrowed)
+    }
+
+    /// The tags that the request gives an object. Malformed ones are refused by the call itself.
+    fn tags(&self) -> Tags {
+        let in_document = || tags::read(&self.document, tags::Tagged::Object).unwrap_or_default();
+        // A copy has the source's tags unless it says otherwise.
+        let directive = self.header("x-amz-tagging-directive");
+        let is_copy = || self.head.call().is_ok_and(|call| call == Call::CopyObject);
+        if self.head.headers.contains_key("x-amz-copy-source")
+            && is_copy()
+            && !directive.is_some_and(|directive| directive.eq_ignore_ascii_case("REPLACE"))
+        {
+            return Tags::new();
+        }
+        if self.head.headers.contains_key("x-amz-tagging") {
+            tags::in_header(&self.head).unwrap_or_default()
+        } else {
+            in_document()
+        }
+    }
+
+    /// The retention and legal hold that the request gives an object.
+    fn locks(&self) -> Marks {
+        let stated = locks::in_headers(&self.head).unwrap_or_default();
+        if stated != Marks::default() {
+            return stated;
+        }
+        Marks {
+            retention: locks::retention(&self.document).ok().flatten(),
+            legal_hold: locks::legal_hold(&self.document).unwrap_or(false),
+            ..Marks::default()
+        }
+    }
+
+    /// How the request is signed: the name of the place and of the algorithm.
+    fn signature(&self) -> Option<(&'static str, &'static str)> {
+        if let Some(algorithm) = self.form {
+            Some(("POST", algorithm))
+        } else if self.head.headers.contains_key("authorization") {
+            Some(("REST-HEADER", "AWS4-HMAC-SHA256"))
+        } else if self.head.query.has("X-Amz-Signature") {
+            Some(("REST-QUERY-STRING", "AWS4-HMAC-SHA256"))
+        } else {
+            self.head.query.has("Signature").then_some(("REST-QUERY-STRING", "AWS"))
+        }
+    }
+
+    fn one(&self, key: &Key) -> Option<Cow<'_, str>> {
+        let text = |text: &str| Some(Cow::Owned(text.to_owned()));
+        let number = |number: u64| Some(Cow::Owned(number.to_string()));
+        match key {
+            Key::SourceIp => self.header(headers::CLIENT),
+            Key::SecureTransport => text(if self.head.headers.contains_key(headers::TLS) { "true" } else { "false" }),
+            // Without a number, a proxy has not told the version.
+            Key::TlsVersion => self.header(headers::TLS).filter(|version| version.parse::<f64>().is_ok()),
+            Key::CurrentTime => text(&document_date(self.time)),
+            Key::EpochTime => number(self.time.seconds()),
+            Key::UserAgent => self.header("user-agent"),
+            Key::Referer => self.header("referer"),
+            Key::IfMatch => self.header("if-match"),
+            Key::IfNoneMatch => self.header("if-none-match"),
+            Key::Prefix => self.parameter("prefix"),
+            Key::Delimiter => self.parameter("delimiter"),
+            Key::MaxKeys => self.parameter("max-keys").or_else(|| {
+                let is_listing =
+                    matches!(self.head.call(), Ok(Call::ListObjects | Call::ListObjectsV2 | Call::ListObjectVersions));
+                if is_listing { number(LIST_KEYS_MAX as u64) } else { None }
+            }),
+            Key::LocationConstraint => {
+                let document = Element::parse(&self.document, "CreateBucketConfiguration").ok()?;
+                text(document.get("LocationConstraint").ok()??)
+            }
+            Key::LockMode => text(locks::mode_name(self.locks().retention?.mode)),
+            Key::LockUntil => text(&document_date(self.locks().retention?.until)),
+            Key::LockDays => number(self.locks().retention?.until.0.saturating_sub(self.time.0).div_ceil(DAY_MS)),
+            Key::LegalHold => self.header("x-amz-object-lock-legal-hold").or_else(|| {
+                let is_on = locks::legal_hold(&self.document).ok()?;
+                text(if is_on { "ON" } else { "OFF" })
+            }),
+            Key::AuthType => text(self.signature()?.0),
+            Key::SignatureVersion => text(self.signature()?.1),
+            Key::SignatureAge => {
+                let signed = self.header("x-amz-date").or_else(|| self.parameter("X-Amz-Date"))?;
+                number(self.time.0.saturating_sub(parse_basic(&signed)?.0))
+            }
+            // Policies name the source without the slash in front that clients may send.
+            Key::CopySource => {
+                let source = self.header("x-amz-copy-source")?;
+                text(&percent_decode_str(source.trim_start_matches('/')).decode_utf8_lossy())
+            }
+            other => self.header(other.name().strip_prefix("s3:").filter(|name| name.starts_with("x-amz-"))?),
+        }
+    }
+}
+
+impl Values for RequestValues {
+    fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
+        match key {
+            Key::RequestObjectTagKeys => self.tags().into_iter().map(|(key, _)| key.into()).collect(),
+            Key::RequestObjectTag(tag) => {
+                let found = self.tags().into_iter().find(|(key, _)| key == tag);
+                found.map(|(_, value)| value.into()).into_iter().collect()
+            }
+            Key::Claim { .. } => self.web.as_ref().map(|web| web.get(key)).unwrap_or_default(),
+            other => self.one(other).into_iter().collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::head::tests::head;
+
+    #[test]
+    fn conditions_find_what_the_request_says() {
+        let sent = [
+            ("x-bulkhead-client", "192.0.2.7"),
+            ("x-bulkhead-tls", "1.3"),
+            ("user-agent", "curl"),
+            ("x-amz-acl", "private"),
+            ("x-amz-copy-source", "/b/a%20b"),
+            ("x-amz-tagging", "team=red&a=b"),
+            ("x-amz-tagging-directive", "REPLACE"),
+            ("x-amz-date", "20260101T000000Z"),
+            ("x-amz-object-lock-mode", "GOVERNANCE"),
+            ("x-amz-object-lock-retain-until-date", "2026-01-03T00:00:00Z"),
+            ("authorization", "x"),
+        ];
+        let values = RequestValues {
+            head: Arc::new(head("PUT", "/b/k?prefix=a%2Fb&versionId=1", &sent)),
+            document: Bytes::new(),
+            time: parse_basic("20260101T000002Z").expect("a date"),
+            form: None,
+            web: None,
+        };
+        for (name, expected) in [
+            ("aws:SourceIp", "192.0.2.7"),
+            ("aws:SecureTransport", "true"),
+            ("s3:TlsVersion", "1.3"),
+            ("aws:UserAgent", "curl"),
+            ("aws:CurrentTime", "2026-01-01T00:00:02.000Z"),
+            ("s3:x-amz-acl", "private"),
+            ("s3:x-amz-copy-source", "b/a b"),
+            ("s3:prefix", "a/b"),
+            ("s3:RequestObjectTag/team", "red"),
+            ("s3:object-lock-remaining-retention-days", "2"),
+            ("s3:signatureAge", "2000"),
+            ("s3:authType", "REST-HEADER"),
+        ] {
+            assert_eq!(values.get(&Key::parse(name).expect(name)), [expected], "{name}");
+        }
+        assert_eq!(values.get(&Key::RequestObjectTagKeys), ["team", "a"]);
+        let values = RequestValues { head: Arc::new(head("GET", "/b/k", &[("x-bulkhead-tls", "unknown")])), ..values };
+        assert_eq!(values.get(&Key::SecureTransport), ["true"]);
+        assert!(values.get(&Key::TlsVersion).is_empty(), "a proxy has not told it");
+        assert!(values.get(&Key::Referer).is_empty() && values.get(&Key::LegalHold).is_empty());
+        for (target, expected) in [
+            ("/b", &["1000"][..]),
+            ("/b?list-type=2", &["1000"]),
+            ("/b?versions", &["1000"]),
+            ("/b?list-type=2&max-keys=11", &["11"]),
+            ("/b/k", &[]),
+            ("/b?uploads", &[]),
+        ] {
+            let values =
+                RequestValues { head: Arc::new(head("GET", target, &[])), document: Bytes::new(), web: None, ..values };
+            assert_eq!(values.get(&Key::MaxKeys), expected, "{target}");
+        }
+    }
+}
