@@ -111,7 +111,7 @@ impl Node {
         // Only cells for tests may have short days.
         let days = Days::new((config.blueprint.name == "dev").then(|| settings.clone()));
         let cell = cell.with_settings(settings, days).with_key(&config.cell_key);
-        let jobs = Runner::new(admission.clone(), env.clone());
+        let jobs = bulkhead_cell_jobs::runner(admission.clone(), env.clone());
         let cell = with_journals(cell, &config, &jobs)?;
         jobs.start(start_room);
         start_jobs_of_calls(&cell, &config, &jobs);

@@ -91,7 +91,7 @@ impl Node {
             chunks,
             figures: Arc::default(),
             purges: Purges::default(),
-            jobs: Runner::new(Admission::new(env.clock.clone(), true), env.clone()),
+            jobs: Runner::new(env.clone()),
             admission: Admission::new(env.clock.clone(), true),
             cell_key: CellKey::new([7; 32]),
             account_limits: Limits::default(),

@@ -17,7 +17,6 @@ pub mod purge;
 pub mod repair;
 pub mod restore;
 pub mod root_keys;
-mod runner;
 pub mod scrub;
 pub mod start_room;
 mod survey;
@@ -26,18 +25,20 @@ pub mod ticks;
 pub mod undo;
 pub mod usage;
 
+use bulkhead_cell_admission::Admission;
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
     command::{Command, Done, Refusal},
     day::Days,
     index::{IndexHandle, Origin, SubmitError},
 };
+use bulkhead_cell_limits::USED_PERCENT_MAX;
 use bulkhead_model::{NodeId, blueprint::Capacity};
 use bulkhead_replica::{ReadError, StoreError};
+pub use bulkhead_service::jobs::{Job, Progress, Runner};
 use bulkhead_service::{Env, env::Tasks, settings::Live};
 use figures::Figures;
 use pace::Tenants;
-pub use runner::{Job, Progress, Runner};
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -88,6 +89,11 @@ impl Jobs {
         runner.start(undo::KeepUndoLogs::new(cx.clone(), capacity));
         runner.start(lifecycle::Passes::new(cx, days, node));
     }
+}
+
+/// A runner whose yielding jobs slow down while tenants use most of the node.
+pub fn runner(admission: Admission, env: Env) -> Runner {
+    Runner::new(env).yielding_while(move || admission.utilisation() > USED_PERCENT_MAX)
 }
 
 /// Why a job failed to read or change the index.

@@ -3,9 +3,6 @@
 use super::{DELETE_COMMAND_KEYS_MAX, REPAIRS_QUEUED_MAX};
 use std::time::Duration;
 
-/// Pause of a background job after a failure. Doubled with each one that follows, up to the longest.
-pub const JOB_RETRY_MIN: Duration = Duration::from_millis(250);
-pub const JOB_RETRY_MAX: Duration = Duration::from_secs(5);
 /// Background jobs that can wait do so while more than this percentage of the node is in use.
 pub const USED_PERCENT_MAX: u64 = 25;
 /// How long a node deletes the data of an account after it was asked to, and how often it looks whether it was asked.

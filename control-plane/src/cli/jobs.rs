@@ -73,6 +73,7 @@ mod tests {
             doing: String::new(),
             progress: [("copies".to_owned(), 7)].into(),
             last_step: Some(ago(5)),
+            last_step_ms: Some(12),
             next_step: Some(Timestamp(now.0 + 3_000)),
             failures,
             last_error,

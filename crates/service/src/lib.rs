@@ -1,4 +1,4 @@
-//! Process plumbing shared by the servers: environment, build, configuration, telemetry, TLS, HTTP serving, calls, settings, shutdown.
+//! Process plumbing shared by the servers: environment, build, configuration, telemetry, TLS, HTTP serving, calls, settings, background jobs, shutdown.
 //!
 //! Knows nothing of S3, storage or routing.
 
@@ -15,6 +15,7 @@ pub mod fail_point;
 pub mod flaw;
 pub mod health;
 pub mod http;
+pub mod jobs;
 pub mod limits;
 pub mod open_files;
 pub mod settings;

@@ -105,3 +105,7 @@ pub const READINESS_POLL: Duration = Duration::from_millis(200);
 pub const FLAW_FAILS_ONE_IN: u64 = 50;
 pub const FLAW_LEAK_BYTES: usize = 512 << 10;
 pub const FLAW_LEAKS_MAX: u64 = 4_096;
+
+/// Pause of a background job after a failure. Doubled with each one that follows, up to the longest.
+pub const JOB_RETRY_MIN: Duration = Duration::from_millis(250);
+pub const JOB_RETRY_MAX: Duration = Duration::from_secs(5);

@@ -417,7 +417,7 @@ impl Boot {
         );
         let (admission, settings) = (cell.admission.clone(), Live::default());
         let tenants = Tenants::new(admission.clone(), chunks.clone(), env.clock.clone());
-        let runner = Runner::new(admission, env.clone());
+        let runner = bulkhead_cell_jobs::runner(admission, env.clone());
         let cx = Context { index, chunks, figures: Arc::clone(&figures), tenants, settings, env, grace: GRACE };
         let scrub_file = self.dir.join(SCRUB_FILE);
         let (purges, capacity) = (Purges::default(), blueprint.capacity.clone());

@@ -16,10 +16,10 @@ use super::{
 use bulkhead_cell_chunks::{CopyError, RestoreError, Wanted, repairs::MissingCopy};
 use bulkhead_cell_index::bytes::Bytes;
 use bulkhead_cell_limits::{
-    JOB_RETRY_MAX, REPAIR_BYTES_PER_SECOND_MIN, REPAIR_INTERVAL, REPAIR_ROUND, REPAIR_TIMEOUT, REPAIRS_AT_ONCE,
-    SURVEY_TIMEOUT,
+    REPAIR_BYTES_PER_SECOND_MIN, REPAIR_INTERVAL, REPAIR_ROUND, REPAIR_TIMEOUT, REPAIRS_AT_ONCE, SURVEY_TIMEOUT,
 };
 use bulkhead_model::settings::REPAIR_RATE;
+use bulkhead_service::limits::JOB_RETRY_MAX;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 use plan::{Need, Plan, Task, need, plan};

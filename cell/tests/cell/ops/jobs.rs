@@ -22,7 +22,7 @@ fn look_after(node: &TestNode) -> Arc<Figures> {
     let (index, chunks) = (cell.index.clone(), cell.chunks.clone());
     let tenants = Tenants::new(cell.admission.clone(), chunks.clone(), env.clock.clone());
     let (settings, grace) = (Live::default(), Duration::ZERO);
-    let runner = Runner::new(cell.admission.clone(), env.clone());
+    let runner = bulkhead_cell_jobs::runner(cell.admission.clone(), env.clone());
     let cx = Context { index, chunks, figures: Arc::clone(&figures), tenants, settings, env, grace };
     runner.start(Census::new(cx.clone(), Duration::from_millis(100)));
     runner.start(Compaction::new(cx.clone()));

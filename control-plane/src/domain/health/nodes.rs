@@ -161,6 +161,7 @@ mod tests {
                 doing: String::new(),
                 progress: counts.iter().map(|count| ((*count).to_owned(), 1)).collect(),
                 last_step: None,
+                last_step_ms: None,
                 next_step: None,
                 failures,
                 last_error: None,

@@ -31,6 +31,9 @@ pub struct JobStatus {
     pub progress: BTreeMap<String, u64>,
     /// When its last step began.
     pub last_step: Option<Timestamp>,
+    /// Duration of the last complete step, in milliseconds.
+    #[serde(default)]
+    pub last_step_ms: Option<u64>,
     /// When the next step begins; `None` during a step.
     pub next_step: Option<Timestamp>,
     /// Failed steps in a row, the last one included.

@@ -1,21 +1,26 @@
-//! Runs the background jobs of a node. Each is a task that works in steps, with a pause after each step, until the node stops.
+//! Runs background jobs. Each is a task that works in steps, with a pause after each step, until the process stops.
 //!
-//! The runner does what all jobs have in common: pauses, exponential backoff after failures, priorities, stopping, and the status that
-//! `bulkhead cell jobs` shows.
+//! The runner does what all jobs have in common: pauses, wake-ups, exponential backoff after failures, priorities, stopping, and the status that
+//! `bulkhead cell jobs` and `bulkhead control-plane jobs` show.
 
-use bulkhead_cell_admission::Admission;
-use bulkhead_cell_limits::{JOB_RETRY_MAX, JOB_RETRY_MIN, USED_PERCENT_MAX};
+use crate::{
+    Env,
+    limits::{JOB_RETRY_MAX, JOB_RETRY_MIN},
+};
 use bulkhead_model::api::cell::{JobFailure, JobState, JobStatus};
-use bulkhead_service::Env;
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, fmt::Display, future::Future, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
+use tokio::sync::Notify;
 
-/// Background work, cut into steps. When the node stops, a step ends at whatever it awaits, so it must leave nothing half done there.
+/// Background work, cut into steps. When the process stops, a step ends at whatever it awaits, so it must leave nothing half done there.
 pub trait Job: Send + 'static {
-    /// The name in `bulkhead cell jobs`, in logs and in metrics.
+    /// The name in the list of jobs, in logs and in metrics.
     const NAME: &'static str;
     /// Whether tenants come first: while they use much of the node, the pause after a step is at least as long as the step.
     const YIELDS: bool = false;
+    /// The longest pause after a failed step.
+    const RETRY_MAX: Duration = JOB_RETRY_MAX;
     type Error: Display + Send;
 
     /// Does the next piece of work. Returns the pause before the one after it. After an error the runner chooses the pause.
@@ -24,6 +29,16 @@ pub trait Job: Send + 'static {
     /// What the job is at, and how far it is. Asked after each step.
     fn progress(&self) -> Progress {
         Progress::default()
+    }
+
+    /// A notification that ends the pause early. One that arrives during a step counts too.
+    fn woken_by(&self) -> Option<Arc<Notify>> {
+        None
+    }
+
+    /// Whether no further step is needed. Asked after each step.
+    fn is_finished(&self) -> bool {
+        false
     }
 }
 
@@ -43,15 +58,20 @@ impl<const N: usize> From<[(&'static str, u64); N]> for Progress {
 /// Starts jobs and knows their status. Cheap to clone.
 #[derive(Clone)]
 pub struct Runner {
-    /// Says how much of the node tenants use.
-    admission: Admission,
+    is_busy: Arc<dyn Fn() -> bool + Send + Sync>,
     env: Env,
     jobs: Arc<Mutex<BTreeMap<&'static str, JobStatus>>>,
 }
 
 impl Runner {
-    pub fn new(admission: Admission, env: Env) -> Self {
-        Self { admission, env, jobs: Arc::default() }
+    pub fn new(env: Env) -> Self {
+        Self { is_busy: Arc::new(|| false), env, jobs: Arc::default() }
+    }
+
+    /// Slows down the jobs that [yield](Job::YIELDS) while `is_busy` returns true.
+    #[must_use]
+    pub fn yielding_while(self, is_busy: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { is_busy: Arc::new(is_busy), ..self }
     }
 
     /// Starts a job. Its first step begins at once.
@@ -62,6 +82,7 @@ impl Runner {
             doing: String::new(),
             progress: BTreeMap::new(),
             last_step: None,
+            last_step_ms: None,
             next_step: None,
             failures: 0,
             last_error: None,
@@ -80,9 +101,15 @@ impl Runner {
 
     async fn repeat<J: Job>(&self, mut job: J) {
         let _ended = Ended { runner: self, job: J::NAME };
-        loop {
+        let wake = job.woken_by();
+        while !job.is_finished() {
+            let woken = OptionFuture::from(wake.as_deref().map(Notify::notified));
             let pause = self.step(&mut job).await;
-            self.env.clock.pause(pause).await;
+            tokio::select! {
+                biased;
+                () = self.env.clock.pause(pause) => {}
+                Some(()) = woken => {}
+            }
         }
     }
 
@@ -97,13 +124,14 @@ impl Runner {
         let pause = match outcome {
             Ok(pause) => {
                 self.note(J::NAME, |status| status.failures = 0);
-                if J::YIELDS && self.admission.utilisation() > USED_PERCENT_MAX { pause.max(took) } else { pause }
+                if J::YIELDS && (self.is_busy)() { pause.max(took) } else { pause }
             }
-            Err(error) => self.failed(J::NAME, &error),
+            Err(error) => self.failed(J::NAME, &error).min(J::RETRY_MAX),
         };
         let Progress { doing, counts } = job.progress();
         self.note(J::NAME, |status| {
             (status.state, status.next_step) = (JobState::Waiting, Some(clock.wall().plus(pause)));
+            status.last_step_ms = u64::try_from(took.as_millis()).ok();
             (status.doing, status.progress) = (doing, counts.into_iter().map(|(of, n)| (of.to_owned(), n)).collect());
         });
         pause
@@ -138,7 +166,7 @@ fn backoff(failures: u32, env: &Env) -> Duration {
     whole / 2 + env.rng.jitter(whole / 2)
 }
 
-/// Marks a job as ended when its task ends: at shutdown, or because it panicked.
+/// Marks a job as ended when its task ends: at shutdown, when it is finished, or because it panicked.
 struct Ended<'r> {
     runner: &'r Runner,
     job: &'static str,
@@ -192,8 +220,7 @@ mod tests {
     }
 
     fn runner() -> Runner {
-        let env = Env::for_tests(1);
-        Runner::new(Admission::new(env.clock.clone(), true), env)
+        Runner::new(Env::for_tests(1))
     }
 
     fn only(runner: &Runner) -> JobStatus {
@@ -246,6 +273,32 @@ mod tests {
         assert!(runner.env.tasks.shutdown(Duration::from_secs(60)).await, "a job goes on");
         assert_eq!(runner.env.clock.now(), began, "stopping took time");
         assert!(runner.list().iter().all(|job| job.state == JobState::Ended));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_notification_during_a_step_ends_the_next_pause_and_a_finished_job_ends() {
+        struct Twice(Arc<Notify>, u64);
+        impl Job for Twice {
+            const NAME: &'static str = "twice";
+            type Error = Infallible;
+            async fn step(&mut self) -> Result<Duration, Infallible> {
+                self.0.notify_waiters();
+                self.1 += 1;
+                sleep(Duration::from_millis(30)).await;
+                Ok(Duration::from_secs(3_600))
+            }
+            fn woken_by(&self) -> Option<Arc<Notify>> {
+                Some(Arc::clone(&self.0))
+            }
+            fn is_finished(&self) -> bool {
+                self.1 == 2
+            }
+        }
+        let runner = runner();
+        runner.start(Twice(Arc::default(), 0));
+        sleep(Duration::from_secs(1)).await;
+        let status = only(&runner);
+        assert_eq!((status.state, status.last_step_ms), (JobState::Ended, Some(30)));
     }
 
     #[test]
