@@ -36,6 +36,8 @@ pub struct SpreadDisk {
     further: Vec<(Arc<Further>, RealDisk)>,
     reserve_bytes: u64,
     rng: Rng,
+    /// Compares the free bytes of the first disk with those of the best further one.
+    prefers_first: fn(u64, u64) -> bool,
 }
 
 struct Further {
@@ -78,8 +80,8 @@ impl SpreadDisk {
     /// # Errors
     /// When the first disk cannot be opened.
     pub fn open(dir: &Path, further: &[PathBuf], reserve_bytes: u64, rng: Rng) -> io::Result<Self> {
-        let mut disk =
-            Self { dir: dir.to_owned(), first: RealDisk::open(dir)?, further: Vec::new(), reserve_bytes, rng };
+        let (first, prefers_first) = (RealDisk::open(dir)?, |first, further| first > further);
+        let mut disk = Self { dir: dir.to_owned(), first, further: Vec::new(), reserve_bytes, rng, prefers_first };
         let links = disk.links()?;
         for dir in further {
             let dir = std::path::absolute(dir)?;
@@ -102,6 +104,12 @@ impl SpreadDisk {
             }
         }
         Ok(disk)
+    }
+
+    /// Puts new files on a further disk whenever one is usable, however much room the first has.
+    #[cfg(test)]
+    pub fn preferring_further(self) -> Self {
+        Self { prefers_first: |_, _| false, ..self }
     }
 
     /// The names of the files on further disks, each with its path there.
@@ -160,7 +168,7 @@ impl Disk for SpreadDisk {
         let Some((free, further, disk)) = self.usable().max_by_key(|(free, _, _)| *free) else {
             return self.first.create(name, len);
         };
-        if free < self.first.free_bytes()? {
+        if (self.prefers_first)(self.first.free_bytes()?, free) {
             return self.first.create(name, len);
         }
         // A file keeps this name while its link is renamed.

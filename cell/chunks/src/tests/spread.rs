@@ -1,4 +1,4 @@
-//! The store on several disks. The first is a small one in memory, so that new extents go to the other.
+//! The store on several disks. New extents go to the further disk while it is usable.
 
 use super::*;
 use crate::{disk::SpreadDisk, health::DiskState};
@@ -13,17 +13,9 @@ struct Disks {
 }
 
 impl Disks {
-    /// `None`, with the reason printed, unless one file system here has clearly more room than another.
-    fn new() -> Option<Self> {
-        let free = |dir: &TempDir| rustix::fs::statvfs(dir.path()).map_or(0, |stat| stat.f_bavail * stat.f_frsize);
-        let mut both = [tempfile::tempdir_in("/dev/shm").ok()?, tempfile::tempdir().ok()?];
-        both.sort_by_key(free);
-        let [first, mount] = both;
-        if free(&first) < 1 << 30 || free(&mount) - free(&first) < 2 << 30 {
-            println!("SKIPPED: this needs two file systems whose free space differs");
-            return None;
-        }
-        Some(Self { first, mount })
+    fn new() -> Self {
+        let dir = || tempfile::tempdir().expect("a temporary directory");
+        Self { first: dir(), mount: dir() }
     }
 
     fn further(&self) -> PathBuf {
@@ -32,7 +24,9 @@ impl Disks {
 
     async fn open(&self) -> LocalStore {
         let disk = SpreadDisk::open(self.first.path(), &[self.further()], config(1).reserve_bytes(), Rng::from_os());
-        LocalStore::open(config(1), Arc::new(disk.expect("free")), &Env::system()).await.expect("the store opens")
+        LocalStore::open(config(1), Arc::new(disk.expect("free").preferring_further()), &Env::system())
+            .await
+            .expect("the store opens")
     }
 
     /// Opens the store, puts these chunks, and closes it.
@@ -58,7 +52,7 @@ impl Disks {
 
 #[tokio::test]
 async fn a_lost_disk_costs_its_chunks_only_and_brings_them_back_when_it_returns() {
-    let Some(disks) = Disks::new() else { return };
+    let disks = Disks::new();
     disks.put(0..20).await;
     let away = disks.mount.path().join("away");
     fs::rename(disks.further(), &away).expect("unmounted");
@@ -73,7 +67,7 @@ async fn a_lost_disk_costs_its_chunks_only_and_brings_them_back_when_it_returns(
 
 #[tokio::test]
 async fn a_new_disk_in_the_place_of_a_lost_one_is_used() {
-    let Some(disks) = Disks::new() else { return };
+    let disks = Disks::new();
     disks.put(0..20).await;
     fs::remove_dir_all(disks.further()).expect("lost");
     fs::create_dir(disks.further()).expect("a new one");
@@ -84,7 +78,7 @@ async fn a_new_disk_in_the_place_of_a_lost_one_is_used() {
 
 #[tokio::test]
 async fn writes_go_on_when_a_disk_fails_while_the_node_runs() {
-    let Some(disks) = Disks::new() else { return };
+    let disks = Disks::new();
     let store = disks.open().await;
     fs::remove_dir_all(disks.further()).expect("lost");
     for number in 0..40 {
@@ -97,7 +91,7 @@ async fn writes_go_on_when_a_disk_fails_while_the_node_runs() {
 
 #[tokio::test]
 async fn a_disk_that_is_emptied_while_the_node_runs_is_reported_and_acknowledges_nothing() {
-    let Some(disks) = Disks::new() else { return };
+    let disks = Disks::new();
     let store = disks.open().await;
     store.put(chunk(0, LEN), deadline()).await.expect("stored");
     for file in fs::read_dir(disks.further()).expect("there") {
