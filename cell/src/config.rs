@@ -68,7 +68,7 @@ pub struct File {
     /// Allows plain HTTP to other machines when there is no `[tls]`.
     #[serde(default)]
     pub plain_http: bool,
-    /// Allows drills: faults may be injected at any time, also while the node is in use. Otherwise that is possible only to certify an
+    /// Allows faults to be injected at any time, also while the node is in use. Otherwise that is possible only to certify an
     /// empty cell.
     #[serde(default)]
     pub drills: bool,
@@ -147,8 +147,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// Whether the node may be marked for drills.
-    pub fn may_be_drilled(&self) -> bool {
+    /// Whether the node may be marked for faults while it is in use.
+    pub fn allows_faults(&self) -> bool {
         self.file.drills || self.blueprint.name == "dev"
     }
 

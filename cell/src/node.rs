@@ -22,10 +22,10 @@ use bulkhead_cell_index::{apply::Index, day::Days, encryption::stored_bytes, ind
 use bulkhead_cell_jobs::{
     Context, Jobs, Runner, figures::Figures, journals::KeepJournals, key_uses::RecordKeyUses,
     log_delivery::LogDelivery, named_keys::KeepNamedKeys, old_objects::EncryptOldObjects, outbox::Outbox,
-    pace::Tenants, purge::Purges, restore::Restores, root_keys::KeepRootKeys, start_room::StartRoom, usage::KeepUsage,
+    pace::Tenants, purge::Purges, rewind::Rewinds, root_keys::KeepRootKeys, start_room::StartRoom, usage::KeepUsage,
 };
 use bulkhead_cell_limits::ROUTER_TIMEOUT;
-use bulkhead_cell_ops::{NodeContext, drill::Drill, encryption::start, journal::Journals, names::Names};
+use bulkhead_cell_ops::{NodeContext, encryption::start, faults::FaultInjector, journal::Journals, names::Names};
 use bulkhead_cell_s3::Protection;
 use bulkhead_model::{
     Limits, NodeId,
@@ -98,11 +98,11 @@ impl Node {
         report_certificates(&config, &wire, &control_plane, &env);
         let names = Names::new(control_plane.clone(), env.clock.clone());
         let admission = Admission::new(env.clock.clone(), config.blueprint.isolation.enabled);
-        let drill = Drill::open(&config.file.data, config.may_be_drilled(), env.clock.clone());
+        let injector = FaultInjector::open(&config.file.data, config.allows_faults(), env.clock.clone());
         let cell = NodeContext::new(index.clone(), chunks.clone(), names, keyring, env.clone(), &sizes)
             .in_region(&file.region)
             .behind(admission.clone())
-            .marked(drill.clone());
+            .marked(injector.clone());
 
         env.tasks.spawn("membership", follow_membership(env.clone(), replica.clone(), chunks.clone()));
         env.tasks.spawn("clock", clock::run(replica.clone(), env.clone()));
@@ -142,7 +142,7 @@ impl Node {
             account_limits: config.blueprint.account_limits,
             reserved: Arc::new(bulkhead_cell_admin::Reserved::new(config.blueprint.account_quota())),
             poison: poison.clone(),
-            drill,
+            injector,
             env: env.clone(),
             waits: waits_for(&cell, &limiter),
         };
@@ -242,7 +242,7 @@ fn start_jobs_of_calls(cell: &NodeContext, config: &Config, jobs: &Runner) {
     let NodeContext { index, names, keyring, env, .. } = cell.clone();
     jobs.start(KeepUsage::new(cell.traffic.clone(), index.clone(), env.clone()));
     jobs.start(RecordKeyUses { uses: cell.key_uses.clone(), index: index.clone(), env: env.clone() });
-    jobs.start(Restores::new(index.clone(), names.clone(), env.clone()));
+    jobs.start(Rewinds::new(index.clone(), names.clone(), env.clone()));
     jobs.start(Outbox::new(index.clone(), names, env.clone()));
     jobs.start(KeepNamedKeys::new(index.clone(), keyring.clone(), cell.days.clone(), env.clone()));
     jobs.start(KeepRootKeys::new(keyring, (config.file.root_keys(), config.cell_key), index, env));

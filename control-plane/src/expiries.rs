@@ -4,7 +4,7 @@
 use crate::limits::{CERTIFICATES_REPORTED_MAX, PRESENCE_LOST, REPORT_KEPT, REPORTS_MAX};
 use bulkhead_model::{
     Timestamp,
-    api::control_plane::{ExpiringCertificate, Process, ReportCertificates, TlsCertificate, TlsStatus},
+    api::control_plane::{ExpiringTlsCertificate, Process, ReportTlsCertificates, TlsCertificate, TlsStatus},
 };
 use bulkhead_service::{env::Clock, tls::Wire, tls::expiry};
 use parking_lot::Mutex;
@@ -40,8 +40,8 @@ impl Expiries {
     }
 
     /// Takes a report, in place of the last one of the same process.
-    pub fn take(&self, report: ReportCertificates) {
-        let ReportCertificates { process, mut certificates, s3 } = report;
+    pub fn take(&self, report: ReportTlsCertificates) {
+        let ReportTlsCertificates { process, mut certificates, s3 } = report;
         certificates.sort_by_key(|one| one.expires_at);
         certificates.truncate(CERTIFICATES_REPORTED_MAX);
         let mut reports = self.reports.lock();
@@ -69,7 +69,7 @@ impl Expiries {
     /// What is known of all processes; `None` if they use no certificates. `nodes` are those of the cells and of the control plane. The reports of others
     /// count for nothing yet: a node reports before its new cell is complete.
     pub fn status(&self, nodes: &BTreeSet<Process>) -> Option<TlsStatus> {
-        self.take(ReportCertificates { process: self.own.clone(), certificates: self.wire.in_use(), s3: None });
+        self.take(ReportTlsCertificates { process: self.own.clone(), certificates: self.wire.in_use(), s3: None });
         let now = self.clock.machine();
         let mut reports = self.reports.lock();
         reports.retain(|process, report| nodes.contains(process) || now < report.at.plus(REPORT_KEPT));
@@ -98,7 +98,7 @@ fn summary(reports: &Reports, have_some: &BTreeSet<&Process>, now: Timestamp) ->
     };
     let near = all().filter(|(_, _, one)| expiry::is_near(one.expires_at, now));
     let mut expiring: Vec<_> = near
-        .map(|(process, report, one)| ExpiringCertificate {
+        .map(|(process, report, one)| ExpiringTlsCertificate {
             process: process.to_string(),
             purpose: one.purpose,
             file: one.file.clone(),
@@ -133,13 +133,13 @@ mod tests {
         Process::ControlPlane { node: NodeId(1) }
     }
 
-    fn report(process: Process, days: u32) -> ReportCertificates {
+    fn report(process: Process, days: u32) -> ReportTlsCertificates {
         let one = TlsCertificate {
             purpose: TlsPurpose::Process,
             file: "/tls/node.crt".into(),
             expires_at: NOW.plus(DAY * days),
         };
-        ReportCertificates { process, certificates: vec![one], s3: None }
+        ReportTlsCertificates { process, certificates: vec![one], s3: None }
     }
 
     fn expiries() -> (Expiries, Clock) {

@@ -38,7 +38,7 @@ use bulkhead_service::{
     http::{self, Options, Running},
     shutdown,
     telemetry::Metrics,
-    tls::{self, CertificateFiles, TlsConfig, TlsError, Wire},
+    tls::{self, TlsConfig, TlsError, TlsFiles, Wire},
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -183,7 +183,7 @@ async fn enrolment(api: &Api, tls: Option<&TlsConfig>) -> Result<Option<Running>
         return Ok(None);
     };
     let options = Options {
-        tls: Some(tls::public(&[CertificateFiles { certificate, key }], false, &api.env)?.server),
+        tls: Some(tls::public(&[TlsFiles { certificate, key }], false, &api.env)?.server),
         connections_max: ENROLMENT_CONNECTIONS_MAX,
         connections_per_source_max: ENROLMENT_CONNECTIONS_PER_SOURCE_MAX,
         ..Options::new("enrolment")

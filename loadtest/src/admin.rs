@@ -10,8 +10,8 @@ use bulkhead_model::{
     AccessKeyId, AccountId,
     api::{
         cell::{NodeLoad, NodeStatus, NodeStorage, PutAccount, PutKey, PutLimits},
-        drill::{Ballast, DrillStatus, Fault, Left, Mark},
         error::ApiError,
+        faults::{Ballast, Fault, FaultStatus, Left, Mark},
     },
 };
 use bytes::Bytes;
@@ -88,7 +88,7 @@ impl Admin {
     ///
     /// # Errors
     /// When it does not answer.
-    pub async fn drill(&self) -> Result<DrillStatus, CallError> {
+    pub async fn fault_status(&self) -> Result<FaultStatus, CallError> {
         self.call(Method::GET, "/admin/v1/drill", None::<&()>).await
     }
 

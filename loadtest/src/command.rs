@@ -3,8 +3,8 @@
 use crate::{
     certify, compare,
     scenario::{
-        bench, bigobject, certificates, corrupt, crash, drill, fill, graynode, growth, listing, load, moves,
-        neighbours, null, overload, partition, powercut, racers, reclaim, refusal, restore, rounds, runbooks, sickcell,
+        bench, bigobject, certificates, chaos, corrupt, crash, fill, graynode, growth, listing, load, moves,
+        neighbours, null, overload, partition, powercut, racers, reclaim, refusal, rewind, rounds, runbooks, sickcell,
         slowclients, warp, wipe,
     },
 };
@@ -25,7 +25,8 @@ pub enum Command {
     /// Measure throughput and latency of PUT and GET, through the router and straight to a node
     Bench(bench::Bench),
     /// Kill nodes, router and control plane under load, and verify every object
-    Drill(drill::Drill),
+    #[command(alias = "drill")]
+    Chaos(chaos::Chaos),
     /// Make the faults that operators meet; `bulkhead health` must name each soon, and its runbook must end it
     Runbooks(runbooks::Runbooks),
     /// Kill nodes at random moments and at named points of their code, and verify every object
@@ -45,7 +46,8 @@ pub enum Command {
     /// Delete most objects; the space must be freed and the remaining objects must be intact
     Reclaim(reclaim::Reclaim),
     /// Overwrite and delete three objects in ten, take the account back to the moment before, and verify every object
-    Restore(restore::Restore),
+    #[command(alias = "restore")]
+    Rewind(rewind::Rewind),
     /// Let many clients write one key under a condition; exactly one may succeed
     Racers(racers::Racers),
     /// Run a workload in an open loop; latency counts from when each request was due
@@ -96,7 +98,7 @@ pub fn run(command: Command) -> LocalBoxFuture<'static, anyhow::Result<()>> {
 async fn execute(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Bench(bench) => bench::run(&bench).await,
-        Command::Drill(drill) => drill::run(&drill).await,
+        Command::Chaos(options) => chaos::run(&options).await,
         Command::Runbooks(options) => runbooks::run(&options).await,
         Command::Crash(options) => crash::run(&options).await,
         Command::Partition(options) => partition::run(&options).await,
@@ -105,7 +107,7 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Wipe(options) => wipe::run(&options).await,
         Command::Moves(options) => moves::run(&options).await,
         Command::Fill(options) => fill::run(&options).await,
-        Command::Restore(options) => restore::run(&options).await,
+        Command::Rewind(options) => rewind::run(&options).await,
         Command::Reclaim(options) => reclaim::run(&options).await,
         Command::Racers(racers) => racers::run(&racers).await,
         Command::Bigobject(big) => bigobject::run(&big).await,

@@ -27,7 +27,7 @@ pub const PART_BYTES: u64 = 32 << 20;
 /// Violations that are kept for the report.
 pub const VIOLATIONS_MAX: usize = 20;
 /// Time-out of a request in fault tests; its outcome is then unknown.
-pub const DRILL_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub const SCENARIO_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time within which a restarted process must be ready.
 pub const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for which a check is retried after all processes run again.
@@ -57,7 +57,7 @@ pub const SMALL_EXTENT_BYTES: u64 = 64 << 20;
 pub const CLUSTER_FREE_BYTES: u64 = 5 << 30;
 pub const SMALL_CLUSTER_FREE_BYTES: u64 = 3 << 30;
 /// Size of each node's disk where one of them is filled: the reserve of 1 GiB, and room for extents.
-pub const DRILL_DISK_BYTES: u64 = 2 << 30;
+pub const SCENARIO_DISK_BYTES: u64 = 2 << 30;
 /// Acknowledged writes after which a dead node can no longer catch up from the log of a small private cluster.
 pub const ENTRIES_TO_LAG: u64 = 2500;
 /// Length of a partition: longer than an election and the time-outs that detect the cut.

@@ -14,7 +14,7 @@ use bulkhead_service::{
     Env,
     client::{self, Connector, Pool},
     directory, durable,
-    tls::{self, CertificateFiles, x509},
+    tls::{self, TlsFiles, x509},
 };
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
@@ -101,8 +101,8 @@ impl Acme {
         Ok(acme)
     }
 
-    pub fn files(&self) -> CertificateFiles {
-        CertificateFiles { certificate: self.file.clone(), key: self.file.clone() }
+    pub fn files(&self) -> TlsFiles {
+        TlsFiles { certificate: self.file.clone(), key: self.file.clone() }
     }
 
     /// The answers to the CA's challenges.

@@ -10,7 +10,7 @@ use crate::{
 use bulkhead_service::{
     config::{Documented, Validate},
     telemetry::TelemetryConfig,
-    tls::{CertificateFiles, TlsConfig, check_plain},
+    tls::{TlsConfig, TlsFiles, check_plain},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -64,7 +64,7 @@ pub struct S3Tls {
     pub listen: SocketAddr,
     /// A client sees the first certificate that names the host it calls, or else the first of all. That of `acme` comes last.
     #[serde(default)]
-    pub certificates: Vec<CertificateFiles>,
+    pub certificates: Vec<TlsFiles>,
     pub acme: Option<AcmeConfig>,
     /// Answers every request on the plain port with a redirect to this listener, unless a trusted proxy says that its client
     /// speaks TLS.

@@ -8,7 +8,7 @@ use bulkhead_cell_index::{
     residence,
 };
 use bulkhead_model::api::cell::{CellUsage, ClaimSettled, Form, NodeReplica, NodeStatus, SettleClaim};
-use bulkhead_moves::Standing;
+use bulkhead_moves::Presence;
 use http::StatusCode;
 
 /// `POST /admin/v1/form`
@@ -68,10 +68,10 @@ pub(super) fn missing_copies(admin: &Admin) -> Option<u64> {
 pub(super) async fn settle_claim(State(admin): State<Admin>, body: Bytes) -> Result<Json<ClaimSettled>, AdminError> {
     let SettleClaim { bucket, account, claim } = json(&body)?;
     // Only the cell that serves the account knows whether the bucket exists.
-    let routed = match residence::of(admin.index.read(admin.deadline()).await?.reader(), account)?.standing {
-        Standing::Serving { epoch } => Some((account, epoch)),
-        Standing::Absent { .. } => None,
-        withheld @ (Standing::Fenced { .. } | Standing::Copy { .. }) => return Err(Refusal::Standing(withheld).into()),
+    let routed = match residence::of(admin.index.read(admin.deadline()).await?.reader(), account)?.presence {
+        Presence::Serving { epoch } => Some((account, epoch)),
+        Presence::Absent { .. } => None,
+        withheld @ (Presence::Fenced { .. } | Presence::Copy { .. }) => return Err(Refusal::Presence(withheld).into()),
     };
     let command = Command::SettleClaim { name: bucket, claim };
     match admin.index.execute(Origin { request: None, routed }, command, admin.deadline()).await?? {

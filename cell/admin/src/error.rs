@@ -2,7 +2,7 @@
 
 use axum::{Json, response::IntoResponse};
 use bulkhead_cell_index::{command::Refusal, index::SubmitError};
-use bulkhead_cell_ops::{OpError, drill::DrillError, identities::IdentityError};
+use bulkhead_cell_ops::{OpError, faults::FaultError, identities::IdentityError};
 use bulkhead_model::{
     api::error::{ApiError, OTHER_FLEET},
     headers,
@@ -35,7 +35,7 @@ pub(super) enum AdminError {
     #[error(transparent)]
     Membership(#[from] MembershipError),
     #[error(transparent)]
-    Drill(#[from] DrillError),
+    Fault(#[from] FaultError),
     #[error("the membership change is not committed yet")]
     Unconfirmed,
     #[error("the index cannot be read")]
@@ -71,7 +71,7 @@ impl AdminError {
             Self::Submit(SubmitError::Unknown(_)) => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
             Self::Submit(SubmitError::TooLarge { .. }) => (StatusCode::PAYLOAD_TOO_LARGE, "invalid"),
             Self::Form(_) | Self::Membership(_) => (StatusCode::CONFLICT, "conflict"),
-            Self::Drill(error) => drill(error),
+            Self::Fault(error) => of_fault(error),
             Self::Unconfirmed => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
             Self::Store(_) | Self::Unexpected | Self::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
         }
@@ -90,7 +90,7 @@ impl AdminError {
             | Self::Submit(SubmitError::Unknown(_) | SubmitError::TooLarge { .. })
             | Self::Form(_)
             | Self::Membership(_)
-            | Self::Drill(_)
+            | Self::Fault(_)
             | Self::Unconfirmed
             | Self::Store(_)
             | Self::Unexpected
@@ -108,14 +108,13 @@ fn identity(error: &IdentityError) -> (StatusCode, &'static str) {
     }
 }
 
-fn drill(error: &DrillError) -> (StatusCode, &'static str) {
+fn of_fault(error: &FaultError) -> (StatusCode, &'static str) {
     match error {
-        DrillError::NotMarked
-        | DrillError::NotCertifying
-        | DrillError::HasBuckets { .. }
-        | DrillError::NoDrillsHere => (StatusCode::CONFLICT, "conflict"),
-        DrillError::Seconds(_) | DrillError::NoSuchNode(_) => (StatusCode::BAD_REQUEST, "invalid"),
-        DrillError::Disk(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
+        FaultError::NotMarked | FaultError::NotCertifying | FaultError::HasBuckets { .. } | FaultError::NotAllowed => {
+            (StatusCode::CONFLICT, "conflict")
+        }
+        FaultError::Seconds(_) | FaultError::NoSuchNode(_) => (StatusCode::BAD_REQUEST, "invalid"),
+        FaultError::Disk(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
     }
 }
 
@@ -157,9 +156,9 @@ fn refused(refusal: &Refusal) -> (StatusCode, &'static str) {
         | Refusal::TooManyFollowers { .. }
         | Refusal::NotFollowed
         | Refusal::ImportSkips { .. }
-        | Refusal::Standing(_)
+        | Refusal::Presence(_)
         | Refusal::ClockBehind
-        | Refusal::RestoreRuns
+        | Refusal::RewindRuns
         | Refusal::OutsideUndoLog
         | Refusal::MayBeLastCopy
         | Refusal::NotImported => (StatusCode::CONFLICT, "conflict"),

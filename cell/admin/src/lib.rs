@@ -7,8 +7,8 @@ mod accounts;
 mod cell;
 mod changes;
 mod damage;
-mod drill;
 mod error;
+pub mod faults;
 mod fleet;
 mod gauges;
 mod jobs;
@@ -21,7 +21,7 @@ mod probe;
 mod purge;
 mod quarantine;
 mod reserved;
-mod restore;
+mod rewind;
 mod storage;
 mod timers;
 mod usage;
@@ -46,7 +46,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_jobs::{Runner, figures::Figures, purge::Purges};
 use bulkhead_cell_limits::{ADMIN_BODY_BYTES_MAX, ADMIN_TIMEOUT};
-use bulkhead_cell_ops::{NodeContext, drill::Drill};
+use bulkhead_cell_ops::{NodeContext, faults::FaultInjector};
 use bulkhead_model::{Az, CellId, Limits, NodeId};
 use bulkhead_replica::{MembershipError, StoreError};
 use bulkhead_service::{
@@ -98,7 +98,7 @@ pub struct Admin {
     pub reserved: Arc<Reserved>,
     pub poison: Poison,
     /// The guard of fault injection.
-    pub drill: Drill,
+    pub injector: FaultInjector,
     pub env: Env,
     /// What the node waits for before it is ready.
     pub waits: Waits,
@@ -168,10 +168,10 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
         .route("/admin/v1/lifecycle", get(lifecycle::show))
         .route("/admin/v1/quarantine", get(quarantine::list))
         .route("/admin/v1/quarantine/{shape}", delete(quarantine::lift))
-        .route("/admin/v1/drill", put(drill::mark).get(drill::show).delete(drill::end))
-        .route("/admin/v1/drill/left", get(drill::left))
-        .route("/admin/v1/drill/fault", post(drill::fault))
-        .route("/admin/v1/drill/ballast", put(drill::ballast))
+        .route("/admin/v1/drill", put(faults::mark).get(faults::show).delete(faults::end))
+        .route("/admin/v1/drill/left", get(faults::left))
+        .route("/admin/v1/drill/fault", post(faults::fault))
+        .route("/admin/v1/drill/ballast", put(faults::ballast))
         .route("/admin/v1/claims/settle", post(cell::settle_claim))
         .route("/admin/v1/members", post(members::add))
         .route("/admin/v1/voters", put(members::set_voters))
@@ -181,10 +181,10 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
         .route("/admin/v1/accounts/{account}/usage", post(usage::of_account))
         .route("/admin/v1/usage", post(usage::of_all))
         .route("/admin/v1/accounts/{account}/purge", post(purge::run))
-        .route("/admin/v1/accounts/{account}/undo-log", get(restore::show).put(restore::set_days))
-        .route("/admin/v1/accounts/{account}/restores", post(restore::begin))
-        .route("/admin/v1/accounts/{account}/restores/plan", post(restore::plan))
-        .route("/admin/v1/accounts/{account}/restores/cancel", post(restore::cancel))
+        .route("/admin/v1/accounts/{account}/undo-log", get(rewind::show).put(rewind::set_days))
+        .route("/admin/v1/accounts/{account}/restores", post(rewind::begin))
+        .route("/admin/v1/accounts/{account}/restores/plan", post(rewind::plan))
+        .route("/admin/v1/accounts/{account}/restores/cancel", post(rewind::cancel))
         .route("/admin/v1/accounts/{account}/timers", get(timers::show))
         .route("/admin/v1/accounts/{account}/timers/confirm", post(timers::confirm))
         .route("/admin/v1/accounts/{account}/users", get(users::list).post(users::change))

@@ -97,7 +97,7 @@ impl Node {
             account_limits: Limits::default(),
             reserved: Arc::new(Reserved::new(Quota { bytes: Some(500), ..Quota::default() })),
             poison,
-            drill: Drill::open(dir.path(), false, env.clock.clone()),
+            injector: FaultInjector::open(dir.path(), false, env.clock.clone()),
             env,
             waits: Arc::new(move || match waiting.replica().status().ready {
                 true => Vec::new(),

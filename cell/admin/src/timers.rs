@@ -1,12 +1,12 @@
 //! `/admin/v1/accounts/{account}/timers`: paused lifecycle rules, and named keys that are pending deletion.
 
-use super::{Admin, error::AdminError, restore::served};
+use super::{Admin, error::AdminError, rewind::served};
 use axum::{
     Json,
     extract::{Path, State},
 };
 use bulkhead_cell_index::{
-    command::Command, copy, format::V14, keys, named_key::KeyState, restore::RestoreCommand, view::IndexView,
+    command::Command, copy, format::V14, keys, named_key::KeyState, rewind::RewindCommand, view::IndexView,
 };
 use bulkhead_cell_limits::undo::PAUSED_RULES_SHOWN;
 use bulkhead_model::{
@@ -34,7 +34,7 @@ pub(super) async fn confirm(
         return Err(AdminError::Missing(format!("account {account} has no bucket {name:?}")));
     }
     drop(view);
-    admin.execute(Command::Restore(RestoreCommand::ConfirmRules { account, bucket })).await?;
+    admin.execute(Command::Rewind(RewindCommand::ConfirmRules { account, bucket })).await?;
     show(State(admin), Path(given)).await
 }
 

@@ -7,7 +7,7 @@
 //! - Copies may use the disk's reserve, which ordinary writes may not: a full disk gets its space back without help.
 
 use crate::{
-    ChunkId, CopyError, LocalStore, ReadError,
+    ChunkId, LocalStore, NodeError, ReadError,
     extent::ExtentId,
     format::FooterEntry,
     index::{ExtentState, Location, Usage},
@@ -201,7 +201,7 @@ impl LocalStore {
         let to = match self.store(chunk, Some(from), deadline).await {
             Ok(Stored::At(to)) => to,
             Ok(Stored::Unneeded) => return Ok(0),
-            Err(CopyError::Full) => return Err(Outcome::Full.into()),
+            Err(NodeError::Full) => return Err(Outcome::Full.into()),
             Err(error) => return Err(failure(error).into()),
         };
         let verified = self.reading(deadline, move |index| reader::verify_at(index, id, to)).await;

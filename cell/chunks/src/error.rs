@@ -56,7 +56,7 @@ pub enum OpenError {
 
 /// Why one replica has not confirmed a chunk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CopyError {
+pub enum NodeError {
     #[error("the disk has reached its reserve")]
     Full,
     #[error("the disk failed: {0}")]

@@ -1,6 +1,6 @@
 //! Health of a disk: an error makes it suspect, and too many errors stop its writes. For its latency see [`crate::latency`].
 
-use crate::{CopyError, disk::is_of_further_disk, latency::Window};
+use crate::{NodeError, disk::is_of_further_disk, latency::Window};
 use bulkhead_cell_limits::EXTENT_FAILURES_MAX;
 use parking_lot::Mutex;
 use std::{
@@ -83,10 +83,10 @@ impl DiskHealth {
 
     /// # Errors
     /// [`CopyError::Disk`] when the disk takes no more writes.
-    pub fn writable(&self) -> Result<(), CopyError> {
+    pub fn writable(&self) -> Result<(), NodeError> {
         match &*self.state.lock() {
             DiskState::Healthy | DiskState::Suspect { .. } => Ok(()),
-            DiskState::Failed { last } => Err(CopyError::Disk(format!("it failed too often; at last: {last}"))),
+            DiskState::Failed { last } => Err(NodeError::Disk(format!("it failed too often; at last: {last}"))),
         }
     }
 }
@@ -119,6 +119,6 @@ mod tests {
             assert_eq!(health.writable(), Ok(()));
         }
         health.failed("testing", &io::Error::other("EIO"));
-        assert!(matches!(health.writable(), Err(CopyError::Disk(_))));
+        assert!(matches!(health.writable(), Err(NodeError::Disk(_))));
     }
 }

@@ -31,9 +31,9 @@ mod put;
 mod reader;
 pub mod recover;
 pub mod remote;
+pub mod repair;
 pub mod repairs;
 pub mod replicate;
-pub mod restore;
 pub mod room;
 mod scan;
 mod spares;
@@ -44,12 +44,13 @@ mod writer;
 mod tests;
 
 pub use compact::{Budget, Compacted, Outcome};
-pub use error::{CopyError, GetError, OpenError, PutError, ReadError};
+pub use error::{GetError, NodeError, OpenError, PutError, ReadError};
 pub use figures::{DiskFigures, ExtentFigures, Health};
 pub use id::ChunkId;
 pub use index::Freed;
 pub use local::{LocalConfig, LocalStore};
 pub use placement::Topology;
 pub use replicate::ChunkStore;
-pub use restore::{RestoreError, Wanted};
 pub use trash::{Emptied, Inspect};
+
+pub use repair::{ChunkRepairError, RepairRequest};

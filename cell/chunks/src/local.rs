@@ -1,7 +1,7 @@
 //! The chunk store of one disk. An acknowledged chunk survives any crash, byte for byte.
 
 use crate::{
-    ChunkId, CopyError, OpenError, ReadError,
+    ChunkId, NodeError, OpenError, ReadError,
     disk::Disk,
     extent::ExtentId,
     format::{PAGE_BYTES, footer_bytes, record_bytes},
@@ -135,8 +135,8 @@ impl LocalStore {
     ///
     /// # Errors
     /// [`CopyError`]; the chunk may be durable all the same.
-    pub async fn put(&self, chunk: Chunk, deadline: Instant) -> Result<(), CopyError> {
-        if bulkhead_service::drill::faults().drops() {
+    pub async fn put(&self, chunk: Chunk, deadline: Instant) -> Result<(), NodeError> {
+        if bulkhead_service::faults::injected().drops() {
             return Ok(());
         }
         self.store(chunk, None, deadline).await.map(drop)
@@ -148,27 +148,27 @@ impl LocalStore {
         chunk: Chunk,
         moved_from: Option<Location>,
         deadline: Instant,
-    ) -> Result<Stored, CopyError> {
+    ) -> Result<Stored, NodeError> {
         let bytes = chunk.payload.data().len();
-        let size = CopyError::Size { bytes, max: self.config.chunk_bytes };
+        let size = NodeError::Size { bytes, max: self.config.chunk_bytes };
         let permits =
             u32::try_from(bytes).ok().filter(|len| (1..=self.config.chunk_bytes).contains(len)).ok_or(size)?;
         let write = async {
             let budget =
-                Arc::clone(&self.write_bytes).acquire_many_owned(permits).await.map_err(|_| CopyError::Stopping)?;
+                Arc::clone(&self.write_bytes).acquire_many_owned(permits).await.map_err(|_| NodeError::Stopping)?;
             let (done, outcome) = oneshot::channel();
             let job = Message::Write(WriteRequest { chunk, deadline, moved_from, done, budget });
-            self.queue.send(job).await.map_err(|_| CopyError::Stopping)?;
-            outcome.await.map_err(|_| CopyError::Stopping)?
+            self.queue.send(job).await.map_err(|_| NodeError::Stopping)?;
+            outcome.await.map_err(|_| NodeError::Stopping)?
         };
-        timeout_at(deadline, write).await.unwrap_or(Err(CopyError::Deadline))
+        timeout_at(deadline, write).await.unwrap_or(Err(NodeError::Deadline))
     }
 
     /// Seals the extent if it is the open one.
-    pub(super) async fn seal(&self, extent: ExtentId) -> Result<(), CopyError> {
+    pub(super) async fn seal(&self, extent: ExtentId) -> Result<(), NodeError> {
         let (done, sealed) = oneshot::channel();
-        self.queue.send(Message::Seal(extent, done)).await.map_err(|_| CopyError::Stopping)?;
-        sealed.await.map_err(|_| CopyError::Stopping)
+        self.queue.send(Message::Seal(extent, done)).await.map_err(|_| NodeError::Stopping)?;
+        sealed.await.map_err(|_| NodeError::Stopping)
     }
 
     /// After a burst of writes, fills a part of a spare extent for the next one. Returns whether there was something to fill.
@@ -244,7 +244,7 @@ impl LocalStore {
         self.config.chunk_bytes
     }
 
-    /// Writes what is queued, seals the open extent, and ends the writer. Later puts fail with [`CopyError::Stopping`].
+    /// Writes what is queued, seals the open extent, and ends the writer. Later puts fail with [`NodeError::Stopping`].
     pub async fn shutdown(&self) {
         // An error means that the writer has ended already.
         drop(self.queue.send(Message::Stop).await);

@@ -3,7 +3,7 @@
 //! A peer that recently did not answer is used only when the others cannot make two copies. Missing copies are noted for repair.
 
 use crate::{
-    CopyError, PutError,
+    NodeError, PutError,
     payload::Chunk,
     replicate::{COPIES_NEEDED, Shared},
 };
@@ -19,13 +19,13 @@ struct Round {
     shared: Arc<Shared>,
     chunk: Chunk,
     deadline: Instant,
-    running: FuturesUnordered<BoxFuture<'static, (NodeId, Result<(), CopyError>)>>,
+    running: FuturesUnordered<BoxFuture<'static, (NodeId, Result<(), NodeError>)>>,
     /// Nodes of the running copies.
     pending: Vec<NodeId>,
     /// Suspect replicas that were not asked yet.
     waiting: VecDeque<Member>,
     durable: usize,
-    failed: Vec<(NodeId, CopyError)>,
+    failed: Vec<(NodeId, NodeError)>,
 }
 
 /// Stores a chunk on [`COPIES_NEEDED`] of its replicas.
@@ -90,7 +90,7 @@ impl Round {
         Ok(())
     }
 
-    fn ended(&mut self, node: NodeId, outcome: Result<(), CopyError>) {
+    fn ended(&mut self, node: NodeId, outcome: Result<(), NodeError>) {
         self.pending.retain(|pending| *pending != node);
         match outcome {
             Ok(()) => self.durable += 1,
@@ -140,7 +140,7 @@ impl Round {
         }
     }
 
-    fn settle(&mut self, node: NodeId, outcome: Result<(), CopyError>) {
+    fn settle(&mut self, node: NodeId, outcome: Result<(), NodeError>) {
         let failed = outcome.is_err();
         self.ended(node, outcome);
         if failed {
@@ -160,16 +160,16 @@ impl Round {
 }
 
 /// The error for a chunk with too few copies.
-fn refusal(durable: usize, failed: &[(NodeId, CopyError)]) -> PutError {
-    let any = |wanted: fn(&CopyError) -> bool| failed.iter().any(|(_, error)| wanted(error));
-    let all = |wanted: fn(&CopyError) -> bool| failed.iter().all(|(_, error)| wanted(error));
-    if any(|error| matches!(error, CopyError::Conflict)) {
+fn refusal(durable: usize, failed: &[(NodeId, NodeError)]) -> PutError {
+    let any = |wanted: fn(&NodeError) -> bool| failed.iter().any(|(_, error)| wanted(error));
+    let all = |wanted: fn(&NodeError) -> bool| failed.iter().all(|(_, error)| wanted(error));
+    if any(|error| matches!(error, NodeError::Conflict)) {
         return PutError::Conflict;
     }
-    if !failed.is_empty() && all(|error| matches!(error, CopyError::Full)) {
+    if !failed.is_empty() && all(|error| matches!(error, NodeError::Full)) {
         return PutError::DiskFull;
     }
-    if !failed.is_empty() && all(|error| matches!(error, CopyError::Deadline)) {
+    if !failed.is_empty() && all(|error| matches!(error, NodeError::Deadline)) {
         return PutError::Deadline;
     }
     let why = failed.iter().map(|(node, error)| format!("node {node}: {error}")).collect::<Vec<_>>().join("; ");
@@ -183,16 +183,16 @@ mod tests {
 
     #[test]
     fn a_refusal_names_what_the_caller_can_do_about_it() {
-        let unreachable = CopyError::Unreachable("refused".into());
-        let full = CopyError::Full;
-        let disk_full = |failed: &[CopyError]| {
+        let unreachable = NodeError::Unreachable("refused".into());
+        let full = NodeError::Full;
+        let disk_full = |failed: &[NodeError]| {
             let failed: Vec<_> = failed.iter().cloned().map(|error| (NodeId(1), error)).collect();
             refusal(0, &failed)
         };
         assert_eq!(disk_full(&[full.clone(), full.clone()]), PutError::DiskFull);
         assert!(matches!(disk_full(&[full, unreachable]), PutError::NotEnoughReplicas { .. }));
-        assert_eq!(disk_full(&[CopyError::Deadline, CopyError::Deadline]), PutError::Deadline);
-        assert_eq!(disk_full(&[CopyError::Conflict]), PutError::Conflict);
+        assert_eq!(disk_full(&[NodeError::Deadline, NodeError::Deadline]), PutError::Deadline);
+        assert_eq!(disk_full(&[NodeError::Conflict]), PutError::Conflict);
         assert!(matches!(disk_full(&[]), PutError::NotEnoughReplicas { .. }));
     }
 }

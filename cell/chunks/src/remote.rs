@@ -3,7 +3,7 @@
 //! Two implementations: [`crate::peer::PeerClient`], and [`Loopback`] for cells inside one process.
 
 use crate::{
-    ChunkId, CopyError, ReadError,
+    ChunkId, NodeError, ReadError,
     local::LocalStore,
     payload::{Blocks, Chunk},
 };
@@ -20,7 +20,7 @@ pub trait Remote: Send + Sync {
     ///
     /// # Errors
     /// [`CopyError`]; the chunk may be durable there all the same.
-    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), CopyError>;
+    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError>;
 
     /// The verified blocks of a chunk of `peer` that cover bytes `range`.
     ///
@@ -58,10 +58,10 @@ impl Loopback {
 
 #[async_trait]
 impl Remote for Loopback {
-    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), CopyError> {
+    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
         match self.node(peer.node) {
             Some(store) => store.put(chunk.clone(), deadline).await,
-            None => Err(CopyError::Unreachable("it is gone".to_owned())),
+            None => Err(NodeError::Unreachable("it is gone".to_owned())),
         }
     }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// A copy that a node should have and lacks, or has damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct MissingCopy {
+pub struct MissingChunk {
     pub chunk: ChunkId,
     pub node: NodeId,
 }
@@ -24,14 +24,14 @@ pub struct Repairs {
 /// not referenced yet, and does not count as missing.
 #[derive(Debug, Default)]
 struct Waiting {
-    here: BTreeMap<MissingCopy, bool>,
-    elsewhere: BTreeMap<MissingCopy, bool>,
+    here: BTreeMap<MissingChunk, bool>,
+    elsewhere: BTreeMap<MissingChunk, bool>,
     /// Chunks of queued copies that no node has, each with whether it is unrecoverable: no other cell and no backup has it either.
     lost: BTreeMap<ChunkId, bool>,
 }
 
 impl Waiting {
-    fn set(&mut self, is_here: bool) -> &mut BTreeMap<MissingCopy, bool> {
+    fn set(&mut self, is_here: bool) -> &mut BTreeMap<MissingChunk, bool> {
         if is_here { &mut self.here } else { &mut self.elsewhere }
     }
 
@@ -48,7 +48,7 @@ impl Repairs {
     }
 
     /// Adds a missing copy. When its set is full, the copy is dropped and counted.
-    pub fn add(&self, missing: MissingCopy) {
+    pub fn add(&self, missing: MissingChunk) {
         let mut waiting = self.waiting.lock();
         let set = waiting.set(missing.node == self.node);
         if set.len() < REPAIRS_QUEUED_MAX {
@@ -60,7 +60,7 @@ impl Repairs {
     }
 
     /// Removes a copy that exists now or is not needed any more.
-    pub fn settle(&self, settled: &MissingCopy) {
+    pub fn settle(&self, settled: &MissingChunk) {
         let mut waiting = self.waiting.lock();
         waiting.set(settled.node == self.node).remove(settled);
         waiting.lost.remove(&settled.chunk);
@@ -68,7 +68,7 @@ impl Repairs {
     }
 
     /// Notes whether the index references the chunk.
-    pub fn judged(&self, copy: &MissingCopy, is_named: bool) {
+    pub fn judged(&self, copy: &MissingChunk, is_named: bool) {
         if let Some(known) = self.waiting.lock().set(copy.node == self.node).get_mut(copy) {
             *known = is_named;
         }
@@ -94,7 +94,7 @@ impl Repairs {
     /// Notes that no node has an intact copy of a chunk. Ignored unless a copy of it is queued, since [`Self::settle`] ends the note.
     pub fn note_lost(&self, chunk: ChunkId, is_unrecoverable: bool) {
         let mut waiting = self.waiting.lock();
-        let copies = || MissingCopy { chunk, node: NodeId(0) }..=MissingCopy { chunk, node: NodeId(u64::MAX) };
+        let copies = || MissingChunk { chunk, node: NodeId(0) }..=MissingChunk { chunk, node: NodeId(u64::MAX) };
         if waiting.here.range(copies()).chain(waiting.elsewhere.range(copies())).next().is_some() {
             *waiting.lost.entry(chunk).or_default() |= is_unrecoverable;
         }
@@ -124,7 +124,7 @@ impl Repairs {
     }
 
     /// All missing copies in the queue.
-    pub fn list(&self) -> Vec<MissingCopy> {
+    pub fn list(&self) -> Vec<MissingChunk> {
         let waiting = self.waiting.lock();
         waiting.here.keys().chain(waiting.elsewhere.keys()).copied().collect()
     }
@@ -138,10 +138,10 @@ mod tests {
     fn what_a_dead_node_lacks_does_not_crowd_out_what_this_one_does() {
         let (repairs, own) = (Repairs::new(NodeId(1)), |number| ChunkId { blob: number, index: 0 });
         for number in 0..REPAIRS_QUEUED_MAX as u128 + 10 {
-            repairs.add(MissingCopy { chunk: own(number), node: NodeId(2) });
+            repairs.add(MissingChunk { chunk: own(number), node: NodeId(2) });
         }
         assert_eq!((repairs.len(), repairs.here()), (REPAIRS_QUEUED_MAX, 0));
-        let mine = MissingCopy { chunk: own(7), node: NodeId(1) };
+        let mine = MissingChunk { chunk: own(7), node: NodeId(1) };
         repairs.add(mine);
         assert_eq!((repairs.here(), repairs.list()[0]), (1, mine));
         repairs.settle(&mine);
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn a_lost_chunk_is_not_waited_for_until_a_copy_is_found() {
         let (repairs, chunk) = (Repairs::new(NodeId(1)), ChunkId { blob: 7, index: 0 });
-        let mine = MissingCopy { chunk, node: NodeId(1) };
+        let mine = MissingChunk { chunk, node: NodeId(1) };
         repairs.note_lost(chunk, false);
         assert_eq!(repairs.lost(), [], "no copy is queued");
         repairs.add(mine);
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn what_has_no_name_yet_waits_and_is_not_missing() {
         let repairs = Repairs::new(NodeId(1));
-        let mine = MissingCopy { chunk: ChunkId { blob: 7, index: 0 }, node: NodeId(1) };
+        let mine = MissingChunk { chunk: ChunkId { blob: 7, index: 0 }, node: NodeId(1) };
         repairs.add(mine);
         repairs.judged(&mine, false);
         repairs.add(mine);

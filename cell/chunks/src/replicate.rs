@@ -4,13 +4,13 @@
 //! garbage.
 
 use crate::{
-    ChunkId, CopyError, GetError, OpenError, PutError, ReadError, Topology,
+    ChunkId, GetError, NodeError, OpenError, PutError, ReadError, Topology,
     disk::Disk,
     local::{LocalConfig, LocalStore},
     payload::{Blocks, Chunk, Payload},
     peer_breakers::PeerBreakers,
     remote::Remote,
-    repairs::{MissingCopy, Repairs},
+    repairs::{MissingChunk, Repairs},
     room::DiskSpaceWatch,
 };
 use arc_swap::ArcSwapOption;
@@ -137,24 +137,24 @@ impl Shared {
     }
 
     /// Stores a copy on one node.
-    pub async fn copy_to(&self, member: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), CopyError> {
+    pub async fn copy_to(&self, member: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
         if member.node == self.node {
             return self.local.put(chunk.clone(), deadline).await;
         }
         let deadline = deadline.min(self.env.clock.now() + COPY_TIMEOUT_MAX);
         let outcome = self.remote.put(member, chunk, deadline).await;
         match &outcome {
-            Err(CopyError::Unreachable(_) | CopyError::Deadline | CopyError::Stopping) => {
+            Err(NodeError::Unreachable(_) | NodeError::Deadline | NodeError::Stopping) => {
                 self.breakers.failed(member.node, self.env.clock.now());
             }
             Ok(())
             | Err(
-                CopyError::Full
-                | CopyError::Disk(_)
-                | CopyError::Conflict
-                | CopyError::Size { .. }
-                | CopyError::Damaged(_)
-                | CopyError::Protocol(_),
+                NodeError::Full
+                | NodeError::Disk(_)
+                | NodeError::Conflict
+                | NodeError::Size { .. }
+                | NodeError::Damaged(_)
+                | NodeError::Protocol(_),
             ) => self.breakers.answered(member.node),
         }
         outcome
@@ -187,6 +187,6 @@ impl Shared {
 
     /// Notes that `node` lacks a copy it should have.
     pub fn lacks(&self, chunk: ChunkId, node: NodeId) {
-        self.repairs.add(MissingCopy { chunk, node });
+        self.repairs.add(MissingChunk { chunk, node });
     }
 }

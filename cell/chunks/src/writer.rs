@@ -9,7 +9,7 @@
 //! - Only compaction may use a part of the reserve. An extent created there accepts no other chunks until the disk has room again.
 
 use crate::{
-    CopyError,
+    NodeError,
     disk::Disk,
     extent::{Extent, ExtentId},
     format::{FooterEntry, PAGE_BYTES, RecordHead, encode_table, footer_bytes, head_and_table_bytes, record_bytes},
@@ -43,7 +43,7 @@ pub struct WriteRequest {
     /// Current location of a chunk that compaction moves. Compaction points the chunk index to the copy after verifying it.
     pub moved_from: Option<Location>,
     /// Receives the outcome. When its receiver is gone, the chunk is not written.
-    pub done: oneshot::Sender<Result<Stored, CopyError>>,
+    pub done: oneshot::Sender<Result<Stored, NodeError>>,
     /// Permits for the chunk's bytes in the queue.
     pub budget: OwnedSemaphorePermit,
 }
@@ -226,12 +226,12 @@ impl Writer {
             if job.done.is_closed() {
                 metrics::counter!("bulkhead_chunk_writes_abandoned_total").increment(1);
             } else if job.deadline <= now {
-                answer(job, Err(CopyError::Deadline));
+                answer(job, Err(NodeError::Deadline));
             } else if job.moved_from.is_some() && self.index.get(id) != job.moved_from {
                 answer(job, Ok(Stored::Unneeded));
             } else if let (None, Some(present)) = (job.moved_from, self.index.get(id)) {
                 let same = (present.len, present.table_crc) == (len, head.table_crc);
-                answer(job, if same { Ok(Stored::Unneeded) } else { Err(CopyError::Conflict) });
+                answer(job, if same { Ok(Stored::Unneeded) } else { Err(NodeError::Conflict) });
             } else if ids.insert(id) {
                 records.push(Record { job, head, table });
             } else {
@@ -242,7 +242,7 @@ impl Writer {
     }
 
     /// Makes sure that the open extent has room for the record. An empty one always has.
-    fn make_room(&mut self, record: &Record) -> Result<(), CopyError> {
+    fn make_room(&mut self, record: &Record) -> Result<(), NodeError> {
         let needed = record_bytes(record.head.len);
         if let Some(full) = self.open.as_ref().filter(|open| !open.has_room(1, needed, self.extent_bytes)) {
             self.had_burst |= !record.is_moved() && self.clock.now() <= full.begun + PREFILL_AFTER_BURST_MAX;
@@ -253,7 +253,7 @@ impl Writer {
         }
         self.leave_reserve();
         let reserved = self.open.as_ref().is_some_and(|open| open.reserved);
-        if reserved && !record.is_moved() { Err(CopyError::Full) } else { Ok(()) }
+        if reserved && !record.is_moved() { Err(NodeError::Full) } else { Ok(()) }
     }
 
     /// An extent created in the reserve accepts all writes once the disk has room again.
@@ -264,7 +264,7 @@ impl Writer {
         }
     }
 
-    fn begin(&mut self, is_moved: bool) -> Result<OpenExtent, CopyError> {
+    fn begin(&mut self, is_moved: bool) -> Result<OpenExtent, NodeError> {
         self.health.writable()?;
         let begun = self.try_begin(is_moved);
         if let Err(error) = &begun {
@@ -298,7 +298,7 @@ impl Writer {
 
     /// Writes records that fit the open extent, syncs once, and answers them.
     fn write(&mut self, records: Vec<Record>) {
-        let Some(mut open) = self.open.take() else { return fail(records, &CopyError::Stopping) };
+        let Some(mut open) = self.open.take() else { return fail(records, &NodeError::Stopping) };
         let bytes = records.iter().map(|record| u64::from(record.head.len)).sum::<u64>();
         let entries = open.place(&records);
         let written = self.timed("bulkhead_chunk_write_seconds", || write_records(&open.extent, &entries, &records));
@@ -407,20 +407,20 @@ fn write_records(extent: &Extent, entries: &[FooterEntry], records: &[Record]) -
     extent.file.write_at(&mut buffers, first.offset)
 }
 
-fn copy_error(error: &io::Error) -> CopyError {
+fn copy_error(error: &io::Error) -> NodeError {
     match error.kind() {
-        io::ErrorKind::StorageFull => CopyError::Full,
-        _ => CopyError::Disk(error.to_string()),
+        io::ErrorKind::StorageFull => NodeError::Full,
+        _ => NodeError::Disk(error.to_string()),
     }
 }
 
-fn fail(records: Vec<Record>, error: &CopyError) {
+fn fail(records: Vec<Record>, error: &NodeError) {
     for record in records {
         answer(record.job, Err(error.clone()));
     }
 }
 
-fn answer(job: WriteRequest, outcome: Result<Stored, CopyError>) {
+fn answer(job: WriteRequest, outcome: Result<Stored, NodeError>) {
     let WriteRequest { done, budget, .. } = job;
     // The receiver may be gone.
     drop(done.send(outcome));

@@ -22,11 +22,11 @@ use super::{
     },
     replication::Replication,
     residence::{AccountSecret, KeyRegion, Residence},
-    restore::Restore,
     undo::{Before, Shares, UndoDays, UndoLog, transfer::LogPosition},
     version::{BucketTags, Marker, VersionId},
     website::Website,
 };
+use crate::rewind::Rewind;
 
 macro_rules! try_each {
     ($input:ident: $($record:ty),+ $(,)?) => { $(comes_back::<$record>($input);)+ };
@@ -39,7 +39,7 @@ pub fn records(input: &[u8]) {
         Identity, KeyUse, Lifecycle, LifecyclePass, LifecycleReport, LimitsRecord, ManagedPolicy, Marker, Object, OpenEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, Revision, Segment, Settings, BucketDigest, BucketTags, Feed, FeedEntry, Logging, Upload, Usage, UserKey, VersionId, Website,
         Alias, NamedKey,
-        AccountKey, RootKeys, Residence, AccountSecret, Before, Restore, Shares, UndoDays, UndoLog, LogPosition, Replication, KeyRegion,
+        AccountKey, RootKeys, Residence, AccountSecret, Before, Rewind, Shares, UndoDays, UndoLog, LogPosition, Replication, KeyRegion,
     }
     if let Ok(object) = decode::<Object>(input) {
         let head = decode::<ObjectHead>(input).expect("an object has a head");

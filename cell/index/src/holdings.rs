@@ -17,7 +17,7 @@ use bulkhead_model::{
     },
     holdings::{Adder, HoldingsSum},
 };
-use bulkhead_moves::Standing;
+use bulkhead_moves::Presence;
 use bulkhead_replica::{Cursor, Reader, StoreError};
 use std::{cmp::Reverse, collections::HashMap};
 
@@ -170,9 +170,9 @@ fn each_account(
 
 /// The epoch at which the cell holds an account; `None` for a copy. A fenced account is the cell's until it is told otherwise.
 fn held_at(view: &dyn Reader, account: AccountId) -> Result<Option<Epoch>, StoreError> {
-    Ok(match residence::of(view, account)?.standing {
-        Standing::Serving { epoch } | Standing::Fenced { epoch } => Some(epoch),
-        Standing::Copy { .. } | Standing::Absent { .. } => None,
+    Ok(match residence::of(view, account)?.presence {
+        Presence::Serving { epoch } | Presence::Fenced { epoch } => Some(epoch),
+        Presence::Copy { .. } | Presence::Absent { .. } => None,
     })
 }
 

@@ -32,7 +32,7 @@ pub mod record;
 pub mod recovery;
 pub mod replication;
 pub mod residence;
-pub mod restore;
+pub mod rewind;
 pub mod seal;
 pub mod testing;
 pub mod traffic;

@@ -14,7 +14,7 @@ use bulkhead_model::{
     },
     tombstone::Tombstone,
 };
-use bulkhead_moves::{Standing, backup, call};
+use bulkhead_moves::{Presence, backup, call};
 use bulkhead_replica::{Reader, StoreError};
 use serde::{Deserialize, Serialize};
 
@@ -63,10 +63,10 @@ fn copy(
     account: AccountId,
     residence: &Residence,
 ) -> Result<Option<HeldCopy>, StoreError> {
-    let (epoch, is_fenced) = match residence.standing {
-        Standing::Copy { began } => (began, false),
-        Standing::Fenced { epoch } => (epoch, true),
-        Standing::Absent { .. } | Standing::Serving { .. } => return Ok(None),
+    let (epoch, is_fenced) = match residence.presence {
+        Presence::Copy { began } => (began, false),
+        Presence::Fenced { epoch } => (epoch, true),
+        Presence::Absent { .. } | Presence::Serving { .. } => return Ok(None),
     };
     let Some(mut record) = keys::accounts::record(account).get(view)? else { return Ok(None) };
     record.epoch = epoch;

@@ -124,7 +124,7 @@ pub fn revision(marks: &Marks) -> u64 {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReplicaCommand {
+pub enum ReplicationCommand {
     /// Stores a version that was made elsewhere.
     Receive { bucket: BucketId, key: String, version: Received },
     /// Sets the status of versions, unless their revision is another by now.

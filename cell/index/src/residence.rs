@@ -1,4 +1,4 @@
-//! The index's records of accounts that move between cells: their standing here, and the pages that are imported into a copy.
+//! The index's records of accounts that move between cells: their presence here, and the pages that are imported into a copy.
 //!
 //! The record of an account that the cell does not serve has epoch 0, which no router sends. So the check of the epoch needs no other row.
 
@@ -9,7 +9,7 @@ use super::{
 };
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp};
 use bulkhead_moves::{
-    Order, Standing,
+    Order, Presence,
     call::Terms,
     discard::{DiscardProof, RESTORE_FOLLOWER},
 };
@@ -23,7 +23,7 @@ pub const NOT_SERVED: Epoch = Epoch(0);
 /// An account that has taken part in a move. The row outlives the account, so that late orders are refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Residence {
-    pub standing: Standing,
+    pub presence: Presence,
     /// Pages that the copy has imported.
     pub step: u64,
     pub position: Position,
@@ -44,12 +44,12 @@ impl Residence {
 
     /// The residence of an account as its record implies it, if it has no row of its own. The record's epoch counts while the cell serves it.
     pub fn of(stored: Option<Self>, epoch: Option<Epoch>) -> Self {
-        let served = epoch.map(|epoch| Standing::Serving { epoch });
+        let served = epoch.map(|epoch| Presence::Serving { epoch });
         match stored {
-            Some(stored) if stored.standing.is_withheld() => stored,
-            Some(stored) => Self { standing: served.unwrap_or(stored.standing), ..stored },
+            Some(stored) if stored.presence.is_withheld() => stored,
+            Some(stored) => Self { presence: served.unwrap_or(stored.presence), ..stored },
             None => Self {
-                standing: served.unwrap_or(Standing::Absent { after: NOT_SERVED }),
+                presence: served.unwrap_or(Presence::Absent { after: NOT_SERVED }),
                 step: 0,
                 position: Position::default(),
                 claims: ClaimId(0),
@@ -69,7 +69,7 @@ pub fn of(view: &dyn Reader, account: AccountId) -> Result<Residence, StoreError
 
 /// Whether the cell has rows of an account that it must neither serve nor change.
 pub fn is_withheld(view: &dyn Reader, account: AccountId) -> Result<bool, StoreError> {
-    Ok(keys::meta::residence(account).get(view)?.is_some_and(|residence| residence.standing.is_withheld()))
+    Ok(keys::meta::residence(account).get(view)?.is_some_and(|residence| residence.presence.is_withheld()))
 }
 
 /// How far a copy has read the account in its source.

@@ -1,11 +1,8 @@
 //! Runs compaction: lets the chunk store compact extents that are mostly garbage, and empty its trash after the index was asked about it.
 //! When tenants and compaction leave the disk alone, a spare extent is prefilled.
 
-use super::{
-    Context, Job, Progress, blocking,
-    pace::of_what_is_left,
-    survey::{Copies, Survey},
-};
+use super::{Context, Job, Progress, blocking, pace::of_what_is_left, survey::Survey};
+use crate::survey::Holders;
 use async_trait::async_trait;
 use bulkhead_cell_chunks::{Budget, ChunkId, Emptied, Inspect, Outcome};
 use bulkhead_cell_index::bytes::{Bytes, Verdict};
@@ -43,9 +40,9 @@ impl Inspect for Inspector {
         let survey = Survey::of(chunks, elsewhere.iter().copied().collect(), &env.clock).await;
         for chunk in elsewhere {
             match survey.copies(chunk, &chunks.placed_on(chunk)) {
-                Copies::All | Copies::Enough => {}
+                Holders::All | Holders::Enough => {}
                 // The next census frees it, if that is safe.
-                Copies::TooFew | Copies::Unknown => here.push(chunk),
+                Holders::TooFew | Holders::Unknown => here.push(chunk),
             }
         }
         Ok(here)

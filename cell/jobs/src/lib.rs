@@ -15,7 +15,7 @@ pub mod outbox;
 pub mod pace;
 pub mod purge;
 pub mod repair;
-pub mod restore;
+pub mod rewind;
 pub mod root_keys;
 pub mod scrub;
 pub mod start_room;

@@ -15,7 +15,7 @@ use bulkhead_cell_ops::{
     logging::{LogObject, deliver},
 };
 use bulkhead_model::{AccountId, Timestamp, settings::ACCESS_LOG_SECONDS};
-use bulkhead_moves::Standing;
+use bulkhead_moves::Presence;
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
@@ -85,8 +85,8 @@ impl LogDelivery {
 
     /// Whether another cell serves the account now. One that is fenced may be served here again.
     fn has_left(&self, account: AccountId) -> Result<bool, OpError> {
-        let standing = residence::of(self.cell.index.local().reader(), account)?.standing;
-        Ok(matches!(standing, Standing::Copy { .. } | Standing::Absent { .. }))
+        let presence = residence::of(self.cell.index.local().reader(), account)?.presence;
+        Ok(matches!(presence, Presence::Copy { .. } | Presence::Absent { .. }))
     }
 }
 

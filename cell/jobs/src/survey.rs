@@ -48,19 +48,19 @@ impl Survey {
     }
 
     /// Compares the known copies of a chunk with the nodes that should have one.
-    pub fn copies(&self, chunk: ChunkId, replicas: &[Member]) -> Copies {
+    pub fn copies(&self, chunk: ChunkId, replicas: &[Member]) -> Holders {
         let has = || replicas.iter().map(|member| self.has(member.node, chunk));
         let there = has().filter(|has| *has == Some(true)).count();
         if there < COPIES_NEEDED {
-            return if has().any(|has| has.is_none()) { Copies::Unknown } else { Copies::TooFew };
+            return if has().any(|has| has.is_none()) { Holders::Unknown } else { Holders::TooFew };
         }
-        if there == replicas.len() { Copies::All } else { Copies::Enough }
+        if there == replicas.len() { Holders::All } else { Holders::Enough }
     }
 }
 
 /// The copies of a chunk, compared with those that it should have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Copies {
+pub enum Holders {
     All,
     /// Enough to acknowledge a write. Repair makes the others.
     Enough,
@@ -88,15 +88,15 @@ mod tests {
             Survey { held }.copies(chunk, &replicas)
         };
         for (said, expected) in [
-            (&[(1, true), (2, true), (3, true)][..], Copies::All),
-            (&[(1, true), (2, true), (3, false)], Copies::Enough),
-            (&[(1, true), (2, true)], Copies::Enough),
-            (&[(1, true), (2, false), (4, true)], Copies::Unknown),
-            (&[(1, true), (2, false), (3, false), (4, true)], Copies::TooFew),
-            (&[], Copies::Unknown),
+            (&[(1, true), (2, true), (3, true)][..], Holders::All),
+            (&[(1, true), (2, true), (3, false)], Holders::Enough),
+            (&[(1, true), (2, true)], Holders::Enough),
+            (&[(1, true), (2, false), (4, true)], Holders::Unknown),
+            (&[(1, true), (2, false), (3, false), (4, true)], Holders::TooFew),
+            (&[], Holders::Unknown),
         ] {
             assert_eq!(copies(said), expected, "{said:?}");
         }
-        assert_eq!(Survey::default().copies(chunk, &[]), Copies::TooFew, "the cell's nodes are not known");
+        assert_eq!(Survey::default().copies(chunk, &[]), Holders::TooFew, "the cell's nodes are not known");
     }
 }

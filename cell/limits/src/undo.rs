@@ -1,4 +1,4 @@
-//! Bounds of undo logs and restores.
+//! Bounds of undo logs and rewinds.
 
 use super::{EPOCH_ROTATION, GARBAGE_LINGER};
 use bulkhead_model::names::KEY_BYTES_MAX;
@@ -22,16 +22,16 @@ pub const SHORTAGE_MARGIN_FRACTION: u64 = 3;
 /// Time after the grace period for the upload epochs of released blobs to close, and for garbage collection and compaction to run.
 pub const SPACE_RETURNS_AFTER_GRACE: Duration = EPOCH_ROTATION.saturating_add(GARBAGE_LINGER);
 
-/// How often the leader looks for restores that have begun.
-pub const RESTORE_LOOK: Duration = Duration::from_secs(1);
-/// Keys that one page of a restore compares.
+/// How often the leader looks for rewinds that have begun.
+pub const REWIND_LOOK: Duration = Duration::from_secs(1);
+/// Keys that one page of a rewind compares.
 pub const COMPARED_PER_PAGE: u64 = 20_000;
 /// Objects and their blobs that one page changes. The last object may have more blobs. All requests of the cell wait while a page is applied.
-pub const RESTORED_PER_PAGE: usize = 64;
-const _: () = assert!(RESTORED_PER_PAGE * (KEY_BYTES_MAX + 8) < 1 << 20, "a page must fit an entry of the log");
+pub const REWOUND_PER_PAGE: usize = 64;
+const _: () = assert!(REWOUND_PER_PAGE * (KEY_BYTES_MAX + 8) < 1 << 20, "a page must fit an entry of the log");
 /// Users, groups, roles and policies that one page changes: so many that they mostly change together.
 pub const IDENTITIES_PER_PAGE: usize = 2_000;
 /// Paused lifecycle rules of one bucket whose ids the admin API lists.
 pub const PAUSED_RULES_SHOWN: usize = 3;
-/// Failures whose reasons a restore keeps.
-pub const RESTORE_FAILURES_KEPT: usize = 20;
+/// Failures whose reasons a rewind keeps.
+pub const REWIND_FAILURES_KEPT: usize = 20;

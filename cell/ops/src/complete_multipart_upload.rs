@@ -4,11 +4,12 @@ use super::{
     Caller, NodeContext, OpError,
     bucket::{self, Target},
     context::unexpected,
-    data_keys::{Shown, Wanted, check_customer_key, check_repeated},
+    data_keys::{Shown, check_customer_key, check_repeated},
     error::Digest,
     read::Expiry,
     uploads,
 };
+use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::{Command, CompleteUpload, Condition, Done, ListedPart, Refusal},
     lifecycle::Subject,
@@ -32,7 +33,7 @@ pub struct Request {
     pub kind: Option<ChecksumKind>,
     /// `x-amz-mp-object-size`.
     pub len: Option<u64>,
-    pub encryption: Wanted,
+    pub encryption: RequestedEncryption,
 }
 
 /// A part as the client lists it.
@@ -224,7 +225,7 @@ mod tests {
             checksum: None,
             kind: None,
             len: None,
-            encryption: Wanted::default(),
+            encryption: RequestedEncryption::default(),
         }
     }
 

@@ -4,7 +4,7 @@ use super::{
     Caller, OpError, bucket::AGAIN, budget::Budgets, grantees::CanonicalIds, initiator::Initiators, md5_pool::Md5Pool,
     streamed::StreamedUploads, upload_body::ChunkingPolicy,
 };
-use crate::{drill::Drill, encryption::Keyring, journal::Journals, names::Names};
+use crate::{encryption::Keyring, faults::FaultInjector, journal::Journals, names::Names};
 use bulkhead_cell_admission::Admission;
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{
@@ -43,7 +43,7 @@ pub struct NodeContext {
     /// Inline and chunk sizes of object bodies.
     pub cut: ChunkingPolicy,
     /// The cell's certification state; `None` on a node that cannot be certified.
-    pub drill: Option<Drill>,
+    pub injector: Option<FaultInjector>,
     /// The length of a day for lifecycle rules.
     pub days: Days,
     pub settings: Live,
@@ -83,7 +83,7 @@ impl NodeContext {
             md5_pool: Md5Pool::default(),
             admission,
             cut,
-            drill: None,
+            injector: None,
             days: Days::default(),
             settings: Live::default(),
             key_uses: KeyUses::default(),
@@ -141,13 +141,13 @@ impl NodeContext {
     }
 
     /// Adds the certification state.
-    pub fn marked(self, drill: Drill) -> Self {
-        Self { drill: Some(drill), ..self }
+    pub fn marked(self, injector: FaultInjector) -> Self {
+        Self { injector: Some(injector), ..self }
     }
 
     /// Whether the cell is being certified. If so, only accounts reserved for certification may create buckets.
     pub(super) fn is_certifying(&self) -> bool {
-        self.drill.as_ref().is_some_and(Drill::is_certifying)
+        self.injector.as_ref().is_some_and(FaultInjector::is_certifying)
     }
 
     /// The deadline of a commit that starts now, after the body has arrived.

@@ -6,13 +6,14 @@ use super::{
     bucket,
     conditions::{self, ReadConditions, Verdict},
     context::{replayed, unexpected},
-    data_keys::{self, CustomerKey, DataKey, Place, Shown, Wanted},
+    data_keys::{self, CustomerKey, DataKey, Place, Shown},
     put_object::{self, New},
     read::{self, Expiry},
     retention,
     store::{self, Content},
     validate,
 };
+use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::{Condition, Done, Refusal},
     history::Found,
@@ -68,7 +69,7 @@ pub struct Request {
     /// Retention and legal hold, which are never copied. Its tags do not count.
     pub lock: Marks,
     /// The encryption of the new object. The source's is never copied.
-    pub encryption: Wanted,
+    pub encryption: RequestedEncryption,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use bulkhead_cell_index::{
     residence,
 };
 use bulkhead_model::{ClaimId, names, settings::BUCKETS_WITH_ACLS};
-use bulkhead_moves::Standing;
+use bulkhead_moves::Presence;
 use bulkhead_s3::Call;
 
 /// The claim id of a name that was not claimed. The control plane's ids begin at 1.
@@ -98,12 +98,12 @@ async fn check_eviction(cell: &NodeContext, caller: &Caller, name: &str) -> Resu
     }
     let view = cell.view(caller).await?;
     let Some(other) = view.bucket(name)?.filter(|known| known.owner != caller.account) else { return Ok(()) };
-    match residence::of(view.reader(), other.owner)?.standing {
-        Standing::Serving { .. } => Err(Refusal::BucketAlreadyExists.into()),
-        Standing::Fenced { .. } => {
+    match residence::of(view.reader(), other.owner)?.presence {
+        Presence::Serving { .. } => Err(Refusal::BucketAlreadyExists.into()),
+        Presence::Fenced { .. } => {
             Err(OpError::NamesUnavailable("an earlier bucket of this name is still being removed".into()))
         }
-        Standing::Copy { .. } | Standing::Absent { .. } => Ok(()),
+        Presence::Copy { .. } | Presence::Absent { .. } => Ok(()),
     }
 }
 

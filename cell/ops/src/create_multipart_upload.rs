@@ -3,10 +3,11 @@
 use super::{
     Caller, NodeContext, OpError, bucket, checksum,
     context::unexpected,
-    data_keys::{self, Shown, Wanted},
+    data_keys::{self, Shown},
     read::Expiry,
     retention, validate,
 };
+use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::{Command, Done},
     encryption::Encryption,
@@ -25,7 +26,7 @@ pub struct Request {
     pub kind: Option<ChecksumKind>,
     /// Tags, retention and legal hold of the object that the upload becomes.
     pub marks: Marks,
-    pub encryption: Wanted,
+    pub encryption: RequestedEncryption,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use std::fmt;
 
 /// The encryption that a request for a new object asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct RequestedEncryption {
     /// `None` is the bucket's default.
     pub method: Option<Method>,
     /// See [`NamedKeyUse::bucket_key`]. `None` is the bucket's default.
@@ -36,7 +36,7 @@ pub enum Method {
     Customer(CustomerKey),
 }
 
-impl Wanted {
+impl RequestedEncryption {
     /// The customer's key, if the request has one.
     pub fn customer_key(&self) -> Option<&CustomerKey> {
         match &self.method {
@@ -151,7 +151,7 @@ pub(super) async fn choose(
     cell: &NodeContext,
     caller: &Caller,
     target: &Target,
-    wanted: &Wanted,
+    wanted: &RequestedEncryption,
     is_costly: bool,
 ) -> Result<Chosen, OpError> {
     // As in S3, access logs have SSE-S3 whatever their bucket says.
@@ -240,7 +240,7 @@ pub fn successor(view: &IndexView, (theirs, own): (&OpenKey, &OpenKey), kind: &K
 const BLOCKED: &str = "This bucket has blocked upload requests that specify Server Side Encryption with Customer provided \
                        keys (SSE-C). Use another type, or allow it: PutBucketEncryption with BlockedEncryptionTypes NONE.";
 
-fn method(wanted: &Wanted, configured: &BucketEncryption) -> Method {
+fn method(wanted: &RequestedEncryption, configured: &BucketEncryption) -> Method {
     wanted.method.clone().unwrap_or_else(|| match &configured.default.key {
         DefaultKey::Account => Method::Account,
         DefaultKey::Named(key) => Method::Named { key: key.clone(), context: EncryptionContext::new() },
@@ -303,7 +303,7 @@ const WRONG_KEY: &str = "The provided encryption parameters did not match the on
 ///
 /// # Errors
 /// [`OpError::InvalidRequest`] when it names another method than the upload has.
-pub(super) fn check_repeated(wanted: &Wanted, upload: Option<&Encryption>) -> Result<(), OpError> {
+pub(super) fn check_repeated(wanted: &RequestedEncryption, upload: Option<&Encryption>) -> Result<(), OpError> {
     match (&wanted.method, upload.map(|upload| &upload.kind)) {
         (None | Some(Method::Customer(_)), _) | (Some(Method::Account), Some(KeyKind::Account)) => Ok(()),
         (Some(Method::Named { key, context }), Some(KeyKind::Named(named)))

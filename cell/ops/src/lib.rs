@@ -24,11 +24,11 @@ pub mod delete_object;
 pub mod delete_objects;
 pub mod digests;
 pub mod download_body;
-pub mod drill;
 pub mod encrypt_object;
 pub mod encryption;
 pub mod error;
 pub mod etag;
+pub mod faults;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod get_acl;

@@ -5,13 +5,14 @@ use super::{
     body::Body,
     bucket::{self, Target},
     context::{replayed, unexpected},
-    data_keys::{self, Chosen, Shown, Wanted},
+    data_keys::{self, Chosen, Shown},
     read::Expiry,
     retention,
     store::{self, StoredBody},
     upload_body::Ingested,
     validate,
 };
+use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     apply::condition,
     command::{self, Command, Condition, Done},
@@ -29,7 +30,7 @@ pub struct Request {
     pub headers: ContentHeaders,
     pub condition: Condition,
     pub marks: Marks,
-    pub encryption: Wanted,
+    pub encryption: RequestedEncryption,
     pub body: Body,
 }
 

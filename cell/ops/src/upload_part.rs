@@ -5,11 +5,12 @@ use super::{
     body::{Body, StatedChecksum},
     bucket::{self, Target},
     context::unexpected,
-    data_keys::{DataKey, Shown, Wanted},
+    data_keys::{DataKey, Shown},
     store::{self, StoredBody},
     upload_body::{ChunkingPolicy, Ingested},
     uploads, validate,
 };
+use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::{Command, Done},
     record::{self, Checksum, Etag, Upload, UploadId},
@@ -23,7 +24,7 @@ pub struct Request {
     pub upload: UploadId,
     /// 1 to [`bulkhead_cell_limits::PART_NUMBER_MAX`].
     pub number: u16,
-    pub encryption: Wanted,
+    pub encryption: RequestedEncryption,
     pub body: Body,
 }
 

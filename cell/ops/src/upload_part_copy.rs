@@ -6,11 +6,12 @@ use super::{
     bucket,
     context::replayed,
     copy_object::{Source, TOO_LARGE, find},
-    data_keys::{Shown, Wanted},
+    data_keys::Shown,
     store::{self, Content},
     upload_part::{Part, Response, store_part},
     uploads, validate,
 };
+use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::Done,
     record::{self, Bucket, UploadId},
@@ -30,7 +31,7 @@ pub struct Request {
     pub key: String,
     pub upload: UploadId,
     pub number: u16,
-    pub encryption: Wanted,
+    pub encryption: RequestedEncryption,
 }
 
 /// Also returns the version that was copied, if its bucket has versioning.

@@ -7,8 +7,9 @@ use super::{
     Caller, NodeContext, OpError,
     authorise::Resource,
     bucket::Target,
-    data_keys::{self, DataKey, Wanted},
+    data_keys::{self, DataKey},
 };
+use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::Refusal,
     encryption::KeyKind,
@@ -44,7 +45,7 @@ pub(super) async fn key(
     caller: &Caller,
     target: &Target,
     upload: &Upload,
-    wanted: &Wanted,
+    wanted: &RequestedEncryption,
 ) -> Result<Option<DataKey>, OpError> {
     let stored = upload.encryption.as_ref();
     data_keys::check_repeated(wanted, stored)?;

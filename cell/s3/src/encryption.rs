@@ -8,7 +8,7 @@ use super::{
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::encryption::EncryptionContext;
 use bulkhead_cell_limits::encryption::{CONTEXT_BYTES_MAX, KEY_NAME_BYTES_MAX};
-use bulkhead_cell_ops::data_keys::{CustomerKey, Method, Shown, Wanted};
+use bulkhead_cell_ops::data_keys::{CustomerKey, Method, RequestedEncryption, Shown};
 use bulkhead_model::headers;
 use bulkhead_s3::Call;
 use http::{HeaderMap, HeaderValue};
@@ -87,7 +87,7 @@ pub fn check_names(call: Call, head: &Head) -> Result<(), Error> {
 ///
 /// # Errors
 /// When a header is malformed, or two contradict each other.
-pub fn wanted(head: &Head) -> Result<Wanted, Error> {
+pub fn wanted(head: &Head) -> Result<RequestedEncryption, Error> {
     let (algorithm, key, context) = (head.text(ALGORITHM)?, head.text(KEY_ID)?, head.text(CONTEXT)?);
     let method = match (algorithm, CUSTOMER.read(head)?) {
         (Some(_), Some(_)) => {
@@ -106,7 +106,10 @@ pub fn wanted(head: &Head) -> Result<Wanted, Error> {
         (None, customer) => customer.map(Method::Customer),
     };
     let bucket_key = head.text(BUCKET_KEY)?.map(|text| text.to_ascii_lowercase().parse()).transpose();
-    Ok(Wanted { method, bucket_key: bucket_key.map_err(|_| invalid(format!("{BUCKET_KEY} must be true or false.")))? })
+    Ok(RequestedEncryption {
+        method,
+        bucket_key: bucket_key.map_err(|_| invalid(format!("{BUCKET_KEY} must be true or false.")))?,
+    })
 }
 
 /// Whether an algorithm is that of SSE-KMS, and not that of SSE-S3.

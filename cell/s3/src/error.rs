@@ -357,9 +357,9 @@ fn refused(refusal: &Refusal) -> Error {
         | Refusal::TooManyFollowers { .. }
         | Refusal::NotFollowed
         | Refusal::ImportSkips { .. }
-        | Refusal::Standing(_)
+        | Refusal::Presence(_)
         | Refusal::ClockBehind
-        | Refusal::RestoreRuns
+        | Refusal::RewindRuns
         | Refusal::OutsideUndoLog
         | Refusal::MayBeLastCopy
         | Refusal::NotImported => Code::InternalError,

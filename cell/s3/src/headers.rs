@@ -99,7 +99,7 @@ fn mail_safe(value: &str) -> Cow<'_, str> {
 
 /// The optional headers that a request asks for.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Wanted {
+pub struct OptionalHeaders {
     /// `x-amz-checksum-mode: ENABLED`, and the body is exactly what the checksum covers.
     pub checksum: bool,
     /// `?partNumber=`
@@ -110,7 +110,7 @@ pub struct Wanted {
 ///
 /// # Errors
 /// When an override in the query is not a valid header value.
-pub fn object_headers(object: &ObjectHead, wanted: Wanted, request: &Head) -> Result<HeaderMap, Error> {
+pub fn object_headers(object: &ObjectHead, wanted: OptionalHeaders, request: &Head) -> Result<HeaderMap, Error> {
     let mut map = HeaderMap::with_capacity(16);
     map.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     put(&mut map, header::ETAG, &format!("\"{}\"", etag::show(&object.etag)))?;
@@ -261,7 +261,7 @@ mod tests {
         }
     }
 
-    fn answer(head: &ObjectHead, wanted: Wanted, uri: &'static str) -> HeaderMap {
+    fn answer(head: &ObjectHead, wanted: OptionalHeaders, uri: &'static str) -> HeaderMap {
         object_headers(head, wanted, &request("GET", uri, &[])).expect("valid")
     }
 
@@ -285,7 +285,7 @@ mod tests {
         let stored = content_headers(&sent).expect("text");
         assert_eq!(stored.content_encoding.as_deref(), Some("gzip"));
         assert_eq!(stored.user, [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]);
-        let answer = answer(&head(stored), Wanted::default(), "/b/k");
+        let answer = answer(&head(stored), OptionalHeaders::default(), "/b/k");
         for name in sent.headers.keys().filter(|name| ![header::CONTENT_ENCODING, header::HOST].contains(name)) {
             assert_eq!(answer.get(name), sent.headers.get(name), "{name}");
         }
@@ -314,7 +314,7 @@ mod tests {
     fn metadata_beyond_ascii_comes_back_as_in_a_mail() {
         let stored =
             content_headers(&request("PUT", "/b/k", &[("x-amz-meta-name", "Müller"), ("x-amz-meta-a", "b c")]));
-        let answer = answer(&head(stored.expect("text")), Wanted::default(), "/b/k");
+        let answer = answer(&head(stored.expect("text")), OptionalHeaders::default(), "/b/k");
         assert_eq!(answer["x-amz-meta-name"], "=?UTF-8?B?TcO8bGxlcg==?=");
         assert_eq!(answer["x-amz-meta-a"], "b c");
     }
@@ -322,12 +322,12 @@ mod tests {
     #[test]
     fn a_checksum_and_the_number_of_parts_are_told_when_asked_for() {
         let head = head(ContentHeaders::default());
-        let whole = answer(&head, Wanted { checksum: true, part: false }, "/b/k");
+        let whole = answer(&head, OptionalHeaders { checksum: true, part: false }, "/b/k");
         assert_eq!(
             (&whole["x-amz-checksum-crc32"], &whole[CHECKSUM_TYPE]),
             (&value("AAAAAQ==-2"), &value("COMPOSITE"))
         );
-        let part = answer(&head, Wanted { checksum: true, part: true }, "/b/k?partNumber=1");
+        let part = answer(&head, OptionalHeaders { checksum: true, part: true }, "/b/k?partNumber=1");
         assert_eq!((&part["x-amz-checksum-crc32"], &part[PARTS_COUNT]), (&value("AAAAAQ=="), &value("2")));
     }
 
@@ -335,13 +335,13 @@ mod tests {
     fn the_query_overrides_headers_of_the_answer() {
         let answer = answer(
             &head(ContentHeaders::default()),
-            Wanted::default(),
+            OptionalHeaders::default(),
             "/b/k?response-content-type=text%2Fhtml&response-expires=never",
         );
         assert_eq!((&answer[header::CONTENT_TYPE], &answer[header::EXPIRES]), (&value("text/html"), &value("never")));
         let bad = object_headers(
             &head(ContentHeaders::default()),
-            Wanted::default(),
+            OptionalHeaders::default(),
             &request("GET", "/b/k?response-content-type=a%0Ab", &[]),
         );
         assert!(bad.is_err());

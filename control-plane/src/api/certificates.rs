@@ -2,10 +2,14 @@
 
 use super::{Api, extract::Body};
 use axum::{Extension, extract::State};
-use bulkhead_model::api::control_plane::{Process, ReportCertificates};
+use bulkhead_model::api::control_plane::{Process, ReportTlsCertificates};
 use bulkhead_service::http::Peer;
 
-pub async fn report(State(api): State<Api>, peer: Option<Extension<Peer>>, Body(mut report): Body<ReportCertificates>) {
+pub async fn report(
+    State(api): State<Api>,
+    peer: Option<Extension<Peer>>,
+    Body(mut report): Body<ReportTlsCertificates>,
+) {
     // A router that listens on all addresses does not know at which one it is called.
     if let (Process::Router { admin }, Some(Extension(Peer(from)))) = (&mut report.process, peer)
         && admin.ip().is_unspecified()

@@ -14,7 +14,7 @@ use bulkhead_model::{
     api::control_plane::{BeginFailover, CopyAtStake},
 };
 use bulkhead_moves::{
-    Link, Standing,
+    Link, Presence,
     call::{self, Call},
     discard::{self, DiscardProof},
 };
@@ -69,10 +69,10 @@ pub(super) async fn choose(
 async fn is_complete(link: &Link, is_stale: bool) -> Result<bool, call::Failure> {
     let status = link.status().await?;
     // A deposed cell stays fenced until another cell has its unsent versions, and has the whole account meanwhile.
-    if is_stale && matches!(status.standing, Standing::Fenced { .. }) {
+    if is_stale && matches!(status.presence, Presence::Fenced { .. }) {
         return Ok(true);
     }
-    if !matches!(status.standing, Standing::Copy { .. }) || status.read_to.is_none() {
+    if !matches!(status.presence, Presence::Copy { .. }) || status.read_to.is_none() {
         return Ok(false);
     }
     Ok(!is_stale || !link.call::<bool>(&Call::IsProvisional).await?)
@@ -96,7 +96,7 @@ pub(super) async fn fail_over(api: &Api, home: &CellId, Usable { link, is_stale 
 }
 
 pub(super) async fn is_served(api: &Api, cell: &CellId, account: AccountId) -> bool {
-    moving::status(api, cell, account).await.is_ok_and(|status| matches!(status.standing, Standing::Serving { .. }))
+    moving::status(api, cell, account).await.is_ok_and(|status| matches!(status.presence, Presence::Serving { .. }))
 }
 
 /// Marks copies as unwanted, so that they are deleted after the account has been read in its cell. With `force` they are deleted now.

@@ -85,7 +85,7 @@ use bulkhead_model::{
             Account, AtStake, AuditEntry, Bucket, Cell, CellLoad, CellNodeJobs, CellStorage, Changes, ClaimBucket,
             Claimed, CreateAccount, CreateToken, CreateUser, CreateUserKey, CreatedAccount, CreatedKey, CreatedToken,
             DnsPage, Explained, Fleet, Key, KeyOwner, MetricsTarget, NodeQuarantine, Operation, Quota, Recovery,
-            ReportCertificates, Reservation, RollBackSetting, SetSetting, Setting, SettingsFor, StampCell, Status,
+            ReportTlsCertificates, Reservation, RollBackSetting, SetSetting, Setting, SettingsFor, StampCell, Status,
             Token, WrittenOffAccount,
         },
         health::Health,
@@ -572,7 +572,7 @@ fn of_machines(routes: Routes) -> Routes {
         .call(
             Call::put("/v1/certificates", "Report which TLS certificates a process uses.")
                 .machines()
-                .takes::<ReportCertificates>(),
+                .takes::<ReportTlsCertificates>(),
             certificates::report,
         )
         .call(

@@ -25,7 +25,7 @@ use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{AccountMove, BeginMove, KeptCopy, MoveProgress, MoveState, Moves, ProposedMove},
 };
-use bulkhead_moves::{Event, Standing, Step, call::Status};
+use bulkhead_moves::{Event, Presence, Step, call::Status};
 use futures::future::{join, join_all};
 use serde::Deserialize;
 
@@ -253,7 +253,7 @@ async fn shown(api: &Api, account_id: AccountId, record: MoveRecord) -> AccountM
 }
 
 fn progress(api: &Api, source: &Status, target: &Status) -> MoveProgress {
-    let is_copy = matches!(target.standing, Standing::Copy { .. });
+    let is_copy = matches!(target.presence, Presence::Copy { .. });
     let (objects_copied, bytes_copied) = if is_copy { (target.objects, target.bytes) } else { (0, 0) };
     MoveProgress {
         objects: source.objects,

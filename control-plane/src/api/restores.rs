@@ -1,4 +1,4 @@
-//! `/v1/accounts/{account}/undo-log`, `/restores` and `/timers`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
+//! `/v1/accounts/{account}/undo-log`, `/rewinds` and `/timers`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
 
 use super::{
     Api,
@@ -13,21 +13,21 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_model::api::cell::{
-    AskRestorePlan, BeginRestore, CancelRestore, ConfirmRules, RestorePlan, RestoreStatus, RestoreTarget, SetUndoDays,
+    AskRewindPlan, BeginRewind, CancelRewind, ConfirmRules, RewindPlan, RewindStatus, RewindTarget, SetUndoDays,
     Timers, UndoLog,
 };
 use http::Method;
 
 pub fn routes(routes: Routes) -> Routes {
-    let (log, restores) = ("/v1/accounts/{account}/undo-log", "/v1/accounts/{account}/restores");
+    let (log, rewinds) = ("/v1/accounts/{account}/undo-log", "/v1/accounts/{account}/restores");
     let days = Call::put(log, "Set for how many days the account can go back. Fewer delete older records for good.");
-    let begin_one = Call::post(restores, "Take the account, a bucket or a prefix back to a moment.");
+    let begin_one = Call::post(rewinds, "Take the account, a bucket or a prefix back to a moment.");
     let ask = Call::ask("/v1/accounts/{account}/restores/plan", "A page of what a restore would change.");
     let stop = Call::post("/v1/accounts/{account}/restores/cancel", "Stop a restore. Its changes so far stay.");
     let list = Call::get("/v1/accounts/{account}/timers", "Paused lifecycle rules, and KMS keys pending deletion.");
     let resume = Call::post("/v1/accounts/{account}/timers/confirm", "Let paused lifecycle rules delete again.");
     routes
-        .call(stop.admin().takes::<CancelRestore>().answers::<RestoreStatus>(), cancel)
+        .call(stop.admin().takes::<CancelRewind>().answers::<RewindStatus>(), cancel)
         .call(list.answers::<Timers>(), timers)
         .call(resume.admin().takes::<ConfirmRules>().answers::<Timers>(), confirm)
         .call(
@@ -36,9 +36,9 @@ pub fn routes(routes: Routes) -> Routes {
             show,
         )
         .call(days.admin().takes::<SetUndoDays>().answers::<UndoLog>(), set_days)
-        .call(begin_one.admin().takes::<BeginRestore>().answers::<UndoLog>(), begin)
+        .call(begin_one.admin().takes::<BeginRewind>().answers::<UndoLog>(), begin)
         // A plan names the keys of tenants' objects.
-        .call(ask.admin().takes::<AskRestorePlan>().answers::<RestorePlan>(), plan)
+        .call(ask.admin().takes::<AskRewindPlan>().answers::<RewindPlan>(), plan)
 }
 
 async fn show(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<UndoLog>, Failure> {
@@ -61,11 +61,11 @@ async fn set_days(
 async fn begin(
     State(api): State<Api>,
     Path(account): Path<String>,
-    Body(wanted): Body<BeginRestore>,
+    Body(wanted): Body<BeginRewind>,
 ) -> Result<Json<UndoLog>, Failure> {
     let (account, cell) = home(&api, &account).await?;
     let log = api.cells.of_account(&cell, account, (Method::POST, "restores"), Some(&wanted)).await.map_err(refused)?;
-    let RestoreTarget { at, bucket, .. } = wanted.target;
+    let RewindTarget { at, bucket, .. } = wanted.target;
     let part = bucket.map_or_else(|| "everything".to_owned(), |bucket| format!("bucket {bucket}"));
     audit(&api, "RestoreToMoment", format!("{part} at {} of account {account}", time(at))).await;
     Ok(Json(log))
@@ -74,8 +74,8 @@ async fn begin(
 async fn plan(
     State(api): State<Api>,
     Path(account): Path<String>,
-    Body(asked): Body<AskRestorePlan>,
-) -> Result<Json<RestorePlan>, Failure> {
+    Body(asked): Body<AskRewindPlan>,
+) -> Result<Json<RewindPlan>, Failure> {
     let (account, cell) = home(&api, &account).await?;
     api.cells.of_account(&cell, account, (Method::POST, "restores/plan"), Some(&asked)).await.map(Json).map_err(refused)
 }
@@ -83,19 +83,19 @@ async fn plan(
 async fn cancel(
     State(api): State<Api>,
     Path(account): Path<String>,
-    Body(wanted): Body<CancelRestore>,
-) -> Result<Json<RestoreStatus>, Failure> {
+    Body(wanted): Body<CancelRewind>,
+) -> Result<Json<RewindStatus>, Failure> {
     let (account, cell) = home(&api, &account).await?;
-    let restore: RestoreStatus = api
+    let rewind: RewindStatus = api
         .cells
         .of_account(&cell, account, (Method::POST, "restores/cancel"), Some(&wanted))
         .await
         .map_err(refused)?;
-    if restore.cancelled {
-        audit(&api, "CancelRestoreToMoment", format!("restore to {} of account {account}", time(restore.target.at)))
+    if rewind.cancelled {
+        audit(&api, "CancelRestoreToMoment", format!("restore to {} of account {account}", time(rewind.target.at)))
             .await;
     }
-    Ok(Json(restore))
+    Ok(Json(rewind))
 }
 
 async fn timers(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Timers>, Failure> {

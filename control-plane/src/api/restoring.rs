@@ -17,7 +17,7 @@ use bulkhead_model::{
         BackupPoint, BackupRestore, BeginBackupRestore, CellState, Figures, RestoreOutcome, Restored,
     },
 };
-use bulkhead_moves::Standing;
+use bulkhead_moves::Presence;
 
 /// # Errors
 /// Says why the account cannot be restored in this way.
@@ -149,9 +149,9 @@ async fn choose(
     while !open.is_empty() {
         let loads: Vec<_> = open.iter().map(|(_, load)| *load).collect();
         let (cell, _) = open.swap_remove(headroom::choose(&loads, room).unwrap_or(0));
-        match moving::status(api, &cell, id).await.map(|status| status.standing) {
-            Ok(Standing::Absent { after }) => return Ok((cell, after)),
-            Ok(standing) => left_out.push(format!("cell {cell}: {standing}")),
+        match moving::status(api, &cell, id).await.map(|status| status.presence) {
+            Ok(Presence::Absent { after }) => return Ok((cell, after)),
+            Ok(presence) => left_out.push(format!("cell {cell}: {presence}")),
             Err(why) => left_out.push(why),
         }
     }

@@ -22,7 +22,7 @@ use bulkhead_model::{
     api::control_plane::{AccountMove, BeginFailover, CellState, MoveState},
 };
 use bulkhead_moves::{
-    Link, Standing,
+    Link, Presence,
     call::{Call, Holdings, Status, Terms},
 };
 use bulkhead_replica::Reader;
@@ -91,7 +91,7 @@ fn check(view: &dyn Reader, id: AccountId, from: &CellId) -> Result<(), Failure>
 
 async fn activate(api: &Api, link: &Link) -> Result<(), Failure> {
     let (id, failed) = (link.account, |why| refused(link.account, why));
-    let Standing::Copy { began } = link.status().await.map_err(failed)?.standing else {
+    let Presence::Copy { began } = link.status().await.map_err(failed)?.presence else {
         return Err(refused(id, "its copy has changed meanwhile; try again"));
     };
     let held: Holdings = link.call(&Call::Holdings).await.map_err(failed)?;

@@ -23,7 +23,7 @@ use bulkhead_model::{
     },
 };
 use bulkhead_moves::{
-    Link, Order, Standing,
+    Link, Order, Presence,
     call::{self, Chunk, Terms},
     rescue,
 };
@@ -119,7 +119,7 @@ async fn abandon(State(api): State<Api>, Path(account): Path<String>) -> Result<
         return Err(Failure::conflict(format!("no cell has failed to hand over versions of account {account}")));
     };
     let old = link(&api, &cell, account).await?;
-    let Standing::Fenced { epoch } = old.status().await.map_err(failed)?.standing else {
+    let Presence::Fenced { epoch } = old.status().await.map_err(failed)?.presence else {
         return Err(Failure::conflict(format!("cell {cell} is not fenced; try again in a minute")));
     };
     let known = Known::read(&api.directory.view().await?, account, &cell, epoch)?;

@@ -9,7 +9,7 @@ use crate::limits::backups::{INDEX_BYTES, INDEX_EVERY, KNOWN_BLOB_BYTES, KNOWN_B
 use bulkhead_model::{Epoch, api::control_plane::BackupPoint};
 use bulkhead_moves::{
     Link, Pace,
-    backup::{self, Backed},
+    backup::{self, BackupPage},
     call::{Blob, Call, Failure},
 };
 use bulkhead_service::fail_point::FailPoint;
@@ -125,7 +125,7 @@ impl<'w> Writer<'w> {
             let (at, since, packs) = (clock.wall(), clock.now(), self.summary.packs.len());
             let (position, stored, key) = (self.position.clone(), self.stored.clone(), self.chain.secrets.clone());
             let back = Call::Back { follower: backup::follower(&self.chain.name), position, stored, key };
-            let mut backed: Backed = link.call(&back).await?;
+            let mut backed: BackupPage = link.call(&back).await?;
             let (proof, is_last, is_busy) = (backed.proof.take(), backed.exported.is_last, backed.exported.is_busy);
             match self.page(backed).await? {
                 Ok(()) => failures = 0,
@@ -158,7 +158,7 @@ impl<'w> Writer<'w> {
     /// Stores a page with its chunks. The inner error says that a chunk cannot be read: its object may be deleted by now.
     async fn page(
         &mut self,
-        Backed { exported, bodies, blobs, catalogue, .. }: Backed,
+        BackupPage { exported, bodies, blobs, catalogue, .. }: BackupPage,
     ) -> Result<Result<(), Failure>, BackupError> {
         let Some(rows) = exported.page else { return Ok(Ok(())) };
         let (source, began) = (self.source, self.archive.env.clock.now());

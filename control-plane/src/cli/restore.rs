@@ -1,4 +1,4 @@
-//! `bulkhead account restore --at` and `bulkhead account undo-log`.
+//! `bulkhead account rewind --at` and `bulkhead account undo-log`.
 
 use super::{
     CliError, Connection, Output, bytes,
@@ -14,8 +14,8 @@ use crate::{
 };
 use bulkhead_model::api::{
     cell::{
-        AskRestorePlan, BeginRestore, CancelRestore, Effect, PlannedChange, RestoreCounts, RestorePlan, RestoreStatus,
-        RestoreTarget, SetUndoDays, UndoLog,
+        AskRewindPlan, BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindStatus,
+        RewindTarget, SetUndoDays, UndoLog,
     },
     control_plane::Account,
 };
@@ -38,7 +38,7 @@ pub struct Moment {
     /// Show what would change, and change nothing.
     #[arg(long, requires = "at")]
     show: bool,
-    /// Stop the running restore to a moment, and report what it has changed. Those changes stay.
+    /// Stop the running rewind to a moment, and report what it has changed. Those changes stay.
     #[arg(long, conflicts_with = "at")]
     cancel: bool,
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub struct Moment {
     wait: Wait,
 }
 
-/// Everything that a restore would change.
+/// Everything that a rewind would change.
 #[derive(Debug, Default, Serialize)]
 struct Preview {
     /// By kind and effect.
@@ -67,7 +67,7 @@ impl Moment {
             return Ok(None);
         };
         let at = past_moment("--at", &at, env.clock.wall()).map_err(CliError::Refused)?;
-        let (target, path) = (RestoreTarget { at, bucket, prefix }, format!("/v1/accounts/{account}"));
+        let (target, path) = (RewindTarget { at, bucket, prefix }, format!("/v1/accounts/{account}"));
         if show || yes.asks() {
             let preview = preview(api, &path, &target).await?;
             if show {
@@ -76,16 +76,16 @@ impl Moment {
             yes.ask(&preview_text(&preview, &target))?;
         }
         let id = u32::try_from(env.rng.u64() >> 32).unwrap_or_default();
-        let mut log: UndoLog = api.post(&format!("{path}/restores"), &BeginRestore { target, id }).await?;
+        let mut log: UndoLog = api.post(&format!("{path}/restores"), &BeginRewind { target, id }).await?;
         let deadline = env.clock.now() + Duration::from_secs(wait.wait);
         loop {
-            let Some(restore) = log.restore.filter(|restore| restore.id == id) else {
+            let Some(rewind) = log.rewind.filter(|rewind| rewind.id == id) else {
                 let why = "has moved or is restored again, so the end of this restore is not known";
                 return Err(CliError::Refused(format!("account {account} {why}: repeat the command with --show")));
             };
-            if restore.ended.is_some() || env.clock.now() >= deadline {
-                let is_incomplete = restore.counts.failed > 0 || restore.ended.is_none() && wait.wait > 0;
-                return Ok(Some(report(api, account, &restore).await.ending_with(is_incomplete.into())));
+            if rewind.ended.is_some() || env.clock.now() >= deadline {
+                let is_incomplete = rewind.counts.failed > 0 || rewind.ended.is_none() && wait.wait > 0;
+                return Ok(Some(report(api, account, &rewind).await.ending_with(is_incomplete.into())));
             }
             tokio::time::sleep(RESTORE_WATCH_PAUSE).await;
             log = api.get(&format!("{path}/undo-log")).await.inspect_err(|_| {
@@ -97,33 +97,33 @@ impl Moment {
 
 async fn cancel(api: &Connection, account: &Who) -> Result<Output, CliError> {
     let log: UndoLog = api.get(&format!("/v1/accounts/{account}/undo-log")).await?;
-    let Some(last) = log.restore else {
+    let Some(last) = log.rewind else {
         return Err(CliError::Refused(format!("account {account} has no restore to cancel")));
     };
-    let restore: RestoreStatus =
-        api.post(&format!("/v1/accounts/{account}/restores/cancel"), &CancelRestore { id: last.id }).await?;
-    let output = report(api, account, &restore).await;
-    if restore.cancelled {
+    let rewind: RewindStatus =
+        api.post(&format!("/v1/accounts/{account}/restores/cancel"), &CancelRewind { id: last.id }).await?;
+    let output = report(api, account, &rewind).await;
+    if rewind.cancelled {
         return Ok(output);
     }
     Ok(output.and("Nothing was cancelled, because the restore had already ended.\n").ending_with(1))
 }
 
-/// What a restore has done, and the timers that it has paused or restarted.
-async fn report(api: &Connection, account: &Who, restore: &RestoreStatus) -> Output {
+/// What a rewind has done, and the timers that it has paused or restarted.
+async fn report(api: &Connection, account: &Who, rewind: &RewindStatus) -> Output {
     let timers = match api.get::<Account>(&format!("/v1/accounts/{account}")).await {
         Ok(known) => timers::notice(api, vec![known.account_id]).await,
         Err(error) => {
             format!("Paused lifecycle rules are not known ({error}). Run `bulkhead account timers {account}`.\n")
         }
     };
-    Output::new(facts(&restore_facts(restore, account)) + &timers, restore)
+    Output::new(facts(&rewind_facts(rewind, account)) + &timers, rewind)
 }
 
-async fn preview(api: &Connection, path: &str, target: &RestoreTarget) -> Result<Preview, CliError> {
-    let (mut preview, mut asked) = (Preview::default(), AskRestorePlan { target: target.clone(), from: None });
+async fn preview(api: &Connection, path: &str, target: &RewindTarget) -> Result<Preview, CliError> {
+    let (mut preview, mut asked) = (Preview::default(), AskRewindPlan { target: target.clone(), from: None });
     loop {
-        let RestorePlan { changes, compared, next } = api.post(&format!("{path}/restores/plan"), &asked).await?;
+        let RewindPlan { changes, compared, next } = api.post(&format!("{path}/restores/plan"), &asked).await?;
         preview.compared += compared;
         for change in changes {
             let count = preview.counts.entry(change.kind.clone()).or_default().entry(change.effect).or_default();
@@ -137,7 +137,7 @@ async fn preview(api: &Connection, path: &str, target: &RestoreTarget) -> Result
     }
 }
 
-fn preview_text(preview: &Preview, target: &RestoreTarget) -> String {
+fn preview_text(preview: &Preview, target: &RewindTarget) -> String {
     let mut rows = Vec::new();
     for (kind, effects) in &preview.counts {
         for (effect, count) in effects {
@@ -157,15 +157,15 @@ fn preview_text(preview: &Preview, target: &RestoreTarget) -> String {
     format!("Back to {}; {} keys compared.\n{changes}", time(target.at), preview.compared)
 }
 
-fn restore_facts(restore: &RestoreStatus, account: &Who) -> Vec<(&'static str, String)> {
-    let RestoreStatus { target: RestoreTarget { at, bucket, prefix }, began, ended, counts, failures, .. } = restore;
-    let RestoreCounts { compared, restored, deleted, buckets, identities, failed } = counts;
+fn rewind_facts(rewind: &RewindStatus, account: &Who) -> Vec<(&'static str, String)> {
+    let RewindStatus { target: RewindTarget { at, bucket, prefix }, began, ended, counts, failures, .. } = rewind;
+    let RewindCounts { compared, restored, deleted, buckets, identities, failed } = counts;
     let option =
         |name, value: &Option<String>| value.as_ref().map(|value| format!(" --{name} {value:?}")).unwrap_or_default();
     let part = option("bucket", bucket) + &option("prefix", prefix);
     let state = match ended {
         Some(ended) => {
-            let how = if restore.cancelled { "cancelled" } else { "ended" };
+            let how = if rewind.cancelled { "cancelled" } else { "ended" };
             format!("{how} after {:.1} s", Duration::from_millis(ended.0.saturating_sub(began.0)).as_secs_f64())
         }
         None => format!(
@@ -219,6 +219,6 @@ fn log_text(log: &UndoLog, account: &Who) -> String {
         ("keeps", format!("{} of overwritten and deleted objects, in {} records", bytes(log.bytes), log.records)),
     ];
     lines.extend(log.shortened_at.map(|at| ("shortened", format!("last at {}, because the cell was full", time(at)))));
-    lines.extend(log.restore.iter().flat_map(|restore| restore_facts(restore, account)));
+    lines.extend(log.rewind.iter().flat_map(|rewind| rewind_facts(rewind, account)));
     facts(&lines)
 }

@@ -78,13 +78,13 @@ fn warnings(tls: Option<&TlsStatus>, own: &[TlsCertificate], now: Timestamp) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::api::control_plane::{ExpiringCertificate, TlsPurpose};
+    use bulkhead_model::api::control_plane::{ExpiringTlsCertificate, TlsPurpose};
     use std::time::Duration;
 
     #[test]
     fn each_certificate_that_is_about_to_expire_is_named_with_its_process_and_what_helps() {
         let (now, day) = (Timestamp(1_772_323_200_000), Duration::from_secs(86_400));
-        let one = ExpiringCertificate {
+        let one = ExpiringTlsCertificate {
             process: "c1-2".into(),
             purpose: TlsPurpose::Process,
             file: "/tls/node.crt".into(),
@@ -92,12 +92,16 @@ mod tests {
             reported_at: now,
             help: String::new(),
         };
-        let gone =
-            ExpiringCertificate { process: "c1-3".into(), expires_at: now, reported_at: now.minus(day), ..one.clone() };
+        let gone = ExpiringTlsCertificate {
+            process: "c1-3".into(),
+            expires_at: now,
+            reported_at: now.minus(day),
+            ..one.clone()
+        };
         let tls = TlsStatus {
             processes: 3,
             first_expires_at: Some(now),
-            expiring: vec![gone, one.clone(), ExpiringCertificate { process: "c2-1".into(), ..one }],
+            expiring: vec![gone, one.clone(), ExpiringTlsCertificate { process: "c2-1".into(), ..one }],
             unknown: (4..16).map(|node| format!("c1-{node}")).collect(),
         };
         let own =

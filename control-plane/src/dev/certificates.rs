@@ -11,7 +11,7 @@ use crate::{
 };
 use bulkhead_service::{
     env::Clock,
-    tls::{CertificateFiles, TlsConfig},
+    tls::{TlsConfig, TlsFiles},
 };
 use std::{
     collections::BTreeSet,
@@ -59,7 +59,7 @@ pub fn make(layout: &Layout, clock: &Clock) -> Result<(), CliError> {
 /// The certificate that S3 clients see.
 #[derive(Debug, Clone)]
 pub struct ForClients {
-    pub files: CertificateFiles,
+    pub files: TlsFiles,
     /// The CA that clients must trust.
     pub ca: PathBuf,
 }
@@ -67,7 +67,7 @@ pub struct ForClients {
 /// The certificate for S3 clients of the fleet below `data`, if it has one.
 pub fn for_clients(data: &Path) -> Option<ForClients> {
     let file = |name: &str| data.join("tls").join(name);
-    let (files, ca) = (CertificateFiles { certificate: file("s3.crt"), key: file("s3.key") }, file("s3-ca.crt"));
+    let (files, ca) = (TlsFiles { certificate: file("s3.crt"), key: file("s3.key") }, file("s3-ca.crt"));
     ca.is_file().then_some(ForClients { files, ca })
 }
 

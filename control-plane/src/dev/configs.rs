@@ -16,7 +16,7 @@ use crate::{
 use bulkhead_model::{Az, NodeId, api::cell::Member};
 use bulkhead_service::{
     env::Rng,
-    tls::{CertificateFiles, TlsConfig},
+    tls::{TlsConfig, TlsFiles},
 };
 use serde::Serialize;
 use std::{
@@ -117,7 +117,7 @@ struct Router<'a> {
 #[derive(Serialize)]
 struct S3Tls {
     listen: SocketAddr,
-    certificates: [CertificateFiles; 1],
+    certificates: [TlsFiles; 1],
 }
 
 /// The absolute path of the directory of blueprints, after checking that it has `dev`. `None` if those of the program are to be used: no directory is

@@ -19,7 +19,7 @@ use crate::{
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
-    Link, Order, Standing,
+    Link, Order, Presence,
     call::{Call, Failure, Terms, Unsent},
     rescue::{Rescue, Search},
 };
@@ -69,9 +69,9 @@ pub(super) async fn depose(
     home: Option<&Link>,
 ) -> Result<Result<Phase, Failure>, DirectoryError> {
     let (epoch, is_fenced) = match fence(api, old).await {
-        Ok(Standing::Fenced { epoch }) => (epoch, true),
-        Ok(Standing::Copy { began: epoch } | Standing::Absent { after: epoch }) => (epoch, false),
-        Ok(serving @ Standing::Serving { .. }) => return Ok(Err(transient(serving).of(&old.cell))),
+        Ok(Presence::Fenced { epoch }) => (epoch, true),
+        Ok(Presence::Copy { began: epoch } | Presence::Absent { after: epoch }) => (epoch, false),
+        Ok(serving @ Presence::Serving { .. }) => return Ok(Err(transient(serving).of(&old.cell))),
         Err(failure) => return Ok(Err(failure)),
     };
     let view = api.directory.view().await?;
@@ -105,17 +105,17 @@ pub(super) async fn depose(
     Ok(deposed.await)
 }
 
-async fn fence(api: &Api, old: &Link) -> Result<Standing, Failure> {
-    let standing = old.status().await?.standing;
-    let Standing::Serving { epoch } = standing else { return Ok(standing) };
+async fn fence(api: &Api, old: &Link) -> Result<Presence, Failure> {
+    let presence = old.status().await?.presence;
+    let Presence::Serving { epoch } = presence else { return Ok(presence) };
     // Read after the status: another failover may have given the account back to this cell.
     let known = read::account(&api.directory.view().await.map_err(transient)?, old.account).map_err(transient)?;
     if known.is_some_and(|known| known.cell == old.cell) {
-        return Ok(standing);
+        return Ok(presence);
     }
     let fenced = old.order(Order::Fence { epoch }, Terms::default()).await?;
     FailPoint::MoveStep.pass();
-    Ok(fenced.standing)
+    Ok(fenced.presence)
 }
 
 /// Succeeds only if the serving cell has all versions of the deposed one.

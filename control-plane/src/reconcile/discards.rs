@@ -11,7 +11,7 @@ use crate::{
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
-    Link, Standing,
+    Link, Presence,
     call::{Call, Failure},
     discard::{DiscardProof, Verification},
 };
@@ -90,13 +90,13 @@ impl<'a> Prover<'a> {
     /// Does one bounded step. Returns the proof once there is one, or why the copy must stay for now.
     pub(super) async fn advance(&mut self, copy: &Link) -> Result<Result<Option<DiscardProof>, Failure>, CellError> {
         let (api, account) = (self.api, copy.account);
-        let (standing, read_to) = match copy.status().await {
-            Ok(status) => (status.standing, status.read_to),
+        let (presence, read_to) = match copy.status().await {
+            Ok(status) => (status.presence, status.read_to),
             Err(failure) => return Ok(Err(failure)),
         };
         let known = elsewhere(&api.directory.view().await?, account).map_err(DirectoryError::from)?;
-        let home = match (standing, known) {
-            (Standing::Serving { .. }, known)
+        let home = match (presence, known) {
+            (Presence::Serving { .. }, known)
                 if known == Elsewhere::Unknown || known == Elsewhere::Home(copy.cell.clone()) =>
             {
                 let why = format!(
@@ -105,19 +105,19 @@ impl<'a> Prover<'a> {
                 return Ok(Err(Failure::Transient(why)));
             }
             // The cell has no copy, so nothing will be deleted.
-            (Standing::Absent { .. } | Standing::Serving { .. } | Standing::Fenced { .. }, _) => {
+            (Presence::Absent { .. } | Presence::Serving { .. } | Presence::Fenced { .. }, _) => {
                 return Ok(Ok(Some(DiscardProof::Provisional)));
             }
-            (Standing::Copy { .. }, Elsewhere::OnHold) => {
+            (Presence::Copy { .. }, Elsewhere::OnHold) => {
                 let why = "nothing is deleted until every cell has answered after the recovery of the directory";
                 return Ok(Err(Failure::Transient(why.into())));
             }
-            (Standing::Copy { .. }, Elsewhere::Deleted(proof)) => return Ok(Ok(Some(proof))),
-            (Standing::Copy { .. }, Elsewhere::Home(home)) => api.cells.link(&home, account).await?,
-            (Standing::Copy { .. }, Elsewhere::Unknown) => None,
+            (Presence::Copy { .. }, Elsewhere::Deleted(proof)) => return Ok(Ok(Some(proof))),
+            (Presence::Copy { .. }, Elsewhere::Home(home)) => api.cells.link(&home, account).await?,
+            (Presence::Copy { .. }, Elsewhere::Unknown) => None,
         };
         let Some(home) = home else { return Ok(Err(last_copy(account, &copy.cell))) };
-        if let Standing::Copy { began } = standing {
+        if let Presence::Copy { began } = presence {
             let lost = missing_source(&api.directory.view().await?, copy, began, &home.cell);
             if let Some(lost) = lost.map_err(DirectoryError::from)?
                 && let Err(failure) = check_not_ahead(copy, read_to, &home, &lost).await

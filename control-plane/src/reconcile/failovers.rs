@@ -16,7 +16,7 @@ use crate::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
-    Event, Link, Order, Standing, Step,
+    Event, Link, Order, Presence, Step,
     call::{Call, Failure, Status, Terms},
 };
 use bulkhead_service::fail_point::FailPoint;
@@ -54,12 +54,12 @@ async fn activate(api: &Api, target: &Link, record: &MoveRecord) -> Result<(), F
     let Step::Switched { claims } = state.step else { return Ok(()) };
     let mut status = target.status().await?;
     // The target was deposed by an earlier failover, and still has its unsent versions.
-    if let Standing::Fenced { epoch } = status.standing
+    if let Presence::Fenced { epoch } = status.presence
         && epoch <= state.epoch
     {
         status = target.order(Order::Keep { epoch }, Terms::default()).await?;
     }
-    if let Standing::Copy { began } = status.standing {
+    if let Presence::Copy { began } = status.presence {
         if began > state.epoch {
             // The record is from an old copy of the directory, and the recovery will end it.
             return Err(transient("its copy is newer than this failover").of(&target.cell));
@@ -70,8 +70,8 @@ async fn activate(api: &Api, target: &Link, record: &MoveRecord) -> Result<(), F
         status = target.activate_outdated(began, state.home().1, Terms { claims, ..Terms::default() }).await?;
         FailPoint::MoveStep.pass();
     }
-    if !matches!(status.standing, Standing::Serving { .. }) {
-        return Err(transient(status.standing).of(&target.cell));
+    if !matches!(status.presence, Presence::Serving { .. }) {
+        return Err(transient(status.presence).of(&target.cell));
     }
     failover_names::adopt(api, &target.cell, &target.call(&Call::Holdings).await?).await.map_err(transient)?;
     // Suspension, quota, limits and disabled keys may have changed since they were copied.

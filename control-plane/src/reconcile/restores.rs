@@ -27,7 +27,7 @@ use bulkhead_model::{
     api::control_plane::{BackupRestore, RestoreOutcome, Restored},
 };
 use bulkhead_moves::{
-    Link, Order, Standing,
+    Link, Order, Presence,
     call::{Call, Holdings, Proof, Status, Terms},
     kept, standby,
 };
@@ -123,7 +123,7 @@ async fn attempt(
         return unless_cancelled(api, account, read.boxed()).await.map(drop);
     };
     let is_drill = matches!(restore.what, Restored::Drill { .. });
-    let is_served = |status: Status| !is_drill && matches!(status.standing, Standing::Serving { .. });
+    let is_served = |status: Status| !is_drill && matches!(status.presence, Presence::Serving { .. });
     if has_failed {
         // This changes nothing if the cell serves the account, and keeps it from doing so otherwise.
         standby::forget(&link).await?;

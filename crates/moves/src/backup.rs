@@ -25,7 +25,7 @@ impl std::fmt::Debug for BackupKey {
 
 /// The next page of an account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backed {
+pub struct BackupPage {
     /// Its page lacks the inline bodies.
     pub exported: Exported,
     /// The account's digests after the page, if that is the last and they are complete.

@@ -3,7 +3,7 @@
 //! Every call may be repeated. Cells of another build read these, so variants are only added at the end.
 
 use crate::{
-    Order, Standing,
+    Order, Presence,
     backup::{BackupKey, Described},
     discard::DiscardProof,
     limits::{CHUNK_BYTES_AT_ONCE, CHUNKS_AT_ONCE},
@@ -32,7 +32,7 @@ pub fn cell_of(follower: &str) -> Option<CellId> {
 pub enum Call {
     /// Answers [`Status`].
     Status,
-    /// Changes the account's standing. Answers [`Status`].
+    /// Changes the account's presence. Answers [`Status`].
     Order(Order, Terms),
     /// Keeps the account's change feed for a follower from now on, unless it is kept already.
     Follow {
@@ -118,7 +118,7 @@ pub enum Call {
     Unsent {
         position: Bytes,
     },
-    /// Answers [`crate::backup::Backed`]. The feed keeps what comes after `stored`.
+    /// Answers [`crate::backup::BackupPage`]. The feed keeps what comes after `stored`.
     Back {
         follower: String,
         position: Bytes,
@@ -273,7 +273,7 @@ pub struct Terms {
 /// An account in one cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    pub standing: Standing,
+    pub presence: Presence,
     /// Pages that the copy has imported.
     pub step: u64,
     /// How far the copy is. Only cells read this.
@@ -354,7 +354,7 @@ impl Chunk {
 /// Digests of all that an account has in a cell, from one state of its index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
-    pub standing: Standing,
+    pub presence: Presence,
     /// The digest of everything but buckets.
     pub account: Digest,
     pub buckets: BTreeMap<String, Digest>,

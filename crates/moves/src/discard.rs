@@ -4,7 +4,7 @@
 //! before a complete copy is deleted.
 
 use crate::{
-    Link, Order, Pace, Standing,
+    Link, Order, Pace, Presence,
     call::{Call, Failure, Status, Terms},
     kept,
 };
@@ -80,9 +80,9 @@ impl Verification {
 /// # Errors
 /// When the cell does not serve it, or does not answer.
 pub async fn served_epoch(home: &Link) -> Result<Epoch, Failure> {
-    match home.status().await?.standing {
-        Standing::Serving { epoch } => Ok(epoch),
-        other @ (Standing::Absent { .. } | Standing::Fenced { .. } | Standing::Copy { .. }) => {
+    match home.status().await?.presence {
+        Presence::Serving { epoch } => Ok(epoch),
+        other @ (Presence::Absent { .. } | Presence::Fenced { .. } | Presence::Copy { .. }) => {
             Err(Failure::Transient(other.to_string()).of(&home.cell))
         }
     }
@@ -101,9 +101,9 @@ pub async fn up_to(copy: &Link, began: Epoch, proof: DiscardProof) -> Result<(),
 /// Deletes whatever copy the cell has. Another one can begin at the same epoch.
 pub async fn forget(copy: &Link, proof: DiscardProof) -> Result<(), Failure> {
     let step = copy.status().await?.step;
-    match send(copy, &Call::ProvenForget { step, proof }, &Call::Forget { step }).await?.standing {
-        Standing::Copy { .. } => Err(Failure::Transient("the copy is still being written".into()).of(&copy.cell)),
-        Standing::Absent { .. } | Standing::Serving { .. } | Standing::Fenced { .. } => Ok(()),
+    match send(copy, &Call::ProvenForget { step, proof }, &Call::Forget { step }).await?.presence {
+        Presence::Copy { .. } => Err(Failure::Transient("the copy is still being written".into()).of(&copy.cell)),
+        Presence::Absent { .. } | Presence::Serving { .. } | Presence::Fenced { .. } => Ok(()),
     }
 }
 

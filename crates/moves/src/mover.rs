@@ -1,7 +1,7 @@
 //! Does what the step of a move asks for, and tells the directory.
 
 use crate::{
-    Event, Link, Move, Order, Pace, Standing, Step,
+    Event, Link, Move, Order, Pace, Presence, Step,
     call::{Call, Failure, Proof, Status, Terms},
     discard::{self, Verification},
     limits::{FENCE_PATIENCE, FENCES_MAX, LAST_ROUND_FIRST, LAST_ROUND_MAX, UPLOADS_AWAITED},
@@ -134,7 +134,7 @@ impl Mover {
 
     /// Works on deleting an earlier copy in the target that this move cannot continue from. Returns true once there is none.
     async fn clear_target(&mut self, source: &Link, target: &Link, now: &Move) -> Result<bool, Failure> {
-        let Standing::Copy { began } = target.status().await?.standing else { return Ok(true) };
+        let Presence::Copy { began } = target.status().await?.presence else { return Ok(true) };
         if began >= now.began || now.keeps == Some(began) {
             return Ok(true);
         }
@@ -213,11 +213,11 @@ impl Mover {
             }
         }
         let (own, copy): (Proof, Proof) = try_join(source.call(&Call::Prove), target.call(&Call::Prove)).await?;
-        if (own.standing, copy.standing) != (Standing::Fenced { epoch: now.epoch }, Standing::Copy { began: now.began })
+        if (own.presence, copy.presence) != (Presence::Fenced { epoch: now.epoch }, Presence::Copy { began: now.began })
         {
             return Err(Failure::Transient(format!(
                 "at the source {}, and at the target {}",
-                own.standing, copy.standing
+                own.presence, copy.presence
             )));
         }
         FailPoint::MoveStep.pass();

@@ -1,7 +1,7 @@
 //! A standby: a copy in another region that follows an account for good, and is compared with it.
 
 use crate::{
-    Link, Order, Pace, Standing,
+    Link, Order, Pace, Presence,
     call::{Call, Chunk, Exported, Failure, Proof, Status, Terms},
     discard::{self, DiscardProof},
     transfer,
@@ -13,9 +13,9 @@ use bulkhead_model::Epoch;
 /// # Errors
 /// When a cell does not confirm. The same holds below.
 pub async fn prepare(home: &Link, copy: &Link, began: Epoch) -> Result<Status, Failure> {
-    let keeps = match copy.status().await?.standing {
-        Standing::Copy { began } => Some(began),
-        Standing::Absent { .. } | Standing::Serving { .. } | Standing::Fenced { .. } => None,
+    let keeps = match copy.status().await?.presence {
+        Presence::Copy { began } => Some(began),
+        Presence::Absent { .. } | Presence::Serving { .. } | Presence::Fenced { .. } => None,
     };
     let terms = Terms { follower: home.follower(), ..Terms::default() };
     let status = copy.order(Order::Prepare { began, keeps }, terms).await?;

@@ -1,7 +1,7 @@
 //! Carries one page, with the chunks that it needs, from the cell that has an account to the cell that has a copy.
 
 use crate::{
-    Link, Standing,
+    Link, Presence,
     call::{Blob, Call, Chunk, Exported, Failure, Receipt, Status},
     limits::{BUSY_PAUSE_FACTOR, BUSY_PAUSE_MAX},
 };
@@ -54,10 +54,10 @@ pub async fn page(
 }
 
 fn is_copy(target: &Link, began: Epoch, status: &Status) -> Result<(), Failure> {
-    if status.standing == (Standing::Copy { began }) {
+    if status.presence == (Presence::Copy { began }) {
         return Ok(());
     }
-    Err(Failure::Permanent(status.standing.to_string()).of(&target.cell))
+    Err(Failure::Permanent(status.presence.to_string()).of(&target.cell))
 }
 
 /// The second half of [`page`].

@@ -1,11 +1,11 @@
 //! A model of one move, checked in every order of its steps: one account with two keys, two clients, two routers with old tables, two cells, the directory,
-//! and two movers that crash. The cells' standings and the directory's steps are the product's own code.
+//! and two movers that crash. The cells' presences and the directory's steps are the product's own code.
 //!
 //! A call may arrive at any time or never, and those around the decision again and again. An operation takes effect at one instant between its request and its
 //! answer, so histories are linearizable if every read returns the last write that any cell has applied.
 
 use bulkhead_model::{ClaimId, Epoch};
-use bulkhead_moves::{Event, Move, Order, Standing, Step};
+use bulkhead_moves::{Event, Move, Order, Presence, Step};
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 use std::collections::BTreeSet;
 
@@ -78,7 +78,7 @@ struct State {
     /// Every route that was published. A router has any of them.
     routes: Vec<Route>,
     writes: [Write; 2],
-    standings: [Standing; 2],
+    presences: [Presence; 2],
     data: [Data; 2],
     /// The keys that the source has changed since it is followed.
     feed: Option<Vec<usize>>,
@@ -117,7 +117,7 @@ struct Moving(Option<Bug>);
 
 impl State {
     fn order(&mut self, cell: usize, order: Order) -> Option<()> {
-        self.standings[cell] = self.standings[cell].after(order)?;
+        self.presences[cell] = self.presences[cell].after(order)?;
         Some(())
     }
 
@@ -143,7 +143,7 @@ impl State {
     }
 
     fn serves(&self, (cell, epoch): Route) -> bool {
-        self.standings[cell] == Standing::Serving { epoch }
+        self.presences[cell] == Presence::Serving { epoch }
     }
 
     fn end(&self) -> Position {
@@ -156,7 +156,7 @@ impl State {
         let changed = self.feed.iter().flatten().skip(from.feed).copied();
         changed.chain((from.scan..KEYS).take(1)).for_each(|key| rows[key] = Some(self.data[SOURCE][key]));
         let to = Position { scan: KEYS.min(from.scan + 1), ..self.end() };
-        (to != from && !matches!(self.standings[SOURCE], Standing::Copy { .. })).then_some(Page { from, to, rows })
+        (to != from && !matches!(self.presences[SOURCE], Presence::Copy { .. })).then_some(Page { from, to, rows })
     }
 }
 
@@ -179,10 +179,10 @@ impl Moving {
             Call::AskToFence(epoch) => state.record(epoch, Event::Fence),
             Call::Fence(epoch) => state.order(SOURCE, Order::Fence { epoch }).map(|()| Call::ProveSource(epoch)),
             Call::ProveSource(_) if state.position != state.end() => Some(call),
-            Call::ProveSource(epoch) => (state.standings[SOURCE] == Standing::Fenced { epoch })
+            Call::ProveSource(epoch) => (state.presences[SOURCE] == Presence::Fenced { epoch })
                 .then_some(Call::ProveTarget(epoch, state.data[SOURCE])),
             Call::ProveTarget(epoch, proof) => {
-                if state.standings[TARGET] != (Standing::Copy { began: BEGAN }) || state.data[TARGET] != proof {
+                if state.presences[TARGET] != (Presence::Copy { began: BEGAN }) || state.data[TARGET] != proof {
                     // A mover that is late may see any difference, and the directory ignores it.
                     state.has_differed |= (state.directory.epoch, &state.directory.step) == (epoch, &Step::Fencing);
                     return None;
@@ -205,7 +205,7 @@ impl Moving {
 
     fn import(&self, state: &mut State, page: Page) {
         let is_next = page.from == state.position;
-        if state.standings[TARGET] == (Standing::Copy { began: BEGAN })
+        if state.presences[TARGET] == (Presence::Copy { began: BEGAN })
             && (is_next || self.has(Bug::CopyOverwritesNewerRecords))
         {
             (0..KEYS).for_each(|key| state.data[TARGET][key] = page.rows[key].unwrap_or(state.data[TARGET][key]));
@@ -226,7 +226,7 @@ impl Moving {
     /// Whether a cell answers a read of a router.
     fn reads(&self, state: &State, route @ (cell, epoch): Route) -> bool {
         state.serves(route)
-            || self.has(Bug::FenceStopsOnlyWrites) && state.standings[cell] == Standing::Fenced { epoch }
+            || self.has(Bug::FenceStopsOnlyWrites) && state.presences[cell] == Presence::Fenced { epoch }
     }
 
     /// Lets one new mover work without faults.
@@ -253,7 +253,7 @@ impl Model for Moving {
             directory: Move::new(from, to, BEGAN, None),
             routes: vec![(SOURCE, BEGAN)],
             writes: [Write::Unsent; 2],
-            standings: [Standing::Serving { epoch: BEGAN }, Standing::Absent { after: Epoch(0) }],
+            presences: [Presence::Serving { epoch: BEGAN }, Presence::Absent { after: Epoch(0) }],
             data: [[0; KEYS]; 2],
             feed: None,
             position: Position::default(),
@@ -310,8 +310,8 @@ impl Model for Moving {
             Action::Send(client, route) => state.writes[client] = Write::Admitted(route),
             Action::Apply(client) => self.apply(&mut state, client)?,
             Action::Timer => {
-                let Standing::Fenced { epoch } = state.standings[SOURCE] else { return None };
-                state.standings[SOURCE] = Standing::Serving { epoch };
+                let Presence::Fenced { epoch } = state.presences[SOURCE] else { return None };
+                state.presences[SOURCE] = Presence::Serving { epoch };
             }
         }
         // Movers are alike.
@@ -322,7 +322,7 @@ impl Model for Moving {
     fn properties(&self) -> Vec<Property<Self>> {
         let always = vec![
             Property::<Self>::always("at most one cell takes writes", |_, state| {
-                !state.standings.iter().all(|standing| matches!(standing, Standing::Serving { .. }))
+                !state.presences.iter().all(|presence| matches!(presence, Presence::Serving { .. }))
             }),
             Property::<Self>::always("every read returns the last write", |model, state| {
                 state.routes.iter().all(|route| !model.reads(state, *route) || state.data[route.0] == state.truth)

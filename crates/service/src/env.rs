@@ -125,7 +125,7 @@ impl Clock {
             Some(manual) => *manual.lock(),
             None => {
                 let shown: Timestamp = std::time::SystemTime::now().into();
-                Timestamp(shown.0.saturating_add_signed(crate::drill::faults().clock_offset()))
+                Timestamp(shown.0.saturating_add_signed(crate::faults::injected().clock_offset()))
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::{
 };
 use anyhow::Context as _;
 use bulkhead_model::{
-    api::drill::Fault,
+    api::faults::Fault,
     certificate::{Criterion, Threshold},
     certification::{Phase, Profile},
 };

@@ -11,7 +11,7 @@ use crate::{
     tls::TlsOptions,
 };
 use anyhow::Context as _;
-use bulkhead_model::{CellId, api::drill::Fault, certification::Profile};
+use bulkhead_model::{CellId, api::faults::Fault, certification::Profile};
 use clap::{Args, ValueEnum};
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 

@@ -7,7 +7,7 @@ use crate::{
     workload::Content,
 };
 use bulkhead_model::{
-    api::drill::Ballast,
+    api::faults::Ballast,
     certificate::{Criterion, Threshold},
     certification::Phase,
 };

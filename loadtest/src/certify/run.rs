@@ -182,7 +182,7 @@ impl<'a> Run<'a> {
             if node.admin.status().await.is_err() {
                 self.subject.revive(node).await?;
             }
-            self.subject.fault(node, &bulkhead_model::api::drill::Fault::Mend).await?;
+            self.subject.fault(node, &bulkhead_model::api::faults::Fault::Mend).await?;
         }
         Ok(())
     }

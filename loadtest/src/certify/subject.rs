@@ -19,7 +19,7 @@ use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, Az, Blueprint, CellId, Epoch, Limits, NodeId,
     api::{
         cell::{NodeStatus, NodeStorage, PutAccount, PutKey, PutLimits},
-        drill::{Ballast, Fault, Left, Mark, Purpose},
+        faults::{Ballast, Fault, Left, Mark, Purpose},
     },
 };
 use parking_lot::Mutex;
@@ -344,7 +344,7 @@ impl CellUnderTest {
         let what = || format!("node {}: {fault:?}", node.id);
         match (&self.cluster, &node.name, fault) {
             (Some(cluster), Some(name), Fault::Kill) => {
-                let marked = node.admin.drill().await.with_context(what)?;
+                let marked = node.admin.fault_status().await.with_context(what)?;
                 anyhow::ensure!(marked.purpose.is_some(), "node {} is not marked: refusing to kill it", node.id);
                 cluster.kill(&[name]).await.with_context(what)
             }

@@ -19,7 +19,7 @@ use crate::report::parse_size;
 use anyhow::Context as _;
 use case::Operation as Op;
 use clap::Args;
-use side::Said;
+use side::SideOptions;
 use std::{path::PathBuf, time::Duration};
 
 #[derive(Debug, Args)]
@@ -139,8 +139,8 @@ pub async fn run(compare: &Compare) -> anyhow::Result<()> {
 }
 
 impl Compare {
-    fn said_a(&self) -> Said {
-        Said {
+    fn said_a(&self) -> SideOptions {
+        SideOptions {
             at: self.a.clone(),
             name: Some(self.a_name.clone()),
             access_key_id: self.a_access_key_id.clone(),
@@ -151,8 +151,8 @@ impl Compare {
         }
     }
 
-    fn said_b(&self) -> Said {
-        Said {
+    fn said_b(&self) -> SideOptions {
+        SideOptions {
             at: self.b.clone(),
             name: Some(self.b_name.clone()),
             access_key_id: self.b_access_key_id.clone(),

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 
 /// The command-line options of a side.
 #[derive(Debug, Clone, Default)]
-pub struct Said {
+pub struct SideOptions {
     /// `http://HOST:PORT`, or the data directory of a fleet on this machine.
     pub at: String,
     pub name: Option<String>,
@@ -49,7 +49,7 @@ impl Side {
     ///
     /// # Errors
     /// When options are missing, or the service cannot be used.
-    pub async fn open(said: Said, letter: char) -> anyhow::Result<Self> {
+    pub async fn open(said: SideOptions, letter: char) -> anyhow::Result<Self> {
         let name = said.name.clone().unwrap_or_else(|| letter.to_string());
         let (target, pids, data) = if said.at.contains("://") {
             let needed = |value: &Option<String>, what: &str| {

@@ -2,7 +2,7 @@
 
 use super::{
     engine::Tenant,
-    keys::{Ended, Keys, Reading, Standing, Writing},
+    keys::{Ended, KeyStatus, Keys, Reading, Writing},
     recorder::{End, Recorder},
     scheduler::Queue,
     workload::{Kind, Popularity},
@@ -79,7 +79,7 @@ impl Client {
         let absent_only = condition == Condition::Absent;
         let put = Put { bucket: &self.tenant.bucket, key: &name, version, content, condition };
         let outcome = self.session.put(&put).await;
-        let leaves = Standing::Version(version);
+        let leaves = KeyStatus::Version(version);
         // `If-None-Match: *` was refused because the key exists: a correct answer.
         if let Outcome::Refused(Refusal { status: 412, .. }) = outcome
             && absent_only
@@ -87,7 +87,7 @@ impl Client {
             self.tenant.keys.end_write(key, Ended::Refused);
             return End::Done { bytes: 0 };
         }
-        let broke = absent_only && matches!((&outcome, over), (Outcome::Ok(_), Some(Standing::Version(_))));
+        let broke = absent_only && matches!((&outcome, over), (Outcome::Ok(_), Some(KeyStatus::Version(_))));
         let end = self.written(key, leaves, outcome.map(|_| content.len()));
         if broke { End::Wrong(format!("{name}: If-None-Match: * wrote over {over:?}")) } else { end }
     }
@@ -95,7 +95,7 @@ impl Client {
     async fn delete(&mut self, wanted: u32) -> End {
         let Some(Writing { key, .. }) = self.tenant.keys.begin_write(wanted) else { return End::NoKey };
         let outcome = self.session.delete(&self.tenant.bucket, &Keys::name(key)).await;
-        self.written(key, Standing::Absent, outcome.map(|()| 0))
+        self.written(key, KeyStatus::Absent, outcome.map(|()| 0))
     }
 
     /// Uploads a multipart object. Its size differs from that of other objects, so only multipart uploads write to its key.
@@ -119,7 +119,7 @@ impl Client {
         ended(completed.map(|_| content.len()))
     }
 
-    fn written(&self, key: u32, leaves: Standing, outcome: Outcome<u64>) -> End {
+    fn written(&self, key: u32, leaves: KeyStatus, outcome: Outcome<u64>) -> End {
         let ended_as = match &outcome {
             Outcome::Ok(_) => Ended::Took(leaves),
             Outcome::Refused(refusal) if refusal.certain() => Ended::Refused,
@@ -138,7 +138,7 @@ impl Client {
                 let content = self.content(&name, version);
                 match download.verify(content, 0).await {
                     Outcome::Ok(Ok(bytes)) if bytes == content.len() => {
-                        self.seen(key, &reading, Standing::Version(version), bytes)
+                        self.seen(key, &reading, KeyStatus::Version(version), bytes)
                     }
                     Outcome::Ok(Ok(_)) => End::Wrong(format!("{name} version {version} has {length} bytes")),
                     Outcome::Ok(Err(mismatch)) => End::Wrong(format!("{name} version {version}: {mismatch}")),
@@ -159,7 +159,7 @@ impl Client {
             Outcome::Ok(download) => {
                 let seen = download.version.unwrap_or(0);
                 match download.verify(self.content(&name, seen), range.start).await {
-                    Outcome::Ok(Ok(bytes)) => self.seen(key, &reading, Standing::Version(seen), bytes),
+                    Outcome::Ok(Ok(bytes)) => self.seen(key, &reading, KeyStatus::Version(seen), bytes),
                     Outcome::Ok(Err(mismatch)) => End::Wrong(format!("{name} version {seen}: {mismatch}")),
                     other => ended(other.map(|_| 0)),
                 }
@@ -180,7 +180,7 @@ impl Client {
                 if length != self.content(&name, version).len() {
                     return End::Wrong(format!("{name} version {version} is said to have {length} bytes"));
                 }
-                self.seen(key, &reading, Standing::Version(version), 0)
+                self.seen(key, &reading, KeyStatus::Version(version), 0)
             }
             other => self.absent(key, &reading, other),
         }
@@ -189,13 +189,13 @@ impl Client {
     /// Judges a read that did not return an object.
     fn absent(&self, key: u32, reading: &Reading, outcome: Outcome<Download>) -> End {
         match outcome {
-            Outcome::Refused(Refusal { status: 404, .. }) => self.seen(key, reading, Standing::Absent, 0),
+            Outcome::Refused(Refusal { status: 404, .. }) => self.seen(key, reading, KeyStatus::Absent, 0),
             other => ended(other.map(|_| 0)),
         }
     }
 
-    fn seen(&self, key: u32, reading: &Reading, standing: Standing, bytes: u64) -> End {
-        match self.tenant.keys.end_read(key, reading, standing) {
+    fn seen(&self, key: u32, reading: &Reading, status: KeyStatus, bytes: u64) -> End {
+        match self.tenant.keys.end_read(key, reading, status) {
             Ok(()) => End::Done { bytes },
             Err(what) => End::Wrong(what),
         }

@@ -2,7 +2,7 @@
 
 use super::{
     engine::Tenant,
-    keys::{Ended, Keys, Standing, Writing},
+    keys::{Ended, KeyStatus, Keys, Writing},
 };
 use crate::{
     client::{PayloadHash, Session},
@@ -43,6 +43,6 @@ async fn write(tenant: &Tenant, session: &mut Session, wanted: u32) -> anyhow::R
     let name = Keys::name(key);
     let content = tenant.group.sizes.content(&name, version);
     session.prepare(&tenant.bucket, &name, version, content).await.required(&format!("filling {name}"))?;
-    tenant.keys.end_write(key, Ended::Took(Standing::Version(version)));
+    tenant.keys.end_write(key, Ended::Took(KeyStatus::Version(version)));
     Ok(())
 }

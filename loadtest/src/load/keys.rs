@@ -9,19 +9,19 @@ use parking_lot::Mutex;
 
 /// The state of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum KeyStatus {
     Absent,
     Version(u64),
 }
 
 #[derive(Debug)]
 struct State {
-    standing: Standing,
+    status: KeyStatus,
     /// Number of writes begun so far, and the version of the last one.
     begun: u64,
     writing: bool,
     /// The results of writes of unknown outcome, which may take effect at any time.
-    doubts: Vec<Standing>,
+    doubts: Vec<KeyStatus>,
     /// There were more than [`UNKNOWNS_PER_KEY_MAX`] such writes: any state is accepted.
     lost: bool,
 }
@@ -38,24 +38,24 @@ pub struct Writing {
     pub key: u32,
     pub version: u64,
     /// The state before the write, if it is known for certain.
-    pub over: Option<Standing>,
+    pub over: Option<KeyStatus>,
 }
 
 /// How a write ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
     /// The write took effect and left this state.
-    Took(Standing),
+    Took(KeyStatus),
     /// The write certainly had no effect.
     Refused,
     /// The write may take effect at any time, and then leaves this state.
-    Unknown(Standing),
+    Unknown(KeyStatus),
 }
 
 /// The expected state when a read began.
 #[derive(Debug, Clone, Copy)]
 pub struct Reading {
-    standing: Standing,
+    status: KeyStatus,
     begun: u64,
     settled: bool,
 }
@@ -63,9 +63,9 @@ pub struct Reading {
 impl Reading {
     /// The expected version.
     pub fn version(&self) -> Option<u64> {
-        match self.standing {
-            Standing::Absent => None,
-            Standing::Version(version) => Some(version),
+        match self.status {
+            KeyStatus::Absent => None,
+            KeyStatus::Version(version) => Some(version),
         }
     }
 }
@@ -80,7 +80,7 @@ impl Keys {
     pub fn new(count: u32) -> Self {
         let absent = || {
             let doubts = Vec::new();
-            Mutex::new(State { standing: Standing::Absent, begun: 0, writing: false, doubts, lost: false })
+            Mutex::new(State { status: KeyStatus::Absent, begun: 0, writing: false, doubts, lost: false })
         };
         Self { states: (0..count).map(|_| absent()).collect() }
     }
@@ -104,7 +104,7 @@ impl Keys {
             }
             state.writing = true;
             state.begun += 1;
-            Some(Writing { key, version: state.begun, over: (!state.is_doubtful()).then_some(state.standing) })
+            Some(Writing { key, version: state.begun, over: (!state.is_doubtful()).then_some(state.status) })
         })
     }
 
@@ -112,16 +112,16 @@ impl Keys {
         let mut state = self.states[key as usize].lock();
         state.writing = false;
         match ended {
-            Ended::Took(standing) => state.standing = standing,
+            Ended::Took(status) => state.status = status,
             Ended::Refused => {}
             Ended::Unknown(_) if state.doubts.len() >= UNKNOWNS_PER_KEY_MAX => state.lost = true,
-            Ended::Unknown(standing) => state.doubts.push(standing),
+            Ended::Unknown(status) => state.doubts.push(status),
         }
     }
 
     pub fn begin_read(&self, key: u32) -> Reading {
         let state = self.states[key as usize].lock();
-        Reading { standing: state.standing, begun: state.begun, settled: !state.writing && !state.lost }
+        Reading { status: state.status, begun: state.begun, settled: !state.writing && !state.lost }
     }
 
     /// Keys with a write of unknown outcome.
@@ -135,7 +135,7 @@ impl Keys {
         !reading.settled || state.begun != reading.begun || state.is_doubtful()
     }
 
-    fn admits(&self, key: u32, reading: &Reading, seen: Standing) -> bool {
+    fn admits(&self, key: u32, reading: &Reading, seen: KeyStatus) -> bool {
         let state = self.states[key as usize].lock();
         !reading.settled || state.begun != reading.begun || state.doubts.contains(&seen)
     }
@@ -144,11 +144,11 @@ impl Keys {
     ///
     /// # Errors
     /// When a correct store could not have returned it.
-    pub fn end_read(&self, key: u32, reading: &Reading, seen: Standing) -> Result<(), String> {
-        if seen == reading.standing || self.admits(key, reading, seen) {
+    pub fn end_read(&self, key: u32, reading: &Reading, seen: KeyStatus) -> Result<(), String> {
+        if seen == reading.status || self.admits(key, reading, seen) {
             return Ok(());
         }
-        Err(format!("{}: read {seen:?} where {:?} is", Self::name(key), reading.standing))
+        Err(format!("{}: read {seen:?} where {:?} is", Self::name(key), reading.status))
     }
 }
 
@@ -160,16 +160,16 @@ mod tests {
     fn a_read_that_no_write_overlaps_must_see_the_last_write() {
         let keys = Keys::new(2);
         let Writing { key, version, over } = keys.begin_write(0).expect("free");
-        assert_eq!(over, Some(Standing::Absent));
+        assert_eq!(over, Some(KeyStatus::Absent));
         let overlapped = keys.begin_read(key);
-        keys.end_write(key, Ended::Took(Standing::Version(version)));
+        keys.end_write(key, Ended::Took(KeyStatus::Version(version)));
         let reading = keys.begin_read(key);
-        assert!(keys.end_read(key, &reading, Standing::Version(version)).is_ok());
-        assert!(keys.end_read(key, &reading, Standing::Absent).is_err());
-        assert!(keys.end_read(key, &reading, Standing::Version(version + 1)).is_err());
-        assert!(keys.end_read(key, &overlapped, Standing::Absent).is_ok(), "it may have come first");
+        assert!(keys.end_read(key, &reading, KeyStatus::Version(version)).is_ok());
+        assert!(keys.end_read(key, &reading, KeyStatus::Absent).is_err());
+        assert!(keys.end_read(key, &reading, KeyStatus::Version(version + 1)).is_err());
+        assert!(keys.end_read(key, &overlapped, KeyStatus::Absent).is_ok(), "it may have come first");
         keys.begin_write(key).expect("free");
-        assert!(keys.end_read(key, &reading, Standing::Absent).is_ok(), "it may have come later");
+        assert!(keys.end_read(key, &reading, KeyStatus::Absent).is_ok(), "it may have come later");
     }
 
     #[test]
@@ -179,18 +179,18 @@ mod tests {
         assert_eq!(begun(1), Some((1, 1)));
         assert_eq!(begun(1), Some((0, 1)), "the next one");
         assert_eq!(begun(1), None);
-        keys.end_write(1, Ended::Unknown(Standing::Version(1)));
+        keys.end_write(1, Ended::Unknown(KeyStatus::Version(1)));
         keys.end_write(0, Ended::Refused);
         assert_eq!(keys.doubtful(), 1);
         assert_eq!(keys.begin_write(1), Some(Writing { key: 1, version: 2, over: None }));
-        keys.end_write(1, Ended::Took(Standing::Version(2)));
+        keys.end_write(1, Ended::Took(KeyStatus::Version(2)));
         let reading = keys.begin_read(1);
-        assert!(keys.end_read(1, &reading, Standing::Version(1)).is_ok(), "the first write may have come late");
-        assert!(keys.end_read(1, &reading, Standing::Absent).is_err(), "nobody deleted it");
+        assert!(keys.end_read(1, &reading, KeyStatus::Version(1)).is_ok(), "the first write may have come late");
+        assert!(keys.end_read(1, &reading, KeyStatus::Absent).is_err(), "nobody deleted it");
         for _ in 0..UNKNOWNS_PER_KEY_MAX {
-            keys.end_write(1, Ended::Unknown(Standing::Version(1)));
+            keys.end_write(1, Ended::Unknown(KeyStatus::Version(1)));
         }
         let reading = keys.begin_read(1);
-        assert!(keys.end_read(1, &reading, Standing::Absent).is_ok(), "more is not kept");
+        assert!(keys.end_read(1, &reading, KeyStatus::Absent).is_ok(), "more is not kept");
     }
 }

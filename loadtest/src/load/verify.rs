@@ -2,7 +2,7 @@
 
 use super::{
     engine::{Engine, Tenant},
-    keys::{Keys, Standing},
+    keys::{KeyStatus, Keys},
 };
 use crate::{
     client::{Outcome, PayloadHash, Refusal, Session},
@@ -108,7 +108,7 @@ async fn read(tenant: &Tenant, session: &mut Session, key: u32) -> Read {
                 let content = tenant.group.sizes.content(&name, version);
                 match download.verify(content, 0).await {
                     Outcome::Ok(Ok(bytes)) if bytes == content.len() => {
-                        let seen = tenant.keys.end_read(key, &reading, Standing::Version(version));
+                        let seen = tenant.keys.end_read(key, &reading, KeyStatus::Version(version));
                         return seen.map_or_else(Read::Wrong, |()| Read::Whole(bytes));
                     }
                     Outcome::Ok(Ok(bytes)) => {
@@ -119,7 +119,7 @@ async fn read(tenant: &Tenant, session: &mut Session, key: u32) -> Read {
                 }
             }
             Outcome::Refused(Refusal { status: 404, .. }) => {
-                let seen = tenant.keys.end_read(key, &reading, Standing::Absent);
+                let seen = tenant.keys.end_read(key, &reading, KeyStatus::Absent);
                 return seen.map_or_else(Read::Wrong, |()| Read::Absent);
             }
             other => other.required("reading").err().map(|error| error.to_string()),

@@ -49,7 +49,7 @@ struct Line<'a> {
 }
 
 #[derive(Serialize)]
-struct Said<'a> {
+struct NodeMessage<'a> {
     said: &'a str,
 }
 
@@ -111,7 +111,7 @@ impl View {
     pub fn say(&self, text: &str) {
         match self.style {
             Style::Silent => {}
-            Style::Json => self.write(&json(&Said { said: text.trim() }), false),
+            Style::Json => self.write(&json(&NodeMessage { said: text.trim() }), false),
             Style::Terminal => self.write(&format!("\r\x1b[K{text}\n"), true),
             Style::Plain => self.write(text, false),
         }

@@ -8,7 +8,7 @@ use crate::{
     client::{Condition, PayloadHash, Put, Session, Target},
     clock,
     faults::{ClusterOptions, Role, disks_work_here},
-    limits::{DRILL_DISK_BYTES, LOOK, WHOLE_TIMEOUT},
+    limits::{LOOK, SCENARIO_DISK_BYTES, WHOLE_TIMEOUT},
     settings::{Service, Site},
     workload::Content,
 };
@@ -16,7 +16,7 @@ use anyhow::{Context, ensure};
 use bulkhead_model::{
     CellId, NodeId,
     api::{
-        drill::{Fault, Mark, Purpose},
+        faults::{Fault, Mark, Purpose},
         health::{Health, Kind},
     },
 };
@@ -91,7 +91,7 @@ pub async fn run(options: &Runbooks) -> anyhow::Result<()> {
         small: true,
         s3_tls: true,
         three_control_planes: true,
-        disk_bytes: disks.is_ok().then_some(DRILL_DISK_BYTES),
+        disk_bytes: disks.is_ok().then_some(SCENARIO_DISK_BYTES),
         ..ClusterOptions::default()
     };
     let site = options.service.open_with(ground).await?;
@@ -253,7 +253,7 @@ impl Scene<'_> {
     async fn inject(&self, fault: &Fault) -> anyhow::Result<()> {
         let cell = CellUnderTest::local(&self.site.cluster, &self.cell).await?;
         let admin: &Admin = &cell.nodes.last().context("a cell has nodes")?.admin;
-        admin.mark(&Mark { purpose: Purpose::Drill, seconds: 600 }).await?;
+        admin.mark(&Mark { purpose: Purpose::Test, seconds: 600 }).await?;
         Ok(admin.fault(fault).await?)
     }
 }

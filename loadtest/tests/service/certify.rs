@@ -14,7 +14,7 @@ use bulkhead_loadtest::{
 };
 use bulkhead_model::{
     Blueprint, Certificate,
-    api::drill::Fault,
+    api::faults::Fault,
     certificate::{Statement, Threshold},
     certification::Phase,
 };
@@ -210,7 +210,11 @@ async fn faults(subject: &CellUnderTest) -> anyhow::Result<()> {
     leader.admin.ready(SOON).await?;
 
     subject.fault(&leader, &Fault::ClockJump { ms: OFFSET_MS }).await?;
-    ensure!(leader.admin.drill().await?.clock_offset_ms == OFFSET_MS, "the clock of node {} is right", leader.id);
+    ensure!(
+        leader.admin.fault_status().await?.clock_offset_ms == OFFSET_MS,
+        "the clock of node {} is right",
+        leader.id
+    );
     for key in ["one", "two", "three"] {
         ensure!(writes(key).await, "the cell does not know the time because node {} does not", leader.id);
     }

@@ -1,5 +1,5 @@
 //! Short runs of each fault scenario: kills, races while leaders die, power cuts, crashes, partitions, flipped bits, and a full cell. The long
-//! runs, which also check how fast a cell recovers, are `make drill`, `make crash` and similar.
+//! runs, which also check how fast a cell recovers, are `make chaos`, `make crash` and similar.
 
 use crate::support::{
     fleet::Fleet,
@@ -15,7 +15,7 @@ use futures::FutureExt;
 use std::{fs, time::Duration};
 
 pub const CASES: &[Case] = &[
-    ("nothing_acknowledged_is_lost_in_a_short_drill", |fleet| drill(fleet).boxed_local()),
+    ("nothing_acknowledged_is_lost_in_a_short_drill", |fleet| chaos(fleet).boxed_local()),
     ("racers_have_exactly_one_winner_while_leaders_die", |fleet| racers(fleet).boxed_local()),
     ("acknowledged_objects_survive_power_cuts", |fleet| power_cuts(fleet).boxed_local()),
     ("router_and_control_plane_start_after_a_power_cut", |_| power_cut_outside_cells().boxed_local()),
@@ -35,8 +35,8 @@ async fn runbooks(fleet: &Fleet) -> anyhow::Result<Verdict> {
     loadtest(fleet, &["runbooks", "--within", "100", "--only", QUICK]).await
 }
 
-async fn drill(fleet: &Fleet) -> anyhow::Result<Verdict> {
-    loadtest(fleet, &["drill", "--short", "--pause-max", "30"]).await
+async fn chaos(fleet: &Fleet) -> anyhow::Result<Verdict> {
+    loadtest(fleet, &["chaos", "--short", "--pause-max", "30"]).await
 }
 
 async fn racers(fleet: &Fleet) -> anyhow::Result<Verdict> {

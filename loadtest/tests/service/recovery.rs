@@ -1,4 +1,4 @@
-//! A drill: the control plane's data are lost, and made again from a copy that is older than an account, a bucket, a key and a cell, then from the cells
+//! A scenario: the control plane's data are lost, and made again from a copy that is older than an account, a bucket, a key and a cell, then from the cells
 //! alone. A tenant writes all the time and notices nothing.
 
 use crate::support::{
@@ -36,7 +36,7 @@ async fn lost(fleet: &Fleet) -> anyhow::Result<Verdict> {
     first_bucket(&steady.target, "steady").await?;
     tokio::select! {
         broken = writes(&steady.target) => broken.map(|never| match never {}),
-        drilled = drill(fleet) => drilled,
+        ended = scenario(fleet) => ended,
     }
 }
 
@@ -57,7 +57,7 @@ async fn writes(target: &Arc<Target>) -> anyhow::Result<Infallible> {
     anyhow::bail!("there are more versions")
 }
 
-async fn drill(fleet: &Fleet) -> anyhow::Result<Verdict> {
+async fn scenario(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let (cluster, site) = (fleet.cluster(), &fleet.site);
     let first = site.account("first").await?;
     first_bucket(&first.target, "before-the-copy").await?;

@@ -36,12 +36,12 @@ pub struct Cell {
     /// The nodes and their AZs, if accounts have shuffle shards. Empty if each AZ has one node, so that all nodes serve every
     /// account.
     dealt: Vec<(Az, NodeId)>,
-    standing: Arc<Standing>,
+    shared: Arc<SharedState>,
 }
 
 /// The shared state of a cell, which outlives changes of its nodes.
 #[derive(Debug)]
-pub(super) struct Standing {
+pub(super) struct SharedState {
     /// The last node that said it leads.
     leader: AtomicU64,
     budget: Budget,
@@ -59,7 +59,7 @@ pub(super) struct Standing {
 pub struct Share {
     _slot: OwnedSemaphorePermit,
     part: Part,
-    trial: Option<(Arc<Standing>, BreakerPermit)>,
+    trial: Option<(Arc<SharedState>, BreakerPermit)>,
 }
 
 /// Memory for a body. Released on drop.
@@ -87,13 +87,13 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        if let Some((standing, pass)) = &self.trial {
-            standing.breaker.ended(*pass);
+        if let Some((shared, pass)) = &self.trial {
+            shared.breaker.ended(*pass);
         }
     }
 }
 
-impl Standing {
+impl SharedState {
     pub(super) fn new(env: &Env) -> Self {
         Self {
             leader: AtomicU64::new(NOBODY),
@@ -109,13 +109,13 @@ impl Standing {
 }
 
 impl Cell {
-    pub(super) fn new(id: CellId, nodes: Vec<Arc<Node>>, standing: Arc<Standing>) -> Self {
+    pub(super) fn new(id: CellId, nodes: Vec<Arc<Node>>, shared: Arc<SharedState>) -> Self {
         let mut azs: Vec<&Az> = nodes.iter().map(|node| &node.route.az).collect();
         azs.sort_unstable();
         azs.dedup();
         let has_hands = azs.len() < nodes.len();
         let dealt = nodes.iter().filter(|_| has_hands).map(|node| (node.route.az.clone(), node.route.node)).collect();
-        Self { id, nodes, dealt, standing }
+        Self { id, nodes, dealt, shared }
     }
 
     /// The account's shuffle shard: one node in each AZ. `None` if all nodes serve it.
@@ -123,18 +123,18 @@ impl Cell {
         (!self.dealt.is_empty()).then(|| node_shards::nodes_of(account, &self.dealt))
     }
 
-    pub(super) fn standing(&self) -> Arc<Standing> {
-        Arc::clone(&self.standing)
+    pub(super) fn shared(&self) -> Arc<SharedState> {
+        Arc::clone(&self.shared)
     }
 
     /// The cell's retry budget.
     pub fn budget(&self) -> &Budget {
-        &self.standing.budget
+        &self.shared.budget
     }
 
     /// The throttle of accounts that the cell refuses.
     pub fn throttle(&self) -> &Throttle {
-        &self.standing.throttle
+        &self.shared.throttle
     }
 
     /// Takes a slot of the cell for one request.
@@ -142,38 +142,38 @@ impl Cell {
     /// # Errors
     /// When there is none, or the breaker refuses. The request is answered at once, never queued.
     pub fn enter(&self, payer: Payer, now: Instant) -> Result<Share, CellRefusal> {
-        let part = self.standing.slots_of.take(payer, 1).ok_or(CellRefusal::Full)?;
-        let slot = Arc::clone(&self.standing.slots).try_acquire_owned().map_err(|_| CellRefusal::Full)?;
-        let trial = match self.standing.breaker.pass(now).ok_or(CellRefusal::Away)? {
+        let part = self.shared.slots_of.take(payer, 1).ok_or(CellRefusal::Full)?;
+        let slot = Arc::clone(&self.shared.slots).try_acquire_owned().map_err(|_| CellRefusal::Full)?;
+        let trial = match self.shared.breaker.pass(now).ok_or(CellRefusal::Away)? {
             BreakerPermit::Free => None,
-            pass @ BreakerPermit::Trial(_) => Some((self.standing(), pass)),
+            pass @ BreakerPermit::Trial(_) => Some((self.shared(), pass)),
         };
         Ok(Share { _slot: slot, part, trial })
     }
 
     /// Takes memory for a body, if the cell's share and the payer's part of it have enough.
     pub fn hold(&self, payer: Payer, bytes: u64) -> Option<Hold> {
-        let part = self.standing.held_bytes_of.take(payer, bytes)?;
+        let part = self.shared.held_bytes_of.take(payer, bytes)?;
         let permits = u32::try_from(bytes).ok()?;
-        let bytes = Arc::clone(&self.standing.held_bytes).try_acquire_many_owned(permits).ok()?;
+        let bytes = Arc::clone(&self.shared.held_bytes).try_acquire_many_owned(permits).ok()?;
         Some(Hold { _bytes: bytes, _part: part })
     }
 
     /// Whether its breaker would let a request through.
     pub fn admits(&self, now: Instant) -> bool {
-        self.standing.breaker.admits(now)
+        self.shared.breaker.admits(now)
     }
 
     /// Records that a node began an answer, whatever it says.
     pub fn answered(&self, node: &Node, now: Instant) {
         self.tell(Some(node), node.breaker.answered(now));
-        self.tell(None, self.standing.breaker.answered(now));
+        self.tell(None, self.shared.breaker.answered(now));
     }
 
     /// Records that a try ended without an answer, or that an answer broke off.
     pub fn failed(&self, node: &Node, now: Instant) {
         self.tell(Some(node), node.breaker.failed(now));
-        self.tell(None, self.standing.breaker.failed(now));
+        self.tell(None, self.shared.breaker.failed(now));
     }
 
     /// Opens the breaker of a node that is known to be unwell.
@@ -193,7 +193,7 @@ impl Cell {
             Circuit::Open { why: Why::Slow, .. } | Circuit::Closed { .. } | Circuit::HalfOpen { .. } => false,
         };
         let all_gone = !self.nodes.is_empty() && self.nodes.iter().all(gone);
-        let breaker = &self.standing.breaker;
+        let breaker = &self.shared.breaker;
         match breaker.circuit() {
             Circuit::Closed { .. } if all_gone => self.tell(None, breaker.trip(Why::Silent, now)),
             Circuit::Open { until, .. } if now >= until => self.tell(None, breaker.probed(!all_gone, now)),
@@ -232,14 +232,14 @@ impl Cell {
     }
 
     pub(super) fn leader(&self) -> u64 {
-        self.standing.leader.load(Ordering::Relaxed)
+        self.shared.leader.load(Ordering::Relaxed)
     }
 
     /// Learns from a node's answer whether the node leads.
     pub fn hear(&self, node: NodeId, answer: &HeaderMap) {
         let Some(word) = answer.get(headers::NODE).and_then(|value| value.to_str().ok()) else { return };
         let leads = word.ends_with(" leader");
-        let leader = &self.standing.leader;
+        let leader = &self.shared.leader;
         if leads {
             leader.store(node.0, Ordering::Relaxed);
         } else {
@@ -250,7 +250,7 @@ impl Cell {
     /// Forgets the leader if it is this node.
     pub fn forget_leader(&self, node: NodeId) {
         // If another node leads, that stays.
-        let _ = self.standing.leader.compare_exchange(node.0, NOBODY, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self.shared.leader.compare_exchange(node.0, NOBODY, Ordering::Relaxed, Ordering::Relaxed);
     }
 }
 
@@ -261,7 +261,7 @@ mod tests {
     const BODY: u64 = limits::REPLAY_BODY_BYTES_MAX;
 
     fn cell(env: &Env, name: &str) -> Cell {
-        Cell::new(name.parse().expect("a label"), Vec::new(), Arc::new(Standing::new(env)))
+        Cell::new(name.parse().expect("a label"), Vec::new(), Arc::new(SharedState::new(env)))
     }
 
     fn account(n: u64) -> Payer {
@@ -303,9 +303,9 @@ mod tests {
     async fn a_request_that_a_cell_on_trial_lets_in_makes_room_when_it_ends() {
         let env = Env::for_tests(1);
         let (now, cell) = (env.clock.now(), cell(&env, "c1"));
-        cell.standing.breaker.trip(Why::Silent, now);
+        cell.shared.breaker.trip(Why::Silent, now);
         assert_eq!(cell.enter(account(0), now).map(drop), Err(CellRefusal::Away));
-        cell.standing.breaker.probed(true, now);
+        cell.shared.breaker.probed(true, now);
         let trials: Vec<Share> = std::iter::from_fn(|| cell.enter(account(0), now).ok()).take(5000).collect();
         assert_eq!(trials.len(), limits::CELL_BREAKER.trials_first as usize);
         drop(trials);
@@ -316,12 +316,12 @@ mod tests {
     async fn a_cell_whose_trials_are_long_uploads_comes_back_by_what_its_nodes_answer() {
         let env = Env::for_tests(1);
         let (begin, cell) = (env.clock.now(), cell(&env, "c1"));
-        cell.standing.breaker.trip(Why::Silent, begin);
-        cell.standing.breaker.probed(true, begin);
+        cell.shared.breaker.trip(Why::Silent, begin);
+        cell.shared.breaker.probed(true, begin);
         let uploads: Vec<Share> = std::iter::from_fn(|| cell.enter(account(0), begin).ok()).take(5000).collect();
         let back = (1..=12).map(|n| begin + limits::JUDGE_EVERY * n).find(|now| {
             cell.judge(*now);
-            cell.standing.breaker.circuit() == Circuit::CALM
+            cell.shared.breaker.circuit() == Circuit::CALM
         });
         assert!(back.is_some_and(|now| now >= begin + limits::CELL_BREAKER.ramp), "{back:?}");
         drop(uploads);

@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 /// The health of a node.
 #[derive(Debug, Clone, Copy)]
-pub struct Standing<'a> {
+pub struct NodeCondition<'a> {
     pub az: &'a Az,
     pub circuit: Circuit,
     /// Its breaker lets another request through.
     pub admits: bool,
 }
 
-impl Standing<'_> {
+impl NodeCondition<'_> {
     /// Whether its breaker is half-open and has room for a trial.
     pub fn is_on_trial(&self) -> bool {
         match self.circuit {
@@ -42,7 +42,7 @@ impl Standing<'_> {
 /// Whether a node may be used: its breaker lets requests through, or that of another node in its AZ opened earlier.
 ///
 /// If no node is usable, the caller chooses among all.
-pub fn is_usable(nodes: &[Standing<'_>], index: usize) -> bool {
+pub fn is_usable(nodes: &[NodeCondition<'_>], index: usize) -> bool {
     let node = &nodes[index];
     let Some(since) = node.open_since() else { return node.admits };
     nodes.iter().enumerate().any(|(other, peer)| {
@@ -117,8 +117,8 @@ mod tests {
             (vec![(&a, later), (&a, earlier), (&b, good)], vec![true, false, true]),
             (vec![(&a, earlier), (&a, earlier), (&b, later)], vec![false, true, false]),
         ] {
-            let nodes: Vec<Standing<'_>> =
-                nodes.into_iter().map(|(az, circuit)| Standing { az, circuit, admits: circuit == good }).collect();
+            let nodes: Vec<NodeCondition<'_>> =
+                nodes.into_iter().map(|(az, circuit)| NodeCondition { az, circuit, admits: circuit == good }).collect();
             let usable: Vec<bool> = (0..nodes.len()).map(|index| is_usable(&nodes, index)).collect();
             assert_eq!(usable, expected, "{nodes:?}");
         }

@@ -3,7 +3,7 @@
 use super::{
     breaker::Circuit,
     guard::{Breaker, BreakerPermit},
-    health::{ReadLatency, Standing},
+    health::{NodeCondition, ReadLatency},
     latency::Latency,
 };
 use crate::limits;
@@ -66,9 +66,9 @@ impl Node {
     }
 
     /// The state of its breaker, for comparison with its peers.
-    pub fn standing(&self, now: Instant) -> Standing<'_> {
+    pub fn condition(&self, now: Instant) -> NodeCondition<'_> {
         let circuit = self.breaker.circuit();
-        Standing { az: &self.route.az, circuit, admits: circuit == Circuit::CALM || self.breaker.admits(now) }
+        NodeCondition { az: &self.route.az, circuit, admits: circuit == Circuit::CALM || self.breaker.admits(now) }
     }
 
     /// Tries under way.

@@ -5,7 +5,7 @@
 use super::{
     balance::{self, Candidate, Preference},
     body::{NodeBody, TryBody},
-    cell::{Cell, Standing},
+    cell::{Cell, SharedState},
     guard::BreakerPermit,
     health,
     node::{InFlight, Node},
@@ -56,8 +56,8 @@ impl Upstreams {
                 same.map_or_else(|| Arc::new(Node::new(route)), Arc::clone)
             });
             let nodes = nodes.collect();
-            let standing = known.map_or_else(|| Arc::new(Standing::new(&self.env)), |cell| cell.standing());
-            (id.clone(), Arc::new(Cell::new(id.clone(), nodes, standing)))
+            let shared = known.map_or_else(|| Arc::new(SharedState::new(&self.env)), |cell| cell.shared());
+            (id.clone(), Arc::new(Cell::new(id.clone(), nodes, shared)))
         });
         let cells: HashMap<_, _> = cells.collect();
         for (id, cell) in before.iter() {
@@ -89,7 +89,7 @@ impl Upstreams {
     /// have had a try.
     pub fn choose(&self, cell: &Cell, account: AccountId, tried: &[NodeId], wish: Preference) -> Option<InFlight> {
         let (now, uptime) = (self.env.clock.now(), self.uptime());
-        let standings: Vec<_> = cell.nodes.iter().map(|node| node.standing(now)).collect();
+        let conditions: Vec<_> = cell.nodes.iter().map(|node| node.condition(now)).collect();
         let (leader, node_shard) = (cell.leader(), cell.node_shard(account));
         let mut candidates: Vec<Candidate> = cell
             .nodes
@@ -100,13 +100,13 @@ impl Upstreams {
                 let in_hand =
                     node_shard.as_ref().is_none_or(|node_shard| node_shard.values().any(|dealt| *dealt == id));
                 Candidate {
-                    usable: health::is_usable(&standings, index) && !node.is_silent(uptime),
-                    is_alive: standings[index].is_alive(),
+                    usable: health::is_usable(&conditions, index) && !node.is_silent(uptime),
+                    is_alive: conditions[index].is_alive(),
                     in_hand,
                     tried: tried.contains(&id),
                     is_leader: in_hand && id.0 == leader,
                     has_affinity: false,
-                    is_on_trial: standings[index].is_on_trial(),
+                    is_on_trial: conditions[index].is_on_trial(),
                     latency: node.latency.seconds(uptime),
                     in_flight: node.in_flight(),
                 }
@@ -141,7 +141,7 @@ impl Upstreams {
         cell.nodes.iter().any(|node| {
             let id = node.route.node;
             let in_hand = node_shard.as_ref().is_none_or(|node_shard| node_shard.values().any(|dealt| *dealt == id));
-            in_hand && !tried.contains(&id) && node.standing(now).is_alive() && !node.is_silent(uptime)
+            in_hand && !tried.contains(&id) && node.condition(now).is_alive() && !node.is_silent(uptime)
         })
     }
 

@@ -6,7 +6,7 @@ use crate::{
 };
 use bulkhead_model::headers;
 use bulkhead_router::{Started, config::S3Tls, proxies::TrustedProxies};
-use bulkhead_service::tls::CertificateFiles;
+use bulkhead_service::tls::TlsFiles;
 use tempfile::TempDir;
 use tokio::io::AsyncWriteExt as _;
 
@@ -16,7 +16,7 @@ const STRANGER: [u8; 4] = [127, 0, 0, 3];
 struct Setup {
     fleet: Fleet,
     router: Started,
-    files: CertificateFiles,
+    files: TlsFiles,
     _dir: TempDir,
 }
 

@@ -3,7 +3,7 @@
 use crate::support::{Fleet, KEY, any, connect, raw_head, router_with, talk};
 use bulkhead_model::headers;
 use bulkhead_router::{config::S3Tls, proxies::TrustedProxies};
-use bulkhead_service::{Env, tls::CertificateFiles};
+use bulkhead_service::{Env, tls::TlsFiles};
 use rcgen::{CertificateParams, KeyPair};
 use std::{fs, io, path::Path, sync::Arc};
 use tokio::net::TcpStream;
@@ -18,17 +18,17 @@ use tokio_rustls::{
 };
 
 /// Writes a certificate for `localhost`.
-pub fn certificate(dir: &Path) -> CertificateFiles {
+pub fn certificate(dir: &Path) -> TlsFiles {
     let key = KeyPair::generate().expect("randomness");
     let made = CertificateParams::new(vec!["localhost".to_owned()]).expect("a name").self_signed(&key).expect("made");
-    let files = CertificateFiles { certificate: dir.join("s3.crt"), key: dir.join("s3.key") };
+    let files = TlsFiles { certificate: dir.join("s3.crt"), key: dir.join("s3.key") };
     fs::write(&files.certificate, made.pem()).expect("writable");
     fs::write(&files.key, key.serialize_pem()).expect("writable");
     files
 }
 
 /// Speaks TLS as a client that trusts this certificate only, and offers HTTP/2 first, as many do.
-pub async fn over_tls(stream: TcpStream, trusted: &CertificateFiles) -> io::Result<TlsStream<TcpStream>> {
+pub async fn over_tls(stream: TcpStream, trusted: &TlsFiles) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&trusted.certificate).expect("written")).expect("a certificate");
     let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))

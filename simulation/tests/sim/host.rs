@@ -22,7 +22,7 @@ use bulkhead_cell_index::{
     index::IndexHandle,
     seal::CellKey,
 };
-use bulkhead_cell_jobs::{Context, Jobs, Runner, figures::Figures, pace::Tenants, purge::Purges};
+use bulkhead_cell_jobs::{Context, Jobs, figures::Figures, pace::Tenants, purge::Purges};
 use bulkhead_cell_ops::{NodeContext, encryption::Keyring, names::Names};
 use bulkhead_cell_s3::Protection;
 use bulkhead_model::{Blueprint, NodeId, Timestamp, api::cell::Member, routing::NodeRoute};

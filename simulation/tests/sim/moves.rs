@@ -13,7 +13,7 @@ use crate::{
 };
 use bulkhead_model::{CellId, ClaimId, Epoch, routing::Home};
 use bulkhead_moves::{
-    Directory, Event, Link, Move, Mover, Pace, Standing, Step,
+    Directory, Event, Link, Move, Mover, Pace, Presence, Step,
     call::Failure,
     discard::{self, Verification},
     kept,
@@ -201,19 +201,19 @@ impl World {
             let asked = self.clients.runtime.spawn(async move {
                 loop {
                     match link.status().await {
-                        Ok(status) => return status.standing,
+                        Ok(status) => return status.presence,
                         Err(_) => sleep(RETRY).await,
                     }
                 }
             });
-            let standing = self.wait(asked, "the question for the account's standing")?;
-            let is_right = match standing {
-                Standing::Serving { epoch } => (cell, epoch) == (self.home.cell.as_str(), self.home.epoch),
-                Standing::Absent { .. } | Standing::Copy { .. } => cell != self.home.cell.as_str(),
-                Standing::Fenced { .. } => false,
+            let presence = self.wait(asked, "the question for the account's standing")?;
+            let is_right = match presence {
+                Presence::Serving { epoch } => (cell, epoch) == (self.home.cell.as_str(), self.home.epoch),
+                Presence::Absent { .. } | Presence::Copy { .. } => cell != self.home.cell.as_str(),
+                Presence::Fenced { .. } => false,
             };
             if !is_right {
-                self.book.violation(format!("in cell {cell} {standing}, and the directory has {:?}", self.home));
+                self.book.violation(format!("in cell {cell} {presence}, and the directory has {:?}", self.home));
             }
         }
         Ok(())

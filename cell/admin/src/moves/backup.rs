@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_ops::{data_keys::for_backup, encryption::OpenKey, etag};
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_moves::{
-    backup::{Backed, BackupKey, Catalogue, Described, DescribedBlob, Listed, ObjectKey, hex_id},
+    backup::{BackupKey, BackupPage, Catalogue, Described, DescribedBlob, Listed, ObjectKey, hex_id},
     call::Receipt,
 };
 use bytes::Bytes;
@@ -27,7 +27,7 @@ impl Moves {
         follower: String,
         (position, stored): (&[u8], &[u8]),
         key: BackupKey,
-    ) -> Result<Backed, MoveError> {
+    ) -> Result<BackupPage, MoveError> {
         let this = self.with_key(key);
         let mut next = this.next_page(account, follower, (position, stored), true).await?;
         let account_key = match next.view.account_key(account)? {
@@ -38,7 +38,7 @@ impl Moves {
         let bodies = std::mem::take(&mut next.found.parcel.page.bodies);
         let bodies = bodies.into_iter().map(|(origin, body)| (origin.into(), body)).collect();
         let (exported, blobs) = (this.exported(&next), next.found.blobs);
-        Ok(Backed { exported, proof: next.proof, bodies, blobs, catalogue })
+        Ok(BackupPage { exported, proof: next.proof, bodies, blobs, catalogue })
     }
 
     fn catalogue(&self, view: &IndexView, account: Option<&OpenKey>, parcel: &Parcel) -> Result<Catalogue, MoveError> {

@@ -20,7 +20,7 @@ use bulkhead_cell_limits::moves::INSPECTED_BYTES;
 use bulkhead_cell_ops::{
     Caller, NodeContext, Requester,
     body::Body,
-    data_keys::{Method, Wanted},
+    data_keys::{Method, RequestedEncryption},
     encryption::Keyring,
     get_object,
     kms::{NewKey, manage},
@@ -30,7 +30,7 @@ use bulkhead_cell_ops::{
 };
 use bulkhead_model::{AccountId, Blueprint, ClaimId, Epoch, NodeId, RequestId, Timestamp, api::cell::Member};
 use bulkhead_moves::{
-    backup::{self, Backed, BackupKey, Described, ObjectKey, ObjectRestore, RestoreObject, parse_id},
+    backup::{self, BackupKey, BackupPage, Described, ObjectKey, ObjectRestore, RestoreObject, parse_id},
     call::{Chunk, Receipt},
 };
 use bulkhead_replica::{Replica, ReplicaConfig};
@@ -137,7 +137,7 @@ impl Setup {
             headers: Default::default(),
             condition: Default::default(),
             marks: Default::default(),
-            encryption: Wanted { method, bucket_key: None },
+            encryption: RequestedEncryption { method, bucket_key: None },
             body: Body::from_bytes(body.into()),
         };
         put_object::run(&self.moves.cell, &self.caller(), request).await.expect("stored");
@@ -168,7 +168,7 @@ impl Setup {
         self.moves.pin(account(), follower.clone()).await.expect("pinned");
         loop {
             let page = self.moves.back(account(), follower.clone(), (&position[..], &[][..]), BackupKey([1; 32])).await;
-            let Backed { exported, bodies, blobs, catalogue, .. } = page.expect("a page");
+            let BackupPage { exported, bodies, blobs, catalogue, .. } = page.expect("a page");
             let objects = catalogue.buckets.into_iter().flat_map(|bucket| bucket.objects);
             self.objects.extend(objects.filter_map(|(key, object)| Some((key, object?))));
             self.bodies.extend(bodies);

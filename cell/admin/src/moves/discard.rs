@@ -8,7 +8,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
-    Order, Standing,
+    Order, Presence,
     call::{Status, Terms},
     discard::DiscardProof,
 };
@@ -46,7 +46,7 @@ impl Moves {
         let view = self.cell.index.read(self.deadline()).await?;
         let (residence, feed) =
             (residence::of(view.reader(), account)?, keys::feeds::feed(account).get(view.reader())?);
-        Ok(!matches!(residence.standing, Standing::Copy { .. }) || residence.is_provisional(feed.as_ref()))
+        Ok(!matches!(residence.presence, Presence::Copy { .. }) || residence.is_provisional(feed.as_ref()))
     }
 
     /// The proof for a command. A call without one gets the proof that the cell can check alone. `None` while some nodes cannot read proofs.

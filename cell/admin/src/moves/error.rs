@@ -27,7 +27,7 @@ pub enum MoveError {
     #[error("too many accounts arrive at this node")]
     Crowded,
     #[error("a restore of the account is running")]
-    Restoring,
+    Rewinding,
     #[error(
         "it keeps undo logs for {here} days, but the source keeps them for {source_days}: raise its `cell.undo-days`, or run `bulkhead account undo-log {account} --days {source_days}`"
     )]
@@ -80,7 +80,7 @@ impl From<MoveError> for Failure {
             | MoveError::NoArrival
             | MoveError::BadChunk(_)
             | MoveError::Crowded
-            | MoveError::Restoring
+            | MoveError::Rewinding
             | MoveError::FewerUndoDays { .. }
             | MoveError::DiskFull
             | MoveError::Aborted(_)

@@ -26,7 +26,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::moves::{PAGE_BLOB_BYTES, PAGE_BYTES_MAX, PAGE_FEED_BYTES, PAGE_ROWS_MAX, ROW_GROWTH_MAX};
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_moves::{Standing, call::Blob};
+use bulkhead_moves::{Presence, call::Blob};
 use bulkhead_replica::{Family, Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -70,8 +70,8 @@ pub struct Found {
 /// [`MoveError::Behind`] when the feed was not kept for `follower` all the time.
 pub fn page(view: &dyn Reader, account: AccountId, follower: &str, from: Position) -> Result<Found, MoveError> {
     let residence = residence::of(view, account)?;
-    if let Standing::Absent { .. } | Standing::Copy { .. } = residence.standing {
-        return Err(Refusal::Standing(residence.standing).into());
+    if let Presence::Absent { .. } | Presence::Copy { .. } = residence.presence {
+        return Err(Refusal::Presence(residence.presence).into());
     }
     let kept = keys::feeds::feed(account).get(view)?.ok_or(MoveError::Behind)?;
     let follower = kept.followers.iter().find(|known| known.name == follower).cloned().ok_or(MoveError::Behind)?;

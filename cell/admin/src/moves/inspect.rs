@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_limits::moves::{INSPECTED_BYTES, INSPECTED_ROWS};
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
-    Standing,
+    Presence,
     call::{self, Blob},
 };
 use bulkhead_replica::{Reader as _, StoreError};
@@ -61,9 +61,9 @@ impl Moves {
 }
 
 fn plan(view: &IndexView, account: AccountId, from: Place) -> Result<Work, MoveError> {
-    let standing = residence::of(view.reader(), account)?.standing;
-    if !matches!(standing, Standing::Serving { .. } | Standing::Copy { .. }) {
-        return Err(Refusal::Standing(standing).into());
+    let presence = residence::of(view.reader(), account)?.presence;
+    if !matches!(presence, Presence::Serving { .. } | Presence::Copy { .. }) {
+        return Err(Refusal::Presence(presence).into());
     }
     let bucket = bucket_from(view.reader(), account, &from.bucket)?;
     let (name, mut after, rows) = match bucket {

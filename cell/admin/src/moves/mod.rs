@@ -5,7 +5,7 @@
 //!                               chunks ═══════════════════════════════┘
 //! ```
 //!
-//! Nothing here decides a move. Every change is a command, which `apply` checks against the account's standing. Must not know other cells.
+//! Nothing here decides a move. Every change is a command, which `apply` checks against the account's presence. Must not know other cells.
 
 mod arrivals;
 mod backup;
@@ -214,7 +214,7 @@ impl Moves {
         let view = self.cell.index.read(self.deadline()).await?;
         let (residence, usage) = (residence::of(view.reader(), account)?, view.account_totals(account)?.usage);
         Ok(Status {
-            standing: residence.standing,
+            presence: residence.presence,
             step: residence.step,
             position: call::encode(&residence.position),
             read_to: residence.position.feed.map(|(entry, _)| entry),

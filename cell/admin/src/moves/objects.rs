@@ -6,7 +6,7 @@ use bulkhead_cell_index::{
     command::{Command, Refusal},
     format,
     record::{BlobId, BucketId, Layout, Object, Segment},
-    replication::{Received, ReplicaCommand},
+    replication::{Received, ReplicationCommand},
     residence::NOT_SERVED,
     view::IndexView,
 };
@@ -108,7 +108,7 @@ impl Moves {
             encryption.origins = blobs.into_iter().map(|(segment, own)| (own, segment.blob)).collect();
         }
         let version = received(format::encode(&object).into(), body);
-        let command = Command::Replica(ReplicaCommand::Receive { bucket, key, version });
+        let command = Command::Replica(ReplicationCommand::Receive { bucket, key, version });
         let mut arrival = Arrival::new(command, &wanted, leases, self.cell.env.clock.now());
         arrival.recipher = recipher;
         self.expect(account, arrival, wanted).await

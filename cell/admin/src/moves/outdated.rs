@@ -1,7 +1,7 @@
 //! Activates a copy that may lack changes: a restored backup, or the standby of a lost cell.
 
 use super::{Moves, error::MoveError};
-use bulkhead_cell_index::{command::Command, format, residence::MoveCommand, restore::RestoreCommand};
+use bulkhead_cell_index::{command::Command, format, residence::MoveCommand, rewind::RewindCommand};
 use bulkhead_model::{AccountId, Epoch};
 use bulkhead_moves::{
     Order,
@@ -18,7 +18,7 @@ impl Moves {
         // After a linearizable read, this node knows the current format of its group.
         self.cell.index.read(self.deadline()).await?;
         let command = if self.cell.index.replica().version() >= format::V14 {
-            Command::Restore(RestoreCommand::Activate {
+            Command::Rewind(RewindCommand::Activate {
                 account,
                 began,
                 epoch,

@@ -25,9 +25,9 @@ use bulkhead_replica::{Reader, StoreError};
 /// # Errors
 /// When the digest of a bucket is not complete, or a secret does not open with `key`.
 pub fn of(view: &dyn Reader, account: AccountId, key: &CellKey) -> Result<Proof, MoveError> {
-    // The progress of a restore does not move, so it could not finish elsewhere.
-    if undo::restoring(account).get(view)?.is_some() {
-        return Err(MoveError::Restoring);
+    // The progress of a rewind does not move, so it could not finish elsewhere.
+    if undo::rewinding(account).get(view)?.is_some() {
+        return Err(MoveError::Rewinding);
     }
     at_any_time(view, account, key)
 }
@@ -68,7 +68,7 @@ pub fn at_any_time(view: &dyn Reader, account: AccountId, key: &CellKey) -> Resu
         None => Err(MoveError::NoDigest(name)),
     };
     Ok(Proof {
-        standing: residence::of(view, account)?.standing,
+        presence: residence::of(view, account)?.presence,
         account: Digest { rows, sum: sum.0 },
         buckets: copy::buckets(view, account)?.into_iter().map(of_bucket).collect::<Result<_, _>>()?,
     })

@@ -17,7 +17,7 @@ use bulkhead_cell_limits::moves::CLOCK_AWAITED;
 use bulkhead_cell_ops::range::chunk_id;
 use bulkhead_model::{AccountId, Epoch, Timestamp};
 use bulkhead_moves::{
-    Standing,
+    Presence,
     call::{Blob, Chunk, Receipt, Status},
 };
 use std::time::Duration;
@@ -41,8 +41,8 @@ impl Moves {
         let (translated, view) = self
             .read(move |view| {
                 let known = residence::of(view.reader(), account)?;
-                if known.standing != (Standing::Copy { began }) {
-                    return Err(Refusal::Standing(known.standing).into());
+                if known.presence != (Presence::Copy { began }) {
+                    return Err(Refusal::Presence(known.presence).into());
                 }
                 // The translation holds for the copy as it is after the step before, and for no other.
                 Ok((known.step + 1 == step).then(|| translate::page(view.reader(), parcel, fresh)).transpose()?)

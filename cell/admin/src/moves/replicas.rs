@@ -7,7 +7,7 @@ use bulkhead_cell_index::{
     history::{self, Found},
     keys::{self, queues, within},
     record::{BlobId, Bucket, BucketId, Layout, Object},
-    replication::{self, Destination, Received, ReplicaCommand, Replication, Selected, Settlement, Status},
+    replication::{self, Destination, Received, Replication, ReplicationCommand, Selected, Settlement, Status},
     version::{VersionId, VersionName},
     view::IndexView,
 };
@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 /// A version on its way to one destination.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Replica {
+struct ReplicatedVersion {
     role: Role,
     to: Destination,
     key: String,
@@ -43,7 +43,7 @@ pub(super) struct Sent {
     pub secret: Option<Vec<u8>>,
 }
 
-impl Record for Replica {
+impl Record for ReplicatedVersion {
     const WHAT: &'static str = "a replica";
     const NEWEST: u8 = FORMAT_OF_REPLICAS;
 
@@ -145,15 +145,20 @@ impl Moves {
             sent = Some(by_origins(view, object, secret)?);
         }
         let one = |to: &Destination| {
-            let replica =
-                Replica { role: role.clone(), to: to.clone(), key: key.clone(), version, object: sent.clone() };
+            let replica = ReplicatedVersion {
+                role: role.clone(),
+                to: to.clone(),
+                key: key.clone(),
+                version,
+                object: sent.clone(),
+            };
             (to.bucket.clone(), format::encode(&replica).into())
         };
         Ok(destinations.into_iter().map(one).collect())
     }
 
     pub(super) async fn deliver(&self, account: AccountId, replica: &[u8]) -> Result<Receipt, MoveError> {
-        let Replica { role, to, key, version, object: sent } = format::decode(replica)?;
+        let ReplicatedVersion { role, to, key, version, object: sent } = format::decode(replica)?;
         let (view, role) = (self.serving(account).await?, role.caller(&self.cell, account)?);
         let object = sent.as_ref().map(|sent| format::decode::<Object>(&sent.record)).transpose()?;
         let bucket = rights::admit((&view, &role), (&to, &key), object.as_ref())?;
@@ -183,7 +188,8 @@ impl Moves {
                 return self.take(account, incoming, keys, command).await;
             }
         };
-        self.execute(Command::Replica(ReplicaCommand::Receive { bucket: bucket.id, key, version: received })).await?;
+        self.execute(Command::Replica(ReplicationCommand::Receive { bucket: bucket.id, key, version: received }))
+            .await?;
         Ok(Receipt::Imported(self.status(account).await?))
     }
 
@@ -197,7 +203,7 @@ impl Moves {
             queues::version(&place).map(|(key, version)| Settlement { key, version, revision, status })
         };
         let versions = versions.into_iter().map(one).collect::<Result<_, _>>()?;
-        self.execute(Command::Replica(ReplicaCommand::Settle { bucket, versions })).await
+        self.execute(Command::Replica(ReplicationCommand::Settle { bucket, versions })).await
     }
 }
 

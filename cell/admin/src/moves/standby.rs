@@ -25,7 +25,7 @@ use bulkhead_model::{
     api::control_plane::{Quota, UnsentChange},
 };
 use bulkhead_moves::{
-    Standing, backup,
+    Presence, backup,
     call::{self, Chunk, Holdings, Lag, Status, Unsent},
 };
 use bulkhead_replica::{Reader, StoreError};
@@ -88,7 +88,7 @@ impl Moves {
         keys: &[AccessKeyId],
     ) -> Result<Status, MoveError> {
         let (known, _) = self.read(move |view| Ok(residence::of(view.reader(), account)?)).await?;
-        let Standing::Copy { began } = known.standing else { return self.status(account).await };
+        let Presence::Copy { began } = known.presence else { return self.status(account).await };
         let deleted = |key: Vec<u8>| RowChange { family: credentials::FAMILY.index, key: key.into(), value: None };
         let page = Page {
             position: known.position,

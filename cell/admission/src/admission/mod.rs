@@ -18,7 +18,7 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_s3::Class;
-use bulkhead_service::{drill::faults, env::Clock};
+use bulkhead_service::{env::Clock, faults::injected};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, HashMap},
@@ -137,9 +137,9 @@ impl State {
     }
 }
 
-/// The account whose queues a request uses: its own, except in a drill that puts all accounts together.
+/// The account whose queues a request uses: its own, except under an injected fault that puts all accounts together.
 fn queued_as(account: AccountId) -> AccountId {
-    if faults().is_unfair() { AccountId::new(AccountId::FIRST).expect("the first is one") } else { account }
+    if injected().is_unfair() { AccountId::new(AccountId::FIRST).expect("the first is one") } else { account }
 }
 
 /// Units held of the limit for a cost.

@@ -172,7 +172,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        bulkhead_service::drill::faults().flushing();
+        bulkhead_service::faults::injected().flushing();
         Ok(rustix::fs::fdatasync(&self.file)?)
     }
 

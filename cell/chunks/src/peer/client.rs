@@ -2,7 +2,7 @@
 
 use super::wire;
 use crate::{
-    ChunkId, CopyError, ReadError,
+    ChunkId, NodeError, ReadError,
     payload::{BLOCK_BYTES, Blocks, Chunk, Payload},
     remote::Remote,
 };
@@ -45,14 +45,14 @@ impl PeerClient {
 
 #[async_trait]
 impl Remote for PeerClient {
-    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), CopyError> {
+    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
         let failed = |error: ClientError| match error {
-            ClientError::TimedOut(_) => CopyError::Deadline,
+            ClientError::TimedOut(_) => NodeError::Deadline,
             ClientError::Unreachable(why) | ClientError::Untrusted(why) | ClientError::Lost(why) => {
-                CopyError::Unreachable(why)
+                NodeError::Unreachable(why)
             }
             ClientError::Unusable(_) | ClientError::Refused { .. } | ClientError::Malformed(_) => {
-                CopyError::Protocol(error.to_string())
+                NodeError::Protocol(error.to_string())
             }
         };
         let data = chunk.payload.data().clone();

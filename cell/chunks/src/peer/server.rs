@@ -5,7 +5,7 @@
 
 use super::wire;
 use crate::{
-    ChunkId, ChunkStore, CopyError, ReadError,
+    ChunkId, ChunkStore, NodeError, ReadError,
     payload::{Chunk, Payload},
     room::ROOM_PATH,
 };
@@ -72,8 +72,8 @@ async fn put_chunk(
     }
 }
 
-async fn take_in(peer: &Peer, blob: &str, index: &str, request: Request) -> Result<(), CopyError> {
-    let malformed = |what: &str| CopyError::Protocol(format!("{what} is missing or malformed"));
+async fn take_in(peer: &Peer, blob: &str, index: &str, request: Request) -> Result<(), NodeError> {
+    let malformed = |what: &str| NodeError::Protocol(format!("{what} is missing or malformed"));
     let (head, body) = request.into_parts();
     let deadline = peer.deadline(&head.headers);
     let id = wire::chunk_id(blob, index).ok_or_else(|| malformed("the chunk's path"))?;
@@ -84,14 +84,14 @@ async fn take_in(peer: &Peer, blob: &str, index: &str, request: Request) -> Resu
     peer.store.count_operation();
     let max = peer.store.local().chunk_bytes();
     let permits =
-        u32::try_from(len).ok().filter(|len| (1..=max).contains(len)).ok_or(CopyError::Size { bytes: len, max })?;
+        u32::try_from(len).ok().filter(|len| (1..=max).contains(len)).ok_or(NodeError::Size { bytes: len, max })?;
     let stored = async {
-        let _share = peer.bodies.acquire_many(permits).await.map_err(|_| CopyError::Stopping)?;
+        let _share = peer.bodies.acquire_many(permits).await.map_err(|_| NodeError::Stopping)?;
         let data = collect(body, len).await?;
         let payload = Payload::verify(data, crcs)?;
         peer.store.local().put(Chunk { id, account, payload }, deadline).await
     };
-    timeout_at(deadline, stored).await.unwrap_or(Err(CopyError::Deadline))
+    timeout_at(deadline, stored).await.unwrap_or(Err(NodeError::Deadline))
 }
 
 /// Which of the chunks in the request this node has.
@@ -107,8 +107,8 @@ async fn has_room(State(peer): State<Peer>) -> StatusCode {
 }
 
 /// The whole body in one buffer. It must have `len` bytes.
-async fn collect(mut body: Body, len: usize) -> Result<Bytes, CopyError> {
-    let broken = |why: String| CopyError::Protocol(format!("the body: {why}"));
+async fn collect(mut body: Body, len: usize) -> Result<Bytes, NodeError> {
+    let broken = |why: String| NodeError::Protocol(format!("the body: {why}"));
     let mut data = Vec::with_capacity(len);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| broken(error.to_string()))?;

@@ -2,7 +2,7 @@
 
 use super::{PeerClient, routes, wire};
 use crate::{
-    ChunkId, ChunkStore, CopyError, LocalConfig, ReadError, Topology,
+    ChunkId, ChunkStore, LocalConfig, NodeError, ReadError, Topology,
     disk::FaultyDisk,
     payload::{BLOCK_BYTES, Chunk, Payload},
     remote::Remote as _,
@@ -100,7 +100,7 @@ async fn a_stranger_without_the_token_is_refused() {
     let (env, store) = (Env::system(), store(1).await);
     let peer = member(1, serve(&env, store.clone()).await);
     let put = peers("x").put(&peer, &chunk(), deadline()).await;
-    assert!(matches!(&put, Err(CopyError::Protocol(why)) if why.starts_with("401")), "{put:?}");
+    assert!(matches!(&put, Err(NodeError::Protocol(why)) if why.starts_with("401")), "{put:?}");
     let get = peers("x").get(&peer, ID, 0..1, deadline()).await;
     assert!(matches!(&get, Err(ReadError::Protocol(why)) if why.starts_with("401")), "{get:?}");
     assert!(!store.local().has(ID));
@@ -153,7 +153,7 @@ async fn errors_keep_their_meaning_over_the_wire() {
     let behind = peers("p").get(&peer, ID, range.clone(), deadline()).await;
     assert_eq!(behind, Err(ReadError::Range { range, len: LEN }));
     let other = Chunk { payload: Payload::seal(data().slice(1..)), ..chunk() };
-    assert_eq!(peers("p").put(&peer, &other, deadline()).await, Err(CopyError::Conflict));
+    assert_eq!(peers("p").put(&peer, &other, deadline()).await, Err(NodeError::Conflict));
 }
 
 #[tokio::test]
@@ -175,8 +175,8 @@ async fn a_dead_peer_is_unreachable_and_a_silent_one_costs_the_deadline() {
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let peer = member(1, silent.local_addr().expect("bound"));
     let soon = Env::system().clock.now() + Duration::from_millis(50);
-    assert_eq!(peers("p").put(&peer, &chunk(), soon).await, Err(CopyError::Deadline));
+    assert_eq!(peers("p").put(&peer, &chunk(), soon).await, Err(NodeError::Deadline));
     drop(silent);
     let put = peers("p").put(&peer, &chunk(), deadline()).await;
-    assert!(matches!(put, Err(CopyError::Unreachable(_))), "{put:?}");
+    assert!(matches!(put, Err(NodeError::Unreachable(_))), "{put:?}");
 }

@@ -1,6 +1,6 @@
 //! The encoding of chunks, CRCs and errors in HTTP, for client and server.
 
-use crate::{ChunkId, CopyError, ReadError, payload::BadBlock};
+use crate::{ChunkId, NodeError, ReadError, payload::BadBlock};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_limits::{CHUNK_BYTES_MAX, HELD_IDS_MAX};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -103,23 +103,23 @@ pub fn parsed<T: FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
 }
 
 /// The answer to a PUT that failed. [`put_outcome`] turns it back into the error.
-pub fn refuse_put(error: &CopyError) -> (StatusCode, HeaderMap) {
+pub fn refuse_put(error: &NodeError) -> (StatusCode, HeaderMap) {
     let mut headers = HeaderMap::new();
     let status = match error {
-        CopyError::Full => StatusCode::INSUFFICIENT_STORAGE,
-        CopyError::Conflict => StatusCode::CONFLICT,
-        CopyError::Size { max, .. } => {
+        NodeError::Full => StatusCode::INSUFFICIENT_STORAGE,
+        NodeError::Conflict => StatusCode::CONFLICT,
+        NodeError::Size { max, .. } => {
             headers.insert(CHUNK_LEN, HeaderValue::from(*max));
             StatusCode::PAYLOAD_TOO_LARGE
         }
-        CopyError::Damaged(BadBlock { block }) => {
+        NodeError::Damaged(BadBlock { block }) => {
             headers.insert(BAD_BLOCK, HeaderValue::from(*block));
             StatusCode::UNPROCESSABLE_ENTITY
         }
-        CopyError::Deadline => StatusCode::GATEWAY_TIMEOUT,
-        CopyError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
-        CopyError::Protocol(_) => StatusCode::BAD_REQUEST,
-        CopyError::Disk(_) | CopyError::Unreachable(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        NodeError::Deadline => StatusCode::GATEWAY_TIMEOUT,
+        NodeError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
+        NodeError::Protocol(_) => StatusCode::BAD_REQUEST,
+        NodeError::Disk(_) | NodeError::Unreachable(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };
     (status, headers)
 }
@@ -128,19 +128,19 @@ pub fn refuse_put(error: &CopyError) -> (StatusCode, HeaderMap) {
 ///
 /// # Errors
 /// Unless the peer has stored the chunk durably.
-pub fn put_outcome(status: StatusCode, headers: &HeaderMap, sent: usize, text: &str) -> Result<(), CopyError> {
+pub fn put_outcome(status: StatusCode, headers: &HeaderMap, sent: usize, text: &str) -> Result<(), NodeError> {
     Err(match status {
         StatusCode::NO_CONTENT => return Ok(()),
-        StatusCode::INSUFFICIENT_STORAGE => CopyError::Full,
-        StatusCode::CONFLICT => CopyError::Conflict,
-        StatusCode::PAYLOAD_TOO_LARGE => CopyError::Size { bytes: sent, max: parsed(headers, CHUNK_LEN).unwrap_or(0) },
+        StatusCode::INSUFFICIENT_STORAGE => NodeError::Full,
+        StatusCode::CONFLICT => NodeError::Conflict,
+        StatusCode::PAYLOAD_TOO_LARGE => NodeError::Size { bytes: sent, max: parsed(headers, CHUNK_LEN).unwrap_or(0) },
         StatusCode::UNPROCESSABLE_ENTITY => {
-            CopyError::Damaged(BadBlock { block: parsed(headers, BAD_BLOCK).unwrap_or(0) })
+            NodeError::Damaged(BadBlock { block: parsed(headers, BAD_BLOCK).unwrap_or(0) })
         }
-        StatusCode::GATEWAY_TIMEOUT => CopyError::Deadline,
-        StatusCode::SERVICE_UNAVAILABLE => CopyError::Stopping,
-        StatusCode::INTERNAL_SERVER_ERROR => CopyError::Disk(text.to_owned()),
-        other => CopyError::Protocol(format!("{other}: {text}")),
+        StatusCode::GATEWAY_TIMEOUT => NodeError::Deadline,
+        StatusCode::SERVICE_UNAVAILABLE => NodeError::Stopping,
+        StatusCode::INTERNAL_SERVER_ERROR => NodeError::Disk(text.to_owned()),
+        other => NodeError::Protocol(format!("{other}: {text}")),
     })
 }
 
@@ -197,13 +197,13 @@ mod tests {
     #[test]
     fn an_error_of_a_put_keeps_its_meaning_on_the_way() {
         for error in [
-            CopyError::Full,
-            CopyError::Conflict,
-            CopyError::Size { bytes: 9, max: 5 },
-            CopyError::Damaged(BadBlock { block: 3 }),
-            CopyError::Deadline,
-            CopyError::Stopping,
-            CopyError::Disk("EIO".into()),
+            NodeError::Full,
+            NodeError::Conflict,
+            NodeError::Size { bytes: 9, max: 5 },
+            NodeError::Damaged(BadBlock { block: 3 }),
+            NodeError::Deadline,
+            NodeError::Stopping,
+            NodeError::Disk("EIO".into()),
         ] {
             let (status, headers) = refuse_put(&error);
             assert_eq!(put_outcome(status, &headers, 9, "EIO"), Err(error));

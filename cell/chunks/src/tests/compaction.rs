@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    Budget, Compacted, CopyError, Emptied, Inspect,
+    Budget, Compacted, Emptied, Inspect, NodeError,
     compact::Outcome,
     disk::{Disk as _, Fault},
     extent::ExtentId,
@@ -273,7 +273,7 @@ async fn a_full_disk_refuses_writes_and_compaction_makes_room_from_the_reserve()
     let names = Names::of(alive.clone());
     // The first copies have to go to the reserve.
     assert!(matches!(store.compact_once(ALL).await.outcome, Outcome::Trashed(_)));
-    assert_eq!(store.put(chunk(99, LEN), deadline()).await, Err(CopyError::Full), "ordinary writes may not go there");
+    assert_eq!(store.put(chunk(99, LEN), deadline()).await, Err(NodeError::Full), "ordinary writes may not go there");
     compact_all(&store, &names).await;
     store.put(chunk(99, LEN), deadline()).await.expect("there is room again");
     assert!(!store.figures().full);

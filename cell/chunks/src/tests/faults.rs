@@ -1,7 +1,7 @@
 //! How the store reacts to errors of the disk.
 
 use super::*;
-use crate::{CopyError, disk::Fault, health::DiskState};
+use crate::{NodeError, disk::Fault, health::DiskState};
 use bulkhead_cell_limits::{DISK_RESERVE_BYTES, EXTENT_FAILURES_MAX};
 
 #[tokio::test]
@@ -12,7 +12,7 @@ async fn a_failed_write_or_sync_fails_the_chunk_and_the_next_goes_elsewhere() {
         store.put(chunk(1, 5_000), deadline()).await.expect("stored");
         disk.plan(fault);
         let failed = store.put(chunk(2, 5_000), deadline()).await;
-        assert!(matches!(failed, Err(CopyError::Disk(_))), "{failed:?}");
+        assert!(matches!(failed, Err(NodeError::Disk(_))), "{failed:?}");
         assert!(!store.has(id(2)));
         assert!(matches!(store.disk_state(), DiskState::Suspect { failures: 1, .. }));
         store.put(chunk(3, 5_000), deadline()).await.expect("stored in another extent");
@@ -55,7 +55,7 @@ async fn a_disk_that_goes_on_failing_takes_no_more_writes_and_still_reads() {
         store.put(chunk(number, 5_000), deadline()).await.expect_err("the write failed");
     }
     assert!(matches!(store.disk_state(), DiskState::Failed { .. }));
-    assert!(matches!(store.put(chunk(99, 5_000), deadline()).await, Err(CopyError::Disk(_))));
+    assert!(matches!(store.put(chunk(99, 5_000), deadline()).await, Err(NodeError::Disk(_))));
     assert_eq!(read(&store, 0, 5_000).await, Ok(bytes(0, 5_000)));
 }
 
@@ -70,7 +70,7 @@ async fn writes_are_refused_before_the_reserve_is_touched() {
             Err(error) => break error,
         }
     };
-    assert_eq!(refused, CopyError::Full);
+    assert_eq!(refused, NodeError::Full);
     assert!((8..=10).contains(&stored), "two extents of five chunks each, less their ends: {stored}");
     assert_eq!(store.disk_state(), DiskState::Healthy);
     assert_eq!(read(&store, stored - 1, CHUNK_BYTES).await, Ok(bytes(stored - 1, CHUNK_BYTES)));
@@ -81,7 +81,7 @@ async fn a_disk_without_space_is_full_and_not_broken() {
     let disk = disk(3);
     let store = open(&disk).await;
     disk.plan(Fault::WriteNoSpace(1));
-    assert_eq!(store.put(chunk(1, 5_000), deadline()).await, Err(CopyError::Full));
+    assert_eq!(store.put(chunk(1, 5_000), deadline()).await, Err(NodeError::Full));
     assert_eq!(store.disk_state(), DiskState::Healthy);
 }
 
@@ -94,7 +94,7 @@ async fn a_repeated_put_is_harmless_and_other_bytes_are_a_conflict() {
     store.put(chunk(1, 5_000), deadline()).await.expect("already there");
     assert_eq!(disk.syncs(), syncs);
     let other = Chunk { payload: Payload::seal(bytes(2, 5_000)), ..chunk(1, 5_000) };
-    assert_eq!(store.put(other, deadline()).await, Err(CopyError::Conflict));
+    assert_eq!(store.put(other, deadline()).await, Err(NodeError::Conflict));
     assert_eq!(read(&store, 1, 5_000).await, Ok(bytes(1, 5_000)));
 }
 
@@ -103,6 +103,6 @@ async fn sizes_out_of_bounds_are_refused() {
     let store = open(&disk(0)).await;
     for len in [0, CHUNK_BYTES + 1] {
         let refused = store.put(chunk(1, len), deadline()).await;
-        assert_eq!(refused, Err(CopyError::Size { bytes: len as usize, max: CHUNK_BYTES }));
+        assert_eq!(refused, Err(NodeError::Size { bytes: len as usize, max: CHUNK_BYTES }));
     }
 }

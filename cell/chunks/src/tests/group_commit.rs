@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    CopyError,
+    NodeError,
     health::DiskHealth,
     index::{ChunkIndex, Location},
     spares::Spares,
@@ -11,7 +11,7 @@ use crate::{
 use bulkhead_cell_limits::{CHUNK_WRITE_BYTES_MAX, DISK_RESERVE_BYTES};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-type Outcome = oneshot::Receiver<Result<Stored, CopyError>>;
+type Outcome = oneshot::Receiver<Result<Stored, NodeError>>;
 
 /// Runs a writer over these chunks, all queued before it starts.
 fn run(disk: &FaultyDisk, chunks: Vec<Chunk>, prepare: impl FnOnce(&mut Vec<Outcome>)) -> Vec<Outcome> {

@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::{
-    ChunkStore, CopyError, GetError, PutError, Topology,
+    ChunkStore, GetError, NodeError, PutError, Topology,
     extent::ExtentId,
     payload::Blocks,
     remote::{Loopback, Remote},
-    repairs::MissingCopy,
+    repairs::MissingChunk,
 };
 use async_trait::async_trait;
 use bulkhead_cell_limits::THIRD_COPY_BYTES_MAX;
@@ -116,7 +116,7 @@ async fn a_failed_local_disk_is_outvoted_by_the_others() {
     put(&cell.stores[0], 1).await.expect("stored on the other two");
     assert!(!cell.stores[0].local().has(id(1)));
     assert_eq!(get(&cell.stores[0], 1).await, Ok(bytes(1, LEN)));
-    assert!(cell.stores[0].repairs().list().contains(&MissingCopy { chunk: id(1), node: NodeId(1) }));
+    assert!(cell.stores[0].repairs().list().contains(&MissingChunk { chunk: id(1), node: NodeId(1) }));
 }
 
 #[tokio::test]
@@ -137,7 +137,7 @@ async fn a_damaged_local_copy_is_served_from_elsewhere_and_noted() {
     until(|| cell.holders(1) == 3).await;
     cell.disks[0].flip(&ExtentId(0).to_string(), (4096 + 70_000) * 8);
     assert_eq!(get(&cell.stores[0], 1).await, Ok(bytes(1, LEN)));
-    assert_eq!(cell.stores[0].repairs().list(), [MissingCopy { chunk: id(1), node: NodeId(1) }]);
+    assert_eq!(cell.stores[0].repairs().list(), [MissingChunk { chunk: id(1), node: NodeId(1) }]);
 }
 
 #[tokio::test]
@@ -179,7 +179,7 @@ impl Hanging {
 
 #[async_trait]
 impl Remote for Hanging {
-    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), CopyError> {
+    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
         if peer.node != NodeId(3) {
             return self.others.put(peer, chunk, deadline).await;
         }
@@ -239,15 +239,15 @@ async fn a_replica_that_hangs_is_not_waited_for_when_another_has_the_chunk() {
 #[tokio::test]
 async fn a_chunk_is_lost_only_when_every_node_answers_that_it_has_no_copy() {
     let cell = cell().await;
-    let (store, wanted) = (&cell.stores[0], crate::Wanted { chunk: id(1), account: account(), len: LEN });
-    let restore = async || store.restore(wanted, &members()[0], deadline()).await;
+    let (store, wanted) = (&cell.stores[0], crate::RepairRequest { chunk: id(1), account: account(), len: LEN });
+    let repair = async || store.repair(wanted, &members()[0], deadline()).await;
     store.lacks_here(id(1));
     cell.loopback.remove(NodeId(3));
-    assert!(restore().await.is_err());
+    assert!(repair().await.is_err());
     assert_eq!((store.repairs().is_lost(id(1)), store.repairs().here()), (false, 1));
     cell.loopback.add(NodeId(3), Arc::clone(cell.stores[2].local()));
-    assert!(restore().await.is_err());
+    assert!(repair().await.is_err());
     assert_eq!((store.repairs().is_lost(id(1)), store.repairs().here()), (true, 0));
     cell.stores[2].local().put(chunk(1, LEN), deadline()).await.expect("stored");
-    assert_eq!((restore().await, store.repairs().is_lost(id(1))), (Ok(()), false));
+    assert_eq!((repair().await, store.repairs().is_lost(id(1))), (Ok(()), false));
 }

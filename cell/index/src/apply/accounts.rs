@@ -105,8 +105,8 @@ pub(super) fn delete(draft: &mut Draft<'_>, account: AccountId) -> Decision {
     // A job deletes the records of its undo log.
     if draft.cell.undo != CellUndo::default() || draft.get(&keys::accounts::undo_days(account))?.is_some() {
         draft.delete(keys::accounts::undo_days(account));
-        draft.delete(keys::undo::restore(account));
-        draft.delete(keys::undo::restoring(account));
+        draft.delete(keys::undo::rewind(account));
+        draft.delete(keys::undo::rewinding(account));
     }
     draft.cell.accounts = draft.cell.accounts.saturating_sub(u64::from(account != AccountId::PROBE));
     Ok(Done::Ok)

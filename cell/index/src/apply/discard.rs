@@ -8,7 +8,7 @@ use crate::{
     keys::{self, within},
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::{Standing, discard::DiscardProof};
+use bulkhead_moves::{Presence, discard::DiscardProof};
 
 /// Deletes the cell's copy of an account. Its bucket names stay claimed. `proof` is `None` only for commands from before format 14, which keep their meaning.
 pub(super) fn account(draft: &mut Draft<'_>, account: AccountId, proof: Option<&DiscardProof>) -> Decision<()> {
@@ -30,11 +30,11 @@ pub(super) fn account(draft: &mut Draft<'_>, account: AccountId, proof: Option<&
 
 fn check(draft: &Draft<'_>, account: AccountId, proof: &DiscardProof) -> Decision<()> {
     let residence = moves::residence(draft, account)?;
-    let began = match residence.standing {
-        Standing::Absent { .. } => return Ok(()),
-        Standing::Copy { began } => began,
+    let began = match residence.presence {
+        Presence::Absent { .. } => return Ok(()),
+        Presence::Copy { began } => began,
         // A fenced account may have writes that no other cell has.
-        Standing::Serving { .. } | Standing::Fenced { .. } => return Err(Refusal::Standing(residence.standing).into()),
+        Presence::Serving { .. } | Presence::Fenced { .. } => return Err(Refusal::Presence(residence.presence).into()),
     };
     let is_proven = match proof {
         DiscardProof::Provisional => residence.is_provisional(draft.get(&keys::feeds::feed(account))?.as_ref()),

@@ -17,7 +17,7 @@ use bulkhead_cell_limits::feeds::{
     DIGEST_ROWS_PER_COMMAND, FEED_BYTES_MAX, FEED_ENTRIES_DELETED, FEED_KEPT, FEEDS_MAX, FOLLOWERS_MAX,
 };
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_moves::Standing;
+use bulkhead_moves::Presence;
 use bulkhead_replica::{Family, StoreError};
 use bytes::Bytes;
 use std::collections::{BTreeMap, btree_map::Entry};
@@ -209,7 +209,7 @@ pub(super) fn record(draft: &mut Draft<'_>) -> Result<(), StoreError> {
     }
     for (account, rows) in changed.rows {
         // The source of a copy has its changes already.
-        if draft.cell.withheld == 0 || !matches!(moves::residence(draft, account)?.standing, Standing::Copy { .. }) {
+        if draft.cell.withheld == 0 || !matches!(moves::residence(draft, account)?.presence, Presence::Copy { .. }) {
             append(draft, account, rows)?;
         }
     }

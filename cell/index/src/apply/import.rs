@@ -28,15 +28,15 @@ use crate::{
     version::{Marker, VersionId},
 };
 use bulkhead_model::{AccessKeyId, AccountId, Epoch};
-use bulkhead_moves::Standing;
+use bulkhead_moves::Presence;
 use bulkhead_replica::Family;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
 pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, (began, step): (Epoch, u64), page: Page) -> Decision<()> {
     let residence = moves::residence(draft, account)?;
-    if residence.standing != (Standing::Copy { began }) {
-        return Err(Refusal::Standing(residence.standing).into());
+    if residence.presence != (Presence::Copy { began }) {
+        return Err(Refusal::Presence(residence.presence).into());
     }
     if step <= residence.step {
         return Ok(());

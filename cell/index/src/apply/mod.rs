@@ -26,7 +26,7 @@ mod moves;
 mod objects;
 mod replays;
 mod replicas;
-mod restore;
+mod rewind;
 pub mod shares;
 mod ticks;
 mod timers;
@@ -45,9 +45,9 @@ use super::{
     keys::{self, FAMILIES},
     metering::MeterCommand,
     record::Upload,
-    replication::ReplicaCommand,
     residence::NOT_SERVED,
 };
+use crate::replication::ReplicationCommand;
 use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity};
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
 use draft::Draft;
@@ -93,7 +93,7 @@ impl Index {
         Self { capacity }
     }
 
-    pub fn run(&self, view: &dyn Reader, envelope: Envelope) -> Result<Applied, StoreError> {
+    fn run(&self, view: &dyn Reader, envelope: Envelope) -> Result<Applied, StoreError> {
         if let Some(outcome) = replays::recorded(view, envelope.request)? {
             return Ok(Applied { mutations: Vec::new(), outcome: format::encode(&outcome).into() });
         }
@@ -150,10 +150,10 @@ fn decide(
         command,
         Command::Move(_) | Command::Key(KeyCommand::Rewrap(_)) | Command::Meter(MeterCommand::Expire { .. })
     );
-    // None changes what a restore brings back. A record of an old object would keep its plain bytes.
+    // None changes what a rewind brings back. A record of an old object would keep its plain bytes.
     let has_no_undo = matches!(
         command,
-        Command::Move(_) | Command::EncryptObject(_) | Command::Replica(ReplicaCommand::Settle { .. })
+        Command::Move(_) | Command::EncryptObject(_) | Command::Replica(ReplicationCommand::Settle { .. })
     );
     let done = execute(draft, command)?;
     if !may_change_copies {
@@ -218,7 +218,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::Move(command) => moves::run(draft, command),
         Command::Undo(command) => undo::run(draft, command),
         Command::Replica(command) => replicas::run(draft, command),
-        Command::Restore(command) => restore::run(draft, command),
+        Command::Rewind(command) => rewind::run(draft, command),
         Command::Meter(command) => metering::run(draft, command),
         Command::Key(command) => encryption::run(draft, command),
         Command::EncryptObject(command) => encryption::encrypt(draft, *command),

@@ -1,6 +1,6 @@
 //! Carries out the orders of a move, and refuses every other change of an account that the cell does not serve.
 //!
-//! Which order may follow which is decided by [`Standing::after`]. This file has what each means for the rows.
+//! Which order may follow which is decided by [`Presence::after`]. This file has what each means for the rows.
 
 use super::{Decision, accounts, discard, draft::Draft, feeds, import, undo};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     residence::{KeyRegion, MoveCommand, NOT_SERVED, Position, Residence, Scan},
 };
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_moves::{Order, Standing, call::Terms, discard::DiscardProof};
+use bulkhead_moves::{Order, Presence, call::Terms, discard::DiscardProof};
 use bulkhead_replica::StoreError;
 
 pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
@@ -26,8 +26,8 @@ pub(super) fn run(draft: &mut Draft<'_>, command: MoveCommand) -> Decision {
         MoveCommand::Forget { account, step } => forget(draft, account, step, None)?,
         MoveCommand::ProvenForget { account, step, proof } => forget(draft, account, step, Some(&proof))?,
         MoveCommand::KeepRegion { account, region } => {
-            let (row, standing) = (keys::accounts::key_region(account), residence(draft, account)?.standing);
-            if matches!(standing, Standing::Serving { .. }) && draft.get(&row)?.is_none() {
+            let (row, presence) = (keys::accounts::key_region(account), residence(draft, account)?.presence);
+            if matches!(presence, Presence::Serving { .. }) && draft.get(&row)?.is_none() {
                 draft.put(row, &KeyRegion(region));
             }
         }
@@ -45,7 +45,7 @@ pub(super) fn is_withheld(draft: &Draft<'_>, account: AccountId) -> Result<bool,
     if draft.cell.withheld == 0 {
         return Ok(false);
     }
-    Ok(draft.get(&keys::meta::residence(account))?.is_some_and(|residence| residence.standing.is_withheld()))
+    Ok(draft.get(&keys::meta::residence(account))?.is_some_and(|residence| residence.presence.is_withheld()))
 }
 
 /// Refuses a command that has changed an account which is fenced or a copy, whoever has proposed it: a request, a job or the control plane.
@@ -79,10 +79,10 @@ pub(super) fn check_writes(draft: &Draft<'_>) -> Decision<()> {
 pub(super) fn deleted(draft: &mut Draft<'_>, account: AccountId) -> Decision<()> {
     if draft.get(&keys::meta::residence(account))?.is_some() {
         let known = residence(draft, account)?;
-        if let Standing::Serving { epoch } = known.standing {
+        if let Presence::Serving { epoch } = known.presence {
             draft.put(
                 keys::meta::residence(account),
-                &Residence { standing: Standing::Absent { after: epoch }, ..known },
+                &Residence { presence: Presence::Absent { after: epoch }, ..known },
             );
         }
     }
@@ -97,15 +97,15 @@ fn carry_out(
     proof: Option<&DiscardProof>,
 ) -> Decision<()> {
     let mut residence = residence(draft, account)?;
-    let before = residence.standing;
-    let after = before.after(order).ok_or(Refusal::Standing(before))?;
+    let before = residence.presence;
+    let after = before.after(order).ok_or(Refusal::Presence(before))?;
     if after == before {
         return Ok(());
     }
     let Terms { follower, claims, served_from } = terms;
     match order {
         Order::Prepare { keeps, .. } => {
-            if keeps.map(|began| Standing::Copy { began }) != Some(before) {
+            if keeps.map(|began| Presence::Copy { began }) != Some(before) {
                 discard::account(draft, account, proof)?;
                 residence = Residence::of(None, None);
                 let record = Account { display_name: String::new(), email: String::new(), epoch: NOT_SERVED };
@@ -129,19 +129,19 @@ fn carry_out(
         Order::Discard { .. } => discard::account(draft, account, proof)?,
     }
     draft.cell.withheld = draft.cell.withheld + u64::from(after.is_withheld()) - u64::from(before.is_withheld());
-    draft.put(keys::meta::residence(account), &Residence { standing: after, ..residence });
+    draft.put(keys::meta::residence(account), &Residence { presence: after, ..residence });
     Ok(())
 }
 
 fn forget(draft: &mut Draft<'_>, account: AccountId, step: u64, proof: Option<&DiscardProof>) -> Decision<()> {
     let known = residence(draft, account)?;
-    if let Standing::Copy { began } = known.standing
+    if let Presence::Copy { began } = known.presence
         && known.step == step
     {
         discard::account(draft, account, proof)?;
         draft.cell.withheld -= 1;
-        let standing = Standing::Absent { after: Epoch(began.0.saturating_sub(1)) };
-        draft.put(keys::meta::residence(account), &Residence { standing, ..Residence::of(None, None) });
+        let presence = Presence::Absent { after: Epoch(began.0.saturating_sub(1)) };
+        draft.put(keys::meta::residence(account), &Residence { presence, ..Residence::of(None, None) });
     }
     Ok(())
 }

@@ -13,18 +13,18 @@ use crate::{
     history,
     keys::{self, Row, objects, queues, versions::Kind},
     record::{BucketId, Object},
-    replication::{self, Received, ReplicaCommand, Settlement, Status},
+    replication::{self, Received, ReplicationCommand, Settlement, Status},
     version::{Marker, Marks, Version, VersionId, VersionName},
 };
 use bulkhead_model::Timestamp;
 use bulkhead_replica::{Family, StoreError};
 use bytes::Bytes;
 
-pub(super) fn run(draft: &mut Draft<'_>, command: ReplicaCommand) -> Decision {
+pub(super) fn run(draft: &mut Draft<'_>, command: ReplicationCommand) -> Decision {
     // Bytes of another cell that cannot be read are refused. They must not stop this cell, as its own would.
     let read = |object: Bytes| format::decode::<Object>(&object).map_err(|_| Refusal::NotImported);
     match command {
-        ReplicaCommand::Receive { bucket, key, version } => {
+        ReplicationCommand::Receive { bucket, key, version } => {
             let to = (At { bucket, key: &key }, usage::bucket(draft, bucket)?);
             match version {
                 Received::Version { object, body } => replica(draft, to, read(object)?, body, Holds::ByOrigin)?,
@@ -34,11 +34,11 @@ pub(super) fn run(draft: &mut Draft<'_>, command: ReplicaCommand) -> Decision {
                 Received::Restored { object, body, began } => restored(draft, to, read(object)?, body, began)?,
             }
         }
-        ReplicaCommand::Settle { bucket, versions } => {
+        ReplicationCommand::Settle { bucket, versions } => {
             versions.iter().try_for_each(|settlement| settle(draft, bucket, settlement))?;
         }
-        ReplicaCommand::OpenUnsent { account } => write::unsent::open(draft, account)?,
-        ReplicaCommand::MergeUnsent { bucket, id } => write::unsent::merge(draft, bucket, &id)?,
+        ReplicationCommand::OpenUnsent { account } => write::unsent::open(draft, account)?,
+        ReplicationCommand::MergeUnsent { bucket, id } => write::unsent::merge(draft, bucket, &id)?,
     }
     Ok(Done::Ok)
 }

@@ -1,6 +1,6 @@
 //! Writes the undo logs of accounts, and deletes their old records.
 
-use super::{Decision, draft::Draft, feeds, moves, restore, shares, undo_transfer};
+use super::{Decision, draft::Draft, feeds, moves, rewind, shares, undo_transfer};
 use crate::{
     command::{Done, Refusal},
     format,
@@ -25,8 +25,8 @@ pub(super) fn run(draft: &mut Draft<'_>, command: UndoCommand) -> Decision {
         }
         UndoCommand::SetDays { account, days } => set_days(draft, account, days)?,
         UndoCommand::Forget { account, to, is_early } => forget(draft, account, to, is_early)?,
-        UndoCommand::BeginRestore { account, id, target } => restore::begin(draft, account, id, target, None)?,
-        UndoCommand::Restore { account, id, step, page } => restore::step(draft, account, (id, step), page)?,
+        UndoCommand::BeginRewind { account, id, target } => rewind::begin(draft, account, id, target, None)?,
+        UndoCommand::Rewind { account, id, step, page } => rewind::step(draft, account, (id, step), page)?,
         UndoCommand::Transfer { account, transfer } => undo_transfer::run(draft, account, transfer)?,
     }
     Ok(Done::Ok)
@@ -177,8 +177,8 @@ pub(super) fn forget(
     is_early: bool,
 ) -> Result<(), StoreError> {
     let Some(log) = draft.get(&keys::undo::log(account))? else { return Ok(()) };
-    let running = draft.get(&keys::undo::restore(account))?.filter(|restore| restore.ended.is_none());
-    let to = running.map_or(to, |restore| to.min(restore.target.at));
+    let running = draft.get(&keys::undo::rewind(account))?.filter(|rewind| rewind.ended.is_none());
+    let to = running.map_or(to, |rewind| to.min(rewind.target.at));
     let (mut cursor, times) = (draft.cursor(keys::replays::FAMILY), keys::undo::times(account));
     // Past the tombstones of the records before.
     cursor.seek(&[&times[..], &log.forgotten.0.to_be_bytes()].concat())?;

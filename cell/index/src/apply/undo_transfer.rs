@@ -13,24 +13,24 @@ use crate::{
     },
 };
 use bulkhead_model::{AccountId, Epoch, Timestamp};
-use bulkhead_moves::Standing;
+use bulkhead_moves::Presence;
 use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
 
 pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: LogTransfer) -> Decision<()> {
-    let (standing, row) = (moves::residence(draft, account)?.standing, keys::undo::position(account));
+    let (presence, row) = (moves::residence(draft, account)?.presence, keys::undo::position(account));
     match command {
         LogTransfer::Advance => draft.cell.time = Timestamp(draft.time().0 + 1),
-        LogTransfer::Import { began, page } if standing == (Standing::Copy { began }) => import(draft, account, *page)?,
-        LogTransfer::Import { .. } => return Err(Refusal::Standing(standing).into()),
+        LogTransfer::Import { began, page } if presence == (Presence::Copy { began }) => import(draft, account, *page)?,
+        LogTransfer::Import { .. } => return Err(Refusal::Presence(presence).into()),
         LogTransfer::Clear { seen } => {
-            if matches!(standing, Standing::Copy { .. }) && draft.get(&row)? == seen {
+            if matches!(presence, Presence::Copy { .. }) && draft.get(&row)? == seen {
                 draft.delete(row);
                 undo::forget(draft, account, Timestamp(u64::MAX), false)?;
             }
         }
         LogTransfer::Keep(LogPosition { after, end }) => {
-            if end.is_some_and(|end| standing == Standing::Fenced { epoch: end.epoch }) {
+            if end.is_some_and(|end| presence == Presence::Fenced { epoch: end.epoch }) {
                 draft.put(row, &LogPosition { after, end: None });
             }
         }
@@ -40,7 +40,7 @@ pub(super) fn run(draft: &mut Draft<'_>, account: AccountId, command: LogTransfe
 
 /// Deletes the position of a copy that is activated at `epoch`. Returns whether its log is complete.
 ///
-/// That requires the log and the rows of the same fence. After a forced failover or a restore from a backup, some changes have no records.
+/// That requires the log and the rows of the same fence. After a forced failover or a rewind from a backup, some changes have no records.
 pub(super) fn finish(draft: &mut Draft<'_>, account: AccountId, epoch: Epoch) -> Result<bool, StoreError> {
     let Some(LogPosition { end, .. }) = draft.get(&keys::undo::position(account))? else { return Ok(false) };
     draft.delete(keys::undo::position(account));

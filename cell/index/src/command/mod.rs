@@ -15,13 +15,14 @@ use super::{
         Account, BlobId, BucketId, Checksum, ChecksumAlgorithm, ChecksumKind, ContentHeaders, Credential, Etag, Layout,
         LimitsRecord, Part, Settings, UploadEpoch, UploadId, Usage,
     },
-    replication::{ReplicaCommand, Replication},
+    replication::Replication,
     residence::MoveCommand,
-    restore::RestoreCommand,
+    rewind::RewindCommand,
     undo::UndoCommand,
     version::{DefaultRetention, Marks, Retention, Tags, VersionId, VersionName},
     website::Website,
 };
+use crate::replication::ReplicationCommand;
 use bulkhead_model::{AccessKeyId, AccountId, ClaimId, Epoch, FleetId, NodeId, RequestId, Timestamp};
 use bulkhead_s3::Call;
 use bytes::Bytes;
@@ -206,11 +207,11 @@ pub enum Command {
     // From here on: format 12.
     Undo(UndoCommand),
     // From here on: format 13.
-    Replica(ReplicaCommand),
+    Replica(ReplicationCommand),
     // From here on: format 14.
     /// Replaces the control plane's notes. From the first one on, the cell writes tombstones.
     PutFleetNotes(String),
-    Restore(RestoreCommand),
+    Rewind(RewindCommand),
 }
 
 /// Sets everything that the control plane decides about an account, as a whole or not at all.

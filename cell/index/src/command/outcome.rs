@@ -5,7 +5,7 @@ use crate::{
     version::{Version, VersionId, VersionName},
 };
 use bulkhead_model::{Epoch, FleetId, Timestamp};
-use bulkhead_moves::Standing;
+use bulkhead_moves::Presence;
 use serde::{Deserialize, Serialize};
 
 /// What a command did, or why it did nothing.
@@ -184,13 +184,13 @@ pub enum Refusal {
     /// To be encrypted or wrapped again, from a new view.
     #[error("the key of the account, the root key or the bucket's default key has changed meanwhile")]
     KeysChanged,
-    /// An order or an import does not fit the account's standing, which is this.
+    /// An order or an import does not fit the account's presence, which is this.
     #[error("{0}")]
-    Standing(Standing),
+    Presence(Presence),
     #[error("the cell's time is before that of the page")]
     ClockBehind,
     #[error("another restore of the account is running")]
-    RestoreRuns,
+    RewindRuns,
     #[error("the account's undo log does not have that moment")]
     OutsideUndoLog,
     #[error(
@@ -252,8 +252,8 @@ impl Refusal {
             | Self::TooManyFollowers { .. }
             | Self::NotFollowed
             | Self::ImportSkips { .. }
-            | Self::Standing(_)
-            | Self::RestoreRuns
+            | Self::Presence(_)
+            | Self::RewindRuns
             | Self::OutsideUndoLog
             | Self::NotImported => true,
         }

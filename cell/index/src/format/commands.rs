@@ -7,7 +7,7 @@ use super::{V1, V4, V5, V6, V7, V8, V9, V10, V11, V12, V13, V14, of_algorithm, o
 use crate::{
     command::{BucketChange, Command, DeleteObject, Envelope, ObjectChange},
     identity::IdentityChange,
-    replication::{Received, ReplicaCommand},
+    replication::{Received, ReplicationCommand},
     residence::MoveCommand,
     undo::{UndoCommand, transfer::LogTransfer},
     version::Marks,
@@ -91,12 +91,12 @@ impl Record for Envelope {
             Command::ChangeObject { change: ObjectChange::Acl(_), .. } | Command::NoteKeyUses { .. } => V6,
             Command::JoinFleet { .. } => V7,
             Command::PutFleetNotes(_) => V14,
-            Command::Restore(_)
-            | Command::Replica(ReplicaCommand::Receive { version: Received::Version { .. }, .. }) => V14,
+            Command::Rewind(_)
+            | Command::Replica(ReplicationCommand::Receive { version: Received::Version { .. }, .. }) => V14,
             Command::Replica(
-                ReplicaCommand::Receive { version: Received::Unsent { .. }, .. }
-                | ReplicaCommand::OpenUnsent { .. }
-                | ReplicaCommand::MergeUnsent { .. },
+                ReplicationCommand::Receive { version: Received::Unsent { .. }, .. }
+                | ReplicationCommand::OpenUnsent { .. }
+                | ReplicationCommand::MergeUnsent { .. },
             ) => V14,
             // Its rows are in the formats of the cell that they come from.
             Command::Move(MoveCommand::Import { page, .. }) => page.formats().fold(V11, u8::max),

@@ -24,11 +24,11 @@ use super::{
     recovery::{FleetNotes, StoredTombstone},
     replication::{Replication, Status},
     residence::{AccountSecret, KeyRegion, Residence},
-    restore::Restore,
     undo::{Before, Shares, UndoDays, UndoLog, transfer::LogPosition},
     version::{BucketTags, Marker, Version, VersionId},
     website::Website,
 };
+use crate::rewind::Rewind;
 pub use bulkhead_replica::record::{FormatError, Record, decode, encode};
 use bulkhead_replica::{later_fields, records};
 
@@ -147,7 +147,7 @@ impl Record for Lifecycle {
     later_fields! { |_| V4; paused: V14 }
 }
 
-impl Record for Restore {
+impl Record for Rewind {
     const WHAT: &'static str = "a restore";
     const NEWEST: u8 = V14;
 
@@ -317,8 +317,8 @@ impl Record for Refusal {
             | Self::ImportSkips { .. }
             | Self::NotImported => V9,
             Self::KeysChanged => V10,
-            Self::Standing(_) | Self::ClockBehind => V11,
-            Self::RestoreRuns | Self::OutsideUndoLog => V12,
+            Self::Presence(_) | Self::ClockBehind => V11,
+            Self::RewindRuns | Self::OutsideUndoLog => V12,
             Self::MayBeLastCopy => V14,
             Self::Moved { .. }
             | Self::NoSuchAccount

@@ -9,7 +9,7 @@ use crate::{
     residence::{AccountSecret, BucketHead, BucketPage, MoveCommand, Page, Position, Residence, Scan},
 };
 use bulkhead_model::{ClaimId, Epoch, Timestamp};
-use bulkhead_moves::{Order, Standing, call::Terms};
+use bulkhead_moves::{Order, Presence, call::Terms};
 use bytes::Bytes;
 
 const KEY: Bytes = Bytes::from_static(b"k");
@@ -33,17 +33,17 @@ pub(super) fn add(lines: &mut Lines) {
     lines.add("BucketState.metered_as", &state);
     lines.add("AccountSecret", &AccountSecret(vec![1, 2]));
     let epoch = Epoch(3);
-    for (name, standing, scan) in [
-        ("Absent", Standing::Absent { after: epoch }, Scan::NotBegun),
-        ("Serving", Standing::Serving { epoch }, Scan::Done),
-        ("Fenced", Standing::Fenced { epoch }, Scan::Account { after: KEY }),
-        ("Copy", Standing::Copy { began: epoch }, Scan::AccessKeys { after: KEY }),
+    for (name, presence, scan) in [
+        ("Absent", Presence::Absent { after: epoch }, Scan::NotBegun),
+        ("Serving", Presence::Serving { epoch }, Scan::Done),
+        ("Fenced", Presence::Fenced { epoch }, Scan::Account { after: KEY }),
+        ("Copy", Presence::Copy { began: epoch }, Scan::AccessKeys { after: KEY }),
     ] {
         let (position, metered_since) = (Position { feed: Some((300, 1)), scan }, Some(Timestamp(6)));
-        let residence = Residence { standing, step: 2, position, claims: ClaimId(4), served_from: 5, metered_since };
+        let residence = Residence { presence, step: 2, position, claims: ClaimId(4), served_from: 5, metered_since };
         lines.add(&format!("Residence.{name}"), &residence);
     }
-    lines.add("Outcome.Standing", &Outcome::Err(Refusal::Standing(Standing::Fenced { epoch })));
+    lines.add("Outcome.Standing", &Outcome::Err(Refusal::Presence(Presence::Fenced { epoch })));
     lines.add("Outcome.ClockBehind", &Outcome::Err(Refusal::ClockBehind));
     for (name, command) in commands() {
         let command = Command::Move(command);

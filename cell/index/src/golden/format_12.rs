@@ -1,10 +1,10 @@
-//! The records and values of undo logs and restores, which format 12 has brought.
+//! The records and values of undo logs and rewinds, which format 12 has brought.
 
 use super::{Lines, account};
 use crate::{
     bookkeeping::CellState,
     command::{Command, Envelope, Outcome, Refusal},
-    restore::{Counts, Page, Position, Restore, Target, Work},
+    rewind::{Counts, Page, Position, Rewind, Target, Work},
     undo::{Before, CellUndo, Shares, UndoCommand, UndoDays, UndoLog, UndoSize},
 };
 use bulkhead_model::{ClaimId, Timestamp};
@@ -20,14 +20,14 @@ pub(super) fn add(lines: &mut Lines) {
     lines.add("UndoDays", &UndoDays(7));
     lines.add("Before", &Before(Some(vec![1, 2].into())));
     lines.add("Shares", &Shares { account, bytes: 1, rows: 2, records: 3 });
-    lines.add("Outcome.RestoreRuns", &Outcome::Err(Refusal::RestoreRuns));
+    lines.add("Outcome.RestoreRuns", &Outcome::Err(Refusal::RewindRuns));
     lines.add("Outcome.OutsideUndoLog", &Outcome::Err(Refusal::OutsideUndoLog));
     let target = || Target { at: time, bucket: Some("b".into()), prefix: Some("p".into()) };
     let counts = Counts { compared: 1, restored: 2, deleted: 3, buckets: 4, identities: 5, failed: 6 };
     let (began, ended, failures) = (Timestamp(4), Some(Timestamp(5)), vec!["f".into()]);
     lines.add(
         "Restore",
-        &Restore {
+        &Rewind {
             id: 1,
             target: target(),
             began,
@@ -41,13 +41,13 @@ pub(super) fn add(lines: &mut Lines) {
             managed_key: None,
         },
     );
-    let step = |work, next| UndoCommand::Restore { account, id: 1, step: 2, page: Page { work, compared: 3, next } };
+    let step = |work, next| UndoCommand::Rewind { account, id: 1, step: 2, page: Page { work, compared: 3, next } };
     let (name, from) = (|| "b".to_owned(), || "k".to_owned());
     for (name, command) in [
         ("SetDefault", UndoCommand::SetDefault { days: 7, settings: 1 }),
         ("SetDays", UndoCommand::SetDays { account, days: Some(7) }),
         ("Forget", UndoCommand::Forget { account, to: time, is_early: true }),
-        ("BeginRestore", UndoCommand::BeginRestore { account, id: 1, target: target() }),
+        ("BeginRestore", UndoCommand::BeginRewind { account, id: 1, target: target() }),
         ("Identities", step(Work::Identities(vec![(6, name())]), Position::Identities { kind: 7, from: from() })),
         ("Bucket", step(Work::Bucket { name: name(), claim: Some(ClaimId(4)) }, Position::Bucket { from: from() })),
         (

@@ -1,13 +1,13 @@
 //! The records and values of standbys, backups and replication, which format 13 has brought.
 
 use super::{Lines, account, object};
-use crate::testing::replication::rules;
 use crate::{
     bookkeeping::CellState,
     command::{BucketChange, Command, Envelope},
     record::{BucketId, Object},
-    replication::{Received, ReplicaCommand, Settlement, Status},
+    replication::{Received, ReplicationCommand, Settlement, Status},
     residence::{KeyRegion, MoveCommand},
+    testing::replication::rules,
     version::{Marker, VersionId},
 };
 use bulkhead_model::Timestamp;
@@ -23,7 +23,7 @@ pub(super) fn add(lines: &mut Lines) {
     for status in [Status::Pending, Status::Completed, Status::Failed] {
         lines.add(&format!("Marker.{status:?}"), &Marker { is_null: false, replication: Some(status) });
     }
-    let receive = |version| Command::Replica(ReplicaCommand::Receive { bucket, key: "k".into(), version });
+    let receive = |version| Command::Replica(ReplicationCommand::Receive { bucket, key: "k".into(), version });
     let (record, body) = (|| Bytes::from_static(&[1]), || Some(Bytes::from_static(&[2])));
     let versions = vec![Settlement { key: "k".into(), version, revision: 4, status: Some(Status::Failed) }];
     for (name, command) in [
@@ -34,7 +34,7 @@ pub(super) fn add(lines: &mut Lines) {
         ("Replica", receive(Received::Replica { object: record(), body: body() })),
         ("Marker", receive(Received::Marker(version))),
         ("Restored", receive(Received::Restored { object: record(), body: body(), began: time })),
-        ("Settle", Command::Replica(ReplicaCommand::Settle { bucket, versions })),
+        ("Settle", Command::Replica(ReplicationCommand::Settle { bucket, versions })),
     ] {
         lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, command });
     }

@@ -36,7 +36,7 @@ mod format_8;
 mod format_9;
 mod named_keys;
 mod recovery;
-mod restores;
+mod rewinds;
 mod undo_transfer;
 mod unsent;
 

@@ -4,7 +4,7 @@ use super::{Lines, account};
 use crate::{
     command::{Command, Envelope},
     record::BucketId,
-    replication::{Received, ReplicaCommand, Status},
+    replication::{Received, ReplicationCommand, Status},
     unsent::{Kept, Origin},
     version::{Version, VersionId},
 };
@@ -22,9 +22,9 @@ fn kept_versions_have_the_bytes_they_were_released_with() {
     assert_eq!(Kept::parse(&kept.id()), Some(kept));
     let version = Received::Unsent { object: Bytes::from_static(&[1]), body: Some(Bytes::from_static(&[2])) };
     for (name, command) in [
-        ("OpenUnsent", ReplicaCommand::OpenUnsent { account: account() }),
-        ("Unsent", ReplicaCommand::Receive { bucket, key: "k".into(), version }),
-        ("MergeUnsent", ReplicaCommand::MergeUnsent { bucket, id: "k".into() }),
+        ("OpenUnsent", ReplicationCommand::OpenUnsent { account: account() }),
+        ("Unsent", ReplicationCommand::Receive { bucket, key: "k".into(), version }),
+        ("MergeUnsent", ReplicationCommand::MergeUnsent { bucket, id: "k".into() }),
     ] {
         let command = Command::Replica(command);
         lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, command });

@@ -58,7 +58,7 @@ pub struct Row<T> {
 }
 
 impl<T: Record> Row<T> {
-    pub fn new(family: Family, key: Vec<u8>) -> Self {
+    pub(crate) fn new(family: Family, key: Vec<u8>) -> Self {
         Self { family, key, value: PhantomData }
     }
 

@@ -1,4 +1,4 @@
-//! Undo logs, restores and shared blobs, in the family `replays`.
+//! Undo logs, rewinds and shared blobs, in the family `replays`.
 //!
 //! | key | value |
 //! |---|---|
@@ -6,7 +6,7 @@
 //! | `06`, account, item, time | [`Before`]: the item as it was before that time |
 //! | `07`, account, time, item | – |
 //! | `08`, blob | [`Shares`], unless one row alone references it |
-//! | `09`, account | [`Restore`], the last one |
+//! | `09`, account | [`Rewind`], the last one |
 //! | `0a`, account | –, while that runs |
 //! | `0f`, account | [`LogPosition`], in a copy whose log is valid |
 //!
@@ -15,7 +15,7 @@
 use super::{Row, accounts, blobs, escaped, replays::FAMILY, short, take_u64};
 use crate::{
     record::BlobId,
-    restore::Restore,
+    rewind::Rewind,
     undo::{Before, Item, Shares, UndoLog, transfer::LogPosition},
 };
 use bulkhead_model::{AccountId, Timestamp};
@@ -26,31 +26,31 @@ const LOG: u8 = 5;
 const BY_ITEM: u8 = 6;
 const BY_TIME: u8 = 7;
 const SHARES: u8 = 8;
-const RESTORE: u8 = 9;
-const RESTORING: u8 = 10;
+const REWIND: u8 = 9;
+const REWINDING: u8 = 10;
 const POSITION: u8 = 15;
 
-/// Prefixes of the keys of [`log`] and of [`restoring`].
+/// Prefixes of the keys of [`log`] and of [`rewinding`].
 pub const LOGS: [u8; 1] = [LOG];
-pub const RESTORINGS: [u8; 1] = [RESTORING];
+pub const REWINDINGS: [u8; 1] = [REWINDING];
 
 pub fn log(account: AccountId) -> Row<UndoLog> {
     Row::new(FAMILY, tagged(LOG, account))
 }
 
-pub fn restore(account: AccountId) -> Row<Restore> {
-    Row::new(FAMILY, tagged(RESTORE, account))
+pub fn rewind(account: AccountId) -> Row<Rewind> {
+    Row::new(FAMILY, tagged(REWIND, account))
 }
 
-pub fn restoring(account: AccountId) -> Row<()> {
-    Row::new(FAMILY, tagged(RESTORING, account))
+pub fn rewinding(account: AccountId) -> Row<()> {
+    Row::new(FAMILY, tagged(REWINDING, account))
 }
 
 pub fn position(account: AccountId) -> Row<LogPosition> {
     Row::new(FAMILY, tagged(POSITION, account))
 }
 
-/// The account after the prefix [`LOGS`] or [`RESTORINGS`].
+/// The account after the prefix [`LOGS`] or [`REWINDINGS`].
 ///
 /// # Errors
 /// When the key is malformed. The same holds below.

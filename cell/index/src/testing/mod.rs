@@ -42,7 +42,7 @@ pub struct World {
     pub store: MemoryStore,
     pub time: Timestamp,
     pub epoch: UploadEpoch,
-    pub blobs: u64,
+    blobs: u64,
 }
 
 impl Default for World {

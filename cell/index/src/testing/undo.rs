@@ -4,7 +4,7 @@ use super::{World, account};
 use crate::{
     command::{Command, Outcome},
     keys,
-    restore::{self, Restore, RestoreCommand, Target, Work},
+    rewind::{self, Rewind, RewindCommand, Target, Work},
     undo::{self, UndoCommand, UndoSize},
 };
 use bulkhead_model::{ClaimId, Timestamp, api::cell::Effect};
@@ -41,36 +41,36 @@ pub fn whole(at: Timestamp) -> Target {
     Target { at, bucket: None, prefix: None }
 }
 
-pub fn go_back(world: &mut World, target: Target) -> Restore {
+pub fn go_back(world: &mut World, target: Target) -> Rewind {
     begin(world, target).expect("within the window");
     finish(world)
 }
 
 /// Does what the job does, and repeats every command.
-pub fn finish(world: &mut World) -> Restore {
+pub fn finish(world: &mut World) -> Rewind {
     for claim in 1_000..2_000 {
         let known = last(world).expect("it has begun");
-        let Restore { id, step, target, position, ended: None, .. } = &known else { return known };
-        let restore::Planned { mut page, effects } =
-            restore::plan(&world.store, account(1), target, position).expect("memory");
+        let Rewind { id, step, target, position, ended: None, .. } = &known else { return known };
+        let rewind::Planned { mut page, effects } =
+            rewind::plan(&world.store, account(1), target, position).expect("memory");
         if let (Work::Bucket { claim: wanted, .. }, [Effect::BringBack]) = (&mut page.work, &effects[..]) {
             *wanted = Some(ClaimId(claim + 1_000 * u64::from(*id)));
         }
-        let command = Command::Undo(UndoCommand::Restore { account: account(1), id: *id, step: *step, page });
+        let command = Command::Undo(UndoCommand::Rewind { account: account(1), id: *id, step: *step, page });
         world.must(command.clone());
         world.must(command);
     }
     panic!("the restore does not end")
 }
 
-pub fn last(world: &World) -> Option<Restore> {
-    keys::undo::restore(account(1)).get(&world.store).expect("memory")
+pub fn last(world: &World) -> Option<Rewind> {
+    keys::undo::rewind(account(1)).get(&world.store).expect("memory")
 }
 
 pub fn begin(world: &mut World, target: Target) -> Outcome {
     let id = last(world).map_or(0, |last| last.id + 1);
     let (day_ms, managed_key) = (86_400_000, Some(super::named_keys::key(1).id));
-    world.run(Command::Restore(RestoreCommand::Begin { account: account(1), id, target, day_ms, managed_key }))
+    world.run(Command::Rewind(RewindCommand::Begin { account: account(1), id, target, day_ms, managed_key }))
 }
 
 pub fn logged(mut world: World) -> World {

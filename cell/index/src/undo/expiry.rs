@@ -9,7 +9,7 @@ use crate::{
 };
 use bulkhead_cell_limits::undo::{FORGETTING_ACCOUNTS_MAX, FORGOTTEN_PER_COMMAND, UNDO_SLACK};
 use bulkhead_model::{AccountId, Timestamp};
-use bulkhead_moves::Standing;
+use bulkhead_moves::Presence;
 use bulkhead_replica::{Cursor, Reader, StoreError};
 use std::time::Duration;
 
@@ -29,11 +29,11 @@ pub fn due(view: &dyn Reader, now: Timestamp, limit: Option<UndoSize>) -> Result
     {
         let (account, log): (_, UndoLog) = (keys::undo::account(rest)?, format::decode(value)?);
         logs.advance()?;
-        if keys::undo::restoring(account).get(view)?.is_some() {
+        if keys::undo::rewinding(account).get(view)?.is_some() {
             continue;
         }
-        let (window, standing) = (window(view, account)?, residence::of(view, account)?.standing);
-        let is_served = matches!(standing, Standing::Serving { .. } | Standing::Fenced { .. });
+        let (window, presence) = (window(view, account)?, residence::of(view, account)?.presence);
+        let is_served = matches!(presence, Presence::Serving { .. } | Presence::Fenced { .. });
         let window = match window {
             Some(window) if is_served => Some(window),
             // The records of a copy were written in another cell, possibly before this one kept any.
@@ -44,7 +44,7 @@ pub fn due(view: &dyn Reader, now: Timestamp, limit: Option<UndoSize>) -> Result
             Some(window) => (window.earliest(now), UNDO_SLACK),
             None => (now, Duration::ZERO),
         };
-        let is_gone = matches!(standing, Standing::Absent { .. });
+        let is_gone = matches!(presence, Presence::Absent { .. });
         if is_gone || oldest(view, account, &log)?.is_some_and(|oldest| oldest.plus(slack) <= to) {
             commands.push(UndoCommand::Forget { account, to, is_early: false });
         }

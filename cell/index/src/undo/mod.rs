@@ -12,7 +12,7 @@ use super::{
     format,
     keys::{self, tags::AccountTag, within},
     record::ObjectHead,
-    restore::{Page, Target},
+    rewind::{Page, Target},
 };
 use crate::date;
 use bulkhead_model::{AccountId, Timestamp};
@@ -139,20 +139,20 @@ pub enum UndoCommand {
         account: AccountId,
         days: Option<u16>,
     },
-    /// Deletes some of an account's oldest records, up to this time. Those that a running restore needs stay.
+    /// Deletes some of an account's oldest records, up to this time. Those that a running rewind needs stay.
     Forget {
         account: AccountId,
         to: Timestamp,
         is_early: bool,
     },
-    /// Does nothing if the last restore has this id.
-    BeginRestore {
+    /// Does nothing if the last rewind has this id.
+    BeginRewind {
         account: AccountId,
         id: u32,
         target: Target,
     },
-    /// Does nothing unless the restore has made exactly `step` steps.
-    Restore {
+    /// Does nothing unless the rewind has made exactly `step` steps.
+    Rewind {
         account: AccountId,
         id: u32,
         step: u64,

@@ -10,11 +10,8 @@
 #[cfg(test)]
 mod tests;
 
-use super::{
-    Context, IndexError, Job, Progress, blocking,
-    figures::Census as Counts,
-    survey::{Copies, Survey},
-};
+use super::{Context, IndexError, Job, Progress, blocking, figures::Census as Counts, survey::Survey};
+use crate::survey::Holders;
 use bulkhead_cell_chunks::{ChunkId, Topology};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
@@ -198,7 +195,7 @@ impl Census {
             return Vec::new();
         }
         let survey = Survey::of(&self.cx.chunks, misplaced.iter().copied().collect(), &self.cx.env.clock).await;
-        let is_spare = |chunk: &ChunkId| survey.copies(*chunk, &self.cx.chunks.placed_on(*chunk)) == Copies::All;
+        let is_spare = |chunk: &ChunkId| survey.copies(*chunk, &self.cx.chunks.placed_on(*chunk)) == Holders::All;
         let spare = misplaced.iter().copied().filter(is_spare).collect();
         // The nodes may have changed meanwhile, so that the chunks are placed here again.
         if is_settled() { spare } else { Vec::new() }

@@ -13,7 +13,7 @@ use super::{
     pace::{Pacer, at_rate, of_what_is_left},
     survey::Survey,
 };
-use bulkhead_cell_chunks::{CopyError, RestoreError, Wanted, repairs::MissingCopy};
+use bulkhead_cell_chunks::{ChunkRepairError, NodeError, RepairRequest, repairs::MissingChunk};
 use bulkhead_cell_index::bytes::Bytes;
 use bulkhead_cell_limits::{
     REPAIR_BYTES_PER_SECOND_MIN, REPAIR_INTERVAL, REPAIR_ROUND, REPAIR_TIMEOUT, REPAIRS_AT_ONCE, SURVEY_TIMEOUT,
@@ -85,7 +85,7 @@ impl Job for Repair {
 
 impl Repair {
     /// Returns the missing copies whose chunks are referenced. Removes those that nobody needs from the queue.
-    async fn needed(&self, waiting: Vec<MissingCopy>) -> Result<Vec<(MissingCopy, Wanted)>, IndexError> {
+    async fn needed(&self, waiting: Vec<MissingChunk>) -> Result<Vec<(MissingChunk, RepairRequest)>, IndexError> {
         let view = self.0.index.read(self.0.env.clock.now() + SURVEY_TIMEOUT).await?;
         let grace = self.0.grace;
         let answers = blocking(&self.0.env.tasks, move || {
@@ -132,16 +132,18 @@ impl Repair {
         if !is_lost() {
             sleep_until(self.slot(pacer, task.wanted.len)).await;
         }
-        match self.0.chunks.restore(task.wanted, &task.to, self.0.env.clock.now() + REPAIR_TIMEOUT).await {
+        match self.0.chunks.repair(task.wanted, &task.to, self.0.env.clock.now() + REPAIR_TIMEOUT).await {
             Ok(()) => {
-                self.0.chunks.repairs().settle(&MissingCopy { chunk: task.wanted.chunk, node: task.to.node });
+                self.0.chunks.repairs().settle(&MissingChunk { chunk: task.wanted.chunk, node: task.to.node });
                 self.0.figures.repaired(task.wanted.len);
                 Attempt::Made
             }
             Err(_) if is_lost() => Attempt::Lost,
             Err(error) => {
                 tracing::debug!(chunk = %task.wanted.chunk, node = %task.to.node, %error, "a copy was not made");
-                if let RestoreError::Target(CopyError::Unreachable(_) | CopyError::Deadline | CopyError::Full) = error {
+                if let ChunkRepairError::Target(NodeError::Unreachable(_) | NodeError::Deadline | NodeError::Full) =
+                    error
+                {
                     unreachable.lock().insert(task.to.node);
                 }
                 Attempt::Failed

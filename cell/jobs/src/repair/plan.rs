@@ -1,7 +1,7 @@
 //! Decides which missing copies are made, and in which order. Pure.
 
 use crate::survey::Survey;
-use bulkhead_cell_chunks::{ChunkId, Wanted, repairs::MissingCopy};
+use bulkhead_cell_chunks::{ChunkId, RepairRequest, repairs::MissingChunk};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     bytes::{Bytes, Verdict, chunk_count},
@@ -14,7 +14,7 @@ use bulkhead_replica::{Reader, StoreError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
     /// It is referenced: make the copy.
-    Copy(Wanted),
+    Copy(RepairRequest),
     /// It may still be referenced: ask again later.
     Later,
     /// Nobody needs it.
@@ -49,13 +49,13 @@ pub fn need<R: Reader>(bytes: &Bytes<R>, chunk: ChunkId) -> Result<Need, StoreEr
     let Some(account) = account else { return Ok(Need::Later) };
     let left = len - u64::from(chunk.index) * u64::from(chunk_bytes);
     let len = u32::try_from(left).unwrap_or(u32::MAX).min(chunk_bytes);
-    Ok(Need::Copy(Wanted { chunk, account, len }))
+    Ok(Need::Copy(RepairRequest { chunk, account, len }))
 }
 
 /// A copy to be made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Task {
-    pub wanted: Wanted,
+    pub wanted: RepairRequest,
     pub to: Member,
     /// Copies that are known to exist on other nodes.
     pub copies: usize,
@@ -67,13 +67,17 @@ pub struct Plan {
     /// Copies to make, first those of the chunks with the fewest copies.
     pub tasks: Vec<Task>,
     /// Copies that exist already, or that belong on another node now.
-    pub settled: Vec<MissingCopy>,
+    pub settled: Vec<MissingChunk>,
     /// Number of copies that wait because their node does not answer.
     pub waiting: usize,
 }
 
 /// Sorts the missing copies, and orders those that are to be made.
-pub fn plan(missing: &[(MissingCopy, Wanted)], survey: &Survey, placed_on: impl Fn(ChunkId) -> Vec<Member>) -> Plan {
+pub fn plan(
+    missing: &[(MissingChunk, RepairRequest)],
+    survey: &Survey,
+    placed_on: impl Fn(ChunkId) -> Vec<Member>,
+) -> Plan {
     let mut plan = Plan::default();
     for (copy, wanted) in missing {
         let replicas = placed_on(copy.chunk);
@@ -120,10 +124,10 @@ mod tests {
         ChunkId { blob: number, index: 0 }
     }
 
-    fn missing(number: u128, node: u64) -> (MissingCopy, Wanted) {
+    fn missing(number: u128, node: u64) -> (MissingChunk, RepairRequest) {
         let account = AccountId::new(ACCOUNT).expect("in range");
-        let copy = MissingCopy { chunk: chunk(number), node: NodeId(node) };
-        (copy, Wanted { chunk: chunk(number), account, len: 1 })
+        let copy = MissingChunk { chunk: chunk(number), node: NodeId(node) };
+        (copy, RepairRequest { chunk: chunk(number), account, len: 1 })
     }
 
     fn survey(held: &[(u64, &[u128])]) -> Survey {

@@ -49,7 +49,7 @@ fn only_what_is_named_is_copied_and_each_chunk_with_its_own_length() {
     let bytes = Bytes::new(IndexView::new(store), Duration::from_millis(10)).expect("memory");
     let ask = |number, index| need(&bytes, ChunkId { blob: blob(number).into(), index }).expect("memory");
     let wanted =
-        |index, len| Need::Copy(Wanted { chunk: ChunkId { blob: blob(1).into(), index }, account: owner, len });
+        |index, len| Need::Copy(RepairRequest { chunk: ChunkId { blob: blob(1).into(), index }, account: owner, len });
     assert_eq!([ask(1, 0), ask(1, 2), ask(1, 3)], [wanted(0, 10), wanted(2, 5), Need::Nothing]);
     assert_eq!([ask(2, 0), ask(3, 0), ask(4, 0)], [Need::Later, Need::Nothing, Need::Nothing]);
     let later = ChunkId { blob: BlobId { epoch: UploadEpoch(2), number: 1 }.into(), index: 0 };
@@ -70,7 +70,7 @@ fn repair_has_a_floor_and_a_ceiling() {
 }
 
 #[test]
-fn chunks_of_a_deleted_bucket_are_repaired_in_the_undo_log_and_after_their_restore() {
+fn chunks_of_a_deleted_bucket_are_repaired_in_the_undo_log_and_after_their_rewind() {
     let mut world = logged(World::new());
     let bucket = world.bucket("b", 1);
     let put = world.large(bucket, "k", 1, MIB);

@@ -7,7 +7,7 @@ use crate::{
     encryption,
     error::{Code, Error},
     head::Head,
-    headers::{Wanted, object_headers},
+    headers::{OptionalHeaders, object_headers},
 };
 use bulkhead_cell_index::{command::Refusal, date::parse_http, version::Marks};
 use bulkhead_cell_ops::{
@@ -85,7 +85,7 @@ impl Found {
         let part = request.query.has("partNumber");
         let mode = request.text("x-amz-checksum-mode")?.is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"));
         // Clients verify the body with the checksum, so it must cover exactly the body.
-        let wanted = Wanted { checksum: mode && (self.len == self.object.len || part), part };
+        let wanted = OptionalHeaders { checksum: mode && (self.len == self.object.len || part), part };
         let headers = object_headers(&self.object, wanted, request)?;
         let answer = Answer { status: StatusCode::OK, headers, content: self.content };
         let answer = answer.with(header::CONTENT_LENGTH, http::HeaderValue::from(self.len));

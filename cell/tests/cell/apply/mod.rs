@@ -15,7 +15,7 @@ mod objects;
 mod replays;
 mod replica_locks;
 pub mod replicas;
-mod restores;
+mod rewinds;
 mod standbys;
 mod tombstones;
 pub mod undo;

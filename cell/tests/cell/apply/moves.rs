@@ -131,7 +131,7 @@ fn a_fenced_account_and_a_copy_are_changed_by_nobody() {
         cell.bucket("of a neighbour", 2);
     }
     world.must(order(Order::Resume { epoch: Epoch(3) }, 0));
-    assert!(matches!(world.refused(order(Order::Fence { epoch: Epoch(1) }, 0)), Refusal::Standing(_)), "it is late");
+    assert!(matches!(world.refused(order(Order::Fence { epoch: Epoch(1) }, 0)), Refusal::Presence(_)), "it is late");
     put(&mut world, "one", "again");
 }
 
@@ -159,7 +159,7 @@ fn a_discarded_copy_leaves_no_rows_and_releases_no_bucket_name() {
     assert_eq!(left, [0; 3]);
     assert_eq!(world.view().account_key(account(1)).expect("memory"), None);
     let late = order(Order::Prepare { began: Epoch(1), keeps: None }, 0);
-    assert!(matches!(world.refused(late), Refusal::Standing(_)));
+    assert!(matches!(world.refused(late), Refusal::Presence(_)));
 }
 
 #[test]

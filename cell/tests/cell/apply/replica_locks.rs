@@ -1,12 +1,11 @@
 //! What the source of a replica can and cannot do to the replica's locks.
 
-use bulkhead_cell_index::command::PutObject;
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, ObjectChange},
+    command::{BucketChange, Command, ObjectChange, PutObject},
     format,
     list::ListQuery,
     record::{BucketId, Object},
-    replication::{Received, ReplicaCommand},
+    replication::{Received, ReplicationCommand},
     testing::{START, World, audit},
     version::{Marks, Retention, RetentionMode, Version, VersionId},
 };
@@ -39,7 +38,11 @@ impl Destination {
             Object { len, etag, modified, checksum, headers, layout, parts, version, marks, encryption, replication };
         let object = format::encode(&object).into();
         let version = if self.is_old { Received::Replica { object, body } } else { Received::Version { object, body } };
-        self.world.must(Command::Replica(ReplicaCommand::Receive { bucket: self.bucket, key: "k".into(), version }));
+        self.world.must(Command::Replica(ReplicationCommand::Receive {
+            bucket: self.bucket,
+            key: "k".into(),
+            version,
+        }));
         self.world.view().object(self.bucket, "k").expect("memory").expect("it was received").marks
     }
 

@@ -1,14 +1,13 @@
 //! Replication by bucket: which versions wait, and where replicas take their places.
 
 use super::moves::{Copier, target};
-use bulkhead_cell_index::command::PutObject;
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, ObjectChange},
+    command::{BucketChange, Command, ObjectChange, PutObject},
     format,
     history::{self, Found},
     keys::{self, queues},
     record::{BucketId, Object},
-    replication::{self, Received, ReplicaCommand, Settlement, Status},
+    replication::{self, Received, ReplicationCommand, Settlement, Status},
     testing::{START, World, audit, delete, replication::rules},
     version::{Marks, Version, VersionId, VersionName},
 };
@@ -57,7 +56,7 @@ fn a_version_waits_until_it_is_settled_as_it_is_now_wherever_its_account_goes() 
         [("a1", first, Status::Completed), ("a2", tagged, Status::Completed), ("a3", failed, Status::Failed)];
     let versions =
         versions.map(|(key, version, status)| Settlement { key: key.into(), version, revision, status: Some(status) });
-    world.must(Command::Replica(ReplicaCommand::Settle { bucket, versions: versions.into() }));
+    world.must(Command::Replica(ReplicationCommand::Settle { bucket, versions: versions.into() }));
     assert_eq!(waiting(&world), [vec!["a1", "a2"], vec!["a3"]], "the marker, and the version whose tags have changed");
     Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
     assert_eq!(waiting(&other), waiting(&world));
@@ -92,7 +91,7 @@ fn replicas_take_their_places_by_their_ids_in_any_order_and_only_once() {
             } else {
                 Received::Replica { object: format::encode(&object).into(), body }
             };
-            world.must(Command::Replica(ReplicaCommand::Receive { bucket, key: "a".into(), version }));
+            world.must(Command::Replica(ReplicationCommand::Receive { bucket, key: "a".into(), version }));
         }
         let found = [1, 2, 3]
             .map(|number| history::find(&world.store, bucket, "a", VersionName::Id(id(number))).expect("memory"));

@@ -16,7 +16,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::feeds::FEED_KEPT;
 use bulkhead_model::Epoch;
-use bulkhead_moves::{Order, Standing};
+use bulkhead_moves::{Order, Presence};
 
 fn versioned(world: &mut World) -> BucketId {
     let bucket = world.bucket("one", 1);
@@ -90,12 +90,12 @@ fn a_forgotten_copy_begins_again_at_its_epoch_and_a_late_order_spares_the_new_on
     let bucket = versioned(&mut world);
     put(&mut world, bucket, "k");
     let forget = |step| Command::Move(MoveCommand::Forget { account: account(1), step });
-    let standing = |world: &World| residence::of(&world.store, account(1)).expect("memory").standing;
+    let presence = |world: &World| residence::of(&world.store, account(1)).expect("memory").presence;
     world.must(forget(0));
-    assert_eq!(standing(&world), Standing::Serving { epoch: Epoch(1) });
+    assert_eq!(presence(&world), Presence::Serving { epoch: Epoch(1) });
     Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
     other.must(forget(0));
-    assert_eq!(standing(&other), Standing::Copy { began: Epoch(1) });
+    assert_eq!(presence(&other), Presence::Copy { began: Epoch(1) });
     other.must(forget(1));
     assert_eq!(
         (other.view().bucket("one").expect("memory"), feed::next(&other.store, account(1)).expect("memory")),

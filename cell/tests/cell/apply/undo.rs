@@ -1,4 +1,4 @@
-//! Undo logs and restores: an account is seen, and comes back, as it was at any moment.
+//! Undo logs and rewinds: an account is seen, and comes back, as it was at any moment.
 
 use super::{
     histories::{Model, step},
@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
     past::PastBucket,
     record::{BucketId, Credential, Etag, Layout},
     residence::MoveCommand,
-    restore::Target,
+    rewind::Target,
     testing::{
         MIB, START, World, account, audit, delete,
         undo::{DAY, SECOND, begin, finish, forget, go_back, logged, moment, size, whole},
@@ -56,7 +56,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn an_account_is_seen_and_restored_as_it_was_at_any_moment_and_then_moves(
+    fn an_account_is_seen_and_rewound_as_it_was_at_any_moment_and_then_moves(
         steps in prop::collection::vec((step(), prop::option::of((0..2_usize, 0..4_usize, 0..6_u8)), any::<bool>()), 1..60),
         wanted in prop::collection::vec(any::<prop::sample::Index>(), 1..4),
     ) {
@@ -82,8 +82,8 @@ proptest! {
             let is_taken = |name: &str| world.view().bucket(name).expect("memory").is_some_and(|of| of.owner != account(1));
             let all = then.len();
             then.retain(|name, _| !is_taken(name));
-            let restore = go_back(&mut world, whole(at));
-            prop_assert_eq!(restore.failures.len(), all - then.len(), "{:?}", restore.failures);
+            let rewind = go_back(&mut world, whole(at));
+            prop_assert_eq!(rewind.failures.len(), all - then.len(), "{:?}", rewind.failures);
             let mut now = buckets(&world);
             now.retain(|name, (objects, ..)| then.contains_key(name) || !objects.is_empty());
             prop_assert_eq!(now, then);
@@ -112,7 +112,7 @@ fn etags(world: &World, bucket: BucketId) -> Vec<(String, u8)> {
 }
 
 #[test]
-fn a_restore_of_a_prefix_takes_many_pages_leaves_newer_writes_and_can_be_undone() {
+fn a_rewind_of_a_prefix_takes_many_pages_leaves_newer_writes_and_can_be_undone() {
     let mut world = logged(World::new());
     let bucket = world.bucket("b", 1);
     let keys: Vec<String> = (0..1_200).map(|n| format!("p/{n:04}")).chain(["q".into()]).collect();
@@ -123,23 +123,23 @@ fn a_restore_of_a_prefix_takes_many_pages_leaves_newer_writes_and_can_be_undone(
     assert_eq!(size(&world, 1).bytes, 1_201 * MIB);
     let target = |at| Target { at, bucket: Some("b".into()), prefix: Some("p/".into()) };
     begin(&mut world, target(good)).expect("within the window");
-    assert_eq!(begin(&mut world, target(good)), Err(Refusal::RestoreRuns));
+    assert_eq!(begin(&mut world, target(good)), Err(Refusal::RewindRuns));
     put_large(&mut world, bucket, "p/0700", 3);
     world.time = world.time.plus(8 * DAY);
     world.must(Command::Undo(UndoCommand::Forget { account: account(1), to: world.time, is_early: true }));
-    let restore = finish(&mut world);
+    let rewind = finish(&mut world);
     let others: Vec<_> = etags(&world, bucket).into_iter().filter(|(_, tag)| *tag != 1).collect();
     assert_eq!(
-        (restore.counts.restored, restore.counts.compared, others),
+        (rewind.counts.restored, rewind.counts.compared, others),
         (1_199, 1_200, vec![("p/0700".into(), 3), ("q".into(), 2)])
     );
     world.must(Command::Undo(UndoCommand::SetDays { account: account(1), days: Some(30) }));
-    go_back(&mut world, target(restore.began));
+    go_back(&mut world, target(rewind.began));
     assert!(etags(&world, bucket).iter().all(|(_, tag)| *tag == 2));
 }
 
 #[test]
-fn a_locked_version_stays_and_its_restored_copy_is_not_locked() {
+fn a_locked_version_stays_and_its_rewound_copy_is_not_locked() {
     let mut world = logged(World::new());
     let bucket = world.bucket("b", 1);
     for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }] {

@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     past::{PastBucket, Walk},
     record::{BlobId, Layout, Object},
     residence::{self, MoveCommand},
-    restore,
+    rewind,
     testing::{
         MIB, START, World, account, audit,
         undo::{DAY, forget, go_back, logged, moment, size, whole},
@@ -126,8 +126,8 @@ type Portable = (Object, Vec<BlobId>, Option<Bytes>);
 fn past(world: &World, at: Timestamp) -> BTreeMap<(String, String), Portable> {
     assert_eq!(undo::refuses(&world.store, account(1), at, world.time).expect("memory"), None);
     let (mut found, mut from) = (BTreeMap::new(), String::new());
-    while let Some(name) = restore::next_bucket(&world.store, account(1), &from).expect("memory") {
-        let [_, now] = restore::bucket(&world.store, account(1), &name, at).expect("memory");
+    while let Some(name) = rewind::next_bucket(&world.store, account(1), &from).expect("memory") {
+        let [_, now] = rewind::bucket(&world.store, account(1), &name, at).expect("memory");
         let bucket = PastBucket { account: account(1), name: name.clone(), id: now.map(|now| now.id), at };
         let mut walk = Walk::new(&world.store, &bucket);
         walk.seek(b"").expect("memory");

@@ -12,8 +12,8 @@ use bulkhead_cell_index::{
     holdings,
     lifecycle::{Day, Subject},
     record::{BucketId, Layout, Object, Settings},
-    replication::{Received, ReplicaCommand},
-    residence, restore,
+    replication::{Received, ReplicationCommand},
+    residence, rewind,
     testing::{START, World, account, audit, delete, etag},
     unsent::{self, Kept, Origin},
     version::{Marks, Retention, RetentionMode, VersionName},
@@ -55,13 +55,13 @@ fn keep(world: &mut World, (bucket, key): (&str, &str), object: &Object, failed_
     let origin = Origin { version, modified, failed_over, has_lost_key: false, replica: None };
     let id = Kept { bucket: bucket.into(), key: key.into(), origin }.id();
     for _ in 0..2 {
-        world.must(Command::Replica(ReplicaCommand::OpenUnsent { account: account(1) }));
+        world.must(Command::Replica(ReplicationCommand::OpenUnsent { account: account(1) }));
         let object = Object { layout: Layout::Segments(world.segments(object.len)), ..object.clone() };
         let version = Received::Unsent { object: format::encode(&object).into(), body: None };
         let bucket = hidden(world).expect("it was opened");
-        world.must(Command::Replica(ReplicaCommand::Receive { bucket, key: id.clone(), version }));
+        world.must(Command::Replica(ReplicationCommand::Receive { bucket, key: id.clone(), version }));
     }
-    Command::Replica(ReplicaCommand::MergeUnsent { bucket: hidden(world).expect("it was opened"), id })
+    Command::Replica(ReplicationCommand::MergeUnsent { bucket: hidden(world).expect("it was opened"), id })
 }
 
 fn compliance(until: Timestamp) -> Marks {
@@ -191,7 +191,7 @@ fn a_kept_version_is_hidden_and_expires_after_thirty_days_unless_it_is_locked() 
     let (kept_at, held) = (home.time, Marks { legal_hold: true, ..Marks::default() });
     let ids = [("free", Marks::default()), ("locked", compliance(kept_at.plus(40 * DAY))), ("held", held)].map(
         |(key, marks)| match keep(&mut home, ("one", key), &Object { marks, ..object.clone() }, None) {
-            Command::Replica(ReplicaCommand::MergeUnsent { id, .. }) => id,
+            Command::Replica(ReplicationCommand::MergeUnsent { id, .. }) => id,
             other => panic!("{other:?} is no merge"),
         },
     );
@@ -199,7 +199,7 @@ fn a_kept_version_is_hidden_and_expires_after_thirty_days_unless_it_is_locked() 
     let name = home.view().bucket_state(bucket).expect("memory").expect("it exists").name;
     assert_eq!(home.view().bucket(&name).expect("memory"), None);
     assert_eq!(holdings::buckets(&home.store, "", 10).expect("memory"), []);
-    assert_eq!(restore::next_bucket(&home.store, account(1), "").expect("memory"), None);
+    assert_eq!(rewind::next_bucket(&home.store, account(1), "").expect("memory"), None);
 
     let rules = home.view().lifecycle(bucket).expect("memory").expect("it has a rule");
     let stored = current(&home, bucket, &ids[0]).expect("it is kept");

@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_jobs::{Job as _, old_objects::EncryptOldObjects, root_keys::KeepRootKeys};
 use bulkhead_cell_ops::{
     OpError,
-    data_keys::{Method, Shown, Wanted},
+    data_keys::{Method, RequestedEncryption, Shown},
     encryption::{Keyring, roots::RootKey},
     get_object, put_object,
     range::{RangeSpec, chunk_id},
@@ -217,7 +217,7 @@ async fn a_cell_with_an_older_node_takes_writes_and_promises_no_encryption() {
     cell.bucket("bucket").await;
     assert_eq!(cell.put(0, "k", bytes(100)).await.expect("stored").encryption, None);
     assert_eq!(cell.get(2, "k").await.expect("readable"), bytes(100));
-    let encryption = Wanted { method: Some(Method::Account), bucket_key: None };
+    let encryption = RequestedEncryption { method: Some(Method::Account), bucket_key: None };
     let asks = put_object::Request { encryption, ..put_request("k", bytes(5)) };
     assert!(matches!(put_object::run(cell.node(0), &cell.caller(1), asks).await, Err(OpError::NotUpgraded(_))));
 }

@@ -3,7 +3,7 @@
 use super::harness::{TestCell, TestNode, account, bytes, delete_request, until};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_jobs::{
-    Context, Runner, census::Census, compact::Compaction, figures::Figures, pace::Tenants, repair::Repair,
+    Context, census::Census, compact::Compaction, figures::Figures, pace::Tenants, repair::Repair,
 };
 use bulkhead_cell_ops::{Caller, delete_object};
 use bulkhead_service::settings::Live;

@@ -3,9 +3,10 @@
 use axum::{Router, extract::State, routing::post};
 use bulkhead_model::{ClaimId, Epoch, Timestamp};
 use bulkhead_moves::{
-    Standing,
+    Presence,
     backup::{
-        Backed, Catalogue, Described, DescribedBlob, Listed, ObjectKey, ObjectRestore, RestoreObject, hex_id, parse_id,
+        BackupPage, Catalogue, Described, DescribedBlob, Listed, ObjectKey, ObjectRestore, RestoreObject, hex_id,
+        parse_id,
     },
     call::{self, Blob, Call, Chunk, Digest, Exported, Failure, Proof, Receipt, Status},
 };
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use std::{collections::BTreeMap, sync::Arc};
 
-const SERVING: Standing = Standing::Serving { epoch: Epoch(1) };
+const SERVING: Presence = Presence::Serving { epoch: Epoch(1) };
 const OBJECT_BYTES: u32 = 1_000;
 
 #[derive(Default)]
@@ -76,7 +77,7 @@ fn restore(wanted: &RestoreObject) -> ObjectRestore {
 
 impl Cell {
     /// One page with all objects after the first `known`.
-    fn page(&self, known: u8) -> Backed {
+    fn page(&self, known: u8) -> BackupPage {
         let new: Vec<_> = (0..).zip(&self.keys).skip(known.into()).collect();
         let describe = |id: u128| Described {
             size: OBJECT_BYTES.into(),
@@ -94,10 +95,10 @@ impl Cell {
         };
         let objects = new.iter().map(|(id, key)| ((*key).clone(), Some(describe(*id)))).collect();
         let position = vec![u8::try_from(self.keys.len()).expect("few objects")].into();
-        Backed {
+        BackupPage {
             exported: Exported { page: Some(Bytes::from_static(b"rows")), position, is_last: true, is_busy: false },
             proof: Some(Proof {
-                standing: SERVING,
+                presence: SERVING,
                 account: Digest { rows: 0, sum: [0; 4] },
                 buckets: BTreeMap::new(),
             }),
@@ -109,7 +110,7 @@ impl Cell {
 
     fn status(&self) -> Status {
         Status {
-            standing: SERVING,
+            presence: SERVING,
             step: 0,
             position: Bytes::new(),
             read_to: None,

@@ -36,7 +36,7 @@ pub enum Purpose {
 /// A copy of an account in a cell that does not serve it. It counts among that cell's accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyRecord {
-    /// See [`bulkhead_moves::Standing::Copy`].
+    /// See [`bulkhead_moves::Presence::Copy`].
     pub began: Epoch,
     /// When it is deleted, if the account's bytes are all found then.
     pub until: Timestamp,

@@ -52,7 +52,7 @@ mod jobs;
 mod lifecycle;
 mod locks;
 mod purge;
-mod restore;
+mod rewind;
 mod users;
 
 pub use access::{
@@ -64,9 +64,9 @@ pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs, ROOT_KEY_UNUSABLE};
 pub use lifecycle::{BucketLifecycle, CellLifecycle, LifecyclePass, RULES_PER_ANSWER, RuleOutcome};
 pub use locks::{AccountLocks, FindLocks};
 pub use purge::AccountPurge;
-pub use restore::{
-    AskRestorePlan, BeginRestore, CancelRestore, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange,
-    RestoreCounts, RestorePlan, RestoreStatus, RestoreTarget, SetUndoDays, Timers, UNDO_DAYS_MAX, UndoLog,
+pub use rewind::{
+    AskRewindPlan, BeginRewind, CancelRewind, ConfirmRules, Effect, KeyDeletion, PausedRules, PlannedChange,
+    RewindCounts, RewindPlan, RewindStatus, RewindTarget, SetUndoDays, Timers, UNDO_DAYS_MAX, UndoLog,
 };
 pub use users::{ChangeUsers, CreatedUserKey, User, UserChange, UserKey, UsersChanged};
 

@@ -37,7 +37,7 @@ pub use settings::{
     ConfiguredValues, PastValues, RollBackSetting, Rollout, SetSetting, Setting, SettingsFor, Target, UpdatedCell,
 };
 pub use standbys::{AddStandby, BeginFailover, Failover, InSync, SetRegions, Standby, StandbyState, UnsentChange};
-pub use tls::{ExpiringCertificate, Process, ReportCertificates, TlsCertificate, TlsPurpose, TlsStatus};
+pub use tls::{ExpiringTlsCertificate, Process, ReportTlsCertificates, TlsCertificate, TlsPurpose, TlsStatus};
 pub use unsent::{
     Abandoned, AwaitedCell, KeptBytes, KeptMerged, KeptVersion, KeptVersions, ListKept, MergeKept, ReadKept,
 };

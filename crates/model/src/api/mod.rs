@@ -3,8 +3,8 @@
 pub mod audit;
 pub mod cell;
 pub mod control_plane;
-pub mod drill;
 pub mod error;
+pub mod faults;
 pub mod health;
 pub mod slo;
 pub mod usage;

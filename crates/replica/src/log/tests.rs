@@ -245,11 +245,11 @@ async fn a_slow_flush_covers_all_that_was_written_before_it_began() {
     const WRITES: u32 = 50;
     let dir = TempDir::new().expect("a directory");
     let log = open(dir.path()).await;
-    bulkhead_service::drill::faults().set_flush_delay(DELAY);
+    bulkhead_service::faults::injected().set_flush_delay(DELAY);
     let begun = log.inner.clock.now();
     let settled = futures::future::join_all((0..WRITES).map(|_| log.settle())).await;
     let took = begun.elapsed();
-    bulkhead_service::drill::faults().set_flush_delay(Duration::ZERO);
+    bulkhead_service::faults::injected().set_flush_delay(Duration::ZERO);
     assert!(settled.iter().all(Result::is_ok), "{settled:?}");
     assert!((DELAY..DELAY * WRITES / 2).contains(&took), "{WRITES} writes at once took {took:?}");
 }

@@ -73,17 +73,17 @@ impl Drop for Synced {
 }
 
 thread_local! {
-    /// When the last flush began that a drill slowed down, on the thread of one log.
+    /// When the last flush began that an injected fault slowed down, on the thread of one log.
     static SLOW_SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Simulates the flush of a slow disk, in a drill. As on a real disk, a flush covers everything written before it began.
+/// Simulates the flush of a slow disk, as an injected fault. As on a real disk, a flush covers everything written before it began.
 fn slowed(clock: &Clock, written: Instant) {
     if SLOW_SINCE.get().is_none_or(|begun| begun <= written)
-        && !bulkhead_service::drill::faults().flush_delay().is_zero()
+        && !bulkhead_service::faults::injected().flush_delay().is_zero()
     {
         SLOW_SINCE.set(Some(clock.now()));
-        bulkhead_service::drill::faults().flushing();
+        bulkhead_service::faults::injected().flushing();
     }
 }
 

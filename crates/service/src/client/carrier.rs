@@ -40,7 +40,7 @@ impl Carrier {
 
 /// Whether an injected fault cuts this process off from the request's destination. The call then hangs until it times out.
 fn is_lost(request: &Request<Body>) -> bool {
-    request.uri().authority().is_some_and(|to| crate::drill::faults().loses(to.as_str()))
+    request.uri().authority().is_some_and(|to| crate::faults::injected().loses(to.as_str()))
 }
 
 fn boxed(error: hyper::Error) -> Box<dyn Error + Send + Sync> {

@@ -18,7 +18,7 @@ pub mod x509;
 
 pub use identity::Authority;
 pub use pinned::{fingerprint, with_pinned_root};
-pub use public::{CertificateFiles, Public, public};
+pub use public::{Public, TlsFiles, public};
 pub use report::report;
 
 use crate::{Env, env::Clock};

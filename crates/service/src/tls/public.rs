@@ -26,7 +26,7 @@ use std::{fmt, path::PathBuf, sync::Arc};
 /// Where a certificate and its key are.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct CertificateFiles {
+pub struct TlsFiles {
     /// The certificate chain, leaf first.
     pub certificate: PathBuf,
     pub key: PathBuf,
@@ -36,7 +36,7 @@ pub struct CertificateFiles {
 #[derive(Debug, Clone)]
 pub struct Public {
     pub server: Arc<ServerConfig>,
-    certificates: Arc<Certificates>,
+    certificates: Arc<TlsCertificates>,
 }
 
 impl Public {
@@ -51,8 +51,8 @@ impl Public {
 ///
 /// # Errors
 /// Names the file that cannot be used.
-pub fn public(files: &[CertificateFiles], http2: bool, env: &Env) -> Result<Public, TlsError> {
-    let certificates = Arc::new(Certificates::open(files)?);
+pub fn public(files: &[TlsFiles], http2: bool, env: &Env) -> Result<Public, TlsError> {
+    let certificates = Arc::new(TlsCertificates::open(files)?);
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
@@ -66,8 +66,8 @@ pub fn public(files: &[CertificateFiles], http2: bool, env: &Env) -> Result<Publ
 }
 
 /// The certificates in use, and the contents of the files that were looked at last.
-struct Certificates {
-    files: Vec<CertificateFiles>,
+struct TlsCertificates {
+    files: Vec<TlsFiles>,
     current: ArcSwap<Vec<Arc<CertifiedKey>>>,
     seen: Mutex<Contents>,
 }
@@ -75,8 +75,8 @@ struct Certificates {
 /// Certificate and key, for each pair of files.
 type Contents = Vec<(Vec<u8>, Vec<u8>)>;
 
-impl Certificates {
-    fn open(files: &[CertificateFiles]) -> Result<Self, TlsError> {
+impl TlsCertificates {
+    fn open(files: &[TlsFiles]) -> Result<Self, TlsError> {
         let contents = contents(files)?;
         let current = ArcSwap::from_pointee(keys(files, &contents)?);
         Ok(Self { files: files.to_vec(), current, seen: Mutex::new(contents) })
@@ -90,7 +90,7 @@ impl Certificates {
     }
 }
 
-impl Renewable for Arc<Certificates> {
+impl Renewable for Arc<TlsCertificates> {
     fn renew(&self) -> Result<bool, TlsError> {
         let contents = contents(&self.files)?;
         if *self.seen.lock() == contents {
@@ -103,20 +103,20 @@ impl Renewable for Arc<Certificates> {
 
     fn in_use(&self) -> Vec<TlsCertificate> {
         let current = self.current.load();
-        let of_one = |(files, key): (&CertificateFiles, &Arc<CertifiedKey>)| {
+        let of_one = |(files, key): (&TlsFiles, &Arc<CertifiedKey>)| {
             expiry::of_file(TlsPurpose::Clients, &files.certificate, &key.cert)
         };
         self.files.iter().zip(current.iter()).filter_map(of_one).collect()
     }
 }
 
-impl fmt::Debug for Certificates {
+impl fmt::Debug for TlsCertificates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(&self.files).finish()
     }
 }
 
-impl ResolvesServerCert for Certificates {
+impl ResolvesServerCert for TlsCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.of_host(hello.server_name())
     }
@@ -127,14 +127,14 @@ fn is_for(key: &CertifiedKey, name: &ServerName<'_>) -> bool {
     leaf.is_some_and(|leaf| verify_server_name(&leaf, name).is_ok())
 }
 
-fn contents(files: &[CertificateFiles]) -> Result<Contents, TlsError> {
+fn contents(files: &[TlsFiles]) -> Result<Contents, TlsError> {
     files.iter().map(|files| Ok((read(&files.certificate, CERTIFICATE)?, read(&files.key, KEY)?))).collect()
 }
 
-fn keys(files: &[CertificateFiles], contents: &Contents) -> Result<Vec<Arc<CertifiedKey>>, TlsError> {
-    let key = |(files, (certificate, key)): (&CertificateFiles, &(Vec<u8>, Vec<u8>))| {
+fn keys(files: &[TlsFiles], contents: &Contents) -> Result<Vec<Arc<CertifiedKey>>, TlsError> {
+    let key = |(files, (certificate, key)): (&TlsFiles, &(Vec<u8>, Vec<u8>))| {
         let (chain, secret) = (parse_chain(certificate, &files.certificate, CERTIFICATE)?, parse_key(key, &files.key)?);
-        let CertificateFiles { certificate, key } = files.clone();
+        let TlsFiles { certificate, key } = files.clone();
         let identity = CertifiedKey::from_der(chain, secret, &provider());
         identity.map(Arc::new).map_err(|why| TlsError::Mismatch { certificate, key, why })
     };
@@ -148,12 +148,11 @@ mod tests {
     use std::{fs, path::Path};
 
     /// Writes a self-signed certificate for `names`.
-    fn certificate(dir: &Path, file: &str, names: &[&str]) -> CertificateFiles {
+    fn certificate(dir: &Path, file: &str, names: &[&str]) -> TlsFiles {
         let key = KeyPair::generate().expect("randomness");
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let made = CertificateParams::new(names).expect("names").self_signed(&key).expect("a certificate");
-        let files =
-            CertificateFiles { certificate: dir.join(format!("{file}.crt")), key: dir.join(format!("{file}.key")) };
+        let files = TlsFiles { certificate: dir.join(format!("{file}.crt")), key: dir.join(format!("{file}.key")) };
         fs::write(&files.certificate, made.pem()).expect("writable");
         fs::write(&files.key, key.serialize_pem()).expect("writable");
         files
@@ -164,7 +163,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let plain = certificate(dir.path(), "plain", &["s3.example.org"]);
         let buckets = certificate(dir.path(), "buckets", &["*.s3.example.org"]);
-        let certificates = Arc::new(Certificates::open(&[plain, buckets.clone()]).expect("usable"));
+        let certificates = Arc::new(TlsCertificates::open(&[plain, buckets.clone()]).expect("usable"));
         let shown = |host| certificates.of_host(host).expect("a certificate").cert[0].clone();
         assert_eq!(shown(Some("s3.example.org")), shown(None));
         assert_ne!(shown(Some("photos.s3.example.org")), shown(None));

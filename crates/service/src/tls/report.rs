@@ -5,7 +5,7 @@ use crate::{
     client::Endpoints,
     limits::{CERTIFICATE_REPORT_INTERVAL, CERTIFICATE_REPORT_RETRY, CERTIFICATE_REPORT_TIMEOUT, PRESENCE_INTERVAL},
 };
-use bulkhead_model::api::control_plane::{Process, ReportCertificates, TlsCertificate};
+use bulkhead_model::api::control_plane::{Process, ReportTlsCertificates, TlsCertificate};
 use http::Method;
 
 /// Reports `process` and its certificates until it stops. Every node of the control plane is told, because each answers from its own memory. Nodes of cells are
@@ -26,7 +26,7 @@ pub async fn report(
         if certificates.is_empty() && is_asked {
             return;
         }
-        let report = ReportCertificates { process: process.clone(), certificates, s3 };
+        let report = ReportTlsCertificates { process: process.clone(), certificates, s3 };
         let sent = control_plane.to_each(Method::PUT, "/v1/certificates", &report, CERTIFICATE_REPORT_TIMEOUT);
         let Some(failed) = stopping.run_until_cancelled(sent).await else { return };
         for (node, error) in &failed {

@@ -5,7 +5,7 @@
 use super::BUCKET;
 use crate::{
     client::{Condition, Outcome, PayloadHash, Put, Session, Stored, Target},
-    limits::{DRILL_REQUEST_TIMEOUT, POLL},
+    limits::{POLL, SCENARIO_REQUEST_TIMEOUT},
     oracle::WriteId,
     scenario::traffic::{Errors, Sizes, content_of},
 };
@@ -16,7 +16,7 @@ const KEY: &str = "chain";
 
 /// Runs until it gets a wrong answer, and returns that.
 pub async fn run(target: Arc<Target>, errors: Errors) -> anyhow::Error {
-    let session = Session::new(target, PayloadHash::Signed).with_timeout(DRILL_REQUEST_TIMEOUT);
+    let session = Session::new(target, PayloadHash::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
     let (mut chain, mut condition) = (Chain { session, errors }, Condition::Absent);
     for version in 1.. {
         match chain.link(version, &condition).await {

@@ -12,7 +12,7 @@ pub use acks::Acks;
 use crate::{
     client::{Condition, ListQuery, Lost, Outcome, PayloadHash, Put, Refusal, Session, Target},
     clock,
-    limits::{CLIENT_PAUSE, DRILL_REQUEST_TIMEOUT, UNKNOWNS_PER_KEY_MAX, VIOLATIONS_MAX},
+    limits::{CLIENT_PAUSE, SCENARIO_REQUEST_TIMEOUT, UNKNOWNS_PER_KEY_MAX, VIOLATIONS_MAX},
     oracle::{Fate, Ledger, Seen, Summary, WriteId},
     workload::Content,
 };
@@ -110,7 +110,7 @@ impl Traffic {
             let client = Client {
                 number,
                 bucket: bucket.to_owned(),
-                session: Session::new(target.clone(), PayloadHash::Signed).with_timeout(DRILL_REQUEST_TIMEOUT),
+                session: Session::new(target.clone(), PayloadHash::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT),
                 rng: StdRng::seed_from_u64(seed ^ (number as u64) << 32),
                 shared: shared.clone(),
             };

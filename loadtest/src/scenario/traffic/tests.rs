@@ -8,7 +8,7 @@ use crate::{
 use std::time::Duration;
 
 /// Runs the clients for a while, then the verification. Returns the first problem.
-async fn drill(sin: Defect) -> anyhow::Result<()> {
+async fn chaos(sin: Defect) -> anyhow::Result<()> {
     let fake = Fake::start(sin).await;
     let traffic = Traffic::start(&fake.target, "bucket", 3, 7, Sizes::Wide);
     clock::wait_until(Duration::from_secs(10), async || traffic.acks.since_mark() > 300 || traffic.check().is_err())
@@ -21,13 +21,13 @@ async fn drill(sin: Defect) -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn a_correct_store_passes() {
-    drill(Defect::None).await.expect("a correct store");
+    chaos(Defect::None).await.expect("a correct store");
 }
 
 #[tokio::test]
 async fn every_broken_promise_is_found() {
     for sin in [Defect::Forget, Defect::Stale, Defect::Corrupt, Defect::Unlist] {
-        let found = drill(sin).await;
+        let found = chaos(sin).await;
         assert!(found.is_err(), "{sin:?} was not found");
     }
 }

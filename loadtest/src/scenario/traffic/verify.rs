@@ -4,7 +4,7 @@ use super::{Sizes, Traffic, look, prefix};
 use crate::{
     client::{ListQuery, Outcome, PayloadHash, Session, Target},
     clock,
-    limits::{DRILL_REQUEST_TIMEOUT, POLL, VERIFY_TIMEOUT},
+    limits::{POLL, SCENARIO_REQUEST_TIMEOUT, VERIFY_TIMEOUT},
     oracle::{Ledger, Seen},
 };
 use futures::future::try_join_all;
@@ -52,7 +52,7 @@ async fn one(
     bucket: &str,
     sizes: Sizes,
 ) -> anyhow::Result<Verified> {
-    let mut session = Session::new(target.clone(), PayloadHash::Signed).with_timeout(DRILL_REQUEST_TIMEOUT);
+    let mut session = Session::new(target.clone(), PayloadHash::Signed).with_timeout(SCENARIO_REQUEST_TIMEOUT);
     let mut verified = Verified::default();
     for key in ledger.keys() {
         let deadline = clock::now() + VERIFY_TIMEOUT;

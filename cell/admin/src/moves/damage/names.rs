@@ -34,7 +34,7 @@ struct Reference {
     version_id: Option<String>,
 }
 
-type Wanted<'w> = &'w dyn Fn(&Reference) -> bool;
+type ReferenceFilter<'w> = &'w dyn Fn(&Reference) -> bool;
 
 /// The owner of a chunk; `None` if nothing references the chunk.
 ///
@@ -127,7 +127,7 @@ fn of_object(object: &Object) -> Vec<Reference> {
 fn search(
     view: &dyn Reader,
     (account, bucket, key): (AccountId, &str, &str),
-    wanted: Wanted<'_>,
+    wanted: ReferenceFilter<'_>,
 ) -> Result<Option<Reference>, StoreError> {
     if let Some(bucket) = buckets::by_name(bucket).get(view)?.filter(|bucket| bucket.owner == account)
         && let Some(found) = search_bucket(view, bucket.id, key, wanted)?
@@ -146,7 +146,7 @@ fn search_bucket(
     view: &dyn Reader,
     bucket: BucketId,
     key: &str,
-    wanted: Wanted<'_>,
+    wanted: ReferenceFilter<'_>,
 ) -> Result<Option<Reference>, StoreError> {
     let in_object = |object: Object| of_object(&object).into_iter().find(wanted);
     if let Some(found) = objects::row(bucket, key).get(view)?.and_then(in_object) {

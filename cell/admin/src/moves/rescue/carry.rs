@@ -14,7 +14,7 @@ use bulkhead_cell_index::{
     encryption::{KeyCommand, KeyKind},
     format,
     record::Object,
-    replication::{Received, ReplicaCommand},
+    replication::{Received, ReplicationCommand},
     unsent::{self, Kept},
     view::IndexView,
 };
@@ -79,7 +79,7 @@ impl Moves {
             kept.origin.has_lost_key |= old.kind != KeyKind::Account && new.encryption.kind == KeyKind::Account;
         }
         if unsent::bucket(self.serving(account).await?.reader(), account)?.is_none() {
-            self.execute(Command::Replica(ReplicaCommand::OpenUnsent { account })).await?;
+            self.execute(Command::Replica(ReplicationCommand::OpenUnsent { account })).await?;
         }
         let hidden = unsent::bucket(self.serving(account).await?.reader(), account)?.ok_or(Refusal::NoSuchBucket)?;
         let incoming = Incoming { bucket: hidden.id, key: kept.id(), object, sources, body };

@@ -10,7 +10,7 @@ use bulkhead_cell_index::{
     keys::{objects, within},
     lifecycle::Day,
     record::{BucketId, Layout, Object, Segment},
-    replication::ReplicaCommand,
+    replication::ReplicationCommand,
     unsent::{self, Kept, Locks},
     view::IndexView,
 };
@@ -53,7 +53,7 @@ impl Moves {
         if object.encryption.as_ref().is_some_and(|encryption| matches!(encryption.kind, KeyKind::Named(_))) {
             self.secret_of(&view, account, &object).await?;
         }
-        match self.execute(Command::Replica(ReplicaCommand::MergeUnsent { bucket, id })).await {
+        match self.execute(Command::Replica(ReplicationCommand::MergeUnsent { bucket, id })).await {
             Err(MoveError::Refused(refusal)) => Err(explain(&refusal).map_or_else(|| refusal.into(), permanent)),
             outcome => outcome,
         }

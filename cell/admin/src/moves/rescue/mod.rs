@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_ops::encryption::OpenKey;
 use bulkhead_model::AccountId;
-use bulkhead_moves::{Standing, call::Failure, rescue::Call};
+use bulkhead_moves::{Presence, call::Failure, rescue::Call};
 use bytes::Bytes;
 
 impl Moves {
@@ -54,7 +54,7 @@ fn permanent(why: impl Into<String>) -> MoveError {
 pub(super) fn check_evictions(view: &IndexView, account: AccountId, page: &Page) -> Result<(), MoveError> {
     for name in page.buckets.iter().filter(|bucket| bucket.head.is_some()).map(|bucket| &bucket.name) {
         if let Some(other) = buckets::by_name(name).get(view.reader())?.filter(|known| known.owner != account)
-            && let Standing::Fenced { .. } = residence::of(view.reader(), other.owner)?.standing
+            && let Presence::Fenced { .. } = residence::of(view.reader(), other.owner)?.presence
         {
             let why = format!("account {} is fenced here and still has an earlier bucket {name}", other.owner);
             return Err(Failure::Transient(why).into());

@@ -18,7 +18,7 @@ use bulkhead_cell_limits::moves::{PAGE_FEED_BYTES, UNSENT_PER_CALL};
 use bulkhead_cell_ops::version_id;
 use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_moves::{
-    Standing, call,
+    Presence, call,
     rescue::{Candidate, Candidates, Search},
 };
 use bulkhead_replica::Reader;
@@ -49,9 +49,9 @@ pub fn candidates<R: Reader>(
     failed_over: Option<Timestamp>,
 ) -> Result<Candidates, MoveError> {
     let (reader, now) = (view.reader(), view.time()?);
-    let standing = residence::of(reader, account)?.standing;
-    if !matches!(standing, Standing::Fenced { .. }) {
-        return Err(Refusal::Standing(standing).into());
+    let presence = residence::of(reader, account)?.presence;
+    if !matches!(presence, Presence::Fenced { .. }) {
+        return Err(Refusal::Presence(presence).into());
     }
     let (places, next) = match from {
         Search::Feed(position) => in_feed(reader, account, call::decode(&position)?)?,
@@ -150,9 +150,9 @@ pub fn lacking<R: Reader>(
     account: AccountId,
     candidates: Vec<Candidate>,
 ) -> Result<Vec<Candidate>, MoveError> {
-    let standing = residence::of(view.reader(), account)?.standing;
-    if !matches!(standing, Standing::Serving { .. }) {
-        return Err(Refusal::Standing(standing).into());
+    let presence = residence::of(view.reader(), account)?.presence;
+    if !matches!(presence, Presence::Serving { .. }) {
+        return Err(Refusal::Presence(presence).into());
     }
     let mut lacking = Vec::new();
     for candidate in candidates {

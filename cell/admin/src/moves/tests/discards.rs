@@ -4,7 +4,7 @@ use super::{Cell, FLEET_TOKEN, FOLLOWER, LARGE, account, body};
 use bulkhead_cell_index::{command::Command, undo::UndoCommand};
 use bulkhead_model::Epoch;
 use bulkhead_moves::{
-    Order, Standing,
+    Order, Presence,
     call::{Call, Status, Terms},
     discard::{DiscardProof, RESTORE_FOLLOWER},
 };
@@ -44,7 +44,7 @@ async fn each_proof_deletes_a_complete_copy() {
     for proof in [verified(1), DiscardProof::Tombstone { epoch: Epoch(1) }, DiscardProof::Released] {
         copy.catch_up(&source).await;
         let after: Status = copy.must(Call::ProvenForget { step: copy.status().await.step, proof }).await;
-        assert_eq!((after.standing, after.objects), (Standing::Absent { after: Epoch(0) }, 0));
+        assert_eq!((after.presence, after.objects), (Presence::Absent { after: Epoch(0) }, 0));
         copy.begin_copy(&source).await;
     }
 }
@@ -53,7 +53,7 @@ async fn each_proof_deletes_a_complete_copy() {
 async fn an_incomplete_copy_and_one_from_a_backup_need_no_proof_from_elsewhere() {
     let (source, copy) = (Cell::source().await, Cell::start(2, FLEET_TOKEN).await);
     copy.begin_copy(&source).await;
-    assert!(matches!(copy.must::<Status>(Call::Forget { step: 0 }).await.standing, Standing::Absent { .. }));
+    assert!(matches!(copy.must::<Status>(Call::Forget { step: 0 }).await.presence, Presence::Absent { .. }));
 
     let terms = Terms { follower: RESTORE_FOLLOWER.into(), ..Terms::default() };
     copy.must::<Status>(Call::Order(Order::Prepare { began: Epoch(1), keeps: None }, terms)).await;

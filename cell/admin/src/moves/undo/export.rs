@@ -19,7 +19,7 @@ use bulkhead_cell_limits::{
     undo::LOG_PAGE_BYTES_MAX,
 };
 use bulkhead_model::AccountId;
-use bulkhead_moves::Standing;
+use bulkhead_moves::Presence;
 use bulkhead_replica::{Reader, StoreError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -57,10 +57,10 @@ pub struct Found {
 /// # Errors
 /// When the cell does not have the account, or the store cannot be read.
 pub fn page(view: &dyn Reader, account: AccountId, from: Option<LogPosition>) -> Result<Found, MoveError> {
-    let fenced = match residence::of(view, account)?.standing {
-        Standing::Serving { .. } => None,
-        Standing::Fenced { epoch } => Some(epoch),
-        standing @ (Standing::Absent { .. } | Standing::Copy { .. }) => return Err(Refusal::Standing(standing).into()),
+    let fenced = match residence::of(view, account)?.presence {
+        Presence::Serving { .. } => None,
+        Presence::Fenced { epoch } => Some(epoch),
+        presence @ (Presence::Absent { .. } | Presence::Copy { .. }) => return Err(Refusal::Presence(presence).into()),
     };
     let Some(window) = undo::window(view, account)? else {
         return Ok(Found { parcel: None, is_last: true, must_advance: false });

@@ -17,7 +17,7 @@ use bulkhead_cell_index::{
     },
 };
 use bulkhead_model::{AccountId, Epoch};
-use bulkhead_moves::{Standing, call::Blob};
+use bulkhead_moves::{Presence, call::Blob};
 use bulkhead_replica::{Reader, StoreError};
 use std::collections::BTreeMap;
 
@@ -30,12 +30,12 @@ pub fn clearing(
     (account, began): (AccountId, Epoch),
     parcel: &LogParcel,
 ) -> Result<Option<LogTransfer>, MoveError> {
-    let standing = residence::of(view, account)?.standing;
-    if standing != (Standing::Copy { began }) {
-        return Err(Refusal::Standing(standing).into());
+    let presence = residence::of(view, account)?.presence;
+    if presence != (Presence::Copy { began }) {
+        return Err(Refusal::Presence(presence).into());
     }
-    if keys::undo::restoring(account).get(view)?.is_some() {
-        return Err(MoveError::Restoring);
+    if keys::undo::rewinding(account).get(view)?.is_some() {
+        return Err(MoveError::Rewinding);
     }
     let days = undo::window(view, account)?.map_or(0, |window| window.days);
     if parcel.has_records && days < parcel.days {

@@ -1,6 +1,6 @@
 //! The one path by which versions are added to a bucket, changed and deleted.
 //!
-//! Tenants' requests, lifecycle rules, replication and restores all use [`batch`] and [`change_marks`]. The guards and side effects are private to this
+//! Tenants' requests, lifecycle rules, replication and rewinds all use [`batch`] and [`change_marks`]. The guards and side effects are private to this
 //! module, so no caller can leave one out: object lock, default retention, the account's key, quota and capacity, usage, references to blobs, the
 //! replication status, and the delay of a named key's deletion. Undo records and change feeds are derived later from the rows that a command wrote.
 //!

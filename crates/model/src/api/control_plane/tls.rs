@@ -69,7 +69,7 @@ pub struct TlsCertificate {
 
 /// The certificates that a process uses now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ReportCertificates {
+pub struct ReportTlsCertificates {
     pub process: Process,
     pub certificates: Vec<TlsCertificate>,
     /// Where a router serves S3, for probes.
@@ -85,7 +85,7 @@ pub struct TlsStatus {
     /// When the first of their certificates expires.
     pub first_expires_at: Option<Timestamp>,
     /// Certificates that have expired or expire within 30 days, by the time when they do.
-    pub expiring: Vec<ExpiringCertificate>,
+    pub expiring: Vec<ExpiringTlsCertificate>,
     /// Nodes of cells and of the control plane that have reported nothing since this one started. Their certificates may be about to expire. Routers
     /// are known only once they have reported.
     pub unknown: Vec<String>,
@@ -93,7 +93,7 @@ pub struct TlsStatus {
 
 /// A certificate that has expired or is about to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ExpiringCertificate {
+pub struct ExpiringTlsCertificate {
     /// The process that uses it.
     pub process: String,
     pub purpose: TlsPurpose,

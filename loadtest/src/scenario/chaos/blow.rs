@@ -1,4 +1,4 @@
-//! The faults of a drill and how they are applied.
+//! The faults of a chaos test and how they are applied.
 
 use crate::{
     clock,
@@ -10,9 +10,9 @@ use anyhow::Context;
 use bulkhead_model::CellId;
 use std::{fmt, time::Duration};
 
-/// A fault of the drill.
+/// A fault of the chaos test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DrillFault {
+pub enum ChaosFault {
     /// `kill -9` of a node that does not lead, and its restart.
     KillFollower,
     /// `kill -9` of the cell's leader, and its restart.
@@ -36,7 +36,7 @@ pub struct Field {
     pub hold: Duration,
 }
 
-impl DrillFault {
+impl ChaosFault {
     /// The faults of one round. Leader, cell and router must also restart while the control plane is stopped.
     pub const ROUND: [Self; 8] = [
         Self::KillFollower,
@@ -63,7 +63,7 @@ impl DrillFault {
     }
 }
 
-impl fmt::Display for DrillFault {
+impl fmt::Display for ChaosFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::KillFollower => "kill -9 a follower",
@@ -78,15 +78,15 @@ impl fmt::Display for DrillFault {
 
 impl Field {
     /// Applies a fault and repairs it. Returns the longest time without an acknowledged write since the fault.
-    pub async fn deal(&self, blow: DrillFault, traffic: &Traffic) -> anyhow::Result<Duration> {
+    pub async fn deal(&self, blow: ChaosFault, traffic: &Traffic) -> anyhow::Result<Duration> {
         match blow {
-            DrillFault::KillFollower => self.kill_and_restart(&[self.follower().await?], traffic).await,
-            DrillFault::KillLeader => self.kill_and_restart(&[self.leader().await?], traffic).await,
-            DrillFault::KillRouter => self.kill_and_restart(&self.all(Role::Router, None).await?, traffic).await,
-            DrillFault::KillCell => {
+            ChaosFault::KillFollower => self.kill_and_restart(&[self.follower().await?], traffic).await,
+            ChaosFault::KillLeader => self.kill_and_restart(&[self.leader().await?], traffic).await,
+            ChaosFault::KillRouter => self.kill_and_restart(&self.all(Role::Router, None).await?, traffic).await,
+            ChaosFault::KillCell => {
                 self.kill_and_restart(&self.all(Role::Cell, Some(&self.cell)).await?, traffic).await
             }
-            DrillFault::StopControlPlane => {
+            ChaosFault::StopControlPlane => {
                 traffic.acks.mark(clock::now());
                 for row in self.all(Role::ControlPlane, None).await? {
                     self.cluster.stop(&row.name).await?;
@@ -94,7 +94,7 @@ impl Field {
                 tokio::time::sleep(self.hold).await;
                 Ok(traffic.acks.longest_silence(clock::now()))
             }
-            DrillFault::StartControlPlane => {
+            ChaosFault::StartControlPlane => {
                 traffic.acks.mark(clock::now());
                 for row in self.cluster.of(Role::ControlPlane, None).await? {
                     self.cluster.start(&row.name).await?;

@@ -13,8 +13,8 @@ impl World {
         Self { dir: TempDir::new().expect("a directory"), clock: Clock::manual(Timestamp(1_000_000)) }
     }
 
-    fn drill(&self, allowed: bool) -> Drill {
-        Drill::open(self.dir.path(), allowed, self.clock.clone())
+    fn injector(&self, allowed: bool) -> FaultInjector {
+        FaultInjector::open(self.dir.path(), allowed, self.clock.clone())
     }
 }
 
@@ -28,7 +28,7 @@ fn harmless() -> Fault {
 
 #[test]
 fn nothing_is_broken_on_a_node_that_is_not_marked() {
-    let drill = World::new().drill(true);
+    let injector = World::new().injector(true);
     for fault in [
         Fault::Kill,
         Fault::Pause { ms: 1 },
@@ -41,48 +41,48 @@ fn nothing_is_broken_on_a_node_that_is_not_marked() {
         Fault::UnfairQueue { unfair: true },
         Fault::Mend,
     ] {
-        assert!(matches!(drill.execute(&fault, &[]), Err(DrillError::NotMarked)), "{fault:?}");
+        assert!(matches!(injector.execute(&fault, &[]), Err(FaultError::NotMarked)), "{fault:?}");
     }
 }
 
 #[test]
 fn a_cell_with_a_bucket_is_not_certified_and_one_that_is_certified_may_get_its_own() {
     let world = World::new();
-    let drill = world.drill(false);
-    assert!(matches!(drill.mark(mark(Purpose::Certify, 60), 1), Err(DrillError::HasBuckets { buckets: 1 })));
-    assert!(matches!(drill.mark(mark(Purpose::Drill, 60), 0), Err(DrillError::NoDrillsHere)));
-    drill.mark(mark(Purpose::Certify, 60), 0).expect("empty");
-    assert!(drill.is_certifying());
-    drill.mark(mark(Purpose::Certify, 90), 3).expect("its own");
-    drill.execute(&harmless(), &[]).expect("marked");
+    let injector = world.injector(false);
+    assert!(matches!(injector.mark(mark(Purpose::Certify, 60), 1), Err(FaultError::HasBuckets { buckets: 1 })));
+    assert!(matches!(injector.mark(mark(Purpose::Test, 60), 0), Err(FaultError::NotAllowed)));
+    injector.mark(mark(Purpose::Certify, 60), 0).expect("empty");
+    assert!(injector.is_certifying());
+    injector.mark(mark(Purpose::Certify, 90), 3).expect("its own");
+    injector.execute(&harmless(), &[]).expect("marked");
 }
 
 #[test]
-fn drills_are_only_where_they_are_allowed_and_a_mark_survives_the_process_and_not_its_time() {
+fn faults_are_injected_only_where_they_are_allowed_and_a_mark_survives_the_process_and_not_its_time() {
     let world = World::new();
-    let drill = world.drill(true);
-    drill.mark(mark(Purpose::Drill, 60), 7).expect("allowed");
-    assert!(!drill.is_certifying());
-    let reopened = world.drill(true);
-    assert_eq!(reopened.purpose(), Some(Purpose::Drill));
+    let injector = world.injector(true);
+    injector.mark(mark(Purpose::Test, 60), 7).expect("allowed");
+    assert!(!injector.is_certifying());
+    let reopened = world.injector(true);
+    assert_eq!(reopened.purpose(), Some(Purpose::Test));
     world.clock.set_wall(Timestamp(1_000_000 + 60_000));
     assert_eq!(reopened.purpose(), None);
-    assert!(matches!(reopened.execute(&harmless(), &[]), Err(DrillError::NotMarked)));
-    assert_eq!(world.drill(true).purpose(), None);
+    assert!(matches!(reopened.execute(&harmless(), &[]), Err(FaultError::NotMarked)));
+    assert_eq!(world.injector(true).purpose(), None);
     for seconds in [0, MARK_SECONDS_MAX + 1] {
-        assert!(matches!(drill.mark(mark(Purpose::Drill, seconds), 0), Err(DrillError::Seconds(_))));
+        assert!(matches!(injector.mark(mark(Purpose::Test, seconds), 0), Err(FaultError::Seconds(_))));
     }
 }
 
 #[test]
 fn the_end_of_a_mark_ends_what_fills_the_disk() {
     let world = World::new();
-    let drill = world.drill(true);
-    drill.mark(mark(Purpose::Drill, 60), 0).expect("allowed");
+    let injector = world.injector(true);
+    injector.mark(mark(Purpose::Test, 60), 0).expect("allowed");
     std::fs::write(filler(world.dir.path()), b"ballast").expect("written");
-    assert_eq!(drill.status().filled_bytes, 7);
-    drill.end();
-    assert_eq!((drill.status().filled_bytes, drill.status().purpose), (0, None));
+    assert_eq!(injector.status().filled_bytes, 7);
+    injector.end();
+    assert_eq!((injector.status().filled_bytes, injector.status().purpose), (0, None));
 }
 
 #[test]

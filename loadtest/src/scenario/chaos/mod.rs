@@ -1,7 +1,7 @@
-//! `drill`: kills and stops processes while clients write, read and list through the router, then compares every acknowledged object byte
+//! `chaos`: kills and stops processes while clients write, read and list through the router, then compares every acknowledged object byte
 //! for byte.
 //!
-//! The drill has its own account and kills only processes that `bulkhead node list` names. It fails at the first answer that a correct
+//! The chaos test has its own account and kills only processes that `bulkhead node list` names. It fails at the first answer that a correct
 //! store cannot give, and when writes pause too long after the death of one node.
 
 mod blow;
@@ -9,12 +9,12 @@ mod blow;
 use super::traffic::{Sizes, Traffic, verify};
 use crate::{clock, limits::VERIFY_TIMEOUT, oracle::Summary, settings::Service};
 use anyhow::Context;
-use blow::DrillFault;
+use blow::ChaosFault;
 use clap::Args;
 use std::{fmt::Write as _, time::Duration};
 
 #[derive(Debug, Args)]
-pub struct Drill {
+pub struct Chaos {
     #[command(flatten)]
     pub service: Service,
     /// Rounds; each applies every fault once
@@ -34,34 +34,35 @@ pub struct Drill {
     pub seed: u64,
 }
 
-/// Results of a drill.
+/// Results of a chaos test.
 #[derive(Debug, Default)]
-struct DrillResult {
+struct ChaosResult {
     rounds: u32,
-    blows: Vec<(DrillFault, Duration)>,
+    blows: Vec<(ChaosFault, Duration)>,
     objects_verified: u64,
     bytes_verified: u64,
     keys_without_object: u64,
 }
 
-/// Runs the drill and prints what it verified.
+/// Runs the chaos test and prints what it verified.
 ///
 /// # Errors
 /// When an answer was wrong, data was lost, or writes paused for too long.
-pub async fn run(drill: &Drill) -> anyhow::Result<()> {
-    let site = drill.service.open().await?;
+pub async fn run(options: &Chaos) -> anyhow::Result<()> {
+    let site = options.service.open().await?;
     let cluster = site.cluster.clone();
     let (target, cell) = site.new_account("drill").await?;
     let bucket = format!("drill-{}", clock::stamp());
     super::first_bucket(&target, &bucket).await?;
-    println!("drill in cell {cell}, bucket {bucket}, seed {}", drill.seed);
-    let (rounds, hold) = if drill.short { (1, Duration::from_secs(2)) } else { (drill.rounds, Duration::from_secs(5)) };
-    let pause_max = Duration::from_secs(drill.pause_max);
+    println!("chaos test in cell {cell}, bucket {bucket}, seed {}", options.seed);
+    let (rounds, hold) =
+        if options.short { (1, Duration::from_secs(2)) } else { (options.rounds, Duration::from_secs(5)) };
+    let pause_max = Duration::from_secs(options.pause_max);
     let field = blow::Field { cluster, cell, hold };
-    let traffic = Traffic::start(&target, &bucket, drill.clients, drill.seed, Sizes::Wide);
-    let mut tale = DrillResult::default();
+    let traffic = Traffic::start(&target, &bucket, options.clients, options.seed, Sizes::Wide);
+    let mut tale = ChaosResult::default();
     for round in 1..=rounds {
-        for blow in DrillFault::ROUND {
+        for blow in ChaosFault::ROUND {
             traffic.expect_flow(VERIFY_TIMEOUT).await.with_context(|| format!("before {blow}"))?;
             let silence = field.deal(blow, &traffic).await.with_context(|| format!("round {round}, {blow}"))?;
             println!("round {round}: {blow}: longest pause between acknowledged writes {:.2} s", silence.as_secs_f64());
@@ -81,17 +82,17 @@ pub async fn run(drill: &Drill) -> anyhow::Result<()> {
     Ok(())
 }
 
-impl DrillResult {
+impl ChaosResult {
     fn tell(&self, summary: &Summary) -> String {
         let mut text = String::new();
-        let longest = |kind: fn(&DrillFault) -> bool| {
+        let longest = |kind: fn(&ChaosFault) -> bool| {
             self.blows.iter().filter(|(blow, _)| kind(blow)).map(|(_, silence)| *silence).max().unwrap_or_default()
         };
         let mut line = |args: std::fmt::Arguments<'_>| {
             text.write_fmt(args).expect("writing to a String cannot fail");
             text.push('\n');
         };
-        line(format_args!("drill passed: {} rounds, {} faults", self.rounds, self.blows.len()));
+        line(format_args!("chaos test passed: {} rounds, {} faults", self.rounds, self.blows.len()));
         line(format_args!(
             "  acknowledged: {} puts, {} deletes; unknown: {}; refused or never sent: {}",
             summary.puts_acknowledged, summary.deletes_acknowledged, summary.writes_unknown, summary.writes_refused
@@ -106,8 +107,8 @@ impl DrillResult {
         ));
         line(format_args!(
             "  longest pause of writes after a leader's death {:.2} s, after any one node's {:.2} s",
-            longest(DrillFault::hits_leader).as_secs_f64(),
-            longest(DrillFault::bounds_silence).as_secs_f64()
+            longest(ChaosFault::hits_leader).as_secs_f64(),
+            longest(ChaosFault::bounds_silence).as_secs_f64()
         ));
         text
     }

@@ -1,4 +1,4 @@
-//! The undo log of an account, and its restore to a moment.
+//! The undo log of an account, and its rewind to a moment.
 
 use crate::Timestamp;
 use schemars::JsonSchema;
@@ -20,8 +20,9 @@ pub struct UndoLog {
     /// Bytes of objects that only the undo log keeps.
     pub bytes: u64,
     pub records: u64,
-    /// The last restore in this cell.
-    pub restore: Option<RestoreStatus>,
+    /// The last rewind in this cell.
+    #[serde(rename = "restore")]
+    pub rewind: Option<RewindStatus>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -34,7 +35,7 @@ pub struct SetUndoDays {
 /// The moment to go back to, and the part of the account that does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct RestoreTarget {
+pub struct RewindTarget {
     pub at: Timestamp,
     /// `None` is every bucket, and the account's users, groups, roles and policies.
     #[serde(default)]
@@ -46,35 +47,35 @@ pub struct RestoreTarget {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct BeginRestore {
-    pub target: RestoreTarget,
-    /// Any number that the last restore did not have. A repeated call with the same one begins nothing.
+pub struct BeginRewind {
+    pub target: RewindTarget,
+    /// Any number that the last rewind did not have. A repeated call with the same one begins nothing.
     pub id: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RestoreStatus {
+pub struct RewindStatus {
     pub id: u32,
-    pub target: RestoreTarget,
-    /// Going back to this moment undoes the restore.
+    pub target: RewindTarget,
+    /// Going back to this moment undoes the rewind.
     pub began: Timestamp,
     pub ended: Option<Timestamp>,
-    pub counts: RestoreCounts,
+    pub counts: RewindCounts,
     /// The first things that could not be restored, each with the reason.
     pub failures: Vec<String>,
-    /// An operator has stopped the restore. The first failure says how far it had come.
+    /// An operator has stopped the rewind. The first failure says how far it had come.
     #[serde(default)]
     pub cancelled: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct CancelRestore {
-    /// [`RestoreStatus::id`].
+pub struct CancelRewind {
+    /// [`RewindStatus::id`].
     pub id: u32,
 }
 
-/// The timers of an account that a restore or a forced failover pauses or restarts.
+/// The timers of an account that a rewind or a forced failover pauses or restarts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Timers {
     pub paused_rules: Vec<PausedRules>,
@@ -107,7 +108,7 @@ pub struct ConfirmRules {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RestoreCounts {
+pub struct RewindCounts {
     /// Keys of objects that were compared.
     pub compared: u64,
     /// Objects that come back, or get their earlier bytes, headers or tags.
@@ -121,18 +122,18 @@ pub struct RestoreCounts {
     pub failed: u64,
 }
 
-/// Asks for a page of what a restore would change.
+/// Asks for a page of what a rewind would change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct AskRestorePlan {
-    pub target: RestoreTarget,
-    /// [`RestorePlan::next`] of the page before.
+pub struct AskRewindPlan {
+    pub target: RewindTarget,
+    /// [`RewindPlan::next`] of the page before.
     #[serde(default)]
     pub from: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct RestorePlan {
+pub struct RewindPlan {
     pub changes: Vec<PlannedChange>,
     /// Keys of objects that were compared for this page.
     pub compared: u64,

@@ -1,4 +1,4 @@
-//! A restore to a moment: its record, and the pages of what it has to change. Pure.
+//! A rewind to a moment: its record, and the pages of what it has to change. Pure.
 //!
 //! Pages are planned from one node's state, and only name items. `apply` compares each of them again.
 
@@ -15,7 +15,7 @@ use super::{
     record::{Bucket, Object},
     undo::{self, IDENTITIES, Item},
 };
-use bulkhead_cell_limits::undo::{COMPARED_PER_PAGE, IDENTITIES_PER_PAGE, RESTORED_PER_PAGE};
+use bulkhead_cell_limits::undo::{COMPARED_PER_PAGE, IDENTITIES_PER_PAGE, REWOUND_PER_PAGE};
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, api::cell::Effect};
 use bulkhead_moves::call::Terms;
 use bulkhead_replica::{Reader, StoreError};
@@ -34,7 +34,7 @@ pub struct Target {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restore {
+pub struct Rewind {
     pub id: u32,
     pub target: Target,
     /// All its changes have later times. An item that changes after this is left alone.
@@ -44,7 +44,7 @@ pub struct Restore {
     pub position: Position,
     pub counts: Counts,
     pub failures: Vec<String>,
-    /// Set by [`RestoreCommand::Begin`]. A restore of format 12 does not pause the lifecycle rules that it brings back, replicate its deletions, or keep
+    /// Set by [`RewindCommand::Begin`]. A rewind of format 12 does not pause the lifecycle rules that it brings back, replicate its deletions, or keep
     /// replication rules.
     pub is_guarded: bool,
     pub is_cancelled: bool,
@@ -54,10 +54,10 @@ pub struct Restore {
 
 /// Commands that return an account to an earlier state. All need format 14. `day_ms` is the length of a day for the waiting periods of named keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RestoreCommand {
-    /// Begins a restore to a moment, and restarts pending key deletions. Does nothing if the last restore has this id.
+pub enum RewindCommand {
+    /// Begins a rewind to a moment, and restarts pending key deletions. Does nothing if the last rewind has this id.
     Begin { account: AccountId, id: u32, target: Target, day_ms: u64, managed_key: Option<NamedKeyId> },
-    /// Stops the restore with this id, if it is running. Its changes so far stay.
+    /// Stops the rewind with this id, if it is running. Its changes so far stay.
     Cancel { account: AccountId, id: u32 },
     /// The order `Activate` for a copy that may lack changes. Also pauses its lifecycle rules and restarts its pending key deletions.
     Activate { account: AccountId, began: Epoch, epoch: Epoch, terms: Terms, day_ms: u64 },
@@ -75,7 +75,7 @@ pub struct Counts {
     pub failed: u64,
 }
 
-/// The first thing that a restore has not compared yet.
+/// The first thing that a rewind has not compared yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Position {
     Identities {
@@ -104,7 +104,7 @@ pub struct Page {
 pub enum Work {
     /// Each by its kind and name.
     Identities(Vec<(u8, String)>),
-    /// Restores a bucket's settings. With a claim it makes the bucket again first.
+    /// Rewinds a bucket's settings. With a claim it makes the bucket again first.
     Bucket {
         name: String,
         claim: Option<ClaimId>,
@@ -209,7 +209,7 @@ pub fn settings(view: &dyn Reader, of: &PastBucket) -> Result<Vec<(BucketTag, Op
     Ok(differing)
 }
 
-/// What a restore of a bucket's settings would bring back or change.
+/// What a rewind of a bucket's settings would bring back or change.
 #[derive(Debug, Default)]
 pub struct RuleChanges {
     /// The ids of the lifecycle rules that are not in force now.
@@ -321,7 +321,7 @@ fn plan_objects(view: &dyn Reader, past: &PastBucket, prefix: &str, from: &str) 
     let (mut next, mut compared, mut weight) = (Position::after_bucket(&past.name), 0, 0);
     walk.seek(from.as_bytes())?;
     while let Some(Compared { key, then, now }) = walk.step()?.filter(|found| found.key.starts_with(prefix)) {
-        if compared == COMPARED_PER_PAGE || weight >= RESTORED_PER_PAGE {
+        if compared == COMPARED_PER_PAGE || weight >= REWOUND_PER_PAGE {
             next = Position::Objects { bucket: past.name.clone(), from: key };
             break;
         }

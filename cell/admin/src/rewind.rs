@@ -1,4 +1,4 @@
-//! `/admin/v1/accounts/{account}/undo-log` and `/restores`: how far an account can go back, and taking it back.
+//! `/admin/v1/accounts/{account}/undo-log` and `/rewinds`: how far an account can go back, and taking it back.
 
 use super::{Admin, accounts::id, error::AdminError};
 use axum::{
@@ -9,15 +9,15 @@ use bulkhead_cell_index::{
     command::Command,
     format::{FORMAT_OF_UNDO, V14},
     keys,
-    restore::{self, Counts, Planned, Position, Restore, RestoreCommand, Target, Work},
+    rewind::{self, Counts, Planned, Position, Rewind, RewindCommand, Target, Work},
     undo::{self, UndoCommand},
     view::IndexView,
 };
 use bulkhead_model::{
     AccountId, Timestamp,
     api::cell::{
-        AskRestorePlan, BeginRestore, CancelRestore, Effect, PlannedChange, RestoreCounts, RestorePlan, RestoreStatus,
-        RestoreTarget, SetUndoDays, UNDO_DAYS_MAX, UndoLog,
+        AskRewindPlan, BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindStatus,
+        RewindTarget, SetUndoDays, UNDO_DAYS_MAX, UndoLog,
     },
     names::KEY_BYTES_MAX,
 };
@@ -41,18 +41,17 @@ pub(super) async fn show(State(admin): State<Admin>, Path(account): Path<String>
         shortened_at: log.shortened,
         bytes: log.size.bytes,
         records: log.size.records,
-        restore: keys::undo::restore(account).get(reader)?.map(status),
+        rewind: keys::undo::rewind(account).get(reader)?.map(status),
     }))
 }
 
-fn status(restore: Restore) -> RestoreStatus {
-    let Restore { id, target: Target { at, bucket, prefix }, began, ended, counts, failures, is_cancelled, .. } =
-        restore;
+fn status(rewind: Rewind) -> RewindStatus {
+    let Rewind { id, target: Target { at, bucket, prefix }, began, ended, counts, failures, is_cancelled, .. } = rewind;
     let Counts { compared, restored, deleted, buckets, identities, failed } = counts;
-    let counts = RestoreCounts { compared, restored, deleted, buckets, identities, failed };
-    RestoreStatus {
+    let counts = RewindCounts { compared, restored, deleted, buckets, identities, failed };
+    RewindStatus {
         id,
-        target: RestoreTarget { at, bucket, prefix },
+        target: RewindTarget { at, bucket, prefix },
         began,
         ended,
         counts,
@@ -75,8 +74,8 @@ pub(super) async fn set_days(
 }
 
 /// Checks a target, and says what is allowed.
-fn checked(view: &IndexView, account: AccountId, target: RestoreTarget, now: Timestamp) -> Result<Target, AdminError> {
-    let RestoreTarget { at, bucket, prefix } = target;
+fn checked(view: &IndexView, account: AccountId, target: RewindTarget, now: Timestamp) -> Result<Target, AdminError> {
+    let RewindTarget { at, bucket, prefix } = target;
     let invalid = |why: String| Err(AdminError::Invalid(why));
     if let Some(why) = undo::refuses(view.reader(), account, at, now)? {
         return invalid(why);
@@ -85,7 +84,7 @@ fn checked(view: &IndexView, account: AccountId, target: RestoreTarget, now: Tim
         return invalid(format!("a prefix needs a bucket, and has at most {KEY_BYTES_MAX} bytes"));
     }
     if let Some(name) = &bucket
-        && (name.is_empty() || restore::bucket(view.reader(), account, name, at)? == [None, None])
+        && (name.is_empty() || rewind::bucket(view.reader(), account, name, at)? == [None, None])
     {
         return Err(AdminError::Missing(format!("account {account} has no bucket {name:?}, and had none then")));
     }
@@ -95,31 +94,31 @@ fn checked(view: &IndexView, account: AccountId, target: RestoreTarget, now: Tim
 pub(super) async fn begin(
     State(admin): State<Admin>,
     Path(given): Path<String>,
-    Json(BeginRestore { target, id }): Json<BeginRestore>,
+    Json(BeginRewind { target, id }): Json<BeginRewind>,
 ) -> Result<Json<UndoLog>, AdminError> {
     let (account, view) = served(&admin, &given).await?;
     let target = checked(&view, account, target, admin.env.clock.wall())?;
     drop(view);
     let command = if admin.index.replica().version() >= V14 {
         let (day_ms, managed_key) = (admin.calls.days.day().millis(), admin.calls.managed_key_id(account).await?);
-        Command::Restore(RestoreCommand::Begin { account, id, target, day_ms, managed_key })
+        Command::Rewind(RewindCommand::Begin { account, id, target, day_ms, managed_key })
     } else {
-        Command::Undo(UndoCommand::BeginRestore { account, id, target })
+        Command::Undo(UndoCommand::BeginRewind { account, id, target })
     };
     admin.execute(command).await?;
     show(State(admin), Path(given)).await
 }
 
-/// Stops a restore. One that has already ended stays as it is, which the answer shows.
+/// Stops a rewind. One that has already ended stays as it is, which the answer shows.
 pub(super) async fn cancel(
     State(admin): State<Admin>,
     Path(given): Path<String>,
-    Json(CancelRestore { id }): Json<CancelRestore>,
-) -> Result<Json<RestoreStatus>, AdminError> {
+    Json(CancelRewind { id }): Json<CancelRewind>,
+) -> Result<Json<RewindStatus>, AdminError> {
     let (account, _) = served(&admin, &given).await?;
     admin.needs_format(V14)?;
-    admin.execute(Command::Restore(RestoreCommand::Cancel { account, id })).await?;
-    let last = admin.query(move |view| keys::undo::restore(account).get(view.reader())).await?;
+    admin.execute(Command::Rewind(RewindCommand::Cancel { account, id })).await?;
+    let last = admin.query(move |view| keys::undo::rewind(account).get(view.reader())).await?;
     let missing = || AdminError::Missing(format!("the last restore of account {account} does not have the id {id}"));
     Ok(Json(status(last.filter(|last| last.id == id).ok_or_else(missing)?)))
 }
@@ -127,22 +126,22 @@ pub(super) async fn cancel(
 pub(super) async fn plan(
     State(admin): State<Admin>,
     Path(account): Path<String>,
-    Json(AskRestorePlan { target, from }): Json<AskRestorePlan>,
-) -> Result<Json<RestorePlan>, AdminError> {
+    Json(AskRewindPlan { target, from }): Json<AskRewindPlan>,
+) -> Result<Json<RewindPlan>, AdminError> {
     let (account, view) = served(&admin, &account).await?;
     let target = checked(&view, account, target, admin.env.clock.wall())?;
     let from = from.map_or_else(|| Ok(target.start()), |from| serde_json::from_str(&from));
     let from = from.map_err(|_| AdminError::Invalid("`from` is not the `next` of a page".into()))?;
     let read = move |view: &IndexView| {
-        let planned = restore::plan(view.reader(), account, &target, &from)?;
+        let planned = rewind::plan(view.reader(), account, &target, &from)?;
         let Work::Bucket { name, .. } = &planned.page.work else { return Ok((planned, Vec::new())) };
-        let revived = restore::rule_changes(view.reader(), account, name, target.at)?.revived;
+        let revived = rewind::rule_changes(view.reader(), account, name, target.at)?.revived;
         let revived: Vec<_> = revived.into_iter().map(|id| format!("{name}/{id}")).collect();
         Ok((planned, revived))
     };
     let (Planned { page, effects }, revived) = admin.query(read).await?;
     let items: Vec<_> = match page.work {
-        Work::Identities(items) => items.into_iter().map(|(kind, name)| (restore::kind_name(kind), name)).collect(),
+        Work::Identities(items) => items.into_iter().map(|(kind, name)| (rewind::kind_name(kind), name)).collect(),
         Work::Bucket { name, .. } => vec![("bucket", name)],
         Work::Objects { bucket, keys } => keys.into_iter().map(|key| ("object", format!("{bucket}/{key}"))).collect(),
         Work::Fail(_) | Work::Nothing => Vec::new(),
@@ -152,7 +151,7 @@ pub(super) async fn plan(
     let rule = |name| PlannedChange { effect: Effect::BringBack, kind: "paused lifecycle rule".into(), name };
     let changes = changes.chain(revived.into_iter().map(rule));
     let next = (page.next != Position::Done).then(|| serde_json::to_string(&page.next)).transpose();
-    Ok(Json(RestorePlan {
+    Ok(Json(RewindPlan {
         changes: changes.collect(),
         compared: page.compared,
         next: next.map_err(|_| AdminError::Unexpected)?,

@@ -15,7 +15,7 @@ use bulkhead_cell_index::{
     named_key::{Deletion, KeyState, NamedKey},
     record::BucketId,
     residence,
-    restore::{self, RestoreCommand},
+    rewind::{self, RewindCommand},
     testing::{
         self, START, World, account, audit, delete_bucket, etag,
         undo::{DAY, begin, finish, go_back, last, logged, moment, whole},
@@ -64,7 +64,7 @@ fn expires(world: &mut World, name: &str, key: &str) -> bool {
 }
 
 fn confirm(bucket: Option<&str>) -> Command {
-    Command::Restore(RestoreCommand::ConfirmRules { account: account(1), bucket: bucket.map(Into::into) })
+    Command::Rewind(RewindCommand::ConfirmRules { account: account(1), bucket: bucket.map(Into::into) })
 }
 
 fn schedule_deletion(world: &mut World, n: u8, at: Timestamp) {
@@ -80,7 +80,7 @@ fn deletion_date(world: &World, n: u8) -> Timestamp {
 }
 
 #[test]
-fn a_rule_that_a_restore_brings_back_deletes_nothing_until_it_is_confirmed() {
+fn a_rule_that_a_rewind_brings_back_deletes_nothing_until_it_is_confirmed() {
     let mut world = logged(World::new());
     let (bucket, deleted) = (world.bucket("one", 1), world.bucket("deleted", 1));
     set_rules(&mut world, bucket, &["kept", "removed"]);
@@ -89,7 +89,7 @@ fn a_rule_that_a_restore_brings_back_deletes_nothing_until_it_is_confirmed() {
     let then = moment(&mut world);
     set_rules(&mut world, bucket, &["kept"]);
     world.must(delete_bucket(deleted, "deleted"));
-    let planned = restore::rule_changes(&world.store, account(1), "one", then).expect("memory").revived;
+    let planned = rewind::rule_changes(&world.store, account(1), "one", then).expect("memory").revived;
     go_back(&mut world, whole(then));
     assert_eq!(Vec::from_iter(planned), ["removed"]);
     assert_eq!([paused(&world, "one"), paused(&world, "deleted")], [["removed"], ["all"]]);
@@ -105,7 +105,7 @@ fn a_rule_that_a_restore_brings_back_deletes_nothing_until_it_is_confirmed() {
 }
 
 #[test]
-fn a_restore_restarts_key_deletions_and_makes_none_earlier() {
+fn a_rewind_restarts_key_deletions_and_makes_none_earlier() {
     let mut world = logged(World::new());
     let then = moment(&mut world);
     let (soon, late) = (then.plus(DAY), then.plus(30 * DAY));
@@ -137,7 +137,7 @@ fn an_outdated_copy_is_activated_with_paused_rules_and_restarted_key_deletions()
     let (mut world, mut copy) = source_and_copy();
     let (began, epoch, terms) = (Epoch(1), Epoch(2), Terms::default());
     let activate =
-        Command::Restore(RestoreCommand::Activate { account: account(1), began, epoch, terms, day_ms: DAY_MS });
+        Command::Rewind(RewindCommand::Activate { account: account(1), began, epoch, terms, day_ms: DAY_MS });
     copy.must(activate.clone());
     assert_eq!(deletion_date(&copy, 1), START.plus(17 * DAY));
     assert!(!expires(&mut copy, "one", "k"));
@@ -167,8 +167,8 @@ fn a_move_changes_neither_rules_nor_key_deletions() {
     assert!(expires(&mut copy, "one", "k"));
 }
 
-/// Restores a bucket to a moment before it had replication rules or objects. Returns whether it still has its rules, and the versions that wait.
-fn restore_replicated(is_guarded: bool) -> (bool, Vec<String>) {
+/// Rewinds a bucket to a moment before it had replication rules or objects. Returns whether it still has its rules, and the versions that wait.
+fn rewind_replicated(is_guarded: bool) -> (bool, Vec<String>) {
     let mut world = logged(World::new());
     let bucket = replicated(&mut world);
     let change = |world: &mut World, change| world.must(Command::ChangeBucket { bucket, change });
@@ -180,7 +180,7 @@ fn restore_replicated(is_guarded: bool) -> (bool, Vec<String>) {
     if is_guarded {
         begin(&mut world, whole(then)).expect("within the window");
     } else {
-        world.must(Command::Undo(UndoCommand::BeginRestore { account: account(1), id: 0, target: whole(then) }));
+        world.must(Command::Undo(UndoCommand::BeginRewind { account: account(1), id: 0, target: whole(then) }));
     }
     assert_eq!(finish(&mut world).counts.deleted, 1);
     assert_eq!(world.view().bucket_tags(bucket).expect("memory"), []);
@@ -189,17 +189,17 @@ fn restore_replicated(is_guarded: bool) -> (bool, Vec<String>) {
 }
 
 #[test]
-fn a_restore_keeps_replication_rules_and_replicates_its_deletions() {
-    assert_eq!(restore_replicated(true), (true, vec!["a".to_owned()]));
+fn a_rewind_keeps_replication_rules_and_replicates_its_deletions() {
+    assert_eq!(rewind_replicated(true), (true, vec!["a".to_owned()]));
 }
 
 #[test]
-fn a_restore_of_format_12_keeps_its_meaning() {
-    assert_eq!(restore_replicated(false), (false, Vec::new()));
+fn a_rewind_of_format_12_keeps_its_meaning() {
+    assert_eq!(rewind_replicated(false), (false, Vec::new()));
 }
 
 #[test]
-fn a_restore_skips_and_reports_an_object_whose_kms_key_is_destroyed() {
+fn a_rewind_skips_and_reports_an_object_whose_kms_key_is_destroyed() {
     let mut world = logged(World::new());
     world.must(create(1, key(1, "root")));
     let bucket = world.bucket("one", 1);
@@ -215,14 +215,14 @@ fn a_restore_skips_and_reports_an_object_whose_kms_key_is_destroyed() {
     }
     let then = moment(&mut world);
     names.into_iter().for_each(|key| write(&mut world, bucket, key, 2));
-    let restore = go_back(&mut world, whole(then));
-    assert_eq!(restore.failures, [r#"object "destroyed" of bucket one: its KMS key has been destroyed"#]);
+    let rewind = go_back(&mut world, whole(then));
+    assert_eq!(rewind.failures, [r#"object "destroyed" of bucket one: its KMS key has been destroyed"#]);
     let tag = |key| world.view().object(bucket, key).expect("memory").expect("it exists").etag.md5[0];
-    assert_eq!((names.map(tag), restore.counts.restored), ([1, 1, 2], 2));
+    assert_eq!((names.map(tag), rewind.counts.restored), ([1, 1, 2], 2));
 }
 
 #[test]
-fn a_cancelled_restore_stops_reports_what_it_changed_and_can_be_undone() {
+fn a_cancelled_rewind_stops_reports_what_it_changed_and_can_be_undone() {
     let mut world = logged(World::new());
     let bucket = world.bucket("one", 1);
     let keys: Vec<String> = (0..100).map(|n| format!("{n:03}")).collect();
@@ -231,14 +231,14 @@ fn a_cancelled_restore_stops_reports_what_it_changed_and_can_be_undone() {
     keys.iter().for_each(|key| write(&mut world, bucket, key, 2));
     let next_step = |world: &World| {
         let known = last(world).expect("it has begun");
-        let page = restore::plan(&world.store, account(1), &known.target, &known.position).expect("memory").page;
-        Command::Undo(UndoCommand::Restore { account: account(1), id: known.id, step: known.step, page })
+        let page = rewind::plan(&world.store, account(1), &known.target, &known.position).expect("memory").page;
+        Command::Undo(UndoCommand::Rewind { account: account(1), id: known.id, step: known.step, page })
     };
     let reverted = |world: &World| {
         let view = world.view();
         keys.iter().filter(|key| view.object(bucket, key).expect("memory").expect("it exists").etag == etag(1)).count()
     };
-    let cancel = |id| Command::Restore(RestoreCommand::Cancel { account: account(1), id });
+    let cancel = |id| Command::Rewind(RewindCommand::Cancel { account: account(1), id });
     begin(&mut world, whole(then)).expect("within the window");
     world.must(cancel(7));
     // Identities, the bucket's settings, and the first page of objects.
@@ -253,7 +253,7 @@ fn a_cancelled_restore_stops_reports_what_it_changed_and_can_be_undone() {
     assert!(cancelled.is_cancelled && cancelled.ended.is_some());
     assert_eq!((cancelled.counts.restored, cancelled.counts.failed, reverted(&world)), (64, 1, 64));
     assert_eq!(cancelled.failures, [r#"everything from key "064" of bucket one on: the restore was cancelled"#]);
-    assert_eq!(keys::undo::restoring(account(1)).get(&world.store).expect("memory"), None);
+    assert_eq!(keys::undo::rewinding(account(1)).get(&world.store).expect("memory"), None);
 
     let undone = go_back(&mut world, whole(cancelled.began));
     world.must(cancel(undone.id));

@@ -1,4 +1,4 @@
-//! Carries out a restore to a moment, page by page. Its writes are ordinary ones: they make versions, keep locked ones, and have undo records.
+//! Carries out a rewind to a moment, page by page. Its writes are ordinary ones: they make versions, keep locked ones, and have undo records.
 
 use super::{
     Decision, Stop, buckets as bucket_rows,
@@ -20,24 +20,24 @@ use crate::{
     past::{Past, PastBucket},
     record::{Bucket, BucketId, Object},
     residence::MoveCommand,
-    restore::{self, Counts, Page, Position, Restore, RestoreCommand, Target, Work},
+    rewind::{self, Counts, Page, Position, Rewind, RewindCommand, Target, Work},
     version::{Marks, Versioning},
 };
-use bulkhead_cell_limits::undo::RESTORE_FAILURES_KEPT;
+use bulkhead_cell_limits::undo::REWIND_FAILURES_KEPT;
 use bulkhead_model::{AccountId, ClaimId, Timestamp};
-use bulkhead_moves::{Order, Standing};
+use bulkhead_moves::{Order, Presence};
 use bulkhead_replica::Reader as _;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
-pub(super) fn run(draft: &mut Draft<'_>, command: RestoreCommand) -> Decision {
+pub(super) fn run(draft: &mut Draft<'_>, command: RewindCommand) -> Decision {
     match command {
-        RestoreCommand::Begin { account, id, target, day_ms, managed_key } => {
+        RewindCommand::Begin { account, id, target, day_ms, managed_key } => {
             begin(draft, account, id, target, Some((day_ms, managed_key)))?
         }
-        RestoreCommand::Cancel { account, id } => cancel(draft, account, id)?,
-        RestoreCommand::Activate { account, began, epoch, terms, day_ms } => {
-            let was_copy = matches!(moves::residence(draft, account)?.standing, Standing::Copy { .. });
+        RewindCommand::Cancel { account, id } => cancel(draft, account, id)?,
+        RewindCommand::Activate { account, began, epoch, terms, day_ms } => {
+            let was_copy = matches!(moves::residence(draft, account)?.presence, Presence::Copy { .. });
             moves::run(draft, MoveCommand::Order { account, order: Order::Activate { began, epoch }, terms })?;
             // A repeated command must not pause rules that were confirmed in between.
             if was_copy {
@@ -45,12 +45,12 @@ pub(super) fn run(draft: &mut Draft<'_>, command: RestoreCommand) -> Decision {
                 timers::restart_key_deletions(draft, account, day_ms)?;
             }
         }
-        RestoreCommand::ConfirmRules { account, bucket } => timers::confirm_rules(draft, account, bucket.as_deref())?,
+        RewindCommand::ConfirmRules { account, bucket } => timers::confirm_rules(draft, account, bucket.as_deref())?,
     }
     Ok(Done::Ok)
 }
 
-/// The command of format 12 has no `guards` (the length of a day and the managed key), and begins a restore that is not [guarded](Restore::is_guarded).
+/// The command of format 12 has no `guards` (the length of a day and the managed key), and begins a rewind that is not [guarded](Rewind::is_guarded).
 pub(super) fn begin(
     draft: &mut Draft<'_>,
     account: AccountId,
@@ -58,13 +58,13 @@ pub(super) fn begin(
     target: Target,
     guards: Option<(u64, Option<NamedKeyId>)>,
 ) -> Decision<()> {
-    match moves::residence(draft, account)?.standing {
-        Standing::Serving { .. } => {}
-        standing => return Err(Refusal::Standing(standing).into()),
+    match moves::residence(draft, account)?.presence {
+        Presence::Serving { .. } => {}
+        presence => return Err(Refusal::Presence(presence).into()),
     }
-    match draft.get(&keys::undo::restore(account))? {
+    match draft.get(&keys::undo::rewind(account))? {
         Some(last) if last.id == id => return Ok(()),
-        Some(last) if last.ended.is_none() => return Err(Refusal::RestoreRuns.into()),
+        Some(last) if last.ended.is_none() => return Err(Refusal::RewindRuns.into()),
         Some(_) | None => {}
     }
     let began = draft.time();
@@ -72,12 +72,12 @@ pub(super) fn begin(
     if earliest.is_none_or(|earliest| !(earliest..=began).contains(&target.at)) {
         return Err(Refusal::OutsideUndoLog.into());
     }
-    // So `began` is a moment before all that the restore changes.
+    // So `began` is a moment before all that the rewind changes.
     draft.cell.time = Timestamp(began.0 + 1);
     let (position, counts) = (target.start(), Counts::default());
     let (failures, is_guarded, is_cancelled) = (Vec::new(), guards.is_some(), false);
     let managed_key = guards.and_then(|(_, managed_key)| managed_key);
-    let restore = Restore {
+    let rewind = Rewind {
         id,
         target,
         began,
@@ -90,18 +90,18 @@ pub(super) fn begin(
         is_cancelled,
         managed_key,
     };
-    draft.put(keys::undo::restore(account), &restore);
-    draft.put(keys::undo::restoring(account), &());
+    draft.put(keys::undo::rewind(account), &rewind);
+    draft.put(keys::undo::rewinding(account), &());
     // Restored objects may need a key that is about to be destroyed.
     guards.map_or(Ok(()), |(day_ms, _)| timers::restart_key_deletions(draft, account, day_ms))
 }
 
 fn cancel(draft: &mut Draft<'_>, account: AccountId, id: u32) -> Decision<()> {
-    let row = keys::undo::restore(account);
-    let Some(mut restore) = draft.get(&row)?.filter(|known| (known.id, known.ended) == (id, None)) else {
+    let row = keys::undo::rewind(account);
+    let Some(mut rewind) = draft.get(&row)?.filter(|known| (known.id, known.ended) == (id, None)) else {
         return Ok(());
     };
-    let rest = match &restore.position {
+    let rest = match &rewind.position {
         Position::Identities { .. } => "the remaining users, groups, roles and policies, and all buckets".into(),
         Position::Bucket { from } if from.is_empty() => "all buckets".into(),
         Position::Bucket { from } => match from.strip_suffix('\0') {
@@ -114,44 +114,44 @@ fn cancel(draft: &mut Draft<'_>, account: AccountId, id: u32) -> Decision<()> {
         Position::Objects { bucket, from } => format!("everything from key {from:?} of bucket {bucket} on"),
         Position::Done => String::from("the rest"),
     };
-    restore.failures.insert(0, format!("{rest}: the restore was cancelled"));
-    restore.counts.failed += 1;
-    draft.put(row, &Restore { ended: Some(draft.time()), is_cancelled: true, ..restore });
-    draft.delete(keys::undo::restoring(account));
+    rewind.failures.insert(0, format!("{rest}: the restore was cancelled"));
+    rewind.counts.failed += 1;
+    draft.put(row, &Rewind { ended: Some(draft.time()), is_cancelled: true, ..rewind });
+    draft.delete(keys::undo::rewinding(account));
     Ok(())
 }
 
 pub(super) fn step(draft: &mut Draft<'_>, account: AccountId, (id, step): (u32, u64), page: Page) -> Decision<()> {
-    let known = draft.get(&keys::undo::restore(account))?;
-    let Some(restore) = known.filter(|known| (known.id, known.step, known.ended) == (id, step, None)) else {
+    let known = draft.get(&keys::undo::rewind(account))?;
+    let Some(rewind) = known.filter(|known| (known.id, known.step, known.ended) == (id, step, None)) else {
         return Ok(());
     };
-    let mut restorer = Restorer { draft, account, restore };
-    restorer.restore.position = page.next;
+    let mut rewinder = Rewinder { draft, account, rewind };
+    rewinder.rewind.position = page.next;
     // Without its records the account's past would be made up.
-    if undo::window(restorer.draft, account)?.is_none_or(|window| window.since > restorer.restore.target.at) {
-        restorer.restore.position = Position::Done;
-        restorer.fail("the rest: the undo log was switched off".into());
+    if undo::window(rewinder.draft, account)?.is_none_or(|window| window.since > rewinder.rewind.target.at) {
+        rewinder.rewind.position = Position::Done;
+        rewinder.fail("the rest: the undo log was switched off".into());
     } else {
-        restorer.work(page.work)?;
+        rewinder.work(page.work)?;
     }
-    let Restorer { draft, mut restore, .. } = restorer;
-    (restore.step, restore.counts.compared) = (step + 1, restore.counts.compared + page.compared);
-    if restore.position == Position::Done {
-        restore.ended = Some(draft.time());
-        draft.delete(keys::undo::restoring(account));
+    let Rewinder { draft, mut rewind, .. } = rewinder;
+    (rewind.step, rewind.counts.compared) = (step + 1, rewind.counts.compared + page.compared);
+    if rewind.position == Position::Done {
+        rewind.ended = Some(draft.time());
+        draft.delete(keys::undo::rewinding(account));
     }
-    draft.put(keys::undo::restore(account), &restore);
+    draft.put(keys::undo::rewind(account), &rewind);
     Ok(())
 }
 
-struct Restorer<'r, 'd> {
+struct Rewinder<'r, 'd> {
     draft: &'r mut Draft<'d>,
     account: AccountId,
-    restore: Restore,
+    rewind: Rewind,
 }
 
-impl Restorer<'_, '_> {
+impl Rewinder<'_, '_> {
     fn work(&mut self, work: Work) -> Decision<()> {
         match work {
             Work::Identities(items) => items.iter().try_for_each(|(kind, name)| self.identity(*kind, name))?,
@@ -164,16 +164,16 @@ impl Restorer<'_, '_> {
     }
 
     fn fail(&mut self, why: String) {
-        self.restore.counts.failed += 1;
-        if self.restore.failures.len() < RESTORE_FAILURES_KEPT {
-            self.restore.failures.push(why);
+        self.rewind.counts.failed += 1;
+        if self.rewind.failures.len() < REWIND_FAILURES_KEPT {
+            self.rewind.failures.push(why);
         }
     }
 
     fn identity(&mut self, kind: u8, name: &str) -> Decision<()> {
-        let (view, account, Restore { target, began, .. }) = (self.draft.view(), self.account, &self.restore);
-        let [then, now] = restore::identity(view, account, (kind, name), target.at)?;
-        if then == now || restore::identity(view, account, (kind, name), *began)?[0] != now {
+        let (view, account, Rewind { target, began, .. }) = (self.draft.view(), self.account, &self.rewind);
+        let [then, now] = rewind::identity(view, account, (kind, name), target.at)?;
+        if then == now || rewind::identity(view, account, (kind, name), *began)?[0] != now {
             return Ok(());
         }
         if kind == AccountTag::User as u8 {
@@ -187,7 +187,7 @@ impl Restorer<'_, '_> {
         let row = keys::identities::revision(account);
         let Revision(revision) = self.draft.get(&row)?.unwrap_or_default();
         self.draft.put(row, &Revision(revision + 1));
-        self.restore.counts.identities += 1;
+        self.rewind.counts.identities += 1;
         Ok(())
     }
 
@@ -202,15 +202,15 @@ impl Restorer<'_, '_> {
     }
 
     fn bucket(&mut self, name: &str, claim: Option<ClaimId>) -> Decision<()> {
-        let (view, account, at) = (self.draft.view(), self.account, self.restore.target.at);
-        let [Some(then), now] = restore::bucket(view, account, name, at)? else { return Ok(()) };
+        let (view, account, at) = (self.draft.view(), self.account, self.rewind.target.at);
+        let [Some(then), now] = rewind::bucket(view, account, name, at)? else { return Ok(()) };
         let past = |at| PastBucket { account, name: name.into(), id: now.as_ref().map(|now| now.id), at };
         let (id, changed_since) = match (&now, claim) {
-            (Some(now), _) => (now.id, restore::settings(view, &past(self.restore.began))?),
+            (Some(now), _) => (now.id, rewind::settings(view, &past(self.rewind.began))?),
             (None, Some(claim)) => match self.make_again(name, then, claim) {
                 Ok(id) => (id, Vec::new()),
                 Err(Stop::Refused(refusal)) if refusal.is_final() => {
-                    self.restore.position = Position::after_bucket(name);
+                    self.rewind.position = Position::after_bucket(name);
                     self.fail(format!("bucket {name}: {refusal}"));
                     return Ok(());
                 }
@@ -219,14 +219,14 @@ impl Restorer<'_, '_> {
             // Deleted since the page was planned: the next one has a claim.
             (None, None) => return Err(Refusal::NoSuchBucket.into()),
         };
-        for (kind, value) in restore::settings(view, &past(at))? {
+        for (kind, value) in rewind::settings(view, &past(at))? {
             // An existing bucket keeps its replication rules: its destinations rely on them.
-            let stays = kind == BucketTag::Replication && now.is_some() && self.restore.is_guarded;
+            let stays = kind == BucketTag::Replication && now.is_some() && self.rewind.is_guarded;
             if !stays && changed_since.iter().all(|(changed, _)| *changed != kind) {
                 self.setting(id, name, kind, value)?;
             }
         }
-        self.restore.counts.buckets += 1;
+        self.rewind.counts.buckets += 1;
         Ok(())
     }
 
@@ -258,7 +258,7 @@ impl Restorer<'_, '_> {
             (BucketTag::Lifecycle, Some(lifecycle)) => {
                 let (then, now): (Lifecycle, _) =
                     (format::decode(&lifecycle)?, self.draft.get(&buckets::lifecycle(id))?);
-                let paused = if self.restore.is_guarded { then.revived(now.as_ref()) } else { BTreeSet::new() };
+                let paused = if self.rewind.is_guarded { then.revived(now.as_ref()) } else { BTreeSet::new() };
                 return timers::set_rules(self.draft, id, Lifecycle { paused, ..then });
             }
             (kind, value) => {
@@ -272,12 +272,12 @@ impl Restorer<'_, '_> {
     fn objects(&mut self, name: &str, keys: &[String]) -> Decision<()> {
         let (view, account) = (self.draft.view(), self.account);
         let Some(bucket) = buckets::by_name(name).get(view)?.filter(|bucket| bucket.owner == account) else {
-            self.restore.position = Position::after_bucket(name);
+            self.rewind.position = Position::after_bucket(name);
             self.fail(format!("bucket {name}: it was deleted during the restore"));
             return Ok(());
         };
         let past = |at| PastBucket { account, name: name.into(), id: Some(bucket.id), at };
-        let (then, began) = (past(self.restore.target.at), past(self.restore.began));
+        let (then, began) = (past(self.rewind.target.at), past(self.rewind.began));
         let mut changes = Vec::new();
         for key in keys {
             let row = objects::row(bucket.id, key);
@@ -287,7 +287,7 @@ impl Restorer<'_, '_> {
             }
             let (then, now) =
                 (row.get(&Past { view, bucket: &then })?, now.as_deref().map(format::decode).transpose()?);
-            if restore::object_effect(then.as_ref(), now.as_ref()).is_none() {
+            if rewind::object_effect(then.as_ref(), now.as_ref()).is_none() {
                 continue;
             }
             if self.needs_destroyed_key(then.as_ref())? {
@@ -296,8 +296,8 @@ impl Restorer<'_, '_> {
                 changes.push((key, then));
             }
         }
-        let replicate = if self.restore.is_guarded { Replicate::ByRules } else { Replicate::Never };
-        let (state, counts) = (usage::bucket(self.draft, bucket.id)?, &mut self.restore.counts);
+        let replicate = if self.rewind.is_guarded { Replicate::ByRules } else { Replicate::Never };
+        let (state, counts) = (usage::bucket(self.draft, bucket.id)?, &mut self.rewind.counts);
         write::batch(self.draft, (bucket.id, state), Limit::Capacity, |writer| {
             for (key, then) in changes {
                 if let Some(then) = then {
@@ -315,7 +315,7 @@ impl Restorer<'_, '_> {
 
     fn needs_destroyed_key(&self, object: Option<&Object>) -> Decision<bool> {
         let kind = object.and_then(|object| object.encryption.as_ref()).map(|encryption| &encryption.kind);
-        let (Some(KeyKind::Named(named)), Some(managed)) = (kind, self.restore.managed_key) else { return Ok(false) };
+        let (Some(KeyKind::Named(named)), Some(managed)) = (kind, self.rewind.managed_key) else { return Ok(false) };
         Ok(named.key != managed && self.draft.get(&keys::named_keys::key(self.account, named.key))?.is_none())
     }
 }

@@ -1,25 +1,25 @@
-//! The records and commands of format 14 that guard restores and replicas.
+//! The records and commands of format 14 that guard rewinds and replicas.
 
 use super::{Lines, account, object};
 use crate::{
     command::{Command, Envelope},
     lifecycle::{Lifecycle, TransitionMinimum},
     record::{BucketId, Object},
-    replication::{Received, ReplicaCommand, Status},
-    restore::{Counts, Position, Restore, RestoreCommand, Target},
+    replication::{Received, ReplicationCommand, Status},
+    rewind::{Counts, Position, Rewind, RewindCommand, Target},
 };
 use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_moves::call::Terms;
 use bytes::Bytes;
 
 #[test]
-fn guarded_restores_have_the_bytes_they_were_released_with() {
+fn guarded_rewinds_have_the_bytes_they_were_released_with() {
     let (mut lines, account, time) = (Lines::default(), account(), Timestamp(3));
     let target = || Target { at: Timestamp(1), bucket: None, prefix: None };
     let (minimum, paused) = (TransitionMinimum::All128K, ["r".to_owned()].into());
     lines.add("Lifecycle.paused", &Lifecycle { revision: 1, rules: Vec::new(), minimum, paused });
     lines.add("Object.HeldReplica", &Object { replication: Some(Status::HeldReplica), ..object() });
-    let restore = Restore {
+    let rewind = Rewind {
         id: 1,
         target: target(),
         began: time,
@@ -32,18 +32,18 @@ fn guarded_restores_have_the_bytes_they_were_released_with() {
         is_cancelled: false,
         managed_key: None,
     };
-    lines.add("Restore.is_guarded", &restore);
+    lines.add("Restore.is_guarded", &rewind);
     let version = Received::Version { object: Bytes::from_static(&[1]), body: None };
     let (began, epoch, terms) = (Epoch(1), Epoch(2), Terms::default());
     for (name, command) in [
-        ("Version", Command::Replica(ReplicaCommand::Receive { bucket: BucketId(1), key: "k".into(), version })),
+        ("Version", Command::Replica(ReplicationCommand::Receive { bucket: BucketId(1), key: "k".into(), version })),
         (
             "Begin",
-            Command::Restore(RestoreCommand::Begin { account, id: 1, target: target(), day_ms: 4, managed_key: None }),
+            Command::Rewind(RewindCommand::Begin { account, id: 1, target: target(), day_ms: 4, managed_key: None }),
         ),
-        ("Cancel", Command::Restore(RestoreCommand::Cancel { account, id: 1 })),
-        ("Activate", Command::Restore(RestoreCommand::Activate { account, began, epoch, terms, day_ms: 4 })),
-        ("ConfirmRules", Command::Restore(RestoreCommand::ConfirmRules { account, bucket: Some("b".into()) })),
+        ("Cancel", Command::Rewind(RewindCommand::Cancel { account, id: 1 })),
+        ("Activate", Command::Rewind(RewindCommand::Activate { account, began, epoch, terms, day_ms: 4 })),
+        ("ConfirmRules", Command::Rewind(RewindCommand::ConfirmRules { account, bucket: Some("b".into()) })),
     ] {
         lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, command });
     }

@@ -1,4 +1,4 @@
-//! The standing of an account in one cell, and the orders that change it. Pure.
+//! The presence of an account in one cell, and the orders that change it. Pure.
 //!
 //! ```text
 //!            Prepare          Activate             Fence
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// Stored by cells: the format is frozen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
-pub enum Standing {
+pub enum Presence {
     /// Moves that began up to epoch `after` cannot bring the account here any more.
     #[error("the cell does not have the account")]
     Absent { after: Epoch },
@@ -45,10 +45,10 @@ pub enum Order {
     Discard { began: Epoch },
 }
 
-impl Standing {
-    /// The standing after an order, which is the same if the order was carried out before. `None` if the order is refused.
+impl Presence {
+    /// The presence after an order, which is the same if the order was carried out before. `None` if the order is refused.
     pub fn after(self, order: Order) -> Option<Self> {
-        use Standing::{Absent, Copy, Fenced, Serving};
+        use Presence::{Absent, Copy, Fenced, Serving};
         let unchanged_if = |is_done: bool| is_done.then_some(self);
         match (order, self) {
             (Order::Prepare { began, .. }, Copy { began: own }) => (own <= began).then_some(Copy { began }),

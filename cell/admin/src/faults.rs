@@ -1,10 +1,10 @@
-//! Marks the node for faults, injects them, and sets the cell's ballast. The guard is in [`bulkhead_cell_ops::drill`].
+//! Marks the node for faults, injects them, and sets the cell's ballast. The guard is in [`bulkhead_cell_ops::faults`].
 
 use super::{Admin, accounts::json, error::AdminError};
 use axum::{Json, body::Bytes, extract::State};
 use bulkhead_cell_index::{command::Command, record::Usage};
-use bulkhead_cell_ops::drill::DrillError;
-use bulkhead_model::api::drill::{Ballast, DrillStatus, Fault, Left, Mark};
+use bulkhead_cell_ops::faults::FaultError;
+use bulkhead_model::api::faults::{Ballast, Fault, FaultStatus, Left, Mark};
 use http::StatusCode;
 
 /// `PUT /admin/v1/drill`
@@ -13,7 +13,7 @@ pub(super) async fn mark(State(admin): State<Admin>, body: Bytes) -> Result<Stat
     // A linearizable read: a bucket that a tenant has just created through another node counts.
     let view = admin.index.read(admin.deadline()).await?;
     let left = view.reserved_buckets()?.len() as u64;
-    admin.drill.mark(mark, view.cell_usage()?.buckets.saturating_sub(left))?;
+    admin.injector.mark(mark, view.cell_usage()?.buckets.saturating_sub(left))?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -24,13 +24,13 @@ pub(super) async fn left(State(admin): State<Admin>) -> Result<Json<Vec<Left>>, 
 }
 
 /// `GET /admin/v1/drill`
-pub(super) async fn show(State(admin): State<Admin>) -> Json<DrillStatus> {
-    Json(admin.drill.status())
+pub(super) async fn show(State(admin): State<Admin>) -> Json<FaultStatus> {
+    Json(admin.injector.status())
 }
 
 /// `DELETE /admin/v1/drill`: works after the mark has expired too, since the ballast may be left.
 pub(super) async fn end(State(admin): State<Admin>) -> Result<StatusCode, AdminError> {
-    admin.drill.end();
+    admin.injector.end();
     admin.chunks.local().forget_latencies();
     if admin.index.read(admin.deadline()).await?.ballast()? != Usage::default() {
         admin.execute(Command::SetBallast { ballast: Usage::default() }).await?;
@@ -44,15 +44,15 @@ pub(super) async fn fault(State(admin): State<Admin>, body: Bytes) -> Result<Sta
     let known = admin.index.replica().status();
     let members: Vec<_> =
         known.members.iter().chain(&known.learners).map(|member| (member.node, member.peer)).collect();
-    admin.drill.execute(&fault, &members)?;
+    admin.injector.execute(&fault, &members)?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// `PUT /admin/v1/drill/ballast`
 pub(super) async fn ballast(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
     let Ballast { bytes, objects } = json(&body)?;
-    if !admin.drill.is_certifying() {
-        return Err(DrillError::NotCertifying.into());
+    if !admin.injector.is_certifying() {
+        return Err(FaultError::NotCertifying.into());
     }
     admin.execute(Command::SetBallast { ballast: Usage { bytes, objects } }).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -3,7 +3,7 @@
 //! The caller knows from the index whether the chunk is needed and which account it belongs to.
 
 use crate::{
-    ChunkId, ChunkStore, CopyError, ReadError, Topology,
+    ChunkId, ChunkStore, NodeError, ReadError, Topology,
     payload::{Blocks, Chunk},
 };
 use bulkhead_model::{AccountId, NodeId, api::cell::Member};
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// The chunk to copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wanted {
+pub struct RepairRequest {
     pub chunk: ChunkId,
     pub account: AccountId,
     /// The chunk's length, bytes.
@@ -21,7 +21,7 @@ pub struct Wanted {
 
 /// Why a copy was not made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RestoreError {
+pub enum ChunkRepairError {
     /// Every other replica answered, and none has an intact copy.
     #[error("no node has an intact copy of the chunk: {0}")]
     NoSource(String),
@@ -30,7 +30,7 @@ pub enum RestoreError {
     Unavailable(String),
     /// The target node did not store the copy.
     #[error("the target node did not store the copy: {0}")]
-    Target(#[from] CopyError),
+    Target(#[from] NodeError),
 }
 
 impl ChunkStore {
@@ -75,8 +75,8 @@ impl ChunkStore {
     /// Copies `wanted` to `to`, which lacks it, from another node. Notes the chunk as lost if every other node answers that it has no intact copy.
     ///
     /// # Errors
-    /// [`RestoreError`] says whether there is an intact copy.
-    pub async fn restore(&self, wanted: Wanted, to: &Member, deadline: Instant) -> Result<(), RestoreError> {
+    /// [`ChunkRepairError`] says whether there is an intact copy.
+    pub async fn repair(&self, wanted: RepairRequest, to: &Member, deadline: Instant) -> Result<(), ChunkRepairError> {
         let (mut why, mut is_certain) = (Vec::new(), true);
         let replicas = self.shared.replicas(wanted.chunk);
         // After a change of the cell's nodes, the only copy left may be on a node that should no longer hold the chunk.
@@ -103,13 +103,13 @@ impl ChunkStore {
         }
         let why = why.join("; ");
         if !is_certain {
-            return Err(RestoreError::Unavailable(why));
+            return Err(ChunkRepairError::Unavailable(why));
         }
         if !self.shared.repairs.is_lost(wanted.chunk) {
             tracing::error!(chunk = %wanted.chunk, account = %wanted.account, why, "no node has an intact copy of a chunk");
         }
         self.note_lost(wanted.chunk, false);
-        Err(RestoreError::NoSource(why))
+        Err(ChunkRepairError::NoSource(why))
     }
 
     /// Number of tenants' reads and writes that this node took part in. Never decreases.
@@ -124,7 +124,7 @@ impl ChunkStore {
 }
 
 /// The chunk, if these blocks are all of it.
-fn whole(blocks: Blocks, wanted: Wanted) -> Result<Chunk, ReadError> {
+fn whole(blocks: Blocks, wanted: RepairRequest) -> Result<Chunk, ReadError> {
     if blocks.start == 0 && blocks.payload.data().len() == wanted.len as usize {
         return Ok(Chunk { id: wanted.chunk, account: wanted.account, payload: blocks.payload });
     }

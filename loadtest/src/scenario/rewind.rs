@@ -1,4 +1,4 @@
-//! `restore`: a script overwrites and deletes three objects in ten, and one command takes the account back. Every object is then compared, byte for byte.
+//! `rewind`: a script overwrites and deletes three objects in ten, and one command takes the account back. Every object is then compared, byte for byte.
 
 use super::{
     objects::{Objects, Place},
@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{clock, faults::ClusterOptions, limits::RESTORE_TIMEOUT, settings::Service};
 use anyhow::{Context, ensure};
-use bulkhead_model::api::cell::{RestoreStatus, UndoLog};
+use bulkhead_model::api::cell::{RewindStatus, UndoLog};
 use clap::Args;
 use std::time::Duration;
 use time::format_description::well_known::Rfc3339;
@@ -20,7 +20,7 @@ const LENGTHS: [u64; 2] = [100, 20_000];
 const ROUND_OBJECTS: usize = 100;
 
 #[derive(Debug, Args)]
-pub struct Restore {
+pub struct Rewind {
     #[command(flatten)]
     service: Service,
     /// Number of objects
@@ -35,7 +35,7 @@ pub struct Restore {
 ///
 /// # Errors
 /// When an object does not come back, or one of the neighbour is wrong.
-pub async fn run(options: &Restore) -> anyhow::Result<()> {
+pub async fn run(options: &Rewind) -> anyhow::Result<()> {
     let room = options.objects as u64 * 4_096;
     let mut stage = Stage::open(&options.service, ClusterOptions::default(), "restore", options.seed, room).await?;
     stage.play(async |stage| scene(stage, options.objects).await).await
@@ -60,13 +60,13 @@ async fn scene(stage: &mut Stage, count: usize) -> anyhow::Result<()> {
     println!("the undo log keeps {} bytes in {} records", log.bytes, log.records);
 
     let (before, mut slowest) = (round(neighbour).await?, Duration::ZERO);
-    stage.cluster.command(&["account", "restore", &stage.account.to_string(), "--at", &at, "--wait", "0"]).await?;
+    stage.cluster.command(&["account", "rewind", &stage.account.to_string(), "--at", &at, "--wait", "0"]).await?;
     let deadline = clock::now() + RESTORE_TIMEOUT;
-    let (RestoreStatus { began, counts, .. }, ended) = loop {
+    let (RewindStatus { began, counts, .. }, ended) = loop {
         slowest = slowest.max(round(neighbour).await?);
-        let restore = undo_log(stage).await?.restore.context("the cell knows no restore")?;
-        if let Some(ended) = restore.ended {
-            break (restore, ended);
+        let rewind = undo_log(stage).await?.rewind.context("the cell knows no restore")?;
+        if let Some(ended) = rewind.ended {
+            break (rewind, ended);
         }
         ensure!(clock::now() < deadline, "the restore does not end");
     };

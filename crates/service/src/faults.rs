@@ -23,7 +23,7 @@ pub struct Faults {
 static FAULTS: Faults = Faults::none();
 
 /// The faults of this process.
-pub fn faults() -> &'static Faults {
+pub fn injected() -> &'static Faults {
     &FAULTS
 }
 

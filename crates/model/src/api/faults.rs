@@ -1,9 +1,9 @@
-//! Fault injection: the part of a node's admin API that certifications and drills use.
+//! Fault injection: the part of a node's admin API that certifications and fault tests use.
 //!
 //! | call | body | answer |
 //! |---|---|---|
 //! | `PUT /admin/v1/drill` | [`Mark`] | `204`; `409` where the node must not be marked |
-//! | `GET /admin/v1/drill` | – | [`DrillStatus`] |
+//! | `GET /admin/v1/drill` | – | [`FaultStatus`] |
 //! | `DELETE /admin/v1/drill` | – | `204`; idempotent: ends every fault and the mark |
 //! | `GET /admin/v1/drill/left` | – | [`Left`] buckets of interrupted certifications |
 //! | `POST /admin/v1/drill/fault` | [`Fault`] | `204`; `409` on a node that is not marked |
@@ -24,8 +24,9 @@ pub const MARK_SECONDS_MAX: u64 = 24 * 60 * 60;
 pub enum Purpose {
     /// Certification of a cell that has no tenants yet: it must have no buckets, and until the mark ends only the certification creates any.
     Certify,
-    /// A drill in a cell that may be broken at any time. Only where the node's configuration or the blueprint `dev` allows it.
-    Drill,
+    /// A fault test in a cell that may be broken at any time. Only where the node's configuration or the blueprint `dev` allows it.
+    #[serde(rename = "drill")]
+    Test,
 }
 
 /// Marks a node.
@@ -46,7 +47,7 @@ pub struct Left {
 
 /// A node's mark and its current faults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DrillStatus {
+pub struct FaultStatus {
     pub purpose: Option<Purpose>,
     pub until: Option<Timestamp>,
     /// The delay added to every flush. Milliseconds.

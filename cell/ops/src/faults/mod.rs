@@ -1,7 +1,7 @@
 //! Fault injection: whether faults may be injected into this node, and injecting them.
 //!
 //! A node must be marked first, for a limited time. That is allowed only when its cell has no tenants, or when its configuration allows
-//! drills. Without a mark every fault is refused here, where it would be executed. The mark is in a file, so that a node that was killed is
+//! it. Without a mark every fault is refused here, where it would be executed. The mark is in a file, so that a node that was killed is
 //! still marked when it is back; faults in memory end with the process. Must not know the index: the caller says how many buckets there
 //! are.
 
@@ -9,9 +9,9 @@ mod break_it;
 
 use bulkhead_model::{
     NodeId, Timestamp,
-    api::drill::{DrillStatus, Fault, MARK_SECONDS_MAX, Mark, Purpose},
+    api::faults::{Fault, FaultStatus, MARK_SECONDS_MAX, Mark, Purpose},
 };
-use bulkhead_service::{drill::faults, env::Clock};
+use bulkhead_service::{env::Clock, faults::injected};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -23,15 +23,15 @@ use std::{
 
 /// Why a node was not marked, or a fault was not injected.
 #[derive(Debug, thiserror::Error)]
-pub enum DrillError {
+pub enum FaultError {
     #[error("this node is not marked, so no faults are injected into it (PUT /admin/v1/drill)")]
     NotMarked,
     #[error("this node is not marked for certification")]
     NotCertifying,
     #[error("the cell has {buckets} buckets: what serves tenants is not certified")]
     HasBuckets { buckets: u64 },
-    #[error("neither this node's configuration (`drills = true`) nor its blueprint (`dev`) allows drills")]
-    NoDrillsHere,
+    #[error("neither this node's configuration (`drills = true`) nor its blueprint (`dev`) allows faults")]
+    NotAllowed,
     #[error("a mark holds for 1 to {MARK_SECONDS_MAX} seconds, not for {0}")]
     Seconds(u64),
     #[error("node {0} is not a member of this cell")]
@@ -49,7 +49,7 @@ struct Kept {
 
 /// The mark of one node. Cheap to clone.
 #[derive(Clone)]
-pub struct Drill(Arc<Shared>);
+pub struct FaultInjector(Arc<Shared>);
 
 struct Shared {
     clock: Clock,
@@ -60,8 +60,8 @@ struct Shared {
     cut_from: Mutex<Vec<NodeId>>,
 }
 
-impl Drill {
-    /// Reads the mark that an earlier process left. `allowed` says whether the node may be marked for drills, and not only for
+impl FaultInjector {
+    /// Reads the mark that an earlier process left. `allowed` says whether the node may be marked for tests, and not only for
     /// certification.
     pub fn open(data: &Path, allowed: bool, clock: Clock) -> Self {
         let kept = std::fs::read(file(data)).ok();
@@ -69,11 +69,11 @@ impl Drill {
         let mark = kept.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let shared =
             Shared { clock, data: data.to_owned(), allowed, mark: Mutex::new(mark), cut_from: Mutex::default() };
-        let drill = Self(Arc::new(shared));
-        if drill.purpose().is_none() {
-            drill.end_filling();
+        let injector = Self(Arc::new(shared));
+        if injector.purpose().is_none() {
+            injector.end_filling();
         }
-        drill
+        injector
     }
 
     /// The purpose for which faults may be injected now. Ends a mark that has expired, and its faults.
@@ -93,22 +93,22 @@ impl Drill {
 
     /// The time without an injected clock fault, which must not end a mark early or late.
     fn now(&self) -> Timestamp {
-        Timestamp(self.0.clock.machine().0.saturating_sub_signed(faults().clock_offset()))
+        Timestamp(self.0.clock.machine().0.saturating_sub_signed(injected().clock_offset()))
     }
 
     /// Marks the node. Its cell has `buckets` buckets.
     ///
     /// # Errors
     /// When the node must not be marked for this purpose.
-    pub fn mark(&self, mark: Mark, buckets: u64) -> Result<(), DrillError> {
+    pub fn mark(&self, mark: Mark, buckets: u64) -> Result<(), FaultError> {
         if !(1..=MARK_SECONDS_MAX).contains(&mark.seconds) {
-            return Err(DrillError::Seconds(mark.seconds));
+            return Err(FaultError::Seconds(mark.seconds));
         }
         match mark.purpose {
             // A certification creates buckets of its own. Marking the node again then only changes the time.
-            Purpose::Certify if buckets > 0 && !self.is_certifying() => return Err(DrillError::HasBuckets { buckets }),
-            Purpose::Drill if !self.0.allowed => return Err(DrillError::NoDrillsHere),
-            Purpose::Certify | Purpose::Drill => {}
+            Purpose::Certify if buckets > 0 && !self.is_certifying() => return Err(FaultError::HasBuckets { buckets }),
+            Purpose::Test if !self.0.allowed => return Err(FaultError::NotAllowed),
+            Purpose::Certify | Purpose::Test => {}
         }
         let until = self.now().plus(Duration::from_secs(mark.seconds));
         let kept = Kept { purpose: mark.purpose, until };
@@ -133,54 +133,54 @@ impl Drill {
     /// Injects a fault. `members` has the addresses of the cell's nodes.
     ///
     /// # Errors
-    /// [`DrillError::NotMarked`] above all.
-    pub fn execute(&self, fault: &Fault, members: &[(NodeId, SocketAddr)]) -> Result<(), DrillError> {
+    /// [`FaultError::NotMarked`] above all.
+    pub fn execute(&self, fault: &Fault, members: &[(NodeId, SocketAddr)]) -> Result<(), FaultError> {
         if self.purpose().is_none() {
-            return Err(DrillError::NotMarked);
+            return Err(FaultError::NotMarked);
         }
         tracing::warn!(?fault, "injecting a fault");
         match fault {
             Fault::Kill => break_it::kill()?,
             Fault::Pause { ms } => break_it::pause(Duration::from_millis(*ms))?,
-            Fault::SlowDisk { ms } => faults().set_flush_delay(Duration::from_millis(*ms)),
+            Fault::SlowDisk { ms } => injected().set_flush_delay(Duration::from_millis(*ms)),
             Fault::Partition { from } => self.cut(from, members)?,
             Fault::Corrupt { bits, seed } => break_it::corrupt(&self.0.data.join("chunks"), *bits, *seed)?,
             Fault::FillDisk { leave_bytes } => break_it::fill(&filler(&self.0.data), *leave_bytes)?,
-            Fault::ClockJump { ms } => faults().set_clock_offset(*ms),
-            Fault::DropChunks { drop } => faults().set_drops(*drop),
-            Fault::UnfairQueue { unfair } => faults().set_unfair(*unfair),
+            Fault::ClockJump { ms } => injected().set_clock_offset(*ms),
+            Fault::DropChunks { drop } => injected().set_drops(*drop),
+            Fault::UnfairQueue { unfair } => injected().set_unfair(*unfair),
             Fault::Mend => self.mend(),
         }
         Ok(())
     }
 
     /// The current mark and faults.
-    pub fn status(&self) -> DrillStatus {
+    pub fn status(&self) -> FaultStatus {
         let purpose = self.purpose();
         let until = (*self.0.mark.lock()).map(|kept| kept.until);
-        DrillStatus {
+        FaultStatus {
             purpose,
             until: until.filter(|_| purpose.is_some()),
-            flush_delay_ms: u64::try_from(faults().flush_delay().as_millis()).unwrap_or(u64::MAX),
+            flush_delay_ms: u64::try_from(injected().flush_delay().as_millis()).unwrap_or(u64::MAX),
             cut_from: self.0.cut_from.lock().clone(),
-            clock_offset_ms: faults().clock_offset(),
+            clock_offset_ms: injected().clock_offset(),
             filled_bytes: std::fs::metadata(filler(&self.0.data)).map_or(0, |found| found.len()),
         }
     }
 
-    fn cut(&self, from: &[NodeId], members: &[(NodeId, SocketAddr)]) -> Result<(), DrillError> {
+    fn cut(&self, from: &[NodeId], members: &[(NodeId, SocketAddr)]) -> Result<(), FaultError> {
         let address = |node: &NodeId| {
             let found = members.iter().find(|(member, _)| member == node);
-            found.map(|(_, address)| *address).ok_or(DrillError::NoSuchNode(*node))
+            found.map(|(_, address)| *address).ok_or(FaultError::NoSuchNode(*node))
         };
         let addresses = from.iter().map(address).collect::<Result<Vec<_>, _>>()?;
-        faults().set_cut(addresses);
+        injected().set_cut(addresses);
         *self.0.cut_from.lock() = from.to_vec();
         Ok(())
     }
 
     fn mend(&self) {
-        faults().mend();
+        injected().mend();
         self.0.cut_from.lock().clear();
         self.end_filling();
     }
