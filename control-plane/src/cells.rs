@@ -8,10 +8,10 @@ mod moves;
 mod recovery;
 
 use crate::{
+    directory::{Directory, DirectoryError, read},
     domain::disks::Answer,
     limits::{CELL_CALL_DEADLINE, LOCK_SEARCH, POLL_PAUSE, REQUEST_DEADLINE},
     provision::tokens::{TokenError, Tokens},
-    store::{Directory, DirectoryError, read},
 };
 use bulkhead_model::{
     AccountId, CellId, FleetId, NodeId, RequestId, Timestamp,

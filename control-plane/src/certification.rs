@@ -3,13 +3,13 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::{
-    domain::certificate_gate::{self, Admitted, Demand, GateError},
-    limits::{RENEWAL_DUE, RENEWAL_HOLDS},
-    store::{
+    directory::{
         command::Command,
         read,
         record::{Cell, Certified, Vouched},
     },
+    domain::certificate_gate::{self, Admitted, Demand, GateError},
+    limits::{RENEWAL_DUE, RENEWAL_HOLDS},
 };
 use bulkhead_model::{CellId, SigningKey, VerifyingKey, certificate::Statement, certification::Certification};
 use bulkhead_replica::{Reader, StoreError};

@@ -1,12 +1,12 @@
 //! The fuzz targets of this crate. Each is beside the parsers it is for.
 
-use crate::{cli, recovery::copy, store};
+use crate::{cli, machine::fuzz, recovery::copy};
 use bulkhead_fuzzing::Target;
 
 pub const TARGETS: [Target; 3] = [
     ("certificates", cli::fuzz_certificates),
     ("directory_copies", copy::fuzz),
-    ("directory_records", store::fuzz::directory_records),
+    ("directory_records", fuzz::directory_records),
 ];
 
 #[cfg(test)]

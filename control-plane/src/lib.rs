@@ -5,13 +5,13 @@
 pub mod api;
 pub mod authority;
 pub mod backups;
-pub mod caller;
 pub mod cells;
 pub mod certification;
 pub mod cli;
 pub mod command;
 pub mod config;
 pub mod dev;
+pub mod directory;
 pub mod dns;
 pub mod domain;
 pub mod expiries;
@@ -19,13 +19,15 @@ pub mod expiries;
 pub mod fuzz;
 pub mod host;
 pub mod limits;
+pub mod machine;
 pub mod node;
 pub mod provision;
 pub mod publish;
 pub mod reconcile;
 pub mod recovery;
 pub mod s3;
-pub mod store;
+pub mod secrets;
+pub mod text;
 
 #[cfg(test)]
 mod testing;

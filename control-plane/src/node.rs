@@ -5,11 +5,13 @@ use crate::{
     cells::Cells,
     certification::Certifier,
     config::Config,
+    directory::Directory,
     expiries::Expiries,
     limits::{
         DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES, RECONCILE_INTERVAL, SHUTDOWN_TIMEOUT,
         hosts::{ENROLMENT_CONNECTIONS_MAX, ENROLMENT_CONNECTIONS_PER_SOURCE_MAX},
     },
+    machine::DirectoryMachine,
     provision::{Provisioner, local::files::Surroundings},
     reconcile::{
         LeaderSchedule, accounts,
@@ -26,7 +28,6 @@ use crate::{
         Beginning, BeginningError, Keeper, Standing, members,
         schedule::{self, BackupConfig},
     },
-    store::{Directory, apply::DirectoryMachine},
 };
 use bulkhead_model::api::{cell::Member, control_plane::Process};
 use bulkhead_replica::{FormError, OpenError, Replica, ReplicaConfig};

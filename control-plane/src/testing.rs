@@ -6,9 +6,11 @@ use crate::{
     api::{Api, Tokens},
     cells::Cells,
     certification::Certifier,
+    directory::{Directory, command::Command, record::Certified},
     dns::DnsConfig,
     domain::certificate_gate::tests::{SEED, signed, statement},
     expiries::Expiries,
+    machine::DirectoryMachine,
     provision::{
         Provision, Provisioner,
         local::{LocalConfig, files::Surroundings},
@@ -20,7 +22,6 @@ use crate::{
         watch::Watch,
     },
     recovery::Standing,
-    store::{Directory, apply::DirectoryMachine, command::Command, record::Certified},
 };
 use axum::{Router, body::Body};
 use bulkhead_model::{
@@ -161,7 +162,7 @@ impl World {
     }
 
     /// A cell's record.
-    pub fn record(&self, name: &str) -> crate::store::record::Cell {
+    pub fn record(&self, name: &str) -> crate::directory::record::Cell {
         let cell: CellId = name.parse().expect("a label");
         self.api.directory.local_cell(&cell).expect("readable").expect("requested")
     }

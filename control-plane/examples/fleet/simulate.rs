@@ -5,8 +5,9 @@
 //! a day costs one step for each cell, however many accounts there are. Placement knows what cells hold, never what accounts will be.
 
 use bulkhead_control_plane::{
+    directory::rules::load::{Load, SOFT_LIMITS},
     domain::{
-        headroom::{self, CellHeadroom, Load, Need, SOFT_LIMITS},
+        headroom::{self, CellHeadroom, Need},
         placement::Ring,
     },
     limits::SOFT_LIMIT_PERCENT,

@@ -1,9 +1,10 @@
 //! Authentication and authorisation: tokens, roles, and the caller's name for the audit log.
 
 use super::{error::Failure, idempotency};
-use crate::{
+use crate::directory::{
+    Directory,
     caller::{self, Caller},
-    store::{Directory, read, read_hosts},
+    read,
 };
 use axum::{
     extract::{Request, State},
@@ -53,7 +54,7 @@ pub struct Gatekeeper {
 impl Gatekeeper {
     /// The own fleet, if it is known. Refuses a router or cell that names another: it would take this fleet's names, or give its own away.
     fn fleet(&self, sent: &HeaderMap) -> Result<Option<FleetId>, Failure> {
-        let own = read::fleet(&self.directory.local_view()).map_err(crate::store::DirectoryError::from)?;
+        let own = read::fleet(&self.directory.local_view()).map_err(crate::directory::DirectoryError::from)?;
         let named = sent.get(headers::FLEET).map(|value| value.to_str().ok().and_then(|text| text.parse().ok()));
         match (own.map(|own| own.id), named) {
             (Some(own), Some(named)) if named != Some(own) => Err(Failure::other_fleet(own)),
@@ -71,10 +72,10 @@ impl Gatekeeper {
         let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
         let named = token.and_then(|token| Some((token.split_once('.')?.0.parse().ok()?, digest(token.as_bytes()))));
         let ((name, digest), view) = (named.ok_or_else(Failure::unauthorized)?, self.directory.local_view());
-        let name = match read_hosts::host(&view, &name)? {
+        let name = match read::hosts::host(&view, &name)? {
             Some(host) if auth::equal(host.token_digest.as_bytes(), digest.as_bytes()) => format!("{HOST}{name}"),
             Some(_) | None => {
-                read_hosts::removed(&view, &digest)?.map(|_| REMOVED_HOST.into()).ok_or_else(Failure::unauthorized)?
+                read::hosts::removed(&view, &digest)?.map(|_| REMOVED_HOST.into()).ok_or_else(Failure::unauthorized)?
             }
         };
         Ok(Caller { name, role: Role::ReadOnly })
@@ -101,7 +102,7 @@ impl Gatekeeper {
         }
         let presented = headers.get(header::AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
         let digest = presented.map(digest).ok_or_else(Failure::unauthorized)?;
-        let known = read::tokens(&self.directory.local_view()).map_err(crate::store::DirectoryError::from)?;
+        let known = read::tokens(&self.directory.local_view()).map_err(crate::directory::DirectoryError::from)?;
         let found = known.into_iter().fold(None, |found, (name, record)| {
             let is_it = auth::equal(record.digest.as_bytes(), digest.as_bytes());
             if is_it { Some(caller(&name, record.role)) } else { found }

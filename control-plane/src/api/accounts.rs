@@ -12,13 +12,14 @@ use super::{
 };
 use crate::{
     cells::CellError,
-    domain::{account, keys},
-    limits::ACCOUNTS_PER_ANSWER,
-    reconcile::accounts,
-    store::{
+    directory::{
         command::{Command, Refusal},
         format, read, record,
+        rules::account,
     },
+    limits::ACCOUNTS_PER_ANSWER,
+    reconcile::accounts,
+    secrets,
 };
 use axum::{
     Json,
@@ -47,7 +48,7 @@ pub async fn create(
     placing::check(&wanted)?;
     api.relies_on_directory().await?;
     let Reserved { account, key, cell, quota } = placing::reserve(&api, &wanted).await?;
-    let secret = keys::secret(&api.env.rng);
+    let secret = secrets::secret(&api.env.rng);
     let first = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
     if let Err(error) = accounts::deliver(&api.directory, &api.cells, account, Some(first)).await {
         return Err(give_up(&api, account, error).await);

@@ -2,9 +2,9 @@
 
 use super::{Api, error::Failure, names};
 use crate::{
+    directory::{read, record::AuditRecord},
     domain::periods,
     limits::AUDIT_PER_ANSWER,
-    store::{read, record::AuditRecord},
 };
 use axum::{
     Json,
@@ -116,7 +116,7 @@ fn name(entry: &AuditRecord) -> String {
 /// The command of `bulkhead` that makes a change, or what the control plane did, in words.
 fn in_words(entry: &AuditRecord) -> String {
     let after = |text| entry.after.as_deref().is_some_and(|after| after.contains(text));
-    let by_operator = entry.who != crate::caller::ITSELF;
+    let by_operator = entry.who != crate::directory::caller::ITSELF;
     let name = name(entry);
     let words = match name.as_str() {
         "CreateAccount" | "PlaceAccount" | "ActivateAccount" => "account create",

@@ -10,15 +10,14 @@ use super::{
 };
 use crate::{
     backups::{Archive, BackupError},
-    caller,
+    directory::{
+        DirectoryError, caller,
+        command::{Refusal, backups::BackupCommand},
+        read,
+    },
     domain::moves::cannot_move,
     limits::backups::{ACCOUNTS_PER_COMMAND, STORED_PER_ANSWER},
     reconcile::{backup_target, backups::propose},
-    store::{
-        DirectoryError,
-        command::{Refusal, backups::BackupCommand},
-        read, read_backups, read_tombstones,
-    },
 };
 use axum::{
     Json,
@@ -77,14 +76,14 @@ impl From<BackupError> for Failure {
 }
 
 pub(super) async fn archive(api: &Api) -> Result<Archive, Failure> {
-    let target = read_backups::plan(&api.directory.view().await?)?.target;
+    let target = read::backups::plan(&api.directory.view().await?)?.target;
     let none = || Failure::conflict("backups have no target yet; `bulkhead backup target --help` says how to set one");
     Ok(Archive::open(target.ok_or_else(none)?, &api.env).await?)
 }
 
 async fn show(State(api): State<Api>) -> Result<Json<Backups>, Failure> {
     let view = api.directory.view().await?;
-    let (plan, all) = (read_backups::plan(&view)?, read_backups::all(&view)?);
+    let (plan, all) = (read::backups::plan(&view)?, read::backups::all(&view)?);
     let accounts = all.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
     let (target, scopes, last_good_drill) = (plan.target, plan.scopes, plan.last_good_drill);
     Ok(Json(Backups { target, scopes, accounts, last_good_drill, read_only: None }))
@@ -155,7 +154,7 @@ async fn start_scope(State(api): State<Api>, Body(scope): Body<BackupScope>) -> 
 async fn stop(State(api): State<Api>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
     let accounts = accounts_of(&api, &scope).await?;
     let view = api.directory.view().await?;
-    let scopes = read_backups::plan(&view)?.scopes;
+    let scopes = read::backups::plan(&view)?.scopes;
     let wider = match &scope {
         BackupScope::Account(id) => read::account(&view, *id)?
             .map(|known| BackupScope::Cell(known.cell))
@@ -208,9 +207,9 @@ async fn stored(api: &Api, archive: &Archive, id: AccountId) -> Result<StoredBac
     let view = api.directory.view().await?;
     let (known, lost) = (read::account(&view, id)?, read::written_off(&view, id)?);
     // The directory also knows whether the account has been restored since its purge.
-    let purged = match read_tombstones::account(&view, id)? {
-        _ if read_tombstones::was_deleted_when_lost(&view, id)? => true,
-        Some(_) => read_tombstones::purged(&view, id)?.is_some(),
+    let purged = match read::tombstones::account(&view, id)? {
+        _ if read::tombstones::was_deleted_when_lost(&view, id)? => true,
+        Some(_) => read::tombstones::purged(&view, id)?.is_some(),
         None => stored.purged && known.is_none() && lost.is_none(),
     };
     let cell = known.as_ref().map(|known| known.cell.clone());
@@ -220,9 +219,9 @@ async fn stored(api: &Api, archive: &Archive, id: AccountId) -> Result<StoredBac
 
 async fn forget(State(api): State<Api>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
     let (id, view) = (extract::id(&account)?, api.directory.view().await?);
-    let is_backed_up = read_backups::backup(&view, id)?.is_some_and(|record| !record.is_stopped)
+    let is_backed_up = read::backups::backup(&view, id)?.is_some_and(|record| !record.is_stopped)
         && read::account(&view, id)?.is_some();
-    if is_backed_up || read_backups::restoring(&view, id)?.is_some() {
+    if is_backed_up || read::backups::restoring(&view, id)?.is_some() {
         return Err(Failure::conflict(format!(
             "account {id} is backed up or being restored; `bulkhead backup stop {id}` or `cancel` first"
         )));
@@ -246,7 +245,7 @@ async fn begin_restore(
 
 async fn latest_restore(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<BackupRestore>, Failure> {
     let id = extract::id(&account)?;
-    let record = read_backups::latest_restore(&api.directory.view().await?, id)?;
+    let record = read::backups::latest_restore(&api.directory.view().await?, id)?;
     record
         .map(|record| Json(record.restore))
         .ok_or_else(|| Failure::not_found(format!("account {id} was never restored from a backup")))
@@ -254,7 +253,7 @@ async fn latest_restore(State(api): State<Api>, Path(account): Path<String>) -> 
 
 async fn cancel(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<BackupRestore>, Failure> {
     let id = extract::id(&account)?;
-    let record = read_backups::restoring(&api.directory.view().await?, id)?;
+    let record = read::backups::restoring(&api.directory.view().await?, id)?;
     let BackupRestore { began, outcome, .. } =
         record.ok_or_else(|| Failure::conflict(format!("no restore of account {id} is under way")))?.restore;
     let outcome = RestoreOutcome { failed: Some(format!("{} cancelled it", caller::name())), ..outcome };

@@ -5,10 +5,10 @@ use super::{
     error::Failure,
     extract::{self, Body},
 };
-use crate::store::{
+use crate::directory::{
     DirectoryError,
     command::{Command, Done},
-    read, read_moves,
+    read,
     record::Account,
 };
 use axum::{
@@ -85,7 +85,8 @@ async fn copied_owner(api: &Api, bucket: &str, claim: ClaimId) -> Result<Option<
     else {
         return Ok(None);
     };
-    let has_copies = !read_moves::copies(&view, account)?.is_empty() || read_moves::running(&view, account)?.is_some();
-    let is_copied = has_copies || !read_moves::failovers(&view, account)?.is_empty();
+    let has_copies =
+        !read::moves::copies(&view, account)?.is_empty() || read::moves::running(&view, account)?.is_some();
+    let is_copied = has_copies || !read::moves::failovers(&view, account)?.is_empty();
     Ok(read::account(&view, account)?.filter(|_| is_copied).map(|record| (account, record, has_copies)))
 }

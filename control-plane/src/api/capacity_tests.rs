@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use crate::{
-    store::command::Command,
+    directory::command::Command,
     testing::{ADMIN, World},
 };
 use bulkhead_model::{

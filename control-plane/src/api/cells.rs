@@ -7,15 +7,16 @@ use super::{
     operations,
 };
 use crate::{
-    domain::{cell, disks},
-    limits::{CERTIFICATE_BYTES_MAX, LABEL_CHARS_MAX},
-    provision::{ProvisionError, local::files::to_toml},
-    reconcile::headroom,
-    store::{
+    directory::{
         DirectoryError,
         command::{Command, DisasterCommand, Refusal, moves::MoveCommand},
         read, record,
+        rules::cell,
     },
+    domain::disks,
+    limits::{CERTIFICATE_BYTES_MAX, LABEL_CHARS_MAX},
+    provision::{ProvisionError, local::files::to_toml},
+    reconcile::headroom,
 };
 use axum::{
     Json,

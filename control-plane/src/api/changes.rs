@@ -2,9 +2,9 @@
 
 use super::{Api, error::Failure, names};
 use crate::{
-    domain::{cell, periods},
+    directory::{read, record::Cell, rules::cell},
+    domain::periods,
     limits::CELLS_SEARCHED_AT_ONCE,
-    store::{read, record::Cell},
 };
 use axum::{
     Json,

@@ -1,13 +1,11 @@
 //! What operators do with a copy that is not a following standby: fail over to it, or give it up.
 
 use super::{Api, error::Failure, locks, moving};
-use crate::{
-    domain::cell,
-    store::{
-        command::{Command, Refusal, moves::MoveCommand, standbys::StandbyCommand},
-        keys, read, read_moves,
-        record::moves::{CopyRecord, CopyState},
-    },
+use crate::directory::{
+    command::{Command, Refusal, moves::MoveCommand, standbys::StandbyCommand},
+    keys, read,
+    record::moves::{CopyRecord, CopyState},
+    rules::cell,
 };
 use bulkhead_model::{
     AccountId, CellId,
@@ -39,12 +37,12 @@ pub(super) async fn choose(
     mut why: String,
 ) -> Result<Usable, Failure> {
     let view = api.directory.view().await?;
-    let mut all: Vec<_> = read_moves::copies(&view, id)?
+    let mut all: Vec<_> = read::moves::copies(&view, id)?
         .into_iter()
         .map(|(cell, copy)| (copy.state != CopyState::Following, cell))
         .collect();
     // A move back has taken over the record of its copy.
-    let undoing = read_moves::running(&view, id)?.filter(|record| record.state.keeps.is_some());
+    let undoing = read::moves::running(&view, id)?.filter(|record| record.state.keeps.is_some());
     all.extend(undoing.map(|record| (false, record.state.to)));
     drop(view);
     all.retain(|(_, cell)| wanted.to.as_ref().is_none_or(|to| to == cell));
@@ -136,7 +134,7 @@ pub(super) async fn release(
 
 /// Deletes an unwanted copy in its cell, unless a move or a failover has taken it over. The reconciler then removes its record.
 async fn delete(api: &Api, account: AccountId, cell: &CellId) -> Result<(), Failure> {
-    let record = read_moves::copy(&api.directory.view().await?, account, cell)?;
+    let record = read::moves::copy(&api.directory.view().await?, account, cell)?;
     let record = record.filter(|record| record.state == CopyState::Unwanted);
     let Some((record, link)) = record.zip(api.cells.link(cell, account).await?) else { return Ok(()) };
     let deleted = match record.standby {
@@ -151,7 +149,7 @@ async fn delete(api: &Api, account: AccountId, cell: &CellId) -> Result<(), Fail
 /// The copies, in cells that are in service, of the accounts that are in `lost` or were written off with it.
 pub(super) fn at_stake(view: &dyn Reader, lost: &CellId) -> Result<Vec<CopyAtStake>, StoreError> {
     let mut found = Vec::new();
-    for ((account_id, cell), copy) in read_moves::all_copies(view)? {
+    for ((account_id, cell), copy) in read::moves::all_copies(view)? {
         let home = match read::account(view, account_id)? {
             Some(known) => Some(known.cell),
             None => read::written_off(view, account_id)?.map(|record| record.cell),
@@ -165,7 +163,7 @@ pub(super) fn at_stake(view: &dyn Reader, lost: &CellId) -> Result<Vec<CopyAtSta
 
 /// Refuses a bucket name of a written-off account while a copy of that account exists. A new bucket of that name would replace the copy's.
 pub(super) fn check_name(view: &dyn Reader, name: &str, claimant: AccountId) -> Result<(), Failure> {
-    for ((account, _), _) in read_moves::all_copies(view)? {
+    for ((account, _), _) in read::moves::all_copies(view)? {
         let had_name = view.get(keys::WRITTEN_OFF, &keys::written_off_bucket(account, name))?.is_some();
         if had_name && account != claimant && read::account(view, account)?.is_none() {
             return Err(Failure::conflict("the bucket name belongs to a written-off account that still has a copy"));

@@ -1,10 +1,7 @@
 //! Deleting an account together with its data, and restoring it.
 
 use super::{Api, accounts, error::Failure, extract, locks, operations, write_off};
-use crate::{
-    domain::account,
-    store::{command::Command, read},
-};
+use crate::directory::{command::Command, read, rules::account};
 use axum::{
     Json,
     extract::{Path, Query, State, rejection::QueryRejection},

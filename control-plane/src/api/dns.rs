@@ -1,7 +1,7 @@
 //! `/v1/dns`: the names of accounts and the router addresses they resolve to, for the server of the DNS zone.
 
 use super::{Api, accounts::After, error::Failure};
-use crate::{limits::DNS_NAMES_PER_ANSWER, store::read};
+use crate::{directory::read, limits::DNS_NAMES_PER_ANSWER};
 use axum::{
     Json,
     extract::{Query, State, rejection::QueryRejection},

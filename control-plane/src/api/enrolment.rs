@@ -2,15 +2,15 @@
 
 use super::{Api, access::digest, error::Failure, extract::Body, hosts::hosts};
 use crate::{
-    caller::{self, Caller},
+    directory::{
+        caller::{self, Caller},
+        command::{Command, hosts::HostCommand},
+        read,
+        record::hosts::{HostRecord, Invitation, Turn},
+    },
     domain::hosts::usable,
     host::wire::{AskTerms, Enrol, Enrolled, FleetSecret, Secret, Terms},
     limits::hosts::ENROLMENT_BYTES_MAX,
-    store::{
-        command::{Command, hosts::HostCommand},
-        read_hosts,
-        record::hosts::{HostRecord, Invitation, Turn},
-    },
 };
 use axum::{
     Json, Router,
@@ -32,7 +32,7 @@ impl Api {
 }
 
 async fn invitation(api: &Api, invitation: &Secret, token: Option<&Secret>) -> Result<Invitation, Failure> {
-    let known = read_hosts::invitation(&api.directory.view().await?, &digest(invitation.0.as_bytes()))?;
+    let known = read::hosts::invitation(&api.directory.view().await?, &digest(invitation.0.as_bytes()))?;
     let by = token.map(|token| digest(token.0.as_bytes()));
     usable(known, by.as_deref(), api.env.clock.wall()).map_err(Failure::forbidden)
 }
@@ -53,7 +53,7 @@ async fn enrol(State(api): State<Api>, Body(enrol): Body<Enrol>) -> Result<Json<
     let Enrol { invitation, name, address, token, public_key, build, machine, runs_control_plane } = enrol;
     let group = api.directory.replica().status();
     let recorded =
-        read_hosts::hosts(&api.directory.local_view())?.into_iter().filter_map(|(_, host)| host.control_plane);
+        read::hosts::hosts(&api.directory.local_view())?.into_iter().filter_map(|(_, host)| host.control_plane);
     let last = group.members.iter().chain(&group.learners).map(|member| member.node).chain(recorded).max();
     let node = runs_control_plane.unwrap_or(NodeId(last.map_or(1, |last| last.0 + 1)));
     let record = HostRecord {

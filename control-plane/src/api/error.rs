@@ -2,9 +2,8 @@
 
 use crate::{
     cells::CellError,
-    domain::account::InvalidAccount,
+    directory::{DirectoryError, command::Refusal, rules::account::InvalidAccount},
     provision::ProvisionError,
-    store::{DirectoryError, command::Refusal},
 };
 use axum::{
     Json,

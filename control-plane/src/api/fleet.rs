@@ -2,14 +2,13 @@
 
 use super::{Api, cells, error::Failure};
 use crate::{
+    directory::{read, record, rules::cell},
     domain::{
-        cell,
         headroom::Need,
         regions::{self, Region},
     },
     limits::OUTAGE_LASTING,
     reconcile::headroom::{HeadroomConfig, by_region, count},
-    store::{read, read_moves, record},
 };
 use axum::{Json, extract::State};
 use bulkhead_model::{
@@ -30,7 +29,7 @@ pub async fn show(State(api): State<Api>) -> Result<Json<Fleet>, Failure> {
     });
     let (headroom_percent, next) = scarcest.unwrap_or_default();
     let floor_percent = Some(api.headroom.floor_percent).filter(|floor| *floor > 0);
-    let drains = read_moves::drains(&view)?;
+    let drains = read::moves::drains(&view)?;
     let is_drained = |id: &CellId| drains.iter().any(|(drained, _)| drained == id);
     let cells = all.into_iter().map(|(id, record)| one(&api, is_drained(&id), id, record)).collect();
     Ok(Json(Fleet { cells, headroom_percent, floor_percent, next, headroom }))

@@ -1,7 +1,10 @@
 //! Gauges of the fleet that are read at each scrape, so that a removed cell has none.
 
 use super::{Api, slo};
-use crate::{domain::cell, limits::OPERATIONS_CHECKED, store::read};
+use crate::{
+    directory::{read, rules::cell},
+    limits::OPERATIONS_CHECKED,
+};
 use bulkhead_model::api::control_plane::OperationState;
 use bulkhead_replica::StoreError;
 use bulkhead_service::telemetry::Metrics;

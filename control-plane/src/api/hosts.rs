@@ -8,19 +8,17 @@ use super::{
     routes::{Call, Routes},
 };
 use crate::{
-    caller,
-    domain::{
-        keys,
-        turns::{Fleet, Next},
+    directory::{
+        caller,
+        command::{Command, Refusal, hosts::HostCommand},
+        read,
+        record::hosts::{Turn, Wish},
     },
+    domain::turns::{Fleet, Next},
     host::wire::{Answer, Host, Invite, Invited, Report, Secret},
     limits::hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
     provision::hosts::Hosts,
-    store::{
-        command::{Command, Refusal, hosts::HostCommand},
-        read, read_hosts,
-        record::hosts::{Turn, Wish},
-    },
+    secrets,
 };
 use axum::{
     Json,
@@ -86,7 +84,7 @@ async fn invite(
     }
     let fingerprint =
         tls::fingerprint(&hosts.ca()?).ok_or_else(|| Failure::failed("the CA's file holds no certificate"))?;
-    let (token, expires_at) = (keys::secret(&api.env.rng), api.env.clock.wall().plus(Duration::from_secs(seconds)));
+    let (token, expires_at) = (secrets::secret(&api.env.rng), api.env.clock.wall().plus(Duration::from_secs(seconds)));
     propose(&api, HostCommand::InviteHost { digest: digest(token.as_bytes()), az, roles, seconds }).await?;
     let invited = Invited { token: Secret(token), fingerprint, control_plane: hosts.control_plane(), expires_at };
     Ok((StatusCode::CREATED, Json(invited)))
@@ -167,7 +165,7 @@ async fn resume(State(api): State<Api>, Path(name): Path<String>) -> Result<Json
 
 async fn turn(api: Api, given: String, next: impl FnOnce(&Turn) -> Option<Turn>) -> Result<Json<Host>, Failure> {
     let name: HostName = extract::id(&given)?;
-    let known = read_hosts::host(&api.directory.view().await?, &name)?;
+    let known = read::hosts::host(&api.directory.view().await?, &name)?;
     if let Some(from) = known.map(|record| record.turn)
         && let Some(to) = next(&from)
     {
@@ -186,7 +184,7 @@ async fn report(State(api): State<Api>, Body(report): Body<Report>) -> Result<Js
     // An old copy of the directory might order a living node to stop.
     api.relies_on_routing().await?;
     let view = api.directory.view().await?;
-    let record = read_hosts::host(&view, &name)?.ok_or_else(|| Refusal::NoSuchHost(name.clone()))?;
+    let record = read::hosts::host(&view, &name)?.ok_or_else(|| Refusal::NoSuchHost(name.clone()))?;
     let certificate = is_due.then(|| hosts.certificate(&name, &record)).transpose()?;
     Ok(Json(Answer { orders: hosts.orders(&view, &name, &record)?, certificate }))
 }

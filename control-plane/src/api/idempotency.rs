@@ -5,13 +5,13 @@
 
 use super::error::Failure;
 use crate::{
-    caller::Caller,
-    limits::{BODY_BYTES_MAX, IDEMPOTENCY_KEY_CHARS_MAX, IDEMPOTENT_BYTES_MAX},
-    store::{
+    directory::{
         Directory, DirectoryError,
+        caller::Caller,
         command::{Command, Done},
         record::Answered,
     },
+    limits::{BODY_BYTES_MAX, IDEMPOTENCY_KEY_CHARS_MAX, IDEMPOTENT_BYTES_MAX},
 };
 use axum::{
     body::{self, Body},

@@ -8,10 +8,9 @@ use super::{
     extract::{self, Body},
 };
 use crate::{
-    caller,
     cells::CellError,
-    store::{
-        DirectoryError,
+    directory::{
+        DirectoryError, caller,
         command::{Command, Refusal},
         format, read,
     },

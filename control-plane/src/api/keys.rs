@@ -2,14 +2,14 @@
 
 use super::{Api, accounts, error::Failure, extract};
 use crate::{
-    domain::keys,
-    reconcile::accounts as reconciler,
-    store::{
+    directory::{
         DirectoryError,
         command::{Command, Refusal},
         read,
         record::KeyState,
     },
+    reconcile::accounts as reconciler,
+    secrets,
 };
 use axum::{
     Json,
@@ -95,7 +95,7 @@ async fn switch(
 }
 
 async fn another(api: &Api, account: AccountId) -> Result<CreatedKey, Failure> {
-    let (key, secret) = (keys::access_key_id(&api.env.rng), keys::secret(&api.env.rng));
+    let (key, secret) = (secrets::access_key_id(&api.env.rng), secrets::secret(&api.env.rng));
     api.directory.propose(Command::CreateKey { account, key: key.clone() }).await?;
     let new = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
     if let Err(error) = reconciler::deliver(&api.directory, &api.cells, account, Some(new)).await {

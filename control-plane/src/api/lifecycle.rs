@@ -3,7 +3,7 @@
 use super::{Api, error::Failure, extract};
 use crate::{
     cells::CellError,
-    store::{DirectoryError, command::Refusal, read},
+    directory::{DirectoryError, command::Refusal, read},
 };
 use axum::{
     Json,

@@ -1,6 +1,6 @@
 //! The control plane's API, `/v1`: one file per resource, on the types in [`bulkhead_model::api::control_plane`].
 //!
-//! Translates between HTTP and the directory; decisions are in [`crate::domain`] and [`crate::store::apply`].
+//! Translates between HTTP and the directory; decisions are in [`crate::domain`] and [`crate::machine`].
 
 mod access;
 mod accounts;
@@ -65,6 +65,7 @@ pub use gauges::with_gauges;
 use crate::{
     cells::Cells,
     certification::Certifier,
+    directory::Directory,
     dns::DnsConfig,
     expiries::Expiries,
     limits::BODY_BYTES_MAX,
@@ -72,7 +73,6 @@ use crate::{
     publish::Publisher,
     reconcile::{headroom::HeadroomConfig, health::HealthWatch, moves::MovesConfig, watch::Watch},
     recovery::Standing,
-    store::Directory,
 };
 use access::Gatekeeper;
 use axum::{Json, Router, extract::DefaultBodyLimit, middleware};

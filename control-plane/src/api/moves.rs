@@ -8,14 +8,14 @@ use super::{
     routes::{Call, Routes},
 };
 use crate::{
-    caller,
-    limits::MOVES_SHOWN,
-    reconcile,
-    store::{
+    directory::{
+        caller,
         command::Refusal,
-        read, read_moves,
+        read,
         record::moves::{CopyRecord, CopyState, MoveRecord, Phase, Purpose},
     },
+    limits::MOVES_SHOWN,
+    reconcile,
 };
 use axum::{
     Json,
@@ -87,7 +87,7 @@ async fn begin(
             is_failover: false,
         }));
     }
-    let running = read_moves::running(&api.directory.view().await?, id)?;
+    let running = read::moves::running(&api.directory.view().await?, id)?;
     let is_repeated = running.is_some_and(|running| wanted.to.as_ref().is_none_or(|to| *to == running.state.to));
     if !is_repeated {
         moving::begin(&api, id, wanted.to).await?;
@@ -103,7 +103,7 @@ pub(super) async fn show(State(api): State<Api>, Path(account): Path<String>) ->
 
 async fn latest(api: &Api, id: AccountId) -> Result<MoveRecord, Failure> {
     let view = api.directory.view().await?;
-    let found = read_moves::latest(&view, id)?;
+    let found = read::moves::latest(&view, id)?;
     if found.is_none() {
         read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     }
@@ -133,7 +133,7 @@ async fn cancel(State(api): State<Api>, Path(account): Path<String>) -> Result<J
 
 async fn undo(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
-    let (record, copies) = (latest(&api, id).await?, read_moves::copies(&api.directory.view().await?, id)?);
+    let (record, copies) = (latest(&api, id).await?, read::moves::copies(&api.directory.view().await?, id)?);
     // The undo itself has taken over the copy.
     if record.state.keeps.is_some() && !record.state.has_ended() {
         return Ok(Json(shown(&api, id, record).await));
@@ -167,7 +167,7 @@ async fn release(
     query: Result<Query<Release>, QueryRejection>,
 ) -> Result<Json<Vec<KeptCopy>>, Failure> {
     let (account, Query(Release { force })) = (extract::id(&account)?, query.map_err(Failure::invalid)?);
-    let mut copies = read_moves::copies(&api.directory.view().await?, account)?;
+    let mut copies = read::moves::copies(&api.directory.view().await?, account)?;
     let exists = read::account(&api.directory.view().await?, account)?.is_some();
     let is_given_up = |copy: &CopyRecord| copy.phase().is_none_or(|phase| !exists && phase != Phase::Deposed);
     copies.retain(|(_, copy)| copy.standby.is_none() || force && is_given_up(copy));
@@ -184,7 +184,7 @@ async fn release(
 async fn list(State(api): State<Api>) -> Result<Json<Moves>, Failure> {
     let view = api.directory.view().await?;
     let (running, mut ended, copies) =
-        (read_moves::all_running(&view)?, read_moves::all_ended(&view)?, read_moves::all_copies(&view)?);
+        (read::moves::all_running(&view)?, read::moves::all_ended(&view)?, read::moves::all_copies(&view)?);
     drop(view);
     ended.sort_by_key(|(_, record)| std::cmp::Reverse(record.since));
     let all = running.into_iter().chain(ended.into_iter().take(MOVES_SHOWN));

@@ -2,21 +2,21 @@
 
 use super::{Api, cells, error::Failure, placing};
 use crate::{
-    domain::{
-        cell,
-        headroom::{self, Load},
-        moves::{self, Target},
-    },
-    limits::LEFT_OUT_MAX,
-    store::{
+    directory::{
         DirectoryError,
         command::{Command, Refusal, moves::MoveCommand},
-        read, read_backups, read_moves,
+        read,
         record::{
             Account, Cell,
             moves::{CopyState, Phase},
         },
+        rules::{cell, load::Load},
     },
+    domain::{
+        headroom,
+        moves::{self, Target},
+    },
+    limits::LEFT_OUT_MAX,
 };
 use bulkhead_model::{
     AccountId, CellId,
@@ -68,7 +68,7 @@ pub async fn plan(api: &Api, id: AccountId, to: Option<CellId>) -> Result<Plan, 
 /// The regions of an account's standbys.
 fn standby_regions(api: &Api, view: &dyn Reader, id: AccountId) -> Result<Vec<String>, StoreError> {
     let mut regions = Vec::new();
-    for (cell, _) in read_moves::copies(view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
+    for (cell, _) in read::moves::copies(view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
         regions.extend(read::cell(view, &cell)?.map(|record| record.region(api.provisioner.region()).to_owned()));
     }
     Ok(regions)
@@ -88,7 +88,7 @@ pub(super) async fn plan_in(
     if let Some(to) = to.as_ref().filter(|to| known.iter().all(|(cell, _)| cell != *to)) {
         return Err(Refusal::NoSuchCell(to.clone()).into());
     }
-    let running = read_moves::running(&view, id)?.map(|record| moves::is_moving(id, &record.state));
+    let running = read::moves::running(&view, id)?.map(|record| moves::is_moving(id, &record.state));
     if let Some(why) = running.or_else(|| moves::cannot_move(&account)) {
         return Err(refused(why));
     }
@@ -154,16 +154,16 @@ fn refuses(
         seen: api.watch.figures(cell, record),
         has_copy: follows(view, id, cell)?,
         is_apart: is_apart.unwrap_or(false),
-        is_drained: read_moves::drain(view, cell)?.is_some(),
-        is_taken: read_moves::copy(view, id, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
-            || read_backups::has_copy(view, id, cell)?,
+        is_drained: read::moves::drain(view, cell)?.is_some(),
+        is_taken: read::moves::copy(view, id, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
+            || read::backups::has_copy(view, id, cell)?,
     };
     let down = || cells::down(api, cell, record).map(|why| format!("it is down: {why}"));
     Ok(target.refuses(account, room, api.env.clock.wall()).or_else(down))
 }
 
 fn follows(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool, StoreError> {
-    Ok(read_moves::copy(view, account, cell)?.is_some_and(|copy| copy.state == CopyState::Following))
+    Ok(read::moves::copy(view, account, cell)?.is_some_and(|copy| copy.state == CopyState::Following))
 }
 
 /// An account in a cell, or why the cell does not say.
@@ -199,7 +199,7 @@ pub async fn proposals(api: &Api) -> Result<Vec<ProposedMove>, DirectoryError> {
             let (id, holds) =
                 (large.account, Figures { bytes: large.bytes, objects: large.objects, ..Figures::default() });
             let Some(account) = read::account(&view, id)?.filter(|account| account.cell == source.0) else { continue };
-            if read_moves::running(&view, id)?.is_some() || moves::cannot_move(&account).is_some() {
+            if read::moves::running(&view, id)?.is_some() || moves::cannot_move(&account).is_some() {
                 continue;
             }
             let apart = standby_regions(api, &view, id)?;

@@ -1,7 +1,7 @@
 //! Accounts in addresses may be named by their email address or their name. Both are replaced by the id before a call is routed.
 
 use super::{access::Gatekeeper, error::Failure};
-use crate::{domain::account::unique_email, store::Directory, store::read};
+use crate::directory::{Directory, read, rules::account::unique_email};
 use axum::{
     extract::Request,
     middleware::Next,

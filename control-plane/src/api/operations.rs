@@ -2,13 +2,13 @@
 
 use super::{Api, error::Failure, extract};
 use crate::{
-    limits::AUDIT_PER_ANSWER,
-    store::{
+    directory::{
         DirectoryError,
         command::{Done, Refusal},
         read,
         record::OperationRecord,
     },
+    limits::AUDIT_PER_ANSWER,
 };
 use axum::{
     Json,

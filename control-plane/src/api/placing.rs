@@ -2,13 +2,15 @@
 
 use super::{Api, cells, error::Failure};
 use crate::{
-    domain::{account, cell, keys, placement, regions},
-    limits::{LABEL_CHARS_MAX, LEFT_OUT_MAX, PLACEMENT_ATTEMPTS, REGIONS_MAX},
-    store::{
+    directory::{
         DirectoryError,
         command::{self, Candidate, Command, Done, Refusal},
         format, read, record,
+        rules::{account, cell},
     },
+    domain::{placement, regions},
+    limits::{LABEL_CHARS_MAX, LEFT_OUT_MAX, PLACEMENT_ATTEMPTS, REGIONS_MAX},
+    secrets,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, Blueprint, CellId,
@@ -33,7 +35,7 @@ pub struct Reserved {
 pub async fn reserve(api: &Api, wanted: &CreateAccount) -> Result<Reserved, Failure> {
     let mut last = Refusal::NoCellFits { why: "there is no cell; stamp one with `bulkhead cell stamp`".into() };
     for _ in 0..PLACEMENT_ATTEMPTS {
-        let (account, key) = (account::random_id(&api.env.rng), keys::access_key_id(&api.env.rng));
+        let (account, key) = (account::random_id(&api.env.rng), secrets::access_key_id(&api.env.rng));
         let Candidates { near, defaults, left_out, regions } = candidates(api, account, wanted).await?;
         let place = command::PlaceAccount {
             account,

@@ -2,15 +2,15 @@
 
 use super::{Api, error::Failure, extract, status};
 use crate::{
+    directory::{
+        command::{Command, RecoveryStep},
+        read,
+        record::fleet::Recovery as Stage,
+    },
     limits::{FINISH_WAIT, NAMED_NODES_MAX, POLL_PAUSE},
     recovery::{
         beginning::CellAt,
         copy::{self, CopyError},
-    },
-    store::{
-        command::{Command, RecoveryStep},
-        read,
-        record::fleet::Recovery as Stage,
     },
 };
 use axum::{

@@ -5,7 +5,7 @@ use super::{
     error::Failure,
     extract::{self, Body},
 };
-use crate::store::{
+use crate::directory::{
     command::{Command, Refusal},
     read,
     record::Account as Record,

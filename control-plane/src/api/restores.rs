@@ -7,7 +7,7 @@ use super::{
     identities::{audit, home, refused},
     routes::{Call, Routes},
 };
-use crate::domain::cell::time;
+use crate::directory::rules::cell::time;
 use axum::{
     Json,
     extract::{Path, State},

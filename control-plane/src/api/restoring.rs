@@ -2,14 +2,15 @@
 
 use super::{Api, backups, cells, error::Failure, moving};
 use crate::{
-    domain::{cell, headroom},
+    directory::{
+        command::{Refusal, backups::BackupCommand},
+        read,
+        record::backups::RestoreRecord,
+        rules::cell,
+    },
+    domain::headroom,
     limits::{LEFT_OUT_MAX, backups::EPOCHS_SKIPPED},
     reconcile::{backup_target, backups::propose},
-    store::{
-        command::{Refusal, backups::BackupCommand},
-        read, read_backups, read_moves, read_tombstones,
-        record::backups::RestoreRecord,
-    },
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
@@ -57,7 +58,7 @@ pub async fn begin(api: &Api, id: AccountId, wanted: BeginBackupRestore) -> Resu
             let (cell, after) = choose(api, (id, &point), named, &regions).await?;
             *to = Some(cell.clone());
             // An account that was purged must return at an epoch that its tombstone does not cover.
-            let tombstone = read_tombstones::account(&api.directory.view().await?, id)?;
+            let tombstone = read::tombstones::account(&api.directory.view().await?, id)?;
             let after = tombstone.map_or(after, |tombstone| after.max(tombstone.epoch));
             // A drill must leave the cell able to take the account at its present epoch.
             Some((cell, known.map_or(Epoch(last.epoch.max(after).0 + EPOCHS_SKIPPED), |known| known.epoch)))
@@ -71,12 +72,16 @@ pub async fn begin(api: &Api, id: AccountId, wanted: BeginBackupRestore) -> Resu
 /// The time of the last backup that this fleet has written to its present target.
 async fn last_backup(api: &Api, id: AccountId) -> Result<Option<Timestamp>, Failure> {
     let view = api.directory.view().await?;
-    let (since, record) = (read_backups::plan(&view)?.since, read_backups::backup(&view, id)?);
+    let (since, record) = (read::backups::plan(&view)?.since, read::backups::backup(&view, id)?);
     Ok(record.and_then(|record| record.backup.last).map(|last| last.at).filter(|at| *at >= since))
 }
 
 /// The account, if the restore needs it to exist.
-async fn check(api: &Api, id: AccountId, what: &Restored) -> Result<Option<crate::store::record::Account>, Failure> {
+async fn check(
+    api: &Api,
+    id: AccountId,
+    what: &Restored,
+) -> Result<Option<crate::directory::record::Account>, Failure> {
     let view = api.directory.view().await?;
     let known = read::account(&view, id)?;
     match (what, &known) {
@@ -117,7 +122,7 @@ async fn choose(
     // An account that names no regions stays in the one that it was in.
     let was_in = all.iter().find(|(cell, _)| *cell == point.cell).map(|(_, record)| record.region(own));
     let room = Figures { accounts: 1, bytes: point.bytes, objects: point.objects, requests: 0 };
-    let running = read_backups::all_restoring(&view)?;
+    let running = read::backups::all_restoring(&view)?;
     let (mut open, mut left_out) = (Vec::new(), Vec::new());
     for (cell, record) in
         all.iter().filter(|(cell, record)| named.as_ref().map_or(cell::is_routed(&record.state), |named| named == cell))
@@ -130,10 +135,10 @@ async fn choose(
         let is_allowed = is_own || named.is_some() && home.is_none();
         let why = match () {
             () if !cell::is_routed(&record.state) => Some(format!("it is {}", cell::name(&record.state))),
-            () if home.as_ref() == Some(cell) || read_moves::copy(&view, id, cell)?.is_some() => {
+            () if home.as_ref() == Some(cell) || read::moves::copy(&view, id, cell)?.is_some() => {
                 Some("it has the account, or a copy of it".into())
             }
-            () if read_moves::drain(&view, cell)?.is_some() || record.state == CellState::Draining => {
+            () if read::moves::drain(&view, cell)?.is_some() || record.state == CellState::Draining => {
                 Some("it is being drained".into())
             }
             () if !is_allowed => Some(format!("it is in {region}, where the account's data may not be")),

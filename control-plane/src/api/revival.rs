@@ -8,14 +8,14 @@ use super::{
     error::Failure,
 };
 use crate::{
-    caller,
-    domain::account::unique_email,
+    directory::{
+        caller,
+        command::{Command, moves::MoveCommand},
+        read,
+        rules::account::unique_email,
+    },
     limits::backups::EPOCHS_SKIPPED,
     reconcile::failover_names,
-    store::{
-        command::{Command, moves::MoveCommand},
-        read, read_backups, read_moves, read_tombstones,
-    },
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch,
@@ -31,7 +31,7 @@ use bulkhead_replica::Reader;
 pub(super) async fn run(api: &Api, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
     let view = api.directory.view().await?;
     let Some(from) = read::written_off(&view, id)?.map(|record| record.cell) else { return Ok(None) };
-    let (home, copies) = (read::account(&view, id)?.map(|known| known.cell), read_moves::copies(&view, id)?);
+    let (home, copies) = (read::account(&view, id)?.map(|known| known.cell), read::moves::copies(&view, id)?);
     if home.is_some_and(|home| copies.iter().all(|(cell, _)| *cell != home)) {
         return Ok(None);
     }
@@ -75,13 +75,13 @@ pub(super) async fn run(api: &Api, id: AccountId, wanted: &BeginFailover) -> Res
 }
 
 fn check(view: &dyn Reader, id: AccountId, from: &CellId) -> Result<(), Failure> {
-    let why = if read_tombstones::purged(view, id)?.is_some() {
+    let why = if read::tombstones::purged(view, id)?.is_some() {
         "it was purged".to_owned()
     } else if read::cell(view, from)?.is_some_and(|cell| cell.state == CellState::Lost) {
         format!("cell {from} is still being written off; try again in a moment")
-    } else if read_backups::restoring(view, id)?.is_some() {
+    } else if read::backups::restoring(view, id)?.is_some() {
         format!("it is being restored from a backup; `bulkhead backup cancel {id}` ends that")
-    } else if read_moves::running(view, id)?.is_some() {
+    } else if read::moves::running(view, id)?.is_some() {
         "its last move is still ending; try again in a moment".to_owned()
     } else {
         return Ok(());
@@ -119,7 +119,7 @@ async fn adopt(api: &Api, link: &Link) -> Result<(), Failure> {
     if read::account(&api.directory.view().await?, account)?.is_none() {
         return Err(refused(account, format!("another account has its email address {} now", held.account.email)));
     }
-    let record = read_moves::copy(&api.directory.view().await?, account, &cell)?;
+    let record = read::moves::copy(&api.directory.view().await?, account, &cell)?;
     if let Some(record) = record {
         api.directory.propose(Command::Move(MoveCommand::ForgetCopy { account, cell, began: record.began })).await?;
     }

@@ -9,6 +9,14 @@ use super::{
     routes::{Call, Routes},
 };
 use crate::{
+    directory::{
+        command::{Command, rollouts::RolloutCommand},
+        format, read,
+        record::{
+            Cell, Vouched,
+            rollout::{BuildRollout, Pace, Proof, RolloutState},
+        },
+    },
     domain::build_rollout::{self, Group, Process},
     host::{
         builds::{self, About, Formats},
@@ -20,14 +28,6 @@ use crate::{
         rollouts::{PROCESSES_MAX, WAVE_REQUESTS_MAX},
     },
     reconcile::rollouts::processes,
-    store::{
-        command::{Command, rollouts::RolloutCommand},
-        format, read,
-        record::{
-            Cell, Vouched,
-            rollout::{BuildRollout, Pace, Proof, RolloutState},
-        },
-    },
 };
 use axum::{Json, extract::State};
 use bulkhead_model::CellId;

@@ -4,11 +4,11 @@
 
 use super::{Api, error::Failure};
 use crate::{
-    limits::{JSON_TABLE_ENTRIES_MAX, ROUTING_JUMP_MAX},
-    store::{
+    directory::{
         command::{Command, RecoveryStep},
         read,
     },
+    limits::{JSON_TABLE_ENTRIES_MAX, ROUTING_JUMP_MAX},
 };
 use axum::{
     Json,

@@ -8,9 +8,9 @@ use super::{
     routes::{Call, Routes},
 };
 use crate::{
+    directory::read,
     host::wire::{ServerOrders, ServerReport},
     provision::terraform::programs::{Supervisors, orders},
-    store::read,
 };
 use axum::{
     Json,

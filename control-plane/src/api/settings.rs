@@ -8,14 +8,14 @@ use super::{
     extract::{self, Body},
 };
 use crate::{
-    domain::setting_rollout::{self, next},
-    limits::{BAKE_SECONDS, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN},
-    reconcile::settings::look,
-    store::{
+    directory::{
         command::{self, Command},
         read,
         record::setting::SettingRecord,
     },
+    domain::setting_rollout::{self, next},
+    limits::{BAKE_SECONDS, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN},
+    reconcile::settings::look,
 };
 use axum::{
     Json,

@@ -2,8 +2,8 @@
 
 use super::{Api, error::Failure, extract};
 use crate::{
-    domain::{cell, slo::window_start},
-    store::{command::Refusal, read, record::Cell},
+    directory::{command::Refusal, read, record::Cell, rules::cell},
+    domain::slo::window_start,
 };
 use axum::{
     Json,

@@ -8,16 +8,16 @@ use super::{
     routes::{Call, Routes},
 };
 use crate::{
-    limits::standbys::{
-        ACCOUNTS_AT_ONCE, DOWN_FOR_FAILOVER, FAILOVER_ASK_PAUSE, FAILOVER_UNSURE_MAX, LAGS_AWAITED, REGIONS_MAX,
-    },
-    store::{
+    directory::{
         command::{Command, Refusal, standbys::StandbyCommand},
-        read, read_backups, read_moves,
+        read,
         record::{
             Account,
             moves::{CopyRecord, Phase, Purpose},
         },
+    },
+    limits::standbys::{
+        ACCOUNTS_AT_ONCE, DOWN_FOR_FAILOVER, FAILOVER_ASK_PAUSE, FAILOVER_UNSURE_MAX, LAGS_AWAITED, REGIONS_MAX,
     },
 };
 use axum::{
@@ -83,15 +83,16 @@ async fn set_regions(
     }
     let cells = read::cells(&view)?;
     let has_cells = |region: &&String| cells.iter().any(|(_, cell)| cell.region(api.provisioner.region()) == *region);
-    let (record, target) = (known(&view, account)?, read_backups::plan(&view)?.target.and_then(|target| target.region));
+    let (record, target) =
+        (known(&view, account)?, read::backups::plan(&view)?.target.and_then(|target| target.region));
     let is_known =
         |region: &&String| has_cells(region) || record.regions.contains(region) || target.as_ref() == Some(region);
     if let Some(region) = wanted.regions.iter().find(|region| !is_known(region)) {
         return Err(Failure::invalid(format!("no cell is in {region:?}; `bulkhead fleet` shows the regions")));
     }
-    let copies = read_moves::copies(&view, account)?.into_iter().map(|(cell, _)| cell);
+    let copies = read::moves::copies(&view, account)?.into_iter().map(|(cell, _)| cell);
     let moving =
-        read_moves::running(&view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]);
+        read::moves::running(&view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]);
     for cell in copies.chain(moving).chain([record.cell]) {
         let region = region_of(&api, &view, &cell)?;
         if !wanted.regions.contains(&region) {
@@ -138,7 +139,7 @@ async fn add(
         )));
     }
     let mut has_one = false;
-    for (cell, _) in read_moves::copies(&view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
+    for (cell, _) in read::moves::copies(&view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
         has_one |= wanted.cell.as_ref().map_or(region_of(&api, &view, &cell)? == region, |wanted| *wanted == cell);
     }
     drop(view);
@@ -164,20 +165,20 @@ async fn remove(State(api): State<Api>, Path((account, cell)): Path<(String, Str
 }
 
 async fn list(State(api): State<Api>) -> Result<Json<Vec<Standby>>, Failure> {
-    let copies = read_moves::all_copies(&api.directory.view().await?)?;
+    let copies = read::moves::all_copies(&api.directory.view().await?)?;
     shown(&api, copies).await.map(Json)
 }
 
 async fn of_account(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Vec<Standby>>, Failure> {
     let (id, view) = (extract::id(&account)?, api.directory.view().await?);
     known(&view, id)?;
-    let copies = read_moves::copies(&view, id)?.into_iter().map(|(cell, copy)| ((id, cell), copy)).collect();
+    let copies = read::moves::copies(&view, id)?.into_iter().map(|(cell, copy)| ((id, cell), copy)).collect();
     drop(view);
     shown(&api, copies).await.map(Json)
 }
 
 /// The standbys among these copies. Their lags are asked of both cells, as far as time allows.
-async fn shown(api: &Api, copies: Vec<(read_moves::CopyId, CopyRecord)>) -> Result<Vec<Standby>, Failure> {
+async fn shown(api: &Api, copies: Vec<(read::moves::CopyId, CopyRecord)>) -> Result<Vec<Standby>, Failure> {
     let (view, mut all) = (api.directory.local_view(), Vec::new());
     for ((account_id, cell), copy) in copies.into_iter().filter(|(_, copy)| copy.standby.is_some()) {
         let state = match copy.phase() {
@@ -226,8 +227,8 @@ async fn fail_over(
         return Ok(Json(revived));
     }
     let view = api.directory.view().await?;
-    let (home, running) = (known(&view, id)?.cell, read_moves::running(&view, id)?);
-    let mut following: Vec<_> = read_moves::copies(&view, id)?
+    let (home, running) = (known(&view, id)?.cell, read::moves::running(&view, id)?);
+    let mut following: Vec<_> = read::moves::copies(&view, id)?
         .into_iter()
         .filter(|(_, copy)| copy.phase() == Some(Phase::Following))
         .map(|(cell, _)| cell)
@@ -310,11 +311,11 @@ async fn last_failover(
 ) -> Result<Json<Failover>, Failure> {
     let (account_id, Query(Page { page })) = (extract::id(&account)?, query.map_err(Failure::invalid)?);
     let view = api.directory.view().await?;
-    let last = read_moves::failovers(&view, account_id)?.into_iter().max_by_key(|(_, record)| record.epoch);
+    let last = read::moves::failovers(&view, account_id)?.into_iter().max_by_key(|(_, record)| record.epoch);
     let none =
         || Failure::not_found(format!("account {account_id} has had no failover that could leave changes behind"));
     let (from, record) = last.ok_or_else(none)?;
-    let changes = read_moves::unsent(&view, account_id, &from, page)?.map(|page| page.0).unwrap_or_default();
+    let changes = read::moves::unsent(&view, account_id, &from, page)?.map(|page| page.0).unwrap_or_default();
     let (unsent, why) = record.unsent.map_or((None, None), |(count, why)| (Some(count), why));
     Ok(Json(Failover {
         account_id,
@@ -331,7 +332,7 @@ async fn last_failover(
 
 /// Why a cell must not be written off yet: some of its accounts could be saved.
 pub(super) fn could_fail_over(view: &dyn Reader, cell: &CellId) -> Result<Option<String>, StoreError> {
-    for ((account, _), copy) in read_moves::all_copies(view)? {
+    for ((account, _), copy) in read::moves::all_copies(view)? {
         if copy.phase() == Some(Phase::Following)
             && read::account(view, account)?.is_some_and(|known| known.cell == *cell)
         {

@@ -1,10 +1,7 @@
 //! `/v1/status`: the control plane as this node sees it.
 
 use super::{Api, error::Failure};
-use crate::{
-    domain::cell,
-    store::{DirectoryError, read},
-};
+use crate::directory::{DirectoryError, read, rules::cell};
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::{Process, Status};
 use bulkhead_service::build;

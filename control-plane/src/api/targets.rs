@@ -1,7 +1,7 @@
 //! `/v1/targets`: where every process of the fleet has its metrics, in the form of Prometheus' HTTP service discovery.
 
 use super::{Api, error::Failure};
-use crate::{domain::cell, store::read};
+use crate::directory::{read, rules::cell};
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::{MetricsTarget, Process};
 

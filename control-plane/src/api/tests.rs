@@ -2,7 +2,7 @@
 
 use crate::{
     api::Tokens,
-    store::{keys::FAMILIES, read},
+    directory::{keys::FAMILIES, read},
     testing::{ADMIN, MACHINE, World},
 };
 use bulkhead_model::{

@@ -7,8 +7,8 @@ use super::{
     extract::Body,
 };
 use crate::{
-    domain::keys,
-    store::{command::Command, read},
+    directory::{command::Command, read},
+    secrets,
 };
 use axum::{
     Extension, Json,
@@ -29,10 +29,10 @@ pub async fn create(
         Failure::invalid(format!("{:?} is not a valid token name: 1 to 32 characters of a-z, 0-9 and '-'", wanted.name))
     };
     let name: CellId = wanted.name.parse().map_err(|_| accepted())?;
-    if [FIRST_TOKEN, "machine", crate::caller::ITSELF].contains(&name.as_str()) {
+    if [FIRST_TOKEN, "machine", crate::directory::caller::ITSELF].contains(&name.as_str()) {
         return Err(Failure::invalid(format!("{name} has another meaning in the audit log; choose another name")));
     }
-    let token = keys::token(&api.env.rng);
+    let token = secrets::token(&api.env.rng);
     let digest = digest(token.as_bytes());
     api.directory.propose(Command::CreateToken { name: name.to_string(), role: wanted.role, digest }).await?;
     Ok((StatusCode::CREATED, Json(CreatedToken { name: name.to_string(), role: wanted.role, token })))
@@ -65,7 +65,7 @@ pub async fn revoke(
     Path(name): Path<String>,
 ) -> Result<StatusCode, Failure> {
     let command = match name.as_str() {
-        FIRST_TOKEN if crate::caller::name() == FIRST_TOKEN => {
+        FIRST_TOKEN if crate::directory::caller::name() == FIRST_TOKEN => {
             return Err(Failure::conflict(
                 "the first token cannot revoke itself, or nobody might get in: make another with `bulkhead token create --name NAME --role admin`, and revoke it with that",
             ));

@@ -7,9 +7,9 @@ use super::{
     routes::{Call, Routes},
 };
 use crate::{
+    directory::{command::Refusal, read, record::moves::Phase},
     limits::standbys::ABANDONED_MAX,
     reconcile::deposed::Known,
-    store::{command::Refusal, read, read_moves, record::moves::Phase},
 };
 use axum::{
     Json,
@@ -60,7 +60,7 @@ async fn home(api: &Api, account: AccountId) -> Result<Link, Failure> {
 
 fn awaited(view: &dyn Reader, account: AccountId) -> Result<Vec<AwaitedCell>, StoreError> {
     let deposed =
-        read_moves::copies(view, account)?.into_iter().filter(|(_, copy)| copy.phase() == Some(Phase::Deposed));
+        read::moves::copies(view, account)?.into_iter().filter(|(_, copy)| copy.phase() == Some(Phase::Deposed));
     Ok(deposed.map(|(cell, copy)| AwaitedCell { cell, why: copy.trouble }).collect())
 }
 
@@ -143,7 +143,7 @@ async fn abandon(State(api): State<Api>, Path(account): Path<String>) -> Result<
 
 /// Refuses to delete an account that has no buckets, but kept versions. Its cell would refuse only after the directory has begun.
 pub(super) async fn check_none_kept(api: &Api, account: AccountId) -> Result<(), Failure> {
-    let has_failed_over = !read_moves::failovers(&api.directory.view().await?, account)?.is_empty();
+    let has_failed_over = !read::moves::failovers(&api.directory.view().await?, account)?.is_empty();
     // If the cell does not answer now, its own refusal protects the versions.
     if has_failed_over && page(api, account, String::new()).await.is_ok_and(|(kept, _)| !kept.is_empty()) {
         return Err(Failure::conflict(format!(

@@ -2,8 +2,8 @@
 
 use super::{Api, error::Failure, extract};
 use crate::{
+    directory::{DirectoryError, command::Refusal, read},
     domain::periods,
-    store::{DirectoryError, command::Refusal, read},
 };
 use axum::{
     Json,

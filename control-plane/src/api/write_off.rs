@@ -3,13 +3,13 @@
 use super::{Api, accounts::After, error::Failure, extract, operations};
 use crate::{
     cells::CellError,
-    domain::cell,
-    limits::{ACCOUNTS_PER_ANSWER, AT_STAKE_SHOWN, CELL_CALL_DEADLINE, WRITTEN_OFF_BUCKETS_PER_ANSWER},
-    provision::local::Local,
-    store::{
+    directory::{
         command::{Command, Refusal},
         read, record,
+        rules::cell,
     },
+    limits::{ACCOUNTS_PER_ANSWER, AT_STAKE_SHOWN, CELL_CALL_DEADLINE, WRITTEN_OFF_BUCKETS_PER_ANSWER},
+    provision::local::Local,
 };
 use axum::{
     Json,

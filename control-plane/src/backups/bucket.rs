@@ -8,7 +8,7 @@ use super::{
     store::read_text,
 };
 use crate::{
-    domain::cell::time,
+    directory::rules::cell::time,
     limits::backups::{LIST_REQUESTS_MAX, NAMES_MAX, READ_BYTES_MAX, STORE_RETRY_PAUSE, STORE_TIMEOUT, STORE_TRIES},
     s3::Signer,
 };

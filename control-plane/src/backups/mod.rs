@@ -69,8 +69,8 @@ impl From<Failure> for BackupError {
     }
 }
 
-impl From<crate::store::DirectoryError> for BackupError {
-    fn from(error: crate::store::DirectoryError) -> Self {
+impl From<crate::directory::DirectoryError> for BackupError {
+    fn from(error: crate::directory::DirectoryError) -> Self {
         Self::Unavailable(error.to_string())
     }
 }

@@ -1,10 +1,7 @@
 //! The calls that concern chunks which are damaged on all nodes of a cell.
 
 use super::{CellError, Cells};
-use crate::{
-    domain::cell,
-    store::{DirectoryError, read},
-};
+use crate::directory::{DirectoryError, read, rules::cell};
 use bulkhead_model::{
     CellId,
     api::control_plane::{CellNode, DamagedObject},

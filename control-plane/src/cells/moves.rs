@@ -1,7 +1,7 @@
 //! The calls that concern moves of accounts.
 
 use super::{CellError, Cells};
-use crate::domain::cell;
+use crate::directory::rules::cell;
 use bulkhead_model::{AccountId, CellId, api::cell::LargeAccount};
 use bulkhead_moves::Link;
 use http::Method;

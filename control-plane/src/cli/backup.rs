@@ -3,7 +3,6 @@
 use super::{
     CliError, Connection, Output,
     backup_selection::{self, all_stored},
-    bytes,
     operation::Wait,
     output::{facts, table, time},
     question::{TypedName, Yes},
@@ -12,6 +11,7 @@ use super::{
 use crate::{
     domain::periods::past_moment,
     limits::{MOVE_TOLD_EVERY, RECONCILE_INTERVAL},
+    text::bytes,
 };
 use bulkhead_model::{
     AccountId, CellId,

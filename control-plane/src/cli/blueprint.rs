@@ -3,7 +3,6 @@
 use super::{
     CliError, Output, Settings,
     output::{facts, table},
-    storage::bytes,
 };
 use crate::{
     domain::fit,
@@ -12,6 +11,7 @@ use crate::{
         blueprints::{BUILT_IN, built_in},
         local::files::to_toml,
     },
+    text::bytes,
 };
 use bulkhead_model::{Blueprint, CellId, blueprint::Redundancy, machine};
 use clap::Subcommand;

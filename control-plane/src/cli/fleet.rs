@@ -4,7 +4,7 @@ use super::{
     CliError, Connection, Output, health, moves,
     output::{table, time},
 };
-use crate::domain::cell;
+use crate::directory::rules::cell;
 use bulkhead_model::api::control_plane::{
     BlueprintHeadroom, CellCertificate, CellState, Fleet, FleetCell, FleetDimension,
 };

@@ -3,8 +3,8 @@
 use super::{
     CliError, Connection, Output,
     output::{table, time},
-    storage::bytes,
 };
+use crate::text::bytes;
 use bulkhead_model::{
     CellId, Timestamp,
     api::cell::{BucketLifecycle, CellLifecycle, LifecyclePass, RuleOutcome},

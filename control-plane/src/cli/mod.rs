@@ -55,7 +55,6 @@ pub use error::CliError;
 pub use fleet::certificate;
 pub use operation::{Wait, watch};
 pub use output::Output;
-pub use storage::bytes;
 #[cfg(any(test, fuzzing))]
 pub use tls::fuzz as fuzz_certificates;
 

@@ -5,10 +5,12 @@ use super::{
     operation::Wait,
     output::{table, time},
     question::Yes,
-    storage::bytes,
     who::Who,
 };
-use crate::limits::{MOVE_TOLD_EVERY, POLL_PAUSE, RECONCILE_INTERVAL};
+use crate::{
+    limits::{MOVE_TOLD_EVERY, POLL_PAUSE, RECONCILE_INTERVAL},
+    text::bytes,
+};
 use bulkhead_model::{
     CellId, Timestamp,
     api::control_plane::{AccountMove, BeginMove, Cell, CellState, KeptCopy, MoveState, Moves, ProposedMove},

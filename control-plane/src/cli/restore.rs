@@ -1,7 +1,7 @@
 //! `bulkhead account rewind --at` and `bulkhead account undo-log`.
 
 use super::{
-    CliError, Connection, Output, bytes,
+    CliError, Connection, Output,
     operation::Wait,
     output::{facts, table, time},
     question::Yes,
@@ -11,6 +11,7 @@ use super::{
 use crate::{
     domain::periods::{exact, past_moment},
     limits::{CHANGES_SHOWN, RESTORE_WATCH_PAUSE},
+    text::bytes,
 };
 use bulkhead_model::api::{
     cell::{

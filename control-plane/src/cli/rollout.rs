@@ -8,6 +8,7 @@ use super::{
 };
 use crate::{
     api::rollouts::{RolloutStatus, StartRollout},
+    directory::record::rollout::{BuildRollout, Pace, RolloutState},
     host::{
         at,
         builds::{self, About},
@@ -17,7 +18,6 @@ use crate::{
         hosts::REPORT_INTERVAL,
         rollouts::{WAVE_REQUESTS, WAVE_SECONDS},
     },
-    store::record::rollout::{BuildRollout, Pace, RolloutState},
 };
 use bulkhead_model::api::control_plane::{Operation, OperationStep};
 use bulkhead_service::env::Clock;

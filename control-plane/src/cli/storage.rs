@@ -1,6 +1,7 @@
 //! How `bulkhead cell show` prints a cell's storage: a row for each node, the extents with the most dead bytes, and the problems.
 
 use super::output::table;
+use crate::text::bytes;
 use bulkhead_model::{
     Timestamp,
     api::{
@@ -146,18 +147,6 @@ pub fn age(now: Timestamp, then: Option<Timestamp>) -> String {
         120..7_200 => format!("{} min ago", seconds / 60),
         7_200..172_800 => format!("{} h ago", seconds / 3_600),
         _ => format!("{} d ago", seconds / 86_400),
-    }
-}
-
-/// A number of bytes in the largest unit of which there is at least one.
-pub fn bytes(bytes: u64) -> String {
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match units.into_iter().find(|(shift, _)| bytes >> shift > 0) {
-        Some((shift, unit)) => {
-            let tenths = (u128::from(bytes) * 10) >> shift;
-            format!("{}.{} {unit}", tenths / 10, tenths % 10)
-        }
-        None => format!("{bytes} B"),
     }
 }
 

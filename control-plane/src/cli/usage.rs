@@ -1,11 +1,11 @@
 //! `bulkhead usage`: what accounts have used.
 
-use super::who::Who;
 use super::{
     CliError, Connection, Output,
     output::{table, time},
-    storage::bytes,
+    who::Who,
 };
+use crate::text::bytes;
 use bulkhead_model::{
     CellId,
     api::{
@@ -141,7 +141,7 @@ async fn of_all(api: &Connection, cell: Option<&CellId>, query: &str) -> Result<
             .get::<Vec<Cell>>("/v1/cells")
             .await?
             .into_iter()
-            .filter(|cell| crate::domain::cell::is_routed(&cell.state))
+            .filter(|cell| crate::directory::rules::cell::is_routed(&cell.state))
             .map(|cell| cell.cell)
             .collect(),
     };

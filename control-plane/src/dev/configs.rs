@@ -5,13 +5,13 @@ use super::{
     layout::{self, Layout},
 };
 use crate::{
-    domain::keys,
     limits::RESTORE_DAYS,
     provision::{
         ProvisionError,
         local::files::{private_dir, replace, to_toml, write_once},
     },
     recovery::Beginning,
+    secrets,
 };
 use bulkhead_model::{Az, NodeId, api::cell::Member};
 use bulkhead_service::{
@@ -155,7 +155,7 @@ pub fn write(layout: &Layout, blueprints: Option<&Path>, choice: Choice, rng: &R
     replace(&layout.control_planes_file(), &format!("{}\n", layout.control_planes))?;
     replace(&layout.port_file(), &format!("{}\n", layout.port))?;
     for token in ["admin.token", "machine.token", "peer.token", "certify.key"] {
-        write_once(&layout.file(token), || keys::token(rng))?;
+        write_once(&layout.file(token), || secrets::token(rng))?;
     }
     let restore_days = restore_days(layout);
     for one in layout.control_planes() {

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     cli::{self, CliError, Connection, Output, Wait},
-    domain::cell,
+    directory::rules::cell,
     limits::{DEV_STAMP_WAIT, DEV_TIMEOUT, NODE_ENDS_MAX, POLL_PAUSE, USAGE_FRESH},
     provision::local::{
         plan,

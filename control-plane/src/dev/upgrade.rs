@@ -4,6 +4,7 @@ use super::{DevError, layout::Layout};
 use crate::{
     api::rollouts::RolloutStatus,
     cli::{CliError, Connection, Wait, rollout},
+    directory::record::rollout::Pace,
     limits::{
         DEV_STAMP_WAIT,
         hosts::CONFIG_CHECK_TIMEOUT,
@@ -14,7 +15,6 @@ use crate::{
         process::{Processes, Spec},
         run_file::RunFile,
     },
-    store::record::rollout::Pace,
 };
 use bulkhead_service::build;
 use std::{fs, io, path::Path, process::Stdio};

@@ -2,17 +2,21 @@
 //!
 //! One process restarts at a time, and only while the others of its group are ready and have all their copies. So no group loses two AZs.
 
-use super::{cell, waves};
+use super::waves;
 use crate::{
-    cli::bytes,
+    directory::{
+        record::{
+            Cell,
+            hosts::node_name,
+            rollout::{BuildRollout, Instance, Reached, Restart, RolloutState, Wave},
+        },
+        rules::cell,
+    },
     host::wire::Running,
     limits::rollouts::{
         LEAK_BYTES, LEAK_TIMES, RESTART_PATIENCE_MAX, RESTART_PATIENCE_MIN, RESTART_TIMES, RESTARTS_KEPT,
     },
-    store::record::{
-        Cell,
-        rollout::{BuildRollout, Instance, Reached, Restart, RolloutState, Wave},
-    },
+    text::bytes,
 };
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
@@ -50,11 +54,6 @@ pub struct Process {
     /// A node has all the copies that it should have.
     pub is_whole: bool,
     pub is_leader: bool,
-}
-
-/// The name of a node's process, such as `c1-2`.
-pub fn node_name(cell: &CellId, node: NodeId) -> String {
-    format!("{cell}-{node}")
 }
 
 impl Process {
@@ -189,7 +188,7 @@ impl Facts<'_> {
         self.processes.iter().find(|process| process.name == name)
     }
 
-    fn cell(&self, id: &CellId) -> Option<&Cell> {
+    pub fn cell(&self, id: &CellId) -> Option<&Cell> {
         self.cells.iter().find(|(known, _)| known == id).map(|(_, cell)| cell)
     }
 

@@ -1,7 +1,7 @@
 //! Tests of rollouts on a fleet whose processes take two steps to start.
 
 use super::*;
-use crate::store::{apply::hosts_tests::node, record::rollout::Pace};
+use crate::{directory::record::rollout::Pace, machine::hosts_tests::node};
 
 fn id(name: &str) -> CellId {
     name.parse().expect("a label")

@@ -7,7 +7,7 @@
 //! A cell with tenants cannot be certified again. Its own certificate stays valid for its machines, however old it is. If its nodes now run another
 //! build, that build must be proven for the blueprint, in any cell ([`vouched`]).
 
-use crate::store::record::Certified;
+use crate::directory::record::Certified;
 use bulkhead_model::{
     CellId, Timestamp, VerifyingKey,
     certificate::{self, Certificate, Expectations, ParseError, Reference, Statement},

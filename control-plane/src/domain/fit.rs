@@ -42,7 +42,8 @@ pub fn propose(name: &str, hosts: &[Host]) -> Result<Blueprint, String> {
             })?,
         );
     }
-    let least = |of: fn(&(u64, &crate::host::wire::Machine)) -> u64| chosen.iter().map(of).min().unwrap_or(0);
+    let least =
+        |of: fn(&(u64, &crate::directory::record::hosts::Machine)) -> u64| chosen.iter().map(of).min().unwrap_or(0);
     let (cores, memory) =
         (least(|(_, machine)| machine.cores).min(CORES_MAX), least(|(_, machine)| machine.memory_bytes));
     let filled = least(|(free, _)| *free) / 100 * PLANNED_PERCENT / 100 * FILLED_PERCENT_MAX;

@@ -1,9 +1,9 @@
 //! Which machine may become a host or leave, and which host takes a node. Pure.
 
 use crate::{
-    cli::bytes,
+    directory::record::hosts::{HostRecord, Invitation, Turn, Wish},
     host::wire::{Report, ports},
-    store::record::hosts::{HostRecord, Invitation, Turn, Wish},
+    text::bytes,
 };
 use bulkhead_model::{Az, Blueprint, HostName, NodeId, Timestamp, api::control_plane::CellNode, machine};
 use std::net::SocketAddr;
@@ -44,7 +44,7 @@ pub fn usable(
         None => Err(format!("this fleet knows no such token. Was the whole line copied? {another}")),
         Some(known) if known.used_by.as_deref().is_some_and(|by| Some(by) != token_digest) => Err(USED.into()),
         Some(known) if known.expires < now => {
-            Err(format!("this token was valid until {}: {another}", super::cell::time(known.expires)))
+            Err(format!("this token was valid until {}: {another}", crate::directory::rules::cell::time(known.expires)))
         }
         Some(known) => Ok(known),
     }

@@ -1,8 +1,6 @@
 //! Pure decisions: placement, validation, claims, lifecycles. No I/O, no clock. The modules know records, but not the store.
 
-pub mod account;
 pub mod build_rollout;
-pub mod cell;
 pub mod certificate_gate;
 pub mod claims;
 #[cfg(test)]
@@ -13,7 +11,6 @@ pub mod fit;
 pub mod headroom;
 pub mod health;
 pub mod hosts;
-pub mod keys;
 pub mod moves;
 pub mod outage;
 pub mod periods;

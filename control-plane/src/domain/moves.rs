@@ -1,7 +1,9 @@
 //! Which account may move to which cell, and which moves are worth proposing. Pure.
 
-use super::{cell, headroom::Load};
-use crate::store::record::{Account, Cell};
+use crate::directory::{
+    record::{Account, Cell},
+    rules::{cell, load::Load},
+};
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
     api::control_plane::{AccountState, CellState, ClosedBy, Dimension, Figures},
@@ -86,7 +88,7 @@ pub fn relieves(holds: Figures, source: &Load, target: &Load) -> Option<String> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{domain::headroom::SOFT_LIMITS, limits::ACCOUNT_SHARE_PERCENT};
+    use crate::{directory::rules::load::SOFT_LIMITS, limits::ACCOUNT_SHARE_PERCENT};
 
     #[test]
     fn only_an_account_over_its_share_is_proposed_and_never_back_again() {

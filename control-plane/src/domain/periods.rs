@@ -43,7 +43,7 @@ pub fn past_moment(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, 
 
 /// A moment to the millisecond, as [`moment`] reads it.
 pub fn exact(at: Timestamp) -> String {
-    super::cell::time(at).replace('Z', &format!(".{:03}Z", at.0 % 1_000))
+    crate::directory::rules::cell::time(at).replace('Z', &format!(".{:03}Z", at.0 % 1_000))
 }
 
 fn date_or_time(text: &str) -> Option<OffsetDateTime> {
@@ -126,7 +126,7 @@ mod tests {
     fn shown(from: &str, to: &str, by: By) -> Result<Vec<String>, String> {
         let read = |text: &str| (!text.is_empty()).then(|| parse("from", text)).transpose();
         let bounds = bounds(read(from)?, read(to)?, by, NOW)?;
-        Ok(bounds.iter().map(|bound| crate::domain::cell::time(*bound)).collect())
+        Ok(bounds.iter().map(|bound| crate::directory::rules::cell::time(*bound)).collect())
     }
 
     #[test]

@@ -3,36 +3,12 @@
 //! The proposer computes the candidates and sends them in the command, so that replicas of different builds cannot disagree. Only the comparison of
 //! headroom happens inside `apply`. The ring must not change by accident: see the golden vectors.
 
-use crate::limits::{PLACEMENT_CANDIDATES, RING_POINTS, SOFT_LIMIT_PERCENT};
+use crate::{
+    directory::rules::load::AccountLoad,
+    limits::{PLACEMENT_CANDIDATES, RING_POINTS},
+};
 use bulkhead_model::{AccountId, CellId};
 use consistent_hash::{DefaultHash, Node, StaticHashRing};
-
-/// Reserved accounts and capacity of a cell.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Load {
-    /// Accounts reserved, those being created included.
-    pub accounts: u64,
-    /// Accounts the cell is declared to hold.
-    pub capacity: u64,
-}
-
-impl Load {
-    /// Number of accounts at which the cell is closed to new ones.
-    pub fn soft_limit(self) -> u64 {
-        self.capacity.saturating_mul(SOFT_LIMIT_PERCENT) / 100
-    }
-
-    /// Whether another account fits below the soft limit.
-    pub fn has_room(self) -> bool {
-        self.accounts < self.soft_limit()
-    }
-
-    /// Whether a larger share of this cell is free than of `other`. Exact: compares fractions without dividing.
-    fn has_more_headroom_than(self, other: Self) -> bool {
-        let free = |load: Self| u128::from(load.soft_limit().saturating_sub(load.accounts));
-        free(self) * u128::from(other.soft_limit()) > free(other) * u128::from(self.soft_limit())
-    }
-}
 
 /// The hash ring of some cells. Building it takes milliseconds for hundreds of cells, so it is kept while the cells stay the same.
 #[derive(Debug)]
@@ -65,8 +41,8 @@ pub fn candidates(account: AccountId, eligible: &[CellId]) -> Vec<CellId> {
 }
 
 /// The position of the candidate with room and the most headroom; the earlier one when equal. `None` when none has room.
-pub fn choose(candidates: &[Load]) -> Option<usize> {
-    let mut best: Option<(usize, Load)> = None;
+pub fn choose(candidates: &[AccountLoad]) -> Option<usize> {
+    let mut best: Option<(usize, AccountLoad)> = None;
     for (position, &load) in candidates.iter().enumerate().filter(|(_, load)| load.has_room()) {
         if best.is_none_or(|(_, leader)| load.has_more_headroom_than(leader)) {
             best = Some((position, load));
@@ -122,8 +98,8 @@ mod tests {
 
     #[test]
     fn the_cell_with_the_most_headroom_wins_and_a_tie_keeps_the_order_of_the_ring() {
-        let load = |accounts, capacity| Load { accounts, capacity };
-        let table: [(&[Load], Option<usize>); 6] = [
+        let load = |accounts, capacity| AccountLoad { accounts, capacity };
+        let table: [(&[AccountLoad], Option<usize>); 6] = [
             (&[], None),
             (&[load(70, 100)], None),
             (&[load(69, 100)], Some(0)),

@@ -1,13 +1,16 @@
 //! Whether standbys, backups and drills are as recent as they should be. Pure.
 
-use super::{cell::time, health::Found};
+use super::health::Found;
 use crate::{
     backups::days,
-    limits::standbys::IN_SYNC_OLD,
-    store::record::{
-        backups::{BackupPlan, BackupRecord},
-        moves::{CopyRecord, Phase},
+    directory::{
+        record::{
+            backups::{BackupPlan, BackupRecord},
+            moves::{CopyRecord, Phase},
+        },
+        rules::cell::time,
     },
+    limits::standbys::IN_SYNC_OLD,
 };
 use bulkhead_model::{
     AccountId, CellId, Timestamp,

@@ -1,6 +1,9 @@
 //! The results of a cell's probes over [`SLO_DAYS`], and its error budgets. Pure. The directory stores these types.
 
-use crate::limits::{BREACHES_MAX, PROBES_FAIL_AFTER, PROBES_FRESH, SLO_DAYS};
+use crate::{
+    directory::command::probes::{Counts, ProbeNote},
+    limits::{BREACHES_MAX, PROBES_FAIL_AFTER, PROBES_FRESH, SLO_DAYS},
+};
 use bulkhead_model::{
     CellId, Timestamp,
     api::slo::{Breach, Budget, CellSlo},
@@ -12,33 +15,6 @@ use std::collections::BTreeMap;
 const DAY_MS: u64 = 24 * 3_600_000;
 /// Latencies are promised at the 99th percentile.
 const SLOW_PER_MILLION: u64 = 10_000;
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
-    pub requests: u64,
-    pub failed: u64,
-    pub slow: u64,
-}
-
-impl Counts {
-    #[must_use]
-    pub fn plus(self, other: Self) -> Self {
-        Self {
-            requests: self.requests + other.requests,
-            failed: self.failed + other.failed,
-            slow: self.slow + other.slow,
-        }
-    }
-}
-
-/// The probes of a cell since the last note.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProbeNote {
-    pub counts: Counts,
-    /// A failed or slow request of the last round.
-    pub symptom: Option<String>,
-    pub cause: Option<String>,
-}
 
 /// All that is kept of a cell's probes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,7 +1,6 @@
 //! The next step for a cell that is being stamped or removed. Pure.
 
-use super::cell;
-use crate::limits::CERTIFICATION_DEADLINE;
+use crate::{directory::rules::cell, limits::CERTIFICATION_DEADLINE};
 use bulkhead_model::{CellId, api::control_plane::CellState};
 use std::time::Duration;
 

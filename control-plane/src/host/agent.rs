@@ -8,10 +8,11 @@ use super::{
     configs::{Configs, Service},
     home::{self, Home, Identity},
     machine,
-    wire::{Action, CONTROL_PLANE, Duty, NodeRef, NodeSetup, Orders, ProcessReport, ROUTER, Report},
+    wire::{Action, CONTROL_PLANE, Duty, NodeSetup, Orders, ProcessReport, ROUTER, Report},
 };
 use crate::{
     dev::last_words,
+    directory::record::hosts::NodeRef,
     limits::hosts::{CONFIG_CHECK_TIMEOUT, LOG_BYTES_MAX},
     provision::local::{
         files::{private_dir, replace, write_once},

@@ -3,9 +3,12 @@
 use super::{
     agent::Agent,
     home::{Home, Identity},
-    wire::{Action, Builds, Duty, NodeOrder, NodeRef, NodeSetup, Orders, Report, Secret},
+    wire::{Action, Builds, Duty, NodeOrder, NodeSetup, Orders, Report, Secret},
 };
-use crate::store::apply::hosts_tests::{node, record};
+use crate::{
+    directory::record::hosts::NodeRef,
+    machine::hosts_tests::{node, record},
+};
 use bulkhead_model::Timestamp;
 use bulkhead_service::Env;
 use std::{fs, os::unix::fs::PermissionsExt as _};

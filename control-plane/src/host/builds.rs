@@ -8,8 +8,8 @@ use super::{
     wire::Running,
 };
 use crate::{
+    directory::format,
     limits::hosts::{BUILD_NAME_MAX, BUILDS_KEPT, CONFIG_CHECK_TIMEOUT},
-    store::format,
 };
 use bulkhead_service::{build, directory, durable};
 use schemars::JsonSchema;

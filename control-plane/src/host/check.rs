@@ -4,14 +4,15 @@ use super::{
     HostError,
     home::Home,
     machine,
-    wire::{Machine, Roles, Terms, ports},
+    wire::{Terms, ports},
 };
 use crate::{
-    cli::bytes,
+    directory::record::hosts::{Machine, Roles},
     limits::{
         CLOCK_APART,
         hosts::{DISK_BYTES_MIN, MEMORY_BYTES_ADVISED, MEMORY_BYTES_MIN, REACH_TIMEOUT, SYNCS_ADVISED, SYNCS_MIN},
     },
+    text::bytes,
 };
 use bulkhead_service::{build, env::Clock};
 use serde::Serialize;

@@ -3,9 +3,10 @@
 use super::{
     HostError, builds,
     home::{self, Home, Identity},
-    wire::{CONTROL_PLANE, FleetSecret, NodeRef, NodeSetup, Orders, ROUTER, ports},
+    wire::{CONTROL_PLANE, FleetSecret, NodeSetup, Orders, ROUTER, ports},
 };
 use crate::{
+    directory::record::hosts::NodeRef,
     limits::RESTORE_DAYS,
     provision::local::{
         addresses,

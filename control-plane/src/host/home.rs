@@ -10,10 +10,11 @@
 
 use super::{
     HostError, at,
-    wire::{FleetSecret, NodeRef, Orders},
+    wire::{FleetSecret, Orders},
 };
 use crate::{
     dev::certificates,
+    directory::record::hosts::NodeRef,
     provision::local::{files, process::Processes},
 };
 use bulkhead_model::{Az, HostName};

@@ -2,8 +2,11 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use crate::{domain::build_rollout::node_name, store::record::rollout::Instance};
-use bulkhead_model::{Az, CellId, HostName, NodeId, Timestamp, api::control_plane::CellNode};
+use crate::directory::record::{
+    hosts::{Machine, NodeRef, Roles},
+    rollout::Instance,
+};
+use bulkhead_model::{Az, CellId, HostName, NodeId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -58,14 +61,6 @@ impl FleetSecret {
             Roles { .. } => &[MachineToken],
         }
     }
-}
-
-/// What a host runs beside the node of a cell, which any host may get.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-pub struct Roles {
-    pub control_plane: bool,
-    pub router: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -134,18 +129,6 @@ pub struct Enrolled {
     pub domains: Vec<String>,
 }
 
-/// A machine, as it was measured when it joined.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Machine {
-    /// A digest of `/etc/machine-id`, if it has one.
-    pub id: Option<String>,
-    pub cores: u64,
-    pub memory_bytes: u64,
-    /// Small writes per second, each followed by `fdatasync`, on the slowest disk.
-    pub syncs_per_second: u64,
-    pub write_bytes_per_second: u64,
-}
-
 /// What a host is to run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Orders {
@@ -195,21 +178,6 @@ pub enum Duty {
     Rest { boot: String },
     /// The host is removed: stop everything for good.
     Leave,
-}
-
-/// A node of a cell. `requested` tells the cell from every other of its name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct NodeRef {
-    pub cell: CellId,
-    pub requested: Timestamp,
-    pub node: CellNode,
-}
-
-impl NodeRef {
-    /// The name of its process, such as `c1-2`.
-    pub fn name(&self) -> String {
-        node_name(&self.cell, self.node.node)
-    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

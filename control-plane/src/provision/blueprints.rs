@@ -5,10 +5,7 @@ use super::{
     ProvisionError,
     local::files::{blueprint_file, private_dir, replace, to_toml},
 };
-use crate::{
-    domain::cell,
-    store::{read, record::Cell},
-};
+use crate::directory::{read, record::Cell, rules::cell};
 use bulkhead_model::{Blueprint, CellId, api::control_plane::CellState};
 use bulkhead_replica::Reader;
 use std::{

@@ -14,7 +14,7 @@ use super::{
     },
     tokens::Tokens,
 };
-use crate::{limits::CERTIFICATE_BYTES_MAX, store::record::Cell};
+use crate::{directory::record::Cell, limits::CERTIFICATE_BYTES_MAX};
 use bulkhead_model::{CellId, NodeId, Timestamp, certification::Profile};
 use bulkhead_service::{env::Clock, tls::TlsConfig};
 use std::{

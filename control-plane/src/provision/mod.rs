@@ -15,8 +15,8 @@ pub mod terraform;
 pub mod tokens;
 
 use crate::{
+    directory::{Directory, DirectoryError, record::Cell},
     host::{HostError, wire::FleetSecret},
-    store::{Directory, DirectoryError, record::Cell},
 };
 use blueprints::Blueprints;
 use bulkhead_model::{Blueprint, CellId, api::control_plane::CellNode, blueprint::BlueprintError};

@@ -3,7 +3,7 @@
 //! Every call may be repeated, also by another node of the control plane after a crash. None waits for a machine: it says what it waits for, and is made again.
 
 use super::ProvisionError;
-use crate::store::record::Cell;
+use crate::directory::record::Cell;
 use async_trait::async_trait;
 use bulkhead_model::{Blueprint, CellId, NodeId, api::control_plane::CellNode};
 use std::{collections::BTreeSet, time::Duration};

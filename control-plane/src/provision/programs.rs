@@ -1,7 +1,7 @@
 //! A provisioner's part in rollouts. The rollout's record says which build each process is to run, and which one may be restarted for it.
 
 use super::ProvisionError;
-use crate::{domain::build_rollout::Process, store::record::rollout::BuildRollout};
+use crate::{directory::record::rollout::BuildRollout, domain::build_rollout::Process};
 use async_trait::async_trait;
 use std::path::PathBuf;
 

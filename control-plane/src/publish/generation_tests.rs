@@ -2,7 +2,7 @@
 //! history and the restored one.
 
 use crate::{
-    store::command::{Command, DisasterCommand, RecoveryStep},
+    directory::command::{Command, DisasterCommand, RecoveryStep},
     testing::World,
 };
 use bulkhead_model::FleetId;

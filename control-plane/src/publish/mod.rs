@@ -4,14 +4,14 @@
 //! for two tables, even if the directory goes back in time: see [`Publisher::begin_generation`].
 
 use crate::{
-    domain::cell,
-    limits::{CHANGES_PER_ANSWER, FEED_CONFIRM, PUBLISH_INTERVAL},
-    store::{
+    directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand},
         format, read,
         record::{Cell, fleet::Recovery},
+        rules::cell,
     },
+    limits::{CHANGES_PER_ANSWER, FEED_CONFIRM, PUBLISH_INTERVAL},
 };
 use bulkhead_model::{
     RoutingTable,

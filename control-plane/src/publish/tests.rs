@@ -1,10 +1,9 @@
 //! Tests that the feed and the snapshot lead to the same table.
 
 use super::{Publisher, snapshot};
-use crate::store::{
-    apply::tests::{Fleet, account, cell, key},
-    command::Command,
-    read,
+use crate::{
+    directory::{command::Command, read},
+    machine::tests::{Fleet, account, cell, key},
 };
 use bulkhead_model::{ClaimId, RoutingTable};
 use proptest::{collection::vec, prelude::*};

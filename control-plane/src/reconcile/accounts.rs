@@ -5,14 +5,14 @@
 use super::LeaderSchedule;
 use crate::{
     cells::{CellError, Cells},
-    limits::{CREATION_GRACE, RECONCILE_BATCH},
-    store::{
+    directory::{
         Directory, DirectoryError,
         command::Command,
         keys::Unsettled,
         read,
         record::{Account, KeyState},
     },
+    limits::{CREATION_GRACE, RECONCILE_BATCH},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, Timestamp,

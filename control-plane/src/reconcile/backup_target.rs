@@ -4,7 +4,7 @@ use super::backups::propose;
 use crate::{
     api::Api,
     backups::{Archive, BackupError, Note},
-    store::{command::backups::BackupCommand, read, read_backups, read_tombstones},
+    directory::{command::backups::BackupCommand, read},
 };
 use bulkhead_model::{AccountId, Epoch, FleetId};
 use bulkhead_replica::Reader;
@@ -24,10 +24,10 @@ pub fn fleet(view: &dyn Reader) -> Result<FleetId, BackupError> {
 /// [`BackupError::ReadOnly`] if the target belongs to another fleet.
 pub async fn claim(api: &Api, archive: &mut Archive) -> Result<(), BackupError> {
     let view = api.directory.view().await?;
-    let (fleet, since) = (fleet(&view)?, read_backups::plan(&view)?.since);
+    let (fleet, since) = (fleet(&view)?, read::backups::plan(&view)?.since);
     drop(view);
     let has_backups = || {
-        let all = read_backups::all(&api.directory.local_view())?;
+        let all = read::backups::all(&api.directory.local_view())?;
         Ok(all.iter().any(|(_, record)| record.backup.last.as_ref().is_some_and(|last| last.at >= since)))
     };
     archive.claim(fleet, since, has_backups).await
@@ -54,7 +54,7 @@ pub(super) async fn end_chain(
 /// When the directory cannot be read or changed.
 pub async fn back_up_now(api: &Api, account: AccountId) -> Result<(), BackupError> {
     let view = api.directory.view().await?;
-    let is_backed_up = read_backups::backup(&view, account)?.is_some_and(|record| !record.is_stopped)
+    let is_backed_up = read::backups::backup(&view, account)?.is_some_and(|record| !record.is_stopped)
         && read::account(&view, account)?.is_some();
     drop(view);
     if is_backed_up {
@@ -70,14 +70,14 @@ pub(super) struct Purges(Mutex<BTreeSet<(AccountId, Epoch)>>);
 impl Purges {
     /// Copies the tombstones of accounts to their backups, so that a fleet that is rebuilt from the target alone does not revive them.
     pub(super) async fn record(&self, api: &Api) -> Result<(), BackupError> {
-        let Some(target) = read_backups::plan(&api.directory.local_view())?.target else { return Ok(()) };
+        let Some(target) = read::backups::plan(&api.directory.local_view())?.target else { return Ok(()) };
         let mut archive = Archive::open(target, &api.env).await?;
         match claim(api, &mut archive).await {
             Err(BackupError::ReadOnly(_)) => return Ok(()),
             claimed => claimed?,
         }
         for account in archive.accounts().await? {
-            let Some(tombstone) = read_tombstones::purged(&api.directory.local_view(), account)? else { continue };
+            let Some(tombstone) = read::tombstones::purged(&api.directory.local_view(), account)? else { continue };
             let purge = (account, tombstone.epoch);
             if !self.0.lock().contains(&purge) {
                 archive.note_purge(account).await?;

@@ -9,18 +9,18 @@ use crate::{
         Archive, BackupError, days,
         writer::{self, Source},
     },
+    directory::{
+        DirectoryError,
+        command::{Command, backups::BackupCommand},
+        read,
+        record::backups::{BackupPlan, BackupRecord},
+    },
     domain::moves::cannot_move,
     limits::{
         RECONCILE_INTERVAL,
         backups::{
             BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, CLEANUPS_AT_ONCE, DRILL_RETRY_PAUSE, DUE_LOOK, RESTORES_AT_ONCE,
         },
-    },
-    store::{
-        DirectoryError,
-        command::{Command, backups::BackupCommand},
-        read, read_backups,
-        record::backups::{BackupPlan, BackupRecord},
     },
 };
 use bulkhead_model::{
@@ -53,7 +53,7 @@ pub async fn propose(api: &Api, command: BackupCommand) -> Result<(), DirectoryE
 pub async fn run(mut schedule: LeaderSchedule, api: Api) {
     let stopping = api.env.tasks.stopping();
     while schedule.next().await.is_some() {
-        let is_used = read_backups::plan(&api.directory.local_view()).map_or(true, |plan| plan.target.is_some());
+        let is_used = read::backups::plan(&api.directory.local_view()).map_or(true, |plan| plan.target.is_some());
         if is_used && let Some(Some(Err(error))) = stopping.run_until_cancelled(schedule.led(work(&api))).await {
             tracing::warn!(%error, "the backups of accounts could not be read");
         }
@@ -65,10 +65,10 @@ async fn work(api: &Api) -> Result<(), DirectoryError> {
     let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
     let (mut due, mut looked) = (VecDeque::new(), None);
     while api.standing.doubt(&api.directory)?.is_none() {
-        let (plan, now) = (read_backups::plan(&api.directory.local_view())?, api.env.clock.now());
+        let (plan, now) = (read::backups::plan(&api.directory.local_view())?, api.env.clock.now());
         let looks = looked.is_none_or(|(revision, at)| revision != plan.revision || now >= at + DUE_LOOK);
         if looks {
-            let mut all = read_backups::all(&api.directory.local_view())?;
+            let mut all = read::backups::all(&api.directory.local_view())?;
             all.retain(|(_, record)| is_due(&plan, record, api.env.clock.wall()));
             all.sort_by_key(|(_, record)| record.backup.due);
             (due, looked) = (all.into_iter().map(|(account, _)| account).collect(), Some((plan.revision, now)));
@@ -106,7 +106,7 @@ fn next(api: &Api, begun: &BTreeSet<Work>, due: &mut VecDeque<AccountId>) -> Res
         let first = due.iter().position(|account| !begun.contains(&Work::Backup(*account)));
         next.extend(first.and_then(|first| due.remove(first)).map(Work::Backup));
     }
-    let mut waiting = read_backups::all_restoring(&api.directory.local_view())?;
+    let mut waiting = read::backups::all_restoring(&api.directory.local_view())?;
     waiting.retain(|(account, _)| !begun.contains(&Work::Restore(*account)));
     let running = begun.iter().filter(|work| matches!(work, Work::Restore(_))).count();
     let waiting = waiting.iter().map(|(account, record)| (*account, &record.restore.outcome)).collect();
@@ -134,7 +134,7 @@ fn is_due(plan: &BackupPlan, BackupRecord { backup, is_stopped }: &BackupRecord,
 async fn back_up(api: &Api, account: AccountId) -> Result<(), BackupError> {
     let view = api.directory.view().await?;
     let (plan, record, known) =
-        (read_backups::plan(&view)?, read_backups::backup(&view, account)?, read::account(&view, account)?);
+        (read::backups::plan(&view)?, read::backups::backup(&view, account)?, read::account(&view, account)?);
     drop(view);
     let began = api.env.clock.wall();
     let Some((target, record)) = plan.target.clone().zip(record.filter(|record| is_due(&plan, record, began))) else {
@@ -157,8 +157,8 @@ async fn back_up(api: &Api, account: AccountId) -> Result<(), BackupError> {
         (api.directory.clone(), target.to.clone(), Duration::from_secs(u64::from(target.every_hours) * 3_600));
     let is_wanted = Box::new(move || {
         let view = directory.local_view();
-        let is_same = read_backups::plan(&view).is_ok_and(|plan| plan.target.is_some_and(|target| target.to == to));
-        is_same && matches!(read_backups::backup(&view, account), Ok(Some(BackupRecord { is_stopped: false, .. })))
+        let is_same = read::backups::plan(&view).is_ok_and(|plan| plan.target.is_some_and(|target| target.to == to));
+        is_same && matches!(read::backups::backup(&view, account), Ok(Some(BackupRecord { is_stopped: false, .. })))
     });
     let source = Source {
         link,
@@ -201,7 +201,7 @@ async fn make(api: &Api, target: BackupTarget, source: &Source) -> Result<Backup
 async fn upkeep(api: &Api) -> Result<(), BackupError> {
     tokio::time::sleep(DUE_LOOK).await;
     let (view, now) = (api.directory.local_view(), api.env.clock.wall());
-    let (plan, all, mut new) = (read_backups::plan(&view)?, read_backups::all(&view)?, Vec::new());
+    let (plan, all, mut new) = (read::backups::plan(&view)?, read::backups::all(&view)?, Vec::new());
     let known: BTreeSet<_> = all.iter().map(|(account, _)| *account).collect();
     if !plan.scopes.is_empty() {
         read::each_account(&view, |id, account| {
@@ -210,7 +210,7 @@ async fn upkeep(api: &Api) -> Result<(), BackupError> {
             new.extend((is_wanted && !known.contains(&id) && cannot_move(&account).is_none()).then_some(id));
         })?;
     }
-    let is_drilling = read_backups::all_restoring(&view)?
+    let is_drilling = read::backups::all_restoring(&view)?
         .iter()
         .any(|(_, record)| matches!(record.restore.what, Restored::Drill { .. }));
     drop(view);

@@ -5,12 +5,12 @@ use super::known_answers::Load;
 use crate::{
     api::Api,
     cells::CellError,
+    directory::record::rollout::{BuildRollout, Wave},
     domain::{
         build_rollout::{Group, Process},
         comparison::{Comparison, Verdict},
     },
     limits::CELL_CALL_DEADLINE,
-    store::record::rollout::{BuildRollout, Wave},
 };
 use bulkhead_model::{
     CellId, NodeId,

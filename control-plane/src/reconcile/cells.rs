@@ -7,8 +7,15 @@ use super::LeaderSchedule;
 use crate::{
     cells::{CellError, Cells},
     certification::Certifier,
+    directory::{
+        Directory, DirectoryError,
+        command::{Command, Refusal},
+        read,
+        record::Cell,
+        rules::cell,
+    },
     domain::{
-        cell, certificate_gate,
+        certificate_gate,
         stamping::{self, Facts, Seen, Step, Trial},
         troubles::Troubles,
     },
@@ -17,12 +24,6 @@ use crate::{
         certifications::Attempt,
         local::{Local, files::to_toml},
         nodes::{Of, Progress},
-    },
-    store::{
-        Directory, DirectoryError,
-        command::{Command, Refusal},
-        read,
-        record::Cell,
     },
 };
 use bulkhead_model::{

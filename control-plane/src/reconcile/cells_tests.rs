@@ -2,6 +2,7 @@
 
 use super::cells::CellKeeper;
 use crate::{
+    directory::{command::Command, read, record::Cell},
     domain::troubles::CANNOT_GO_ON,
     limits::FAILED_PASSES_TOLD,
     provision::{
@@ -13,7 +14,6 @@ use crate::{
         },
     },
     recovery::compare::Held,
-    store::{command::Command, read, record::Cell},
     testing::{BLUEPRINT, BUILD, World},
 };
 use axum::{

@@ -5,14 +5,14 @@
 use super::LeaderSchedule;
 use crate::{
     cells::{CellError, Cells},
-    limits::{CLAIM_PENDING, RECONCILE_BATCH},
-    store::{
+    directory::{
         Directory, DirectoryError,
         command::Command,
         keys::Unsettled,
         read,
         record::{Account, Bucket},
     },
+    limits::{CLAIM_PENDING, RECONCILE_BATCH},
 };
 use bulkhead_model::{
     Timestamp,

@@ -9,13 +9,13 @@ use super::{
 use crate::{
     api::Api,
     cells::CellError,
-    limits::{COPY_FOLLOW_EVERY, COPY_RETRY_PAUSE, TROUBLE_AFTER},
-    store::{
+    directory::{
         DirectoryError,
         command::moves::MoveCommand,
-        read, read_moves,
+        read,
         record::moves::{CopyRecord, CopyState},
     },
+    limits::{COPY_FOLLOW_EVERY, COPY_RETRY_PAUSE, TROUBLE_AFTER},
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{
@@ -46,20 +46,22 @@ struct Seen {
 
 fn look(api: &Api, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
     let view = api.directory.local_view();
-    let Some(record) = read_moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_none()) else {
+    let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_none()) else {
         return Ok(None);
     };
     let home = read::account(&view, account)?.map(|known| known.cell);
     let is_lost = |id| {
-        Ok::<_, DirectoryError>(!read::cell(&view, id)?.is_some_and(|known| crate::domain::cell::runs(&known.state)))
+        Ok::<_, DirectoryError>(
+            !read::cell(&view, id)?.is_some_and(|known| crate::directory::rules::cell::runs(&known.state)),
+        )
     };
-    let is_due = record.until <= api.env.clock.wall() || read_moves::drain(&view, cell)?.is_some();
+    let is_due = record.until <= api.env.clock.wall() || read::moves::drain(&view, cell)?.is_some();
     let made = record.until.minus(api.moves.keep());
     let need = match &home {
         _ if record.state == CopyState::Unwanted || is_lost(cell)? => Need::DiscardIfProven,
         None => Need::DiscardIfProven,
         Some(home) if is_lost(home)? => Need::DiscardIfProven,
-        Some(_) if read_moves::running(&view, account)?.is_some() => Need::Nothing,
+        Some(_) if read::moves::running(&view, account)?.is_some() => Need::Nothing,
         Some(_) if is_due && read::written_off(&view, account)?.is_some_and(|lost| made <= lost.at) => {
             Need::AwaitRelease
         }
@@ -162,7 +164,7 @@ impl Keeper<'_> {
         // From here on no move continues from this copy. A move or failover that has begun meanwhile has taken it over.
         let (state, trouble) = (CopyState::Unwanted, seen.record.trouble.clone());
         propose(self.api, MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble }).await?;
-        let now = read_moves::copy(&self.api.directory.view().await?, account, &cell).map_err(DirectoryError::from)?;
+        let now = read::moves::copy(&self.api.directory.view().await?, account, &cell).map_err(DirectoryError::from)?;
         if now.is_none_or(|now| now.began != began) {
             return Ok(Ok(()));
         }

@@ -6,11 +6,11 @@ use super::LeaderSchedule;
 use crate::{
     api::Api,
     backups::{Archive, BackupError, damage::Repair},
+    directory::read,
     limits::{
         CELL_CALL_DEADLINE,
         damage::{LOST_CHUNKS_LOOK, SEARCH_AGAIN},
     },
-    store::{read, read_backups, read_moves},
 };
 use bulkhead_model::{AccountId, CellId, api::control_plane::BackupTarget};
 use bulkhead_moves::{
@@ -40,7 +40,7 @@ pub async fn run(mut schedule: LeaderSchedule, api: Api) {
 
 /// `searched` says when, and in which target, unrecoverable chunks were last searched for.
 async fn pass(api: &Api, searched: &mut Option<(Instant, Option<BackupTarget>)>) -> Result<(), BackupError> {
-    let (now, target) = (api.env.clock.now(), read_backups::plan(&api.directory.local_view())?.target);
+    let (now, target) = (api.env.clock.now(), read::backups::plan(&api.directory.local_view())?.target);
     let is_due = searched.as_ref().is_none_or(|(at, then)| now >= *at + SEARCH_AGAIN || *then != target);
     let mut work: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for chunk in api.cells.all_lost_chunks().await? {
@@ -61,10 +61,10 @@ async fn pass(api: &Api, searched: &mut Option<(Instant, Option<BackupTarget>)>)
 
 /// The cells that may have data of an account.
 fn holders(view: &dyn Reader, account: AccountId) -> Result<BTreeSet<CellId>, StoreError> {
-    let mut cells: BTreeSet<_> = read_moves::copies(view, account)?.into_iter().map(|(cell, _)| cell).collect();
+    let mut cells: BTreeSet<_> = read::moves::copies(view, account)?.into_iter().map(|(cell, _)| cell).collect();
     cells.extend(read::account(view, account)?.map(|known| known.cell));
     cells.extend(
-        read_moves::running(view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]),
+        read::moves::running(view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]),
     );
     Ok(cells)
 }
@@ -74,7 +74,7 @@ async fn repair(api: &Api, account: AccountId, cell: &CellId, chunks: Vec<LostCh
     let Some(link) = api.cells.link(cell, account).await? else { return Ok(()) };
     let (cells, target) = {
         let view = api.directory.view().await?;
-        (holders(&view, account)?, read_backups::plan(&view)?.target)
+        (holders(&view, account)?, read::backups::plan(&view)?.target)
     };
     let mut repair = Repair { link: link.clone(), lost: chunks, repaired: Vec::new() };
     // One source that does not answer must not keep the others from being asked.

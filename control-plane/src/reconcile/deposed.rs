@@ -9,13 +9,13 @@
 use super::{moves::pace, standbys::propose};
 use crate::{
     api::Api,
-    limits::standbys::{RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
-    store::{
+    directory::{
         DirectoryError,
         command::standbys::StandbyCommand,
-        read, read_moves, read_tombstones,
+        read,
         record::moves::{FailoverRecord, Phase},
     },
+    limits::standbys::{RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
@@ -45,8 +45,8 @@ impl Known {
     /// When the directory cannot be read.
     pub fn read(view: &dyn Reader, account: AccountId, cell: &CellId, epoch: Epoch) -> Result<Self, StoreError> {
         // A directory that was restored from an older copy may have the record of an earlier failover.
-        let record = read_moves::failover(view, account, cell)?.filter(|record| record.epoch >= epoch);
-        let last = read_moves::failovers(view, account)?.into_iter().map(|(_, record)| record.epoch).max();
+        let record = read::moves::failover(view, account, cell)?.filter(|record| record.epoch >= epoch);
+        let last = read::moves::failovers(view, account)?.into_iter().map(|(_, record)| record.epoch).max();
         let created = read::account(view, account)?.map(|known| known.created);
         let is_continued =
             |record: &FailoverRecord| last == Some(record.epoch) && created.is_some_and(|at| at <= record.at);
@@ -76,7 +76,7 @@ pub(super) async fn depose(
     };
     let view = api.directory.view().await?;
     let known = Known::read(&view, old.account, &old.cell, epoch)?;
-    let is_purged = read_tombstones::purged(&view, old.account)?.is_some_and(|tombstone| tombstone.epoch >= epoch);
+    let is_purged = read::tombstones::purged(&view, old.account)?.is_some_and(|tombstone| tombstone.epoch >= epoch);
     drop(view);
     let deposed = async {
         let unsent = match &known.record {
@@ -130,7 +130,7 @@ async fn rescue(api: &Api, pass: Rescue<'_>) -> Result<(), Failure> {
         Err(silent @ Failure::Transient(_)) => return Err(silent),
     };
     // This replaces the reason from the time when the cell was down.
-    let copy = read_moves::copy(&api.directory.local_view(), account, &cell).map_err(transient)?;
+    let copy = read::moves::copy(&api.directory.local_view(), account, &cell).map_err(transient)?;
     if let Some(copy) = copy.filter(|copy| copy.trouble.as_ref() != Some(&why)) {
         tracing::warn!(%account, %cell, why, "a deposed cell keeps an account, because it has versions that no other cell has");
         let (seen, to, trouble) = ((copy.began, Phase::Deposed), Phase::Deposed, Some(why.clone()));

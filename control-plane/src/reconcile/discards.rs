@@ -6,8 +6,8 @@ use super::moves::pace;
 use crate::{
     api::Api,
     cells::CellError,
+    directory::{DirectoryError, read, record::moves::CopyState},
     recovery,
-    store::{DirectoryError, read, read_moves, read_tombstones, record::moves::CopyState},
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
@@ -35,7 +35,7 @@ fn elsewhere(view: &dyn Reader, account: AccountId) -> Result<Elsewhere, StoreEr
     if let Some(known) = read::account(view, account)? {
         return Ok(Elsewhere::Home(known.cell));
     }
-    let tombstone = read_tombstones::purged(view, account)?;
+    let tombstone = read::tombstones::purged(view, account)?;
     Ok(tombstone.map_or(Elsewhere::Unknown, |found| Elsewhere::Deleted(DiscardProof::Tombstone { epoch: found.epoch })))
 }
 
@@ -51,11 +51,11 @@ pub(super) fn last_copy(account: AccountId, cell: &CellId) -> Failure {
 ///
 /// A standby that an operator has removed does not count. Any other unwanted copy does, because a failover marks the target of a running move as unwanted.
 fn missing_source(view: &dyn Reader, copy: &Link, began: Epoch, home: &CellId) -> Result<Option<CellId>, StoreError> {
-    let record = read_moves::copy(view, copy.account, &copy.cell)?;
+    let record = read::moves::copy(view, copy.account, &copy.cell)?;
     if record.is_some_and(|record| record.standby.is_some() && record.state == CopyState::Unwanted) {
         return Ok(None);
     }
-    let last = read_moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
+    let last = read::moves::failovers(view, copy.account)?.into_iter().max_by_key(|(_, record)| record.epoch);
     let missing = last.filter(|(_, record)| record.to == *home && began <= record.epoch && record.unsent.is_none());
     Ok(missing.map(|(from, _)| from).filter(|from| *from != copy.cell))
 }

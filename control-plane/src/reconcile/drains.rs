@@ -4,12 +4,12 @@ use super::moves::propose;
 use crate::{
     api::{Api, moving},
     cells::CellError,
+    directory::{DirectoryError, command::moves::MoveCommand, read},
     domain::moves,
     limits::{
         DRAIN_LOOK, DRAIN_RETRY, DRAIN_SCAN, DRAIN_SCAN_PAUSE, MOVES_FORGOTTEN_AT_ONCE, MOVES_REMEMBERED,
         MOVES_UPKEEP_EVERY,
     },
-    store::{DirectoryError, command::moves::MoveCommand, read, read_moves},
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::Step;
@@ -20,7 +20,7 @@ pub(super) async fn drain(api: &Api, cell: &CellId) -> Result<(), CellError> {
     loop {
         let (is_over, batch) = {
             let view = api.directory.local_view();
-            if read_moves::drain(&view, cell).map_err(DirectoryError::from)?.is_none() {
+            if read::moves::drain(&view, cell).map_err(DirectoryError::from)?.is_none() {
                 return Ok(());
             }
             let record = read::cell(&view, cell).map_err(DirectoryError::from)?;
@@ -46,9 +46,9 @@ pub(super) async fn drain(api: &Api, cell: &CellId) -> Result<(), CellError> {
 /// Whether enough accounts are leaving the cell. Copies that wait for their inspection count too, since the targets keep a feed for each.
 fn is_crowded(api: &Api, cell: &CellId) -> Result<bool, DirectoryError> {
     let view = api.directory.local_view();
-    let moves = read_moves::all_running(&view)?;
+    let moves = read::moves::all_running(&view)?;
     let leaving = moves.iter().filter(|(_, record)| record.state.from == *cell && record.trouble.is_none()).count();
-    let copies = read_moves::all_copies(&view)?;
+    let copies = read::moves::all_copies(&view)?;
     let inspected = copies
         .iter()
         .filter(|((_, of), record)| of == cell && record.trouble.is_none() && record.standby.is_none())
@@ -61,8 +61,8 @@ fn is_due(api: &Api, cell: &CellId, account: AccountId) -> Result<bool, Director
     let is_drained = read::cell(&view, cell)?.is_some_and(|record| moves::is_drainable(&record.state));
     let is_here = read::account(&view, account)?
         .is_some_and(|record| record.cell == *cell && moves::cannot_move(&record).is_none());
-    let began = read_moves::drain(&view, cell)?.map(|drain| drain.since);
-    let has_waited = read_moves::latest(&view, account)?.is_none_or(|last| match last.state.step {
+    let began = read::moves::drain(&view, cell)?.map(|drain| drain.since);
+    let has_waited = read::moves::latest(&view, account)?.is_none_or(|last| match last.state.step {
         Step::Failed { .. } => Some(last.since) < began || last.since.plus(DRAIN_RETRY) <= api.env.clock.wall(),
         _ => last.state.has_ended(),
     });
@@ -82,8 +82,8 @@ pub(super) async fn upkeep(api: &Api) -> Result<(), CellError> {
     let (ended, running) = {
         let view = api.directory.local_view();
         (
-            read_moves::all_ended(&view).map_err(DirectoryError::from)?,
-            read_moves::all_running(&view).map_err(DirectoryError::from)?,
+            read::moves::all_ended(&view).map_err(DirectoryError::from)?,
+            read::moves::all_running(&view).map_err(DirectoryError::from)?,
         )
     };
     let oldest = api.env.clock.wall().minus(api.moves.keep().max(MOVES_REMEMBERED));

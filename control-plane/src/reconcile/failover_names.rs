@@ -6,14 +6,16 @@
 use crate::{
     api::Api,
     cells::CellError,
-    limits::ADOPTED_BUCKETS,
-    recovery::compare::adopted,
-    store::{
+    directory::{
         DirectoryError,
-        command::{Command, RecoveryStep, recovery::AdoptedBucket},
-        read, read_tombstones,
+        command::{
+            Command, RecoveryStep,
+            recovery::{AdoptedBucket, adopted},
+        },
+        read,
         record::{KeyState, moves::MoveRecord},
     },
+    limits::ADOPTED_BUCKETS,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, Epoch,
@@ -33,13 +35,13 @@ pub(crate) async fn deleted(api: &Api, held: Holdings, began: Epoch) -> Result<C
 fn drop_call(view: &dyn Reader, held: Holdings, began: Epoch) -> Result<Call, StoreError> {
     let (account, mut buckets, mut keys) = (held.account.account, Vec::new(), Vec::new());
     for (name, claim) in held.buckets {
-        if read_tombstones::is_bucket_deleted(view, account, (&name, claim), began)? {
+        if read::tombstones::is_bucket_deleted(view, account, (&name, claim), began)? {
             buckets.push(name);
         }
     }
     for key in held.account.keys {
         let is_being_deleted = read::key(view, &key)?.is_some_and(|known| known.state == KeyState::Deleting);
-        if is_being_deleted || read_tombstones::is_key_deleted(view, account, &key)? {
+        if is_being_deleted || read::tombstones::is_key_deleted(view, account, &key)? {
             keys.push(key);
         }
     }
@@ -65,7 +67,7 @@ fn adoption(view: &dyn Reader, cell: &CellId, held: &Holdings) -> Result<(Vec<Re
     let (mut keys, mut buckets, mut conflicts) = (Vec::new(), Vec::new(), Vec::new());
     // The cell serves the account already, so something may have been deleted since it listed these.
     for key in &held.account.keys {
-        if read::key(view, key)?.is_none() && !read_tombstones::is_key_deleted(view, account, key)? {
+        if read::key(view, key)?.is_none() && !read::tombstones::is_key_deleted(view, account, key)? {
             keys.push(key.clone());
         }
     }
@@ -76,7 +78,7 @@ fn adoption(view: &dyn Reader, cell: &CellId, held: &Holdings) -> Result<(Vec<Re
                 known.account
             )),
             Some(known) if known.claim == *claim => {}
-            Some(_) | None if read_tombstones::is_bucket_deleted(view, account, (name, *claim), epoch)? => {}
+            Some(_) | None if read::tombstones::is_bucket_deleted(view, account, (name, *claim), epoch)? => {}
             Some(_) | None => buckets.push(AdoptedBucket { bucket: name.clone(), account, claim: *claim }),
         }
     }

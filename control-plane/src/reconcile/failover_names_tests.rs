@@ -1,10 +1,10 @@
 //! Tests of what a failover drops from the standby, and what the directory takes over from it.
 
 use super::*;
-use crate::store::command::DisasterCommand;
 use crate::{
+    directory::command::DisasterCommand,
+    machine::tests::{Fleet, account, cell, key},
     recovery::compare::tests::held,
-    store::apply::tests::{Fleet, account, cell, key},
 };
 use bulkhead_model::{
     api::cell::HeldAccount,

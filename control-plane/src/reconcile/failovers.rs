@@ -6,13 +6,13 @@ use super::{accounts, failover_names, moves, standbys::propose};
 use crate::{
     api::Api,
     cells::CellError,
-    limits::{MOVE_RETRY_PAUSE, TROUBLE_AFTER},
-    store::{
+    directory::{
         DirectoryError,
         command::{moves::MoveCommand, standbys::StandbyCommand},
-        read_moves,
+        read,
         record::moves::{MoveRecord, Purpose},
     },
+    limits::{MOVE_RETRY_PAUSE, TROUBLE_AFTER},
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
@@ -29,7 +29,7 @@ fn transient(error: impl ToString) -> Failure {
 pub(super) async fn finish(api: &Api, account: AccountId) -> Result<(), CellError> {
     let began = api.env.clock.now();
     loop {
-        let record = read_moves::running(&api.directory.local_view(), account).map_err(DirectoryError::from)?;
+        let record = read::moves::running(&api.directory.local_view(), account).map_err(DirectoryError::from)?;
         let Some(record) = record.filter(|record| record.purpose == Purpose::Failover) else { return Ok(()) };
         let activated = match api.cells.link(&record.state.to, account).await? {
             Some(target) => activate(api, &target, &record).await,

@@ -6,19 +6,19 @@
 use super::{LeaderSchedule, watch::Watch};
 use crate::{
     certification::Certifier,
+    directory::{
+        Directory, DirectoryError,
+        command::{Command, rollouts::RolloutCommand},
+        format, read,
+        record::Cell,
+        rules::cell,
+    },
     domain::{
-        cell,
         headroom::{self, CellHeadroom, Need},
         regions::{self, Region, Standing},
     },
     limits::{OPERATIONS_KEPT, USAGE_INTERVAL, rollouts::UNPROVEN_GRACE},
     provision::Provisioner,
-    store::{
-        Directory, DirectoryError,
-        command::{Command, rollouts::RolloutCommand},
-        format, read,
-        record::Cell,
-    },
 };
 use bulkhead_model::{
     CellId, Timestamp,

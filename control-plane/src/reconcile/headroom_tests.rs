@@ -4,12 +4,12 @@
 
 use super::headroom::{Headroom, HeadroomConfig};
 use crate::{
+    directory::read,
     domain::{
         certificate_gate::tests::{signed, statement},
         headroom::retry_pause,
     },
     limits::STAMP_ATTEMPTS,
-    store::read,
     testing::World,
 };
 use bulkhead_model::api::{

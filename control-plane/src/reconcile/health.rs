@@ -4,21 +4,21 @@
 use crate::{
     api::{Api, fleet},
     cells::CellError,
+    directory::{
+        DirectoryError, read,
+        record::{
+            Cell,
+            moves::{CopyRecord, CopyState, Phase},
+        },
+        rules::cell,
+    },
     domain::{
-        cell,
         disks::compare,
         health::{self, Found, NodeSaid, Spare},
         protection::{self, Coverage},
     },
     limits::{HEALTH_INTERVAL, OPERATIONS_CHECKED, PROBLEMS_MAX},
     recovery::schedule::{self, BackupConfig},
-    store::{
-        DirectoryError, read, read_backups, read_hosts, read_moves,
-        record::{
-            Cell,
-            moves::{CopyRecord, CopyState, Phase},
-        },
-    },
 };
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
@@ -86,7 +86,7 @@ pub async fn current(api: &Api) -> Result<Health, DirectoryError> {
     let now = api.env.clock.wall();
     if let Some(latest) = api.health.latest().filter(|health| health.at.plus(HEALTH_INTERVAL * 2) > now) {
         let view = api.directory.local_view();
-        let (found, _) = of_protection(&view, &read_moves::all_copies(&view)?, now)?;
+        let (found, _) = of_protection(&view, &read::moves::all_copies(&view)?, now)?;
         let is_listed =
             |one: &Found| latest.problems.iter().any(|known| (known.kind, &known.subject) == (one.kind, &one.subject));
         if latest.problems.len() >= PROBLEMS_MAX || found.iter().all(is_listed) {
@@ -125,7 +125,7 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
     if let Some(rollout) = read::rollout(&view)? {
         found.extend(health::of_rollout(&rollout, read::operation(&view, rollout.operation)?.as_ref(), now));
     }
-    let (moves, copies) = (read_moves::all_running(&view)?, read_moves::all_copies(&view)?);
+    let (moves, copies) = (read::moves::all_running(&view)?, read::moves::all_copies(&view)?);
     found.extend(moves.iter().filter_map(|(account, record)| health::of_move(*account, record, now)));
     found.extend(copies.iter().filter_map(|((account, cell), record)| health::of_copy(*account, cell, record, now)));
     let (unprotected, coverage) = of_protection(&view, &copies, now)?;
@@ -159,10 +159,10 @@ pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
 /// Problems of standbys, backups and drills. Also sets their gauges.
 fn of_protection(
     view: &dyn Reader,
-    copies: &[(read_moves::CopyId, CopyRecord)],
+    copies: &[(read::moves::CopyId, CopyRecord)],
     now: Timestamp,
 ) -> Result<(Vec<Found>, Coverage), StoreError> {
-    let (plan, backups, drains) = (read_backups::plan(view)?, read_backups::all(view)?, read_moves::drains(view)?);
+    let (plan, backups, drains) = (read::backups::plan(view)?, read::backups::all(view)?, read::moves::drains(view)?);
     let age = |oldest: Option<Timestamp>| oldest.map_or(0, |at| now.seconds().saturating_sub(at.seconds())) as f64;
     let in_sync = copies.iter().filter_map(|(_, copy)| Some(copy.standby?.in_sync?.at)).min();
     let backed_up = backups.iter().filter_map(|(_, record)| Some(record.backup.last.as_ref()?.at)).min();
@@ -179,7 +179,7 @@ fn of_protection(
 }
 
 /// The copies to which their accounts can fail over.
-fn spares(view: &dyn Reader, copies: &[(read_moves::CopyId, CopyRecord)]) -> Result<Vec<Spare>, StoreError> {
+fn spares(view: &dyn Reader, copies: &[(read::moves::CopyId, CopyRecord)]) -> Result<Vec<Spare>, StoreError> {
     let mut spares = Vec::new();
     // A copy that a move has left has no phase.
     let follows =
@@ -194,7 +194,8 @@ fn spares(view: &dyn Reader, copies: &[(read_moves::CopyId, CopyRecord)]) -> Res
 
 /// The routers and nodes of the control plane that have reported, without the routers of removed hosts.
 fn heard(api: &Api, view: &dyn Reader) -> Result<Vec<(Process, Timestamp)>, StoreError> {
-    let (removed, hosts, mut heard) = (read_hosts::all_removed(view)?, read_hosts::hosts(view)?, api.expiries.heard());
+    let (removed, hosts, mut heard) =
+        (read::hosts::all_removed(view)?, read::hosts::hosts(view)?, api.expiries.heard());
     let is_gone = |address| {
         removed.iter().any(|(_, host)| host.address == address)
             && !hosts.iter().any(|(_, host)| host.router && host.address == address)

@@ -2,17 +2,17 @@
 
 use super::LeaderSchedule;
 use crate::{
+    directory::{
+        Directory,
+        command::{Command, hosts::HostCommand},
+        read,
+    },
     domain::{
         hosts::{CONTROL_PLANE_NODES, Seen},
         turns::{Fleet, Next, is_ready},
     },
     host::wire::{CONTROL_PLANE, ports},
     provision::{ProvisionError, hosts::Hosts},
-    store::{
-        Directory,
-        command::{Command, hosts::HostCommand},
-        read,
-    },
 };
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_replica::{MembershipError, Replica};

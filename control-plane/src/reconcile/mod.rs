@@ -45,9 +45,9 @@ pub mod write_off;
 mod write_off_tests;
 
 use crate::{
+    directory::Directory,
     limits::{LEAD_LOOK, RECONCILE_INTERVAL},
     recovery::Standing,
-    store::Directory,
 };
 use bulkhead_service::Env;
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll};

@@ -8,15 +8,15 @@ use super::{LeaderSchedule, copies, drains, failovers, standbys};
 use crate::{
     api::Api,
     cells::CellError,
+    directory::{
+        DirectoryError,
+        command::{Command, moves::MoveCommand},
+        read,
+        record::moves::{MoveRecord, Phase, Purpose},
+    },
     limits::{
         KEEP_DAYS_MAX, MOVE_BYTES_PER_SECOND_MIN, MOVE_CHANGE_LOOK, MOVE_RETRY_PAUSE, MOVES_MAX, RECONCILE_INTERVAL,
         TROUBLE_AFTER,
-    },
-    store::{
-        DirectoryError,
-        command::{Command, moves::MoveCommand},
-        read, read_moves,
-        record::moves::{MoveRecord, Phase, Purpose},
     },
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
@@ -130,24 +130,24 @@ fn due(api: &Api) -> Result<Vec<Work>, DirectoryError> {
     if crate::recovery::is_on_hold(&view)? {
         return due_on_hold(&view);
     }
-    let moves = read_moves::all_running(&view)?.into_iter().map(|(account, record)| match record.purpose {
+    let moves = read::moves::all_running(&view)?.into_iter().map(|(account, record)| match record.purpose {
         Purpose::Move | Purpose::Switchover => Work::Move(account),
         Purpose::Failover => Work::Failover(account),
     });
-    let copies = read_moves::all_copies(&view)?.into_iter().map(|((account, cell), copy)| match copy.standby {
+    let copies = read::moves::all_copies(&view)?.into_iter().map(|((account, cell), copy)| match copy.standby {
         Some(_) => Work::Standby(account, cell),
         None => Work::Copy(account, cell),
     });
-    let drains = read_moves::drains(&view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
+    let drains = read::moves::drains(&view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
     Ok(moves.chain(copies).chain(drains).chain([Work::Upkeep]).collect())
 }
 
 /// While a recovery waits for cells, accounts only fail over, and standbys only follow.
 fn due_on_hold(view: &dyn bulkhead_replica::Reader) -> Result<Vec<Work>, DirectoryError> {
     let failovers =
-        read_moves::all_running(view)?.into_iter().filter(|(_, record)| record.purpose == Purpose::Failover);
+        read::moves::all_running(view)?.into_iter().filter(|(_, record)| record.purpose == Purpose::Failover);
     let mut due: Vec<Work> = failovers.map(|(account, _)| Work::Failover(account)).collect();
-    for ((account, cell), copy) in read_moves::all_copies(view)? {
+    for ((account, cell), copy) in read::moves::all_copies(view)? {
         if matches!(copy.phase(), Some(Phase::Copying | Phase::Following)) && read::account(view, account)?.is_some() {
             due.push(Work::Standby(account, cell));
         }
@@ -167,7 +167,7 @@ pub(super) async fn propose(api: &Api, command: MoveCommand) -> Result<(), Direc
 /// Advances a move until it has ended, or one of its cells has other nodes.
 async fn drive(api: &Api, account: AccountId) -> Result<(), CellError> {
     let stored = || {
-        let record = read_moves::running(&api.directory.local_view(), account)?;
+        let record = read::moves::running(&api.directory.local_view(), account)?;
         Ok::<_, DirectoryError>(record.filter(|record| record.purpose != Purpose::Failover))
     };
     let Some(MoveRecord { state: Move { from, to, began, .. }, .. }) = stored()? else { return Ok(()) };
@@ -244,7 +244,7 @@ pub async fn record(
     event: Event,
 ) -> Result<Option<MoveRecord>, DirectoryError> {
     propose(api, MoveCommand::AdvanceMove { account, seen, event, keep_seconds: api.moves.keep().as_secs() }).await?;
-    Ok(read_moves::latest(&api.directory.view().await?, account)?)
+    Ok(read::moves::latest(&api.directory.view().await?, account)?)
 }
 
 struct MoveDirectory<'a> {

@@ -7,13 +7,17 @@ use super::{
 use crate::{
     api::{Api, slo::objectives},
     cells::CellError,
-    domain::{
-        cell,
-        slo::{Counts, ProbeNote},
+    directory::{
+        DirectoryError,
+        command::{
+            Command,
+            probes::{Counts, ProbeNote},
+        },
+        format, read,
+        rules::cell,
     },
     limits::{BREACH_TEXT_MAX, PROBE_TIMEOUT, PROBES_NOTED_EVERY},
     s3::Signer,
-    store::{DirectoryError, command::Command, format, read},
 };
 use bulkhead_model::{
     CellId,

@@ -6,9 +6,9 @@ mod through_s3;
 use super::{LeaderSchedule, accounts};
 use crate::{
     cells::{CellError, Cells},
+    directory::{Directory, DirectoryError, command::Command, keys::Unsettled, read, record::Account},
     limits::{PURGE_LOCKED_PAUSE, RECONCILE_BATCH},
     s3::Signer,
-    store::{Directory, DirectoryError, command::Command, keys::Unsettled, read, record::Account},
 };
 use bulkhead_model::{
     AccountId,

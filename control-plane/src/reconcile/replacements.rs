@@ -2,13 +2,13 @@
 
 use super::cells::{CellKeeper, StepError};
 use crate::{
+    directory::{DirectoryError, command::Command, read, record::Cell},
     domain::{
         replacement::{Action, Seen},
         troubles::CANNOT_GO_ON,
     },
     limits::TROUBLE_AFTER,
     provision::nodes::{Of, Progress},
-    store::{DirectoryError, command::Command, read, record::Cell},
 };
 use bulkhead_model::{
     CellId, NodeId,

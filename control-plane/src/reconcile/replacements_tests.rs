@@ -2,8 +2,8 @@
 
 use super::cells_tests::{c2, end_all, local, one_life, record, stamp};
 use crate::{
+    directory::command::Command,
     provision::{Provisioner, local::process::Processes},
-    store::command::Command,
     testing::World,
 };
 use axum::{

@@ -6,12 +6,11 @@ use super::{LeaderSchedule, moves::pace};
 use crate::{
     api::Api,
     cells::CellError,
-    domain::cell,
+    directory::{DirectoryError, read, rules::cell},
     limits::standbys::{
         FAILED_PAUSE_MAX, PENDING_PAUSE_MAX, QUEUE_PAUSE_FIRST, QUEUES_AT_ONCE, QUEUES_LOOK, REPLICAS_AT_ONCE,
         SILENCES_MAX,
     },
-    store::{DirectoryError, read},
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{

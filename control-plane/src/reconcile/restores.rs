@@ -10,16 +10,20 @@ use crate::{
         Archive, BackupError, Chain, Summary,
         reader::{Progress, Reader, Selection, leave_out},
     },
-    domain::account::unique_email,
+    directory::{
+        command::{
+            Command, RecoveryStep,
+            backups::BackupCommand,
+            recovery::{AdoptedBucket, adopted},
+            standbys::StandbyCommand,
+        },
+        read,
+        record::backups::RestoreRecord,
+        rules::account::unique_email,
+    },
     limits::{
         RECONCILE_INTERVAL,
         backups::{ACCOUNTS_PER_COMMAND, PROGRESS_EVERY, RESTORE_RETRY_PAUSE},
-    },
-    recovery::compare::adopted,
-    store::{
-        command::{Command, RecoveryStep, backups::BackupCommand, recovery::AdoptedBucket, standbys::StandbyCommand},
-        read, read_backups,
-        record::backups::RestoreRecord,
     },
 };
 use bulkhead_model::{
@@ -40,7 +44,7 @@ const FOLLOWER: &str = bulkhead_moves::discard::RESTORE_FOLLOWER;
 
 /// Tries once. A restore that has not ended is tried again.
 pub(super) async fn run(api: &Api, account: AccountId) -> Result<(), BackupError> {
-    let Some(record) = read_backups::restoring(&api.directory.view().await?, account)? else { return Ok(()) };
+    let Some(record) = read::backups::restoring(&api.directory.view().await?, account)? else { return Ok(()) };
     let (began, mut outcome) =
         (record.restore.began, RestoreOutcome { trouble: None, ..record.restore.outcome.clone() });
     let note = |outcome, ends| propose(api, BackupCommand::NoteRestore { account, began, outcome, ends });
@@ -79,7 +83,7 @@ pub(super) async fn run(api: &Api, account: AccountId) -> Result<(), BackupError
 
 /// Fails once the restore has been cancelled.
 fn check_wanted(api: &Api, account: AccountId) -> Result<(), BackupError> {
-    let record = read_backups::restoring(&api.directory.local_view(), account)?;
+    let record = read::backups::restoring(&api.directory.local_view(), account)?;
     record.and_then(|record| record.restore.outcome.failed).map_or(Ok(()), |why| Err(BackupError::Refused(why)))
 }
 
@@ -147,7 +151,7 @@ async fn attempt(
 }
 
 async fn open(api: &Api) -> Result<Archive, BackupError> {
-    let target = read_backups::plan(&api.directory.local_view())?.target;
+    let target = read::backups::plan(&api.directory.local_view())?.target;
     Archive::open(target.ok_or_else(|| BackupError::Refused("there is no target".into()))?, &api.env).await
 }
 

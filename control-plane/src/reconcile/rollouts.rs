@@ -4,9 +4,19 @@ use super::{LeaderSchedule, bake::Bake, settings::look};
 use crate::{
     api::Api,
     cells::CellError,
+    directory::{
+        DirectoryError,
+        command::{Command, SetSetting, rollouts::RolloutCommand},
+        read,
+        record::{
+            Cell,
+            hosts::node_name,
+            rollout::{BuildRollout, Proof, RolloutState, Wave},
+        },
+        rules::cell,
+    },
     domain::{
-        build_rollout::{self, Facts, Group, Next, Process, node_name},
-        cell,
+        build_rollout::{self, Facts, Group, Next, Process},
         comparison::Verdict,
         setting_rollout::of_cell,
         waves::Look,
@@ -14,15 +24,6 @@ use crate::{
     host::link::Link,
     limits::rollouts::PROGRESS_EVERY,
     provision::{ProvisionError, programs::Programs},
-    store::{
-        DirectoryError,
-        command::{Command, SetSetting, rollouts::RolloutCommand},
-        read, read_hosts,
-        record::{
-            Cell,
-            rollout::{BuildRollout, Proof, RolloutState, Wave},
-        },
-    },
 };
 use bulkhead_model::{
     CellId, Timestamp,
@@ -81,7 +82,7 @@ impl Roller {
         }
         let view = self.api.directory.view().await?;
         let Some(rollout) = read::rollout(&view)? else { return Ok(()) };
-        let (cells, hosts) = (read::cells(&view)?, read_hosts::hosts(&view)?);
+        let (cells, hosts) = (read::cells(&view)?, read::hosts::hosts(&view)?);
         drop(view);
         // A build that cannot be started must still be taken back.
         let programs = &*self.api.provisioner.programs;
@@ -249,7 +250,7 @@ fn busy(id: &CellId, cell: &Cell) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{store::record::rollout::Reached, testing::World};
+    use crate::{directory::record::rollout::Reached, testing::World};
 
     #[tokio::test]
     async fn a_wave_does_not_pass_while_an_upgraded_cell_is_unobserved() {

@@ -2,12 +2,11 @@
 
 use super::{LeaderSchedule, watch::Watch};
 use crate::{
+    directory::{Directory, DirectoryError, command::Command, read, record::Cell, rules::cell},
     domain::{
-        cell,
         setting_rollout::{Next, next},
         waves::Look,
     },
-    store::{Directory, DirectoryError, command::Command, read, record::Cell},
 };
 use bulkhead_model::{CellId, Timestamp};
 use bulkhead_service::Env;

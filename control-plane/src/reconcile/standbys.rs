@@ -8,15 +8,15 @@ use super::{
 use crate::{
     api::Api,
     cells::CellError,
+    directory::{
+        DirectoryError,
+        command::{Command, moves::MoveCommand, standbys::StandbyCommand},
+        read,
+        record::moves::{CopyRecord, CopyState, Phase},
+    },
     limits::{
         COPY_RETRY_PAUSE, TROUBLE_AFTER,
         standbys::{CANARY_BYTES, COMPARE_EVERY, FOLLOW_PAUSE_MAX, FOLLOW_PAUSE_MIN},
-    },
-    store::{
-        DirectoryError,
-        command::{Command, moves::MoveCommand, standbys::StandbyCommand},
-        read, read_moves, read_tombstones,
-        record::moves::{CopyRecord, CopyState, Phase},
     },
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::InSync};
@@ -50,14 +50,14 @@ struct Seen {
 
 fn look(api: &Api, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
     let view = api.directory.local_view();
-    let Some(record) = read_moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_some()) else {
+    let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_some()) else {
         return Ok(None);
     };
     Ok(Some(Seen {
         record,
         home: read::account(&view, account)?.map(|known| (known.cell, known.epoch)),
-        is_purged: read_tombstones::purged(&view, account)?.is_some(),
-        is_moving: read_moves::running(&view, account)?.is_some(),
+        is_purged: read::tombstones::purged(&view, account)?.is_some(),
+        is_moving: read::moves::running(&view, account)?.is_some(),
     }))
 }
 

@@ -2,12 +2,12 @@
 
 use super::{accounts, claims};
 use crate::{
-    limits::{CLAIM_PENDING, CREATION_GRACE},
-    store::{
+    directory::{
         command::{Command, CreateAccount},
         keys::Unsettled,
         read,
     },
+    limits::{CLAIM_PENDING, CREATION_GRACE},
     testing::World,
 };
 use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, api::control_plane::AccountState};

@@ -2,14 +2,13 @@
 
 use crate::{
     cells::{CellError, Cells},
+    directory::{Directory, read, record::Cell, rules::cell},
     domain::{
-        cell,
         outage::{self, NodeReport},
         stamping::{Seen, one_build},
         waves::{Look, failing},
     },
     limits::{OUTAGE_LASTING, RATE_LEAST, RATE_WINDOW, SETTING_SEEN, USAGE_FRESH, USAGE_INTERVAL},
-    store::{Directory, read, record::Cell},
 };
 use bulkhead_model::{
     CellId, NodeId,

@@ -4,12 +4,12 @@
 
 use super::LeaderSchedule;
 use crate::{
-    limits::{WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
-    store::{
+    directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand, Refusal},
         format, read,
     },
+    limits::{WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
 };
 use bulkhead_model::{CellId, api::control_plane::CellState};
 use bulkhead_service::fail_point::FailPoint;

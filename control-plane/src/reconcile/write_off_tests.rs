@@ -2,12 +2,12 @@
 
 use super::{cells_tests::one_life, write_off};
 use crate::{
-    limits::{WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
-    recovery::compare::Held,
-    store::{
+    directory::{
         command::{Command, CreateAccount},
         keys, read,
     },
+    limits::{WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
+    recovery::compare::Held,
     testing::World,
 };
 use bulkhead_model::{

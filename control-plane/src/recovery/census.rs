@@ -7,9 +7,8 @@ use super::{
 };
 use crate::{
     cells::CellError,
-    domain::cell,
+    directory::{command::RecoveryStep, read, record::Cell, rules::cell},
     limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS},
-    store::{command::RecoveryStep, read, read_tombstones, record::Cell},
 };
 use bulkhead_model::{
     AccountId, CellId, ClaimId, Epoch,
@@ -165,7 +164,7 @@ fn lacking(view: &dyn Reader, cell: &CellId, held: Vec<Tombstone>) -> Result<Vec
             let known = read::account(view, tombstone.account)?;
             Ok::<_, StoreError>(known.is_some_and(|known| known.cell == *cell && known.epoch == tombstone.epoch))
         };
-        let known = read_tombstones::of(view, tombstone.account, &tombstone.what)?;
+        let known = read::tombstones::of(view, tombstone.account, &tombstone.what)?;
         if known.is_none_or(|known| tombstone.supersedes(&known))
             && (tombstone.what == Deleted::Account || is_current()?)
         {

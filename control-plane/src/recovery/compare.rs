@@ -3,13 +3,13 @@
 //! The fleet goes on working meanwhile, so the directory is read before and after the cell: what it lacked only once was created or deleted in between.
 
 use crate::{
-    domain::account::{is_settled, unique_email},
-    limits::CONFLICTS_MAX,
-    store::{
-        command::recovery::{AdoptedAccount, AdoptedBucket},
-        read, read_moves, read_tombstones,
+    directory::{
+        command::recovery::{AdoptedAccount, AdoptedBucket, adopted},
+        read,
         record::{Account, KeyState, moves::Phase},
+        rules::account::{is_settled, unique_email},
     },
+    limits::CONFLICTS_MAX,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, Epoch,
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 /// What the directory has recorded about one cell, apart from what is being created or deleted.
 #[derive(Debug, Default)]
 pub struct Recorded {
-    keys: Vec<(AccountId, AccessKeyId)>,
+    pub keys: Vec<(AccountId, AccessKeyId)>,
     buckets: Vec<(AccountId, String, ClaimId)>,
 }
 
@@ -93,7 +93,7 @@ pub fn sums(view: &dyn Reader) -> Result<BTreeMap<CellId, HoldingsSum>, StoreErr
 pub fn recorded(view: &dyn Reader, held: &BTreeMap<CellId, Held>) -> Result<BTreeMap<CellId, Recorded>, StoreError> {
     let mut all: BTreeMap<CellId, Recorded> = held.keys().map(|cell| (cell.clone(), Recorded::default())).collect();
     let mut moved: BTreeSet<AccountId> =
-        read_moves::all_running(view)?.into_iter().map(|(account, _)| account).collect();
+        read::moves::all_running(view)?.into_iter().map(|(account, _)| account).collect();
     for (cell, account) in held.iter().flat_map(|(cell, held)| held.accounts.iter().map(move |one| (cell, one))) {
         if read::account(view, account.account)?.is_some_and(|known| known.cell != *cell && known.epoch < account.epoch)
         {
@@ -157,11 +157,11 @@ fn is_superseded(
     if let Some((home, epoch)) = home(view, id)? {
         return Ok(home != *cell && epoch > held.epoch);
     }
-    if read_tombstones::account(view, id)?.is_some_and(|tombstone| tombstone.epoch >= held.epoch) {
+    if read::tombstones::account(view, id)?.is_some_and(|tombstone| tombstone.epoch >= held.epoch) {
         return Ok(true);
     }
     // An account that was deleted before format 12 has no tombstone.
-    let is_deposed = read_moves::copy(view, id, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed));
+    let is_deposed = read::moves::copy(view, id, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed));
     if is_deposed && read::written_off(view, id)?.is_none() {
         conflicts.push(without_home(id, cell));
         return Ok(true);
@@ -228,7 +228,7 @@ fn compare_account(
 
 /// The cell and the epoch that the directory has decided for an account, even if routers do not know them yet.
 fn home(view: &dyn Reader, account: AccountId) -> Result<Option<(CellId, Epoch)>, StoreError> {
-    if let Some(record) = read_moves::running(view, account)? {
+    if let Some(record) = read::moves::running(view, account)? {
         let (cell, epoch) = record.state.home();
         return Ok(Some((cell.clone(), epoch)));
     }
@@ -257,23 +257,6 @@ fn compare_bucket(
         None => {}
     }
     Ok(())
-}
-
-pub fn adopted(held: &HeldAccount, keys: Vec<AccessKeyId>) -> AdoptedAccount {
-    AdoptedAccount {
-        account: held.account,
-        display_name: held.display_name.clone(),
-        email: held.email.clone(),
-        epoch: held.epoch,
-        keys,
-        limits: held.limits,
-        limits_version: held.limits_version,
-        quota: held.quota,
-        reserved: held.reserved,
-        suspended: held.suspended,
-        disabled_keys: held.disabled_keys.clone(),
-        settings_version: held.settings_version,
-    }
 }
 
 fn adopted_bucket(held: &HeldBucket) -> AdoptedBucket {

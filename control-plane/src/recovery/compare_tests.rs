@@ -1,9 +1,9 @@
 //! Tests of the comparison between the directory and a cell.
 
 use super::*;
-use crate::store::{
-    apply::tests::{Fleet, account, cell, key},
-    command::{Command, DisasterCommand, RecoveryStep},
+use crate::{
+    directory::command::{Command, DisasterCommand, RecoveryStep},
+    machine::tests::{Fleet, account, cell, key},
 };
 use bulkhead_model::{
     Epoch,
@@ -43,7 +43,7 @@ fn fleet() -> Fleet {
 }
 
 fn claim(fleet: &mut Fleet, name: &str) {
-    let buckets = vec![crate::store::command::recovery::AdoptedBucket {
+    let buckets = vec![crate::directory::command::recovery::AdoptedBucket {
         bucket: name.into(),
         account: account(1),
         claim: ClaimId(5),

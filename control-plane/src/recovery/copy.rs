@@ -7,7 +7,7 @@
 //! Numbers are big-endian. Keys and values are as the directory stores them, each value with its format version in front. A copy holds no secret. It lacks
 //! what routers and the API keep for a short time, and the identity, which is in the header.
 
-use crate::store::{
+use crate::directory::{
     command::recovery::ImportedRow,
     format,
     keys::{self, FAMILIES},
@@ -300,9 +300,9 @@ pub fn fuzz(input: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::{
-        apply::tests::Fleet,
-        command::{Command, RecoveryStep},
+    use crate::{
+        directory::command::{Command, RecoveryStep},
+        machine::tests::Fleet,
     };
     use std::fs;
 

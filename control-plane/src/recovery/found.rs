@@ -2,8 +2,8 @@
 
 use super::beginning::CellAt;
 use crate::{
-    cells::Cells, certification::Certifier, limits::NODE_IDS_SKIPPED, provision::Provisioner,
-    store::command::recovery::AdoptedCell,
+    cells::Cells, certification::Certifier, directory::command::recovery::AdoptedCell, limits::NODE_IDS_SKIPPED,
+    provision::Provisioner,
 };
 use bulkhead_model::{
     CellId, NodeId, Timestamp,

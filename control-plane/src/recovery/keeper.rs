@@ -13,14 +13,14 @@ use super::{
 use crate::{
     cells::{CellError, Cells},
     certification::Certifier,
-    limits::{COMPARE_PAUSE, CONFLICTS_MAX, IMPORT_BYTES, NEW_UNDO_DAYS, RECONCILE_INTERVAL},
-    provision::Provisioner,
-    store::{
+    directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand, RecoveryStep, SetSetting, hold::HoldCommand},
         format, read,
         record::fleet::{Fleet, Recovery},
     },
+    limits::{COMPARE_PAUSE, CONFLICTS_MAX, IMPORT_BYTES, NEW_UNDO_DAYS, RECONCILE_INTERVAL},
+    provision::Provisioner,
 };
 use bulkhead_model::{
     CellId, Epoch, FleetId,

@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use super::*;
-use crate::{reconcile::LeaderSchedule, recovery::compare::Held, store::read_tombstones, testing::World};
+use crate::{reconcile::LeaderSchedule, recovery::compare::Held, testing::World};
 use bulkhead_model::{
     AccountId, ClaimId,
     api::{
@@ -143,11 +143,11 @@ async fn deleting_a_key_and_an_account_leaves_tombstones() {
     let (id, key) = (text("account_id").parse().expect("an id"), text("access_key_id").parse().expect("a key"));
     let view = || world.api.directory.local_view();
     assert!(world.call(Method::DELETE, &format!("/v1/accounts/{id}/keys/{key}"), None).await.0.is_success());
-    assert!(read_tombstones::is_key_deleted(&view(), id, &key).expect("readable"));
-    assert_eq!(read_tombstones::purged(&view(), id).expect("readable"), None);
+    assert!(read::tombstones::is_key_deleted(&view(), id, &key).expect("readable"));
+    assert_eq!(read::tombstones::purged(&view(), id).expect("readable"), None);
     assert!(world.call(Method::DELETE, &format!("/v1/accounts/{id}"), None).await.0.is_success());
     assert_eq!(
-        read_tombstones::purged(&view(), id).expect("readable").map(|tombstone| tombstone.epoch),
+        read::tombstones::purged(&view(), id).expect("readable").map(|tombstone| tombstone.epoch),
         Some(Epoch(1))
     );
 }

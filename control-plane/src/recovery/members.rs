@@ -3,8 +3,8 @@
 use super::notes::Notes;
 use crate::{
     cells::{CellError, Cells},
+    directory::{Directory, DirectoryError, read},
     reconcile::LeaderSchedule,
-    store::{Directory, DirectoryError, read},
 };
 use bulkhead_model::{CellId, FleetId, Timestamp, api::control_plane::CellState};
 use bulkhead_service::env::Clock;

@@ -17,7 +17,7 @@ mod roster;
 pub mod schedule;
 pub mod standing;
 
-pub use crate::store::read::is_on_hold;
+pub use crate::directory::read::is_on_hold;
 pub use beginning::{Beginning, BeginningError};
 pub use keeper::Keeper;
 pub use standing::Standing;

@@ -4,13 +4,14 @@
 
 use super::census::Report;
 use crate::{
-    domain::{cell, setting_rollout},
-    limits::{NOTED_CELLS_MAX, backups::ACCOUNTS_PER_COMMAND},
-    store::{
+    directory::{
         command::{Command, SetSetting, backups::BackupCommand},
-        read, read_backups,
+        read,
         record::{backups::RestoreRecord, setting::SettingRecord},
+        rules::cell,
     },
+    domain::setting_rollout,
+    limits::{NOTED_CELLS_MAX, backups::ACCOUNTS_PER_COMMAND},
 };
 use bulkhead_model::{
     CellId, Timestamp,
@@ -41,7 +42,7 @@ impl Notes {
     /// When the directory cannot be read. The same holds for [`restore`].
     pub fn of(view: &dyn Reader) -> Result<Self, StoreError> {
         let in_service = read::cells(view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state));
-        let plan = read_backups::plan(view)?;
+        let plan = read::backups::plan(view)?;
         Ok(Self {
             at: Timestamp::default(),
             cells: in_service.map(|(id, _)| id).take(NOTED_CELLS_MAX).collect(),
@@ -72,7 +73,7 @@ pub fn cells(reports: &BTreeMap<CellId, Report>) -> Vec<CellId> {
 
 /// The commands that end a recovery. They restore the undo days and the backups, and cancel restores that may have ended since the directory was copied.
 pub fn restore(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<Command>, StoreError> {
-    let (notes, plan, mut backups) = (newest(reports), read_backups::plan(view)?, Vec::new());
+    let (notes, plan, mut backups) = (newest(reports), read::backups::plan(view)?, Vec::new());
     let is_later = plan.target.is_none() || plan.since < notes.backup_target_since;
     let target = notes.backup_target.filter(|_| is_later);
     if target.is_some() {
@@ -82,7 +83,7 @@ pub fn restore(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
     }
     let mut accounts = Vec::new();
     for id in reports.values().flat_map(|report| &report.configuration.backed_up) {
-        let is_lacking = read::account(view, *id)?.is_some() && read_backups::backup(view, *id)?.is_none();
+        let is_lacking = read::account(view, *id)?.is_some() && read::backups::backup(view, *id)?.is_none();
         accounts.extend((is_lacking && (target.is_some() || plan.target.is_some())).then_some(*id));
     }
     backups.extend(
@@ -90,7 +91,7 @@ pub fn restore(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
     );
     // The target comes last, so that an interrupted recovery repeats the rest.
     backups.extend(target.map(BackupCommand::SetBackupTarget));
-    for (account, RestoreRecord { restore, .. }) in read_backups::all_restoring(view)? {
+    for (account, RestoreRecord { restore, .. }) in read::backups::all_restoring(view)? {
         // Repeating it would overwrite newer objects, or bring back an account that was deleted afterwards.
         let is_harmful = matches!(restore.what, Restored::Objects { .. }) || read::account(view, account)?.is_none();
         if is_harmful && restore.outcome.failed.is_none() {

@@ -3,21 +3,18 @@
 //! The highest epoch wins. It runs once the directory has every account that a cell serves, so what is left are accounts that no cell has reported, cells
 //! with an older epoch, and copies. An account leaves the directory only if it has a tombstone, or if all cells have answered that they have nothing of it.
 
-use super::{
-    census::Report,
-    compare::{adopted, without_home},
-};
+use super::{census::Report, compare::without_home};
 use crate::{
-    domain::{account::unique_email, cell},
-    limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS},
-    store::{
-        command::{Command, DisasterCommand, RecoveryStep, hold::HoldCommand, moves::MoveCommand},
-        read, read_backups, read_moves, read_tombstones,
+    directory::{
+        command::{Command, DisasterCommand, RecoveryStep, hold::HoldCommand, moves::MoveCommand, recovery::adopted},
+        read,
         record::{
             Account, KeyState,
             moves::{CopyRecord, CopyState, Phase},
         },
+        rules::{account::unique_email, cell},
     },
+    limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS},
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
@@ -111,13 +108,13 @@ fn traces<'r>(
             let traces = all.entry(copy.account.account).or_default();
             if copy.kind == CopyKind::Fenced {
                 traces.fenced.insert(cell, copy.account.epoch);
-            } else if !read_backups::has_copy(view, copy.account.account, cell)? {
+            } else if !read::backups::has_copy(view, copy.account.account, cell)? {
                 traces.copies.insert(cell, copy);
             }
         }
     }
-    let mut recorded: Vec<AccountId> = read_moves::all_copies(view)?.into_iter().map(|((id, _), _)| id).collect();
-    let deleted = read_tombstones::accounts(view)?;
+    let mut recorded: Vec<AccountId> = read::moves::all_copies(view)?.into_iter().map(|((id, _), _)| id).collect();
+    let deleted = read::tombstones::accounts(view)?;
     read::each_account(view, |id, account| {
         let differs = reports.get(&account.cell).is_some_and(|report| report.accounts.is_some());
         recorded.extend((differs || account.state == AccountState::Creating || deleted.contains(&id)).then_some(id));
@@ -133,7 +130,7 @@ impl Planner<'_> {
         let is_heard = self.reports.contains_key(&known.cell);
         let is_served = self.reports.get(&known.cell).is_some_and(|report| report.accounts.is_none())
             || traces.holders.contains_key(&known.cell);
-        let deleted_at = read_tombstones::account(self.view, id)?.map(|tombstone| tombstone.epoch);
+        let deleted_at = read::tombstones::account(self.view, id)?.map(|tombstone| tombstone.epoch);
         if deleted_at > Some(known.epoch) || deleted_at == Some(known.epoch) && is_heard && !is_served {
             self.dropped.insert(id);
             return Ok(());
@@ -145,7 +142,7 @@ impl Planner<'_> {
             self.plan.commands.extend(key.map(|key| Command::ActivateAccount { account: id, key: key.clone() }));
             return Ok(());
         }
-        let running = read_moves::running(self.view, id)?.map(|record| record.state);
+        let running = read::moves::running(self.view, id)?.map(|record| record.state);
         let moving = running.as_ref().filter(|state| self.may_continue(state, is_served, traces));
         let newest = self.newest_unrecorded(id, traces)?.map_or(known.epoch, |epoch| epoch.max(known.epoch));
         let decided = moving.map_or(known.epoch, |state| state.epoch.max(known.epoch));
@@ -177,7 +174,7 @@ impl Planner<'_> {
     fn newest_unrecorded(&self, id: AccountId, traces: &Traces<'_>) -> Result<Option<Epoch>, StoreError> {
         let mut newest: Option<Epoch> = None;
         for (cell, copy) in traces.copies.iter().filter(|(_, copy)| is_usable(copy)) {
-            if read_moves::copy(self.view, id, cell)?.is_none_or(|record| record.began < copy.account.epoch) {
+            if read::moves::copy(self.view, id, cell)?.is_none_or(|record| record.began < copy.account.epoch) {
                 newest = newest.max(Some(copy.account.epoch));
             }
         }
@@ -224,7 +221,7 @@ impl Planner<'_> {
     }
 
     fn unknown(&mut self, id: AccountId, traces: &Traces<'_>) -> Result<(), StoreError> {
-        let deleted_at = read_tombstones::account(self.view, id)?.map(|tombstone| tombstone.epoch);
+        let deleted_at = read::tombstones::account(self.view, id)?.map(|tombstone| tombstone.epoch);
         let newest = traces.newest().filter(|copy| Some(copy.account.epoch) > deleted_at);
         // A cell that serves the account at a later epoch has a conflict of its own.
         let is_held = traces.holders.values().any(|epoch| Some(*epoch) > deleted_at);
@@ -251,7 +248,7 @@ impl Planner<'_> {
 
     /// Has a cell that holds an account at an older epoch fenced, as after a failover.
     fn depose(&mut self, id: AccountId, seen: Option<Epoch>, cell: &CellId, epoch: Epoch) -> Result<(), StoreError> {
-        if read_moves::copy(self.view, id, cell)?.is_none_or(|record| record.phase() != Some(Phase::Deposed)) {
+        if read::moves::copy(self.view, id, cell)?.is_none_or(|record| record.phase() != Some(Phase::Deposed)) {
             let copy = CopyRecord::of_standby(epoch, Phase::Deposed, None);
             self.hold(HoldCommand::RecordCopy { account: id, seen, cell: cell.clone(), copy });
         }
@@ -269,7 +266,7 @@ impl Planner<'_> {
         let began = held.account.epoch;
         // While the account's cell is silent, this may be the last copy, whatever the directory had planned for it.
         let is_needed = is_usable(held) && home.is_some_and(|(_, is_served)| !is_served);
-        let known = read_moves::copy(self.view, id, cell)?.filter(|record| record.began >= began);
+        let known = read::moves::copy(self.view, id, cell)?.filter(|record| record.began >= began);
         let is_outdated = |record: &CopyRecord| match record.state {
             CopyState::Following => !held.is_complete,
             // The copy that a move has left never catches up again, but a standby may have since the directory was copied.
@@ -301,7 +298,7 @@ impl Planner<'_> {
         is_served: bool,
         traces: &Traces<'_>,
     ) -> Result<(), StoreError> {
-        for (cell, record) in read_moves::copies(self.view, id)? {
+        for (cell, record) in read::moves::copies(self.view, id)? {
             let can_list = self.reports.get(&cell).is_some_and(|report| report.copies.is_some());
             let is_absent = can_list && !traces.copies.contains_key(&cell) && !traces.holders.contains_key(&cell);
             if cell == known.cell && is_served {

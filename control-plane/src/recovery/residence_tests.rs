@@ -1,14 +1,11 @@
 //! Tests of where a recovery places accounts, and of the copies that it records.
 
 use super::*;
-use crate::store::command::DisasterCommand;
 use crate::{
+    directory::command::{CreateAccount, DisasterCommand, standbys::StandbyCommand},
     limits::standbys::EPOCHS_SKIPPED_ON_HOLD,
+    machine::tests::{Fleet, account, cell, key},
     recovery::compare::tests::held,
-    store::{
-        apply::tests::{Fleet, account, cell, key},
-        command::{CreateAccount, standbys::StandbyCommand},
-    },
 };
 use bulkhead_model::{
     FleetId,
@@ -56,7 +53,7 @@ fn home(fleet: &Fleet) -> Option<(CellId, u64)> {
 }
 
 fn record(fleet: &Fleet, name: &str) -> CopyRecord {
-    read_moves::copy(&fleet.store, account(1), &cell(name)).expect("readable").expect("recorded")
+    read::moves::copy(&fleet.store, account(1), &cell(name)).expect("readable").expect("recorded")
 }
 
 fn counts(fleet: &Fleet) -> Vec<u64> {

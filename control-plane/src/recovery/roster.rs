@@ -6,13 +6,13 @@ use super::{
     keeper::RecoveryError,
 };
 use crate::{
-    domain::cell,
-    limits::NODE_IDS_SKIPPED,
-    store::{
+    directory::{
         command::{Command, DisasterCommand, RecoveryStep, hold::HoldCommand, recovery::AdoptedCell},
         read,
         record::Cell,
+        rules::cell,
     },
+    limits::NODE_IDS_SKIPPED,
 };
 use bulkhead_model::{
     CellId, FleetId, NodeId,

@@ -4,9 +4,9 @@
 
 use super::copy::{self, CopyError};
 use crate::{
+    directory::Directory,
     limits::{BACKUP_DAYS_MAX, BACKUP_SECONDS_MIN},
     provision::local::files::private_dir,
-    store::Directory,
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, build, durable};

@@ -2,8 +2,8 @@
 
 use super::beginning::CellAt;
 use crate::{
+    directory::{Directory, DirectoryError, read, record::fleet::Recovery},
     limits::{DIRECTORY_DEADLINE, NAMED_NODES_MAX, POLL_PAUSE},
-    store::{Directory, DirectoryError, read, record::fleet::Recovery},
 };
 use bulkhead_model::CellId;
 use bulkhead_service::env::Clock;

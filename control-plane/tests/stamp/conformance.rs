@@ -5,22 +5,22 @@
 use super::fleet::{Fleet, Provisioned, TIMEOUT};
 use anyhow::{Context as _, ensure};
 use bulkhead_control_plane::{
+    directory::{
+        Directory,
+        command::{Command, hosts::HostCommand},
+        read,
+        record::hosts::{HostRecord, Machine, Roles, Turn},
+    },
     host::{
         agent::Agent,
         home::{Home, Identity},
-        wire::{FleetSecret, Machine, Roles},
+        wire::FleetSecret,
     },
+    machine::DirectoryMachine,
     provision::{
         Provision, Provisioner,
         local::files::Surroundings,
         nodes::{Of, Progress},
-    },
-    store::{
-        Directory,
-        apply::DirectoryMachine,
-        command::{Command, hosts::HostCommand},
-        read, read_hosts,
-        record::hosts::{HostRecord, Turn},
     },
 };
 use bulkhead_model::{
@@ -167,7 +167,7 @@ impl Bench {
         self.env.tasks.spawn("agent", async move {
             while stopping.run_until_cancelled(tokio::time::sleep(PAUSE)).await.is_some() {
                 let view = directory.local_view();
-                let record = read_hosts::host(&view, &name).expect("readable").expect("enrolled");
+                let record = read::hosts::host(&view, &name).expect("readable").expect("enrolled");
                 let orders = hosts.orders(&view, &name, &record).expect("readable");
                 let mut report = agent.pass(Some(&orders)).await.report;
                 report.free_bytes = 1 << 50;

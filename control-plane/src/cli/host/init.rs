@@ -11,16 +11,18 @@ use super::{
 use crate::{
     authority,
     cli::{CliError, Connection, Output, Settings, blueprint, operation, output::time, question::Yes},
-    domain::{fit, keys},
+    directory::record::hosts::Machine,
+    domain::fit,
     host::{
         builds,
         check::Place,
         home::{self, Home, Identity},
-        wire::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Invite, Invited, Machine, Orders, ROUTER, ports},
+        wire::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Invite, Invited, Orders, ROUTER, ports},
     },
     limits::hosts::{CA_DAYS, CERTIFICATE_DAYS, INVITATION_SECONDS},
     provision::local::files::{replace, to_toml, write_once},
     recovery::Beginning,
+    secrets,
 };
 use answers::{Answers, Plan};
 use bulkhead_model::{
@@ -120,7 +122,7 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
     replace(&home.secret(FleetSecret::AcmeKey), &KeyPair::generate()?.serialize_pem())?;
     let (az, roles) = plan.machines().swap_remove(0);
     for secret in FleetSecret::for_roles(roles) {
-        write_once(&home.secret(*secret), || keys::token(&rng))?;
+        write_once(&home.secret(*secret), || secrets::token(&rng))?;
     }
     let control_plane = vec![plan.address];
     home.save_orders(&Orders {
@@ -181,7 +183,10 @@ async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<
 async fn stamp(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
     let name: CellId = CELL.parse().expect("a label");
     let cells: Vec<Cell> = api.get("/v1/cells").await?;
-    if cells.iter().any(|cell| crate::domain::cell::is_routed(&cell.state) || cell.state == CellState::Retired) {
+    if cells
+        .iter()
+        .any(|cell| crate::directory::rules::cell::is_routed(&cell.state) || cell.state == CellState::Retired)
+    {
         return Ok(());
     }
     let (blueprint, blueprint_text) = match cells.into_iter().find(|cell| cell.cell == name) {

@@ -3,16 +3,18 @@
 use super::system::{self, as_owner};
 use crate::{
     cli::{CliError, Output},
-    domain::{hosts::REMOVED, keys},
+    directory::record::hosts::{Machine, Roles},
+    domain::hosts::REMOVED,
     host::{
         HostError, at, builds,
         check::{self, Checked, Place},
         home::{self, Home, Identity},
         machine,
-        wire::{AskTerms, Duty, Enrol, Enrolled, Machine, Roles, Secret, Terms, ports},
+        wire::{AskTerms, Duty, Enrol, Enrolled, Secret, Terms, ports},
     },
     limits::{API_TIMEOUT, POLL_PAUSE, hosts::ENROLMENT_PATIENCE},
     provision::local::files::{private_dir, replace, write_once},
+    secrets,
 };
 use bulkhead_model::HostName;
 use bulkhead_service::{
@@ -161,7 +163,7 @@ fn is_untrusted(error: &ClientError) -> bool {
 pub fn credentials(home: &Home, name: &HostName) -> Result<(Secret, KeyPair), CliError> {
     private_dir(&home.file("tls"))?;
     let token = home::text(&home.token())?.filter(|token| token.starts_with(&format!("{name}.")));
-    let token = token.unwrap_or_else(|| format!("{name}.{}", keys::token(&Rng::from_os())));
+    let token = token.unwrap_or_else(|| format!("{name}.{}", secrets::token(&Rng::from_os())));
     replace(&home.token(), &token)?;
     let (file, new) = (home.tls().key, KeyPair::generate()?.serialize_pem());
     write_once(&file, || new)?;

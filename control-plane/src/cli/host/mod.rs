@@ -5,18 +5,20 @@ mod join;
 pub(super) mod system;
 
 use super::{
-    CliError, Connection, Output, Settings, bytes,
+    CliError, Connection, Output, Settings,
     operation::Wait,
     output::{table, time},
     question::Yes,
     replace::Replace,
 };
 use crate::{
+    directory::record::hosts::Roles,
     host::{
         home::Home,
-        wire::{Host, HostState, Invite, Invited, Roles},
+        wire::{Host, HostState, Invite, Invited},
     },
     limits::hosts::{INVITATION_SECONDS, REPORT_INTERVAL},
+    text::bytes,
 };
 use bulkhead_model::{Az, HostName};
 use bulkhead_service::env::Clock;
@@ -220,7 +222,7 @@ async fn remove(api: &Connection, name: &HostName, yes: Yes, wait: Wait) -> Resu
     }
     for node in &host.nodes {
         let cell: bulkhead_model::api::control_plane::Cell = api.get(&format!("/v1/cells/{}", node.cell)).await?;
-        if crate::domain::cell::is_routed(&cell.state) && cell.nodes.contains(&node.node) {
+        if crate::directory::rules::cell::is_routed(&cell.state) && cell.nodes.contains(&node.node) {
             let replace = Replace { cell: node.cell.clone(), node: node.node.node, lost: false, wait: wait.wait };
             eprint!("{}", replace.run(api).await?.render(false));
         }

@@ -1,7 +1,7 @@
 //! Problems of a cell as a whole, and of the room in its region.
 
 use super::{Found, outage, warning};
-use crate::{domain::slo::Probed, limits::HEADROOM_LOW_PERCENT, store::record::Cell};
+use crate::{directory::record::Cell, domain::slo::Probed, limits::HEADROOM_LOW_PERCENT};
 use bulkhead_model::{
     CellId, Timestamp,
     api::{
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn failing_probes_are_an_outage_of_their_own_only_if_nothing_explains_them() {
-        use crate::domain::slo::{Counts, ProbeNote};
+        use crate::directory::command::probes::{Counts, ProbeNote};
         let (cell, mut probed) = ("c1".parse().expect("a label"), Probed::default());
         for at in [NOW.minus(crate::limits::PROBES_FAIL_AFTER), NOW] {
             probed.add(

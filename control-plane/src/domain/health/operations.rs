@@ -2,13 +2,13 @@
 
 use super::{Found, outage, warning};
 use crate::{
-    domain::troubles::CANNOT_GO_ON,
-    limits::{BAKE_SECONDS_MAX, OPERATION_STUCK, TROUBLE_AFTER, rollouts::ROLLBACK_SHOWN},
-    store::record::{
+    directory::record::{
         OperationRecord,
         moves::{CopyRecord, MoveRecord},
         rollout::{BuildRollout, RolloutState},
     },
+    domain::troubles::CANNOT_GO_ON,
+    limits::{BAKE_SECONDS_MAX, OPERATION_STUCK, TROUBLE_AFTER, rollouts::ROLLBACK_SHOWN},
 };
 use bulkhead_model::{
     AccountId, CellId, Timestamp,

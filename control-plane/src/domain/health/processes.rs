@@ -97,7 +97,7 @@ pub fn of_host(host: &Host) -> Option<Found> {
 /// Certificates that expire soon or have expired.
 pub fn of_certificates(tls: &TlsStatus, now: Timestamp) -> Vec<Found> {
     let one = |one: &bulkhead_model::api::control_plane::ExpiringTlsCertificate| {
-        let date = crate::domain::cell::time(one.expires_at);
+        let date = crate::directory::rules::cell::time(one.expires_at);
         let help = if one.help.is_empty() { "bulkhead tls renew" } else { &one.help };
         match one.expires_at <= now {
             true => outage(

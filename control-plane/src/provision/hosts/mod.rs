@@ -11,18 +11,15 @@ mod programs;
 
 use super::{ProvisionError, blueprints::Blueprints, reports::Reports};
 use crate::{
-    domain::hosts::Seen,
-    host::{
-        home::Home,
-        wire::{NodeRef, Report},
-    },
-    limits::hosts::SILENT_AFTER,
-    store::{
+    directory::{
         Directory,
         command::{Command, hosts::HostCommand},
-        read_hosts,
-        record::hosts::Wish,
+        read,
+        record::hosts::{NodeRef, Wish},
     },
+    domain::hosts::Seen,
+    host::{home::Home, wire::Report},
+    limits::hosts::SILENT_AFTER,
 };
 use bulkhead_model::HostName;
 use bulkhead_replica::{Reader, StoreError};
@@ -73,7 +70,7 @@ impl Hosts {
     /// When the directory cannot be read.
     pub fn seen(&self, view: &dyn Reader) -> Result<Vec<Seen>, StoreError> {
         let seen = |(name, record)| Seen { report: self.reports.of(&name), name, record };
-        Ok(read_hosts::hosts(view)?.into_iter().map(seen).collect())
+        Ok(read::hosts::hosts(view)?.into_iter().map(seen).collect())
     }
 
     /// As this node has them. The leader has all that it wrote, and `apply` checks again.

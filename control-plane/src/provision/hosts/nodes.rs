@@ -2,18 +2,17 @@
 
 use super::Hosts;
 use crate::{
+    directory::record::hosts::{NodeRef, Placed, Turn, Wish},
     domain::{
         hosts::{Seen, choose, node_on},
         turns::is_ready,
     },
-    host::wire::NodeRef,
     limits::CELL_STEP_DEADLINE,
     provision::{
         ProvisionError,
         local::Local,
         nodes::{Nodes, Of, Progress},
     },
-    store::record::hosts::{Placed, Turn, Wish},
 };
 use async_trait::async_trait;
 use bulkhead_model::{Blueprint, CellId, NodeId, api::control_plane::CellNode};

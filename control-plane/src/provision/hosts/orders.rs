@@ -3,13 +3,13 @@
 use super::{Hosts, programs};
 use crate::{
     authority,
-    host::wire::{Action, Builds, Duty, FleetSecret, NodeOrder, NodeRef, NodeSetup, Orders, Secret},
+    directory::{
+        read,
+        record::hosts::{HostRecord, NodeRef, Turn, Wish},
+    },
+    host::wire::{Action, Builds, Duty, FleetSecret, NodeOrder, NodeSetup, Orders, Secret},
     limits::hosts::CERTIFICATE_DAYS,
     provision::{ProvisionError, local::files::to_toml, tokens::derive},
-    store::{
-        read,
-        record::hosts::{HostRecord, Turn, Wish},
-    },
 };
 use bulkhead_model::{HostName, api::control_plane::CellState};
 use bulkhead_replica::Reader;

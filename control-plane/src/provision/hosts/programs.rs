@@ -2,13 +2,13 @@
 
 use super::Hosts;
 use crate::{
+    directory::record::{hosts::HostRecord, rollout::BuildRollout},
     domain::{
         build_rollout::{Group, Process},
         hosts::Seen,
     },
     host::wire::{Builds, CONTROL_PLANE, ROUTER, ports},
     provision::{ProvisionError, programs::Programs},
-    store::record::{hosts::HostRecord, rollout::BuildRollout},
 };
 use async_trait::async_trait;
 use bulkhead_model::{HostName, NodeId};

@@ -3,7 +3,7 @@
 //! Secrets are generated once, readable by their owner only, and never overwritten. The other files are rewritten as a whole.
 
 use super::LocalConfig;
-use crate::{domain::keys, provision::ProvisionError};
+use crate::{provision::ProvisionError, secrets};
 use bulkhead_model::{CellId, NodeId, Timestamp, api::control_plane::CellNode};
 use bulkhead_service::{durable, env::Rng, tls::TlsConfig};
 use serde::Serialize;
@@ -80,7 +80,7 @@ pub(super) fn write_cell(
     let blueprint_file = blueprint_file(&config.dir, cell);
     let secret = |name: &str| {
         let file = home.join(name);
-        write_once(&file, || keys::token(&surroundings.rng)).map(|()| file)
+        write_once(&file, || secrets::token(&surroundings.rng)).map(|()| file)
     };
     let key = home.join("cell.key");
     if is_key_lost(&home, &key).map_err(|why| failed(&home, why))? {

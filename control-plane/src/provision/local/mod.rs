@@ -15,7 +15,7 @@ use super::{
     ProvisionError,
     nodes::{Nodes, Of, Progress},
 };
-use crate::{limits::CELL_STEP_DEADLINE, store::Directory};
+use crate::{directory::Directory, limits::CELL_STEP_DEADLINE};
 use async_trait::async_trait;
 use bulkhead_model::{
     Blueprint, CellId, NodeId,

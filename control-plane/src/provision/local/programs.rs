@@ -7,11 +7,11 @@ use super::{
     text,
 };
 use crate::{
+    directory::{read, record::rollout::BuildRollout},
     domain::build_rollout::{Group, Process},
     host::{builds, home::Home},
     limits::{POLL_PAUSE, rollouts::SWITCH_WATCHED},
     provision::{ProvisionError, programs::Programs},
-    store::{read, record::rollout::BuildRollout},
 };
 use async_trait::async_trait;
 use bulkhead_model::{CellId, NodeId};

@@ -7,8 +7,8 @@
 //! then found by its command line and its log.
 
 use super::process::ProcessError;
+pub use crate::directory::record::rollout::Instance;
 use crate::host::{builds, wire::Running};
-pub use crate::store::record::rollout::Instance;
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::build;
 use rustix::{

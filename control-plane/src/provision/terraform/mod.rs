@@ -14,7 +14,7 @@ mod work;
 pub use command::TerraformError;
 pub use nodes::Machines;
 
-use crate::{limits::TERRAFORM_PAUSE, store::record::Cell};
+use crate::{directory::record::Cell, limits::TERRAFORM_PAUSE};
 use bulkhead_model::{Blueprint, CellId, NodeId, api::control_plane::CellNode};
 use bulkhead_service::Env;
 use parking_lot::Mutex;

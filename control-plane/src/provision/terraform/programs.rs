@@ -1,11 +1,14 @@
 //! Rollouts on machines that Terraform has made. Each has a [supervisor](crate::host::supervisor), which reports and fetches its orders.
 
 use crate::{
-    domain::build_rollout::{Group, Process, node_name},
+    directory::{
+        Directory, read,
+        record::{hosts::node_name, rollout::BuildRollout},
+    },
+    domain::build_rollout::{Group, Process},
     host::wire::{Server, ServerOrders, ServerReport},
     limits::rollouts::SILENT_ROUTER_AWAITED,
     provision::{ProvisionError, programs::Programs, reports::Reports},
-    store::{Directory, read, record::rollout::BuildRollout},
 };
 use async_trait::async_trait;
 use bulkhead_model::NodeId;

@@ -8,9 +8,9 @@ use super::{
     command::{Program, Step, TerraformError},
 };
 use crate::{
+    directory::record::Cell,
     limits::{TERRAFORM_ATTEMPTS, TERRAFORM_LOCK_TIMEOUT},
     provision::local::files::{private_dir, replace},
-    store::record::Cell,
 };
 use bulkhead_model::{Az, Blueprint, CellId, NodeId, Timestamp, api::control_plane::CellNode};
 use bulkhead_service::durable;

@@ -3,8 +3,8 @@
 use super::Purger;
 use crate::{
     cells::CellError,
+    directory::{DirectoryError, command::Command, read},
     limits::PURGE_LOCKED_PAUSE,
-    store::{DirectoryError, command::Command, read},
 };
 use bulkhead_model::{AccountId, api::cell::AccountLocks};
 

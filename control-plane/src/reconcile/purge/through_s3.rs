@@ -5,10 +5,10 @@
 
 use super::{PurgeError, Purger};
 use crate::{
-    domain::keys,
+    directory::record::{Account, Cell},
     limits::{CELL_CALL_DEADLINE, PURGE_AT_ONCE, PURGE_PAGES},
     s3::Signer,
-    store::record::{Account, Cell},
+    secrets,
 };
 use bulkhead_model::{AccessKeyId, AccountId, api::cell::PutKey};
 use futures::stream::{self, StreamExt as _};
@@ -35,7 +35,7 @@ impl Purger {
         for key in &record.keys {
             self.cells.delete_key(&record.cell, id, key).await?;
         }
-        let (key, secret) = (AccessKeyId::of_purge(id), keys::secret(&self.env.rng));
+        let (key, secret) = (AccessKeyId::of_purge(id), secrets::secret(&self.env.rng));
         let body = PutKey { secret_access_key: secret.clone() };
         self.cells.put_key(&record.cell, id, &key, &body).await?;
         let region = if home.region.is_empty() { "us-east-1" } else { home.region.as_str() };

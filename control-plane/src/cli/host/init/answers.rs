@@ -2,11 +2,12 @@
 
 use crate::{
     cli::{CliError, blueprint, host::join, question},
+    directory::record::hosts::Roles,
     domain::hosts::CONTROL_PLANE_NODES,
     host::{
         home::{self, Identity},
         machine,
-        wire::{Host, Roles},
+        wire::Host,
     },
     limits::hosts::HOSTS_MAX,
 };

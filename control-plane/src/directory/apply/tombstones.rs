@@ -1,0 +1,20 @@
+//! Records deletions. The proposer adds the tombstone after the cell has confirmed the deletion, and before the directory forgets the record.
+
+use crate::directory::{
+    change_set::ChangeSet,
+    command::{Done, Outcome},
+    keys, read,
+    record::gone::StoredTombstone,
+};
+use bulkhead_model::tombstone::Tombstone;
+use bulkhead_replica::StoreError;
+
+pub fn add(set: &mut ChangeSet<'_>, all: Vec<Tombstone>) -> Result<Outcome, StoreError> {
+    for new in all {
+        if read::tombstones::of(set.view, new.account, &new.what)?.is_none_or(|known| new.supersedes(&known)) {
+            let (key, at) = (keys::tombstone(&new.path()), set.time());
+            set.put_or_delete(key, Some(&StoredTombstone { tombstone: new, at }));
+        }
+    }
+    Ok(Ok(Done::Ok))
+}

@@ -1,0 +1,49 @@
+//! The commands of the backups of accounts. Formats are frozen.
+
+use crate::directory::record::backups::RestoreRecord;
+use bulkhead_model::{
+    AccountId, Timestamp,
+    api::control_plane::{BackupPoint, BackupScope, BackupTarget, RestoreOutcome},
+};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupCommand {
+    SetBackupTarget(BackupTarget),
+    /// Says whether new accounts of a cell, or of all, are backed up.
+    SetBackupScope {
+        scope: BackupScope,
+        is_wanted: bool,
+    },
+    /// Makes a backup of each due now.
+    StartBackups {
+        accounts: Vec<AccountId>,
+    },
+    StopBackups {
+        accounts: Vec<AccountId>,
+    },
+    /// Records the end of a backup that was due at `seen`. One that was asked for meanwhile stays due.
+    NoteBackup {
+        account: AccountId,
+        seen: Timestamp,
+        ended: Result<BackupPoint, String>,
+        next: Timestamp,
+    },
+    /// Deletes the record of an account that is gone, or whose backups are stopped.
+    ForgetBackups {
+        account: AccountId,
+    },
+    /// Its time is that of the command.
+    BeginRestore(RestoreRecord),
+    /// Records the progress of the restore that began then. A failure that is recorded stays, unless the restore `ends`.
+    NoteRestore {
+        account: AccountId,
+        began: Timestamp,
+        outcome: RestoreOutcome,
+        ends: bool,
+    },
+    /// Records why no drill could begin.
+    RefuseDrill {
+        why: String,
+    },
+}

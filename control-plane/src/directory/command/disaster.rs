@@ -1,0 +1,25 @@
+//! Commands that prepare for the loss of a node, a cell or the directory, and that recover from it. Since version 12. The formats are frozen.
+
+use super::hold::HoldCommand;
+use bulkhead_model::{AccountId, CellId, NodeId, tombstone::Tombstone};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DisasterCommand {
+    /// Starts a new [generation](crate::directory::record::generation) of version numbers.
+    BeginGeneration,
+    /// Replaces a node whose data is gone, without waiting for it. Takes the place of the replacement of another node.
+    ReplaceLostNode {
+        cell: CellId,
+        node: NodeId,
+    },
+    /// Records deletions, each with a path of its own. Skips those of which a later one is recorded.
+    AddTombstones(Vec<Tombstone>),
+    Hold(HoldCommand),
+    /// As [`super::Command::WriteOffAccounts`], and also records which of the accounts had been deleted.
+    WriteOffAccounts {
+        cell: CellId,
+        accounts: BTreeSet<AccountId>,
+    },
+}

@@ -1,0 +1,70 @@
+//! The commands of standbys and failovers. Formats are frozen.
+
+use crate::directory::record::moves::Phase;
+use bulkhead_model::{
+    AccountId, CellId, Epoch,
+    api::control_plane::{Figures, InSync, UnsentChange},
+};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StandbyCommand {
+    /// Replaces the regions that may hold an account.
+    SetRegions {
+        account: AccountId,
+        regions: Vec<String>,
+    },
+    /// `seen` is what was measured in the cell, and `holds` what the account stores. May be repeated.
+    AddStandby {
+        account: AccountId,
+        cell: CellId,
+        seen: Figures,
+        holds: Figures,
+    },
+    RemoveStandby {
+        account: AccountId,
+        cell: CellId,
+    },
+    /// Does nothing unless the standby is still the one that was `seen`, in that phase.
+    NoteStandby {
+        account: AccountId,
+        cell: CellId,
+        seen: (Epoch, Phase),
+        to: Phase,
+        in_sync: Option<InSync>,
+        trouble: Option<String>,
+    },
+    /// Gives the account to its standby, whatever its cell does. May be repeated.
+    FailOver {
+        account: AccountId,
+        to: CellId,
+    },
+    /// Records how far the standby was when it began to serve.
+    NoteFailover {
+        account: AccountId,
+        from: CellId,
+        epoch: Epoch,
+        position: Vec<u8>,
+    },
+    NoteUnsent {
+        account: AccountId,
+        from: CellId,
+        epoch: Epoch,
+        page: u32,
+        changes: Vec<UnsentChange>,
+    },
+    /// The list is done. `why` says what it lacks.
+    EndUnsent {
+        account: AccountId,
+        from: CellId,
+        epoch: Epoch,
+        changes: u64,
+        why: Option<String>,
+    },
+    /// Like `FailOver`, for the copy that a move has left. With `is_stale` the copy may be any complete one that no longer follows. Format 12.
+    FailOverToCopy {
+        account: AccountId,
+        to: CellId,
+        is_stale: bool,
+    },
+}

@@ -1,0 +1,119 @@
+//! The handle to the replicated directory: propose a command, read a view. Cheap to clone.
+
+use super::{
+    caller,
+    command::{Command, DisasterCommand, Done, Envelope, Outcome, Refusal},
+    format,
+};
+use crate::limits::{DIRECTORY_DEADLINE, POLL_PAUSE, VERSION_TIMEOUT};
+use bulkhead_model::tombstone::Tombstone;
+use bulkhead_replica::{ProposeError, Replica, StoreError, View};
+use bulkhead_service::Env;
+use std::sync::Arc;
+use tokio::{sync::Notify, time::Instant};
+
+/// Why a command or a read of the directory failed.
+#[derive(Debug, thiserror::Error)]
+pub enum DirectoryError {
+    /// The command was not executed.
+    #[error("the directory has no leader or is overloaded: {0}")]
+    Unavailable(String),
+    /// The command may have been executed, or may still be.
+    #[error("the directory did not confirm in time: {0}")]
+    Unknown(String),
+    /// The command was refused: nothing was done, and repeating it would not help.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Handle of one control-plane node to the directory.
+#[derive(Clone)]
+pub struct Directory {
+    replica: Replica,
+    env: Env,
+    changed: Arc<Notify>,
+}
+
+impl Directory {
+    /// Wraps a replica whose machine is [`crate::machine::DirectoryMachine`].
+    pub fn new(replica: Replica, env: Env) -> Self {
+        Self { replica, env, changed: Arc::default() }
+    }
+
+    /// Waits up to [`VERSION_TIMEOUT`] until all nodes of the control plane can read format `version`; false when they cannot.
+    pub async fn reads(&self, version: u8) -> bool {
+        self.agree(version, self.env.clock.now() + VERSION_TIMEOUT).await;
+        self.replica.version() >= version
+    }
+
+    /// Waits until the group's format version is at least `version`. A new group, or one whose last member was just upgraded, gets there within a second.
+    async fn agree(&self, version: u8, deadline: Instant) {
+        while self.replica.version() < version && self.env.clock.now() < deadline {
+            tokio::time::sleep(POLL_PAUSE).await;
+        }
+    }
+
+    /// Replicates and applies a command on behalf of the current caller, and returns its result.
+    ///
+    /// # Errors
+    /// [`DirectoryError`] distinguishes a refusal, a command that was not executed, and an unknown outcome.
+    pub async fn propose(&self, command: Command) -> Result<Done, DirectoryError> {
+        let deadline = self.env.clock.now() + DIRECTORY_DEADLINE;
+        self.agree(command.version(), deadline).await;
+        let who = (self.replica.version() >= format::V2).then(caller::name);
+        let envelope = format::encode(&Envelope { time: self.env.clock.wall(), command, who });
+        let outcome = match self.replica.propose(envelope.into(), deadline).await {
+            Ok(outcome) => outcome,
+            Err(ProposeError::NotExecuted(why)) => return Err(DirectoryError::Unavailable(why)),
+            Err(ProposeError::Unknown(why)) => return Err(DirectoryError::Unknown(why)),
+            Err(error @ ProposeError::TooLarge { .. }) => return Err(DirectoryError::Unavailable(error.to_string())),
+        };
+        self.changed.notify_waiters();
+        format::decode::<Outcome>(&outcome).map_err(StoreError::from)?.map_err(DirectoryError::Refused)
+    }
+
+    /// Records deletions. Does nothing while a node of the control plane cannot read tombstones; copies of the deleted data are then kept.
+    ///
+    /// # Errors
+    /// As [`Directory::propose`].
+    pub async fn add_tombstones(&self, tombstones: Vec<Tombstone>) -> Result<(), DirectoryError> {
+        if !tombstones.is_empty() && self.replica.version() >= format::V12 {
+            self.propose(Command::Disaster(DisasterCommand::AddTombstones(tombstones))).await?;
+        }
+        Ok(())
+    }
+
+    /// A linearizable view: it includes everything acknowledged before the call.
+    ///
+    /// # Errors
+    /// [`DirectoryError::Unavailable`] when no leader confirms the view in time.
+    pub async fn view(&self) -> Result<View, DirectoryError> {
+        let deadline = self.env.clock.now() + DIRECTORY_DEADLINE;
+        self.replica.view(deadline).await.map_err(|error| DirectoryError::Unavailable(error.to_string()))
+    }
+
+    /// This node's own state, which may be stale.
+    pub fn local_view(&self) -> View {
+        self.replica.local_view()
+    }
+
+    /// A cell's record in this node's own state, which may be stale.
+    ///
+    /// # Errors
+    /// When the store cannot be read.
+    pub fn local_cell(&self, cell: &bulkhead_model::CellId) -> Result<Option<super::record::Cell>, DirectoryError> {
+        Ok(super::read::cell(&self.replica.local_view(), cell)?)
+    }
+
+    /// The replica, for its status.
+    pub fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// Resolves when a command proposed through this node is applied after this call.
+    pub fn changed(&self) -> tokio::sync::futures::Notified<'_> {
+        self.changed.notified()
+    }
+}

@@ -1,0 +1,37 @@
+//! Typed reads of hosts and invitations, on any [`Reader`].
+
+use super::{get, text_id, within};
+use crate::directory::{
+    keys,
+    record::hosts::{HostRecord, Invitation, RemovedHost},
+};
+use bulkhead_model::HostName;
+use bulkhead_replica::{Reader, StoreError};
+
+/// # Errors
+/// When the store cannot be read. The same holds for all reads below.
+pub fn host(view: &dyn Reader, name: &HostName) -> Result<Option<HostRecord>, StoreError> {
+    get(view, keys::META, &keys::host(name))
+}
+
+pub fn hosts(view: &dyn Reader) -> Result<Vec<(HostName, HostRecord)>, StoreError> {
+    within(view, keys::HOSTS, |rest| text_id("a host", rest))
+}
+
+pub fn invitation(view: &dyn Reader, digest: &str) -> Result<Option<Invitation>, StoreError> {
+    get(view, keys::META, &keys::invitation(digest))
+}
+
+/// Each with the digest of its token.
+pub fn invitations(view: &dyn Reader) -> Result<Vec<(String, Invitation)>, StoreError> {
+    within(view, keys::INVITATIONS, |rest| text_id("an invitation", rest))
+}
+
+/// The removed host that had the token with this digest.
+pub fn removed(view: &dyn Reader, digest: &str) -> Result<Option<RemovedHost>, StoreError> {
+    get(view, keys::META, &keys::removed_host(digest))
+}
+
+pub fn all_removed(view: &dyn Reader) -> Result<Vec<(String, RemovedHost)>, StoreError> {
+    within(view, keys::REMOVED_HOSTS, |rest| text_id("a removed host", rest))
+}

@@ -1,0 +1,407 @@
+//! Typed reads of the directory, on any [`Reader`].
+
+pub mod backups;
+pub mod hosts;
+pub mod moves;
+pub mod tombstones;
+
+use super::{
+    format::{self, Record},
+    keys,
+    record::{
+        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
+        Idempotent, Key, KeyState, Meta, OperationRecord, PublishedChange, TokenRecord,
+        fleet::{Fleet, Hold, Recovery},
+        gone::{Deletion, WrittenOff},
+        rollout::{BuildRollout, Proofs},
+        setting::{SettingRecord, SettingsVersion},
+    },
+    rules::account::is_routed,
+};
+use crate::domain::slo::Probed;
+use bulkhead_model::{
+    AccessKeyId, AccountId, CellId,
+    routing::{self, Home},
+};
+use bulkhead_replica::{Family, Reader, StoreError};
+
+pub(super) fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
+    Ok(view.get(family, key)?.map(|bytes| format::decode(&bytes)).transpose()?)
+}
+
+/// The last rollout of a build.
+pub fn rollout(view: &dyn Reader) -> Result<Option<BuildRollout>, StoreError> {
+    get(view, keys::META, keys::ROLLOUT_KEY)
+}
+
+pub fn proofs(view: &dyn Reader) -> Result<Proofs, StoreError> {
+    Ok(get(view, keys::META, keys::PROOFS_KEY)?.unwrap_or_default())
+}
+
+/// Decodes at most `max` entries of a family, starting at key `from`.
+fn scan<T>(
+    view: &dyn Reader,
+    family: Family,
+    from: &[u8],
+    max: usize,
+    mut read: impl FnMut(&[u8], &[u8]) -> Result<T, StoreError>,
+) -> Result<Vec<T>, StoreError> {
+    let mut found = Vec::new();
+    let mut cursor = view.cursor(family);
+    cursor.seek(from)?;
+    while let Some((key, value)) = cursor.entry() {
+        if found.len() == max {
+            break;
+        }
+        found.push(read(key, value)?);
+        cursor.advance()?;
+    }
+    Ok(found)
+}
+
+/// All records in [`keys::META`] whose keys begin with `prefix`, each with the id in the rest of its key.
+pub(super) fn within<K, T: Record>(
+    view: &dyn Reader,
+    prefix: &str,
+    id: impl Fn(&[u8]) -> Result<K, StoreError>,
+) -> Result<Vec<(K, T)>, StoreError> {
+    let (mut cursor, mut found) = (view.cursor(keys::META), Vec::new());
+    cursor.seek(prefix.as_bytes())?;
+    while let Some((key, value)) = cursor.entry()
+        && let Some(rest) = key.strip_prefix(prefix.as_bytes())
+    {
+        found.push((id(rest)?, format::decode(value)?));
+        cursor.advance()?;
+    }
+    Ok(found)
+}
+
+/// Parses an id from a key that holds its text.
+pub(super) fn text_id<T: std::str::FromStr<Err: std::fmt::Display>>(
+    what: &'static str,
+    key: &[u8],
+) -> Result<T, StoreError> {
+    let text = std::str::from_utf8(key).map_err(|error| StoreError::Corrupt { what, why: error.to_string() })?;
+    text.parse().map_err(|error: T::Err| StoreError::Corrupt { what, why: error.to_string() })
+}
+
+fn big_endian(what: &'static str, key: &[u8]) -> Result<u64, StoreError> {
+    let bytes = key.try_into().map_err(|_| StoreError::Corrupt { what, why: format!("{} bytes, not 8", key.len()) })?;
+    Ok(u64::from_be_bytes(bytes))
+}
+
+fn account_key(key: &[u8]) -> Result<AccountId, StoreError> {
+    let value = big_endian("account key", key)?;
+    AccountId::new(value).map_err(|error| StoreError::Corrupt { what: "account key", why: error.to_string() })
+}
+
+/// The directory's counters; all zero in an empty directory.
+///
+/// # Errors
+/// When the store cannot be read. The same holds for all reads below.
+pub fn meta(view: &dyn Reader) -> Result<Meta, StoreError> {
+    Ok(get(view, keys::META, keys::META_KEY)?.unwrap_or_default())
+}
+
+/// The fleet that the directory belongs to; `None` in an empty directory, and until one of an earlier format has got its identity.
+pub fn fleet(view: &dyn Reader) -> Result<Option<Fleet>, StoreError> {
+    get(view, keys::META, keys::FLEET_KEY)
+}
+
+/// The cells that a recovery waits for.
+pub fn hold(view: &dyn Reader) -> Result<Option<Hold>, StoreError> {
+    get(view, keys::META, keys::HOLD_KEY)
+}
+
+/// Whether the directory may be behind the cells. Nothing may be deleted, given away or resumed then.
+pub fn is_on_hold(view: &dyn Reader) -> Result<bool, StoreError> {
+    Ok(fleet(view)?.is_some_and(|fleet| fleet.recovery != Recovery::Done) || hold(view)?.is_some())
+}
+
+/// An account.
+pub fn account(view: &dyn Reader, id: AccountId) -> Result<Option<Account>, StoreError> {
+    get(view, keys::ACCOUNTS, &keys::account(id))
+}
+
+/// Calls `see` with every account. Nothing is collected: there may be a million.
+pub fn each_account(view: &dyn Reader, mut see: impl FnMut(AccountId, Account)) -> Result<(), StoreError> {
+    let all = scan(view, keys::ACCOUNTS, &[], usize::MAX, |key, value| {
+        see(account_key(key)?, format::decode(value)?);
+        Ok(())
+    });
+    all.map(drop)
+}
+
+/// Calls `see` with every access key.
+pub fn each_key(view: &dyn Reader, mut see: impl FnMut(AccessKeyId, Key)) -> Result<(), StoreError> {
+    let all = scan(view, keys::KEYS, &[], usize::MAX, |key, value| {
+        see(text_id("access key", key)?, format::decode(value)?);
+        Ok(())
+    });
+    all.map(drop)
+}
+
+/// Calls `see` with every bucket name.
+pub fn each_bucket(view: &dyn Reader, mut see: impl FnMut(String, Bucket)) -> Result<(), StoreError> {
+    let all = scan(view, keys::BUCKETS, &[], usize::MAX, |key, value| {
+        see(text_id("bucket", key)?, format::decode(value)?);
+        Ok(())
+    });
+    all.map(drop)
+}
+
+/// Cell and epoch of every routed account. Nothing else of the records is kept in memory: there may be a million.
+pub fn homes(view: &dyn Reader) -> Result<Vec<(AccountId, Home)>, StoreError> {
+    let homes = scan(view, keys::ACCOUNTS, &[], usize::MAX, |key, value| {
+        let Account { cell, epoch, state, .. } = format::decode(value)?;
+        Ok(is_routed(state).then_some((account_key(key)?, Home { cell, epoch })))
+    });
+    Ok(homes?.into_iter().flatten().collect())
+}
+
+/// Up to `max` accounts with an id above `after`, in the order of their ids.
+pub fn accounts_after(
+    view: &dyn Reader,
+    after: Option<AccountId>,
+    max: usize,
+) -> Result<Vec<(AccountId, Account)>, StoreError> {
+    scan(view, keys::ACCOUNTS, &behind(after), max, |key, value| Ok((account_key(key)?, format::decode(value)?)))
+}
+
+/// Like [`accounts_after`], but only the ids.
+pub fn account_ids_after(
+    view: &dyn Reader,
+    after: Option<AccountId>,
+    max: usize,
+) -> Result<Vec<AccountId>, StoreError> {
+    scan(view, keys::ACCOUNTS, &behind(after), max, |key, _| account_key(key))
+}
+
+fn behind(after: Option<AccountId>) -> Vec<u8> {
+    after.map_or_else(Vec::new, |after| after.value().saturating_add(1).to_be_bytes().to_vec())
+}
+
+/// The account that holds an email address, given in its normalised form.
+pub fn email(view: &dyn Reader, unique: &str) -> Result<Option<AccountId>, StoreError> {
+    Ok(get(view, keys::EMAILS, unique.as_bytes())?.map(|EmailHolder(account)| account))
+}
+
+/// An access key.
+pub fn key(view: &dyn Reader, id: &AccessKeyId) -> Result<Option<Key>, StoreError> {
+    get(view, keys::KEYS, &keys::key(id))
+}
+
+/// All active access keys and their accounts.
+pub fn active_keys(view: &dyn Reader) -> Result<Vec<(AccessKeyId, AccountId)>, StoreError> {
+    let active = scan(view, keys::KEYS, &[], usize::MAX, |key, value| {
+        let Key { account, state, .. } = format::decode(value)?;
+        Ok((state == KeyState::Active).then_some((text_id("access key", key)?, account)))
+    });
+    Ok(active?.into_iter().flatten().collect())
+}
+
+/// A bucket name.
+pub fn bucket(view: &dyn Reader, name: &str) -> Result<Option<Bucket>, StoreError> {
+    get(view, keys::BUCKETS, name.as_bytes())
+}
+
+/// All bucket names and their accounts.
+pub fn owners(view: &dyn Reader) -> Result<Vec<(String, AccountId)>, StoreError> {
+    let owner = |value: &[u8]| format::decode(value).map(|bucket: Bucket| bucket.account);
+    scan(view, keys::BUCKETS, &[], usize::MAX, |key, value| Ok((text_id("bucket", key)?, owner(value)?)))
+}
+
+/// Up to `max` bucket names after `after`, with their accounts.
+pub fn owners_after(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<(String, AccountId)>, StoreError> {
+    let from = [after.as_bytes(), &[0]].concat();
+    scan(view, keys::BUCKETS, &from, max, |key, value| {
+        let Bucket { account, .. } = format::decode(value)?;
+        Ok((text_id("bucket", key)?, account))
+    })
+}
+
+/// Until when a deleted account can be restored, and to which state; `None` for any other account.
+pub fn deletion(view: &dyn Reader, id: AccountId) -> Result<Option<Deletion>, StoreError> {
+    get(view, keys::DELETIONS, &keys::account(id))
+}
+
+/// All deleted accounts that can be restored.
+pub fn deletions(view: &dyn Reader) -> Result<Vec<(AccountId, Deletion)>, StoreError> {
+    scan(view, keys::DELETIONS, &[], usize::MAX, |key, value| Ok((account_key(key)?, format::decode(value)?)))
+}
+
+/// An account whose cell was written off.
+pub fn written_off(view: &dyn Reader, id: AccountId) -> Result<Option<WrittenOff>, StoreError> {
+    get(view, keys::WRITTEN_OFF, &keys::account(id))
+}
+
+/// Accounts that were written off with a cell, in the order of their ids after `after`, each with the bucket names that it held. Ends after `accounts_max`
+/// accounts, or with the account whose names make it `names_max` names.
+pub fn written_off_with(
+    view: &dyn Reader,
+    cell: &CellId,
+    after: Option<AccountId>,
+    (accounts_max, names_max): (usize, usize),
+) -> Result<Vec<(AccountId, WrittenOff, Vec<String>)>, StoreError> {
+    let (mut found, mut names) = (Vec::<(AccountId, WrittenOff, Vec<String>)>::new(), 0);
+    let mut cursor = view.cursor(keys::WRITTEN_OFF);
+    cursor.seek(&behind(after))?;
+    while let Some((key, value)) = cursor.entry() {
+        let (account, name) = key.split_at(key.len().min(size_of::<u64>()));
+        let account = account_key(account)?;
+        if !name.is_empty() {
+            let name = text_id("bucket", name)?;
+            if let Some((_, _, buckets)) = found.last_mut() {
+                buckets.push(name);
+                names += 1;
+            }
+            cursor.advance()?;
+            continue;
+        }
+        if found.len() >= accounts_max || names >= names_max {
+            break;
+        }
+        let record: WrittenOff = format::decode(value)?;
+        if record.cell == *cell {
+            found.push((account, record, Vec::new()));
+            cursor.advance()?;
+        } else {
+            cursor.seek(&behind(Some(account)))?;
+        }
+    }
+    Ok(found)
+}
+
+/// A cell.
+pub fn cell(view: &dyn Reader, id: &CellId) -> Result<Option<Cell>, StoreError> {
+    get(view, keys::CELLS, &keys::cell(id))
+}
+
+/// All cells, in the order of their names.
+pub fn cells(view: &dyn Reader) -> Result<Vec<(CellId, Cell)>, StoreError> {
+    scan(view, keys::CELLS, &[], usize::MAX, |key, value| Ok((text_id("cell", key)?, format::decode(value)?)))
+}
+
+/// Up to `max` unsettled items of all kinds, in key order, starting after the key `after`.
+pub fn unsettled(view: &dyn Reader, after: &[u8], max: usize) -> Result<Vec<keys::Unsettled>, StoreError> {
+    let from = [after, &[0]].concat();
+    scan(view, keys::UNSETTLED, &from, max, |key, _| {
+        let why = || format!("unknown kind: {}", String::from_utf8_lossy(key));
+        keys::Unsettled::decode(key).ok_or_else(|| StoreError::Corrupt { what: "unsettled key", why: why() })
+    })
+}
+
+/// Up to `max` routing changes after `version`, oldest first. `None` when some of them are no longer kept.
+pub fn changes(view: &dyn Reader, version: u64, max: usize) -> Result<Option<Vec<routing::Versioned>>, StoreError> {
+    let next = version.saturating_add(1);
+    let found = scan(view, keys::CHANGES, &keys::change(next), max, |key, value| {
+        let PublishedChange(change) = format::decode(value)?;
+        Ok(routing::Versioned { version: big_endian("change", key)?, change })
+    })?;
+    // After a recovery the version is ahead of the changes.
+    let reaches_back = match found.first() {
+        Some(first) => first.version == next,
+        None => meta(view)?.routing_version <= version,
+    };
+    Ok(reaches_back.then_some(found))
+}
+
+/// The counters that version 2 added; all zero before the first is counted.
+pub fn counters(view: &dyn Reader) -> Result<Counters, StoreError> {
+    Ok(get(view, keys::META, keys::COUNTERS_KEY)?.unwrap_or_default())
+}
+
+/// The signed certificate of a cell.
+pub fn certificate(view: &dyn Reader, cell: &CellId) -> Result<Option<CertificateRecord>, StoreError> {
+    get(view, keys::CERTIFICATES, &keys::cell(cell))
+}
+
+/// The blueprint with this hash, if a cell was requested with it.
+pub fn blueprint(view: &dyn Reader, hash: &str) -> Result<Option<BlueprintRecord>, StoreError> {
+    get(view, keys::BLUEPRINTS, hash.as_bytes())
+}
+
+/// Whether an anti-affinity group has an account in a cell.
+pub fn is_apart(view: &dyn Reader, group: &str, cell: &CellId) -> Result<bool, StoreError> {
+    Ok(get::<()>(view, keys::APART, &keys::apart(group, cell))?.is_some())
+}
+
+/// An operation.
+pub fn operation(view: &dyn Reader, number: u64) -> Result<Option<OperationRecord>, StoreError> {
+    get(view, keys::OPERATIONS, &keys::number(number))
+}
+
+/// The last `max` operations, oldest first.
+pub fn operations(view: &dyn Reader, max: usize) -> Result<Vec<(u64, OperationRecord)>, StoreError> {
+    let from = counters(view)?.last_operation.saturating_sub(max as u64) + 1;
+    scan(view, keys::OPERATIONS, &keys::number(from), max, |key, value| {
+        Ok((big_endian("operation key", key)?, format::decode(value)?))
+    })
+}
+
+/// Up to `max` entries of the audit log after `after`, oldest first.
+pub fn audit(view: &dyn Reader, after: u64, max: usize) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
+    scan(view, keys::AUDIT, &keys::number(after.saturating_add(1)), max, |key, value| {
+        Ok((big_endian("audit key", key)?, format::decode(value)?))
+    })
+}
+
+/// An API token.
+pub fn token(view: &dyn Reader, name: &str) -> Result<Option<TokenRecord>, StoreError> {
+    get(view, keys::TOKENS, name.as_bytes())
+}
+
+/// All API tokens, in the order of their names.
+pub fn tokens(view: &dyn Reader) -> Result<Vec<(String, TokenRecord)>, StoreError> {
+    scan(view, keys::TOKENS, &[], usize::MAX, |key, value| Ok((text_id("token", key)?, format::decode(value)?)))
+}
+
+/// The record of a request by its idempotency key.
+pub fn idempotent(view: &dyn Reader, key: &str) -> Result<Option<Idempotent>, StoreError> {
+    get(view, keys::IDEMPOTENT, &keys::idempotent(key))
+}
+
+/// The idempotency key that was stored as the `number`th, if it is still kept.
+pub fn idempotent_number(view: &dyn Reader, number: u64) -> Result<Option<String>, StoreError> {
+    Ok(get(view, keys::IDEMPOTENT, &keys::idempotent_number(number))?.map(|IdempotencyKey(key)| key))
+}
+
+/// A setting; `None` when it was never set.
+pub fn setting(view: &dyn Reader, name: &str) -> Result<Option<SettingRecord>, StoreError> {
+    get(view, keys::SETTINGS, name.as_bytes())
+}
+
+/// All settings that were ever set, by name.
+pub fn settings(view: &dyn Reader) -> Result<Vec<(String, SettingRecord)>, StoreError> {
+    scan(view, keys::SETTINGS, &[], usize::MAX, |key, value| Ok((text_id("setting", key)?, format::decode(value)?)))
+}
+
+/// The version counter of all settings; 0 before the first change.
+pub fn settings_version(view: &dyn Reader) -> Result<SettingsVersion, StoreError> {
+    Ok(get(view, keys::META, keys::SETTINGS_KEY)?.unwrap_or_default())
+}
+
+/// The current generation of version numbers.
+pub fn generation(view: &dyn Reader) -> Result<super::record::generation::Generation, StoreError> {
+    Ok(get(view, keys::META, keys::GENERATION_KEY)?.unwrap_or_default())
+}
+
+/// Whether a reconciler must still finish this item.
+pub fn is_unsettled(view: &dyn Reader, thing: &keys::Unsettled) -> Result<bool, StoreError> {
+    Ok(view.get(keys::UNSETTLED, &thing.encode())?.is_some())
+}
+
+/// Whether the configuration's admin token with this digest is revoked.
+pub fn is_revoked(view: &dyn Reader, digest: &str) -> Result<bool, StoreError> {
+    Ok(view.get(keys::META, &keys::revoked(digest))?.is_some())
+}
+
+/// The results of a cell's probes.
+pub fn probed(view: &dyn Reader, cell: &CellId) -> Result<Probed, StoreError> {
+    Ok(get(view, keys::META, &keys::probed(cell))?.unwrap_or_default())
+}
+
+/// The last node of a cell that was declared lost.
+pub fn lost_node(view: &dyn Reader, cell: &CellId) -> Result<Option<super::record::gone::LostNode>, StoreError> {
+    get(view, keys::META, &keys::lost_node(cell))
+}

@@ -1,0 +1,76 @@
+//! Typed reads of moves, kept copies and drains, on any [`Reader`].
+
+use super::{get, text_id, within};
+use crate::directory::{
+    keys,
+    record::moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
+};
+use bulkhead_model::{AccountId, CellId};
+use bulkhead_replica::{Reader, StoreError};
+
+/// The move of an account that is under way.
+///
+/// # Errors
+/// When the store cannot be read. The same holds for all reads below.
+pub fn running(view: &dyn Reader, account: AccountId) -> Result<Option<MoveRecord>, StoreError> {
+    get(view, keys::META, &keys::running_move(account))
+}
+
+/// The move of an account that is under way, or else the last one.
+pub fn latest(view: &dyn Reader, account: AccountId) -> Result<Option<MoveRecord>, StoreError> {
+    running(view, account)?.map_or_else(|| get(view, keys::META, &keys::ended_move(account)), |found| Ok(Some(found)))
+}
+
+pub fn all_running(view: &dyn Reader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
+    within(view, keys::RUNNING_MOVES, |rest| text_id("a move", rest))
+}
+
+pub fn all_ended(view: &dyn Reader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
+    within(view, keys::ENDED_MOVES, |rest| text_id("a move", rest))
+}
+
+pub fn copy(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<Option<CopyRecord>, StoreError> {
+    get(view, keys::META, &keys::copy(account, cell))
+}
+
+/// The copies of one account.
+pub fn copies(view: &dyn Reader, account: AccountId) -> Result<Vec<(CellId, CopyRecord)>, StoreError> {
+    within(view, &format!("{}{account}/", keys::COPIES), |rest| text_id("a copy", rest))
+}
+
+/// An account, and a cell with a copy of it.
+pub type CopyId = (AccountId, CellId);
+
+pub fn all_copies(view: &dyn Reader) -> Result<Vec<(CopyId, CopyRecord)>, StoreError> {
+    within(view, keys::COPIES, |rest| {
+        let mut ids = rest.splitn(2, |byte| *byte == b'/');
+        let (account, cell) = (ids.next().unwrap_or_default(), ids.next().unwrap_or_default());
+        Ok((text_id("a copy", account)?, text_id("a copy", cell)?))
+    })
+}
+
+pub fn failover(view: &dyn Reader, account: AccountId, from: &CellId) -> Result<Option<FailoverRecord>, StoreError> {
+    get(view, keys::META, &keys::failover(account, from))
+}
+
+/// The last failover of an account from each cell.
+pub fn failovers(view: &dyn Reader, account: AccountId) -> Result<Vec<(CellId, FailoverRecord)>, StoreError> {
+    within(view, &format!("{}{account}/", keys::FAILOVERS), |rest| text_id("a failover", rest))
+}
+
+pub fn unsent(
+    view: &dyn Reader,
+    account: AccountId,
+    from: &CellId,
+    page: u32,
+) -> Result<Option<UnsentPage>, StoreError> {
+    get(view, keys::META, &keys::unsent(account, from, page))
+}
+
+pub fn drain(view: &dyn Reader, cell: &CellId) -> Result<Option<Drain>, StoreError> {
+    get(view, keys::META, &keys::drain(cell))
+}
+
+pub fn drains(view: &dyn Reader) -> Result<Vec<(CellId, Drain)>, StoreError> {
+    within(view, keys::DRAINS, |rest| text_id("a drain", rest))
+}

@@ -1,0 +1,145 @@
+//! Records of hosts and of their invitations. They hold digests of tokens, and no secret.
+
+use bulkhead_model::{Az, CellId, NodeId, Timestamp, api::control_plane::CellNode};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::net::IpAddr;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostRecord {
+    pub az: Az,
+    pub address: IpAddr,
+    pub token_digest: String,
+    pub public_key: String,
+    pub machine: Machine,
+    /// The id of its node of the control plane.
+    pub control_plane: Option<NodeId>,
+    pub router: bool,
+    /// The build with which it joined. Its processes run it until the first rollout.
+    pub build: String,
+    pub turn: Turn,
+    /// The host's nodes, all of one cell.
+    pub nodes: Vec<Placed>,
+    /// Counts the changes of this record.
+    pub version: u64,
+}
+
+impl HostRecord {
+    pub fn roles(&self) -> Roles {
+        Roles { control_plane: self.control_plane.is_some(), router: self.router }
+    }
+
+    pub fn placed(&self, cell: &CellId, node: NodeId) -> Option<&Placed> {
+        self.nodes.iter().find(|placed| placed.node.cell == *cell && placed.node.node.node == node)
+    }
+
+    /// The nodes that are to run.
+    pub fn running(&self) -> impl Iterator<Item = &NodeRef> {
+        self.nodes.iter().filter(|placed| placed.wish == Wish::Run).map(|placed| &placed.node)
+    }
+}
+
+/// Whether a host's processes may be interrupted. Hosts have turns in one AZ at a time.
+///
+/// ```text
+///  None ─► AwaitsDrain ─► Drained ─► Restarting ─► None
+///    │          └─► None                 ▲
+///    └───────────────────────────────────┘
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Turn {
+    None,
+    AwaitsDrain,
+    /// Until the machine has another boot id, or an operator ends it.
+    Drained {
+        boot: String,
+    },
+    /// Until all its processes are up to date and ready.
+    Restarting,
+}
+
+impl Turn {
+    /// Whether the host's processes may be down.
+    pub fn is_out(&self) -> bool {
+        matches!(self, Self::Drained { .. } | Self::Restarting)
+    }
+
+    pub fn may_become(&self, to: &Self) -> bool {
+        match self {
+            Self::None => matches!(to, Self::AwaitsDrain | Self::Restarting),
+            Self::AwaitsDrain => matches!(to, Self::None | Self::Drained { .. }),
+            Self::Drained { .. } => *to == Self::Restarting,
+            // A host that does not become ready may need a drain.
+            Self::Restarting => matches!(to, Self::None | Self::Drained { .. }),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Placed {
+    pub node: NodeRef,
+    pub wish: Wish,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Wish {
+    Run,
+    Stop,
+    /// The entry goes once the host has deleted the node.
+    Remove,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitation {
+    pub az: Az,
+    pub roles: Roles,
+    pub expires: Timestamp,
+    /// The digest of the token of the host that has used it.
+    pub used_by: Option<String>,
+}
+
+/// A host that was removed. If it comes back, it is told to stop.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedHost {
+    pub address: IpAddr,
+}
+
+/// The name of a node's process, such as `c1-2`.
+pub fn node_name(cell: &CellId, node: NodeId) -> String {
+    format!("{cell}-{node}")
+}
+
+/// A machine, as it was measured when it joined.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Machine {
+    /// A digest of `/etc/machine-id`, if it has one.
+    pub id: Option<String>,
+    pub cores: u64,
+    pub memory_bytes: u64,
+    /// Small writes per second, each followed by `fdatasync`, on the slowest disk.
+    pub syncs_per_second: u64,
+    pub write_bytes_per_second: u64,
+}
+
+/// A node of a cell. `requested` tells the cell from every other of its name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeRef {
+    pub cell: CellId,
+    pub requested: Timestamp,
+    pub node: CellNode,
+}
+
+impl NodeRef {
+    /// The name of its process, such as `c1-2`.
+    pub fn name(&self) -> String {
+        node_name(&self.cell, self.node.node)
+    }
+}
+
+/// What a host runs beside the node of a cell, which any host may get.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Roles {
+    pub control_plane: bool,
+    pub router: bool,
+}

@@ -1,0 +1,187 @@
+//! Accounts: placed in a cell, activated once the cell has them, removed once the cell has deleted them.
+
+use crate::{
+    directory::{
+        change_set::ChangeSet,
+        command::{CreateAccount, Done, Outcome, Refusal},
+        keys::Unsettled,
+        read,
+        record::{Account, Cell, Key, KeyState},
+        rules::account,
+    },
+    domain::placement,
+    limits::KEYS_PER_ACCOUNT_MAX,
+};
+use bulkhead_model::{
+    AccessKeyId, AccountId, CellId,
+    api::control_plane::{AccountState, OperationState},
+    routing::{Change, Home},
+};
+use bulkhead_replica::StoreError;
+
+const _: () = assert!(KEYS_PER_ACCOUNT_MAX >= 1);
+
+/// Reserves id, email address, key and a place in the candidate with the most headroom.
+pub fn create(set: &mut ChangeSet<'_>, create: CreateAccount) -> Result<Outcome, StoreError> {
+    let unique = account::unique_email(&create.email);
+    if let Some(refusal) = taken(set, &unique, create.account, &create.key)? {
+        return Ok(Err(refusal));
+    }
+    let Some((cell, mut home)) = best(set, &create.candidates)? else { return Ok(Err(Refusal::NoRoom)) };
+    home.accounts += 1;
+    set.reserve(&cell, &home);
+    set.put_email(&unique, create.account);
+    set.put_key(
+        &create.key,
+        &Key { account: create.account, state: KeyState::Creating, created: set.time(), disabled: false },
+    )?;
+    let record = Account {
+        keys: vec![create.key],
+        limits: create.limits,
+        limits_version: u64::from(!create.limits.is_default()),
+        ..Account::new(create.display_name, create.email, cell.clone(), set.time())
+    };
+    set.put_account(create.account, &record)?;
+    set.unsettled(&Unsettled::Account(create.account));
+    set.meta.accounts += 1;
+    Ok(Ok(Done::AccountPlaced { cell, epoch: record.epoch }))
+}
+
+/// Refuses a new account whose email address, id or key id is taken.
+pub(super) fn taken(
+    set: &ChangeSet<'_>,
+    unique_email: &str,
+    id: AccountId,
+    key: &AccessKeyId,
+) -> Result<Option<Refusal>, StoreError> {
+    if let Some(holder) = read::email(set.view, unique_email)? {
+        let state = read::account(set.view, holder)?.map_or(AccountState::Deleting, |record| record.state);
+        return Ok(Some(Refusal::EmailTaken { account: holder, state }));
+    }
+    // The bucket names of a written-off account are freed by its id.
+    if read::account(set.view, id)?.is_some() || read::written_off(set.view, id)?.is_some() {
+        return Ok(Some(Refusal::AccountIdTaken(id)));
+    }
+    Ok(read::key(set.view, key)?.map(|_| Refusal::KeyIdTaken))
+}
+
+fn best(set: &ChangeSet<'_>, candidates: &[CellId]) -> Result<Option<(CellId, Cell)>, StoreError> {
+    let mut eligible = Vec::new();
+    for id in candidates {
+        if let Some(cell) = read::cell(set.view, id)?.filter(Cell::was_eligible) {
+            eligible.push((id.clone(), cell));
+        }
+    }
+    let loads: Vec<_> = eligible.iter().map(|(_, cell)| cell.first_load()).collect();
+    Ok(placement::choose(&loads).map(|position| eligible.swap_remove(position)))
+}
+
+/// Activates an account and its first key, and publishes both to routers. May be repeated.
+pub fn activate(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Result<Outcome, StoreError> {
+    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+    if record.state == AccountState::Active {
+        return Ok(Ok(Done::Ok));
+    }
+    let Some(first) = read::key(set.view, &key)?.filter(|first| first.account == id) else {
+        return Ok(Err(Refusal::NoSuchKey { account: id, key }));
+    };
+    if let Err(refusal) = change_state(set, id, &mut record, AccountState::Active) {
+        return Ok(Err(refusal));
+    }
+    // The cell received these settings together with the account and the key.
+    record.limits_in_cell = record.limits_version;
+    record.settings_in_cell = record.settings_version;
+    set.put_key(&key, &Key { state: KeyState::Active, ..first })?;
+    set.put_account(id, &record)?;
+    set.settled(&Unsettled::Account(id));
+    set.publish(&Change::Account { account: id, home: Home { cell: record.cell, epoch: record.epoch } });
+    set.publish(&Change::Key { key, account: id });
+    Ok(Ok(Done::Ok))
+}
+
+/// Starts deleting an account without buckets; from now on none can be created. May be repeated.
+pub fn begin_delete(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
+    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+    if record.state == AccountState::Deleting {
+        return Ok(Ok(Done::Ok));
+    }
+    if record.buckets > 0 {
+        return Ok(Err(Refusal::AccountNotEmpty { account: id, buckets: record.buckets }));
+    }
+    let was = record.state;
+    if let Err(refusal) = change_state(set, id, &mut record, AccountState::Deleting) {
+        return Ok(Err(refusal));
+    }
+    if was == AccountState::Deleted {
+        set.delete_deletion(id);
+    }
+    set.put_account(id, &record)?;
+    set.unsettled(&Unsettled::Account(id));
+    if account::is_routed(was) {
+        unpublish(set, id, &record)?;
+    }
+    Ok(Ok(Done::Ok))
+}
+
+/// Removes the account and its active keys from the routing table.
+pub(super) fn unpublish(set: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
+    for key in &record.keys {
+        if read::key(set.view, key)?.is_some_and(|key| key.state == KeyState::Active) {
+            set.publish(&Change::KeyGone { key: key.clone() });
+        }
+    }
+    set.publish(&Change::AccountGone { account: id });
+    Ok(())
+}
+
+/// Removes the records of an account that its cell has deleted. May be repeated.
+pub fn forget(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
+    let Some(record) = read::account(set.view, id)? else { return Ok(Ok(Done::Ok)) };
+    if record.state != AccountState::Deleting {
+        return Ok(Err(Refusal::AccountNotDeleting { account: id, state: record.state }));
+    }
+    if let Some(mut cell) = read::cell(set.view, &record.cell)? {
+        leave(&mut cell, &record);
+        set.reserve(&record.cell, &cell);
+    }
+    let done = Some("the account is deleted".to_owned());
+    set.note_operation(record.operation, done, OperationState::Succeeded)?;
+    remove(set, id, &record)?;
+    Ok(Ok(Done::Ok))
+}
+
+/// Gives back what an account takes of its cell.
+pub(super) fn leave(cell: &mut Cell, record: &Account) {
+    cell.accounts = cell.accounts.saturating_sub(1);
+    cell.reserved = cell.reserved.zip(record.reserved, u64::saturating_sub);
+}
+
+/// Removes an account's own records. The record of its cell stays as it is.
+pub(super) fn remove(set: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
+    for key in &record.keys {
+        set.delete_key(key)?;
+        set.settled(&Unsettled::Key(key.clone()));
+    }
+    if let Some(group) = &record.apart {
+        set.delete_apart(group, &record.cell);
+    }
+    if record.state == AccountState::Deleted {
+        set.delete_deletion(id);
+    }
+    set.delete_email(&account::unique_email(&record.email));
+    set.delete_account(id)?;
+    set.settled(&Unsettled::Account(id));
+    set.settled(&Unsettled::Limits(id));
+    set.settled(&Unsettled::Settings(id));
+    set.meta.accounts = set.meta.accounts.saturating_sub(1);
+    Ok(())
+}
+
+fn change_state(set: &ChangeSet<'_>, id: AccountId, record: &mut Account, to: AccountState) -> Result<(), Refusal> {
+    if !account::may_become(record.state, to) {
+        return Err(Refusal::AccountNotActive { account: id, state: record.state });
+    }
+    record.state = to;
+    record.since = set.time();
+    Ok(())
+}

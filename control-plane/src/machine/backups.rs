@@ -1,0 +1,151 @@
+//! Which accounts are backed up, when that last succeeded, and the restores that are under way. The backups themselves are in their target.
+
+use crate::{
+    directory::{
+        change_set::ChangeSet,
+        command::{Done, Outcome, Refusal, backups::BackupCommand},
+        keys, read,
+        record::backups::{BackupPlan, BackupRecord, RestoreRecord},
+    },
+    limits::backups::RESTORES_MAX,
+};
+use bulkhead_model::{
+    AccountId, CellId, Timestamp,
+    api::control_plane::{AccountBackup, BackupPoint, RestoreOutcome, Restored},
+};
+use bulkhead_replica::StoreError;
+
+pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Result<Outcome, StoreError> {
+    let (before, now) = (read::backups::plan(set.view)?, set.time());
+    let mut plan = before.clone();
+    match command {
+        BackupCommand::SetBackupTarget(target) => {
+            set.audit("target of backups".into(), before.target.as_ref(), Some(&target));
+            if before.target.as_ref().is_none_or(|before| before.to != target.to) {
+                (plan.since, plan.last_drill, plan.last_good_drill) = (now, None, None);
+            }
+            (plan.target, plan.revision) = (Some(target), plan.revision + 1);
+        }
+        BackupCommand::SetBackupScope { scope, is_wanted } => {
+            plan.scopes.retain(|known| *known != scope);
+            plan.scopes.extend(is_wanted.then_some(scope));
+            set.audit("scopes of backups".into(), Some(&before.scopes), Some(&plan.scopes));
+        }
+        BackupCommand::StartBackups { accounts } => start(set, &mut plan, accounts)?,
+        BackupCommand::StopBackups { accounts } => {
+            for account in accounts {
+                if let Some(record) = read::backups::backup(set.view, account)? {
+                    set.note_change_of(format!("backups of account {account}"));
+                    put(set, account, Some(&BackupRecord { is_stopped: true, ..record }));
+                }
+            }
+            plan.revision += 1;
+        }
+        BackupCommand::NoteBackup { account, seen, ended, next } => note(set, account, seen, ended, next)?,
+        BackupCommand::ForgetBackups { account } => {
+            let is_stopped = read::backups::backup(set.view, account)?.is_some_and(|record| record.is_stopped);
+            if is_stopped || read::account(set.view, account)?.is_none() {
+                put(set, account, None);
+            }
+        }
+        BackupCommand::BeginRestore(record) => return begin(set, record),
+        BackupCommand::NoteRestore { account, began, outcome, ends } => {
+            note_restore(set, &mut plan, (account, began), outcome, ends)?;
+        }
+        BackupCommand::RefuseDrill { why } => plan.last_drill = Some((now, Some(why))),
+    }
+    if plan != before {
+        set.put_or_delete(keys::BACKUP_PLAN_KEY.into(), Some(&plan));
+    }
+    Ok(Ok(Done::Ok))
+}
+
+fn put(set: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {
+    set.put_or_delete(keys::of_account(keys::BACKUPS, account), record);
+}
+
+fn start(set: &mut ChangeSet<'_>, plan: &mut BackupPlan, accounts: Vec<AccountId>) -> Result<(), StoreError> {
+    for account_id in accounts {
+        let known = read::backups::backup(set.view, account_id)?;
+        if known.as_ref().is_none_or(|known| known.is_stopped) {
+            set.note_change_of(format!("backups of account {account_id}"));
+        }
+        let backup =
+            AccountBackup { account_id, last: known.and_then(|known| known.backup.last), due: set.time(), why: None };
+        put(set, account_id, Some(&BackupRecord { backup, is_stopped: false }));
+    }
+    plan.revision += 1;
+    Ok(())
+}
+
+fn note(
+    set: &mut ChangeSet<'_>,
+    account: AccountId,
+    seen: Timestamp,
+    ended: Result<BackupPoint, String>,
+    next: Timestamp,
+) -> Result<(), StoreError> {
+    let Some(mut record) = read::backups::backup(set.view, account)? else { return Ok(()) };
+    let backup = &mut record.backup;
+    if backup.due == seen {
+        (backup.due, backup.why) = (next, ended.as_ref().err().cloned());
+    }
+    backup.last = ended.ok().or(backup.last.take());
+    put(set, account, Some(&record));
+    Ok(())
+}
+
+fn begin(set: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Result<Outcome, StoreError> {
+    let id = record.restore.account_id;
+    let (account, running) = (read::account(set.view, id)?, read::backups::all_restoring(set.view)?);
+    let has_account = |cell: &CellId| {
+        let is_target = read::moves::running(set.view, id)?
+            .is_some_and(|record| record.state.to == *cell || record.state.from == *cell);
+        let is_home = account.as_ref().is_some_and(|account| account.cell == *cell);
+        Ok::<_, StoreError>(is_target || is_home || read::moves::copy(set.view, id, cell)?.is_some())
+    };
+    let why = match (&record.restore.what, &record.copy) {
+        _ if running.iter().any(|(of, _)| *of == id) => {
+            format!("a restore or a drill of account {id} is under way; `bulkhead backup cancel {id}` ends it")
+        }
+        _ if running.len() >= RESTORES_MAX => format!("{RESTORES_MAX} restores are under way already"),
+        (Restored::Account { .. }, _) if account.is_some() => format!("the fleet has account {id}"),
+        (_, Some((cell, _))) if has_account(cell)? => format!("cell {cell} has account {id}, or a copy of it"),
+        _ => {
+            record.restore.began = set.time();
+            set.audit(format!("restore of account {id}"), None, Some(&(&record.restore.what, record.restore.point.at)));
+            set.put_or_delete(keys::of_account(keys::RUNNING_RESTORES, id), Some(&record));
+            return Ok(Ok(Done::Ok));
+        }
+    };
+    Ok(Err(Refusal::Backup { why }))
+}
+
+fn note_restore(
+    set: &mut ChangeSet<'_>,
+    plan: &mut BackupPlan,
+    (account, began): (AccountId, Timestamp),
+    mut outcome: RestoreOutcome,
+    ends: bool,
+) -> Result<(), StoreError> {
+    let known = read::backups::restoring(set.view, account)?;
+    let Some(mut record) = known.filter(|record| record.restore.began == began) else { return Ok(()) };
+    let (restore, running) = (&mut record.restore, keys::of_account(keys::RUNNING_RESTORES, account));
+    if !ends {
+        outcome.failed = restore.outcome.failed.take().or(outcome.failed);
+        restore.outcome = outcome;
+        set.put_or_delete(running, Some(&record));
+        return Ok(());
+    }
+    (restore.outcome, restore.ended) = (outcome, Some(set.time()));
+    if matches!(restore.what, Restored::Drill { .. }) {
+        let failed = restore.outcome.failed.as_ref().map(|why| format!("account {account}: {why}"));
+        if failed.is_none() {
+            plan.last_good_drill = Some(restore.clone());
+        }
+        plan.last_drill = Some((set.time(), failed));
+    }
+    set.put_or_delete::<RestoreRecord>(running, None);
+    set.put_or_delete(keys::of_account(keys::ENDED_RESTORES, account), Some(&record));
+    Ok(())
+}

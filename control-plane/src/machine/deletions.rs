@@ -1,0 +1,63 @@
+//! Deleting accounts together with their data: for some days they can be restored.
+//!
+//! A deleted account keeps everything the directory has of it, so nobody else gets its names, and it counts towards its cell's capacity. Its cell refuses its
+//! requests like those of a suspended account.
+
+use super::settings;
+use crate::directory::{
+    change_set::ChangeSet,
+    command::{Done, Outcome, Refusal},
+    read,
+    record::gone::Deletion,
+    rules::{account, cell},
+};
+use bulkhead_model::{
+    AccountId,
+    api::control_plane::{AccountState, OperationKind},
+};
+use bulkhead_replica::StoreError;
+use std::time::Duration;
+
+/// Deletes an account whose data is kept for `keep_seconds`. May be repeated, which does not extend that time.
+pub fn begin(set: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> Result<Outcome, StoreError> {
+    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+    if record.state == AccountState::Purging {
+        return settings::move_account(set, id, AccountState::Purging);
+    }
+    let known = read::deletion(set.view, id)?;
+    let is_new = known.is_none();
+    if is_new && !account::may_become(record.state, AccountState::Deleted) {
+        let to = AccountState::Deleted;
+        return Ok(Err(Refusal::IllegalAccountMove { account: id, state: record.state, to }));
+    }
+    let until = set.time().plus(Duration::from_secs(keep_seconds));
+    let deletion = known.unwrap_or(Deletion { until, was: record.state });
+    let until = cell::time(deletion.until);
+    let step = format!("deleted; `bulkhead account restore {id}` brings it back until {until}");
+    let operation = set.finished_operation(OperationKind::PurgeAccount, id.to_string(), &step)?;
+    if is_new {
+        set.put_deletion(id, &deletion);
+        (record.state, record.since) = (AccountState::Deleted, set.time());
+        record.operation = Some(operation);
+        settings::changed(set, id, &mut record)?;
+    }
+    Ok(Ok(Done::Operation { operation }))
+}
+
+/// Restores a deleted account to the state it had.
+pub fn restore(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
+    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+    let Some(deletion) = read::deletion(set.view, id)? else {
+        return Ok(Err(Refusal::AccountNotDeleted { account: id, state: record.state }));
+    };
+    set.delete_deletion(id);
+    (record.state, record.since) = (deletion.was, set.time());
+    settings::changed(set, id, &mut record)?;
+    Ok(Ok(Done::Ok))
+}
+
+/// Starts to purge a deleted account if its time is over. The account may have been restored, or even deleted again, since the proposer looked.
+pub fn purge(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
+    let is_due = read::deletion(set.view, id)?.is_some_and(|deletion| deletion.until <= set.time());
+    if is_due { settings::move_account(set, id, AccountState::Purging) } else { Ok(Ok(Done::Ok)) }
+}

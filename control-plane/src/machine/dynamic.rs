@@ -1,0 +1,156 @@
+//! Dynamic settings of routers and cells. A value is validated before it is proposed, not here: replicas of different builds know different settings,
+//! but must apply a command alike.
+
+use crate::{
+    directory::{
+        change_set::ChangeSet,
+        command::{Done, Outcome, Refusal, SetSetting},
+        read,
+        record::{Cell, setting::SettingRecord},
+        rules::cell,
+    },
+    domain::setting_rollout,
+    limits::{SETTING_HISTORY_KEPT, SETTING_TARGETS_MAX},
+};
+use bulkhead_model::{
+    CellId,
+    api::control_plane::{PastValues, Rollout, Target, UpdatedCell},
+    settings::SettingValue,
+};
+use bulkhead_replica::StoreError;
+
+/// Starts a rollout, or applies the change at once if the bake time is 0.
+pub fn set(set: &mut ChangeSet<'_>, change: SetSetting) -> Result<Outcome, StoreError> {
+    let SetSetting { setting, target, to, expected, bake_seconds } = change;
+    let mut record = read::setting(set.view, &setting)?.unwrap_or_default();
+    if let Some(refusal) = stale(&setting, &record, expected) {
+        return Ok(Err(refusal));
+    }
+    if let Some(Rollout { reached, left, .. }) = &record.rollout {
+        let (reached, cells) = (reached.len() as u64, (reached.len() + left.len()) as u64);
+        return Ok(Err(Refusal::SettingUnderWay { setting, reached, cells }));
+    }
+    let targets = setting_rollout::said_after(record.said.clone(), &target, to.as_ref());
+    let targets = (targets.waves.len() + targets.cells.len()) as u64;
+    if targets > SETTING_TARGETS_MAX {
+        return Ok(Err(Refusal::TooManyTargets { targets, max: SETTING_TARGETS_MAX }));
+    }
+    let left = match cells_of(set, &target, to.is_some())? {
+        Ok(left) => left,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let (since, by) = (set.time(), set.who());
+    if bake_seconds == 0 {
+        record.note = format!("changed at once by {by}");
+        settle(set, &mut record, &target, to.as_ref(), by);
+    } else {
+        record.note = format!("begun by {by}");
+        record.rollout = Some(Rollout { target, to, reached: Vec::new(), left, bake_seconds, since, by });
+    }
+    put(set, &setting, record)
+}
+
+/// The cells of a rollout, in order. Cells that do not run are left out: nothing there reads settings.
+fn cells_of(
+    set: &ChangeSet<'_>,
+    target: &Target,
+    must_exist: bool,
+) -> Result<Result<Vec<CellId>, Refusal>, StoreError> {
+    let runs = |record: &Cell| cell::runs(&record.state) && !cell::is_being_stamped(&record.state);
+    let named = match target {
+        Target::Fleet => {
+            let all = read::cells(set.view)?.into_iter();
+            return Ok(Ok(all.filter(|(_, record)| runs(record)).map(|(id, _)| id).collect()));
+        }
+        Target::Wave(wave) => wave.as_slice(),
+        Target::Cell(cell) => std::slice::from_ref(cell),
+    };
+    let mut cells = Vec::new();
+    for id in named {
+        match read::cell(set.view, id)? {
+            None if must_exist => return Ok(Err(Refusal::NoSuchCell(id.clone()))),
+            Some(record) if runs(&record) && !cells.contains(id) => cells.push(id.clone()),
+            // The value of a cell that no longer exists can still be removed.
+            None | Some(_) => {}
+        }
+    }
+    Ok(Ok(cells))
+}
+
+/// Marks the next cell as reached. `ready: None` skips a cell that no longer exists.
+pub fn step(set: &mut ChangeSet<'_>, setting: String, seen: u64, ready: Option<u64>) -> Result<Outcome, StoreError> {
+    let mut record = match seen_at(set, &setting, seen)? {
+        Ok(record) => record,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let Some(rollout) = record.rollout.as_mut().filter(|rollout| !rollout.left.is_empty()) else {
+        return Ok(Err(Refusal::NoRollout(setting)));
+    };
+    let cell = rollout.left.remove(0);
+    if let Some(ready) = ready {
+        record.note = format!("cell {cell} has it");
+        rollout.reached.push(UpdatedCell { cell, ready });
+        rollout.since = set.time();
+    }
+    put(set, &setting, record)
+}
+
+/// Ends a rollout that has reached every cell: its value becomes the configured value of the target.
+pub fn finish(set: &mut ChangeSet<'_>, setting: String, seen: u64) -> Result<Outcome, StoreError> {
+    let mut record = match seen_at(set, &setting, seen)? {
+        Ok(record) => record,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let Some(Rollout { target, to, reached, by, .. }) = record.rollout.take_if(|rollout| rollout.left.is_empty())
+    else {
+        return Ok(Err(Refusal::NoRollout(setting)));
+    };
+    record.note = format!("changed by {by}, {} cells one by one", reached.len());
+    settle(set, &mut record, &target, to.as_ref(), by);
+    put(set, &setting, record)
+}
+
+/// Rolls back the current rollout, or else the last change.
+pub fn roll_back(
+    set: &mut ChangeSet<'_>,
+    setting: String,
+    expected: Option<u64>,
+    why: Option<String>,
+) -> Result<Outcome, StoreError> {
+    let mut record = read::setting(set.view, &setting)?.unwrap_or_default();
+    if let Some(refusal) = stale(&setting, &record, expected) {
+        return Ok(Err(refusal));
+    }
+    if record.rollout.take().is_none() {
+        let Some(was) = record.history.pop() else { return Ok(Err(Refusal::NothingToRollBack(setting))) };
+        record.said = was.said;
+    }
+    let why = why.map_or_else(|| format!("by {}", set.who()), |why| format!("by itself: {why}"));
+    record.note = format!("rolled back {why}");
+    put(set, &setting, record)
+}
+
+fn settle(set: &ChangeSet<'_>, record: &mut SettingRecord, target: &Target, to: Option<&SettingValue>, by: String) {
+    let after = setting_rollout::said_after(record.said.clone(), target, to);
+    let said = std::mem::replace(&mut record.said, after);
+    record.history.push(PastValues { said, until: set.time(), by });
+    let forgotten = record.history.len().saturating_sub(SETTING_HISTORY_KEPT);
+    record.history.drain(..forgotten);
+}
+
+fn put(set: &mut ChangeSet<'_>, setting: &str, mut record: SettingRecord) -> Result<Outcome, StoreError> {
+    record.version = set.next_settings_version()?;
+    set.put_setting(setting, &record)?;
+    Ok(Ok(Done::Setting { version: record.version }))
+}
+
+/// Refuses a change that expects another version than the present one.
+fn stale(setting: &str, record: &SettingRecord, expected: Option<u64>) -> Option<Refusal> {
+    let (expected, version) = (expected?, record.version);
+    (expected != version).then(|| Refusal::SettingStale { setting: setting.to_owned(), expected, version })
+}
+
+fn seen_at(set: &ChangeSet<'_>, setting: &str, seen: u64) -> Result<Result<SettingRecord, Refusal>, StoreError> {
+    let record = read::setting(set.view, setting)?.unwrap_or_default();
+    Ok(stale(setting, &record, Some(seen)).map_or(Ok(record), Err))
+}

@@ -1,0 +1,39 @@
+//! The fuzz target for records and commands of the directory.
+
+use crate::directory::{
+    command::{Envelope, Outcome},
+    format::{Record, decode, encode},
+    record::{
+        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
+        Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
+        backups::{BackupPlan, BackupRecord, RestoreRecord},
+        fleet::Fleet,
+        generation::Generation,
+        gone::{Deletion, WrittenOff},
+        hosts::{HostRecord, Invitation, RemovedHost},
+        moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
+        rollout::{BuildRollout, Proofs},
+        setting::{SettingRecord, SettingsVersion},
+    },
+};
+
+macro_rules! try_each {
+    ($input:ident: $($record:ty),+ $(,)?) => { $(comes_back::<$record>($input);)+ };
+}
+
+/// Tries each kind of record.
+pub fn directory_records(input: &[u8]) {
+    try_each! { input:
+        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, Deletion, EmailHolder, Envelope, Fleet, Generation, IdempotencyKey, Idempotent, Key,
+        Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOff, MoveRecord, CopyRecord, Drain,
+        HostRecord, Invitation, RemovedHost, BuildRollout, Proofs, BackupPlan, BackupRecord, RestoreRecord, FailoverRecord, UnsentPage,
+    }
+}
+
+/// A value that was decoded is encoded to bytes that decode to the same.
+fn comes_back<T: Record>(input: &[u8]) {
+    let Ok(record) = decode::<T>(input) else { return };
+    let bytes = encode(&record);
+    let again = decode::<T>(&bytes).unwrap_or_else(|error| panic!("{error}: {}", bytes.escape_ascii()));
+    assert_eq!(encode(&again), bytes, "{}", T::WHAT);
+}

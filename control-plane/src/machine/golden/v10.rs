@@ -1,0 +1,82 @@
+//! Golden bytes of the formats that version 10 added.
+
+use super::Lines;
+use crate::{
+    directory::{
+        command::{Command, Envelope, Outcome, Refusal, hosts::HostCommand, rollouts::RolloutCommand},
+        record::{
+            hosts::{HostRecord, Invitation, Placed, RemovedHost, Roles, Turn, Wish},
+            rollout::{BuildRollout, Instance, Proof, Proofs, Reached, Restart, RolloutState as State, Wave},
+        },
+    },
+    domain::build_rollout::tests::rollout,
+    machine::hosts_tests::{node, record},
+};
+use bulkhead_model::{CellId, HostName, NodeId, Timestamp};
+
+#[test]
+fn everything_that_version_10_brought_has_the_bytes_it_was_released_with() {
+    let (mut lines, roles) = (Lines::default(), Roles { control_plane: true, router: false });
+    let name = || "h1".parse::<HostName>().expect("a label");
+    let nodes = [Wish::Run, Wish::Stop, Wish::Remove].map(|wish| Placed { node: node("c1", 2), wish }).into();
+    let turn = Turn::Drained { boot: "b".into() };
+    let host = HostRecord { control_plane: Some(NodeId(3)), nodes, turn, ..record(1) };
+    lines.add("HostRecord", &host);
+    lines
+        .add("Invitation", &Invitation { az: record(1).az, roles, expires: Timestamp(300), used_by: Some("t".into()) });
+    lines.add("RemovedHost", &RemovedHost { address: host.address });
+    for (name, command) in [
+        ("InviteHost", HostCommand::InviteHost { digest: "d".into(), az: host.az, roles, seconds: 300 }),
+        ("EnrolHost", HostCommand::EnrolHost { invitation: "d".into(), name: name(), record: Box::new(record(1)) }),
+        ("RemoveHost", HostCommand::RemoveHost { name: name() }),
+        ("PlaceNode", HostCommand::PlaceNode { name: name(), node: node("c1", 2), wish: Some(Wish::Stop) }),
+        ("TurnHost", HostCommand::TurnHost { name: name(), from: Turn::AwaitsDrain, to: Turn::Restarting }),
+    ] {
+        let envelope = Envelope { time: Timestamp(300), command: Command::Host(command), who: Some("ci".into()) };
+        lines.add(&format!("Command.{name}"), &envelope);
+    }
+    lines.add("Outcome.NoSuchHost", &Outcome::Err(Refusal::NoSuchHost(name())));
+    lines.add("Outcome.Host", &Outcome::Err(Refusal::Host { why: "w".into() }));
+    of_rollouts(&mut lines);
+    assert!(lines.0.iter().all(|line| line.contains(" 0a")), "it is written in version 10");
+    assert_eq!(lines.0, include_str!("v10.txt").lines().collect::<Vec<_>>(), "now:\n{}\n", lines.0.join("\n"));
+}
+
+fn of_rollouts(lines: &mut Lines) {
+    let (cell, process, why) = (|| "c1".parse::<CellId>().expect("a label"), || "c1-1".to_owned(), || "w".to_owned());
+    let first = [Wave::NewCell { cell: cell(), like: cell() }, Wave::FirstNode { cell: cell(), process: process() }];
+    let others = [Wave::Cells(vec![cell()]), Wave::OtherCells, Wave::Routers, Wave::ControlPlane];
+    let instance = Some(Instance { pid: 7, start_ticks: 8, boot: "b".into() });
+    let whole = BuildRollout {
+        reached: vec![Reached { process: process(), instance: instance.clone() }],
+        restart: Some(Restart { process: process(), of: instance, since: Timestamp(300) }),
+        restart_seconds: vec![4],
+        ..rollout(first.into_iter().chain(others).collect())
+    };
+    lines.add("BuildRollout", &whole);
+    for (name, state) in [
+        ("Paused", State::Paused),
+        ("Done", State::Done),
+        ("Finished", State::Finished),
+        ("RollingBack", State::RollingBack { why: why() }),
+        ("RolledBack", State::RolledBack { why: why() }),
+    ] {
+        lines.add(&format!("BuildRollout.{name}"), &BuildRollout { state, ..rollout(Vec::new()) });
+    }
+    let (at, certificate) = (Timestamp(300), Some("d".into()));
+    let proof = Proof { build: "2".into(), blueprint_hash: "h".into(), cell: cell(), at, certificate };
+    lines.add("Proofs", &Proofs(vec![proof.clone()]));
+    for (name, command) in [
+        ("StartRollout", RolloutCommand::StartRollout(Box::new(rollout(Vec::new())))),
+        ("StepRollout", RolloutCommand::StepRollout { next: Box::new(rollout(Vec::new())), step: Some(why()) }),
+        ("PauseRollout", RolloutCommand::PauseRollout),
+        ("ResumeRollout", RolloutCommand::ResumeRollout),
+        ("RollBackRollout", RolloutCommand::RollBackRollout),
+        ("FinishRollout", RolloutCommand::FinishRollout),
+        ("ProveBuild", RolloutCommand::ProveBuild(proof)),
+    ] {
+        let envelope = Envelope { time: at, command: Command::Rollout(command), who: Some("ci".into()) };
+        lines.add(&format!("Command.{name}"), &envelope);
+    }
+    lines.add("Outcome.Rollout", &Outcome::Err(Refusal::Rollout { why: why() }));
+}

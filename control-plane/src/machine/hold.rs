@@ -1,0 +1,82 @@
+//! The hold of a recovery, and what a recovery records about silent cells and about copies of accounts.
+
+use super::{moves, recovery};
+use crate::directory::{
+    change_set::ChangeSet,
+    command::{Done, Outcome, Refusal, hold::HoldCommand},
+    keys, read,
+    record::{Account, Cell, fleet::Hold},
+    rules::account::is_routed,
+};
+use bulkhead_model::{
+    AccountId, CellId, Epoch,
+    api::control_plane::Figures,
+    routing::{Change, Home},
+};
+use bulkhead_replica::StoreError;
+use std::collections::BTreeMap;
+
+pub fn run(set: &mut ChangeSet<'_>, command: HoldCommand) -> Result<Outcome, StoreError> {
+    if !read::is_on_hold(set.view)? {
+        return Ok(Err(Refusal::NotRecovering));
+    }
+    match command {
+        HoldCommand::AwaitCells { unheard } => put(set, Some(&Hold { unheard }))?,
+        HoldCommand::LiftHold => put(set, None)?,
+        HoldCommand::RecordCell(cell) => return recovery::record_cell(set, cell),
+        HoldCommand::RelocateAccount { account, seen, to, epoch } => return relocate(set, account, seen, (to, epoch)),
+        HoldCommand::RecordCopy { account, seen, cell, copy } => {
+            let Some(mut record) = read::cell(set.view, &cell)? else { return Ok(Err(Refusal::NoSuchCell(cell))) };
+            if read::account(set.view, account)?.map(|known| known.epoch) == seen {
+                record.accounts += u64::from(read::moves::copy(set.view, account, &cell)?.is_none());
+                set.reserve(&cell, &record);
+                set.put_copy(account, &cell, Some(&copy))?;
+            }
+        }
+    }
+    Ok(Ok(Done::Ok))
+}
+
+fn put(set: &mut ChangeSet<'_>, hold: Option<&Hold>) -> Result<(), StoreError> {
+    set.audit("hold of the recovery".into(), read::hold(set.view)?.as_ref(), hold);
+    set.put_or_delete(keys::HOLD_KEY.into(), hold);
+    Ok(())
+}
+
+fn relocate(
+    set: &mut ChangeSet<'_>,
+    id: AccountId,
+    seen: Epoch,
+    (to, epoch): (CellId, Epoch),
+) -> Result<Outcome, StoreError> {
+    let Some(account) = read::account(set.view, id)?.filter(|known| known.epoch == seen) else {
+        return Ok(Ok(Done::Ok));
+    };
+    let Some(mut target) = read::cell(set.view, &to)? else { return Ok(Err(Refusal::NoSuchCell(to))) };
+    target.accounts += 1;
+    target.reserved = target.reserved.zip(account.reserved, u64::saturating_add);
+    let mut cells: BTreeMap<CellId, Cell> = BTreeMap::from([(to.clone(), target)]);
+    let mut freed: Vec<(CellId, Figures)> = moves::overtaken(set, id, &to)?;
+    freed.push((account.cell.clone(), account.reserved));
+    for (cell, room) in freed {
+        if !cells.contains_key(&cell) {
+            cells.extend(read::cell(set.view, &cell)?.map(|record| (cell.clone(), record)));
+        }
+        if let Some(record) = cells.get_mut(&cell) {
+            record.accounts = record.accounts.saturating_sub(1);
+            record.reserved = record.reserved.zip(room, u64::saturating_sub);
+        }
+    }
+    for (cell, record) in &cells {
+        set.reserve(cell, record);
+    }
+    if let Some(group) = account.apart.as_ref().filter(|_| account.cell != to) {
+        set.delete_apart(group, &account.cell);
+        set.put_apart(group, &to);
+    }
+    if is_routed(account.state) {
+        set.publish(&Change::Account { account: id, home: Home { cell: to.clone(), epoch } });
+    }
+    set.put_account(id, &Account { cell: to, epoch, ..account })?;
+    Ok(Ok(Done::Ok))
+}

@@ -1,0 +1,153 @@
+//! Hosts: who joins, which node is where, and whose turn it is.
+
+use crate::{
+    directory::{
+        change_set::ChangeSet,
+        command::{Done, Outcome, Refusal, hosts::HostCommand},
+        read,
+        record::{
+            hosts::{HostRecord, Invitation, NodeRef, Placed, Wish},
+            rollout::BuildRollout,
+        },
+    },
+    domain::hosts,
+    limits::hosts::{HOSTS_MAX, INVITATION_KEPT, INVITATIONS_MAX},
+};
+use bulkhead_model::HostName;
+use bulkhead_replica::StoreError;
+use std::time::Duration;
+
+pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Result<Outcome, StoreError> {
+    let all = read::hosts::hosts(set.view)?;
+    let rollout = read::rollout(set.view)?.filter(BuildRollout::is_under_way);
+    let restart = rollout.as_ref().and_then(|rollout| rollout.restart.clone());
+    // A step of the rollout that was decided before this turn is refused.
+    if let (HostCommand::TurnHost { .. }, Some(rollout)) = (&command, rollout) {
+        set.put_rollout(&BuildRollout { version: rollout.version + 1, ..rollout });
+    }
+    match command {
+        HostCommand::InviteHost { digest, az, roles, seconds } => {
+            if let Some(why) = roles.control_plane.then(|| hosts::refuses_control_plane(&all, &az)).flatten() {
+                return Ok(refused(why));
+            }
+            let expires = set.time().plus(Duration::from_secs(seconds));
+            invite(set, &digest, &Invitation { az, roles, expires, used_by: None })
+        }
+        HostCommand::EnrolHost { invitation, name, record } => enrol(set, &all, &invitation, &name, &record),
+        HostCommand::RemoveHost { name } => {
+            let Some((_, record)) = all.iter().find(|(known, _)| *known == name) else {
+                return Ok(Err(Refusal::NoSuchHost(name)));
+            };
+            if let Some(why) = hosts::refuses_removal(&all, &name, record) {
+                return Ok(refused(why));
+            }
+            set.remove_host(&name, record);
+            Ok(Ok(Done::Ok))
+        }
+        HostCommand::PlaceNode { name, node, wish } => change(set, &name, |record| place(&name, record, node, wish)),
+        HostCommand::TurnHost { name, from, to } => change(set, &name, |record| {
+            if record.turn != from || !from.may_become(&to) {
+                return Err(format!("host {name} has changed in the meantime: `bulkhead host list`"));
+            }
+            let other = all.iter().find(|(_, other)| other.turn.is_out() && other.az != record.az);
+            if let Some((other, _)) = other.filter(|_| to.is_out()) {
+                return Err(format!("host {other} of another AZ is not back yet"));
+            }
+            if let Some(restart) = restart.filter(|_| to.is_out() && !from.is_out()) {
+                return Err(format!("a rollout restarts {} at the moment", restart.process));
+            }
+            record.turn = to;
+            Ok(())
+        }),
+    }
+}
+
+fn refused(why: String) -> Outcome {
+    Err(Refusal::Host { why })
+}
+
+fn invite(set: &mut ChangeSet<'_>, digest: &str, invitation: &Invitation) -> Result<Outcome, StoreError> {
+    let is_old = |(_, known): &(String, Invitation)| known.expires.plus(INVITATION_KEPT) < set.time();
+    let (old, kept): (Vec<_>, Vec<_>) = read::hosts::invitations(set.view)?.into_iter().partition(is_old);
+    if kept.len() >= INVITATIONS_MAX {
+        return Ok(refused(format!("{INVITATIONS_MAX} hosts were invited within a day: try again tomorrow")));
+    }
+    old.iter().for_each(|(digest, _)| set.put_invitation(digest, None));
+    set.put_invitation(digest, Some(invitation));
+    set.note_change("InviteHost".into(), format!("a host in {}", invitation.az));
+    Ok(Ok(Done::Ok))
+}
+
+fn enrol(
+    set: &mut ChangeSet<'_>,
+    all: &[(HostName, HostRecord)],
+    digest: &str,
+    name: &HostName,
+    record: &HostRecord,
+) -> Result<Outcome, StoreError> {
+    let invitation = read::hosts::invitation(set.view, digest)?;
+    let invitation = match hosts::usable(invitation, Some(&record.token_digest), set.time()) {
+        Ok(invitation) => invitation,
+        Err(why) => return Ok(refused(why)),
+    };
+    if invitation.used_by.is_some() {
+        let is_same = |(known, of): &(HostName, HostRecord)| {
+            known == name
+                && (&of.token_digest, &of.public_key, of.address)
+                    == (&record.token_digest, &record.public_key, record.address)
+        };
+        return Ok(if all.iter().any(is_same) { Ok(Done::Ok) } else { refused(hosts::USED.into()) });
+    }
+    if all.len() >= HOSTS_MAX {
+        return Ok(refused(format!("the fleet has {HOSTS_MAX} hosts, and takes no more: remove one first")));
+    }
+    if read::hosts::removed(set.view, &record.token_digest)?.is_some() {
+        return Ok(refused(hosts::REMOVED.into()));
+    }
+    if let Some(why) = hosts::refuses_host(all, name, record) {
+        return Ok(refused(why));
+    }
+    set.put_invitation(digest, Some(&Invitation { used_by: Some(record.token_digest.clone()), ..invitation }));
+    set.put_host(name, record)?;
+    Ok(Ok(Done::Ok))
+}
+
+fn place(name: &HostName, record: &mut HostRecord, node: NodeRef, wish: Option<Wish>) -> Result<(), String> {
+    let known = record.nodes.iter().position(|placed| placed.node.name() == node.name());
+    match (known.map(|at| (at, record.nodes[at].wish)), wish) {
+        (Some((at, Wish::Remove)), None) => drop(record.nodes.remove(at)),
+        (Some((_, Wish::Remove)), Some(Wish::Run | Wish::Stop)) => {
+            return Err(format!("node {} is being removed from host {name}", node.name()));
+        }
+        (Some((at, _)), Some(wish)) => record.nodes[at].wish = wish,
+        (None, Some(wish)) => {
+            // Beside its own predecessor, which has stopped, or alone.
+            let is_in_the_way = |placed: &&Placed| placed.node.cell != node.cell || placed.wish == Wish::Run;
+            if let Some(other) = record.nodes.iter().find(is_in_the_way) {
+                return Err(format!("host {name} has node {} already", other.node.name()));
+            }
+            record.nodes.push(Placed { node, wish });
+        }
+        (Some(_) | None, None) => {}
+    }
+    if record.running().count() > 1 {
+        return Err(format!("host {name} runs another node already"));
+    }
+    Ok(())
+}
+
+fn change(
+    set: &mut ChangeSet<'_>,
+    name: &HostName,
+    change: impl FnOnce(&mut HostRecord) -> Result<(), String>,
+) -> Result<Outcome, StoreError> {
+    let Some(before) = read::hosts::host(set.view, name)? else { return Ok(Err(Refusal::NoSuchHost(name.clone()))) };
+    let mut record = before.clone();
+    if let Err(why) = change(&mut record) {
+        return Ok(refused(why));
+    }
+    if record != before {
+        set.put_host(name, &HostRecord { version: before.version + 1, ..record })?;
+    }
+    Ok(Ok(Done::Ok))
+}

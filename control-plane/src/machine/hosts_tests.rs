@@ -1,0 +1,212 @@
+//! Tests of hosts in the directory, and of the decisions about them.
+
+use super::tests::Fleet;
+use crate::{
+    directory::{
+        command::{Command, hosts::HostCommand},
+        record::{
+            Cell,
+            hosts::{HostRecord, Machine, NodeRef, Placed, Roles, Turn, Wish},
+        },
+    },
+    domain::{
+        fit,
+        hosts::{Seen, choose},
+        turns::{self, Next},
+    },
+    host::wire::{Host, HostState, ProcessReport, Report},
+    provision::{blueprints::built_in, local::files::to_toml},
+};
+use bulkhead_model::{
+    Az, Blueprint, HostName, NodeId, Timestamp,
+    api::control_plane::{CellNode, CellState},
+    machine,
+};
+
+const GIB: u64 = 1 << 30;
+
+/// Hosts 1, 4 and 7 are in one AZ.
+fn az(n: u8) -> Az {
+    ["az-c", "az-a", "az-b"][usize::from(n % 3)].parse().expect("a label")
+}
+
+fn name(n: u8) -> HostName {
+    format!("h{n}").parse().expect("a label")
+}
+
+pub fn record(n: u8) -> HostRecord {
+    HostRecord {
+        az: az(n),
+        address: [10, 0, 0, n].into(),
+        token_digest: format!("t{n}"),
+        public_key: "k".into(),
+        machine: Machine {
+            id: Some(format!("m{n}")),
+            cores: 4,
+            memory_bytes: 16 * GIB,
+            syncs_per_second: 900,
+            write_bytes_per_second: GIB,
+        },
+        control_plane: None,
+        router: false,
+        build: "1".into(),
+        turn: Turn::None,
+        nodes: Vec::new(),
+        version: 1,
+    }
+}
+
+pub fn node(cell: &str, n: u8) -> NodeRef {
+    let at = ([10, 0, 0, n], 9010).into();
+    let node = CellNode { node: NodeId(n.into()), az: az(n), s3: at, admin: at, peer: at };
+    NodeRef { cell: cell.parse().expect("a label"), requested: Timestamp(5), node }
+}
+
+impl Fleet {
+    fn host(&mut self, command: HostCommand) -> Result<(), String> {
+        self.apply(Command::Host(command)).map(drop).map_err(|refusal| refusal.to_string())
+    }
+
+    fn invite(&mut self, digest: &str) {
+        self.host(HostCommand::InviteHost { digest: digest.into(), az: az(1), roles: Roles::default(), seconds: 60 })
+            .expect("invited");
+    }
+
+    fn enrol(&mut self, invitation: &str, n: u8, record: HostRecord) -> Result<(), String> {
+        self.host(HostCommand::EnrolHost { invitation: invitation.into(), name: name(n), record: Box::new(record) })
+    }
+
+    pub(super) fn with_hosts(count: u8) -> Self {
+        let mut fleet = Self::default();
+        for n in 1..=count {
+            fleet.invite(&n.to_string());
+            fleet.enrol(&n.to_string(), n, record(n)).expect("a new machine");
+        }
+        fleet
+    }
+
+    pub(super) fn turn(&mut self, n: u8, from: Turn, to: Turn) -> Result<(), String> {
+        self.host(HostCommand::TurnHost { name: name(n), from, to })
+    }
+}
+
+#[track_caller]
+pub(super) fn says(result: Result<(), String>, words: &str) {
+    assert!(result.as_ref().is_err_and(|why| why.contains(words)), "{result:?}");
+}
+
+#[test]
+fn an_invitation_admits_one_machine_once_and_in_time() {
+    let mut fleet = Fleet::with_hosts(1);
+    assert_eq!(fleet.enrol("1", 1, record(1)), Ok(()), "its answer was lost");
+    says(fleet.enrol("1", 2, record(2)), "used already");
+    says(fleet.enrol("1", 2, HostRecord { token_digest: "t1".into(), ..record(2) }), "used already");
+    says(fleet.enrol("none", 2, record(2)), "knows no such token");
+    fleet.invite("2");
+    says(fleet.enrol("2", 1, record(2)), "choose another --name");
+    says(fleet.enrol("2", 2, HostRecord { address: record(1).address, ..record(2) }), "host h1 has the address");
+    says(fleet.enrol("2", 2, HostRecord { machine: record(1).machine, ..record(2) }), "If it is a clone");
+    fleet.time = Timestamp(60_001);
+    says(fleet.enrol("2", 2, record(2)), "was valid until");
+    fleet.host(HostCommand::RemoveHost { name: name(1) }).expect("it has no node");
+    fleet.invite("3");
+    says(fleet.enrol("3", 1, record(1)), "--wipe");
+}
+
+#[test]
+fn a_host_never_runs_two_nodes_and_is_not_removed_with_one() {
+    let mut fleet = Fleet::with_hosts(1);
+    let place = |cell, n, wish| HostCommand::PlaceNode { name: name(1), node: node(cell, n), wish: Some(wish) };
+    fleet.host(place("c1", 1, Wish::Run)).expect("it is free");
+    says(fleet.host(place("c1", 4, Wish::Run)), "has node c1-1 already");
+    says(fleet.host(HostCommand::RemoveHost { name: name(1) }), "node replace --cell c1 --node 1");
+    fleet.host(place("c1", 1, Wish::Stop)).expect("placed");
+    says(fleet.host(place("c2", 1, Wish::Run)), "has node c1-1 already");
+    fleet.host(place("c1", 4, Wish::Run)).expect("in the place of the stopped one");
+    says(fleet.host(place("c1", 1, Wish::Run)), "runs another node");
+}
+
+#[test]
+fn hosts_of_two_azs_are_never_out_together() {
+    let mut fleet = Fleet::with_hosts(4);
+    fleet.turn(1, Turn::None, Turn::Restarting).expect("nobody is out");
+    says(fleet.turn(2, Turn::None, Turn::Restarting), "host h1 of another AZ");
+    fleet.turn(4, Turn::None, Turn::AwaitsDrain).expect("it only asks");
+    fleet.turn(4, Turn::AwaitsDrain, Turn::Drained { boot: "b".into() }).expect("the same AZ");
+}
+
+/// Hosts 1 to 3, each with a ready node of the cell whose configuration has changed.
+fn serving() -> (Vec<Seen>, Cell) {
+    let seen = |n| {
+        let process =
+            ProcessReport { name: format!("c1-{n}"), is_ready: true, is_outdated: true, ..Default::default() };
+        let report = Report { version: 1, processes: vec![process], ..Report::default() };
+        let nodes = vec![Placed { node: node("c1", n), wish: Wish::Run }];
+        Seen { name: name(n), record: HostRecord { nodes, ..record(n) }, report: Some(report) }
+    };
+    let nodes = (1..=3).map(|n| node("c1", n).node).collect();
+    (
+        (1..=3).map(seen).collect(),
+        Cell { nodes, ..Cell::new("b".into(), "h".into(), CellState::Active, 1, Timestamp(5)) },
+    )
+}
+
+#[test]
+fn a_host_has_its_turn_only_while_its_cell_can_spare_it_and_until_its_node_is_ready() {
+    let next = |change: fn(&mut [Seen], &mut Cell)| {
+        let (mut hosts, mut cell) = serving();
+        change(&mut hosts, &mut cell);
+        turns::Fleet { hosts: &hosts, cells: &[("c1".parse().expect("a label"), cell)], voters: 1 }.next(&hosts[0])
+    };
+    fn not_ready(host: &mut Seen) {
+        host.report.iter_mut().for_each(|report| report.processes[0].is_ready = false);
+    }
+    let waits = |what: &str| Next::Waits(what.into());
+    assert_eq!(next(|_, _| ()), Next::Turn(Turn::Restarting));
+    assert_eq!(next(|hosts, _| not_ready(&mut hosts[1])), waits("node c1-2 to be ready"));
+    assert_eq!(next(|hosts, _| hosts[2].report = None), waits("node c1-3 to be ready"));
+    assert_eq!(next(|hosts, _| hosts[2].record.turn = Turn::Restarting), waits("host h3 to be back"));
+    assert_eq!(next(|_, cell| cell.state = CellState::Certifying), waits("cell c1 to be certified"));
+    assert_eq!(next(|hosts, _| hosts[0].record.turn = Turn::Restarting), Next::Turn(Turn::None));
+    let old_report = next(|hosts, _| (hosts[0].record.turn, hosts[0].record.version) = (Turn::Restarting, 2));
+    assert_eq!(old_report, waits("the host to take its orders"));
+    let starting = next(|hosts, _| {
+        hosts[0].record.turn = Turn::Restarting;
+        not_ready(&mut hosts[0]);
+    });
+    assert_eq!(starting, waits("c1-1 to be ready"));
+}
+
+#[test]
+fn a_fitted_blueprint_is_valid_and_fits_the_machines_that_it_was_made_for() {
+    let small = Blueprint::parse(built_in("small").expect("it comes with the program")).expect("valid");
+    for (free_bytes, memory_bytes, cores, syncs_per_second) in
+        [(8 * GIB, GIB, 1, 10), (931 * GIB, 16 * GIB, 4, 900), (200 << 40, 1 << 40, 128, 50_000)]
+    {
+        let machine = Machine { cores, memory_bytes, syncs_per_second, ..record(1).machine };
+        let report = Some(Report { free_bytes, ..Report::default() });
+        let host = |n| Host {
+            name: name(n),
+            az: az(n),
+            address: record(n).address,
+            roles: Roles::default(),
+            state: HostState::Serving,
+            waits_for: Vec::new(),
+            build: String::new(),
+            nodes: Vec::new(),
+            machine: machine.clone(),
+            report: report.clone(),
+        };
+        let fitted = fit::propose("fit", &[1, 2, 3].map(host)).expect("a host in each AZ");
+        assert!(Blueprint::parse(&to_toml(&fitted)).expect("valid").is_certifiable());
+        assert!(machine::disk_bytes(&fitted) > free_bytes / 2, "most of the disk is used");
+        let seen = [Seen {
+            name: name(1),
+            record: HostRecord { machine: machine.clone(), ..record(1) },
+            report: report.clone(),
+        }];
+        assert_eq!(choose(&seen, &az(1), &fitted, 1).map(|free| free.len()), Ok(1));
+        assert_eq!(choose(&seen, &az(1), &small, 1).is_ok(), cores >= 4);
+        assert!(fit::propose("fit", &[1, 2].map(host)).is_err_and(|why| why.contains("--az az-c")));
+    }
+}

@@ -1,0 +1,45 @@
+//! Request limits of accounts. They are recorded here first; the reconciler then sends them to the account's cell.
+
+use super::placement;
+use crate::directory::{
+    change_set::ChangeSet,
+    command::{Done, Outcome, Refusal},
+    keys::Unsettled,
+    read,
+};
+use bulkhead_model::{AccountId, AccountLimits, api::control_plane::AccountState};
+use bulkhead_replica::StoreError;
+
+/// Replaces an account's limits, and hands them to the reconciler until the cell has them. Setting equal limits changes nothing. Reserves the rates too, as
+/// all versions before 7.
+pub fn set(set: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Result<Outcome, StoreError> {
+    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+    if record.state != AccountState::Active {
+        return Ok(Err(Refusal::AccountNotActive { account: id, state: record.state }));
+    }
+    if record.limits != limits {
+        let wanted = record.reserves_with(&limits, &record.quota);
+        record.limits = limits;
+        record.limits_version += 1;
+        placement::reserve(set, &mut record, wanted)?;
+        set.put_account(id, &record)?;
+        set.unsettled(&Unsettled::Limits(id));
+    }
+    Ok(Ok(Done::Ok))
+}
+
+/// Records the version of the limits that the cell has. Older versions are ignored. If the limits changed in the meantime, the account stays unsettled.
+pub fn in_force(set: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Result<Outcome, StoreError> {
+    let Some(mut record) = read::account(set.view, id)? else {
+        set.settled(&Unsettled::Limits(id));
+        return Ok(Ok(Done::Ok));
+    };
+    if version > record.limits_in_cell {
+        record.limits_in_cell = version;
+        set.put_account(id, &record)?;
+    }
+    if record.limits_in_cell >= record.limits_version {
+        set.settled(&Unsettled::Limits(id));
+    }
+    Ok(Ok(Done::Ok))
+}

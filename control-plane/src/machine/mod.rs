@@ -1,0 +1,175 @@
+//! The state machine: applies each command to the directory. Pure, and identical on every replica.
+
+mod access_keys;
+mod accounts;
+mod backups;
+mod buckets;
+mod cells;
+mod deletions;
+mod dynamic;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+#[cfg(test)]
+mod golden;
+mod hold;
+mod hosts;
+#[cfg(test)]
+pub(crate) mod hosts_tests;
+mod life;
+mod limits;
+mod moves;
+#[cfg(test)]
+mod moves_tests;
+mod placement;
+mod recovery;
+#[cfg(test)]
+mod recovery_tests;
+#[cfg(test)]
+mod replacement_tests;
+mod replacements;
+mod reservations;
+mod rollouts;
+#[cfg(test)]
+mod rollouts_tests;
+mod settings;
+mod standbys;
+#[cfg(test)]
+mod standbys_tests;
+mod tokens;
+mod write_off;
+
+#[cfg(test)]
+mod claim_races;
+#[cfg(test)]
+mod deletions_tests;
+#[cfg(test)]
+mod dynamic_tests;
+#[cfg(test)]
+mod life_tests;
+#[cfg(test)]
+pub(crate) mod tests;
+#[cfg(test)]
+mod write_off_tests;
+
+use crate::directory::{
+    apply::{generation, idempotent, operations, tombstones},
+    change_set::ChangeSet,
+    command::{Command, DisasterCommand, Done, Envelope, Outcome},
+    format, keys,
+};
+use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
+use placement::reserving;
+
+/// The directory as a state machine for `bulkhead-replica`.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DirectoryMachine;
+
+impl Machine for DirectoryMachine {
+    fn families(&self) -> &'static [Family] {
+        keys::FAMILIES
+    }
+
+    fn newest_format(&self) -> u8 {
+        format::NEWEST
+    }
+
+    fn is_on_trial(&self) -> bool {
+        bulkhead_service::build::is_on_trial()
+    }
+
+    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+        let envelope: Envelope = format::decode(command)?;
+        let mut set = ChangeSet::new(view, &envelope)?;
+        let outcome = decide(&mut set, envelope.command)?;
+        let mutations = if outcome.is_ok() { set.into_mutations() } else { Vec::new() };
+        Ok(Applied { mutations, outcome: format::encode(&outcome).into() })
+    }
+}
+
+fn disaster(set: &mut ChangeSet<'_>, command: DisasterCommand) -> Result<Outcome, StoreError> {
+    match command {
+        DisasterCommand::BeginGeneration => generation::begin(set),
+        DisasterCommand::ReplaceLostNode { cell, node } => replacements::begin_lost(set, cell, node),
+        DisasterCommand::AddTombstones(all) => tombstones::add(set, all),
+        DisasterCommand::Hold(command) => hold::run(set, command),
+        DisasterCommand::WriteOffAccounts { cell, accounts } => write_off::accounts_and_deletions(set, cell, accounts),
+    }
+}
+
+fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreError> {
+    match command {
+        Command::CreateAccount(create) => accounts::create(set, create),
+        Command::ActivateAccount { account, key } => accounts::activate(set, account, key),
+        Command::BeginDeleteAccount { account } => accounts::begin_delete(set, account),
+        Command::ForgetAccount { account } => accounts::forget(set, account),
+        Command::CreateKey { account, key } => access_keys::create(set, account, key),
+        Command::ActivateKey { key } => access_keys::activate(set, key),
+        Command::BeginDeleteKey { account, key } => access_keys::begin_delete(set, account, key),
+        Command::ForgetKey { key } => access_keys::forget(set, key),
+        Command::StampCell { cell, blueprint: b, blueprint_hash: h, capacity: c } => cells::stamp(set, cell, b, h, c),
+        Command::PlanCell { cell, nodes } => cells::plan(set, cell, nodes),
+        Command::MoveCell { cell, to } => cells::change_state(set, cell, to),
+        Command::ClaimBucket { bucket, account } => buckets::claim(set, bucket, account),
+        Command::CommitBucket { bucket, claim } => buckets::commit(set, bucket, claim),
+        Command::ReleaseBucket { bucket, claim } => buckets::release(set, bucket, claim),
+        Command::ReplaceNode { cell, node } => replacements::begin(set, cell, node),
+        Command::PlanReplacement { cell, node } => replacements::plan(set, cell, node),
+        Command::MoveReplacement { cell, node, to } => replacements::advance(set, cell, node, to),
+        Command::FinishReplacement { cell, node } => replacements::finish(set, cell, node),
+        Command::RestartReplacement { cell, node } => replacements::restart(set, cell, node),
+        Command::SetLimits { account, limits } => limits::set(set, account, limits),
+        Command::LimitsInForce { account, version } => limits::in_force(set, account, version),
+        Command::RequestCell { cell, blueprint, blueprint_hash, region, capacity } => {
+            life::request(set, cell, blueprint, blueprint_hash, region, capacity)
+        }
+        Command::ResumeCell { cell } => life::resume(set, cell),
+        Command::AdvanceCell { cell, seen, to, note } => life::advance(set, cell, seen, to, note),
+        Command::CertifyCell { cell, certified, document } => life::certify(set, cell, certified, document),
+        Command::WaiveCertificate { cell, seen } => life::waive(set, cell, seen),
+        Command::DismantleCell { cell, forget } => life::dismantle(set, cell, forget),
+        Command::ForgetCell { cell } => life::forget(set, cell),
+        Command::PlaceAccount(place) => placement::place(set, place, &[], None),
+        Command::PlaceAccountWithin { place, defaults } => placement::place(set, place, &defaults, None),
+        Command::PlaceAccountReserving { place, defaults, reserved } => reserving(set, place, &defaults, reserved),
+        Command::CapRequests { account, limits } => reservations::cap_requests(set, account, limits),
+        Command::CapStorage { account, quota } => reservations::cap_storage(set, account, quota),
+        Command::SetReservation { account, reserved, others } => reservations::set(set, account, reserved, others),
+        Command::SetQuota { account, quota } => settings::set_quota(set, account, quota),
+        Command::MoveAccount { account, to } => settings::move_account(set, account, to),
+        Command::SwitchKey { account, key, disabled } => settings::switch_key(set, account, key, disabled),
+        Command::SettingsInForce { account, version } => settings::in_force(set, account, version),
+        Command::BeginOperation { kind, target } => operations::begin(set, kind, target),
+        Command::NoteOperation { operation, step, state } => operations::note(set, operation, step, state),
+        Command::CreateToken { name, role, digest } => tokens::create(set, name, role, digest),
+        Command::RevokeToken { name } => tokens::revoke(set, name),
+        Command::BeginIdempotent { key, request } => idempotent::begin(set, key, request),
+        Command::FinishIdempotent { key, answer } => idempotent::finish(set, key, answer),
+        Command::Recover(step) => recovery::step(set, step),
+        Command::SetSetting(change) => dynamic::set(set, change),
+        Command::StepSetting { setting, seen, ready } => dynamic::step(set, setting, seen, ready),
+        Command::FinishSetting { setting, seen } => dynamic::finish(set, setting, seen),
+        Command::RollBackSetting { setting, expected, why } => dynamic::roll_back(set, setting, expected, why),
+        Command::KeepBlueprint { hash, text } => always(|| set.put_blueprint(&hash, text)),
+        Command::NoteChange { what, target } => always(|| set.note_change(what, target)),
+        Command::RevokeFirstToken { digest } => always(|| set.revoke_first_token(&digest)),
+        Command::NoteProbes { cell, note } => set.note_probes(&cell, note).map(|()| Ok(Done::Ok)),
+        Command::SoftDeleteAccount { account, keep_seconds } => deletions::begin(set, account, keep_seconds),
+        Command::RestoreAccount { account } => deletions::restore(set, account),
+        Command::PurgeDeletedAccount { account } => deletions::purge(set, account),
+        Command::Move(command) => moves::run(set, command),
+        Command::Standby(command) => standbys::run(set, command),
+        Command::Backup(command) => backups::run(set, *command),
+        Command::Disaster(command) => disaster(set, command),
+        Command::Host(command) => hosts::run(set, command),
+        Command::Rollout(command) => rollouts::run(set, command),
+        Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),
+        Command::WriteOffAccounts { cell, accounts } => write_off::accounts(set, cell, accounts),
+        Command::WriteOffBuckets { cell, buckets } => write_off::buckets(set, cell, buckets),
+    }
+}
+
+/// A change that is never refused.
+fn always(change: impl FnOnce()) -> Result<Outcome, StoreError> {
+    change();
+    Ok(Ok(Done::Ok))
+}

@@ -1,0 +1,151 @@
+//! Tests of moves and drains in the directory: what decides, what is reserved where, and what is left.
+
+use super::tests::{Fleet, account, cell};
+use crate::directory::{
+    command::{Command, Outcome, Refusal, moves::MoveCommand},
+    read,
+    record::{Cell, Certified, moves::CopyState},
+};
+use bulkhead_model::{
+    Epoch, Timestamp,
+    api::control_plane::{CellState, Figures},
+};
+use bulkhead_moves::{Event, Move, Step};
+
+pub(super) const FINISH: Event = Event::Finish { pause_ms: None };
+
+pub(super) fn fleet() -> Fleet {
+    let mut fleet = Fleet::with_cells(&["c1", "c2", "c3"], 100).and_cells(&["small"], 1).with_account(1);
+    fleet.who = Some("ada".into());
+    for name in ["c1", "c2", "c3", "small"] {
+        let (blueprint_hash, build, digest) = ("h1".into(), "1".into(), "d".into());
+        let certified = Certified { blueprint_hash, build, digest, issued: Timestamp(0), expires: Timestamp(1 << 40) };
+        fleet.ok(Command::CertifyCell { cell: cell(name), certified, document: "{}".into() });
+    }
+    fleet
+}
+
+pub(super) fn begin(fleet: &mut Fleet, to: &str) -> Outcome {
+    let holds = Figures { bytes: 300, ..Figures::default() };
+    fleet.apply(Command::Move(MoveCommand::BeginMove {
+        account: account(1),
+        to: cell(to),
+        seen: Figures::default(),
+        holds,
+    }))
+}
+
+pub(super) fn advance(fleet: &mut Fleet, seen: u64, events: impl IntoIterator<Item = Event>) -> Move {
+    for event in events {
+        let command = MoveCommand::AdvanceMove { account: account(1), seen: Epoch(seen), event, keep_seconds: 60 };
+        fleet.ok(Command::Move(command));
+    }
+    read::moves::latest(&fleet.store, account(1)).expect("readable").expect("begun").state
+}
+
+pub(super) fn home(fleet: &Fleet) -> (String, u64) {
+    let known = read::account(&fleet.store, account(1)).expect("readable").expect("created");
+    (known.cell.to_string(), known.epoch.0)
+}
+
+pub(super) fn record(fleet: &Fleet, name: &str) -> Cell {
+    read::cell(&fleet.store, &cell(name)).expect("readable").expect("stamped")
+}
+
+pub(super) fn copy_in(fleet: &Fleet, name: &str) -> Option<CopyState> {
+    read::moves::copy(&fleet.store, account(1), &cell(name)).expect("readable").map(|copy| copy.state)
+}
+
+fn forget_copy(fleet: &mut Fleet, name: &str, began: u64) {
+    fleet.ok(Command::Move(MoveCommand::ForgetCopy { account: account(1), cell: cell(name), began: Epoch(began) }));
+}
+
+#[test]
+fn only_the_switch_changes_the_home_of_an_account_and_nothing_takes_it_back() {
+    let mut fleet = fleet();
+    begin(&mut fleet, "c2").expect("there is room");
+    assert_eq!(advance(&mut fleet, 1, [Event::Switch, FINISH]).step, Step::Copying, "not before the fence");
+    advance(&mut fleet, 1, [Event::Fence]);
+    assert_eq!(home(&fleet), ("c1".into(), 1));
+    let state = advance(&mut fleet, 1, [Event::Switch, Event::Retreat { gives_up: None }]);
+    assert!(matches!(state.step, Step::Switched { .. }), "{state:?}");
+    assert_eq!(home(&fleet), ("c2".into(), 2));
+    advance(&mut fleet, 1, [FINISH]);
+    assert_eq!((copy_in(&fleet, "c1"), record(&fleet, "c1").accounts), (Some(CopyState::Following), 1));
+    forget_copy(&mut fleet, "c1", 1);
+    assert_eq!((record(&fleet, "c1").accounts, record(&fleet, "c2").accounts), (0, 1));
+}
+
+#[test]
+fn a_switch_that_comes_after_a_retreat_does_nothing() {
+    let mut fleet = fleet();
+    begin(&mut fleet, "c2").expect("there is room");
+    advance(&mut fleet, 1, [Event::Fence, Event::Retreat { gives_up: None }]);
+    advance(&mut fleet, 3, [Event::Resumed, Event::Fence]);
+    assert_eq!(advance(&mut fleet, 1, [Event::Switch]).step, Step::Fencing, "its proof was of the first fence");
+    assert_eq!(home(&fleet), ("c1".into(), 3));
+}
+
+#[test]
+fn a_move_that_is_given_up_leaves_the_target_as_it_was() {
+    let mut fleet = fleet();
+    let before = record(&fleet, "c2");
+    begin(&mut fleet, "c2").expect("there is room");
+    assert_eq!(record(&fleet, "c2").reserved.bytes, before.reserved.bytes + 300);
+    advance(&mut fleet, 1, [Event::Retreat { gives_up: Some("cancelled".into()) }]);
+    assert_eq!(advance(&mut fleet, 3, [Event::Resumed]).step, Step::Failed { why: "cancelled".into() });
+    assert_eq!(copy_in(&fleet, "c2"), Some(CopyState::Unwanted));
+    forget_copy(&mut fleet, "c2", 1);
+    assert_eq!(record(&fleet, "c2"), before);
+}
+
+#[test]
+fn an_account_that_is_being_deleted_is_not_switched() {
+    let mut fleet = fleet();
+    begin(&mut fleet, "c2").expect("there is room");
+    fleet.ok(Command::BeginDeleteAccount { account: account(1) });
+    let state = advance(&mut fleet, 1, [Event::Fence, Event::Switch]);
+    assert_eq!(state.step, Step::Resuming { gives_up: Some("it is being deleted".into()) });
+    assert_eq!(home(&fleet).0, "c1");
+}
+
+#[test]
+fn a_move_back_goes_on_from_the_kept_copy_unless_the_account_has_moved_on() {
+    let mut fleet = fleet();
+    for (to, epoch, keeps) in [("c2", 1, None), ("c1", 2, Some(Epoch(1))), ("c3", 3, None), ("c2", 4, None)] {
+        begin(&mut fleet, to).expect("there is room");
+        assert_eq!(advance(&mut fleet, epoch, [Event::Fence, Event::Switch, FINISH]).keeps, keeps, "to {to}");
+    }
+    assert_eq!(["c1", "c2", "c3"].map(|name| record(&fleet, name).accounts), [1, 1, 1]);
+}
+
+#[test]
+fn a_move_is_refused_with_the_reason() {
+    let mut fleet = fleet();
+    fleet.ok(Command::Move(MoveCommand::BeginDrain { cell: cell("c3") }));
+    let why = |fleet: &mut Fleet, to| match begin(fleet, to) {
+        Err(Refusal::CannotMove { why, .. }) => why,
+        other => panic!("a move to {to}: {other:?}"),
+    };
+    assert_eq!(why(&mut fleet, "c1"), "cell c1: the account is there already");
+    assert_eq!(why(&mut fleet, "c3"), "cell c3: it is being drained");
+    assert!(why(&mut fleet, "small").contains("accounts"));
+    begin(&mut fleet, "c2").expect("there is room");
+    begin(&mut fleet, "c2").expect("it may be repeated");
+    assert!(why(&mut fleet, "small").starts_with("it is moving to cell c2 already"));
+    assert_eq!(record(&fleet, "c2").accounts, 1);
+}
+
+#[test]
+fn a_drain_ends_when_the_last_copy_is_gone() {
+    let mut fleet = fleet();
+    let end = || Command::Move(MoveCommand::EndDrain { cell: cell("c1") });
+    fleet.ok(Command::Move(MoveCommand::BeginDrain { cell: cell("c1") }));
+    begin(&mut fleet, "c2").expect("there is room");
+    advance(&mut fleet, 1, [Event::Fence, Event::Switch, FINISH]);
+    fleet.ok(end());
+    assert!(matches!(record(&fleet, "c1").state, CellState::Closed { .. }));
+    forget_copy(&mut fleet, "c1", 1);
+    fleet.ok(end());
+    assert_eq!(record(&fleet, "c1").state, CellState::Draining);
+}

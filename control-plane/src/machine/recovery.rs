@@ -1,0 +1,388 @@
+//! The identity of the fleet, and what a directory takes over from a copy and from cells.
+//!
+//! Cells are the authority for the accounts, keys and bucket names that they hold. Nothing here takes a name, key or address away from somebody: what two
+//! claim is left out, and the comparison lists it.
+
+use super::{access_keys, accounts, cells, moves};
+use crate::directory::{
+    change_set::ChangeSet,
+    command::{
+        Done, Outcome, RecoveryStep, Refusal,
+        recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
+    },
+    keys::{self, Unsettled},
+    read,
+    record::{
+        Account, Bucket, Cell, Key, KeyState, Vouched,
+        fleet::{Fleet, Recovery},
+    },
+    rules::{account, cell},
+};
+use bulkhead_model::{
+    AccessKeyId, AccountId, CellId, ClaimId, FleetId,
+    api::control_plane::{AccountState, CellState, ClosedBy, Figures},
+    routing::{Change, Home},
+};
+use bulkhead_replica::StoreError;
+use std::collections::BTreeMap;
+
+pub fn step(set: &mut ChangeSet<'_>, step: RecoveryStep) -> Result<Outcome, StoreError> {
+    match step {
+        RecoveryStep::Found { fleet } => found(set, fleet),
+        RecoveryStep::Begin { fleet, copy } => begin(set, fleet, copy),
+        RecoveryStep::Import { rows } => import(set, rows),
+        RecoveryStep::FinishImport => finish_import(set),
+        RecoveryStep::Doubt => doubt(set),
+        RecoveryStep::AdoptCell(adopted) => adopt_cell(set, adopted),
+        RecoveryStep::AdoptAccounts { cell, accounts } => adopt_accounts(set, &cell, accounts),
+        RecoveryStep::AdoptBuckets { buckets } => adopt_buckets(set, buckets),
+        RecoveryStep::DropBuckets { buckets } => drop_buckets(set, &buckets),
+        RecoveryStep::DropAccounts { keys, accounts } => drop_accounts(set, keys, accounts),
+        RecoveryStep::Trust { last_claim } => trust(set, last_claim),
+        RecoveryStep::SkipVersions { to } => {
+            // No change leads from an earlier version to this one, so routers fetch the whole table.
+            set.meta.routing_version = set.meta.routing_version.max(to);
+            Ok(Ok(Done::Ok))
+        }
+    }
+}
+
+fn found(set: &mut ChangeSet<'_>, id: FleetId) -> Result<Outcome, StoreError> {
+    if read::fleet(set.view)?.is_none() {
+        set.put_fleet(&Fleet { id, since: set.time(), recovery: Recovery::Done })?;
+    }
+    Ok(Ok(Done::Ok))
+}
+
+/// Begins to fill an empty directory. May be repeated with the same copy.
+fn begin(set: &mut ChangeSet<'_>, id: FleetId, copy: Option<String>) -> Result<Outcome, StoreError> {
+    let recovery = copy.map_or(Recovery::Comparing, |copy| Recovery::Importing { copy });
+    match read::fleet(set.view)? {
+        Some(known) if known.id == id && known.recovery == recovery => Ok(Ok(Done::Ok)),
+        Some(known) => Ok(Err(Refusal::FleetKnown(known.id))),
+        None => {
+            set.put_fleet(&Fleet { id, since: set.time(), recovery })?;
+            Ok(Ok(Done::Ok))
+        }
+    }
+}
+
+fn import(set: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> Result<Outcome, StoreError> {
+    if !matches!(read::fleet(set.view)?, Some(Fleet { recovery: Recovery::Importing { .. }, .. })) {
+        return Ok(Err(Refusal::NotRecovering));
+    }
+    // The hold of an earlier recovery would let this one be finished before any cell is compared.
+    for row in rows.into_iter().filter(|row| (row.family, row.key.as_slice()) != (keys::META.index, keys::HOLD_KEY)) {
+        let family = keys::FAMILIES.iter().find(|family| family.index == row.family);
+        let unknown =
+            || StoreError::Corrupt { what: "imported row", why: format!("there is no family {}", row.family) };
+        set.import(*family.ok_or_else(unknown)?, row)?;
+    }
+    Ok(Ok(Done::Ok))
+}
+
+fn finish_import(set: &mut ChangeSet<'_>) -> Result<Outcome, StoreError> {
+    match read::fleet(set.view)? {
+        Some(fleet) if matches!(fleet.recovery, Recovery::Importing { .. }) => {
+            set.put_fleet(&Fleet { recovery: Recovery::Comparing, ..fleet })?;
+            Ok(Ok(Done::Ok))
+        }
+        Some(Fleet { recovery: Recovery::Comparing, .. }) => Ok(Ok(Done::Ok)),
+        Some(_) | None => Ok(Err(Refusal::NotRecovering)),
+    }
+}
+
+fn doubt(set: &mut ChangeSet<'_>) -> Result<Outcome, StoreError> {
+    if let Some(fleet) = read::fleet(set.view)?.filter(|fleet| fleet.recovery == Recovery::Done) {
+        set.put_fleet(&Fleet { recovery: Recovery::Comparing, ..fleet })?;
+    }
+    Ok(Ok(Done::Ok))
+}
+
+fn trust(set: &mut ChangeSet<'_>, last_claim: ClaimId) -> Result<Outcome, StoreError> {
+    match read::fleet(set.view)? {
+        Some(Fleet { recovery: Recovery::Importing { .. }, .. }) => return Ok(Err(Refusal::NotRecovering)),
+        Some(fleet) if fleet.recovery == Recovery::Comparing => {
+            set.put_fleet(&Fleet { recovery: Recovery::Done, ..fleet })?;
+        }
+        Some(_) | None => {}
+    }
+    set.meta.last_claim = set.meta.last_claim.max(last_claim);
+    Ok(Ok(Done::Ok))
+}
+
+/// Records a cell with the addresses that its nodes have now. One that was being stamped when the copy was made has been finished since.
+fn adopt_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, StoreError> {
+    let known = read::cell(set.view, &adopted.cell)?;
+    if known.is_some_and(|known| cell::is_routed(&known.state) && known.nodes == adopted.nodes) {
+        return Ok(Ok(Done::Ok));
+    }
+    put_cell(set, adopted)
+}
+
+/// See [`crate::directory::command::hold::HoldCommand::RecordCell`].
+pub(super) fn record_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, StoreError> {
+    let known = read::cell(set.view, &adopted.cell)?;
+    if known.is_none_or(|known| cell::may_be_outdated(&known.state) || known.is_placeholder()) {
+        return put_cell(set, adopted);
+    }
+    Ok(Ok(Done::Ok))
+}
+
+fn put_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, StoreError> {
+    let AdoptedCell { cell: id, blueprint, blueprint_hash, region, capacity, nodes, last_node, created, waived } =
+        adopted;
+    let known = read::cell(set.view, &id)?;
+    let fresh = Cell::new(blueprint, blueprint_hash, CellState::Active, capacity.accounts, created);
+    let before = known.as_ref().unwrap_or(&fresh);
+    let mut record = Cell {
+        accounts: before.accounts,
+        last_node: before.last_node.max(last_node),
+        created: before.created,
+        reserved: before.reserved,
+        vouched: if waived { Vouched::Waived } else { before.vouched.clone() },
+        nodes,
+        since: set.time(),
+        region,
+        declared: capacity,
+        ..fresh.clone()
+    };
+    if let Some(why) = record.unvouched(set.time()) {
+        let why =
+            if record.is_placeholder() { "it has not answered since the directory was restored".into() } else { why };
+        record.state = CellState::Closed { by: ClosedBy::Certificate { why } };
+    }
+    set.put_cell(&id, &record)?;
+    set.meta.cells += u64::from(known.is_none());
+    cells::publish(set, id, record.nodes);
+    Ok(Ok(Done::Ok))
+}
+
+/// Adds accounts that the directory lacks, and brings the others up to what their cell has.
+fn adopt_accounts(
+    set: &mut ChangeSet<'_>,
+    cell: &CellId,
+    accounts: Vec<AdoptedAccount>,
+) -> Result<Outcome, StoreError> {
+    let Some(known) = read::cell(set.view, cell)? else { return Ok(Err(Refusal::NoSuchCell(cell.clone()))) };
+    let mut home = known.clone();
+    // Places that accounts and their moves do not take any more, by cell.
+    let mut freed: Vec<(CellId, Figures)> = Vec::new();
+    for adopted in accounts {
+        let (id, reserved) = (adopted.account, adopted.reserved);
+        let known = read::account(set.view, id)?;
+        let is_later =
+            known.as_ref().is_some_and(|known| account::is_settled(known.state) && adopted.epoch > known.epoch);
+        if is_later {
+            freed.extend(moves::overtaken(set, id, cell)?);
+        }
+        let (was, is) = match known {
+            Some(known) if known.cell == *cell => (known.reserved, update_account(set, known, adopted)?),
+            // The account has moved here since the directory's copy was made.
+            Some(known) if is_later => {
+                freed.push((known.cell.clone(), known.reserved));
+                if let Some(group) = &known.apart {
+                    set.delete_apart(group, &known.cell);
+                    set.put_apart(group, cell);
+                }
+                home.accounts += 1;
+                (Figures::default(), update_account(set, Account { cell: cell.clone(), ..known }, adopted)?)
+            }
+            None if add_account(set, cell, adopted)? => {
+                home.accounts += 1;
+                set.meta.accounts += 1;
+                (Figures::default(), reserved)
+            }
+            // Another cell serves the account, or another account has its address.
+            Some(_) | None => continue,
+        };
+        home.reserved = home.reserved.zip(was, u64::saturating_sub).zip(is, u64::saturating_add);
+    }
+    let mut cells = BTreeMap::from([(cell.clone(), home)]);
+    for (id, room) in freed {
+        if !cells.contains_key(&id) {
+            cells.extend(read::cell(set.view, &id)?.map(|record| (id.clone(), record)));
+        }
+        if let Some(record) = cells.get_mut(&id) {
+            (record.accounts, record.reserved) =
+                (record.accounts.saturating_sub(1), record.reserved.zip(room, u64::saturating_sub));
+        }
+    }
+    for (id, record) in cells.iter().filter(|(id, record)| *id != cell || **record != known) {
+        set.reserve(id, record);
+    }
+    Ok(Ok(Done::Ok))
+}
+
+fn add_account(set: &mut ChangeSet<'_>, cell: &CellId, adopted: AdoptedAccount) -> Result<bool, StoreError> {
+    let (id, unique) = (adopted.account, account::unique_email(&adopted.email));
+    if read::email(set.view, &unique)?.is_some_and(|holder| holder != id) {
+        return Ok(false);
+    }
+    let record = Account {
+        epoch: adopted.epoch,
+        state: if adopted.suspended { AccountState::Suspended } else { AccountState::Active },
+        keys: add_keys(set, id, &adopted.keys, &adopted.disabled_keys)?,
+        limits: adopted.limits,
+        limits_version: adopted.limits_version,
+        limits_in_cell: adopted.limits_version,
+        quota: adopted.quota,
+        reserved: adopted.reserved,
+        settings_version: adopted.settings_version,
+        settings_in_cell: adopted.settings_version,
+        ..Account::new(adopted.display_name, adopted.email, cell.clone(), set.time())
+    };
+    set.put_email(&unique, id);
+    set.put_account(id, &record)?;
+    set.publish(&Change::Account { account: id, home: Home { cell: record.cell, epoch: record.epoch } });
+    Ok(true)
+}
+
+/// Returns what is reserved for the account now.
+fn update_account(set: &mut ChangeSet<'_>, mut known: Account, adopted: AdoptedAccount) -> Result<Figures, StoreError> {
+    if !account::is_settled(known.state) {
+        return Ok(known.reserved);
+    }
+    let (id, before) = (adopted.account, known.clone());
+    let missing: Vec<_> = adopted.keys.into_iter().filter(|key| !known.keys.contains(key)).collect();
+    let added = add_keys(set, id, &missing, &adopted.disabled_keys)?;
+    known.keys.extend(added);
+    if adopted.limits_version > known.limits_version {
+        known.limits = adopted.limits;
+        (known.limits_version, known.limits_in_cell) = (adopted.limits_version, adopted.limits_version);
+    }
+    if adopted.settings_version > known.settings_version {
+        (known.quota, known.reserved) = (adopted.quota, adopted.reserved);
+        (known.settings_version, known.settings_in_cell) = (adopted.settings_version, adopted.settings_version);
+        let state = if adopted.suspended { AccountState::Suspended } else { AccountState::Active };
+        if known.state == AccountState::Deleted {
+            // The account may have been restored after the copy was made. A suspended account is closed too, but never purged.
+            set.delete_deletion(id);
+        }
+        if known.state != state {
+            (known.state, known.since) = (state, set.time());
+        }
+    }
+    if adopted.epoch > known.epoch {
+        known.epoch = adopted.epoch;
+        set.publish(&Change::Account { account: id, home: Home { cell: known.cell.clone(), epoch: known.epoch } });
+    }
+    if known != before {
+        set.put_account(id, &known)?;
+    }
+    Ok(known.reserved)
+}
+
+/// Records keys that no account has, and returns them.
+fn add_keys(
+    set: &mut ChangeSet<'_>,
+    account: AccountId,
+    keys: &[AccessKeyId],
+    disabled: &[AccessKeyId],
+) -> Result<Vec<AccessKeyId>, StoreError> {
+    let mut added = Vec::new();
+    for key in keys {
+        if read::key(set.view, key)?.is_some_and(|known| known.account != account) {
+            continue;
+        }
+        let record = Key { account, state: KeyState::Active, created: set.time(), disabled: disabled.contains(key) };
+        set.put_key(key, &record)?;
+        set.publish(&Change::Key { key: key.clone(), account });
+        added.push(key.clone());
+    }
+    Ok(added)
+}
+
+fn adopt_buckets(set: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> Result<Outcome, StoreError> {
+    let mut counts = BTreeMap::new();
+    for AdoptedBucket { bucket: name, account, claim } in buckets {
+        let known = read::bucket(set.view, &name)?;
+        if known.as_ref().is_some_and(|known| known.account != account) || read::account(set.view, account)?.is_none() {
+            continue;
+        }
+        if known.as_ref().is_some_and(|known| known.committed && known.claim == claim) {
+            continue;
+        }
+        set.put_bucket(&name, &Bucket { account, claim, committed: true, claimed: set.time() });
+        set.settled(&Unsettled::Bucket(name.clone()));
+        set.meta.last_claim = set.meta.last_claim.max(claim);
+        if known.is_none() {
+            set.publish(&Change::Bucket { bucket: name, account });
+            set.meta.buckets += 1;
+            *counts.entry(account).or_insert(0_u64) += 1;
+        }
+    }
+    for (id, added) in counts {
+        if let Some(mut account) = read::account(set.view, id)? {
+            account.buckets += added;
+            set.count_buckets(id, &account);
+        }
+    }
+    Ok(Ok(Done::Ok))
+}
+
+fn is_recovering(set: &ChangeSet<'_>) -> Result<bool, StoreError> {
+    Ok(read::fleet(set.view)?.is_some_and(|fleet| fleet.recovery == Recovery::Comparing)
+        || read::hold(set.view)?.is_some())
+}
+
+fn drop_buckets(set: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> Result<Outcome, StoreError> {
+    if !is_recovering(set)? {
+        return Ok(Err(Refusal::NotRecovering));
+    }
+    let mut counts = BTreeMap::new();
+    for (name, claim) in buckets {
+        let Some(bucket) = read::bucket(set.view, name)?.filter(|bucket| bucket.claim == *claim) else { continue };
+        set.delete_bucket(name);
+        set.settled(&Unsettled::Bucket(name.clone()));
+        set.publish(&Change::BucketGone { bucket: name.clone() });
+        set.meta.buckets = set.meta.buckets.saturating_sub(1);
+        *counts.entry(bucket.account).or_insert(0_u64) += 1;
+    }
+    for (id, removed) in counts {
+        if let Some(mut account) = read::account(set.view, id)? {
+            account.buckets = account.buckets.saturating_sub(removed);
+            set.count_buckets(id, &account);
+        }
+    }
+    Ok(Ok(Done::Ok))
+}
+
+fn drop_accounts(
+    set: &mut ChangeSet<'_>,
+    keys: Vec<AccessKeyId>,
+    accounts: Vec<AccountId>,
+) -> Result<Outcome, StoreError> {
+    if !is_recovering(set)? {
+        return Ok(Err(Refusal::NotRecovering));
+    }
+    let mut holders: BTreeMap<AccountId, Vec<AccessKeyId>> = BTreeMap::new();
+    for key in keys {
+        if let Some(record) = read::key(set.view, &key)?.filter(|record| !accounts.contains(&record.account)) {
+            access_keys::remove(set, &key)?;
+            holders.entry(record.account).or_default().push(key);
+        }
+    }
+    for (id, gone) in holders {
+        if let Some(mut account) = read::account(set.view, id)? {
+            account.keys.retain(|key| !gone.contains(key));
+            set.put_account(id, &account)?;
+        }
+    }
+    let mut homes: BTreeMap<CellId, (u64, Figures)> = BTreeMap::new();
+    for id in accounts {
+        let Some(record) = read::account(set.view, id)? else { continue };
+        accounts::unpublish(set, id, &record)?;
+        accounts::remove(set, id, &record)?;
+        let (count, reserved) = homes.entry(record.cell.clone()).or_default();
+        (*count, *reserved) = (*count + 1, reserved.zip(record.reserved, u64::saturating_add));
+    }
+    for (id, (count, reserved)) in homes {
+        if let Some(mut cell) = read::cell(set.view, &id)? {
+            cell.accounts = cell.accounts.saturating_sub(count);
+            cell.reserved = cell.reserved.zip(reserved, u64::saturating_sub);
+            set.reserve(&id, &cell);
+        }
+    }
+    Ok(Ok(Done::Ok))
+}

@@ -1,0 +1,158 @@
+//! Replacement of a node by a new one. Each step is recorded before the next begins, so that work resumes there after a crash.
+
+use super::cells;
+use crate::{
+    directory::{
+        change_set::ChangeSet,
+        command::{Done, Outcome, Refusal},
+        read,
+        record::{Cell, gone::LostNode},
+        rules::cell,
+    },
+    domain::replacement,
+};
+use bulkhead_model::{
+    CellId, NodeId,
+    api::control_plane::{CellNode, OperationKind, OperationState, ReplaceStep, Replacement},
+};
+use bulkhead_replica::StoreError;
+
+/// Starts replacing `node` by one with the next id.
+pub fn begin(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<Outcome, StoreError> {
+    let Some(cell) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+    match &cell.replacement {
+        Some(under_way) if under_way.old == node => return Ok(Ok(Done::Ok)),
+        Some(Replacement { old, new, .. }) => {
+            return Ok(Err(Refusal::ReplacementUnderWay { cell: id, old: *old, new: *new }));
+        }
+        None => {}
+    }
+    if !cell::is_routed(&cell.state) {
+        return Ok(Err(Refusal::CellNotActive { cell: id, state: cell::name(&cell.state).into() }));
+    }
+    if !cell.nodes.iter().any(|known| known.node == node) {
+        return Ok(Err(Refusal::NoSuchNode { cell: id, node }));
+    }
+    start(set, id, cell, node)
+}
+
+/// Records that the data of `node` is gone, and replaces the node. The replacement of another node is given up, since it may be waiting for this one.
+pub fn begin_lost(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<Outcome, StoreError> {
+    let Some(cell) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+    let lost = LostNode { cell_created: cell.created, node };
+    let outcome = match &cell.replacement {
+        Some(other) if other.old != node && cell.nodes.iter().any(|known| known.node == node) => {
+            let why = format!("node {node} is lost, and is replaced first");
+            set.note_operation(cell.operation, None, OperationState::Failed { why })?;
+            start(set, id.clone(), cell, node)?
+        }
+        Some(_) | None => begin(set, id.clone(), node)?,
+    };
+    if outcome.is_ok() {
+        set.put_lost_node(&id, &lost);
+    }
+    Ok(outcome)
+}
+
+/// Gives up the new node of a replacement because it is dead, and starts again with the next id. If the dead node is a member already, it is the one
+/// that is replaced.
+pub fn restart(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<Outcome, StoreError> {
+    let Some(cell) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+    let Some(given_up) = cell.replacement.as_ref().filter(|replacement| replacement.new == node) else {
+        return Ok(Err(Refusal::NoSuchReplacement { cell: id, node }));
+    };
+    let old = match given_up.step {
+        ReplaceStep::Joining | ReplaceStep::Swapping => given_up.old,
+        ReplaceStep::Repairing => node,
+    };
+    let why = format!("node {node} was given up");
+    set.note_operation(cell.operation, None, OperationState::Failed { why })?;
+    start(set, id, cell, old)
+}
+
+fn start(set: &mut ChangeSet<'_>, id: CellId, mut cell: Cell, node: NodeId) -> Result<Outcome, StoreError> {
+    cell.last_node = NodeId(cell.last_node.0 + 1);
+    let (new, step, since) = (cell.last_node, ReplaceStep::Joining, set.time());
+    cell.replacement = Some(Replacement { old: node, new, planned: None, step, since });
+    // Version 1 has no operations.
+    if set.names_somebody() {
+        let what = format!("node {node} is to be replaced by node {new}");
+        cell.operation = Some(set.begin_operation(OperationKind::ReplaceNode, id.to_string(), &what)?);
+    }
+    set.put_cell(&id, &cell)?;
+    Ok(Ok(Done::Ok))
+}
+
+/// Records the new node's addresses, once: a restarted provisioner must find the same process.
+pub fn plan(set: &mut ChangeSet<'_>, id: CellId, planned: CellNode) -> Result<Outcome, StoreError> {
+    let node = planned.node;
+    with(set, id, node, |_, cell, mut replacement| {
+        if replacement.planned.as_ref().is_some_and(|known| *known != planned) {
+            return false;
+        }
+        replacement.planned = Some(planned);
+        cell.replacement = Some(replacement);
+        true
+    })
+}
+
+/// Moves a replacement to its next step. Once the new node is a member, it takes the old one's place in the cell's list of nodes, and routers are told.
+pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceStep) -> Result<Outcome, StoreError> {
+    with(set, id.clone(), node, |set, cell, mut replacement| {
+        let Some(planned) = replacement.planned.clone() else { return false };
+        if replacement.step == to {
+            return true;
+        }
+        if !replacement::may_become(replacement.step, to) {
+            return false;
+        }
+        if to == ReplaceStep::Repairing {
+            let place = cell.nodes.iter_mut().filter(|known| known.node == replacement.old);
+            place.for_each(|place| *place = planned.clone());
+            cells::publish(set, id, cell.nodes.clone());
+        }
+        (replacement.step, replacement.since) = (to, set.time());
+        cell.replacement = Some(replacement);
+        true
+    })
+}
+
+/// Ends a replacement. May be repeated.
+pub fn finish(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<Outcome, StoreError> {
+    let known = read::cell(set.view, &id)?;
+    if known.is_some_and(|cell| cell.replacement.is_none() && cell.nodes.iter().any(|known| known.node == node)) {
+        return Ok(Ok(Done::Ok));
+    }
+    with(set, id, node, |_, cell, replacement| {
+        cell.replacement = None;
+        replacement.step == ReplaceStep::Repairing
+    })
+}
+
+/// Changes the replacement by `node`. `change` returns false to refuse.
+fn with(
+    set: &mut ChangeSet<'_>,
+    id: CellId,
+    node: NodeId,
+    change: impl FnOnce(&mut ChangeSet<'_>, &mut Cell, Replacement) -> bool,
+) -> Result<Outcome, StoreError> {
+    let Some(mut cell) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+    let under_way = cell.replacement.clone().filter(|replacement| replacement.new == node);
+    let changed = under_way.is_some_and(|replacement| change(set, &mut cell, replacement));
+    if !changed {
+        return Ok(Err(Refusal::NoSuchReplacement { cell: id, node }));
+    }
+    let (what, state) = match cell.replacement.as_ref().map(|replacement| replacement.step) {
+        Some(ReplaceStep::Joining) => (format!("node {node} is started and catches up"), OperationState::Running),
+        Some(ReplaceStep::Swapping) => {
+            (format!("node {node} has caught up and takes the place"), OperationState::Running)
+        }
+        Some(ReplaceStep::Repairing) => {
+            (format!("node {node} has the place; chunks are copied to it"), OperationState::Running)
+        }
+        None => ("the cell is whole again".to_owned(), OperationState::Succeeded),
+    };
+    set.note_operation(cell.operation, Some(what), state)?;
+    set.put_cell(&id, &cell)?;
+    Ok(Ok(Done::Ok))
+}

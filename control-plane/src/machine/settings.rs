@@ -1,0 +1,116 @@
+//! Quota, suspension and disabled keys of an account. They are recorded here first; the reconciler then sends them to the account's cell.
+
+use super::placement;
+use crate::directory::{
+    change_set::ChangeSet,
+    command::{Done, Outcome, Refusal},
+    keys::Unsettled,
+    read,
+    record::{Account, Key, KeyState},
+    rules::account,
+};
+use bulkhead_model::{
+    AccessKeyId, AccountId,
+    api::control_plane::{AccountState, OperationKind, Quota},
+};
+use bulkhead_replica::StoreError;
+
+/// Replaces an account's quota. Existing data above the quota stays; only growth is refused. Reserves the quota too, as all versions before 7.
+pub fn set_quota(set: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Result<Outcome, StoreError> {
+    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+    if let Some(refusal) = not_settled(id, &record) {
+        return Ok(Err(refusal));
+    }
+    if record.quota != quota {
+        let wanted = record.reserves_with(&record.limits, &quota);
+        record.quota = quota;
+        placement::reserve(set, &mut record, wanted)?;
+        changed(set, id, &mut record)?;
+    }
+    Ok(Ok(Done::Ok))
+}
+
+/// Suspends, resumes or starts to purge an account. May be repeated.
+pub fn move_account(set: &mut ChangeSet<'_>, id: AccountId, to: AccountState) -> Result<Outcome, StoreError> {
+    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+    let purges = to == AccountState::Purging;
+    if record.state == to {
+        return Ok(Ok(record.operation.filter(|_| purges).map_or(Done::Ok, |operation| Done::Operation { operation })));
+    }
+    let is_plain = matches!(to, AccountState::Active | AccountState::Suspended | AccountState::Purging);
+    if record.state == AccountState::Creating || !is_plain || !account::may_become(record.state, to) {
+        return Ok(Err(Refusal::IllegalAccountMove { account: id, state: record.state, to }));
+    }
+    if record.state == AccountState::Deleted {
+        set.delete_deletion(id);
+    }
+    (record.state, record.since) = (to, set.time());
+    let mut done = Done::Ok;
+    if purges {
+        let operation =
+            set.begin_operation(OperationKind::PurgeAccount, id.to_string(), "its own keys are locked out")?;
+        record.operation = Some(operation);
+        set.unsettled(&Unsettled::Account(id));
+        done = Done::Operation { operation };
+    }
+    changed(set, id, &mut record)?;
+    Ok(Ok(done))
+}
+
+/// Disables or enables a key. May be repeated.
+pub fn switch_key(
+    set: &mut ChangeSet<'_>,
+    id: AccountId,
+    key: AccessKeyId,
+    disabled: bool,
+) -> Result<Outcome, StoreError> {
+    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+    let Some(known) = read::key(set.view, &key)?.filter(|known| known.account == id) else {
+        return Ok(Err(Refusal::NoSuchKey { account: id, key }));
+    };
+    if known.state != KeyState::Active {
+        return Ok(Err(Refusal::KeyGone(key)));
+    }
+    if let Some(refusal) = not_settled(id, &record) {
+        return Ok(Err(refusal));
+    }
+    if known.disabled != disabled {
+        set.put_key(&key, &Key { disabled, ..known })?;
+        changed(set, id, &mut record)?;
+    }
+    Ok(Ok(Done::Ok))
+}
+
+/// Records the version of the settings that the cell has. If they changed in the meantime, the account stays unsettled.
+pub fn in_force(set: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Result<Outcome, StoreError> {
+    let Some(mut record) = read::account(set.view, id)? else {
+        set.settled(&Unsettled::Settings(id));
+        return Ok(Ok(Done::Ok));
+    };
+    if version > record.settings_in_cell {
+        record.settings_in_cell = version;
+        set.put_account(id, &record)?;
+    }
+    if record.settings_in_cell >= record.settings_version {
+        set.settled(&Unsettled::Settings(id));
+    }
+    Ok(Ok(Done::Ok))
+}
+
+/// Stores an account whose settings changed, and hands them to the reconciler until the cell has them.
+pub(super) fn changed(set: &mut ChangeSet<'_>, id: AccountId, record: &mut Account) -> Result<(), StoreError> {
+    record.settings_version += 1;
+    set.put_account(id, record)?;
+    set.unsettled(&Unsettled::Settings(id));
+    Ok(())
+}
+
+/// Why the account's settings cannot be changed in its present state.
+pub(super) fn not_settled(id: AccountId, record: &Account) -> Option<Refusal> {
+    match record.state {
+        AccountState::Active | AccountState::Suspended => None,
+        state @ (AccountState::Creating | AccountState::Deleting | AccountState::Purging | AccountState::Deleted) => {
+            Some(Refusal::AccountNotActive { account: id, state })
+        }
+    }
+}

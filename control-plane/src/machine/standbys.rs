@@ -1,0 +1,202 @@
+//! Standbys and failovers. A standby is a copy that follows for good, and a failover is a move that begins at its switch.
+
+use super::moves;
+use crate::{
+    directory::{
+        change_set::ChangeSet,
+        command::{Done, Outcome, Refusal, standbys::StandbyCommand},
+        keys, read,
+        record::{
+            Account,
+            moves::{CopyRecord, CopyState, FailoverRecord, MoveRecord, Phase, Purpose, UnsentPage},
+        },
+        rules::cell,
+    },
+    domain::moves as rules,
+    limits::standbys::{EPOCHS_SKIPPED_ON_HOLD, STANDBYS_MAX, STANDBYS_PER_ACCOUNT_MAX},
+};
+use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
+use bulkhead_moves::{Move, Step};
+use bulkhead_replica::StoreError;
+use std::time::Duration;
+
+pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Result<Outcome, StoreError> {
+    match command {
+        StandbyCommand::SetRegions { account: id, regions } => {
+            let Some(account) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+            set.put_account(id, &Account { regions, ..account })?;
+        }
+        StandbyCommand::AddStandby { account, cell, seen, holds } => return add(set, account, cell, (seen, holds)),
+        StandbyCommand::RemoveStandby { account, cell } => return remove(set, account, &cell),
+        StandbyCommand::NoteStandby { account, cell, seen: (began, phase), to, in_sync, trouble } => {
+            if read::moves::copy(set.view, account, &cell)?
+                .is_some_and(|copy| (copy.began, copy.phase()) == (began, Some(phase)))
+            {
+                set.put_copy(
+                    account,
+                    &cell,
+                    Some(&CopyRecord { trouble, ..CopyRecord::of_standby(began, to, in_sync) }),
+                )?;
+            }
+        }
+        StandbyCommand::FailOver { account, to } => return fail_over(set, account, to, Successor::Standby),
+        StandbyCommand::FailOverToCopy { account, to, is_stale } => {
+            return fail_over(set, account, to, if is_stale { Successor::StaleCopy } else { Successor::KeptCopy });
+        }
+        StandbyCommand::NoteFailover { account, from, epoch, position } => {
+            note(set, (account, &from, epoch), |_, record| record.position = Some(position))?;
+        }
+        StandbyCommand::NoteUnsent { account, from, epoch, page, changes } => {
+            note(set, (account, &from, epoch), |set, record| {
+                record.pages = record.pages.max(page + 1);
+                set.put_or_delete(keys::unsent(account, &from, page), Some(&UnsentPage(changes)));
+            })?;
+        }
+        StandbyCommand::EndUnsent { account, from, epoch, changes, why } => {
+            note(set, (account, &from, epoch), |_, record| record.unsent = Some((changes, why)))?;
+        }
+    }
+    Ok(Ok(Done::Ok))
+}
+
+fn refused(account: AccountId, why: impl Into<String>) -> Result<Outcome, StoreError> {
+    Ok(Err(Refusal::Standby { account, why: why.into() }))
+}
+
+fn add(
+    set: &mut ChangeSet<'_>,
+    id: AccountId,
+    to: CellId,
+    (seen, holds): (Figures, Figures),
+) -> Result<Outcome, StoreError> {
+    let Some(account) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+    let Some(mut target) = read::cell(set.view, &to)? else { return Ok(Err(Refusal::NoSuchCell(to))) };
+    let copy = read::moves::copy(set.view, id, &to)?;
+    if copy.as_ref().is_some_and(|copy| copy.phase().is_some()) {
+        return Ok(Ok(Done::Ok));
+    }
+    let all = read::moves::all_copies(set.view)?;
+    let standbys: Vec<_> = all.iter().filter(|(_, copy)| copy.phase().is_some()).map(|((of, _), _)| *of).collect();
+    let place = moves::as_target(set, (id, &account), (&to, &target), seen)?;
+    let why = match read::moves::running(set.view, id)? {
+        Some(record) => Some(rules::is_moving(id, &record.state)),
+        None if copy.as_ref().is_some_and(|copy| copy.state == CopyState::Unwanted) => {
+            Some(format!("its last copy in cell {to} is still being deleted"))
+        }
+        None if standbys.len() >= STANDBYS_MAX => Some(format!("the fleet has {STANDBYS_MAX} standbys already")),
+        None if standbys.iter().filter(|of| **of == id).count() >= STANDBYS_PER_ACCOUNT_MAX => Some(format!(
+            "it has {STANDBYS_PER_ACCOUNT_MAX} standbys already; `bulkhead account standby remove {id}` removes one"
+        )),
+        None => rules::cannot_move(&account).or_else(|| {
+            place.refuses(&account, rules::room(&account, holds), set.time()).map(|why| format!("cell {to}: {why}"))
+        }),
+    };
+    if let Some(why) = why {
+        return refused(id, why);
+    }
+    target.accounts += u64::from(copy.is_none());
+    set.reserve(&to, &target);
+    set.put_copy(id, &to, Some(&CopyRecord::of_standby(account.epoch, Phase::Clearing, None)))?;
+    Ok(Ok(Done::Ok))
+}
+
+fn remove(set: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Result<Outcome, StoreError> {
+    let Some(copy) = read::moves::copy(set.view, id, cell)?.filter(|copy| copy.standby.is_some()) else {
+        return refused(id, format!("it has no standby in cell {cell}"));
+    };
+    if copy.phase() == Some(Phase::Deposed) {
+        return refused(
+            id,
+            format!(
+                "cell {cell} must be fenced first, and hand over its unsent writes: start its nodes, or write it off"
+            ),
+        );
+    }
+    set.put_copy(id, cell, Some(&CopyRecord { state: CopyState::Unwanted, trouble: None, ..copy }))?;
+    Ok(Ok(Done::Ok))
+}
+
+/// The kind of copy that takes over in a failover.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Successor {
+    Standby,
+    KeptCopy,
+    StaleCopy,
+}
+
+impl Successor {
+    fn accepts(self, copy: &CopyRecord) -> bool {
+        match self {
+            Self::Standby => copy.phase() == Some(Phase::Following),
+            Self::KeptCopy => copy.state == CopyState::Following,
+            Self::StaleCopy => true,
+        }
+    }
+}
+
+/// Switches the account to a copy. A move that is not decided ends here: its source may never answer again.
+fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Successor) -> Result<Outcome, StoreError> {
+    let Some(account) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+    if account.cell == to {
+        return Ok(Ok(Done::Ok));
+    }
+    let (copy, running) = (read::moves::copy(set.view, id, &to)?, read::moves::running(set.view, id)?);
+    let purpose = if successor == Successor::Standby { Purpose::Switchover } else { Purpose::Move };
+    let switchover = running.as_ref().filter(|record| record.purpose == purpose && record.state.to == to);
+    // The unsent changes of a deposed cell are listed after it is fenced.
+    let is_unfenced = copy.as_ref().is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
+        && read::moves::failover(set.view, id, &to)?.is_some_and(|earlier| earlier.unsent.is_none());
+    let is_usable = !is_unfenced && copy.as_ref().is_some_and(|copy| successor.accepts(copy));
+    if !is_usable && switchover.is_none_or(|record| record.state.keeps.is_none()) {
+        return refused(id, format!("cell {to} has no complete standby of it"));
+    }
+    if !read::cell(set.view, &to)?.is_some_and(|record| cell::is_routed(&record.state)) {
+        return refused(id, format!("cell {to} is out of service"));
+    }
+    if let Some(why) = rules::cannot_move(&account) {
+        return refused(id, why);
+    }
+    if let Some(other) = running.as_ref().filter(|_| switchover.is_none()) {
+        if matches!(other.state.step, Step::Switched { .. }) {
+            return refused(id, rules::is_moving(id, &other.state));
+        }
+        // The feed that its copy has read ends here.
+        let other = MoveRecord { state: Move { keeps: None, ..other.state.clone() }, ..other.clone() };
+        moves::leave_target(set, (id, Some(&account)), &other)?;
+    }
+    let (from, epoch) = (account.cell.clone(), running.as_ref().map_or(account.epoch, |record| record.state.epoch));
+    // The silent cell may have reached later epochs than a restored directory knows, and must not win when it returns.
+    let epoch = Epoch(epoch.0 + read::hold(set.view)?.map_or(0, |_| EPOCHS_SKIPPED_ON_HOLD));
+    let step = Step::Switched { claims: set.meta.last_claim };
+    let state = Move { step, ..Move::new(from.clone(), to.clone(), epoch, None) };
+    let room = switchover.map(|record| record.room).unwrap_or_default();
+    let record = MoveRecord { purpose: Purpose::Failover, ..moves::new_record(set, state, room) };
+    if let Some(group) = &account.apart {
+        set.put_apart(group, &to);
+    }
+    moves::enter(set, (id, Some(account)), record, Duration::ZERO)?;
+    set.put_copy(id, &to, None)?;
+    for page in 0..read::moves::failover(set.view, id, &from)?.map_or(0, |earlier| earlier.pages) {
+        set.put_or_delete::<UnsentPage>(keys::unsent(id, &from, page), None);
+    }
+    let in_sync = copy.and_then(|copy| copy.standby?.in_sync);
+    // The position of a stale copy may belong to the feed of another cell, so it does not show what was sent.
+    let unsent = (successor == Successor::StaleCopy).then(|| (0, Some("the copy had stopped following".to_owned())));
+    let failover = FailoverRecord { to, epoch, at: set.time(), in_sync, position: None, pages: 0, unsent };
+    set.put_or_delete(keys::failover(id, &from), Some(&failover));
+    Ok(Ok(Done::Ok))
+}
+
+/// Changes the record of a failover, unless its list of unsent changes is done or another failover has replaced it.
+fn note(
+    set: &mut ChangeSet<'_>,
+    (id, from, epoch): (AccountId, &CellId, Epoch),
+    change: impl FnOnce(&mut ChangeSet<'_>, &mut FailoverRecord),
+) -> Result<(), StoreError> {
+    let known = read::moves::failover(set.view, id, from)?;
+    if let Some(mut record) = known.filter(|record| record.epoch == epoch && record.unsent.is_none()) {
+        change(set, &mut record);
+        set.put_or_delete(keys::failover(id, from), Some(&record));
+    }
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! Writing off a cell whose data is lost. What its accounts held is free again, and a list remembers them for their owners.
+//!
+//! Routers forget the cell with the first command. Then its accounts go, so that no more bucket names can be claimed for them, and then the names. Each
+//! command is bounded, and may be repeated.
+
+use super::{
+    accounts::{leave, remove, unpublish},
+    buckets::free,
+    life,
+};
+use crate::directory::{
+    change_set::ChangeSet,
+    command::{Done, Outcome, Refusal},
+    keys, read,
+    record::{Cell, gone::WrittenOff},
+    rules::{account, cell as rules},
+};
+use bulkhead_model::{
+    AccountId, CellId,
+    api::control_plane::{AccountState, CellState, OperationKind, OperationState},
+};
+use bulkhead_replica::StoreError;
+use std::collections::BTreeSet;
+
+/// Writes off a cell. May be repeated.
+pub fn cell(set: &mut ChangeSet<'_>, id: CellId, note: &str) -> Result<Outcome, StoreError> {
+    let Some(mut record) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+    if let (CellState::Lost, Some(operation)) = (&record.state, record.operation) {
+        return Ok(Ok(Done::Operation { operation }));
+    }
+    if !rules::may_be_written_off(&record.state) {
+        return Ok(Err(cannot(id, &record, "active, closed or draining")));
+    }
+    // A running operation on the cell ends here.
+    let why = "the cell is written off".to_owned();
+    set.note_operation(record.operation, None, OperationState::Failed { why })?;
+    let operation = set.begin_operation(OperationKind::DismantleCell, id.to_string(), note)?;
+    (record.operation, record.replacement) = (Some(operation), None);
+    life::enter(set, &id, record, CellState::Lost)?;
+    Ok(Ok(Done::Operation { operation }))
+}
+
+/// Removes accounts of a written-off cell. Skips those that are gone or in another cell.
+pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountId>) -> Result<Outcome, StoreError> {
+    let mut home = match lost(set, &id)? {
+        Ok(home) => home,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let mut last = None;
+    for account in accounts {
+        let Some(record) = read::account(set.view, account)?.filter(|record| record.cell == id) else { continue };
+        if account::is_routed(record.state) {
+            unpublish(set, account, &record)?;
+        }
+        let why = format!("its cell {id} is written off");
+        set.note_operation(record.operation, None, OperationState::Failed { why })?;
+        leave(&mut home, &record);
+        remove(set, account, &record)?;
+        let (display_name, email, at) = (record.display_name, record.email, set.time());
+        set.put_written_off(account, &WrittenOff { cell: id.clone(), display_name, email, at });
+        last = Some(account);
+    }
+    let done = last.map(|last| format!("accounts up to {last} are written off"));
+    set.note_operation(home.operation, done, OperationState::Running)?;
+    set.reserve(&id, &home);
+    Ok(Ok(Done::Ok))
+}
+
+/// As [`accounts`], and records which of them had been deleted, so that a restore of the whole cell does not bring them back.
+pub fn accounts_and_deletions(
+    set: &mut ChangeSet<'_>,
+    id: CellId,
+    all: BTreeSet<AccountId>,
+) -> Result<Outcome, StoreError> {
+    for &account in &all {
+        if let Some(record) = read::account(set.view, account)?.filter(|record| record.cell == id) {
+            let is_deleted =
+                matches!(record.state, AccountState::Deleted | AccountState::Purging | AccountState::Deleting);
+            set.put_or_delete(keys::deleted_when_lost(account), is_deleted.then_some(&()));
+        }
+    }
+    accounts(set, id, all)
+}
+
+/// Frees bucket names of accounts that were written off with the cell. Skips other names.
+pub fn buckets(set: &mut ChangeSet<'_>, id: CellId, buckets: BTreeSet<String>) -> Result<Outcome, StoreError> {
+    let home = match lost(set, &id)? {
+        Ok(home) => home,
+        Err(refusal) => return Ok(Err(refusal)),
+    };
+    let mut last = None;
+    for name in buckets {
+        let Some(bucket) = read::bucket(set.view, &name)? else { continue };
+        if read::written_off(set.view, bucket.account)?.is_some_and(|record| record.cell == id) {
+            set.put_written_off_bucket(bucket.account, &name);
+            free(set, name.clone());
+            last = Some(name);
+        }
+    }
+    let done = last.map(|last| format!("bucket names up to {last} are free"));
+    set.note_operation(home.operation, done, OperationState::Running)?;
+    Ok(Ok(Done::Ok))
+}
+
+fn lost(set: &ChangeSet<'_>, id: &CellId) -> Result<Result<Cell, Refusal>, StoreError> {
+    Ok(match read::cell(set.view, id)? {
+        None => Err(Refusal::NoSuchCell(id.clone())),
+        Some(record) if record.state == CellState::Lost => Ok(record),
+        Some(record) => Err(cannot(id.clone(), &record, "lost (bulkhead cell write-off)")),
+    })
+}
+
+fn cannot(cell: CellId, record: &Cell, accepted: &str) -> Refusal {
+    Refusal::CellCannot { cell, state: rules::name(&record.state).into(), accepted: accepted.into() }
+}
