@@ -42,7 +42,7 @@ fn command_line() -> ExitCode {
             }
         },
         [command] if command == "about" => {
-            println!("{}", bulkhead_control_plane::host::builds::About::own(bulkhead_cell_index::format::NEWEST));
+            println!("{}", bulkhead_control_plane::provision::builds::About::own(bulkhead_cell_index::format::NEWEST));
             ExitCode::SUCCESS
         }
         _ => bulkhead_control_plane::cli::main(),

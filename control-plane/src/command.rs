@@ -1,6 +1,6 @@
 //! `bulkhead-control-plane`: one node of the control plane.
 
-use crate::{config::Config, node::Node, recovery::Beginning};
+use crate::{bootstrap::Beginning, config::Config, node::Node};
 use anyhow::Context as _;
 use bulkhead_service::{
     Env, config, fail_point, open_files, shutdown,

@@ -5,6 +5,7 @@
 pub mod api;
 pub mod authority;
 pub mod backups;
+pub mod bootstrap;
 pub mod cells;
 pub mod certification;
 pub mod cli;

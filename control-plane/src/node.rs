@@ -2,6 +2,7 @@
 
 use crate::{
     api::{Api, Tokens, with_gauges},
+    bootstrap::{Beginning, BeginningError},
     cells::Cells,
     certification::Certifier,
     config::Config,
@@ -25,7 +26,7 @@ use crate::{
         write_off,
     },
     recovery::{
-        Beginning, BeginningError, Keeper, Standing, members,
+        Keeper, Standing, members,
         schedule::{self, BackupConfig},
     },
 };

@@ -1,12 +1,12 @@
 //! Tests of a control plane with three nodes in one process.
 
 use super::Node;
-use crate::config::Config;
 use crate::{
+    bootstrap::Beginning,
     certification::CertificationConfig,
+    config::Config,
     provision::{Provision, local::LocalConfig},
     reconcile::headroom::HeadroomConfig,
-    recovery::Beginning,
 };
 use bulkhead_model::{
     CellId, NodeId,

@@ -8,9 +8,11 @@ use crate::{
         read,
         record::hosts::{HostRecord, Invitation, Turn},
     },
-    domain::hosts::usable,
-    host::wire::{AskTerms, Enrol, Enrolled, FleetSecret, Secret, Terms},
     limits::hosts::ENROLMENT_BYTES_MAX,
+    provision::hosts::{
+        rules::usable,
+        wire::{AskTerms, Enrol, Enrolled, FleetSecret, Secret, Terms},
+    },
 };
 use axum::{
     Json, Router,

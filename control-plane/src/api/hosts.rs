@@ -14,10 +14,12 @@ use crate::{
         read,
         record::hosts::{Turn, Wish},
     },
-    domain::turns::{Fleet, Next},
-    host::wire::{Answer, Host, Invite, Invited, Report, Secret},
     limits::hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
-    provision::hosts::Hosts,
+    provision::hosts::{
+        Hosts,
+        turns::{Fleet, Next},
+        wire::{Answer, Host, Invite, Invited, Report, Secret},
+    },
     secrets,
 };
 use axum::{

@@ -453,7 +453,7 @@ fn of_the_fleet(routes: Routes) -> Routes {
         .call(
             Call::post("/v1/recovery/nodes", "Give a recovery the address of a node that it cannot find.")
                 .admin()
-                .takes::<crate::recovery::beginning::CellAt>()
+                .takes::<crate::bootstrap::CellAt>()
                 .answers::<Recovery>(),
             recovery::add_node,
         )

@@ -2,16 +2,14 @@
 
 use super::{Api, error::Failure, extract, status};
 use crate::{
+    bootstrap::CellAt,
     directory::{
         command::{Command, RecoveryStep},
         read,
         record::fleet::Recovery as Stage,
     },
     limits::{FINISH_WAIT, NAMED_NODES_MAX, POLL_PAUSE},
-    recovery::{
-        beginning::CellAt,
-        copy::{self, CopyError},
-    },
+    recovery::copy::{self, CopyError},
 };
 use axum::{
     Json,

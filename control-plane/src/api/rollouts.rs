@@ -17,15 +17,16 @@ use crate::{
             rollout::{BuildRollout, Pace, Proof, RolloutState},
         },
     },
-    domain::build_rollout::{self, Group, Process},
-    host::{
-        builds::{self, About, Formats},
-        home::Home,
-    },
+    domain::build_rollout,
     limits::{
         BAKE_SECONDS_MAX, CELL_CALL_DEADLINE, POLL_PAUSE,
         hosts::SILENT_AFTER,
         rollouts::{PROCESSES_MAX, WAVE_REQUESTS_MAX},
+    },
+    provision::{
+        builds::{self, About, Formats},
+        hosts::home::Home,
+        programs::{Group, Process},
     },
     reconcile::rollouts::processes,
 };

@@ -9,8 +9,10 @@ use super::{
 };
 use crate::{
     directory::read,
-    host::wire::{ServerOrders, ServerReport},
-    provision::terraform::programs::{Supervisors, orders},
+    provision::{
+        hosts::wire::{ServerOrders, ServerReport},
+        terraform::programs::{Supervisors, orders},
+    },
 };
 use axum::{
     Json,

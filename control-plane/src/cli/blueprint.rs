@@ -6,9 +6,9 @@ use super::{
 };
 use crate::{
     domain::fit,
-    host::wire::Host,
     provision::{
         blueprints::{BUILT_IN, built_in},
+        hosts::wire::Host,
         local::files::to_toml,
     },
     text::bytes,

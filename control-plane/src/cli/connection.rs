@@ -3,12 +3,14 @@
 use super::CliError;
 use crate::{
     dev::certificates,
-    host::{
-        home::{self, Home},
-        wire::ports,
-    },
     limits::{API_ANSWER_BYTES_MAX, API_TIMEOUT, DEFAULT_API_PORT},
-    provision::local::{plan::loopback, process::Processes, run_file::Role},
+    provision::{
+        hosts::{
+            home::{self, Home},
+            wire::ports,
+        },
+        local::{plan::loopback, process::Processes, run_file::Role},
+    },
 };
 use bulkhead_model::api::{
     control_plane::{Account, IDEMPOTENCY_KEY, TlsCertificate},
@@ -392,7 +394,7 @@ mod tests {
             let error = said(endpoint, files).expect_err(reason);
             assert!(error.contains(reason), "{error}");
         }
-        let own = certificates::files(&data);
+        let own = home::tls_files(&data);
         std::fs::create_dir_all(own.ca.parent().expect("a directory")).expect("writable");
         std::fs::write(&own.ca, "").expect("writable");
         assert_eq!(said("", [None; 3]), Ok(Some(own.ca.clone())));

@@ -2,9 +2,10 @@
 
 use crate::{
     authority::RenewalError,
+    bootstrap::BeginningError,
     dev::DevError,
     provision::{ProvisionError, local::process::ProcessError},
-    recovery::{BeginningError, copy::CopyError},
+    recovery::copy::CopyError,
 };
 use bulkhead_service::{client::ClientError, config::ConfigError, tls::TlsError};
 use std::{net::SocketAddr, path::PathBuf};
@@ -58,7 +59,7 @@ pub enum CliError {
     #[error(transparent)]
     Provision(#[from] ProvisionError),
     #[error(transparent)]
-    Host(#[from] crate::host::HostError),
+    Host(#[from] crate::provision::hosts::error::HostError),
     #[error(transparent)]
     Dev(#[from] DevError),
     #[error(transparent)]

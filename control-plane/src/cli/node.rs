@@ -2,16 +2,18 @@
 
 use super::{CliError, Output, Settings, control_plane, output::table};
 use crate::{
+    bootstrap::Beginning,
     config::Config,
-    dev::{DevError, last_words},
-    host::home::Home,
+    dev::DevError,
     limits::POLL_PAUSE,
-    provision::local::{
-        process::{End, Processes, Started},
-        programs,
-        run_file::{Role, RunFile},
+    provision::{
+        hosts::home::Home,
+        local::{
+            process::{End, Processes, Started, log_tail},
+            programs,
+            run_file::{Role, RunFile},
+        },
     },
-    recovery::Beginning,
 };
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::{config, env::Clock};
@@ -124,7 +126,7 @@ async fn start(processes: &Processes, names: Vec<String>, wait: Duration) -> Res
     while !started.is_empty() && clock.now() < deadline {
         tokio::time::sleep(POLL_PAUSE).await;
         if let Some(ended) = started.iter().find(|run| !run.is_alive()) {
-            return Err(DevError::Ended { name: ended.name.clone(), why: last_words(&ended.log) }.into());
+            return Err(DevError::Ended { name: ended.name.clone(), why: log_tail(&ended.log) }.into());
         }
     }
     Ok(Output::done(lines.join("\n")))

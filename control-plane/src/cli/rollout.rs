@@ -9,14 +9,13 @@ use super::{
 use crate::{
     api::rollouts::{RolloutStatus, StartRollout},
     directory::record::rollout::{BuildRollout, Pace, RolloutState},
-    host::{
-        at,
-        builds::{self, About},
-        home::Home,
-    },
     limits::{
         hosts::REPORT_INTERVAL,
         rollouts::{WAVE_REQUESTS, WAVE_SECONDS},
+    },
+    provision::{
+        builds::{self, About},
+        hosts::{error::at, home::Home},
     },
 };
 use bulkhead_model::api::control_plane::{Operation, OperationStep};

@@ -7,7 +7,10 @@ use crate::{
     authority,
     cli::CliError,
     limits::DEV_CERTIFICATE_DAYS,
-    provision::local::files::{private_dir, replace},
+    provision::{
+        hosts::home::tls_files,
+        local::files::{private_dir, replace},
+    },
 };
 use bulkhead_service::{
     env::Clock,
@@ -19,15 +22,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The paths of a fleet's certificates, below its data directory.
-pub fn files(data: &Path) -> TlsConfig {
-    let file = |name: &str| data.join("tls").join(name);
-    TlsConfig { certificate: file("fleet.crt"), key: file("fleet.key"), ca: file("ca.crt") }
-}
-
 /// The certificates of the fleet below `data`, if it has any.
 pub fn of(data: &Path) -> Option<TlsConfig> {
-    let files = files(data);
+    let files = tls_files(data);
     // The CA's certificate is written last: if it exists, all files do.
     files.ca.is_file().then_some(files)
 }
@@ -48,7 +45,7 @@ pub fn make(layout: &Layout, clock: &Clock) -> Result<(), CliError> {
     let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
     let ca = authority::found(DEV_CERTIFICATE_DAYS, clock)?;
     let identity = authority::issue(&ca.key, "Bulkhead local fleet", &hosts, DEV_CERTIFICATE_DAYS, clock)?;
-    let files = files(&layout.data);
+    let files = tls_files(&layout.data);
     private_dir(&layout.data.join("tls"))?;
     replace(&files.key, &identity.key)?;
     replace(&files.certificate, &identity.certificate)?;

@@ -5,12 +5,12 @@ use super::{
     layout::{self, Layout},
 };
 use crate::{
+    bootstrap::Beginning,
     limits::RESTORE_DAYS,
     provision::{
         ProvisionError,
         local::files::{private_dir, replace, to_toml, write_once},
     },
-    recovery::Beginning,
     secrets,
 };
 use bulkhead_model::{Az, NodeId, api::cell::Member};

@@ -15,12 +15,11 @@ mod up;
 mod upgrade;
 
 pub use down::down;
-pub(crate) use up::last_words;
 pub use up::{Wanted, up};
 
 use crate::{
+    bootstrap::BeginningError,
     provision::{ProvisionError, local::process::ProcessError},
-    recovery::BeginningError,
 };
 use std::path::PathBuf;
 

@@ -8,16 +8,16 @@ use super::{
     moved, place, probe, upgrade,
 };
 use crate::{
+    bootstrap::Beginning,
     cli::{self, CliError, Connection, Output, Wait},
     directory::rules::cell,
     limits::{DEV_STAMP_WAIT, DEV_TIMEOUT, NODE_ENDS_MAX, POLL_PAUSE, USAGE_FRESH},
     provision::local::{
         plan,
-        process::{Hold, Processes, Spec},
+        process::{Hold, Processes, Spec, log_tail},
         programs,
         run_file::{Role, RunFile},
     },
-    recovery::Beginning,
 };
 use bulkhead_model::{
     Timestamp,
@@ -34,7 +34,6 @@ use http::{Method, StatusCode};
 use serde::Serialize;
 use std::{
     collections::BTreeSet,
-    fs,
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
@@ -47,8 +46,6 @@ const FLOOR_PERCENT: u64 = 50;
 /// The timeout of one readiness request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// Lines of a log that are shown when a process ends during its start.
-const LAST_LINES: usize = 12;
 
 /// Starts the processes below `data` that do not run, stamps the cells that do not exist, and waits until clients are served.
 ///
@@ -213,7 +210,7 @@ impl Fleet {
             while self.processes.find(&spec.name)?.is_some_and(|run| run.is_alive()) {
                 tokio::time::sleep(POLL_PAUSE).await;
             }
-            Err(DevError::Ended { name: spec.name.clone(), why: last_words(&spec.log) }.into())
+            Err(DevError::Ended { name: spec.name.clone(), why: log_tail(&spec.log) }.into())
         };
         tokio::select! {
             ready = self.ready_at(&spec.name, &spec.log, address) => ready,
@@ -230,7 +227,7 @@ impl Fleet {
                 let instance = self.processes.find(&node.name)?.and_then(|run| run.instance);
                 ended.extend(instance.filter(|instance| !instance.is_alive()).map(|instance| instance.pid));
             }
-            Err(DevError::Ended { name: node.name.clone(), why: last_words(&node.log) }.into())
+            Err(DevError::Ended { name: node.name.clone(), why: log_tail(&node.log) }.into())
         };
         tokio::select! {
             ready = self.ready_at(&node.name, &node.log, admin) => ready,
@@ -265,17 +262,6 @@ impl Fleet {
             }
         }
     }
-}
-
-/// What a process printed when it ended: the last lines of its log that are no events.
-pub fn last_words(log: &Path) -> String {
-    let text = fs::read_to_string(log).unwrap_or_default();
-    let said = text.lines().rev().take_while(|line| !line.starts_with('{')).take(LAST_LINES);
-    let mut said: Vec<&str> = said.collect();
-    said.reverse();
-    // A process that was started several times said the same each time.
-    said.dedup();
-    if said.is_empty() { format!("nothing; its log is {}", log.display()) } else { said.join("\n") }
 }
 
 async fn is_ready(client: &Client, address: SocketAddr) -> Result<(), String> {

@@ -1,7 +1,11 @@
 //! Tests of rollouts on a fleet whose processes take two steps to start.
 
 use super::*;
-use crate::{directory::record::rollout::Pace, machine::hosts_tests::node};
+use crate::{
+    directory::record::rollout::{Instance, Pace},
+    machine::hosts_tests::node,
+};
+use bulkhead_model::NodeId;
 
 fn id(name: &str) -> CellId {
     name.parse().expect("a label")

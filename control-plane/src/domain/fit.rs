@@ -2,7 +2,7 @@
 //!
 //! The figures are a cautious guess. A certification tries them.
 
-use crate::{host::wire::Host, provision::blueprints::built_in};
+use crate::provision::{blueprints::built_in, hosts::wire::Host};
 use bulkhead_model::{
     Blueprint,
     certification::Profile,

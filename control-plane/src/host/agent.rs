@@ -4,23 +4,27 @@
 //! been restored from an older copy.
 
 use super::{
-    HostError, at, builds,
     configs::{Configs, Service},
-    home::{self, Home, Identity},
     machine,
-    wire::{Action, CONTROL_PLANE, Duty, NodeSetup, Orders, ProcessReport, ROUTER, Report},
 };
 use crate::{
-    dev::last_words,
+    bootstrap::{self, Beginning},
     directory::record::hosts::NodeRef,
     limits::hosts::{CONFIG_CHECK_TIMEOUT, LOG_BYTES_MAX},
-    provision::local::{
-        files::{private_dir, replace, write_once},
-        process::{End, Hold, Processes},
-        restarts::Restarts,
-        run_file::RunFile,
+    provision::{
+        builds,
+        hosts::{
+            error::{HostError, at},
+            home::{self, Home, Identity},
+            wire::{Action, CONTROL_PLANE, Duty, NodeSetup, Orders, ProcessReport, ROUTER, Report},
+        },
+        local::{
+            files::{private_dir, replace, write_once},
+            process::{End, Hold, Processes, log_tail},
+            restarts::Restarts,
+            run_file::RunFile,
+        },
     },
-    recovery::{Beginning, beginning},
 };
 use bulkhead_service::Env;
 use std::{
@@ -189,9 +193,7 @@ impl Agent {
             }
             Some(run) if run.argv == service.spec.argv && !self.restarts.may_start(name, now) => {
                 if self.restarts.is_looping(name) {
-                    pass.report
-                        .troubles
-                        .push(format!("{name} ends again and again, and says: {}", last_words(&run.log)));
+                    pass.report.troubles.push(format!("{name} ends again and again, and says: {}", log_tail(&run.log)));
                 }
                 return Ok(());
             }
@@ -252,9 +254,9 @@ impl Agent {
     fn prepare_control_plane(&self) -> Result<(), HostError> {
         let data = self.home.file(CONTROL_PLANE);
         let invalid =
-            |error: beginning::BeginningError| HostError::Invalid { file: data.clone(), why: error.to_string() };
+            |error: bootstrap::BeginningError| HostError::Invalid { file: data.clone(), why: error.to_string() };
         match Beginning::check(&data) {
-            Err(beginning::BeginningError::NoData { .. }) => Beginning::Join.state(&data).map_err(invalid),
+            Err(bootstrap::BeginningError::NoData { .. }) => Beginning::Join.state(&data).map_err(invalid),
             checked => checked.map_err(invalid),
         }
     }

@@ -1,13 +1,13 @@
 //! Tests of the agent, with a program that only waits.
 
-use super::{
-    agent::Agent,
-    home::{Home, Identity},
-    wire::{Action, Builds, Duty, NodeOrder, NodeSetup, Orders, Report, Secret},
-};
+use super::agent::Agent;
 use crate::{
     directory::record::hosts::NodeRef,
     machine::hosts_tests::{node, record},
+    provision::hosts::{
+        home::{Home, Identity},
+        wire::{Action, Builds, Duty, NodeOrder, NodeSetup, Orders, Report, Secret},
+    },
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::Env;

@@ -1,16 +1,16 @@
 //! Checks whether a machine can be a host. Each line that is not met says what was found, why that matters, and what mends it.
 
-use super::{
-    HostError,
-    home::Home,
-    machine,
-    wire::{Terms, ports},
-};
+use super::machine;
 use crate::{
     directory::record::hosts::{Machine, Roles},
     limits::{
         CLOCK_APART,
         hosts::{DISK_BYTES_MIN, MEMORY_BYTES_ADVISED, MEMORY_BYTES_MIN, REACH_TIMEOUT, SYNCS_ADVISED, SYNCS_MIN},
+    },
+    provision::hosts::{
+        error::HostError,
+        home::Home,
+        wire::{Terms, ports},
     },
     text::bytes,
 };

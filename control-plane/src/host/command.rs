@@ -1,15 +1,15 @@
 //! `bulkhead-host`: the agent of a host. Three loops run side by side, so that a slow stop or download does not silence the host.
 
-use super::{
-    agent::Agent,
-    home::{self, Home},
-    link::Link,
-    supervisor,
-    wire::{Answer, Orders, Report},
-};
+use super::{agent::Agent, link::Link, supervisor};
 use crate::{
     limits::hosts::{AGENT_INTERVAL, FETCH_PAUSE, REPORT_INTERVAL},
-    provision::local::files::private_dir,
+    provision::{
+        hosts::{
+            home::{self, Home},
+            wire::{Answer, Orders, Report},
+        },
+        local::files::private_dir,
+    },
 };
 use anyhow::Context as _;
 use bulkhead_service::{

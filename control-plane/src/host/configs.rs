@@ -1,19 +1,22 @@
 //! The configuration of each process of a host, made from its orders. An operator's files in the directory of overrides are laid over it.
 
-use super::{
-    HostError, builds,
-    home::{self, Home, Identity},
-    wire::{CONTROL_PLANE, FleetSecret, NodeSetup, Orders, ROUTER, ports},
-};
 use crate::{
     directory::record::hosts::NodeRef,
     limits::RESTORE_DAYS,
-    provision::local::{
-        addresses,
-        files::{NodeConfig, Telemetry, to_toml},
-        process::Spec,
-        run_file::Role,
-        text,
+    provision::{
+        builds,
+        hosts::{
+            error::HostError,
+            home::{self, Home, Identity},
+            wire::{CONTROL_PLANE, FleetSecret, NodeSetup, Orders, ROUTER, ports},
+        },
+        local::{
+            addresses,
+            files::{NodeConfig, Telemetry, to_toml},
+            process::Spec,
+            run_file::Role,
+            text,
+        },
     },
 };
 use bulkhead_model::NodeId;

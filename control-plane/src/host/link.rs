@@ -1,14 +1,16 @@
 //! A host's calls to the control plane: it reports to every node, takes the orders of any, and fetches builds.
 
-use super::{
-    HostError, at,
-    builds::{self, Arrival},
-    home::{self, Home},
-    wire::{Answer, Duty, Orders, Report, ports},
-};
 use crate::{
     limits::hosts::{BUILD_BYTES_MAX, BUILD_TIMEOUT, CALL_TIMEOUT, READINESS_BYTES_MAX},
-    provision::local::files::replace,
+    provision::{
+        builds::{self, Arrival},
+        hosts::{
+            error::{HostError, at},
+            home::{self, Home},
+            wire::{Answer, Duty, Orders, Report, ports},
+        },
+        local::files::replace,
+    },
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::{

@@ -1,7 +1,9 @@
 //! Facts about this machine, and a short measurement of a disk.
 
-use super::{HostError, at};
-use crate::limits::hosts::{MEASURED_BYTES, MEASURED_FOR};
+use crate::{
+    limits::hosts::{MEASURED_BYTES, MEASURED_FOR},
+    provision::hosts::error::{HostError, at},
+};
 use bulkhead_service::env::{Clock, Rng};
 use sha2::{Digest as _, Sha256};
 use std::{

@@ -2,18 +2,21 @@
 //!
 //! Unlike the agent of a host, it takes no configuration from the control plane, and its server ends with it.
 
-use super::{
-    HostError, builds,
-    home::{self, Home},
-    link::Link,
-    wire::{Server, ServerOrders, ServerReport},
-};
+use super::link::Link;
 use crate::{
     limits::hosts::{AGENT_INTERVAL, CALL_TIMEOUT, FETCH_PAUSE, REPORT_INTERVAL},
-    provision::local::{
-        process::{End, Hold, Processes, Spec},
-        restarts::Restarts,
-        run_file::Role,
+    provision::{
+        builds,
+        hosts::{
+            error::HostError,
+            home::{self, Home},
+            wire::{Server, ServerOrders, ServerReport},
+        },
+        local::{
+            process::{End, Hold, Processes, Spec},
+            restarts::Restarts,
+            run_file::Role,
+        },
     },
 };
 use anyhow::Context as _;

@@ -10,8 +10,8 @@ use crate::{
             rollout::BuildRollout,
         },
     },
-    domain::hosts,
     limits::hosts::{HOSTS_MAX, INVITATION_KEPT, INVITATIONS_MAX},
+    provision::hosts,
 };
 use bulkhead_model::HostName;
 use bulkhead_replica::StoreError;
@@ -27,7 +27,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Result<Outcome, Sto
     }
     match command {
         HostCommand::InviteHost { digest, az, roles, seconds } => {
-            if let Some(why) = roles.control_plane.then(|| hosts::refuses_control_plane(&all, &az)).flatten() {
+            if let Some(why) = roles.control_plane.then(|| hosts::rules::refuses_control_plane(&all, &az)).flatten() {
                 return Ok(refused(why));
             }
             let expires = set.time().plus(Duration::from_secs(seconds));
@@ -38,7 +38,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Result<Outcome, Sto
             let Some((_, record)) = all.iter().find(|(known, _)| *known == name) else {
                 return Ok(Err(Refusal::NoSuchHost(name)));
             };
-            if let Some(why) = hosts::refuses_removal(&all, &name, record) {
+            if let Some(why) = hosts::rules::refuses_removal(&all, &name, record) {
                 return Ok(refused(why));
             }
             set.remove_host(&name, record);
@@ -86,7 +86,7 @@ fn enrol(
     record: &HostRecord,
 ) -> Result<Outcome, StoreError> {
     let invitation = read::hosts::invitation(set.view, digest)?;
-    let invitation = match hosts::usable(invitation, Some(&record.token_digest), set.time()) {
+    let invitation = match hosts::rules::usable(invitation, Some(&record.token_digest), set.time()) {
         Ok(invitation) => invitation,
         Err(why) => return Ok(refused(why)),
     };
@@ -96,15 +96,15 @@ fn enrol(
                 && (&of.token_digest, &of.public_key, of.address)
                     == (&record.token_digest, &record.public_key, record.address)
         };
-        return Ok(if all.iter().any(is_same) { Ok(Done::Ok) } else { refused(hosts::USED.into()) });
+        return Ok(if all.iter().any(is_same) { Ok(Done::Ok) } else { refused(hosts::rules::USED.into()) });
     }
     if all.len() >= HOSTS_MAX {
         return Ok(refused(format!("the fleet has {HOSTS_MAX} hosts, and takes no more: remove one first")));
     }
     if read::hosts::removed(set.view, &record.token_digest)?.is_some() {
-        return Ok(refused(hosts::REMOVED.into()));
+        return Ok(refused(hosts::rules::REMOVED.into()));
     }
-    if let Some(why) = hosts::refuses_host(all, name, record) {
+    if let Some(why) = hosts::rules::refuses_host(all, name, record) {
         return Ok(refused(why));
     }
     set.put_invitation(digest, Some(&Invitation { used_by: Some(record.token_digest.clone()), ..invitation }));

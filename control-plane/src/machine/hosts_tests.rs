@@ -9,13 +9,16 @@ use crate::{
             hosts::{HostRecord, Machine, NodeRef, Placed, Roles, Turn, Wish},
         },
     },
-    domain::{
-        fit,
-        hosts::{Seen, choose},
-        turns::{self, Next},
+    domain::fit,
+    provision::{
+        blueprints::built_in,
+        hosts::{
+            rules::{Seen, choose},
+            turns::{self, Next},
+            wire::{Host, HostState, ProcessReport, Report},
+        },
+        local::files::to_toml,
     },
-    host::wire::{Host, HostState, ProcessReport, Report},
-    provision::{blueprints::built_in, local::files::to_toml},
 };
 use bulkhead_model::{
     Az, Blueprint, HostName, NodeId, Timestamp,

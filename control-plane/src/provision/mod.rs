@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 pub mod blueprints;
+pub mod builds;
 pub mod certifications;
 pub mod hosts;
 pub mod local;
@@ -14,16 +15,13 @@ pub mod reports;
 pub mod terraform;
 pub mod tokens;
 
-use crate::{
-    directory::{Directory, DirectoryError, record::Cell},
-    host::{HostError, wire::FleetSecret},
-};
+use crate::directory::{Directory, DirectoryError, record::Cell};
 use blueprints::Blueprints;
 use bulkhead_model::{Blueprint, CellId, api::control_plane::CellNode, blueprint::BlueprintError};
 use bulkhead_replica::StoreError;
 use bulkhead_service::{Env, env::Clock};
 use certifications::Certifications;
-use hosts::{Hosts, HostsConfig};
+use hosts::{Hosts, HostsConfig, error::HostError, wire::FleetSecret};
 use local::{
     Local, LocalConfig,
     files::{self, Surroundings},

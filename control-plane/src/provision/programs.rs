@@ -1,9 +1,14 @@
 //! A provisioner's part in rollouts. The rollout's record says which build each process is to run, and which one may be restarted for it.
 
-use super::ProvisionError;
-use crate::{directory::record::rollout::BuildRollout, domain::build_rollout::Process};
+use super::{ProvisionError, hosts::wire::Running};
+use crate::directory::record::{
+    Cell,
+    hosts::node_name,
+    rollout::{BuildRollout, Instance},
+};
 use async_trait::async_trait;
-use std::path::PathBuf;
+use bulkhead_model::{CellId, NodeId, api::control_plane::CellNode};
+use std::{net::SocketAddr, path::PathBuf};
 
 #[async_trait]
 pub trait Programs: Send + Sync {
@@ -18,4 +23,73 @@ pub trait Programs: Send + Sync {
 
     /// Carries out what the record says. Called in every pass.
     async fn follow(&self, rollout: &BuildRollout) -> Result<(), ProvisionError>;
+}
+
+/// The processes that stand in for each other.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Group {
+    Cell(CellId),
+    Routers,
+    ControlPlane,
+}
+
+/// A process of the fleet, as its provisioner and the process itself describe it.
+#[derive(Debug, Clone)]
+pub struct Process {
+    pub name: String,
+    pub group: Group,
+    pub node: NodeId,
+    pub admin: SocketAddr,
+    pub s3: Option<SocketAddr>,
+    /// `None` if it does not run.
+    pub running: Option<Running>,
+    /// The installed build with which it was last started.
+    pub started_with: Option<String>,
+    /// The last instance that an operator has stopped, if its provisioner knows.
+    pub stopped: Option<Instance>,
+    /// An operator has stopped it, or its host is drained or silent. Its end is no crash.
+    pub is_excused: bool,
+    /// Its machine has the build of the rollout.
+    pub has_build: bool,
+    pub is_ready: bool,
+    /// A node has all the copies that it should have.
+    pub is_whole: bool,
+    pub is_leader: bool,
+}
+
+impl Process {
+    /// A process whose machine has not reported.
+    pub fn silent(name: String, group: Group, node: NodeId, admin: SocketAddr, s3: Option<SocketAddr>) -> Self {
+        Self {
+            name,
+            group,
+            node,
+            admin,
+            s3,
+            running: None,
+            started_with: None,
+            stopped: None,
+            is_excused: true,
+            has_build: false,
+            is_ready: false,
+            is_whole: false,
+            is_leader: false,
+        }
+    }
+
+    /// The same for the node of a cell.
+    pub fn of_node(cell: &CellId, node: &CellNode) -> Self {
+        Self::silent(node_name(cell, node.node), Group::Cell(cell.clone()), node.node, node.admin, Some(node.s3))
+    }
+
+    pub fn runs(&self, build: &str) -> bool {
+        self.running.as_ref().is_some_and(|running| running.build == build)
+    }
+
+    pub fn lacks(&self) -> Option<String> {
+        // A process whose host has its turn may answer for a moment longer.
+        let serves = self.is_ready && !self.is_excused;
+        let what = if serves { "have all its copies" } else { "be ready" };
+        (!serves || !self.is_whole).then(|| format!("waits for {} to {what}", self.name))
+    }
 }

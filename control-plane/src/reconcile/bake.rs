@@ -6,11 +6,9 @@ use crate::{
     api::Api,
     cells::CellError,
     directory::record::rollout::{BuildRollout, Wave},
-    domain::{
-        build_rollout::{Group, Process},
-        comparison::{Comparison, Verdict},
-    },
+    domain::comparison::{Comparison, Verdict},
     limits::CELL_CALL_DEADLINE,
+    provision::programs::{Group, Process},
 };
 use bulkhead_model::{
     CellId, NodeId,

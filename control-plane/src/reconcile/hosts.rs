@@ -7,12 +7,15 @@ use crate::{
         command::{Command, hosts::HostCommand},
         read,
     },
-    domain::{
-        hosts::{CONTROL_PLANE_NODES, Seen},
-        turns::{Fleet, Next, is_ready},
+    provision::{
+        ProvisionError,
+        hosts::{
+            Hosts,
+            rules::{CONTROL_PLANE_NODES, Seen},
+            turns::{Fleet, Next, is_ready},
+            wire::{CONTROL_PLANE, ports},
+        },
     },
-    host::wire::{CONTROL_PLANE, ports},
-    provision::{ProvisionError, hosts::Hosts},
 };
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_replica::{MembershipError, Replica};

@@ -3,11 +3,11 @@
 use crate::{
     api::Api,
     cells::CellError,
-    domain::build_rollout::{Group, Process},
     limits::{
         PROBE_TIMEOUT,
         rollouts::{LOAD_OBJECT_BYTES, LOAD_ROUNDS_MAX, LOAD_TIME},
     },
+    provision::programs::{Group, Process},
     s3::Signer,
 };
 use bulkhead_model::{

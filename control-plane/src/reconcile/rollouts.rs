@@ -16,14 +16,17 @@ use crate::{
         rules::cell,
     },
     domain::{
-        build_rollout::{self, Facts, Group, Next, Process},
+        build_rollout::{self, Facts, Next},
         comparison::Verdict,
         setting_rollout::of_cell,
         waves::Look,
     },
     host::link::Link,
     limits::rollouts::PROGRESS_EVERY,
-    provision::{ProvisionError, programs::Programs},
+    provision::{
+        ProvisionError,
+        programs::{Group, Process, Programs},
+    },
 };
 use bulkhead_model::{
     CellId, Timestamp,

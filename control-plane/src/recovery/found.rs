@@ -1,9 +1,8 @@
 //! Finds cells that the directory lacks: by the processes of this machine, by what hosts report, or by addresses that an operator names.
 
-use super::beginning::CellAt;
 use crate::{
-    cells::Cells, certification::Certifier, directory::command::recovery::AdoptedCell, limits::NODE_IDS_SKIPPED,
-    provision::Provisioner,
+    bootstrap::CellAt, cells::Cells, certification::Certifier, directory::command::recovery::AdoptedCell,
+    limits::NODE_IDS_SKIPPED, provision::Provisioner,
 };
 use bulkhead_model::{
     CellId, NodeId, Timestamp,

@@ -3,14 +3,14 @@
 //! Every node does this for itself and begins to serve changes once it has ended. All steps may be repeated, on several nodes at once.
 
 use super::{
-    Beginning, BeginningError, Standing,
-    beginning::{self, CellAt},
+    Standing,
     census::Census,
     copy::{CopyError, DirectoryCopy},
     found, notes, residence,
     roster::Roster,
 };
 use crate::{
+    bootstrap::{self, Beginning, BeginningError, CellAt},
     cells::{CellError, Cells},
     certification::Certifier,
     directory::{
@@ -273,7 +273,7 @@ impl Keeper {
 
     /// Reads the copy into the directory.
     async fn import(&self) -> Result<(), RecoveryError> {
-        let file = beginning::copy(&self.data);
+        let file = bootstrap::copy(&self.data);
         let copy = DirectoryCopy::open(&file)?;
         let fleet = copy.header.fleet;
         self.step(RecoveryStep::Begin { fleet, copy: Some(copy.digest.clone()) }).await?;

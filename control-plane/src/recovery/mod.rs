@@ -4,7 +4,6 @@
 //! of an account wins. Invariant: until every known cell has answered or is written off, the directory is [on hold](is_on_hold). The control plane then
 //! deletes nothing, gives away no name, and resumes no operation.
 
-pub mod beginning;
 pub mod census;
 pub mod compare;
 pub mod copy;
@@ -18,6 +17,5 @@ pub mod schedule;
 pub mod standing;
 
 pub use crate::directory::read::is_on_hold;
-pub use beginning::{Beginning, BeginningError};
 pub use keeper::Keeper;
 pub use standing::Standing;

@@ -1,11 +1,12 @@
 //! Records the cells that the directory lacks. A cell that does not answer gets a placeholder, which reserves its name and can be written off.
 
 use super::{
-    Beginning, Keeper,
+    Keeper,
     found::{self, FoundCell},
     keeper::RecoveryError,
 };
 use crate::{
+    bootstrap::Beginning,
     directory::{
         command::{Command, DisasterCommand, RecoveryStep, hold::HoldCommand, recovery::AdoptedCell},
         read,
@@ -77,7 +78,7 @@ impl Keeper {
     }
 
     /// Records a placeholder for a cell that the directory lacks. Returns whether that was a change.
-    pub(super) async fn expect(&self, id: &CellId, mut nodes: Vec<CellNode>) -> Result<bool, RecoveryError> {
+    pub async fn expect(&self, id: &CellId, mut nodes: Vec<CellNode>) -> Result<bool, RecoveryError> {
         let known = self.directory.local_cell(id)?;
         let has_placeholder =
             known.as_ref().is_some_and(|known| known.is_placeholder() && known.nodes.len() >= nodes.len());

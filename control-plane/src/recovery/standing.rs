@@ -1,7 +1,7 @@
 //! Whether this node may rely on the directory: it may lack what cells hold, if older data was put back.
 
-use super::beginning::CellAt;
 use crate::{
+    bootstrap::CellAt,
     directory::{Directory, DirectoryError, read, record::fleet::Recovery},
     limits::{DIRECTORY_DEADLINE, NAMED_NODES_MAX, POLL_PAUSE},
 };

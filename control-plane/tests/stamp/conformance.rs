@@ -11,14 +11,14 @@ use bulkhead_control_plane::{
         read,
         record::hosts::{HostRecord, Machine, Roles, Turn},
     },
-    host::{
-        agent::Agent,
-        home::{Home, Identity},
-        wire::FleetSecret,
-    },
+    host::agent::Agent,
     machine::DirectoryMachine,
     provision::{
         Provision, Provisioner,
+        hosts::{
+            home::{Home, Identity},
+            wire::FleetSecret,
+        },
         local::files::Surroundings,
         nodes::{Of, Progress},
     },

@@ -2,7 +2,7 @@
 
 use super::load_test::REFUSES;
 use anyhow::Context as _;
-use bulkhead_control_plane::recovery::Beginning;
+use bulkhead_control_plane::bootstrap::Beginning;
 use bulkhead_model::{
     NodeId,
     api::control_plane::{Cell, CellState, Operation, StampCell, Status},

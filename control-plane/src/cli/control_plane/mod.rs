@@ -7,13 +7,10 @@ pub use restore::config_of;
 
 use super::{CliError, Connection, Output, Settings, output::time};
 use crate::{
+    bootstrap::{Beginning, CellAt},
     config::Config,
-    host::home::Home,
-    recovery::{
-        Beginning,
-        beginning::CellAt,
-        copy::{CopyError, DirectoryCopy},
-    },
+    provision::hosts::home::Home,
+    recovery::copy::{CopyError, DirectoryCopy},
 };
 use bulkhead_model::api::control_plane::Recovery;
 use bulkhead_service::{config, durable};

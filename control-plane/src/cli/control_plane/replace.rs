@@ -2,6 +2,7 @@
 
 use super::Settings;
 use crate::{
+    bootstrap::{self, Beginning},
     cli::{CliError, Output},
     config::Config,
     limits::{POLL_PAUSE, RESTORE_WAIT_SECONDS},
@@ -10,7 +11,6 @@ use crate::{
         process::End,
         run_file::{Role, RunFile},
     },
-    recovery::{Beginning, beginning},
 };
 use bulkhead_model::{
     Az, NodeId,
@@ -77,7 +77,7 @@ async fn begin_here(settings: &Settings, old: NodeId) -> Result<Member, CliError
         )));
     };
     let config: Config = config::load(file).map_err(|error| CliError::Refused(error.to_string()))?;
-    if beginning::directory(&config.data).exists() {
+    if bootstrap::directory(&config.data).exists() {
         let data = config.data.display();
         return Err(CliError::Refused(format!(
             "node {old} has its data in {data}: start it with `bulkhead node start {}`, or move the data away if they are damaged",

@@ -2,13 +2,12 @@
 
 use super::{Settings, taken, text};
 use crate::{
+    bootstrap::{self, Beginning, BeginningError, CellAt},
     cli::{CliError, Output},
     config::Config,
     limits::{POLL_PAUSE, RESTORE_WAIT_SECONDS},
     provision::local::run_file::{Role, RunFile},
     recovery::{
-        Beginning, BeginningError,
-        beginning::{self, CellAt},
         copy::{CopyError, DirectoryCopy},
         schedule,
     },
@@ -94,7 +93,7 @@ impl Restore {
             (_, false) => Beginning::Join,
             (None, true) => Beginning::Cells { nodes: self.node.clone() },
             (Some(file), true) => {
-                let (data, to) = (&config.data, beginning::copy(&config.data));
+                let (data, to) = (&config.data, bootstrap::copy(&config.data));
                 let copied = |to: &mut dyn std::io::Write| {
                     let copied = fs::File::open(file).and_then(|mut from| std::io::copy(&mut from, to));
                     copied.map(drop).map_err(|why| CopyError::File { file: file.clone(), why })
@@ -149,7 +148,7 @@ fn check(configs: &[Config], runs: &[RunFile]) -> Result<(), CliError> {
              control-plane replace-node`"
         )));
     }
-    let has_data = configs.iter().find(|config| beginning::directory(&config.data).exists());
+    let has_data = configs.iter().find(|config| bootstrap::directory(&config.data).exists());
     has_data.map_or(Ok(()), |config| Err(BeginningError::HasData { data: config.data.clone() }.into()))
 }
 

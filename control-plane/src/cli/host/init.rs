@@ -10,18 +10,20 @@ use super::{
 };
 use crate::{
     authority,
+    bootstrap::Beginning,
     cli::{CliError, Connection, Output, Settings, blueprint, operation, output::time, question::Yes},
     directory::record::hosts::Machine,
     domain::fit,
-    host::{
-        builds,
-        check::Place,
-        home::{self, Home, Identity},
-        wire::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Invite, Invited, Orders, ROUTER, ports},
-    },
+    host::check::Place,
     limits::hosts::{CA_DAYS, CERTIFICATE_DAYS, INVITATION_SECONDS},
-    provision::local::files::{replace, to_toml, write_once},
-    recovery::Beginning,
+    provision::{
+        builds,
+        hosts::{
+            home::{self, Home, Identity},
+            wire::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Invite, Invited, Orders, ROUTER, ports},
+        },
+        local::files::{replace, to_toml, write_once},
+    },
     secrets,
 };
 use answers::{Answers, Plan};

@@ -4,16 +4,21 @@ use super::system::{self, as_owner};
 use crate::{
     cli::{CliError, Output},
     directory::record::hosts::{Machine, Roles},
-    domain::hosts::REMOVED,
     host::{
-        HostError, at, builds,
         check::{self, Checked, Place},
-        home::{self, Home, Identity},
         machine,
-        wire::{AskTerms, Duty, Enrol, Enrolled, Secret, Terms, ports},
     },
     limits::{API_TIMEOUT, POLL_PAUSE, hosts::ENROLMENT_PATIENCE},
-    provision::local::files::{private_dir, replace, write_once},
+    provision::{
+        builds,
+        hosts::{
+            error::{HostError, at},
+            home::{self, Home, Identity},
+            rules::REMOVED,
+            wire::{AskTerms, Duty, Enrol, Enrolled, Secret, Terms, ports},
+        },
+        local::files::{private_dir, replace, write_once},
+    },
     secrets,
 };
 use bulkhead_model::HostName;

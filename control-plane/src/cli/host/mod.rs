@@ -13,11 +13,11 @@ use super::{
 };
 use crate::{
     directory::record::hosts::Roles,
-    host::{
+    limits::hosts::{INVITATION_SECONDS, REPORT_INTERVAL},
+    provision::hosts::{
         home::Home,
         wire::{Host, HostState, Invite, Invited},
     },
-    limits::hosts::{INVITATION_SECONDS, REPORT_INTERVAL},
     text::bytes,
 };
 use bulkhead_model::{Az, HostName};

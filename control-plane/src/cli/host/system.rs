@@ -2,7 +2,7 @@
 
 use crate::{
     cli::CliError,
-    host::home::{self, Home},
+    provision::hosts::home::{self, Home},
 };
 use rustix::{
     process::{Gid, Uid, geteuid},

@@ -2,8 +2,8 @@
 
 use super::{Found, NOTHING_YET, outage, unknown, warning};
 use crate::{
-    host::wire::{Host, HostState},
     limits::PRESENCE_LOST,
+    provision::hosts::wire::{Host, HostState},
 };
 use bulkhead_model::{
     NodeId, Timestamp,

@@ -5,9 +5,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
+pub mod error;
+pub mod home;
 mod nodes;
 mod orders;
 mod programs;
+pub mod rules;
+pub mod turns;
+pub mod wire;
 
 use super::{ProvisionError, blueprints::Blueprints, reports::Reports};
 use crate::{
@@ -17,16 +22,17 @@ use crate::{
         read,
         record::hosts::{NodeRef, Wish},
     },
-    domain::hosts::Seen,
-    host::{home::Home, wire::Report},
     limits::hosts::SILENT_AFTER,
 };
 use bulkhead_model::HostName;
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
+use home::Home;
+use rules::Seen;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{net::SocketAddr, path::PathBuf};
+use wire::Report;
 
 /// Instead of `[provision.local]`: the nodes of cells run on hosts (docs/servers.md). `bulkhead-host` writes this.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]

@@ -1,12 +1,12 @@
 //! Turns the steps of a cell's life into wishes for its hosts.
 
-use super::Hosts;
+use super::{
+    Hosts,
+    rules::{Seen, choose, node_on},
+    turns::is_ready,
+};
 use crate::{
     directory::record::hosts::{NodeRef, Placed, Turn, Wish},
-    domain::{
-        hosts::{Seen, choose, node_on},
-        turns::is_ready,
-    },
     limits::CELL_STEP_DEADLINE,
     provision::{
         ProvisionError,

@@ -1,13 +1,15 @@
 //! Makes a host's orders from its record, and its certificate.
 
-use super::{Hosts, programs};
+use super::{
+    Hosts, programs,
+    wire::{Action, Builds, Duty, FleetSecret, NodeOrder, NodeSetup, Orders, Secret},
+};
 use crate::{
     authority,
     directory::{
         read,
         record::hosts::{HostRecord, NodeRef, Turn, Wish},
     },
-    host::wire::{Action, Builds, Duty, FleetSecret, NodeOrder, NodeSetup, Orders, Secret},
     limits::hosts::CERTIFICATE_DAYS,
     provision::{ProvisionError, local::files::to_toml, tokens::derive},
 };

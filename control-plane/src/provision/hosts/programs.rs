@@ -1,14 +1,16 @@
 //! Rollouts on hosts. Their orders name the build of each process, so their agents do the work.
 
-use super::Hosts;
+use super::{
+    Hosts,
+    rules::Seen,
+    wire::{Builds, CONTROL_PLANE, ROUTER, ports},
+};
 use crate::{
     directory::record::{hosts::HostRecord, rollout::BuildRollout},
-    domain::{
-        build_rollout::{Group, Process},
-        hosts::Seen,
+    provision::{
+        ProvisionError,
+        programs::{Group, Process, Programs},
     },
-    host::wire::{Builds, CONTROL_PLANE, ROUTER, ports},
-    provision::{ProvisionError, programs::Programs},
 };
 use async_trait::async_trait;
 use bulkhead_model::{HostName, NodeId};

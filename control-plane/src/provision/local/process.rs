@@ -326,3 +326,17 @@ fn workers(cores: usize) -> usize {
 
 #[cfg(test)]
 mod tests;
+
+/// What a process printed when it ended: the last lines of its log that are no events.
+pub fn log_tail(log: &Path) -> String {
+    let text = fs::read_to_string(log).unwrap_or_default();
+    let said = text.lines().rev().take_while(|line| !line.starts_with('{')).take(LAST_LINES);
+    let mut said: Vec<&str> = said.collect();
+    said.reverse();
+    // A process that was started several times said the same each time.
+    said.dedup();
+    if said.is_empty() { format!("nothing; its log is {}", log.display()) } else { said.join("\n") }
+}
+
+/// Lines of a log that are shown when a process ends during its start.
+const LAST_LINES: usize = 12;

@@ -8,10 +8,12 @@ use super::{
 };
 use crate::{
     directory::{read, record::rollout::BuildRollout},
-    domain::build_rollout::{Group, Process},
-    host::{builds, home::Home},
     limits::{POLL_PAUSE, rollouts::SWITCH_WATCHED},
-    provision::{ProvisionError, programs::Programs},
+    provision::{
+        ProvisionError, builds,
+        hosts::home::Home,
+        programs::{Group, Process, Programs},
+    },
 };
 use async_trait::async_trait;
 use bulkhead_model::{CellId, NodeId};

@@ -8,7 +8,7 @@
 
 use super::process::ProcessError;
 pub use crate::directory::record::rollout::Instance;
-use crate::host::{builds, wire::Running};
+use crate::provision::{builds, hosts::wire::Running};
 use bulkhead_model::{Az, CellId, NodeId};
 use bulkhead_service::build;
 use rustix::{

@@ -5,10 +5,13 @@ use crate::{
         Directory, read,
         record::{hosts::node_name, rollout::BuildRollout},
     },
-    domain::build_rollout::{Group, Process},
-    host::wire::{Server, ServerOrders, ServerReport},
     limits::rollouts::SILENT_ROUTER_AWAITED,
-    provision::{ProvisionError, programs::Programs, reports::Reports},
+    provision::{
+        ProvisionError,
+        hosts::wire::{Server, ServerOrders, ServerReport},
+        programs::{Group, Process, Programs},
+        reports::Reports,
+    },
 };
 use async_trait::async_trait;
 use bulkhead_model::NodeId;

@@ -3,13 +3,13 @@
 use crate::{
     cli::{CliError, blueprint, host::join, question},
     directory::record::hosts::Roles,
-    domain::hosts::CONTROL_PLANE_NODES,
-    host::{
+    host::machine,
+    limits::hosts::HOSTS_MAX,
+    provision::hosts::{
         home::{self, Identity},
-        machine,
+        rules::CONTROL_PLANE_NODES,
         wire::Host,
     },
-    limits::hosts::HOSTS_MAX,
 };
 use bulkhead_model::{Az, HostName};
 use clap::Args;

@@ -1,8 +1,8 @@
 //! Which machine may become a host or leave, and which host takes a node. Pure.
 
+use super::wire::{Report, ports};
 use crate::{
     directory::record::hosts::{HostRecord, Invitation, Turn, Wish},
-    host::wire::{Report, ports},
     text::bytes,
 };
 use bulkhead_model::{Az, Blueprint, HostName, NodeId, Timestamp, api::control_plane::CellNode, machine};

@@ -3,13 +3,13 @@
 //! A host gets its turn only while everything that it shares work with in the other AZs is ready. So a cell, the control plane and the routers each lose
 //! one AZ at most, and a configuration that does not work stays on one host.
 
-use super::hosts::{CONTROL_PLANE_NODES, Seen};
-use crate::{
-    directory::{
-        record::{Cell, hosts::Turn},
-        rules::cell,
-    },
-    host::wire::{CONTROL_PLANE, HostState, ROUTER},
+use super::{
+    rules::{CONTROL_PLANE_NODES, Seen},
+    wire::{CONTROL_PLANE, HostState, ROUTER},
+};
+use crate::directory::{
+    record::{Cell, hosts::Turn},
+    rules::cell,
 };
 use bulkhead_model::CellId;
 

@@ -9,11 +9,10 @@
 //! ```
 
 use super::{
-    HostError, at,
+    error::{HostError, at},
     wire::{FleetSecret, Orders},
 };
 use crate::{
-    dev::certificates,
     directory::record::hosts::NodeRef,
     provision::local::{files, process::Processes},
 };
@@ -68,7 +67,7 @@ impl Home {
     }
 
     pub fn tls(&self) -> TlsConfig {
-        certificates::files(&self.dir)
+        tls_files(&self.dir)
     }
 
     pub fn secret(&self, secret: FleetSecret) -> PathBuf {
@@ -163,4 +162,10 @@ pub fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, HostError> {
 
 pub fn write<T: Serialize>(file: &Path, value: &T) -> Result<(), HostError> {
     Ok(files::replace(file, &serde_json::to_string_pretty(value).expect("plain data with string keys"))?)
+}
+
+/// The paths of a fleet's certificates, below its data directory.
+pub fn tls_files(data: &Path) -> TlsConfig {
+    let file = |name: &str| data.join("tls").join(name);
+    TlsConfig { certificate: file("fleet.crt"), key: file("fleet.key"), ca: file("ca.crt") }
 }

@@ -2,8 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::{
-    HostError, at,
+use super::hosts::{
+    error::{HostError, at},
     home::{self, Home},
     wire::Running,
 };
