@@ -6,7 +6,7 @@ pub mod api;
 pub mod authority;
 pub mod backups;
 pub mod bootstrap;
-pub mod cells;
+pub mod cell_client;
 pub mod certification;
 pub mod cli;
 pub mod command;

@@ -3,7 +3,7 @@
 use crate::{
     api::{Api, Tokens, with_gauges},
     bootstrap::{Beginning, BeginningError},
-    cells::Cells,
+    cell_client::Cells,
     certification::Certifier,
     config::Config,
     directory::Directory,

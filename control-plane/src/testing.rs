@@ -4,7 +4,7 @@ mod cell;
 
 use crate::{
     api::{Api, Tokens},
-    cells::Cells,
+    cell_client::Cells,
     certification::Certifier,
     directory::{Directory, command::Command, record::Certified},
     dns::DnsConfig,

@@ -11,7 +11,7 @@ use super::{
     write_off,
 };
 use crate::{
-    cells::CellError,
+    cell_client::CellError,
     directory::{
         command::{Command, Refusal},
         format, read, record,

@@ -7,13 +7,13 @@ use super::{
     operations,
 };
 use crate::{
+    cell_client::disks,
     directory::{
         DirectoryError,
         command::{Command, DisasterCommand, Refusal, moves::MoveCommand},
         read, record,
         rules::cell,
     },
-    domain::disks,
     limits::{CERTIFICATE_BYTES_MAX, LABEL_CHARS_MAX},
     provision::{ProvisionError, local::files::to_toml},
     reconcile::headroom,

@@ -5,7 +5,7 @@ use super::{
     error::Failure,
     routes::{Call, Routes},
 };
-use crate::cells::damage::damaged_objects;
+use crate::cell_client::damage::damaged_objects;
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::DamagedObject;
 

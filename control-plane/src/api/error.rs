@@ -1,7 +1,7 @@
 //! Errors of the API: a status, a stable code, and a message that says what would be accepted.
 
 use crate::{
-    cells::CellError,
+    cell_client::CellError,
     directory::{DirectoryError, command::Refusal, rules::account::InvalidAccount},
     provision::ProvisionError,
 };

@@ -8,7 +8,7 @@ use super::{
     extract::{self, Body},
 };
 use crate::{
-    cells::CellError,
+    cell_client::CellError,
     directory::{
         DirectoryError, caller,
         command::{Command, Refusal},

@@ -2,7 +2,7 @@
 
 use super::{Api, error::Failure, extract};
 use crate::{
-    cells::CellError,
+    cell_client::CellError,
     directory::{DirectoryError, command::Refusal, read},
 };
 use axum::{

@@ -1,7 +1,7 @@
 //! Refuses to delete an account with its data while object lock protects any of it.
 
 use super::{Api, error::Failure};
-use crate::{cells::CellError, directory::rules::cell::time};
+use crate::{cell_client::CellError, directory::rules::cell::time};
 use bulkhead_model::{AccountId, CellId, api::cell::AccountLocks};
 
 /// Searches all versions of an account for locks.

@@ -63,7 +63,7 @@ pub use access::Tokens;
 pub use gauges::with_gauges;
 
 use crate::{
-    cells::Cells,
+    cell_client::Cells,
     certification::Certifier,
     directory::Directory,
     dns::DnsConfig,

@@ -2,7 +2,7 @@
 
 use super::{Api, accounts::After, error::Failure, extract, operations};
 use crate::{
-    cells::CellError,
+    cell_client::CellError,
     directory::{
         command::{Command, Refusal},
         read, record,

@@ -75,8 +75,8 @@ impl From<crate::directory::DirectoryError> for BackupError {
     }
 }
 
-impl From<crate::cells::CellError> for BackupError {
-    fn from(error: crate::cells::CellError) -> Self {
+impl From<crate::cell_client::CellError> for BackupError {
+    fn from(error: crate::cell_client::CellError) -> Self {
         Self::Unavailable(error.to_string())
     }
 }

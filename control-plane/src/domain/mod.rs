@@ -6,7 +6,6 @@ pub mod claims;
 #[cfg(test)]
 mod claims_model;
 pub mod comparison;
-pub mod disks;
 pub mod fit;
 pub mod headroom;
 pub mod health;

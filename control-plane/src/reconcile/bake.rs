@@ -4,7 +4,7 @@
 use super::known_answers::Load;
 use crate::{
     api::Api,
-    cells::CellError,
+    cell_client::CellError,
     directory::record::rollout::{BuildRollout, Wave},
     domain::comparison::{Comparison, Verdict},
     limits::CELL_CALL_DEADLINE,

@@ -5,7 +5,7 @@
 
 use super::LeaderSchedule;
 use crate::{
-    cells::{CellError, Cells},
+    cell_client::{CellError, Cells},
     certification::Certifier,
     directory::{
         Directory, DirectoryError,

@@ -4,7 +4,7 @@
 
 use super::LeaderSchedule;
 use crate::{
-    cells::{CellError, Cells},
+    cell_client::{CellError, Cells},
     directory::{
         Directory, DirectoryError,
         command::Command,

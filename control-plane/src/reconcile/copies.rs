@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     api::Api,
-    cells::CellError,
+    cell_client::CellError,
     directory::{
         DirectoryError,
         command::moves::MoveCommand,

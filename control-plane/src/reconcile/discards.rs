@@ -5,7 +5,7 @@
 use super::moves::pace;
 use crate::{
     api::Api,
-    cells::CellError,
+    cell_client::CellError,
     directory::{DirectoryError, read, record::moves::CopyState},
     recovery,
 };

@@ -3,7 +3,7 @@
 use super::moves::propose;
 use crate::{
     api::{Api, moving},
-    cells::CellError,
+    cell_client::CellError,
     directory::{DirectoryError, command::moves::MoveCommand, read},
     domain::moves,
     limits::{

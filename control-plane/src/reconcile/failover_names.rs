@@ -5,7 +5,7 @@
 
 use crate::{
     api::Api,
-    cells::CellError,
+    cell_client::CellError,
     directory::{
         DirectoryError,
         command::{

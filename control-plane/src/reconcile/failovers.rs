@@ -5,7 +5,7 @@
 use super::{accounts, failover_names, moves, standbys::propose};
 use crate::{
     api::Api,
-    cells::CellError,
+    cell_client::CellError,
     directory::{
         DirectoryError,
         command::{moves::MoveCommand, standbys::StandbyCommand},

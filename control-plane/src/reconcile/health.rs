@@ -3,7 +3,7 @@
 
 use crate::{
     api::{Api, fleet},
-    cells::CellError,
+    cell_client::{CellError, disks::compare},
     directory::{
         DirectoryError, read,
         record::{
@@ -13,7 +13,6 @@ use crate::{
         rules::cell,
     },
     domain::{
-        disks::compare,
         health::{self, Found, NodeSaid, Spare},
         protection::{self, Coverage},
     },
@@ -265,7 +264,7 @@ async fn of_cell(api: &Api, id: &CellId, record: &Cell, now: Timestamp) -> Vec<F
     }
     if found.iter().any(|one| one.kind == Kind::DataUnreadable) {
         let lost = api.cells.lost_chunks(id, &record.nodes).await.unwrap_or_default();
-        health::list_damaged(id, &crate::cells::damage::damaged_objects(lost), &mut found);
+        health::list_damaged(id, &crate::cell_client::damage::damaged_objects(lost), &mut found);
     }
     found
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     api::Api,
-    cells::CellError,
+    cell_client::CellError,
     limits::{
         PROBE_TIMEOUT,
         rollouts::{LOAD_OBJECT_BYTES, LOAD_ROUNDS_MAX, LOAD_TIME},

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     api::{Api, slo::objectives},
-    cells::CellError,
+    cell_client::CellError,
     directory::{
         DirectoryError,
         command::{

@@ -5,7 +5,7 @@ mod through_s3;
 
 use super::{LeaderSchedule, accounts};
 use crate::{
-    cells::{CellError, Cells},
+    cell_client::{CellError, Cells},
     directory::{Directory, DirectoryError, command::Command, keys::Unsettled, read, record::Account},
     limits::{PURGE_LOCKED_PAUSE, RECONCILE_BATCH},
     s3::Signer,

@@ -5,7 +5,7 @@
 use super::{LeaderSchedule, moves::pace};
 use crate::{
     api::Api,
-    cells::CellError,
+    cell_client::CellError,
     directory::{DirectoryError, read, rules::cell},
     limits::standbys::{
         FAILED_PAUSE_MAX, PENDING_PAUSE_MAX, QUEUE_PAUSE_FIRST, QUEUES_AT_ONCE, QUEUES_LOOK, REPLICAS_AT_ONCE,

@@ -3,7 +3,7 @@
 use super::{LeaderSchedule, bake::Bake, settings::look};
 use crate::{
     api::Api,
-    cells::CellError,
+    cell_client::CellError,
     directory::{
         DirectoryError,
         command::{Command, SetSetting, rollouts::RolloutCommand},

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     api::Api,
-    cells::CellError,
+    cell_client::CellError,
     directory::{
         DirectoryError,
         command::{Command, moves::MoveCommand, standbys::StandbyCommand},

@@ -1,7 +1,7 @@
 //! Latest observations of every cell: usage, request rate, build, health. Kept in memory only: each node of the control plane makes its own.
 
 use crate::{
-    cells::{CellError, Cells},
+    cell_client::{CellError, Cells},
     directory::{Directory, read, record::Cell, rules::cell},
     domain::{
         outage::{self, NodeReport},

@@ -6,7 +6,7 @@ use super::{
     keeper::RecoveryError,
 };
 use crate::{
-    cells::CellError,
+    cell_client::CellError,
     directory::{command::RecoveryStep, read, record::Cell, rules::cell},
     limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS},
 };

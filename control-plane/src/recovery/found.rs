@@ -1,7 +1,7 @@
 //! Finds cells that the directory lacks: by the processes of this machine, by what hosts report, or by addresses that an operator names.
 
 use crate::{
-    bootstrap::CellAt, cells::Cells, certification::Certifier, directory::command::recovery::AdoptedCell,
+    bootstrap::CellAt, cell_client::Cells, certification::Certifier, directory::command::recovery::AdoptedCell,
     limits::NODE_IDS_SKIPPED, provision::Provisioner,
 };
 use bulkhead_model::{

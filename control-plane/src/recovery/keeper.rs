@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     bootstrap::{self, Beginning, BeginningError, CellAt},
-    cells::{CellError, Cells},
+    cell_client::{CellError, Cells},
     certification::Certifier,
     directory::{
         Directory, DirectoryError,

@@ -2,7 +2,7 @@
 
 use super::notes::Notes;
 use crate::{
-    cells::{CellError, Cells},
+    cell_client::{CellError, Cells},
     directory::{Directory, DirectoryError, read},
     reconcile::LeaderSchedule,
 };

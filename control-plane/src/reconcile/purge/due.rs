@@ -2,7 +2,7 @@
 
 use super::Purger;
 use crate::{
-    cells::CellError,
+    cell_client::CellError,
     directory::{DirectoryError, command::Command, read},
     limits::PURGE_LOCKED_PAUSE,
 };

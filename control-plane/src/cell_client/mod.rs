@@ -4,12 +4,12 @@
 
 mod accounts;
 pub mod damage;
+pub mod disks;
 mod moves;
 mod recovery;
 
 use crate::{
     directory::{Directory, DirectoryError, read},
-    domain::disks::Answer,
     limits::{CELL_CALL_DEADLINE, LOCK_SEARCH, POLL_PAUSE, REQUEST_DEADLINE},
     provision::tokens::{TokenError, Tokens},
 };
@@ -33,6 +33,7 @@ use bulkhead_service::{
     client::{Client, ClientError},
     tls::Wire,
 };
+use disks::Answer;
 use futures::{FutureExt as _, StreamExt as _, future::select_ok, stream::FuturesUnordered};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
