@@ -5,10 +5,12 @@ mod cell;
 use crate::{
     api::{Api, Tokens},
     cell_client::Cells,
-    certification::Certifier,
+    certification::{
+        Certifier,
+        gate::tests::{SEED, signed, statement},
+    },
     directory::{Directory, command::Command, record::Certified},
     dns::DnsConfig,
-    domain::certificate_gate::tests::{SEED, signed, statement},
     expiries::Expiries,
     machine::DirectoryMachine,
     provision::{

@@ -3,8 +3,8 @@
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use crate::{
+    certification::gate::tests::{signed, statement},
     dns::{DnsConfig, PublishedRouter},
-    domain::certificate_gate::tests::{signed, statement},
     testing::{ADMIN, BLUEPRINT, BUILD, MACHINE, World},
 };
 use bulkhead_model::{

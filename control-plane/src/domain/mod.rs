@@ -1,7 +1,6 @@
 //! Pure decisions: placement, validation, claims, lifecycles. No I/O, no clock. The modules know records, but not the store.
 
 pub mod build_rollout;
-pub mod certificate_gate;
 pub mod claims;
 #[cfg(test)]
 mod claims_model;

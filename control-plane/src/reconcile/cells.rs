@@ -6,7 +6,7 @@
 use super::LeaderSchedule;
 use crate::{
     cell_client::{CellError, Cells},
-    certification::Certifier,
+    certification::{Certifier, gate},
     directory::{
         Directory, DirectoryError,
         command::{Command, Refusal},
@@ -15,7 +15,6 @@ use crate::{
         rules::cell,
     },
     domain::{
-        certificate_gate,
         stamping::{self, Facts, Seen, Step, Trial},
         troubles::Troubles,
     },
@@ -272,7 +271,7 @@ impl CellKeeper {
         let judged = self.certifier.judge(&view, id, cell, &blueprint.certification, document.as_bytes(), build);
         drop(view);
         match judged.map_err(DirectoryError::from)? {
-            Ok(certificate_gate::Admitted { certified, remarks }) => {
+            Ok(gate::Admitted { certified, remarks }) => {
                 remarks.iter().for_each(|remark| tracing::warn!(cell = %id, remark, "outside the reference band"));
                 tracing::info!(cell = %id, digest = certified.digest, "the certificate is valid");
                 self.record(Command::CertifyCell { cell: id.clone(), certified, document }).await?;

@@ -4,11 +4,9 @@
 
 use super::headroom::{Headroom, HeadroomConfig};
 use crate::{
+    certification::gate::tests::{signed, statement},
     directory::read,
-    domain::{
-        certificate_gate::tests::{signed, statement},
-        headroom::retry_pause,
-    },
+    domain::headroom::retry_pause,
     limits::STAMP_ATTEMPTS,
     testing::World,
 };

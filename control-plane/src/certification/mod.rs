@@ -2,13 +2,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
+pub mod gate;
+
 use crate::{
     directory::{
         command::Command,
         read,
         record::{Cell, Certified, Vouched},
     },
-    domain::certificate_gate::{self, Admitted, Demand, GateError},
     limits::{RENEWAL_DUE, RENEWAL_HOLDS},
 };
 use bulkhead_model::{CellId, SigningKey, VerifyingKey, certificate::Statement, certification::Certification};
@@ -17,6 +18,7 @@ use bulkhead_service::{
     config::{self, ConfigError},
     env::Clock,
 };
+use gate::{Admitted, Demand, GateError};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::path::PathBuf;
@@ -104,7 +106,7 @@ impl Certifier {
             key: &self.key,
             reference: reference.as_ref(),
         };
-        Ok(certificate_gate::admit(document, &demand))
+        Ok(gate::admit(document, &demand))
     }
 
     /// Why an opened cell has no valid certificate now; `None` when it has one or needs none. `build` is what the cell's nodes run, if
@@ -143,7 +145,7 @@ impl Certifier {
         let is_proven =
             demand.build != certified.build && read::proofs(view)?.find(demand.build, &cell.blueprint_hash).is_some();
         let demand = Demand { now: if has_tenants(cell) { certified.issued } else { demand.now }, ..demand };
-        Ok(certificate_gate::vouched(&record.document, &demand, is_proven).err().map(|error| error.to_string()))
+        Ok(gate::vouched(&record.document, &demand, is_proven).err().map(|error| error.to_string()))
     }
 
     /// The command that extends a certificate that expires soon or has expired, if the cell has tenants and so cannot be certified again. The caller must check
@@ -184,5 +186,5 @@ fn reference(
         }
     }
     let Some((_, other)) = oldest else { return Ok(None) };
-    Ok(read::certificate(view, &other)?.and_then(|record| certificate_gate::reference(&record.document)))
+    Ok(read::certificate(view, &other)?.and_then(|record| gate::reference(&record.document)))
 }

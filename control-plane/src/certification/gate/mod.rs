@@ -106,5 +106,4 @@ pub fn reference(document: &str) -> Option<Statement> {
 }
 
 #[cfg(test)]
-#[path = "certificate_gate_tests.rs"]
 pub(crate) mod tests;
