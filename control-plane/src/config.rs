@@ -4,11 +4,12 @@
 
 use crate::{
     certification::CertificationConfig,
-    dns::DnsConfig,
+    context::{
+        config::{HeadroomConfig, MovesConfig, SnapshotConfig},
+        dns::DnsConfig,
+    },
     limits::{PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS_MAX},
     provision::Provision,
-    reconcile::{headroom::HeadroomConfig, moves::MovesConfig},
-    recovery::schedule::BackupConfig,
 };
 use bulkhead_model::{Az, NodeId, api::cell::Member};
 use bulkhead_service::{
@@ -56,7 +57,7 @@ pub struct Config {
     pub certification: CertificationConfig,
     /// Copies of the directory on a schedule. Without it none are made.
     #[serde(default)]
-    pub backup: Option<BackupConfig>,
+    pub backup: Option<SnapshotConfig>,
     /// Off unless `floor_percent` is set.
     #[serde(default)]
     pub headroom: HeadroomConfig,

@@ -11,11 +11,10 @@ pub mod certification;
 pub mod cli;
 pub mod command;
 pub mod config;
+pub mod context;
 pub mod dev;
 pub mod directory;
-pub mod dns;
 pub mod domain;
-pub mod expiries;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod host;

@@ -1,13 +1,16 @@
 //! One node of the control plane: wires directory, publisher, API and reconcilers together. Makes no decisions.
 
 use crate::{
-    api::{Api, Tokens, with_gauges},
+    api::{Tokens, with_gauges},
     bootstrap::{Beginning, BeginningError},
     cell_client::Cells,
     certification::Certifier,
     config::Config,
+    context::{
+        self, Context, config::SnapshotConfig, expiries::Expiries, leader::LeaderSchedule, trust::Standing,
+        watch::Watch,
+    },
     directory::Directory,
-    expiries::Expiries,
     limits::{
         DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES, RECONCILE_INTERVAL, SHUTDOWN_TIMEOUT,
         hosts::{ENROLMENT_CONNECTIONS_MAX, ENROLMENT_CONNECTIONS_PER_SOURCE_MAX},
@@ -15,20 +18,15 @@ use crate::{
     machine::DirectoryMachine,
     provision::{Provisioner, local::files::Surroundings},
     reconcile::{
-        LeaderSchedule, accounts,
+        accounts,
         cells::{self, CellKeeper},
         claims,
         headroom::Headroom,
         health as health_watch, probes,
         purge::Purger,
-        settings,
-        watch::Watch,
-        write_off,
+        settings, write_off,
     },
-    recovery::{
-        Keeper, Standing, members,
-        schedule::{self, BackupConfig},
-    },
+    recovery::{Keeper, members, schedule},
 };
 use bulkhead_model::api::{cell::Member, control_plane::Process};
 use bulkhead_replica::{FormError, OpenError, Replica, ReplicaConfig};
@@ -119,7 +117,7 @@ impl Node {
         let others = Endpoints::new(Client::new(Some(&tokens.machine), wire.client()), &others);
         let certifier = Certifier::new(&config.certification, env.clock.clone())?;
         warn_of_risks(&config, &provisioner, &certifier);
-        let api = Api {
+        let api = Context {
             cells: Cells::new(directory.clone(), provisioner.tokens(), wire.clone(), env.clone()),
             directory,
             provisioner,
@@ -136,7 +134,7 @@ impl Node {
             node: config.node,
             wake: Arc::new(Notify::new()),
             standing: Standing::default(),
-            health: health_watch::HealthWatch::new(env.clock.now(), config.backup.clone()),
+            health: context::health::HealthWatch::new(env.clock.now(), config.backup.clone()),
         };
         let enrolment = enrolment(&api, config.tls.as_ref()).await?;
         start_background(&api, config.data, config.backup, config.probe_seconds);
@@ -180,7 +178,7 @@ impl Node {
 }
 
 /// The listener for machines that join, if the fleet has hosts.
-async fn enrolment(api: &Api, tls: Option<&TlsConfig>) -> Result<Option<Running>, StartError> {
+async fn enrolment(api: &Context, tls: Option<&TlsConfig>) -> Result<Option<Running>, StartError> {
     let Some((hosts, TlsConfig { certificate, key, .. })) = api.provisioner.hosts().zip(tls.cloned()) else {
         return Ok(None);
     };
@@ -251,7 +249,7 @@ async fn open(config: &Config, wire: &Wire, env: &Env) -> Result<Replica, StartE
     Ok(Replica::open(replica, Arc::new(DirectoryMachine), env.clone()).await?)
 }
 
-fn start_background(api: &Api, data: PathBuf, backup: Option<BackupConfig>, probe_seconds: u64) {
+fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>, probe_seconds: u64) {
     let schedule =
         || LeaderSchedule::new(api.directory.clone(), api.env.clone(), Arc::clone(&api.wake), api.standing.clone());
     let (directory, cells, env) = (api.directory.clone(), api.cells.clone(), api.env.clone());

@@ -5,8 +5,8 @@ use crate::{
     bootstrap::Beginning,
     certification::CertificationConfig,
     config::Config,
+    context::config::HeadroomConfig,
     provision::{Provision, local::LocalConfig},
-    reconcile::headroom::HeadroomConfig,
 };
 use bulkhead_model::{
     CellId, NodeId,

@@ -3,27 +3,24 @@
 mod cell;
 
 use crate::{
-    api::{Api, Tokens},
+    api::Tokens,
     cell_client::Cells,
     certification::{
         Certifier,
         gate::tests::{SEED, signed, statement},
     },
+    context::{
+        Context, config::HeadroomConfig, dns::DnsConfig, expiries::Expiries, health::HealthWatch, trust::Standing,
+        watch::Watch,
+    },
     directory::{Directory, command::Command, record::Certified},
-    dns::DnsConfig,
-    expiries::Expiries,
     machine::DirectoryMachine,
     provision::{
         Provision, Provisioner,
         local::{LocalConfig, files::Surroundings},
     },
     publish::Publisher,
-    reconcile::{
-        headroom::{HeadroomConfig, figures},
-        health::HealthWatch,
-        watch::Watch,
-    },
-    recovery::Standing,
+    reconcile::headroom::figures,
 };
 use axum::{Router, body::Body};
 use bulkhead_model::{
@@ -59,7 +56,7 @@ type Shared = Arc<Mutex<cell::FakeCell>>;
 
 /// A node and its cell `c1`. Wall time stands still until a test advances it.
 pub struct World {
-    pub api: Api,
+    pub api: Context,
     pub cell: Shared,
     router: Router,
     pub dir: TempDir,
@@ -84,7 +81,7 @@ impl World {
         let clock = env.clock.clone();
         std::fs::write(dir.path().join("dev.toml"), BLUEPRINT).expect("writable");
         let provisioner = provisioner(dir.path(), &directory, &env);
-        let api = Api {
+        let api = Context {
             cells: Cells::new(directory.clone(), provisioner.tokens(), Wire::Plain, env.clone()),
             publisher: Arc::new(Publisher::new()),
             provisioner,

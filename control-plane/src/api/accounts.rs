@@ -4,7 +4,6 @@
 //! creation: nobody has received its secret.
 
 use super::{
-    Api,
     error::Failure,
     extract::{self, Body},
     placing::{self, Reserved},
@@ -12,6 +11,7 @@ use super::{
 };
 use crate::{
     cell_client::CellError,
+    context::Context,
     directory::{
         command::{Command, Refusal},
         format, read, record,
@@ -37,7 +37,7 @@ use http::StatusCode;
 use serde::Deserialize;
 
 pub async fn create(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Body(wanted): Body<CreateAccount>,
 ) -> Result<(StatusCode, Json<CreatedAccount>), Failure> {
     account::check_name(&wanted.name)?;
@@ -73,7 +73,7 @@ pub async fn create(
 }
 
 /// Undoes a creation at once if the cell certainly did nothing. Leaves it to the reconciler if a write may still reach the cell.
-async fn give_up(api: &Api, account: AccountId, error: CellError) -> Failure {
+async fn give_up(api: &Context, account: AccountId, error: CellError) -> Failure {
     match &error {
         CellError::Unknown { .. } | CellError::Directory(_) => {
             let message = format!(
@@ -103,7 +103,7 @@ pub struct After {
 }
 
 pub async fn list(
-    State(api): State<Api>,
+    State(api): State<Context>,
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<Vec<Account>>, Failure> {
     let Query(After { after }) = query.map_err(Failure::invalid)?;
@@ -112,7 +112,7 @@ pub async fn list(
     Ok(Json(accounts.into_iter().map(|(id, record)| shown(&view, id, record)).collect::<Result<_, _>>()?))
 }
 
-pub async fn show(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
+pub async fn show(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
     let view = api.directory.view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| write_off::missing(&view, id))?;
@@ -121,7 +121,7 @@ pub async fn show(State(api): State<Api>, Path(account): Path<String>) -> Result
 
 /// Replaces the limits of an account, whatever its cell can serve. They are recorded first; if the cell does not confirm now, the reconciler sends them later.
 pub async fn set_limits(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(limits): Body<AccountLimits>,
 ) -> Result<Json<Account>, Failure> {
@@ -140,7 +140,7 @@ pub async fn set_limits(
 
 /// Replaces the quota of an account. Recorded first, like limits.
 pub async fn set_quota(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(quota): Body<Quota>,
 ) -> Result<Json<Account>, Failure> {
@@ -151,14 +151,14 @@ pub async fn set_quota(
     show(State(api), Path(account)).await
 }
 
-pub async fn suspend(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
+pub async fn suspend(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
     api.directory.propose(Command::MoveAccount { account: id, to: AccountState::Suspended }).await?;
     settle(&api, id).await?;
     show(State(api), Path(account)).await
 }
 
-pub async fn resume(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
+pub async fn resume(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
     api.directory.propose(Command::MoveAccount { account: id, to: AccountState::Active }).await?;
     settle(&api, id).await?;
@@ -166,20 +166,20 @@ pub async fn resume(State(api): State<Api>, Path(account): Path<String>) -> Resu
 }
 
 /// Sends the recorded account to its cell now. When that fails, the error says that the reconciler will send it.
-pub async fn settle(api: &Api, account: AccountId) -> Result<(), Failure> {
+pub async fn settle(api: &Context, account: AccountId) -> Result<(), Failure> {
     accounts::deliver(&api.directory, &api.cells, account, None).await.map_err(|error| {
         Failure::unknown(format!("{error}; the change is recorded and will be sent to the cell once it answers"))
     })
 }
 
-pub async fn explain(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Explained>, Failure> {
+pub async fn explain(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Explained>, Failure> {
     let id: AccountId = extract::id(&account)?;
     let record = read::account(&api.directory.view().await?, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     let record::Account { cell, regions, apart, placed, .. } = record;
     Ok(Json(Explained { account_id: id, cell, regions, apart, placed }))
 }
 
-pub async fn delete(State(api): State<Api>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
+pub async fn delete(State(api): State<Context>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
     let id: AccountId = extract::id(&account)?;
     super::unsent::check_none_kept(&api, id).await?;
     api.directory.propose(Command::BeginDeleteAccount { account: id }).await?;

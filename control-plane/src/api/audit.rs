@@ -1,7 +1,8 @@
 //! `/v1/audit`: all changes with caller, and the record before and after.
 
-use super::{Api, error::Failure, names};
+use super::{error::Failure, names};
 use crate::{
+    context::Context,
     directory::{read, record::AuditRecord},
     domain::periods,
     limits::AUDIT_PER_ANSWER,
@@ -37,7 +38,7 @@ struct Filter {
 }
 
 impl Filter {
-    fn of(wanted: Wanted, api: &Api) -> Result<Self, Failure> {
+    fn of(wanted: Wanted, api: &Context) -> Result<Self, Failure> {
         let time = |name, text: Option<String>, default| {
             text.map_or(Ok(Timestamp(default)), |text| periods::moment(name, &text))
         };
@@ -70,7 +71,7 @@ impl Filter {
 }
 
 pub async fn list(
-    State(api): State<Api>,
+    State(api): State<Context>,
     query: Result<Query<Wanted>, QueryRejection>,
 ) -> Result<Json<Vec<AuditEntry>>, Failure> {
     let Query(wanted) = query.map_err(Failure::invalid)?;

@@ -1,7 +1,6 @@
 //! `/v1/backups`: backups of accounts and restores from them. Recorded here, and carried out by [`crate::reconcile::backups`].
 
 use super::{
-    Api,
     error::Failure,
     extract::{self, Body},
     identities::audit,
@@ -10,6 +9,7 @@ use super::{
 };
 use crate::{
     backups::{Archive, BackupError},
+    context::Context,
     directory::{
         DirectoryError, caller,
         command::{Refusal, backups::BackupCommand},
@@ -75,13 +75,13 @@ impl From<BackupError> for Failure {
     }
 }
 
-pub(super) async fn archive(api: &Api) -> Result<Archive, Failure> {
+pub(super) async fn archive(api: &Context) -> Result<Archive, Failure> {
     let target = read::backups::plan(&api.directory.view().await?)?.target;
     let none = || Failure::conflict("backups have no target yet; `bulkhead backup target --help` says how to set one");
     Ok(Archive::open(target.ok_or_else(none)?, &api.env).await?)
 }
 
-async fn show(State(api): State<Api>) -> Result<Json<Backups>, Failure> {
+async fn show(State(api): State<Context>) -> Result<Json<Backups>, Failure> {
     let view = api.directory.view().await?;
     let (plan, all) = (read::backups::plan(&view)?, read::backups::all(&view)?);
     let accounts = all.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
@@ -89,7 +89,7 @@ async fn show(State(api): State<Api>) -> Result<Json<Backups>, Failure> {
     Ok(Json(Backups { target, scopes, accounts, last_good_drill, read_only: None }))
 }
 
-async fn set_target(State(api): State<Api>, Body(target): Body<BackupTarget>) -> Result<Json<Backups>, Failure> {
+async fn set_target(State(api): State<Context>, Body(target): Body<BackupTarget>) -> Result<Json<Backups>, Failure> {
     if let Some(cell) = &target.drill_cell {
         read::cell(&api.directory.view().await?, cell)?.ok_or_else(|| Refusal::NoSuchCell(cell.clone()))?;
     }
@@ -103,7 +103,7 @@ async fn set_target(State(api): State<Api>, Body(target): Body<BackupTarget>) ->
     Ok(Json(Backups { read_only, ..show(State(api)).await?.0 }))
 }
 
-async fn take_over(State(api): State<Api>) -> Result<Json<Backups>, Failure> {
+async fn take_over(State(api): State<Context>) -> Result<Json<Backups>, Failure> {
     let mut archive = archive(&api).await?;
     let fleet = backup_target::fleet(&api.directory.view().await?)?;
     audit(&api, "TakeOverBackupTarget", "target of backups".to_owned()).await;
@@ -112,7 +112,7 @@ async fn take_over(State(api): State<Api>) -> Result<Json<Backups>, Failure> {
 }
 
 /// The accounts of a scope that can be backed up.
-async fn accounts_of(api: &Api, scope: &BackupScope) -> Result<Vec<AccountId>, Failure> {
+async fn accounts_of(api: &Context, scope: &BackupScope) -> Result<Vec<AccountId>, Failure> {
     let (view, mut accounts) = (api.directory.view().await?, Vec::new());
     let cell = match scope {
         BackupScope::Account(id) => {
@@ -131,7 +131,7 @@ async fn accounts_of(api: &Api, scope: &BackupScope) -> Result<Vec<AccountId>, F
 }
 
 /// Makes a backup of each due now.
-pub async fn start(api: &Api, accounts: &[AccountId]) -> Result<(), DirectoryError> {
+pub async fn start(api: &Context, accounts: &[AccountId]) -> Result<(), DirectoryError> {
     for some in accounts.chunks(ACCOUNTS_PER_COMMAND) {
         propose(api, BackupCommand::StartBackups { accounts: some.to_vec() }).await?;
     }
@@ -139,7 +139,7 @@ pub async fn start(api: &Api, accounts: &[AccountId]) -> Result<(), DirectoryErr
 }
 
 /// Answers with the accounts of the scope only.
-async fn start_scope(State(api): State<Api>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
+async fn start_scope(State(api): State<Context>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
     backup_target::claim(&api, &mut archive(&api).await?).await?;
     let accounts = accounts_of(&api, &scope).await?;
     if !matches!(scope, BackupScope::Account(_)) {
@@ -151,7 +151,7 @@ async fn start_scope(State(api): State<Api>, Body(scope): Body<BackupScope>) -> 
     Ok(Json(all))
 }
 
-async fn stop(State(api): State<Api>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
+async fn stop(State(api): State<Context>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
     let accounts = accounts_of(&api, &scope).await?;
     let view = api.directory.view().await?;
     let scopes = read::backups::plan(&view)?.scopes;
@@ -187,7 +187,7 @@ struct After {
 }
 
 async fn all_stored(
-    State(api): State<Api>,
+    State(api): State<Context>,
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<Vec<StoredBackups>>, Failure> {
     let (Query(After { after }), archive) = (query.map_err(Failure::invalid)?, archive(&api).await?);
@@ -196,13 +196,13 @@ async fn all_stored(
     Ok(Json(try_join_all(accounts.map(|account| stored(&api, &archive, account))).await?))
 }
 
-async fn of_account(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<StoredBackups>, Failure> {
+async fn of_account(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<StoredBackups>, Failure> {
     let id = extract::id(&account)?;
     Ok(Json(stored(&api, &archive(&api).await?, id).await?))
 }
 
 /// What the target has of an account, together with what the directory knows about the account.
-async fn stored(api: &Api, archive: &Archive, id: AccountId) -> Result<StoredBackups, Failure> {
+async fn stored(api: &Context, archive: &Archive, id: AccountId) -> Result<StoredBackups, Failure> {
     let stored = archive.stored(id).await?;
     let view = api.directory.view().await?;
     let (known, lost) = (read::account(&view, id)?, read::written_off(&view, id)?);
@@ -217,7 +217,7 @@ async fn stored(api: &Api, archive: &Archive, id: AccountId) -> Result<StoredBac
     Ok(StoredBackups { display_name: name.or(stored.display_name), purged, cell, ..stored })
 }
 
-async fn forget(State(api): State<Api>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
+async fn forget(State(api): State<Context>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
     let (id, view) = (extract::id(&account)?, api.directory.view().await?);
     let is_backed_up = read::backups::backup(&view, id)?.is_some_and(|record| !record.is_stopped)
         && read::account(&view, id)?.is_some();
@@ -235,7 +235,7 @@ async fn forget(State(api): State<Api>, Path(account): Path<String>) -> Result<S
 }
 
 async fn begin_restore(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<BeginBackupRestore>,
 ) -> Result<Json<BackupRestore>, Failure> {
@@ -243,7 +243,10 @@ async fn begin_restore(
     latest_restore(State(api), Path(account)).await
 }
 
-async fn latest_restore(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<BackupRestore>, Failure> {
+async fn latest_restore(
+    State(api): State<Context>,
+    Path(account): Path<String>,
+) -> Result<Json<BackupRestore>, Failure> {
     let id = extract::id(&account)?;
     let record = read::backups::latest_restore(&api.directory.view().await?, id)?;
     record
@@ -251,7 +254,7 @@ async fn latest_restore(State(api): State<Api>, Path(account): Path<String>) -> 
         .ok_or_else(|| Failure::not_found(format!("account {id} was never restored from a backup")))
 }
 
-async fn cancel(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<BackupRestore>, Failure> {
+async fn cancel(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<BackupRestore>, Failure> {
     let id = extract::id(&account)?;
     let record = read::backups::restoring(&api.directory.view().await?, id)?;
     let BackupRestore { began, outcome, .. } =

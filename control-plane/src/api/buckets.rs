@@ -1,15 +1,17 @@
 //! `/v1/buckets`: ownership of bucket names. Called by cells.
 
 use super::{
-    Api,
     error::Failure,
     extract::{self, Body},
 };
-use crate::directory::{
-    DirectoryError,
-    command::{Command, Done},
-    read,
-    record::Account,
+use crate::{
+    context::Context,
+    directory::{
+        DirectoryError,
+        command::{Command, Done},
+        read,
+        record::Account,
+    },
 };
 use axum::{
     Json,
@@ -25,7 +27,7 @@ use bulkhead_model::{
 use http::StatusCode;
 use serde::Deserialize;
 
-pub async fn claim(State(api): State<Api>, Body(wanted): Body<ClaimBucket>) -> Result<Json<Claimed>, Failure> {
+pub async fn claim(State(api): State<Context>, Body(wanted): Body<ClaimBucket>) -> Result<Json<Claimed>, Failure> {
     names::check_bucket_name(&wanted.bucket).map_err(Failure::invalid)?;
     api.relies_on_directory().await?;
     super::copies::check_name(&api.directory.local_view(), &wanted.bucket, wanted.account)?;
@@ -41,7 +43,7 @@ pub async fn claim(State(api): State<Api>, Body(wanted): Body<ClaimBucket>) -> R
     }
 }
 
-pub async fn show(State(api): State<Api>, Path(bucket): Path<String>) -> Result<Json<Bucket>, Failure> {
+pub async fn show(State(api): State<Context>, Path(bucket): Path<String>) -> Result<Json<Bucket>, Failure> {
     let record = read::bucket(&api.directory.view().await?, &bucket).map_err(DirectoryError::from)?;
     let record = record.ok_or_else(|| Failure::not_found("the bucket name is free"))?;
     Ok(Json(Bucket { bucket, account: record.account, claim: record.claim, committed: record.committed }))
@@ -54,7 +56,7 @@ pub struct Release {
 }
 
 pub async fn release(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(bucket): Path<String>,
     query: Result<Query<Release>, axum::extract::rejection::QueryRejection>,
 ) -> Result<StatusCode, Failure> {
@@ -79,7 +81,11 @@ pub async fn release(
 }
 
 /// The bucket's owner if it has copies in other cells or has ever failed over, and whether it has copies.
-async fn copied_owner(api: &Api, bucket: &str, claim: ClaimId) -> Result<Option<(AccountId, Account, bool)>, Failure> {
+async fn copied_owner(
+    api: &Context,
+    bucket: &str,
+    claim: ClaimId,
+) -> Result<Option<(AccountId, Account, bool)>, Failure> {
     let view = api.directory.view().await?;
     let Some(account) = read::bucket(&view, bucket)?.filter(|known| known.claim == claim).map(|known| known.account)
     else {

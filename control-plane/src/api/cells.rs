@@ -1,13 +1,13 @@
 //! `/v1/cells`: requests are recorded here and carried out by [`crate::reconcile::cells`]; the caller watches the operation.
 
 use super::{
-    Api,
     error::Failure,
     extract::{self, Body},
     operations,
 };
 use crate::{
     cell_client::disks,
+    context::Context,
     directory::{
         DirectoryError,
         command::{Command, DisasterCommand, Refusal, moves::MoveCommand},
@@ -34,7 +34,7 @@ use bytes::Bytes;
 use http::{StatusCode, header};
 
 pub async fn stamp(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Body(wanted): Body<StampCell>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
     cell::check_name(&wanted.name).map_err(Failure::invalid)?;
@@ -64,7 +64,7 @@ pub async fn stamp(
 }
 
 /// The region for a cell. A cell that exists keeps its region.
-async fn region(api: &Api, cell: &CellId, wanted: Option<String>) -> Result<String, Failure> {
+async fn region(api: &Context, cell: &CellId, wanted: Option<String>) -> Result<String, Failure> {
     let known = read::cell(&api.directory.view().await?, cell)?.map(|known| known.region);
     // A cell from version 1 has no region.
     let known = known.filter(|region| !region.is_empty());
@@ -80,7 +80,7 @@ async fn region(api: &Api, cell: &CellId, wanted: Option<String>) -> Result<Stri
 
 /// Retries stamping a failed cell.
 pub async fn resume(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(cell): Path<String>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
     let done = api.directory.propose(Command::ResumeCell { cell: extract::id(&cell)? }).await?;
@@ -89,7 +89,7 @@ pub async fn resume(
 
 /// Removes a cell that never took an account; its name may be used again.
 pub async fn teardown(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(cell): Path<String>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
     dismantle(&api, extract::id(&cell)?, true).await
@@ -97,29 +97,29 @@ pub async fn teardown(
 
 /// Removes a drained cell; its name stays taken.
 pub async fn retire(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(cell): Path<String>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
     dismantle(&api, extract::id(&cell)?, false).await
 }
 
-async fn dismantle(api: &Api, cell: CellId, forget: bool) -> Result<(StatusCode, Json<Operation>), Failure> {
+async fn dismantle(api: &Context, cell: CellId, forget: bool) -> Result<(StatusCode, Json<Operation>), Failure> {
     api.relies_on_directory().await?;
     let done = api.directory.propose(Command::DismantleCell { cell, forget }).await?;
     operations::accepted(api, done).await
 }
 
-pub async fn close(State(api): State<Api>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
+pub async fn close(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
     advance(api, cell, CellState::Closed { by: ClosedBy::Operator }, "closed by an operator").await
 }
 
 /// A cell that is full or has no valid certificate closes again at once.
-pub async fn open(State(api): State<Api>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
+pub async fn open(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
     advance(api, cell, CellState::Active, "opened by an operator").await
 }
 
 /// A cell with accounts is closed until they have left it.
-pub async fn drain(State(api): State<Api>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
+pub async fn drain(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
     let id: CellId = extract::id(&cell)?;
     if record(&api, &id).await?.accounts == 0 {
         return advance(api, cell, CellState::Draining, "drained: it takes no accounts any more").await;
@@ -130,7 +130,7 @@ pub async fn drain(State(api): State<Api>, Path(cell): Path<String>) -> Result<J
     show(State(api), Path(cell)).await
 }
 
-async fn advance(api: Api, cell: String, to: CellState, note: &str) -> Result<Json<Cell>, Failure> {
+async fn advance(api: Context, cell: String, to: CellState, note: &str) -> Result<Json<Cell>, Failure> {
     let id: CellId = extract::id(&cell)?;
     let record = record(&api, &id).await?;
     let command = Command::AdvanceCell { cell: id, seen: record.since, to, note: note.into() };
@@ -140,7 +140,7 @@ async fn advance(api: Api, cell: String, to: CellState, note: &str) -> Result<Js
 }
 
 /// The signed document, byte for byte.
-pub async fn certificate(State(api): State<Api>, Path(cell): Path<String>) -> Result<Response, Failure> {
+pub async fn certificate(State(api): State<Context>, Path(cell): Path<String>) -> Result<Response, Failure> {
     let id: CellId = extract::id(&cell)?;
     record(&api, &id).await?;
     let found = read::certificate(&api.directory.view().await?, &id)?;
@@ -152,7 +152,7 @@ pub async fn certificate(State(api): State<Api>, Path(cell): Path<String>) -> Re
 
 /// Stores a certificate from another run of the load test, if the gate admits it.
 pub async fn put_certificate(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(cell): Path<String>,
     document: Bytes,
 ) -> Result<Json<Cell>, Failure> {
@@ -180,7 +180,7 @@ pub async fn put_certificate(
 }
 
 /// The build that all nodes of a cell run, asked now.
-async fn build(api: &Api, id: &CellId, record: &record::Cell) -> Result<String, Failure> {
+async fn build(api: &Context, id: &CellId, record: &record::Cell) -> Result<String, Failure> {
     let asked = api.env.clock.now();
     api.watch.look(&api.cells, id, record).await;
     match api.watch.of(id).filter(|seen| seen.at >= asked && seen.whole).map(|seen| seen.build) {
@@ -190,13 +190,13 @@ async fn build(api: &Api, id: &CellId, record: &record::Cell) -> Result<String, 
     }
 }
 
-async fn record(api: &Api, id: &CellId) -> Result<record::Cell, Failure> {
+async fn record(api: &Context, id: &CellId) -> Result<record::Cell, Failure> {
     let record = read::cell(&api.directory.view().await?, id)?;
     Ok(record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?)
 }
 
 /// The blueprint of a new cell: that of other cells with this name, else the `text` that was sent, else a file.
-async fn blueprint(api: &Api, cell: &CellId, name: &str, text: Option<&str>) -> Result<Blueprint, Failure> {
+async fn blueprint(api: &Context, cell: &CellId, name: &str, text: Option<&str>) -> Result<Blueprint, Failure> {
     // A blueprint's name is a label, so it cannot be a path to another directory.
     let label: CellId =
         name.parse().map_err(|_| Failure::invalid(format!("{name:?} is not a blueprint's name, such as dev")))?;
@@ -233,7 +233,7 @@ async fn blueprint(api: &Api, cell: &CellId, name: &str, text: Option<&str>) -> 
 
 /// Starts a replacement. The reconciler carries it out.
 pub async fn replace(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
 ) -> Result<(StatusCode, Json<Cell>), Failure> {
     let (id, node): (CellId, _) = (extract::id(&cell)?, NodeId(node));
@@ -252,7 +252,7 @@ pub async fn replace(
 
 /// Starts the replacement of a node whose data is gone, even if it may have held the last copy of a chunk.
 pub async fn replace_lost(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
 ) -> Result<(StatusCode, Json<Cell>), Failure> {
     let (id, node): (CellId, _) = (extract::id(&cell)?, NodeId(node));
@@ -288,7 +288,7 @@ pub async fn replace_lost(
 }
 
 /// Refuses to give up a new node that answers: the cell may need it for its majority.
-async fn is_dead(api: &Api, id: &CellId, node: NodeId) -> Result<(), Failure> {
+async fn is_dead(api: &Context, id: &CellId, node: NodeId) -> Result<(), Failure> {
     let Some(cell) = api.directory.local_cell(id)? else { return Ok(()) };
     let planned = cell.replacement.as_ref().and_then(|replacement| replacement.planned.as_ref());
     let Some(known) = cell.nodes.iter().chain(planned).find(|known| known.node == node) else { return Ok(()) };
@@ -300,12 +300,12 @@ async fn is_dead(api: &Api, id: &CellId, node: NodeId) -> Result<(), Failure> {
     )))
 }
 
-pub async fn list(State(api): State<Api>) -> Result<Json<Vec<Cell>>, Failure> {
+pub async fn list(State(api): State<Context>) -> Result<Json<Vec<Cell>>, Failure> {
     let cells = read::cells(&api.directory.view().await?).map_err(DirectoryError::from)?;
     Ok(Json(cells.into_iter().map(|(id, record)| shown(&api, id, record)).collect()))
 }
 
-pub async fn show(State(api): State<Api>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
+pub async fn show(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
     let id: CellId = extract::id(&cell)?;
     let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
     let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
@@ -313,7 +313,7 @@ pub async fn show(State(api): State<Api>, Path(cell): Path<String>) -> Result<Js
 }
 
 /// Chunk storage of a cell, from all its nodes.
-pub async fn storage(State(api): State<Api>, Path(cell): Path<String>) -> Result<Json<CellStorage>, Failure> {
+pub async fn storage(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<CellStorage>, Failure> {
     let id: CellId = extract::id(&cell)?;
     let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
     let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
@@ -322,7 +322,7 @@ pub async fn storage(State(api): State<Api>, Path(cell): Path<String>) -> Result
 }
 
 /// Load of a cell, from all its nodes.
-pub async fn load(State(api): State<Api>, Path(cell): Path<String>) -> Result<Json<CellLoad>, Failure> {
+pub async fn load(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<CellLoad>, Failure> {
     let id: CellId = extract::id(&cell)?;
     let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
     let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
@@ -330,14 +330,14 @@ pub async fn load(State(api): State<Api>, Path(cell): Path<String>) -> Result<Js
 }
 
 /// Background jobs of a cell, from all its nodes.
-pub async fn jobs(State(api): State<Api>, Path(cell): Path<String>) -> Result<Json<Vec<CellNodeJobs>>, Failure> {
+pub async fn jobs(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Vec<CellNodeJobs>>, Failure> {
     let id: CellId = extract::id(&cell)?;
     let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
     let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
     Ok(Json(api.cells.jobs(&id, &record.nodes).await?))
 }
 
-fn shown(api: &Api, id: CellId, record: record::Cell) -> Cell {
+fn shown(api: &Context, id: CellId, record: record::Cell) -> Cell {
     let (capacity, refuses, down) = (record.capacity(), refuses(api, &id, &record), down(api, &id, &record));
     Cell {
         cell: id,
@@ -359,13 +359,13 @@ fn shown(api: &Api, id: CellId, record: record::Cell) -> Cell {
 }
 
 /// Why a cell refuses even an account without reservations.
-pub fn refuses(api: &Api, id: &CellId, record: &record::Cell) -> Option<String> {
+pub fn refuses(api: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     let one = Figures { accounts: 1, ..Figures::default() };
     closed(api, id, record).or_else(|| record.load(api.watch.figures(id, record)).refuses(one))
 }
 
 /// Why a cell takes no accounts at all: it is closed or down. For a full cell the reason has the present usage.
-pub fn closed(api: &Api, id: &CellId, record: &record::Cell) -> Option<String> {
+pub fn closed(api: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     if let CellState::Closed { by: ClosedBy::SoftLimit { .. } } = record.state {
         return Some(record.load(api.watch.figures(id, record)).waits_for_room());
     }
@@ -374,7 +374,7 @@ pub fn closed(api: &Api, id: &CellId, record: &record::Cell) -> Option<String> {
 }
 
 /// Why a cell that should serve requests does not, and how to start it; `None` while it serves.
-pub fn down(api: &Api, id: &CellId, record: &record::Cell) -> Option<String> {
+pub fn down(api: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     let outage = api.watch.outage(id).filter(|_| cell::is_routed(&record.state))?;
     let silent = outage.silent.filter(|_| api.provisioner.local().is_some());
     let start = silent.map(|node| format!(" (`bulkhead node start {id}-{node}`)")).unwrap_or_default();

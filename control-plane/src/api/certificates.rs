@@ -1,12 +1,13 @@
 //! `/v1/certificates`: processes report which TLS certificates they use.
 
-use super::{Api, extract::Body};
+use super::extract::Body;
+use crate::context::Context;
 use axum::{Extension, extract::State};
 use bulkhead_model::api::control_plane::{Process, ReportTlsCertificates};
 use bulkhead_service::http::Peer;
 
 pub async fn report(
-    State(api): State<Api>,
+    State(api): State<Context>,
     peer: Option<Extension<Peer>>,
     Body(mut report): Body<ReportTlsCertificates>,
 ) {

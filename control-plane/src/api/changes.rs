@@ -1,7 +1,8 @@
 //! `/v1/audit/requests`: requests of tenants that changed something. The nodes that served them have them.
 
-use super::{Api, error::Failure, names};
+use super::{error::Failure, names};
 use crate::{
+    context::Context,
     directory::{read, record::Cell, rules::cell},
     domain::periods,
     limits::CELLS_SEARCHED_AT_ONCE,
@@ -34,7 +35,7 @@ pub struct Wanted {
 }
 
 pub async fn find(
-    State(api): State<Api>,
+    State(api): State<Context>,
     query: Result<Query<Wanted>, QueryRejection>,
 ) -> Result<Json<FoundChanges>, Failure> {
     let Query(Wanted { who, what, account, bucket, object, from, to }) = query.map_err(Failure::invalid)?;

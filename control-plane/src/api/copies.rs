@@ -1,11 +1,14 @@
 //! What operators do with a copy that is not a following standby: fail over to it, or give it up.
 
-use super::{Api, error::Failure, locks, moving};
-use crate::directory::{
-    command::{Command, Refusal, moves::MoveCommand, standbys::StandbyCommand},
-    keys, read,
-    record::moves::{CopyRecord, CopyState},
-    rules::cell,
+use super::{error::Failure, locks, moving};
+use crate::{
+    context::Context,
+    directory::{
+        command::{Command, Refusal, moves::MoveCommand, standbys::StandbyCommand},
+        keys, read,
+        record::moves::{CopyRecord, CopyState},
+        rules::cell,
+    },
 };
 use bulkhead_model::{
     AccountId, CellId,
@@ -31,7 +34,7 @@ pub(super) struct Usable {
 
 /// Chooses the copy for a failover. A stale one is taken only if it is named and the failover forced. `why` is the refusal if there is no copy.
 pub(super) async fn choose(
-    api: &Api,
+    api: &Context,
     id: AccountId,
     wanted: &BeginFailover,
     mut why: String,
@@ -77,7 +80,7 @@ async fn is_complete(link: &Link, is_stale: bool) -> Result<bool, call::Failure>
 }
 
 /// Switches an account to a copy. The caller has found its cell `home` down, or the failover is forced.
-pub(super) async fn fail_over(api: &Api, home: &CellId, Usable { link, is_stale }: Usable) -> Result<(), Failure> {
+pub(super) async fn fail_over(api: &Context, home: &CellId, Usable { link, is_stale }: Usable) -> Result<(), Failure> {
     let (account, to) = (link.account, link.cell.clone());
     if is_stale && is_served(api, home, account).await {
         let why = format!(
@@ -93,13 +96,13 @@ pub(super) async fn fail_over(api: &Api, home: &CellId, Usable { link, is_stale 
     Ok(())
 }
 
-pub(super) async fn is_served(api: &Api, cell: &CellId, account: AccountId) -> bool {
+pub(super) async fn is_served(api: &Context, cell: &CellId, account: AccountId) -> bool {
     moving::status(api, cell, account).await.is_ok_and(|status| matches!(status.presence, Presence::Serving { .. }))
 }
 
 /// Marks copies as unwanted, so that they are deleted after the account has been read in its cell. With `force` they are deleted now.
 pub(super) async fn release(
-    api: &Api,
+    api: &Context,
     account: AccountId,
     copies: &[(CellId, CopyRecord)],
     force: bool,
@@ -133,7 +136,7 @@ pub(super) async fn release(
 }
 
 /// Deletes an unwanted copy in its cell, unless a move or a failover has taken it over. The reconciler then removes its record.
-async fn delete(api: &Api, account: AccountId, cell: &CellId) -> Result<(), Failure> {
+async fn delete(api: &Context, account: AccountId, cell: &CellId) -> Result<(), Failure> {
     let record = read::moves::copy(&api.directory.view().await?, account, cell)?;
     let record = record.filter(|record| record.state == CopyState::Unwanted);
     let Some((record, link)) = record.zip(api.cells.link(cell, account).await?) else { return Ok(()) };

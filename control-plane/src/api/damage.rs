@@ -1,11 +1,10 @@
 //! `/v1/damaged-objects`: objects that are damaged on all nodes of a cell. [`crate::reconcile::damage`] repairs them.
 
 use super::{
-    Api,
     error::Failure,
     routes::{Call, Routes},
 };
-use crate::cell_client::damage::damaged_objects;
+use crate::{cell_client::damage::damaged_objects, context::Context};
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::DamagedObject;
 
@@ -14,6 +13,6 @@ pub fn routes(routes: Routes) -> Routes {
     routes.call(call.answers::<Vec<DamagedObject>>(), list)
 }
 
-async fn list(State(api): State<Api>) -> Result<Json<Vec<DamagedObject>>, Failure> {
+async fn list(State(api): State<Context>) -> Result<Json<Vec<DamagedObject>>, Failure> {
     Ok(Json(damaged_objects(api.cells.all_lost_chunks().await?)))
 }

@@ -1,7 +1,10 @@
 //! Deleting an account together with its data, and restoring it.
 
-use super::{Api, accounts, error::Failure, extract, locks, operations, write_off};
-use crate::directory::{command::Command, read, rules::account};
+use super::{accounts, error::Failure, extract, locks, operations, write_off};
+use crate::{
+    context::Context,
+    directory::{command::Command, read, rules::account},
+};
 use axum::{
     Json,
     extract::{Path, Query, State, rejection::QueryRejection},
@@ -27,7 +30,7 @@ pub struct Purge {
 ///
 /// Refused while object lock protects data of the account: a purge could not end, and the account's owner could not reach the data any more.
 pub async fn purge(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     query: Result<Query<Purge>, QueryRejection>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
@@ -51,7 +54,7 @@ pub async fn purge(
 }
 
 /// Restores a deleted account as it was.
-pub async fn restore(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
+pub async fn restore(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
     let view = api.directory.view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| write_off::missing(&view, id))?;

@@ -1,7 +1,7 @@
 //! `/v1/dns`: the names of accounts and the router addresses they resolve to, for the server of the DNS zone.
 
-use super::{Api, accounts::After, error::Failure};
-use crate::{directory::read, limits::DNS_NAMES_PER_ANSWER};
+use super::{accounts::After, error::Failure};
+use crate::{context::Context, directory::read, limits::DNS_NAMES_PER_ANSWER};
 use axum::{
     Json,
     extract::{Query, State, rejection::QueryRejection},
@@ -9,7 +9,7 @@ use axum::{
 use bulkhead_model::api::control_plane::{DnsName, DnsPage};
 
 pub async fn list(
-    State(api): State<Api>,
+    State(api): State<Context>,
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<DnsPage>, Failure> {
     let Query(After { after }) = query.map_err(Failure::invalid)?;

@@ -1,7 +1,8 @@
 //! The listener for machines that join. They have no certificate yet, so an invitation is all that lets them in.
 
-use super::{Api, access::digest, error::Failure, extract::Body, hosts::hosts};
+use super::{access::digest, error::Failure, extract::Body, hosts::hosts};
 use crate::{
+    context::Context,
     directory::{
         caller::{self, Caller},
         command::{Command, hosts::HostCommand},
@@ -26,20 +27,20 @@ use std::collections::BTreeMap;
 /// Bytes of an uncompressed P-256 point.
 const PUBLIC_KEY_BYTES: usize = 65;
 
-impl Api {
+impl Context {
     pub fn enrolment(self) -> Router {
         let calls = Router::new().route("/v1/terms", post(terms)).route("/v1/enrol", post(enrol));
         calls.layer(DefaultBodyLimit::max(ENROLMENT_BYTES_MAX)).with_state(self)
     }
 }
 
-async fn invitation(api: &Api, invitation: &Secret, token: Option<&Secret>) -> Result<Invitation, Failure> {
+async fn invitation(api: &Context, invitation: &Secret, token: Option<&Secret>) -> Result<Invitation, Failure> {
     let known = read::hosts::invitation(&api.directory.view().await?, &digest(invitation.0.as_bytes()))?;
     let by = token.map(|token| digest(token.0.as_bytes()));
     usable(known, by.as_deref(), api.env.clock.wall()).map_err(Failure::forbidden)
 }
 
-async fn terms(State(api): State<Api>, Body(ask): Body<AskTerms>) -> Result<Json<Terms>, Failure> {
+async fn terms(State(api): State<Context>, Body(ask): Body<AskTerms>) -> Result<Json<Terms>, Failure> {
     let Invitation { az, roles, .. } = invitation(&api, &ask.invitation, ask.token.as_ref()).await?;
     let all = hosts(&api)?.seen(&api.directory.local_view())?;
     let others = all.into_iter().filter(|host| host.record.az != az && host.report.is_some());
@@ -48,7 +49,7 @@ async fn terms(State(api): State<Api>, Body(ask): Body<AskTerms>) -> Result<Json
     Ok(Json(Terms { az, roles, now, build, others: others.into_iter().collect() }))
 }
 
-async fn enrol(State(api): State<Api>, Body(enrol): Body<Enrol>) -> Result<Json<Enrolled>, Failure> {
+async fn enrol(State(api): State<Context>, Body(enrol): Body<Enrol>) -> Result<Json<Enrolled>, Failure> {
     let (Invitation { az, roles, .. }, hosts) =
         (invitation(&api, &enrol.invitation, Some(&enrol.token)).await?, hosts(&api)?);
     check(&enrol).map_err(Failure::invalid)?;

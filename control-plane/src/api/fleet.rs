@@ -1,14 +1,15 @@
 //! `/v1/fleet`: usage and capacity of every cell, and the next automatic step.
 
-use super::{Api, cells, error::Failure};
+use super::{cells, error::Failure};
 use crate::{
+    context::{Context, config::HeadroomConfig},
     directory::{read, record, rules::cell},
     domain::{
         headroom::Need,
         regions::{self, Region},
     },
     limits::OUTAGE_LASTING,
-    reconcile::headroom::{HeadroomConfig, by_region, count},
+    reconcile::headroom::{by_region, count},
 };
 use axum::{Json, extract::State};
 use bulkhead_model::{
@@ -17,7 +18,7 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Reader, StoreError};
 
-pub async fn show(State(api): State<Api>) -> Result<Json<Fleet>, Failure> {
+pub async fn show(State(api): State<Context>) -> Result<Json<Fleet>, Failure> {
     let view = api.directory.view().await?;
     let all = read::cells(&view)?;
     let (regions, headroom) = headroom(&api, &view, &all)?;
@@ -40,7 +41,7 @@ pub async fn show(State(api): State<Api>) -> Result<Json<Fleet>, Failure> {
 /// # Errors
 /// When the directory cannot be read.
 pub fn headroom(
-    api: &Api,
+    api: &Context,
     view: &dyn Reader,
     all: &[(CellId, record::Cell)],
 ) -> Result<(Vec<Region>, Vec<BlueprintHeadroom>), StoreError> {
@@ -70,7 +71,7 @@ pub fn headroom(
     Ok((regions, rows))
 }
 
-fn one(api: &Api, is_drained: bool, id: CellId, record: record::Cell) -> FleetCell {
+fn one(api: &Context, is_drained: bool, id: CellId, record: record::Cell) -> FleetCell {
     let seen = api.watch.of(&id);
     let load = record.load(api.watch.figures(&id, &record));
     let down = cells::down(api, &id, &record);

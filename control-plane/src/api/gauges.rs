@@ -1,7 +1,8 @@
 //! Gauges of the fleet that are read at each scrape, so that a removed cell has none.
 
-use super::{Api, slo};
+use super::slo;
 use crate::{
+    context::Context,
     directory::{read, rules::cell},
     limits::OPERATIONS_CHECKED,
 };
@@ -10,7 +11,7 @@ use bulkhead_replica::StoreError;
 use bulkhead_service::telemetry::Metrics;
 use metrics::gauge;
 
-pub fn with_gauges(metrics: Metrics, api: Api) -> Metrics {
+pub fn with_gauges(metrics: Metrics, api: Context) -> Metrics {
     metrics.sampling(move || {
         if let Err(error) = sample(&api) {
             tracing::error!(%error, "the gauges of the fleet cannot be read");
@@ -18,7 +19,7 @@ pub fn with_gauges(metrics: Metrics, api: Api) -> Metrics {
     })
 }
 
-fn sample(api: &Api) -> Result<(), StoreError> {
+fn sample(api: &Context) -> Result<(), StoreError> {
     let (view, now) = (api.directory.local_view(), api.env.clock.wall());
     for (id, record) in read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)) {
         let (name, is_down) = (("cell", id.to_string()), api.watch.outage(&id).is_some());

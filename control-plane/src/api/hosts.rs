@@ -1,13 +1,13 @@
 //! `/v1/hosts` for operators, and `/v1/host` for the agent of each.
 
 use super::{
-    Api,
     access::{HOST, digest},
     error::Failure,
     extract::{self, Body},
     routes::{Call, Routes},
 };
 use crate::{
+    context::Context,
     directory::{
         caller,
         command::{Command, Refusal, hosts::HostCommand},
@@ -55,19 +55,19 @@ pub fn routes(routes: Routes) -> Routes {
         .call(Call::get("/v1/host/builds/{build}", "The program of a build, if this node has it.").hosts(), build)
 }
 
-pub(super) fn hosts(api: &Api) -> Result<&Hosts, Failure> {
+pub(super) fn hosts(api: &Context) -> Result<&Hosts, Failure> {
     let hosts = api.provisioner.hosts().map(|hosts| &**hosts);
     hosts.ok_or_else(|| Failure::conflict("this fleet does not run on hosts: `bulkhead init` begins one that does"))
 }
 
-async fn propose(api: &Api, command: HostCommand) -> Result<(), Failure> {
+async fn propose(api: &Context, command: HostCommand) -> Result<(), Failure> {
     api.directory.propose(Command::Host(command)).await?;
     api.wake.notify_waiters();
     Ok(())
 }
 
 async fn invite(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Body(Invite { az, roles, seconds }): Body<Invite>,
 ) -> Result<(StatusCode, Json<Invited>), Failure> {
     let (hosts, blueprints) = (hosts(&api)?, &api.provisioner.blueprints);
@@ -96,7 +96,7 @@ async fn invite(
 ///
 /// # Errors
 /// When the directory cannot be read.
-pub fn shown(api: &Api, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
+pub fn shown(api: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
     let (all, cells) = (hosts.seen(view)?, read::cells(view)?);
     let fleet = Fleet { hosts: &all, cells: &cells, voters: api.directory.replica().status().members.len() };
     let shown = all.iter().map(|host| {
@@ -128,23 +128,23 @@ pub fn shown(api: &Api, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, S
     Ok(shown.collect())
 }
 
-async fn list(State(api): State<Api>) -> Result<Json<Vec<Host>>, Failure> {
+async fn list(State(api): State<Context>) -> Result<Json<Vec<Host>>, Failure> {
     Ok(Json(shown(&api, hosts(&api)?, &api.directory.view().await?)?))
 }
 
-async fn show(State(api): State<Api>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+async fn show(State(api): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
     let (name, Json(all)): (HostName, _) = (extract::id(&name)?, list(State(api)).await?);
     Ok(Json(all.into_iter().find(|host| host.name == name).ok_or(Refusal::NoSuchHost(name))?))
 }
 
-async fn remove(State(api): State<Api>, Path(name): Path<String>) -> Result<StatusCode, Failure> {
+async fn remove(State(api): State<Context>, Path(name): Path<String>) -> Result<StatusCode, Failure> {
     hosts(&api)?;
     api.relies_on_routing().await?;
     propose(&api, HostCommand::RemoveHost { name: extract::id(&name)? }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn drain(State(api): State<Api>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+async fn drain(State(api): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
     let Json(host) = show(State(api.clone()), Path(name.clone())).await?;
     let boot = host.report.map(|report| report.boot);
     turn(api, name, |turn| match turn {
@@ -156,7 +156,7 @@ async fn drain(State(api): State<Api>, Path(name): Path<String>) -> Result<Json<
     .await
 }
 
-async fn resume(State(api): State<Api>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+async fn resume(State(api): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
     turn(api, name, |turn| match turn {
         Turn::AwaitsDrain => Some(Turn::None),
         Turn::Drained { .. } => Some(Turn::Restarting),
@@ -165,7 +165,7 @@ async fn resume(State(api): State<Api>, Path(name): Path<String>) -> Result<Json
     .await
 }
 
-async fn turn(api: Api, given: String, next: impl FnOnce(&Turn) -> Option<Turn>) -> Result<Json<Host>, Failure> {
+async fn turn(api: Context, given: String, next: impl FnOnce(&Turn) -> Option<Turn>) -> Result<Json<Host>, Failure> {
     let name: HostName = extract::id(&given)?;
     let known = read::hosts::host(&api.directory.view().await?, &name)?;
     if let Some(from) = known.map(|record| record.turn)
@@ -176,7 +176,7 @@ async fn turn(api: Api, given: String, next: impl FnOnce(&Turn) -> Option<Turn>)
     show(State(api), Path(given)).await
 }
 
-async fn report(State(api): State<Api>, Body(report): Body<Report>) -> Result<Json<Answer>, Failure> {
+async fn report(State(api): State<Context>, Body(report): Body<Report>) -> Result<Json<Answer>, Failure> {
     let hosts = hosts(&api)?;
     let Some(name) = caller::name().strip_prefix(HOST).map(extract::id::<HostName>).transpose()? else {
         return Ok(Json(Answer { orders: hosts.dismissal(), certificate: None }));
@@ -191,7 +191,7 @@ async fn report(State(api): State<Api>, Body(report): Body<Report>) -> Result<Js
     Ok(Json(Answer { orders: hosts.orders(&view, &name, &record)?, certificate }))
 }
 
-async fn build(State(api): State<Api>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
+async fn build(State(api): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
     if !caller::name().starts_with(HOST) {
         return Err(Failure::forbidden("this host was removed"));
     }

@@ -3,12 +3,12 @@
 //! The account's cell has the users and the policies. It decides, by the rules of the IAM API, and its refusals are passed on.
 
 use super::{
-    Api,
     error::Failure,
     extract::{self, Body},
 };
 use crate::{
     cell_client::CellError,
+    context::Context,
     directory::{
         DirectoryError, caller,
         command::{Command, Refusal},
@@ -30,7 +30,7 @@ use bulkhead_model::{
 use http::StatusCode;
 
 pub async fn explain_access(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(question): Body<ExplainAccess>,
 ) -> Result<Json<AccessExplained>, Failure> {
@@ -38,13 +38,13 @@ pub async fn explain_access(
     api.cells.explain_access(&cell, account, &question).await.map(Json).map_err(refused)
 }
 
-pub async fn list_users(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Vec<User>>, Failure> {
+pub async fn list_users(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<User>>, Failure> {
     let (account, cell) = home(&api, &account).await?;
     api.cells.users(&cell, account).await.map(Json).map_err(refused)
 }
 
 pub async fn create_user(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(CreateUser { name }): Body<CreateUser>,
 ) -> Result<(StatusCode, Json<User>), Failure> {
@@ -55,14 +55,14 @@ pub async fn create_user(
 }
 
 pub async fn delete_user(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path((account, user)): Path<(String, String)>,
 ) -> Result<StatusCode, Failure> {
     change(&api, &account, UserChange::DeleteUser { user }).await.map(|_| StatusCode::NO_CONTENT)
 }
 
 pub async fn list_keys(
-    state: State<Api>,
+    state: State<Context>,
     Path((account, name)): Path<(String, String)>,
 ) -> Result<Json<Vec<UserKey>>, Failure> {
     let Json(users) = list_users(state, Path(account.clone())).await?;
@@ -74,7 +74,7 @@ pub async fn list_keys(
 }
 
 pub async fn create_key(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path((account, user)): Path<(String, String)>,
     Body(CreateUserKey { valid_seconds }): Body<CreateUserKey>,
 ) -> Result<(StatusCode, Json<CreatedUserKey>), Failure> {
@@ -85,14 +85,14 @@ pub async fn create_key(
 }
 
 pub async fn delete_key(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path((account, user, key)): Path<(String, String, String)>,
 ) -> Result<StatusCode, Failure> {
     change(&api, &account, UserChange::DeleteKey { user, key }).await.map(|_| StatusCode::NO_CONTENT)
 }
 
 /// Has the cell change the users of an account, and notes that in the audit log.
-async fn change(api: &Api, account: &str, change: UserChange) -> Result<UsersChanged, Failure> {
+async fn change(api: &Context, account: &str, change: UserChange) -> Result<UsersChanged, Failure> {
     let (account, cell) = home(api, account).await?;
     let changed = api.cells.change_users(&cell, account, change.clone()).await.map_err(refused)?;
     tracing::info!(%account, who = caller::name(), ?change, "users changed");
@@ -107,7 +107,7 @@ async fn change(api: &Api, account: &str, change: UserChange) -> Result<UsersCha
 }
 
 /// Notes a change that a cell has made. A failure is only logged: the answer may have the only copy of a secret.
-pub(super) async fn audit(api: &Api, what: &str, target: String) {
+pub(super) async fn audit(api: &Context, what: &str, target: String) {
     if api.directory.replica().version() >= format::V8
         && let Err(error) =
             api.directory.propose(Command::NoteChange { what: what.into(), target: target.clone() }).await
@@ -121,7 +121,7 @@ fn unexpected() -> Failure {
 }
 
 /// The account with this id, and its cell.
-pub(super) async fn home(api: &Api, account: &str) -> Result<(AccountId, CellId), Failure> {
+pub(super) async fn home(api: &Context, account: &str) -> Result<(AccountId, CellId), Failure> {
     let account: AccountId = extract::id(account)?;
     let record = read::account(&api.directory.view().await?, account).map_err(DirectoryError::from)?;
     Ok((account, record.ok_or(Refusal::NoSuchAccount(account))?.cell))

@@ -1,7 +1,8 @@
 //! `/v1/accounts/{account}/keys`. A key is reserved, written into the cell, then activated. Only the response to its creation has the secret.
 
-use super::{Api, accounts, error::Failure, extract};
+use super::{accounts, error::Failure, extract};
 use crate::{
+    context::Context,
     directory::{
         DirectoryError,
         command::{Command, Refusal},
@@ -25,7 +26,7 @@ use bulkhead_model::{
 use http::StatusCode;
 
 pub async fn create(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
 ) -> Result<(StatusCode, Json<CreatedKey>), Failure> {
     let created = another(&api, extract::id(&account)?).await?;
@@ -34,7 +35,7 @@ pub async fn create(
 
 /// Creates a key that replaces another. The old key is disabled once the new one works, and may be enabled again.
 pub async fn rotate(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path((account, key)): Path<(String, String)>,
 ) -> Result<(StatusCode, Json<CreatedKey>), Failure> {
     let (account, key): (AccountId, AccessKeyId) = (extract::id(&account)?, extract::id(&key)?);
@@ -54,7 +55,7 @@ pub async fn rotate(
 }
 
 /// Finds the owner of a key: by the directory, or by the account in the id of a user's key.
-pub async fn find(State(api): State<Api>, Path(key): Path<String>) -> Result<Json<KeyOwner>, Failure> {
+pub async fn find(State(api): State<Context>, Path(key): Path<String>) -> Result<Json<KeyOwner>, Failure> {
     let id: AccessKeyId = extract::id(&key)?;
     let unknown = || Failure::not_found(format!("no account and no user of this fleet has the access key {id}"));
     let view = api.directory.view().await?;
@@ -75,16 +76,16 @@ pub async fn find(State(api): State<Api>, Path(key): Path<String>) -> Result<Jso
     Ok(Json(KeyOwner { access_key_id: id, account_id, display_name, email, user, disabled }))
 }
 
-pub async fn disable(state: State<Api>, path: Path<(String, String)>) -> Result<Json<Vec<Key>>, Failure> {
+pub async fn disable(state: State<Context>, path: Path<(String, String)>) -> Result<Json<Vec<Key>>, Failure> {
     switch(state, path, true).await
 }
 
-pub async fn enable(state: State<Api>, path: Path<(String, String)>) -> Result<Json<Vec<Key>>, Failure> {
+pub async fn enable(state: State<Context>, path: Path<(String, String)>) -> Result<Json<Vec<Key>>, Failure> {
     switch(state, path, false).await
 }
 
 async fn switch(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path((of, key)): Path<(String, String)>,
     disabled: bool,
 ) -> Result<Json<Vec<Key>>, Failure> {
@@ -94,7 +95,7 @@ async fn switch(
     list(State(api), Path(of)).await
 }
 
-async fn another(api: &Api, account: AccountId) -> Result<CreatedKey, Failure> {
+async fn another(api: &Context, account: AccountId) -> Result<CreatedKey, Failure> {
     let (key, secret) = (secrets::access_key_id(&api.env.rng), secrets::secret(&api.env.rng));
     api.directory.propose(Command::CreateKey { account, key: key.clone() }).await?;
     let new = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
@@ -107,7 +108,7 @@ async fn another(api: &Api, account: AccountId) -> Result<CreatedKey, Failure> {
     Ok(CreatedKey { account_id: account, access_key_id: key, secret_access_key: secret, not_disabled: None })
 }
 
-pub async fn list(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Vec<Key>>, Failure> {
+pub async fn list(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<Key>>, Failure> {
     let id: AccountId = extract::id(&account)?;
     let view = api.directory.view().await?;
     let account = read::account(&view, id).map_err(DirectoryError::from)?.ok_or(Refusal::NoSuchAccount(id))?;
@@ -123,7 +124,7 @@ pub async fn list(State(api): State<Api>, Path(account): Path<String>) -> Result
 }
 
 pub async fn delete(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path((account, key)): Path<(String, String)>,
 ) -> Result<StatusCode, Failure> {
     let (account, key): (AccountId, AccessKeyId) = (extract::id(&account)?, extract::id(&key)?);

@@ -1,8 +1,9 @@
 //! `/v1/cells/{cell}/lifecycle`: what lifecycle rules did in a cell's buckets.
 
-use super::{Api, error::Failure, extract};
+use super::{error::Failure, extract};
 use crate::{
     cell_client::CellError,
+    context::Context,
     directory::{DirectoryError, command::Refusal, read},
 };
 use axum::{
@@ -12,7 +13,7 @@ use axum::{
 use bulkhead_model::{CellId, api::cell::CellLifecycle};
 use http::StatusCode;
 
-pub async fn show(State(api): State<Api>, Path(cell): Path<String>) -> Result<Json<CellLifecycle>, Failure> {
+pub async fn show(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<CellLifecycle>, Failure> {
     let id: CellId = extract::id(&cell)?;
     let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
     record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;

@@ -1,14 +1,14 @@
 //! Refuses to delete an account with its data while object lock protects any of it.
 
-use super::{Api, error::Failure};
-use crate::{cell_client::CellError, directory::rules::cell::time};
+use super::error::Failure;
+use crate::{cell_client::CellError, context::Context, directory::rules::cell::time};
 use bulkhead_model::{AccountId, CellId, api::cell::AccountLocks};
 
 /// Searches all versions of an account for locks.
 ///
 /// # Errors
 /// When there are any, or the search does not end in time.
-pub async fn check(api: &Api, cell: &CellId, account: AccountId) -> Result<(), Failure> {
+pub async fn check(api: &Context, cell: &CellId, account: AccountId) -> Result<(), Failure> {
     let found = match api.cells.all_locks(cell, account).await {
         Ok(found) => found,
         Err(error @ CellError::Unknown { .. }) => {

@@ -2,7 +2,7 @@
 //!
 //! Translates between HTTP and the directory; decisions are in [`crate::domain`] and [`crate::machine`].
 
-mod access;
+pub mod access;
 mod accounts;
 mod audit;
 pub(crate) mod backups;
@@ -15,8 +15,8 @@ mod damage;
 mod deletions;
 mod dns;
 mod enrolment;
-mod error;
-mod extract;
+pub mod error;
+pub mod extract;
 pub(crate) mod fleet;
 mod gauges;
 mod health;
@@ -26,29 +26,29 @@ mod identities;
 mod keys;
 mod lifecycle;
 mod locks;
-mod moves;
+pub mod moves;
 pub(crate) mod moving;
-mod names;
-mod openapi;
+pub mod names;
+pub mod openapi;
 mod operations;
 mod placing;
 mod quarantine;
 mod recovery;
 mod reservations;
-mod restores;
+pub mod restores;
 pub(crate) mod restoring;
 mod revival;
 pub mod rollouts;
-mod routes;
+pub mod routes;
 mod routing;
-mod servers;
+pub mod servers;
 mod settings;
 pub(crate) mod slo;
-mod standbys;
+pub mod standbys;
 mod status;
 mod targets;
-mod tokens;
-mod unsent;
+pub mod tokens;
+pub mod unsent;
 mod usage;
 mod write_off;
 
@@ -62,22 +62,8 @@ mod tests;
 pub use access::Tokens;
 pub use gauges::with_gauges;
 
-use crate::{
-    cell_client::Cells,
-    certification::Certifier,
-    directory::Directory,
-    dns::DnsConfig,
-    expiries::Expiries,
-    limits::BODY_BYTES_MAX,
-    provision::Provisioner,
-    publish::Publisher,
-    reconcile::{headroom::HeadroomConfig, health::HealthWatch, moves::MovesConfig, watch::Watch},
-    recovery::Standing,
-};
-use access::Gatekeeper;
-use axum::{Json, Router, extract::DefaultBodyLimit, middleware};
 use bulkhead_model::{
-    AccountLimits, NodeId, RoutingTable,
+    AccountLimits, RoutingTable,
     api::{
         audit::FoundChanges,
         cell::{AccessExplained, CellLifecycle, CreatedUserKey, ExplainAccess, Member, User, UserKey},
@@ -93,77 +79,8 @@ use bulkhead_model::{
         usage::UsageReport,
     },
 };
-use bulkhead_service::Env;
-use error::Failure;
 use routes::{Call, Routes};
-use std::{net::SocketAddr, sync::Arc};
-use tokio::sync::Notify;
 use tower::ServiceExt as _;
-
-/// State of the handlers. Cheap to clone.
-#[derive(Clone)]
-pub struct Api {
-    pub directory: Directory,
-    pub publisher: Arc<Publisher>,
-    pub cells: Cells,
-    pub provisioner: Provisioner,
-    pub certifier: Certifier,
-    pub watch: Watch,
-    pub expiries: Expiries,
-    pub headroom: HeadroomConfig,
-    pub moves: MovesConfig,
-    /// Published DNS names; `None` when the configuration has none.
-    pub dns: Option<Arc<DnsConfig>>,
-    pub env: Env,
-    /// Days for which an account that is deleted with its data can be restored.
-    pub restore_days: u64,
-    /// This node of the control plane.
-    pub node: NodeId,
-    /// Wakes the reconcilers before their next interval.
-    pub wake: Arc<Notify>,
-    pub standing: Standing,
-    pub health: HealthWatch,
-    /// The addresses at which the control plane serves its API.
-    pub apis: Vec<SocketAddr>,
-}
-
-impl Api {
-    /// Refuses what would give something away, move it or delete it, while the directory may lack what cells hold.
-    async fn relies_on_directory(&self) -> Result<(), Failure> {
-        self.relies_on_routing().await?;
-        self.standing.why_on_hold(&self.directory)?.map_or(Ok(()), |why| Err(Failure::unavailable(why)))
-    }
-
-    /// Refuses until routers may rely on the directory. For calls that must work while a recovery waits for a lost cell.
-    async fn relies_on_routing(&self) -> Result<(), Failure> {
-        match self.standing.settled_doubt(&self.directory, &self.env.clock).await? {
-            None => Ok(()),
-            Some(why) => Err(Failure::unavailable(why)),
-        }
-    }
-
-    /// All routes, each behind the check of its caller.
-    pub fn router(self, tokens: Tokens) -> Router {
-        let first = tokens::FirstToken { digest: access::digest(tokens.admin.as_bytes()) };
-        let gatekeeper = Arc::new(Gatekeeper { tokens, directory: self.directory.clone() });
-        let routes = restores::routes(of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper))))));
-        let routes = of_lost_cells(of_cells(hosts::routes(moves::routes(rollouts::routes(servers::routes(routes))))));
-        let routes = backups::routes(unsent::routes(standbys::routes(routes)));
-        let (router, calls) = of_machines(of_settings(of_auditors(of_the_fleet(routes)))).finish();
-        let document = Arc::new(openapi::document(&calls));
-        let calls = router
-            // Public: it describes the API and reveals nothing about the fleet.
-            .route("/v1/openapi.json", axum::routing::get(async move || Json(document.as_ref().clone())))
-            .fallback(async || Failure::not_found("there is no such resource; GET /v1/openapi.json lists all of them"))
-            .method_not_allowed_fallback(async || Failure::method_not_allowed())
-            .layer(axum::Extension(first))
-            .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-            .layer(middleware::from_fn(names::explain))
-            .layer(middleware::from_fn(extract::traced))
-            .with_state(self);
-        Router::new().fallback_service(calls.map_request(move |request| names::with_id(&gatekeeper, request)))
-    }
-}
 
 /// Adds the parameters of a time and its periods.
 fn of_time(call: Call) -> Call {
@@ -172,7 +89,7 @@ fn of_time(call: Call) -> Call {
         .query("by", "`hour`, `day`, `month` or `total`")
 }
 
-fn of_accounts(routes: Routes) -> Routes {
+pub fn of_accounts(routes: Routes) -> Routes {
     routes
         .call(
             Call::post("/v1/accounts", "Create an account with a first key. The secret is shown only once.")
@@ -244,7 +161,7 @@ fn of_accounts(routes: Routes) -> Routes {
         )
 }
 
-fn of_keys(routes: Routes) -> Routes {
+pub fn of_keys(routes: Routes) -> Routes {
     routes
         .call(
             Call::post("/v1/accounts/{account}/keys", "Create another key. The secret is shown only once.")
@@ -276,7 +193,7 @@ fn of_keys(routes: Routes) -> Routes {
         )
 }
 
-fn of_identities(routes: Routes) -> Routes {
+pub fn of_identities(routes: Routes) -> Routes {
     routes
         .call(
             Call::ask("/v1/accounts/{account}/access", "Whether a request would be allowed, and what decides that.")
@@ -316,7 +233,7 @@ fn of_identities(routes: Routes) -> Routes {
         )
 }
 
-fn of_cells(routes: Routes) -> Routes {
+pub fn of_cells(routes: Routes) -> Routes {
     let cell = |call: Call| call.answers::<Cell>();
     let work = |call: Call| call.answers_with::<Operation>(202);
     routes
@@ -383,7 +300,7 @@ fn of_cells(routes: Routes) -> Routes {
 }
 
 /// Cells whose data is lost.
-fn of_lost_cells(routes: Routes) -> Routes {
+pub fn of_lost_cells(routes: Routes) -> Routes {
     let lost = Call::post("/v1/cells/{cell}/nodes/{node}/replace-lost", "Replace a node whose data is gone.");
     damage::routes(routes)
         .call(lost.admin().answers_with::<Cell>(202), cells::replace_lost)
@@ -409,7 +326,7 @@ fn of_lost_cells(routes: Routes) -> Routes {
         )
 }
 
-fn of_the_fleet(routes: Routes) -> Routes {
+pub fn of_the_fleet(routes: Routes) -> Routes {
     routes
         .call(Call::get("/v1/health", "Every problem of the fleet, the worst first.").answers::<Health>(), health::show)
         .call(
@@ -469,7 +386,7 @@ fn of_the_fleet(routes: Routes) -> Routes {
 }
 
 /// Who may change something, and who did.
-fn of_auditors(routes: Routes) -> Routes {
+pub fn of_auditors(routes: Routes) -> Routes {
     routes
         .call(
             Call::get("/v1/audit/requests", "The newest requests of tenants that changed something.")
@@ -505,7 +422,7 @@ fn of_auditors(routes: Routes) -> Routes {
         .call(Call::delete("/v1/tokens/{token}", "Revoke a token.").admin(), tokens::revoke)
 }
 
-fn of_settings(routes: Routes) -> Routes {
+pub fn of_settings(routes: Routes) -> Routes {
     let setting = |call: Call| call.answers::<Setting>();
     routes
         .call(
@@ -539,7 +456,7 @@ fn of_settings(routes: Routes) -> Routes {
         )
 }
 
-fn of_machines(routes: Routes) -> Routes {
+pub fn of_machines(routes: Routes) -> Routes {
     routes
         .call(
             // Admins only: taking a name away by hand makes somebody's data unreachable.

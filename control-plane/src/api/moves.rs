@@ -1,13 +1,13 @@
 //! `/v1/moves` and `/v1/accounts/{account}/move`: moves are recorded here and carried out by [`crate::reconcile::moves`].
 
 use super::{
-    Api,
     error::Failure,
     extract::{self, Body},
     moving,
     routes::{Call, Routes},
 };
 use crate::{
+    context::Context,
     directory::{
         caller,
         command::Refusal,
@@ -65,7 +65,7 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 async fn begin(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<BeginMove>,
 ) -> Result<Json<AccountMove>, Failure> {
@@ -95,13 +95,16 @@ async fn begin(
     show(State(api), Path(account)).await
 }
 
-pub(super) async fn show(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
+pub(super) async fn show(
+    State(api): State<Context>,
+    Path(account): Path<String>,
+) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
     let record = latest(&api, id).await?;
     Ok(Json(shown(&api, id, record).await))
 }
 
-async fn latest(api: &Api, id: AccountId) -> Result<MoveRecord, Failure> {
+async fn latest(api: &Context, id: AccountId) -> Result<MoveRecord, Failure> {
     let view = api.directory.view().await?;
     let found = read::moves::latest(&view, id)?;
     if found.is_none() {
@@ -112,7 +115,7 @@ async fn latest(api: &Api, id: AccountId) -> Result<MoveRecord, Failure> {
     })
 }
 
-async fn cancel(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
+async fn cancel(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
     let mut record = latest(&api, id).await?;
     if matches!(record.state.step, Step::Copying | Step::Fencing | Step::Resuming { gives_up: None }) {
@@ -131,7 +134,7 @@ async fn cancel(State(api): State<Api>, Path(account): Path<String>) -> Result<J
     }
 }
 
-async fn undo(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
+async fn undo(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
     let (record, copies) = (latest(&api, id).await?, read::moves::copies(&api.directory.view().await?, id)?);
     // The undo itself has taken over the copy.
@@ -162,7 +165,7 @@ struct Release {
 }
 
 async fn release(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     query: Result<Query<Release>, QueryRejection>,
 ) -> Result<Json<Vec<KeptCopy>>, Failure> {
@@ -181,7 +184,7 @@ async fn release(
     Ok(Json(copies.into_iter().map(released).collect()))
 }
 
-async fn list(State(api): State<Api>) -> Result<Json<Moves>, Failure> {
+async fn list(State(api): State<Context>) -> Result<Json<Moves>, Failure> {
     let view = api.directory.view().await?;
     let (running, mut ended, copies) =
         (read::moves::all_running(&view)?, read::moves::all_ended(&view)?, read::moves::all_copies(&view)?);
@@ -199,7 +202,7 @@ async fn list(State(api): State<Api>) -> Result<Json<Moves>, Failure> {
     }))
 }
 
-async fn proposals(State(api): State<Api>) -> Result<Json<Vec<ProposedMove>>, Failure> {
+async fn proposals(State(api): State<Context>) -> Result<Json<Vec<ProposedMove>>, Failure> {
     Ok(Json(moving::proposals(&api).await?))
 }
 
@@ -209,7 +212,7 @@ fn kept(account_id: AccountId, cell: CellId, copy: CopyRecord) -> KeptCopy {
 }
 
 /// A move as the API shows it. While it copies, both cells are asked how far it is.
-async fn shown(api: &Api, account_id: AccountId, record: MoveRecord) -> AccountMove {
+async fn shown(api: &Context, account_id: AccountId, record: MoveRecord) -> AccountMove {
     let MoveRecord { state, began, since, by, trouble, expected_pause_ms, room: _, purpose } = record;
     let (mut why, mut pause_ms, mut counted) = (trouble, None, None);
     let shown = match state.step {
@@ -252,7 +255,7 @@ async fn shown(api: &Api, account_id: AccountId, record: MoveRecord) -> AccountM
     }
 }
 
-fn progress(api: &Api, source: &Status, target: &Status) -> MoveProgress {
+fn progress(api: &Context, source: &Status, target: &Status) -> MoveProgress {
     let is_copy = matches!(target.presence, Presence::Copy { .. });
     let (objects_copied, bytes_copied) = if is_copy { (target.objects, target.bytes) } else { (0, 0) };
     MoveProgress {

@@ -1,7 +1,8 @@
 //! Chooses the cell that an account moves to, and checks both cells before the directory reserves room.
 
-use super::{Api, cells, error::Failure, placing};
+use super::{cells, error::Failure, placing};
 use crate::{
+    context::Context,
     directory::{
         DirectoryError,
         command::{Command, Refusal, moves::MoveCommand},
@@ -40,7 +41,7 @@ pub struct Plan {
 ///
 /// # Errors
 /// Says why the account cannot move, for each cell.
-pub async fn begin(api: &Api, account: AccountId, to: Option<CellId>) -> Result<(), Failure> {
+pub async fn begin(api: &Context, account: AccountId, to: Option<CellId>) -> Result<(), Failure> {
     let Plan { from, to, source, seen, .. } = plan(api, account, to).await?;
     let region = |cell| {
         api.directory.local_cell(cell).map(|record| record.map(|of| of.region(api.provisioner.region()).to_owned()))
@@ -59,14 +60,14 @@ pub async fn begin(api: &Api, account: AccountId, to: Option<CellId>) -> Result<
 
 /// # Errors
 /// As [`begin`].
-pub async fn plan(api: &Api, id: AccountId, to: Option<CellId>) -> Result<Plan, Failure> {
+pub async fn plan(api: &Context, id: AccountId, to: Option<CellId>) -> Result<Plan, Failure> {
     // Unless it is told to, an account does not join its standby in one region.
     let apart = if to.is_none() { standby_regions(api, &api.directory.view().await?, id)? } else { Vec::new() };
     plan_in(api, id, to, &|region| !apart.iter().any(|other| other == region)).await
 }
 
 /// The regions of an account's standbys.
-fn standby_regions(api: &Api, view: &dyn Reader, id: AccountId) -> Result<Vec<String>, StoreError> {
+fn standby_regions(api: &Context, view: &dyn Reader, id: AccountId) -> Result<Vec<String>, StoreError> {
     let mut regions = Vec::new();
     for (cell, _) in read::moves::copies(view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
         regions.extend(read::cell(view, &cell)?.map(|record| record.region(api.provisioner.region()).to_owned()));
@@ -76,7 +77,7 @@ fn standby_regions(api: &Api, view: &dyn Reader, id: AccountId) -> Result<Vec<St
 
 /// The same among the cells of some regions.
 pub(super) async fn plan_in(
-    api: &Api,
+    api: &Context,
     id: AccountId,
     to: Option<CellId>,
     is_wanted: &(dyn Fn(&str) -> bool + Sync),
@@ -133,7 +134,7 @@ pub(super) async fn plan_in(
 
 /// Why a cell does not take an account that needs `room`, as far as the directory and the last observation say.
 fn refuses(
-    api: &Api,
+    api: &Context,
     view: &dyn Reader,
     (id, account, room): (AccountId, &Account, Figures),
     (cell, record): (&CellId, &Cell),
@@ -167,7 +168,7 @@ fn follows(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool,
 }
 
 /// An account in a cell, or why the cell does not say.
-pub(super) async fn status(api: &Api, cell: &CellId, account: AccountId) -> Result<Status, String> {
+pub(super) async fn status(api: &Context, cell: &CellId, account: AccountId) -> Result<Status, String> {
     let link = api.cells.link(cell, account).await.map_err(|error| error.to_string())?;
     link.ok_or_else(|| format!("cell {cell} is out of service"))?.status().await.map_err(|failure| failure.to_string())
 }
@@ -180,7 +181,7 @@ pub(super) fn holds(status: &Status) -> Figures {
 ///
 /// # Errors
 /// When the directory cannot be read.
-pub async fn proposals(api: &Api) -> Result<Vec<ProposedMove>, DirectoryError> {
+pub async fn proposals(api: &Context) -> Result<Vec<ProposedMove>, DirectoryError> {
     let known = read::cells(&api.directory.local_view())?;
     let load = |(id, cell): &(CellId, Cell)| cell.load(api.watch.figures(id, cell));
     // Only a cell that holds more than one account's share can have such an account.

@@ -1,7 +1,8 @@
 //! `/v1/operations`: progress of long-running work.
 
-use super::{Api, error::Failure, extract};
+use super::{error::Failure, extract};
 use crate::{
+    context::Context,
     directory::{
         DirectoryError,
         command::{Done, Refusal},
@@ -17,19 +18,19 @@ use axum::{
 use bulkhead_model::api::control_plane::Operation;
 use http::StatusCode;
 
-pub async fn list(State(api): State<Api>) -> Result<Json<Vec<Operation>>, Failure> {
+pub async fn list(State(api): State<Context>) -> Result<Json<Vec<Operation>>, Failure> {
     let operations = read::operations(&api.directory.view().await?, AUDIT_PER_ANSWER)?;
     Ok(Json(operations.into_iter().map(|(id, record)| shown(id, record)).collect()))
 }
 
-pub async fn show(State(api): State<Api>, Path(operation): Path<String>) -> Result<Json<Operation>, Failure> {
+pub async fn show(State(api): State<Context>, Path(operation): Path<String>) -> Result<Json<Operation>, Failure> {
     let id: u64 = extract::id(&operation)?;
     let record = read::operation(&api.directory.view().await?, id)?.ok_or(Refusal::NoSuchOperation(id))?;
     Ok(Json(shown(id, record)))
 }
 
 /// The response to a request that started an operation.
-pub async fn accepted(api: &Api, done: Done) -> Result<(StatusCode, Json<Operation>), Failure> {
+pub async fn accepted(api: &Context, done: Done) -> Result<(StatusCode, Json<Operation>), Failure> {
     let Done::Operation { operation } = done else {
         return Err(Failure::failed("the directory gave an unexpected answer"));
     };

@@ -1,7 +1,8 @@
 //! Placement of a new account: selects the cells that may take it, computes its quota in each, and has the directory choose and reserve.
 
-use super::{Api, cells, error::Failure};
+use super::{cells, error::Failure};
 use crate::{
+    context::Context,
     directory::{
         DirectoryError,
         command::{self, Candidate, Command, Done, Refusal},
@@ -32,7 +33,7 @@ pub struct Reserved {
 }
 
 /// Reserves ids and a place. Retries a few times, because a random id may be taken and candidates may fill up.
-pub async fn reserve(api: &Api, wanted: &CreateAccount) -> Result<Reserved, Failure> {
+pub async fn reserve(api: &Context, wanted: &CreateAccount) -> Result<Reserved, Failure> {
     let mut last = Refusal::NoCellFits { why: "there is no cell; stamp one with `bulkhead cell stamp`".into() };
     for _ in 0..PLACEMENT_ATTEMPTS {
         let (account, key) = (account::random_id(&api.env.rng), secrets::access_key_id(&api.env.rng));
@@ -89,7 +90,7 @@ fn reservation(wanted: &CreateAccount) -> Figures {
 /// Proposes the placement, and returns whether the account got default quotas. It gets none until every control-plane node can read the command that has
 /// them. Until all read version 7, limits and quota are reserved, and nothing else can be.
 async fn propose(
-    api: &Api,
+    api: &Context,
     wanted: &CreateAccount,
     place: command::PlaceAccount,
     regions: Vec<String>,
@@ -121,7 +122,7 @@ struct Candidates {
 
 /// Finds the candidates: the nearest eligible cells on the hash ring. Their certificates are verified here, signature included: that a cell was opened
 /// once is not enough.
-async fn candidates(api: &Api, account: AccountId, wanted: &CreateAccount) -> Result<Candidates, Failure> {
+async fn candidates(api: &Context, account: AccountId, wanted: &CreateAccount) -> Result<Candidates, Failure> {
     let view = api.directory.view().await?;
     let wants = Figures { accounts: 1, ..reservation(wanted) };
     let (mut eligible, mut left_out) = (Vec::new(), Vec::new());
@@ -178,7 +179,7 @@ fn refuse_if_too_large(known: &[(CellId, record::Cell)], wants: Figures) -> Resu
 }
 
 /// The regions in which an account may be: those that it names, or else one of the fleet's.
-fn regions_of(api: &Api, wanted: &CreateAccount, known: &[(CellId, record::Cell)]) -> Result<Vec<String>, Failure> {
+fn regions_of(api: &Context, wanted: &CreateAccount, known: &[(CellId, record::Cell)]) -> Result<Vec<String>, Failure> {
     if !wanted.regions.is_empty() {
         return Ok(wanted.regions.clone());
     }
@@ -198,7 +199,7 @@ fn elsewhere(region: &str, regions: &[String], wanted: &CreateAccount) -> Option
 
 /// The default quota of a new account in a cell. It is at least what is reserved.
 fn default_quota(
-    api: &Api,
+    api: &Context,
     view: &View,
     id: &CellId,
     cell: &record::Cell,
@@ -223,7 +224,7 @@ fn default_quota(
 /// The cells without a valid certificate for their present build, or that do not serve, each with the reason. Cells without a recent observation are observed
 /// first, all at once.
 pub(super) async fn unfit(
-    api: &Api,
+    api: &Context,
     view: &View,
     known: &[(CellId, record::Cell)],
     of: &[CellId],

@@ -1,8 +1,9 @@
 //! `/v1/cells/{cell}/quarantine`: lists request shapes that a cell refuses because they crashed nodes, and lifts the refusal.
 
-use super::{Api, error::Failure, extract};
+use super::{error::Failure, extract};
 use crate::{
     cell_client::CellError,
+    context::Context,
     directory::{DirectoryError, command::Refusal, read},
 };
 use axum::{
@@ -15,14 +16,17 @@ use bulkhead_model::{
 };
 use http::StatusCode;
 
-pub async fn list(State(api): State<Api>, Path(cell): Path<String>) -> Result<Json<Vec<NodeQuarantine>>, Failure> {
+pub async fn list(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Vec<NodeQuarantine>>, Failure> {
     let id: CellId = extract::id(&cell)?;
     let nodes = nodes(&api, &id).await?;
     Ok(Json(api.cells.quarantine(&id, &nodes).await?))
 }
 
 /// Sent to every node: a shape may be refused on only one of them.
-pub async fn lift(State(api): State<Api>, Path((cell, shape)): Path<(String, String)>) -> Result<StatusCode, Failure> {
+pub async fn lift(
+    State(api): State<Context>,
+    Path((cell, shape)): Path<(String, String)>,
+) -> Result<StatusCode, Failure> {
     let id: CellId = extract::id(&cell)?;
     if shape.len() != 16 || !shape.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(Failure::invalid(format!("{shape:?} is not a request shape: one has 16 hex digits")));
@@ -60,7 +64,7 @@ fn not_lifted(cell: &CellId, shape: &str, errors: Vec<CellError>) -> Failure {
     }
 }
 
-async fn nodes(api: &Api, cell: &CellId) -> Result<Vec<CellNode>, Failure> {
+async fn nodes(api: &Context, cell: &CellId) -> Result<Vec<CellNode>, Failure> {
     let record = read::cell(&api.directory.view().await?, cell).map_err(DirectoryError::from)?;
     Ok(record.ok_or_else(|| Refusal::NoSuchCell(cell.clone()))?.nodes)
 }

@@ -1,8 +1,9 @@
 //! `/v1/backup`, `/v1/recovery` and `/v1/nodes`: copies of the directory, how far it agrees with the cells, and the nodes that keep it.
 
-use super::{Api, error::Failure, extract, status};
+use super::{error::Failure, extract, status};
 use crate::{
     bootstrap::CellAt,
+    context::Context,
     directory::{
         command::{Command, RecoveryStep},
         read,
@@ -36,7 +37,7 @@ const PIECES: usize = 4;
 const PIECE_BYTES: usize = 256 << 10;
 
 /// A consistent copy of the directory, written while it is read. A client recognises one that was broken off by its missing end.
-pub async fn backup(State(api): State<Api>) -> Result<Response, Failure> {
+pub async fn backup(State(api): State<Context>) -> Result<Response, Failure> {
     let view = api.directory.view().await?;
     read::fleet(&view)?.ok_or_else(|| Failure::unavailable(CopyError::NoFleet))?;
     let (sender, mut pieces) = mpsc::channel::<io::Result<Bytes>>(PIECES);
@@ -70,7 +71,7 @@ impl Write for Sending {
 }
 
 /// How far the directory agrees with the cells.
-pub async fn show(State(api): State<Api>) -> Result<Json<Recovery>, Failure> {
+pub async fn show(State(api): State<Context>) -> Result<Json<Recovery>, Failure> {
     let view = api.directory.view().await?;
     let (fleet, is_on_hold) = (read::fleet(&view)?, read::is_on_hold(&view)?);
     let publishes = fleet.as_ref().is_none_or(|fleet| fleet.recovery == Stage::Done) && api.standing.is_compared();
@@ -89,7 +90,7 @@ pub async fn show(State(api): State<Api>) -> Result<Json<Recovery>, Failure> {
 }
 
 /// Publishes the routing table although some cells did not answer. The directory stays on hold until they do, or are written off.
-pub async fn finish(State(api): State<Api>) -> Result<Json<Recovery>, Failure> {
+pub async fn finish(State(api): State<Context>) -> Result<Json<Recovery>, Failure> {
     let deadline = api.env.clock.now() + FINISH_WAIT;
     // The hold is recorded once the directory has everything of the cells that do answer.
     let is_comparing = |view: View| Ok::<_, Failure>(read::is_on_hold(&view)? && read::hold(&view)?.is_none());
@@ -110,7 +111,7 @@ pub async fn finish(State(api): State<Api>) -> Result<Json<Recovery>, Failure> {
 
 /// Has the recovery ask a node that no provisioner knows.
 pub async fn add_node(
-    State(api): State<Api>,
+    State(api): State<Context>,
     extract::Body(node): extract::Body<CellAt>,
 ) -> Result<Json<Recovery>, Failure> {
     let view = api.directory.view().await?;
@@ -126,7 +127,7 @@ pub async fn add_node(
 
 /// Gives the place of a node that has lost its data to another. May be repeated until it succeeds.
 pub async fn replace_node(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(old): Path<u64>,
     extract::Body(new): extract::Body<Member>,
 ) -> Result<Json<Status>, Failure> {

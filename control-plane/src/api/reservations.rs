@@ -1,14 +1,17 @@
 //! `/v1/accounts/{account}/reservation`: capacity that a cell keeps for one account.
 
 use super::{
-    Api, accounts,
+    accounts,
     error::Failure,
     extract::{self, Body},
 };
-use crate::directory::{
-    command::{Command, Refusal},
-    read,
-    record::Account as Record,
+use crate::{
+    context::Context,
+    directory::{
+        command::{Command, Refusal},
+        read,
+        record::Account as Record,
+    },
 };
 use axum::{
     Json,
@@ -21,7 +24,7 @@ use bulkhead_model::{
 
 /// Replaces what is reserved for an account, if its cell has that much. Recorded first, like limits.
 pub async fn set(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<Reservation>,
 ) -> Result<Json<Account>, Failure> {
@@ -35,7 +38,7 @@ pub async fn set(
 }
 
 /// What the other accounts of its cell hold and have reserved, as last measured. Their requests are not counted: they vary, and a busy cell is shared by weight.
-async fn others(api: &Api, id: AccountId, known: &Record) -> Result<Figures, Failure> {
+async fn others(api: &Context, id: AccountId, known: &Record) -> Result<Figures, Failure> {
     let Some(cell) = api.directory.local_cell(&known.cell)? else { return Ok(Figures::default()) };
     if api.watch.of(&known.cell).is_none() {
         api.watch.look(&api.cells, &known.cell, &cell).await;

@@ -1,13 +1,12 @@
 //! `/v1/accounts/{account}/undo-log`, `/rewinds` and `/timers`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
 
 use super::{
-    Api,
     error::Failure,
     extract::Body,
     identities::{audit, home, refused},
     routes::{Call, Routes},
 };
-use crate::directory::rules::cell::time;
+use crate::{context::Context, directory::rules::cell::time};
 use axum::{
     Json,
     extract::{Path, State},
@@ -41,13 +40,13 @@ pub fn routes(routes: Routes) -> Routes {
         .call(ask.admin().takes::<AskRewindPlan>().answers::<RewindPlan>(), plan)
 }
 
-async fn show(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<UndoLog>, Failure> {
+async fn show(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<UndoLog>, Failure> {
     let (account, cell) = home(&api, &account).await?;
     api.cells.of_account(&cell, account, (Method::GET, "undo-log"), None::<&()>).await.map(Json).map_err(refused)
 }
 
 async fn set_days(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(days): Body<SetUndoDays>,
 ) -> Result<Json<UndoLog>, Failure> {
@@ -59,7 +58,7 @@ async fn set_days(
 }
 
 async fn begin(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<BeginRewind>,
 ) -> Result<Json<UndoLog>, Failure> {
@@ -72,7 +71,7 @@ async fn begin(
 }
 
 async fn plan(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(asked): Body<AskRewindPlan>,
 ) -> Result<Json<RewindPlan>, Failure> {
@@ -81,7 +80,7 @@ async fn plan(
 }
 
 async fn cancel(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<CancelRewind>,
 ) -> Result<Json<RewindStatus>, Failure> {
@@ -98,13 +97,13 @@ async fn cancel(
     Ok(Json(rewind))
 }
 
-async fn timers(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Timers>, Failure> {
+async fn timers(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Timers>, Failure> {
     let (account, cell) = home(&api, &account).await?;
     api.cells.of_account(&cell, account, (Method::GET, "timers"), None::<&()>).await.map(Json).map_err(refused)
 }
 
 async fn confirm(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<ConfirmRules>,
 ) -> Result<Json<Timers>, Failure> {

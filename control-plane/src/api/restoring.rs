@@ -1,7 +1,8 @@
 //! Chooses the backup and the cell for a restore or a drill, and records it.
 
-use super::{Api, backups, cells, error::Failure, moving};
+use super::{backups, cells, error::Failure, moving};
 use crate::{
+    context::Context,
     directory::{
         command::{Refusal, backups::BackupCommand},
         read,
@@ -22,7 +23,7 @@ use bulkhead_moves::Presence;
 
 /// # Errors
 /// Says why the account cannot be restored in this way.
-pub async fn begin(api: &Api, id: AccountId, wanted: BeginBackupRestore) -> Result<(), Failure> {
+pub async fn begin(api: &Context, id: AccountId, wanted: BeginBackupRestore) -> Result<(), Failure> {
     api.relies_on_directory().await?;
     let BeginBackupRestore { at, mut what, skip_damaged } = wanted;
     let (archive, known) = (backups::archive(api).await?, check(api, id, &what).await?);
@@ -70,7 +71,7 @@ pub async fn begin(api: &Api, id: AccountId, wanted: BeginBackupRestore) -> Resu
 }
 
 /// The time of the last backup that this fleet has written to its present target.
-async fn last_backup(api: &Api, id: AccountId) -> Result<Option<Timestamp>, Failure> {
+async fn last_backup(api: &Context, id: AccountId) -> Result<Option<Timestamp>, Failure> {
     let view = api.directory.view().await?;
     let (since, record) = (read::backups::plan(&view)?.since, read::backups::backup(&view, id)?);
     Ok(record.and_then(|record| record.backup.last).map(|last| last.at).filter(|at| *at >= since))
@@ -78,7 +79,7 @@ async fn last_backup(api: &Api, id: AccountId) -> Result<Option<Timestamp>, Fail
 
 /// The account, if the restore needs it to exist.
 async fn check(
-    api: &Api,
+    api: &Context,
     id: AccountId,
     what: &Restored,
 ) -> Result<Option<crate::directory::record::Account>, Failure> {
@@ -109,7 +110,7 @@ async fn check(
 
 /// A cell with room for the backup that has nothing of the account, and the last epoch at which it had. A cell that is named may be closed.
 async fn choose(
-    api: &Api,
+    api: &Context,
     (id, point): (AccountId, &BackupPoint),
     named: Option<CellId>,
     regions: &[String],

@@ -3,11 +3,11 @@
 //! The record of the copy is removed last, so that an interrupted call can be repeated.
 
 use super::{
-    Api,
     copies::{self, refused},
     error::Failure,
 };
 use crate::{
+    context::Context,
     directory::{
         caller,
         command::{Command, moves::MoveCommand},
@@ -28,7 +28,7 @@ use bulkhead_moves::{
 use bulkhead_replica::Reader;
 
 /// Has a copy serve a written-off account. Returns `None` for any other account.
-pub(super) async fn run(api: &Api, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
+pub(super) async fn run(api: &Context, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
     let view = api.directory.view().await?;
     let Some(from) = read::written_off(&view, id)?.map(|record| record.cell) else { return Ok(None) };
     let (home, copies) = (read::account(&view, id)?.map(|known| known.cell), read::moves::copies(&view, id)?);
@@ -89,7 +89,7 @@ fn check(view: &dyn Reader, id: AccountId, from: &CellId) -> Result<(), Failure>
     Err(refused(id, why))
 }
 
-async fn activate(api: &Api, link: &Link) -> Result<(), Failure> {
+async fn activate(api: &Context, link: &Link) -> Result<(), Failure> {
     let (id, failed) = (link.account, |why| refused(link.account, why));
     let Presence::Copy { began } = link.status().await.map_err(failed)?.presence else {
         return Err(refused(id, "its copy has changed meanwhile; try again"));
@@ -112,7 +112,7 @@ async fn activate(api: &Api, link: &Link) -> Result<(), Failure> {
     link.activate_outdated(began, epoch, Terms { claims, ..Terms::default() }).await.map(drop).map_err(failed)
 }
 
-async fn adopt(api: &Api, link: &Link) -> Result<(), Failure> {
+async fn adopt(api: &Context, link: &Link) -> Result<(), Failure> {
     let (account, cell) = (link.account, link.cell.clone());
     let held: Holdings = link.call(&Call::Holdings).await.map_err(|why| refused(account, why))?;
     failover_names::adopt(api, &cell, &held).await?;

@@ -3,12 +3,12 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use super::{
-    Api,
     error::Failure,
     extract::Body,
     routes::{Call, Routes},
 };
 use crate::{
+    context::Context,
     directory::{
         command::{Command, rollouts::RolloutCommand},
         format, read,
@@ -82,7 +82,7 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 /// The program of a build, for machines that fetch it.
-pub(super) async fn program(api: &Api, build: &str) -> Result<axum::body::Body, Failure> {
+pub(super) async fn program(api: &Context, build: &str) -> Result<axum::body::Body, Failure> {
     let dir = builds::dir(&Home { dir: api.provisioner.programs.home() }, build).map_err(Failure::invalid)?;
     let program = tokio::fs::File::open(dir.join("bulkhead")).await;
     let program =
@@ -94,7 +94,7 @@ fn builds_of(processes: &[Process]) -> impl Iterator<Item = (&Process, &String)>
     processes.iter().filter_map(|process| Some((process, &process.running.as_ref()?.build)))
 }
 
-async fn status(State(api): State<Api>) -> Result<Json<RolloutStatus>, Failure> {
+async fn status(State(api): State<Context>) -> Result<Json<RolloutStatus>, Failure> {
     let (programs, view) = (&*api.provisioner.programs, api.directory.view().await?);
     let (cells, proofs) = (read::cells(&view)?, read::proofs(&view)?);
     let (processes, mut builds) = (processes(programs, &cells, "")?, BTreeMap::<String, Vec<String>>::new());
@@ -115,14 +115,14 @@ async fn status(State(api): State<Api>) -> Result<Json<RolloutStatus>, Failure> 
     }))
 }
 
-async fn change(State(api): State<Api>, command: RolloutCommand) -> Result<Json<RolloutStatus>, Failure> {
+async fn change(State(api): State<Context>, command: RolloutCommand) -> Result<Json<RolloutStatus>, Failure> {
     api.directory.propose(Command::Rollout(command)).await?;
     api.wake.notify_waiters();
     status(State(api)).await
 }
 
 async fn start(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Body(StartRollout { about, pace, new_cell }): Body<StartRollout>,
 ) -> Result<(StatusCode, Json<RolloutStatus>), Failure> {
     builds::check_name(&about.build).map_err(Failure::invalid)?;
@@ -175,7 +175,7 @@ async fn start(
 }
 
 /// All processes, once a machine of the control plane has reported that it has the build.
-async fn with_build(api: &Api, cells: &[(CellId, Cell)], build: &str) -> Result<Vec<Process>, Failure> {
+async fn with_build(api: &Context, cells: &[(CellId, Cell)], build: &str) -> Result<Vec<Process>, Failure> {
     let (programs, deadline) = (&*api.provisioner.programs, api.env.clock.now() + SILENT_AFTER);
     loop {
         let (has_listened, all) = (programs.has_listened(), processes(programs, cells, build)?);
@@ -201,7 +201,7 @@ fn usual(processes: &[Process]) -> Option<String> {
 ///
 /// # Errors
 /// When the build cannot read what one of them writes, or a cell does not answer.
-async fn has_new_format(api: &Api, about: &About, cells: &[(CellId, Cell)]) -> Result<bool, Failure> {
+async fn has_new_format(api: &Context, about: &About, cells: &[(CellId, Cell)]) -> Result<bool, Failure> {
     let check = |whose: &str, reads: Formats, writes: u8| {
         reads.is_newer_than(writes).map_err(|why| Failure::refused(format!("{whose} {why}")))
     };

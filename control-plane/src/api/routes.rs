@@ -1,8 +1,11 @@
 //! Routes with their description: required role, query, body and response. Every route needs one, so the generated document ([`super::openapi`]) is
 //! complete.
 
-use super::{Api, access};
-use crate::api::access::{Access, Gatekeeper};
+use super::access;
+use crate::{
+    api::access::{Access, Gatekeeper},
+    context::Context,
+};
 use axum::{
     Router,
     handler::Handler,
@@ -103,7 +106,7 @@ impl Call {
 
 /// The routes of the API with their descriptions.
 pub struct Routes {
-    router: Router<Api>,
+    router: Router<Context>,
     gatekeeper: Arc<Gatekeeper>,
     calls: Vec<Call>,
 }
@@ -116,7 +119,7 @@ impl Routes {
     /// Adds a call behind the check of its caller.
     pub fn call<H, T>(mut self, call: Call, handler: H) -> Self
     where
-        H: Handler<T, Api>,
+        H: Handler<T, Context>,
         T: 'static,
     {
         let filter = MethodFilter::try_from(call.method.clone()).expect("the API uses only ordinary methods");
@@ -128,7 +131,7 @@ impl Routes {
     }
 
     /// The router, and the calls in their order of addition.
-    pub fn finish(self) -> (Router<Api>, Vec<Call>) {
+    pub fn finish(self) -> (Router<Context>, Vec<Call>) {
         (self.router, self.calls)
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! Routers ask for the binary form, which is streamed. JSON is for people, and for small tables.
 
-use super::{Api, error::Failure};
+use super::error::Failure;
 use crate::{
+    context::Context,
     directory::{
         command::{Command, RecoveryStep},
         read,
@@ -22,7 +23,7 @@ use http::{HeaderMap, header};
 use serde::Deserialize;
 use std::convert::Infallible;
 
-pub async fn table(State(api): State<Api>, headers: HeaderMap) -> Result<Response, Failure> {
+pub async fn table(State(api): State<Context>, headers: HeaderMap) -> Result<Response, Failure> {
     api.relies_on_routing().await?;
     api.publisher.begin_generation(&api.directory).await?;
     // Refreshed from a linearizable view: a stale node must not send a router an older table.
@@ -50,7 +51,7 @@ pub struct After {
 }
 
 pub async fn changes(
-    State(api): State<Api>,
+    State(api): State<Context>,
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<Changes>, Failure> {
     let Query(After { after }) = query.map_err(Failure::invalid)?;
@@ -65,7 +66,7 @@ pub async fn changes(
 
 /// Raises the version of the table above that of a router that knows a later one, because the router would refuse an older table. A new
 /// generation normally does that; this is for a restore with a clock that is behind, or with a directory format that has no generations.
-async fn catch_up(api: &Api, router: u64) -> Result<(), Failure> {
+async fn catch_up(api: &Context, router: u64) -> Result<(), Failure> {
     let own = read::meta(&api.directory.view().await?)?.routing_version;
     if router <= own {
         return Ok(());

@@ -4,7 +4,7 @@
 
 use crate::{
     certification::gate::tests::{signed, statement},
-    dns::{DnsConfig, PublishedRouter},
+    context::dns::{DnsConfig, PublishedRouter},
     testing::{ADMIN, BLUEPRINT, BUILD, MACHINE, World},
 };
 use bulkhead_model::{

@@ -1,13 +1,13 @@
 //! `/v1/servers`: for the supervisors of machines that Terraform has made.
 
 use super::{
-    Api,
     error::Failure,
     extract::Body,
     rollouts::program,
     routes::{Call, Routes},
 };
 use crate::{
+    context::Context,
     directory::read,
     provision::{
         hosts::wire::{ServerOrders, ServerReport},
@@ -25,18 +25,18 @@ pub fn routes(routes: Routes) -> Routes {
     routes.call(ask.machines().takes::<ServerReport>().answers::<ServerOrders>(), report).call(fetch.machines(), build)
 }
 
-fn supervisors(api: &Api) -> Result<&Supervisors, Failure> {
+fn supervisors(api: &Context) -> Result<&Supervisors, Failure> {
     api.provisioner.supervisors().ok_or_else(|| Failure::not_found("only a fleet that Terraform makes has supervisors"))
 }
 
-async fn report(State(api): State<Api>, Body(report): Body<ServerReport>) -> Result<Json<ServerOrders>, Failure> {
+async fn report(State(api): State<Context>, Body(report): Body<ServerReport>) -> Result<Json<ServerOrders>, Failure> {
     let server = report.server.clone();
     supervisors(&api)?.hear(report);
     let rollout = read::rollout(&api.directory.view().await?)?;
     Ok(Json(rollout.map(|rollout| orders(&server, &rollout)).unwrap_or_default()))
 }
 
-async fn build(State(api): State<Api>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
+async fn build(State(api): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
     supervisors(&api)?;
     program(&api, &build).await
 }

@@ -3,11 +3,11 @@
 //! Values are validated here, against the settings of this build, because the replicas that apply a change may run other builds.
 
 use super::{
-    Api,
     error::Failure,
     extract::{self, Body},
 };
 use crate::{
+    context::Context,
     directory::{
         command::{self, Command},
         read,
@@ -30,18 +30,18 @@ use bulkhead_replica::View;
 use http::StatusCode;
 use serde::Deserialize;
 
-pub async fn list(State(api): State<Api>) -> Result<Json<Vec<Setting>>, Failure> {
+pub async fn list(State(api): State<Context>) -> Result<Json<Vec<Setting>>, Failure> {
     let view = api.directory.view().await?;
     KNOWN.into_iter().map(|setting| one(&api, &view, setting)).collect::<Result<_, _>>().map(Json)
 }
 
-pub async fn show(State(api): State<Api>, Path(name): Path<String>) -> Result<Json<Setting>, Failure> {
+pub async fn show(State(api): State<Context>, Path(name): Path<String>) -> Result<Json<Setting>, Failure> {
     let setting = known(&name)?;
     one(&api, &api.directory.view().await?, setting).map(Json)
 }
 
 pub async fn set(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(name): Path<String>,
     Body(wanted): Body<SetSetting>,
 ) -> Result<(StatusCode, Json<Setting>), Failure> {
@@ -77,7 +77,7 @@ pub async fn set(
 }
 
 pub async fn roll_back(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(name): Path<String>,
     Body(RollBackSetting { expected_version: expected }): Body<RollBackSetting>,
 ) -> Result<Json<Setting>, Failure> {
@@ -88,7 +88,7 @@ pub async fn roll_back(
 }
 
 /// Wakes the reconcilers, and returns the setting.
-async fn done(api: &Api, setting: &settings::Setting) -> Result<Json<Setting>, Failure> {
+async fn done(api: &Context, setting: &settings::Setting) -> Result<Json<Setting>, Failure> {
     api.wake.notify_waiters();
     one(api, &api.directory.view().await?, setting).map(Json)
 }
@@ -100,7 +100,7 @@ fn known(name: &str) -> Result<&'static settings::Setting, Failure> {
     })
 }
 
-fn one(api: &Api, view: &View, setting: &settings::Setting) -> Result<Setting, Failure> {
+fn one(api: &Context, view: &View, setting: &settings::Setting) -> Result<Setting, Failure> {
     let record = read::setting(view, setting.name)?.unwrap_or_default();
     let SettingRecord { version, said, rollout, history, note } = record;
     let next = match &rollout {
@@ -134,7 +134,7 @@ pub struct Asked {
 
 /// Reads this node's own state, which may be stale: callers reject versions older than the one they have.
 pub async fn for_machines(
-    State(api): State<Api>,
+    State(api): State<Context>,
     query: Result<Query<Asked>, QueryRejection>,
 ) -> Result<Json<SettingsFor>, Failure> {
     let Query(Asked { known, cell }) = query.map_err(Failure::invalid)?;

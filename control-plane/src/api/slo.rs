@@ -1,7 +1,8 @@
 //! `/v1/slo`: the error budgets of all cells, or of one account and its cell.
 
-use super::{Api, error::Failure, extract};
+use super::{error::Failure, extract};
 use crate::{
+    context::Context,
     directory::{command::Refusal, read, record::Cell, rules::cell},
     domain::slo::window_start,
 };
@@ -19,7 +20,7 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Reader, StoreError};
 
-pub(super) async fn of_fleet(State(api): State<Api>) -> Result<Json<SloReport>, Failure> {
+pub(super) async fn of_fleet(State(api): State<Context>) -> Result<Json<SloReport>, Failure> {
     let (view, now) = (api.directory.view().await?, api.env.clock.wall());
     let routed = read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state));
     let cells = routed.map(|(id, record)| of_cell(&view, &id, &record, now)).collect::<Result<_, _>>()?;
@@ -27,7 +28,7 @@ pub(super) async fn of_fleet(State(api): State<Api>) -> Result<Json<SloReport>, 
 }
 
 pub(super) async fn of_account(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
 ) -> Result<Json<SloReport>, Failure> {
     let (id, view, now) = (extract::id::<AccountId>(&account)?, api.directory.view().await?, api.env.clock.wall());

@@ -1,13 +1,14 @@
 //! `/v1/standbys` and failovers: recorded here, and carried out by [`crate::reconcile::moves`].
 
 use super::{
-    Api, copies,
+    copies,
     error::Failure,
     extract::{self, Body},
     moves, moving, revival,
     routes::{Call, Routes},
 };
 use crate::{
+    context::Context,
     directory::{
         command::{Command, Refusal, standbys::StandbyCommand},
         read,
@@ -56,7 +57,7 @@ pub fn routes(routes: Routes) -> Routes {
         .call(unsent.admin().query("page", "of the changes, from 0 on").answers::<Failover>(), last_failover)
 }
 
-async fn propose(api: &Api, command: StandbyCommand) -> Result<(), Failure> {
+async fn propose(api: &Context, command: StandbyCommand) -> Result<(), Failure> {
     api.directory.propose(Command::Standby(command)).await?;
     api.wake.notify_waiters();
     Ok(())
@@ -66,12 +67,12 @@ fn known(view: &dyn Reader, id: AccountId) -> Result<Account, Failure> {
     Ok(read::account(view, id)?.ok_or(Refusal::NoSuchAccount(id))?)
 }
 
-fn region_of(api: &Api, view: &dyn Reader, cell: &CellId) -> Result<String, StoreError> {
+fn region_of(api: &Context, view: &dyn Reader, cell: &CellId) -> Result<String, StoreError> {
     Ok(read::cell(view, cell)?.map(|record| record.region(api.provisioner.region()).to_owned()).unwrap_or_default())
 }
 
 async fn set_regions(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(mut wanted): Body<SetRegions>,
 ) -> Result<Json<SetRegions>, Failure> {
@@ -108,7 +109,7 @@ async fn set_regions(
 }
 
 async fn add(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<AddStandby>,
 ) -> Result<Json<Vec<Standby>>, Failure> {
@@ -159,17 +160,20 @@ async fn add(
     of_account(State(api), Path(account)).await
 }
 
-async fn remove(State(api): State<Api>, Path((account, cell)): Path<(String, String)>) -> Result<StatusCode, Failure> {
+async fn remove(
+    State(api): State<Context>,
+    Path((account, cell)): Path<(String, String)>,
+) -> Result<StatusCode, Failure> {
     propose(&api, StandbyCommand::RemoveStandby { account: extract::id(&account)?, cell: extract::id(&cell)? }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn list(State(api): State<Api>) -> Result<Json<Vec<Standby>>, Failure> {
+async fn list(State(api): State<Context>) -> Result<Json<Vec<Standby>>, Failure> {
     let copies = read::moves::all_copies(&api.directory.view().await?)?;
     shown(&api, copies).await.map(Json)
 }
 
-async fn of_account(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Vec<Standby>>, Failure> {
+async fn of_account(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<Standby>>, Failure> {
     let (id, view) = (extract::id(&account)?, api.directory.view().await?);
     known(&view, id)?;
     let copies = read::moves::copies(&view, id)?.into_iter().map(|(cell, copy)| ((id, cell), copy)).collect();
@@ -178,7 +182,7 @@ async fn of_account(State(api): State<Api>, Path(account): Path<String>) -> Resu
 }
 
 /// The standbys among these copies. Their lags are asked of both cells, as far as time allows.
-async fn shown(api: &Api, copies: Vec<(read::moves::CopyId, CopyRecord)>) -> Result<Vec<Standby>, Failure> {
+async fn shown(api: &Context, copies: Vec<(read::moves::CopyId, CopyRecord)>) -> Result<Vec<Standby>, Failure> {
     let (view, mut all) = (api.directory.local_view(), Vec::new());
     for ((account_id, cell), copy) in copies.into_iter().filter(|(_, copy)| copy.standby.is_some()) {
         let state = match copy.phase() {
@@ -207,7 +211,7 @@ async fn shown(api: &Api, copies: Vec<(read::moves::CopyId, CopyRecord)>) -> Res
 }
 
 /// `None` if it is not known.
-async fn lag(api: &Api, one: &Standby) -> Option<Lag> {
+async fn lag(api: &Context, one: &Standby) -> Option<Lag> {
     let home = one.home.as_ref().filter(|_| one.state == StandbyState::Following)?;
     if [home, &one.cell].iter().any(|cell| api.watch.outage(cell).is_some()) {
         return None;
@@ -217,7 +221,7 @@ async fn lag(api: &Api, one: &Standby) -> Option<Lag> {
 }
 
 async fn fail_over(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<BeginFailover>,
 ) -> Result<Json<AccountMove>, Failure> {
@@ -270,7 +274,7 @@ async fn fail_over(
 }
 
 /// Whether the account's cell is down. Refuses if that is not known.
-async fn is_lost(api: &Api, home: &CellId, id: AccountId) -> Result<bool, Failure> {
+async fn is_lost(api: &Context, home: &CellId, id: AccountId) -> Result<bool, Failure> {
     let ask = || moving::status(api, home, id);
     is_down(&api.env.clock, || api.watch.down_for(home), ask).await.map_err(|why| {
         let why = format!(
@@ -305,7 +309,7 @@ struct Page {
 }
 
 async fn last_failover(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     query: Result<Query<Page>, QueryRejection>,
 ) -> Result<Json<Failover>, Failure> {

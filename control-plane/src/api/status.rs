@@ -1,12 +1,15 @@
 //! `/v1/status`: the control plane as this node sees it.
 
-use super::{Api, error::Failure};
-use crate::directory::{DirectoryError, read, rules::cell};
+use super::error::Failure;
+use crate::{
+    context::Context,
+    directory::{DirectoryError, read, rules::cell},
+};
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::{Process, Status};
 use bulkhead_service::build;
 
-pub async fn show(State(api): State<Api>) -> Result<Json<Status>, Failure> {
+pub async fn show(State(api): State<Context>) -> Result<Json<Status>, Failure> {
     let view = api.directory.local_view();
     let meta = read::meta(&view).map_err(DirectoryError::from)?;
     let replica = api.directory.replica();

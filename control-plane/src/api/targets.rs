@@ -1,11 +1,14 @@
 //! `/v1/targets`: where every process of the fleet has its metrics, in the form of Prometheus' HTTP service discovery.
 
-use super::{Api, error::Failure};
-use crate::directory::{read, rules::cell};
+use super::error::Failure;
+use crate::{
+    context::Context,
+    directory::{read, rules::cell},
+};
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::{MetricsTarget, Process};
 
-pub async fn list(State(api): State<Api>) -> Result<Json<Vec<MetricsTarget>>, Failure> {
+pub async fn list(State(api): State<Context>) -> Result<Json<Vec<MetricsTarget>>, Failure> {
     let target = |address: std::net::SocketAddr, labels: &[(&str, String)]| MetricsTarget {
         targets: vec![address.to_string()],
         labels: labels.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),

@@ -1,12 +1,12 @@
 //! `/v1/tokens`: the admin token of the configuration, and further ones. Only their digests are stored.
 
 use super::{
-    Api,
     access::{FIRST_TOKEN, digest},
     error::Failure,
     extract::Body,
 };
 use crate::{
+    context::Context,
     directory::{command::Command, read},
     secrets,
 };
@@ -21,7 +21,7 @@ use bulkhead_model::{
 use http::StatusCode;
 
 pub async fn create(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Body(wanted): Body<CreateToken>,
 ) -> Result<(StatusCode, Json<CreatedToken>), Failure> {
     // A token's name is a label, like a cell's.
@@ -45,7 +45,7 @@ pub struct FirstToken {
 }
 
 pub async fn list(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Extension(first): Extension<FirstToken>,
 ) -> Result<Json<Vec<Token>>, Failure> {
     let view = api.directory.view().await?;
@@ -60,7 +60,7 @@ pub async fn list(
 }
 
 pub async fn revoke(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Extension(first): Extension<FirstToken>,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Failure> {

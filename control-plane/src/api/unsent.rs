@@ -1,12 +1,12 @@
 //! `/v1/accounts/{account}/unsent`: the versions that failovers left behind, which the account's cell keeps.
 
 use super::{
-    Api,
     error::Failure,
     extract::{self, Body},
     routes::{Call, Routes},
 };
 use crate::{
+    context::Context,
     directory::{command::Refusal, read, record::moves::Phase},
     limits::standbys::ABANDONED_MAX,
     reconcile::deposed::Known,
@@ -49,11 +49,11 @@ fn failed(failure: call::Failure) -> Failure {
     }
 }
 
-async fn link(api: &Api, cell: &CellId, account: AccountId) -> Result<Link, Failure> {
+async fn link(api: &Context, cell: &CellId, account: AccountId) -> Result<Link, Failure> {
     api.cells.link(cell, account).await?.ok_or_else(|| Failure::unavailable(format!("cell {cell} is out of service")))
 }
 
-async fn home(api: &Api, account: AccountId) -> Result<Link, Failure> {
+async fn home(api: &Context, account: AccountId) -> Result<Link, Failure> {
     let known = read::account(&api.directory.view().await?, account)?.ok_or(Refusal::NoSuchAccount(account))?;
     link(api, &known.cell, account).await
 }
@@ -64,12 +64,12 @@ fn awaited(view: &dyn Reader, account: AccountId) -> Result<Vec<AwaitedCell>, St
     Ok(deposed.map(|(cell, copy)| AwaitedCell { cell, why: copy.trouble }).collect())
 }
 
-async fn page(api: &Api, account: AccountId, after: String) -> Result<(Vec<KeptVersion>, bool), Failure> {
+async fn page(api: &Context, account: AccountId, after: String) -> Result<(Vec<KeptVersion>, bool), Failure> {
     home(api, account).await?.call(&rescue::Call::List { after }.into()).await.map_err(failed)
 }
 
 async fn list(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(ListKept { after }): Body<ListKept>,
 ) -> Result<Json<KeptVersions>, Failure> {
@@ -81,7 +81,7 @@ async fn list(
 }
 
 async fn download(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(ReadKept { id, offset }): Body<ReadKept>,
 ) -> Result<Json<KeptBytes>, Failure> {
@@ -97,7 +97,7 @@ async fn download(
 }
 
 async fn merge(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Body(MergeKept { id, allow_sse_s3 }): Body<MergeKept>,
 ) -> Result<Json<KeptMerged>, Failure> {
@@ -109,7 +109,7 @@ async fn merge(
     }
 }
 
-async fn abandon(State(api): State<Api>, Path(account): Path<String>) -> Result<Json<Abandoned>, Failure> {
+async fn abandon(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Abandoned>, Failure> {
     api.relies_on_directory().await?;
     let home = home(&api, extract::id(&account)?).await?;
     let (account, mut versions) = (home.account, Vec::new());
@@ -142,7 +142,7 @@ async fn abandon(State(api): State<Api>, Path(account): Path<String>) -> Result<
 }
 
 /// Refuses to delete an account that has no buckets, but kept versions. Its cell would refuse only after the directory has begun.
-pub(super) async fn check_none_kept(api: &Api, account: AccountId) -> Result<(), Failure> {
+pub(super) async fn check_none_kept(api: &Context, account: AccountId) -> Result<(), Failure> {
     let has_failed_over = !read::moves::failovers(&api.directory.view().await?, account)?.is_empty();
     // If the cell does not answer now, its own refusal protects the versions.
     if has_failed_over && page(api, account, String::new()).await.is_ok_and(|(kept, _)| !kept.is_empty()) {

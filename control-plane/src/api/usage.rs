@@ -1,7 +1,8 @@
 //! What accounts have used, by hours, days and months.
 
-use super::{Api, error::Failure, extract};
+use super::{error::Failure, extract};
 use crate::{
+    context::Context,
     directory::{DirectoryError, command::Refusal, read},
     domain::periods,
 };
@@ -40,7 +41,7 @@ impl Wanted {
 }
 
 pub async fn of_account(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(account): Path<String>,
     Query(wanted): Query<Wanted>,
 ) -> Result<Json<UsageReport>, Failure> {
@@ -54,7 +55,7 @@ pub async fn of_account(
 
 /// Accounts of a cell in the order of their ids, some at a time.
 pub async fn of_cell(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(cell): Path<String>,
     Query(wanted): Query<Wanted>,
 ) -> Result<Json<UsageReport>, Failure> {

@@ -1,8 +1,9 @@
 //! `/v1/cells/{cell}/write-off`: gives up a cell whose data is lost. [`crate::reconcile::write_off`] does the work.
 
-use super::{Api, accounts::After, error::Failure, extract, operations};
+use super::{accounts::After, error::Failure, extract, operations};
 use crate::{
     cell_client::CellError,
+    context::Context,
     directory::{
         command::{Command, Refusal},
         read, record,
@@ -29,14 +30,17 @@ use http::{Method, StatusCode};
 use std::cmp::Reverse;
 
 /// What would be given up.
-pub async fn at_stake(State(api): State<Api>, Path(cell): Path<String>) -> Result<Json<AtStake>, Failure> {
+pub async fn at_stake(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<AtStake>, Failure> {
     let id: CellId = extract::id(&cell)?;
     let record = known(&api, &id).await?;
     look(&api, id, &record).await.map(Json)
 }
 
 /// Writes the cell off, unless one of its nodes still has data.
-pub async fn begin(State(api): State<Api>, Path(cell): Path<String>) -> Result<(StatusCode, Json<Operation>), Failure> {
+pub async fn begin(
+    State(api): State<Context>,
+    Path(cell): Path<String>,
+) -> Result<(StatusCode, Json<Operation>), Failure> {
     let id: CellId = extract::id(&cell)?;
     api.relies_on_routing().await?;
     let record = known(&api, &id).await?;
@@ -52,7 +56,7 @@ pub async fn begin(State(api): State<Api>, Path(cell): Path<String>) -> Result<(
 
 /// The accounts that were written off with a cell.
 pub async fn list(
-    State(api): State<Api>,
+    State(api): State<Context>,
     Path(cell): Path<String>,
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<Vec<WrittenOffAccount>>, Failure> {
@@ -70,12 +74,12 @@ pub async fn list(
     Ok(Json(found.into_iter().map(shown).collect()))
 }
 
-async fn known(api: &Api, id: &CellId) -> Result<record::Cell, Failure> {
+async fn known(api: &Context, id: &CellId) -> Result<record::Cell, Failure> {
     let record = read::cell(&api.directory.view().await?, id)?;
     Ok(record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?)
 }
 
-async fn look(api: &Api, cell: CellId, record: &record::Cell) -> Result<AtStake, Failure> {
+async fn look(api: &Context, cell: CellId, record: &record::Cell) -> Result<AtStake, Failure> {
     // The new node of a replacement may have copied the data already.
     let joining = record.replacement.iter().filter_map(|replacement| replacement.planned.as_ref());
     let nodes = record.nodes.iter().chain(joining).filter(|_| cell::may_be_written_off(&record.state));
@@ -111,7 +115,7 @@ async fn look(api: &Api, cell: CellId, record: &record::Cell) -> Result<AtStake,
 }
 
 /// Why a node speaks against writing off its cell; `None` if it does not answer, or restarted with an empty disk.
-async fn why_alive(api: &Api, id: &CellId, node: &CellNode) -> Option<String> {
+async fn why_alive(api: &Context, id: &CellId, node: &CellNode) -> Option<String> {
     let number = node.node;
     let stop = api.provisioner.local().map(|_| format!(" (`bulkhead node stop {}`)", Local::process_name(id, number)));
     let stop = format!("stop it to give its data up{}", stop.unwrap_or_default());
@@ -127,7 +131,7 @@ async fn why_alive(api: &Api, id: &CellId, node: &CellNode) -> Option<String> {
     }
 }
 
-async fn is_silent(api: &Api, node: &CellNode) -> bool {
+async fn is_silent(api: &Context, node: &CellNode) -> bool {
     let client = api.cells.s3_client();
     let asked = client.json::<(), ()>(Method::GET, node.admin, "/livez", None, CELL_CALL_DEADLINE).await;
     match asked {

@@ -3,10 +3,12 @@
 //! Both tests are anytime-valid: they may be looked at after every request, and a harmless build is still stopped only with the stated chance. Each
 //! computes evidence (an e-value), which is 1 without data, and stops the build when it reaches 1 / that chance.
 
-use super::waves::failing;
-use crate::limits::rollouts::{
-    FALSE_ALARMS_BY_ERRORS, FALSE_ALARMS_BY_LATENCY, PAIRS_PER_LOOK_MAX, SLOWER_BY, SLOWER_TIMES, SUSPICIOUS_EVIDENCE,
-    SUSPICIOUS_REQUESTS_TIMES,
+use crate::{
+    context::observation::failing,
+    limits::rollouts::{
+        FALSE_ALARMS_BY_ERRORS, FALSE_ALARMS_BY_LATENCY, PAIRS_PER_LOOK_MAX, SLOWER_BY, SLOWER_TIMES,
+        SUSPICIOUS_EVIDENCE, SUSPICIOUS_REQUESTS_TIMES,
+    },
 };
 use bulkhead_model::comparison::{BUCKETS, Kind, Tally, bucket_end};
 

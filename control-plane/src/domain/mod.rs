@@ -9,7 +9,6 @@ pub mod fit;
 pub mod headroom;
 pub mod health;
 pub mod moves;
-pub mod outage;
 pub mod periods;
 pub mod placement;
 pub mod protection;

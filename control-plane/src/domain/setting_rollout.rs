@@ -6,7 +6,8 @@
 //! ```
 //! Until its end, a rollout overlays the configured values, so rolling it back is one step at any point.
 
-use super::waves::{self, Look};
+use super::waves;
+use crate::context::observation::CellHealth;
 use bulkhead_model::{
     CellId, Timestamp,
     api::control_plane::{ConfiguredValues, Rollout, Target},
@@ -40,7 +41,7 @@ pub enum Next {
 }
 
 /// Decides the next step of a rollout.
-pub fn next(rollout: &Rollout, now: Timestamp, look: impl Fn(&CellId) -> Look) -> Next {
+pub fn next(rollout: &Rollout, now: Timestamp, look: impl Fn(&CellId) -> CellHealth) -> Next {
     let Rollout { reached, left, target, .. } = rollout;
     if let Some(why) = reached.iter().find_map(|reached| look(&reached.cell).harm(&reached.cell, reached.ready)) {
         return Next::Back { why };
@@ -51,15 +52,17 @@ pub fn next(rollout: &Rollout, now: Timestamp, look: impl Fn(&CellId) -> Look) -
         if now < rollout.since.plus(Duration::from_secs(rollout.bake_seconds)) {
             return Next::Bake;
         }
-        if let Some(unseen) = reached.iter().find(|reached| look(&reached.cell) == Look::Unknown) {
+        if let Some(unseen) = reached.iter().find(|reached| look(&reached.cell) == CellHealth::Unknown) {
             return Next::Unseen { cell: unseen.cell.clone() };
         }
     }
     let Some(cell) = rollout.left.first().cloned() else { return Next::Finish };
     match look(&cell) {
-        Look::Gone => Next::Skip { cell },
-        Look::Ready(ready) if ready > 0 => Next::Step { cell, ready },
-        Look::Ready(_) | Look::Failing { .. } | Look::Unknown | Look::Silent => Next::Unseen { cell },
+        CellHealth::Gone => Next::Skip { cell },
+        CellHealth::Ready(ready) if ready > 0 => Next::Step { cell, ready },
+        CellHealth::Ready(_) | CellHealth::Failing { .. } | CellHealth::Unknown | CellHealth::Silent => {
+            Next::Unseen { cell }
+        }
     }
 }
 
@@ -141,14 +144,14 @@ mod tests {
 
     #[test]
     fn a_rollout_goes_on_after_the_bake_and_back_when_a_cell_that_has_it_is_less_well() {
-        use Look::{Failing, Gone, Ready, Silent, Unknown};
+        use CellHealth::{Failing, Gone, Ready, Silent, Unknown};
         let back = |why: &str| Next::Back { why: why.into() };
         let (step, unseen) =
             (|name| Next::Step { cell: cell(name), ready: 3 }, |name| Next::Unseen { cell: cell(name) });
         let fewer = || back("cell c1 has 2 nodes ready, and had 3 before it");
         let silent = || back("no node of cell c1 answers");
         let failing = Failing { failed: 12, of: 900 };
-        type Row<'a> = (&'a [(&'a str, u64)], &'a [&'a str], u64, [Look; 2], Next);
+        type Row<'a> = (&'a [(&'a str, u64)], &'a [&'a str], u64, [CellHealth; 2], Next);
         let table: [Row<'_>; 19] = [
             (&[], &["c1", "c2"], 0, [Ready(3), Ready(3)], step("c1")),
             (&[], &["c1"], 0, [Ready(0), Ready(3)], unseen("c1")),
@@ -186,7 +189,7 @@ mod tests {
             let bakes = |count: &usize| {
                 let reached: Vec<_> = names[..*count].iter().map(|name| (name.as_str(), 3)).collect();
                 let left: Vec<_> = names[*count..].iter().map(String::as_str).collect();
-                next(&rollout(target.clone(), &reached, &left), BEGAN, |_| Look::Ready(3)) == Next::Bake
+                next(&rollout(target.clone(), &reached, &left), BEGAN, |_| CellHealth::Ready(3)) == Next::Bake
             };
             (0..=names.len()).filter(bakes).collect::<Vec<_>>()
         };

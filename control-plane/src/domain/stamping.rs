@@ -1,20 +1,12 @@
 //! The next step for a cell that is being stamped or removed. Pure.
 
-use crate::{directory::rules::cell, limits::CERTIFICATION_DEADLINE};
+use crate::{
+    context::observation::{NodesSeen, one_build},
+    directory::rules::cell,
+    limits::CERTIFICATION_DEADLINE,
+};
 use bulkhead_model::{CellId, api::control_plane::CellState};
 use std::time::Duration;
-
-/// The answer of one node.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Seen {
-    Silent(String),
-    /// A process of another cell or node answers at the address.
-    Stranger(String),
-    WaitsFor(Vec<String>),
-    Ready {
-        build: String,
-    },
-}
 
 /// State of a cell's certification.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,7 +48,7 @@ pub enum Step {
 pub struct Facts<'a> {
     pub state: &'a CellState,
     /// The answers of its nodes, in order.
-    pub seen: &'a [Seen],
+    pub seen: &'a [NodesSeen],
     pub trial: Trial,
     /// Time since the cell entered its state, or since this process took over.
     pub age: Duration,
@@ -68,12 +60,12 @@ pub struct Facts<'a> {
 pub fn decide(facts: &Facts<'_>) -> Step {
     let Facts { state, seen, age, patience, .. } = facts;
     if cell::is_being_stamped(state)
-        && let Some(Seen::Stranger(who)) = seen.iter().find(|seen| matches!(seen, Seen::Stranger(_)))
+        && let Some(NodesSeen::Stranger(who)) = seen.iter().find(|seen| matches!(seen, NodesSeen::Stranger(_)))
     {
         return fail(who.clone());
     }
-    let answers = seen.iter().all(|seen| !matches!(seen, Seen::Silent(_)));
-    let ready = seen.iter().all(|seen| matches!(seen, Seen::Ready { .. }));
+    let answers = seen.iter().all(|seen| !matches!(seen, NodesSeen::Silent(_)));
+    let ready = seen.iter().all(|seen| matches!(seen, NodesSeen::Ready { .. }));
     let late = age > patience;
     match state {
         CellState::Requested => Step::Move(CellState::Provisioning),
@@ -117,28 +109,10 @@ fn certifying(facts: &Facts<'_>, ready: bool) -> Step {
     }
 }
 
-fn with_build(seen: &[Seen], step: impl FnOnce(String) -> Step) -> Step {
+fn with_build(seen: &[NodesSeen], step: impl FnOnce(String) -> Step) -> Step {
     match one_build(seen) {
         Ok(build) => step(build),
         Err(builds) => fail(format!("its nodes are of different builds: {builds}")),
-    }
-}
-
-/// The build that all ready nodes run.
-///
-/// # Errors
-/// The different builds, or nothing when no node is ready.
-pub fn one_build(seen: &[Seen]) -> Result<String, String> {
-    let builds: std::collections::BTreeSet<&str> = seen
-        .iter()
-        .filter_map(|seen| match seen {
-            Seen::Ready { build } => Some(build.as_str()),
-            Seen::Silent(_) | Seen::Stranger(_) | Seen::WaitsFor(_) => None,
-        })
-        .collect();
-    match builds.iter().collect::<Vec<_>>()[..] {
-        [build] => Ok((*build).to_owned()),
-        _ => Err(builds.into_iter().collect::<Vec<_>>().join(", ")),
     }
 }
 
@@ -147,12 +121,12 @@ fn fail(why: String) -> Step {
 }
 
 /// The reason of each node that is not ready.
-pub fn summary(seen: &[Seen]) -> String {
-    let one = |(index, seen): (usize, &Seen)| match seen {
-        Seen::Silent(why) => Some(format!("node {} does not answer ({why})", index + 1)),
-        Seen::Stranger(who) => Some(who.clone()),
-        Seen::WaitsFor(what) => Some(format!("node {} waits for {}", index + 1, what.join(", "))),
-        Seen::Ready { .. } => None,
+pub fn summary(seen: &[NodesSeen]) -> String {
+    let one = |(index, seen): (usize, &NodesSeen)| match seen {
+        NodesSeen::Silent(why) => Some(format!("node {} does not answer ({why})", index + 1)),
+        NodesSeen::Stranger(who) => Some(who.clone()),
+        NodesSeen::WaitsFor(what) => Some(format!("node {} waits for {}", index + 1, what.join(", "))),
+        NodesSeen::Ready { .. } => None,
     };
     seen.iter().enumerate().filter_map(one).collect::<Vec<_>>().join("; ")
 }
@@ -164,26 +138,26 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn silent() -> Seen {
-        Seen::Silent("refused".into())
+    fn silent() -> NodesSeen {
+        NodesSeen::Silent("refused".into())
     }
 
-    fn waits() -> Seen {
-        Seen::WaitsFor(vec!["a leader".into()])
+    fn waits() -> NodesSeen {
+        NodesSeen::WaitsFor(vec!["a leader".into()])
     }
 
-    fn ready() -> Seen {
-        Seen::Ready { build: "1".into() }
+    fn ready() -> NodesSeen {
+        NodesSeen::Ready { build: "1".into() }
     }
 
-    fn step(state: &CellState, seen: &[Seen], trial: Trial, age: Duration) -> Step {
+    fn step(state: &CellState, seen: &[NodesSeen], trial: Trial, age: Duration) -> Step {
         decide(&Facts { state, seen, trial, age, patience: CELL_STEP_DEADLINE })
     }
 
     #[test]
     fn a_cell_moves_on_only_when_all_its_nodes_do() {
         let (young, old) = (SECOND, CELL_STEP_DEADLINE + SECOND);
-        let wait = |seen: &[Seen]| Step::Wait(summary(seen));
+        let wait = |seen: &[NodesSeen]| Step::Wait(summary(seen));
         let table = [
             (CellState::Requested, vec![], young, Step::Move(CellState::Provisioning)),
             (CellState::Provisioning, vec![ready(), silent()], young, wait(&[ready(), silent()])),
@@ -203,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_cell_that_takes_too_long_fails_with_the_cause() {
-        let seen = [ready(), Seen::Silent("connection refused".into())];
+        let seen = [ready(), NodesSeen::Silent("connection refused".into())];
         let why = "not done after 90 s: node 2 does not answer (connection refused)".into();
         let late = step(&CellState::Provisioning, &seen, Trial::NotBegun, CELL_STEP_DEADLINE + SECOND);
         assert_eq!(late, Step::Move(CellState::Failed { why }));
@@ -211,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_stranger_at_a_nodes_address_fails_the_cell_at_once() {
-        let seen = [Seen::Stranger("node 1 of cell c9 answers".into())];
+        let seen = [NodesSeen::Stranger("node 1 of cell c9 answers".into())];
         let failed = Step::Move(CellState::Failed { why: "node 1 of cell c9 answers".into() });
         for state in [CellState::Provisioning, CellState::Forming, CellState::Certifying] {
             assert_eq!(step(&state, &seen, Trial::Running, Duration::ZERO), failed);
@@ -221,7 +195,7 @@ mod tests {
     #[test]
     fn a_cell_is_judged_once_its_certification_has_ended_and_its_nodes_are_back_and_alike() {
         let (state, document) = (CellState::Certifying, || Trial::Document("d".into()));
-        let other = Seen::Ready { build: "2".into() };
+        let other = NodesSeen::Ready { build: "2".into() };
         let failed = |why: &str| Step::Move(CellState::Failed { why: why.into() });
         let judge = Step::Judge { document: "d".into(), build: "1".into() };
         let table = [

@@ -2,9 +2,9 @@
 //!
 //! An interrupted creation is undone: its secret was only in the memory of a process that has ended, so nobody has it.
 
-use super::LeaderSchedule;
 use crate::{
     cell_client::{CellError, Cells},
+    context::leader::LeaderSchedule,
     directory::{
         Directory, DirectoryError,
         command::Command,

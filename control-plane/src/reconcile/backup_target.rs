@@ -2,8 +2,8 @@
 
 use super::backups::propose;
 use crate::{
-    api::Api,
     backups::{Archive, BackupError, Note},
+    context::Context,
     directory::{command::backups::BackupCommand, read},
 };
 use bulkhead_model::{AccountId, Epoch, FleetId};
@@ -22,7 +22,7 @@ pub fn fleet(view: &dyn Reader) -> Result<FleetId, BackupError> {
 ///
 /// # Errors
 /// [`BackupError::ReadOnly`] if the target belongs to another fleet.
-pub async fn claim(api: &Api, archive: &mut Archive) -> Result<(), BackupError> {
+pub async fn claim(api: &Context, archive: &mut Archive) -> Result<(), BackupError> {
     let view = api.directory.view().await?;
     let (fleet, since) = (fleet(&view)?, read::backups::plan(&view)?.since);
     drop(view);
@@ -35,7 +35,7 @@ pub async fn claim(api: &Api, archive: &mut Archive) -> Result<(), BackupError> 
 
 /// Marks a chain as damaged, and has a full backup made. Does nothing in the target of another fleet.
 pub(super) async fn end_chain(
-    api: &Api,
+    api: &Context,
     archive: &mut Archive,
     account: AccountId,
     chain: &str,
@@ -52,7 +52,7 @@ pub(super) async fn end_chain(
 ///
 /// # Errors
 /// When the directory cannot be read or changed.
-pub async fn back_up_now(api: &Api, account: AccountId) -> Result<(), BackupError> {
+pub async fn back_up_now(api: &Context, account: AccountId) -> Result<(), BackupError> {
     let view = api.directory.view().await?;
     let is_backed_up = read::backups::backup(&view, account)?.is_some_and(|record| !record.is_stopped)
         && read::account(&view, account)?.is_some();
@@ -69,7 +69,7 @@ pub(super) struct Purges(Mutex<BTreeSet<(AccountId, Epoch)>>);
 
 impl Purges {
     /// Copies the tombstones of accounts to their backups, so that a fleet that is rebuilt from the target alone does not revive them.
-    pub(super) async fn record(&self, api: &Api) -> Result<(), BackupError> {
+    pub(super) async fn record(&self, api: &Context) -> Result<(), BackupError> {
         let Some(target) = read::backups::plan(&api.directory.local_view())?.target else { return Ok(()) };
         let mut archive = Archive::open(target, &api.env).await?;
         match claim(api, &mut archive).await {

@@ -2,13 +2,14 @@
 //!
 //! Nothing here is needed after a crash: the target knows how far a backup is, and a cell how far a restore.
 
-use super::{LeaderSchedule, backup_target, moves::pace, restores};
+use super::{backup_target, moves::pace, restores};
 use crate::{
-    api::{Api, backups::start, restoring},
+    api::{backups::start, restoring},
     backups::{
         Archive, BackupError, days,
         writer::{self, Source},
     },
+    context::{Context, leader::LeaderSchedule},
     directory::{
         DirectoryError,
         command::{Command, backups::BackupCommand},
@@ -45,12 +46,12 @@ enum Work {
     Purges,
 }
 
-pub async fn propose(api: &Api, command: BackupCommand) -> Result<(), DirectoryError> {
+pub async fn propose(api: &Context, command: BackupCommand) -> Result<(), DirectoryError> {
     api.directory.propose(Command::Backup(Box::new(command))).await.map(drop)
 }
 
 /// Works until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Api) {
+pub async fn run(mut schedule: LeaderSchedule, api: Context) {
     let stopping = api.env.tasks.stopping();
     while schedule.next().await.is_some() {
         let is_used = read::backups::plan(&api.directory.local_view()).map_or(true, |plan| plan.target.is_some());
@@ -60,7 +61,7 @@ pub async fn run(mut schedule: LeaderSchedule, api: Api) {
     }
 }
 
-async fn work(api: &Api) -> Result<(), DirectoryError> {
+async fn work(api: &Context) -> Result<(), DirectoryError> {
     let purges = &backup_target::Purges::default();
     let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
     let (mut due, mut looked) = (VecDeque::new(), None);
@@ -99,7 +100,7 @@ async fn work(api: &Api) -> Result<(), DirectoryError> {
 }
 
 /// The work for which there is room. An account that is due while its last backup runs stays in the queue.
-fn next(api: &Api, begun: &BTreeSet<Work>, due: &mut VecDeque<AccountId>) -> Result<Vec<Work>, DirectoryError> {
+fn next(api: &Context, begun: &BTreeSet<Work>, due: &mut VecDeque<AccountId>) -> Result<Vec<Work>, DirectoryError> {
     let room = |most: usize, is_such: fn(&&Work) -> bool| most.saturating_sub(begun.iter().filter(is_such).count());
     let mut next: Vec<_> = [Work::Upkeep].into_iter().filter(|work| !begun.contains(work)).collect();
     for _ in 0..room(BACKUPS_AT_ONCE, |work| matches!(work, Work::Backup(_))) {
@@ -131,7 +132,7 @@ fn is_due(plan: &BackupPlan, BackupRecord { backup, is_stopped }: &BackupRecord,
     *is_stopped || is_elsewhere || backup.due <= now
 }
 
-async fn back_up(api: &Api, account: AccountId) -> Result<(), BackupError> {
+async fn back_up(api: &Context, account: AccountId) -> Result<(), BackupError> {
     let view = api.directory.view().await?;
     let (plan, record, known) =
         (read::backups::plan(&view)?, read::backups::backup(&view, account)?, read::account(&view, account)?);
@@ -177,7 +178,7 @@ async fn back_up(api: &Api, account: AccountId) -> Result<(), BackupError> {
     Ok(propose(api, BackupCommand::NoteBackup { account, seen: record.backup.due, ended, next }).await?)
 }
 
-async fn make(api: &Api, target: BackupTarget, source: &Source) -> Result<BackupPoint, BackupError> {
+async fn make(api: &Context, target: BackupTarget, source: &Source) -> Result<BackupPoint, BackupError> {
     let (account, regions) = (source.link.account, &source.regions);
     if let Some(region) = target.region.as_ref().filter(|region| !regions.contains(region)) {
         let all = regions.iter().chain([region]).cloned().collect::<Vec<_>>().join(" ");
@@ -198,7 +199,7 @@ async fn make(api: &Api, target: BackupTarget, source: &Source) -> Result<Backup
     Ok(point)
 }
 
-async fn upkeep(api: &Api) -> Result<(), BackupError> {
+async fn upkeep(api: &Context) -> Result<(), BackupError> {
     tokio::time::sleep(DUE_LOOK).await;
     let (view, now) = (api.directory.local_view(), api.env.clock.wall());
     let (plan, all, mut new) = (read::backups::plan(&view)?, read::backups::all(&view)?, Vec::new());

@@ -3,8 +3,8 @@
 
 use super::known_answers::Load;
 use crate::{
-    api::Api,
     cell_client::CellError,
+    context::Context,
     directory::record::rollout::{BuildRollout, Wave},
     domain::comparison::{Comparison, Verdict},
     limits::CELL_CALL_DEADLINE,
@@ -61,7 +61,7 @@ impl Bake {
     /// When the cell does not give the key of its probes.
     pub async fn look(
         &mut self,
-        api: &Api,
+        api: &Context,
         rollout: &BuildRollout,
         processes: &[Process],
         cell: Option<&CellId>,
@@ -102,7 +102,7 @@ impl Bake {
 
     async fn try_out(
         &mut self,
-        api: &Api,
+        api: &Context,
         rollout: &BuildRollout,
         members: &[&Process],
         cell: &CellId,
@@ -154,7 +154,7 @@ impl Bake {
     }
 
     /// The requests of tenants since the last look. A router that does not answer, or is too old to count, adds nothing.
-    async fn of_routers(&mut self, api: &Api, cell: &CellId, processes: &[Process]) -> Tallies {
+    async fn of_routers(&mut self, api: &Context, cell: &CellId, processes: &[Process]) -> Tallies {
         let (client, path) = (api.cells.s3_client(), format!("/tallies/{cell}"));
         let routers: Vec<_> = processes.iter().filter(|one| one.group == Group::Routers).map(|one| one.admin).collect();
         let ask =
@@ -171,7 +171,7 @@ impl Bake {
     /// Whether replicas differ, or a node with the build has found a wrong checksum. Undecided if such a node does not answer.
     async fn damage(
         &mut self,
-        api: &Api,
+        api: &Context,
         cell: &CellId,
         members: &[&Process],
         build: &str,

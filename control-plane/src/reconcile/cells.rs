@@ -3,10 +3,10 @@
 //! Each pass reads a cell's state and its nodes' answers, decides one step ([`stamping::decide`]), takes it and then records it. After a crash or a change
 //! of leader, the next pass finds the same situation and continues.
 
-use super::LeaderSchedule;
 use crate::{
     cell_client::{CellError, Cells},
     certification::{Certifier, gate},
+    context::{leader::LeaderSchedule, observation::NodesSeen},
     directory::{
         Directory, DirectoryError,
         command::{Command, Refusal},
@@ -15,7 +15,7 @@ use crate::{
         rules::cell,
     },
     domain::{
-        stamping::{self, Facts, Seen, Step, Trial},
+        stamping::{self, Facts, Step, Trial},
         troubles::Troubles,
     },
     provision::{
@@ -55,11 +55,11 @@ pub(super) enum StepError {
 
 /// The reconciler of cells.
 pub struct CellKeeper {
-    pub(super) directory: Directory,
-    pub(super) cells: Cells,
+    pub directory: Directory,
+    pub cells: Cells,
     pub(super) provisioner: Provisioner,
     pub(super) certifier: Certifier,
-    pub(super) env: Env,
+    pub env: Env,
     /// When this node began to lead. The deadline of a step starts here at the earliest: without a leader nothing was done.
     started: Timestamp,
     troubles: Mutex<Troubles>,
@@ -397,18 +397,18 @@ impl CellKeeper {
         Ok(())
     }
 
-    async fn look(&self, id: &CellId, node: &CellNode) -> Seen {
+    async fn look(&self, id: &CellId, node: &CellNode) -> NodesSeen {
         match self.cells.status(id, node.admin).await {
             Ok(status) if status.cell != *id || status.node != node.node => {
                 let (cell, number) = (&status.cell, status.node);
-                Seen::Stranger(format!(
+                NodesSeen::Stranger(format!(
                     "node {number} of cell {cell} answers at {}, not node {}",
                     node.admin, node.node
                 ))
             }
-            Ok(status) if status.ready => Seen::Ready { build: status.build },
-            Ok(status) => Seen::WaitsFor(status.waits_for),
-            Err(error) => Seen::Silent(error.to_string()),
+            Ok(status) if status.ready => NodesSeen::Ready { build: status.build },
+            Ok(status) => NodesSeen::WaitsFor(status.waits_for),
+            Err(error) => NodesSeen::Silent(error.to_string()),
         }
     }
 

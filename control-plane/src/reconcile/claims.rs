@@ -2,9 +2,9 @@
 //!
 //! The cell fences the claim before it answers `Absent`, so the name can be released even if the bucket's creator continues later.
 
-use super::LeaderSchedule;
 use crate::{
     cell_client::{CellError, Cells},
+    context::leader::LeaderSchedule,
     directory::{
         Directory, DirectoryError,
         command::Command,

@@ -7,8 +7,8 @@ use super::{
     moves::{pace, propose},
 };
 use crate::{
-    api::Api,
     cell_client::CellError,
+    context::Context,
     directory::{
         DirectoryError,
         command::moves::MoveCommand,
@@ -44,7 +44,7 @@ struct Seen {
     need: Need,
 }
 
-fn look(api: &Api, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
+fn look(api: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
     let view = api.directory.local_view();
     let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_none()) else {
         return Ok(None);
@@ -74,7 +74,7 @@ fn look(api: &Api, account: AccountId, cell: &CellId) -> Result<Option<Seen>, Di
 
 /// Works on a copy until it is gone.
 pub(super) async fn keep(
-    api: &Api,
+    api: &Context,
     (account, cell): (AccountId, &CellId),
     inspections: &Semaphore,
 ) -> Result<(), CellError> {
@@ -110,7 +110,7 @@ pub(super) async fn keep(
 }
 
 struct Keeper<'a> {
-    api: &'a Api,
+    api: &'a Context,
     account: AccountId,
     cell: &'a CellId,
     prover: Prover<'a>,

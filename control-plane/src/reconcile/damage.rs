@@ -2,10 +2,9 @@
 //!
 //! Invariant: a chunk is declared unrecoverable only when every source has answered that it lacks the chunk. Keeps no state that matters after a crash.
 
-use super::LeaderSchedule;
 use crate::{
-    api::Api,
     backups::{Archive, BackupError, damage::Repair},
+    context::{Context, leader::LeaderSchedule},
     directory::read,
     limits::{
         CELL_CALL_DEADLINE,
@@ -23,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
 /// Works until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Api) {
+pub async fn run(mut schedule: LeaderSchedule, api: Context) {
     let (stopping, mut searched) = (api.env.tasks.stopping(), None);
     while schedule.next().await.is_some() {
         let pass = async {
@@ -39,7 +38,7 @@ pub async fn run(mut schedule: LeaderSchedule, api: Api) {
 }
 
 /// `searched` says when, and in which target, unrecoverable chunks were last searched for.
-async fn pass(api: &Api, searched: &mut Option<(Instant, Option<BackupTarget>)>) -> Result<(), BackupError> {
+async fn pass(api: &Context, searched: &mut Option<(Instant, Option<BackupTarget>)>) -> Result<(), BackupError> {
     let (now, target) = (api.env.clock.now(), read::backups::plan(&api.directory.local_view())?.target);
     let is_due = searched.as_ref().is_none_or(|(at, then)| now >= *at + SEARCH_AGAIN || *then != target);
     let mut work: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -70,7 +69,7 @@ fn holders(view: &dyn Reader, account: AccountId) -> Result<BTreeSet<CellId>, St
 }
 
 /// Searches all sources for the lost chunks of one account in one cell, and tells the cell's nodes the result.
-async fn repair(api: &Api, account: AccountId, cell: &CellId, chunks: Vec<LostChunk>) -> Result<(), BackupError> {
+async fn repair(api: &Context, account: AccountId, cell: &CellId, chunks: Vec<LostChunk>) -> Result<(), BackupError> {
     let Some(link) = api.cells.link(cell, account).await? else { return Ok(()) };
     let (cells, target) = {
         let view = api.directory.view().await?;

@@ -8,7 +8,7 @@
 
 use super::{moves::pace, standbys::propose};
 use crate::{
-    api::Api,
+    context::Context,
     directory::{
         DirectoryError,
         command::standbys::StandbyCommand,
@@ -64,7 +64,7 @@ impl Known {
 
 /// Fences the cell that has lost an account by a failover, keeps what it had not sent, and makes its account a copy. Returns the copy's phase.
 pub(super) async fn depose(
-    api: &Api,
+    api: &Context,
     old: &Link,
     home: Option<&Link>,
 ) -> Result<Result<Phase, Failure>, DirectoryError> {
@@ -105,7 +105,7 @@ pub(super) async fn depose(
     Ok(deposed.await)
 }
 
-async fn fence(api: &Api, old: &Link) -> Result<Presence, Failure> {
+async fn fence(api: &Context, old: &Link) -> Result<Presence, Failure> {
     let presence = old.status().await?.presence;
     let Presence::Serving { epoch } = presence else { return Ok(presence) };
     // Read after the status: another failover may have given the account back to this cell.
@@ -119,7 +119,7 @@ async fn fence(api: &Api, old: &Link) -> Result<Presence, Failure> {
 }
 
 /// Succeeds only if the serving cell has all versions of the deposed one.
-async fn rescue(api: &Api, pass: Rescue<'_>) -> Result<(), Failure> {
+async fn rescue(api: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
     let (account, cell) = (pass.deposed.account, pass.deposed.cell.clone());
     let why = match pass.run(&pace(api)).await {
         Ok(None) => return Ok(()),
@@ -142,7 +142,7 @@ async fn rescue(api: &Api, pass: Rescue<'_>) -> Result<(), Failure> {
 }
 
 /// Stores the changes that the standby lacked. Returns their number, and why the list is not complete.
-async fn list_unsent(api: &Api, old: &Link, record: &FailoverRecord) -> Result<(u64, Option<String>), Failure> {
+async fn list_unsent(api: &Context, old: &Link, record: &FailoverRecord) -> Result<(u64, Option<String>), Failure> {
     let (account, epoch, from) = (old.account, record.epoch, || old.cell.clone());
     let (mut next, mut count, mut page) = (record.position.clone().map(Bytes::from), 0, 0);
     let mut why = next.is_none().then(|| "the standby never served the account".to_owned());

@@ -4,8 +4,8 @@
 
 use super::moves::pace;
 use crate::{
-    api::Api,
     cell_client::CellError,
+    context::Context,
     directory::{DirectoryError, read, record::moves::CopyState},
     recovery,
 };
@@ -76,14 +76,14 @@ async fn check_not_ahead(copy: &Link, read_to: Option<u64>, home: &Link, lost: &
 
 /// Works towards the proof for one copy.
 pub(super) struct Prover<'a> {
-    api: &'a Api,
+    api: &'a Context,
     /// Bounds the accounts that are being read at the same time.
     inspections: &'a Semaphore,
     verification: Verification,
 }
 
 impl<'a> Prover<'a> {
-    pub(super) fn new(api: &'a Api, inspections: &'a Semaphore) -> Self {
+    pub fn new(api: &'a Context, inspections: &'a Semaphore) -> Self {
         Self { api, inspections, verification: Verification::default() }
     }
 

@@ -2,8 +2,9 @@
 
 use super::moves::propose;
 use crate::{
-    api::{Api, moving},
+    api::moving,
     cell_client::CellError,
+    context::Context,
     directory::{DirectoryError, command::moves::MoveCommand, read},
     domain::moves,
     limits::{
@@ -15,7 +16,7 @@ use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::Step;
 
 /// Moves the accounts of a cell away, a few at a time, until the drain has ended. One that cannot move is tried again later, and holds up no other.
-pub(super) async fn drain(api: &Api, cell: &CellId) -> Result<(), CellError> {
+pub(super) async fn drain(api: &Context, cell: &CellId) -> Result<(), CellError> {
     let mut after = None;
     loop {
         let (is_over, batch) = {
@@ -44,7 +45,7 @@ pub(super) async fn drain(api: &Api, cell: &CellId) -> Result<(), CellError> {
 }
 
 /// Whether enough accounts are leaving the cell. Copies that wait for their inspection count too, since the targets keep a feed for each.
-fn is_crowded(api: &Api, cell: &CellId) -> Result<bool, DirectoryError> {
+fn is_crowded(api: &Context, cell: &CellId) -> Result<bool, DirectoryError> {
     let view = api.directory.local_view();
     let moves = read::moves::all_running(&view)?;
     let leaving = moves.iter().filter(|(_, record)| record.state.from == *cell && record.trouble.is_none()).count();
@@ -56,7 +57,7 @@ fn is_crowded(api: &Api, cell: &CellId) -> Result<bool, DirectoryError> {
     Ok(leaving >= api.moves.at_once || inspected >= 4 * api.moves.at_once)
 }
 
-fn is_due(api: &Api, cell: &CellId, account: AccountId) -> Result<bool, DirectoryError> {
+fn is_due(api: &Context, cell: &CellId, account: AccountId) -> Result<bool, DirectoryError> {
     let view = api.directory.local_view();
     let is_drained = read::cell(&view, cell)?.is_some_and(|record| moves::is_drainable(&record.state));
     let is_here = read::account(&view, account)?
@@ -69,7 +70,7 @@ fn is_due(api: &Api, cell: &CellId, account: AccountId) -> Result<bool, Director
     Ok(is_drained && is_here && has_waited)
 }
 
-async fn begin(api: &Api, account: AccountId) -> Result<(), DirectoryError> {
+async fn begin(api: &Context, account: AccountId) -> Result<(), DirectoryError> {
     match moving::begin(api, account, None).await {
         Ok(()) => Ok(()),
         Err(failure) => propose(api, MoveCommand::RefuseMove { account, why: failure.message().to_owned() }).await,
@@ -77,7 +78,7 @@ async fn begin(api: &Api, account: AccountId) -> Result<(), DirectoryError> {
 }
 
 /// Waits, forgets moves that ended long ago, and begins a proposed one if that is allowed and no other is under way.
-pub(super) async fn upkeep(api: &Api) -> Result<(), CellError> {
+pub(super) async fn upkeep(api: &Context) -> Result<(), CellError> {
     tokio::time::sleep(MOVES_UPKEEP_EVERY).await;
     let (ended, running) = {
         let view = api.directory.local_view();

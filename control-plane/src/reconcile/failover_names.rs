@@ -4,8 +4,8 @@
 //! only what has a tombstone, and the directory takes over the rest.
 
 use crate::{
-    api::Api,
     cell_client::CellError,
+    context::Context,
     directory::{
         DirectoryError,
         command::{
@@ -28,7 +28,7 @@ use bulkhead_moves::{
 use bulkhead_replica::{Reader, StoreError};
 
 /// The call that removes the deleted buckets and keys from the copy that began at epoch `began`.
-pub(crate) async fn deleted(api: &Api, held: Holdings, began: Epoch) -> Result<Call, DirectoryError> {
+pub(crate) async fn deleted(api: &Context, held: Holdings, began: Epoch) -> Result<Call, DirectoryError> {
     Ok(drop_call(&api.directory.view().await?, held, began)?)
 }
 
@@ -49,7 +49,7 @@ fn drop_call(view: &dyn Reader, held: Holdings, began: Epoch) -> Result<Call, St
 }
 
 /// Records the keys, buckets, limits and settings that the account's new cell has and the directory lacks.
-pub(crate) async fn adopt(api: &Api, cell: &CellId, held: &Holdings) -> Result<(), DirectoryError> {
+pub(crate) async fn adopt(api: &Context, cell: &CellId, held: &Holdings) -> Result<(), DirectoryError> {
     let (steps, conflicts) = adoption(&api.directory.view().await?, cell, held)?;
     for step in steps {
         api.directory.propose(Command::Recover(step)).await?;
@@ -89,7 +89,12 @@ fn adoption(view: &dyn Reader, cell: &CellId, held: &Holdings) -> Result<(Vec<Re
 }
 
 /// Frees the bucket names and access keys that never reached the standby.
-pub(super) async fn release(api: &Api, target: &Link, held: Holdings, record: &MoveRecord) -> Result<(), CellError> {
+pub(super) async fn release(
+    api: &Context,
+    target: &Link,
+    held: Holdings,
+    record: &MoveRecord,
+) -> Result<(), CellError> {
     let account = target.account;
     let (keys, names) = lacking(api, account, &held, record).await?;
     for key in keys {
@@ -108,7 +113,7 @@ type Lacking = (Vec<AccessKeyId>, Vec<(String, ClaimId)>);
 
 /// Keys and names from before the failover that the cell does not have.
 async fn lacking(
-    api: &Api,
+    api: &Context,
     account: AccountId,
     held: &Holdings,
     record: &MoveRecord,

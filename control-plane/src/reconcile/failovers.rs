@@ -4,8 +4,8 @@
 
 use super::{accounts, failover_names, moves, standbys::propose};
 use crate::{
-    api::Api,
     cell_client::CellError,
+    context::Context,
     directory::{
         DirectoryError,
         command::{moves::MoveCommand, standbys::StandbyCommand},
@@ -26,7 +26,7 @@ fn transient(error: impl ToString) -> Failure {
 }
 
 /// Has the standby serve the account. Tries until that is done.
-pub(super) async fn finish(api: &Api, account: AccountId) -> Result<(), CellError> {
+pub(super) async fn finish(api: &Context, account: AccountId) -> Result<(), CellError> {
     let began = api.env.clock.now();
     loop {
         let record = read::moves::running(&api.directory.local_view(), account).map_err(DirectoryError::from)?;
@@ -49,7 +49,7 @@ pub(super) async fn finish(api: &Api, account: AccountId) -> Result<(), CellErro
     }
 }
 
-async fn activate(api: &Api, target: &Link, record: &MoveRecord) -> Result<(), Failure> {
+async fn activate(api: &Context, target: &Link, record: &MoveRecord) -> Result<(), Failure> {
     let (account, state) = (target.account, &record.state);
     let Step::Switched { claims } = state.step else { return Ok(()) };
     let mut status = target.status().await?;

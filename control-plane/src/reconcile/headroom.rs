@@ -3,9 +3,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::{LeaderSchedule, watch::Watch};
 use crate::{
     certification::Certifier,
+    context::{config::HeadroomConfig, leader::LeaderSchedule, watch::Watch},
     directory::{
         Directory, DirectoryError,
         command::{Command, rollouts::RolloutCommand},
@@ -27,27 +27,7 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
-use schemars::JsonSchema;
-use serde::Deserialize;
 use std::collections::BTreeSet;
-
-/// When another cell is stamped by itself.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct HeadroomConfig {
-    /// Headroom below which a region gets its next cell, in percent of one cell; 0 stamps none.
-    pub floor_percent: u64,
-    /// Maximum number of cells in all regions, failed ones included.
-    pub cells_max: u64,
-    /// Blueprint of the next cell.
-    pub blueprint: String,
-}
-
-impl Default for HeadroomConfig {
-    fn default() -> Self {
-        Self { floor_percent: 0, cells_max: 8, blueprint: "dev".into() }
-    }
-}
 
 /// The reconciler of headroom.
 pub struct Headroom {

@@ -2,9 +2,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
-use super::headroom::{Headroom, HeadroomConfig};
+use super::headroom::Headroom;
 use crate::{
     certification::gate::tests::{signed, statement},
+    context::config::HeadroomConfig,
     directory::read,
     domain::headroom::retry_pause,
     limits::STAMP_ATTEMPTS,

@@ -2,8 +2,9 @@
 //! this for itself.
 
 use crate::{
-    api::{Api, fleet},
+    api::fleet,
     cell_client::{CellError, disks::compare},
+    context::Context,
     directory::{
         DirectoryError, read,
         record::{
@@ -17,7 +18,7 @@ use crate::{
         protection::{self, Coverage},
     },
     limits::{HEALTH_INTERVAL, OPERATIONS_CHECKED, PROBLEMS_MAX},
-    recovery::schedule::{self, BackupConfig},
+    recovery::schedule,
 };
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
@@ -28,31 +29,10 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;
-use parking_lot::Mutex;
-use std::{collections::HashMap, sync::Arc, time::Duration};
-use tokio::time::Instant;
-
-/// The last answers. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct HealthWatch {
-    began: Instant,
-    backup: Option<Arc<BackupConfig>>,
-    latest: Arc<Mutex<Option<Health>>>,
-}
-
-impl HealthWatch {
-    pub fn new(now: Instant, backup: Option<BackupConfig>) -> Self {
-        Self { began: now, backup: backup.map(Arc::new), latest: Arc::default() }
-    }
-
-    /// The last answers; `None` before the first.
-    pub fn latest(&self) -> Option<Health> {
-        self.latest.lock().clone()
-    }
-}
+use std::{collections::HashMap, time::Duration};
 
 /// Asks until the process stops.
-pub async fn run(api: Api) {
+pub async fn run(api: Context) {
     let stopping = api.env.tasks.stopping();
     let ask = async {
         loop {
@@ -81,7 +61,7 @@ pub async fn run(api: Api) {
 ///
 /// # Errors
 /// When the directory cannot be read.
-pub async fn current(api: &Api) -> Result<Health, DirectoryError> {
+pub async fn current(api: &Context) -> Result<Health, DirectoryError> {
     let now = api.env.clock.wall();
     if let Some(latest) = api.health.latest().filter(|health| health.at.plus(HEALTH_INTERVAL * 2) > now) {
         let view = api.directory.local_view();
@@ -99,7 +79,7 @@ pub async fn current(api: &Api) -> Result<Health, DirectoryError> {
 ///
 /// # Errors
 /// When the directory cannot be read.
-pub async fn look(api: &Api) -> Result<Health, DirectoryError> {
+pub async fn look(api: &Context) -> Result<Health, DirectoryError> {
     let (view, now) = (api.directory.local_view(), api.env.clock.wall());
     let all = read::cells(&view)?;
     let running: Vec<_> =
@@ -192,7 +172,7 @@ fn spares(view: &dyn Reader, copies: &[(read::moves::CopyId, CopyRecord)]) -> Re
 }
 
 /// The routers and nodes of the control plane that have reported, without the routers of removed hosts.
-fn heard(api: &Api, view: &dyn Reader) -> Result<Vec<(Process, Timestamp)>, StoreError> {
+fn heard(api: &Context, view: &dyn Reader) -> Result<Vec<(Process, Timestamp)>, StoreError> {
     let (removed, hosts, mut heard) =
         (read::hosts::all_removed(view)?, read::hosts::hosts(view)?, api.expiries.heard());
     let is_gone = |address| {
@@ -205,7 +185,7 @@ fn heard(api: &Api, view: &dyn Reader) -> Result<Vec<(Process, Timestamp)>, Stor
 
 /// Problems of the control plane, the routers and certificates.
 fn of_control_plane(
-    api: &Api,
+    api: &Context,
     running: &[&(CellId, Cell)],
     heard: &[(Process, Timestamp)],
     now: Timestamp,
@@ -238,7 +218,7 @@ fn of_control_plane(
     found
 }
 
-async fn of_cell(api: &Api, id: &CellId, record: &Cell, now: Timestamp) -> Vec<Found> {
+async fn of_cell(api: &Context, id: &CellId, record: &Cell, now: Timestamp) -> Vec<Found> {
     let statuses = join_all(record.nodes.iter().map(|node| api.cells.status(id, node.admin)));
     let (storage, jobs) = (api.cells.storage(id, &record.nodes), api.cells.jobs(id, &record.nodes));
     let (statuses, storage, jobs) = tokio::join!(statuses, storage, jobs);

@@ -1,7 +1,7 @@
 //! Gives hosts their turns, and makes the hosts that run the control plane its members.
 
-use super::LeaderSchedule;
 use crate::{
+    context::leader::LeaderSchedule,
     directory::{
         Directory,
         command::{Command, hosts::HostCommand},

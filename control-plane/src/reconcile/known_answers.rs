@@ -1,8 +1,8 @@
 //! Requests whose answers are known, in the bucket of a cell's probes. Probes make one round of them, and a rollout as many at each node or router as at any other.
 
 use crate::{
-    api::Api,
     cell_client::CellError,
+    context::Context,
     limits::{
         PROBE_TIMEOUT,
         rollouts::{LOAD_OBJECT_BYTES, LOAD_ROUNDS_MAX, LOAD_TIME},
@@ -76,7 +76,7 @@ pub struct Load {
 impl Load {
     /// # Errors
     /// When the cell does not give the key of its probes.
-    pub async fn new(api: &Api, cell: &CellId) -> Result<Self, CellError> {
+    pub async fn new(api: &Context, cell: &CellId) -> Result<Self, CellError> {
         let signer = Signer::of_probes(api.cells.probe_key(cell).await?.secret_access_key);
         Ok(Self {
             client: api.cells.s3_client(),

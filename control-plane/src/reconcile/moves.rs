@@ -4,72 +4,23 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::{LeaderSchedule, copies, drains, failovers, standbys};
+use super::{copies, drains, failovers, standbys};
 use crate::{
-    api::Api,
     cell_client::CellError,
+    context::{Context, leader::LeaderSchedule},
     directory::{
         DirectoryError,
         command::{Command, moves::MoveCommand},
         read,
         record::moves::{MoveRecord, Phase, Purpose},
     },
-    limits::{
-        KEEP_DAYS_MAX, MOVE_BYTES_PER_SECOND_MIN, MOVE_CHANGE_LOOK, MOVE_RETRY_PAUSE, MOVES_MAX, RECONCILE_INTERVAL,
-        TROUBLE_AFTER,
-    },
+    limits::{MOVE_CHANGE_LOOK, MOVE_RETRY_PAUSE, RECONCILE_INTERVAL, TROUBLE_AFTER},
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{Event, Move, Mover, Pace, Step, call::Failure};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use schemars::JsonSchema;
-use serde::Deserialize;
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 use tokio::sync::Semaphore;
-
-/// How accounts move between cells.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct MovesConfig {
-    /// Days for which a cell keeps its copy of an account that has left it, so that the move can be undone. A cell that is drained keeps none.
-    pub keep_days: u64,
-    /// Accounts that leave a drained cell at the same time.
-    pub at_once: usize,
-    /// The most that one move copies in a second. The bytes pass through the control plane's leader.
-    pub bytes_per_second: u64,
-    /// Begins the moves that `bulkhead fleet` proposes, one at a time.
-    pub automatic: bool,
-}
-
-impl Default for MovesConfig {
-    fn default() -> Self {
-        Self { keep_days: 7, at_once: 4, bytes_per_second: 64 << 20, automatic: false }
-    }
-}
-
-impl MovesConfig {
-    /// # Errors
-    /// Names a key that is out of its range.
-    pub fn validate(&self) -> Result<(), String> {
-        let Self { keep_days, at_once, bytes_per_second, automatic: _ } = *self;
-        if keep_days > KEEP_DAYS_MAX {
-            return Err(format!("moves.keep_days is {keep_days}, but must be at most {KEEP_DAYS_MAX}"));
-        }
-        if !(1..=MOVES_MAX).contains(&at_once) {
-            return Err(format!("moves.at_once is {at_once}, but must be from 1 to {MOVES_MAX}"));
-        }
-        if bytes_per_second < MOVE_BYTES_PER_SECOND_MIN {
-            return Err(format!(
-                "moves.bytes_per_second is {bytes_per_second}, but must be at least {MOVE_BYTES_PER_SECOND_MIN}"
-            ));
-        }
-        Ok(())
-    }
-
-    pub fn keep(&self) -> Duration {
-        Duration::from_secs(self.keep_days * 24 * 60 * 60)
-    }
-}
 
 /// A piece of work, done by a future of its own.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,7 +35,7 @@ enum Work {
 }
 
 /// Works until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Api) {
+pub async fn run(mut schedule: LeaderSchedule, api: Context) {
     let stopping = api.env.tasks.stopping();
     while schedule.next().await.is_some() {
         if let Some(Some(Err(error))) = stopping.run_until_cancelled(schedule.led(work(&api))).await {
@@ -94,7 +45,7 @@ pub async fn run(mut schedule: LeaderSchedule, api: Api) {
 }
 
 /// Starts a future for each piece of work that has none, until the directory is in doubt.
-async fn work(api: &Api) -> Result<(), DirectoryError> {
+async fn work(api: &Context) -> Result<(), DirectoryError> {
     let inspections = Semaphore::new(api.moves.at_once);
     let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
     while api.standing.doubt(&api.directory)?.is_none() {
@@ -125,7 +76,7 @@ async fn work(api: &Api) -> Result<(), DirectoryError> {
     Ok(())
 }
 
-fn due(api: &Api) -> Result<Vec<Work>, DirectoryError> {
+fn due(api: &Context) -> Result<Vec<Work>, DirectoryError> {
     let view = api.directory.local_view();
     if crate::recovery::is_on_hold(&view)? {
         return due_on_hold(&view);
@@ -155,17 +106,17 @@ fn due_on_hold(view: &dyn bulkhead_replica::Reader) -> Result<Vec<Work>, Directo
     Ok(due)
 }
 
-pub fn pace(api: &Api) -> Pace {
+pub fn pace(api: &Context) -> Pace {
     Pace { clock: api.env.clock.clone(), bytes_per_second: api.moves.bytes_per_second }
 }
 
 /// Proposes a command of the control plane's own.
-pub(super) async fn propose(api: &Api, command: MoveCommand) -> Result<(), DirectoryError> {
+pub(super) async fn propose(api: &Context, command: MoveCommand) -> Result<(), DirectoryError> {
     api.directory.propose(Command::Move(command)).await.map(drop)
 }
 
 /// Advances a move until it has ended, or one of its cells has other nodes.
-async fn drive(api: &Api, account: AccountId) -> Result<(), CellError> {
+async fn drive(api: &Context, account: AccountId) -> Result<(), CellError> {
     let stored = || {
         let record = read::moves::running(&api.directory.local_view(), account)?;
         Ok::<_, DirectoryError>(record.filter(|record| record.purpose != Purpose::Failover))
@@ -238,7 +189,7 @@ pub(super) fn tell(account: AccountId, Move { from, to, step, .. }: &Move) {
 /// # Errors
 /// When the directory does not confirm.
 pub async fn record(
-    api: &Api,
+    api: &Context,
     account: AccountId,
     seen: Epoch,
     event: Event,
@@ -248,7 +199,7 @@ pub async fn record(
 }
 
 struct MoveDirectory<'a> {
-    api: &'a Api,
+    api: &'a Context,
     account: AccountId,
 }
 

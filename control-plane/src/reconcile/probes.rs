@@ -1,12 +1,10 @@
 //! Synthetic clients: the leader writes, reads, lists and deletes an object in each cell through each router, and notes the results in the directory.
 
-use super::{
-    LeaderSchedule,
-    known_answers::{TestObject, element},
-};
+use super::known_answers::{TestObject, element};
 use crate::{
-    api::{Api, slo::objectives},
+    api::slo::objectives,
     cell_client::CellError,
+    context::{Context, leader::LeaderSchedule},
     directory::{
         DirectoryError,
         command::{
@@ -33,7 +31,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use tokio::time::Instant;
 
 /// Probes every `every`, until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Api, every: Duration) {
+pub async fn run(mut schedule: LeaderSchedule, api: Context, every: Duration) {
     let (client, stopping) = (Client::new(None, None), api.env.tasks.stopping());
     let (mut probers, mut due) = (BTreeMap::new(), api.env.clock.now());
     while let Some(round) = schedule.next().await {
@@ -55,7 +53,7 @@ pub async fn run(mut schedule: LeaderSchedule, api: Api, every: Duration) {
 }
 
 /// Keeps one prober for each cell that routers know.
-fn follow_cells(api: &Api, client: &Client, probers: &mut BTreeMap<CellId, Prober>) -> Result<(), DirectoryError> {
+fn follow_cells(api: &Context, client: &Client, probers: &mut BTreeMap<CellId, Prober>) -> Result<(), DirectoryError> {
     let view = api.directory.local_view();
     let routed: Vec<_> = read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)).collect();
     probers.retain(|known, _| routed.iter().any(|(id, _)| id == known));
@@ -74,7 +72,7 @@ fn follow_cells(api: &Api, client: &Client, probers: &mut BTreeMap<CellId, Probe
 
 /// Probes one cell.
 struct Prober {
-    api: Api,
+    api: Context,
     client: Client,
     cell: CellId,
     objectives: Slo,

@@ -3,9 +3,10 @@
 mod due;
 mod through_s3;
 
-use super::{LeaderSchedule, accounts};
+use super::accounts;
 use crate::{
     cell_client::{CellError, Cells},
+    context::leader::LeaderSchedule,
     directory::{Directory, DirectoryError, command::Command, keys::Unsettled, read, record::Account},
     limits::{PURGE_LOCKED_PAUSE, RECONCILE_BATCH},
     s3::Signer,

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 
 impl CellKeeper {
     /// Takes one step of a replacement. `taken` are the ports in use by the fleet.
-    pub(super) async fn replace(
+    pub async fn replace(
         &self,
         id: &CellId,
         cell: &Cell,

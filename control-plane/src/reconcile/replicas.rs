@@ -2,10 +2,10 @@
 //!
 //! Nothing here is needed after a crash: a version stays in its queue until all its destinations have it, and a replica may be delivered twice.
 
-use super::{LeaderSchedule, moves::pace};
+use super::moves::pace;
 use crate::{
-    api::Api,
     cell_client::CellError,
+    context::{Context, leader::LeaderSchedule},
     directory::{DirectoryError, read, rules::cell},
     limits::standbys::{
         FAILED_PAUSE_MAX, PENDING_PAUSE_MAX, QUEUE_PAUSE_FIRST, QUEUES_AT_ONCE, QUEUES_LOOK, REPLICAS_AT_ONCE,
@@ -28,7 +28,7 @@ use std::{
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 /// Works until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Api) {
+pub async fn run(mut schedule: LeaderSchedule, api: Context) {
     let stopping = api.env.tasks.stopping();
     while schedule.next().await.is_some() {
         if let Some(Some(Err(error))) = stopping.run_until_cancelled(schedule.led(all_cells(&api))).await {
@@ -38,7 +38,7 @@ pub async fn run(mut schedule: LeaderSchedule, api: Api) {
 }
 
 /// Runs a worker for each cell, so that no cell waits for another.
-async fn all_cells(api: &Api) -> Result<(), DirectoryError> {
+async fn all_cells(api: &Context) -> Result<(), DirectoryError> {
     let (mut begun, mut running, mut look) = (BTreeSet::new(), FuturesUnordered::new(), interval(QUEUES_LOOK * 4));
     while api.standing.doubt(&api.directory)?.is_none() {
         for (id, record) in read::cells(&api.directory.local_view())? {
@@ -73,7 +73,7 @@ struct Pass {
 }
 
 /// Works on the queues of a cell, a page at a time and the longest due first, until the cell has other nodes.
-async fn one_cell(api: &Api, id: &CellId) -> Result<(), CellError> {
+async fn one_cell(api: &Context, id: &CellId) -> Result<(), CellError> {
     let nodes = api.cells.addresses(id)?;
     let Some(cell) = api.cells.link(id, AccountId::PROBE).await? else { return Ok(()) };
     let (mut waiting, mut begun) = (BTreeMap::<Queue, Pass>::new(), BTreeSet::new());
@@ -117,7 +117,7 @@ impl Pass {
 }
 
 /// Works on the next page of a queue. Returns how to go on; `None` if the queue is empty.
-async fn advance(api: &Api, cell: &Link, queue: Queue, mut pass: Pass) -> Option<Pass> {
+async fn advance(api: &Context, cell: &Link, queue: Queue, mut pass: Pass) -> Option<Pass> {
     let has_more = page(api, cell, queue, &mut pass).await.unwrap_or_else(|failure| {
         tracing::warn!(account = %queue.account, %failure, "replication will be tried again");
         pass.has_left_some = true;
@@ -131,7 +131,7 @@ async fn advance(api: &Api, cell: &Link, queue: Queue, mut pass: Pass) -> Option
 }
 
 /// Returns false at the end of the queue.
-async fn page(api: &Api, cell: &Link, queue: Queue, pass: &mut Pass) -> Result<bool, Failure> {
+async fn page(api: &Context, cell: &Link, queue: Queue, pass: &mut Pass) -> Result<bool, Failure> {
     let versions: Vec<Queued> = cell.call(&Call::Queued { queue, after: pass.after.clone() }).await?;
     let Some(last) = versions.last().map(|last| last.place.clone()) else { return Ok(false) };
     let (silent, count) = (Mutex::new(std::mem::take(&mut pass.silent)), versions.len());
@@ -164,7 +164,7 @@ async fn page(api: &Api, cell: &Link, queue: Queue, pass: &mut Pass) -> Result<b
 
 /// Delivers a version to all its destinations, whatever one of them does. A refusal counts more than silence.
 async fn replicate(
-    api: &Api,
+    api: &Context,
     (cell, owner): (&Link, AccountId),
     Queued { place, revision, replicas }: Queued,
     silent: &Mutex<BTreeMap<String, usize>>,
@@ -191,7 +191,7 @@ async fn replicate(
 }
 
 /// The link to the owner of a bucket, if data of the account `source` may go there.
-async fn destination(api: &Api, source: AccountId, bucket: &str) -> Result<Link, Failure> {
+async fn destination(api: &Context, source: AccountId, bucket: &str) -> Result<Link, Failure> {
     let find = || {
         let view = api.directory.local_view();
         let Some(owner) = read::bucket(&view, bucket)?.map(|known| known.account) else {

@@ -5,11 +5,11 @@
 
 use super::{backup_target, backups::propose, moves::pace, standbys};
 use crate::{
-    api::Api,
     backups::{
         Archive, BackupError, Chain, Summary,
         reader::{Progress, Reader, Selection, leave_out},
     },
+    context::Context,
     directory::{
         command::{
             Command, RecoveryStep,
@@ -43,7 +43,7 @@ use parking_lot::Mutex;
 const FOLLOWER: &str = bulkhead_moves::discard::RESTORE_FOLLOWER;
 
 /// Tries once. A restore that has not ended is tried again.
-pub(super) async fn run(api: &Api, account: AccountId) -> Result<(), BackupError> {
+pub(super) async fn run(api: &Context, account: AccountId) -> Result<(), BackupError> {
     let Some(record) = read::backups::restoring(&api.directory.view().await?, account)? else { return Ok(()) };
     let (began, mut outcome) =
         (record.restore.began, RestoreOutcome { trouble: None, ..record.restore.outcome.clone() });
@@ -82,14 +82,14 @@ pub(super) async fn run(api: &Api, account: AccountId) -> Result<(), BackupError
 }
 
 /// Fails once the restore has been cancelled.
-fn check_wanted(api: &Api, account: AccountId) -> Result<(), BackupError> {
+fn check_wanted(api: &Context, account: AccountId) -> Result<(), BackupError> {
     let record = read::backups::restoring(&api.directory.local_view(), account)?;
     record.and_then(|record| record.restore.outcome.failed).map_or(Ok(()), |why| Err(BackupError::Refused(why)))
 }
 
 /// Abandons `work` when the restore is cancelled, even if the target or a cell does not answer.
 async fn unless_cancelled<T>(
-    api: &Api,
+    api: &Context,
     account: AccountId,
     work: impl Future<Output = Result<T, BackupError>>,
 ) -> Result<T, BackupError> {
@@ -103,7 +103,7 @@ async fn unless_cancelled<T>(
 }
 
 async fn attempt(
-    api: &Api,
+    api: &Context,
     RestoreRecord { restore, copy }: &RestoreRecord,
     outcome: &mut RestoreOutcome,
     progress: Progress<'_>,
@@ -150,7 +150,7 @@ async fn attempt(
     adopt(api, &link, chain.summaries.last().map(|(last, _)| last), outcome).await
 }
 
-async fn open(api: &Api) -> Result<Archive, BackupError> {
+async fn open(api: &Context) -> Result<Archive, BackupError> {
     let target = read::backups::plan(&api.directory.local_view())?.target;
     Archive::open(target.ok_or_else(|| BackupError::Refused("there is no target".into()))?, &api.env).await
 }
@@ -159,7 +159,7 @@ async fn open(api: &Api) -> Result<Archive, BackupError> {
 ///
 /// Damage and a failed drill end the chain, so that no further backup depends on it.
 async fn read_backup(
-    api: &Api,
+    api: &Context,
     (restore, copy): (&BackupRestore, Option<(Epoch, &Status)>),
     link: &Link,
     outcome: &mut RestoreOutcome,
@@ -204,7 +204,7 @@ async fn read_backup(
 
 /// Finishes a restore whose cell serves the account already. That cannot be undone, so a cancellation only ends the wait for the target.
 async fn finish_served(
-    api: &Api,
+    api: &Context,
     restore: &BackupRestore,
     link: &Link,
     outcome: &mut RestoreOutcome,
@@ -229,7 +229,7 @@ async fn finish_served(
 
 /// Compares the copy with the digests in its backup. Returns the buckets whose names other accounts have now.
 async fn compare(
-    api: &Api,
+    api: &Context,
     (link, chain): (&Link, &Chain),
     restore: &BackupRestore,
     outcome: &mut RestoreOutcome,
@@ -261,7 +261,7 @@ async fn compare(
 }
 
 /// Has the cell read all bytes of the copy.
-async fn inspect(api: &Api, link: &Link) -> Result<(), BackupError> {
+async fn inspect(api: &Context, link: &Link) -> Result<(), BackupError> {
     let mut from = None;
     while let Some(next) = kept::inspect(link, from, &pace(api)).await? {
         from = Some(next);
@@ -269,7 +269,7 @@ async fn inspect(api: &Api, link: &Link) -> Result<(), BackupError> {
     Ok(())
 }
 
-async fn activate(api: &Api, link: &Link, began: Epoch, taken: Vec<String>) -> Result<(), BackupError> {
+async fn activate(api: &Context, link: &Link, began: Epoch, taken: Vec<String>) -> Result<(), BackupError> {
     let held: Holdings = link.call(&Call::Holdings).await?;
     let (view, email) = (api.directory.view().await?, &held.account.email);
     if let Some(other) = read::email(&view, &unique_email(email))? {
@@ -289,7 +289,7 @@ async fn activate(api: &Api, link: &Link, began: Epoch, taken: Vec<String>) -> R
 
 /// Has the directory take over the account that the cell serves, as a recovery does.
 async fn adopt(
-    api: &Api,
+    api: &Context,
     link: &Link,
     last: Option<&Summary>,
     outcome: &mut RestoreOutcome,

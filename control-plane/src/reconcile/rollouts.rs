@@ -1,9 +1,9 @@
 //! Rollouts of builds: looks at all processes, decides one step ([`build_rollout::next`]) and records it. The provisioner then carries out what the record says.
 
-use super::{LeaderSchedule, bake::Bake, settings::look};
+use super::{bake::Bake, settings::look};
 use crate::{
-    api::Api,
     cell_client::CellError,
+    context::{Context, leader::LeaderSchedule, observation::CellHealth},
     directory::{
         DirectoryError,
         command::{Command, SetSetting, rollouts::RolloutCommand},
@@ -19,7 +19,6 @@ use crate::{
         build_rollout::{self, Facts, Next},
         comparison::Verdict,
         setting_rollout::of_cell,
-        waves::Look,
     },
     host::link::Link,
     limits::rollouts::PROGRESS_EVERY,
@@ -37,7 +36,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 struct Roller {
-    api: Api,
+    api: Context,
     leading_since: Timestamp,
     /// In memory only: the next leader begins the wave's bake anew.
     bake: Option<Bake>,
@@ -45,7 +44,7 @@ struct Roller {
 }
 
 /// Runs passes until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Api) {
+pub async fn run(mut schedule: LeaderSchedule, api: Context) {
     let (leading_since, progress_due) = (api.env.clock.wall(), api.env.clock.now());
     let stopping = api.env.tasks.stopping();
     let mut roller = Roller { api, leading_since, bake: None, progress_due };
@@ -223,7 +222,7 @@ fn with_upgraded_cells(
     verdict: Verdict,
     rollout: &BuildRollout,
     cells: &[(CellId, Cell)],
-    look: impl Fn(&CellId, &Cell) -> Look,
+    look: impl Fn(&CellId, &Cell) -> CellHealth,
 ) -> Verdict {
     let has_build = |(id, cell): &&(CellId, Cell)| {
         build_rollout::takes_part(cell) && cell.nodes.iter().all(|node| rollout.has_reached(&node_name(id, node.node)))
@@ -233,7 +232,7 @@ fn with_upgraded_cells(
     if let Some(why) = looks.iter().find_map(|(id, look)| look.harm(id, 0)) {
         return Verdict::Worse(why);
     }
-    match (verdict, looks.iter().find(|(_, look)| *look == Look::Unknown)) {
+    match (verdict, looks.iter().find(|(_, look)| *look == CellHealth::Unknown)) {
         (Verdict::Good(_), Some((id, _))) => Verdict::Undecided(format!("cell {id} has not been observed recently")),
         (verdict, _) => verdict,
     }
@@ -261,9 +260,9 @@ mod tests {
         let cells = [("c1".parse().expect("a label"), world.record("c1"))];
         let reached = vec![Reached { process: "c1-1".into(), instance: None }];
         let rollout = BuildRollout { reached, ..build_rollout::tests::rollout(vec![Wave::OtherCells]) };
-        let judge = |seen: Look| with_upgraded_cells(Verdict::Good("fine".into()), &rollout, &cells, |_, _| seen);
-        assert!(matches!(judge(Look::Ready(1)), Verdict::Good(_)));
-        assert!(matches!(judge(Look::Unknown), Verdict::Undecided(_)));
-        assert!(matches!(judge(Look::Silent), Verdict::Worse(_)));
+        let judge = |seen: CellHealth| with_upgraded_cells(Verdict::Good("fine".into()), &rollout, &cells, |_, _| seen);
+        assert!(matches!(judge(CellHealth::Ready(1)), Verdict::Good(_)));
+        assert!(matches!(judge(CellHealth::Unknown), Verdict::Undecided(_)));
+        assert!(matches!(judge(CellHealth::Silent), Verdict::Worse(_)));
     }
 }

@@ -1,12 +1,9 @@
 //! Rollouts of settings: the next cell gets a change while those that have it are healthy. Otherwise the change is rolled back.
 
-use super::{LeaderSchedule, watch::Watch};
 use crate::{
+    context::{leader::LeaderSchedule, observation::CellHealth, watch::Watch},
     directory::{Directory, DirectoryError, command::Command, read, record::Cell, rules::cell},
-    domain::{
-        setting_rollout::{Next, next},
-        waves::Look,
-    },
+    domain::setting_rollout::{Next, next},
 };
 use bulkhead_model::{CellId, Timestamp};
 use bulkhead_service::Env;
@@ -47,10 +44,10 @@ pub async fn pass(directory: &Directory, watch: &Watch, now: Timestamp) -> Resul
 }
 
 /// The latest observation of a cell.
-pub fn look(record: Option<&Cell>, id: &CellId, watch: &Watch) -> Look {
+pub fn look(record: Option<&Cell>, id: &CellId, watch: &Watch) -> CellHealth {
     match record {
         Some(record) if cell::runs(&record.state) => watch.look_at(id),
-        Some(_) | None => Look::Gone,
+        Some(_) | None => CellHealth::Gone,
     }
 }
 

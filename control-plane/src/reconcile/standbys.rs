@@ -6,8 +6,8 @@ use super::{
     moves::{self, pace},
 };
 use crate::{
-    api::Api,
     cell_client::CellError,
+    context::Context,
     directory::{
         DirectoryError,
         command::{Command, moves::MoveCommand, standbys::StandbyCommand},
@@ -29,7 +29,7 @@ use bulkhead_service::fail_point::FailPoint;
 use std::time::Duration;
 use tokio::{sync::Semaphore, time::Instant};
 
-pub(super) async fn propose(api: &Api, command: StandbyCommand) -> Result<(), DirectoryError> {
+pub(super) async fn propose(api: &Context, command: StandbyCommand) -> Result<(), DirectoryError> {
     let is_step = !matches!(&command, StandbyCommand::NoteStandby { seen: (_, phase), to, .. } if phase == to);
     api.directory.propose(Command::Standby(command)).await?;
     if is_step {
@@ -48,7 +48,7 @@ struct Seen {
     is_moving: bool,
 }
 
-fn look(api: &Api, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
+fn look(api: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
     let view = api.directory.local_view();
     let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_some()) else {
         return Ok(None);
@@ -63,7 +63,7 @@ fn look(api: &Api, account: AccountId, cell: &CellId) -> Result<Option<Seen>, Di
 
 /// Works on a standby until it is gone, or a move has taken it over.
 pub(super) async fn keep(
-    api: &Api,
+    api: &Context,
     (account, cell): (AccountId, &CellId),
     inspections: &Semaphore,
 ) -> Result<(), CellError> {
@@ -98,7 +98,7 @@ fn in_sync(seen: &Seen) -> Option<InSync> {
 }
 
 struct Keeper<'a> {
-    api: &'a Api,
+    api: &'a Context,
     account: AccountId,
     cell: &'a CellId,
     prover: Prover<'a>,

@@ -2,8 +2,8 @@
 //!
 //! Each pass begins anew with what the directory still has, so a new leader continues where the last one stopped.
 
-use super::LeaderSchedule;
 use crate::{
+    context::leader::LeaderSchedule,
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand, Refusal},

@@ -3,7 +3,6 @@
 //! Every node does this for itself and begins to serve changes once it has ended. All steps may be repeated, on several nodes at once.
 
 use super::{
-    Standing,
     census::Census,
     copy::{CopyError, DirectoryCopy},
     found, notes, residence,
@@ -13,6 +12,7 @@ use crate::{
     bootstrap::{self, Beginning, BeginningError, CellAt},
     cell_client::{CellError, Cells},
     certification::Certifier,
+    context::trust::Standing,
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand, RecoveryStep, SetSetting, hold::HoldCommand},
@@ -306,12 +306,12 @@ impl Keeper {
         }
     }
 
-    pub(super) fn is_on_hold(&self) -> Result<bool, RecoveryError> {
+    pub fn is_on_hold(&self) -> Result<bool, RecoveryError> {
         Ok(read::is_on_hold(&self.directory.local_view())?)
     }
 
     /// Records that the directory lacks something that cells hold: older data was put back. From now on no node relies on it.
-    pub(super) async fn doubt(&self) -> Result<(), RecoveryError> {
+    pub async fn doubt(&self) -> Result<(), RecoveryError> {
         if !self.is_on_hold()? {
             tracing::warn!("the directory lacks what cells hold: nothing is given away until it has taken that over");
             self.step(RecoveryStep::Doubt).await?;

@@ -3,8 +3,8 @@
 use super::notes::Notes;
 use crate::{
     cell_client::{CellError, Cells},
+    context::leader::LeaderSchedule,
     directory::{Directory, DirectoryError, read},
-    reconcile::LeaderSchedule,
 };
 use bulkhead_model::{CellId, FleetId, Timestamp, api::control_plane::CellState};
 use bulkhead_service::env::Clock;

@@ -14,8 +14,6 @@ pub mod notes;
 pub mod residence;
 mod roster;
 pub mod schedule;
-pub mod standing;
 
 pub use crate::directory::read::is_on_hold;
 pub use keeper::Keeper;
-pub use standing::Standing;

@@ -4,14 +4,12 @@
 
 use super::copy::{self, CopyError};
 use crate::{
+    context::config::{HOUR, SnapshotConfig},
     directory::Directory,
-    limits::{BACKUP_DAYS_MAX, BACKUP_SECONDS_MIN},
     provision::local::files::private_dir,
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, build, durable};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -20,49 +18,10 @@ use std::{
 
 const PREFIX: &str = "directory-";
 const SUFFIX: &str = ".copy";
-const HOUR: u64 = 60 * 60 * 1_000;
 const DAY: u64 = 24 * HOUR;
 
-/// Copies of the control plane's directory on a schedule. Without this table none are made.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct BackupConfig {
-    /// Gets a file for each copy. Best on another disk than the directory.
-    pub dir: PathBuf,
-    /// The time between two copies.
-    #[serde(default = "every_hour")]
-    pub every_seconds: u64,
-    /// Copies are kept for this many days: all of the last day, then one for each day.
-    #[serde(default = "four_weeks")]
-    pub keep_days: u64,
-}
-
-fn every_hour() -> u64 {
-    HOUR / 1_000
-}
-
-fn four_weeks() -> u64 {
-    28
-}
-
-impl BackupConfig {
-    /// # Errors
-    /// Names the wrong setting.
-    pub fn validate(&self) -> Result<(), String> {
-        if self.every_seconds < BACKUP_SECONDS_MIN {
-            let given = self.every_seconds;
-            return Err(format!("backup.every_seconds is {given}, but must be at least {BACKUP_SECONDS_MIN}"));
-        }
-        if !(1..=BACKUP_DAYS_MAX).contains(&self.keep_days) {
-            let given = self.keep_days;
-            return Err(format!("backup.keep_days is {given}, but must be between 1 and {BACKUP_DAYS_MAX}"));
-        }
-        Ok(())
-    }
-}
-
 /// Makes copies until the process stops. Every node of the control plane makes its own, so that the loss of a machine does not take the copies along.
-pub async fn run(config: BackupConfig, directory: Directory, env: Env) {
+pub async fn run(config: SnapshotConfig, directory: Directory, env: Env) {
     let stopping = env.tasks.stopping();
     let every = Duration::from_secs(config.every_seconds);
     loop {
@@ -93,7 +52,7 @@ pub async fn run(config: BackupConfig, directory: Directory, env: Env) {
 
 const RETRY: Duration = Duration::from_secs(10);
 
-async fn make(config: &BackupConfig, directory: &Directory, env: &Env, now: Timestamp) -> Result<PathBuf, CopyError> {
+async fn make(config: &SnapshotConfig, directory: &Directory, env: &Env, now: Timestamp) -> Result<PathBuf, CopyError> {
     let failed = |why: String| CopyError::File { file: config.dir.clone(), why: io::Error::other(why) };
     let view = directory.view().await.map_err(|error| failed(error.to_string()))?;
     let (dir, keep_days) = (config.dir.clone(), config.keep_days);

@@ -118,11 +118,11 @@ impl Standing {
         has_room
     }
 
-    pub(super) fn has_tombstones_of(&self, cell: &CellId) -> bool {
+    pub fn has_tombstones_of(&self, cell: &CellId) -> bool {
         self.state.lock().read.contains(cell)
     }
 
-    pub(super) fn note_tombstones_of(&self, cell: &CellId) {
+    pub fn note_tombstones_of(&self, cell: &CellId) {
         self.state.lock().read.insert(cell.clone());
     }
 

@@ -1,13 +1,12 @@
 //! Latest observations of every cell: usage, request rate, build, health. Kept in memory only: each node of the control plane makes its own.
 
+use super::{
+    observation::{CellHealth, NodesSeen, failing, one_build},
+    outage::{self, NodeReport},
+};
 use crate::{
     cell_client::{CellError, Cells},
     directory::{Directory, read, record::Cell, rules::cell},
-    domain::{
-        outage::{self, NodeReport},
-        stamping::{Seen, one_build},
-        waves::{Look, failing},
-    },
     limits::{OUTAGE_LASTING, RATE_LEAST, RATE_WINDOW, SETTING_SEEN, USAGE_FRESH, USAGE_INTERVAL},
 };
 use bulkhead_model::{
@@ -133,15 +132,15 @@ impl Watch {
     }
 
     /// The health of a cell. A missing observation means that the cell does not answer only if this process has been observing for long enough.
-    pub fn look_at(&self, cell: &CellId) -> Look {
+    pub fn look_at(&self, cell: &CellId) -> CellHealth {
         let now = self.clock.now();
         match self.of(cell) {
             Some(seen) if now.saturating_duration_since(seen.at) <= SETTING_SEEN => match seen.failing {
-                Some((failed, of)) => Look::Failing { failed, of },
-                None => Look::Ready(seen.ready),
+                Some((failed, of)) => CellHealth::Failing { failed, of },
+                None => CellHealth::Ready(seen.ready),
             },
-            None if now.saturating_duration_since(self.since) >= USAGE_FRESH => Look::Silent,
-            Some(_) | None => Look::Unknown,
+            None if now.saturating_duration_since(self.since) >= USAGE_FRESH => CellHealth::Silent,
+            Some(_) | None => CellHealth::Unknown,
         }
     }
 
@@ -221,7 +220,8 @@ impl Watch {
         // The node that has applied the most has the latest usage.
         let usage = statuses.iter().max_by_key(|status| status.applied).map(|status| status.usage).unwrap_or_default();
         let figures = Figures { accounts: usage.accounts, bytes: usage.bytes, objects: usage.objects, requests };
-        let builds: Vec<Seen> = statuses.iter().map(|status| Seen::Ready { build: status.build.clone() }).collect();
+        let builds: Vec<NodesSeen> =
+            statuses.iter().map(|status| NodesSeen::Ready { build: status.build.clone() }).collect();
         let ready = statuses.iter().filter(|status| status.ready).count() as u64;
         let (build, whole) = (one_build(&builds), statuses.len() == cell.nodes.len());
         let again = before.is_some();

@@ -1,0 +1,109 @@
+//! The parts of the configuration that subjects read.
+
+use crate::limits::{BACKUP_DAYS_MAX, BACKUP_SECONDS_MIN, KEEP_DAYS_MAX, MOVE_BYTES_PER_SECOND_MIN, MOVES_MAX};
+use futures::{FutureExt as _, StreamExt as _};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use std::{path::PathBuf, time::Duration};
+
+/// When another cell is stamped by itself.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct HeadroomConfig {
+    /// Headroom below which a region gets its next cell, in percent of one cell; 0 stamps none.
+    pub floor_percent: u64,
+    /// Maximum number of cells in all regions, failed ones included.
+    pub cells_max: u64,
+    /// Blueprint of the next cell.
+    pub blueprint: String,
+}
+
+impl Default for HeadroomConfig {
+    fn default() -> Self {
+        Self { floor_percent: 0, cells_max: 8, blueprint: "dev".into() }
+    }
+}
+
+/// How accounts move between cells.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct MovesConfig {
+    /// Days for which a cell keeps its copy of an account that has left it, so that the move can be undone. A cell that is drained keeps none.
+    pub keep_days: u64,
+    /// Accounts that leave a drained cell at the same time.
+    pub at_once: usize,
+    /// The most that one move copies in a second. The bytes pass through the control plane's leader.
+    pub bytes_per_second: u64,
+    /// Begins the moves that `bulkhead fleet` proposes, one at a time.
+    pub automatic: bool,
+}
+
+impl Default for MovesConfig {
+    fn default() -> Self {
+        Self { keep_days: 7, at_once: 4, bytes_per_second: 64 << 20, automatic: false }
+    }
+}
+
+impl MovesConfig {
+    /// # Errors
+    /// Names a key that is out of its range.
+    pub fn validate(&self) -> Result<(), String> {
+        let Self { keep_days, at_once, bytes_per_second, automatic: _ } = *self;
+        if keep_days > KEEP_DAYS_MAX {
+            return Err(format!("moves.keep_days is {keep_days}, but must be at most {KEEP_DAYS_MAX}"));
+        }
+        if !(1..=MOVES_MAX).contains(&at_once) {
+            return Err(format!("moves.at_once is {at_once}, but must be from 1 to {MOVES_MAX}"));
+        }
+        if bytes_per_second < MOVE_BYTES_PER_SECOND_MIN {
+            return Err(format!(
+                "moves.bytes_per_second is {bytes_per_second}, but must be at least {MOVE_BYTES_PER_SECOND_MIN}"
+            ));
+        }
+        Ok(())
+    }
+
+    pub fn keep(&self) -> Duration {
+        Duration::from_secs(self.keep_days * 24 * 60 * 60)
+    }
+}
+
+/// Copies of the control plane's directory on a schedule. Without this table none are made.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SnapshotConfig {
+    /// Gets a file for each copy. Best on another disk than the directory.
+    pub dir: PathBuf,
+    /// The time between two copies.
+    #[serde(default = "every_hour")]
+    pub every_seconds: u64,
+    /// Copies are kept for this many days: all of the last day, then one for each day.
+    #[serde(default = "four_weeks")]
+    pub keep_days: u64,
+}
+
+impl SnapshotConfig {
+    /// # Errors
+    /// Names the wrong setting.
+    pub fn validate(&self) -> Result<(), String> {
+        if self.every_seconds < BACKUP_SECONDS_MIN {
+            let given = self.every_seconds;
+            return Err(format!("backup.every_seconds is {given}, but must be at least {BACKUP_SECONDS_MIN}"));
+        }
+        if !(1..=BACKUP_DAYS_MAX).contains(&self.keep_days) {
+            let given = self.keep_days;
+            return Err(format!("backup.keep_days is {given}, but must be between 1 and {BACKUP_DAYS_MAX}"));
+        }
+        Ok(())
+    }
+}
+
+fn every_hour() -> u64 {
+    HOUR / 1_000
+}
+
+fn four_weeks() -> u64 {
+    28
+}
+
+pub const HOUR: u64 = 60 * 60 * 1_000;
