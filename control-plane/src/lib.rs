@@ -18,6 +18,7 @@ pub mod domain;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod host;
+pub mod http;
 pub mod limits;
 pub mod machine;
 pub mod node;

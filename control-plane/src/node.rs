@@ -1,7 +1,7 @@
 //! One node of the control plane: wires directory, publisher, API and reconcilers together. Makes no decisions.
 
 use crate::{
-    api::{Tokens, with_gauges},
+    api::with_gauges,
     bootstrap::{Beginning, BeginningError},
     cell_client::Cells,
     certification::Certifier,
@@ -11,6 +11,7 @@ use crate::{
         watch::Watch,
     },
     directory::Directory,
+    http::access::Tokens,
     limits::{
         DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES, RECONCILE_INTERVAL, SHUTDOWN_TIMEOUT,
         hosts::{ENROLMENT_CONNECTIONS_MAX, ENROLMENT_CONNECTIONS_PER_SOURCE_MAX},

@@ -3,7 +3,6 @@
 mod cell;
 
 use crate::{
-    api::Tokens,
     cell_client::Cells,
     certification::{
         Certifier,
@@ -14,6 +13,7 @@ use crate::{
         watch::Watch,
     },
     directory::{Directory, command::Command, record::Certified},
+    http::access::Tokens,
     machine::DirectoryMachine,
     provision::{
         Provision, Provisioner,

@@ -4,8 +4,6 @@
 //! creation: nobody has received its secret.
 
 use super::{
-    error::Failure,
-    extract::{self, Body},
     placing::{self, Reserved},
     write_off,
 };
@@ -16,6 +14,10 @@ use crate::{
         command::{Command, Refusal},
         format, read, record,
         rules::account,
+    },
+    http::{
+        error::Failure,
+        extract::{self, After, Body},
     },
     limits::ACCOUNTS_PER_ANSWER,
     reconcile::accounts,
@@ -34,7 +36,6 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Reader, StoreError};
 use http::StatusCode;
-use serde::Deserialize;
 
 pub async fn create(
     State(api): State<Context>,
@@ -93,13 +94,6 @@ async fn give_up(api: &Context, account: AccountId, error: CellError) -> Failure
     api.wake.notify_waiters();
     // Not `unavailable`: a client would repeat that at another control-plane node, which would find the email address taken.
     Failure::failed(format!("{error}; the creation is being undone, try again later"))
-}
-
-/// Query of a paged list: starts after this account.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct After {
-    pub after: Option<AccountId>,
 }
 
 pub async fn list(

@@ -1,10 +1,9 @@
 //! `/v1/audit`: all changes with caller, and the record before and after.
 
-use super::{error::Failure, names};
 use crate::{
     context::Context,
     directory::{read, record::AuditRecord},
-    domain::periods,
+    http::{error::Failure, names, periods},
     limits::AUDIT_PER_ANSWER,
 };
 use axum::{

@@ -1,12 +1,6 @@
 //! `/v1/backups`: backups of accounts and restores from them. Recorded here, and carried out by [`crate::reconcile::backups`].
 
-use super::{
-    error::Failure,
-    extract::{self, Body},
-    identities::audit,
-    restoring,
-    routes::{Call, Routes},
-};
+use super::{identities::audit, restoring};
 use crate::{
     backups::{Archive, BackupError},
     context::Context,
@@ -16,6 +10,11 @@ use crate::{
         read,
     },
     domain::moves::cannot_move,
+    http::{
+        error::Failure,
+        extract::{self, Body},
+        routes::{Call, Routes},
+    },
     limits::backups::{ACCOUNTS_PER_COMMAND, STORED_PER_ANSWER},
     reconcile::{backup_target, backups::propose},
 };

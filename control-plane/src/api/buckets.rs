@@ -1,9 +1,5 @@
 //! `/v1/buckets`: ownership of bucket names. Called by cells.
 
-use super::{
-    error::Failure,
-    extract::{self, Body},
-};
 use crate::{
     context::Context,
     directory::{
@@ -11,6 +7,10 @@ use crate::{
         command::{Command, Done},
         read,
         record::Account,
+    },
+    http::{
+        error::Failure,
+        extract::{self, Body},
     },
 };
 use axum::{

@@ -1,10 +1,5 @@
 //! `/v1/cells`: requests are recorded here and carried out by [`crate::reconcile::cells`]; the caller watches the operation.
 
-use super::{
-    error::Failure,
-    extract::{self, Body},
-    operations,
-};
 use crate::{
     cell_client::disks,
     context::Context,
@@ -13,6 +8,11 @@ use crate::{
         command::{Command, DisasterCommand, Refusal, moves::MoveCommand},
         read, record,
         rules::cell,
+    },
+    http::{
+        error::Failure,
+        extract::{self, Body},
+        operations,
     },
     limits::{CERTIFICATE_BYTES_MAX, LABEL_CHARS_MAX},
     provision::{ProvisionError, local::files::to_toml},

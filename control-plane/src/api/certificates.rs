@@ -1,7 +1,6 @@
 //! `/v1/certificates`: processes report which TLS certificates they use.
 
-use super::extract::Body;
-use crate::context::Context;
+use crate::{context::Context, http::extract::Body};
 use axum::{Extension, extract::State};
 use bulkhead_model::api::control_plane::{Process, ReportTlsCertificates};
 use bulkhead_service::http::Peer;

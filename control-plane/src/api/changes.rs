@@ -1,10 +1,9 @@
 //! `/v1/audit/requests`: requests of tenants that changed something. The nodes that served them have them.
 
-use super::{error::Failure, names};
 use crate::{
     context::Context,
     directory::{read, record::Cell, rules::cell},
-    domain::periods,
+    http::{error::Failure, names, periods},
     limits::CELLS_SEARCHED_AT_ONCE,
 };
 use axum::{

@@ -1,6 +1,6 @@
 //! What operators do with a copy that is not a following standby: fail over to it, or give it up.
 
-use super::{error::Failure, locks, moving};
+use super::{locks, moving};
 use crate::{
     context::Context,
     directory::{
@@ -9,6 +9,7 @@ use crate::{
         record::moves::{CopyRecord, CopyState},
         rules::cell,
     },
+    http::error::Failure,
 };
 use bulkhead_model::{
     AccountId, CellId,

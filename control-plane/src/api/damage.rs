@@ -1,10 +1,13 @@
 //! `/v1/damaged-objects`: objects that are damaged on all nodes of a cell. [`crate::reconcile::damage`] repairs them.
 
-use super::{
-    error::Failure,
-    routes::{Call, Routes},
+use crate::{
+    cell_client::damage::damaged_objects,
+    context::Context,
+    http::{
+        error::Failure,
+        routes::{Call, Routes},
+    },
 };
-use crate::{cell_client::damage::damaged_objects, context::Context};
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::DamagedObject;
 

@@ -1,9 +1,10 @@
 //! Deleting an account together with its data, and restoring it.
 
-use super::{accounts, error::Failure, extract, locks, operations, write_off};
+use super::{accounts, locks, write_off};
 use crate::{
     context::Context,
     directory::{command::Command, read, rules::account},
+    http::{error::Failure, extract, operations},
 };
 use axum::{
     Json,

@@ -1,7 +1,11 @@
 //! `/v1/dns`: the names of accounts and the router addresses they resolve to, for the server of the DNS zone.
 
-use super::{accounts::After, error::Failure};
-use crate::{context::Context, directory::read, limits::DNS_NAMES_PER_ANSWER};
+use crate::{
+    context::Context,
+    directory::read,
+    http::{error::Failure, extract::After},
+    limits::DNS_NAMES_PER_ANSWER,
+};
 use axum::{
     Json,
     extract::{Query, State, rejection::QueryRejection},

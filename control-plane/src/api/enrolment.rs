@@ -1,6 +1,6 @@
 //! The listener for machines that join. They have no certificate yet, so an invitation is all that lets them in.
 
-use super::{access::digest, error::Failure, extract::Body, hosts::hosts};
+use super::hosts::hosts;
 use crate::{
     context::Context,
     directory::{
@@ -9,6 +9,7 @@ use crate::{
         read,
         record::hosts::{HostRecord, Invitation, Turn},
     },
+    http::{access::digest, error::Failure, extract::Body},
     limits::hosts::ENROLMENT_BYTES_MAX,
     provision::hosts::{
         rules::usable,
@@ -83,7 +84,7 @@ async fn enrol(State(api): State<Context>, Body(enrol): Body<Enrol>) -> Result<J
         region: hosts.config.region.clone(),
         domains: hosts.config.domains.clone(),
     };
-    let caller = Caller { name: format!("{}{name}", super::access::HOST), role: Role::ReadOnly };
+    let caller = Caller { name: format!("{}{name}", crate::http::access::HOST), role: Role::ReadOnly };
     let command =
         HostCommand::EnrolHost { invitation: digest(invitation.0.as_bytes()), name, record: Box::new(record) };
     caller::scope(caller, api.directory.propose(Command::Host(command))).await?;

@@ -1,6 +1,6 @@
 //! `/v1/fleet`: usage and capacity of every cell, and the next automatic step.
 
-use super::{cells, error::Failure};
+use super::cells;
 use crate::{
     context::{Context, config::HeadroomConfig},
     directory::{read, record, rules::cell},
@@ -8,6 +8,7 @@ use crate::{
         headroom::Need,
         regions::{self, Region},
     },
+    http::error::Failure,
     limits::OUTAGE_LASTING,
     reconcile::headroom::{by_region, count},
 };

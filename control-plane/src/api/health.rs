@@ -1,7 +1,6 @@
 //! `/v1/health`: everything that is wrong with the fleet.
 
-use super::error::Failure;
-use crate::{context::Context, reconcile::health};
+use crate::{context::Context, http::error::Failure, reconcile::health};
 use axum::{Json, extract::State};
 use bulkhead_model::api::health::Health;
 

@@ -1,11 +1,5 @@
 //! `/v1/hosts` for operators, and `/v1/host` for the agent of each.
 
-use super::{
-    access::{HOST, digest},
-    error::Failure,
-    extract::{self, Body},
-    routes::{Call, Routes},
-};
 use crate::{
     context::Context,
     directory::{
@@ -13,6 +7,12 @@ use crate::{
         command::{Command, Refusal, hosts::HostCommand},
         read,
         record::hosts::{Turn, Wish},
+    },
+    http::{
+        access::{HOST, digest},
+        error::Failure,
+        extract::{self, Body},
+        routes::{Call, Routes},
     },
     limits::hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
     provision::hosts::{

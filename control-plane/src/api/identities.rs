@@ -2,10 +2,6 @@
 //!
 //! The account's cell has the users and the policies. It decides, by the rules of the IAM API, and its refusals are passed on.
 
-use super::{
-    error::Failure,
-    extract::{self, Body},
-};
 use crate::{
     cell_client::CellError,
     context::Context,
@@ -13,6 +9,10 @@ use crate::{
         DirectoryError, caller,
         command::{Command, Refusal},
         format, read,
+    },
+    http::{
+        error::Failure,
+        extract::{self, Body},
     },
 };
 use axum::{

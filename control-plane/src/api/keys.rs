@@ -1,6 +1,6 @@
 //! `/v1/accounts/{account}/keys`. A key is reserved, written into the cell, then activated. Only the response to its creation has the secret.
 
-use super::{accounts, error::Failure, extract};
+use super::accounts;
 use crate::{
     context::Context,
     directory::{
@@ -9,6 +9,7 @@ use crate::{
         read,
         record::KeyState,
     },
+    http::{error::Failure, extract},
     reconcile::accounts as reconciler,
     secrets,
 };

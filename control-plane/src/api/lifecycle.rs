@@ -1,10 +1,10 @@
 //! `/v1/cells/{cell}/lifecycle`: what lifecycle rules did in a cell's buckets.
 
-use super::{error::Failure, extract};
 use crate::{
     cell_client::CellError,
     context::Context,
     directory::{DirectoryError, command::Refusal, read},
+    http::{error::Failure, extract},
 };
 use axum::{
     Json,

@@ -1,7 +1,6 @@
 //! Refuses to delete an account with its data while object lock protects any of it.
 
-use super::error::Failure;
-use crate::{cell_client::CellError, context::Context, directory::rules::cell::time};
+use crate::{cell_client::CellError, context::Context, directory::rules::cell::time, http::error::Failure};
 use bulkhead_model::{AccountId, CellId, api::cell::AccountLocks};
 
 /// Searches all versions of an account for locks.

@@ -2,7 +2,6 @@
 //!
 //! Translates between HTTP and the directory; decisions are in [`crate::domain`] and [`crate::machine`].
 
-pub mod access;
 mod accounts;
 mod audit;
 pub(crate) mod backups;
@@ -15,22 +14,16 @@ mod damage;
 mod deletions;
 mod dns;
 mod enrolment;
-pub mod error;
-pub mod extract;
 pub(crate) mod fleet;
 mod gauges;
 mod health;
 pub(crate) mod hosts;
-mod idempotency;
 mod identities;
 mod keys;
 mod lifecycle;
 mod locks;
 pub mod moves;
 pub(crate) mod moving;
-pub mod names;
-pub mod openapi;
-mod operations;
 mod placing;
 mod quarantine;
 mod recovery;
@@ -39,7 +32,6 @@ pub mod restores;
 pub(crate) mod restoring;
 mod revival;
 pub mod rollouts;
-pub mod routes;
 mod routing;
 pub mod servers;
 mod settings;
@@ -59,9 +51,12 @@ mod rules_tests;
 #[cfg(test)]
 mod tests;
 
-pub use access::Tokens;
 pub use gauges::with_gauges;
 
+use crate::http::{
+    operations,
+    routes::{Call, Routes},
+};
 use bulkhead_model::{
     AccountLimits, RoutingTable,
     api::{
@@ -79,7 +74,6 @@ use bulkhead_model::{
         usage::UsageReport,
     },
 };
-use routes::{Call, Routes};
 use tower::ServiceExt as _;
 
 /// Adds the parameters of a time and its periods.

@@ -1,11 +1,6 @@
 //! `/v1/moves` and `/v1/accounts/{account}/move`: moves are recorded here and carried out by [`crate::reconcile::moves`].
 
-use super::{
-    error::Failure,
-    extract::{self, Body},
-    moving,
-    routes::{Call, Routes},
-};
+use super::moving;
 use crate::{
     context::Context,
     directory::{
@@ -13,6 +8,11 @@ use crate::{
         command::Refusal,
         read,
         record::moves::{CopyRecord, CopyState, MoveRecord, Phase, Purpose},
+    },
+    http::{
+        error::Failure,
+        extract::{self, Body},
+        routes::{Call, Routes},
     },
     limits::MOVES_SHOWN,
     reconcile,

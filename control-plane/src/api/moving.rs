@@ -1,6 +1,6 @@
 //! Chooses the cell that an account moves to, and checks both cells before the directory reserves room.
 
-use super::{cells, error::Failure, placing};
+use super::{cells, placing};
 use crate::{
     context::Context,
     directory::{
@@ -17,6 +17,7 @@ use crate::{
         headroom,
         moves::{self, Target},
     },
+    http::error::Failure,
     limits::LEFT_OUT_MAX,
 };
 use bulkhead_model::{

@@ -1,6 +1,6 @@
 //! Placement of a new account: selects the cells that may take it, computes its quota in each, and has the directory choose and reserve.
 
-use super::{cells, error::Failure};
+use super::cells;
 use crate::{
     context::Context,
     directory::{
@@ -10,6 +10,7 @@ use crate::{
         rules::{account, cell},
     },
     domain::{placement, regions},
+    http::error::Failure,
     limits::{LABEL_CHARS_MAX, LEFT_OUT_MAX, PLACEMENT_ATTEMPTS, REGIONS_MAX},
     secrets,
 };

@@ -1,10 +1,10 @@
 //! `/v1/cells/{cell}/quarantine`: lists request shapes that a cell refuses because they crashed nodes, and lifts the refusal.
 
-use super::{error::Failure, extract};
 use crate::{
     cell_client::CellError,
     context::Context,
     directory::{DirectoryError, command::Refusal, read},
+    http::{error::Failure, extract},
 };
 use axum::{
     Json,

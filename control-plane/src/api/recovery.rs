@@ -1,6 +1,6 @@
 //! `/v1/backup`, `/v1/recovery` and `/v1/nodes`: copies of the directory, how far it agrees with the cells, and the nodes that keep it.
 
-use super::{error::Failure, extract, status};
+use super::status;
 use crate::{
     bootstrap::CellAt,
     context::Context,
@@ -9,6 +9,7 @@ use crate::{
         read,
         record::fleet::Recovery as Stage,
     },
+    http::{error::Failure, extract},
     limits::{FINISH_WAIT, NAMED_NODES_MAX, POLL_PAUSE},
     recovery::copy::{self, CopyError},
 };

@@ -1,16 +1,16 @@
 //! `/v1/accounts/{account}/reservation`: capacity that a cell keeps for one account.
 
-use super::{
-    accounts,
-    error::Failure,
-    extract::{self, Body},
-};
+use super::accounts;
 use crate::{
     context::Context,
     directory::{
         command::{Command, Refusal},
         read,
         record::Account as Record,
+    },
+    http::{
+        error::Failure,
+        extract::{self, Body},
     },
 };
 use axum::{

@@ -1,12 +1,15 @@
 //! `/v1/accounts/{account}/undo-log`, `/rewinds` and `/timers`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
 
-use super::{
-    error::Failure,
-    extract::Body,
-    identities::{audit, home, refused},
-    routes::{Call, Routes},
+use super::identities::{audit, home, refused};
+use crate::{
+    context::Context,
+    directory::rules::cell::time,
+    http::{
+        error::Failure,
+        extract::Body,
+        routes::{Call, Routes},
+    },
 };
-use crate::{context::Context, directory::rules::cell::time};
 use axum::{
     Json,
     extract::{Path, State},

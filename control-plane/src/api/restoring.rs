@@ -1,6 +1,6 @@
 //! Chooses the backup and the cell for a restore or a drill, and records it.
 
-use super::{backups, cells, error::Failure, moving};
+use super::{backups, cells, moving};
 use crate::{
     context::Context,
     directory::{
@@ -10,6 +10,7 @@ use crate::{
         rules::cell,
     },
     domain::headroom,
+    http::error::Failure,
     limits::{LEFT_OUT_MAX, backups::EPOCHS_SKIPPED},
     reconcile::{backup_target, backups::propose},
 };

@@ -2,10 +2,7 @@
 //!
 //! The record of the copy is removed last, so that an interrupted call can be repeated.
 
-use super::{
-    copies::{self, refused},
-    error::Failure,
-};
+use super::copies::{self, refused};
 use crate::{
     context::Context,
     directory::{
@@ -14,6 +11,7 @@ use crate::{
         read,
         rules::account::unique_email,
     },
+    http::error::Failure,
     limits::backups::EPOCHS_SKIPPED,
     reconcile::failover_names,
 };

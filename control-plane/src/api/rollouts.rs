@@ -2,11 +2,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::{
-    error::Failure,
-    extract::Body,
-    routes::{Call, Routes},
-};
 use crate::{
     context::Context,
     directory::{
@@ -18,6 +13,11 @@ use crate::{
         },
     },
     domain::build_rollout,
+    http::{
+        error::Failure,
+        extract::Body,
+        routes::{Call, Routes},
+    },
     limits::{
         BAKE_SECONDS_MAX, CELL_CALL_DEADLINE, POLL_PAUSE,
         hosts::SILENT_AFTER,

@@ -2,13 +2,13 @@
 //!
 //! Routers ask for the binary form, which is streamed. JSON is for people, and for small tables.
 
-use super::error::Failure;
 use crate::{
     context::Context,
     directory::{
         command::{Command, RecoveryStep},
         read,
     },
+    http::error::Failure,
     limits::{JSON_TABLE_ENTRIES_MAX, ROUTING_JUMP_MAX},
 };
 use axum::{

@@ -1,14 +1,14 @@
 //! `/v1/servers`: for the supervisors of machines that Terraform has made.
 
-use super::{
-    error::Failure,
-    extract::Body,
-    rollouts::program,
-    routes::{Call, Routes},
-};
+use super::rollouts::program;
 use crate::{
     context::Context,
     directory::read,
+    http::{
+        error::Failure,
+        extract::Body,
+        routes::{Call, Routes},
+    },
     provision::{
         hosts::wire::{ServerOrders, ServerReport},
         terraform::programs::{Supervisors, orders},

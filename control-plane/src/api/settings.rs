@@ -2,10 +2,6 @@
 //!
 //! Values are validated here, against the settings of this build, because the replicas that apply a change may run other builds.
 
-use super::{
-    error::Failure,
-    extract::{self, Body},
-};
 use crate::{
     context::Context,
     directory::{
@@ -14,6 +10,10 @@ use crate::{
         record::setting::SettingRecord,
     },
     domain::setting_rollout::{self, next},
+    http::{
+        error::Failure,
+        extract::{self, Body},
+    },
     limits::{BAKE_SECONDS, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN},
     reconcile::settings::look,
 };

@@ -1,10 +1,10 @@
 //! `/v1/slo`: the error budgets of all cells, or of one account and its cell.
 
-use super::{error::Failure, extract};
 use crate::{
     context::Context,
     directory::{command::Refusal, read, record::Cell, rules::cell},
     domain::slo::window_start,
+    http::{error::Failure, extract},
 };
 use axum::{
     Json,

@@ -1,12 +1,6 @@
 //! `/v1/standbys` and failovers: recorded here, and carried out by [`crate::reconcile::moves`].
 
-use super::{
-    copies,
-    error::Failure,
-    extract::{self, Body},
-    moves, moving, revival,
-    routes::{Call, Routes},
-};
+use super::{copies, moves, moving, revival};
 use crate::{
     context::Context,
     directory::{
@@ -16,6 +10,11 @@ use crate::{
             Account,
             moves::{CopyRecord, Phase, Purpose},
         },
+    },
+    http::{
+        error::Failure,
+        extract::{self, Body},
+        routes::{Call, Routes},
     },
     limits::standbys::{
         ACCOUNTS_AT_ONCE, DOWN_FOR_FAILOVER, FAILOVER_ASK_PAUSE, FAILOVER_UNSURE_MAX, LAGS_AWAITED, REGIONS_MAX,

@@ -1,9 +1,9 @@
 //! `/v1/status`: the control plane as this node sees it.
 
-use super::error::Failure;
 use crate::{
     context::Context,
     directory::{DirectoryError, read, rules::cell},
+    http::error::Failure,
 };
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::{Process, Status};

@@ -1,9 +1,9 @@
 //! `/v1/targets`: where every process of the fleet has its metrics, in the form of Prometheus' HTTP service discovery.
 
-use super::error::Failure;
 use crate::{
     context::Context,
     directory::{read, rules::cell},
+    http::error::Failure,
 };
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::{MetricsTarget, Process};

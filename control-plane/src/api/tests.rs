@@ -1,8 +1,8 @@
 //! Tests of the API over HTTP, with a real directory and a simulated cell.
 
 use crate::{
-    api::Tokens,
     directory::{keys::FAMILIES, read},
+    http::access::Tokens,
     testing::{ADMIN, MACHINE, World},
 };
 use bulkhead_model::{

@@ -1,13 +1,13 @@
 //! `/v1/tokens`: the admin token of the configuration, and further ones. Only their digests are stored.
 
-use super::{
-    access::{FIRST_TOKEN, digest},
-    error::Failure,
-    extract::Body,
-};
 use crate::{
     context::Context,
     directory::{command::Command, read},
+    http::{
+        access::{FIRST_TOKEN, digest},
+        error::Failure,
+        extract::Body,
+    },
     secrets,
 };
 use axum::{

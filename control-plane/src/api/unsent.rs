@@ -1,13 +1,13 @@
 //! `/v1/accounts/{account}/unsent`: the versions that failovers left behind, which the account's cell keeps.
 
-use super::{
-    error::Failure,
-    extract::{self, Body},
-    routes::{Call, Routes},
-};
 use crate::{
     context::Context,
     directory::{command::Refusal, read, record::moves::Phase},
+    http::{
+        error::Failure,
+        extract::{self, Body},
+        routes::{Call, Routes},
+    },
     limits::standbys::ABANDONED_MAX,
     reconcile::deposed::Known,
 };

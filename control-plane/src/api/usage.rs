@@ -1,10 +1,9 @@
 //! What accounts have used, by hours, days and months.
 
-use super::{error::Failure, extract};
 use crate::{
     context::Context,
     directory::{DirectoryError, command::Refusal, read},
-    domain::periods,
+    http::{error::Failure, extract, periods},
 };
 use axum::{
     Json,

@@ -1,6 +1,5 @@
 //! `/v1/cells/{cell}/write-off`: gives up a cell whose data is lost. [`crate::reconcile::write_off`] does the work.
 
-use super::{accounts::After, error::Failure, extract, operations};
 use crate::{
     cell_client::CellError,
     context::Context,
@@ -8,6 +7,11 @@ use crate::{
         command::{Command, Refusal},
         read, record,
         rules::cell,
+    },
+    http::{
+        error::Failure,
+        extract::{self, After},
+        operations,
     },
     limits::{ACCOUNTS_PER_ANSWER, AT_STAKE_SHOWN, CELL_CALL_DEADLINE, WRITTEN_OFF_BUCKETS_PER_ANSWER},
     provision::local::Local,

@@ -9,7 +9,7 @@ use super::{
     who::Who,
 };
 use crate::{
-    domain::periods::past_moment,
+    http::periods::past_moment,
     limits::{MOVE_TOLD_EVERY, RECONCILE_INTERVAL},
     text::bytes,
 };

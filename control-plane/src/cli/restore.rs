@@ -9,7 +9,7 @@ use super::{
     who::Who,
 };
 use crate::{
-    domain::periods::{exact, past_moment},
+    http::periods::{exact, past_moment},
     limits::{CHANGES_SHOWN, RESTORE_WATCH_PAUSE},
     text::bytes,
 };

@@ -12,17 +12,18 @@ pub mod watch;
 
 use crate::{
     api::{
-        access::{self, Gatekeeper, Tokens},
-        backups,
-        error::Failure,
-        extract, hosts, moves, names, of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells,
-        of_machines, of_settings, of_the_fleet, openapi, restores, rollouts,
-        routes::Routes,
-        servers, standbys, tokens, unsent,
+        backups, hosts, moves, of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines,
+        of_settings, of_the_fleet, restores, rollouts, servers, standbys, tokens, unsent,
     },
     cell_client::Cells,
     certification::Certifier,
     directory::Directory,
+    http::{
+        access::{self, Gatekeeper, Tokens},
+        error::Failure,
+        extract, names, openapi,
+        routes::Routes,
+    },
     limits::BODY_BYTES_MAX,
     provision::Provisioner,
     publish::Publisher,

@@ -9,7 +9,6 @@ pub mod fit;
 pub mod headroom;
 pub mod health;
 pub mod moves;
-pub mod periods;
 pub mod placement;
 pub mod protection;
 pub mod regions;

@@ -6,9 +6,10 @@ use axum::{
     middleware::Next,
     response::Response,
 };
+use bulkhead_model::AccountId;
 use bulkhead_service::telemetry::trace_context;
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, de::DeserializeOwned};
 use std::{fmt::Display, str::FromStr};
 use tracing::Instrument as _;
 
@@ -41,4 +42,11 @@ pub async fn traced(request: Request, next: Next) -> Response {
     metrics::counter!("bulkhead_control_plane_requests_total", "method" => method, "route" => route, "status" => status.to_string())
         .increment(1);
     response
+}
+
+/// Query of a paged list: starts after this account.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct After {
+    pub after: Option<AccountId>,
 }

@@ -1,11 +1,8 @@
 //! Routes with their description: required role, query, body and response. Every route needs one, so the generated document ([`super::openapi`]) is
 //! complete.
 
-use super::access;
-use crate::{
-    api::access::{Access, Gatekeeper},
-    context::Context,
-};
+use super::access::{self, Access, Gatekeeper};
+use crate::context::Context;
 use axum::{
     Router,
     handler::Handler,
