@@ -3,12 +3,10 @@
 //! Translates between HTTP and the directory; decisions are in [`crate::domain`] and [`crate::machine`].
 
 mod accounts;
-mod audit;
 pub(crate) mod backups;
 mod buckets;
 mod cells;
 mod certificates;
-mod changes;
 mod copies;
 mod damage;
 mod deletions;
@@ -39,7 +37,6 @@ pub(crate) mod slo;
 pub mod standbys;
 mod status;
 mod targets;
-pub mod tokens;
 pub mod unsent;
 mod usage;
 mod write_off;
@@ -53,9 +50,12 @@ mod tests;
 
 pub use gauges::with_gauges;
 
-use crate::http::{
-    operations,
-    routes::{Call, Routes},
+use crate::{
+    access::api::{audit, requests, tokens},
+    http::{
+        operations,
+        routes::{Call, Routes},
+    },
 };
 use bulkhead_model::{
     AccountLimits, RoutingTable,
@@ -392,7 +392,7 @@ pub fn of_auditors(routes: Routes) -> Routes {
                 .query("from", "date or time in UTC")
                 .query("to", "date or time in UTC, not included")
                 .answers::<FoundChanges>(),
-            changes::find,
+            requests::find,
         )
         .call(
             Call::get("/v1/audit", "The audit log, oldest entry first.")

@@ -11,9 +11,10 @@ pub mod trust;
 pub mod watch;
 
 use crate::{
+    access::api::tokens,
     api::{
         backups, hosts, moves, of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines,
-        of_settings, of_the_fleet, restores, rollouts, servers, standbys, tokens, unsent,
+        of_settings, of_the_fleet, restores, rollouts, servers, standbys, unsent,
     },
     cell_client::Cells,
     certification::Certifier,

@@ -2,6 +2,7 @@
 
 use super::tests::{Fleet, cell};
 use crate::{
+    access,
     directory::{
         command::{Command, Done, Outcome, Refusal, SetSetting},
         read,
@@ -79,7 +80,7 @@ fn a_change_goes_cell_by_cell_each_step_counts_and_only_its_end_is_said_of_the_t
     assert_eq!(value(&fleet), None);
     fleet.ok(finish(3));
     assert_eq!((value(&fleet), record(&fleet).rollout, record(&fleet).version), (Some(Value::Number(1)), None, 4));
-    let entries = read::audit(&fleet.store, 0, 100).expect("readable");
+    let entries = access::read::audit(&fleet.store, 0, 100).expect("readable");
     let made: Vec<_> = entries.iter().filter(|(_, entry)| entry.target == format!("setting {NAME}")).collect();
     assert_eq!(
         made.iter().map(|(_, entry)| entry.what.as_str()).collect::<Vec<_>>(),

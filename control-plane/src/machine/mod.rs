@@ -35,7 +35,6 @@ mod settings;
 mod standbys;
 #[cfg(test)]
 mod standbys_tests;
-mod tokens;
 mod write_off;
 
 #[cfg(test)]
@@ -51,11 +50,14 @@ pub(crate) mod tests;
 #[cfg(test)]
 mod write_off_tests;
 
-use crate::directory::{
-    apply::{generation, idempotent, operations, tombstones},
-    change_set::ChangeSet,
-    command::{Command, DisasterCommand, Done, Envelope, Outcome},
-    format, keys,
+use crate::{
+    access,
+    directory::{
+        apply::{generation, idempotent, operations, tombstones},
+        change_set::ChangeSet,
+        command::{Command, DisasterCommand, Done, Envelope, Outcome},
+        format, keys,
+    },
 };
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
 use placement::reserving;
@@ -140,8 +142,8 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::SettingsInForce { account, version } => settings::in_force(set, account, version),
         Command::BeginOperation { kind, target } => operations::begin(set, kind, target),
         Command::NoteOperation { operation, step, state } => operations::note(set, operation, step, state),
-        Command::CreateToken { name, role, digest } => tokens::create(set, name, role, digest),
-        Command::RevokeToken { name } => tokens::revoke(set, name),
+        Command::CreateToken { name, role, digest } => access::apply::create(set, name, role, digest),
+        Command::RevokeToken { name } => access::apply::revoke(set, name),
         Command::BeginIdempotent { key, request } => idempotent::begin(set, key, request),
         Command::FinishIdempotent { key, answer } => idempotent::finish(set, key, answer),
         Command::Recover(step) => recovery::step(set, step),

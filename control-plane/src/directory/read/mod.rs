@@ -9,8 +9,8 @@ use super::{
     format::{self, Record},
     keys,
     record::{
-        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
-        Idempotent, Key, KeyState, Meta, OperationRecord, PublishedChange, TokenRecord,
+        Account, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey, Idempotent,
+        Key, KeyState, Meta, OperationRecord, PublishedChange, TokenRecord,
         fleet::{Fleet, Hold, Recovery},
         gone::{Deletion, WrittenOff},
         rollout::{BuildRollout, Proofs},
@@ -39,7 +39,7 @@ pub fn proofs(view: &dyn Reader) -> Result<Proofs, StoreError> {
 }
 
 /// Decodes at most `max` entries of a family, starting at key `from`.
-fn scan<T>(
+pub fn scan<T>(
     view: &dyn Reader,
     family: Family,
     from: &[u8],
@@ -85,7 +85,7 @@ pub(super) fn text_id<T: std::str::FromStr<Err: std::fmt::Display>>(
     text.parse().map_err(|error: T::Err| StoreError::Corrupt { what, why: error.to_string() })
 }
 
-fn big_endian(what: &'static str, key: &[u8]) -> Result<u64, StoreError> {
+pub fn big_endian(what: &'static str, key: &[u8]) -> Result<u64, StoreError> {
     let bytes = key.try_into().map_err(|_| StoreError::Corrupt { what, why: format!("{} bytes, not 8", key.len()) })?;
     Ok(u64::from_be_bytes(bytes))
 }
@@ -336,13 +336,6 @@ pub fn operations(view: &dyn Reader, max: usize) -> Result<Vec<(u64, OperationRe
     let from = counters(view)?.last_operation.saturating_sub(max as u64) + 1;
     scan(view, keys::OPERATIONS, &keys::number(from), max, |key, value| {
         Ok((big_endian("operation key", key)?, format::decode(value)?))
-    })
-}
-
-/// Up to `max` entries of the audit log after `after`, oldest first.
-pub fn audit(view: &dyn Reader, after: u64, max: usize) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
-    scan(view, keys::AUDIT, &keys::number(after.saturating_add(1)), max, |key, value| {
-        Ok((big_endian("audit key", key)?, format::decode(value)?))
     })
 }
 

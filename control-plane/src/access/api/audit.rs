@@ -1,8 +1,9 @@
 //! `/v1/audit`: all changes with caller, and the record before and after.
 
 use crate::{
+    access::read,
     context::Context,
-    directory::{read, record::AuditRecord},
+    directory::record::AuditRecord,
     http::{error::Failure, names, periods},
     limits::AUDIT_PER_ANSWER,
 };

@@ -1,0 +1,5 @@
+//! API tokens and the audit log.
+
+pub mod api;
+pub mod apply;
+pub mod read;
