@@ -19,8 +19,8 @@ use crate::{
         Provision, Provisioner,
         local::{LocalConfig, files::Surroundings},
     },
-    publish::Publisher,
     reconcile::headroom::figures,
+    routing::controller::Publisher,
 };
 use axum::{Router, body::Body};
 use bulkhead_model::{

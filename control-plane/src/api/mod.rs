@@ -10,7 +10,6 @@ mod certificates;
 mod copies;
 mod damage;
 mod deletions;
-mod dns;
 mod enrolment;
 pub(crate) mod fleet;
 mod gauges;
@@ -30,7 +29,6 @@ pub mod restores;
 pub(crate) mod restoring;
 mod revival;
 pub mod rollouts;
-mod routing;
 pub mod servers;
 mod settings;
 pub(crate) mod slo;
@@ -56,6 +54,7 @@ use crate::{
         operations,
         routes::{Call, Routes},
     },
+    routing::{self, api::dns},
 };
 use bulkhead_model::{
     AccountLimits, RoutingTable,
@@ -472,13 +471,16 @@ pub fn of_machines(routes: Routes) -> Routes {
                 .query("claim", "the claim's id"),
             buckets::release,
         )
-        .call(Call::get("/v1/routing", "The whole routing table.").machines().answers::<RoutingTable>(), routing::table)
+        .call(
+            Call::get("/v1/routing", "The whole routing table.").machines().answers::<RoutingTable>(),
+            routing::api::table,
+        )
         .call(
             Call::get("/v1/routing/changes", "The next changes of the routing table; waits until there is one.")
                 .machines()
                 .query("after", "the known version")
                 .answers::<Changes>(),
-            routing::changes,
+            routing::api::changes,
         )
         .call(
             Call::put("/v1/certificates", "Report which TLS certificates a process uses.")

@@ -27,7 +27,7 @@ use crate::{
     },
     limits::BODY_BYTES_MAX,
     provision::Provisioner,
-    publish::Publisher,
+    routing::controller::Publisher,
 };
 use axum::{Json, Router, extract::DefaultBodyLimit, middleware};
 use bulkhead_model::NodeId;

@@ -1,13 +1,16 @@
 //! Tests of the commands that fill a directory from copies and cells.
 
 use super::tests::{Fleet, account, cell, key};
-use crate::directory::{
-    command::{
-        Command, RecoveryStep, Refusal,
-        recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
+use crate::{
+    directory::{
+        command::{
+            Command, RecoveryStep, Refusal,
+            recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
+        },
+        format, keys, read,
+        record::fleet::Recovery,
     },
-    format, keys, read,
-    record::fleet::Recovery,
+    routing,
 };
 use bulkhead_model::{
     AccountId, ClaimId, Epoch, FleetId, NodeId, Timestamp,
@@ -154,7 +157,10 @@ fn records_of_what_is_gone_are_dropped_only_during_a_recovery() {
     let meta = read::meta(&fleet.store).expect("readable");
     assert_eq!((meta.routing_version, meta.last_claim), (900, ClaimId(70)));
     assert_eq!(read::fleet(&fleet.store).expect("readable").map(|fleet| fleet.recovery), Some(Recovery::Done));
-    assert!(read::changes(&fleet.store, 899, 10).expect("readable").is_none(), "a router fetches the whole table");
+    assert!(
+        routing::read::changes(&fleet.store, 899, 10).expect("readable").is_none(),
+        "a router fetches the whole table"
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@ use crate::{
     directory::command::DisasterCommand,
     machine::tests::{Fleet, account, cell, key},
     recovery::compare::tests::held,
+    routing,
 };
 use bulkhead_model::{
     api::cell::HeldAccount,
@@ -44,7 +45,7 @@ fn buckets_and_keys_that_only_the_standby_has_are_adopted() {
     steps.into_iter().for_each(|step| fleet.ok(Command::Recover(step)));
     let owners =
         [("created-again", 1), ("of-another", 2), ("unknown", 1)].map(|(name, n)| (name.to_owned(), account(n)));
-    assert_eq!(read::owners(&fleet.store).expect("readable"), owners);
+    assert_eq!(routing::read::owners(&fleet.store).expect("readable"), owners);
     assert_eq!(read::account(&fleet.store, account(1)).expect("readable").expect("known").keys, [key(1), key(9)]);
     assert!(matches!(conflicts.as_slice(), [one] if one.starts_with("bucket of-another")), "{conflicts:?}");
 }

@@ -10,19 +10,15 @@ use super::{
     keys,
     record::{
         Account, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey, Idempotent,
-        Key, KeyState, Meta, OperationRecord, PublishedChange, TokenRecord,
+        Key, Meta, OperationRecord, TokenRecord,
         fleet::{Fleet, Hold, Recovery},
         gone::{Deletion, WrittenOff},
         rollout::{BuildRollout, Proofs},
         setting::{SettingRecord, SettingsVersion},
     },
-    rules::account::is_routed,
 };
 use crate::domain::slo::Probed;
-use bulkhead_model::{
-    AccessKeyId, AccountId, CellId,
-    routing::{self, Home},
-};
+use bulkhead_model::{AccessKeyId, AccountId, CellId};
 use bulkhead_replica::{Family, Reader, StoreError};
 
 pub(super) fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
@@ -77,10 +73,7 @@ pub(super) fn within<K, T: Record>(
 }
 
 /// Parses an id from a key that holds its text.
-pub(super) fn text_id<T: std::str::FromStr<Err: std::fmt::Display>>(
-    what: &'static str,
-    key: &[u8],
-) -> Result<T, StoreError> {
+pub fn text_id<T: std::str::FromStr<Err: std::fmt::Display>>(what: &'static str, key: &[u8]) -> Result<T, StoreError> {
     let text = std::str::from_utf8(key).map_err(|error| StoreError::Corrupt { what, why: error.to_string() })?;
     text.parse().map_err(|error: T::Err| StoreError::Corrupt { what, why: error.to_string() })
 }
@@ -90,7 +83,7 @@ pub fn big_endian(what: &'static str, key: &[u8]) -> Result<u64, StoreError> {
     Ok(u64::from_be_bytes(bytes))
 }
 
-fn account_key(key: &[u8]) -> Result<AccountId, StoreError> {
+pub fn account_key(key: &[u8]) -> Result<AccountId, StoreError> {
     let value = big_endian("account key", key)?;
     AccountId::new(value).map_err(|error| StoreError::Corrupt { what: "account key", why: error.to_string() })
 }
@@ -150,15 +143,6 @@ pub fn each_bucket(view: &dyn Reader, mut see: impl FnMut(String, Bucket)) -> Re
     all.map(drop)
 }
 
-/// Cell and epoch of every routed account. Nothing else of the records is kept in memory: there may be a million.
-pub fn homes(view: &dyn Reader) -> Result<Vec<(AccountId, Home)>, StoreError> {
-    let homes = scan(view, keys::ACCOUNTS, &[], usize::MAX, |key, value| {
-        let Account { cell, epoch, state, .. } = format::decode(value)?;
-        Ok(is_routed(state).then_some((account_key(key)?, Home { cell, epoch })))
-    });
-    Ok(homes?.into_iter().flatten().collect())
-}
-
 /// Up to `max` accounts with an id above `after`, in the order of their ids.
 pub fn accounts_after(
     view: &dyn Reader,
@@ -168,16 +152,7 @@ pub fn accounts_after(
     scan(view, keys::ACCOUNTS, &behind(after), max, |key, value| Ok((account_key(key)?, format::decode(value)?)))
 }
 
-/// Like [`accounts_after`], but only the ids.
-pub fn account_ids_after(
-    view: &dyn Reader,
-    after: Option<AccountId>,
-    max: usize,
-) -> Result<Vec<AccountId>, StoreError> {
-    scan(view, keys::ACCOUNTS, &behind(after), max, |key, _| account_key(key))
-}
-
-fn behind(after: Option<AccountId>) -> Vec<u8> {
+pub fn behind(after: Option<AccountId>) -> Vec<u8> {
     after.map_or_else(Vec::new, |after| after.value().saturating_add(1).to_be_bytes().to_vec())
 }
 
@@ -191,24 +166,9 @@ pub fn key(view: &dyn Reader, id: &AccessKeyId) -> Result<Option<Key>, StoreErro
     get(view, keys::KEYS, &keys::key(id))
 }
 
-/// All active access keys and their accounts.
-pub fn active_keys(view: &dyn Reader) -> Result<Vec<(AccessKeyId, AccountId)>, StoreError> {
-    let active = scan(view, keys::KEYS, &[], usize::MAX, |key, value| {
-        let Key { account, state, .. } = format::decode(value)?;
-        Ok((state == KeyState::Active).then_some((text_id("access key", key)?, account)))
-    });
-    Ok(active?.into_iter().flatten().collect())
-}
-
 /// A bucket name.
 pub fn bucket(view: &dyn Reader, name: &str) -> Result<Option<Bucket>, StoreError> {
     get(view, keys::BUCKETS, name.as_bytes())
-}
-
-/// All bucket names and their accounts.
-pub fn owners(view: &dyn Reader) -> Result<Vec<(String, AccountId)>, StoreError> {
-    let owner = |value: &[u8]| format::decode(value).map(|bucket: Bucket| bucket.account);
-    scan(view, keys::BUCKETS, &[], usize::MAX, |key, value| Ok((text_id("bucket", key)?, owner(value)?)))
 }
 
 /// Up to `max` bucket names after `after`, with their accounts.
@@ -289,21 +249,6 @@ pub fn unsettled(view: &dyn Reader, after: &[u8], max: usize) -> Result<Vec<keys
         let why = || format!("unknown kind: {}", String::from_utf8_lossy(key));
         keys::Unsettled::decode(key).ok_or_else(|| StoreError::Corrupt { what: "unsettled key", why: why() })
     })
-}
-
-/// Up to `max` routing changes after `version`, oldest first. `None` when some of them are no longer kept.
-pub fn changes(view: &dyn Reader, version: u64, max: usize) -> Result<Option<Vec<routing::Versioned>>, StoreError> {
-    let next = version.saturating_add(1);
-    let found = scan(view, keys::CHANGES, &keys::change(next), max, |key, value| {
-        let PublishedChange(change) = format::decode(value)?;
-        Ok(routing::Versioned { version: big_endian("change", key)?, change })
-    })?;
-    // After a recovery the version is ahead of the changes.
-    let reaches_back = match found.first() {
-        Some(first) => first.version == next,
-        None => meta(view)?.routing_version <= version,
-    };
-    Ok(reaches_back.then_some(found))
 }
 
 /// The counters that version 2 added; all zero before the first is counted.

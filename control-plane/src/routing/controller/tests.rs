@@ -2,8 +2,9 @@
 
 use super::{Publisher, snapshot};
 use crate::{
-    directory::{command::Command, read},
+    directory::command::Command,
     machine::tests::{Fleet, account, cell, key},
+    routing::read,
 };
 use bulkhead_model::{ClaimId, RoutingTable};
 use proptest::{collection::vec, prelude::*};

@@ -72,7 +72,7 @@ impl Publisher {
         let version = {
             let mut table = self.table.lock();
             loop {
-                match read::changes(view, table.version, CHANGES_PER_ANSWER)? {
+                match super::read::changes(view, table.version, CHANGES_PER_ANSWER)? {
                     None => *table = Arc::new(snapshot(view)?),
                     Some(changes) if changes.is_empty() => break,
                     Some(changes) => {
@@ -103,7 +103,7 @@ impl Publisher {
             let news = tokio::time::timeout(FEED_CONFIRM, version.wait_for(|&version| version > after)).await;
             let Ok(Ok(published)) = news.map(|news| news.map(|version| *version)) else { continue };
             // The directory may be ahead of the published table; the feed must not be.
-            return Ok(match read::changes(&directory.local_view(), after, CHANGES_PER_ANSWER)? {
+            return Ok(match super::read::changes(&directory.local_view(), after, CHANGES_PER_ANSWER)? {
                 Some(mut changes) => {
                     changes.retain(|change| change.version <= published);
                     Changes { reset: false, changes }
@@ -141,12 +141,12 @@ impl Default for Publisher {
 fn snapshot(view: &dyn Reader) -> Result<RoutingTable, StoreError> {
     let mut table = RoutingTable {
         version: read::meta(view)?.routing_version,
-        accounts: read::homes(view)?.into_iter().collect(),
-        buckets: read::owners(view)?.into_iter().collect(),
+        accounts: super::read::homes(view)?.into_iter().collect(),
+        buckets: super::read::owners(view)?.into_iter().collect(),
         ..RoutingTable::default()
     };
     // Collected at once: single insertions would each rewrite a part of the table.
-    let keys = read::active_keys(view)?.into_iter();
+    let keys = super::read::active_keys(view)?.into_iter();
     table.keys = keys.filter(|(_, account)| table.accounts.contains_key(account)).collect();
     for (id, cell) in read::cells(view)? {
         if cell::is_routed(&cell.state) {

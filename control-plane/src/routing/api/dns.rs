@@ -2,9 +2,9 @@
 
 use crate::{
     context::Context,
-    directory::read,
     http::{error::Failure, extract::After},
     limits::DNS_NAMES_PER_ANSWER,
+    routing::read,
 };
 use axum::{
     Json,

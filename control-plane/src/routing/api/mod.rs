@@ -2,6 +2,8 @@
 //!
 //! Routers ask for the binary form, which is streamed. JSON is for people, and for small tables.
 
+pub mod dns;
+
 use crate::{
     context::Context,
     directory::{
