@@ -29,6 +29,7 @@ pub mod recovery;
 pub mod routing;
 pub mod s3;
 pub mod secrets;
+pub mod settings;
 pub mod text;
 
 #[cfg(test)]

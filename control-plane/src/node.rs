@@ -25,9 +25,10 @@ use crate::{
         headroom::Headroom,
         health as health_watch, probes,
         purge::Purger,
-        settings, write_off,
+        write_off,
     },
     recovery::{Keeper, members, schedule},
+    settings,
 };
 use bulkhead_model::api::{cell::Member, control_plane::Process};
 use bulkhead_replica::{FormError, OpenError, Replica, ReplicaConfig};
@@ -289,7 +290,10 @@ fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>
         config: api.headroom.clone(),
         clock: env.clock.clone(),
     };
-    tasks.spawn("roll out settings", settings::run(schedule(), directory.clone(), watch.clone(), env.clone()));
+    tasks.spawn(
+        "roll out settings",
+        settings::controller::run(schedule(), directory.clone(), watch.clone(), env.clone()),
+    );
     tasks.spawn("watch health", health_watch::run(api.clone()));
     if probe_seconds > 0 {
         tasks.spawn(

@@ -30,7 +30,6 @@ pub(crate) mod restoring;
 mod revival;
 pub mod rollouts;
 pub mod servers;
-mod settings;
 pub(crate) mod slo;
 pub mod standbys;
 mod status;
@@ -55,6 +54,7 @@ use crate::{
         routes::{Call, Routes},
     },
     routing::{self, api::dns},
+    settings,
 };
 use bulkhead_model::{
     AccountLimits, RoutingTable,
@@ -420,14 +420,14 @@ pub fn of_settings(routes: Routes) -> Routes {
     routes
         .call(
             Call::get("/v1/settings", "All settings with their values and rollouts.").answers::<Vec<Setting>>(),
-            settings::list,
+            settings::api::list,
         )
-        .call(setting(Call::get("/v1/settings/{setting}", "One setting.")), settings::show)
+        .call(setting(Call::get("/v1/settings/{setting}", "One setting.")), settings::api::show)
         .call(
             Call::put("/v1/settings/{setting}", "Roll out a change of a setting, in waves.")
                 .takes::<SetSetting>()
                 .answers_with::<Setting>(202),
-            settings::set,
+            settings::api::set,
         )
         .call(
             setting(
@@ -437,7 +437,7 @@ pub fn of_settings(routes: Routes) -> Routes {
                 )
                 .takes::<RollBackSetting>(),
             ),
-            settings::roll_back,
+            settings::api::roll_back,
         )
         .call(
             Call::get("/v1/settings/for", "The settings for a router or the nodes of a cell.")
@@ -445,7 +445,7 @@ pub fn of_settings(routes: Routes) -> Routes {
                 .query("known", "the known version; the response has no rules while it is the latest")
                 .query("cell", "the cell; left out by routers")
                 .answers::<SettingsFor>(),
-            settings::for_machines,
+            settings::api::for_machines,
         )
 }
 

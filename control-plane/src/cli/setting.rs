@@ -6,8 +6,8 @@ use super::{
     output::{facts, table, time},
 };
 use crate::{
-    domain::setting_rollout::said_after,
     limits::{BAKE_SECONDS, POLL_PAUSE},
+    settings::rules::said_after,
 };
 use bulkhead_model::{
     CellId,

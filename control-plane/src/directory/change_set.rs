@@ -15,10 +15,13 @@ use super::{
         hosts::{HostRecord, Invitation, RemovedHost},
         moves::{CopyRecord, Drain, MoveRecord},
         rollout::{BuildRollout, Proofs},
-        setting::{SettingRecord, SettingsVersion},
+        setting::SettingsVersion,
     },
 };
-use crate::limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENT_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT};
+use crate::{
+    limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENT_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT},
+    settings::{self, record::SettingRecord},
+};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, HostName, Timestamp,
     api::control_plane::{OperationKind, OperationState, OperationStep, Role},
@@ -301,7 +304,7 @@ impl<'a> ChangeSet<'a> {
     /// The audit entry omits the history: earlier entries have it already.
     pub fn put_setting(&mut self, name: &str, record: &SettingRecord) -> Result<(), StoreError> {
         let shown = |record: SettingRecord| SettingRecord { history: Vec::new(), ..record };
-        let before = read::setting(self.view, name)?.map(shown);
+        let before = settings::read::setting(self.view, name)?.map(shown);
         self.audit(format!("setting {name}"), before.as_ref(), Some(&shown(record.clone())));
         self.put(keys::SETTINGS, name.into(), record);
         Ok(())

@@ -1,19 +1,21 @@
 //! The formats of everything that the directory stores or sends through its log. How formats work is in [`bulkhead_replica::record`].
 
-use super::command::{Done, Envelope, Refusal};
-use super::record::{
-    Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
-    Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
-    backups::{BackupPlan, BackupRecord, RestoreRecord},
-    fleet::{Fleet, Hold},
-    generation::Generation,
-    gone::{Deletion, StoredTombstone, WrittenOff},
-    hosts::{HostRecord, Invitation, RemovedHost},
-    moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
-    rollout::{BuildRollout, Proofs},
-    setting::{SettingRecord, SettingsVersion},
+use super::{
+    command::{Done, Envelope, Refusal},
+    record::{
+        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
+        Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
+        backups::{BackupPlan, BackupRecord, RestoreRecord},
+        fleet::{Fleet, Hold},
+        generation::Generation,
+        gone::{Deletion, StoredTombstone, WrittenOff},
+        hosts::{HostRecord, Invitation, RemovedHost},
+        moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
+        rollout::{BuildRollout, Proofs},
+        setting::SettingsVersion,
+    },
 };
-use crate::domain::slo::Probed;
+use crate::{domain::slo::Probed, settings::record::SettingRecord};
 use bulkhead_model::api::control_plane::{AccountState, CellState};
 pub use bulkhead_replica::record::{Record, decode, encode};
 use bulkhead_replica::{later_fields, records};

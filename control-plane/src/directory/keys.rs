@@ -38,7 +38,7 @@ pub const TOKENS: Family = family(12, "tokens");
 /// number. The last [`crate::limits::IDEMPOTENT_KEPT`] of them.
 pub const IDEMPOTENT: Family = family(13, "idempotent");
 
-/// Name → [`super::record::setting::SettingRecord`].
+/// Name → [`crate::settings::record::SettingRecord`].
 pub const SETTINGS: Family = family(14, "settings");
 
 /// Hash → [`super::record::BlueprintRecord`].

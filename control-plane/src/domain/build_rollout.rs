@@ -2,7 +2,6 @@
 //!
 //! One process restarts at a time, and only while the others of its group are ready and have all their copies. So no group loses two AZs.
 
-use super::waves;
 use crate::{
     directory::{
         record::{
@@ -19,6 +18,7 @@ use crate::{
         hosts::wire::Running,
         programs::{Group, Process},
     },
+    settings::rules::waves,
     text::bytes,
 };
 use bulkhead_model::{CellId, Timestamp, api::control_plane::CellState};

@@ -13,8 +13,6 @@ pub mod placement;
 pub mod protection;
 pub mod regions;
 pub mod replacement;
-pub mod setting_rollout;
 pub mod slo;
 pub mod stamping;
 pub mod troubles;
-pub mod waves;

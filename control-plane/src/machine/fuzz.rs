@@ -1,20 +1,23 @@
 //! The fuzz target for records and commands of the directory.
 
-use crate::directory::{
-    command::{Envelope, Outcome},
-    format::{Record, decode, encode},
-    record::{
-        Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
-        Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
-        backups::{BackupPlan, BackupRecord, RestoreRecord},
-        fleet::Fleet,
-        generation::Generation,
-        gone::{Deletion, WrittenOff},
-        hosts::{HostRecord, Invitation, RemovedHost},
-        moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
-        rollout::{BuildRollout, Proofs},
-        setting::{SettingRecord, SettingsVersion},
+use crate::{
+    directory::{
+        command::{Envelope, Outcome},
+        format::{Record, decode, encode},
+        record::{
+            Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder,
+            IdempotencyKey, Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
+            backups::{BackupPlan, BackupRecord, RestoreRecord},
+            fleet::Fleet,
+            generation::Generation,
+            gone::{Deletion, WrittenOff},
+            hosts::{HostRecord, Invitation, RemovedHost},
+            moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
+            rollout::{BuildRollout, Proofs},
+            setting::SettingsVersion,
+        },
     },
+    settings::record::SettingRecord,
 };
 
 macro_rules! try_each {

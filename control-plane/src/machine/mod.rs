@@ -6,7 +6,6 @@ mod backups;
 mod buckets;
 mod cells;
 mod deletions;
-mod dynamic;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 #[cfg(test)]
@@ -41,8 +40,6 @@ mod write_off;
 mod claim_races;
 #[cfg(test)]
 mod deletions_tests;
-#[cfg(test)]
-mod dynamic_tests;
 #[cfg(test)]
 mod life_tests;
 #[cfg(test)]
@@ -147,10 +144,12 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::BeginIdempotent { key, request } => idempotent::begin(set, key, request),
         Command::FinishIdempotent { key, answer } => idempotent::finish(set, key, answer),
         Command::Recover(step) => recovery::step(set, step),
-        Command::SetSetting(change) => dynamic::set(set, change),
-        Command::StepSetting { setting, seen, ready } => dynamic::step(set, setting, seen, ready),
-        Command::FinishSetting { setting, seen } => dynamic::finish(set, setting, seen),
-        Command::RollBackSetting { setting, expected, why } => dynamic::roll_back(set, setting, expected, why),
+        Command::SetSetting(change) => crate::settings::apply::set(set, change),
+        Command::StepSetting { setting, seen, ready } => crate::settings::apply::step(set, setting, seen, ready),
+        Command::FinishSetting { setting, seen } => crate::settings::apply::finish(set, setting, seen),
+        Command::RollBackSetting { setting, expected, why } => {
+            crate::settings::apply::roll_back(set, setting, expected, why)
+        }
         Command::KeepBlueprint { hash, text } => always(|| set.put_blueprint(&hash, text)),
         Command::NoteChange { what, target } => always(|| set.note_change(what, target)),
         Command::RevokeFirstToken { digest } => always(|| set.revoke_first_token(&digest)),

@@ -1,4 +1,4 @@
-//! Rollouts of builds, and proofs. The leader decides each step ([`crate::domain::waves`]); here is checked what may have changed since.
+//! Rollouts of builds, and proofs. The leader decides each step ([`crate::settings::rules::waves`]); here is checked what may have changed since.
 
 use crate::{
     directory::{

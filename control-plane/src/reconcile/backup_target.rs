@@ -69,7 +69,7 @@ pub(super) struct Purges(Mutex<BTreeSet<(AccountId, Epoch)>>);
 
 impl Purges {
     /// Copies the tombstones of accounts to their backups, so that a fleet that is rebuilt from the target alone does not revive them.
-    pub(super) async fn record(&self, api: &Context) -> Result<(), BackupError> {
+    pub async fn record(&self, api: &Context) -> Result<(), BackupError> {
         let Some(target) = read::backups::plan(&api.directory.local_view())?.target else { return Ok(()) };
         let mut archive = Archive::open(target, &api.env).await?;
         match claim(api, &mut archive).await {

@@ -143,7 +143,7 @@ impl CellKeeper {
     }
 
     /// Records a step that was taken. After a crash before or after this, the next pass continues.
-    pub(super) async fn record(&self, command: Command) -> Result<(), DirectoryError> {
+    pub async fn record(&self, command: Command) -> Result<(), DirectoryError> {
         FailPoint::CellStepTaken.pass();
         match self.directory.propose(command).await {
             // The cell changed since this pass read it; the next pass sees how.

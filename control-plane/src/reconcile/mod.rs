@@ -33,9 +33,6 @@ mod replacements_tests;
 pub mod replicas;
 mod restores;
 pub mod rollouts;
-pub mod settings;
-#[cfg(test)]
-mod settings_tests;
 mod standbys;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! Rollouts of builds: looks at all processes, decides one step ([`build_rollout::next`]) and records it. The provisioner then carries out what the record says.
 
-use super::{bake::Bake, settings::look};
+use super::bake::Bake;
 use crate::{
     cell_client::CellError,
     context::{Context, leader::LeaderSchedule, observation::CellHealth},
@@ -18,7 +18,6 @@ use crate::{
     domain::{
         build_rollout::{self, Facts, Next},
         comparison::Verdict,
-        setting_rollout::of_cell,
     },
     host::link::Link,
     limits::rollouts::PROGRESS_EVERY,
@@ -26,6 +25,7 @@ use crate::{
         ProvisionError,
         programs::{Group, Process, Programs},
     },
+    settings::{self, plan::look, rules::of_cell},
 };
 use bulkhead_model::{
     CellId, Timestamp,
@@ -134,7 +134,8 @@ impl Roller {
     /// Has routers spread and count the requests of the cell whose first node is compared, or no longer.
     async fn compare_nodes(&self, rollout: &BuildRollout, is_on: bool) -> Result<(), DirectoryError> {
         let Some(Wave::FirstNode { cell, .. }) = rollout.waves.first() else { return Ok(()) };
-        let said = read::setting(&self.api.directory.local_view(), COMPARE_NODES.name)?.unwrap_or_default().said;
+        let said =
+            settings::read::setting(&self.api.directory.local_view(), COMPARE_NODES.name)?.unwrap_or_default().said;
         let to = is_on.then(|| SettingValue::everyone(Value::Switch(true)));
         if said.cells.contains_key(cell) == is_on && (!is_on || of_cell(&said, None, cell) == to) {
             return Ok(());

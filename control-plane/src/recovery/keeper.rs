@@ -21,6 +21,7 @@ use crate::{
     },
     limits::{COMPARE_PAUSE, CONFLICTS_MAX, IMPORT_BYTES, NEW_UNDO_DAYS, RECONCILE_INTERVAL},
     provision::Provisioner,
+    settings,
 };
 use bulkhead_model::{
     CellId, Epoch, FleetId,
@@ -263,7 +264,7 @@ impl Keeper {
     /// Switches undo logs on, unless the fleet has cells already: it is then from before identities.
     async fn keep_undo_logs(&self) -> Result<(), RecoveryError> {
         let view = self.directory.view().await?;
-        if read::cells(&view)?.is_empty() && read::setting(&view, UNDO_DAYS.name)?.is_none() {
+        if read::cells(&view)?.is_empty() && settings::read::setting(&view, UNDO_DAYS.name)?.is_none() {
             let (setting, to) = (UNDO_DAYS.name.into(), Some(SettingValue::everyone(Value::Number(NEW_UNDO_DAYS))));
             let change = SetSetting { setting, target: Target::Fleet, to, expected: None, bake_seconds: 0 };
             self.directory.propose(Command::SetSetting(change)).await?;

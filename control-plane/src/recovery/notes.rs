@@ -7,11 +7,11 @@ use crate::{
     directory::{
         command::{Command, SetSetting, backups::BackupCommand},
         read,
-        record::{backups::RestoreRecord, setting::SettingRecord},
+        record::backups::RestoreRecord,
         rules::cell,
     },
-    domain::setting_rollout,
     limits::{NOTED_CELLS_MAX, backups::ACCOUNTS_PER_COMMAND},
+    settings::{self, record::SettingRecord},
 };
 use bulkhead_model::{
     CellId, Timestamp,
@@ -100,7 +100,7 @@ pub fn restore(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
             backups.push(BackupCommand::NoteRestore { account, began: restore.began, outcome, ends: false });
         }
     }
-    let undo_days = undo_days(&read::setting(view, UNDO_DAYS.name)?.unwrap_or_default(), reports);
+    let undo_days = undo_days(&settings::read::setting(view, UNDO_DAYS.name)?.unwrap_or_default(), reports);
     Ok(backups.into_iter().map(|command| Command::Backup(Box::new(command))).chain(undo_days).collect())
 }
 
@@ -108,7 +108,7 @@ pub fn restore(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
 fn undo_days(record: &SettingRecord, reports: &BTreeMap<CellId, Report>) -> Vec<Command> {
     let (said, mut raised) = (&record.said, BTreeMap::<Option<&CellId>, u64>::new());
     for (cell, report) in reports {
-        let (days, value) = (u64::from(report.configuration.undo_days), setting_rollout::of_cell(said, None, cell));
+        let (days, value) = (u64::from(report.configuration.undo_days), settings::rules::of_cell(said, None, cell));
         if days > 0 && !matches!(value, Some(SettingValue { value: Value::Number(known), .. }) if known >= days) {
             let has_own = said.cells.contains_key(cell) || said.waves.contains_key(cell);
             let most = raised.entry(has_own.then_some(cell)).or_default();

@@ -14,14 +14,14 @@ use super::{
         fleet::{Fleet, Hold, Recovery},
         gone::{Deletion, WrittenOff},
         rollout::{BuildRollout, Proofs},
-        setting::{SettingRecord, SettingsVersion},
+        setting::SettingsVersion,
     },
 };
 use crate::domain::slo::Probed;
 use bulkhead_model::{AccessKeyId, AccountId, CellId};
 use bulkhead_replica::{Family, Reader, StoreError};
 
-pub(super) fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
+pub fn get<T: Record>(view: &dyn Reader, family: Family, key: &[u8]) -> Result<Option<T>, StoreError> {
     Ok(view.get(family, key)?.map(|bytes| format::decode(&bytes)).transpose()?)
 }
 
@@ -302,16 +302,6 @@ pub fn idempotent(view: &dyn Reader, key: &str) -> Result<Option<Idempotent>, St
 /// The idempotency key that was stored as the `number`th, if it is still kept.
 pub fn idempotent_number(view: &dyn Reader, number: u64) -> Result<Option<String>, StoreError> {
     Ok(get(view, keys::IDEMPOTENT, &keys::idempotent_number(number))?.map(|IdempotencyKey(key)| key))
-}
-
-/// A setting; `None` when it was never set.
-pub fn setting(view: &dyn Reader, name: &str) -> Result<Option<SettingRecord>, StoreError> {
-    get(view, keys::SETTINGS, name.as_bytes())
-}
-
-/// All settings that were ever set, by name.
-pub fn settings(view: &dyn Reader) -> Result<Vec<(String, SettingRecord)>, StoreError> {
-    scan(view, keys::SETTINGS, &[], usize::MAX, |key, value| Ok((text_id("setting", key)?, format::decode(value)?)))
 }
 
 /// The version counter of all settings; 0 before the first change.

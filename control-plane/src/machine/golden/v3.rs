@@ -1,9 +1,12 @@
 //! Golden bytes of the formats that version 3 added.
 
 use super::{Lines, cell};
-use crate::directory::{
-    command::{Command, Done, Envelope, Outcome, Refusal, SetSetting},
-    record::setting::{SettingRecord, SettingsVersion},
+use crate::{
+    directory::{
+        command::{Command, Done, Envelope, Outcome, Refusal, SetSetting},
+        record::setting::SettingsVersion,
+    },
+    settings::record::SettingRecord,
 };
 use bulkhead_model::{
     Timestamp,

@@ -1,9 +1,15 @@
 //! Rollouts of settings: the next cell gets a change while those that have it are healthy. Otherwise the change is rolled back.
 
+#[cfg(test)]
+mod tests;
+
+use super::{
+    plan::look,
+    rules::{Next, next},
+};
 use crate::{
-    context::{leader::LeaderSchedule, observation::CellHealth, watch::Watch},
-    directory::{Directory, DirectoryError, command::Command, read, record::Cell, rules::cell},
-    domain::setting_rollout::{Next, next},
+    context::{leader::LeaderSchedule, watch::Watch},
+    directory::{Directory, DirectoryError, command::Command, read, record::Cell},
 };
 use bulkhead_model::{CellId, Timestamp};
 use bulkhead_service::Env;
@@ -25,7 +31,7 @@ pub async fn run(mut schedule: LeaderSchedule, directory: Directory, watch: Watc
 pub async fn pass(directory: &Directory, watch: &Watch, now: Timestamp) -> Result<(), DirectoryError> {
     // The local view may be stale; the directory then refuses the step.
     let view = directory.local_view();
-    let settings = read::settings(&view)?;
+    let settings = super::read::settings(&view)?;
     let under_way: Vec<_> =
         settings.into_iter().filter_map(|(name, record)| Some((name, record.version, record.rollout?))).collect();
     if under_way.is_empty() {
@@ -41,14 +47,6 @@ pub async fn pass(directory: &Directory, watch: &Watch, now: Timestamp) -> Resul
         }
     }
     Ok(())
-}
-
-/// The latest observation of a cell.
-pub fn look(record: Option<&Cell>, id: &CellId, watch: &Watch) -> CellHealth {
-    match record {
-        Some(record) if cell::runs(&record.state) => watch.look_at(id),
-        Some(_) | None => CellHealth::Gone,
-    }
 }
 
 fn command(setting: &str, seen: u64, next: Next) -> Option<Command> {

@@ -1,15 +1,18 @@
 //! Dynamic settings of routers and cells. A value is validated before it is proposed, not here: replicas of different builds know different settings,
 //! but must apply a command alike.
 
+#[cfg(test)]
+mod tests;
+
+use super::{record::SettingRecord, rules};
 use crate::{
     directory::{
         change_set::ChangeSet,
         command::{Done, Outcome, Refusal, SetSetting},
         read,
-        record::{Cell, setting::SettingRecord},
+        record::Cell,
         rules::cell,
     },
-    domain::setting_rollout,
     limits::{SETTING_HISTORY_KEPT, SETTING_TARGETS_MAX},
 };
 use bulkhead_model::{
@@ -22,7 +25,7 @@ use bulkhead_replica::StoreError;
 /// Starts a rollout, or applies the change at once if the bake time is 0.
 pub fn set(set: &mut ChangeSet<'_>, change: SetSetting) -> Result<Outcome, StoreError> {
     let SetSetting { setting, target, to, expected, bake_seconds } = change;
-    let mut record = read::setting(set.view, &setting)?.unwrap_or_default();
+    let mut record = super::read::setting(set.view, &setting)?.unwrap_or_default();
     if let Some(refusal) = stale(&setting, &record, expected) {
         return Ok(Err(refusal));
     }
@@ -30,7 +33,7 @@ pub fn set(set: &mut ChangeSet<'_>, change: SetSetting) -> Result<Outcome, Store
         let (reached, cells) = (reached.len() as u64, (reached.len() + left.len()) as u64);
         return Ok(Err(Refusal::SettingUnderWay { setting, reached, cells }));
     }
-    let targets = setting_rollout::said_after(record.said.clone(), &target, to.as_ref());
+    let targets = rules::said_after(record.said.clone(), &target, to.as_ref());
     let targets = (targets.waves.len() + targets.cells.len()) as u64;
     if targets > SETTING_TARGETS_MAX {
         return Ok(Err(Refusal::TooManyTargets { targets, max: SETTING_TARGETS_MAX }));
@@ -117,7 +120,7 @@ pub fn roll_back(
     expected: Option<u64>,
     why: Option<String>,
 ) -> Result<Outcome, StoreError> {
-    let mut record = read::setting(set.view, &setting)?.unwrap_or_default();
+    let mut record = super::read::setting(set.view, &setting)?.unwrap_or_default();
     if let Some(refusal) = stale(&setting, &record, expected) {
         return Ok(Err(refusal));
     }
@@ -131,7 +134,7 @@ pub fn roll_back(
 }
 
 fn settle(set: &ChangeSet<'_>, record: &mut SettingRecord, target: &Target, to: Option<&SettingValue>, by: String) {
-    let after = setting_rollout::said_after(record.said.clone(), target, to);
+    let after = rules::said_after(record.said.clone(), target, to);
     let said = std::mem::replace(&mut record.said, after);
     record.history.push(PastValues { said, until: set.time(), by });
     let forgotten = record.history.len().saturating_sub(SETTING_HISTORY_KEPT);
@@ -151,6 +154,6 @@ fn stale(setting: &str, record: &SettingRecord, expected: Option<u64>) -> Option
 }
 
 fn seen_at(set: &ChangeSet<'_>, setting: &str, seen: u64) -> Result<Result<SettingRecord, Refusal>, StoreError> {
-    let record = read::setting(set.view, setting)?.unwrap_or_default();
+    let record = super::read::setting(set.view, setting)?.unwrap_or_default();
     Ok(stale(setting, &record, Some(seen)).map_or(Ok(record), Err))
 }

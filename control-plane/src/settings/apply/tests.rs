@@ -1,14 +1,11 @@
 //! Tests of dynamic settings on a directory in memory: versions, stages and rollbacks.
 
-use super::tests::{Fleet, cell};
 use crate::{
     access,
-    directory::{
-        command::{Command, Done, Outcome, Refusal, SetSetting},
-        read,
-        record::setting::SettingRecord,
-    },
+    directory::command::{Command, Done, Outcome, Refusal, SetSetting},
     limits::{SETTING_HISTORY_KEPT, SETTING_TARGETS_MAX},
+    machine::tests::{Fleet, cell},
+    settings::{read, record::SettingRecord},
 };
 use bulkhead_model::{
     CellId,

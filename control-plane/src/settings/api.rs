@@ -2,20 +2,22 @@
 //!
 //! Values are validated here, against the settings of this build, because the replicas that apply a change may run other builds.
 
+use super::{
+    plan::look,
+    record::SettingRecord,
+    rules::{self, next},
+};
 use crate::{
     context::Context,
     directory::{
         command::{self, Command},
         read,
-        record::setting::SettingRecord,
     },
-    domain::setting_rollout::{self, next},
     http::{
         error::Failure,
         extract::{self, Body},
     },
     limits::{BAKE_SECONDS, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN},
-    reconcile::settings::look,
 };
 use axum::{
     Json,
@@ -65,7 +67,7 @@ pub async fn set(
         )));
     }
     if setting.critical && expected_version.is_none() {
-        let version = read::setting(&api.directory.view().await?, &name)?.unwrap_or_default().version;
+        let version = super::read::setting(&api.directory.view().await?, &name)?.unwrap_or_default().version;
         return Err(Failure::refused(format!(
             "{name} is critical: state the version that you read, with --expected-version or expected_version; it is at version {version}"
         )));
@@ -101,7 +103,7 @@ fn known(name: &str) -> Result<&'static settings::Setting, Failure> {
 }
 
 fn one(api: &Context, view: &View, setting: &settings::Setting) -> Result<Setting, Failure> {
-    let record = read::setting(view, setting.name)?.unwrap_or_default();
+    let record = super::read::setting(view, setting.name)?.unwrap_or_default();
     let SettingRecord { version, said, rollout, history, note } = record;
     let next = match &rollout {
         None => "nothing".to_owned(),
@@ -147,12 +149,10 @@ pub async fn for_machines(
     }
     let reader = if cell.is_some() { Reader::Cells } else { Reader::Routers };
     let is_read = |name: &str| settings::known(name).is_some_and(|setting| setting.reader == reader);
-    let records = read::settings(&view)?.into_iter().filter(|(name, _)| is_read(name));
+    let records = super::read::settings(&view)?.into_iter().filter(|(name, _)| is_read(name));
     let rule = |record: &SettingRecord| match &cell {
-        Some(cell) => {
-            Rule { fleet: setting_rollout::of_cell(&record.said, record.rollout.as_ref(), cell), ..Rule::default() }
-        }
-        None => setting_rollout::of_fleet(&record.said, record.rollout.as_ref()),
+        Some(cell) => Rule { fleet: rules::of_cell(&record.said, record.rollout.as_ref(), cell), ..Rule::default() },
+        None => rules::of_fleet(&record.said, record.rollout.as_ref()),
     };
     let rules = records.map(|(name, record)| (name, rule(&record))).collect();
     Ok(Json(SettingsFor { version, rules: Some(rules) }))

@@ -6,7 +6,8 @@
 //! ```
 //! Until its end, a rollout overlays the configured values, so rolling it back is one step at any point.
 
-use super::waves;
+pub mod waves;
+
 use crate::context::observation::CellHealth;
 use bulkhead_model::{
     CellId, Timestamp,

@@ -2,7 +2,7 @@
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
-use super::settings::pass;
+use super::pass;
 use crate::testing::{MACHINE, World};
 use bulkhead_model::{CellId, api::control_plane::SettingsFor};
 use http::{Method, StatusCode};

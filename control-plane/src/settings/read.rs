@@ -1,0 +1,18 @@
+//! Reads settings from the directory.
+
+use super::record::SettingRecord;
+use crate::directory::{
+    format, keys,
+    read::{get, scan, text_id},
+};
+use bulkhead_replica::{Reader, StoreError};
+
+/// A setting; `None` when it was never set.
+pub fn setting(view: &dyn Reader, name: &str) -> Result<Option<SettingRecord>, StoreError> {
+    get(view, keys::SETTINGS, name.as_bytes())
+}
+
+/// All settings that were ever set, by name.
+pub fn settings(view: &dyn Reader) -> Result<Vec<(String, SettingRecord)>, StoreError> {
+    scan(view, keys::SETTINGS, &[], usize::MAX, |key, value| Ok((text_id("setting", key)?, format::decode(value)?)))
+}

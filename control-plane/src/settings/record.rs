@@ -1,0 +1,18 @@
+//! A setting as the directory stores it.
+
+use bulkhead_model::api::control_plane::{ConfiguredValues, PastValues, Rollout};
+use serde::{Deserialize, Serialize};
+
+/// One setting. A setting that was never set has no record.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingRecord {
+    /// Value of the counter [`crate::directory::record::setting::SettingsVersion`] at the last change of this setting.
+    pub version: u64,
+    /// The configured values, without a rollout in progress.
+    pub said: ConfiguredValues,
+    pub rollout: Option<Rollout>,
+    /// The earlier configured values; the last [`crate::limits::SETTING_HISTORY_KEPT`], oldest first.
+    pub history: Vec<PastValues>,
+    /// The last change in words.
+    pub note: String,
+}
