@@ -26,6 +26,7 @@ pub mod node;
 pub mod provision;
 pub mod reconcile;
 pub mod recovery;
+pub mod rollouts;
 pub mod routing;
 pub mod s3;
 pub mod secrets;

@@ -309,7 +309,7 @@ fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>
             crate::reconcile::hosts::run(schedule().also_on_hold(), directory.clone(), Arc::clone(hosts)),
         );
     }
-    tasks.spawn("roll out builds", crate::reconcile::rollouts::run(schedule(), api.clone()));
+    tasks.spawn("roll out builds", crate::rollouts::controller::run(schedule(), api.clone()));
     if provisioner.local().is_none() {
         let (schedule, provisioner) = (schedule(), provisioner.clone());
         tasks.spawn("leave certifications", cells::leave_certifications(schedule, provisioner, env.clone()));

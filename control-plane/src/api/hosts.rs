@@ -195,5 +195,5 @@ async fn build(State(api): State<Context>, Path(build): Path<String>) -> Result<
     if !caller::name().starts_with(HOST) {
         return Err(Failure::forbidden("this host was removed"));
     }
-    super::rollouts::program(&api, &build).await
+    crate::rollouts::api::program(&api, &build).await
 }

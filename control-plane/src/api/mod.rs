@@ -28,7 +28,6 @@ mod reservations;
 pub mod restores;
 pub(crate) mod restoring;
 mod revival;
-pub mod rollouts;
 pub mod servers;
 pub(crate) mod slo;
 pub mod standbys;

@@ -1,6 +1,5 @@
 //! `/v1/servers`: for the supervisors of machines that Terraform has made.
 
-use super::rollouts::program;
 use crate::{
     context::Context,
     directory::read,
@@ -13,6 +12,7 @@ use crate::{
         hosts::wire::{ServerOrders, ServerReport},
         terraform::programs::{Supervisors, orders},
     },
+    rollouts::api::program,
 };
 use axum::{
     Json,

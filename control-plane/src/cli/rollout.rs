@@ -7,7 +7,6 @@ use super::{
     output::{facts, table, time},
 };
 use crate::{
-    api::rollouts::{RolloutStatus, StartRollout},
     directory::record::rollout::{BuildRollout, Pace, RolloutState},
     limits::{
         hosts::REPORT_INTERVAL,
@@ -17,6 +16,7 @@ use crate::{
         builds::{self, About},
         hosts::{error::at, home::Home},
     },
+    rollouts::api::{RolloutStatus, StartRollout},
 };
 use bulkhead_model::api::control_plane::{Operation, OperationStep};
 use bulkhead_service::env::Clock;

@@ -14,7 +14,7 @@ use crate::{
     access::api::tokens,
     api::{
         backups, hosts, moves, of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines,
-        of_settings, of_the_fleet, restores, rollouts, servers, standbys, unsent,
+        of_settings, of_the_fleet, restores, servers, standbys, unsent,
     },
     cell_client::Cells,
     certification::Certifier,
@@ -27,6 +27,7 @@ use crate::{
     },
     limits::BODY_BYTES_MAX,
     provision::Provisioner,
+    rollouts,
     routing::controller::Publisher,
 };
 use axum::{Json, Router, extract::DefaultBodyLimit, middleware};
@@ -89,7 +90,8 @@ impl Context {
         let first = tokens::FirstToken { digest: access::digest(tokens.admin.as_bytes()) };
         let gatekeeper = Arc::new(Gatekeeper { tokens, directory: self.directory.clone() });
         let routes = restores::routes(of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper))))));
-        let routes = of_lost_cells(of_cells(hosts::routes(moves::routes(rollouts::routes(servers::routes(routes))))));
+        let routes =
+            of_lost_cells(of_cells(hosts::routes(moves::routes(rollouts::api::routes(servers::routes(routes))))));
         let routes = backups::routes(unsent::routes(standbys::routes(routes)));
         let (router, calls) = of_machines(of_settings(of_auditors(of_the_fleet(routes)))).finish();
         let document = Arc::new(openapi::document(&calls));

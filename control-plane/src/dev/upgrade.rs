@@ -2,7 +2,6 @@
 
 use super::{DevError, layout::Layout};
 use crate::{
-    api::rollouts::RolloutStatus,
     cli::{CliError, Connection, Wait, rollout},
     directory::record::rollout::Pace,
     limits::{
@@ -15,6 +14,7 @@ use crate::{
         process::{Processes, Spec},
         run_file::RunFile,
     },
+    rollouts::api::RolloutStatus,
 };
 use bulkhead_service::build;
 use std::{fs, io, path::Path, process::Stdio};

@@ -1,10 +1,8 @@
 //! Pure decisions: placement, validation, claims, lifecycles. No I/O, no clock. The modules know records, but not the store.
 
-pub mod build_rollout;
 pub mod claims;
 #[cfg(test)]
 mod claims_model;
-pub mod comparison;
 pub mod fit;
 pub mod headroom;
 pub mod health;

@@ -79,7 +79,7 @@ impl Fleet {
         self.host(HostCommand::EnrolHost { invitation: invitation.into(), name: name(n), record: Box::new(record) })
     }
 
-    pub(super) fn with_hosts(count: u8) -> Self {
+    pub fn with_hosts(count: u8) -> Self {
         let mut fleet = Self::default();
         for n in 1..=count {
             fleet.invite(&n.to_string());
@@ -88,13 +88,13 @@ impl Fleet {
         fleet
     }
 
-    pub(super) fn turn(&mut self, n: u8, from: Turn, to: Turn) -> Result<(), String> {
+    pub fn turn(&mut self, n: u8, from: Turn, to: Turn) -> Result<(), String> {
         self.host(HostCommand::TurnHost { name: name(n), from, to })
     }
 }
 
 #[track_caller]
-pub(super) fn says(result: Result<(), String>, words: &str) {
+pub fn says(result: Result<(), String>, words: &str) {
     assert!(result.as_ref().is_err_and(|why| why.contains(words)), "{result:?}");
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A change of state is written in the same batch as its step in the operation that users watch.
 
-use super::{cells, rollouts};
+use super::cells;
 use crate::{
     directory::{
         change_set::ChangeSet,
@@ -12,6 +12,7 @@ use crate::{
         rules::cell,
     },
     limits::CELLS_MAX,
+    rollouts,
 };
 use bulkhead_model::{
     CellId, Timestamp,
@@ -152,7 +153,7 @@ fn open(set: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> Res
         set.put_cell(id, &record)?;
         return Ok(Ok(Done::Ok));
     }
-    if record.state == CellState::Certifying && rollouts::end_trial(set, id, record.proof(id))? {
+    if record.state == CellState::Certifying && rollouts::apply::end_trial(set, id, record.proof(id))? {
         set.note_operation(record.operation, Some(note), OperationState::Running)?;
         enter(set, id, record, CellState::Dismantling { forget: true })?;
         return Ok(Ok(Done::Ok));

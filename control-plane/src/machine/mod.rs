@@ -27,9 +27,6 @@ mod recovery_tests;
 mod replacement_tests;
 mod replacements;
 mod reservations;
-mod rollouts;
-#[cfg(test)]
-mod rollouts_tests;
 mod settings;
 mod standbys;
 #[cfg(test)]
@@ -55,6 +52,7 @@ use crate::{
         command::{Command, DisasterCommand, Done, Envelope, Outcome},
         format, keys,
     },
+    rollouts,
 };
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
 use placement::reserving;
@@ -162,7 +160,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::Backup(command) => backups::run(set, *command),
         Command::Disaster(command) => disaster(set, command),
         Command::Host(command) => hosts::run(set, command),
-        Command::Rollout(command) => rollouts::run(set, command),
+        Command::Rollout(command) => rollouts::apply::run(set, command),
         Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),
         Command::WriteOffAccounts { cell, accounts } => write_off::accounts(set, cell, accounts),
         Command::WriteOffBuckets { cell, buckets } => write_off::buckets(set, cell, buckets),

@@ -57,7 +57,7 @@ pub(super) enum StepError {
 pub struct CellKeeper {
     pub directory: Directory,
     pub cells: Cells,
-    pub(super) provisioner: Provisioner,
+    pub provisioner: Provisioner,
     pub(super) certifier: Certifier,
     pub env: Env,
     /// When this node began to lead. The deadline of a step starts here at the earliest: without a leader nothing was done.

@@ -6,19 +6,14 @@
 use crate::{
     certification::Certifier,
     context::{config::HeadroomConfig, leader::LeaderSchedule, watch::Watch},
-    directory::{
-        Directory, DirectoryError,
-        command::{Command, rollouts::RolloutCommand},
-        format, read,
-        record::Cell,
-        rules::cell,
-    },
+    directory::{Directory, DirectoryError, command::Command, format, read, record::Cell, rules::cell},
     domain::{
         headroom::{self, CellHeadroom, Need},
         regions::{self, Region, Standing},
     },
     limits::{OPERATIONS_KEPT, USAGE_INTERVAL, rollouts::UNPROVEN_GRACE},
     provision::Provisioner,
+    rollouts::command::RolloutCommand,
 };
 use bulkhead_model::{
     CellId, Timestamp,

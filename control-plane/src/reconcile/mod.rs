@@ -6,7 +6,6 @@
 pub mod accounts;
 pub mod backup_target;
 pub mod backups;
-mod bake;
 pub mod cells;
 #[cfg(test)]
 mod cells_tests;
@@ -23,7 +22,6 @@ pub mod headroom;
 mod headroom_tests;
 pub mod health;
 pub mod hosts;
-mod known_answers;
 pub mod moves;
 pub mod probes;
 pub mod purge;
@@ -32,7 +30,6 @@ mod replacements;
 mod replacements_tests;
 pub mod replicas;
 mod restores;
-pub mod rollouts;
 mod standbys;
 #[cfg(test)]
 mod tests;

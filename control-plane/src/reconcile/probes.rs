@@ -1,6 +1,5 @@
 //! Synthetic clients: the leader writes, reads, lists and deletes an object in each cell through each router, and notes the results in the directory.
 
-use super::known_answers::{TestObject, element};
 use crate::{
     api::slo::objectives,
     cell_client::CellError,
@@ -15,6 +14,7 @@ use crate::{
         rules::cell,
     },
     limits::{BREACH_TEXT_MAX, PROBE_TIMEOUT, PROBES_NOTED_EVERY},
+    rollouts::known_answers::{TestObject, element},
     s3::Signer,
 };
 use bulkhead_model::{

@@ -6,6 +6,7 @@ pub use disaster::DisasterCommand;
 
 use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11, V12};
 use super::record::{Answered, Certified};
+use crate::rollouts;
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
     api::control_plane::{
@@ -25,7 +26,6 @@ pub mod moves;
 pub mod outcome;
 pub mod probes;
 pub mod recovery;
-pub mod rollouts;
 pub mod standbys;
 
 pub use outcome::{Done, Outcome, Refusal};
@@ -340,7 +340,7 @@ pub enum Command {
     Move(moves::MoveCommand),
     // From here on: version 10.
     Host(hosts::HostCommand),
-    Rollout(rollouts::RolloutCommand),
+    Rollout(rollouts::command::RolloutCommand),
     // From here on: version 11.
     Standby(standbys::StandbyCommand),
     Backup(Box<backups::BackupCommand>),

@@ -3,14 +3,14 @@
 use super::Lines;
 use crate::{
     directory::{
-        command::{Command, Envelope, Outcome, Refusal, hosts::HostCommand, rollouts::RolloutCommand},
+        command::{Command, Envelope, Outcome, Refusal, hosts::HostCommand},
         record::{
             hosts::{HostRecord, Invitation, Placed, RemovedHost, Roles, Turn, Wish},
             rollout::{BuildRollout, Instance, Proof, Proofs, Reached, Restart, RolloutState as State, Wave},
         },
     },
-    domain::build_rollout::tests::rollout,
     machine::hosts_tests::{node, record},
+    rollouts::{command::RolloutCommand, rules::tests::rollout},
 };
 use bulkhead_model::{CellId, HostName, NodeId, Timestamp};
 

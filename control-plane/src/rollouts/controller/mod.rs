@@ -1,12 +1,18 @@
-//! Rollouts of builds: looks at all processes, decides one step ([`build_rollout::next`]) and records it. The provisioner then carries out what the record says.
+//! Rollouts of builds: looks at all processes, decides one step ([`super::rules::next`]) and records it. The provisioner then carries out what the record says.
 
-use super::bake::Bake;
+mod bake;
+
+use super::{
+    command::RolloutCommand,
+    plan::processes,
+    rules::{self, Facts, Next, comparison::Verdict},
+};
 use crate::{
     cell_client::CellError,
     context::{Context, leader::LeaderSchedule, observation::CellHealth},
     directory::{
         DirectoryError,
-        command::{Command, SetSetting, rollouts::RolloutCommand},
+        command::{Command, SetSetting},
         read,
         record::{
             Cell,
@@ -15,18 +21,15 @@ use crate::{
         },
         rules::cell,
     },
-    domain::{
-        build_rollout::{self, Facts, Next},
-        comparison::Verdict,
-    },
     host::link::Link,
     limits::rollouts::PROGRESS_EVERY,
     provision::{
         ProvisionError,
-        programs::{Group, Process, Programs},
+        programs::{Group, Process},
     },
     settings::{self, plan::look, rules::of_cell},
 };
+use bake::Bake;
 use bulkhead_model::{
     CellId, Timestamp,
     api::control_plane::Target,
@@ -58,25 +61,6 @@ pub async fn run(mut schedule: LeaderSchedule, api: Context) {
     }
 }
 
-/// The processes that take part in rollouts, without what only they know.
-///
-/// # Errors
-/// When the provisioner cannot list them.
-pub fn processes(
-    programs: &dyn Programs,
-    cells: &[(CellId, Cell)],
-    build: &str,
-) -> Result<Vec<Process>, ProvisionError> {
-    let mut all = programs.processes(build)?;
-    all.retain(|process| match &process.group {
-        Group::Cell(id) => cells.iter().any(|(known, cell)| {
-            known == id && build_rollout::takes_part(cell) && cell.nodes.iter().any(|node| node.node == process.node)
-        }),
-        Group::Routers | Group::ControlPlane => true,
-    });
-    Ok(all)
-}
-
 impl Roller {
     async fn pass(&mut self) -> Result<(), ProvisionError> {
         if read::rollout(&self.api.directory.local_view())?.is_none() {
@@ -99,7 +83,7 @@ impl Roller {
         let busy = out.or_else(|| cells.iter().find_map(|(id, cell)| busy(id, cell)));
         let (now, leading_since) = (self.api.env.clock.wall(), self.leading_since);
         let facts = Facts { processes: &processes, cells: &cells, busy: busy.as_deref(), now, leading_since };
-        let next = match build_rollout::next(&rollout, &facts) {
+        let next = match rules::next(&rollout, &facts) {
             Next::Bake(cell) => self.bake(&rollout, &facts, cell).await?,
             Next::Change(next, _) if trouble.is_some() && next.reached.len() > rollout.reached.len() => Next::Nothing,
             next => {
@@ -165,7 +149,7 @@ impl Roller {
             self.compare_nodes(rollout, false).await?;
         }
         Ok(match verdict {
-            Verdict::Worse(why) => build_rollout::turn_back(rollout, why),
+            Verdict::Worse(why) => rules::turn_back(rollout, why),
             Verdict::Undecided(what) => Next::Wait(format!("undecided: {what}")),
             Verdict::Good(found) => {
                 let is_of_nodes = !matches!(rollout.waves.first(), Some(Wave::Routers));
@@ -174,7 +158,7 @@ impl Roller {
                     let proof = Proof { build, blueprint_hash, cell: id.clone(), at: facts.now, certificate: None };
                     self.api.directory.propose(Command::Rollout(RolloutCommand::ProveBuild(proof))).await?;
                 }
-                build_rollout::end_wave(rollout, &found)
+                rules::end_wave(rollout, &found)
             }
         })
     }
@@ -226,7 +210,7 @@ fn with_upgraded_cells(
     look: impl Fn(&CellId, &Cell) -> CellHealth,
 ) -> Verdict {
     let has_build = |(id, cell): &&(CellId, Cell)| {
-        build_rollout::takes_part(cell) && cell.nodes.iter().all(|node| rollout.has_reached(&node_name(id, node.node)))
+        rules::takes_part(cell) && cell.nodes.iter().all(|node| rollout.has_reached(&node_name(id, node.node)))
     };
     let looks: Vec<_> = cells.iter().filter(has_build).map(|(id, cell)| (id, look(id, cell))).collect();
     // The readiness of each node is judged separately.
@@ -246,7 +230,7 @@ fn busy(id: &CellId, cell: &Cell) -> Option<String> {
     }
     cell.replacement
         .as_ref()
-        .filter(|_| build_rollout::takes_part(cell))
+        .filter(|_| rules::takes_part(cell))
         .map(|_| format!("the replacement of a node of cell {id} to end"))
 }
 
@@ -260,7 +244,7 @@ mod tests {
         let world = World::start().await;
         let cells = [("c1".parse().expect("a label"), world.record("c1"))];
         let reached = vec![Reached { process: "c1-1".into(), instance: None }];
-        let rollout = BuildRollout { reached, ..build_rollout::tests::rollout(vec![Wave::OtherCells]) };
+        let rollout = BuildRollout { reached, ..rules::tests::rollout(vec![Wave::OtherCells]) };
         let judge = |seen: CellHealth| with_upgraded_cells(Verdict::Good("fine".into()), &rollout, &cells, |_, _| seen);
         assert!(matches!(judge(CellHealth::Ready(1)), Verdict::Good(_)));
         assert!(matches!(judge(CellHealth::Unknown), Verdict::Undecided(_)));

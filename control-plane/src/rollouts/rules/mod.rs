@@ -2,6 +2,8 @@
 //!
 //! One process restarts at a time, and only while the others of its group are ready and have all their copies. So no group loses two AZs.
 
+pub mod comparison;
+
 use crate::{
     directory::{
         record::{
@@ -334,5 +336,4 @@ fn back(rollout: &BuildRollout, facts: &Facts<'_>, why: &str) -> Next {
 }
 
 #[cfg(test)]
-#[path = "build_rollout_tests.rs"]
 pub(crate) mod tests;

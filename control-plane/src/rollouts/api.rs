@@ -2,17 +2,17 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
+use super::{command::RolloutCommand, plan::processes, rules};
 use crate::{
     context::Context,
     directory::{
-        command::{Command, rollouts::RolloutCommand},
+        command::Command,
         format, read,
         record::{
             Cell, Vouched,
             rollout::{BuildRollout, Pace, Proof, RolloutState},
         },
     },
-    domain::build_rollout,
     http::{
         error::Failure,
         extract::Body,
@@ -28,7 +28,6 @@ use crate::{
         hosts::home::Home,
         programs::{Group, Process},
     },
-    reconcile::rollouts::processes,
 };
 use axum::{Json, extract::State};
 use bulkhead_model::CellId;
@@ -82,7 +81,7 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 /// The program of a build, for machines that fetch it.
-pub(super) async fn program(api: &Context, build: &str) -> Result<axum::body::Body, Failure> {
+pub async fn program(api: &Context, build: &str) -> Result<axum::body::Body, Failure> {
     let dir = builds::dir(&Home { dir: api.provisioner.programs.home() }, build).map_err(Failure::invalid)?;
     let program = tokio::fs::File::open(dir.join("bulkhead")).await;
     let program =
@@ -150,7 +149,7 @@ async fn start(
     }
     let has_new_format = has_new_format(&api, &about, &cells).await?;
     let mut names = (last.map_or(0, |last| last.version) + 1..).map(|number| format!("trial-{number}").parse());
-    let waves = build_rollout::plan(&cells, |cell| {
+    let waves = rules::plan(&cells, |cell| {
         let is_certified =
             proofs.find(&about.build, &cell.blueprint_hash).is_some_and(|proof| proof.certificate.is_some());
         let is_free = |name: &CellId| cells.iter().all(|(id, _)| id != name);
@@ -206,7 +205,7 @@ async fn has_new_format(api: &Context, about: &About, cells: &[(CellId, Cell)]) 
         reads.is_newer_than(writes).map_err(|why| Failure::refused(format!("{whose} {why}")))
     };
     let mut is_newer = check("the control plane", about.directory, api.directory.replica().version())?;
-    let cells: Vec<_> = cells.iter().filter(|(_, cell)| build_rollout::takes_part(cell)).collect();
+    let cells: Vec<_> = cells.iter().filter(|(_, cell)| rules::takes_part(cell)).collect();
     let formats = join_all(cells.iter().map(|(id, cell)| api.cells.index_format(id, &cell.nodes))).await;
     for ((id, _), format) in cells.iter().zip(formats) {
         let format = format.map_err(|error| {

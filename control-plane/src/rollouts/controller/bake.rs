@@ -1,14 +1,16 @@
 //! Watches the processes of one wave: collects what routers have counted, adds requests with known answers where tenants send too few, and compares the
 //! replicas.
 
-use super::known_answers::Load;
 use crate::{
     cell_client::CellError,
     context::Context,
     directory::record::rollout::{BuildRollout, Wave},
-    domain::comparison::{Comparison, Verdict},
     limits::CELL_CALL_DEADLINE,
     provision::programs::{Group, Process},
+    rollouts::{
+        known_answers::Load,
+        rules::comparison::{Comparison, Verdict},
+    },
 };
 use bulkhead_model::{
     CellId, NodeId,
@@ -219,7 +221,7 @@ impl Bake {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{domain::build_rollout::tests, testing::World};
+    use crate::{rollouts::rules::tests, testing::World};
 
     #[tokio::test]
     async fn a_node_with_the_new_build_that_cannot_be_checked_for_damage_is_not_good() {

@@ -1,9 +1,13 @@
 //! Rollouts of builds, and proofs. The leader decides each step ([`crate::settings::rules::waves`]); here is checked what may have changed since.
 
+#[cfg(test)]
+mod tests;
+
+use super::command::RolloutCommand;
 use crate::{
     directory::{
         change_set::ChangeSet,
-        command::{Done, Outcome, Refusal, rollouts::RolloutCommand},
+        command::{Done, Outcome, Refusal},
         read,
         record::rollout::{BuildRollout, Proof, RolloutState as State},
     },

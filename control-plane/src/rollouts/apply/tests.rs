@@ -1,9 +1,8 @@
 //! Tests of rollouts and proofs in the directory.
 
-use super::{hosts_tests::says, tests::Fleet};
 use crate::{
     directory::{
-        command::{Command, rollouts::RolloutCommand},
+        command::Command,
         read,
         record::{
             Certified,
@@ -11,7 +10,8 @@ use crate::{
             rollout::{BuildRollout, Proof, Reached, Restart, RolloutState, Wave},
         },
     },
-    domain::build_rollout::tests::rollout,
+    machine::{hosts_tests::says, tests::Fleet},
+    rollouts::{command::RolloutCommand, rules::tests::rollout},
 };
 use bulkhead_model::{
     CellId, Timestamp,

@@ -1,0 +1,9 @@
+//! Rollouts of builds: upgrades in waves, and rollbacks.
+
+pub mod api;
+pub mod apply;
+pub mod command;
+pub mod controller;
+pub mod known_answers;
+mod plan;
+pub mod rules;

@@ -1,0 +1,30 @@
+//! Lists the processes that a rollout covers.
+
+use super::rules;
+use crate::{
+    directory::record::Cell,
+    provision::{
+        ProvisionError,
+        programs::{Group, Process, Programs},
+    },
+};
+use bulkhead_model::CellId;
+
+/// The processes that take part in rollouts, without what only they know.
+///
+/// # Errors
+/// When the provisioner cannot list them.
+pub fn processes(
+    programs: &dyn Programs,
+    cells: &[(CellId, Cell)],
+    build: &str,
+) -> Result<Vec<Process>, ProvisionError> {
+    let mut all = programs.processes(build)?;
+    all.retain(|process| match &process.group {
+        Group::Cell(id) => cells.iter().any(|(known, cell)| {
+            known == id && rules::takes_part(cell) && cell.nodes.iter().any(|node| node.node == process.node)
+        }),
+        Group::Routers | Group::ControlPlane => true,
+    });
+    Ok(all)
+}
