@@ -23,6 +23,7 @@ pub mod http;
 pub mod limits;
 pub mod machine;
 pub mod node;
+pub mod placement;
 pub mod provision;
 pub mod reconcile;
 pub mod recovery;

@@ -15,11 +15,11 @@ use crate::{
     directory::{Directory, command::Command, record::Certified},
     http::access::Tokens,
     machine::DirectoryMachine,
+    placement::plan::headroom::figures,
     provision::{
         Provision, Provisioner,
         local::{LocalConfig, files::Surroundings},
     },
-    reconcile::headroom::figures,
     routing::controller::Publisher,
 };
 use axum::{Router, body::Body};

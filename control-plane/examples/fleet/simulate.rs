@@ -1,4 +1,4 @@
-//! The simulation: accounts arrive day by day, are placed as the control plane places them ([`bulkhead_control_plane::domain::headroom`]),
+//! The simulation: accounts arrive day by day, are placed as the control plane places them ([`bulkhead_control_plane::placement::rules::headroom`]),
 //! and grow.
 //!
 //! An account of final size *s* holds *s*(1 − e^(−age/τ)). So what a whole cell has still to grow shrinks by the same share each day, and
@@ -6,11 +6,11 @@
 
 use bulkhead_control_plane::{
     directory::rules::load::{Load, SOFT_LIMITS},
-    domain::{
-        headroom::{self, CellHeadroom, Need},
-        placement::Ring,
-    },
     limits::SOFT_LIMIT_PERCENT,
+    placement::rules::{
+        Ring,
+        headroom::{self, CellHeadroom, Need},
+    },
 };
 use bulkhead_model::{AccountId, CellId, api::control_plane::Figures, blueprint::Capacity};
 use bulkhead_service::{Env, env::Rng};

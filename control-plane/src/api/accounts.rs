@@ -3,10 +3,7 @@
 //! Reserve in the directory (`Creating`) → write account and key into the cell → activate (`Active`). [`crate::reconcile::accounts`] undoes an interrupted
 //! creation: nobody has received its secret.
 
-use super::{
-    placing::{self, Reserved},
-    write_off,
-};
+use super::write_off;
 use crate::{
     cell_client::CellError,
     context::Context,
@@ -20,6 +17,7 @@ use crate::{
         extract::{self, After, Body},
     },
     limits::ACCOUNTS_PER_ANSWER,
+    placement::{self, plan::Reserved},
     reconcile::accounts,
     secrets,
 };
@@ -46,9 +44,9 @@ pub async fn create(
     wanted.limits.validate()?;
     wanted.quota.validate().map_err(Failure::invalid)?;
     wanted.reserve.validate(&wanted.quota).map_err(Failure::invalid)?;
-    placing::check(&wanted)?;
+    placement::plan::check(&wanted)?;
     api.relies_on_directory().await?;
-    let Reserved { account, key, cell, quota } = placing::reserve(&api, &wanted).await?;
+    let Reserved { account, key, cell, quota } = placement::plan::reserve(&api, &wanted).await?;
     let secret = secrets::secret(&api.env.rng);
     let first = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
     if let Err(error) = accounts::deliver(&api.directory, &api.cells, account, Some(first)).await {

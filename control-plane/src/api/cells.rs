@@ -15,8 +15,11 @@ use crate::{
         operations,
     },
     limits::{CERTIFICATE_BYTES_MAX, LABEL_CHARS_MAX},
+    placement::plan::{
+        cells::{down, refuses, vouched},
+        headroom,
+    },
     provision::{ProvisionError, local::files::to_toml},
-    reconcile::headroom,
 };
 use axum::{
     Json,
@@ -26,8 +29,7 @@ use axum::{
 use bulkhead_model::{
     Blueprint, CellId, NodeId,
     api::control_plane::{
-        Cell, CellCertificate, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, Figures, Operation,
-        ReplaceStep, StampCell,
+        Cell, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, Operation, ReplaceStep, StampCell,
     },
 };
 use bytes::Bytes;
@@ -355,42 +357,5 @@ fn shown(api: &Context, id: CellId, record: record::Cell) -> Cell {
         accounts: record.accounts,
         created_at: record.created,
         since: record.since,
-    }
-}
-
-/// Why a cell refuses even an account without reservations.
-pub fn refuses(api: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
-    let one = Figures { accounts: 1, ..Figures::default() };
-    closed(api, id, record).or_else(|| record.load(api.watch.figures(id, record)).refuses(one))
-}
-
-/// Why a cell takes no accounts at all: it is closed or down. For a full cell the reason has the present usage.
-pub fn closed(api: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
-    if let CellState::Closed { by: ClosedBy::SoftLimit { .. } } = record.state {
-        return Some(record.load(api.watch.figures(id, record)).waits_for_room());
-    }
-    let closed = record.closed(api.env.clock.wall());
-    closed.or_else(|| down(api, id, record).map(|why| format!("it is down: {why}")))
-}
-
-/// Why a cell that should serve requests does not, and how to start it; `None` while it serves.
-pub fn down(api: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
-    let outage = api.watch.outage(id).filter(|_| cell::is_routed(&record.state))?;
-    let silent = outage.silent.filter(|_| api.provisioner.local().is_some());
-    let start = silent.map(|node| format!(" (`bulkhead node start {id}-{node}`)")).unwrap_or_default();
-    Some(outage.why + &start)
-}
-
-/// The certificate of a cell as the API shows it.
-pub fn vouched(vouched: &record::Vouched) -> CellCertificate {
-    match vouched {
-        record::Vouched::Nothing => CellCertificate::None,
-        record::Vouched::Waived => CellCertificate::Waived,
-        record::Vouched::By(certified) => CellCertificate::Held {
-            build: certified.build.clone(),
-            digest: certified.digest.clone(),
-            issued_at: certified.issued,
-            expires_at: certified.expires,
-        },
     }
 }

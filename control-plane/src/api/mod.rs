@@ -5,13 +5,12 @@
 mod accounts;
 pub(crate) mod backups;
 mod buckets;
-mod cells;
+pub mod cells;
 mod certificates;
 mod copies;
 mod damage;
 mod deletions;
 mod enrolment;
-pub(crate) mod fleet;
 mod gauges;
 mod health;
 pub(crate) mod hosts;
@@ -21,7 +20,6 @@ mod lifecycle;
 mod locks;
 pub mod moves;
 pub(crate) mod moving;
-mod placing;
 mod quarantine;
 mod recovery;
 mod reservations;
@@ -38,8 +36,6 @@ mod usage;
 mod write_off;
 
 #[cfg(test)]
-mod capacity_tests;
-#[cfg(test)]
 mod rules_tests;
 #[cfg(test)]
 mod tests;
@@ -52,6 +48,7 @@ use crate::{
         operations,
         routes::{Call, Routes},
     },
+    placement,
     routing::{self, api::dns},
     settings,
 };
@@ -336,7 +333,7 @@ pub fn of_the_fleet(routes: Routes) -> Routes {
         )
         .call(
             Call::get("/v1/fleet", "Usage and capacity of every cell, and the next step.").answers::<Fleet>(),
-            fleet::show,
+            placement::api::show,
         )
         .call(
             Call::get("/v1/dns", "DNS names of accounts and their router addresses, up to 1,000 at a time.")

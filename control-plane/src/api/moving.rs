@@ -1,6 +1,5 @@
 //! Chooses the cell that an account moves to, and checks both cells before the directory reserves room.
 
-use super::{cells, placing};
 use crate::{
     context::Context,
     directory::{
@@ -13,12 +12,10 @@ use crate::{
         },
         rules::{cell, load::Load},
     },
-    domain::{
-        headroom,
-        moves::{self, Target},
-    },
+    domain::moves::{self, Target},
     http::error::Failure,
     limits::LEFT_OUT_MAX,
+    placement::{self, plan::cells, rules::headroom},
 };
 use bulkhead_model::{
     AccountId, CellId,
@@ -112,8 +109,11 @@ pub(super) async fn plan_in(
         // A cell with a copy may be above its soft limits.
         let (cell, load) = open.swap_remove(headroom::choose(&loads, room).unwrap_or(0));
         let has_copy = follows(&view, id, &cell)?;
-        let unfit =
-            if has_copy { None } else { placing::unfit(api, &view, &known, std::slice::from_ref(&cell)).await?.pop() };
+        let unfit = if has_copy {
+            None
+        } else {
+            placement::plan::unfit(api, &view, &known, std::slice::from_ref(&cell)).await?.pop()
+        };
         let target = match unfit {
             Some((_, why)) => Err(format!("cell {cell}: {why}")),
             None => status(api, &cell, id).await,

@@ -1,6 +1,6 @@
 //! Chooses the backup and the cell for a restore or a drill, and records it.
 
-use super::{backups, cells, moving};
+use super::{backups, moving};
 use crate::{
     context::Context,
     directory::{
@@ -9,9 +9,9 @@ use crate::{
         record::backups::RestoreRecord,
         rules::cell,
     },
-    domain::headroom,
     http::error::Failure,
     limits::{LEFT_OUT_MAX, backups::EPOCHS_SKIPPED},
+    placement::{plan::cells, rules::headroom},
     reconcile::{backup_target, backups::propose},
 };
 use bulkhead_model::{

@@ -4,12 +4,9 @@ pub mod claims;
 #[cfg(test)]
 mod claims_model;
 pub mod fit;
-pub mod headroom;
 pub mod health;
 pub mod moves;
-pub mod placement;
 pub mod protection;
-pub mod regions;
 pub mod replacement;
 pub mod slo;
 pub mod stamping;

@@ -9,8 +9,8 @@ use crate::{
         record::{Account, Cell, Key, KeyState},
         rules::account,
     },
-    domain::placement,
     limits::KEYS_PER_ACCOUNT_MAX,
+    placement::{self, apply::taken},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
@@ -47,24 +47,6 @@ pub fn create(set: &mut ChangeSet<'_>, create: CreateAccount) -> Result<Outcome,
     Ok(Ok(Done::AccountPlaced { cell, epoch: record.epoch }))
 }
 
-/// Refuses a new account whose email address, id or key id is taken.
-pub(super) fn taken(
-    set: &ChangeSet<'_>,
-    unique_email: &str,
-    id: AccountId,
-    key: &AccessKeyId,
-) -> Result<Option<Refusal>, StoreError> {
-    if let Some(holder) = read::email(set.view, unique_email)? {
-        let state = read::account(set.view, holder)?.map_or(AccountState::Deleting, |record| record.state);
-        return Ok(Some(Refusal::EmailTaken { account: holder, state }));
-    }
-    // The bucket names of a written-off account are freed by its id.
-    if read::account(set.view, id)?.is_some() || read::written_off(set.view, id)?.is_some() {
-        return Ok(Some(Refusal::AccountIdTaken(id)));
-    }
-    Ok(read::key(set.view, key)?.map(|_| Refusal::KeyIdTaken))
-}
-
 fn best(set: &ChangeSet<'_>, candidates: &[CellId]) -> Result<Option<(CellId, Cell)>, StoreError> {
     let mut eligible = Vec::new();
     for id in candidates {
@@ -73,7 +55,7 @@ fn best(set: &ChangeSet<'_>, candidates: &[CellId]) -> Result<Option<(CellId, Ce
         }
     }
     let loads: Vec<_> = eligible.iter().map(|(_, cell)| cell.first_load()).collect();
-    Ok(placement::choose(&loads).map(|position| eligible.swap_remove(position)))
+    Ok(placement::rules::choose(&loads).map(|position| eligible.swap_remove(position)))
 }
 
 /// Activates an account and its first key, and publishes both to routers. May be repeated.

@@ -1,11 +1,13 @@
 //! Request limits of accounts. They are recorded here first; the reconciler then sends them to the account's cell.
 
-use super::placement;
-use crate::directory::{
-    change_set::ChangeSet,
-    command::{Done, Outcome, Refusal},
-    keys::Unsettled,
-    read,
+use crate::{
+    directory::{
+        change_set::ChangeSet,
+        command::{Done, Outcome, Refusal},
+        keys::Unsettled,
+        read,
+    },
+    placement,
 };
 use bulkhead_model::{AccountId, AccountLimits, api::control_plane::AccountState};
 use bulkhead_replica::StoreError;
@@ -21,7 +23,7 @@ pub fn set(set: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Res
         let wanted = record.reserves_with(&limits, &record.quota);
         record.limits = limits;
         record.limits_version += 1;
-        placement::reserve(set, &mut record, wanted)?;
+        placement::apply::reserve(set, &mut record, wanted)?;
         set.put_account(id, &record)?;
         set.unsettled(&Unsettled::Limits(id));
     }

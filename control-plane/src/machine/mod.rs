@@ -1,7 +1,7 @@
 //! The state machine: applies each command to the directory. Pure, and identical on every replica.
 
 mod access_keys;
-mod accounts;
+pub mod accounts;
 mod backups;
 mod buckets;
 mod cells;
@@ -19,7 +19,6 @@ mod limits;
 mod moves;
 #[cfg(test)]
 mod moves_tests;
-mod placement;
 mod recovery;
 #[cfg(test)]
 mod recovery_tests;
@@ -52,10 +51,10 @@ use crate::{
         command::{Command, DisasterCommand, Done, Envelope, Outcome},
         format, keys,
     },
+    placement::{self, apply::reserving},
     rollouts,
 };
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
-use placement::reserving;
 
 /// The directory as a state machine for `bulkhead-replica`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -125,8 +124,8 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::WaiveCertificate { cell, seen } => life::waive(set, cell, seen),
         Command::DismantleCell { cell, forget } => life::dismantle(set, cell, forget),
         Command::ForgetCell { cell } => life::forget(set, cell),
-        Command::PlaceAccount(place) => placement::place(set, place, &[], None),
-        Command::PlaceAccountWithin { place, defaults } => placement::place(set, place, &defaults, None),
+        Command::PlaceAccount(place) => placement::apply::place(set, place, &[], None),
+        Command::PlaceAccountWithin { place, defaults } => placement::apply::place(set, place, &defaults, None),
         Command::PlaceAccountReserving { place, defaults, reserved } => reserving(set, place, &defaults, reserved),
         Command::CapRequests { account, limits } => reservations::cap_requests(set, account, limits),
         Command::CapStorage { account, quota } => reservations::cap_storage(set, account, quota),

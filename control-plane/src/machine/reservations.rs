@@ -1,14 +1,14 @@
 //! Caps and reservations of accounts since version 7: a limit or a quota bounds what an account takes, a reservation is what its cell keeps for it.
 
-use super::{
+use super::settings::{changed, not_settled};
+use crate::{
+    directory::{
+        change_set::ChangeSet,
+        command::{Done, Outcome, Refusal},
+        keys::Unsettled,
+        read,
+    },
     placement,
-    settings::{changed, not_settled},
-};
-use crate::directory::{
-    change_set::ChangeSet,
-    command::{Done, Outcome, Refusal},
-    keys::Unsettled,
-    read,
 };
 use bulkhead_model::{
     AccountId, AccountLimits,
@@ -43,7 +43,7 @@ pub fn cap_storage(set: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Resu
         let (bytes, objects) = (quota.bytes.unwrap_or(u64::MAX), quota.objects.unwrap_or(u64::MAX));
         let usable = Figures { bytes: has.bytes.min(bytes), objects: has.objects.min(objects), ..has };
         record.quota = quota;
-        placement::reserve(set, &mut record, usable)?;
+        placement::apply::reserve(set, &mut record, usable)?;
         changed(set, id, &mut record)?;
     }
     Ok(Ok(Done::Ok))
@@ -63,7 +63,7 @@ pub fn set(set: &mut ChangeSet<'_>, id: AccountId, wanted: Figures, others: Figu
         return Ok(Err(Refusal::CannotReserve { account: id, cell: record.cell, why }));
     }
     if wanted != has {
-        placement::reserve(set, &mut record, wanted)?;
+        placement::apply::reserve(set, &mut record, wanted)?;
         changed(set, id, &mut record)?;
     }
     Ok(Ok(Done::Ok))

@@ -1,13 +1,15 @@
 //! Quota, suspension and disabled keys of an account. They are recorded here first; the reconciler then sends them to the account's cell.
 
-use super::placement;
-use crate::directory::{
-    change_set::ChangeSet,
-    command::{Done, Outcome, Refusal},
-    keys::Unsettled,
-    read,
-    record::{Account, Key, KeyState},
-    rules::account,
+use crate::{
+    directory::{
+        change_set::ChangeSet,
+        command::{Done, Outcome, Refusal},
+        keys::Unsettled,
+        read,
+        record::{Account, Key, KeyState},
+        rules::account,
+    },
+    placement,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId,
@@ -24,7 +26,7 @@ pub fn set_quota(set: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Result
     if record.quota != quota {
         let wanted = record.reserves_with(&record.limits, &quota);
         record.quota = quota;
-        placement::reserve(set, &mut record, wanted)?;
+        placement::apply::reserve(set, &mut record, wanted)?;
         changed(set, id, &mut record)?;
     }
     Ok(Ok(Done::Ok))

@@ -58,7 +58,7 @@ pub struct CellKeeper {
     pub directory: Directory,
     pub cells: Cells,
     pub provisioner: Provisioner,
-    pub(super) certifier: Certifier,
+    pub certifier: Certifier,
     pub env: Env,
     /// When this node began to lead. The deadline of a step starts here at the earliest: without a leader nothing was done.
     started: Timestamp,

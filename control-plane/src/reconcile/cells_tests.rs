@@ -136,7 +136,7 @@ pub(super) async fn one_life(world: &World, local: &Provisioner) {
 
 pub(super) async fn request(world: &World, nodes: Vec<CellNode>) {
     let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
-    let capacity = super::headroom::figures(&blueprint.capacity);
+    let capacity = crate::placement::plan::headroom::figures(&blueprint.capacity);
     let (blueprint, blueprint_hash, region) = ("dev".into(), blueprint.hash(), "us-east-1".into());
     world.propose(Command::RequestCell { cell: c2(), blueprint, blueprint_hash, region, capacity }).await;
     world.propose(Command::PlanCell { cell: c2(), nodes }).await;

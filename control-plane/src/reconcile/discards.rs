@@ -88,7 +88,7 @@ impl<'a> Prover<'a> {
     }
 
     /// Does one bounded step. Returns the proof once there is one, or why the copy must stay for now.
-    pub(super) async fn advance(&mut self, copy: &Link) -> Result<Result<Option<DiscardProof>, Failure>, CellError> {
+    pub async fn advance(&mut self, copy: &Link) -> Result<Result<Option<DiscardProof>, Failure>, CellError> {
         let (api, account) = (self.api, copy.account);
         let (presence, read_to) = match copy.status().await {
             Ok(status) => (status.presence, status.read_to),

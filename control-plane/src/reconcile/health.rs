@@ -2,7 +2,6 @@
 //! this for itself.
 
 use crate::{
-    api::fleet,
     cell_client::{CellError, disks::compare},
     context::Context,
     directory::{
@@ -18,6 +17,7 @@ use crate::{
         protection::{self, Coverage},
     },
     limits::{HEALTH_INTERVAL, OPERATIONS_CHECKED, PROBLEMS_MAX},
+    placement::plan::headroom,
     recovery::schedule,
 };
 use bulkhead_model::{
@@ -110,7 +110,7 @@ pub async fn look(api: &Context) -> Result<Health, DirectoryError> {
     let (unprotected, coverage) = of_protection(&view, &copies, now)?;
     found.extend(unprotected);
     let spares = spares(&view, &copies)?;
-    let (_, headroom) = fleet::headroom(api, &view, &all)?;
+    let (_, headroom) = headroom::headroom(api, &view, &all)?;
     drop(view);
     let idle = all.iter().filter(|(id, _)| running.iter().all(|(other, _)| other != id));
     found.extend(idle.flat_map(|(id, record)| health::of_cell(id, record, None, None)));

@@ -17,9 +17,6 @@ mod discards;
 mod drains;
 pub(crate) mod failover_names;
 mod failovers;
-pub mod headroom;
-#[cfg(test)]
-mod headroom_tests;
 pub mod health;
 pub mod hosts;
 pub mod moves;

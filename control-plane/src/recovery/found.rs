@@ -96,7 +96,7 @@ impl FoundCell {
             cell: cell.clone(),
             blueprint_hash: hash.clone(),
             region: self.status.region.clone().unwrap_or_else(|| provisioner.region().into()),
-            capacity: crate::reconcile::headroom::figures(&blueprint.capacity),
+            capacity: crate::placement::plan::headroom::figures(&blueprint.capacity),
             nodes,
             last_node: NodeId(last + NODE_IDS_SKIPPED),
             created: provisioner.requested(cell).unwrap_or(now),

@@ -1,23 +1,22 @@
 //! `/v1/fleet`: usage and capacity of every cell, and the next automatic step.
 
-use super::cells;
+#[cfg(test)]
+mod tests;
+
+use super::{
+    plan::{cells, headroom::headroom},
+    rules::regions,
+};
 use crate::{
-    context::{Context, config::HeadroomConfig},
+    context::Context,
     directory::{read, record, rules::cell},
-    domain::{
-        headroom::Need,
-        regions::{self, Region},
-    },
     http::error::Failure,
-    limits::OUTAGE_LASTING,
-    reconcile::headroom::{by_region, count},
 };
 use axum::{Json, extract::State};
 use bulkhead_model::{
     CellId,
-    api::control_plane::{BlueprintHeadroom, CellState, ClosedBy, Dimension, Fleet, FleetCell, FleetDimension},
+    api::control_plane::{CellState, ClosedBy, Dimension, Fleet, FleetCell, FleetDimension},
 };
-use bulkhead_replica::{Reader, StoreError};
 
 pub async fn show(State(api): State<Context>) -> Result<Json<Fleet>, Failure> {
     let view = api.directory.view().await?;
@@ -35,41 +34,6 @@ pub async fn show(State(api): State<Context>) -> Result<Json<Fleet>, Failure> {
     let is_drained = |id: &CellId| drains.iter().any(|(drained, _)| drained == id);
     let cells = all.into_iter().map(|(id, record)| one(&api, is_drained(&id), id, record)).collect();
     Ok(Json(Fleet { cells, headroom_percent, floor_percent, next, headroom }))
-}
-
-/// The regions, and the headroom of each region and blueprint with the next automatic step there.
-///
-/// # Errors
-/// When the directory cannot be read.
-pub fn headroom(
-    api: &Context,
-    view: &dyn Reader,
-    all: &[(CellId, record::Cell)],
-) -> Result<(Vec<Region>, Vec<BlueprintHeadroom>), StoreError> {
-    let HeadroomConfig { floor_percent: floor, cells_max, blueprint: configured } = &api.headroom;
-    let regions = by_region(view, all, &api.watch, api.env.clock.wall(), api.provisioner.region(), configured)?;
-    let (mut rows, cells) = (Vec::new(), count(all));
-    for (region, need) in regions::needs(&regions, configured, *floor, cells < *cells_max) {
-        let (decisive, _) = region.decisive(configured);
-        for (blueprint, percent) in region.blueprints() {
-            let next = match need {
-                _ if *floor == 0 => "nothing: automatic stamping is off".to_owned(),
-                _ if blueprint != decisive => format!("nothing: {decisive} decides when the region gets its next cell"),
-                Need::Nothing => format!("stamp another cell when headroom falls below {floor}% of one"),
-                Need::Wait => "wait for the cell that is being stamped".to_owned(),
-                Need::Return => {
-                    let minutes = OUTAGE_LASTING.as_secs() / 60;
-                    format!("stamp another cell if the one that is down stays down for {minutes} minutes")
-                }
-                Need::Stamp => "stamp another cell now".to_owned(),
-                Need::Retry => "retry the failed cell after a pause".to_owned(),
-                Need::Blocked => "nothing until a failed cell is resumed or torn down".to_owned(),
-                Need::AtMost => format!("nothing: there are {cells} cells of at most {cells_max}"),
-            };
-            rows.push(BlueprintHeadroom { region: region.name.clone(), blueprint: blueprint.into(), percent, next });
-        }
-    }
-    Ok((regions, rows))
 }
 
 fn one(api: &Context, is_drained: bool, id: CellId, record: record::Cell) -> FleetCell {

@@ -116,7 +116,7 @@ pub fn scarcest<'a>(regions: &'a [Region], configured: &str) -> Option<(&'a Regi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use CellHeadroom::{Closed, Coming, Failed, GivenUp, Open};
+    use crate::placement::rules::headroom::CellHeadroom::{Closed, Coming, Failed, GivenUp, Open};
 
     /// The regions of a fleet in `us`, where the next cells are of blueprint `small`.
     fn fleet(cells: &[(&str, &str, CellHeadroom)]) -> Vec<Region> {

@@ -3,6 +3,9 @@
 //! The proposer computes the candidates and sends them in the command, so that replicas of different builds cannot disagree. Only the comparison of
 //! headroom happens inside `apply`. The ring must not change by accident: see the golden vectors.
 
+pub mod headroom;
+pub mod regions;
+
 use crate::{
     directory::rules::load::AccountLoad,
     limits::{PLACEMENT_CANDIDATES, RING_POINTS},

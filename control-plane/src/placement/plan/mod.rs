@@ -1,6 +1,9 @@
 //! Placement of a new account: selects the cells that may take it, computes its quota in each, and has the directory choose and reserve.
 
-use super::cells;
+pub mod cells;
+pub mod headroom;
+
+use super::rules::{self, regions};
 use crate::{
     context::Context,
     directory::{
@@ -9,7 +12,6 @@ use crate::{
         format, read, record,
         rules::{account, cell},
     },
-    domain::{placement, regions},
     http::error::Failure,
     limits::{LABEL_CHARS_MAX, LEFT_OUT_MAX, PLACEMENT_ATTEMPTS, REGIONS_MAX},
     secrets,
@@ -149,7 +151,7 @@ async fn candidates(api: &Context, account: AccountId, wanted: &CreateAccount) -
             None => eligible.push(id.clone()),
         }
     }
-    let mut near = placement::candidates(account, &eligible);
+    let mut near = rules::candidates(account, &eligible);
     loop {
         let unfit = unfit(api, &view, &known, &near).await?;
         if unfit.is_empty() {
@@ -157,7 +159,7 @@ async fn candidates(api: &Context, account: AccountId, wanted: &CreateAccount) -
         }
         eligible.retain(|id| !unfit.iter().any(|(other, _)| other == id));
         left_out.extend(unfit);
-        near = placement::candidates(account, &eligible);
+        near = rules::candidates(account, &eligible);
     }
     let far = eligible.into_iter().filter(|id| !near.contains(id));
     left_out.extend(far.map(|id| (id, "other cells come first on the hash ring".to_owned())));
@@ -224,7 +226,7 @@ fn default_quota(
 
 /// The cells without a valid certificate for their present build, or that do not serve, each with the reason. Cells without a recent observation are observed
 /// first, all at once.
-pub(super) async fn unfit(
+pub async fn unfit(
     api: &Context,
     view: &View,
     known: &[(CellId, record::Cell)],

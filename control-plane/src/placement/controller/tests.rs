@@ -2,13 +2,13 @@
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
-use super::headroom::Headroom;
+use super::Headroom;
 use crate::{
     certification::gate::tests::{signed, statement},
     context::config::HeadroomConfig,
     directory::read,
-    domain::headroom::retry_pause,
     limits::STAMP_ATTEMPTS,
+    placement::rules::headroom::retry_pause,
     testing::World,
 };
 use bulkhead_model::api::{

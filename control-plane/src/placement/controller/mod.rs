@@ -3,22 +3,27 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
+#[cfg(test)]
+mod tests;
+
+use super::{
+    plan::headroom::{attempts, by_region, count, figures, is_stuck},
+    rules::{
+        headroom::{self, CellHeadroom, Need},
+        regions::{self, Region},
+    },
+};
 use crate::{
     certification::Certifier,
     context::{config::HeadroomConfig, leader::LeaderSchedule, watch::Watch},
     directory::{Directory, DirectoryError, command::Command, format, read, record::Cell, rules::cell},
-    domain::{
-        headroom::{self, CellHeadroom, Need},
-        regions::{self, Region, Standing},
-    },
-    limits::{OPERATIONS_KEPT, USAGE_INTERVAL, rollouts::UNPROVEN_GRACE},
+    limits::{USAGE_INTERVAL, rollouts::UNPROVEN_GRACE},
     provision::Provisioner,
     rollouts::command::RolloutCommand,
 };
 use bulkhead_model::{
-    CellId, Timestamp,
-    api::control_plane::{CellState, ClosedBy, Figures, OperationKind},
-    blueprint::Capacity,
+    CellId,
+    api::control_plane::{CellState, ClosedBy},
 };
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
@@ -257,70 +262,6 @@ impl Headroom {
         }
         Ok(None)
     }
-}
-
-/// Counts a check that found headroom short and could not stamp a cell.
-fn is_stuck(region: &Region) {
-    metrics::counter!("bulkhead_control_plane_headroom_stuck_total", "region" => region.name.clone()).increment(1);
-}
-
-/// Number of attempts to stamp a cell, as far as operations are kept.
-fn attempts(view: &dyn Reader, id: &CellId, cell: &Cell) -> Result<u32, StoreError> {
-    let all = read::operations(view, OPERATIONS_KEPT as usize)?;
-    let of_it = all.iter().filter(|(_, one)| {
-        one.kind == OperationKind::StampCell && one.target == id.as_str() && one.began >= cell.created
-    });
-    Ok(u32::try_from(of_it.count()).unwrap_or(u32::MAX))
-}
-
-/// Capacity that a blueprint declares.
-pub fn figures(capacity: &Capacity) -> Figures {
-    Figures {
-        accounts: capacity.accounts,
-        bytes: capacity.bytes,
-        objects: capacity.objects,
-        requests: capacity.requests_per_second(),
-    }
-}
-
-/// Number of cells that count towards the configured maximum.
-pub fn count(cells: &[(CellId, Cell)]) -> u64 {
-    cells.iter().filter(|(_, cell)| !is_gone(&cell.state)).count() as u64
-}
-
-fn is_gone(state: &CellState) -> bool {
-    matches!(state, CellState::Dismantling { .. } | CellState::Retired | CellState::Lost)
-}
-
-/// The regions of the fleet with the headroom of their cells. `own` is that of the configuration, and `blueprint` the configured one.
-///
-/// # Errors
-/// When the directory cannot be read.
-pub fn by_region(
-    view: &dyn Reader,
-    cells: &[(CellId, Cell)],
-    watch: &Watch,
-    now: Timestamp,
-    own: &str,
-    blueprint: &str,
-) -> Result<Vec<Region>, StoreError> {
-    let mut standings = Vec::new();
-    for (id, cell) in cells.iter().filter(|(_, cell)| !is_gone(&cell.state) && cell.state != CellState::Draining) {
-        let headroom = match &cell.state {
-            CellState::Failed { .. } => headroom::failed(attempts(view, id, cell)?),
-            state if cell::is_being_stamped(state) => CellHeadroom::Coming,
-            _ if cell.closed(now).is_some() => CellHeadroom::Closed,
-            _ => {
-                let percent = cell.load(watch.figures(id, cell)).scarcest().permille() / 10;
-                match watch.outage(id) {
-                    Some(outage) => CellHeadroom::Down { back: if outage.lasting { 0 } else { percent } },
-                    None => CellHeadroom::Open { percent },
-                }
-            }
-        };
-        standings.push(Standing { region: cell.region(own).into(), blueprint: cell.blueprint.clone(), headroom });
-    }
-    Ok(Region::all(standings, own, blueprint))
 }
 
 /// The name of the next cell: `c` and the highest number in use plus one.

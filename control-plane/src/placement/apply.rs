@@ -1,20 +1,17 @@
 //! Places a new account: compares all dimensions of capacity, among cells that are certified or need no certificate, and records the reason.
 
-use super::accounts;
-use crate::{
-    directory::{
-        change_set::ChangeSet,
-        command::{Candidate, Done, Outcome, PlaceAccount, Refusal},
-        keys::Unsettled,
-        read,
-        record::{self, Account, Cell, Key, KeyState},
-        rules::{account, load},
-    },
-    domain::headroom,
+use super::rules::headroom;
+use crate::directory::{
+    change_set::ChangeSet,
+    command::{Candidate, Done, Outcome, PlaceAccount, Refusal},
+    keys::Unsettled,
+    read,
+    record::{self, Account, Cell, Key, KeyState},
+    rules::{account, load},
 };
 use bulkhead_model::{
-    CellId,
-    api::control_plane::{Considered, Figures, Placed, Quota},
+    AccessKeyId, AccountId, CellId,
+    api::control_plane::{AccountState, Considered, Figures, Placed, Quota},
 };
 use bulkhead_replica::StoreError;
 
@@ -27,7 +24,7 @@ pub fn place(
     reserved: Option<Figures>,
 ) -> Result<Outcome, StoreError> {
     let unique = account::unique_email(&place.email);
-    if let Some(refusal) = accounts::taken(set, &unique, place.account, &place.key)? {
+    if let Some(refusal) = taken(set, &unique, place.account, &place.key)? {
         return Ok(Err(refusal));
     }
     // Since version 7 the proposer compares regions: it also knows that of a cell from version 1.
@@ -140,4 +137,22 @@ pub fn reserve(set: &mut ChangeSet<'_>, record: &mut Account, wanted: Figures) -
     }
     record.reserved = wanted;
     Ok(())
+}
+
+/// Refuses a new account whose email address, id or key id is taken.
+pub fn taken(
+    set: &ChangeSet<'_>,
+    unique_email: &str,
+    id: AccountId,
+    key: &AccessKeyId,
+) -> Result<Option<Refusal>, StoreError> {
+    if let Some(holder) = read::email(set.view, unique_email)? {
+        let state = read::account(set.view, holder)?.map_or(AccountState::Deleting, |record| record.state);
+        return Ok(Some(Refusal::EmailTaken { account: holder, state }));
+    }
+    // The bucket names of a written-off account are freed by its id.
+    if read::account(set.view, id)?.is_some() || read::written_off(set.view, id)?.is_some() {
+        return Ok(Some(Refusal::AccountIdTaken(id)));
+    }
+    Ok(read::key(set.view, key)?.map(|_| Refusal::KeyIdTaken))
 }
