@@ -8,6 +8,7 @@ pub mod authority;
 pub mod backups;
 pub mod bootstrap;
 pub mod cell_client;
+pub mod cells;
 pub mod certification;
 pub mod cli;
 pub mod command;

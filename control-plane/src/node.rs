@@ -4,6 +4,7 @@ use crate::{
     api::with_gauges,
     bootstrap::{Beginning, BeginningError},
     cell_client::Cells,
+    cells::{self, controller::CellKeeper},
     certification::Certifier,
     config::Config,
     context::{
@@ -19,13 +20,7 @@ use crate::{
     machine::DirectoryMachine,
     placement::controller::Headroom,
     provision::{Provisioner, local::files::Surroundings},
-    reconcile::{
-        accounts,
-        cells::{self, CellKeeper},
-        claims, health as health_watch, probes,
-        purge::Purger,
-        write_off,
-    },
+    reconcile::{accounts, claims, health as health_watch, probes, purge::Purger, write_off},
     recovery::{Keeper, members, schedule},
     settings,
 };
@@ -311,7 +306,8 @@ fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>
     tasks.spawn("roll out builds", crate::rollouts::controller::run(schedule(), api.clone()));
     if provisioner.local().is_none() {
         let (schedule, provisioner) = (schedule(), provisioner.clone());
-        tasks.spawn("leave certifications", cells::leave_certifications(schedule, provisioner, env.clone()));
+        tasks
+            .spawn("leave certifications", cells::controller::leave_certifications(schedule, provisioner, env.clone()));
     }
     tasks.spawn(
         "reconcile cells",

@@ -5,7 +5,6 @@
 mod accounts;
 pub(crate) mod backups;
 mod buckets;
-pub mod cells;
 mod certificates;
 mod copies;
 mod damage;
@@ -16,11 +15,9 @@ mod health;
 pub(crate) mod hosts;
 mod identities;
 mod keys;
-mod lifecycle;
 mod locks;
 pub mod moves;
 pub(crate) mod moving;
-mod quarantine;
 mod recovery;
 mod reservations;
 pub mod restores;
@@ -44,6 +41,10 @@ pub use gauges::with_gauges;
 
 use crate::{
     access::api::{audit, requests, tokens},
+    cells::{
+        self,
+        api::{lifecycle, quarantine},
+    },
     http::{
         operations,
         routes::{Call, Routes},
@@ -228,43 +229,43 @@ pub fn of_cells(routes: Routes) -> Routes {
     routes
         .call(
             work(Call::post("/v1/cells", "Stamp a cell from a blueprint. May be repeated.").takes::<StampCell>()),
-            cells::stamp,
+            cells::api::stamp,
         )
-        .call(Call::get("/v1/cells", "All cells.").answers::<Vec<Cell>>(), cells::list)
-        .call(cell(Call::get("/v1/cells/{cell}", "One cell.")), cells::show)
-        .call(work(Call::post("/v1/cells/{cell}/resume", "Retry stamping a failed cell.")), cells::resume)
+        .call(Call::get("/v1/cells", "All cells.").answers::<Vec<Cell>>(), cells::api::list)
+        .call(cell(Call::get("/v1/cells/{cell}", "One cell.")), cells::api::show)
+        .call(work(Call::post("/v1/cells/{cell}/resume", "Retry stamping a failed cell.")), cells::api::resume)
         .call(
             work(Call::post("/v1/cells/{cell}/teardown", "Remove a cell that never took an account.").admin()),
-            cells::teardown,
+            cells::api::teardown,
         )
-        .call(cell(Call::post("/v1/cells/{cell}/close", "Stop taking new accounts.")), cells::close)
-        .call(cell(Call::post("/v1/cells/{cell}/open", "Take new accounts again.")), cells::open)
+        .call(cell(Call::post("/v1/cells/{cell}/close", "Stop taking new accounts.")), cells::api::close)
+        .call(cell(Call::post("/v1/cells/{cell}/open", "Take new accounts again.")), cells::api::open)
         .call(
             cell(Call::post("/v1/cells/{cell}/drain", "Move the cell's accounts away, then close it for good.")),
-            cells::drain,
+            cells::api::drain,
         )
-        .call(work(Call::post("/v1/cells/{cell}/retire", "Remove a drained cell.").admin()), cells::retire)
+        .call(work(Call::post("/v1/cells/{cell}/retire", "Remove a drained cell.").admin()), cells::api::retire)
         .call(
             Call::get("/v1/cells/{cell}/certificate", "The cell's signed certificate.").answers::<serde_json::Value>(),
-            cells::certificate,
+            cells::api::certificate,
         )
         .call(
             cell(
                 Call::put("/v1/cells/{cell}/certificate", "Store a certificate for the cell, if valid.")
                     .takes::<serde_json::Value>(),
             ),
-            cells::put_certificate,
+            cells::api::put_certificate,
         )
         .call(
             Call::post("/v1/cells/{cell}/nodes/{node}/replace", "Replace a node by one with a new id.")
                 .answers_with::<Cell>(202),
-            cells::replace,
+            cells::api::replace,
         )
         .call(
             Call::get("/v1/cells/{cell}/storage", "Chunk storage of each node.").answers::<CellStorage>(),
-            cells::storage,
+            cells::api::storage,
         )
-        .call(Call::get("/v1/cells/{cell}/load", "Load of each node.").answers::<CellLoad>(), cells::load)
+        .call(Call::get("/v1/cells/{cell}/load", "Load of each node.").answers::<CellLoad>(), cells::api::load)
         .call(
             of_time(Call::get("/v1/cells/{cell}/usage", "What the cell's accounts have used, some at a time."))
                 .query("after", "only accounts after this one")
@@ -273,7 +274,7 @@ pub fn of_cells(routes: Routes) -> Routes {
         )
         .call(
             Call::get("/v1/cells/{cell}/jobs", "Background jobs of each node.").answers::<Vec<CellNodeJobs>>(),
-            cells::jobs,
+            cells::api::jobs,
         )
         .call(
             Call::get("/v1/cells/{cell}/lifecycle", "What lifecycle rules did in the cell's buckets.")
@@ -292,7 +293,7 @@ pub fn of_cells(routes: Routes) -> Routes {
 pub fn of_lost_cells(routes: Routes) -> Routes {
     let lost = Call::post("/v1/cells/{cell}/nodes/{node}/replace-lost", "Replace a node whose data is gone.");
     damage::routes(routes)
-        .call(lost.admin().answers_with::<Cell>(202), cells::replace_lost)
+        .call(lost.admin().answers_with::<Cell>(202), cells::api::replace_lost)
         .call(
             Call::get("/v1/cells/{cell}/write-off", "What is given up if the cell is written off.")
                 .answers::<AtStake>(),

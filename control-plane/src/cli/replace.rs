@@ -2,7 +2,7 @@
 
 use super::{CliError, Connection, Output, damage};
 use crate::{
-    domain::troubles::CANNOT_GO_ON,
+    cells::rules::troubles::CANNOT_GO_ON,
     limits::{POLL_PAUSE, REPLACE_WAIT_SECONDS},
 };
 use bulkhead_model::{

@@ -146,7 +146,7 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
-    pub fn put_lost_node(&mut self, id: &CellId, lost: &super::record::gone::LostNode) {
+    pub fn put_lost_node(&mut self, id: &CellId, lost: &crate::cells::record::LostNode) {
         self.put(keys::META, keys::lost_node(id), lost);
     }
 

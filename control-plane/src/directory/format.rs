@@ -93,7 +93,7 @@ records! {
 
 records! {
     V12;
-    super::record::gone::LostNode => "lost node",
+    crate::cells::record::LostNode => "lost node",
     Hold => "hold of a recovery",
     StoredTombstone => "tombstone";
 }

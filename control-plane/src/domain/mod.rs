@@ -7,7 +7,4 @@ pub mod fit;
 pub mod health;
 pub mod moves;
 pub mod protection;
-pub mod replacement;
 pub mod slo;
-pub mod stamping;
-pub mod troubles;

@@ -4,7 +4,6 @@ mod access_keys;
 pub mod accounts;
 mod backups;
 mod buckets;
-mod cells;
 mod deletions;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -14,7 +13,6 @@ mod hold;
 mod hosts;
 #[cfg(test)]
 pub(crate) mod hosts_tests;
-mod life;
 mod limits;
 mod moves;
 #[cfg(test)]
@@ -22,9 +20,6 @@ mod moves_tests;
 mod recovery;
 #[cfg(test)]
 mod recovery_tests;
-#[cfg(test)]
-mod replacement_tests;
-mod replacements;
 mod reservations;
 mod settings;
 mod standbys;
@@ -37,14 +32,16 @@ mod claim_races;
 #[cfg(test)]
 mod deletions_tests;
 #[cfg(test)]
-mod life_tests;
-#[cfg(test)]
 pub(crate) mod tests;
 #[cfg(test)]
 mod write_off_tests;
 
 use crate::{
     access,
+    cells::{
+        self,
+        apply::{life, replacements},
+    },
     directory::{
         apply::{generation, idempotent, operations, tombstones},
         change_set::ChangeSet,
@@ -102,9 +99,11 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::ActivateKey { key } => access_keys::activate(set, key),
         Command::BeginDeleteKey { account, key } => access_keys::begin_delete(set, account, key),
         Command::ForgetKey { key } => access_keys::forget(set, key),
-        Command::StampCell { cell, blueprint: b, blueprint_hash: h, capacity: c } => cells::stamp(set, cell, b, h, c),
-        Command::PlanCell { cell, nodes } => cells::plan(set, cell, nodes),
-        Command::MoveCell { cell, to } => cells::change_state(set, cell, to),
+        Command::StampCell { cell, blueprint: b, blueprint_hash: h, capacity: c } => {
+            cells::apply::stamp(set, cell, b, h, c)
+        }
+        Command::PlanCell { cell, nodes } => cells::apply::plan(set, cell, nodes),
+        Command::MoveCell { cell, to } => cells::apply::change_state(set, cell, to),
         Command::ClaimBucket { bucket, account } => buckets::claim(set, bucket, account),
         Command::CommitBucket { bucket, claim } => buckets::commit(set, bucket, claim),
         Command::ReleaseBucket { bucket, claim } => buckets::release(set, bucket, claim),

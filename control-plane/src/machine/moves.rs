@@ -3,8 +3,8 @@
 //! The switch is one command: it changes the account's cell and epoch and tells the routers, or does nothing. An account or its copy counts in both cells from
 //! the beginning of a move until the copy is deleted, so neither can be retired meanwhile.
 
-use super::life;
 use crate::{
+    cells::apply::life,
     directory::{
         change_set::ChangeSet,
         command::{Done, Outcome, Refusal, moves::MoveCommand},

@@ -3,20 +3,23 @@
 //! Cells are the authority for the accounts, keys and bucket names that they hold. Nothing here takes a name, key or address away from somebody: what two
 //! claim is left out, and the comparison lists it.
 
-use super::{access_keys, accounts, cells, moves};
-use crate::directory::{
-    change_set::ChangeSet,
-    command::{
-        Done, Outcome, RecoveryStep, Refusal,
-        recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
+use super::{access_keys, accounts, moves};
+use crate::{
+    cells,
+    directory::{
+        change_set::ChangeSet,
+        command::{
+            Done, Outcome, RecoveryStep, Refusal,
+            recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
+        },
+        keys::{self, Unsettled},
+        read,
+        record::{
+            Account, Bucket, Cell, Key, KeyState, Vouched,
+            fleet::{Fleet, Recovery},
+        },
+        rules::{account, cell},
     },
-    keys::{self, Unsettled},
-    read,
-    record::{
-        Account, Bucket, Cell, Key, KeyState, Vouched,
-        fleet::{Fleet, Recovery},
-    },
-    rules::{account, cell},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, FleetId,
@@ -154,7 +157,7 @@ fn put_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, St
     }
     set.put_cell(&id, &record)?;
     set.meta.cells += u64::from(known.is_none());
-    cells::publish(set, id, record.nodes);
+    cells::apply::publish(set, id, record.nodes);
     Ok(Ok(Done::Ok))
 }
 

@@ -6,14 +6,16 @@
 use super::{
     accounts::{leave, remove, unpublish},
     buckets::free,
-    life,
 };
-use crate::directory::{
-    change_set::ChangeSet,
-    command::{Done, Outcome, Refusal},
-    keys, read,
-    record::{Cell, gone::WrittenOff},
-    rules::{account, cell as rules},
+use crate::{
+    cells::apply::life,
+    directory::{
+        change_set::ChangeSet,
+        command::{Done, Outcome, Refusal},
+        keys, read,
+        record::{Cell, gone::WrittenOff},
+        rules::{account, cell as rules},
+    },
 };
 use bulkhead_model::{
     AccountId, CellId,

@@ -6,9 +6,6 @@
 pub mod accounts;
 pub mod backup_target;
 pub mod backups;
-pub mod cells;
-#[cfg(test)]
-mod cells_tests;
 pub mod claims;
 mod copies;
 pub mod damage;
@@ -22,9 +19,6 @@ pub mod hosts;
 pub mod moves;
 pub mod probes;
 pub mod purge;
-mod replacements;
-#[cfg(test)]
-mod replacements_tests;
 pub mod replicas;
 mod restores;
 mod standbys;

@@ -1,7 +1,8 @@
 //! Tests that a cell is written off completely, whenever the leader changes.
 
-use super::{cells_tests::one_life, write_off};
+use super::write_off;
 use crate::{
+    cells::controller::tests::one_life,
     directory::{
         command::{Command, CreateAccount},
         keys, read,

@@ -328,8 +328,3 @@ pub fn is_revoked(view: &dyn Reader, digest: &str) -> Result<bool, StoreError> {
 pub fn probed(view: &dyn Reader, cell: &CellId) -> Result<Probed, StoreError> {
     Ok(get(view, keys::META, &keys::probed(cell))?.unwrap_or_default())
 }
-
-/// The last node of a cell that was declared lost.
-pub fn lost_node(view: &dyn Reader, cell: &CellId) -> Result<Option<super::record::gone::LostNode>, StoreError> {
-    get(view, keys::META, &keys::lost_node(cell))
-}

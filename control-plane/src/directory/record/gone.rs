@@ -21,14 +21,6 @@ pub struct WrittenOff {
     pub at: Timestamp,
 }
 
-/// A node whose data an operator has declared gone, so that its replacement does not wait for it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LostNode {
-    /// Distinguishes the cell from a later one of the same name.
-    pub cell_created: Timestamp,
-    pub node: bulkhead_model::NodeId,
-}
-
 /// Since version 12. Kept for good: a cell that still has the deleted data may return at any time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredTombstone {

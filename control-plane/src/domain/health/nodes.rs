@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn a_node_that_does_not_say_how_its_disk_is_is_not_healthy() {
         let cell: CellId = "c1".parse().expect("a label");
-        let status = crate::domain::replacement::tests::status(2, 1, &[1, 2, 3], &[]);
+        let status = crate::cells::rules::replacement::tests::status(2, 1, &[1, 2, 3], &[]);
         let said = NodeSaid { node: NodeId(2), status: Ok(status), storage: None, slow: Vec::new(), jobs: None };
         let found = of_node(&cell, &said, false, NOW);
         assert!(matches!(&found[..], [one] if one.what.contains("how its disk is")), "{found:?}");

@@ -2,12 +2,12 @@
 
 use super::{Found, outage, warning};
 use crate::{
+    cells::rules::troubles::CANNOT_GO_ON,
     directory::record::{
         OperationRecord,
         moves::{CopyRecord, MoveRecord},
         rollout::{BuildRollout, RolloutState},
     },
-    domain::troubles::CANNOT_GO_ON,
     limits::{BAKE_SECONDS_MAX, OPERATION_STUCK, TROUBLE_AFTER, rollouts::ROLLBACK_SHOWN},
 };
 use bulkhead_model::{

@@ -1,9 +1,9 @@
 //! Golden bytes of what version 12 added for lost nodes and cells.
 
 use super::{Lines, account, cell};
-use crate::directory::{
-    command::{Command, DisasterCommand, Envelope},
-    record::gone::LostNode,
+use crate::{
+    cells::record::LostNode,
+    directory::command::{Command, DisasterCommand, Envelope},
 };
 use bulkhead_model::{NodeId, Timestamp};
 

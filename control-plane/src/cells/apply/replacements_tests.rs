@@ -1,10 +1,12 @@
 //! Tests of node replacement: one at a time, in order, and always with a new node id.
 
-use super::tests::Fleet;
-use crate::directory::{
-    command::{Command, DisasterCommand, Refusal},
-    keys, read,
-    record::Cell,
+use crate::{
+    directory::{
+        command::{Command, DisasterCommand, Refusal},
+        keys, read,
+        record::Cell,
+    },
+    machine::tests::Fleet,
 };
 use bulkhead_model::{
     CellId, NodeId,
@@ -148,7 +150,8 @@ fn a_new_node_that_dies_is_followed_by_another_wherever_the_replacement_was() {
 fn a_lost_node_is_replaced_in_place_of_the_replacement_that_waits_for_it() {
     let mut fleet = fleet();
     let lose = |number| Command::Disaster(DisasterCommand::ReplaceLostNode { cell: c1(), node: NodeId(number) });
-    let lost = |fleet: &Fleet| read::lost_node(&fleet.store, &c1()).expect("readable").map(|lost| lost.node.0);
+    let lost =
+        |fleet: &Fleet| crate::cells::read::lost_node(&fleet.store, &c1()).expect("readable").map(|lost| lost.node.0);
     let under_way = |fleet: &Fleet| record(fleet).replacement.map(|one| (one.old.0, one.new.0));
     assert!(matches!(fleet.apply(lose(9)), Err(Refusal::NoSuchNode { .. })));
     fleet.ok(replace(1));

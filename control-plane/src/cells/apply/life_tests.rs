@@ -1,10 +1,12 @@
 //! Tests of the lifecycle of a cell: which cells take accounts, and which may be removed.
 
-use super::tests::{Fleet, account, key};
-use crate::directory::{
-    command::{Candidate, Command, Done, Outcome, PlaceAccount, Refusal},
-    keys, read,
-    record::{Cell, Certified},
+use crate::{
+    directory::{
+        command::{Candidate, Command, Done, Outcome, PlaceAccount, Refusal},
+        keys, read,
+        record::{Cell, Certified},
+    },
+    machine::tests::{Fleet, account, key},
 };
 use bulkhead_model::{
     AccountLimits, CellId, NodeId, Timestamp,

@@ -1,6 +1,6 @@
 //! Tests of node replacement one step at a time: the leading process may die after any step.
 
-use super::cells_tests::{c2, end_all, local, one_life, record, stamp};
+use super::tests::{c2, end_all, local, one_life, record, stamp};
 use crate::{
     directory::command::Command,
     provision::{Provisioner, local::process::Processes},

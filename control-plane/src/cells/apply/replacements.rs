@@ -1,15 +1,14 @@
 //! Replacement of a node by a new one. Each step is recorded before the next begins, so that work resumes there after a crash.
 
-use super::cells;
 use crate::{
+    cells::{record::LostNode, rules::replacement},
     directory::{
         change_set::ChangeSet,
         command::{Done, Outcome, Refusal},
         read,
-        record::{Cell, gone::LostNode},
+        record::Cell,
         rules::cell,
     },
-    domain::replacement,
 };
 use bulkhead_model::{
     CellId, NodeId,
@@ -109,7 +108,7 @@ pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceSte
         if to == ReplaceStep::Repairing {
             let place = cell.nodes.iter_mut().filter(|known| known.node == replacement.old);
             place.for_each(|place| *place = planned.clone());
-            cells::publish(set, id, cell.nodes.clone());
+            super::publish(set, id, cell.nodes.clone());
         }
         (replacement.step, replacement.since) = (to, set.time());
         cell.replacement = Some(replacement);

@@ -1,6 +1,13 @@
 //! Cells as version 1 records them: before anything is provisioned, and published to routers once active.
 //!
-//! `stamp` and `change_state` are commands of version 1, and must keep their behaviour. Version 2 uses [`super::life`].
+//! `stamp` and `change_state` are commands of version 1, and must keep their behaviour. Version 2 uses [`life`].
+
+pub mod life;
+#[cfg(test)]
+mod life_tests;
+pub mod replacements;
+#[cfg(test)]
+mod replacements_tests;
 
 use crate::{
     directory::{
@@ -86,7 +93,7 @@ pub fn change_state(set: &mut ChangeSet<'_>, id: CellId, to: CellState) -> Resul
 }
 
 /// Publishes the S3 addresses of a cell's nodes to routers.
-pub(super) fn publish(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) {
+pub fn publish(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) {
     let route = |node: CellNode| NodeRoute { node: node.node, az: node.az, s3: node.s3 };
     set.publish(&Change::Cell { cell: id, nodes: nodes.into_iter().map(route).collect() });
 }

@@ -1,4 +1,7 @@
-//! `/v1/cells`: requests are recorded here and carried out by [`crate::reconcile::cells`]; the caller watches the operation.
+//! `/v1/cells`: requests are recorded here and carried out by [`super::controller`]; the caller watches the operation.
+
+pub mod lifecycle;
+pub mod quarantine;
 
 use crate::{
     cell_client::disks,

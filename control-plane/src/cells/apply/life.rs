@@ -2,7 +2,6 @@
 //!
 //! A change of state is written in the same batch as its step in the operation that users watch.
 
-use super::cells;
 use crate::{
     directory::{
         change_set::ChangeSet,
@@ -204,7 +203,7 @@ pub fn forget(set: &mut ChangeSet<'_>, id: CellId) -> Result<Outcome, StoreError
 }
 
 /// Stores the new state of a cell, and tells routers when the cell becomes routed or stops being so.
-pub(super) fn enter(set: &mut ChangeSet<'_>, id: &CellId, mut record: Cell, to: CellState) -> Result<(), StoreError> {
+pub fn enter(set: &mut ChangeSet<'_>, id: &CellId, mut record: Cell, to: CellState) -> Result<(), StoreError> {
     let (was, is) = (cell::is_routed(&record.state), cell::is_routed(&to));
     (record.state, record.since) = (to, set.time());
     if record.state == CellState::Retired {
@@ -212,7 +211,7 @@ pub(super) fn enter(set: &mut ChangeSet<'_>, id: &CellId, mut record: Cell, to: 
     }
     set.put_cell(id, &record)?;
     match (was, is) {
-        (false, true) => cells::publish(set, id.clone(), record.nodes),
+        (false, true) => super::publish(set, id.clone(), record.nodes),
         (true, false) => set.publish(&Change::CellGone { cell: id.clone() }),
         (true, true) | (false, false) => {}
     }

@@ -3,6 +3,16 @@
 //! Each pass reads a cell's state and its nodes' answers, decides one step ([`stamping::decide`]), takes it and then records it. After a crash or a change
 //! of leader, the next pass finds the same situation and continues.
 
+mod replacements;
+#[cfg(test)]
+mod replacements_tests;
+#[cfg(test)]
+pub mod tests;
+
+use super::rules::{
+    stamping::{self, Facts, Step, Trial},
+    troubles::Troubles,
+};
 use crate::{
     cell_client::{CellError, Cells},
     certification::{Certifier, gate},
@@ -13,10 +23,6 @@ use crate::{
         read,
         record::Cell,
         rules::cell,
-    },
-    domain::{
-        stamping::{self, Facts, Step, Trial},
-        troubles::Troubles,
     },
     provision::{
         ProvisionError, Provisioner,

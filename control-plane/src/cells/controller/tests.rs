@@ -1,9 +1,9 @@
 //! Tests of stamping a cell one step at a time: the leading process may die after any step.
 
-use super::cells::CellKeeper;
+use super::CellKeeper;
 use crate::{
+    cells::rules::troubles::CANNOT_GO_ON,
     directory::{command::Command, read, record::Cell},
-    domain::troubles::CANNOT_GO_ON,
     limits::FAILED_PASSES_TOLD,
     provision::{
         Provision, Provisioner,
@@ -127,7 +127,7 @@ pub(super) fn record(world: &World) -> Cell {
 }
 
 /// Starts a control plane, runs one pass, and stops it.
-pub(super) async fn one_life(world: &World, local: &Provisioner) {
+pub async fn one_life(world: &World, local: &Provisioner) {
     let api = &world.api;
     let (directory, cells) = (api.directory.clone(), api.cells.clone());
     let keeper = CellKeeper::new(directory, cells, local.clone(), api.certifier.clone(), api.env.clone());

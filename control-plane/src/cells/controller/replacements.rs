@@ -1,12 +1,15 @@
 //! Replaces nodes: each pass takes one step and records it, so that the next leader can continue.
 
-use super::cells::{CellKeeper, StepError};
+use super::{CellKeeper, StepError};
 use crate::{
-    directory::{DirectoryError, command::Command, read, record::Cell},
-    domain::{
-        replacement::{Action, Seen},
-        troubles::CANNOT_GO_ON,
+    cells::{
+        read,
+        rules::{
+            replacement::{Action, Seen},
+            troubles::CANNOT_GO_ON,
+        },
     },
+    directory::{DirectoryError, command::Command, record::Cell},
     limits::TROUBLE_AFTER,
     provision::nodes::{Of, Progress},
 };

@@ -1,0 +1,8 @@
+//! The lifecycle of cells: stamping, certification, replacement of nodes, and removal.
+
+pub mod api;
+pub mod apply;
+pub mod controller;
+mod read;
+pub mod record;
+pub mod rules;

@@ -1,0 +1,12 @@
+//! The records that only this subject has. Cells themselves are in [`crate::directory::record`].
+
+use bulkhead_model::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// A node whose data an operator has declared gone, so that its replacement does not wait for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostNode {
+    /// Distinguishes the cell from a later one of the same name.
+    pub cell_created: Timestamp,
+    pub node: bulkhead_model::NodeId,
+}

@@ -1,0 +1,5 @@
+//! The next step of a cell or of a replacement. Pure.
+
+pub mod replacement;
+pub mod stamping;
+pub mod troubles;
