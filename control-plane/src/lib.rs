@@ -3,6 +3,7 @@
 //! Tenants read and write without the control plane. For moves, replicas and backups it carries pages and chunks without opening objects, and never stores a secret.
 
 pub mod access;
+pub mod accounts;
 pub mod api;
 pub mod authority;
 pub mod backups;

@@ -1,6 +1,7 @@
 //! One node of the control plane: wires directory, publisher, API and reconcilers together. Makes no decisions.
 
 use crate::{
+    accounts::{self, controller::purge::Purger},
     api::with_gauges,
     bootstrap::{Beginning, BeginningError},
     cell_client::Cells,
@@ -20,7 +21,7 @@ use crate::{
     machine::DirectoryMachine,
     placement::controller::Headroom,
     provision::{Provisioner, local::files::Surroundings},
-    reconcile::{accounts, claims, health as health_watch, probes, purge::Purger, write_off},
+    reconcile::{claims, health as health_watch, probes, write_off},
     recovery::{Keeper, members, schedule},
     settings,
 };
@@ -267,7 +268,10 @@ fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>
         tasks.spawn("copy the directory", schedule::run(backup, directory.clone(), env.clone()));
     }
     tasks.spawn("publish", Arc::clone(&api.publisher).run(directory.clone(), env.clone()));
-    tasks.spawn("reconcile accounts", accounts::run(schedule(), directory.clone(), cells.clone(), env.clone()));
+    tasks.spawn(
+        "reconcile accounts",
+        accounts::controller::run(schedule(), directory.clone(), cells.clone(), env.clone()),
+    );
     tasks.spawn("reconcile claims", claims::run(schedule(), directory.clone(), cells.clone(), env.clone()));
     tasks.spawn("purge accounts", Purger::new(directory.clone(), cells.clone(), env.clone()).run(schedule()));
     tasks.spawn("move accounts", crate::reconcile::moves::run(schedule().also_on_hold(), api.clone()));

@@ -1,7 +1,8 @@
 //! `/v1/backups`: backups of accounts and restores from them. Recorded here, and carried out by [`crate::reconcile::backups`].
 
-use super::{identities::audit, restoring};
+use super::restoring;
 use crate::{
+    accounts::api::identities::audit,
     backups::{Archive, BackupError},
     context::Context,
     directory::{

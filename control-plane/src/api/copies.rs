@@ -1,7 +1,8 @@
 //! What operators do with a copy that is not a following standby: fail over to it, or give it up.
 
-use super::{locks, moving};
+use super::moving;
 use crate::{
+    accounts::plan::locks,
     context::Context,
     directory::{
         command::{Command, Refusal, moves::MoveCommand, standbys::StandbyCommand},

@@ -2,24 +2,18 @@
 //!
 //! Translates between HTTP and the directory; decisions are in [`crate::domain`] and [`crate::machine`].
 
-mod accounts;
 pub(crate) mod backups;
 mod buckets;
 mod certificates;
 mod copies;
 mod damage;
-mod deletions;
 mod enrolment;
 mod gauges;
 mod health;
 pub(crate) mod hosts;
-mod identities;
-mod keys;
-mod locks;
 pub mod moves;
 pub(crate) mod moving;
 mod recovery;
-mod reservations;
 pub mod restores;
 pub(crate) mod restoring;
 mod revival;
@@ -30,7 +24,7 @@ mod status;
 mod targets;
 pub mod unsent;
 mod usage;
-mod write_off;
+pub mod write_off;
 
 #[cfg(test)]
 mod rules_tests;
@@ -41,6 +35,10 @@ pub use gauges::with_gauges;
 
 use crate::{
     access::api::{audit, requests, tokens},
+    accounts::{
+        self,
+        api::{deletions, identities, keys, reservations},
+    },
     cells::{
         self,
         api::{lifecycle, quarantine},
@@ -85,15 +83,15 @@ pub fn of_accounts(routes: Routes) -> Routes {
             Call::post("/v1/accounts", "Create an account with a first key. The secret is shown only once.")
                 .takes::<CreateAccount>()
                 .answers_with::<CreatedAccount>(201),
-            accounts::create,
+            accounts::api::create,
         )
         .call(
             Call::get("/v1/accounts", "Accounts in the order of their ids, up to 1,000 at a time.")
                 .query("after", "only accounts after this one")
                 .answers::<Vec<Account>>(),
-            accounts::list,
+            accounts::api::list,
         )
-        .call(Call::get("/v1/accounts/{account}", "One account.").answers::<Account>(), accounts::show)
+        .call(Call::get("/v1/accounts/{account}", "One account.").answers::<Account>(), accounts::api::show)
         .call(
             of_time(Call::get("/v1/accounts/{account}/usage", "Bytes over time, requests and traffic."))
                 .answers::<UsageReport>(),
@@ -102,19 +100,19 @@ pub fn of_accounts(routes: Routes) -> Routes {
         .call(
             Call::get("/v1/accounts/{account}/explain", "Why the account was placed in its cell.")
                 .answers::<Explained>(),
-            accounts::explain,
+            accounts::api::explain,
         )
         .call(
             Call::put("/v1/accounts/{account}/limits", "Replace the account's request limits.")
                 .takes::<AccountLimits>()
                 .answers::<Account>(),
-            accounts::set_limits,
+            accounts::api::set_limits,
         )
         .call(
             Call::put("/v1/accounts/{account}/quota", "Replace the account's quota.")
                 .takes::<Quota>()
                 .answers::<Account>(),
-            accounts::set_quota,
+            accounts::api::set_quota,
         )
         .call(
             Call::put("/v1/accounts/{account}/reservation", "Replace what the account's cell keeps for it.")
@@ -125,15 +123,15 @@ pub fn of_accounts(routes: Routes) -> Routes {
         .call(
             Call::post("/v1/accounts/{account}/suspend", "Refuse the account's requests; its data stays.")
                 .answers::<Account>(),
-            accounts::suspend,
+            accounts::api::suspend,
         )
         .call(
             Call::post("/v1/accounts/{account}/resume", "Resume a suspended account.").answers::<Account>(),
-            accounts::resume,
+            accounts::api::resume,
         )
         .call(
             Call::delete("/v1/accounts/{account}", "Delete an account without buckets, and its keys."),
-            accounts::delete,
+            accounts::api::delete,
         )
         .call(
             Call::post(

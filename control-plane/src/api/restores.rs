@@ -1,7 +1,7 @@
 //! `/v1/accounts/{account}/undo-log`, `/rewinds` and `/timers`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
 
-use super::identities::{audit, home, refused};
 use crate::{
+    accounts::api::identities::{audit, home, refused},
     context::Context,
     directory::rules::cell::time,
     http::{

@@ -344,7 +344,7 @@ async fn quota_suspension_and_disabled_keys_reach_the_cell_and_what_it_missed_is
     assert_eq!((status, &answer["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("outcome_unknown")));
     world.cell.lock().broken = None;
     let now = world.api.env.clock.wall();
-    crate::reconcile::accounts::pass(&world.api.directory, &world.api.cells, now).await.expect("readable");
+    crate::accounts::controller::pass(&world.api.directory, &world.api.cells, now).await.expect("readable");
     assert_eq!((in_cell().quota.objects, in_cell().quota.bytes, in_cell().suspended), (Some(5), None, false));
     assert_eq!(call(Method::GET, "", None).await.1["limits_in_force"], true);
     assert_eq!(call(Method::POST, "/purge", None).await.0, StatusCode::ACCEPTED);

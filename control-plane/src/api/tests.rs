@@ -247,7 +247,7 @@ async fn a_cell_that_refuses_leaves_no_account_and_one_that_may_have_acted_leave
     assert_eq!((status, code(&refused)), (StatusCode::INTERNAL_SERVER_ERROR, "failed"));
     let (_, listed) = world.call(Method::GET, "/v1/accounts", None).await;
     assert_eq!(listed[0]["state"], Value::from("deleting"));
-    let settle = crate::reconcile::accounts::pass(&world.api.directory, &world.api.cells, world.api.env.clock.wall());
+    let settle = crate::accounts::controller::pass(&world.api.directory, &world.api.cells, world.api.env.clock.wall());
     world.cell.lock().broken = None;
     settle.await.expect("readable");
     assert_eq!(world.call(Method::GET, "/v1/accounts", None).await.1, Value::Array(Vec::new()));

@@ -1,8 +1,9 @@
 //! `/v1/accounts/{account}/unsent`: the versions that failovers left behind, which the account's cell keeps.
 
 use crate::{
+    accounts::plan::unsent::{failed, home, link, page},
     context::Context,
-    directory::{command::Refusal, read, record::moves::Phase},
+    directory::{read, record::moves::Phase},
     http::{
         error::Failure,
         extract::{self, Body},
@@ -17,13 +18,11 @@ use axum::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_model::{
-    AccountId, CellId,
-    api::control_plane::{
-        Abandoned, AwaitedCell, KeptBytes, KeptMerged, KeptVersion, KeptVersions, ListKept, MergeKept, ReadKept,
-    },
+    AccountId,
+    api::control_plane::{Abandoned, AwaitedCell, KeptBytes, KeptMerged, KeptVersions, ListKept, MergeKept, ReadKept},
 };
 use bulkhead_moves::{
-    Link, Order, Presence,
+    Order, Presence,
     call::{self, Chunk, Terms},
     rescue,
 };
@@ -42,30 +41,10 @@ pub fn routes(routes: Routes) -> Routes {
         .call(Call::post("/v1/accounts/{account}/unsent/abandon", give_up).admin().answers::<Abandoned>(), abandon)
 }
 
-fn failed(failure: call::Failure) -> Failure {
-    match failure {
-        call::Failure::Transient(why) => Failure::unavailable(why),
-        call::Failure::Permanent(why) => Failure::conflict(why),
-    }
-}
-
-async fn link(api: &Context, cell: &CellId, account: AccountId) -> Result<Link, Failure> {
-    api.cells.link(cell, account).await?.ok_or_else(|| Failure::unavailable(format!("cell {cell} is out of service")))
-}
-
-async fn home(api: &Context, account: AccountId) -> Result<Link, Failure> {
-    let known = read::account(&api.directory.view().await?, account)?.ok_or(Refusal::NoSuchAccount(account))?;
-    link(api, &known.cell, account).await
-}
-
 fn awaited(view: &dyn Reader, account: AccountId) -> Result<Vec<AwaitedCell>, StoreError> {
     let deposed =
         read::moves::copies(view, account)?.into_iter().filter(|(_, copy)| copy.phase() == Some(Phase::Deposed));
     Ok(deposed.map(|(cell, copy)| AwaitedCell { cell, why: copy.trouble }).collect())
-}
-
-async fn page(api: &Context, account: AccountId, after: String) -> Result<(Vec<KeptVersion>, bool), Failure> {
-    home(api, account).await?.call(&rescue::Call::List { after }.into()).await.map_err(failed)
 }
 
 async fn list(
@@ -139,16 +118,4 @@ async fn abandon(State(api): State<Context>, Path(account): Path<String>) -> Res
         old.order(Order::Keep { epoch }, Terms::default()).await.map_err(failed)?;
     }
     Ok(Json(Abandoned { versions }))
-}
-
-/// Refuses to delete an account that has no buckets, but kept versions. Its cell would refuse only after the directory has begun.
-pub(super) async fn check_none_kept(api: &Context, account: AccountId) -> Result<(), Failure> {
-    let has_failed_over = !read::moves::failovers(&api.directory.view().await?, account)?.is_empty();
-    // If the cell does not answer now, its own refusal protects the versions.
-    if has_failed_over && page(api, account, String::new()).await.is_ok_and(|(kept, _)| !kept.is_empty()) {
-        return Err(Failure::conflict(format!(
-            "account {account} has writes that a failover left behind; `bulkhead account unsent {account}` lists them, and --purge deletes them"
-        )));
-    }
-    Ok(())
 }

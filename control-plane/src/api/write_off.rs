@@ -24,10 +24,9 @@ use bulkhead_model::{
     AccountId, CellId,
     api::{
         cell::StorageAmount,
-        control_plane::{AccountAtStake, AtStake, CellNode, CellState, Operation, WrittenOffAccount},
+        control_plane::{AccountAtStake, AtStake, CellNode, Operation, WrittenOffAccount},
     },
 };
-use bulkhead_replica::Reader;
 use bulkhead_service::client::ClientError;
 use futures::future::join_all;
 use http::{Method, StatusCode};
@@ -146,33 +145,12 @@ async fn is_silent(api: &Context, node: &CellNode) -> bool {
     }
 }
 
-/// Refuses to restore an account whose cell is being written off.
-pub fn check(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<(), Failure> {
-    let is_lost = read::cell(view, cell)?.is_some_and(|record| record.state == CellState::Lost);
-    if is_lost { Err(cannot_restore(account, cell)) } else { Ok(()) }
-}
-
-/// Why there is no such account.
-pub fn missing(view: &dyn Reader, account: AccountId) -> Failure {
-    match read::written_off(view, account) {
-        Ok(Some(record)) => cannot_restore(account, &record.cell),
-        Ok(None) => Refusal::NoSuchAccount(account).into(),
-        Err(error) => error.into(),
-    }
-}
-
-fn cannot_restore(account: AccountId, cell: &CellId) -> Failure {
-    Failure::not_found(format!(
-        "account {account} was written off with its cell {cell}, so it can come back only from a backup; `bulkhead backup list {account}` shows \
-         its backups, and `bulkhead cell written-off {cell}` what it had"
-    ))
-}
-
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
     use super::*;
     use crate::{reconcile::write_off, testing::World};
+    use bulkhead_model::api::control_plane::CellState;
     use serde_json::{Value, json};
 
     async fn create(world: &World, name: &str) -> String {

@@ -11,7 +11,7 @@ use super::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
         fleet::Fleet,
-        gone::{Deletion, WrittenOff},
+        gone::WrittenOff,
         hosts::{HostRecord, Invitation, RemovedHost},
         moves::{CopyRecord, Drain, MoveRecord},
         rollout::{BuildRollout, Proofs},
@@ -19,6 +19,7 @@ use super::{
     },
 };
 use crate::{
+    accounts::record::Deletion,
     limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENT_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT},
     settings::{self, record::SettingRecord},
 };

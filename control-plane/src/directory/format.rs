@@ -8,14 +8,14 @@ use super::{
         backups::{BackupPlan, BackupRecord, RestoreRecord},
         fleet::{Fleet, Hold},
         generation::Generation,
-        gone::{Deletion, StoredTombstone, WrittenOff},
+        gone::{StoredTombstone, WrittenOff},
         hosts::{HostRecord, Invitation, RemovedHost},
         moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
     },
 };
-use crate::{domain::slo::Probed, settings::record::SettingRecord};
+use crate::{accounts::record::Deletion, domain::slo::Probed, settings::record::SettingRecord};
 use bulkhead_model::api::control_plane::{AccountState, CellState};
 pub use bulkhead_replica::record::{Record, decode, encode};
 use bulkhead_replica::{later_fields, records};

@@ -44,7 +44,7 @@ pub const SETTINGS: Family = family(14, "settings");
 /// Hash → [`super::record::BlueprintRecord`].
 pub const BLUEPRINTS: Family = family(15, "blueprints");
 
-/// Account id (8 bytes, big-endian) → [`super::record::gone::Deletion`]. The entry exists exactly while the account is deleted and can be restored.
+/// Account id (8 bytes, big-endian) → [`crate::accounts::record::Deletion`]. The entry exists exactly while the account is deleted and can be restored.
 pub const DELETIONS: Family = family(16, "deletions");
 
 /// Account id (8 bytes, big-endian) → [`super::record::gone::WrittenOff`]; account id and a bucket name → nothing: the account held that name.

@@ -1,6 +1,7 @@
 //! The fuzz target for records and commands of the directory.
 
 use crate::{
+    accounts::record::Deletion,
     directory::{
         command::{Envelope, Outcome},
         format::{Record, decode, encode},
@@ -10,7 +11,7 @@ use crate::{
             backups::{BackupPlan, BackupRecord, RestoreRecord},
             fleet::Fleet,
             generation::Generation,
-            gone::{Deletion, WrittenOff},
+            gone::WrittenOff,
             hosts::{HostRecord, Invitation, RemovedHost},
             moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
             rollout::{BuildRollout, Proofs},

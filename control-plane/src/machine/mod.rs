@@ -1,10 +1,7 @@
 //! The state machine: applies each command to the directory. Pure, and identical on every replica.
 
-mod access_keys;
-pub mod accounts;
 mod backups;
 mod buckets;
-mod deletions;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 #[cfg(test)]
@@ -13,15 +10,12 @@ mod hold;
 mod hosts;
 #[cfg(test)]
 pub(crate) mod hosts_tests;
-mod limits;
 mod moves;
 #[cfg(test)]
 mod moves_tests;
 mod recovery;
 #[cfg(test)]
 mod recovery_tests;
-mod reservations;
-mod settings;
 mod standbys;
 #[cfg(test)]
 mod standbys_tests;
@@ -30,14 +24,16 @@ mod write_off;
 #[cfg(test)]
 mod claim_races;
 #[cfg(test)]
-mod deletions_tests;
-#[cfg(test)]
 pub(crate) mod tests;
 #[cfg(test)]
 mod write_off_tests;
 
 use crate::{
     access,
+    accounts::{
+        self,
+        apply::{self, deletions, limits, reservations, settings},
+    },
     cells::{
         self,
         apply::{life, replacements},
@@ -91,14 +87,14 @@ fn disaster(set: &mut ChangeSet<'_>, command: DisasterCommand) -> Result<Outcome
 
 fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreError> {
     match command {
-        Command::CreateAccount(create) => accounts::create(set, create),
-        Command::ActivateAccount { account, key } => accounts::activate(set, account, key),
-        Command::BeginDeleteAccount { account } => accounts::begin_delete(set, account),
-        Command::ForgetAccount { account } => accounts::forget(set, account),
-        Command::CreateKey { account, key } => access_keys::create(set, account, key),
-        Command::ActivateKey { key } => access_keys::activate(set, key),
-        Command::BeginDeleteKey { account, key } => access_keys::begin_delete(set, account, key),
-        Command::ForgetKey { key } => access_keys::forget(set, key),
+        Command::CreateAccount(create) => accounts::apply::create(set, create),
+        Command::ActivateAccount { account, key } => accounts::apply::activate(set, account, key),
+        Command::BeginDeleteAccount { account } => accounts::apply::begin_delete(set, account),
+        Command::ForgetAccount { account } => accounts::apply::forget(set, account),
+        Command::CreateKey { account, key } => apply::keys::create(set, account, key),
+        Command::ActivateKey { key } => apply::keys::activate(set, key),
+        Command::BeginDeleteKey { account, key } => apply::keys::begin_delete(set, account, key),
+        Command::ForgetKey { key } => apply::keys::forget(set, key),
         Command::StampCell { cell, blueprint: b, blueprint_hash: h, capacity: c } => {
             cells::apply::stamp(set, cell, b, h, c)
         }

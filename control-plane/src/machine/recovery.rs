@@ -3,8 +3,9 @@
 //! Cells are the authority for the accounts, keys and bucket names that they hold. Nothing here takes a name, key or address away from somebody: what two
 //! claim is left out, and the comparison lists it.
 
-use super::{access_keys, accounts, moves};
+use super::moves;
 use crate::{
+    accounts::{self, apply},
     cells,
     directory::{
         change_set::ChangeSet,
@@ -362,7 +363,7 @@ fn drop_accounts(
     let mut holders: BTreeMap<AccountId, Vec<AccessKeyId>> = BTreeMap::new();
     for key in keys {
         if let Some(record) = read::key(set.view, &key)?.filter(|record| !accounts.contains(&record.account)) {
-            access_keys::remove(set, &key)?;
+            apply::keys::remove(set, &key)?;
             holders.entry(record.account).or_default().push(key);
         }
     }
@@ -375,8 +376,8 @@ fn drop_accounts(
     let mut homes: BTreeMap<CellId, (u64, Figures)> = BTreeMap::new();
     for id in accounts {
         let Some(record) = read::account(set.view, id)? else { continue };
-        accounts::unpublish(set, id, &record)?;
-        accounts::remove(set, id, &record)?;
+        accounts::apply::unpublish(set, id, &record)?;
+        accounts::apply::remove(set, id, &record)?;
         let (count, reserved) = homes.entry(record.cell.clone()).or_default();
         (*count, *reserved) = (*count + 1, reserved.zip(record.reserved, u64::saturating_add));
     }

@@ -2,8 +2,9 @@
 //!
 //! [`super::failover_names`] decides which buckets and keys the account has afterwards.
 
-use super::{accounts, failover_names, moves, standbys::propose};
+use super::{failover_names, moves, standbys::propose};
 use crate::{
+    accounts::plan::deliver,
     cell_client::CellError,
     context::Context,
     directory::{
@@ -75,7 +76,7 @@ async fn activate(api: &Context, target: &Link, record: &MoveRecord) -> Result<(
     }
     failover_names::adopt(api, &target.cell, &target.call(&Call::Holdings).await?).await.map_err(transient)?;
     // Suspension, quota, limits and disabled keys may have changed since they were copied.
-    accounts::deliver(&api.directory, &api.cells, account, None).await.map_err(transient)?;
+    deliver::deliver(&api.directory, &api.cells, account, None).await.map_err(transient)?;
     failover_names::release(api, target, target.call(&Call::Holdings).await?, record).await.map_err(transient)?;
     let (from, epoch, position) = (state.from.clone(), state.epoch, status.position.to_vec());
     propose(api, StandbyCommand::NoteFailover { account, from, epoch, position }).await.map_err(transient)

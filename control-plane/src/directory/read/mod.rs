@@ -12,7 +12,7 @@ use super::{
         Account, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey, Idempotent,
         Key, Meta, OperationRecord, TokenRecord,
         fleet::{Fleet, Hold, Recovery},
-        gone::{Deletion, WrittenOff},
+        gone::WrittenOff,
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
     },
@@ -178,16 +178,6 @@ pub fn owners_after(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<(S
         let Bucket { account, .. } = format::decode(value)?;
         Ok((text_id("bucket", key)?, account))
     })
-}
-
-/// Until when a deleted account can be restored, and to which state; `None` for any other account.
-pub fn deletion(view: &dyn Reader, id: AccountId) -> Result<Option<Deletion>, StoreError> {
-    get(view, keys::DELETIONS, &keys::account(id))
-}
-
-/// All deleted accounts that can be restored.
-pub fn deletions(view: &dyn Reader) -> Result<Vec<(AccountId, Deletion)>, StoreError> {
-    scan(view, keys::DELETIONS, &[], usize::MAX, |key, value| Ok((account_key(key)?, format::decode(value)?)))
 }
 
 /// An account whose cell was written off.

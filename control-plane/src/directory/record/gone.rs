@@ -1,16 +1,7 @@
 //! Accounts that were deleted and can be restored, and accounts that were lost with their cell. Since version 7. Since version 12, lost nodes too.
 
-use bulkhead_model::{CellId, Timestamp, api::control_plane::AccountState, tombstone::Tombstone};
+use bulkhead_model::{CellId, Timestamp, tombstone::Tombstone};
 use serde::{Deserialize, Serialize};
-
-/// What a deleted account needs to be restored.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deletion {
-    /// The account's data is kept until then.
-    pub until: Timestamp,
-    /// The state to which the account is restored.
-    pub was: AccountState,
-}
 
 /// An account whose cell was written off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,15 +4,18 @@ use super::{
     Lines, account, cell, key, limits, node,
     v2::{certifying, figures, place, quota, suspended},
 };
-use crate::directory::{
-    command::{
-        Command, Envelope, Outcome, RecoveryStep, Refusal,
-        recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
-    },
-    record::{
-        Account, Cell, Vouched,
-        fleet::{Fleet, Recovery},
-        gone::{Deletion, WrittenOff},
+use crate::{
+    accounts::record::Deletion,
+    directory::{
+        command::{
+            Command, Envelope, Outcome, RecoveryStep, Refusal,
+            recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
+        },
+        record::{
+            Account, Cell, Vouched,
+            fleet::{Fleet, Recovery},
+            gone::WrittenOff,
+        },
     },
 };
 use bulkhead_model::{

@@ -4,12 +4,14 @@
 //! requests like those of a suspended account.
 
 use super::settings;
-use crate::directory::{
-    change_set::ChangeSet,
-    command::{Done, Outcome, Refusal},
-    read,
-    record::gone::Deletion,
-    rules::{account, cell},
+use crate::{
+    accounts::record::Deletion,
+    directory::{
+        change_set::ChangeSet,
+        command::{Done, Outcome, Refusal},
+        read,
+        rules::{account, cell},
+    },
 };
 use bulkhead_model::{
     AccountId,
@@ -24,7 +26,7 @@ pub fn begin(set: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> Resul
     if record.state == AccountState::Purging {
         return settings::move_account(set, id, AccountState::Purging);
     }
-    let known = read::deletion(set.view, id)?;
+    let known = crate::accounts::read::deletion(set.view, id)?;
     let is_new = known.is_none();
     if is_new && !account::may_become(record.state, AccountState::Deleted) {
         let to = AccountState::Deleted;
@@ -47,7 +49,7 @@ pub fn begin(set: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> Resul
 /// Restores a deleted account to the state it had.
 pub fn restore(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
     let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
-    let Some(deletion) = read::deletion(set.view, id)? else {
+    let Some(deletion) = crate::accounts::read::deletion(set.view, id)? else {
         return Ok(Err(Refusal::AccountNotDeleted { account: id, state: record.state }));
     };
     set.delete_deletion(id);
@@ -58,6 +60,6 @@ pub fn restore(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreE
 
 /// Starts to purge a deleted account if its time is over. The account may have been restored, or even deleted again, since the proposer looked.
 pub fn purge(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
-    let is_due = read::deletion(set.view, id)?.is_some_and(|deletion| deletion.until <= set.time());
+    let is_due = crate::accounts::read::deletion(set.view, id)?.is_some_and(|deletion| deletion.until <= set.time());
     if is_due { settings::move_account(set, id, AccountState::Purging) } else { Ok(Ok(Done::Ok)) }
 }

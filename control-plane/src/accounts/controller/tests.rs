@@ -1,6 +1,5 @@
 //! Tests that the reconcilers finish what a crash leaves behind: one test for each point at which a process may die.
 
-use super::{accounts, claims};
 use crate::{
     directory::{
         command::{Command, CreateAccount},
@@ -8,6 +7,7 @@ use crate::{
         read,
     },
     limits::{CLAIM_PENDING, CREATION_GRACE},
+    reconcile::claims,
     testing::World,
 };
 use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, api::control_plane::AccountState};
@@ -42,7 +42,7 @@ async fn active_account(world: &World) {
 }
 
 async fn settle_accounts(world: &World) {
-    accounts::pass(&world.api.directory, &world.api.cells, world.api.env.clock.wall()).await.expect("readable");
+    super::pass(&world.api.directory, &world.api.cells, world.api.env.clock.wall()).await.expect("readable");
 }
 
 async fn settle_claims(world: &World) {

@@ -1,5 +1,13 @@
 //! Accounts: placed in a cell, activated once the cell has them, removed once the cell has deleted them.
 
+pub mod deletions;
+#[cfg(test)]
+mod deletions_tests;
+pub mod keys;
+pub mod limits;
+pub mod reservations;
+pub mod settings;
+
 use crate::{
     directory::{
         change_set::ChangeSet,
@@ -106,7 +114,7 @@ pub fn begin_delete(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, S
 }
 
 /// Removes the account and its active keys from the routing table.
-pub(super) fn unpublish(set: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
+pub fn unpublish(set: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
     for key in &record.keys {
         if read::key(set.view, key)?.is_some_and(|key| key.state == KeyState::Active) {
             set.publish(&Change::KeyGone { key: key.clone() });
@@ -133,13 +141,13 @@ pub fn forget(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreEr
 }
 
 /// Gives back what an account takes of its cell.
-pub(super) fn leave(cell: &mut Cell, record: &Account) {
+pub fn leave(cell: &mut Cell, record: &Account) {
     cell.accounts = cell.accounts.saturating_sub(1);
     cell.reserved = cell.reserved.zip(record.reserved, u64::saturating_sub);
 }
 
 /// Removes an account's own records. The record of its cell stays as it is.
-pub(super) fn remove(set: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
+pub fn remove(set: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Result<(), StoreError> {
     for key in &record.keys {
         set.delete_key(key)?;
         set.settled(&Unsettled::Key(key.clone()));

@@ -1,9 +1,14 @@
 //! `/v1/accounts`. An account is created in three steps, and a crash may interrupt each.
 //!
-//! Reserve in the directory (`Creating`) → write account and key into the cell → activate (`Active`). [`crate::reconcile::accounts`] undoes an interrupted
+//! Reserve in the directory (`Creating`) → write account and key into the cell → activate (`Active`). [`super::controller`] undoes an interrupted
 //! creation: nobody has received its secret.
 
-use super::write_off;
+pub mod deletions;
+pub mod identities;
+pub mod keys;
+pub mod reservations;
+
+use super::plan::{self, deliver};
 use crate::{
     cell_client::CellError,
     context::Context,
@@ -18,7 +23,6 @@ use crate::{
     },
     limits::ACCOUNTS_PER_ANSWER,
     placement::{self, plan::Reserved},
-    reconcile::accounts,
     secrets,
 };
 use axum::{
@@ -49,7 +53,7 @@ pub async fn create(
     let Reserved { account, key, cell, quota } = placement::plan::reserve(&api, &wanted).await?;
     let secret = secrets::secret(&api.env.rng);
     let first = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
-    if let Err(error) = accounts::deliver(&api.directory, &api.cells, account, Some(first)).await {
+    if let Err(error) = deliver::deliver(&api.directory, &api.cells, account, Some(first)).await {
         return Err(give_up(&api, account, error).await);
     }
     if let Err(error) = api.directory.propose(Command::ActivateAccount { account, key: key.clone() }).await {
@@ -107,7 +111,7 @@ pub async fn list(
 pub async fn show(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
     let view = api.directory.view().await?;
-    let record = read::account(&view, id)?.ok_or_else(|| write_off::missing(&view, id))?;
+    let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
     Ok(Json(shown(&view, id, record)?))
 }
 
@@ -159,7 +163,7 @@ pub async fn resume(State(api): State<Context>, Path(account): Path<String>) -> 
 
 /// Sends the recorded account to its cell now. When that fails, the error says that the reconciler will send it.
 pub async fn settle(api: &Context, account: AccountId) -> Result<(), Failure> {
-    accounts::deliver(&api.directory, &api.cells, account, None).await.map_err(|error| {
+    deliver::deliver(&api.directory, &api.cells, account, None).await.map_err(|error| {
         Failure::unknown(format!("{error}; the change is recorded and will be sent to the cell once it answers"))
     })
 }
@@ -173,9 +177,9 @@ pub async fn explain(State(api): State<Context>, Path(account): Path<String>) ->
 
 pub async fn delete(State(api): State<Context>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
     let id: AccountId = extract::id(&account)?;
-    super::unsent::check_none_kept(&api, id).await?;
+    super::plan::unsent::check_none_kept(&api, id).await?;
     api.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
-    match accounts::deliver(&api.directory, &api.cells, id, None).await {
+    match deliver::deliver(&api.directory, &api.cells, id, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
         Err(error @ CellError::Refused { status: StatusCode::CONFLICT, .. }) => Err(error.into()),
         Err(error) => {
@@ -185,7 +189,7 @@ pub async fn delete(State(api): State<Context>, Path(account): Path<String>) -> 
 }
 
 fn shown(view: &dyn Reader, id: AccountId, record: record::Account) -> Result<Account, StoreError> {
-    let deletion = if record.state == AccountState::Deleted { read::deletion(view, id)? } else { None };
+    let deletion = if record.state == AccountState::Deleted { super::read::deletion(view, id)? } else { None };
     Ok(Account {
         account_id: id,
         canonical_id: id.canonical_id(),

@@ -3,8 +3,8 @@
 mod due;
 mod through_s3;
 
-use super::accounts;
 use crate::{
+    accounts::plan::deliver,
     cell_client::{CellError, Cells},
     context::leader::LeaderSchedule,
     directory::{Directory, DirectoryError, command::Command, keys::Unsettled, read, record::Account},
@@ -116,7 +116,7 @@ impl Purger {
     async fn purge(&self, id: AccountId, record: &Account) -> Result<(), PurgeError> {
         if record.settings_in_cell < record.settings_version {
             // The account's own keys must be disabled first.
-            return Ok(accounts::deliver(&self.directory, &self.cells, id, None).await?);
+            return Ok(deliver::deliver(&self.directory, &self.cells, id, None).await?);
         }
         let is_empty = match self.cells.purge(&record.cell, id, record.epoch).await {
             Ok(purge) => self.purged(record, &purge).await?,
@@ -128,7 +128,7 @@ impl Purger {
             self.note(record, "everything it held is deleted".into()).await?;
             self.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
             self.signers.lock().remove(&id);
-            accounts::deliver(&self.directory, &self.cells, id, None).await?;
+            deliver::deliver(&self.directory, &self.cells, id, None).await?;
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ impl Purger {
     /// the account was deleted, before its cell knew that.
     pub(super) async fn begin_due(&self) -> Result<(), DirectoryError> {
         let (now, today) = (self.env.clock.now(), self.env.clock.wall());
-        for (account, deletion) in read::deletions(&self.directory.view().await?)? {
+        for (account, deletion) in crate::accounts::read::deletions(&self.directory.view().await?)? {
             let is_paused = self.paused.lock().get(&account).is_some_and(|until| *until > now);
             if is_paused || deletion.until > today {
                 continue;

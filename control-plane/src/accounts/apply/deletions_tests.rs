@@ -1,10 +1,12 @@
 //! Tests of deleting accounts with their data, and of restoring them.
 
-use super::tests::{Fleet, account, cell, key};
-use crate::directory::{
-    command::{Command, CreateAccount, Done, Refusal},
-    keys, read,
-    record::Account,
+use crate::{
+    directory::{
+        command::{Command, CreateAccount, Done, Refusal},
+        keys, read,
+        record::Account,
+    },
+    machine::tests::{Fleet, account, cell, key},
 };
 use bulkhead_model::{
     AccountLimits, Timestamp,
@@ -83,7 +85,7 @@ fn a_deleted_account_is_purged_when_its_time_is_over_and_not_if_it_was_restored(
     let mut fleet = fleet();
     let purge = Command::PurgeDeletedAccount { account: account(1) };
     fleet.ok(delete());
-    let until = read::deletion(&fleet.store, account(1)).expect("readable").expect("deleted").until;
+    let until = crate::accounts::read::deletion(&fleet.store, account(1)).expect("readable").expect("deleted").until;
     fleet.time = Timestamp(until.0 - 1);
     fleet.ok(delete());
     fleet.ok(purge.clone());
@@ -98,7 +100,7 @@ fn a_deleted_account_is_purged_when_its_time_is_over_and_not_if_it_was_restored(
     fleet.time = Timestamp(until.0 + WEEK_SECONDS * 1_000);
     fleet.ok(purge);
     assert_eq!(record(&fleet).state, AccountState::Purging);
-    assert_eq!(read::deletion(&fleet.store, account(1)).expect("readable"), None);
+    assert_eq!(crate::accounts::read::deletion(&fleet.store, account(1)).expect("readable"), None);
     assert!(fleet.apply(Command::RestoreAccount { account: account(1) }).is_err());
 }
 

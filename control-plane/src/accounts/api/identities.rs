@@ -107,7 +107,7 @@ async fn change(api: &Context, account: &str, change: UserChange) -> Result<User
 }
 
 /// Notes a change that a cell has made. A failure is only logged: the answer may have the only copy of a secret.
-pub(super) async fn audit(api: &Context, what: &str, target: String) {
+pub async fn audit(api: &Context, what: &str, target: String) {
     if api.directory.replica().version() >= format::V8
         && let Err(error) =
             api.directory.propose(Command::NoteChange { what: what.into(), target: target.clone() }).await
@@ -121,14 +121,14 @@ fn unexpected() -> Failure {
 }
 
 /// The account with this id, and its cell.
-pub(super) async fn home(api: &Context, account: &str) -> Result<(AccountId, CellId), Failure> {
+pub async fn home(api: &Context, account: &str) -> Result<(AccountId, CellId), Failure> {
     let account: AccountId = extract::id(account)?;
     let record = read::account(&api.directory.view().await?, account).map_err(DirectoryError::from)?;
     Ok((account, record.ok_or(Refusal::NoSuchAccount(account))?.cell))
 }
 
 /// A refusal of the cell in its own words: it is about what the caller asked for.
-pub(super) fn refused(error: CellError) -> Failure {
+pub fn refused(error: CellError) -> Failure {
     match error {
         // A node that does not know the call answers without a code.
         CellError::Refused { cell, status: StatusCode::NOT_FOUND, code, .. } if code == UNKNOWN => {

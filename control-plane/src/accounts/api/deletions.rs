@@ -1,7 +1,7 @@
 //! Deleting an account together with its data, and restoring it.
 
-use super::{accounts, locks, write_off};
 use crate::{
+    accounts::plan::{self, locks},
     context::Context,
     directory::{command::Command, read, rules::account},
     http::{error::Failure, extract, operations},
@@ -37,7 +37,7 @@ pub async fn purge(
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
     let (id, Query(Purge { now })): (AccountId, _) = (extract::id(&account)?, query.map_err(Failure::invalid)?);
     let view = api.directory.view().await?;
-    let record = read::account(&view, id)?.ok_or_else(|| write_off::missing(&view, id))?;
+    let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
     drop(view);
     let days = if now { 0 } else { api.restore_days };
     let to = if days == 0 { AccountState::Purging } else { AccountState::Deleted };
@@ -50,7 +50,7 @@ pub async fn purge(
     }
     let delete = Command::SoftDeleteAccount { account: id, keep_seconds: days * DAY_SECONDS };
     let done = api.directory.propose(delete).await?;
-    accounts::settle(&api, id).await?;
+    super::settle(&api, id).await?;
     operations::accepted(&api, done).await
 }
 
@@ -58,19 +58,19 @@ pub async fn purge(
 pub async fn restore(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
     let view = api.directory.view().await?;
-    let record = read::account(&view, id)?.ok_or_else(|| write_off::missing(&view, id))?;
-    write_off::check(&view, id, &record.cell)?;
+    let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
+    plan::check_not_written_off(&view, id, &record.cell)?;
     drop(view);
     api.directory.propose(Command::RestoreAccount { account: id }).await?;
-    accounts::settle(&api, id).await?;
-    accounts::show(State(api), Path(account)).await
+    super::settle(&api, id).await?;
+    super::show(State(api), Path(account)).await
 }
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
     use super::*;
-    use crate::{reconcile::purge::Purger, testing::World};
+    use crate::{accounts::controller::purge::Purger, testing::World};
     use bulkhead_model::{
         AccessKeyId,
         api::cell::{AccountPurge, PutSettings},

@@ -1,7 +1,7 @@
 //! `/v1/accounts/{account}/keys`. A key is reserved, written into the cell, then activated. Only the response to its creation has the secret.
 
-use super::accounts;
 use crate::{
+    accounts::plan::deliver,
     context::Context,
     directory::{
         DirectoryError,
@@ -10,7 +10,6 @@ use crate::{
         record::KeyState,
     },
     http::{error::Failure, extract},
-    reconcile::accounts as reconciler,
     secrets,
 };
 use axum::{
@@ -49,7 +48,7 @@ pub async fn rotate(
     if let Err(error) = api.directory.propose(Command::SwitchKey { account, key: key.clone(), disabled: true }).await {
         created.not_disabled =
             Some(format!("{key} may still be enabled: {error}. Run `bulkhead key disable {account} {key}`"));
-    } else if accounts::settle(&api, account).await.is_err() {
+    } else if super::settle(&api, account).await.is_err() {
         created.not_disabled = Some(format!("{key} works until its cell answers and disables it"));
     }
     Ok((StatusCode::CREATED, Json(created)))
@@ -92,7 +91,7 @@ async fn switch(
 ) -> Result<Json<Vec<Key>>, Failure> {
     let (account, key): (AccountId, AccessKeyId) = (extract::id(&of)?, extract::id(&key)?);
     api.directory.propose(Command::SwitchKey { account, key, disabled }).await?;
-    accounts::settle(&api, account).await?;
+    super::settle(&api, account).await?;
     list(State(api), Path(of)).await
 }
 
@@ -100,7 +99,7 @@ async fn another(api: &Context, account: AccountId) -> Result<CreatedKey, Failur
     let (key, secret) = (secrets::access_key_id(&api.env.rng), secrets::secret(&api.env.rng));
     api.directory.propose(Command::CreateKey { account, key: key.clone() }).await?;
     let new = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
-    if let Err(error) = reconciler::deliver(&api.directory, &api.cells, account, Some(new)).await {
+    if let Err(error) = deliver::deliver(&api.directory, &api.cells, account, Some(new)).await {
         let message = format!("{error}; the incomplete key is removed within two minutes, create another");
         return Err(Failure::unknown(message));
     }
@@ -130,7 +129,7 @@ pub async fn delete(
 ) -> Result<StatusCode, Failure> {
     let (account, key): (AccountId, AccessKeyId) = (extract::id(&account)?, extract::id(&key)?);
     api.directory.propose(Command::BeginDeleteKey { account, key }).await?;
-    match reconciler::deliver(&api.directory, &api.cells, account, None).await {
+    match deliver::deliver(&api.directory, &api.cells, account, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
         Err(error) => {
             Err(Failure::unknown(format!("{error}; the deletion is recorded and will be finished in the background")))

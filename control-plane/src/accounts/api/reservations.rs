@@ -1,6 +1,5 @@
 //! `/v1/accounts/{account}/reservation`: capacity that a cell keeps for one account.
 
-use super::accounts;
 use crate::{
     context::Context,
     directory::{
@@ -33,8 +32,8 @@ pub async fn set(
     wanted.validate(&known.quota).map_err(Failure::invalid)?;
     let others = others(&api, id, &known).await?;
     api.directory.propose(Command::SetReservation { account: id, reserved: wanted.into(), others }).await?;
-    accounts::settle(&api, id).await?;
-    accounts::show(State(api), Path(account)).await
+    super::settle(&api, id).await?;
+    super::show(State(api), Path(account)).await
 }
 
 /// What the other accounts of its cell hold and have reserved, as last measured. Their requests are not counted: they vary, and a busy cell is shared by weight.

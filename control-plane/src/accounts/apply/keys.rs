@@ -83,7 +83,7 @@ pub fn forget(set: &mut ChangeSet<'_>, key: AccessKeyId) -> Result<Outcome, Stor
 }
 
 /// Removes the record of a key that its cell does not have, and withdraws it from routers. The record of its account stays as it is.
-pub(super) fn remove(set: &mut ChangeSet<'_>, key: &AccessKeyId) -> Result<(), StoreError> {
+pub fn remove(set: &mut ChangeSet<'_>, key: &AccessKeyId) -> Result<(), StoreError> {
     set.delete_key(key)?;
     set.settled(&Unsettled::Key(key.clone()));
     set.publish(&Change::KeyGone { key: key.clone() });

@@ -1,0 +1,34 @@
+//! Checks and steps that the API and the controllers share.
+
+pub mod deliver;
+pub mod locks;
+pub mod unsent;
+
+use crate::{
+    directory::{command::Refusal, read},
+    http::error::Failure,
+};
+use bulkhead_model::{AccountId, CellId, api::control_plane::CellState};
+use bulkhead_replica::Reader;
+
+/// Refuses to restore an account whose cell is being written off.
+pub fn check_not_written_off(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<(), Failure> {
+    let is_lost = read::cell(view, cell)?.is_some_and(|record| record.state == CellState::Lost);
+    if is_lost { Err(written_off(account, cell)) } else { Ok(()) }
+}
+
+/// Why there is no such account.
+pub fn missing(view: &dyn Reader, account: AccountId) -> Failure {
+    match read::written_off(view, account) {
+        Ok(Some(record)) => written_off(account, &record.cell),
+        Ok(None) => Refusal::NoSuchAccount(account).into(),
+        Err(error) => error.into(),
+    }
+}
+
+fn written_off(account: AccountId, cell: &CellId) -> Failure {
+    Failure::not_found(format!(
+        "account {account} was written off with its cell {cell}, so it can come back only from a backup; `bulkhead backup list {account}` shows \
+         its backups, and `bulkhead cell written-off {cell}` what it had"
+    ))
+}
