@@ -8,6 +8,7 @@ pub mod api;
 pub mod authority;
 pub mod backups;
 pub mod bootstrap;
+pub mod buckets;
 pub mod cell_client;
 pub mod cells;
 pub mod certification;

@@ -4,6 +4,7 @@ use crate::{
     accounts::{self, controller::purge::Purger},
     api::with_gauges,
     bootstrap::{Beginning, BeginningError},
+    buckets,
     cell_client::Cells,
     cells::{self, controller::CellKeeper},
     certification::Certifier,
@@ -21,7 +22,7 @@ use crate::{
     machine::DirectoryMachine,
     placement::controller::Headroom,
     provision::{Provisioner, local::files::Surroundings},
-    reconcile::{claims, health as health_watch, probes, write_off},
+    reconcile::{health as health_watch, probes, write_off},
     recovery::{Keeper, members, schedule},
     settings,
 };
@@ -272,7 +273,8 @@ fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>
         "reconcile accounts",
         accounts::controller::run(schedule(), directory.clone(), cells.clone(), env.clone()),
     );
-    tasks.spawn("reconcile claims", claims::run(schedule(), directory.clone(), cells.clone(), env.clone()));
+    tasks
+        .spawn("reconcile claims", buckets::controller::run(schedule(), directory.clone(), cells.clone(), env.clone()));
     tasks.spawn("purge accounts", Purger::new(directory.clone(), cells.clone(), env.clone()).run(schedule()));
     tasks.spawn("move accounts", crate::reconcile::moves::run(schedule().also_on_hold(), api.clone()));
     tasks.spawn("replicate buckets", crate::reconcile::replicas::run(schedule().also_on_hold(), api.clone()));

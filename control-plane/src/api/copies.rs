@@ -6,7 +6,7 @@ use crate::{
     context::Context,
     directory::{
         command::{Command, Refusal, moves::MoveCommand, standbys::StandbyCommand},
-        keys, read,
+        read,
         record::moves::{CopyRecord, CopyState},
         rules::cell,
     },
@@ -164,15 +164,4 @@ pub(super) fn at_stake(view: &dyn Reader, lost: &CellId) -> Result<Vec<CopyAtSta
         }
     }
     Ok(found)
-}
-
-/// Refuses a bucket name of a written-off account while a copy of that account exists. A new bucket of that name would replace the copy's.
-pub(super) fn check_name(view: &dyn Reader, name: &str, claimant: AccountId) -> Result<(), Failure> {
-    for ((account, _), _) in read::moves::all_copies(view)? {
-        let had_name = view.get(keys::WRITTEN_OFF, &keys::written_off_bucket(account, name))?.is_some();
-        if had_name && account != claimant && read::account(view, account)?.is_none() {
-            return Err(Failure::conflict("the bucket name belongs to a written-off account that still has a copy"));
-        }
-    }
-    Ok(())
 }

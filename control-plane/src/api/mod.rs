@@ -3,7 +3,6 @@
 //! Translates between HTTP and the directory; decisions are in [`crate::domain`] and [`crate::machine`].
 
 pub(crate) mod backups;
-mod buckets;
 mod certificates;
 mod copies;
 mod damage;
@@ -39,6 +38,7 @@ use crate::{
         self,
         api::{deletions, identities, keys, reservations},
     },
+    buckets,
     cells::{
         self,
         api::{lifecycle, quarantine},
@@ -453,18 +453,18 @@ pub fn of_machines(routes: Routes) -> Routes {
                 .machines()
                 .takes::<ClaimBucket>()
                 .answers::<Claimed>(),
-            buckets::claim,
+            buckets::api::claim,
         )
         .call(
             Call::get("/v1/buckets/{bucket}", "The owner of a bucket name.").machines().answers::<Bucket>(),
-            buckets::show,
+            buckets::api::show,
         )
         .call(
             Call::delete("/v1/buckets/{bucket}", "Release a claim.")
                 .admin()
                 .machines()
                 .query("claim", "the claim's id"),
-            buckets::release,
+            buckets::api::release,
         )
         .call(
             Call::get("/v1/routing", "The whole routing table.").machines().answers::<RoutingTable>(),

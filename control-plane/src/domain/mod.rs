@@ -1,8 +1,5 @@
 //! Pure decisions: placement, validation, claims, lifecycles. No I/O, no clock. The modules know records, but not the store.
 
-pub mod claims;
-#[cfg(test)]
-mod claims_model;
 pub mod fit;
 pub mod health;
 pub mod moves;

@@ -1,7 +1,6 @@
 //! The state machine: applies each command to the directory. Pure, and identical on every replica.
 
 mod backups;
-mod buckets;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 #[cfg(test)]
@@ -22,8 +21,6 @@ mod standbys_tests;
 mod write_off;
 
 #[cfg(test)]
-mod claim_races;
-#[cfg(test)]
 pub(crate) mod tests;
 #[cfg(test)]
 mod write_off_tests;
@@ -34,6 +31,7 @@ use crate::{
         self,
         apply::{self, deletions, limits, reservations, settings},
     },
+    buckets,
     cells::{
         self,
         apply::{life, replacements},
@@ -100,9 +98,9 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         }
         Command::PlanCell { cell, nodes } => cells::apply::plan(set, cell, nodes),
         Command::MoveCell { cell, to } => cells::apply::change_state(set, cell, to),
-        Command::ClaimBucket { bucket, account } => buckets::claim(set, bucket, account),
-        Command::CommitBucket { bucket, claim } => buckets::commit(set, bucket, claim),
-        Command::ReleaseBucket { bucket, claim } => buckets::release(set, bucket, claim),
+        Command::ClaimBucket { bucket, account } => buckets::apply::claim(set, bucket, account),
+        Command::CommitBucket { bucket, claim } => buckets::apply::commit(set, bucket, claim),
+        Command::ReleaseBucket { bucket, claim } => buckets::apply::release(set, bucket, claim),
         Command::ReplaceNode { cell, node } => replacements::begin(set, cell, node),
         Command::PlanReplacement { cell, node } => replacements::plan(set, cell, node),
         Command::MoveReplacement { cell, node, to } => replacements::advance(set, cell, node, to),

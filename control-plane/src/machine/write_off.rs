@@ -3,9 +3,9 @@
 //! Routers forget the cell with the first command. Then its accounts go, so that no more bucket names can be claimed for them, and then the names. Each
 //! command is bounded, and may be repeated.
 
-use super::buckets::free;
 use crate::{
     accounts::apply::{leave, remove, unpublish},
+    buckets::apply::free,
     cells::apply::life,
     directory::{
         change_set::ChangeSet,

@@ -5,7 +5,6 @@
 
 pub mod backup_target;
 pub mod backups;
-pub mod claims;
 mod copies;
 pub mod damage;
 pub mod deposed;

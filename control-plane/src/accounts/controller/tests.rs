@@ -1,13 +1,13 @@
 //! Tests that the reconcilers finish what a crash leaves behind: one test for each point at which a process may die.
 
 use crate::{
+    buckets,
     directory::{
         command::{Command, CreateAccount},
         keys::Unsettled,
         read,
     },
     limits::{CLAIM_PENDING, CREATION_GRACE},
-    reconcile::claims,
     testing::World,
 };
 use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, api::control_plane::AccountState};
@@ -47,7 +47,7 @@ async fn settle_accounts(world: &World) {
 
 async fn settle_claims(world: &World) {
     let before = world.api.env.clock.wall().minus(CLAIM_PENDING);
-    claims::pass(&world.api.directory, &world.api.cells, before).await.expect("readable");
+    buckets::controller::pass(&world.api.directory, &world.api.cells, before).await.expect("readable");
 }
 
 fn state(world: &World) -> Option<AccountState> {

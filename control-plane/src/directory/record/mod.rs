@@ -3,7 +3,6 @@
 //! Written through [`super::format`]; fields and variants may only be added together with a new format version.
 
 use super::rules::load::{self, Load, SOFT_LIMITS};
-use crate::domain::claims::ClaimHolder;
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, NodeId, Timestamp,
     api::control_plane::{
@@ -131,13 +130,6 @@ pub struct Bucket {
     /// The cell has confirmed that the bucket exists.
     pub committed: bool,
     pub claimed: Timestamp,
-}
-
-impl Bucket {
-    /// The account and the claim that hold the name.
-    pub fn held(&self) -> ClaimHolder {
-        ClaimHolder { account: self.account, claim: self.claim }
-    }
 }
 
 /// A cell, its capacity and what is reserved of it.

@@ -3,10 +3,12 @@
 //! The directory is the real one. The cells are modelled by the one rule that they guarantee: a claim that was settled as absent, or whose bucket was
 //! deleted, never creates a bucket again.
 
-use super::tests::{Fleet, account};
-use crate::directory::{
-    command::{Command, Done},
-    read,
+use crate::{
+    directory::{
+        command::{Command, Done},
+        read,
+    },
+    machine::tests::{Fleet, account},
 };
 use bulkhead_model::ClaimId;
 use proptest::{collection::vec, prelude::*};

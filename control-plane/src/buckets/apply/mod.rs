@@ -1,5 +1,9 @@
-//! Bucket names: claimed, committed, released. The rules are in [`crate::domain::claims`].
+//! Bucket names: claimed, committed, released. The rules are in [`super::rules`].
 
+#[cfg(test)]
+mod tests;
+
+use super::rules::{self, Verdict};
 use crate::{
     directory::{
         change_set::ChangeSet,
@@ -8,7 +12,6 @@ use crate::{
         read,
         record::Bucket,
     },
-    domain::claims::{self, Verdict},
     limits::CLAIMS_PER_ACCOUNT_MAX,
 };
 use bulkhead_model::{AccountId, ClaimId, api::control_plane::AccountState, routing::Change};
@@ -21,7 +24,7 @@ pub fn claim(set: &mut ChangeSet<'_>, name: String, id: AccountId) -> Result<Out
         return Ok(Err(Refusal::AccountNotActive { account: id, state: account.state }));
     }
     let held = read::bucket(set.view, &name)?.map(|bucket| bucket.held());
-    match claims::claim(held, id) {
+    match rules::claim(held, id) {
         Verdict::Repeated(claim) => Ok(Ok(Done::Claimed { claim })),
         Verdict::Taken => Ok(Err(Refusal::BucketTaken)),
         Verdict::Granted if account.buckets >= CLAIMS_PER_ACCOUNT_MAX => {
@@ -64,7 +67,7 @@ pub fn release(set: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> Result<
 }
 
 /// Removes a name, and tells routers.
-pub(super) fn free(set: &mut ChangeSet<'_>, name: String) {
+pub fn free(set: &mut ChangeSet<'_>, name: String) {
     set.delete_bucket(&name);
     set.settled(&Unsettled::Bucket(name.clone()));
     set.publish(&Change::BucketGone { bucket: name });
@@ -72,5 +75,5 @@ pub(super) fn free(set: &mut ChangeSet<'_>, name: String) {
 }
 
 fn current(set: &ChangeSet<'_>, name: &str, claim: ClaimId) -> Result<Option<Bucket>, StoreError> {
-    Ok(read::bucket(set.view, name)?.filter(|bucket| claims::concerns(Some(bucket.held()), claim)))
+    Ok(read::bucket(set.view, name)?.filter(|bucket| rules::concerns(Some(bucket.held()), claim)))
 }

@@ -7,6 +7,10 @@
 //! Invariant: from a claim until the decision to release it, no other account gets the name. A release names its claim, so a late release never frees
 //! a later claim. The cell fences a claim before it is released.
 
+#[cfg(test)]
+mod model;
+
+use crate::directory::record::Bucket;
 use bulkhead_model::{AccountId, ClaimId};
 
 /// The account and the claim that hold a name.
@@ -39,6 +43,13 @@ pub fn claim(held: Option<ClaimHolder>, account: AccountId) -> Verdict {
 /// Whether a commit or release of `claim` applies to the name's present holder.
 pub fn concerns(held: Option<ClaimHolder>, claim: ClaimId) -> bool {
     held.is_some_and(|held| held.claim == claim)
+}
+
+impl Bucket {
+    /// The account and the claim that hold the name.
+    pub fn held(&self) -> ClaimHolder {
+        ClaimHolder { account: self.account, claim: self.claim }
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use crate::{
     directory::{
         DirectoryError,
         command::{Command, Done},
-        read,
+        keys, read,
         record::Account,
     },
     http::{
@@ -24,13 +24,14 @@ use bulkhead_model::{
     names,
     tombstone::{Deleted, Tombstone},
 };
+use bulkhead_replica::Reader;
 use http::StatusCode;
 use serde::Deserialize;
 
 pub async fn claim(State(api): State<Context>, Body(wanted): Body<ClaimBucket>) -> Result<Json<Claimed>, Failure> {
     names::check_bucket_name(&wanted.bucket).map_err(Failure::invalid)?;
     api.relies_on_directory().await?;
-    super::copies::check_name(&api.directory.local_view(), &wanted.bucket, wanted.account)?;
+    check_name(&api.directory.local_view(), &wanted.bucket, wanted.account)?;
     let command = Command::ClaimBucket { bucket: wanted.bucket, account: wanted.account };
     match api.directory.propose(command).await? {
         Done::Claimed { claim } => Ok(Json(Claimed { claim })),
@@ -95,4 +96,15 @@ async fn copied_owner(
         !read::moves::copies(&view, account)?.is_empty() || read::moves::running(&view, account)?.is_some();
     let is_copied = has_copies || !read::moves::failovers(&view, account)?.is_empty();
     Ok(read::account(&view, account)?.filter(|_| is_copied).map(|record| (account, record, has_copies)))
+}
+
+/// Refuses a bucket name of a written-off account while a copy of that account exists. A new bucket of that name would replace the copy's.
+pub(super) fn check_name(view: &dyn Reader, name: &str, claimant: AccountId) -> Result<(), Failure> {
+    for ((account, _), _) in read::moves::all_copies(view)? {
+        let had_name = view.get(keys::WRITTEN_OFF, &keys::written_off_bucket(account, name))?.is_some();
+        if had_name && account != claimant && read::account(view, account)?.is_none() {
+            return Err(Failure::conflict("the bucket name belongs to a written-off account that still has a copy"));
+        }
+    }
+    Ok(())
 }

@@ -1,12 +1,12 @@
 //! Model check of the claim protocol for one bucket name, in every state that races, crashes, delays, losses and repetitions can lead to.
 //!
-//! The directory decides with [`super::claims`] and cells with [`bulkhead_model::fence`], the production code. The network is as hostile as possible:
+//! The directory decides with [`crate::buckets::rules`] and cells with [`bulkhead_model::fence`], the production code. The network is as hostile as possible:
 //! a message may arrive at any later time, any number of times, or never. A process that crashes between two steps never sends its next message; one
 //! that stalls sends it late.
 //!
 //! Each [`Bug`] is a plausible mistake in the protocol that the checker must find.
 
-use super::claims::{self, ClaimHolder, Verdict};
+use super::{ClaimHolder, Verdict};
 use bulkhead_model::{AccountId, ClaimId, fence};
 use stateright::{Checker as _, Model, Property};
 use std::collections::BTreeSet;
@@ -128,7 +128,7 @@ impl Claims {
         let stolen =
             self.has(Bug::GivesPendingAway) && state.name.is_some_and(|name| !name.committed && name.owner != n);
         let held = if stolen { None } else { state.name.map(Name::held) };
-        let claim = match claims::claim(held, account(n)) {
+        let claim = match super::claim(held, account(n)) {
             Verdict::Taken => return,
             Verdict::Repeated(claim) => claim,
             Verdict::Granted if state.last_claim.0 >= CLAIMS_MAX => return,
@@ -182,7 +182,7 @@ impl Claims {
     }
 
     fn deliver(&self, state: &mut State, message: Message) {
-        let concerns = |name: Option<Name>, claim| claims::concerns(name.map(Name::held), claim);
+        let concerns = |name: Option<Name>, claim| super::concerns(name.map(Name::held), claim);
         match message {
             Message::Create(n, claim) => self.create(state, n, claim),
             Message::Settle(n, claim) => self.settle(state, n, claim),
@@ -193,7 +193,7 @@ impl Claims {
             }
             Message::Commit(claim) => {
                 if let Some(name) = state.name.as_mut()
-                    && (claims::concerns(Some(name.held()), claim) || self.has(Bug::CommitsAnyClaim))
+                    && (super::concerns(Some(name.held()), claim) || self.has(Bug::CommitsAnyClaim))
                 {
                     name.committed = true;
                 }
