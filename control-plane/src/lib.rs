@@ -30,6 +30,7 @@ pub mod placement;
 pub mod provision;
 pub mod reconcile;
 pub mod recovery;
+pub mod rewind;
 pub mod rollouts;
 pub mod routing;
 pub mod s3;

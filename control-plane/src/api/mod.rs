@@ -13,7 +13,6 @@ pub(crate) mod hosts;
 pub mod moves;
 pub(crate) mod moving;
 mod recovery;
-pub mod restores;
 pub(crate) mod restoring;
 mod revival;
 pub mod servers;

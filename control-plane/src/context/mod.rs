@@ -14,7 +14,7 @@ use crate::{
     access::api::tokens,
     api::{
         backups, hosts, moves, of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines,
-        of_settings, of_the_fleet, restores, servers, standbys, unsent,
+        of_settings, of_the_fleet, servers, standbys, unsent,
     },
     cell_client::Cells,
     certification::Certifier,
@@ -27,7 +27,7 @@ use crate::{
     },
     limits::BODY_BYTES_MAX,
     provision::Provisioner,
-    rollouts,
+    rewind, rollouts,
     routing::controller::Publisher,
 };
 use axum::{Json, Router, extract::DefaultBodyLimit, middleware};
@@ -89,7 +89,7 @@ impl Context {
     pub fn router(self, tokens: Tokens) -> Router {
         let first = tokens::FirstToken { digest: access::digest(tokens.admin.as_bytes()) };
         let gatekeeper = Arc::new(Gatekeeper { tokens, directory: self.directory.clone() });
-        let routes = restores::routes(of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper))))));
+        let routes = rewind::api::routes(of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper))))));
         let routes =
             of_lost_cells(of_cells(hosts::routes(moves::routes(rollouts::api::routes(servers::routes(routes))))));
         let routes = backups::routes(unsent::routes(standbys::routes(routes)));

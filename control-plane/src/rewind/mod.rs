@@ -1,0 +1,3 @@
+//! Rewinds of accounts to an earlier moment. The account's cell does the work.
+
+pub mod api;
