@@ -37,6 +37,7 @@ pub mod s3;
 pub mod secrets;
 pub mod settings;
 pub mod text;
+pub mod transfers;
 
 #[cfg(test)]
 mod testing;

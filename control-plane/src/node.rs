@@ -276,7 +276,7 @@ fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>
     tasks
         .spawn("reconcile claims", buckets::controller::run(schedule(), directory.clone(), cells.clone(), env.clone()));
     tasks.spawn("purge accounts", Purger::new(directory.clone(), cells.clone(), env.clone()).run(schedule()));
-    tasks.spawn("move accounts", crate::reconcile::moves::run(schedule().also_on_hold(), api.clone()));
+    tasks.spawn("move accounts", crate::transfers::moves::controller::run(schedule().also_on_hold(), api.clone()));
     tasks.spawn("replicate buckets", crate::reconcile::replicas::run(schedule().also_on_hold(), api.clone()));
     tasks.spawn("back up accounts", crate::reconcile::backups::run(schedule(), api.clone()));
     tasks.spawn("repair damaged objects", crate::reconcile::damage::run(schedule(), api.clone()));

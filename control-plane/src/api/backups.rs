@@ -10,7 +10,6 @@ use crate::{
         command::{Refusal, backups::BackupCommand},
         read,
     },
-    domain::moves::cannot_move,
     http::{
         error::Failure,
         extract::{self, Body},
@@ -18,6 +17,7 @@ use crate::{
     },
     limits::backups::{ACCOUNTS_PER_COMMAND, STORED_PER_ANSWER},
     reconcile::{backup_target, backups::propose},
+    transfers::moves::rules::cannot_move,
 };
 use axum::{
     Json,

@@ -10,8 +10,6 @@ mod enrolment;
 mod gauges;
 mod health;
 pub(crate) mod hosts;
-pub mod moves;
-pub(crate) mod moving;
 mod recovery;
 pub(crate) mod restoring;
 mod revival;
@@ -49,6 +47,7 @@ use crate::{
     placement,
     routing::{self, api::dns},
     settings,
+    transfers::moves,
 };
 use bulkhead_model::{
     AccountLimits, RoutingTable,
@@ -239,7 +238,7 @@ pub fn of_cells(routes: Routes) -> Routes {
         .call(cell(Call::post("/v1/cells/{cell}/open", "Take new accounts again.")), cells::api::open)
         .call(
             cell(Call::post("/v1/cells/{cell}/drain", "Move the cell's accounts away, then close it for good.")),
-            cells::api::drain,
+            moves::api::drain,
         )
         .call(work(Call::post("/v1/cells/{cell}/retire", "Remove a drained cell.").admin()), cells::api::retire)
         .call(

@@ -1,6 +1,6 @@
 //! Chooses the backup and the cell for a restore or a drill, and records it.
 
-use super::{backups, moving};
+use super::backups;
 use crate::{
     context::Context,
     directory::{
@@ -13,6 +13,7 @@ use crate::{
     limits::{LEFT_OUT_MAX, backups::EPOCHS_SKIPPED},
     placement::{plan::cells, rules::headroom},
     reconcile::{backup_target, backups::propose},
+    transfers::moves,
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
@@ -156,7 +157,7 @@ async fn choose(
     while !open.is_empty() {
         let loads: Vec<_> = open.iter().map(|(_, load)| *load).collect();
         let (cell, _) = open.swap_remove(headroom::choose(&loads, room).unwrap_or(0));
-        match moving::status(api, &cell, id).await.map(|status| status.presence) {
+        match moves::plan::status(api, &cell, id).await.map(|status| status.presence) {
             Ok(Presence::Absent { after }) => return Ok((cell, after)),
             Ok(presence) => left_out.push(format!("cell {cell}: {presence}")),
             Err(why) => left_out.push(why),

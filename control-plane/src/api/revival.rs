@@ -5,15 +5,11 @@
 use super::copies::{self, refused};
 use crate::{
     context::Context,
-    directory::{
-        caller,
-        command::{Command, moves::MoveCommand},
-        read,
-        rules::account::unique_email,
-    },
+    directory::{caller, command::Command, read, rules::account::unique_email},
     http::error::Failure,
     limits::backups::EPOCHS_SKIPPED,
     reconcile::failover_names,
+    transfers::moves::{command::MoveCommand, plan::release},
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch,
@@ -38,7 +34,7 @@ pub(super) async fn run(api: &Context, id: AccountId, wanted: &BeginFailover) ->
     api.relies_on_directory().await?;
     let mut activated = None;
     for (cell, _) in copies.iter().filter(|(cell, _)| *cell != from) {
-        if copies::is_served(api, cell, id).await {
+        if release::is_served(api, cell, id).await {
             activated = api.cells.link(cell, id).await?;
         }
     }

@@ -1,6 +1,6 @@
-//! `/v1/standbys` and failovers: recorded here, and carried out by [`crate::reconcile::moves`].
+//! `/v1/standbys` and failovers: recorded here, and carried out by [`crate::transfers::moves::controller`].
 
-use super::{copies, moves, moving, revival};
+use super::{copies, revival};
 use crate::{
     context::Context,
     directory::{
@@ -19,6 +19,7 @@ use crate::{
     limits::standbys::{
         ACCOUNTS_AT_ONCE, DOWN_FOR_FAILOVER, FAILOVER_ASK_PAUSE, FAILOVER_UNSURE_MAX, LAGS_AWAITED, REGIONS_MAX,
     },
+    transfers::moves,
 };
 use axum::{
     Json,
@@ -144,7 +145,7 @@ async fn add(
     }
     drop(view);
     if !has_one {
-        let plan = moving::plan_in(&api, id, wanted.cell, &|other| other == region).await?;
+        let plan = moves::plan::plan_in(&api, id, wanted.cell, &|other| other == region).await?;
         // A cell of an older build refuses this call.
         for cell in [&plan.from, &plan.to] {
             if let Some(link) = api.cells.link(cell, id).await? {
@@ -153,7 +154,7 @@ async fn add(
                     .map_err(|why| refused(why.to_string()))?;
             }
         }
-        let holds = moving::holds(&plan.source);
+        let holds = moves::plan::holds(&plan.source);
         propose(&api, StandbyCommand::AddStandby { account: id, cell: plan.to, seen: plan.seen, holds }).await?;
     }
     of_account(State(api), Path(account)).await
@@ -215,7 +216,7 @@ async fn lag(api: &Context, one: &Standby) -> Option<Lag> {
     if [home, &one.cell].iter().any(|cell| api.watch.outage(cell).is_some()) {
         return None;
     }
-    let position = moving::status(api, &one.cell, one.account_id).await.ok()?.position;
+    let position = moves::plan::status(api, &one.cell, one.account_id).await.ok()?.position;
     api.cells.link(home, one.account_id).await.ok()??.call(&call::Call::Lag { position }).await.ok()
 }
 
@@ -239,14 +240,14 @@ async fn fail_over(
     drop(view);
     let switching = running.filter(|record| record.purpose != Purpose::Move).map(|record| record.state.to);
     if wanted.to.as_ref() == Some(&home) || switching.as_ref() == Some(&home) {
-        return moves::show(State(api), Path(account)).await;
+        return moves::api::show(State(api), Path(account)).await;
     }
     following.extend(switching.clone());
     following.retain(|cell| wanted.to.as_ref().is_none_or(|to| to == cell));
     let (mut furthest, mut why) =
         (None, "it has no complete standby there; `bulkhead account standby` lists all".to_owned());
     for cell in following {
-        match moving::status(&api, &cell, id).await {
+        match moves::plan::status(&api, &cell, id).await {
             Ok(status) if status.read_to.is_none() => why = format!("cell {cell} has lost its copy"),
             Ok(status) => furthest = furthest.max(Some((status.read_to, cell))),
             Err(silent) => why = format!("its standby does not answer: {silent}"),
@@ -256,7 +257,7 @@ async fn fail_over(
         if wanted.force || is_lost(&api, &home, id).await? {
             propose(&api, StandbyCommand::FailOver { account: id, to }).await?;
         } else if switching.is_none() {
-            moving::begin(&api, id, Some(to)).await?;
+            moves::plan::begin(&api, id, Some(to)).await?;
         }
     } else {
         let copy = copies::choose(&api, id, &wanted, why).await?;
@@ -269,12 +270,12 @@ async fn fail_over(
         }
         copies::fail_over(&api, &home, copy).await?;
     }
-    moves::show(State(api), Path(account)).await
+    moves::api::show(State(api), Path(account)).await
 }
 
 /// Whether the account's cell is down. Refuses if that is not known.
 async fn is_lost(api: &Context, home: &CellId, id: AccountId) -> Result<bool, Failure> {
-    let ask = || moving::status(api, home, id);
+    let ask = || moves::plan::status(api, home, id);
     is_down(&api.env.clock, || api.watch.down_for(home), ask).await.map_err(|why| {
         let why = format!(
             "cell {home} does not answer, but is not known to be down ({why}); try again, or add --force, which loses unsent changes"

@@ -13,7 +13,7 @@ pub mod watch;
 use crate::{
     access::api::tokens,
     api::{
-        backups, hosts, moves, of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines,
+        backups, hosts, of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines,
         of_settings, of_the_fleet, servers, standbys, unsent,
     },
     cell_client::Cells,
@@ -29,6 +29,7 @@ use crate::{
     provision::Provisioner,
     rewind, rollouts,
     routing::controller::Publisher,
+    transfers::moves,
 };
 use axum::{Json, Router, extract::DefaultBodyLimit, middleware};
 use bulkhead_model::NodeId;
@@ -91,7 +92,7 @@ impl Context {
         let gatekeeper = Arc::new(Gatekeeper { tokens, directory: self.directory.clone() });
         let routes = rewind::api::routes(of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper))))));
         let routes =
-            of_lost_cells(of_cells(hosts::routes(moves::routes(rollouts::api::routes(servers::routes(routes))))));
+            of_lost_cells(of_cells(hosts::routes(moves::api::routes(rollouts::api::routes(servers::routes(routes))))));
         let routes = backups::routes(unsent::routes(standbys::routes(routes)));
         let (router, calls) = of_machines(of_settings(of_auditors(of_the_fleet(routes)))).finish();
         let document = Arc::new(openapi::document(&calls));

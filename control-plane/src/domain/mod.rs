@@ -2,6 +2,5 @@
 
 pub mod fit;
 pub mod health;
-pub mod moves;
 pub mod protection;
 pub mod slo;

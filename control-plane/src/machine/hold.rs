@@ -1,12 +1,15 @@
 //! The hold of a recovery, and what a recovery records about silent cells and about copies of accounts.
 
-use super::{moves, recovery};
-use crate::directory::{
-    change_set::ChangeSet,
-    command::{Done, Outcome, Refusal, hold::HoldCommand},
-    keys, read,
-    record::{Account, Cell, fleet::Hold},
-    rules::account::is_routed,
+use super::recovery;
+use crate::{
+    directory::{
+        change_set::ChangeSet,
+        command::{Done, Outcome, Refusal, hold::HoldCommand},
+        keys, read,
+        record::{Account, Cell, fleet::Hold},
+        rules::account::is_routed,
+    },
+    transfers::moves,
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch,
@@ -56,7 +59,7 @@ fn relocate(
     target.accounts += 1;
     target.reserved = target.reserved.zip(account.reserved, u64::saturating_add);
     let mut cells: BTreeMap<CellId, Cell> = BTreeMap::from([(to.clone(), target)]);
-    let mut freed: Vec<(CellId, Figures)> = moves::overtaken(set, id, &to)?;
+    let mut freed: Vec<(CellId, Figures)> = moves::apply::overtaken(set, id, &to)?;
     freed.push((account.cell.clone(), account.reserved));
     for (cell, room) in freed {
         if !cells.contains_key(&cell) {

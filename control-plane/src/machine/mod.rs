@@ -9,9 +9,6 @@ mod hold;
 mod hosts;
 #[cfg(test)]
 pub(crate) mod hosts_tests;
-mod moves;
-#[cfg(test)]
-mod moves_tests;
 mod recovery;
 #[cfg(test)]
 mod recovery_tests;
@@ -44,6 +41,7 @@ use crate::{
     },
     placement::{self, apply::reserving},
     rollouts,
+    transfers::moves,
 };
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
 
@@ -147,7 +145,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::SoftDeleteAccount { account, keep_seconds } => deletions::begin(set, account, keep_seconds),
         Command::RestoreAccount { account } => deletions::restore(set, account),
         Command::PurgeDeletedAccount { account } => deletions::purge(set, account),
-        Command::Move(command) => moves::run(set, command),
+        Command::Move(command) => moves::apply::run(set, command),
         Command::Standby(command) => standbys::run(set, command),
         Command::Backup(command) => backups::run(set, *command),
         Command::Disaster(command) => disaster(set, command),

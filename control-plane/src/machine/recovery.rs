@@ -3,7 +3,6 @@
 //! Cells are the authority for the accounts, keys and bucket names that they hold. Nothing here takes a name, key or address away from somebody: what two
 //! claim is left out, and the comparison lists it.
 
-use super::moves;
 use crate::{
     accounts::{self, apply},
     cells,
@@ -21,6 +20,7 @@ use crate::{
         },
         rules::{account, cell},
     },
+    transfers::moves,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, FleetId,
@@ -178,7 +178,7 @@ fn adopt_accounts(
         let is_later =
             known.as_ref().is_some_and(|known| account::is_settled(known.state) && adopted.epoch > known.epoch);
         if is_later {
-            freed.extend(moves::overtaken(set, id, cell)?);
+            freed.extend(moves::apply::overtaken(set, id, cell)?);
         }
         let (was, is) = match known {
             Some(known) if known.cell == *cell => (known.reserved, update_account(set, known, adopted)?),

@@ -1,6 +1,5 @@
 //! Standbys and failovers. A standby is a copy that follows for good, and a failover is a move that begins at its switch.
 
-use super::moves;
 use crate::{
     directory::{
         change_set::ChangeSet,
@@ -12,8 +11,8 @@ use crate::{
         },
         rules::cell,
     },
-    domain::moves as rules,
     limits::standbys::{EPOCHS_SKIPPED_ON_HOLD, STANDBYS_MAX, STANDBYS_PER_ACCOUNT_MAX},
+    transfers::moves,
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
 use bulkhead_moves::{Move, Step};
@@ -77,9 +76,9 @@ fn add(
     }
     let all = read::moves::all_copies(set.view)?;
     let standbys: Vec<_> = all.iter().filter(|(_, copy)| copy.phase().is_some()).map(|((of, _), _)| *of).collect();
-    let place = moves::as_target(set, (id, &account), (&to, &target), seen)?;
+    let place = moves::apply::as_target(set, (id, &account), (&to, &target), seen)?;
     let why = match read::moves::running(set.view, id)? {
-        Some(record) => Some(rules::is_moving(id, &record.state)),
+        Some(record) => Some(moves::rules::is_moving(id, &record.state)),
         None if copy.as_ref().is_some_and(|copy| copy.state == CopyState::Unwanted) => {
             Some(format!("its last copy in cell {to} is still being deleted"))
         }
@@ -87,8 +86,10 @@ fn add(
         None if standbys.iter().filter(|of| **of == id).count() >= STANDBYS_PER_ACCOUNT_MAX => Some(format!(
             "it has {STANDBYS_PER_ACCOUNT_MAX} standbys already; `bulkhead account standby remove {id}` removes one"
         )),
-        None => rules::cannot_move(&account).or_else(|| {
-            place.refuses(&account, rules::room(&account, holds), set.time()).map(|why| format!("cell {to}: {why}"))
+        None => moves::rules::cannot_move(&account).or_else(|| {
+            place
+                .refuses(&account, moves::rules::room(&account, holds), set.time())
+                .map(|why| format!("cell {to}: {why}"))
         }),
     };
     if let Some(why) = why {
@@ -153,16 +154,16 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
     if !read::cell(set.view, &to)?.is_some_and(|record| cell::is_routed(&record.state)) {
         return refused(id, format!("cell {to} is out of service"));
     }
-    if let Some(why) = rules::cannot_move(&account) {
+    if let Some(why) = moves::rules::cannot_move(&account) {
         return refused(id, why);
     }
     if let Some(other) = running.as_ref().filter(|_| switchover.is_none()) {
         if matches!(other.state.step, Step::Switched { .. }) {
-            return refused(id, rules::is_moving(id, &other.state));
+            return refused(id, moves::rules::is_moving(id, &other.state));
         }
         // The feed that its copy has read ends here.
         let other = MoveRecord { state: Move { keeps: None, ..other.state.clone() }, ..other.clone() };
-        moves::leave_target(set, (id, Some(&account)), &other)?;
+        moves::apply::leave_target(set, (id, Some(&account)), &other)?;
     }
     let (from, epoch) = (account.cell.clone(), running.as_ref().map_or(account.epoch, |record| record.state.epoch));
     // The silent cell may have reached later epochs than a restored directory knows, and must not win when it returns.
@@ -170,11 +171,11 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
     let step = Step::Switched { claims: set.meta.last_claim };
     let state = Move { step, ..Move::new(from.clone(), to.clone(), epoch, None) };
     let room = switchover.map(|record| record.room).unwrap_or_default();
-    let record = MoveRecord { purpose: Purpose::Failover, ..moves::new_record(set, state, room) };
+    let record = MoveRecord { purpose: Purpose::Failover, ..moves::apply::new_record(set, state, room) };
     if let Some(group) = &account.apart {
         set.put_apart(group, &to);
     }
-    moves::enter(set, (id, Some(account)), record, Duration::ZERO)?;
+    moves::apply::enter(set, (id, Some(account)), record, Duration::ZERO)?;
     set.put_copy(id, &to, None)?;
     for page in 0..read::moves::failover(set.view, id, &from)?.map_or(0, |earlier| earlier.pages) {
         set.put_or_delete::<UnsentPage>(keys::unsent(id, &from, page), None);

@@ -1,13 +1,13 @@
 //! Tests of standbys and failovers in the directory.
 
-use super::{
-    moves_tests::{FINISH, advance, begin, copy_in, fleet, home, record},
-    tests::{Fleet, account, cell},
-};
-use crate::directory::{
-    command::{Command, Outcome, standbys::StandbyCommand},
-    read,
-    record::moves::{CopyState, Phase},
+use super::tests::{Fleet, account, cell};
+use crate::{
+    directory::{
+        command::{Command, Outcome, standbys::StandbyCommand},
+        read,
+        record::moves::{CopyState, Phase},
+    },
+    transfers::moves::apply::tests::{FINISH, advance, begin, copy_in, fleet, home, record},
 };
 use bulkhead_model::{Epoch, api::control_plane::Figures};
 use bulkhead_moves::Event;

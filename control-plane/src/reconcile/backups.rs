@@ -2,7 +2,7 @@
 //!
 //! Nothing here is needed after a crash: the target knows how far a backup is, and a cell how far a restore.
 
-use super::{backup_target, moves::pace, restores};
+use super::{backup_target, restores};
 use crate::{
     api::{backups::start, restoring},
     backups::{
@@ -16,13 +16,13 @@ use crate::{
         read,
         record::backups::{BackupPlan, BackupRecord},
     },
-    domain::moves::cannot_move,
     limits::{
         RECONCILE_INTERVAL,
         backups::{
             BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, CLEANUPS_AT_ONCE, DRILL_RETRY_PAUSE, DUE_LOOK, RESTORES_AT_ONCE,
         },
     },
+    transfers::moves::{plan::pace, rules::cannot_move},
 };
 use bulkhead_model::{
     AccountId, Timestamp,

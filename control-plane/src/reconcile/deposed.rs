@@ -6,7 +6,7 @@
 //!
 //! A copy may be deleted, and a fenced account may not. So the account stays fenced until every such version is safe.
 
-use super::{moves::pace, standbys::propose};
+use super::standbys::propose;
 use crate::{
     context::Context,
     directory::{
@@ -16,6 +16,7 @@ use crate::{
         record::moves::{FailoverRecord, Phase},
     },
     limits::standbys::{RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
+    transfers::moves::plan::pace,
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{

@@ -2,18 +2,19 @@
 //!
 //! [`super::failover_names`] decides which buckets and keys the account has afterwards.
 
-use super::{failover_names, moves, standbys::propose};
+use super::{failover_names, standbys::propose};
 use crate::{
     accounts::plan::deliver,
     cell_client::CellError,
     context::Context,
     directory::{
         DirectoryError,
-        command::{moves::MoveCommand, standbys::StandbyCommand},
+        command::standbys::StandbyCommand,
         read,
         record::moves::{MoveRecord, Purpose},
     },
     limits::{MOVE_RETRY_PAUSE, TROUBLE_AFTER},
+    transfers::moves::{self, command::MoveCommand},
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
@@ -27,7 +28,7 @@ fn transient(error: impl ToString) -> Failure {
 }
 
 /// Has the standby serve the account. Tries until that is done.
-pub(super) async fn finish(api: &Context, account: AccountId) -> Result<(), CellError> {
+pub async fn finish(api: &Context, account: AccountId) -> Result<(), CellError> {
     let began = api.env.clock.now();
     loop {
         let record = read::moves::running(&api.directory.local_view(), account).map_err(DirectoryError::from)?;
@@ -38,12 +39,13 @@ pub(super) async fn finish(api: &Context, account: AccountId) -> Result<(), Cell
         };
         match activated {
             Ok(()) => {
-                let ended = moves::record(api, account, record.state.epoch, Event::Finish { pause_ms: None }).await?;
-                ended.iter().for_each(|ended| moves::tell(account, &ended.state));
+                let ended =
+                    moves::plan::record(api, account, record.state.epoch, Event::Finish { pause_ms: None }).await?;
+                ended.iter().for_each(|ended| moves::plan::tell(account, &ended.state));
             }
             Err(failure) if record.trouble.is_none() && api.env.clock.now() >= began + TROUBLE_AFTER => {
                 let trouble = Some(failure.to_string());
-                moves::propose(api, MoveCommand::NoteMove { account, trouble, expected_pause_ms: None }).await?;
+                moves::plan::propose(api, MoveCommand::NoteMove { account, trouble, expected_pause_ms: None }).await?;
             }
             Err(_) => tokio::time::sleep(MOVE_RETRY_PAUSE).await,
         }

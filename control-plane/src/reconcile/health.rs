@@ -19,6 +19,7 @@ use crate::{
     limits::{HEALTH_INTERVAL, OPERATIONS_CHECKED, PROBLEMS_MAX},
     placement::plan::headroom,
     recovery::schedule,
+    transfers::moves,
 };
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
@@ -104,7 +105,7 @@ pub async fn look(api: &Context) -> Result<Health, DirectoryError> {
     if let Some(rollout) = read::rollout(&view)? {
         found.extend(health::of_rollout(&rollout, read::operation(&view, rollout.operation)?.as_ref(), now));
     }
-    let (moves, copies) = (read::moves::all_running(&view)?, read::moves::all_copies(&view)?);
+    let (moves, copies) = (moves::read::all_running(&view)?, read::moves::all_copies(&view)?);
     found.extend(moves.iter().filter_map(|(account, record)| health::of_move(*account, record, now)));
     found.extend(copies.iter().filter_map(|((account, cell), record)| health::of_copy(*account, cell, record, now)));
     let (unprotected, coverage) = of_protection(&view, &copies, now)?;

@@ -5,20 +5,16 @@
 
 pub mod backup_target;
 pub mod backups;
-mod copies;
 pub mod damage;
 pub mod deposed;
-mod discards;
-mod drains;
 pub(crate) mod failover_names;
-mod failovers;
+pub mod failovers;
 pub mod health;
 pub mod hosts;
-pub mod moves;
 pub mod probes;
 pub mod replicas;
 mod restores;
-mod standbys;
+pub mod standbys;
 pub mod write_off;
 #[cfg(test)]
 mod write_off_tests;

@@ -2,7 +2,6 @@
 //!
 //! Nothing here is needed after a crash: a version stays in its queue until all its destinations have it, and a replica may be delivered twice.
 
-use super::moves::pace;
 use crate::{
     cell_client::CellError,
     context::{Context, leader::LeaderSchedule},
@@ -11,6 +10,7 @@ use crate::{
         FAILED_PAUSE_MAX, PENDING_PAUSE_MAX, QUEUE_PAUSE_FIRST, QUEUES_AT_ONCE, QUEUES_LOOK, REPLICAS_AT_ONCE,
         SILENCES_MAX,
     },
+    transfers::moves::plan::pace,
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{

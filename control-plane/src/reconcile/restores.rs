@@ -3,7 +3,7 @@
 //! An account is restored as a copy, which nobody sees. Only when its digests are those of the backup does the cell serve it, and the directory take it over.
 //! Until the cell serves the account, the restore can be cancelled.
 
-use super::{backup_target, backups::propose, moves::pace, standbys};
+use super::{backup_target, backups::propose, standbys};
 use crate::{
     backups::{
         Archive, BackupError, Chain, Summary,
@@ -25,6 +25,7 @@ use crate::{
         RECONCILE_INTERVAL,
         backups::{ACCOUNTS_PER_COMMAND, PROGRESS_EVERY, RESTORE_RETRY_PAUSE},
     },
+    transfers::moves::plan::pace,
 };
 use bulkhead_model::{
     AccountId, Epoch,

@@ -1,22 +1,24 @@
 //! Looks after a standby: copies the account, has the copy follow it, and compares the two every minute.
 
-use super::{
-    deposed,
-    discards::{self, Prover},
-    moves::{self, pace},
-};
+use super::deposed;
 use crate::{
     cell_client::CellError,
     context::Context,
     directory::{
         DirectoryError,
-        command::{Command, moves::MoveCommand, standbys::StandbyCommand},
+        command::{Command, standbys::StandbyCommand},
         read,
         record::moves::{CopyRecord, CopyState, Phase},
     },
     limits::{
         COPY_RETRY_PAUSE, TROUBLE_AFTER,
         standbys::{CANARY_BYTES, COMPARE_EVERY, FOLLOW_PAUSE_MAX, FOLLOW_PAUSE_MIN},
+    },
+    transfers::moves::{
+        self,
+        command::MoveCommand,
+        controller::discards::{self, Prover},
+        plan::pace,
     },
 };
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::InSync};
@@ -62,7 +64,7 @@ fn look(api: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>
 }
 
 /// Works on a standby until it is gone, or a move has taken it over.
-pub(super) async fn keep(
+pub async fn keep(
     api: &Context,
     (account, cell): (AccountId, &CellId),
     inspections: &Semaphore,
@@ -214,7 +216,7 @@ impl Keeper<'_> {
 
     async fn give_up(&self, seen: &Seen, trouble: Option<String>) -> Result<(), DirectoryError> {
         let (account, cell, began, state) = (self.account, self.cell.clone(), seen.record.began, CopyState::Unwanted);
-        moves::propose(self.api, MoveCommand::NoteCopy { account, cell, began, state, trouble }).await
+        moves::plan::propose(self.api, MoveCommand::NoteCopy { account, cell, began, state, trouble }).await
     }
 
     async fn delete(&mut self, seen: &Seen, home: Option<Link>, copy: Option<Link>) -> Stepped {
@@ -224,7 +226,7 @@ impl Keeper<'_> {
             return Ok(Ok(self.give_up(seen, None).await?));
         }
         match self.clear(seen, home.as_ref(), copy.as_ref()).await? {
-            Ok(true) => Ok(Ok(moves::propose(self.api, MoveCommand::ForgetCopy { account, cell, began }).await?)),
+            Ok(true) => Ok(Ok(moves::plan::propose(self.api, MoveCommand::ForgetCopy { account, cell, began }).await?)),
             unfinished => Ok(unfinished.map(drop)),
         }
     }

@@ -10,6 +10,7 @@ use crate::{
         rules::account::{is_settled, unique_email},
     },
     limits::CONFLICTS_MAX,
+    transfers::moves,
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, ClaimId, Epoch,
@@ -93,7 +94,7 @@ pub fn sums(view: &dyn Reader) -> Result<BTreeMap<CellId, HoldingsSum>, StoreErr
 pub fn recorded(view: &dyn Reader, held: &BTreeMap<CellId, Held>) -> Result<BTreeMap<CellId, Recorded>, StoreError> {
     let mut all: BTreeMap<CellId, Recorded> = held.keys().map(|cell| (cell.clone(), Recorded::default())).collect();
     let mut moved: BTreeSet<AccountId> =
-        read::moves::all_running(view)?.into_iter().map(|(account, _)| account).collect();
+        moves::read::all_running(view)?.into_iter().map(|(account, _)| account).collect();
     for (cell, account) in held.iter().flat_map(|(cell, held)| held.accounts.iter().map(move |one| (cell, one))) {
         if read::account(view, account.account)?.is_some_and(|known| known.cell != *cell && known.epoch < account.epoch)
         {

@@ -6,7 +6,7 @@
 use super::{census::Report, compare::without_home};
 use crate::{
     directory::{
-        command::{Command, DisasterCommand, RecoveryStep, hold::HoldCommand, moves::MoveCommand, recovery::adopted},
+        command::{Command, DisasterCommand, RecoveryStep, hold::HoldCommand, recovery::adopted},
         read,
         record::{
             Account, KeyState,
@@ -15,6 +15,7 @@ use crate::{
         rules::{account::unique_email, cell},
     },
     limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS},
+    transfers::moves::command::MoveCommand,
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,

@@ -8,7 +8,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError,
-        command::{Command, DisasterCommand, Refusal, moves::MoveCommand},
+        command::{Command, DisasterCommand, Refusal},
         read, record,
         rules::cell,
     },
@@ -123,19 +123,7 @@ pub async fn open(State(api): State<Context>, Path(cell): Path<String>) -> Resul
     advance(api, cell, CellState::Active, "opened by an operator").await
 }
 
-/// A cell with accounts is closed until they have left it.
-pub async fn drain(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
-    let id: CellId = extract::id(&cell)?;
-    if record(&api, &id).await?.accounts == 0 {
-        return advance(api, cell, CellState::Draining, "drained: it takes no accounts any more").await;
-    }
-    api.relies_on_directory().await?;
-    api.directory.propose(Command::Move(MoveCommand::BeginDrain { cell: id })).await?;
-    api.wake.notify_waiters();
-    show(State(api), Path(cell)).await
-}
-
-async fn advance(api: Context, cell: String, to: CellState, note: &str) -> Result<Json<Cell>, Failure> {
+pub async fn advance(api: Context, cell: String, to: CellState, note: &str) -> Result<Json<Cell>, Failure> {
     let id: CellId = extract::id(&cell)?;
     let record = record(&api, &id).await?;
     let command = Command::AdvanceCell { cell: id, seen: record.since, to, note: note.into() };
@@ -195,7 +183,7 @@ async fn build(api: &Context, id: &CellId, record: &record::Cell) -> Result<Stri
     }
 }
 
-async fn record(api: &Context, id: &CellId) -> Result<record::Cell, Failure> {
+pub async fn record(api: &Context, id: &CellId) -> Result<record::Cell, Failure> {
     let record = read::cell(&api.directory.view().await?, id)?;
     Ok(record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?)
 }

@@ -6,7 +6,7 @@ pub use disaster::DisasterCommand;
 
 use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11, V12};
 use super::record::{Answered, Certified};
-use crate::rollouts;
+use crate::{rollouts, transfers::moves};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
     api::control_plane::{
@@ -22,7 +22,6 @@ pub mod backups;
 mod disaster;
 pub mod hold;
 pub mod hosts;
-pub mod moves;
 pub mod outcome;
 pub mod probes;
 pub mod recovery;
@@ -337,7 +336,7 @@ pub enum Command {
         note: ProbeNote,
     },
     // From here on: version 9.
-    Move(moves::MoveCommand),
+    Move(moves::command::MoveCommand),
     // From here on: version 10.
     Host(hosts::HostCommand),
     Rollout(rollouts::command::RolloutCommand),

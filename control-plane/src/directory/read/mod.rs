@@ -56,7 +56,7 @@ pub fn scan<T>(
 }
 
 /// All records in [`keys::META`] whose keys begin with `prefix`, each with the id in the rest of its key.
-pub(super) fn within<K, T: Record>(
+pub fn within<K, T: Record>(
     view: &dyn Reader,
     prefix: &str,
     id: impl Fn(&[u8]) -> Result<K, StoreError>,

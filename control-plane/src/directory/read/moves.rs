@@ -16,19 +16,6 @@ pub fn running(view: &dyn Reader, account: AccountId) -> Result<Option<MoveRecor
     get(view, keys::META, &keys::running_move(account))
 }
 
-/// The move of an account that is under way, or else the last one.
-pub fn latest(view: &dyn Reader, account: AccountId) -> Result<Option<MoveRecord>, StoreError> {
-    running(view, account)?.map_or_else(|| get(view, keys::META, &keys::ended_move(account)), |found| Ok(Some(found)))
-}
-
-pub fn all_running(view: &dyn Reader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
-    within(view, keys::RUNNING_MOVES, |rest| text_id("a move", rest))
-}
-
-pub fn all_ended(view: &dyn Reader) -> Result<Vec<(AccountId, MoveRecord)>, StoreError> {
-    within(view, keys::ENDED_MOVES, |rest| text_id("a move", rest))
-}
-
 pub fn copy(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<Option<CopyRecord>, StoreError> {
     get(view, keys::META, &keys::copy(account, cell))
 }

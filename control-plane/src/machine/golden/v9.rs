@@ -1,9 +1,12 @@
 //! Golden bytes of the formats that version 9 added.
 
 use super::{Lines, cell};
-use crate::directory::{
-    command::{Command, Envelope, Outcome, Refusal, moves::MoveCommand},
-    record::moves::{CopyRecord, CopyState, Drain, MoveRecord},
+use crate::{
+    directory::{
+        command::{Command, Envelope, Outcome, Refusal},
+        record::moves::{CopyRecord, CopyState, Drain, MoveRecord},
+    },
+    transfers::moves::command::MoveCommand,
 };
 use bulkhead_model::{AccountId, ClaimId, Epoch, Timestamp, api::control_plane::Figures};
 use bulkhead_moves::{Event, Move, Step};

@@ -1,15 +1,17 @@
 //! Begins moves by itself: those that drain a cell, and those that are proposed if the configuration allows it.
 
-use super::moves::propose;
 use crate::{
-    api::moving,
     cell_client::CellError,
     context::Context,
-    directory::{DirectoryError, command::moves::MoveCommand, read},
-    domain::moves,
+    directory::{DirectoryError, read},
     limits::{
         DRAIN_LOOK, DRAIN_RETRY, DRAIN_SCAN, DRAIN_SCAN_PAUSE, MOVES_FORGOTTEN_AT_ONCE, MOVES_REMEMBERED,
         MOVES_UPKEEP_EVERY,
+    },
+    transfers::moves::{
+        command::MoveCommand,
+        plan::{self, propose},
+        rules,
     },
 };
 use bulkhead_model::{AccountId, CellId};
@@ -25,7 +27,7 @@ pub(super) async fn drain(api: &Context, cell: &CellId) -> Result<(), CellError>
                 return Ok(());
             }
             let record = read::cell(&view, cell).map_err(DirectoryError::from)?;
-            let is_over = record.is_none_or(|record| record.accounts == 0 || !moves::is_drainable(&record.state));
+            let is_over = record.is_none_or(|record| record.accounts == 0 || !rules::is_drainable(&record.state));
             (is_over, read::accounts_after(&view, after, DRAIN_SCAN).map_err(DirectoryError::from)?)
         };
         if is_over {
@@ -47,7 +49,7 @@ pub(super) async fn drain(api: &Context, cell: &CellId) -> Result<(), CellError>
 /// Whether enough accounts are leaving the cell. Copies that wait for their inspection count too, since the targets keep a feed for each.
 fn is_crowded(api: &Context, cell: &CellId) -> Result<bool, DirectoryError> {
     let view = api.directory.local_view();
-    let moves = read::moves::all_running(&view)?;
+    let moves = crate::transfers::moves::read::all_running(&view)?;
     let leaving = moves.iter().filter(|(_, record)| record.state.from == *cell && record.trouble.is_none()).count();
     let copies = read::moves::all_copies(&view)?;
     let inspected = copies
@@ -59,11 +61,11 @@ fn is_crowded(api: &Context, cell: &CellId) -> Result<bool, DirectoryError> {
 
 fn is_due(api: &Context, cell: &CellId, account: AccountId) -> Result<bool, DirectoryError> {
     let view = api.directory.local_view();
-    let is_drained = read::cell(&view, cell)?.is_some_and(|record| moves::is_drainable(&record.state));
+    let is_drained = read::cell(&view, cell)?.is_some_and(|record| rules::is_drainable(&record.state));
     let is_here = read::account(&view, account)?
-        .is_some_and(|record| record.cell == *cell && moves::cannot_move(&record).is_none());
+        .is_some_and(|record| record.cell == *cell && rules::cannot_move(&record).is_none());
     let began = read::moves::drain(&view, cell)?.map(|drain| drain.since);
-    let has_waited = read::moves::latest(&view, account)?.is_none_or(|last| match last.state.step {
+    let has_waited = crate::transfers::moves::read::latest(&view, account)?.is_none_or(|last| match last.state.step {
         Step::Failed { .. } => Some(last.since) < began || last.since.plus(DRAIN_RETRY) <= api.env.clock.wall(),
         _ => last.state.has_ended(),
     });
@@ -71,7 +73,7 @@ fn is_due(api: &Context, cell: &CellId, account: AccountId) -> Result<bool, Dire
 }
 
 async fn begin(api: &Context, account: AccountId) -> Result<(), DirectoryError> {
-    match moving::begin(api, account, None).await {
+    match plan::begin(api, account, None).await {
         Ok(()) => Ok(()),
         Err(failure) => propose(api, MoveCommand::RefuseMove { account, why: failure.message().to_owned() }).await,
     }
@@ -83,8 +85,8 @@ pub(super) async fn upkeep(api: &Context) -> Result<(), CellError> {
     let (ended, running) = {
         let view = api.directory.local_view();
         (
-            read::moves::all_ended(&view).map_err(DirectoryError::from)?,
-            read::moves::all_running(&view).map_err(DirectoryError::from)?,
+            crate::transfers::moves::read::all_ended(&view).map_err(DirectoryError::from)?,
+            crate::transfers::moves::read::all_running(&view).map_err(DirectoryError::from)?,
         )
     };
     let oldest = api.env.clock.wall().minus(api.moves.keep().max(MOVES_REMEMBERED));
@@ -97,10 +99,10 @@ pub(super) async fn upkeep(api: &Context) -> Result<(), CellError> {
         return Ok(());
     }
     // An account that has moved lately stays, whether that went well or not.
-    let proposals = moving::proposals(api).await?;
+    let proposals = plan::proposals(api).await?;
     if let Some(one) = proposals.into_iter().find(|one| ended.iter().all(|(account, _)| *account != one.account_id)) {
         tracing::info!(account = %one.account_id, to = %one.to, why = one.why, "a proposed move begins");
-        if let Err(failure) = moving::begin(api, one.account_id, Some(one.to)).await {
+        if let Err(failure) = plan::begin(api, one.account_id, Some(one.to)).await {
             tracing::warn!(account = %one.account_id, why = failure.message(), "a proposed move cannot begin");
         }
     }

@@ -3,11 +3,15 @@
 //! The switch is one command: it changes the account's cell and epoch and tells the routers, or does nothing. An account or its copy counts in both cells from
 //! the beginning of a move until the copy is deleted, so neither can be retired meanwhile.
 
+#[cfg(test)]
+pub mod tests;
+
+use super::{command::MoveCommand, rules};
 use crate::{
     cells::apply::life,
     directory::{
         change_set::ChangeSet,
-        command::{Done, Outcome, Refusal, moves::MoveCommand},
+        command::{Done, Outcome, Refusal},
         read,
         record::{
             Account, Cell,
@@ -15,7 +19,6 @@ use crate::{
         },
         rules::cell,
     },
-    domain::moves,
     limits::MOVES_MAX,
 };
 use bulkhead_model::{
@@ -68,18 +71,18 @@ fn begin(
 ) -> Result<Outcome, StoreError> {
     let Some(account) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
     let Some(mut target) = read::cell(set.view, &to)? else { return Ok(Err(Refusal::NoSuchCell(to))) };
-    let running = read::moves::all_running(set.view)?;
+    let running = super::read::all_running(set.view)?;
     let copy = read::moves::copy(set.view, id, &to)?;
     let keeps = copy.as_ref().filter(|copy| copy.state == CopyState::Following).map(|copy| copy.began);
-    let room = moves::room(&account, holds);
+    let room = rules::room(&account, holds);
     let purpose =
         if copy.as_ref().is_some_and(|copy| copy.phase().is_some()) { Purpose::Switchover } else { Purpose::Move };
-    let place = moves::Target { has_copy: keeps.is_some(), ..as_target(set, (id, &account), (&to, &target), seen)? };
+    let place = rules::Target { has_copy: keeps.is_some(), ..as_target(set, (id, &account), (&to, &target), seen)? };
     let why = match running.iter().find(|(moving, _)| *moving == id) {
         Some((_, record)) if record.state.to == to => return Ok(Ok(Done::Ok)),
-        Some((_, record)) => Some(moves::is_moving(id, &record.state)),
+        Some((_, record)) => Some(rules::is_moving(id, &record.state)),
         None if running.len() >= MOVES_MAX => Some(format!("{MOVES_MAX} accounts are moving already")),
-        None => moves::cannot_move(&account)
+        None => rules::cannot_move(&account)
             .or_else(|| place.refuses(&account, room, set.time()).map(|why| format!("cell {to}: {why}"))),
     };
     if let Some(why) = why {
@@ -101,15 +104,15 @@ fn begin(
 }
 
 /// A cell as the target of a move or a standby.
-pub(super) fn as_target<'t>(
+pub fn as_target<'t>(
     set: &ChangeSet<'_>,
     (id, account): (AccountId, &Account),
     (to, cell): (&'t CellId, &'t Cell),
     seen: Figures,
-) -> Result<moves::Target<'t>, StoreError> {
+) -> Result<rules::Target<'t>, StoreError> {
     let is_apart = account.apart.as_ref().map(|group| read::is_apart(set.view, group, to)).transpose()?;
     let is_deposed = read::moves::copy(set.view, id, to)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed));
-    Ok(moves::Target {
+    Ok(rules::Target {
         id: to,
         cell,
         seen,
@@ -120,7 +123,7 @@ pub(super) fn as_target<'t>(
     })
 }
 
-pub(super) fn new_record(set: &ChangeSet<'_>, state: Move, room: Figures) -> MoveRecord {
+pub fn new_record(set: &ChangeSet<'_>, state: Move, room: Figures) -> MoveRecord {
     let now = set.time();
     MoveRecord {
         state,
@@ -164,7 +167,7 @@ fn advance(
 }
 
 /// Stores a move that has made a step, with all that follows from the step.
-pub(super) fn enter(
+pub fn enter(
     set: &mut ChangeSet<'_>,
     (id, account): (AccountId, Option<Account>),
     record: MoveRecord,
@@ -205,7 +208,7 @@ pub(super) fn enter(
 }
 
 /// Frees what a move that is given up has reserved. Its copy is deleted, or is a standby again.
-pub(super) fn leave_target(
+pub fn leave_target(
     set: &mut ChangeSet<'_>,
     (id, account): (AccountId, Option<&Account>),
     record: &MoveRecord,
@@ -234,7 +237,7 @@ fn hindrance(set: &ChangeSet<'_>, account: Option<&Account>, state: &Move) -> Re
             return Ok(Some(format!("cell {id} is out of service")));
         }
     }
-    Ok(moves::cannot_move(account))
+    Ok(rules::cannot_move(account))
 }
 
 fn leave_group(set: &mut ChangeSet<'_>, account: Option<&Account>, cell: &CellId) {
@@ -260,11 +263,7 @@ fn stop_following(set: &mut ChangeSet<'_>, id: AccountId) -> Result<(), StoreErr
 
 /// Ends the move of an account that cell `home` has at a later epoch than the directory: that was restored from an older copy. Returns the places that the
 /// account's move and copies do not take any more: each a cell, and what was reserved there.
-pub(super) fn overtaken(
-    set: &mut ChangeSet<'_>,
-    id: AccountId,
-    home: &CellId,
-) -> Result<Vec<(CellId, Figures)>, StoreError> {
+pub fn overtaken(set: &mut ChangeSet<'_>, id: AccountId, home: &CellId) -> Result<Vec<(CellId, Figures)>, StoreError> {
     let mut freed = Vec::new();
     for (cell, copy) in read::moves::copies(set.view, id)? {
         let stale = match copy.phase() {
@@ -320,7 +319,7 @@ fn end_drain(set: &mut ChangeSet<'_>, id: &CellId) -> Result<(), StoreError> {
     if read::moves::drain(set.view, id)?.is_none() {
         return Ok(());
     }
-    match read::cell(set.view, id)?.filter(|record| moves::is_drainable(&record.state)) {
+    match read::cell(set.view, id)?.filter(|record| rules::is_drainable(&record.state)) {
         Some(record) if record.accounts > 0 => return Ok(()),
         Some(record) => life::enter(set, id, record, CellState::Draining)?,
         None => {}

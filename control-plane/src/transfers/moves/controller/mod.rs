@@ -4,20 +4,26 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::{copies, drains, failovers, standbys};
+mod copies;
+pub mod discards;
+mod drains;
+
+use super::{
+    command::MoveCommand,
+    plan::{pace, propose, record, tell},
+};
 use crate::{
     cell_client::CellError,
     context::{Context, leader::LeaderSchedule},
     directory::{
-        DirectoryError,
-        command::{Command, moves::MoveCommand},
-        read,
+        DirectoryError, read,
         record::moves::{MoveRecord, Phase, Purpose},
     },
     limits::{MOVE_CHANGE_LOOK, MOVE_RETRY_PAUSE, RECONCILE_INTERVAL, TROUBLE_AFTER},
+    reconcile::{failovers, standbys},
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
-use bulkhead_moves::{Event, Move, Mover, Pace, Step, call::Failure};
+use bulkhead_moves::{Event, Move, Mover, Step, call::Failure};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use std::collections::BTreeSet;
 use tokio::sync::Semaphore;
@@ -81,7 +87,7 @@ fn due(api: &Context) -> Result<Vec<Work>, DirectoryError> {
     if crate::recovery::is_on_hold(&view)? {
         return due_on_hold(&view);
     }
-    let moves = read::moves::all_running(&view)?.into_iter().map(|(account, record)| match record.purpose {
+    let moves = super::read::all_running(&view)?.into_iter().map(|(account, record)| match record.purpose {
         Purpose::Move | Purpose::Switchover => Work::Move(account),
         Purpose::Failover => Work::Failover(account),
     });
@@ -96,7 +102,7 @@ fn due(api: &Context) -> Result<Vec<Work>, DirectoryError> {
 /// While a recovery waits for cells, accounts only fail over, and standbys only follow.
 fn due_on_hold(view: &dyn bulkhead_replica::Reader) -> Result<Vec<Work>, DirectoryError> {
     let failovers =
-        read::moves::all_running(view)?.into_iter().filter(|(_, record)| record.purpose == Purpose::Failover);
+        super::read::all_running(view)?.into_iter().filter(|(_, record)| record.purpose == Purpose::Failover);
     let mut due: Vec<Work> = failovers.map(|(account, _)| Work::Failover(account)).collect();
     for ((account, cell), copy) in read::moves::all_copies(view)? {
         if matches!(copy.phase(), Some(Phase::Copying | Phase::Following)) && read::account(view, account)?.is_some() {
@@ -104,15 +110,6 @@ fn due_on_hold(view: &dyn bulkhead_replica::Reader) -> Result<Vec<Work>, Directo
         }
     }
     Ok(due)
-}
-
-pub fn pace(api: &Context) -> Pace {
-    Pace { clock: api.env.clock.clone(), bytes_per_second: api.moves.bytes_per_second }
-}
-
-/// Proposes a command of the control plane's own.
-pub(super) async fn propose(api: &Context, command: MoveCommand) -> Result<(), DirectoryError> {
-    api.directory.propose(Command::Move(command)).await.map(drop)
 }
 
 /// Advances a move until it has ended, or one of its cells has other nodes.
@@ -168,39 +165,9 @@ async fn drive(api: &Context, account: AccountId) -> Result<(), CellError> {
     Ok(())
 }
 
-/// Logs and counts the end of a move.
-pub(super) fn tell(account: AccountId, Move { from, to, step, .. }: &Move) {
-    let result = match step {
-        Step::Done { pause_ms } => {
-            tracing::info!(%account, %from, %to, pause_ms, "an account has moved");
-            "done"
-        }
-        Step::Failed { why } => {
-            tracing::warn!(%account, %from, %to, why, "a move was given up");
-            "failed"
-        }
-        Step::Copying | Step::Fencing | Step::Switched { .. } | Step::Resuming { .. } => return,
-    };
-    metrics::counter!("bulkhead_moves_total", "result" => result).increment(1);
-}
-
-/// Records an event of an account's move, and returns the move as it is then.
-///
-/// # Errors
-/// When the directory does not confirm.
-pub async fn record(
-    api: &Context,
-    account: AccountId,
-    seen: Epoch,
-    event: Event,
-) -> Result<Option<MoveRecord>, DirectoryError> {
-    propose(api, MoveCommand::AdvanceMove { account, seen, event, keep_seconds: api.moves.keep().as_secs() }).await?;
-    Ok(read::moves::latest(&api.directory.view().await?, account)?)
-}
-
 struct MoveDirectory<'a> {
-    api: &'a Context,
-    account: AccountId,
+    pub api: &'a Context,
+    pub account: AccountId,
 }
 
 impl bulkhead_moves::Directory for MoveDirectory<'_> {

@@ -1,10 +1,13 @@
 //! Tests of moves and drains in the directory: what decides, what is reserved where, and what is left.
 
-use super::tests::{Fleet, account, cell};
-use crate::directory::{
-    command::{Command, Outcome, Refusal, moves::MoveCommand},
-    read,
-    record::{Cell, Certified, moves::CopyState},
+use crate::{
+    directory::{
+        command::{Command, Outcome, Refusal},
+        read,
+        record::{Cell, Certified, moves::CopyState},
+    },
+    machine::tests::{Fleet, account, cell},
+    transfers::moves::command::MoveCommand,
 };
 use bulkhead_model::{
     Epoch, Timestamp,
@@ -12,9 +15,9 @@ use bulkhead_model::{
 };
 use bulkhead_moves::{Event, Move, Step};
 
-pub(super) const FINISH: Event = Event::Finish { pause_ms: None };
+pub const FINISH: Event = Event::Finish { pause_ms: None };
 
-pub(super) fn fleet() -> Fleet {
+pub fn fleet() -> Fleet {
     let mut fleet = Fleet::with_cells(&["c1", "c2", "c3"], 100).and_cells(&["small"], 1).with_account(1);
     fleet.who = Some("ada".into());
     for name in ["c1", "c2", "c3", "small"] {
@@ -25,7 +28,7 @@ pub(super) fn fleet() -> Fleet {
     fleet
 }
 
-pub(super) fn begin(fleet: &mut Fleet, to: &str) -> Outcome {
+pub fn begin(fleet: &mut Fleet, to: &str) -> Outcome {
     let holds = Figures { bytes: 300, ..Figures::default() };
     fleet.apply(Command::Move(MoveCommand::BeginMove {
         account: account(1),
@@ -35,24 +38,24 @@ pub(super) fn begin(fleet: &mut Fleet, to: &str) -> Outcome {
     }))
 }
 
-pub(super) fn advance(fleet: &mut Fleet, seen: u64, events: impl IntoIterator<Item = Event>) -> Move {
+pub fn advance(fleet: &mut Fleet, seen: u64, events: impl IntoIterator<Item = Event>) -> Move {
     for event in events {
         let command = MoveCommand::AdvanceMove { account: account(1), seen: Epoch(seen), event, keep_seconds: 60 };
         fleet.ok(Command::Move(command));
     }
-    read::moves::latest(&fleet.store, account(1)).expect("readable").expect("begun").state
+    crate::transfers::moves::read::latest(&fleet.store, account(1)).expect("readable").expect("begun").state
 }
 
-pub(super) fn home(fleet: &Fleet) -> (String, u64) {
+pub fn home(fleet: &Fleet) -> (String, u64) {
     let known = read::account(&fleet.store, account(1)).expect("readable").expect("created");
     (known.cell.to_string(), known.epoch.0)
 }
 
-pub(super) fn record(fleet: &Fleet, name: &str) -> Cell {
+pub fn record(fleet: &Fleet, name: &str) -> Cell {
     read::cell(&fleet.store, &cell(name)).expect("readable").expect("stamped")
 }
 
-pub(super) fn copy_in(fleet: &Fleet, name: &str) -> Option<CopyState> {
+pub fn copy_in(fleet: &Fleet, name: &str) -> Option<CopyState> {
     read::moves::copy(&fleet.store, account(1), &cell(name)).expect("readable").map(|copy| copy.state)
 }
 

@@ -1,11 +1,15 @@
-//! `/v1/moves` and `/v1/accounts/{account}/move`: moves are recorded here and carried out by [`crate::reconcile::moves`].
+//! `/v1/moves` and `/v1/accounts/{account}/move`: moves are recorded here and carried out by [`super::controller`].
 
-use super::moving;
+use super::{command::MoveCommand, plan};
 use crate::{
+    cells::{
+        self,
+        api::{advance, record},
+    },
     context::Context,
     directory::{
         caller,
-        command::Refusal,
+        command::{Command, Refusal},
         read,
         record::moves::{CopyRecord, CopyState, MoveRecord, Phase, Purpose},
     },
@@ -15,15 +19,17 @@ use crate::{
         routes::{Call, Routes},
     },
     limits::MOVES_SHOWN,
-    reconcile,
 };
 use axum::{
     Json,
     extract::{Path, Query, State, rejection::QueryRejection},
+    response::IntoResponse as _,
 };
 use bulkhead_model::{
     AccountId, CellId,
-    api::control_plane::{AccountMove, BeginMove, KeptCopy, MoveProgress, MoveState, Moves, ProposedMove},
+    api::control_plane::{
+        AccountMove, BeginMove, Cell, CellState, KeptCopy, MoveProgress, MoveState, Moves, ProposedMove,
+    },
 };
 use bulkhead_moves::{Event, Presence, Step, call::Status};
 use futures::future::{join, join_all};
@@ -71,7 +77,7 @@ async fn begin(
 ) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
     if wanted.dry_run {
-        let (plan, now) = (moving::plan(&api, id, wanted.to).await?, api.env.clock.wall());
+        let (plan, now) = (plan::plan(&api, id, wanted.to).await?, api.env.clock.wall());
         return Ok(Json(AccountMove {
             account_id: id,
             progress: Some(progress(&api, &plan.source, &plan.target)),
@@ -90,15 +96,12 @@ async fn begin(
     let running = read::moves::running(&api.directory.view().await?, id)?;
     let is_repeated = running.is_some_and(|running| wanted.to.as_ref().is_none_or(|to| *to == running.state.to));
     if !is_repeated {
-        moving::begin(&api, id, wanted.to).await?;
+        plan::begin(&api, id, wanted.to).await?;
     }
     show(State(api), Path(account)).await
 }
 
-pub(super) async fn show(
-    State(api): State<Context>,
-    Path(account): Path<String>,
-) -> Result<Json<AccountMove>, Failure> {
+pub async fn show(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
     let record = latest(&api, id).await?;
     Ok(Json(shown(&api, id, record).await))
@@ -106,7 +109,7 @@ pub(super) async fn show(
 
 async fn latest(api: &Context, id: AccountId) -> Result<MoveRecord, Failure> {
     let view = api.directory.view().await?;
-    let found = read::moves::latest(&view, id)?;
+    let found = super::read::latest(&view, id)?;
     if found.is_none() {
         read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     }
@@ -120,7 +123,7 @@ async fn cancel(State(api): State<Context>, Path(account): Path<String>) -> Resu
     let mut record = latest(&api, id).await?;
     if matches!(record.state.step, Step::Copying | Step::Fencing | Step::Resuming { gives_up: None }) {
         let event = Event::Retreat { gives_up: Some(format!("{} cancelled it", caller::name())) };
-        record = reconcile::moves::record(&api, id, record.state.epoch, event).await?.unwrap_or(record);
+        record = plan::record(&api, id, record.state.epoch, event).await?.unwrap_or(record);
     }
     match record.state.step {
         Step::Resuming { gives_up: Some(_) } | Step::Failed { .. } => Ok(Json(shown(&api, id, record).await)),
@@ -150,10 +153,10 @@ async fn undo(State(api): State<Context>, Path(account): Path<String>) -> Result
                     "no cell has a copy that follows account {id}; `bulkhead account move {id} --to CELL` copies it anew"
                 )
             }
-            _ => crate::domain::moves::is_moving(id, &record.state).replacen("it", &format!("account {id}"), 1),
+            _ => super::rules::is_moving(id, &record.state).replacen("it", &format!("account {id}"), 1),
         }));
     };
-    moving::begin(&api, id, Some(cell)).await?;
+    plan::begin(&api, id, Some(cell)).await?;
     show(State(api), Path(account)).await
 }
 
@@ -179,7 +182,7 @@ async fn release(
             "no cell keeps a copy of account {account}; `bulkhead account moves` lists all copies"
         )));
     }
-    super::copies::release(&api, account, &copies, force).await?;
+    super::plan::release::release(&api, account, &copies, force).await?;
     let released = |(cell, copy)| kept(account, cell, CopyRecord { state: CopyState::Unwanted, trouble: None, ..copy });
     Ok(Json(copies.into_iter().map(released).collect()))
 }
@@ -187,7 +190,7 @@ async fn release(
 async fn list(State(api): State<Context>) -> Result<Json<Moves>, Failure> {
     let view = api.directory.view().await?;
     let (running, mut ended, copies) =
-        (read::moves::all_running(&view)?, read::moves::all_ended(&view)?, read::moves::all_copies(&view)?);
+        (super::read::all_running(&view)?, super::read::all_ended(&view)?, read::moves::all_copies(&view)?);
     drop(view);
     ended.sort_by_key(|(_, record)| std::cmp::Reverse(record.since));
     let all = running.into_iter().chain(ended.into_iter().take(MOVES_SHOWN));
@@ -203,7 +206,7 @@ async fn list(State(api): State<Context>) -> Result<Json<Moves>, Failure> {
 }
 
 async fn proposals(State(api): State<Context>) -> Result<Json<Vec<ProposedMove>>, Failure> {
-    Ok(Json(moving::proposals(&api).await?))
+    Ok(Json(plan::proposals(&api).await?))
 }
 
 fn kept(account_id: AccountId, cell: CellId, copy: CopyRecord) -> KeptCopy {
@@ -217,7 +220,7 @@ async fn shown(api: &Context, account_id: AccountId, record: MoveRecord) -> Acco
     let (mut why, mut pause_ms, mut counted) = (trouble, None, None);
     let shown = match state.step {
         Step::Copying => {
-            match join(moving::status(api, &state.from, account_id), moving::status(api, &state.to, account_id)).await {
+            match join(plan::status(api, &state.from, account_id), plan::status(api, &state.to, account_id)).await {
                 (Ok(source), Ok(target)) => counted = Some(progress(api, &source, &target)),
                 (Err(silent), _) | (_, Err(silent)) => why = why.or(Some(silent)),
             }
@@ -266,4 +269,16 @@ fn progress(api: &Context, source: &Status, target: &Status) -> MoveProgress {
         lag: target.read_to.filter(|_| is_copy).map_or(0, |next| source.feed_end.saturating_sub(next)),
         seconds_left: source.bytes.saturating_sub(bytes_copied).div_ceil(api.moves.bytes_per_second),
     }
+}
+
+/// A cell with accounts is closed until they have left it.
+pub async fn drain(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
+    let id: CellId = extract::id(&cell)?;
+    if record(&api, &id).await?.accounts == 0 {
+        return advance(api, cell, CellState::Draining, "drained: it takes no accounts any more").await;
+    }
+    api.relies_on_directory().await?;
+    api.directory.propose(Command::Move(MoveCommand::BeginDrain { cell: id })).await?;
+    api.wake.notify_waiters();
+    cells::api::show(State(api), Path(cell)).await
 }

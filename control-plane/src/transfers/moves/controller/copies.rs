@@ -2,20 +2,19 @@
 //!
 //! A copy is deleted only with a proof from [`super::discards`].
 
-use super::{
-    discards::Prover,
-    moves::{pace, propose},
-};
+use super::discards::Prover;
 use crate::{
     cell_client::CellError,
     context::Context,
     directory::{
-        DirectoryError,
-        command::moves::MoveCommand,
-        read,
+        DirectoryError, read,
         record::moves::{CopyRecord, CopyState},
     },
     limits::{COPY_FOLLOW_EVERY, COPY_RETRY_PAUSE, TROUBLE_AFTER},
+    transfers::moves::{
+        command::MoveCommand,
+        plan::{pace, propose},
+    },
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::{

@@ -1,29 +1,37 @@
 //! Chooses the cell that an account moves to, and checks both cells before the directory reserves room.
 
+pub mod release;
+
+use super::{
+    command::MoveCommand,
+    rules::{self, Target},
+};
 use crate::{
     context::Context,
     directory::{
         DirectoryError,
-        command::{Command, Refusal, moves::MoveCommand},
+        command::{Command, Refusal},
         read,
         record::{
             Account, Cell,
-            moves::{CopyState, Phase},
+            moves::{CopyState, MoveRecord, Phase},
         },
         rules::{cell, load::Load},
     },
-    domain::moves::{self, Target},
     http::error::Failure,
     limits::LEFT_OUT_MAX,
     placement::{self, plan::cells, rules::headroom},
 };
 use bulkhead_model::{
-    AccountId, CellId,
+    AccountId, CellId, Epoch,
     api::control_plane::{Figures, ProposedMove},
 };
-use bulkhead_moves::call::{Call, Status};
+use bulkhead_moves::{
+    Event, Move, Pace, Step,
+    call::{Call, Status},
+};
 use bulkhead_replica::{Reader, StoreError};
-use futures::future::join_all;
+use futures::{FutureExt as _, StreamExt as _, future::join_all};
 
 /// A move that can begin.
 pub struct Plan {
@@ -74,7 +82,7 @@ fn standby_regions(api: &Context, view: &dyn Reader, id: AccountId) -> Result<Ve
 }
 
 /// The same among the cells of some regions.
-pub(super) async fn plan_in(
+pub async fn plan_in(
     api: &Context,
     id: AccountId,
     to: Option<CellId>,
@@ -87,12 +95,12 @@ pub(super) async fn plan_in(
     if let Some(to) = to.as_ref().filter(|to| known.iter().all(|(cell, _)| cell != *to)) {
         return Err(Refusal::NoSuchCell(to.clone()).into());
     }
-    let running = read::moves::running(&view, id)?.map(|record| moves::is_moving(id, &record.state));
-    if let Some(why) = running.or_else(|| moves::cannot_move(&account)) {
+    let running = read::moves::running(&view, id)?.map(|record| rules::is_moving(id, &record.state));
+    if let Some(why) = running.or_else(|| rules::cannot_move(&account)) {
         return Err(refused(why));
     }
     let source = status(api, &account.cell, id).await.map_err(refused)?;
-    let room = moves::room(&account, holds(&source));
+    let room = rules::room(&account, holds(&source));
     let is_asked = |cell: &CellId| to.as_ref().map_or(*cell != account.cell, |to| to == cell);
     let (mut open, mut left_out) = (Vec::new(), Vec::new());
     let wanted = known.iter().filter(|(_, record)| is_wanted(record.region(api.provisioner.region())));
@@ -169,12 +177,12 @@ fn follows(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool,
 }
 
 /// An account in a cell, or why the cell does not say.
-pub(super) async fn status(api: &Context, cell: &CellId, account: AccountId) -> Result<Status, String> {
+pub async fn status(api: &Context, cell: &CellId, account: AccountId) -> Result<Status, String> {
     let link = api.cells.link(cell, account).await.map_err(|error| error.to_string())?;
     link.ok_or_else(|| format!("cell {cell} is out of service"))?.status().await.map_err(|failure| failure.to_string())
 }
 
-pub(super) fn holds(status: &Status) -> Figures {
+pub fn holds(status: &Status) -> Figures {
     Figures { bytes: status.bytes, objects: status.objects, ..Figures::default() }
 }
 
@@ -201,15 +209,15 @@ pub async fn proposals(api: &Context) -> Result<Vec<ProposedMove>, DirectoryErro
             let (id, holds) =
                 (large.account, Figures { bytes: large.bytes, objects: large.objects, ..Figures::default() });
             let Some(account) = read::account(&view, id)?.filter(|account| account.cell == source.0) else { continue };
-            if read::moves::running(&view, id)?.is_some() || moves::cannot_move(&account).is_some() {
+            if read::moves::running(&view, id)?.is_some() || rules::cannot_move(&account).is_some() {
                 continue;
             }
             let apart = standby_regions(api, &view, id)?;
             for target in
                 known.iter().filter(|(_, of)| !apart.iter().any(|region| region == of.region(api.provisioner.region())))
             {
-                if let Some(why) = moves::relieves(holds, &load(source), &load(target))
-                    && refuses(api, &view, (id, &account, moves::room(&account, holds)), (&target.0, &target.1))?
+                if let Some(why) = rules::relieves(holds, &load(source), &load(target))
+                    && refuses(api, &view, (id, &account, rules::room(&account, holds)), (&target.0, &target.1))?
                         .is_none()
                 {
                     proposed.push(ProposedMove { account_id: id, from: source.0.clone(), to: target.0.clone(), why });
@@ -219,4 +227,43 @@ pub async fn proposals(api: &Context) -> Result<Vec<ProposedMove>, DirectoryErro
         }
     }
     Ok(proposed)
+}
+
+/// Records an event of an account's move, and returns the move as it is then.
+///
+/// # Errors
+/// When the directory does not confirm.
+pub async fn record(
+    api: &Context,
+    account: AccountId,
+    seen: Epoch,
+    event: Event,
+) -> Result<Option<MoveRecord>, DirectoryError> {
+    propose(api, MoveCommand::AdvanceMove { account, seen, event, keep_seconds: api.moves.keep().as_secs() }).await?;
+    Ok(super::read::latest(&api.directory.view().await?, account)?)
+}
+
+pub fn pace(api: &Context) -> Pace {
+    Pace { clock: api.env.clock.clone(), bytes_per_second: api.moves.bytes_per_second }
+}
+
+/// Proposes a command of the control plane's own.
+pub async fn propose(api: &Context, command: MoveCommand) -> Result<(), DirectoryError> {
+    api.directory.propose(Command::Move(command)).await.map(drop)
+}
+
+/// Logs and counts the end of a move.
+pub fn tell(account: AccountId, Move { from, to, step, .. }: &Move) {
+    let result = match step {
+        Step::Done { pause_ms } => {
+            tracing::info!(%account, %from, %to, pause_ms, "an account has moved");
+            "done"
+        }
+        Step::Failed { why } => {
+            tracing::warn!(%account, %from, %to, why, "a move was given up");
+            "failed"
+        }
+        Step::Copying | Step::Fencing | Step::Switched { .. } | Step::Resuming { .. } => return,
+    };
+    metrics::counter!("bulkhead_moves_total", "result" => result).increment(1);
 }

@@ -2,12 +2,12 @@
 //!
 //! A missing record proves nothing. The copy then stays, and its record says why.
 
-use super::moves::pace;
 use crate::{
     cell_client::CellError,
     context::Context,
     directory::{DirectoryError, read, record::moves::CopyState},
     recovery,
+    transfers::moves::plan::pace,
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
@@ -40,7 +40,7 @@ fn elsewhere(view: &dyn Reader, account: AccountId) -> Result<Elsewhere, StoreEr
 }
 
 /// The reason for keeping a copy of an account that no cell serves.
-pub(super) fn last_copy(account: AccountId, cell: &CellId) -> Failure {
+pub fn last_copy(account: AccountId, cell: &CellId) -> Failure {
     Failure::Transient(format!(
         "no cell serves the account and it was not deleted, so this copy stays; `bulkhead account failover {account} --to {cell}` \
          serves it, and `bulkhead account moves release {account} --force` deletes it"
@@ -75,7 +75,7 @@ async fn check_not_ahead(copy: &Link, read_to: Option<u64>, home: &Link, lost: &
 }
 
 /// Works towards the proof for one copy.
-pub(super) struct Prover<'a> {
+pub struct Prover<'a> {
     api: &'a Context,
     /// Bounds the accounts that are being read at the same time.
     inspections: &'a Semaphore,

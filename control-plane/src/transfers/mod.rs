@@ -1,0 +1,3 @@
+//! Everything that carries an account's data out of its cell.
+
+pub mod moves;

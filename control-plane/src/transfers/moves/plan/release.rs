@@ -1,0 +1,71 @@
+//! Gives up copies of an account.
+
+use crate::{
+    accounts::plan::locks,
+    context::Context,
+    directory::{
+        command::Command,
+        read,
+        record::moves::{CopyRecord, CopyState},
+    },
+    http::error::Failure,
+    transfers::moves::command::MoveCommand,
+};
+use bulkhead_model::{AccountId, CellId};
+use bulkhead_moves::{
+    Presence,
+    discard::{self, DiscardProof},
+};
+
+/// Marks copies as unwanted, so that they are deleted after the account has been read in its cell. With `force` they are deleted now.
+pub async fn release(
+    api: &Context,
+    account: AccountId,
+    copies: &[(CellId, CopyRecord)],
+    force: bool,
+) -> Result<(), Failure> {
+    api.relies_on_directory().await?;
+    let home = read::account(&api.directory.view().await?, account)?.map(|known| known.cell);
+    let is_last = match &home {
+        Some(home) => !is_served(api, home, account).await,
+        None => true,
+    };
+    if is_last && !force {
+        return Err(Failure::conflict(format!(
+            "no cell serves account {account} now, so a copy may be all that is left of it; `bulkhead account failover {account}` serves the copy, \
+             and --force deletes it"
+        )));
+    }
+    for (cell, _) in copies {
+        if is_last && api.cells.addresses(cell)?.is_some() {
+            locks::check(api, cell, account).await?;
+        }
+    }
+    for (cell, copy) in copies {
+        let (state, began) = (CopyState::Unwanted, copy.began);
+        let note = MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble: None };
+        api.directory.propose(Command::Move(note)).await?;
+        if force {
+            delete(api, account, cell).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes an unwanted copy in its cell, unless a move or a failover has taken it over. The reconciler then removes its record.
+async fn delete(api: &Context, account: AccountId, cell: &CellId) -> Result<(), Failure> {
+    let record = read::moves::copy(&api.directory.view().await?, account, cell)?;
+    let record = record.filter(|record| record.state == CopyState::Unwanted);
+    let Some((record, link)) = record.zip(api.cells.link(cell, account).await?) else { return Ok(()) };
+    let deleted = match record.standby {
+        Some(_) => discard::forget(&link, DiscardProof::Released).await,
+        None => discard::up_to(&link, record.began, DiscardProof::Released).await,
+    };
+    deleted.map_err(|why| Failure::unknown(format!("the deletion of the copy is not confirmed: {why}; try again")))?;
+    tracing::warn!(%account, %cell, "a copy of an account was deleted without verification, as an administrator asked");
+    Ok(())
+}
+
+pub async fn is_served(api: &Context, cell: &CellId, account: AccountId) -> bool {
+    super::status(api, cell, account).await.is_ok_and(|status| matches!(status.presence, Presence::Serving { .. }))
+}
