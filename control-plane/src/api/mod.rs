@@ -4,7 +4,6 @@
 
 pub(crate) mod backups;
 mod certificates;
-mod copies;
 mod damage;
 mod enrolment;
 mod gauges;
@@ -12,13 +11,10 @@ mod health;
 pub(crate) mod hosts;
 mod recovery;
 pub(crate) mod restoring;
-mod revival;
 pub mod servers;
 pub(crate) mod slo;
-pub mod standbys;
 mod status;
 mod targets;
-pub mod unsent;
 mod usage;
 pub mod write_off;
 

@@ -88,8 +88,8 @@ async fn look(api: &Context, cell: CellId, record: &record::Cell) -> Result<AtSt
     let nodes = record.nodes.iter().chain(joining).filter(|_| cell::may_be_written_off(&record.state));
     let alive = join_all(nodes.map(|node| why_alive(api, &cell, node))).await;
     let not_lost = alive.into_iter().flatten().next().map(|why| format!("cell {cell} is not lost: {why}"));
-    let not_lost = not_lost.or(super::standbys::could_fail_over(&api.directory.view().await?, &cell)?);
-    let copies = super::copies::at_stake(&api.directory.view().await?, &cell)?;
+    let not_lost = not_lost.or(crate::transfers::standbys::api::could_fail_over(&api.directory.view().await?, &cell)?);
+    let copies = crate::transfers::standbys::api::copies::at_stake(&api.directory.view().await?, &cell)?;
     // A copy whose cell is down too must not block the write-off. It can still be served afterwards.
     let usable = copies.iter().find(|copy| copy.follows && api.watch.outage(&copy.cell).is_none());
     let not_lost = not_lost.or(usable.filter(|_| cell::may_be_written_off(&record.state)).map(|copy| {

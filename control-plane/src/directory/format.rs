@@ -10,12 +10,15 @@ use super::{
         generation::Generation,
         gone::{StoredTombstone, WrittenOff},
         hosts::{HostRecord, Invitation, RemovedHost},
-        moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
+        moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
     },
 };
-use crate::{accounts::record::Deletion, domain::slo::Probed, settings::record::SettingRecord};
+use crate::{
+    accounts::record::Deletion, domain::slo::Probed, settings::record::SettingRecord,
+    transfers::standbys::record::UnsentPage,
+};
 use bulkhead_model::api::control_plane::{AccountState, CellState};
 pub use bulkhead_replica::record::{Record, decode, encode};
 use bulkhead_replica::{later_fields, records};

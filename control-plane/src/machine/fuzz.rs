@@ -13,12 +13,13 @@ use crate::{
             generation::Generation,
             gone::WrittenOff,
             hosts::{HostRecord, Invitation, RemovedHost},
-            moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
+            moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
             rollout::{BuildRollout, Proofs},
             setting::SettingsVersion,
         },
     },
     settings::record::SettingRecord,
+    transfers::standbys::record::UnsentPage,
 };
 
 macro_rules! try_each {

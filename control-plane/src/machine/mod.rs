@@ -12,9 +12,6 @@ pub(crate) mod hosts_tests;
 mod recovery;
 #[cfg(test)]
 mod recovery_tests;
-mod standbys;
-#[cfg(test)]
-mod standbys_tests;
 mod write_off;
 
 #[cfg(test)]
@@ -41,7 +38,7 @@ use crate::{
     },
     placement::{self, apply::reserving},
     rollouts,
-    transfers::moves,
+    transfers::{moves, standbys},
 };
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
 
@@ -146,7 +143,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::RestoreAccount { account } => deletions::restore(set, account),
         Command::PurgeDeletedAccount { account } => deletions::purge(set, account),
         Command::Move(command) => moves::apply::run(set, command),
-        Command::Standby(command) => standbys::run(set, command),
+        Command::Standby(command) => standbys::apply::run(set, command),
         Command::Backup(command) => backups::run(set, *command),
         Command::Disaster(command) => disaster(set, command),
         Command::Host(command) => hosts::run(set, command),

@@ -6,15 +6,11 @@
 pub mod backup_target;
 pub mod backups;
 pub mod damage;
-pub mod deposed;
-pub(crate) mod failover_names;
-pub mod failovers;
 pub mod health;
 pub mod hosts;
 pub mod probes;
 pub mod replicas;
 mod restores;
-pub mod standbys;
 pub mod write_off;
 #[cfg(test)]
 mod write_off_tests;

@@ -3,7 +3,7 @@
 //! An account is restored as a copy, which nobody sees. Only when its digests are those of the backup does the cell serve it, and the directory take it over.
 //! Until the cell serves the account, the restore can be cancelled.
 
-use super::{backup_target, backups::propose, standbys};
+use super::{backup_target, backups::propose};
 use crate::{
     backups::{
         Archive, BackupError, Chain, Summary,
@@ -15,7 +15,6 @@ use crate::{
             Command, RecoveryStep,
             backups::BackupCommand,
             recovery::{AdoptedBucket, adopted},
-            standbys::StandbyCommand,
         },
         read,
         record::backups::RestoreRecord,
@@ -25,7 +24,10 @@ use crate::{
         RECONCILE_INTERVAL,
         backups::{ACCOUNTS_PER_COMMAND, PROGRESS_EVERY, RESTORE_RETRY_PAUSE},
     },
-    transfers::moves::plan::pace,
+    transfers::{
+        moves::plan::pace,
+        standbys::{self, command::StandbyCommand},
+    },
 };
 use bulkhead_model::{
     AccountId, Epoch,
@@ -313,7 +315,7 @@ async fn adopt(
     let mut regions = last.map(|last| last.regions.clone()).unwrap_or_default();
     let here = api.directory.local_cell(&link.cell)?.map(|cell| cell.region(api.provisioner.region()).to_owned());
     regions.extend(here.filter(|here| !regions.contains(here)));
-    standbys::propose(api, StandbyCommand::SetRegions { account, regions }).await?;
+    standbys::controller::propose(api, StandbyCommand::SetRegions { account, regions }).await?;
     let (view, status) = (api.directory.view().await?, link.status().await?);
     (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
     let names = last.and_then(|last| last.point.as_ref()).into_iter().flat_map(|point| point.proof.buckets.keys());

@@ -2,10 +2,11 @@
 
 use super::*;
 use crate::{
-    directory::command::{CreateAccount, DisasterCommand, standbys::StandbyCommand},
+    directory::command::{CreateAccount, DisasterCommand},
     limits::standbys::EPOCHS_SKIPPED_ON_HOLD,
     machine::tests::{Fleet, account, cell, key},
     recovery::compare::tests::held,
+    transfers::standbys::command::StandbyCommand,
 };
 use bulkhead_model::{
     FleetId,

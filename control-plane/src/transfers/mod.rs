@@ -1,3 +1,4 @@
 //! Everything that carries an account's data out of its cell.
 
 pub mod moves;
+pub mod standbys;

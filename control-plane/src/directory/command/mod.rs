@@ -6,7 +6,10 @@ pub use disaster::DisasterCommand;
 
 use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11, V12};
 use super::record::{Answered, Certified};
-use crate::{rollouts, transfers::moves};
+use crate::{
+    rollouts,
+    transfers::{moves, standbys},
+};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
     api::control_plane::{
@@ -25,7 +28,6 @@ pub mod hosts;
 pub mod outcome;
 pub mod probes;
 pub mod recovery;
-pub mod standbys;
 
 pub use outcome::{Done, Outcome, Refusal};
 pub use recovery::RecoveryStep;
@@ -341,7 +343,7 @@ pub enum Command {
     Host(hosts::HostCommand),
     Rollout(rollouts::command::RolloutCommand),
     // From here on: version 11.
-    Standby(standbys::StandbyCommand),
+    Standby(standbys::command::StandbyCommand),
     Backup(Box<backups::BackupCommand>),
     // From here on: version 12.
     Disaster(DisasterCommand),
@@ -444,7 +446,7 @@ impl Command {
             Self::NoteChange { .. } | Self::RevokeFirstToken { .. } | Self::NoteProbes { .. } => V8,
             Self::Move(_) => V9,
             Self::Host(_) | Self::Rollout(_) => V10,
-            Self::Standby(standbys::StandbyCommand::FailOverToCopy { .. }) => super::format::V12,
+            Self::Standby(standbys::command::StandbyCommand::FailOverToCopy { .. }) => super::format::V12,
             Self::Standby(_) | Self::Backup(_) => V11,
             Self::Disaster(_) => V12,
         }

@@ -3,7 +3,7 @@
 use super::{get, text_id, within};
 use crate::directory::{
     keys,
-    record::moves::{CopyRecord, Drain, FailoverRecord, MoveRecord, UnsentPage},
+    record::moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_replica::{Reader, StoreError};
@@ -36,22 +36,9 @@ pub fn all_copies(view: &dyn Reader) -> Result<Vec<(CopyId, CopyRecord)>, StoreE
     })
 }
 
-pub fn failover(view: &dyn Reader, account: AccountId, from: &CellId) -> Result<Option<FailoverRecord>, StoreError> {
-    get(view, keys::META, &keys::failover(account, from))
-}
-
 /// The last failover of an account from each cell.
 pub fn failovers(view: &dyn Reader, account: AccountId) -> Result<Vec<(CellId, FailoverRecord)>, StoreError> {
     within(view, &format!("{}{account}/", keys::FAILOVERS), |rest| text_id("a failover", rest))
-}
-
-pub fn unsent(
-    view: &dyn Reader,
-    account: AccountId,
-    from: &CellId,
-    page: u32,
-) -> Result<Option<UnsentPage>, StoreError> {
-    get(view, keys::META, &keys::unsent(account, from, page))
 }
 
 pub fn drain(view: &dyn Reader, cell: &CellId) -> Result<Option<Drain>, StoreError> {

@@ -2,7 +2,7 @@
 
 use bulkhead_model::{
     CellId, Epoch, Timestamp,
-    api::control_plane::{Figures, InSync, UnsentChange},
+    api::control_plane::{Figures, InSync},
 };
 use bulkhead_moves::Move;
 use serde::{Deserialize, Serialize};
@@ -92,14 +92,11 @@ pub struct FailoverRecord {
     pub in_sync: Option<InSync>,
     /// How far the standby was, once it serves.
     pub position: Option<Vec<u8>>,
-    /// Stored [`UnsentPage`]s.
+    /// Stored [`crate::transfers::standbys::record::UnsentPage`]s.
     pub pages: u32,
     /// Once they are listed: the number of unsent changes, and why the list is not complete.
     pub unsent: Option<(u64, Option<String>)>,
 }
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnsentPage(pub Vec<UnsentChange>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyState {

@@ -1,12 +1,15 @@
 //! Golden bytes of the formats that version 11 added.
 
 use super::{Lines, cell};
-use crate::directory::{
-    command::{Command, Envelope, Outcome, Refusal, backups::BackupCommand, standbys::StandbyCommand},
-    record::{
-        backups::{BackupPlan, BackupRecord, RestoreRecord},
-        moves::{CopyRecord, FailoverRecord, MoveRecord, Phase, Purpose, UnsentPage},
+use crate::{
+    directory::{
+        command::{Command, Envelope, Outcome, Refusal, backups::BackupCommand},
+        record::{
+            backups::{BackupPlan, BackupRecord, RestoreRecord},
+            moves::{CopyRecord, FailoverRecord, MoveRecord, Phase, Purpose},
+        },
     },
+    transfers::standbys::{command::StandbyCommand, record::UnsentPage},
 };
 use bulkhead_model::{
     AccountId, Epoch, Timestamp,

@@ -1,7 +1,10 @@
 //! Golden bytes of the failover to a copy, which version 12 added.
 
 use super::{Lines, cell};
-use crate::directory::command::{Command, Envelope, standbys::StandbyCommand};
+use crate::{
+    directory::command::{Command, Envelope},
+    transfers::standbys::command::StandbyCommand,
+};
 use bulkhead_model::{AccountId, Timestamp};
 
 #[test]

@@ -20,7 +20,7 @@ use crate::{
         record::moves::{MoveRecord, Phase, Purpose},
     },
     limits::{MOVE_CHANGE_LOOK, MOVE_RETRY_PAUSE, RECONCILE_INTERVAL, TROUBLE_AFTER},
-    reconcile::{failovers, standbys},
+    transfers::standbys::{self, controller::failovers},
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{Event, Move, Mover, Step, call::Failure};
@@ -61,7 +61,9 @@ async fn work(api: &Context) -> Result<(), DirectoryError> {
                 let ended = match &work {
                     Work::Move(account) => drive(api, *account).boxed().await,
                     Work::Copy(account, cell) => copies::keep(api, (*account, cell), inspections).boxed().await,
-                    Work::Standby(account, cell) => standbys::keep(api, (*account, cell), inspections).boxed().await,
+                    Work::Standby(account, cell) => {
+                        standbys::controller::keep(api, (*account, cell), inspections).boxed().await
+                    }
                     Work::Failover(account) => failovers::finish(api, *account).boxed().await,
                     Work::Drain(cell) => drains::drain(api, cell).boxed().await,
                     Work::Upkeep => drains::upkeep(api).boxed().await,

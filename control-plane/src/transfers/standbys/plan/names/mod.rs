@@ -89,12 +89,7 @@ fn adoption(view: &dyn Reader, cell: &CellId, held: &Holdings) -> Result<(Vec<Re
 }
 
 /// Frees the bucket names and access keys that never reached the standby.
-pub(super) async fn release(
-    api: &Context,
-    target: &Link,
-    held: Holdings,
-    record: &MoveRecord,
-) -> Result<(), CellError> {
+pub async fn release(api: &Context, target: &Link, held: Holdings, record: &MoveRecord) -> Result<(), CellError> {
     let account = target.account;
     let (keys, names) = lacking(api, account, &held, record).await?;
     for key in keys {
@@ -141,5 +136,4 @@ async fn lacking(
 }
 
 #[cfg(test)]
-#[path = "failover_names_tests.rs"]
 mod tests;

@@ -10,7 +10,7 @@ use crate::{
         routes::{Call, Routes},
     },
     limits::standbys::ABANDONED_MAX,
-    reconcile::deposed::Known,
+    transfers::standbys::plan::LastFailover,
 };
 use axum::{
     Json,
@@ -101,7 +101,7 @@ async fn abandon(State(api): State<Context>, Path(account): Path<String>) -> Res
     let Presence::Fenced { epoch } = old.status().await.map_err(failed)?.presence else {
         return Err(Failure::conflict(format!("cell {cell} is not fenced; try again in a minute")));
     };
-    let known = Known::read(&api.directory.view().await?, account, &cell, epoch)?;
+    let known = LastFailover::read(&api.directory.view().await?, account, &cell, epoch)?;
     let mut pass = known.rescue(&old, &home);
     while let Some(lacking) = pass.lacking().await.map_err(failed)? {
         if let Some(locked) = lacking.iter().find(|one| one.is_locked) {

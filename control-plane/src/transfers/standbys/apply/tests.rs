@@ -1,13 +1,16 @@
 //! Tests of standbys and failovers in the directory.
 
-use super::tests::{Fleet, account, cell};
 use crate::{
     directory::{
-        command::{Command, Outcome, standbys::StandbyCommand},
+        command::{Command, Outcome},
         read,
         record::moves::{CopyState, Phase},
     },
-    transfers::moves::apply::tests::{FINISH, advance, begin, copy_in, fleet, home, record},
+    machine::tests::{Fleet, account, cell},
+    transfers::{
+        moves::apply::tests::{FINISH, advance, begin, copy_in, fleet, home, record},
+        standbys::command::StandbyCommand,
+    },
 };
 use bulkhead_model::{Epoch, api::control_plane::Figures};
 use bulkhead_moves::Event;
@@ -121,6 +124,8 @@ fn after_a_failover_to_a_stale_copy_the_unsent_changes_are_unknown() {
     }
     assert!(fail_over_to_copy(&mut fleet, "c1", false).is_err(), "it has stopped following");
     fail_over_to_copy(&mut fleet, "c1", true).expect("it is complete");
-    let failover = read::moves::failover(&fleet.store, account(1), &cell("c3")).expect("readable").expect("recorded");
+    let failover = crate::transfers::standbys::read::failover(&fleet.store, account(1), &cell("c3"))
+        .expect("readable")
+        .expect("recorded");
     assert!(matches!(failover.unsent, Some((0, Some(_)))), "{failover:?}");
 }

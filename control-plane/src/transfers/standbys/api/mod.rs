@@ -1,10 +1,14 @@
 //! `/v1/standbys` and failovers: recorded here, and carried out by [`crate::transfers::moves::controller`].
 
-use super::{copies, revival};
+pub mod copies;
+mod revival;
+pub mod unsent;
+
+use super::command::StandbyCommand;
 use crate::{
     context::Context,
     directory::{
-        command::{Command, Refusal, standbys::StandbyCommand},
+        command::{Command, Refusal},
         read,
         record::{
             Account,
@@ -319,7 +323,7 @@ async fn last_failover(
     let none =
         || Failure::not_found(format!("account {account_id} has had no failover that could leave changes behind"));
     let (from, record) = last.ok_or_else(none)?;
-    let changes = read::moves::unsent(&view, account_id, &from, page)?.map(|page| page.0).unwrap_or_default();
+    let changes = super::read::unsent(&view, account_id, &from, page)?.map(|page| page.0).unwrap_or_default();
     let (unsent, why) = record.unsent.map_or((None, None), |(count, why)| (Some(count), why));
     Ok(Json(Failover {
         account_id,
@@ -335,7 +339,7 @@ async fn last_failover(
 }
 
 /// Why a cell must not be written off yet: some of its accounts could be saved.
-pub(super) fn could_fail_over(view: &dyn Reader, cell: &CellId) -> Result<Option<String>, StoreError> {
+pub fn could_fail_over(view: &dyn Reader, cell: &CellId) -> Result<Option<String>, StoreError> {
     for ((account, _), copy) in read::moves::all_copies(view)? {
         if copy.phase() == Some(Phase::Following)
             && read::account(view, account)?.is_some_and(|known| known.cell == *cell)

@@ -3,13 +3,13 @@
 use crate::{
     context::Context,
     directory::{
-        command::{Command, Refusal, standbys::StandbyCommand},
+        command::{Command, Refusal},
         read,
         record::moves::CopyState,
         rules::cell,
     },
     http::error::Failure,
-    transfers::moves::plan::release::is_served,
+    transfers::{moves::plan::release::is_served, standbys::command::StandbyCommand},
 };
 use bulkhead_model::{
     AccountId, CellId,
@@ -97,7 +97,7 @@ pub(super) async fn fail_over(api: &Context, home: &CellId, Usable { link, is_st
 }
 
 /// The copies, in cells that are in service, of the accounts that are in `lost` or were written off with it.
-pub(super) fn at_stake(view: &dyn Reader, lost: &CellId) -> Result<Vec<CopyAtStake>, StoreError> {
+pub fn at_stake(view: &dyn Reader, lost: &CellId) -> Result<Vec<CopyAtStake>, StoreError> {
     let mut found = Vec::new();
     for ((account_id, cell), copy) in read::moves::all_copies(view)? {
         let home = match read::account(view, account_id)? {

@@ -6,61 +6,29 @@
 //!
 //! A copy may be deleted, and a fenced account may not. So the account stays fenced until every such version is safe.
 
-use super::standbys::propose;
+use super::propose;
 use crate::{
     context::Context,
     directory::{
-        DirectoryError,
-        command::standbys::StandbyCommand,
-        read,
+        DirectoryError, read,
         record::moves::{FailoverRecord, Phase},
     },
     limits::standbys::{RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
-    transfers::moves::plan::pace,
+    transfers::{
+        moves::plan::pace,
+        standbys::{command::StandbyCommand, plan::LastFailover},
+    },
 };
-use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{
     Link, Order, Presence,
     call::{Call, Failure, Terms, Unsent},
-    rescue::{Rescue, Search},
+    rescue::Rescue,
 };
-use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::fail_point::FailPoint;
 use bytes::Bytes;
 
 fn transient(error: impl ToString) -> Failure {
     Failure::Transient(error.to_string())
-}
-
-/// What the directory knows about the end of a cell's time with an account.
-pub struct Known {
-    record: Option<FailoverRecord>,
-    /// Whether the account still has everything that the standby had. A later failover or a restore from a backup may have lost more.
-    has_all_sent: bool,
-}
-
-impl Known {
-    /// `epoch` is the last one that the cell has served.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
-    pub fn read(view: &dyn Reader, account: AccountId, cell: &CellId, epoch: Epoch) -> Result<Self, StoreError> {
-        // A directory that was restored from an older copy may have the record of an earlier failover.
-        let record = read::moves::failover(view, account, cell)?.filter(|record| record.epoch >= epoch);
-        let last = read::moves::failovers(view, account)?.into_iter().map(|(_, record)| record.epoch).max();
-        let created = read::account(view, account)?.map(|known| known.created);
-        let is_continued =
-            |record: &FailoverRecord| last == Some(record.epoch) && created.is_some_and(|at| at <= record.at);
-        Ok(Self { has_all_sent: record.as_ref().is_some_and(is_continued), record })
-    }
-
-    /// A pass over the versions that changed after the standby's position, or over all versions if that position is unknown or says too little.
-    pub fn rescue<'l>(&self, deposed: &'l Link, home: &'l Link) -> Rescue<'l> {
-        let placed = self.record.as_ref().and_then(|record| Some((record.at, record.position.clone()?)));
-        let failed_over = placed.as_ref().map(|(at, _)| *at);
-        let feed = placed.filter(|_| self.has_all_sent).map(|(_, position)| Search::Feed(position.into()));
-        Rescue { deposed, home, search: Some(feed.unwrap_or(Search::ALL)), failed_over }
-    }
 }
 
 /// Fences the cell that has lost an account by a failover, keeps what it had not sent, and makes its account a copy. Returns the copy's phase.
@@ -76,7 +44,7 @@ pub(super) async fn depose(
         Err(failure) => return Ok(Err(failure)),
     };
     let view = api.directory.view().await?;
-    let known = Known::read(&view, old.account, &old.cell, epoch)?;
+    let known = LastFailover::read(&view, old.account, &old.cell, epoch)?;
     let is_purged = read::tombstones::purged(&view, old.account)?.is_some_and(|tombstone| tombstone.epoch >= epoch);
     drop(view);
     let deposed = async {

@@ -8,8 +8,10 @@ use crate::{
     directory::{caller, command::Command, read, rules::account::unique_email},
     http::error::Failure,
     limits::backups::EPOCHS_SKIPPED,
-    reconcile::failover_names,
-    transfers::moves::{command::MoveCommand, plan::release},
+    transfers::{
+        moves::{command::MoveCommand, plan::release},
+        standbys::plan::names,
+    },
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch,
@@ -99,7 +101,7 @@ async fn activate(api: &Context, link: &Link) -> Result<(), Failure> {
     }
     let claims = read::meta(&view)?.last_claim;
     drop(view);
-    let deleted = failover_names::deleted(api, held, began).await?;
+    let deleted = names::deleted(api, held, began).await?;
     link.call::<Status>(&deleted).await.map_err(failed)?;
     // The account may have moved on since this copy began.
     let epoch = Epoch(began.0 + EPOCHS_SKIPPED + 1);
@@ -109,7 +111,7 @@ async fn activate(api: &Context, link: &Link) -> Result<(), Failure> {
 async fn adopt(api: &Context, link: &Link) -> Result<(), Failure> {
     let (account, cell) = (link.account, link.cell.clone());
     let held: Holdings = link.call(&Call::Holdings).await.map_err(|why| refused(account, why))?;
-    failover_names::adopt(api, &cell, &held).await?;
+    names::adopt(api, &cell, &held).await?;
     if read::account(&api.directory.view().await?, account)?.is_none() {
         return Err(refused(account, format!("another account has its email address {} now", held.account.email)));
     }

@@ -1,13 +1,17 @@
 //! Standbys and failovers. A standby is a copy that follows for good, and a failover is a move that begins at its switch.
 
+#[cfg(test)]
+mod tests;
+
+use super::{command::StandbyCommand, record::UnsentPage};
 use crate::{
     directory::{
         change_set::ChangeSet,
-        command::{Done, Outcome, Refusal, standbys::StandbyCommand},
+        command::{Done, Outcome, Refusal},
         keys, read,
         record::{
             Account,
-            moves::{CopyRecord, CopyState, FailoverRecord, MoveRecord, Phase, Purpose, UnsentPage},
+            moves::{CopyRecord, CopyState, FailoverRecord, MoveRecord, Phase, Purpose},
         },
         rules::cell,
     },
@@ -146,7 +150,7 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
     let switchover = running.as_ref().filter(|record| record.purpose == purpose && record.state.to == to);
     // The unsent changes of a deposed cell are listed after it is fenced.
     let is_unfenced = copy.as_ref().is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
-        && read::moves::failover(set.view, id, &to)?.is_some_and(|earlier| earlier.unsent.is_none());
+        && super::read::failover(set.view, id, &to)?.is_some_and(|earlier| earlier.unsent.is_none());
     let is_usable = !is_unfenced && copy.as_ref().is_some_and(|copy| successor.accepts(copy));
     if !is_usable && switchover.is_none_or(|record| record.state.keeps.is_none()) {
         return refused(id, format!("cell {to} has no complete standby of it"));
@@ -177,7 +181,7 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
     }
     moves::apply::enter(set, (id, Some(account)), record, Duration::ZERO)?;
     set.put_copy(id, &to, None)?;
-    for page in 0..read::moves::failover(set.view, id, &from)?.map_or(0, |earlier| earlier.pages) {
+    for page in 0..super::read::failover(set.view, id, &from)?.map_or(0, |earlier| earlier.pages) {
         set.put_or_delete::<UnsentPage>(keys::unsent(id, &from, page), None);
     }
     let in_sync = copy.and_then(|copy| copy.standby?.in_sync);
@@ -194,7 +198,7 @@ fn note(
     (id, from, epoch): (AccountId, &CellId, Epoch),
     change: impl FnOnce(&mut ChangeSet<'_>, &mut FailoverRecord),
 ) -> Result<(), StoreError> {
-    let known = read::moves::failover(set.view, id, from)?;
+    let known = super::read::failover(set.view, id, from)?;
     if let Some(mut record) = known.filter(|record| record.epoch == epoch && record.unsent.is_none()) {
         change(set, &mut record);
         set.put_or_delete(keys::failover(id, from), Some(&record));

@@ -1,20 +1,21 @@
 //! Finishes a failover that the directory has decided.
 //!
-//! [`super::failover_names`] decides which buckets and keys the account has afterwards.
+//! [`crate::transfers::standbys::plan::names`] decides which buckets and keys the account has afterwards.
 
-use super::{failover_names, standbys::propose};
+use super::propose;
 use crate::{
     accounts::plan::deliver,
     cell_client::CellError,
     context::Context,
     directory::{
-        DirectoryError,
-        command::standbys::StandbyCommand,
-        read,
+        DirectoryError, read,
         record::moves::{MoveRecord, Purpose},
     },
     limits::{MOVE_RETRY_PAUSE, TROUBLE_AFTER},
-    transfers::moves::{self, command::MoveCommand},
+    transfers::{
+        moves::{self, command::MoveCommand},
+        standbys::{command::StandbyCommand, plan::names},
+    },
 };
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
@@ -67,7 +68,7 @@ async fn activate(api: &Context, target: &Link, record: &MoveRecord) -> Result<(
             // The record is from an old copy of the directory, and the recovery will end it.
             return Err(transient("its copy is newer than this failover").of(&target.cell));
         }
-        let drop = failover_names::deleted(api, target.call(&Call::Holdings).await?, began).await.map_err(transient)?;
+        let drop = names::deleted(api, target.call(&Call::Holdings).await?, began).await.map_err(transient)?;
         target.call::<Status>(&drop).await?;
         FailPoint::MoveStep.pass();
         status = target.activate_outdated(began, state.home().1, Terms { claims, ..Terms::default() }).await?;
@@ -76,10 +77,10 @@ async fn activate(api: &Context, target: &Link, record: &MoveRecord) -> Result<(
     if !matches!(status.presence, Presence::Serving { .. }) {
         return Err(transient(status.presence).of(&target.cell));
     }
-    failover_names::adopt(api, &target.cell, &target.call(&Call::Holdings).await?).await.map_err(transient)?;
+    names::adopt(api, &target.cell, &target.call(&Call::Holdings).await?).await.map_err(transient)?;
     // Suspension, quota, limits and disabled keys may have changed since they were copied.
     deliver::deliver(&api.directory, &api.cells, account, None).await.map_err(transient)?;
-    failover_names::release(api, target, target.call(&Call::Holdings).await?, record).await.map_err(transient)?;
+    names::release(api, target, target.call(&Call::Holdings).await?, record).await.map_err(transient)?;
     let (from, epoch, position) = (state.from.clone(), state.epoch, status.position.to_vec());
     propose(api, StandbyCommand::NoteFailover { account, from, epoch, position }).await.map_err(transient)
 }

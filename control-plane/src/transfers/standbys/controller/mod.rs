@@ -1,12 +1,15 @@
 //! Looks after a standby: copies the account, has the copy follow it, and compares the two every minute.
 
-use super::deposed;
+pub mod deposed;
+pub mod failovers;
+
+use super::command::StandbyCommand;
 use crate::{
     cell_client::CellError,
     context::Context,
     directory::{
         DirectoryError,
-        command::{Command, standbys::StandbyCommand},
+        command::Command,
         read,
         record::moves::{CopyRecord, CopyState, Phase},
     },
@@ -31,7 +34,7 @@ use bulkhead_service::fail_point::FailPoint;
 use std::time::Duration;
 use tokio::{sync::Semaphore, time::Instant};
 
-pub(super) async fn propose(api: &Context, command: StandbyCommand) -> Result<(), DirectoryError> {
+pub async fn propose(api: &Context, command: StandbyCommand) -> Result<(), DirectoryError> {
     let is_step = !matches!(&command, StandbyCommand::NoteStandby { seen: (_, phase), to, .. } if phase == to);
     api.directory.propose(Command::Standby(command)).await?;
     if is_step {

@@ -1,0 +1,9 @@
+//! Standbys in other regions, and failovers to them.
+
+pub mod api;
+pub mod apply;
+pub mod command;
+pub mod controller;
+mod plan;
+mod read;
+pub mod record;

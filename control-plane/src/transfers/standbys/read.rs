@@ -1,0 +1,19 @@
+//! Reads the records of failovers.
+
+use super::record::UnsentPage;
+use crate::directory::{keys, read::get, record::moves::FailoverRecord};
+use bulkhead_model::{AccountId, CellId};
+use bulkhead_replica::{Reader, StoreError};
+
+pub fn failover(view: &dyn Reader, account: AccountId, from: &CellId) -> Result<Option<FailoverRecord>, StoreError> {
+    get(view, keys::META, &keys::failover(account, from))
+}
+
+pub fn unsent(
+    view: &dyn Reader,
+    account: AccountId,
+    from: &CellId,
+    page: u32,
+) -> Result<Option<UnsentPage>, StoreError> {
+    get(view, keys::META, &keys::unsent(account, from, page))
+}
