@@ -6,7 +6,6 @@ pub mod access;
 pub mod accounts;
 pub mod api;
 pub mod authority;
-pub mod backups;
 pub mod bootstrap;
 pub mod buckets;
 pub mod cell_client;

@@ -2,15 +2,12 @@
 //!
 //! Translates between HTTP and the directory; decisions are in [`crate::domain`] and [`crate::machine`].
 
-pub(crate) mod backups;
 mod certificates;
-mod damage;
 mod enrolment;
 mod gauges;
 mod health;
 pub(crate) mod hosts;
 mod recovery;
-pub(crate) mod restoring;
 pub mod servers;
 pub(crate) mod slo;
 mod status;
@@ -43,7 +40,7 @@ use crate::{
     placement,
     routing::{self, api::dns},
     settings,
-    transfers::moves,
+    transfers::{backups::api::damage, moves},
 };
 use bulkhead_model::{
     AccountLimits, RoutingTable,

@@ -13,8 +13,8 @@ pub mod watch;
 use crate::{
     access::api::tokens,
     api::{
-        backups, hosts, of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines,
-        of_settings, of_the_fleet, servers,
+        hosts, of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines, of_settings,
+        of_the_fleet, servers,
     },
     cell_client::Cells,
     certification::Certifier,
@@ -30,7 +30,7 @@ use crate::{
     rewind, rollouts,
     routing::controller::Publisher,
     transfers::{
-        moves,
+        backups, moves,
         standbys::{self, api::unsent},
     },
 };
@@ -96,7 +96,7 @@ impl Context {
         let routes = rewind::api::routes(of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper))))));
         let routes =
             of_lost_cells(of_cells(hosts::routes(moves::api::routes(rollouts::api::routes(servers::routes(routes))))));
-        let routes = backups::routes(unsent::routes(standbys::api::routes(routes)));
+        let routes = backups::api::routes(unsent::routes(standbys::api::routes(routes)));
         let (router, calls) = of_machines(of_settings(of_auditors(of_the_fleet(routes)))).finish();
         let document = Arc::new(openapi::document(&calls));
         let calls = router

@@ -5,7 +5,7 @@ use super::{
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
-        backups::{BackupPlan, BackupRecord, RestoreRecord},
+        backups::{BackupPlan, RestoreRecord},
         fleet::{Fleet, Hold},
         generation::Generation,
         gone::{StoredTombstone, WrittenOff},
@@ -16,8 +16,10 @@ use super::{
     },
 };
 use crate::{
-    accounts::record::Deletion, domain::slo::Probed, settings::record::SettingRecord,
-    transfers::standbys::record::UnsentPage,
+    accounts::record::Deletion,
+    domain::slo::Probed,
+    settings::record::SettingRecord,
+    transfers::{backups::record::BackupRecord, standbys::record::UnsentPage},
 };
 use bulkhead_model::api::control_plane::{AccountState, CellState};
 pub use bulkhead_replica::record::{Record, decode, encode};

@@ -2,15 +2,15 @@
 
 use super::health::Found;
 use crate::{
-    backups::days,
     directory::{
         record::{
-            backups::{BackupPlan, BackupRecord},
+            backups::BackupPlan,
             moves::{CopyRecord, Phase},
         },
         rules::cell::time,
     },
     limits::standbys::IN_SYNC_OLD,
+    transfers::backups::{archive::days, record::BackupRecord},
 };
 use bulkhead_model::{
     AccountId, CellId, Timestamp,

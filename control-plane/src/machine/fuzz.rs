@@ -8,7 +8,7 @@ use crate::{
         record::{
             Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder,
             IdempotencyKey, Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
-            backups::{BackupPlan, BackupRecord, RestoreRecord},
+            backups::{BackupPlan, RestoreRecord},
             fleet::Fleet,
             generation::Generation,
             gone::WrittenOff,
@@ -19,7 +19,7 @@ use crate::{
         },
     },
     settings::record::SettingRecord,
-    transfers::standbys::record::UnsentPage,
+    transfers::{backups::record::BackupRecord, standbys::record::UnsentPage},
 };
 
 macro_rules! try_each {

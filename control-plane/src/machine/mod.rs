@@ -1,6 +1,5 @@
 //! The state machine: applies each command to the directory. Pure, and identical on every replica.
 
-mod backups;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 #[cfg(test)]
@@ -38,7 +37,7 @@ use crate::{
     },
     placement::{self, apply::reserving},
     rollouts,
-    transfers::{moves, standbys},
+    transfers::{backups, moves, standbys},
 };
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
 
@@ -144,7 +143,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::PurgeDeletedAccount { account } => deletions::purge(set, account),
         Command::Move(command) => moves::apply::run(set, command),
         Command::Standby(command) => standbys::apply::run(set, command),
-        Command::Backup(command) => backups::run(set, *command),
+        Command::Backup(command) => backups::apply::run(set, *command),
         Command::Disaster(command) => disaster(set, command),
         Command::Host(command) => hosts::run(set, command),
         Command::Rollout(command) => rollouts::apply::run(set, command),

@@ -19,7 +19,7 @@ use crate::{
     limits::{HEALTH_INTERVAL, OPERATIONS_CHECKED, PROBLEMS_MAX},
     placement::plan::headroom,
     recovery::schedule,
-    transfers::moves,
+    transfers::{backups, moves},
 };
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
@@ -142,7 +142,7 @@ fn of_protection(
     copies: &[(read::moves::CopyId, CopyRecord)],
     now: Timestamp,
 ) -> Result<(Vec<Found>, Coverage), StoreError> {
-    let (plan, backups, drains) = (read::backups::plan(view)?, read::backups::all(view)?, read::moves::drains(view)?);
+    let (plan, backups, drains) = (read::backups::plan(view)?, backups::read::all(view)?, read::moves::drains(view)?);
     let age = |oldest: Option<Timestamp>| oldest.map_or(0, |at| now.seconds().saturating_sub(at.seconds())) as f64;
     let in_sync = copies.iter().filter_map(|(_, copy)| Some(copy.standby?.in_sync?.at)).min();
     let backed_up = backups.iter().filter_map(|(_, record)| Some(record.backup.last.as_ref()?.at)).min();

@@ -3,14 +3,10 @@
 //! Level-triggered: each pass starts from what the directory says now, so work resumes after a crash at any point. Every step is idempotent, because steps
 //! with an unknown outcome are retried. A pass stops when the node loses leadership; for the next leader this is like a crash.
 
-pub mod backup_target;
-pub mod backups;
-pub mod damage;
 pub mod health;
 pub mod hosts;
 pub mod probes;
 pub mod replicas;
-mod restores;
 pub mod write_off;
 #[cfg(test)]
 mod write_off_tests;

@@ -5,13 +5,14 @@
 use super::census::Report;
 use crate::{
     directory::{
-        command::{Command, SetSetting, backups::BackupCommand},
+        command::{Command, SetSetting},
         read,
         record::backups::RestoreRecord,
         rules::cell,
     },
     limits::{NOTED_CELLS_MAX, backups::ACCOUNTS_PER_COMMAND},
     settings::{self, record::SettingRecord},
+    transfers::backups::{self, command::BackupCommand},
 };
 use bulkhead_model::{
     CellId, Timestamp,
@@ -83,7 +84,7 @@ pub fn restore(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
     }
     let mut accounts = Vec::new();
     for id in reports.values().flat_map(|report| &report.configuration.backed_up) {
-        let is_lacking = read::account(view, *id)?.is_some() && read::backups::backup(view, *id)?.is_none();
+        let is_lacking = read::account(view, *id)?.is_some() && backups::read::backup(view, *id)?.is_none();
         accounts.extend((is_lacking && (target.is_some() || plan.target.is_some())).then_some(*id));
     }
     backups.extend(
@@ -91,7 +92,7 @@ pub fn restore(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
     );
     // The target comes last, so that an interrupted recovery repeats the rest.
     backups.extend(target.map(BackupCommand::SetBackupTarget));
-    for (account, RestoreRecord { restore, .. }) in read::backups::all_restoring(view)? {
+    for (account, RestoreRecord { restore, .. }) in backups::read::all_restoring(view)? {
         // Repeating it would overwrite newer objects, or bring back an account that was deleted afterwards.
         let is_harmful = matches!(restore.what, Restored::Objects { .. }) || read::account(view, account)?.is_none();
         if is_harmful && restore.outcome.failed.is_none() {

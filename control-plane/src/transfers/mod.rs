@@ -1,4 +1,5 @@
 //! Everything that carries an account's data out of its cell.
 
+pub mod backups;
 pub mod moves;
 pub mod standbys;

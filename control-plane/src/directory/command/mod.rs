@@ -8,7 +8,7 @@ use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11, V12};
 use super::record::{Answered, Certified};
 use crate::{
     rollouts,
-    transfers::{moves, standbys},
+    transfers::{backups, moves, standbys},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
@@ -21,7 +21,6 @@ use probes::ProbeNote;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-pub mod backups;
 mod disaster;
 pub mod hold;
 pub mod hosts;
@@ -344,7 +343,7 @@ pub enum Command {
     Rollout(rollouts::command::RolloutCommand),
     // From here on: version 11.
     Standby(standbys::command::StandbyCommand),
-    Backup(Box<backups::BackupCommand>),
+    Backup(Box<backups::command::BackupCommand>),
     // From here on: version 12.
     Disaster(DisasterCommand),
 }

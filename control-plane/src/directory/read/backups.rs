@@ -1,9 +1,9 @@
 //! Typed reads of backups and restores, on any [`Reader`].
 
-use super::{get, text_id, within};
+use super::get;
 use crate::directory::{
     keys,
-    record::backups::{BackupPlan, BackupRecord, RestoreRecord},
+    record::backups::{BackupPlan, RestoreRecord},
 };
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_replica::{Reader, StoreError};
@@ -12,14 +12,6 @@ use bulkhead_replica::{Reader, StoreError};
 /// When the store cannot be read. The same holds for all reads below.
 pub fn plan(view: &dyn Reader) -> Result<BackupPlan, StoreError> {
     Ok(get(view, keys::META, keys::BACKUP_PLAN_KEY)?.unwrap_or_default())
-}
-
-pub fn backup(view: &dyn Reader, account: AccountId) -> Result<Option<BackupRecord>, StoreError> {
-    get(view, keys::META, &keys::of_account(keys::BACKUPS, account))
-}
-
-pub fn all(view: &dyn Reader) -> Result<Vec<(AccountId, BackupRecord)>, StoreError> {
-    within(view, keys::BACKUPS, |rest| text_id("a backup", rest))
 }
 
 /// The restore or drill of an account that is under way.
@@ -31,10 +23,6 @@ pub fn restoring(view: &dyn Reader, account: AccountId) -> Result<Option<Restore
 pub fn latest_restore(view: &dyn Reader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
     let ended = || get(view, keys::META, &keys::of_account(keys::ENDED_RESTORES, account));
     restoring(view, account)?.map_or_else(ended, |found| Ok(Some(found)))
-}
-
-pub fn all_restoring(view: &dyn Reader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
-    within(view, keys::RUNNING_RESTORES, |rest| text_id("a restore", rest))
 }
 
 /// Whether a restore or a drill has a copy of the account in this cell.

@@ -2,7 +2,7 @@
 
 use bulkhead_model::{
     CellId, Epoch, Timestamp,
-    api::control_plane::{AccountBackup, BackupRestore, BackupScope, BackupTarget},
+    api::control_plane::{BackupRestore, BackupScope, BackupTarget},
 };
 use serde::{Deserialize, Serialize};
 
@@ -19,13 +19,6 @@ pub struct BackupPlan {
     /// When the last drill ended or could not begin, and why it failed.
     pub last_drill: Option<(Timestamp, Option<String>)>,
     pub last_good_drill: Option<BackupRestore>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupRecord {
-    pub backup: AccountBackup,
-    /// No more backups are made. The record goes once the account's cell keeps no feed for them.
-    pub is_stopped: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,13 +3,16 @@
 use super::{Lines, cell};
 use crate::{
     directory::{
-        command::{Command, Envelope, Outcome, Refusal, backups::BackupCommand},
+        command::{Command, Envelope, Outcome, Refusal},
         record::{
-            backups::{BackupPlan, BackupRecord, RestoreRecord},
+            backups::{BackupPlan, RestoreRecord},
             moves::{CopyRecord, FailoverRecord, MoveRecord, Phase, Purpose},
         },
     },
-    transfers::standbys::{command::StandbyCommand, record::UnsentPage},
+    transfers::{
+        backups::{command::BackupCommand, record::BackupRecord},
+        standbys::{command::StandbyCommand, record::UnsentPage},
+    },
 };
 use bulkhead_model::{
     AccountId, Epoch, Timestamp,

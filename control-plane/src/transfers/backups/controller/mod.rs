@@ -2,20 +2,21 @@
 //!
 //! Nothing here is needed after a crash: the target knows how far a backup is, and a cell how far a restore.
 
-use super::{backup_target, restores};
-use crate::{
-    api::{backups::start, restoring},
-    backups::{
+pub mod damage;
+mod restores;
+
+use super::{
+    archive::{
         Archive, BackupError, days,
         writer::{self, Source},
     },
+    command::BackupCommand,
+    plan::{self, propose, start, target},
+    record::BackupRecord,
+};
+use crate::{
     context::{Context, leader::LeaderSchedule},
-    directory::{
-        DirectoryError,
-        command::{Command, backups::BackupCommand},
-        read,
-        record::backups::{BackupPlan, BackupRecord},
-    },
+    directory::{DirectoryError, read, record::backups::BackupPlan},
     limits::{
         RECONCILE_INTERVAL,
         backups::{
@@ -46,10 +47,6 @@ enum Work {
     Purges,
 }
 
-pub async fn propose(api: &Context, command: BackupCommand) -> Result<(), DirectoryError> {
-    api.directory.propose(Command::Backup(Box::new(command))).await.map(drop)
-}
-
 /// Works until the process stops.
 pub async fn run(mut schedule: LeaderSchedule, api: Context) {
     let stopping = api.env.tasks.stopping();
@@ -62,14 +59,14 @@ pub async fn run(mut schedule: LeaderSchedule, api: Context) {
 }
 
 async fn work(api: &Context) -> Result<(), DirectoryError> {
-    let purges = &backup_target::Purges::default();
+    let purges = &target::Purges::default();
     let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
     let (mut due, mut looked) = (VecDeque::new(), None);
     while api.standing.doubt(&api.directory)?.is_none() {
         let (plan, now) = (read::backups::plan(&api.directory.local_view())?, api.env.clock.now());
         let looks = looked.is_none_or(|(revision, at)| revision != plan.revision || now >= at + DUE_LOOK);
         if looks {
-            let mut all = read::backups::all(&api.directory.local_view())?;
+            let mut all = super::read::all(&api.directory.local_view())?;
             all.retain(|(_, record)| is_due(&plan, record, api.env.clock.wall()));
             all.sort_by_key(|(_, record)| record.backup.due);
             (due, looked) = (all.into_iter().map(|(account, _)| account).collect(), Some((plan.revision, now)));
@@ -107,7 +104,7 @@ fn next(api: &Context, begun: &BTreeSet<Work>, due: &mut VecDeque<AccountId>) ->
         let first = due.iter().position(|account| !begun.contains(&Work::Backup(*account)));
         next.extend(first.and_then(|first| due.remove(first)).map(Work::Backup));
     }
-    let mut waiting = read::backups::all_restoring(&api.directory.local_view())?;
+    let mut waiting = super::read::all_restoring(&api.directory.local_view())?;
     waiting.retain(|(account, _)| !begun.contains(&Work::Restore(*account)));
     let running = begun.iter().filter(|work| matches!(work, Work::Restore(_))).count();
     let waiting = waiting.iter().map(|(account, record)| (*account, &record.restore.outcome)).collect();
@@ -135,7 +132,7 @@ fn is_due(plan: &BackupPlan, BackupRecord { backup, is_stopped }: &BackupRecord,
 async fn back_up(api: &Context, account: AccountId) -> Result<(), BackupError> {
     let view = api.directory.view().await?;
     let (plan, record, known) =
-        (read::backups::plan(&view)?, read::backups::backup(&view, account)?, read::account(&view, account)?);
+        (read::backups::plan(&view)?, super::read::backup(&view, account)?, read::account(&view, account)?);
     drop(view);
     let began = api.env.clock.wall();
     let Some((target, record)) = plan.target.clone().zip(record.filter(|record| is_due(&plan, record, began))) else {
@@ -159,7 +156,7 @@ async fn back_up(api: &Context, account: AccountId) -> Result<(), BackupError> {
     let is_wanted = Box::new(move || {
         let view = directory.local_view();
         let is_same = read::backups::plan(&view).is_ok_and(|plan| plan.target.is_some_and(|target| target.to == to));
-        is_same && matches!(read::backups::backup(&view, account), Ok(Some(BackupRecord { is_stopped: false, .. })))
+        is_same && matches!(super::read::backup(&view, account), Ok(Some(BackupRecord { is_stopped: false, .. })))
     });
     let source = Source {
         link,
@@ -187,7 +184,7 @@ async fn make(api: &Context, target: BackupTarget, source: &Source) -> Result<Ba
         )));
     }
     let mut archive = Archive::open(target, &api.env).await?;
-    backup_target::claim(api, &mut archive).await?;
+    target::claim(api, &mut archive).await?;
     archive.check_conditional_writes().await?;
     let point = writer::back_up(&archive, source).await?;
     match archive.prune(account, &point.chain).await {
@@ -202,7 +199,7 @@ async fn make(api: &Context, target: BackupTarget, source: &Source) -> Result<Ba
 async fn upkeep(api: &Context) -> Result<(), BackupError> {
     tokio::time::sleep(DUE_LOOK).await;
     let (view, now) = (api.directory.local_view(), api.env.clock.wall());
-    let (plan, all, mut new) = (read::backups::plan(&view)?, read::backups::all(&view)?, Vec::new());
+    let (plan, all, mut new) = (read::backups::plan(&view)?, super::read::all(&view)?, Vec::new());
     let known: BTreeSet<_> = all.iter().map(|(account, _)| *account).collect();
     if !plan.scopes.is_empty() {
         read::each_account(&view, |id, account| {
@@ -211,7 +208,7 @@ async fn upkeep(api: &Context) -> Result<(), BackupError> {
             new.extend((is_wanted && !known.contains(&id) && cannot_move(&account).is_none()).then_some(id));
         })?;
     }
-    let is_drilling = read::backups::all_restoring(&view)?
+    let is_drilling = super::read::all_restoring(&view)?
         .iter()
         .any(|(_, record)| matches!(record.restore.what, Restored::Drill { .. }));
     drop(view);
@@ -227,7 +224,7 @@ async fn upkeep(api: &Context) -> Result<(), BackupError> {
     }
     let (account, _) = backed_up[usize::try_from(api.env.rng.below(backed_up.len() as u64)).unwrap_or(0)];
     let wanted = BeginBackupRestore { at: None, what: Restored::Drill { to: None }, skip_damaged: false };
-    if let Err(failure) = restoring::begin(api, *account, wanted).await {
+    if let Err(failure) = plan::begin(api, *account, wanted).await {
         propose(api, BackupCommand::RefuseDrill { why: format!("account {account}: {}", failure.message()) }).await?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `/v1/damaged-objects`: objects that are damaged on all nodes of a cell. [`crate::reconcile::damage`] repairs them.
+//! `/v1/damaged-objects`: objects that are damaged on all nodes of a cell. [`crate::transfers::backups::controller::damage`] repairs them.
 
 use crate::{
     cell_client::damage::damaged_objects,

@@ -1,7 +1,7 @@
 //! Writing, restoring and pruning chains, with damaged files.
 
 use super::{Setup, account, cell::content, chain_names};
-use crate::backups::{
+use crate::transfers::backups::archive::{
     Archive, BackupError, Note, Summary, days,
     reader::{Reader, Selection},
 };

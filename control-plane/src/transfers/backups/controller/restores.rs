@@ -3,17 +3,11 @@
 //! An account is restored as a copy, which nobody sees. Only when its digests are those of the backup does the cell serve it, and the directory take it over.
 //! Until the cell serves the account, the restore can be cancelled.
 
-use super::{backup_target, backups::propose};
 use crate::{
-    backups::{
-        Archive, BackupError, Chain, Summary,
-        reader::{Progress, Reader, Selection, leave_out},
-    },
     context::Context,
     directory::{
         command::{
             Command, RecoveryStep,
-            backups::BackupCommand,
             recovery::{AdoptedBucket, adopted},
         },
         read,
@@ -25,6 +19,14 @@ use crate::{
         backups::{ACCOUNTS_PER_COMMAND, PROGRESS_EVERY, RESTORE_RETRY_PAUSE},
     },
     transfers::{
+        backups::{
+            archive::{
+                Archive, BackupError, Chain, Summary,
+                reader::{Progress, Reader, Selection, leave_out},
+            },
+            command::BackupCommand,
+            plan::{propose, target},
+        },
         moves::plan::pace,
         standbys::{self, command::StandbyCommand},
     },
@@ -195,7 +197,7 @@ async fn read_backup(
             reader.has_found_damage()
         }
     };
-    if is_suspect && let Err(error) = backup_target::end_chain(api, &mut archive, account, &chain.name).await {
+    if is_suspect && let Err(error) = target::end_chain(api, &mut archive, account, &chain.name).await {
         if is_drill {
             return Err(error);
         }

@@ -1,22 +1,22 @@
-//! `/v1/backups`: backups of accounts and restores from them. Recorded here, and carried out by [`crate::reconcile::backups`].
+//! `/v1/backups`: backups of accounts and restores from them. Recorded here, and carried out by [`super::controller`].
 
-use super::restoring;
+pub mod damage;
+
+use super::{
+    archive::{Archive, BackupError},
+    command::BackupCommand,
+    plan::{self, archive, propose, start, target},
+};
 use crate::{
     accounts::api::identities::audit,
-    backups::{Archive, BackupError},
     context::Context,
-    directory::{
-        DirectoryError, caller,
-        command::{Refusal, backups::BackupCommand},
-        read,
-    },
+    directory::{caller, command::Refusal, read},
     http::{
         error::Failure,
         extract::{self, Body},
         routes::{Call, Routes},
     },
     limits::backups::{ACCOUNTS_PER_COMMAND, STORED_PER_ANSWER},
-    reconcile::{backup_target, backups::propose},
     transfers::moves::rules::cannot_move,
 };
 use axum::{
@@ -75,15 +75,9 @@ impl From<BackupError> for Failure {
     }
 }
 
-pub(super) async fn archive(api: &Context) -> Result<Archive, Failure> {
-    let target = read::backups::plan(&api.directory.view().await?)?.target;
-    let none = || Failure::conflict("backups have no target yet; `bulkhead backup target --help` says how to set one");
-    Ok(Archive::open(target.ok_or_else(none)?, &api.env).await?)
-}
-
 async fn show(State(api): State<Context>) -> Result<Json<Backups>, Failure> {
     let view = api.directory.view().await?;
-    let (plan, all) = (read::backups::plan(&view)?, read::backups::all(&view)?);
+    let (plan, all) = (read::backups::plan(&view)?, super::read::all(&view)?);
     let accounts = all.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
     let (target, scopes, last_good_drill) = (plan.target, plan.scopes, plan.last_good_drill);
     Ok(Json(Backups { target, scopes, accounts, last_good_drill, read_only: None }))
@@ -95,7 +89,7 @@ async fn set_target(State(api): State<Context>, Body(target): Body<BackupTarget>
     }
     let mut archive = Archive::create(target, &api.env).await?;
     propose(&api, BackupCommand::SetBackupTarget(archive.target.clone())).await?;
-    let read_only = match backup_target::claim(&api, &mut archive).await {
+    let read_only = match target::claim(&api, &mut archive).await {
         Ok(()) => None,
         Err(BackupError::ReadOnly(why)) => Some(why),
         Err(error) => return Err(Failure::refused(format!("the target is set, but cannot be written to: {error}"))),
@@ -105,7 +99,7 @@ async fn set_target(State(api): State<Context>, Body(target): Body<BackupTarget>
 
 async fn take_over(State(api): State<Context>) -> Result<Json<Backups>, Failure> {
     let mut archive = archive(&api).await?;
-    let fleet = backup_target::fleet(&api.directory.view().await?)?;
+    let fleet = target::fleet(&api.directory.view().await?)?;
     audit(&api, "TakeOverBackupTarget", "target of backups".to_owned()).await;
     archive.take_over(fleet).await?;
     show(State(api)).await
@@ -130,17 +124,9 @@ async fn accounts_of(api: &Context, scope: &BackupScope) -> Result<Vec<AccountId
     Ok(accounts)
 }
 
-/// Makes a backup of each due now.
-pub async fn start(api: &Context, accounts: &[AccountId]) -> Result<(), DirectoryError> {
-    for some in accounts.chunks(ACCOUNTS_PER_COMMAND) {
-        propose(api, BackupCommand::StartBackups { accounts: some.to_vec() }).await?;
-    }
-    Ok(())
-}
-
 /// Answers with the accounts of the scope only.
 async fn start_scope(State(api): State<Context>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
-    backup_target::claim(&api, &mut archive(&api).await?).await?;
+    target::claim(&api, &mut archive(&api).await?).await?;
     let accounts = accounts_of(&api, &scope).await?;
     if !matches!(scope, BackupScope::Account(_)) {
         propose(&api, BackupCommand::SetBackupScope { scope, is_wanted: true }).await?;
@@ -219,8 +205,8 @@ async fn stored(api: &Context, archive: &Archive, id: AccountId) -> Result<Store
 
 async fn forget(State(api): State<Context>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
     let (id, view) = (extract::id(&account)?, api.directory.view().await?);
-    let is_backed_up = read::backups::backup(&view, id)?.is_some_and(|record| !record.is_stopped)
-        && read::account(&view, id)?.is_some();
+    let is_backed_up =
+        super::read::backup(&view, id)?.is_some_and(|record| !record.is_stopped) && read::account(&view, id)?.is_some();
     if is_backed_up || read::backups::restoring(&view, id)?.is_some() {
         return Err(Failure::conflict(format!(
             "account {id} is backed up or being restored; `bulkhead backup stop {id}` or `cancel` first"
@@ -228,7 +214,7 @@ async fn forget(State(api): State<Context>, Path(account): Path<String>) -> Resu
     }
     drop(view);
     let mut archive = archive(&api).await?;
-    backup_target::claim(&api, &mut archive).await?;
+    target::claim(&api, &mut archive).await?;
     audit(&api, "RemoveBackups", format!("backups of account {id}")).await;
     archive.forget(id).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -239,7 +225,7 @@ async fn begin_restore(
     Path(account): Path<String>,
     Body(wanted): Body<BeginBackupRestore>,
 ) -> Result<Json<BackupRestore>, Failure> {
-    restoring::begin(&api, extract::id(&account)?, wanted).await?;
+    plan::begin(&api, extract::id(&account)?, wanted).await?;
     latest_restore(State(api), Path(account)).await
 }
 

@@ -3,13 +3,13 @@
 //! Invariant: a chunk is declared unrecoverable only when every source has answered that it lacks the chunk. Keeps no state that matters after a crash.
 
 use crate::{
-    backups::{Archive, BackupError, damage::Repair},
     context::{Context, leader::LeaderSchedule},
     directory::read,
     limits::{
         CELL_CALL_DEADLINE,
         damage::{LOST_CHUNKS_LOOK, SEARCH_AGAIN},
     },
+    transfers::backups::archive::{Archive, BackupError, damage::Repair},
 };
 use bulkhead_model::{AccountId, CellId, api::control_plane::BackupTarget};
 use bulkhead_moves::{

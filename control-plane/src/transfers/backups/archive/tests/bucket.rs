@@ -6,8 +6,8 @@ use super::{
     serve,
 };
 use crate::{
-    backups::{Archive, BackupError},
     limits::backups::STORE_TRIES,
+    transfers::backups::archive::{Archive, BackupError},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! Two fleets with the same target.
 
 use super::{FLEET, Setup, account, chain_names};
-use crate::backups::{Archive, BackupError, Note};
+use crate::transfers::backups::archive::{Archive, BackupError, Note};
 use bulkhead_model::FleetId;
 use std::{fs, time::Duration};
 

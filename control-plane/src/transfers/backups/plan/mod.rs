@@ -1,18 +1,23 @@
 //! Chooses the backup and the cell for a restore or a drill, and records it.
 
-use super::backups;
+pub mod target;
+
+use super::{archive::Archive, command::BackupCommand};
 use crate::{
     context::Context,
     directory::{
-        command::{Refusal, backups::BackupCommand},
+        DirectoryError,
+        command::{Command, Refusal},
         read,
         record::backups::RestoreRecord,
         rules::cell,
     },
     http::error::Failure,
-    limits::{LEFT_OUT_MAX, backups::EPOCHS_SKIPPED},
+    limits::{
+        LEFT_OUT_MAX,
+        backups::{ACCOUNTS_PER_COMMAND, EPOCHS_SKIPPED},
+    },
     placement::{plan::cells, rules::headroom},
-    reconcile::{backup_target, backups::propose},
     transfers::moves,
 };
 use bulkhead_model::{
@@ -22,13 +27,14 @@ use bulkhead_model::{
     },
 };
 use bulkhead_moves::Presence;
+use futures::{FutureExt as _, StreamExt as _};
 
 /// # Errors
 /// Says why the account cannot be restored in this way.
 pub async fn begin(api: &Context, id: AccountId, wanted: BeginBackupRestore) -> Result<(), Failure> {
     api.relies_on_directory().await?;
     let BeginBackupRestore { at, mut what, skip_damaged } = wanted;
-    let (archive, known) = (backups::archive(api).await?, check(api, id, &what).await?);
+    let (archive, known) = (archive(api).await?, check(api, id, &what).await?);
     // Read before the target is, because a backup may finish meanwhile.
     let last = last_backup(api, id).await?;
     let (mut stored, damage) = archive.survey(id).await?;
@@ -39,7 +45,7 @@ pub async fn begin(api: &Context, id: AccountId, wanted: BeginBackupRestore) -> 
     if at.is_none()
         && let Some(why) = damage.map(|damage| damage.to_string()).or(missing)
     {
-        backup_target::back_up_now(api, id).await?;
+        target::back_up_now(api, id).await?;
         return Err(Failure::conflict(format!(
             "{why}; --at chooses one of the backups that `bulkhead backup list {id}` shows"
         )));
@@ -75,7 +81,7 @@ pub async fn begin(api: &Context, id: AccountId, wanted: BeginBackupRestore) -> 
 /// The time of the last backup that this fleet has written to its present target.
 async fn last_backup(api: &Context, id: AccountId) -> Result<Option<Timestamp>, Failure> {
     let view = api.directory.view().await?;
-    let (since, record) = (read::backups::plan(&view)?.since, read::backups::backup(&view, id)?);
+    let (since, record) = (read::backups::plan(&view)?.since, super::read::backup(&view, id)?);
     Ok(record.and_then(|record| record.backup.last).map(|last| last.at).filter(|at| *at >= since))
 }
 
@@ -125,7 +131,7 @@ async fn choose(
     // An account that names no regions stays in the one that it was in.
     let was_in = all.iter().find(|(cell, _)| *cell == point.cell).map(|(_, record)| record.region(own));
     let room = Figures { accounts: 1, bytes: point.bytes, objects: point.objects, requests: 0 };
-    let running = read::backups::all_restoring(&view)?;
+    let running = super::read::all_restoring(&view)?;
     let (mut open, mut left_out) = (Vec::new(), Vec::new());
     for (cell, record) in
         all.iter().filter(|(cell, record)| named.as_ref().map_or(cell::is_routed(&record.state), |named| named == cell))
@@ -176,4 +182,22 @@ fn expected(running: &[(AccountId, RestoreRecord)], cell: &CellId) -> Figures {
             (point.bytes.saturating_sub(outcome.bytes), point.objects.saturating_sub(outcome.objects));
         sum.zip(Figures { accounts: 1, bytes, objects, requests: 0 }, u64::saturating_add)
     })
+}
+
+pub(super) async fn archive(api: &Context) -> Result<Archive, Failure> {
+    let target = read::backups::plan(&api.directory.view().await?)?.target;
+    let none = || Failure::conflict("backups have no target yet; `bulkhead backup target --help` says how to set one");
+    Ok(Archive::open(target.ok_or_else(none)?, &api.env).await?)
+}
+
+/// Makes a backup of each due now.
+pub async fn start(api: &Context, accounts: &[AccountId]) -> Result<(), DirectoryError> {
+    for some in accounts.chunks(ACCOUNTS_PER_COMMAND) {
+        propose(api, BackupCommand::StartBackups { accounts: some.to_vec() }).await?;
+    }
+    Ok(())
+}
+
+pub async fn propose(api: &Context, command: BackupCommand) -> Result<(), DirectoryError> {
+    api.directory.propose(Command::Backup(Box::new(command))).await.map(drop)
 }

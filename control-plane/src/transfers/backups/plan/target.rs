@@ -1,10 +1,13 @@
 //! What the directory contributes to a backup target: the fleet that writes to it, the chains that must end, and the accounts that were purged.
 
-use super::backups::propose;
+use super::propose;
 use crate::{
-    backups::{Archive, BackupError, Note},
     context::Context,
-    directory::{command::backups::BackupCommand, read},
+    directory::read,
+    transfers::backups::{
+        archive::{Archive, BackupError, Note},
+        command::BackupCommand,
+    },
 };
 use bulkhead_model::{AccountId, Epoch, FleetId};
 use bulkhead_replica::Reader;
@@ -27,14 +30,14 @@ pub async fn claim(api: &Context, archive: &mut Archive) -> Result<(), BackupErr
     let (fleet, since) = (fleet(&view)?, read::backups::plan(&view)?.since);
     drop(view);
     let has_backups = || {
-        let all = read::backups::all(&api.directory.local_view())?;
+        let all = crate::transfers::backups::read::all(&api.directory.local_view())?;
         Ok(all.iter().any(|(_, record)| record.backup.last.as_ref().is_some_and(|last| last.at >= since)))
     };
     archive.claim(fleet, since, has_backups).await
 }
 
 /// Marks a chain as damaged, and has a full backup made. Does nothing in the target of another fleet.
-pub(super) async fn end_chain(
+pub async fn end_chain(
     api: &Context,
     archive: &mut Archive,
     account: AccountId,
@@ -54,7 +57,8 @@ pub(super) async fn end_chain(
 /// When the directory cannot be read or changed.
 pub async fn back_up_now(api: &Context, account: AccountId) -> Result<(), BackupError> {
     let view = api.directory.view().await?;
-    let is_backed_up = read::backups::backup(&view, account)?.is_some_and(|record| !record.is_stopped)
+    let is_backed_up = crate::transfers::backups::read::backup(&view, account)?
+        .is_some_and(|record| !record.is_stopped)
         && read::account(&view, account)?.is_some();
     drop(view);
     if is_backed_up {
@@ -65,7 +69,7 @@ pub async fn back_up_now(api: &Context, account: AccountId) -> Result<(), Backup
 
 /// The tombstones that this leader has already recorded in the target.
 #[derive(Default)]
-pub(super) struct Purges(Mutex<BTreeSet<(AccountId, Epoch)>>);
+pub struct Purges(Mutex<BTreeSet<(AccountId, Epoch)>>);
 
 impl Purges {
     /// Copies the tombstones of accounts to their backups, so that a fleet that is rebuilt from the target alone does not revive them.

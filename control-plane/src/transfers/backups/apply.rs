@@ -1,11 +1,12 @@
 //! Which accounts are backed up, when that last succeeded, and the restores that are under way. The backups themselves are in their target.
 
+use super::{command::BackupCommand, record::BackupRecord};
 use crate::{
     directory::{
         change_set::ChangeSet,
-        command::{Done, Outcome, Refusal, backups::BackupCommand},
+        command::{Done, Outcome, Refusal},
         keys, read,
-        record::backups::{BackupPlan, BackupRecord, RestoreRecord},
+        record::backups::{BackupPlan, RestoreRecord},
     },
     limits::backups::RESTORES_MAX,
 };
@@ -34,7 +35,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Result<Outcome, S
         BackupCommand::StartBackups { accounts } => start(set, &mut plan, accounts)?,
         BackupCommand::StopBackups { accounts } => {
             for account in accounts {
-                if let Some(record) = read::backups::backup(set.view, account)? {
+                if let Some(record) = super::read::backup(set.view, account)? {
                     set.note_change_of(format!("backups of account {account}"));
                     put(set, account, Some(&BackupRecord { is_stopped: true, ..record }));
                 }
@@ -43,7 +44,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Result<Outcome, S
         }
         BackupCommand::NoteBackup { account, seen, ended, next } => note(set, account, seen, ended, next)?,
         BackupCommand::ForgetBackups { account } => {
-            let is_stopped = read::backups::backup(set.view, account)?.is_some_and(|record| record.is_stopped);
+            let is_stopped = super::read::backup(set.view, account)?.is_some_and(|record| record.is_stopped);
             if is_stopped || read::account(set.view, account)?.is_none() {
                 put(set, account, None);
             }
@@ -66,7 +67,7 @@ fn put(set: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord
 
 fn start(set: &mut ChangeSet<'_>, plan: &mut BackupPlan, accounts: Vec<AccountId>) -> Result<(), StoreError> {
     for account_id in accounts {
-        let known = read::backups::backup(set.view, account_id)?;
+        let known = super::read::backup(set.view, account_id)?;
         if known.as_ref().is_none_or(|known| known.is_stopped) {
             set.note_change_of(format!("backups of account {account_id}"));
         }
@@ -85,7 +86,7 @@ fn note(
     ended: Result<BackupPoint, String>,
     next: Timestamp,
 ) -> Result<(), StoreError> {
-    let Some(mut record) = read::backups::backup(set.view, account)? else { return Ok(()) };
+    let Some(mut record) = super::read::backup(set.view, account)? else { return Ok(()) };
     let backup = &mut record.backup;
     if backup.due == seen {
         (backup.due, backup.why) = (next, ended.as_ref().err().cloned());
@@ -97,7 +98,7 @@ fn note(
 
 fn begin(set: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Result<Outcome, StoreError> {
     let id = record.restore.account_id;
-    let (account, running) = (read::account(set.view, id)?, read::backups::all_restoring(set.view)?);
+    let (account, running) = (read::account(set.view, id)?, super::read::all_restoring(set.view)?);
     let has_account = |cell: &CellId| {
         let is_target = read::moves::running(set.view, id)?
             .is_some_and(|record| record.state.to == *cell || record.state.from == *cell);

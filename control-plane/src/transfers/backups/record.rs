@@ -1,0 +1,11 @@
+//! The state of an account's backups.
+
+use bulkhead_model::api::control_plane::AccountBackup;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupRecord {
+    pub backup: AccountBackup,
+    /// No more backups are made. The record goes once the account's cell keeps no feed for them.
+    pub is_stopped: bool,
+}
