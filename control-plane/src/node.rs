@@ -277,7 +277,10 @@ fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>
         .spawn("reconcile claims", buckets::controller::run(schedule(), directory.clone(), cells.clone(), env.clone()));
     tasks.spawn("purge accounts", Purger::new(directory.clone(), cells.clone(), env.clone()).run(schedule()));
     tasks.spawn("move accounts", crate::transfers::moves::controller::run(schedule().also_on_hold(), api.clone()));
-    tasks.spawn("replicate buckets", crate::reconcile::replicas::run(schedule().also_on_hold(), api.clone()));
+    tasks.spawn(
+        "replicate buckets",
+        crate::transfers::replication::controller::run(schedule().also_on_hold(), api.clone()),
+    );
     tasks.spawn("back up accounts", crate::transfers::backups::controller::run(schedule(), api.clone()));
     tasks.spawn("repair damaged objects", crate::transfers::backups::controller::damage::run(schedule(), api.clone()));
     tasks.spawn("write off cells", write_off::run(schedule(), directory.clone()));

@@ -6,7 +6,6 @@
 pub mod health;
 pub mod hosts;
 pub mod probes;
-pub mod replicas;
 pub mod write_off;
 #[cfg(test)]
 mod write_off_tests;

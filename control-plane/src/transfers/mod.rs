@@ -2,4 +2,5 @@
 
 pub mod backups;
 pub mod moves;
+pub mod replication;
 pub mod standbys;

@@ -1,0 +1,3 @@
+//! Replication between buckets.
+
+pub mod controller;
