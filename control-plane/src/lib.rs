@@ -21,6 +21,7 @@ pub mod domain;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod host;
+pub mod hosts;
 pub mod http;
 pub mod limits;
 pub mod machine;

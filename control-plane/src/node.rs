@@ -309,7 +309,7 @@ fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>
     if let Some(hosts) = provisioner.hosts() {
         tasks.spawn(
             "look after hosts",
-            crate::reconcile::hosts::run(schedule().also_on_hold(), directory.clone(), Arc::clone(hosts)),
+            crate::hosts::controller::run(schedule().also_on_hold(), directory.clone(), Arc::clone(hosts)),
         );
     }
     tasks.spawn("roll out builds", crate::rollouts::controller::run(schedule(), api.clone()));

@@ -3,12 +3,9 @@
 //! Translates between HTTP and the directory; decisions are in [`crate::domain`] and [`crate::machine`].
 
 mod certificates;
-mod enrolment;
 mod gauges;
 mod health;
-pub(crate) mod hosts;
 mod recovery;
-pub mod servers;
 pub(crate) mod slo;
 mod status;
 mod targets;

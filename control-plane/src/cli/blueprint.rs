@@ -5,7 +5,7 @@ use super::{
     output::{facts, table},
 };
 use crate::{
-    domain::fit,
+    hosts::rules::fit,
     provision::{
         blueprints::{BUILT_IN, built_in},
         hosts::wire::Host,

@@ -13,12 +13,13 @@ pub mod watch;
 use crate::{
     access::api::tokens,
     api::{
-        hosts, of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines, of_settings,
-        of_the_fleet, servers,
+        of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines, of_settings,
+        of_the_fleet,
     },
     cell_client::Cells,
     certification::Certifier,
     directory::Directory,
+    hosts::{self, api::servers},
     http::{
         access::{self, Gatekeeper, Tokens},
         error::Failure,
@@ -94,8 +95,9 @@ impl Context {
         let first = tokens::FirstToken { digest: access::digest(tokens.admin.as_bytes()) };
         let gatekeeper = Arc::new(Gatekeeper { tokens, directory: self.directory.clone() });
         let routes = rewind::api::routes(of_identities(of_keys(of_accounts(Routes::new(Arc::clone(&gatekeeper))))));
-        let routes =
-            of_lost_cells(of_cells(hosts::routes(moves::api::routes(rollouts::api::routes(servers::routes(routes))))));
+        let routes = of_lost_cells(of_cells(hosts::api::routes(moves::api::routes(rollouts::api::routes(
+            servers::routes(routes),
+        )))));
         let routes = backups::api::routes(unsent::routes(standbys::api::routes(routes)));
         let (router, calls) = of_machines(of_settings(of_auditors(of_the_fleet(routes)))).finish();
         let document = Arc::new(openapi::document(&calls));

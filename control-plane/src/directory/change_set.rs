@@ -12,7 +12,7 @@ use super::{
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
         fleet::Fleet,
         gone::WrittenOff,
-        hosts::{HostRecord, Invitation, RemovedHost},
+        hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, MoveRecord},
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     accounts::record::Deletion,
+    hosts::record::Invitation,
     limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENT_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT},
     settings::{self, record::SettingRecord},
 };

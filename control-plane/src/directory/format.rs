@@ -9,7 +9,7 @@ use super::{
         fleet::{Fleet, Hold},
         generation::Generation,
         gone::{StoredTombstone, WrittenOff},
-        hosts::{HostRecord, Invitation, RemovedHost},
+        hosts::{HostRecord, RemovedHost},
         moves::{CopyRecord, Drain, FailoverRecord, MoveRecord},
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
@@ -18,6 +18,7 @@ use super::{
 use crate::{
     accounts::record::Deletion,
     domain::slo::Probed,
+    hosts::record::Invitation,
     settings::record::SettingRecord,
     transfers::{backups::record::BackupRecord, standbys::record::UnsentPage},
 };

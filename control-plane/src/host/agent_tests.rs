@@ -3,7 +3,7 @@
 use super::agent::Agent;
 use crate::{
     directory::record::hosts::NodeRef,
-    machine::hosts_tests::{node, record},
+    hosts::apply::tests::{node, record},
     provision::hosts::{
         home::{Home, Identity},
         wire::{Action, Builds, Duty, NodeOrder, NodeSetup, Orders, Report, Secret},

@@ -5,9 +5,6 @@ pub mod fuzz;
 #[cfg(test)]
 mod golden;
 mod hold;
-mod hosts;
-#[cfg(test)]
-pub(crate) mod hosts_tests;
 mod recovery;
 #[cfg(test)]
 mod recovery_tests;
@@ -35,6 +32,7 @@ use crate::{
         command::{Command, DisasterCommand, Done, Envelope, Outcome},
         format, keys,
     },
+    hosts,
     placement::{self, apply::reserving},
     rollouts,
     transfers::{backups, moves, standbys},
@@ -145,7 +143,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::Standby(command) => standbys::apply::run(set, command),
         Command::Backup(command) => backups::apply::run(set, *command),
         Command::Disaster(command) => disaster(set, command),
-        Command::Host(command) => hosts::run(set, command),
+        Command::Host(command) => hosts::apply::run(set, command),
         Command::Rollout(command) => rollouts::apply::run(set, command),
         Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),
         Command::WriteOffAccounts { cell, accounts } => write_off::accounts(set, cell, accounts),

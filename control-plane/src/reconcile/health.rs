@@ -88,7 +88,7 @@ pub async fn look(api: &Context) -> Result<Health, DirectoryError> {
     let mut found = of_control_plane(api, &running, &heard(api, &view)?, now);
     found.extend(health::of_recovery(read::is_on_hold(&view)?, api.standing.conflicts().len()));
     if let Some(hosts) = api.provisioner.hosts() {
-        let shown = crate::api::hosts::shown(api, hosts, &view)?;
+        let shown = crate::hosts::plan::shown(api, hosts, &view)?;
         let mut problems = shown.iter().filter_map(health::of_host);
         if hosts.reports.has_listened() {
             found.extend(problems);

@@ -4,7 +4,6 @@
 //! with an unknown outcome are retried. A pass stops when the node loses leadership; for the next leader this is like a crash.
 
 pub mod health;
-pub mod hosts;
 pub mod probes;
 pub mod write_off;
 #[cfg(test)]

@@ -13,8 +13,8 @@ use crate::{
     bootstrap::Beginning,
     cli::{CliError, Connection, Output, Settings, blueprint, operation, output::time, question::Yes},
     directory::record::hosts::Machine,
-    domain::fit,
     host::check::Place,
+    hosts::rules::fit,
     limits::hosts::{CA_DAYS, CERTIFICATE_DAYS, INVITATION_SECONDS},
     provision::{
         builds,

@@ -3,7 +3,7 @@
 use super::{get, text_id, within};
 use crate::directory::{
     keys,
-    record::hosts::{HostRecord, Invitation, RemovedHost},
+    record::hosts::{HostRecord, RemovedHost},
 };
 use bulkhead_model::HostName;
 use bulkhead_replica::{Reader, StoreError};
@@ -16,15 +16,6 @@ pub fn host(view: &dyn Reader, name: &HostName) -> Result<Option<HostRecord>, St
 
 pub fn hosts(view: &dyn Reader) -> Result<Vec<(HostName, HostRecord)>, StoreError> {
     within(view, keys::HOSTS, |rest| text_id("a host", rest))
-}
-
-pub fn invitation(view: &dyn Reader, digest: &str) -> Result<Option<Invitation>, StoreError> {
-    get(view, keys::META, &keys::invitation(digest))
-}
-
-/// Each with the digest of its token.
-pub fn invitations(view: &dyn Reader) -> Result<Vec<(String, Invitation)>, StoreError> {
-    within(view, keys::INVITATIONS, |rest| text_id("an invitation", rest))
 }
 
 /// The removed host that had the token with this digest.

@@ -89,15 +89,6 @@ pub enum Wish {
     Remove,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Invitation {
-    pub az: Az,
-    pub roles: Roles,
-    pub expires: Timestamp,
-    /// The digest of the token of the host that has used it.
-    pub used_by: Option<String>,
-}
-
 /// A host that was removed. If it comes back, it is told to stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedHost {

@@ -5,11 +5,14 @@ use crate::{
     directory::{
         command::{Command, Envelope, Outcome, Refusal, hosts::HostCommand},
         record::{
-            hosts::{HostRecord, Invitation, Placed, RemovedHost, Roles, Turn, Wish},
+            hosts::{HostRecord, Placed, RemovedHost, Roles, Turn, Wish},
             rollout::{BuildRollout, Instance, Proof, Proofs, Reached, Restart, RolloutState as State, Wave},
         },
     },
-    machine::hosts_tests::{node, record},
+    hosts::{
+        apply::tests::{node, record},
+        record::Invitation,
+    },
     rollouts::{command::RolloutCommand, rules::tests::rollout},
 };
 use bulkhead_model::{CellId, HostName, NodeId, Timestamp};

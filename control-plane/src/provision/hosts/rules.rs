@@ -2,10 +2,10 @@
 
 use super::wire::{Report, ports};
 use crate::{
-    directory::record::hosts::{HostRecord, Invitation, Turn, Wish},
+    directory::record::hosts::{HostRecord, Turn, Wish},
     text::bytes,
 };
-use bulkhead_model::{Az, Blueprint, HostName, NodeId, Timestamp, api::control_plane::CellNode, machine};
+use bulkhead_model::{Az, Blueprint, HostName, NodeId, api::control_plane::CellNode, machine};
 use std::net::SocketAddr;
 
 /// Nodes of a control plane that survives the loss of one.
@@ -27,26 +27,6 @@ impl Seen {
     /// The report, if the host has carried out what its record says.
     pub fn current(&self) -> Option<&Report> {
         self.report.as_ref().filter(|report| report.version == self.record.version)
-    }
-}
-
-/// An invitation, if the machine with this token may use it.
-///
-/// # Errors
-/// Why it may not.
-pub fn usable(
-    invitation: Option<Invitation>,
-    token_digest: Option<&str>,
-    now: Timestamp,
-) -> Result<Invitation, String> {
-    let another = "`bulkhead host invite` makes another";
-    match invitation {
-        None => Err(format!("this fleet knows no such token. Was the whole line copied? {another}")),
-        Some(known) if known.used_by.as_deref().is_some_and(|by| Some(by) != token_digest) => Err(USED.into()),
-        Some(known) if known.expires < now => {
-            Err(format!("this token was valid until {}: {another}", crate::directory::rules::cell::time(known.expires)))
-        }
-        Some(known) => Ok(known),
     }
 }
 

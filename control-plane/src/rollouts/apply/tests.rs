@@ -10,7 +10,8 @@ use crate::{
             rollout::{BuildRollout, Proof, Reached, Restart, RolloutState, Wave},
         },
     },
-    machine::{hosts_tests::says, tests::Fleet},
+    hosts::apply::tests::says,
+    machine::tests::Fleet,
     rollouts::{command::RolloutCommand, rules::tests::rollout},
 };
 use bulkhead_model::{

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     directory::record::rollout::{Instance, Pace},
-    machine::hosts_tests::node,
+    hosts::apply::tests::node,
 };
 use bulkhead_model::NodeId;
 

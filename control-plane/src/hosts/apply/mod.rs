@@ -1,12 +1,16 @@
 //! Hosts: who joins, which node is where, and whose turn it is.
 
+#[cfg(test)]
+pub(crate) mod tests;
+
+use super::{record::Invitation, rules};
 use crate::{
     directory::{
         change_set::ChangeSet,
         command::{Done, Outcome, Refusal, hosts::HostCommand},
         read,
         record::{
-            hosts::{HostRecord, Invitation, NodeRef, Placed, Wish},
+            hosts::{HostRecord, NodeRef, Placed, Wish},
             rollout::BuildRollout,
         },
     },
@@ -68,7 +72,7 @@ fn refused(why: String) -> Outcome {
 
 fn invite(set: &mut ChangeSet<'_>, digest: &str, invitation: &Invitation) -> Result<Outcome, StoreError> {
     let is_old = |(_, known): &(String, Invitation)| known.expires.plus(INVITATION_KEPT) < set.time();
-    let (old, kept): (Vec<_>, Vec<_>) = read::hosts::invitations(set.view)?.into_iter().partition(is_old);
+    let (old, kept): (Vec<_>, Vec<_>) = super::read::invitations(set.view)?.into_iter().partition(is_old);
     if kept.len() >= INVITATIONS_MAX {
         return Ok(refused(format!("{INVITATIONS_MAX} hosts were invited within a day: try again tomorrow")));
     }
@@ -85,8 +89,8 @@ fn enrol(
     name: &HostName,
     record: &HostRecord,
 ) -> Result<Outcome, StoreError> {
-    let invitation = read::hosts::invitation(set.view, digest)?;
-    let invitation = match hosts::rules::usable(invitation, Some(&record.token_digest), set.time()) {
+    let invitation = super::read::invitation(set.view, digest)?;
+    let invitation = match rules::usable(invitation, Some(&record.token_digest), set.time()) {
         Ok(invitation) => invitation,
         Err(why) => return Ok(refused(why)),
     };

@@ -1,6 +1,5 @@
 //! Tests of hosts in the directory, and of the decisions about them.
 
-use super::tests::Fleet;
 use crate::{
     directory::{
         command::{Command, hosts::HostCommand},
@@ -9,7 +8,8 @@ use crate::{
             hosts::{HostRecord, Machine, NodeRef, Placed, Roles, Turn, Wish},
         },
     },
-    domain::fit,
+    hosts::rules::fit,
+    machine::tests::Fleet,
     provision::{
         blueprints::built_in,
         hosts::{

@@ -1,20 +1,18 @@
 //! The listener for machines that join. They have no certificate yet, so an invitation is all that lets them in.
 
-use super::hosts::hosts;
+use super::hosts;
 use crate::{
     context::Context,
     directory::{
         caller::{self, Caller},
         command::{Command, hosts::HostCommand},
         read,
-        record::hosts::{HostRecord, Invitation, Turn},
+        record::hosts::{HostRecord, Turn},
     },
+    hosts::{record::Invitation, rules::usable},
     http::{access::digest, error::Failure, extract::Body},
     limits::hosts::ENROLMENT_BYTES_MAX,
-    provision::hosts::{
-        rules::usable,
-        wire::{AskTerms, Enrol, Enrolled, FleetSecret, Secret, Terms},
-    },
+    provision::hosts::wire::{AskTerms, Enrol, Enrolled, FleetSecret, Secret, Terms},
 };
 use axum::{
     Json, Router,
@@ -36,7 +34,7 @@ impl Context {
 }
 
 async fn invitation(api: &Context, invitation: &Secret, token: Option<&Secret>) -> Result<Invitation, Failure> {
-    let known = read::hosts::invitation(&api.directory.view().await?, &digest(invitation.0.as_bytes()))?;
+    let known = crate::hosts::read::invitation(&api.directory.view().await?, &digest(invitation.0.as_bytes()))?;
     let by = token.map(|token| digest(token.0.as_bytes()));
     usable(known, by.as_deref(), api.env.clock.wall()).map_err(Failure::forbidden)
 }

@@ -1,12 +1,16 @@
 //! `/v1/hosts` for operators, and `/v1/host` for the agent of each.
 
+mod enrolment;
+pub mod servers;
+
+use super::plan::shown;
 use crate::{
     context::Context,
     directory::{
         caller,
         command::{Command, Refusal, hosts::HostCommand},
         read,
-        record::hosts::{Turn, Wish},
+        record::hosts::Turn,
     },
     http::{
         access::{HOST, digest},
@@ -17,7 +21,6 @@ use crate::{
     limits::hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
     provision::hosts::{
         Hosts,
-        turns::{Fleet, Next},
         wire::{Answer, Host, Invite, Invited, Report, Secret},
     },
     secrets,
@@ -27,7 +30,6 @@ use axum::{
     extract::{Path, State},
 };
 use bulkhead_model::{Az, HostName};
-use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::tls;
 use http::StatusCode;
 use std::{collections::BTreeSet, time::Duration};
@@ -90,42 +92,6 @@ async fn invite(
     propose(&api, HostCommand::InviteHost { digest: digest(token.as_bytes()), az, roles, seconds }).await?;
     let invited = Invited { token: Secret(token), fingerprint, control_plane: hosts.control_plane(), expires_at };
     Ok((StatusCode::CREATED, Json(invited)))
-}
-
-/// All hosts as operators see them.
-///
-/// # Errors
-/// When the directory cannot be read.
-pub fn shown(api: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
-    let (all, cells) = (hosts.seen(view)?, read::cells(view)?);
-    let fleet = Fleet { hosts: &all, cells: &cells, voters: api.directory.replica().status().members.len() };
-    let shown = all.iter().map(|host| {
-        let (record, report) = (host.record.clone(), host.report.clone());
-        let waits = match fleet.next(host) {
-            Next::Waits(what) => Some(format!("waits for {what}")),
-            Next::Nothing | Next::Turn(_) => None,
-        };
-        let processes = report.iter().flat_map(|report| &report.processes);
-        let builds: BTreeSet<_> = processes.filter_map(|process| Some(process.running.clone()?.build)).collect();
-        Host {
-            name: host.name.clone(),
-            roles: record.roles(),
-            state: fleet.state(host),
-            waits_for: waits.into_iter().chain(report.iter().flat_map(|report| report.troubles.clone())).collect(),
-            nodes: record
-                .nodes
-                .into_iter()
-                .filter(|placed| placed.wish != Wish::Remove)
-                .map(|placed| placed.node)
-                .collect(),
-            az: record.az,
-            address: record.address,
-            build: if builds.is_empty() { record.build } else { Vec::from_iter(builds).join(", ") },
-            machine: record.machine,
-            report,
-        }
-    });
-    Ok(shown.collect())
 }
 
 async fn list(State(api): State<Context>) -> Result<Json<Vec<Host>>, Failure> {

@@ -1,0 +1,9 @@
+//! The machines of a fleet on its own servers: enrolment, drains and removal.
+
+pub(crate) mod api;
+pub mod apply;
+pub mod controller;
+pub mod plan;
+mod read;
+pub mod record;
+pub mod rules;

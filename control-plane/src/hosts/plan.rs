@@ -1,0 +1,49 @@
+//! Describes hosts for operators.
+
+use crate::{
+    context::Context,
+    directory::{read, record::hosts::Wish},
+    provision::hosts::{
+        Hosts,
+        turns::{Fleet, Next},
+        wire::Host,
+    },
+};
+use bulkhead_replica::{Reader, StoreError};
+use std::collections::BTreeSet;
+
+/// All hosts as operators see them.
+///
+/// # Errors
+/// When the directory cannot be read.
+pub fn shown(api: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
+    let (all, cells) = (hosts.seen(view)?, read::cells(view)?);
+    let fleet = Fleet { hosts: &all, cells: &cells, voters: api.directory.replica().status().members.len() };
+    let shown = all.iter().map(|host| {
+        let (record, report) = (host.record.clone(), host.report.clone());
+        let waits = match fleet.next(host) {
+            Next::Waits(what) => Some(format!("waits for {what}")),
+            Next::Nothing | Next::Turn(_) => None,
+        };
+        let processes = report.iter().flat_map(|report| &report.processes);
+        let builds: BTreeSet<_> = processes.filter_map(|process| Some(process.running.clone()?.build)).collect();
+        Host {
+            name: host.name.clone(),
+            roles: record.roles(),
+            state: fleet.state(host),
+            waits_for: waits.into_iter().chain(report.iter().flat_map(|report| report.troubles.clone())).collect(),
+            nodes: record
+                .nodes
+                .into_iter()
+                .filter(|placed| placed.wish != Wish::Remove)
+                .map(|placed| placed.node)
+                .collect(),
+            az: record.az,
+            address: record.address,
+            build: if builds.is_empty() { record.build } else { Vec::from_iter(builds).join(", ") },
+            machine: record.machine,
+            report,
+        }
+    });
+    Ok(shown.collect())
+}
