@@ -25,6 +25,7 @@ pub mod hosts;
 pub mod http;
 pub mod limits;
 pub mod machine;
+pub mod membership;
 pub mod node;
 pub mod placement;
 pub mod provision;

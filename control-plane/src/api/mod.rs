@@ -7,7 +7,6 @@ mod gauges;
 mod health;
 mod recovery;
 pub(crate) mod slo;
-mod status;
 mod targets;
 mod usage;
 pub mod write_off;
@@ -34,7 +33,7 @@ use crate::{
         operations,
         routes::{Call, Routes},
     },
-    placement,
+    membership, placement,
     routing::{self, api::dns},
     settings,
     transfers::{backups::api::damage, moves},
@@ -355,7 +354,7 @@ pub fn of_the_fleet(routes: Routes) -> Routes {
                 .admin()
                 .takes::<Member>()
                 .answers::<Status>(),
-            recovery::replace_node,
+            membership::api::replace_node,
         )
         .call(Call::get("/v1/operations", "The latest operations.").answers::<Vec<Operation>>(), operations::list)
         .call(Call::get("/v1/operations/{operation}", "One operation.").answers::<Operation>(), operations::show)
@@ -473,6 +472,6 @@ pub fn of_machines(routes: Routes) -> Routes {
         )
         .call(
             Call::get("/v1/status", "Status of this control-plane node.").machines().answers::<Status>(),
-            status::show,
+            membership::api::show,
         )
 }

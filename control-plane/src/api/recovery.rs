@@ -1,6 +1,5 @@
 //! `/v1/backup`, `/v1/recovery` and `/v1/nodes`: copies of the directory, how far it agrees with the cells, and the nodes that keep it.
 
-use super::status;
 use crate::{
     bootstrap::CellAt,
     context::Context,
@@ -16,16 +15,10 @@ use crate::{
 use axum::{
     Json,
     body::Body,
-    extract::{Path, State},
+    extract::State,
     response::{IntoResponse as _, Response},
 };
-use bulkhead_model::{
-    ClaimId, NodeId,
-    api::{
-        cell::Member,
-        control_plane::{Recovery, Status},
-    },
-};
+use bulkhead_model::{ClaimId, api::control_plane::Recovery};
 use bulkhead_replica::View;
 use bulkhead_service::build;
 use bytes::Bytes;
@@ -124,31 +117,4 @@ pub async fn add_node(
         return Err(Failure::invalid(format!("a recovery takes the addresses of at most {NAMED_NODES_MAX} nodes")));
     }
     show(State(api)).await
-}
-
-/// Gives the place of a node that has lost its data to another. May be repeated until it succeeds.
-pub async fn replace_node(
-    State(api): State<Context>,
-    Path(old): Path<u64>,
-    extract::Body(new): extract::Body<Member>,
-) -> Result<Json<Status>, Failure> {
-    let (replica, old) = (api.directory.replica(), NodeId(old));
-    if !replica.is_leader() {
-        return Err(Failure::unavailable("this node does not lead the control plane: ask the others"));
-    }
-    if old == api.node {
-        return Err(Failure::conflict(format!("node {old} leads the control plane, so it is not lost")));
-    }
-    let refused = |error: bulkhead_replica::MembershipError| Failure::unavailable(error);
-    let voters: Vec<NodeId> = replica.status().members.iter().map(|member| member.node).collect();
-    let stay: Vec<NodeId> = voters.iter().copied().filter(|node| *node != old && *node != new.node).collect();
-    if voters.contains(&old) {
-        // First without the old node: the new one may have its address.
-        replica.set_voters(&stay).await.map_err(refused)?;
-    } else if !voters.contains(&new.node) && voters.len() != stay.len() {
-        return Err(Failure::not_found(format!("the control plane has no node {old}")));
-    }
-    replica.add_learner(&new).await.map_err(refused)?;
-    replica.set_voters(&[stay, vec![new.node]].concat()).await.map_err(refused)?;
-    status::show(State(api)).await
 }

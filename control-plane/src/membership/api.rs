@@ -3,10 +3,20 @@
 use crate::{
     context::Context,
     directory::{DirectoryError, read, rules::cell},
-    http::error::Failure,
+    http::{error::Failure, extract},
 };
-use axum::{Json, extract::State};
-use bulkhead_model::api::control_plane::{Process, Status};
+use axum::{
+    Json,
+    extract::{Path, State},
+    response::IntoResponse as _,
+};
+use bulkhead_model::{
+    NodeId,
+    api::{
+        cell::Member,
+        control_plane::{Process, Status},
+    },
+};
 use bulkhead_service::build;
 
 pub async fn show(State(api): State<Context>) -> Result<Json<Status>, Failure> {
@@ -42,4 +52,31 @@ pub async fn show(State(api): State<Context>) -> Result<Json<Status>, Failure> {
         tls: api.expiries.status(&nodes.chain(control_plane).collect()),
         restore_days: api.restore_days,
     }))
+}
+
+/// Gives the place of a node that has lost its data to another. May be repeated until it succeeds.
+pub async fn replace_node(
+    State(api): State<Context>,
+    Path(old): Path<u64>,
+    extract::Body(new): extract::Body<Member>,
+) -> Result<Json<Status>, Failure> {
+    let (replica, old) = (api.directory.replica(), NodeId(old));
+    if !replica.is_leader() {
+        return Err(Failure::unavailable("this node does not lead the control plane: ask the others"));
+    }
+    if old == api.node {
+        return Err(Failure::conflict(format!("node {old} leads the control plane, so it is not lost")));
+    }
+    let refused = |error: bulkhead_replica::MembershipError| Failure::unavailable(error);
+    let voters: Vec<NodeId> = replica.status().members.iter().map(|member| member.node).collect();
+    let stay: Vec<NodeId> = voters.iter().copied().filter(|node| *node != old && *node != new.node).collect();
+    if voters.contains(&old) {
+        // First without the old node: the new one may have its address.
+        replica.set_voters(&stay).await.map_err(refused)?;
+    } else if !voters.contains(&new.node) && voters.len() != stay.len() {
+        return Err(Failure::not_found(format!("the control plane has no node {old}")));
+    }
+    replica.add_learner(&new).await.map_err(refused)?;
+    replica.set_voters(&[stay, vec![new.node]].concat()).await.map_err(refused)?;
+    show(State(api)).await
 }

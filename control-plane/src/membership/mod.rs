@@ -1,0 +1,3 @@
+//! The control plane's own nodes: their status, their jobs, and their replacement.
+
+pub mod api;
