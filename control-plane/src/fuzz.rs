@@ -1,11 +1,11 @@
 //! The fuzz targets of this crate. Each is beside the parsers it is for.
 
-use crate::{cli, machine::fuzz, recovery::copy};
+use crate::{cli, machine::fuzz, recovery::snapshot};
 use bulkhead_fuzzing::Target;
 
 pub const TARGETS: [Target; 3] = [
     ("certificates", cli::fuzz_certificates),
-    ("directory_copies", copy::fuzz),
+    ("directory_copies", snapshot::fuzz),
     ("directory_records", fuzz::directory_records),
 ];
 

@@ -22,8 +22,11 @@ use crate::{
     machine::DirectoryMachine,
     placement::controller::Headroom,
     provision::{Provisioner, local::files::Surroundings},
-    reconcile::{health as health_watch, probes, write_off},
-    recovery::{Keeper, members, schedule},
+    reconcile::{health as health_watch, probes},
+    recovery::{
+        Keeper,
+        controller::{members, snapshots, write_off},
+    },
     settings,
 };
 use bulkhead_model::api::{cell::Member, control_plane::Process};
@@ -266,7 +269,7 @@ fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>
     tasks
         .spawn("tell cells their fleet", members::run(schedule(), directory.clone(), cells.clone(), env.clock.clone()));
     if let Some(backup) = backup {
-        tasks.spawn("copy the directory", schedule::run(backup, directory.clone(), env.clone()));
+        tasks.spawn("copy the directory", snapshots::run(backup, directory.clone(), env.clone()));
     }
     tasks.spawn("publish", Arc::clone(&api.publisher).run(directory.clone(), env.clone()));
     tasks.spawn(

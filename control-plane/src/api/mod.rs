@@ -5,11 +5,9 @@
 mod certificates;
 mod gauges;
 mod health;
-mod recovery;
 pub(crate) mod slo;
 mod targets;
 mod usage;
-pub mod write_off;
 
 #[cfg(test)]
 mod rules_tests;
@@ -34,6 +32,7 @@ use crate::{
         routes::{Call, Routes},
     },
     membership, placement,
+    recovery::{self, api::write_off},
     routing::{self, api::dns},
     settings,
     transfers::{backups::api::damage, moves},
@@ -329,25 +328,25 @@ pub fn of_the_fleet(routes: Routes) -> Routes {
         )
         .call(
             Call::get("/v1/backup", "A copy of the directory, for `bulkhead control-plane restore`.").admin(),
-            recovery::backup,
+            recovery::api::backup,
         )
         .call(
             Call::get("/v1/recovery", "Whether the directory agrees with the cells, and what two accounts claim.")
                 .answers::<Recovery>(),
-            recovery::show,
+            recovery::api::show,
         )
         .call(
             Call::post("/v1/recovery/finish", "Publish routing and allow failovers although cells do not answer.")
                 .admin()
                 .answers::<Recovery>(),
-            recovery::finish,
+            recovery::api::finish,
         )
         .call(
             Call::post("/v1/recovery/nodes", "Give a recovery the address of a node that it cannot find.")
                 .admin()
                 .takes::<crate::bootstrap::CellAt>()
                 .answers::<Recovery>(),
-            recovery::add_node,
+            recovery::api::add_node,
         )
         .call(
             Call::post("/v1/nodes/{node}/replace", "Replace a node of the control plane that has lost its data.")

@@ -5,7 +5,7 @@ use crate::{
     bootstrap::BeginningError,
     dev::DevError,
     provision::{ProvisionError, local::process::ProcessError},
-    recovery::copy::CopyError,
+    recovery::snapshot::CopyError,
 };
 use bulkhead_service::{client::ClientError, config::ConfigError, tls::TlsError};
 use std::{net::SocketAddr, path::PathBuf};

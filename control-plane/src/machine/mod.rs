@@ -4,16 +4,9 @@
 pub mod fuzz;
 #[cfg(test)]
 mod golden;
-mod hold;
-mod recovery;
-#[cfg(test)]
-mod recovery_tests;
-mod write_off;
 
 #[cfg(test)]
 pub(crate) mod tests;
-#[cfg(test)]
-mod write_off_tests;
 
 use crate::{
     access,
@@ -34,6 +27,10 @@ use crate::{
     },
     hosts,
     placement::{self, apply::reserving},
+    recovery::{
+        self,
+        apply::{hold, write_off},
+    },
     rollouts,
     transfers::{backups, moves, standbys},
 };
@@ -125,7 +122,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::RevokeToken { name } => access::apply::revoke(set, name),
         Command::BeginIdempotent { key, request } => idempotent::begin(set, key, request),
         Command::FinishIdempotent { key, answer } => idempotent::finish(set, key, answer),
-        Command::Recover(step) => recovery::step(set, step),
+        Command::Recover(step) => recovery::apply::step(set, step),
         Command::SetSetting(change) => crate::settings::apply::set(set, change),
         Command::StepSetting { setting, seen, ready } => crate::settings::apply::step(set, setting, seen, ready),
         Command::FinishSetting { setting, seen } => crate::settings::apply::finish(set, setting, seen),

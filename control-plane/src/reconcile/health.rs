@@ -18,7 +18,7 @@ use crate::{
     },
     limits::{HEALTH_INTERVAL, OPERATIONS_CHECKED, PROBLEMS_MAX},
     placement::plan::headroom,
-    recovery::schedule,
+    recovery,
     transfers::{backups, moves},
 };
 use bulkhead_model::{
@@ -212,7 +212,7 @@ fn of_control_plane(
     }
     let listening = api.env.clock.now().saturating_duration_since(api.health.began);
     if let Some(backup) = &api.health.backup {
-        let age = schedule::age(&backup.dir, now).unwrap_or(listening);
+        let age = recovery::read::age(&backup.dir, now).unwrap_or(listening);
         found.extend(health::of_backup(api.node, age, Duration::from_secs(backup.every_seconds)));
     }
     found.extend(health::of_processes(heard, &members, api.node, listening, now));

@@ -5,6 +5,3 @@
 
 pub mod health;
 pub mod probes;
-pub mod write_off;
-#[cfg(test)]
-mod write_off_tests;

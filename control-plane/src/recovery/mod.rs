@@ -4,16 +4,14 @@
 //! of an account wins. Invariant: until every known cell has answered or is written off, the directory is [on hold](is_on_hold). The control plane then
 //! deletes nothing, gives away no name, and resumes no operation.
 
-pub mod census;
-pub mod compare;
-pub mod copy;
-pub mod found;
-pub mod keeper;
-pub mod members;
-pub mod notes;
-pub mod residence;
-mod roster;
-pub mod schedule;
+pub mod api;
+pub mod apply;
+pub mod controller;
+mod plan;
+pub mod read;
+pub mod rules;
+pub mod snapshot;
 
 pub use crate::directory::read::is_on_hold;
-pub use keeper::Keeper;
+
+pub use controller::Keeper;

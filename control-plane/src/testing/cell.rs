@@ -1,7 +1,7 @@
 //! A cell whose admin API is simulated.
 
 use super::{BUILD, Shared, loopback};
-use crate::recovery::compare::Held;
+use crate::recovery::rules::compare::Held;
 use axum::{
     Router,
     extract::{Path, State},

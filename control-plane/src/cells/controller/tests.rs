@@ -13,7 +13,7 @@ use crate::{
             process::{End, Processes},
         },
     },
-    recovery::compare::Held,
+    recovery::rules::compare::Held,
     testing::{BLUEPRINT, BUILD, World},
 };
 use axum::{

@@ -10,7 +10,7 @@ use crate::{
     bootstrap::{Beginning, CellAt},
     config::Config,
     provision::hosts::home::Home,
-    recovery::copy::{CopyError, DirectoryCopy},
+    recovery::snapshot::{CopyError, DirectoryCopy},
 };
 use bulkhead_model::api::control_plane::Recovery;
 use bulkhead_service::{config, durable};

@@ -8,8 +8,8 @@ use crate::{
     limits::{POLL_PAUSE, RESTORE_WAIT_SECONDS},
     provision::local::run_file::{Role, RunFile},
     recovery::{
-        copy::{CopyError, DirectoryCopy},
-        schedule,
+        controller::snapshots,
+        snapshot::{CopyError, DirectoryCopy},
     },
 };
 use bulkhead_model::{FleetId, api::cell::NodeStatus, api::control_plane::Recovery};
@@ -98,7 +98,7 @@ impl Restore {
                     let copied = fs::File::open(file).and_then(|mut from| std::io::copy(&mut from, to));
                     copied.map(drop).map_err(|why| CopyError::File { file: file.clone(), why })
                 };
-                schedule::save(data, &to, copied)?;
+                snapshots::save(data, &to, copied)?;
                 Beginning::Copy
             }
         };

@@ -125,15 +125,6 @@ pub fn each_account(view: &dyn Reader, mut see: impl FnMut(AccountId, Account)) 
     all.map(drop)
 }
 
-/// Calls `see` with every access key.
-pub fn each_key(view: &dyn Reader, mut see: impl FnMut(AccessKeyId, Key)) -> Result<(), StoreError> {
-    let all = scan(view, keys::KEYS, &[], usize::MAX, |key, value| {
-        see(text_id("access key", key)?, format::decode(value)?);
-        Ok(())
-    });
-    all.map(drop)
-}
-
 /// Calls `see` with every bucket name.
 pub fn each_bucket(view: &dyn Reader, mut see: impl FnMut(String, Bucket)) -> Result<(), StoreError> {
     let all = scan(view, keys::BUCKETS, &[], usize::MAX, |key, value| {
@@ -171,55 +162,9 @@ pub fn bucket(view: &dyn Reader, name: &str) -> Result<Option<Bucket>, StoreErro
     get(view, keys::BUCKETS, name.as_bytes())
 }
 
-/// Up to `max` bucket names after `after`, with their accounts.
-pub fn owners_after(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<(String, AccountId)>, StoreError> {
-    let from = [after.as_bytes(), &[0]].concat();
-    scan(view, keys::BUCKETS, &from, max, |key, value| {
-        let Bucket { account, .. } = format::decode(value)?;
-        Ok((text_id("bucket", key)?, account))
-    })
-}
-
 /// An account whose cell was written off.
 pub fn written_off(view: &dyn Reader, id: AccountId) -> Result<Option<WrittenOff>, StoreError> {
     get(view, keys::WRITTEN_OFF, &keys::account(id))
-}
-
-/// Accounts that were written off with a cell, in the order of their ids after `after`, each with the bucket names that it held. Ends after `accounts_max`
-/// accounts, or with the account whose names make it `names_max` names.
-pub fn written_off_with(
-    view: &dyn Reader,
-    cell: &CellId,
-    after: Option<AccountId>,
-    (accounts_max, names_max): (usize, usize),
-) -> Result<Vec<(AccountId, WrittenOff, Vec<String>)>, StoreError> {
-    let (mut found, mut names) = (Vec::<(AccountId, WrittenOff, Vec<String>)>::new(), 0);
-    let mut cursor = view.cursor(keys::WRITTEN_OFF);
-    cursor.seek(&behind(after))?;
-    while let Some((key, value)) = cursor.entry() {
-        let (account, name) = key.split_at(key.len().min(size_of::<u64>()));
-        let account = account_key(account)?;
-        if !name.is_empty() {
-            let name = text_id("bucket", name)?;
-            if let Some((_, _, buckets)) = found.last_mut() {
-                buckets.push(name);
-                names += 1;
-            }
-            cursor.advance()?;
-            continue;
-        }
-        if found.len() >= accounts_max || names >= names_max {
-            break;
-        }
-        let record: WrittenOff = format::decode(value)?;
-        if record.cell == *cell {
-            found.push((account, record, Vec::new()));
-            cursor.advance()?;
-        } else {
-            cursor.seek(&behind(Some(account)))?;
-        }
-    }
-    Ok(found)
 }
 
 /// A cell.

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     directory::command::DisasterCommand,
     machine::tests::{Fleet, account, cell, key},
-    recovery::compare::tests::held,
+    recovery::rules::compare::tests::held,
     routing,
 };
 use bulkhead_model::{

@@ -2,11 +2,18 @@
 //!
 //! Every node does this for itself and begins to serve changes once it has ended. All steps may be repeated, on several nodes at once.
 
+pub mod census;
+pub mod members;
+mod roster;
+pub mod snapshots;
+pub mod write_off;
+#[cfg(test)]
+mod write_off_tests;
+
 use super::{
-    census::Census,
-    copy::{CopyError, DirectoryCopy},
-    found, notes, residence,
-    roster::Roster,
+    plan::{found, notes},
+    rules::residence,
+    snapshot::{CopyError, DirectoryCopy},
 };
 use crate::{
     bootstrap::{self, Beginning, BeginningError, CellAt},
@@ -31,6 +38,8 @@ use bulkhead_model::{
 use bulkhead_moves::{Order, call::Terms};
 use bulkhead_replica::View;
 use bulkhead_service::Env;
+use census::Census;
+use roster::Roster;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
@@ -344,5 +353,4 @@ fn unheard(view: &View, census: &Census, roster: Roster) -> Result<BTreeMap<Cell
 }
 
 #[cfg(test)]
-#[path = "keeper_tests.rs"]
 mod tests;

@@ -1,6 +1,5 @@
 //! The hold of a recovery, and what a recovery records about silent cells and about copies of accounts.
 
-use super::recovery;
 use crate::{
     directory::{
         change_set::ChangeSet,
@@ -26,7 +25,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: HoldCommand) -> Result<Outcome, Sto
     match command {
         HoldCommand::AwaitCells { unheard } => put(set, Some(&Hold { unheard }))?,
         HoldCommand::LiftHold => put(set, None)?,
-        HoldCommand::RecordCell(cell) => return recovery::record_cell(set, cell),
+        HoldCommand::RecordCell(cell) => return super::record_cell(set, cell),
         HoldCommand::RelocateAccount { account, seen, to, epoch } => return relocate(set, account, seen, (to, epoch)),
         HoldCommand::RecordCopy { account, seen, cell, copy } => {
             let Some(mut record) = read::cell(set.view, &cell)? else { return Ok(Err(Refusal::NoSuchCell(cell))) };

@@ -77,7 +77,7 @@ pub fn sums(view: &dyn Reader) -> Result<BTreeMap<CellId, HoldingsSum>, StoreErr
         adder.account(id, account.epoch, account.limits_version, account.settings_version);
         homes.insert(id, account.cell);
     })?;
-    read::each_key(view, |key, record| {
+    crate::recovery::read::each_key(view, |key, record| {
         if let Some(adder) = homes.get(&record.account).and_then(|cell| adders.get_mut(cell)) {
             adder.key(&key, record.account);
         }
@@ -107,7 +107,7 @@ pub fn recorded(view: &dyn Reader, held: &BTreeMap<CellId, Held>) -> Result<BTre
             homes.insert(id, cell);
         }
     })?;
-    read::each_key(view, |key, record| {
+    crate::recovery::read::each_key(view, |key, record| {
         let home = homes.get(&record.account).filter(|_| record.state == KeyState::Active);
         if let Some(recorded) = home.and_then(|cell| all.get_mut(cell)) {
             recorded.keys.push((record.account, key));
@@ -284,5 +284,4 @@ fn gone(held: &Held, recorded: &Recorded, after: &dyn Reader) -> Result<Gone, St
 }
 
 #[cfg(test)]
-#[path = "compare_tests.rs"]
 pub(crate) mod tests;

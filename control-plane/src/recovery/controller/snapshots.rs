@@ -2,11 +2,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::copy::{self, CopyError};
 use crate::{
     context::config::{HOUR, SnapshotConfig},
     directory::Directory,
     provision::local::files::private_dir,
+    recovery::{
+        read::{PREFIX, SUFFIX, age, times},
+        snapshot::{self, CopyError},
+    },
 };
 use bulkhead_model::Timestamp;
 use bulkhead_service::{Env, build, durable};
@@ -16,8 +19,6 @@ use std::{
     time::Duration,
 };
 
-const PREFIX: &str = "directory-";
-const SUFFIX: &str = ".copy";
 const DAY: u64 = 24 * HOUR;
 
 /// Makes copies until the process stops. Every node of the control plane makes its own, so that the loss of a machine does not take the copies along.
@@ -58,7 +59,7 @@ async fn make(config: &SnapshotConfig, directory: &Directory, env: &Env, now: Ti
     let (dir, keep_days) = (config.dir.clone(), config.keep_days);
     let written = env.tasks.blocking(move || {
         let file = dir.join(format!("{PREFIX}{}{SUFFIX}", now.0));
-        save(&dir, &file, |to| copy::write(&view, build::own(), now, to))?;
+        save(&dir, &file, |to| snapshot::write(&view, build::own(), now, to))?;
         for old in surplus(times(&dir), now, keep_days) {
             let old = dir.join(format!("{PREFIX}{}{SUFFIX}", old.0));
             fs::remove_file(&old).map_err(|why| CopyError::File { file: old, why })?;
@@ -84,21 +85,6 @@ pub fn save(
     let mut to = io::BufWriter::new(fs::File::create(&temporary).map_err(failed)?);
     write(&mut to)?;
     io::Write::flush(&mut to).and_then(|()| durable::publish(&temporary, file)).map_err(failed)
-}
-
-/// The age of the newest copy in a directory; `None` without one.
-pub fn age(dir: &Path, now: Timestamp) -> Option<Duration> {
-    let newest = times(dir).into_iter().max()?;
-    Some(Duration::from_millis(now.0.saturating_sub(newest.0)))
-}
-
-/// When the copies in a directory were taken.
-fn times(dir: &Path) -> Vec<Timestamp> {
-    let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    let time = |name: std::ffi::OsString| {
-        name.to_str()?.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.parse().ok().map(Timestamp)
-    };
-    names.filter_map(time).collect()
 }
 
 /// The copies to delete: those that are too old, and after a day all but the last of each day. The newest is always kept.

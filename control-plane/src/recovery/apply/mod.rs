@@ -3,6 +3,13 @@
 //! Cells are the authority for the accounts, keys and bucket names that they hold. Nothing here takes a name, key or address away from somebody: what two
 //! claim is left out, and the comparison lists it.
 
+pub mod hold;
+#[cfg(test)]
+mod tests;
+pub mod write_off;
+#[cfg(test)]
+mod write_off_tests;
+
 use crate::{
     accounts::{self, apply},
     cells,

@@ -1,5 +1,8 @@
 //! `/v1/backup`, `/v1/recovery` and `/v1/nodes`: copies of the directory, how far it agrees with the cells, and the nodes that keep it.
 
+pub mod write_off;
+
+use super::snapshot::{self, CopyError};
 use crate::{
     bootstrap::CellAt,
     context::Context,
@@ -10,7 +13,6 @@ use crate::{
     },
     http::{error::Failure, extract},
     limits::{FINISH_WAIT, NAMED_NODES_MAX, POLL_PAUSE},
-    recovery::copy::{self, CopyError},
 };
 use axum::{
     Json,
@@ -38,7 +40,7 @@ pub async fn backup(State(api): State<Context>) -> Result<Response, Failure> {
     let now = api.env.clock.wall();
     let write = move || {
         let mut to = io::BufWriter::with_capacity(PIECE_BYTES, Sending(sender.clone()));
-        if let Err(error) = copy::write(&view, build::own(), now, &mut to) {
+        if let Err(error) = snapshot::write(&view, build::own(), now, &mut to) {
             tracing::warn!(%error, "a copy of the directory was broken off");
             // The receiver may be gone, which is why the copy was broken off.
             drop(sender.blocking_send(Err(io::Error::other(error.to_string()))));

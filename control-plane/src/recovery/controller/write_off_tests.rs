@@ -8,7 +8,7 @@ use crate::{
         keys, read,
     },
     limits::{WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
-    recovery::compare::Held,
+    recovery::rules::compare::Held,
     testing::World,
 };
 use bulkhead_model::{

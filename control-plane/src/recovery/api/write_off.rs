@@ -1,4 +1,4 @@
-//! `/v1/cells/{cell}/write-off`: gives up a cell whose data is lost. [`crate::reconcile::write_off`] does the work.
+//! `/v1/cells/{cell}/write-off`: gives up a cell whose data is lost. [`crate::recovery::controller::write_off`] does the work.
 
 use crate::{
     cell_client::CellError,
@@ -66,7 +66,7 @@ pub async fn list(
     let (id, Query(After { after })): (CellId, _) = (extract::id(&cell)?, query.map_err(Failure::invalid)?);
     known(&api, &id).await?;
     let most = (ACCOUNTS_PER_ANSWER, WRITTEN_OFF_BUCKETS_PER_ANSWER);
-    let found = read::written_off_with(&api.directory.view().await?, &id, after, most)?;
+    let found = crate::recovery::read::written_off_with(&api.directory.view().await?, &id, after, most)?;
     let shown = |(account_id, record, buckets): (AccountId, record::gone::WrittenOff, Vec<String>)| WrittenOffAccount {
         account_id,
         display_name: record.display_name,
@@ -149,7 +149,7 @@ async fn is_silent(api: &Context, node: &CellNode) -> bool {
 #[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
     use super::*;
-    use crate::{reconcile::write_off, testing::World};
+    use crate::{recovery::controller::write_off, testing::World};
     use bulkhead_model::api::control_plane::CellState;
     use serde_json::{Value, json};
 

@@ -1,10 +1,10 @@
-//! Tells every cell which fleet it belongs to, and keeps the [notes](super::notes) in it up to date. A cell refuses the control plane of another fleet.
+//! Tells every cell which fleet it belongs to, and keeps the [notes](crate::recovery::plan::notes) in it up to date. A cell refuses the control plane of another fleet.
 
-use super::notes::Notes;
 use crate::{
     cell_client::{CellError, Cells},
     context::leader::LeaderSchedule,
     directory::{Directory, DirectoryError, read},
+    recovery::plan::notes::Notes,
 };
 use bulkhead_model::{CellId, FleetId, Timestamp, api::control_plane::CellState};
 use bulkhead_service::env::Clock;

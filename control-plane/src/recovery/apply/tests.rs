@@ -1,6 +1,5 @@
 //! Tests of the commands that fill a directory from copies and cells.
 
-use super::tests::{Fleet, account, cell, key};
 use crate::{
     directory::{
         command::{
@@ -10,6 +9,7 @@ use crate::{
         format, keys, read,
         record::fleet::Recovery,
     },
+    machine::tests::{Fleet, account, cell, key},
     routing,
 };
 use bulkhead_model::{

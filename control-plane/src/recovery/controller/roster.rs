@@ -1,10 +1,6 @@
 //! Records the cells that the directory lacks. A cell that does not answer gets a placeholder, which reserves its name and can be written off.
 
-use super::{
-    Keeper,
-    found::{self, FoundCell},
-    keeper::RecoveryError,
-};
+use super::RecoveryError;
 use crate::{
     bootstrap::Beginning,
     directory::{
@@ -14,6 +10,10 @@ use crate::{
         rules::cell,
     },
     limits::NODE_IDS_SKIPPED,
+    recovery::{
+        Keeper,
+        plan::found::{self, FoundCell},
+    },
 };
 use bulkhead_model::{
     CellId, FleetId, NodeId,

@@ -5,7 +5,7 @@ use crate::{
     directory::command::{CreateAccount, DisasterCommand},
     limits::standbys::EPOCHS_SKIPPED_ON_HOLD,
     machine::tests::{Fleet, account, cell, key},
-    recovery::compare::tests::held,
+    recovery::rules::compare::tests::held,
     transfers::standbys::command::StandbyCommand,
 };
 use bulkhead_model::{

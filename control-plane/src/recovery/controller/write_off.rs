@@ -73,7 +73,7 @@ async fn free_buckets(directory: &Directory, id: &CellId) -> Result<(), Director
     let mut after = String::new();
     loop {
         let view = directory.view().await?;
-        let batch = read::owners_after(&view, &after, WRITE_OFF_SCAN)?;
+        let batch = crate::recovery::read::owners_after(&view, &after, WRITE_OFF_SCAN)?;
         let Some((last, _)) = batch.last() else { return Ok(()) };
         after.clone_from(last);
         let mut buckets = BTreeSet::new();

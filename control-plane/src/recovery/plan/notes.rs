@@ -2,7 +2,6 @@
 //!
 //! The notes contain no secrets: a backup target only names the files of its key and credentials.
 
-use super::census::Report;
 use crate::{
     directory::{
         command::{Command, SetSetting},
@@ -11,6 +10,7 @@ use crate::{
         rules::cell,
     },
     limits::{NOTED_CELLS_MAX, backups::ACCOUNTS_PER_COMMAND},
+    recovery::rules::residence::Report,
     settings::{self, record::SettingRecord},
     transfers::backups::{self, command::BackupCommand},
 };

@@ -1,10 +1,12 @@
 //! Tests of writing off a cell.
 
-use super::tests::{Fleet, account, cell, key};
-use crate::directory::{
-    command::{Command, CreateAccount, Done, Outcome, Refusal},
-    keys, read,
-    record::Cell,
+use crate::{
+    directory::{
+        command::{Command, CreateAccount, Done, Outcome, Refusal},
+        keys, read,
+        record::Cell,
+    },
+    machine::tests::{Fleet, account, cell, key},
 };
 use bulkhead_model::{
     AccountLimits, ClaimId, Timestamp,
@@ -69,13 +71,15 @@ fn what_the_accounts_of_a_lost_cell_held_is_free_again_and_their_owners_can_be_t
     assert_eq!((meta.accounts, meta.buckets), (1, 1));
 
     let most = (10, 10);
-    let listed = read::written_off_with(&fleet.store, &cell("c1"), None, most).expect("readable");
+    let listed = crate::recovery::read::written_off_with(&fleet.store, &cell("c1"), None, most).expect("readable");
     let shown: Vec<_> = listed.iter().map(|(id, record, names)| (*id, record.email.as_str(), names.clone())).collect();
     let expected = [(1, "A1@example.com", "photos"), (2, "A2@example.com", "films")];
     assert_eq!(shown, expected.map(|(n, email, name)| (account(n), email, vec![name.to_owned()])));
-    let page = |after, most| read::written_off_with(&fleet.store, &cell("c1"), after, most).expect("readable").len();
+    let page = |after, most| {
+        crate::recovery::read::written_off_with(&fleet.store, &cell("c1"), after, most).expect("readable").len()
+    };
     assert_eq!((page(None, (1, 10)), page(None, (10, 1)), page(Some(account(1)), most)), (1, 1, 1));
-    assert_eq!(read::written_off_with(&fleet.store, &cell("c2"), None, most).expect("readable"), []);
+    assert_eq!(crate::recovery::read::written_off_with(&fleet.store, &cell("c2"), None, most).expect("readable"), []);
 
     let operation = read::operation(&fleet.store, operation).expect("readable").expect("kept");
     assert_eq!(operation.state, OperationState::Running, "machines and files are left");

@@ -3,7 +3,7 @@
 //! The highest epoch wins. It runs once the directory has every account that a cell serves, so what is left are accounts that no cell has reported, cells
 //! with an older epoch, and copies. An account leaves the directory only if it has a tombstone, or if all cells have answered that they have nothing of it.
 
-use super::{census::Report, compare::without_home};
+use super::compare::without_home;
 use crate::{
     directory::{
         command::{Command, DisasterCommand, RecoveryStep, hold::HoldCommand, recovery::adopted},
@@ -20,7 +20,7 @@ use crate::{
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
     api::{
-        cell::{CopyKind, HeldCopy},
+        cell::{CopyKind, HeldConfiguration, HeldCopy},
         control_plane::{AccountState, CellState},
     },
 };
@@ -339,7 +339,7 @@ impl Planner<'_> {
     /// key, the next comparison removes it.
     fn activate_keys(&mut self) -> Result<(), StoreError> {
         let mut creating = Vec::new();
-        read::each_key(self.view, |key, record| {
+        crate::recovery::read::each_key(self.view, |key, record| {
             creating.extend((record.state == KeyState::Creating).then_some((key, record.account)));
         })?;
         for (key, id) in creating.into_iter().filter(|(_, id)| !self.dropped.contains(id)) {
@@ -356,5 +356,14 @@ impl Planner<'_> {
 }
 
 #[cfg(test)]
-#[path = "residence_tests.rs"]
 mod tests;
+
+/// The answer of one cell.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The accounts that the cell serves or has fenced. `None` if they are exactly those that the directory has for the cell.
+    pub accounts: Option<BTreeMap<AccountId, Epoch>>,
+    /// `None` if the cell runs a build that cannot list its copies. Asked only during a recovery, like `configuration`.
+    pub copies: Option<Vec<HeldCopy>>,
+    pub configuration: HeldConfiguration,
+}

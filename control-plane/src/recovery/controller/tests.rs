@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use super::*;
-use crate::{context::leader::LeaderSchedule, recovery::compare::Held, testing::World};
+use crate::{context::leader::LeaderSchedule, recovery::rules::compare::Held, testing::World};
 use bulkhead_model::{
     AccountId, ClaimId,
     api::{

@@ -1,21 +1,21 @@
 //! Asks the cells what they hold, and takes over the accounts, keys, bucket names and tombstones that the directory lacks.
 
-use super::{
-    Keeper,
-    compare::{self, Differences, Held},
-    keeper::RecoveryError,
-};
+use super::RecoveryError;
 use crate::{
     cell_client::CellError,
     directory::{command::RecoveryStep, read, record::Cell, rules::cell},
     limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS},
+    recovery::{
+        Keeper,
+        rules::{
+            compare::{self, Differences, Held},
+            residence::Report,
+        },
+    },
 };
 use bulkhead_model::{
-    AccountId, CellId, ClaimId, Epoch,
-    api::{
-        cell::{HeldConfiguration, HeldCopy},
-        control_plane::CellState,
-    },
+    CellId, ClaimId,
+    api::control_plane::CellState,
     holdings::HoldingsSum,
     tombstone::{Deleted, Tombstone},
 };
@@ -23,16 +23,6 @@ use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;
 use http::StatusCode;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The answer of one cell.
-#[derive(Debug, Default)]
-pub struct Report {
-    /// The accounts that the cell serves or has fenced. `None` if they are exactly those that the directory has for the cell.
-    pub accounts: Option<BTreeMap<AccountId, Epoch>>,
-    /// `None` if the cell runs a build that cannot list its copies. Asked only during a recovery, like `configuration`.
-    pub copies: Option<Vec<HeldCopy>>,
-    pub configuration: HeldConfiguration,
-}
 
 /// The result of one comparison with the cells.
 #[derive(Debug, Default)]

@@ -1,0 +1,4 @@
+//! Collects what a recovery needs from cells and hosts.
+
+pub mod found;
+pub mod notes;
