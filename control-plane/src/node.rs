@@ -2,7 +2,6 @@
 
 use crate::{
     accounts::{self, controller::purge::Purger},
-    api::with_gauges,
     bootstrap::{Beginning, BeginningError},
     buckets,
     cell_client::Cells,
@@ -20,9 +19,9 @@ use crate::{
         hosts::{ENROLMENT_CONNECTIONS_MAX, ENROLMENT_CONNECTIONS_PER_SOURCE_MAX},
     },
     machine::DirectoryMachine,
+    monitoring::{self, api::gauges::with_gauges, controller::probes},
     placement::controller::Headroom,
     provision::{Provisioner, local::files::Surroundings},
-    reconcile::{health as health_watch, probes},
     recovery::{
         Keeper,
         controller::{members, snapshots, write_off},
@@ -300,7 +299,7 @@ fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>
         "roll out settings",
         settings::controller::run(schedule(), directory.clone(), watch.clone(), env.clone()),
     );
-    tasks.spawn("watch health", health_watch::run(api.clone()));
+    tasks.spawn("watch health", monitoring::controller::run(api.clone()));
     if probe_seconds > 0 {
         tasks.spawn(
             "probe cells",

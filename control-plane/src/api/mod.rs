@@ -2,19 +2,10 @@
 //!
 //! Translates between HTTP and the directory; decisions are in [`crate::domain`] and [`crate::machine`].
 
-mod certificates;
-mod gauges;
-mod health;
-pub(crate) mod slo;
-mod targets;
-mod usage;
-
 #[cfg(test)]
 mod rules_tests;
 #[cfg(test)]
 mod tests;
-
-pub use gauges::with_gauges;
 
 use crate::{
     access::api::{audit, requests, tokens},
@@ -31,7 +22,12 @@ use crate::{
         operations,
         routes::{Call, Routes},
     },
-    membership, placement,
+    membership,
+    monitoring::{
+        self,
+        api::{certificates, slo, targets, usage},
+    },
+    placement,
     recovery::{self, api::write_off},
     routing::{self, api::dns},
     settings,
@@ -302,7 +298,10 @@ pub fn of_lost_cells(routes: Routes) -> Routes {
 
 pub fn of_the_fleet(routes: Routes) -> Routes {
     routes
-        .call(Call::get("/v1/health", "Every problem of the fleet, the worst first.").answers::<Health>(), health::show)
+        .call(
+            Call::get("/v1/health", "Every problem of the fleet, the worst first.").answers::<Health>(),
+            monitoring::api::show,
+        )
         .call(
             Call::get("/v1/slo", "Error budgets and breaches of all cells over 28 days.").answers::<SloReport>(),
             slo::of_fleet,

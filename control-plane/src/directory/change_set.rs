@@ -22,6 +22,7 @@ use crate::{
     accounts::record::Deletion,
     hosts::record::Invitation,
     limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENT_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT},
+    monitoring,
     settings::{self, record::SettingRecord},
 };
 use bulkhead_model::{
@@ -153,7 +154,7 @@ impl<'a> ChangeSet<'a> {
     }
 
     pub fn note_probes(&mut self, id: &CellId, note: ProbeNote) -> Result<(), StoreError> {
-        let mut probed = read::probed(self.view, id)?;
+        let mut probed = monitoring::read::probed(self.view, id)?;
         probed.add(self.time(), note);
         self.put(keys::META, keys::probed(id), &probed);
         Ok(())

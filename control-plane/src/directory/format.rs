@@ -17,8 +17,8 @@ use super::{
 };
 use crate::{
     accounts::record::Deletion,
-    domain::slo::Probed,
     hosts::record::Invitation,
+    monitoring::record::Probed,
     settings::record::SettingRecord,
     transfers::{backups::record::BackupRecord, standbys::record::UnsentPage},
 };

@@ -17,7 +17,7 @@ pub const CELLS: Family = family(4, "cells");
 pub const CHANGES: Family = family(5, "changes");
 /// [`META_KEY`] → [`super::record::Meta`], [`COUNTERS_KEY`] → [`super::record::Counters`],
 /// [`SETTINGS_KEY`] → [`super::record::setting::SettingsVersion`], [`FLEET_KEY`] → [`super::record::fleet::Fleet`],
-/// [`revoked`] → nothing, [`probed`] → [`crate::domain::slo::Probed`], [`running_move`] and [`ended_move`] → [`super::record::moves::MoveRecord`],
+/// [`revoked`] → nothing, [`probed`] → [`crate::monitoring::record::Probed`], [`running_move`] and [`ended_move`] → [`super::record::moves::MoveRecord`],
 /// [`copy`] → [`super::record::moves::CopyRecord`], [`drain`] → [`super::record::moves::Drain`], [`host`], [`invitation`] and [`removed_host`] → the
 /// records of [`super::record::hosts`].
 pub const META: Family = family(6, "meta");

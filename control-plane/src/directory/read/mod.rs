@@ -17,7 +17,6 @@ use super::{
         setting::SettingsVersion,
     },
 };
-use crate::domain::slo::Probed;
 use bulkhead_model::{AccessKeyId, AccountId, CellId};
 use bulkhead_replica::{Family, Reader, StoreError};
 
@@ -257,9 +256,4 @@ pub fn is_unsettled(view: &dyn Reader, thing: &keys::Unsettled) -> Result<bool, 
 /// Whether the configuration's admin token with this digest is revoked.
 pub fn is_revoked(view: &dyn Reader, digest: &str) -> Result<bool, StoreError> {
     Ok(view.get(keys::META, &keys::revoked(digest))?.is_some())
-}
-
-/// The results of a cell's probes.
-pub fn probed(view: &dyn Reader, cell: &CellId) -> Result<Probed, StoreError> {
-    Ok(get(view, keys::META, &keys::probed(cell))?.unwrap_or_default())
 }

@@ -6,7 +6,7 @@ use crate::{
         Command, Envelope,
         probes::{Counts, ProbeNote},
     },
-    domain::slo::Probed,
+    monitoring::record::Probed,
 };
 use bulkhead_model::Timestamp;
 

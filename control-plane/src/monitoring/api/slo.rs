@@ -3,34 +3,30 @@
 use crate::{
     context::Context,
     directory::{command::Refusal, read, record::Cell, rules::cell},
-    domain::slo::window_start,
     http::{error::Failure, extract},
+    monitoring::{read::objectives, record::window_start},
 };
 use axum::{
     Json,
     extract::{Path, State},
 };
 use bulkhead_model::{
-    AccountId, Blueprint, CellId, Timestamp,
+    AccountId, CellId, Timestamp,
     api::{
         slo::{AccountSlo, Budget, CellSlo, SloReport},
         usage::AskUsage,
     },
-    certification::Slo,
 };
 use bulkhead_replica::{Reader, StoreError};
 
-pub(super) async fn of_fleet(State(api): State<Context>) -> Result<Json<SloReport>, Failure> {
+pub async fn of_fleet(State(api): State<Context>) -> Result<Json<SloReport>, Failure> {
     let (view, now) = (api.directory.view().await?, api.env.clock.wall());
     let routed = read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state));
     let cells = routed.map(|(id, record)| of_cell(&view, &id, &record, now)).collect::<Result<_, _>>()?;
     Ok(Json(SloReport { from: window_start(now), to: now, cells, account: None }))
 }
 
-pub(super) async fn of_account(
-    State(api): State<Context>,
-    Path(account): Path<String>,
-) -> Result<Json<SloReport>, Failure> {
+pub async fn of_account(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<SloReport>, Failure> {
     let (id, view, now) = (extract::id::<AccountId>(&account)?, api.directory.view().await?, api.env.clock.wall());
     let record = read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     let home = read::cell(&view, &record.cell)?.ok_or_else(|| Refusal::NoSuchCell(record.cell.clone()))?;
@@ -45,11 +41,5 @@ pub(super) async fn of_account(
 }
 
 pub fn of_cell(view: &dyn Reader, id: &CellId, cell: &Cell, now: Timestamp) -> Result<CellSlo, StoreError> {
-    Ok(read::probed(view, id)?.report(id.clone(), &objectives(view, cell)?, now))
-}
-
-/// The objectives in the cell's blueprint; the defaults if the directory does not have it.
-pub fn objectives(view: &dyn Reader, cell: &Cell) -> Result<Slo, StoreError> {
-    let blueprint = read::blueprint(view, &cell.blueprint_hash)?.and_then(|kept| Blueprint::parse(&kept.text).ok());
-    Ok(blueprint.map(|blueprint| blueprint.slo).unwrap_or_default())
+    Ok(crate::monitoring::read::probed(view, id)?.report(id.clone(), &objectives(view, cell)?, now))
 }

@@ -1,6 +1,6 @@
 //! Whether standbys, backups and drills are as recent as they should be. Pure.
 
-use super::health::Found;
+use super::Found;
 use crate::{
     directory::{
         record::{

@@ -1,7 +1,6 @@
 //! Synthetic clients: the leader writes, reads, lists and deletes an object in each cell through each router, and notes the results in the directory.
 
 use crate::{
-    api::slo::objectives,
     cell_client::CellError,
     context::{Context, leader::LeaderSchedule},
     directory::{
@@ -14,6 +13,7 @@ use crate::{
         rules::cell,
     },
     limits::{BREACH_TEXT_MAX, PROBE_TIMEOUT, PROBES_NOTED_EVERY},
+    monitoring::read::objectives,
     rollouts::known_answers::{TestObject, element},
     s3::Signer,
 };
@@ -229,7 +229,8 @@ mod tests {
         std::fs::remove_file(world.cells_dir().join("c1/admin.token")).expect("removable");
         let mut prober = prober(&world, "c1").await;
         prober.round(&[([127, 0, 0, 1], 0).into()]).await;
-        let probed = read::probed(&world.api.directory.view().await.expect("a view"), &prober.cell).expect("readable");
+        let probed = crate::monitoring::read::probed(&world.api.directory.view().await.expect("a view"), &prober.cell)
+            .expect("readable");
         assert_eq!(probed.breaches.iter().map(|breach| breach.failed).collect::<Vec<_>>(), [4]);
     }
 
@@ -241,7 +242,8 @@ mod tests {
         prober.note(vec![Outcome::Failed("503".into())]).await;
         prober.api = up.api.clone();
         prober.note(vec![Outcome::Good]).await;
-        let probed = read::probed(&up.api.directory.view().await.expect("a view"), &prober.cell).expect("readable");
+        let probed = crate::monitoring::read::probed(&up.api.directory.view().await.expect("a view"), &prober.cell)
+            .expect("readable");
         assert_eq!(
             probed.breaches.iter().map(|breach| (breach.failed, &*breach.symptom)).collect::<Vec<_>>(),
             [(1, "503")]

@@ -1,7 +1,7 @@
 //! Problems of a cell as a whole, and of the room in its region.
 
 use super::{Found, outage, warning};
-use crate::{directory::record::Cell, domain::slo::Probed, limits::HEADROOM_LOW_PERCENT};
+use crate::{directory::record::Cell, limits::HEADROOM_LOW_PERCENT, monitoring::record::Probed};
 use bulkhead_model::{
     CellId, Timestamp,
     api::{

@@ -8,6 +8,8 @@ mod failover;
 mod nodes;
 mod operations;
 mod processes;
+pub mod protection;
+pub mod slo;
 
 pub use cells::{of_cell, of_headroom, of_probes};
 pub use damage::list_damaged;

@@ -1,4 +1,4 @@
-//! The results of a cell's probes over [`SLO_DAYS`], and its error budgets. Pure. The directory stores these types.
+//! The results of a cell's probes, as the directory stores them.
 
 use crate::{
     directory::command::probes::{Counts, ProbeNote},
@@ -12,10 +12,6 @@ use bulkhead_model::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-const DAY_MS: u64 = 24 * 3_600_000;
-/// Latencies are promised at the 99th percentile.
-const SLOW_PER_MILLION: u64 = 10_000;
-
 /// All that is kept of a cell's probes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probed {
@@ -26,11 +22,6 @@ pub struct Probed {
     pub breaches: Vec<Breach>,
     /// Since when every round had a failure.
     pub failing: Option<Timestamp>,
-}
-
-/// The midnight with which the days of the budgets begin.
-pub fn window_start(now: Timestamp) -> Timestamp {
-    Timestamp((now.0 / DAY_MS).saturating_sub(SLO_DAYS - 1) * DAY_MS)
 }
 
 impl Probed {
@@ -87,50 +78,12 @@ impl Probed {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn note(requests: u64, failed: u64, cause: Option<&str>) -> ProbeNote {
-        ProbeNote {
-            counts: Counts { requests, failed, slow: 0 },
-            symptom: (failed > 0).then(|| "503".into()),
-            cause: cause.map(Into::into),
-        }
-    }
-
-    fn report(probed: &Probed, now: u64) -> CellSlo {
-        probed.clone().report("c1".parse().expect("a label"), &Slo::default(), Timestamp(now))
-    }
-
-    #[test]
-    fn failures_in_a_row_are_one_breach_and_use_the_budget_for_28_days() {
-        let mut probed = Probed::default();
-        assert_eq!(report(&probed, 0).availability.left, None, "nothing is good that was not measured");
-        for (second, note, is_outage) in [
-            (5, note(4, 1, None), false),
-            (10, note(4, 1, Some("down")), false),
-            (15, note(4, 1, None), true),
-            (20, note(15_984, 0, None), false),
-            (25, note(4, 1, None), false),
-        ] {
-            probed.add(Timestamp(second * 1_000), note);
-            assert_eq!(probed.outage(probed.at).is_some(), is_outage, "{second}");
-        }
-        let last_day = report(&probed, 28 * DAY_MS - 1);
-        let breaches: Vec<_> =
-            last_day.breaches.iter().map(|one| (one.from.0, one.to.0, one.failed, one.cause.as_deref())).collect();
-        assert_eq!(breaches, [(5_000, 15_000, 3, Some("down")), (25_000, 25_000, 1, None)]);
-        assert_eq!(last_day.availability.left, Some(0.75));
-        let later = report(&probed, 28 * DAY_MS);
-        assert_eq!((later.availability.requests, later.breaches.len()), (0, 0));
-    }
-
-    #[test]
-    fn many_small_breaches_do_not_push_out_a_large_one() {
-        let mut probed = Probed::default();
-        probed.add(Timestamp(1), note(9, 9, None));
-        (2..1_000).for_each(|at| probed.add(Timestamp(at), note(4, at % 2, None)));
-        assert_eq!((probed.breaches.len(), probed.breaches[0].failed), (BREACHES_MAX, 9));
-    }
+/// The midnight with which the days of the budgets begin.
+pub fn window_start(now: Timestamp) -> Timestamp {
+    Timestamp((now.0 / DAY_MS).saturating_sub(SLO_DAYS - 1) * DAY_MS)
 }
+
+pub const DAY_MS: u64 = 24 * 3_600_000;
+
+/// Latencies are promised at the 99th percentile.
+const SLOW_PER_MILLION: u64 = 10_000;

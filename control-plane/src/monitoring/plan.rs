@@ -1,6 +1,9 @@
-//! Asks every process of the fleet how it is, every few seconds, and remembers since when each problem lasts. In memory only: each node of the control plane does
-//! this for itself.
+//! Asks every process of the fleet how it is, and lists the problems.
 
+use super::rules::{
+    self, Found, NodeSaid, Spare,
+    protection::{self, Coverage},
+};
 use crate::{
     cell_client::{CellError, disks::compare},
     context::Context,
@@ -11,10 +14,6 @@ use crate::{
             moves::{CopyRecord, CopyState, Phase},
         },
         rules::cell,
-    },
-    domain::{
-        health::{self, Found, NodeSaid, Spare},
-        protection::{self, Coverage},
     },
     limits::{HEALTH_INTERVAL, OPERATIONS_CHECKED, PROBLEMS_MAX},
     placement::plan::headroom,
@@ -31,31 +30,6 @@ use bulkhead_model::{
 use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;
 use std::{collections::HashMap, time::Duration};
-
-/// Asks until the process stops.
-pub async fn run(api: Context) {
-    let stopping = api.env.tasks.stopping();
-    let ask = async {
-        loop {
-            match look(&api).await {
-                Ok(health) => tell(&health),
-                Err(error) => {
-                    tracing::warn!(%error, "the health of the fleet cannot be determined");
-                    // The metrics must not keep the last good result.
-                    let (at, found) = (api.env.clock.wall(), health::unknown("control plane", error.to_string()));
-                    tell(&Health {
-                        at,
-                        asked: String::new(),
-                        problems: lasting(vec![found], None, at),
-                        backups: String::new(),
-                    });
-                }
-            }
-            api.env.clock.pause(HEALTH_INTERVAL).await;
-        }
-    };
-    stopping.run_until_cancelled(ask).await;
-}
 
 /// The last result if it is recent, and otherwise a new one. The result is also new if the directory has a problem that the last result lacks, so
 /// that `bulkhead health` directly after a failed backup reports the failure.
@@ -86,47 +60,47 @@ pub async fn look(api: &Context) -> Result<Health, DirectoryError> {
     let running: Vec<_> =
         all.iter().filter(|(_, of)| cell::runs(&of.state) && !cell::is_being_stamped(&of.state)).collect();
     let mut found = of_control_plane(api, &running, &heard(api, &view)?, now);
-    found.extend(health::of_recovery(read::is_on_hold(&view)?, api.standing.conflicts().len()));
+    found.extend(rules::of_recovery(read::is_on_hold(&view)?, api.standing.conflicts().len()));
     if let Some(hosts) = api.provisioner.hosts() {
         let shown = crate::hosts::plan::shown(api, hosts, &view)?;
-        let mut problems = shown.iter().filter_map(health::of_host);
+        let mut problems = shown.iter().filter_map(rules::of_host);
         if hosts.reports.has_listened() {
             found.extend(problems);
         } else if problems.next().is_some() {
-            found.push(health::unknown(
+            found.push(rules::unknown(
                 "hosts",
                 "the control plane has just started, and not all hosts have reported yet",
             ));
         }
     }
     for (id, operation) in read::operations(&view, OPERATIONS_CHECKED)? {
-        found.extend(health::of_operation(id, &operation, now));
+        found.extend(rules::of_operation(id, &operation, now));
     }
     if let Some(rollout) = read::rollout(&view)? {
-        found.extend(health::of_rollout(&rollout, read::operation(&view, rollout.operation)?.as_ref(), now));
+        found.extend(rules::of_rollout(&rollout, read::operation(&view, rollout.operation)?.as_ref(), now));
     }
     let (moves, copies) = (moves::read::all_running(&view)?, read::moves::all_copies(&view)?);
-    found.extend(moves.iter().filter_map(|(account, record)| health::of_move(*account, record, now)));
-    found.extend(copies.iter().filter_map(|((account, cell), record)| health::of_copy(*account, cell, record, now)));
+    found.extend(moves.iter().filter_map(|(account, record)| rules::of_move(*account, record, now)));
+    found.extend(copies.iter().filter_map(|((account, cell), record)| rules::of_copy(*account, cell, record, now)));
     let (unprotected, coverage) = of_protection(&view, &copies, now)?;
     found.extend(unprotected);
     let spares = spares(&view, &copies)?;
     let (_, headroom) = headroom::headroom(api, &view, &all)?;
     drop(view);
     let idle = all.iter().filter(|(id, _)| running.iter().all(|(other, _)| other != id));
-    found.extend(idle.flat_map(|(id, record)| health::of_cell(id, record, None, None)));
+    found.extend(idle.flat_map(|(id, record)| rules::of_cell(id, record, None, None)));
     for problems in join_all(running.iter().map(|(id, record)| of_cell(api, id, record, now))).await {
         found.extend(problems);
     }
     found.extend(
         headroom
             .iter()
-            .filter_map(|one| health::of_headroom(&one.region, one.percent, api.headroom.floor_percent, &one.next)),
+            .filter_map(|one| rules::of_headroom(&one.region, one.percent, api.headroom.floor_percent, &one.next)),
     );
     for (id, _) in &running {
-        found.extend(health::of_probes(id, &read::probed(&api.directory.local_view(), id)?, &found, now));
+        found.extend(rules::of_probes(id, &super::read::probed(&api.directory.local_view(), id)?, &found, now));
     }
-    health::suggest_failover(&mut found, &spares);
+    rules::suggest_failover(&mut found, &spares);
     let nodes: usize = running.iter().map(|(_, record)| record.nodes.len()).sum();
     let routers = api.expiries.heard().iter().filter(|(process, _)| matches!(process, Process::Router { .. })).count();
     let asked = format!("{nodes} nodes of {} cells, {routers} routers", running.len());
@@ -208,14 +182,14 @@ fn of_control_plane(
     let nodes = nodes.map(|(cell, node)| Process::Node { cell, node });
     let control_plane = members.iter().map(|node| Process::ControlPlane { node: *node });
     if let Some(tls) = api.expiries.status(&nodes.chain(control_plane).collect()) {
-        found.extend(health::of_certificates(&tls, now));
+        found.extend(rules::of_certificates(&tls, now));
     }
     let listening = api.env.clock.now().saturating_duration_since(api.health.began);
     if let Some(backup) = &api.health.backup {
         let age = recovery::read::age(&backup.dir, now).unwrap_or(listening);
-        found.extend(health::of_backup(api.node, age, Duration::from_secs(backup.every_seconds)));
+        found.extend(rules::of_backup(api.node, age, Duration::from_secs(backup.every_seconds)));
     }
-    found.extend(health::of_processes(heard, &members, api.node, listening, now));
+    found.extend(rules::of_processes(heard, &members, api.node, listening, now));
     found
 }
 
@@ -227,7 +201,7 @@ async fn of_cell(api: &Context, id: &CellId, record: &Cell, now: Timestamp) -> V
     let jobs = jobs.unwrap_or_default();
     let down = api.watch.outage(id).map(|outage| outage.why);
     let builds = api.watch.of(id).and_then(|seen| seen.build.err());
-    let mut found = health::of_cell(id, record, down.as_deref(), builds.as_deref());
+    let mut found = rules::of_cell(id, record, down.as_deref(), builds.as_deref());
     for (node, status) in record.nodes.iter().zip(statuses) {
         let of_node = storage.iter().find(|one| one.node == node.node);
         let said = NodeSaid {
@@ -241,17 +215,17 @@ async fn of_cell(api: &Context, id: &CellId, record: &Cell, now: Timestamp) -> V
             jobs: jobs.iter().find(|one| one.node == node.node).and_then(|one| one.jobs.clone()),
         };
         let is_replaced = record.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
-        found.extend(health::of_node(id, &said, is_replaced, now));
+        found.extend(rules::of_node(id, &said, is_replaced, now));
     }
     if found.iter().any(|one| one.kind == Kind::DataUnreadable) {
         let lost = api.cells.lost_chunks(id, &record.nodes).await.unwrap_or_default();
-        health::list_damaged(id, &crate::cell_client::damage::damaged_objects(lost), &mut found);
+        rules::list_damaged(id, &crate::cell_client::damage::damaged_objects(lost), &mut found);
     }
     found
 }
 
 /// Adds since when each problem lasts, and puts the worst first.
-fn lasting(found: Vec<Found>, before: Option<&Health>, now: Timestamp) -> Vec<Problem> {
+pub fn lasting(found: Vec<Found>, before: Option<&Health>, now: Timestamp) -> Vec<Problem> {
     let known: HashMap<_, _> = before
         .iter()
         .flat_map(|health| &health.problems)
@@ -269,20 +243,14 @@ fn lasting(found: Vec<Found>, before: Option<&Health>, now: Timestamp) -> Vec<Pr
     problems
 }
 
-/// The number of problems as metrics.
-fn tell(health: &Health) {
-    for (kind, name) in Kind::ALL {
-        for severity in [Severity::Warning, Severity::Outage] {
-            let count = health.problems.iter().filter(|one| (one.kind, one.severity) == (kind, severity)).count();
-            let labels = [("kind", name), ("severity", severity.name())];
-            metrics::gauge!("bulkhead_health_problems", &labels).set(count as f64);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::lasting;
+    use crate::monitoring::rules::Found;
+    use bulkhead_model::{
+        Timestamp,
+        api::health::{Health, Kind, Severity},
+    };
 
     #[test]
     fn a_problem_keeps_its_beginning_while_its_figures_change_and_the_worst_comes_first() {
