@@ -9,7 +9,7 @@ fn programs() -> [Command; 6] {
         bulkhead_control_plane::cli::Arguments::command(),
         bulkhead_cell::command::Arguments::command(),
         bulkhead_router::command::Arguments::command(),
-        bulkhead_control_plane::command::Arguments::command(),
+        bulkhead_control_plane::program::Arguments::command(),
         bulkhead_control_plane::host::command::Arguments::command(),
         bulkhead_loadtest::command::Arguments::command(),
     ]

@@ -12,10 +12,6 @@ pub mod watch;
 
 use crate::{
     access::api::tokens,
-    api::{
-        of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines, of_settings,
-        of_the_fleet,
-    },
     cell_client::Cells,
     certification::Certifier,
     directory::Directory,
@@ -30,6 +26,10 @@ use crate::{
     provision::Provisioner,
     rewind, rollouts,
     routing::controller::Publisher,
+    server::{
+        of_accounts, of_auditors, of_cells, of_identities, of_keys, of_lost_cells, of_machines, of_settings,
+        of_the_fleet,
+    },
     transfers::{
         backups, moves,
         standbys::{self, api::unsent},

@@ -37,7 +37,7 @@ fn main() -> ExitCode {
     let called = std::env::args().next().unwrap_or_default();
     let name = called.rsplit('/').next().unwrap_or_default();
     if name == "bulkhead-control-plane" {
-        return bulkhead_control_plane::command::main();
+        return bulkhead_control_plane::program::main();
     }
     match run(name) {
         Ok(()) => ExitCode::SUCCESS,
