@@ -4,6 +4,7 @@
 
 pub mod access;
 pub mod accounts;
+pub mod agent;
 pub mod authority;
 pub mod bootstrap;
 pub mod buckets;
@@ -17,7 +18,6 @@ pub mod dev;
 pub mod directory;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-pub mod host;
 pub mod hosts;
 pub mod http;
 pub mod limits;

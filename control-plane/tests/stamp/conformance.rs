@@ -5,13 +5,13 @@
 use super::fleet::{Fleet, Provisioned, TIMEOUT};
 use anyhow::{Context as _, ensure};
 use bulkhead_control_plane::{
+    agent::agent::Agent,
     directory::{
         Directory,
         command::{Command, hosts::HostCommand},
         read,
         record::hosts::{HostRecord, Machine, Roles, Turn},
     },
-    host::agent::Agent,
     machine::DirectoryMachine,
     provision::{
         Provision, Provisioner,

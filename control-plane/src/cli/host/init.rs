@@ -9,11 +9,11 @@ use super::{
     until,
 };
 use crate::{
+    agent::check::Place,
     authority,
     bootstrap::Beginning,
     cli::{CliError, Connection, Output, Settings, blueprint, operation, output::time, question::Yes},
     directory::record::hosts::Machine,
-    host::check::Place,
     hosts::rules::fit,
     limits::hosts::{CA_DAYS, CERTIFICATE_DAYS, INVITATION_SECONDS},
     provision::{

@@ -2,12 +2,12 @@
 
 use super::system::{self, as_owner};
 use crate::{
-    cli::{CliError, Output},
-    directory::record::hosts::{Machine, Roles},
-    host::{
+    agent::{
         check::{self, Checked, Place},
         machine,
     },
+    cli::{CliError, Output},
+    directory::record::hosts::{Machine, Roles},
     limits::{API_TIMEOUT, POLL_PAUSE, hosts::ENROLMENT_PATIENCE},
     provision::{
         builds,

@@ -1,4 +1,4 @@
-//! The provisioner `hosts`: places each node of a cell on a machine of its own, whose agent runs it ([`crate::host`]).
+//! The provisioner `hosts`: places each node of a cell on a machine of its own, whose agent runs it ([`crate::agent`]).
 //!
 //! The provisioner only writes wishes into the directory. Hosts fetch them as orders from any node of the control plane, and report to all of them; reports are kept in
 //! memory.

@@ -8,6 +8,7 @@ use super::{
     rules::{self, Facts, Next, comparison::Verdict},
 };
 use crate::{
+    agent::link::Link,
     cell_client::CellError,
     context::{Context, leader::LeaderSchedule, observation::CellHealth},
     directory::{
@@ -21,7 +22,6 @@ use crate::{
         },
         rules::cell,
     },
-    host::link::Link,
     limits::rollouts::PROGRESS_EVERY,
     provision::{
         ProvisionError,

@@ -1,9 +1,9 @@
 //! The answers that `bulkhead init` needs, from options, a file or questions, and the plan that follows from them.
 
 use crate::{
+    agent::machine,
     cli::{CliError, blueprint, host::join, question},
     directory::record::hosts::Roles,
-    host::machine,
     limits::hosts::HOSTS_MAX,
     provision::hosts::{
         home::{self, Identity},
