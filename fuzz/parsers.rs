@@ -6,12 +6,13 @@ use bulkhead_fuzzing::Target;
 use std::sync::LazyLock;
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
-    let all: [&[Target]; 12] = [
+    let all: [&[Target]; 13] = [
         &bulkhead_cell_chunks::fuzz::TARGETS,
         &bulkhead_cell_index::fuzz::TARGETS,
         &bulkhead_cell_admission::fuzz::TARGETS,
         &bulkhead_cell_ops::fuzz::TARGETS,
         &bulkhead_cell_s3::fuzz::TARGETS,
+        &bulkhead_cli::fuzz::TARGETS,
         &bulkhead_control_plane::fuzz::TARGETS,
         &bulkhead_model::fuzz::TARGETS,
         &bulkhead_policy::fuzz::TARGETS,

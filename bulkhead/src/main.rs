@@ -45,6 +45,6 @@ fn command_line() -> ExitCode {
             println!("{}", bulkhead_control_plane::provision::builds::About::own(bulkhead_cell_index::format::NEWEST));
             ExitCode::SUCCESS
         }
-        _ => bulkhead_control_plane::cli::main(),
+        _ => bulkhead_cli::main(),
     }
 }

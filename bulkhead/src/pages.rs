@@ -6,7 +6,7 @@ use std::{fs, io, path::Path};
 
 fn programs() -> [Command; 6] {
     [
-        bulkhead_control_plane::cli::Arguments::command(),
+        bulkhead_cli::Arguments::command(),
         bulkhead_cell::command::Arguments::command(),
         bulkhead_router::command::Arguments::command(),
         bulkhead_control_plane::program::Arguments::command(),

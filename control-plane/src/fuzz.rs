@@ -1,10 +1,9 @@
 //! The fuzz targets of this crate. Each is beside the parsers it is for.
 
-use crate::{cli, machine::fuzz, recovery::snapshot};
+use crate::{machine::fuzz, recovery::snapshot};
 use bulkhead_fuzzing::Target;
 
-pub const TARGETS: [Target; 3] = [
-    ("certificates", cli::fuzz_certificates),
+pub const TARGETS: [Target; 2] = [
     ("directory_copies", snapshot::fuzz),
     ("directory_records", fuzz::directory_records),
 ];

@@ -11,10 +11,8 @@ pub mod buckets;
 pub mod cell_client;
 pub mod cells;
 pub mod certification;
-pub mod cli;
 pub mod config;
 pub mod context;
-pub mod dev;
 pub mod directory;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

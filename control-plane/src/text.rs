@@ -1,6 +1,5 @@
 //! Numbers as people read them.
 
-use std::fmt::Write as _;
 
 /// A number of bytes in the largest unit of which there is at least one.
 pub fn bytes(bytes: u64) -> String {

@@ -8,7 +8,6 @@ use crate::{
 use axum::{
     Json,
     extract::{Path, State},
-    response::IntoResponse as _,
 };
 use bulkhead_model::{
     NodeId,

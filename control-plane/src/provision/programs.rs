@@ -2,7 +2,6 @@
 
 use super::{ProvisionError, hosts::wire::Running};
 use crate::directory::record::{
-    Cell,
     hosts::node_name,
     rollout::{BuildRollout, Instance},
 };

@@ -50,7 +50,6 @@ use bulkhead_model::{
         usage::UsageReport,
     },
 };
-use tower::ServiceExt as _;
 
 /// Adds the parameters of a time and its periods.
 fn of_time(call: Call) -> Call {

@@ -5,7 +5,6 @@ use crate::{
     directory::{command::Refusal, read},
     http::error::Failure,
 };
-use base64::Engine as _;
 use bulkhead_model::{AccountId, CellId, api::control_plane::KeptVersion};
 use bulkhead_moves::{Link, call, rescue};
 

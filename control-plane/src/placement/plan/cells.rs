@@ -4,7 +4,6 @@ use crate::{
     context::Context,
     directory::{record, rules::cell},
 };
-use axum::response::IntoResponse as _;
 use bulkhead_model::{
     CellId,
     api::control_plane::{CellCertificate, CellState, ClosedBy, Figures},

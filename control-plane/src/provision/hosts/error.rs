@@ -21,7 +21,7 @@ pub enum HostError {
 }
 
 /// Adds the file's name to an error.
-pub(crate) fn at(file: &std::path::Path) -> impl Fn(io::Error) -> HostError + use<> {
+pub fn at(file: &std::path::Path) -> impl Fn(io::Error) -> HostError + use<> {
     let file = file.to_owned();
     move |why| HostError::File { file: file.clone(), why }
 }

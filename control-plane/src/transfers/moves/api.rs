@@ -23,7 +23,6 @@ use crate::{
 use axum::{
     Json,
     extract::{Path, Query, State, rejection::QueryRejection},
-    response::IntoResponse as _,
 };
 use bulkhead_model::{
     AccountId, CellId,

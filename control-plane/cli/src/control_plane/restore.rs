@@ -1,0 +1,171 @@
+//! `bulkhead control-plane restore`. Checks everything first, then states for each node how its directory begins, and starts the nodes of this machine.
+
+use super::{Settings, taken, text};
+use crate::{CliError, Output};
+use bulkhead_control_plane::{
+    bootstrap::{self, Beginning, BeginningError, CellAt},
+    config::Config,
+    limits::{POLL_PAUSE, RESTORE_WAIT_SECONDS},
+    provision::local::run_file::{Role, RunFile},
+    recovery::{
+        controller::snapshots,
+        snapshot::{CopyError, DirectoryCopy},
+    },
+};
+use bulkhead_model::{FleetId, api::cell::NodeStatus, api::control_plane::Recovery};
+use bulkhead_service::{client::Client, config, env::Clock, tls::Mutual};
+use clap::Args;
+use http::Method;
+use std::{collections::BTreeMap, fs, io::Write as _, net::TcpStream, path::PathBuf, time::Duration};
+
+const ASK: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Args)]
+pub struct Restore {
+    /// A copy that `control-plane backup` or the schedule has made.
+    #[arg(required_unless_present = "from_cells", conflicts_with = "from_cells")]
+    file: Option<PathBuf>,
+    /// Use no copy. Tokens of the API, the audit log, the regions of accounts, and all settings except `cell.undo-days` are lost then.
+    #[arg(long)]
+    from_cells: bool,
+    /// A node of a cell, for cells that do not run on this machine: its name and admin address, such as c1=10.64.0.11:9001. Repeat it for every node.
+    #[arg(long, value_parser = cell_at, requires = "from_cells")]
+    node: Vec<CellAt>,
+    /// Configuration of the control plane, on a machine where a service manager starts it. Run the command on each of its machines, then start the services.
+    /// Default: the control plane of the data directory.
+    #[arg(long)]
+    pub config: Option<PathBuf>,
+    /// Seconds to wait for the end. The recovery continues either way.
+    #[arg(long, default_value_t = RESTORE_WAIT_SECONDS)]
+    wait: u64,
+}
+
+pub(super) fn cell_at(text: &str) -> Result<CellAt, String> {
+    let parsed = text.split_once('=').and_then(|(cell, admin)| Some((cell.parse().ok()?, admin.parse().ok()?)));
+    let (cell, admin) = parsed.ok_or("expected a cell and an admin address, such as c1=10.64.0.11:9001")?;
+    Ok(CellAt { cell, admin })
+}
+
+impl Restore {
+    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+        let mut runs = settings.processes().list()?;
+        runs.retain(|run| run.role == Role::ControlPlane);
+        let files = match &self.config {
+            Some(file) => vec![file.clone()],
+            None => runs.iter().filter_map(config_of).collect(),
+        };
+        if files.is_empty() {
+            let data = settings.data.display();
+            return Err(CliError::Refused(format!(
+                "{data} has no control plane: name its data directory with --data, or its configuration with --config"
+            )));
+        }
+        let configs = files.iter().map(|file| config::load(file)).collect::<Result<Vec<Config>, _>>();
+        let configs = configs.map_err(|error| CliError::Refused(error.to_string()))?;
+        let copy = self.file.as_deref().map(DirectoryCopy::open).transpose()?;
+        check(&configs, &runs)?;
+        if let Some(copy) = &copy {
+            same_fleet(copy.header.fleet, settings).await?;
+        }
+        for config in &configs {
+            self.begin(config)?;
+        }
+        let from = match &copy {
+            Some(copy) => format!("a copy of {} with {} records", taken(copy), copy.rows),
+            None => "what the cells hold".into(),
+        };
+        if self.config.is_some() {
+            return Ok(Output::done(format!(
+                "The directory will be made from {from} when the control plane starts. Do the same on its other machines, start it on all of them, and \
+                 look at `bulkhead control-plane recovery`."
+            )));
+        }
+        for run in runs {
+            settings.processes().start_again(run)?;
+        }
+        eprintln!("the control plane starts with {from}, and compares it with the cells");
+        self.watch(settings).await
+    }
+
+    /// States how the directory of a node begins: the one that forms the group fills it, the others get it from there.
+    fn begin(&self, config: &Config) -> Result<(), CliError> {
+        let beginning = match (&self.file, config.forms_group()) {
+            (_, false) => Beginning::Join,
+            (None, true) => Beginning::Cells { nodes: self.node.clone() },
+            (Some(file), true) => {
+                let (data, to) = (&config.data, bootstrap::copy(&config.data));
+                let copied = |to: &mut dyn std::io::Write| {
+                    let copied = fs::File::open(file).and_then(|mut from| std::io::copy(&mut from, to));
+                    copied.map(drop).map_err(|why| CopyError::File { file: file.clone(), why })
+                };
+                snapshots::save(data, &to, copied)?;
+                Beginning::Copy
+            }
+        };
+        Ok(beginning.state(&config.data)?)
+    }
+
+    /// Prints what the recovery waits for, until it has ended.
+    async fn watch(&self, settings: &Settings) -> Result<Output, CliError> {
+        let clock = Clock::system();
+        let (api, deadline) = (settings.connect()?, clock.now() + Duration::from_secs(self.wait));
+        let mut told = Vec::new();
+        loop {
+            let known: Result<Recovery, CliError> = api.get("/v1/recovery").await;
+            match known {
+                Ok(known) if known.whole => return Ok(Output::new(text(&known), &known)),
+                Ok(known) if known.waits_for != told && clock.now() < deadline => {
+                    known.waits_for.iter().for_each(|waits| eprintln!("waits: {waits}"));
+                    told = known.waits_for;
+                }
+                Ok(_) | Err(_) if clock.now() < deadline => {}
+                Err(error) => return Err(error),
+                Ok(known) => {
+                    let why = format!("the recovery has not ended after {} s. {}", self.wait, text(&known));
+                    return Err(CliError::Refused(why));
+                }
+            }
+            std::io::stderr().flush().unwrap_or_default();
+            tokio::time::sleep(POLL_PAUSE).await;
+        }
+    }
+}
+
+/// The configuration file in a process's command line.
+pub fn config_of(run: &RunFile) -> Option<PathBuf> {
+    let at = run.argv.iter().position(|argument| argument == "--config")?;
+    run.argv.get(at + 1).map(PathBuf::from)
+}
+
+/// Refuses before anything is written: beside a control plane that runs, or has its directory.
+fn check(configs: &[Config], runs: &[RunFile]) -> Result<(), CliError> {
+    let running = runs.iter().find(|run| run.is_alive()).map(|run| run.name.clone());
+    let answers = |config: &&Config| TcpStream::connect_timeout(&config.api, ASK).is_ok();
+    let running = running.or_else(|| configs.iter().find(answers).map(|config| format!("one at {}", config.api)));
+    if let Some(name) = running {
+        return Err(CliError::Refused(format!(
+            "the control plane runs ({name}), and its directory is newer than any copy. If only one of its nodes has lost its data, use `bulkhead \
+             control-plane replace-node`"
+        )));
+    }
+    let has_data = configs.iter().find(|config| bootstrap::directory(&config.data).exists());
+    has_data.map_or(Ok(()), |config| Err(BeginningError::HasData { data: config.data.clone() }.into()))
+}
+
+/// Refuses the copy of another fleet, as far as cells run on this machine.
+async fn same_fleet(copy: FleetId, settings: &Settings) -> Result<(), CliError> {
+    let mut tokens = BTreeMap::new();
+    for run in settings.processes().list()?.into_iter().filter(|run| run.role == Role::Cell && run.is_alive()) {
+        let (Some(cell), Some(admin)) = (run.cell, run.addresses.get("admin")) else { continue };
+        let file = settings.data.join("cells").join(cell.as_str()).join("admin.token");
+        let token = tokens.entry(cell.clone()).or_insert_with(|| config::read_token(&file).ok()).clone();
+        let client = Client::new(token.as_ref(), settings.mutual()?.as_ref().map(Mutual::client));
+        let asked = client.json::<(), NodeStatus>(Method::GET, *admin, "/admin/v1/status", None, ASK).await;
+        if let Some(fleet) = asked.ok().and_then(|status| status.fleet).filter(|fleet| *fleet != copy) {
+            return Err(CliError::Refused(format!(
+                "the copy is of fleet {copy}, but cell {cell} belongs to fleet {fleet}: use a copy of that one. Nothing was changed"
+            )));
+        }
+    }
+    Ok(())
+}

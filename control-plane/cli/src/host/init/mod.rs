@@ -1,0 +1,226 @@
+//! `bulkhead init`: from machines with the package to a fleet with a certified cell. Each step looks first whether it is done, so the command may be repeated.
+
+mod answers;
+
+use super::{
+    join::{self, Door},
+    join_line, progress,
+    system::{self, as_owner},
+    until,
+};
+use crate::{CliError, Connection, Output, Settings, blueprint, operation, output::time, question::Yes};
+use answers::{Answers, Plan};
+use bulkhead_control_plane::{
+    agent::check::Place,
+    authority,
+    bootstrap::Beginning,
+    directory::record::hosts::Machine,
+    hosts::rules::fit,
+    limits::hosts::{CA_DAYS, CERTIFICATE_DAYS, INVITATION_SECONDS},
+    provision::{
+        builds,
+        hosts::{
+            home::{self, Home, Identity},
+            wire::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Invite, Invited, Orders, ROUTER, ports},
+        },
+        local::files::{replace, to_toml, write_once},
+    },
+    secrets,
+};
+use bulkhead_model::{
+    CellId, NodeId,
+    api::control_plane::{Cell, CellState, StampCell},
+};
+use bulkhead_service::{
+    build,
+    env::{Clock, Rng},
+};
+use clap::Args;
+use rcgen::KeyPair;
+use std::{net::SocketAddr, path::PathBuf};
+
+/// The answers of the first run, in the host's directory.
+const SAVED: &str = "init.toml";
+const CELL: &str = "c1";
+
+#[derive(Debug, Args)]
+pub struct Init {
+    #[command(flatten)]
+    given: Answers,
+    /// A file with answers (TOML), named as the options are, such as `control_planes = 3`. Options come first.
+    #[arg(long, value_name = "FILE")]
+    answers: Option<PathBuf>,
+    /// Only show what would be done.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    yes: Yes,
+    #[command(flatten)]
+    wait: operation::Wait,
+}
+
+impl Init {
+    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+        let (home, wait) = (Home::new(&settings.data)?, self.wait);
+        let (known, saved) = (home.identity()?, Answers::read(&home.file(SAVED))?);
+        if let (Some(known), None) = (&known, &saved) {
+            return Err(CliError::Refused(format!(
+                "this machine is host {} of a fleet that was begun elsewhere",
+                known.name
+            )));
+        }
+        let given = self.given.or(self.answers.as_deref().map(Answers::of_file).transpose()?.unwrap_or_default());
+        let asks = self.yes.asks() && known.is_none();
+        let answers = given.or(saved.unwrap_or_default());
+        let plan = if asks { answers.asked()? } else { answers }.plan(known.as_ref())?;
+        if self.dry_run {
+            return Ok(Output::new(plan.text(), &plan.answers()));
+        }
+        match asks {
+            true => self.yes.ask(&plan.text())?,
+            false => eprintln!("{}", plan.text()),
+        }
+        let place =
+            Place { address: Some((plan.address, &plan.address_given)), roles: plan.machines()[0].1, terms: None };
+        let machine = known.is_none().then(|| join::demand(&home, place)).transpose()?;
+        let program = builds::own_program()?;
+        as_owner(&home, || match known {
+            None => begin(&home, &plan, program),
+            Some(_) => Ok(replace(&home.file(SAVED), &to_toml(&plan.answers()))?),
+        })?;
+        system::start_agent(&home)?;
+
+        let api = settings.connect()?;
+        if until(&api, wait, |_| None).await?.iter().all(|host| host.name != plan.name) {
+            enrol_first(&api, &home, &plan, machine.map_or_else(|| join::demand(&home, place), Ok)?).await?;
+        }
+        invite(&api, &plan, wait).await?;
+        stamp(&api, &plan, wait).await?;
+        let all = until(&api, wait, |all| {
+            let is_ready = |host: &Host| {
+                host.report.as_ref().and_then(|report| report.process(ROUTER)).is_some_and(|router| router.is_ready)
+            };
+            let late = all.iter().find(|host| host.roles.router && !is_ready(host))?;
+            Some(format!("the router is not ready yet: {}", progress(late)))
+        });
+        let all = all.await?;
+        Ok(super::listed(&all).and(&next_steps(&home, &all)))
+    }
+}
+
+/// Makes the fleet's secrets, and the orders with which this host starts the control plane.
+fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliError> {
+    let (clock, rng, tls) = (Clock::system(), Rng::from_os(), home.tls());
+    let (_, key) = join::credentials(home, &plan.name)?;
+    builds::install_own(home, program)?;
+    let ca = authority::found(CA_DAYS, &clock)?;
+    let certificate =
+        authority::certify(&ca.key, plan.name.as_str(), plan.address, key.public_key_raw(), CERTIFICATE_DAYS, &clock)?;
+    // First, as it refuses a directory that has the data of a fleet.
+    Beginning::NewFleet.state(&home.file(CONTROL_PLANE))?;
+    replace(&tls.certificate, &(certificate + &ca.certificate))?;
+    replace(&tls.ca, &ca.certificate)?;
+    replace(&home.secret(FleetSecret::CaKey), &ca.key)?;
+    replace(&home.secret(FleetSecret::AcmeKey), &KeyPair::generate()?.serialize_pem())?;
+    let (az, roles) = plan.machines().swap_remove(0);
+    for secret in FleetSecret::for_roles(roles) {
+        write_once(&home.secret(*secret), || secrets::token(&rng))?;
+    }
+    let control_plane = vec![plan.address];
+    home.save_orders(&Orders {
+        version: 0,
+        duty: Duty::Serve,
+        build: build::own().into(),
+        builds: Default::default(),
+        control_plane: control_plane.clone(),
+        control_plane_node: Some(NodeId(1)),
+        router: roles.router,
+        nodes: Vec::new(),
+    })?;
+    replace(&home.file(SAVED), &to_toml(&plan.answers()))?;
+    let (name, address, region, domains) = (plan.name.clone(), plan.address, plan.region.clone(), plan.domains.clone());
+    Ok(home.save_identity(&Identity { name, az, address, control_plane, region, domains })?)
+}
+
+/// The first host joins as every other does.
+async fn enrol_first(api: &Connection, home: &Home, plan: &Plan, machine: Machine) -> Result<(), CliError> {
+    let (az, roles) = plan.machines().swap_remove(0);
+    let invited: Invited = api.post("/v1/invitations", &Invite { az, roles, seconds: INVITATION_SECONDS }).await?;
+    let door = Door::new(&[plan.address], invited.token.0, &invited.fingerprint)?;
+    door.enrol(home, &plan.name, plan.address, machine).await.map(drop)
+}
+
+/// Invites the machines that are missing, and waits until all serve.
+async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
+    let missing = plan.missing(&until(api, wait, |_| None).await?);
+    for (number, az, roles) in &missing {
+        let invite = Invite { az: az.clone(), roles: *roles, seconds: INVITATION_SECONDS };
+        let invited: Invited = api.post("/v1/invitations", &invite).await?;
+        eprintln!(
+            "On machine {number} ({}), until {}:\n  {}\n",
+            answers::describe(az, *roles),
+            time(invited.expires_at),
+            join_line(&invited)
+        );
+    }
+    let waits_for = |all: &[Host]| {
+        let missing: Vec<_> = plan.missing(all).iter().map(|(number, ..)| number.to_string()).collect();
+        if !missing.is_empty() {
+            return Some(format!("waiting for machines {}; for new tokens, repeat this command", missing.join(", ")));
+        }
+        // The hosts restart their processes once they know all nodes of the control plane.
+        let is_settled = |host: &Host| {
+            let knows_all =
+                host.report.as_ref().is_some_and(|report| report.control_plane.len() >= plan.control_planes);
+            host.state == HostState::Serving && knows_all
+        };
+        let has_trouble = |host: &&Host| host.report.as_ref().is_none_or(|report| !report.troubles.is_empty());
+        let named = all.iter().find(has_trouble).or(all.iter().find(|host| host.state == HostState::Starting));
+        (!all.iter().all(is_settled))
+            .then(|| named.map_or_else(|| "the control plane takes its nodes in".into(), progress))
+    };
+    until(api, wait, waits_for).await.map(drop)
+}
+
+async fn stamp(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
+    let name: CellId = CELL.parse().expect("a label");
+    let cells: Vec<Cell> = api.get("/v1/cells").await?;
+    if cells.iter().any(|cell| {
+        bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state) || cell.state == CellState::Retired
+    }) {
+        return Ok(());
+    }
+    let (blueprint, blueprint_text) = match cells.into_iter().find(|cell| cell.cell == name) {
+        Some(begun) if begun.blueprint == answers::FIT && plan.blueprint == answers::FIT => (begun.blueprint, None),
+        Some(_) | None if plan.blueprint == answers::FIT => {
+            let fitted =
+                fit::propose(answers::FIT, &api.get::<Vec<Host>>("/v1/hosts").await?).map_err(CliError::Refused)?;
+            eprint!("The blueprint for these machines:\n{}", blueprint::text(&fitted));
+            (fitted.name.clone(), Some(to_toml(&fitted)))
+        }
+        Some(_) | None => blueprint::named(&plan.blueprint)?,
+    };
+    let begun = api.post("/v1/cells", &StampCell { name, blueprint, region: None, blueprint_text }).await?;
+    let hint = "\nRepeat this command to try again. For another blueprint, `bulkhead cell teardown c1` first.";
+    operation::watch(api, begun, wait, hint).await.map(drop)
+}
+
+fn next_steps(home: &Home, all: &[Host]) -> String {
+    let routers = all
+        .iter()
+        .filter(|host| host.roles.router)
+        .map(|host| format!("http://{}", SocketAddr::new(host.address, ports::S3)));
+    let [fleet_key, ca_key] = [FleetSecret::FleetKey, FleetSecret::CaKey].map(|secret| home.secret(secret));
+    let sudo = if home.dir == std::path::Path::new(home::DEFAULT) {
+        "sudo bulkhead".into()
+    } else {
+        format!("bulkhead --data {}", home.dir.display())
+    };
+    format!(
+        "\nS3 is at {}.\nKeep a copy of {} and {} elsewhere: without the first, no object can be read.\nNext: {sudo} account create --name NAME --email \
+         ADDRESS\n",
+        routers.collect::<Vec<_>>().join(", "),
+        fleet_key.display(),
+        ca_key.display()
+    )
+}

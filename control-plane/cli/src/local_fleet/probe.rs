@@ -1,0 +1,30 @@
+//! One signed S3 request through the router, to check that clients are served.
+
+use super::env_file::Credentials;
+use bulkhead_control_plane::s3::Signer;
+use bulkhead_model::Timestamp;
+use bulkhead_service::client::Client;
+use http::{Method, StatusCode};
+use std::{net::SocketAddr, time::Duration};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Lists the account's buckets. Any answer but `200` is an error with its status and body.
+pub async fn list_buckets(
+    router: SocketAddr,
+    region: &str,
+    credentials: &Credentials,
+    now: Timestamp,
+) -> Result<(), String> {
+    // No control plane token and no client certificate: S3 clients have neither.
+    let client = Client::new(None, None);
+    let Credentials { access_key_id, secret_access_key } = credentials.clone();
+    let signer = Signer { region: region.to_owned(), access_key_id, secret_access_key };
+    let sent = signer.send(&client, router, (Method::GET, "/", ""), &[], now, TIMEOUT).await;
+    let answer = sent.map_err(|error| error.to_string())?;
+    if answer.status() == StatusCode::OK {
+        return Ok(());
+    }
+    let body = String::from_utf8_lossy(answer.body());
+    Err(format!("{}: {}", answer.status(), body.chars().take(300).collect::<String>()))
+}

@@ -1,0 +1,365 @@
+//! `dev up`: starts the fleet and waits until it serves a signed request.
+
+use super::{
+    DevError, account, certificates,
+    configs::{self, Choice, REGION},
+    env_file::Credentials,
+    layout::Layout,
+    moved, place, probe, upgrade,
+};
+use crate::{CliError, Connection, Output, Wait};
+use bulkhead_control_plane::{
+    bootstrap::Beginning,
+    directory::rules::cell,
+    limits::{DEV_STAMP_WAIT, DEV_TIMEOUT, NODE_ENDS_MAX, POLL_PAUSE, USAGE_FRESH},
+    provision::local::{
+        plan,
+        process::{Hold, Processes, Spec, log_tail},
+        programs,
+        run_file::{Role, RunFile},
+    },
+};
+use bulkhead_model::{
+    Timestamp,
+    api::control_plane::{Cell, CellState, ClosedBy, StampCell},
+};
+use bulkhead_service::{
+    Env,
+    auth::Token,
+    client::{Client, full},
+    config,
+    tls::Mutual,
+};
+use http::{Method, StatusCode};
+use serde::Serialize;
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+const CELLS: [&str; 2] = ["c1", "c2"];
+const BLUEPRINT: &str = "dev";
+/// Another cell is stamped when less than half a cell is free, so that new accounts have room until it is ready.
+const FLOOR_PERCENT: u64 = 50;
+/// The timeout of one readiness request.
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// Starts the processes below `data` that do not run, stamps the cells that do not exist, and waits until clients are served.
+///
+/// # Errors
+/// [`CliError`] gives the cause and what to do.
+pub async fn up(data: &Path, port: Option<u16>, wanted: Wanted) -> Result<Output, CliError> {
+    place::check(data)?;
+    let env = Env::system();
+    let _alone = place::alone(data, &env.clock).await?;
+    let layout = Layout::resolve(data, port)?.on(&wanted.hosts).of(wanted.control_planes)?;
+    let blueprints = configs::blueprints(wanted.blueprints.as_deref())?;
+    let certifies = (!wanted.uncertified).then_some("bulkhead-loadtest");
+    for binary in ["bulkhead-control-plane", "bulkhead-router", "bulkhead-cell"].into_iter().chain(certifies) {
+        let file = layout.binaries.join(binary);
+        if !file.is_file() {
+            return Err(DevError::NoBinary { file }.into());
+        }
+    }
+    // No further cells by default for tests: their fleets have little room, and they count the cells.
+    let floor_percent = wanted.floor.unwrap_or(if wanted.uncertified { 0 } else { FLOOR_PERCENT });
+    if wanted.mutual_tls {
+        certificates::make(&layout, &env.clock)?;
+    }
+    if wanted.tls && certificates::for_clients(&layout.data).is_none() {
+        let router = Processes::new(layout.file("run")).find(&layout.router().name)?;
+        if router.is_some_and(|run| run.is_alive()) {
+            return Err(DevError::RunsWithoutTls { data: layout.data }.into());
+        }
+        certificates::make_for_clients(&layout, &env.clock)?;
+    }
+    place::not_elsewhere(&layout, &env.clock).await?;
+    moved::adopt(&layout)?;
+    let choice = Choice { uncertified: wanted.uncertified, floor_percent, public: wanted.public };
+    configs::write(&layout, blueprints.as_deref(), choice, &env.rng)?;
+    for one in layout.control_planes() {
+        Beginning::check(&layout.file(&one.files)).map_err(DevError::from)?;
+    }
+    let mutual = layout.tls().map(|files| Mutual::open(&files, &[], &env.clock)).transpose()?;
+    let fleet = Fleet { processes: Processes::new(layout.file("run")), layout, mutual, env };
+    fleet.start_known_cells()?;
+    let control_planes = fleet.layout.control_planes();
+    let mut specs: Vec<Spec> = control_planes.iter().map(|one| fleet.layout.control_plane(one)).collect();
+    specs.push(fleet.layout.router());
+    // All before the first start, so that nothing runs if one cannot.
+    specs.iter().try_for_each(|spec| fleet.has_ports(spec))?;
+    for spec in specs {
+        fleet.processes.start(&upgrade::with_its_build(&fleet.layout, &fleet.processes, spec).await?, Hold::Lift)?;
+    }
+    fleet.control_plane_ready().await?;
+    let api = fleet.connect()?;
+    let mut cells = stamp_cells(&api).await?;
+    // Waits only for the nodes of these two cells: others may have failed, or are being removed.
+    let nodes: Vec<SocketAddr> = cells.iter().flat_map(|cell| &cell.nodes).map(|node| node.admin).collect();
+    for run in fleet.cell_processes()? {
+        if let Some(admin) = run.addresses.get("admin").filter(|admin| nodes.contains(admin)) {
+            fleet.node_ready(&run, *admin).await?;
+        }
+    }
+    if upgrade::is_new(&fleet.layout)? {
+        cells = fleet.upgrade(&api, cells).await?;
+    }
+    let credentials = account::credentials(&fleet.layout, &api).await?;
+    fleet.ready(&fleet.layout.router(), fleet.layout.router_admin()).await?;
+    fleet.serves(&credentials).await?;
+    Ok(report(&fleet.layout, &credentials, &cells))
+}
+
+/// The options of `dev up`.
+#[derive(Debug, Clone)]
+pub struct Wanted {
+    pub hosts: Vec<IpAddr>,
+    pub blueprints: Option<PathBuf>,
+    pub uncertified: bool,
+    pub floor: Option<u64>,
+    pub mutual_tls: bool,
+    /// TLS for S3 clients too.
+    pub tls: bool,
+    /// S3 for clients of other machines.
+    pub public: bool,
+    /// The number of control plane nodes, if given.
+    pub control_planes: Option<u64>,
+}
+
+struct Fleet {
+    layout: Layout,
+    processes: Processes,
+    /// For calls to the fleet's processes, if they use mutual TLS.
+    mutual: Option<Mutual>,
+    env: Env,
+}
+
+impl Fleet {
+    fn cell_processes(&self) -> Result<Vec<RunFile>, CliError> {
+        Ok(self.processes.list()?.into_iter().filter(|run| run.role == Role::Cell).collect())
+    }
+
+    /// Starts the nodes of all cells that were stamped before. They need no control plane.
+    fn start_known_cells(&self) -> Result<(), CliError> {
+        for run in self.cell_processes()? {
+            self.processes.start_again(upgrade::with_its_program(&self.layout, run))?;
+        }
+        Ok(())
+    }
+
+    async fn control_plane_ready(&self) -> Result<(), CliError> {
+        for one in self.layout.control_planes() {
+            self.ready(&self.layout.control_plane(&one), one.api).await?;
+        }
+        Ok(())
+    }
+
+    /// Brings this build to the fleet. Returns the cells as they are afterwards.
+    async fn upgrade(&self, api: &Connection, cells: Vec<Cell>) -> Result<Vec<Cell>, CliError> {
+        // A control plane from before rollouts cannot lead one, so it is upgraded first.
+        if !api.text("/v1/openapi.json").await?.contains("/v1/rollout") {
+            for one in self.layout.control_planes() {
+                let name = self.layout.control_plane(&one).name;
+                programs::switch(&self.processes, &name, &self.layout.binaries, &self.env.clock).await?;
+                self.control_plane_ready().await?;
+            }
+        }
+        if !upgrade::upgrade(&self.layout, api).await? {
+            return Ok(cells);
+        }
+        let is_open = |cell: &Cell| !matches!(cell.state, CellState::Closed { by: ClosedBy::Certificate { .. } });
+        // A cell that was closed for its build opens within seconds. One that stays closed is shown with its reason.
+        let deadline = self.env.clock.now() + USAGE_FRESH;
+        loop {
+            let cells = stamp_cells(api).await?;
+            if cells.iter().all(is_open) || self.env.clock.now() > deadline {
+                return Ok(cells);
+            }
+            tokio::time::sleep(POLL_PAUSE).await;
+        }
+    }
+
+    /// Checks that the ports of a process are free, unless it runs already.
+    fn has_ports(&self, spec: &Spec) -> Result<(), CliError> {
+        let runs = self.processes.find(&spec.name)?.is_some_and(|run| run.is_alive());
+        if !runs {
+            let taken = spec.addresses.values().find(|address| !plan::is_free(address.port()));
+            if let Some(address) = taken {
+                return Err(DevError::PortInUse { port: address.port() }.into());
+            }
+        }
+        Ok(())
+    }
+
+    fn connect(&self) -> Result<Connection, CliError> {
+        let file = self.layout.file("admin.token");
+        let token = config::read_token(&file).map_err(CliError::NoToken)?;
+        Ok(Connection::new(self.client(Some(&token)), self.layout.apis(), &file))
+    }
+
+    fn client(&self, token: Option<&Token>) -> Client {
+        Client::new(token, self.mutual.as_ref().map(Mutual::client))
+    }
+
+    /// Waits until a process that nothing restarts reports that it is ready, or ends.
+    async fn ready(&self, spec: &Spec, address: SocketAddr) -> Result<(), CliError> {
+        let ended = async {
+            while self.processes.find(&spec.name)?.is_some_and(|run| run.is_alive()) {
+                tokio::time::sleep(POLL_PAUSE).await;
+            }
+            Err(DevError::Ended { name: spec.name.clone(), why: log_tail(&spec.log) }.into())
+        };
+        tokio::select! {
+            ready = self.ready_at(&spec.name, &spec.log, address) => ready,
+            ended = ended => ended,
+        }
+    }
+
+    /// Waits until a node of a cell reports that it is ready, or has ended too often.
+    async fn node_ready(&self, node: &RunFile, admin: SocketAddr) -> Result<(), CliError> {
+        let ended = async {
+            let mut ended = BTreeSet::new();
+            while ended.len() < NODE_ENDS_MAX {
+                tokio::time::sleep(POLL_PAUSE).await;
+                let instance = self.processes.find(&node.name)?.and_then(|run| run.instance);
+                ended.extend(instance.filter(|instance| !instance.is_alive()).map(|instance| instance.pid));
+            }
+            Err(DevError::Ended { name: node.name.clone(), why: log_tail(&node.log) }.into())
+        };
+        tokio::select! {
+            ready = self.ready_at(&node.name, &node.log, admin) => ready,
+            ended = ended => ended,
+        }
+    }
+
+    /// Waits until a process reports that it is ready.
+    async fn ready_at(&self, name: &str, log: &Path, address: SocketAddr) -> Result<(), CliError> {
+        let seconds = DEV_TIMEOUT.as_secs();
+        let client = self.client(None);
+        let ready = self.wait(|| is_ready(&client, address)).await;
+        let fail = |why| DevError::NotReady { name: name.into(), seconds, why, log: log.into() };
+        Ok(ready.map_err(fail)?)
+    }
+
+    async fn serves(&self, credentials: &Credentials) -> Result<(), CliError> {
+        let router = self.layout.router_s3();
+        let now = || -> Timestamp { self.env.clock.wall() };
+        let served = self.wait(|| probe::list_buckets(router, REGION, credentials, now())).await;
+        Ok(served.map_err(|why| DevError::NotServing { seconds: DEV_TIMEOUT.as_secs(), why })?)
+    }
+
+    /// Repeats `ask` until it succeeds or [`DEV_TIMEOUT`] is over, and then returns its last error.
+    async fn wait<F: Future<Output = Result<(), String>>>(&self, ask: impl Fn() -> F) -> Result<(), String> {
+        let deadline = self.env.clock.now() + DEV_TIMEOUT;
+        loop {
+            match ask().await {
+                Ok(()) => return Ok(()),
+                Err(why) if self.env.clock.now() > deadline => return Err(why),
+                Err(_) => tokio::time::sleep(POLL_PAUSE).await,
+            }
+        }
+    }
+}
+
+async fn is_ready(client: &Client, address: SocketAddr) -> Result<(), String> {
+    let request = client.request(Method::GET, address, "/readyz", full("")).map_err(|error| error.to_string())?;
+    let answer = client.call(request, ASK_TIMEOUT, ANSWER_BYTES_MAX).await.map_err(|error| error.to_string())?;
+    if answer.status() == StatusCode::OK {
+        return Ok(());
+    }
+    Err(String::from_utf8_lossy(answer.body()).trim().to_owned())
+}
+
+/// Stamps both cells at the same time, which is mostly waiting, and prints each step. Their certifications run one after the other.
+async fn stamp_cells(api: &Connection) -> Result<Vec<Cell>, CliError> {
+    let stamp = async |name: &str| -> Result<Cell, CliError> {
+        let known: Result<Cell, CliError> = api.get(&format!("/v1/cells/{name}")).await;
+        if let Ok(cell) = known
+            && !cell::is_being_stamped(&cell.state)
+            && !matches!(cell.state, CellState::Failed { .. })
+        {
+            return Ok(cell);
+        }
+        let label = name.parse().expect("the names of the dev cells are labels");
+        let wanted = StampCell { name: label, blueprint: BLUEPRINT.into(), region: None, blueprint_text: None };
+        let begun = api.post("/v1/cells", &wanted).await?;
+        let hint = format!("\nRepeat `make up` to continue, or look at the cell with `bulkhead cell show {name}`.");
+        crate::watch(api, begun, Wait { wait: DEV_STAMP_WAIT.as_secs() }, &hint).await?;
+        api.get(&format!("/v1/cells/{name}")).await
+    };
+    let [first, second] = CELLS;
+    let (first, second) = futures::future::try_join(stamp(first), stamp(second)).await?;
+    Ok(vec![first, second])
+}
+
+/// The JSON output of `dev up`.
+#[derive(Serialize)]
+struct Report<'a> {
+    endpoint: String,
+    access_key_id: &'a str,
+    secret_access_key: &'a str,
+    region: &'a str,
+    env_file: PathBuf,
+    /// The endpoint with TLS, and the CA that its clients must trust.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tls: Option<TlsReport>,
+    cells: &'a [Cell],
+}
+
+#[derive(Serialize)]
+struct TlsReport {
+    endpoint: String,
+    ca: PathBuf,
+}
+
+fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell]) -> Output {
+    let (endpoint, env_file) = (format!("http://{}", layout.router_s3()), layout.file("dev.env"));
+    let tls = certificates::for_clients(&layout.data).map(|made| TlsReport {
+        endpoint: format!("https://localhost:{}", layout.router_s3_tls().port()),
+        ca: made.ca,
+    });
+    let over_tls = tls.as_ref().map_or_else(String::new, |tls| {
+        format!(
+            "With TLS, for clients that trust {ca}:\n  AWS_CA_BUNDLE={ca} aws --endpoint-url {} s3 ls\n\n",
+            tls.endpoint,
+            ca = tls.ca.display()
+        )
+    });
+    let people = format!(
+        "Bulkhead is up: {}, one router, cells {}.\n{}\n  \
+         endpoint           {endpoint}\n  access key id      {}\n  secret access key  {}\n  region             {REGION}\n\n\
+         Try:\n  . {}\n  aws s3 mb s3://first-bucket\n  aws s3 cp README.md s3://first-bucket/\n\n\
+         {over_tls}Processes: bulkhead --data {} node list\n",
+        if layout.control_planes == 1 { "one control plane" } else { "a control plane of three nodes" },
+        CELLS.join(" and "),
+        certified(cells),
+        credentials.access_key_id,
+        credentials.secret_access_key,
+        env_file.display(),
+        layout.data.display(),
+    );
+    let programs = Report {
+        endpoint,
+        access_key_id: &credentials.access_key_id,
+        secret_access_key: &credentials.secret_access_key,
+        region: REGION,
+        env_file,
+        tls,
+        cells,
+    };
+    Output::new(people, &programs)
+}
+
+fn certified(cells: &[Cell]) -> String {
+    let line = |cell: &Cell| {
+        format!("  {} {}: certificate {}\n", cell.cell, state(cell), crate::certificate(&cell.certificate))
+    };
+    cells.iter().map(line).collect()
+}
+
+fn state(cell: &Cell) -> String {
+    cell.refuses.clone().map_or_else(|| "takes accounts".to_owned(), |why| format!("takes no accounts, {why}"))
+}

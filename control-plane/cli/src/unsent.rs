@@ -1,0 +1,282 @@
+//! `bulkhead account unsent`: lists, downloads and merges the writes that a failover left behind.
+
+use super::{
+    CliError, Connection, Output,
+    output::{table, time},
+    question::TypedName,
+    who::Who,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bulkhead_control_plane::limits::standbys::{FILE_KEY_CHARS_MAX, MERGES_AT_ONCE};
+use bulkhead_model::api::control_plane::{
+    Abandoned, AwaitedCell, Failover, KeptBytes, KeptMerged, KeptVersion, KeptVersions, ListKept, MergeKept, ReadKept,
+    UnsentChange,
+};
+use bulkhead_service::durable;
+use clap::Args;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use serde::Serialize;
+use sha2::{Digest as _, Sha256};
+use std::{
+    fs::{self, OpenOptions},
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+};
+
+#[derive(Debug, Args)]
+pub struct Unsent {
+    account: Who,
+    /// Only the kept versions of this bucket.
+    #[arg(long, conflicts_with = "abandon")]
+    bucket: Option<String>,
+    /// Write the kept versions to files in this directory, decrypted.
+    #[arg(long, value_name = "DIRECTORY", group = "action")]
+    download: Option<PathBuf>,
+    /// Put the kept versions back into their buckets. A newer write is never replaced. Exits with 1 if a version is skipped.
+    #[arg(long, group = "action")]
+    merge: bool,
+    /// Also merge versions whose KMS key the account does not have. They get SSE-S3 instead.
+    #[arg(long, requires = "merge")]
+    allow_sse_s3: bool,
+    /// Delete the versions that cannot be copied from the first cell, so that it becomes a standby again. Refused if one is locked.
+    #[arg(long, group = "action")]
+    abandon: bool,
+    #[command(flatten)]
+    confirmed: TypedName,
+}
+
+#[derive(Default, Serialize)]
+struct Listed {
+    #[serde(flatten)]
+    last: Option<Failover>,
+    /// `null` if the account's cell does not answer.
+    kept: Option<Vec<KeptVersion>>,
+    awaited: Vec<AwaitedCell>,
+}
+
+/// What a merge or a download did with one version.
+#[derive(Serialize)]
+struct Handled {
+    #[serde(flatten)]
+    version: KeptVersion,
+    file: Option<PathBuf>,
+    skipped: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Report {
+    versions: Vec<Handled>,
+    awaited: Vec<AwaitedCell>,
+}
+
+impl Unsent {
+    pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
+        if self.abandon {
+            return self.give_up(api).await;
+        }
+        if !self.merge && self.download.is_none() {
+            return self.list(api).await;
+        }
+        let (kept, awaited) = self.kept(api).await?;
+        let mut versions = Vec::new();
+        if let Some(directory) = &self.download {
+            for version in kept {
+                let file = directory.join(&version.bucket).join(file_name(&version));
+                let skipped = self.fetch(api, &version, &file).await.err().map(|error| error.to_string());
+                versions.push(Handled { version, file: skipped.is_none().then_some(file), skipped });
+            }
+        } else {
+            let merges = stream::iter(kept).map(|version| self.merge_one(api, version).boxed());
+            versions = merges.buffered(MERGES_AT_ONCE).collect().await;
+        }
+        Ok(report(if self.merge { "Merged" } else { "Downloaded" }, &Report { versions, awaited }))
+    }
+
+    fn path(&self, call: &str) -> String {
+        format!("/v1/accounts/{}/{call}", self.account)
+    }
+
+    async fn kept(&self, api: &Connection) -> Result<(Vec<KeptVersion>, Vec<AwaitedCell>), CliError> {
+        let path = self.path("unsent/list");
+        let KeptVersions { mut versions, mut has_more, awaited } = api.post(&path, &ListKept::default()).await?;
+        while let Some(after) = versions.last().filter(|_| has_more).map(|last| last.id.clone()) {
+            let page: KeptVersions = api.post(&path, &ListKept { after }).await?;
+            has_more = page.has_more;
+            versions.extend(page.versions);
+        }
+        versions.retain(|version| self.bucket.as_ref().is_none_or(|only| *only == version.bucket));
+        Ok((versions, awaited))
+    }
+
+    async fn last_failover(&self, api: &Connection) -> Result<Failover, CliError> {
+        let mut last: Failover = api.get(&self.path("failover")).await?;
+        for page in 1..last.pages {
+            last.changes.extend(api.get::<Failover>(&self.path(&format!("failover?page={page}"))).await?.changes);
+        }
+        Ok(last)
+    }
+
+    async fn list(&self, api: &Connection) -> Result<Output, CliError> {
+        let (last, kept) = (self.last_failover(api).await, self.kept(api).await);
+        // A directory that was restored from an older copy may lack the failover, although versions are kept.
+        let has_versions = kept.as_ref().is_ok_and(|(kept, awaited)| !kept.is_empty() || !awaited.is_empty());
+        let (mut text, last) = match last {
+            Ok(last) => (changes_text(&last), Some(last)),
+            Err(error) if has_versions => (format!("The changes cannot be listed: {error}\n"), None),
+            Err(error) => return Err(error),
+        };
+        match kept {
+            Ok((kept, awaited)) => {
+                text.push_str(&kept_text(&self.account, &kept));
+                text.push_str(&awaited_text(&awaited));
+                Ok(Output::new(text, &Listed { last, kept: Some(kept), awaited }))
+            }
+            Err(error) => {
+                text.push_str(&format!("The kept versions cannot be listed: {error}\n"));
+                Ok(Output::new(text, &Listed { last, ..Listed::default() }).ending_with(1))
+            }
+        }
+    }
+
+    async fn merge_one(&self, api: &Connection, version: KeptVersion) -> Handled {
+        let wanted = MergeKept { id: version.id.clone(), allow_sse_s3: self.allow_sse_s3 };
+        let skipped = match api.post(&self.path("unsent/merge"), &wanted).await {
+            Ok(KeptMerged { skipped }) => skipped,
+            Err(error) => Some(error.to_string()),
+        };
+        Handled { version, file: None, skipped }
+    }
+
+    /// The file appears only when it is complete.
+    async fn fetch(&self, api: &Connection, version: &KeptVersion, file: &Path) -> Result<(), CliError> {
+        let failed = |why: io::Error| CliError::Refused(format!("{}: {why}", file.display()));
+        let partial = file.with_extension("partial");
+        file.parent().map_or(Ok(()), fs::create_dir_all).map_err(failed)?;
+        let to = OpenOptions::new().write(true).create(true).truncate(true).mode(durable::PRIVATE).open(&partial);
+        let (mut to, mut offset) = (to.map_err(failed)?, 0);
+        let written = async {
+            while offset < version.size {
+                let wanted = ReadKept { id: version.id.clone(), offset };
+                let KeptBytes { base64 } = api.post(&self.path("unsent/read"), &wanted).await?;
+                let bytes = STANDARD.decode(base64).ok().filter(|bytes| !bytes.is_empty());
+                let bytes = bytes.ok_or_else(|| CliError::Refused("the control plane sent no bytes".into()))?;
+                to.write_all(&bytes).map_err(failed)?;
+                offset += bytes.len() as u64;
+            }
+            durable::publish(&partial, file).map_err(failed)
+        };
+        let written = written.await;
+        if written.is_err() {
+            // The reason of the first failure is the one to report.
+            drop(fs::remove_file(&partial));
+        }
+        written
+    }
+
+    async fn give_up(&self, api: &Connection) -> Result<Output, CliError> {
+        let what = "This deletes the only copy of the versions that could not be copied from the account's first cell.";
+        self.confirmed.demand(what, &self.account.to_string())?;
+        let abandoned: Abandoned = api.post(&self.path("unsent/abandon"), &()).await?;
+        let mut text = format!("{} versions were given up.\n", abandoned.versions.len());
+        abandoned.versions.iter().for_each(|name| text.push_str(&format!("  {name}\n")));
+        Ok(Output::new(text, &abandoned))
+    }
+}
+
+/// Tenants choose keys, so only harmless characters of a key are used. A digest of the id makes the name unique.
+fn file_name(version: &KeptVersion) -> String {
+    let harmless = |letter: char| if letter.is_ascii_alphanumeric() || "-.".contains(letter) { letter } else { '_' };
+    let key: String = version.key.chars().take(FILE_KEY_CHARS_MAX).map(harmless).collect();
+    format!("{}-{key}", hex::encode(&Sha256::digest(&version.id)[..8]))
+}
+
+fn report(verb: &str, report: &Report) -> Output {
+    let Report { versions, awaited } = report;
+    let row = |one: &Handled| {
+        let saved = one.file.as_ref().map(|file| file.display().to_string());
+        let result = one.skipped.as_ref().map(|why| format!("skipped: {why}")).or(saved)?;
+        let KeptVersion { bucket, key, version, .. } = &one.version;
+        Some([bucket.clone(), key.escape_debug().to_string(), version.clone(), result])
+    };
+    let (rows, mut text): (Vec<_>, _) = (versions.iter().filter_map(row).collect(), String::new());
+    if !rows.is_empty() {
+        text = table(["bucket", "key", "version", "result"], &rows, "");
+    }
+    let skipped = versions.iter().filter(|one| one.skipped.is_some()).count();
+    text.push_str(&format!("{verb} {} versions and skipped {skipped}.\n", versions.len() - skipped));
+    text.push_str(&awaited_text(awaited));
+    Output::new(text, report).ending_with((skipped > 0 || !awaited.is_empty()).into())
+}
+
+fn awaited_text(awaited: &[AwaitedCell]) -> String {
+    let line = |AwaitedCell { cell, why }: &AwaitedCell| {
+        let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        format!("Cell {cell} may have further versions, which have not been copied yet{why}\n")
+    };
+    awaited.iter().map(line).collect()
+}
+
+fn kept_text(account: &Who, kept: &[KeptVersion]) -> String {
+    if kept.is_empty() {
+        return "No versions are kept.\n".into();
+    }
+    let row = |one: &KeptVersion| {
+        let (key, until) =
+            (one.key.escape_debug().to_string(), one.kept_until.map_or_else(|| "legal hold".into(), time));
+        [time(one.written), one.bucket.clone(), key, one.version.clone(), one.size.to_string(), until]
+    };
+    let rows: Vec<_> = kept.iter().map(row).collect();
+    format!(
+        "{} versions are kept. `bulkhead account unsent {account} --merge` puts them back, and --download saves them.\n{}",
+        kept.len(),
+        table(["written", "bucket", "key", "version", "bytes", "kept until"], &rows, "")
+    )
+}
+
+fn changes_text(last: &Failover) -> String {
+    let Failover { account_id, from, to, at, .. } = last;
+    let mut text = format!("Account {account_id} failed over from {from} to {to} at {}.\n", time(*at));
+    let Some(count) = last.unsent else {
+        text.push_str(&format!("What was not sent is known once cell {from} is back.\n"));
+        if let Some(in_sync) = last.in_sync {
+            text.push_str(&format!("Nothing from before {} is lost.\n", time(in_sync.at)));
+        }
+        return text;
+    };
+    let row = |one: &UnsentChange| {
+        let [bucket, name, version] =
+            [&one.bucket, &one.name, &one.version].map(|field| field.clone().unwrap_or_default());
+        [time(one.at), one.what.clone(), bucket, name.escape_debug().to_string(), version]
+    };
+    let rows: Vec<_> = last.changes.iter().map(row).collect();
+    text.push_str(&match &last.why {
+        Some(why) => format!("At least {count} changes were not sent. The list is not complete: {why}\n"),
+        None => format!("{count} changes were not sent.\n"),
+    });
+    if !rows.is_empty() {
+        text.push_str(&table(["time", "change", "bucket", "name", "version"], &rows, ""));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_model::Timestamp;
+
+    #[test]
+    fn a_key_cannot_choose_the_directory_of_its_file_or_the_file_of_another_key() {
+        let name = |key: &str| {
+            let (id, key, text) = (format!("b/{key}/1"), key.to_owned(), String::new);
+            let (written, kept_until) = (Timestamp(0), None);
+            let (bucket, version, etag) = (text(), text(), text());
+            file_name(&KeptVersion { id, bucket, key, version, size: 0, etag, written, kept_until, is_locked: false })
+        };
+        for key in ["..", "../../x", "/etc/x", "a\0\n", &"é".repeat(512)] {
+            let name = name(key);
+            assert!(Path::new(&name).file_name() == Some(name.as_ref()) && name.len() < 240, "{name}");
+        }
+        assert_ne!(name("a/b"), name("a_b"));
+    }
+}
