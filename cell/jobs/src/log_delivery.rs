@@ -63,7 +63,7 @@ impl LogDelivery {
     /// Stores an object. If its tenant refuses it, it is dropped as in S3: the logs of others must not wait.
     async fn store(&mut self, object: LogObject) -> Result<(), OpError> {
         let (account, bucket, bytes) = (object.owner, object.target.clone(), object.lines.len());
-        match deliver(&self.cell, object).await {
+        match Box::pin(deliver(&self.cell, object)).await {
             Ok(()) => self.delivered += 1,
             Err(
                 error @ (OpError::AccessDenied(_)

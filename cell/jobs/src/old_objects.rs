@@ -110,7 +110,7 @@ impl EncryptOldObjects {
         };
         match next {
             Next::Unencrypted(bucket, key, version) => {
-                let done = encrypt_object::run(&self.cell, &bucket, &key, version.name()).await;
+                let done = Box::pin(encrypt_object::run(&self.cell, &bucket, &key, version.name())).await;
                 if done.is_err() && tries + 1 < OLD_OBJECT_TRIES {
                     self.pass.again = Some((Next::Unencrypted(bucket, key, version), tries + 1));
                 } else if done.is_err() {
