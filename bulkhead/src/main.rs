@@ -21,7 +21,7 @@ fn main() -> ExitCode {
             Some("bulkhead-cell") => (c"bulkhead-cell", bulkhead_cell::command::main),
             Some("bulkhead-router") => (c"bulkhead-router", bulkhead_router::command::main),
             Some("bulkhead-control-plane") => (c"bulkhead-control-plane", bulkhead_control_plane::program::main),
-            Some("bulkhead-host") => (c"bulkhead-host", bulkhead_control_plane::agent::command::main),
+            Some("bulkhead-host") => (c"bulkhead-host", bulkhead_control_plane::agent::program::main),
             Some("bulkhead-loadtest") => (c"bulkhead-loadtest", bulkhead_loadtest::program::main),
             Some(_) | None => (c"bulkhead", command_line),
         };

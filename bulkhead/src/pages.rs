@@ -10,7 +10,7 @@ fn programs() -> [Command; 6] {
         bulkhead_cell::command::Arguments::command(),
         bulkhead_router::command::Arguments::command(),
         bulkhead_control_plane::program::Arguments::command(),
-        bulkhead_control_plane::agent::command::Arguments::command(),
+        bulkhead_control_plane::agent::program::Arguments::command(),
         bulkhead_loadtest::command::Arguments::command(),
     ]
 }

@@ -3,10 +3,7 @@
 use crate::{machine::fuzz, recovery::snapshot};
 use bulkhead_fuzzing::Target;
 
-pub const TARGETS: [Target; 2] = [
-    ("directory_copies", snapshot::fuzz),
-    ("directory_records", fuzz::directory_records),
-];
+pub const TARGETS: [Target; 2] = [("directory_copies", snapshot::fuzz), ("directory_records", fuzz::directory_records)];
 
 #[cfg(test)]
 mod tests {

@@ -23,6 +23,7 @@ pub mod machine;
 pub mod membership;
 pub mod monitoring;
 pub mod node;
+pub mod operations;
 pub mod placement;
 pub mod program;
 pub mod provision;

@@ -26,7 +26,8 @@ use crate::{
         Keeper,
         controller::{members, snapshots, write_off},
     },
-    settings,
+    routing::publisher::Publisher,
+    server, settings,
 };
 use bulkhead_model::api::{cell::Member, control_plane::Process};
 use bulkhead_replica::{FormError, OpenError, Replica, ReplicaConfig};
@@ -129,7 +130,6 @@ impl Node {
             restore_days: config.restore_days,
             apis,
             dns: config.dns.map(Arc::new),
-            publisher: Arc::default(),
             env: env.clone(),
             node: config.node,
             wake: Arc::new(Notify::new()),
@@ -137,12 +137,14 @@ impl Node {
             health: context::health::HealthWatch::new(env.clock.now(), config.backup.clone()),
         };
         let enrolment = enrolment(&api, config.tls.as_ref()).await?;
-        start_background(&api, config.data, config.backup, config.probe_seconds);
+        let publisher = Arc::new(Publisher::new());
+        start_background(&api, Arc::clone(&publisher), config.data, config.backup, config.probe_seconds);
         let in_use = wire.clone();
         env.tasks.spawn("report certificates", tls::report(own, None, move || in_use.in_use(), others, env.clone()));
         let waits = waits(replica.clone());
         env.tasks.spawn("tell systemd", health::tell_systemd(Arc::clone(&waits)));
-        let routes = api.clone().router(tokens).merge(health::routes(with_gauges(metrics, api), waits));
+        let routes =
+            server::router(api.clone(), publisher, tokens).merge(health::routes(with_gauges(metrics, api), waits));
         let api = http::serve(&env, config.api, Options::new("api").over(&wire), routes);
         let api = api.await.map_err(refused(config.api))?;
         Ok(Self { env, replica, servers: enrolment.into_iter().chain([api, peer]).collect() })
@@ -249,7 +251,13 @@ async fn open(config: &Config, wire: &Wire, env: &Env) -> Result<Replica, StartE
     Ok(Replica::open(replica, Arc::new(DirectoryMachine), env.clone()).await?)
 }
 
-fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>, probe_seconds: u64) {
+fn start_background(
+    api: &Context,
+    publisher: Arc<Publisher>,
+    data: PathBuf,
+    backup: Option<SnapshotConfig>,
+    probe_seconds: u64,
+) {
     let schedule =
         || LeaderSchedule::new(api.directory.clone(), api.env.clone(), Arc::clone(&api.wake), api.standing.clone());
     let (directory, cells, env) = (api.directory.clone(), api.cells.clone(), api.env.clone());
@@ -270,7 +278,7 @@ fn start_background(api: &Context, data: PathBuf, backup: Option<SnapshotConfig>
     if let Some(backup) = backup {
         tasks.spawn("copy the directory", snapshots::run(backup, directory.clone(), env.clone()));
     }
-    tasks.spawn("publish", Arc::clone(&api.publisher).run(directory.clone(), env.clone()));
+    tasks.spawn("publish", publisher.run(directory.clone(), env.clone()));
     tasks.spawn(
         "reconcile accounts",
         accounts::controller::run(schedule(), directory.clone(), cells.clone(), env.clone()),

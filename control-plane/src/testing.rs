@@ -20,7 +20,7 @@ use crate::{
         Provision, Provisioner,
         local::{LocalConfig, files::Surroundings},
     },
-    routing::controller::Publisher,
+    routing::publisher::Publisher,
 };
 use axum::{Router, body::Body};
 use bulkhead_model::{
@@ -59,6 +59,7 @@ pub struct World {
     pub api: Context,
     pub cell: Shared,
     router: Router,
+    publisher: Arc<Publisher>,
     pub dir: TempDir,
     admin: SocketAddr,
 }
@@ -83,7 +84,6 @@ impl World {
         let provisioner = provisioner(dir.path(), &directory, &env);
         let api = Context {
             cells: Cells::new(directory.clone(), provisioner.tokens(), Wire::Plain, env.clone()),
-            publisher: Arc::new(Publisher::new()),
             provisioner,
             certifier: Certifier::with_key(SigningKey::from_seed(&SEED).verifying(), false, clock.clone()),
             watch: Watch::new(clock.clone()),
@@ -100,11 +100,15 @@ impl World {
             health: HealthWatch::new(env.clock.now(), None),
             apis: Vec::new(),
         };
-        let publisher = Arc::clone(&api.publisher).run(api.directory.clone(), env.clone());
-        env.tasks.spawn("publish", publisher);
+        let publisher = Arc::new(Publisher::new());
+        env.tasks.spawn("publish", Arc::clone(&publisher).run(api.directory.clone(), env.clone()));
         let token = |text| Token::new(text).expect("long enough");
-        let router = api.clone().router(Tokens { admin: token(ADMIN), machine: token(MACHINE) });
-        let world = Self { api, cell, router, dir, admin };
+        let router = crate::server::router(
+            api.clone(),
+            Arc::clone(&publisher),
+            Tokens { admin: token(ADMIN), machine: token(MACHINE) },
+        );
+        let world = Self { api, cell, router, publisher, dir, admin };
         world.add_cell("c1", "us-east-1", 100).await;
         world
     }
@@ -194,7 +198,11 @@ impl World {
 
     fn serve(&mut self) {
         let token = |text| Token::new(text).expect("long enough");
-        self.router = self.api.clone().router(Tokens { admin: token(ADMIN), machine: token(MACHINE) });
+        self.router = crate::server::router(
+            self.api.clone(),
+            Arc::clone(&self.publisher),
+            Tokens { admin: token(ADMIN), machine: token(MACHINE) },
+        );
     }
 
     /// Calls the API with the admin token.

@@ -1,6 +1,5 @@
 //! Numbers as people read them.
 
-
 /// A number of bytes in the largest unit of which there is at least one.
 pub fn bytes(bytes: u64) -> String {
     let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];

@@ -2,6 +2,7 @@
 
 use super::who::Who;
 use super::{CliError, Connection, Output};
+use crate::endpoints::accounts;
 use bulkhead_model::api::cell::{
     AccessBlock, AccessExplained, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
 };
@@ -56,8 +57,8 @@ impl FromStr for Value {
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let Self::Explain(asked) = self;
-        let path = format!("/v1/accounts/{}/access", asked.account);
-        let explained: AccessExplained = api.post(&path, &asked.question()).await?;
+        let explained: AccessExplained =
+            api.send(accounts::EXPLAIN_ACCESS.of(&asked.account), &asked.question()).await?;
         Ok(Output::new(text(&explained), &explained))
     }
 }

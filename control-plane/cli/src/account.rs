@@ -8,6 +8,7 @@ use super::{
     question::Yes,
     restore, standby, timers,
 };
+use crate::endpoints::{accounts, membership};
 use bulkhead_model::{
     AccountLimits, CellId,
     api::cell::SetUndoDays,
@@ -17,7 +18,6 @@ use bulkhead_model::{
     },
 };
 use clap::Subcommand;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -174,7 +174,7 @@ impl Command {
                 let quota = quota.over(Quota::default());
                 let reserve = reserve.into();
                 let wanted = CreateAccount { name, email, limits, quota, reserve, unlimited, regions, apart };
-                let created: CreatedAccount = api.post("/v1/accounts", &wanted).await?;
+                let created: CreatedAccount = api.send(accounts::CREATE, &wanted).await?;
                 Ok(Output::new(created_text(&created) + &namesake(api, &created).await, &created))
             }
             Self::List => {
@@ -182,33 +182,30 @@ impl Command {
                 Ok(Output::new(list_text(&accounts), &accounts))
             }
             Self::Show { account } => {
-                let account: Account = api.get(&format!("/v1/accounts/{account}")).await?;
+                let account: Account = api.call(accounts::SHOW.of(&account)).await?;
                 Ok(Output::new(show_text(&account), &account))
             }
             Self::Limits { account, limits } => {
-                let path = format!("/v1/accounts/{account}");
-                let now: Account = api.get(&path).await?;
-                let account: Account = api.put(&format!("{path}/limits"), &limits.over(now.limits)).await?;
+                let now: Account = api.call(accounts::SHOW.of(&account)).await?;
+                let account: Account = api.send(accounts::SET_LIMITS.of(&account), &limits.over(now.limits)).await?;
                 Ok(Output::new(show_text(&account), &account))
             }
             Self::Explain { account } => {
-                let explained: Explained = api.get(&format!("/v1/accounts/{account}/explain")).await?;
+                let explained: Explained = api.call(accounts::EXPLAIN.of(&account)).await?;
                 Ok(Output::new(explain_text(&explained), &explained))
             }
             Self::Quota { account, quota } => {
-                let path = format!("/v1/accounts/{account}");
-                let now: Account = api.get(&path).await?;
-                shown(api.put(&format!("{path}/quota"), &quota.over(now.quota)).await?)
+                let now: Account = api.call(accounts::SHOW.of(&account)).await?;
+                shown(api.send(accounts::SET_QUOTA.of(&account), &quota.over(now.quota)).await?)
             }
             Self::Reserve { account, requests, bytes, objects } => {
-                let path = format!("/v1/accounts/{account}");
-                let now = api.get::<Account>(&path).await?.reserved;
+                let now = api.call(accounts::SHOW.of(&account)).await?.reserved;
                 let wanted = Reservation {
                     requests: requests.or(now.requests),
                     bytes: bytes.or(now.bytes),
                     objects: objects.or(now.objects),
                 };
-                shown(api.put(&format!("{path}/reservation"), &wanted).await?)
+                shown(api.send(accounts::SET_RESERVATION.of(&account), &wanted).await?)
             }
             Self::Move { account, to, dry_run, wait } => {
                 moves::begin(api, &account, &BeginMove { to, dry_run }, wait).await
@@ -218,15 +215,15 @@ impl Command {
             Self::Standby { command } => standby::run(api, command).await,
             Self::Failover(failover) => failover.run(api).await,
             Self::Unsent(unsent) => unsent.run(api).await,
-            Self::Suspend { account } => shown(api.post(&format!("/v1/accounts/{account}/suspend"), &()).await?),
-            Self::Resume { account } => shown(api.post(&format!("/v1/accounts/{account}/resume"), &()).await?),
+            Self::Suspend { account } => shown(api.call(accounts::SUSPEND.of(&account)).await?),
+            Self::Resume { account } => shown(api.call(accounts::RESUME.of(&account)).await?),
             Self::Delete { account, purge: false, .. } => {
-                api.delete(&format!("/v1/accounts/{account}")).await?;
+                api.call(accounts::DELETE.of(&account)).await?;
                 Ok(Output::done(format!("Account {account} is deleted.")))
             }
             Self::Restore { account, moment } => match moment.run(api, &account).await? {
                 Some(output) => Ok(output),
-                None => shown(api.post(&format!("/v1/accounts/{account}/restore"), &()).await?),
+                None => shown(api.call(accounts::UNDELETE.of(&account)).await?),
             },
             Self::Timers(command) => command.run(api).await,
             Self::UndoLog { account, days, yes } => restore::undo_log(api, &account, days, yes).await,
@@ -239,16 +236,15 @@ async fn purge(api: &Connection, account: &Who, now: bool, (yes, wait): (Yes, Wa
     if yes.asks() {
         yes.ask(&deleted_text(api, account, now).await?)?;
     }
-    let now = if now { "?now=true" } else { "" };
-    let begun: Operation = api.post(&format!("/v1/accounts/{account}/purge{now}"), &()).await?;
+    let begun: Operation = api.call(accounts::PURGE.of(account).with("now", now.then_some(true))).await?;
     let ended = operation::watch(api, begun, wait, "").await?;
     Ok(Output::new(operation::watched_text(&ended), &ended))
 }
 
 /// What is deleted, and whether it can be restored.
 async fn deleted_text(api: &Connection, account: &Who, now: bool) -> Result<String, CliError> {
-    let known: Account = api.get(&format!("/v1/accounts/{account}")).await?;
-    let status: Status = api.get("/v1/status").await?;
+    let known: Account = api.call(accounts::SHOW.of(&account)).await?;
+    let status: Status = api.call(membership::STATUS).await?;
     let restore = match status.restore_days {
         0 => "It cannot be restored.".to_owned(),
         _ if now => "It cannot be restored: without --now it could.".to_owned(),
@@ -296,8 +292,7 @@ fn explain_text(explained: &Explained) -> String {
 /// A warning if the name of a new account does not find it. The account is made, so no failure may hide its secret.
 async fn namesake(api: &Connection, created: &CreatedAccount) -> String {
     let name = &created.display_name;
-    let path = format!("/v1/accounts/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
-    match api.get::<Account>(&path).await {
+    match api.call(accounts::SHOW.of(name)).await {
         Err(CliError::Refused(_)) => {
             format!("Warning: the name {name:?} is ambiguous. Name this account by its id or email address.\n")
         }

@@ -5,12 +5,12 @@ use super::{
     output::{table, time},
     who::Who,
 };
+use crate::endpoints::access;
 use bulkhead_model::api::{
     audit::{Change, FoundChanges},
     control_plane::AuditEntry,
 };
 use clap::Args;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 #[derive(Debug, Args)]
@@ -51,32 +51,28 @@ pub struct Audit {
 const ENTRIES_MAX: usize = 500;
 
 impl Audit {
-    fn query(&self, after: Option<String>) -> String {
-        let account = self.account.as_ref().map(Who::to_string);
-        let filters = [
-            ("after", &after),
-            ("who", &self.who),
-            ("what", &self.what),
-            ("account", &account),
-            ("from", &self.from),
-            ("to", &self.to),
-            ("bucket", &self.bucket),
-            ("object", &self.object),
-        ];
-        let given = filters.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
-        given
-            .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC)))
-            .collect::<Vec<_>>()
-            .join("&")
+    fn query(&self) -> [(&'static str, Option<String>); 7] {
+        let Self { who, what, from, to, bucket, object, .. } = self;
+        let account = &self.account.as_ref().map(Who::to_string);
+        [
+            ("who", who),
+            ("what", what),
+            ("account", account),
+            ("from", from),
+            ("to", to),
+            ("bucket", bucket),
+            ("object", object),
+        ]
+        .map(|(name, value)| (name, value.clone()))
     }
 
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         if self.requests || self.bucket.is_some() || self.object.is_some() {
-            let found: FoundChanges = api.get(&format!("/v1/audit/requests?{}", self.query(None))).await?;
+            let found: FoundChanges = api.call(access::REQUESTS.target().with_all(&self.query())).await?;
             return Ok(Output::new(requests_text(&found), &found).ending_with((!found.gaps.is_empty()).into()));
         }
         let entries: Vec<AuditEntry> =
-            api.get(&format!("/v1/audit?{}", self.query(Some(self.after.to_string())))).await?;
+            api.call(access::AUDIT.target().with("after", Some(self.after)).with_all(&self.query())).await?;
         let row = |one: &AuditEntry| {
             let (what, who) = (if one.command.is_empty() { &one.what } else { &one.command }.clone(), one.who.clone());
             [one.sequence.to_string(), time(one.at), who, what, one.target.clone(), changed(one)]

@@ -8,6 +8,7 @@ use super::{
     question::{TypedName, Yes},
     who::Who,
 };
+use crate::endpoints::{accounts, backups};
 use bulkhead_control_plane::{
     http::periods::past_moment,
     limits::{MOVE_TOLD_EVERY, RECONCILE_INTERVAL},
@@ -16,8 +17,7 @@ use bulkhead_control_plane::{
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{
-        Account, AccountBackup, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, Restored,
-        StoredBackups,
+        AccountBackup, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, Restored, StoredBackups,
     },
 };
 use bulkhead_service::env::Clock;
@@ -181,20 +181,20 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let shown = |all: Backups| Output::new(list_text(&all), &all);
         match self {
-            Self::Target(target) => Ok(shown(api.put("/v1/backups/target", &target.wanted()?).await?)),
+            Self::Target(target) => Ok(shown(api.send(backups::SET_TARGET, &target.wanted()?).await?)),
             Self::TakeOver { yes } => {
                 let what = "This makes this fleet the owner of the backup target. The fleet that has used it so far can make no more backups there.";
                 yes.demand(what, "take-over")?;
-                let all: Backups = api.post("/v1/backups/take-over", &()).await?;
+                let all: Backups = api.call(backups::TAKE_OVER).await?;
                 let done = "This fleet now owns the target. `bulkhead backup start --all` backs up its accounts.\n";
                 Ok(Output::new(done.into(), &all))
             }
             Self::Start { scope, wait } => start(api, &scope.find(api).await?, wait).await,
-            Self::Stop { scope } => Ok(shown(api.post("/v1/backups/stop", &scope.find(api).await?).await?)),
-            Self::List { account: None, stored: false } => Ok(shown(api.get("/v1/backups").await?)),
+            Self::Stop { scope } => Ok(shown(api.send(backups::STOP, &scope.find(api).await?).await?)),
+            Self::List { account: None, stored: false } => Ok(shown(api.call(backups::LIST).await?)),
             Self::List { account, .. } => {
                 let all = match account {
-                    Some(account) => vec![api.get(&format!("/v1/accounts/{account}/backups")).await?],
+                    Some(account) => vec![api.call(backups::STORED.of(&account)).await?],
                     None => all_stored(api).await?,
                 };
                 Ok(Output::new(stored_text(&all), &all))
@@ -202,20 +202,17 @@ impl Command {
             Self::Restore(restore) => restore.run(api).await,
             Self::Drill { account, to, wait } => {
                 let wanted = BeginBackupRestore { at: None, what: Restored::Drill { to }, skip_damaged: false };
-                ended(api, vec![api.post(&path(&account), &wanted).await?], String::new(), wait).await
+                ended(api, vec![api.send(backups::BEGIN_RESTORE.of(&account), &wanted).await?], String::new(), wait)
+                    .await
             }
             Self::Cancel { account, wait } => cancel(api, &account, wait).await,
             Self::Remove { account, yes } => {
                 yes.demand(&format!("This removes all backups of account {account} for good."), &account.to_string())?;
-                api.delete(&format!("/v1/accounts/{account}/backups")).await?;
+                api.call(backups::FORGET.of(&account)).await?;
                 Ok(Output::done(format!("The backups of account {account} are removed.")))
             }
         }
     }
-}
-
-fn path(account: &impl std::fmt::Display) -> String {
-    format!("/v1/accounts/{account}/backups/restore")
 }
 
 impl Target {
@@ -244,9 +241,7 @@ impl Target {
 impl Scope {
     async fn find(self, api: &Connection) -> Result<BackupScope, CliError> {
         Ok(match (self.account, self.cell) {
-            (Some(account), _) => {
-                BackupScope::Account(api.get::<Account>(&format!("/v1/accounts/{account}")).await?.account_id)
-            }
+            (Some(account), _) => BackupScope::Account(api.call(accounts::SHOW.of(&account)).await?.account_id),
             (None, Some(cell)) => BackupScope::Cell(cell),
             (None, None) => BackupScope::All,
         })
@@ -255,7 +250,7 @@ impl Scope {
 
 /// Waits until each backup has ended: then its next one is due at another time.
 async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Output, CliError> {
-    let (clock, mut all): (_, Backups) = (Clock::system(), api.post("/v1/backups/start", scope).await?);
+    let (clock, mut all): (_, Backups) = (Clock::system(), api.send(backups::START, scope).await?);
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let asked: BTreeMap<_, _> = all.accounts.iter().map(|one| (one.account_id, one.due)).collect();
     let is_running = |one: &AccountBackup| {
@@ -266,7 +261,7 @@ async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Outp
     };
     while all.accounts.iter().any(is_running) && clock.now() < deadline {
         tokio::time::sleep(RECONCILE_INTERVAL).await;
-        all = api.get("/v1/backups").await?;
+        all = api.call(backups::LIST).await?;
         all.accounts.retain(|one| asked.contains_key(&one.account_id));
     }
     let has_failed = all.accounts.iter().any(|one| one.why.is_some() || wait.wait > 0 && is_running(one));
@@ -276,7 +271,7 @@ async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Outp
 
 /// Succeeds only if the restore has ended without being completed.
 async fn cancel(api: &Connection, account: &Who, wait: Wait) -> Result<Output, CliError> {
-    let mut all = [api.post(&format!("{}/cancel", path(account)), &()).await?];
+    let mut all = [api.call(backups::CANCEL_RESTORE.of(account)).await?];
     watch(api, &mut all, wait).await?;
     let [one] = &all;
     let (more, has_failed) = match (one.ended, &one.outcome.failed) {
@@ -308,7 +303,13 @@ impl Restore {
         };
         let wanted = BeginBackupRestore { at, what, skip_damaged: self.skip_damaged };
         if let Some(account) = &self.account {
-            return ended(api, vec![api.post(&path(account), &wanted).await?], String::new(), self.wait).await;
+            return ended(
+                api,
+                vec![api.send(backups::BEGIN_RESTORE.of(account), &wanted).await?],
+                String::new(),
+                self.wait,
+            )
+            .await;
         }
         let selected = backup_selection::select(api, self.cell.as_ref()).await?;
         let (mut begun, mut refusals) = (Vec::new(), selected.failures);
@@ -330,7 +331,7 @@ impl Restore {
 
 /// Begins the restore of an account, or joins the one that an interrupted command has begun.
 async fn begin(api: &Connection, account: AccountId, wanted: &BeginBackupRestore) -> Result<BackupRestore, CliError> {
-    let refusal = match api.post(&path(&account), wanted).await {
+    let refusal = match api.send(backups::BEGIN_RESTORE.of(&account), wanted).await {
         Ok(begun) => return Ok(begun),
         Err(refusal) => refusal,
     };
@@ -338,7 +339,7 @@ async fn begin(api: &Connection, account: AccountId, wanted: &BeginBackupRestore
         let is_running = one.ended.is_none() && one.outcome.failed.is_none();
         is_running && matches!(one.what, Restored::Account { .. }) && wanted.at.is_none()
     };
-    api.get(&path(&account)).await.ok().filter(is_same).ok_or(refusal)
+    api.call(backups::LAST_RESTORE.of(&account)).await.ok().filter(is_same).ok_or(refusal)
 }
 
 /// Waits for restores to end, and prints their progress on standard error.
@@ -352,7 +353,7 @@ async fn watch(api: &Connection, all: &mut [BackupRestore], wait: Wait) -> Resul
                 told = clock.now();
             }
             tokio::time::sleep(RECONCILE_INTERVAL).await;
-            *one = api.get(&path(&one.account_id)).await?;
+            *one = api.call(backups::LAST_RESTORE.of(&one.account_id)).await?;
         }
     }
     Ok(())

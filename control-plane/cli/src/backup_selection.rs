@@ -1,6 +1,7 @@
 //! Chooses the accounts for `bulkhead backup restore --cell` and `--all`.
 
 use super::{CliError, Connection, write_off};
+use crate::endpoints::{backups, cells};
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{Cell, CellState, StoredBackups},
@@ -20,8 +21,8 @@ pub struct Selected {
 pub async fn all_stored(api: &Connection) -> Result<Vec<StoredBackups>, CliError> {
     let mut all: Vec<StoredBackups> = Vec::new();
     loop {
-        let after = all.last().map(|last| format!("?after={}", last.account_id)).unwrap_or_default();
-        let more: Vec<_> = api.get(&format!("/v1/backups/stored{after}")).await?;
+        let after = all.last().map(|last| last.account_id);
+        let more: Vec<_> = api.call(backups::LIST_STORED.target().with("after", after)).await?;
         if more.is_empty() {
             return Ok(all);
         }
@@ -31,7 +32,7 @@ pub async fn all_stored(api: &Connection) -> Result<Vec<StoredBackups>, CliError
 
 /// The lost accounts of a cell, or of the whole fleet.
 pub async fn select(api: &Connection, only: Option<&CellId>) -> Result<Selected, CliError> {
-    let (mut cells, mut lost): (Vec<Cell>, _) = (api.get("/v1/cells").await?, Vec::new());
+    let (mut cells, mut lost): (Vec<Cell>, _) = (api.call(cells::LIST).await?, Vec::new());
     cells.retain(|cell| only.is_none_or(|only| *only == cell.cell));
     for Cell { cell, state, .. } in &cells {
         if *state == CellState::Lost {
@@ -44,7 +45,7 @@ pub async fn select(api: &Connection, only: Option<&CellId>) -> Result<Selected,
     for account in lost {
         candidates.push(match stored.remove(&account) {
             Some(one) => one,
-            None => api.get(&format!("/v1/accounts/{account}/backups")).await?,
+            None => api.call(backups::STORED.of(&account)).await?,
         });
     }
     // The directory knows which accounts a cell had when it was written off. A backup only says where its account was earlier.

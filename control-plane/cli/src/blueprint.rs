@@ -4,6 +4,7 @@ use super::{
     CliError, Output, Settings,
     output::{facts, table},
 };
+use crate::endpoints::hosts;
 use bulkhead_control_plane::{
     hosts::rules::fit,
     provision::{
@@ -62,7 +63,7 @@ impl Command {
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         match self {
             Self::Fit { name } => {
-                let hosts: Vec<Host> = settings.connect()?.get("/v1/hosts").await?;
+                let hosts: Vec<Host> = settings.connect()?.call(hosts::LIST).await?;
                 let blueprint = fit::propose(name.as_str(), &hosts).map_err(CliError::Refused)?;
                 let text =
                     format!("# bulkhead cell stamp --name NAME --blueprint {name}.toml\n{}", to_toml(&blueprint));

@@ -8,6 +8,8 @@ use super::{
     question::{TypedName, Yes},
     replace, storage, write_off,
 };
+use crate::endpoints::cells;
+use bulkhead_control_plane::http::endpoint::Endpoint;
 use bulkhead_model::{
     CellId,
     api::control_plane::{Cell, CellLoad, CellNodeJobs, CellState, CellStorage, Operation, StampCell},
@@ -143,49 +145,50 @@ impl Command {
         match self {
             Self::Stamp { name, blueprint, region, wait } => {
                 let (blueprint, blueprint_text) = super::blueprint::named(&blueprint)?;
-                let begun =
-                    api.post("/v1/cells", &StampCell { name: name.clone(), blueprint, region, blueprint_text }).await?;
+                let begun = api
+                    .send(cells::STAMP, &StampCell { name: name.clone(), blueprint, region, blueprint_text })
+                    .await?;
                 stamped(api, &name, begun, wait).await
             }
             Self::Resume { cell, wait } => {
-                let begun = api.post(&format!("/v1/cells/{cell}/resume"), &()).await?;
+                let begun = api.call(cells::RESUME.of(&cell)).await?;
                 stamped(api, &cell, begun, wait).await
             }
-            Self::Teardown { cell, yes, wait } => removed(api, &cell, "teardown", yes, wait).await,
-            Self::Retire { cell, yes, wait } => removed(api, &cell, "retire", yes, wait).await,
+            Self::Teardown { cell, yes, wait } => removed(api, &cell, cells::TEAR_DOWN, yes, wait).await,
+            Self::Retire { cell, yes, wait } => removed(api, &cell, cells::RETIRE, yes, wait).await,
             Self::WriteOff { cell, name, wait } => write_off::begin(api, &cell, name, wait).await,
             Self::WrittenOff { cell } => write_off::list(api, &cell).await,
             Self::Show { cell } => show(api, &cell).await,
             Self::Damaged { cell } => damage::list(api, cell).await,
             Self::Certificate { cell } => {
-                let document = api.text(&format!("/v1/cells/{cell}/certificate")).await?;
+                let document = api.text(cells::CERTIFICATE.of(&cell)).await?;
                 let programs: serde_json::Value = serde_json::from_str(&document).unwrap_or_default();
                 Ok(Output::new(document, &programs))
             }
             Self::Certify { cell, certificate } => {
                 let document = std::fs::read_to_string(&certificate)
                     .map_err(|why| CliError::Refused(format!("{} cannot be read: {why}", certificate.display())))?;
-                one(api.put_document(&format!("/v1/cells/{cell}/certificate"), document).await?)
+                one(api.send_text(cells::SET_CERTIFICATE.of(&cell), document).await?)
             }
-            Self::Close { cell } => one(api.post(&format!("/v1/cells/{cell}/close"), &()).await?),
-            Self::Open { cell } => one(api.post(&format!("/v1/cells/{cell}/open"), &()).await?),
+            Self::Close { cell } => one(api.call(cells::CLOSE.of(&cell)).await?),
+            Self::Open { cell } => one(api.call(cells::OPEN.of(&cell)).await?),
             Self::Drain { cell, wait } => {
                 damage::check_drain(api, &cell, one(moves::drain(api, &cell, wait).await?)?).await
             }
             Self::ReplaceNode(replace) => replace.run(api).await,
             Self::Load { cell } => {
-                let shown: CellLoad = api.get(&format!("/v1/cells/{cell}/load")).await?;
+                let shown: CellLoad = api.call(cells::LOAD.of(&cell)).await?;
                 Ok(Output::new(load::text(&shown), &shown))
             }
             Self::Jobs { cell } => {
-                let shown: Vec<CellNodeJobs> = api.get(&format!("/v1/cells/{cell}/jobs")).await?;
+                let shown: Vec<CellNodeJobs> = api.call(cells::JOBS.of(&cell)).await?;
                 Ok(Output::new(jobs::text(&shown), &shown))
             }
             Self::Lifecycle { cell } => lifecycle::show(api, &cell).await,
             Self::Quarantine { cell } => quarantine::list(api, &cell).await,
             Self::Lift { cell, shape } => quarantine::lift(api, &cell, &shape).await,
             Self::List => {
-                let cells: Vec<Cell> = api.get("/v1/cells").await?;
+                let cells: Vec<Cell> = api.call(cells::LIST).await?;
                 Ok(Output::new(list_text(&cells), &cells))
             }
         }
@@ -197,8 +200,8 @@ fn one(cell: Cell) -> Result<Output, CliError> {
 }
 
 async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let one: Cell = api.get(&format!("/v1/cells/{cell}")).await?;
-    let storage: CellStorage = api.get(&format!("/v1/cells/{cell}/storage")).await?;
+    let one: Cell = api.call(cells::SHOW.of(&cell)).await?;
+    let storage: CellStorage = api.call(cells::STORAGE.of(&cell)).await?;
     let text = format!("{}\n{}", show_text(&one), storage::text(&storage));
     Ok(Output::new(text, &Shown { cell: one, storage }))
 }
@@ -209,15 +212,21 @@ pub async fn stamped(api: &Connection, cell: &CellId, begun: Operation, wait: Wa
         "\nResume with `bulkhead cell resume {cell}`, or remove the cell with `bulkhead cell teardown {cell}`."
     );
     operation::watch(api, begun, wait, &hint).await?;
-    one(api.get(&format!("/v1/cells/{cell}")).await?)
+    one(api.call(cells::SHOW.of(&cell)).await?)
 }
 
-async fn removed(api: &Connection, cell: &CellId, how: &str, yes: Yes, wait: Wait) -> Result<Output, CliError> {
+async fn removed(
+    api: &Connection,
+    cell: &CellId,
+    how: Endpoint<(), Operation, 1>,
+    yes: Yes,
+    wait: Wait,
+) -> Result<Output, CliError> {
     if yes.asks() {
-        let one: Cell = api.get(&format!("/v1/cells/{cell}")).await?;
+        let one: Cell = api.call(cells::SHOW.of(&cell)).await?;
         yes.ask(&format!("{}\nThis removes the cell with its machines and files.", show_text(&one)))?;
     }
-    let begun: Operation = api.post(&format!("/v1/cells/{cell}/{how}"), &()).await?;
+    let begun: Operation = api.call(how.of(cell)).await?;
     let ended = operation::watch(api, begun, wait, "").await?;
     Ok(Output::new(operation::watched_text(&ended), &ended))
 }

@@ -1,8 +1,12 @@
 //! Finds the control plane (from options, the environment or the data directory) and calls its API.
 
 use super::CliError;
-use crate::local_fleet::certificates;
+use crate::{endpoints::accounts, local_fleet::certificates};
 use bulkhead_control_plane::{
+    http::{
+        endpoint::{Call, Target},
+        openapi,
+    },
     limits::{API_ANSWER_BYTES_MAX, API_TIMEOUT, DEFAULT_API_PORT},
     provision::{
         hosts::{
@@ -172,48 +176,60 @@ impl Connection {
         Self { client, addresses, preferred, token_file, idempotency_key: None, in_use: Vec::new() }
     }
 
+    /// Calls an endpoint that takes no body.
+    ///
     /// # Errors
-    /// [`CliError`] with the API's own reason; so for all calls below.
-    pub async fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A, CliError> {
-        self.call(Method::GET, path, None::<&()>).await
+    /// [`CliError`] with the API's own reason, as for all calls below.
+    pub async fn call<A: DeserializeOwned>(&self, target: impl Into<Target<(), A>>) -> Result<A, CliError> {
+        self.send_text(target.into(), String::new()).await
+    }
+
+    pub async fn send<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        target: impl Into<Target<Q, A>>,
+        body: &Q,
+    ) -> Result<A, CliError> {
+        let body = serde_json::to_string(body).expect("API types have string keys and plain values");
+        self.send_text(target.into(), body).await
+    }
+
+    /// Sends a JSON document unchanged.
+    pub async fn send_text<Q, A: DeserializeOwned>(&self, target: Target<Q, A>, body: String) -> Result<A, CliError> {
+        let answer = self.exchange(target.method, &target.path, body.into()).await;
+        answer.and_then(|answer| read(&answer)).map_err(|error| self.failure(error))
+    }
+
+    /// The body of the response, unparsed.
+    pub async fn text<A>(&self, target: Target<(), A>) -> Result<String, CliError> {
+        let answer = self.exchange(target.method, &target.path, Bytes::new()).await;
+        Ok(String::from_utf8_lossy(&answer.map_err(|error| self.failure(error))?).into_owned())
+    }
+
+    /// Whether the control plane's build has this call.
+    pub async fn offers(&self, call: &Call) -> Result<bool, CliError> {
+        let document = self.call(openapi::DOCUMENT).await?;
+        Ok(document.get("paths").is_some_and(|paths| paths.get(call.path).is_some()))
     }
 
     /// All accounts, in the order of their ids.
     pub async fn accounts(&self) -> Result<Vec<Account>, CliError> {
-        let mut all: Vec<Account> = self.get("/v1/accounts").await?;
-        let mut last = all.last().map(|account| account.account_id);
-        while let Some(after) = last {
-            let more: Vec<Account> = self.get(&format!("/v1/accounts?after={after}")).await?;
-            last = more.last().map(|account| account.account_id);
+        let mut all: Vec<Account> = Vec::new();
+        loop {
+            let after = all.last().map(|account| account.account_id);
+            let more = self.call(accounts::LIST.target().with("after", after)).await?;
+            if more.is_empty() {
+                return Ok(all);
+            }
             all.extend(more);
         }
-        Ok(all)
-    }
-
-    pub async fn post<Q: Serialize, A: DeserializeOwned>(&self, path: &str, body: &Q) -> Result<A, CliError> {
-        self.call(Method::POST, path, Some(body)).await
-    }
-
-    pub async fn put<Q: Serialize, A: DeserializeOwned>(&self, path: &str, body: &Q) -> Result<A, CliError> {
-        self.call(Method::PUT, path, Some(body)).await
-    }
-
-    pub async fn delete(&self, path: &str) -> Result<(), CliError> {
-        self.call(Method::DELETE, path, None::<&()>).await
-    }
-
-    /// The body of the answer, unparsed.
-    pub async fn text(&self, path: &str) -> Result<String, CliError> {
-        let answer = self.send(Method::GET, path, Bytes::new()).await.map_err(|error| self.failure(error))?;
-        Ok(String::from_utf8_lossy(&answer).into_owned())
     }
 
     /// Writes the body of an answer to a file as it arrives, however long it is.
-    pub async fn download(&self, path: &str, file: &Path) -> Result<(), CliError> {
+    pub async fn download(&self, target: Target<(), ()>, file: &Path) -> Result<(), CliError> {
         let failed = |why: std::io::Error| CliError::Refused(format!("{}: {why}", file.display()));
         let mut last = ClientError::Unusable("no address is known".into());
         for address in &self.addresses {
-            let request = self.client.request(Method::GET, *address, path, full(""));
+            let request = self.client.request(target.method.clone(), *address, &target.path, full(""));
             match self.client.open(request.map_err(|error| self.failure(error))?, API_TIMEOUT).await {
                 Ok(answer) => {
                     let mut body = answer.into_body();
@@ -232,32 +248,13 @@ impl Connection {
         Err(self.failure(last))
     }
 
-    /// Sends a document as it is.
-    pub async fn put_document<A: DeserializeOwned>(&self, path: &str, document: String) -> Result<A, CliError> {
-        let answered = self.send(Method::PUT, path, document.into()).await.and_then(|answer| read(&answer));
-        answered.map_err(|error| self.failure(error))
-    }
-
-    async fn call<Q: Serialize, A: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&Q>,
-    ) -> Result<A, CliError> {
-        let body = body.map(|body| serde_json::to_vec(body).expect("API types have string keys and plain values"));
-        let answered = self.send(method, path, body.unwrap_or_default().into()).await.and_then(|answer| read(&answer));
-        answered.map_err(|error| self.failure(error))
-    }
-
     fn failure(&self, error: ClientError) -> CliError {
         CliError::from_call(&self.addresses, &self.token_file, error)
     }
 
     /// Tries the addresses in turn, beginning with the one that answered last. A change goes to the next address only if the previous
     /// one has certainly not made it, and under the same idempotency key.
-    async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ClientError> {
-        // Names of accounts may have spaces.
-        let path = &path.replace(' ', "%20");
+    async fn exchange(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ClientError> {
         let key = self.idempotency_key.clone().unwrap_or_else(|| format!("{:032x}", Rng::from_os().u128()));
         let key = HeaderValue::try_from(key).map_err(|error| ClientError::Unusable(error.to_string()))?;
         let first = self.preferred.load(Ordering::Relaxed);
@@ -325,6 +322,7 @@ fn read<A: DeserializeOwned>(body: &[u8]) -> Result<A, ClientError> {
 mod tests {
     use super::*;
     use axum::{Json, Router, routing::post};
+    use bulkhead_control_plane::http::endpoint::Endpoint;
     use bulkhead_service::{
         Env,
         http::{self as serving, Options},
@@ -359,7 +357,7 @@ mod tests {
         let whole = serve(Router::new().route("/", post(async || Json(7)))).await;
         let change = async |addresses: [SocketAddr; 2]| {
             let connection = Connection::new(Client::new(None, None), addresses.to_vec(), Path::new("token"));
-            connection.post::<_, u64>("/", &()).await.map_err(|error| error.to_string())
+            connection.call(Endpoint::<(), u64>::post("/", "")).await.map_err(|error| error.to_string())
         };
         assert_eq!(change([cut_off, whole]).await, Ok(7));
         assert_eq!(change([loopback(1), whole]).await, Ok(7));

@@ -1,15 +1,14 @@
 //! `bulkhead cell damaged`, and the list of damaged objects that transfers print.
 
 use super::{CliError, Connection, Output};
+use crate::endpoints::{backups, moves};
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{DamagedObject, MoveState, Moves},
 };
 
-const PATH: &str = "/v1/damaged-objects";
-
 pub async fn list(api: &Connection, cell: Option<CellId>) -> Result<Output, CliError> {
-    let mut all: Vec<DamagedObject> = api.get(PATH).await?;
+    let mut all: Vec<DamagedObject> = api.call(backups::DAMAGED_OBJECTS).await?;
     all.retain(|object| cell.as_ref().is_none_or(|cell| object.cell == *cell));
     let text = if all.is_empty() { "No node reports a damaged object.\n".to_owned() } else { text(&all) };
     Ok(Output::new(text, &all))
@@ -20,7 +19,7 @@ pub async fn objects(
     api: &Connection,
     is_wanted: impl Fn(&DamagedObject) -> bool,
 ) -> Result<Vec<DamagedObject>, CliError> {
-    match api.get::<Vec<DamagedObject>>(PATH).await {
+    match api.call(backups::DAMAGED_OBJECTS).await {
         // A control plane without the route skips no objects.
         Err(CliError::Refused(why)) if why.starts_with("there is no such resource") => Ok(Vec::new()),
         all => Ok(all?.into_iter().filter(is_wanted).collect()),
@@ -49,7 +48,7 @@ pub async fn check(api: &Connection, accounts: &[AccountId], output: Output) -> 
 
 /// The same for the accounts that have left a drained cell.
 pub async fn check_drain(api: &Connection, cell: &CellId, output: Output) -> Result<Output, CliError> {
-    let all: Moves = api.get("/v1/moves").await?;
+    let all: Moves = api.call(moves::LIST).await?;
     let moved = all.moves.iter().filter(|one| one.from == *cell && one.state == MoveState::Done);
     check(api, &moved.map(|one| one.account_id).collect::<Vec<_>>(), output).await
 }

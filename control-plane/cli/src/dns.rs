@@ -1,14 +1,15 @@
 //! `bulkhead dns`: a DNS zone file with each account's name and the addresses of its routers.
 
 use super::{CliError, Connection, Output};
+use crate::endpoints::routing;
 use bulkhead_model::api::control_plane::{DnsName, DnsPage};
 use std::fmt::Write as _;
 
 pub async fn zone(api: &Connection) -> Result<Output, CliError> {
-    let mut page: DnsPage = api.get("/v1/dns").await?;
+    let mut page: DnsPage = api.call(routing::DNS).await?;
     let mut names = std::mem::take(&mut page.names);
     while let Some(after) = page.next {
-        page = api.get(&format!("/v1/dns?after={after}")).await?;
+        page = api.call(routing::DNS.target().with("after", Some(after))).await?;
         names.append(&mut page.names);
     }
     Ok(Output::new(text(&page, &names), &names))

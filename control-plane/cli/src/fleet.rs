@@ -4,6 +4,7 @@ use super::{
     CliError, Connection, Output, health, moves,
     output::{table, time},
 };
+use crate::endpoints::placement;
 use bulkhead_control_plane::directory::rules::cell;
 use bulkhead_model::api::control_plane::{
     BlueprintHeadroom, CellCertificate, CellState, Fleet, FleetCell, FleetDimension,
@@ -13,7 +14,7 @@ use bulkhead_model::api::control_plane::{
 const BAR: u64 = 20;
 
 pub async fn show(api: &Connection) -> Result<Output, CliError> {
-    let fleet: Fleet = api.get("/v1/fleet").await?;
+    let fleet: Fleet = api.call(placement::FLEET).await?;
     Ok(Output::new(text(&fleet), &fleet).and(&moves::proposals(api).await).and(&health::worst(api).await))
 }
 

@@ -1,13 +1,14 @@
 //! `bulkhead health`: can I go home?
 
 use super::{CliError, Connection, Output, output::time};
+use crate::endpoints::monitoring;
 use bulkhead_model::api::health::{Health, Problem, Severity};
 
 /// The exit status during an outage, and when the health cannot be determined. Monitoring systems read it as "critical".
 pub const CRITICAL: u8 = 2;
 
 pub async fn show(api: &Connection) -> Result<Output, CliError> {
-    let health: Health = api.get("/v1/health").await?;
+    let health: Health = api.call(monitoring::HEALTH).await?;
     let status = match health.worst() {
         None => 0,
         Some(Severity::Warning) => 1,
@@ -39,7 +40,7 @@ fn text(health: &Health) -> String {
 /// The worst problems in a line each, for other commands.
 pub async fn worst(api: &Connection) -> String {
     const SHOWN: usize = 3;
-    let health: Health = match api.get("/v1/health").await {
+    let health: Health = match api.call(monitoring::HEALTH).await {
         Ok(health) => health,
         Err(error) => return format!("\nThe health of the fleet is unknown: {error}\n"),
     };

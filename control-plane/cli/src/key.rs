@@ -6,6 +6,7 @@ use super::{
     output::{facts, table, time},
     question::Yes,
 };
+use crate::endpoints::accounts;
 use bulkhead_model::{
     AccessKeyId,
     api::control_plane::{CreatedKey, Key, KeyOwner},
@@ -51,44 +52,42 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { account } => {
-                let created: CreatedKey = api.post(&format!("/v1/accounts/{account}/keys"), &()).await?;
+                let created: CreatedKey = api.call(accounts::CREATE_KEY.of(&account)).await?;
                 Ok(Output::new(created_text(&created), &created))
             }
             Self::Find { key, stop } => {
-                let mut owner: KeyOwner = api.get(&format!("/v1/keys/{key}")).await?;
+                let mut owner: KeyOwner = api.call(accounts::FIND_KEY.of(&key)).await?;
                 if stop {
-                    let account = format!("/v1/accounts/{}", owner.account_id);
                     match &owner.user {
-                        Some(user) => api.delete(&format!("{account}/users/{user}/keys/{key}")).await?,
-                        None => drop::<Vec<Key>>(api.post(&format!("{account}/keys/{key}/disable"), &()).await?),
+                        Some(user) => api.call(accounts::DELETE_USER_KEY.of(&owner.account_id, user, &key)).await?,
+                        None => drop(api.call(accounts::DISABLE_KEY.of(&owner.account_id, &key)).await?),
                     }
                     owner.disabled = true;
                 }
                 Ok(Output::new(owner_text(&owner), &owner))
             }
             Self::Rotate { account, key } => {
-                let path = format!("/v1/accounts/{account}/keys/{key}/rotate");
-                let created: CreatedKey = api.post(&path, &()).await?;
+                let created: CreatedKey = api.call(accounts::ROTATE_KEY.of(&account, &key)).await?;
                 let disabled = format!("{key} is disabled; `bulkhead key enable {account} {key}` enables it again");
                 let of_the_other = created.not_disabled.clone().unwrap_or(disabled);
                 let text = format!("{}\n{of_the_other}.\n", created_text(&created));
                 Ok(Output::new(text, &created))
             }
             Self::Disable { account, key } => {
-                let keys: Vec<Key> = api.post(&format!("/v1/accounts/{account}/keys/{key}/disable"), &()).await?;
+                let keys: Vec<Key> = api.call(accounts::DISABLE_KEY.of(&account, &key)).await?;
                 Ok(Output::new(list_text(&account, &keys), &keys))
             }
             Self::Enable { account, key } => {
-                let keys: Vec<Key> = api.post(&format!("/v1/accounts/{account}/keys/{key}/enable"), &()).await?;
+                let keys: Vec<Key> = api.call(accounts::ENABLE_KEY.of(&account, &key)).await?;
                 Ok(Output::new(list_text(&account, &keys), &keys))
             }
             Self::List { account } => {
-                let keys: Vec<Key> = api.get(&format!("/v1/accounts/{account}/keys")).await?;
+                let keys: Vec<Key> = api.call(accounts::LIST_KEYS.of(&account)).await?;
                 Ok(Output::new(list_text(&account, &keys), &keys))
             }
             Self::Delete { account, key, yes } => {
                 if yes.asks() {
-                    let keys: Vec<Key> = api.get(&format!("/v1/accounts/{account}/keys")).await?;
+                    let keys: Vec<Key> = api.call(accounts::LIST_KEYS.of(&account)).await?;
                     // Nobody misses a disabled key.
                     if keys.iter().any(|one| one.access_key_id == key && !one.disabled) {
                         let disable = format!("`bulkhead key disable {account} {key}` can be undone");
@@ -97,7 +96,7 @@ impl Command {
                         ))?;
                     }
                 }
-                api.delete(&format!("/v1/accounts/{account}/keys/{key}")).await?;
+                api.call(accounts::DELETE_KEY.of(&account, &key)).await?;
                 Ok(Output::done(format!("Key {key} is deleted.")))
             }
         }

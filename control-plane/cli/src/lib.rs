@@ -15,6 +15,7 @@ mod control_plane;
 mod damage;
 mod dev;
 mod dns;
+mod endpoints;
 mod error;
 mod fleet;
 #[cfg(any(test, fuzzing))]

@@ -4,6 +4,7 @@ use super::{
     CliError, Connection, Output,
     output::{table, time},
 };
+use crate::endpoints::cells;
 use bulkhead_control_plane::text::bytes;
 use bulkhead_model::{
     CellId, Timestamp,
@@ -11,7 +12,7 @@ use bulkhead_model::{
 };
 
 pub async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let shown: CellLifecycle = api.get(&format!("/v1/cells/{cell}/lifecycle")).await?;
+    let shown: CellLifecycle = api.call(cells::LIFECYCLE.of(&cell)).await?;
     Ok(Output::new(text(&shown), &shown))
 }
 

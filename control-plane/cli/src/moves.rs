@@ -7,6 +7,7 @@ use super::{
     question::Yes,
     who::Who,
 };
+use crate::endpoints::{cells, moves};
 use bulkhead_control_plane::{
     limits::{MOVE_TOLD_EVERY, POLL_PAUSE, RECONCILE_INTERVAL},
     text::bytes,
@@ -52,16 +53,14 @@ pub enum Command {
 pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, CliError> {
     match command {
         None => {
-            let all: Moves = api.get("/v1/moves").await?;
+            let all: Moves = api.call(moves::LIST).await?;
             Ok(Output::new(list_text(&all), &all))
         }
         Some(Command::Cancel { account, wait }) => {
-            let ended = watch(api, api.post(&format!("/v1/accounts/{account}/move/cancel"), &()).await?, wait).await?;
+            let ended = watch(api, api.call(moves::CANCEL.of(&account)).await?, wait).await?;
             Ok(Output::new(sentence(&ended), &ended))
         }
-        Some(Command::Undo { account, wait }) => {
-            moved(api, api.post(&format!("/v1/accounts/{account}/move/undo"), &()).await?, wait).await
-        }
+        Some(Command::Undo { account, wait }) => moved(api, api.call(moves::UNDO.of(&account)).await?, wait).await,
         Some(Command::Release { account, force, yes, wait }) => {
             if yes.asks() {
                 let loss = if force { "Data that only they have is lost" } else { "Its move cannot be undone then" };
@@ -74,8 +73,8 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
 
 /// Releases an account's copies, and waits until they are deleted or one has a reason to stay.
 async fn release(api: &Connection, account: &Who, force: bool, wait: Wait) -> Result<Output, CliError> {
-    let path = format!("/v1/accounts/{account}/move/release{}", if force { "?force=true" } else { "" });
-    let (copies, clock): (Vec<KeptCopy>, _) = (api.post(&path, &()).await?, Clock::system());
+    let (copies, clock): (Vec<KeptCopy>, _) =
+        (api.call(moves::RELEASE.of(account).with("force", force.then_some(true))).await?, Clock::system());
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let is_released = |one: &KeptCopy| {
         one.until == Timestamp::default()
@@ -84,7 +83,7 @@ async fn release(api: &Connection, account: &Who, force: bool, wait: Wait) -> Re
     let mut is_deleted = force;
     while !is_deleted && wait.wait > 0 {
         tokio::time::sleep(POLL_PAUSE).await;
-        let left = api.get::<Moves>("/v1/moves").await?.copies.into_iter().find(is_released);
+        let left = api.call(moves::LIST).await?.copies.into_iter().find(is_released);
         is_deleted = left.is_none();
         if let Some(KeptCopy { cell, why, .. }) = left.filter(|left| left.why.is_some() || clock.now() >= deadline) {
             let why = why.unwrap_or_else(|| "the account is still being read".into());
@@ -99,7 +98,7 @@ async fn release(api: &Connection, account: &Who, force: bool, wait: Wait) -> Re
 }
 
 pub async fn begin(api: &Connection, account: &Who, wanted: &BeginMove, wait: Wait) -> Result<Output, CliError> {
-    moved(api, api.post(&format!("/v1/accounts/{account}/move"), wanted).await?, wait).await
+    moved(api, api.send(moves::BEGIN.of(&account), wanted).await?, wait).await
 }
 
 async fn moved(api: &Connection, begun: AccountMove, wait: Wait) -> Result<Output, CliError> {
@@ -132,7 +131,7 @@ pub(super) async fn watch(api: &Connection, mut one: AccountMove, wait: Wait) ->
             told = Some(clock.now());
         }
         tokio::time::sleep(POLL_PAUSE).await;
-        one = api.get(&format!("/v1/accounts/{}/move", one.account_id)).await?;
+        one = api.call(moves::SHOW.of(&one.account_id)).await?;
     }
     Ok(one)
 }
@@ -141,7 +140,7 @@ pub(super) async fn watch(api: &Connection, mut one: AccountMove, wait: Wait) ->
 pub async fn drain(api: &Connection, cell: &CellId, wait: Wait) -> Result<Cell, CliError> {
     let (clock, mut told) = (Clock::system(), BTreeMap::new());
     let (began, deadline) = (clock.wall(), clock.now() + Duration::from_secs(wait.wait));
-    let mut one: Cell = api.post(&format!("/v1/cells/{cell}/drain"), &()).await?;
+    let mut one: Cell = api.call(moves::DRAIN.of(&cell)).await?;
     while matches!(one.state, CellState::Closed { .. }) && wait.wait > 0 {
         if clock.now() >= deadline {
             let look = "the drain continues; `bulkhead account moves` shows its progress";
@@ -151,8 +150,8 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: Wait) -> Result<Cell, 
             )));
         }
         tokio::time::sleep(RECONCILE_INTERVAL).await;
-        one = api.get(&format!("/v1/cells/{cell}")).await?;
-        let all: Moves = api.get("/v1/moves").await?;
+        one = api.call(cells::SHOW.of(&cell)).await?;
+        let all: Moves = api.call(moves::LIST).await?;
         let is_news = |of: &&AccountMove| {
             of.from == *cell && of.since >= began && (of.state == MoveState::Done || of.why.is_some())
         };
@@ -177,7 +176,7 @@ pub async fn proposals(api: &Connection) -> String {
             "Account {account_id} should leave cell {from}: {why}. `bulkhead account move {account_id} --to {to}` moves it.\n"
         )
     };
-    api.get::<Vec<ProposedMove>>("/v1/moves/proposals").await.unwrap_or_default().iter().map(line).collect()
+    api.call(moves::PROPOSALS).await.unwrap_or_default().iter().map(line).collect()
 }
 
 fn sentence(one: &AccountMove) -> String {

@@ -4,6 +4,7 @@ use super::{
     CliError, Connection, Output,
     output::{table, time},
 };
+use crate::endpoints::operations;
 use bulkhead_control_plane::limits::{POLL_PAUSE, WATCH_SECONDS};
 use bulkhead_model::api::control_plane::{Operation, OperationKind, OperationState, OperationStep};
 use bulkhead_service::env::Clock;
@@ -47,15 +48,15 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::List => {
-                let all: Vec<Operation> = api.get("/v1/operations").await?;
+                let all: Vec<Operation> = api.call(operations::LIST).await?;
                 Ok(Output::new(list_text(&all), &all))
             }
             Self::Show { operation } => {
-                let one: Operation = api.get(&format!("/v1/operations/{operation}")).await?;
+                let one: Operation = api.call(operations::SHOW.of(&operation)).await?;
                 Ok(Output::new(show_text(&one), &one))
             }
             Self::Watch { operation, wait } => {
-                let one: Operation = api.get(&format!("/v1/operations/{operation}")).await?;
+                let one: Operation = api.call(operations::SHOW.of(&operation)).await?;
                 let ended = watch(api, one, wait, "").await?;
                 Ok(Output::new(watched_text(&ended), &ended))
             }
@@ -90,7 +91,7 @@ pub async fn watch(api: &Connection, begun: Operation, wait: Wait, hint: &str) -
             }
             OperationState::Running => tokio::time::sleep(POLL_PAUSE).await,
         }
-        operation = api.get(&format!("/v1/operations/{}", operation.id)).await?;
+        operation = api.call(operations::SHOW.of(&operation.id)).await?;
     }
 }
 

@@ -4,18 +4,19 @@ use super::{
     CliError, Connection, Output,
     output::{table, time},
 };
+use crate::endpoints::cells;
 use bulkhead_model::{
     CellId,
     api::{cell::QuarantineScope, control_plane::NodeQuarantine},
 };
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let nodes: Vec<NodeQuarantine> = api.get(&format!("/v1/cells/{cell}/quarantine")).await?;
+    let nodes: Vec<NodeQuarantine> = api.call(cells::QUARANTINE.of(&cell)).await?;
     Ok(Output::new(text(&nodes), &nodes))
 }
 
 pub async fn lift(api: &Connection, cell: &CellId, shape: &str) -> Result<Output, CliError> {
-    api.delete(&format!("/v1/cells/{cell}/quarantine/{shape}")).await?;
+    api.call(cells::LIFT_QUARANTINE.of(&cell, &shape)).await?;
     Ok(Output::done(format!("{shape} is lifted; within seconds every node of {cell} executes it again.")))
 }
 

@@ -1,6 +1,7 @@
 //! `bulkhead node replace`: begins a replacement and waits until the new node holds all its chunks.
 
 use super::{CliError, Connection, Output, damage};
+use crate::endpoints::{cells, operations};
 use bulkhead_control_plane::{
     cells::rules::troubles::CANNOT_GO_ON,
     limits::{POLL_PAUSE, REPLACE_WAIT_SECONDS},
@@ -38,8 +39,8 @@ impl Replace {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let clock = Clock::system();
         let deadline = clock.now() + Duration::from_secs(self.wait);
-        let call = if self.lost { "replace-lost" } else { "replace" };
-        let mut cell: Cell = api.post(&format!("/v1/cells/{}/nodes/{}/{call}", self.cell, self.node), &()).await?;
+        let call = if self.lost { cells::REPLACE_LOST_NODE } else { cells::REPLACE_NODE };
+        let mut cell: Cell = api.call(call.of(&self.cell, &self.node)).await?;
         let (begun, mut told, mut trouble) = (cell.replacement.clone(), None, None);
         while let Some(replacement) = &cell.replacement
             && clock.now() < deadline
@@ -48,7 +49,7 @@ impl Replace {
                 eprint!("{}", progress(replacement));
             }
             if let Some(number) = cell.operation {
-                let operation: Operation = api.get(&format!("/v1/operations/{number}")).await?;
+                let operation: Operation = api.call(operations::SHOW.of(&number)).await?;
                 let last = operation
                     .steps
                     .into_iter()
@@ -60,7 +61,7 @@ impl Replace {
                 }
             }
             tokio::time::sleep(POLL_PAUSE).await;
-            cell = api.get(&format!("/v1/cells/{}", self.cell)).await?;
+            cell = api.call(cells::SHOW.of(&self.cell)).await?;
         }
         // Another replacement may have taken the place of this one.
         if cell.replacement.is_none() && cell.nodes.iter().any(|known| known.node == self.node) {

@@ -8,17 +8,15 @@ use super::{
     timers,
     who::Who,
 };
+use crate::endpoints::{accounts, rewind};
 use bulkhead_control_plane::{
     http::periods::{exact, past_moment},
     limits::{CHANGES_SHOWN, RESTORE_WATCH_PAUSE},
     text::bytes,
 };
-use bulkhead_model::api::{
-    cell::{
-        AskRewindPlan, BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindStatus,
-        RewindTarget, SetUndoDays, UndoLog,
-    },
-    control_plane::Account,
+use bulkhead_model::api::cell::{
+    AskRewindPlan, BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindStatus,
+    RewindTarget, SetUndoDays, UndoLog,
 };
 use bulkhead_service::Env;
 use clap::Args;
@@ -68,16 +66,16 @@ impl Moment {
             return Ok(None);
         };
         let at = past_moment("--at", &at, env.clock.wall()).map_err(CliError::Refused)?;
-        let (target, path) = (RewindTarget { at, bucket, prefix }, format!("/v1/accounts/{account}"));
+        let target = RewindTarget { at, bucket, prefix };
         if show || yes.asks() {
-            let preview = preview(api, &path, &target).await?;
+            let preview = preview(api, account, &target).await?;
             if show {
                 return Ok(Some(Output::new(preview_text(&preview, &target), &preview)));
             }
             yes.ask(&preview_text(&preview, &target))?;
         }
         let id = u32::try_from(env.rng.u64() >> 32).unwrap_or_default();
-        let mut log: UndoLog = api.post(&format!("{path}/restores"), &BeginRewind { target, id }).await?;
+        let mut log: UndoLog = api.send(rewind::BEGIN.of(account), &BeginRewind { target, id }).await?;
         let deadline = env.clock.now() + Duration::from_secs(wait.wait);
         loop {
             let Some(rewind) = log.rewind.filter(|rewind| rewind.id == id) else {
@@ -89,7 +87,7 @@ impl Moment {
                 return Ok(Some(report(api, account, &rewind).await.ending_with(is_incomplete.into())));
             }
             tokio::time::sleep(RESTORE_WATCH_PAUSE).await;
-            log = api.get(&format!("{path}/undo-log")).await.inspect_err(|_| {
+            log = api.call(rewind::UNDO_LOG.of(account)).await.inspect_err(|_| {
                 eprintln!("The restore goes on: `bulkhead account undo-log {account}` shows it.");
             })?;
         }
@@ -97,12 +95,11 @@ impl Moment {
 }
 
 async fn cancel(api: &Connection, account: &Who) -> Result<Output, CliError> {
-    let log: UndoLog = api.get(&format!("/v1/accounts/{account}/undo-log")).await?;
+    let log: UndoLog = api.call(rewind::UNDO_LOG.of(&account)).await?;
     let Some(last) = log.rewind else {
         return Err(CliError::Refused(format!("account {account} has no restore to cancel")));
     };
-    let rewind: RewindStatus =
-        api.post(&format!("/v1/accounts/{account}/restores/cancel"), &CancelRewind { id: last.id }).await?;
+    let rewind: RewindStatus = api.send(rewind::CANCEL.of(&account), &CancelRewind { id: last.id }).await?;
     let output = report(api, account, &rewind).await;
     if rewind.cancelled {
         return Ok(output);
@@ -112,7 +109,7 @@ async fn cancel(api: &Connection, account: &Who) -> Result<Output, CliError> {
 
 /// What a rewind has done, and the timers that it has paused or restarted.
 async fn report(api: &Connection, account: &Who, rewind: &RewindStatus) -> Output {
-    let timers = match api.get::<Account>(&format!("/v1/accounts/{account}")).await {
+    let timers = match api.call(accounts::SHOW.of(&account)).await {
         Ok(known) => timers::notice(api, vec![known.account_id]).await,
         Err(error) => {
             format!("Paused lifecycle rules are not known ({error}). Run `bulkhead account timers {account}`.\n")
@@ -121,10 +118,10 @@ async fn report(api: &Connection, account: &Who, rewind: &RewindStatus) -> Outpu
     Output::new(facts(&rewind_facts(rewind, account)) + &timers, rewind)
 }
 
-async fn preview(api: &Connection, path: &str, target: &RewindTarget) -> Result<Preview, CliError> {
+async fn preview(api: &Connection, account: &Who, target: &RewindTarget) -> Result<Preview, CliError> {
     let (mut preview, mut asked) = (Preview::default(), AskRewindPlan { target: target.clone(), from: None });
     loop {
-        let RewindPlan { changes, compared, next } = api.post(&format!("{path}/restores/plan"), &asked).await?;
+        let RewindPlan { changes, compared, next } = api.send(rewind::PLAN.of(account), &asked).await?;
         preview.compared += compared;
         for change in changes {
             let count = preview.counts.entry(change.kind.clone()).or_default().entry(change.effect).or_default();
@@ -192,8 +189,7 @@ pub async fn undo_log(
     days: Option<SetUndoDays>,
     yes: Yes,
 ) -> Result<Output, CliError> {
-    let path = format!("/v1/accounts/{account}/undo-log");
-    let mut log: UndoLog = api.get(&path).await?;
+    let mut log: UndoLog = api.call(rewind::UNDO_LOG.of(account)).await?;
     if let Some(wanted) = days {
         if log.records > 0 && wanted.days.is_none_or(|days| days < log.days) && yes.asks() {
             yes.ask(&format!(
@@ -201,7 +197,7 @@ pub async fn undo_log(
                 log_text(&log, account)
             ))?;
         }
-        log = api.put(&path, &wanted).await?;
+        log = api.send(rewind::SET_UNDO_DAYS.of(account), &wanted).await?;
     }
     Ok(Output::new(log_text(&log, account), &log))
 }

@@ -6,6 +6,7 @@ use super::{
     operation::Wait,
     output::{facts, table, time},
 };
+use crate::endpoints::{operations, rollouts};
 use bulkhead_control_plane::{
     directory::record::rollout::{BuildRollout, Pace, RolloutState},
     limits::{
@@ -18,7 +19,7 @@ use bulkhead_control_plane::{
     },
     rollouts::api::{RolloutStatus, StartRollout},
 };
-use bulkhead_model::api::control_plane::{Operation, OperationStep};
+use bulkhead_model::api::control_plane::OperationStep;
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
 use std::{
@@ -27,7 +28,6 @@ use std::{
     time::Duration,
 };
 
-const PATH: &str = "/v1/rollout";
 /// Where the package puts its builds.
 const PACKAGED: &str = "/usr/lib/bulkhead";
 
@@ -84,21 +84,20 @@ pub enum Command {
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let steer = async |verb: &str| api.post::<_, RolloutStatus>(&format!("{PATH}/{verb}"), &()).await;
         let status = match self {
             Self::Start { build, bake_seconds, requests, no_new_cell, finish, wait } => {
                 let program = build.map_or_else(std::env::current_exe, Ok).map_err(at(Path::new("bulkhead")))?;
                 start(api, &program, Pace { bake_seconds, requests, finishes: finish }, !no_new_cell, wait).await?
             }
             Self::Status { wait } => watch(api, Wait { wait }).await?,
-            Self::Pause => steer("pause").await?,
-            Self::Resume => steer("resume").await?,
+            Self::Pause => api.call(rollouts::PAUSE).await?,
+            Self::Resume => api.call(rollouts::RESUME).await?,
             Self::Finish { wait } => {
-                steer("finish").await?;
+                api.call(rollouts::FINISH).await?;
                 watch(api, wait).await?
             }
             Self::Rollback { wait } => {
-                steer("rollback").await?;
+                api.call(rollouts::ROLL_BACK).await?;
                 watch(api, wait).await?
             }
         };
@@ -117,7 +116,7 @@ pub async fn start(
     new_cell: bool,
     wait: Wait,
 ) -> Result<RolloutStatus, CliError> {
-    let home = Home { dir: api.get::<RolloutStatus>(PATH).await?.home };
+    let home = Home { dir: api.call(rollouts::STATUS).await?.home };
     if !home.dir.is_dir() {
         let dir = home.dir.display();
         return Err(CliError::Refused(format!("there is no {dir}: run this on a machine of the control plane")));
@@ -125,7 +124,7 @@ pub async fn start(
     let path = find(&home, build)?;
     let (about, program) = (About::of(&path).await?, File::open(&path).map_err(at(&path))?);
     system::as_owner(&home, || Ok(builds::install(&home, &about.build, program)?))?;
-    api.post::<_, RolloutStatus>(PATH, &StartRollout { about, pace, new_cell }).await?;
+    api.send(rollouts::START, &StartRollout { about, pace, new_cell }).await?;
     let status = watch(api, wait).await?;
     match &status.rollout {
         Some(BuildRollout { build, state: RolloutState::RolledBack { why }, .. }) => {
@@ -156,9 +155,9 @@ async fn watch(api: &Connection, wait: Wait) -> Result<RolloutStatus, CliError> 
     let (clock, mut told) = (Clock::system(), None::<OperationStep>);
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     loop {
-        let status = api.get::<RolloutStatus>(PATH).await;
+        let status = api.call(rollouts::STATUS).await;
         if let Some(rollout) = status.as_ref().ok().and_then(|status| status.rollout.as_ref()).filter(|_| wait.wait > 0)
-            && let Ok(operation) = api.get::<Operation>(&format!("/v1/operations/{}", rollout.operation)).await
+            && let Ok(operation) = api.call(operations::SHOW.of(&rollout.operation)).await
         {
             let known = operation.steps.iter().position(|step| Some(step) == told.as_ref()).map_or(0, |at| at + 1);
             operation.steps[known..].iter().for_each(|step| eprintln!("{}  {}", time(step.at), step.what));

@@ -5,6 +5,7 @@ use super::{
     operation::Wait,
     output::{facts, table, time},
 };
+use crate::endpoints::settings;
 use bulkhead_control_plane::{
     limits::{BAKE_SECONDS, POLL_PAUSE},
     settings::rules::said_after,
@@ -83,23 +84,23 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::List => {
-                let all: Vec<Setting> = api.get("/v1/settings").await?;
+                let all: Vec<Setting> = api.call(settings::LIST).await?;
                 let rows: Vec<_> = all.iter().map(row).collect();
                 let headings = ["setting", "fleet", "elsewhere", "version", "critical", "next"];
                 Ok(Output::new(table(headings, &rows, "There are no settings."), &all))
             }
             Self::Show { setting } => {
-                let one: Setting = api.get(&format!("/v1/settings/{setting}")).await?;
+                let one: Setting = api.call(settings::SHOW.of(&setting)).await?;
                 Ok(Output::new(text(&one), &one))
             }
             Self::Set(set) => {
-                let (path, wait) = (format!("/v1/settings/{}", set.setting), set.wait);
-                let one = watch(api, &path, api.put(&path, &set.wanted()).await?, wait).await?;
+                let (name, wait) = (set.setting.clone(), set.wait);
+                let one = watch(api, api.send(settings::SET.of(&name), &set.wanted()).await?, wait).await?;
                 Ok(Output::new(text(&one), &one))
             }
             Self::Rollback { setting, expected_version } => {
-                let path = format!("/v1/settings/{setting}/rollback");
-                let one: Setting = api.post(&path, &RollBackSetting { expected_version }).await?;
+                let one: Setting =
+                    api.send(settings::ROLL_BACK.of(&setting), &RollBackSetting { expected_version }).await?;
                 Ok(Output::new(text(&one), &one))
             }
         }
@@ -124,7 +125,7 @@ impl Set {
 }
 
 /// Waits for a change to reach every cell and prints each step on standard error. A change that is rolled back is an error.
-async fn watch(api: &Connection, path: &str, begun: Setting, wait: Wait) -> Result<Setting, CliError> {
+async fn watch(api: &Connection, begun: Setting, wait: Wait) -> Result<Setting, CliError> {
     let clock = Clock::system();
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let Some(change) = begun.rollout.clone().filter(|_| wait.wait > 0) else { return Ok(begun) };
@@ -148,7 +149,7 @@ async fn watch(api: &Connection, path: &str, begun: Setting, wait: Wait) -> Resu
             return Err(CliError::Refused(format!("not every cell has {name} after {} s: {look}", wait.wait)));
         }
         tokio::time::sleep(POLL_PAUSE).await;
-        now = api.get(path).await?;
+        now = api.call(settings::SHOW.of(&name)).await?;
     }
 }
 

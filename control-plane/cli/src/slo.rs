@@ -5,11 +5,12 @@ use super::{
     output::{table, time},
     who::Who,
 };
+use crate::endpoints::monitoring;
 use bulkhead_model::api::slo::{Breach, Budget, SloReport};
 
 pub async fn show(api: &Connection, account: Option<Who>) -> Result<Output, CliError> {
-    let path = account.map_or_else(|| "/v1/slo".to_owned(), |account| format!("/v1/accounts/{account}/slo"));
-    let report: SloReport = api.get(&path).await?;
+    let report: SloReport =
+        api.call(account.map_or(monitoring::SLO.target(), |account| monitoring::ACCOUNT_SLO.of(&account))).await?;
     Ok(Output::new(text(&report), &report))
 }
 

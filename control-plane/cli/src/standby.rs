@@ -7,12 +7,12 @@ use super::{
     question::Yes,
     who::Who,
 };
+use crate::endpoints::{accounts, cells, recovery, standbys};
 use bulkhead_control_plane::limits::{RECONCILE_INTERVAL, standbys::ACCOUNTS_AT_ONCE};
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{
-        Account, AccountMove, AddStandby, AtStake, BeginFailover, Cell, CellState, MoveState, SetRegions, Standby,
-        StandbyState,
+        AccountMove, AddStandby, AtStake, BeginFailover, Cell, CellState, MoveState, SetRegions, Standby, StandbyState,
     },
 };
 use bulkhead_service::env::Clock;
@@ -42,11 +42,11 @@ impl Accounts {
         }
         let mut all = self.find(api).await?;
         if self.account.is_none() {
-            let cells: Vec<Cell> = api.get("/v1/cells").await?;
+            let cells: Vec<Cell> = api.call(cells::LIST).await?;
             let serves =
                 |cell: &Cell| matches!(cell.state, CellState::Active | CellState::Closed { .. } | CellState::Draining);
             for cell in cells.iter().filter(|cell| self.includes(cell) && !serves(cell)) {
-                let lost: AtStake = api.get(&format!("/v1/cells/{}/write-off", cell.cell)).await?;
+                let lost: AtStake = api.call(recovery::AT_STAKE.of(&cell.cell)).await?;
                 all.extend(lost.copies.iter().map(|copy| copy.account_id));
             }
             all.sort_unstable();
@@ -61,9 +61,9 @@ impl Accounts {
 
     pub async fn find(&self, api: &Connection) -> Result<Vec<AccountId>, CliError> {
         if let Some(account) = &self.account {
-            return Ok(vec![api.get::<Account>(&format!("/v1/accounts/{account}")).await?.account_id]);
+            return Ok(vec![api.call(accounts::SHOW.of(&account)).await?.account_id]);
         }
-        let mut cells: Vec<Cell> = api.get("/v1/cells").await?;
+        let mut cells: Vec<Cell> = api.call(cells::LIST).await?;
         cells.retain(|cell| self.includes(cell));
         if cells.is_empty() {
             return Err(CliError::Refused("there is no such cell or region; `bulkhead fleet` shows all".into()));
@@ -103,14 +103,14 @@ pub enum Command {
 }
 
 pub async fn regions(api: &Connection, account: &Who, regions: Vec<String>) -> Result<Output, CliError> {
-    let set: SetRegions = api.put(&format!("/v1/accounts/{account}/regions"), &SetRegions { regions }).await?;
+    let set: SetRegions = api.send(standbys::SET_REGIONS.of(&account), &SetRegions { regions }).await?;
     Ok(Output::new(format!("The data of account {account} may be in {}.\n", set.regions.join(", ")), &set))
 }
 
 pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, CliError> {
     match command {
         None => {
-            let all: Vec<Standby> = api.get("/v1/standbys").await?;
+            let all: Vec<Standby> = api.call(standbys::LIST).await?;
             Ok(Output::new(list_text(&all), &all))
         }
         Some(Command::Add { accounts, in_region, to, wait }) => {
@@ -120,7 +120,7 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
             if yes.asks() {
                 yes.ask(&format!("This deletes the standby of account {account} in cell {cell}."))?;
             }
-            api.delete(&format!("/v1/accounts/{account}/standbys/{cell}")).await?;
+            api.call(standbys::REMOVE.of(&account, &cell)).await?;
             Ok(Output::done(format!(
                 "The standby of account {account} in cell {cell} is being deleted, once the account has been read in its own cell; `bulkhead account standby` shows the progress."
             )))
@@ -132,14 +132,14 @@ async fn add(api: &Connection, accounts: &[AccountId], wanted: &AddStandby, wait
     let (clock, mut refusals) = (Clock::system(), String::new());
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     for account in accounts {
-        match api.post::<_, Vec<Standby>>(&format!("/v1/accounts/{account}/standbys"), wanted).await {
+        match api.send(standbys::ADD.of(&account), wanted).await {
             Err(error) if accounts.len() == 1 => return Err(error),
             Err(error) => refusals.push_str(&format!("{error}\n")),
             Ok(_) => {}
         }
     }
     loop {
-        let mut all: Vec<Standby> = api.get("/v1/standbys").await?;
+        let mut all: Vec<Standby> = api.call(standbys::LIST).await?;
         all.retain(|one| accounts.contains(&one.account_id));
         let is_copying = all.iter().any(|one| one.state == StandbyState::Copying);
         if !is_copying || clock.now() >= deadline {
@@ -238,9 +238,10 @@ impl FailOver {
     }
 
     async fn one(&self, api: &Connection, account_id: AccountId) -> Switched {
-        let path = format!("/v1/accounts/{account_id}/failover");
         let ended = async {
-            let begun: AccountMove = api.post(&path, &BeginFailover { to: self.to.clone(), force: self.force }).await?;
+            let begun: AccountMove = api
+                .send(standbys::FAIL_OVER.of(&account_id), &BeginFailover { to: self.to.clone(), force: self.force })
+                .await?;
             moves::watch(api, begun, self.wait).await
         };
         match ended.await {

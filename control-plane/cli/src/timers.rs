@@ -6,6 +6,7 @@ use super::{
     question::Yes,
     standby::Accounts,
 };
+use crate::endpoints::rewind;
 use bulkhead_control_plane::limits::standbys::ACCOUNTS_AT_ONCE;
 use bulkhead_model::{
     AccountId,
@@ -76,10 +77,9 @@ async fn request(api: &Connection, accounts: Vec<AccountId>, confirm: Option<&Co
 }
 
 async fn one(api: &Connection, account_id: AccountId, confirm: Option<&ConfirmRules>) -> Listed {
-    let path = format!("/v1/accounts/{account_id}/timers");
     let answer: Result<Timers, CliError> = match confirm {
-        Some(wanted) => api.post(&format!("{path}/confirm"), wanted).await,
-        None => api.get(&path).await,
+        Some(wanted) => api.send(rewind::CONFIRM_RULES.of(&account_id), wanted).await,
+        None => api.call(rewind::TIMERS.of(&account_id)).await,
     };
     match answer {
         Ok(timers) => Listed { account_id, timers, error: None },

@@ -4,6 +4,7 @@ use super::{
     CliError, Connection, Output,
     output::{facts, table, time},
 };
+use crate::endpoints::access;
 use bulkhead_model::api::control_plane::{CreateToken, CreatedToken, Role, Token};
 use clap::Subcommand;
 
@@ -31,7 +32,7 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { name, role } => {
-                let created: CreatedToken = api.post("/v1/tokens", &CreateToken { name, role }).await?;
+                let created: CreatedToken = api.send(access::CREATE_TOKEN, &CreateToken { name, role }).await?;
                 let shown = facts(&[
                     ("name", created.name.clone()),
                     ("role", created.role.to_string()),
@@ -43,7 +44,7 @@ impl Command {
                 Ok(Output::new(text, &created))
             }
             Self::List => {
-                let tokens: Vec<Token> = api.get("/v1/tokens").await?;
+                let tokens: Vec<Token> = api.call(access::LIST_TOKENS).await?;
                 let row = |one: &Token| [one.name.clone(), one.role.to_string(), time(one.created_at)];
                 let rows: Vec<_> = tokens.iter().map(row).collect();
                 let hint =
@@ -51,7 +52,7 @@ impl Command {
                 Ok(Output::new(table(["name", "role", "created"], &rows, hint), &tokens))
             }
             Self::Revoke { name } => {
-                api.delete(&format!("/v1/tokens/{name}")).await?;
+                api.call(access::REVOKE_TOKEN.of(&name)).await?;
                 Ok(Output::done(format!("Token {name} is revoked.")))
             }
         }

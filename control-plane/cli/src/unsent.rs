@@ -6,6 +6,7 @@ use super::{
     question::TypedName,
     who::Who,
 };
+use crate::endpoints::standbys;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_control_plane::limits::standbys::{FILE_KEY_CHARS_MAX, MERGES_AT_ONCE};
 use bulkhead_model::api::control_plane::{
@@ -93,15 +94,11 @@ impl Unsent {
         Ok(report(if self.merge { "Merged" } else { "Downloaded" }, &Report { versions, awaited }))
     }
 
-    fn path(&self, call: &str) -> String {
-        format!("/v1/accounts/{}/{call}", self.account)
-    }
-
     async fn kept(&self, api: &Connection) -> Result<(Vec<KeptVersion>, Vec<AwaitedCell>), CliError> {
-        let path = self.path("unsent/list");
-        let KeptVersions { mut versions, mut has_more, awaited } = api.post(&path, &ListKept::default()).await?;
+        let KeptVersions { mut versions, mut has_more, awaited } =
+            api.send(standbys::LIST_UNSENT.of(&self.account), &ListKept::default()).await?;
         while let Some(after) = versions.last().filter(|_| has_more).map(|last| last.id.clone()) {
-            let page: KeptVersions = api.post(&path, &ListKept { after }).await?;
+            let page: KeptVersions = api.send(standbys::LIST_UNSENT.of(&self.account), &ListKept { after }).await?;
             has_more = page.has_more;
             versions.extend(page.versions);
         }
@@ -110,9 +107,10 @@ impl Unsent {
     }
 
     async fn last_failover(&self, api: &Connection) -> Result<Failover, CliError> {
-        let mut last: Failover = api.get(&self.path("failover")).await?;
+        let mut last: Failover = api.call(standbys::LAST_FAILOVER.of(&self.account)).await?;
         for page in 1..last.pages {
-            last.changes.extend(api.get::<Failover>(&self.path(&format!("failover?page={page}"))).await?.changes);
+            last.changes
+                .extend(api.call(standbys::LAST_FAILOVER.of(&self.account).with("page", Some(page))).await?.changes);
         }
         Ok(last)
     }
@@ -141,7 +139,7 @@ impl Unsent {
 
     async fn merge_one(&self, api: &Connection, version: KeptVersion) -> Handled {
         let wanted = MergeKept { id: version.id.clone(), allow_sse_s3: self.allow_sse_s3 };
-        let skipped = match api.post(&self.path("unsent/merge"), &wanted).await {
+        let skipped = match api.send(standbys::MERGE_UNSENT.of(&self.account), &wanted).await {
             Ok(KeptMerged { skipped }) => skipped,
             Err(error) => Some(error.to_string()),
         };
@@ -158,7 +156,7 @@ impl Unsent {
         let written = async {
             while offset < version.size {
                 let wanted = ReadKept { id: version.id.clone(), offset };
-                let KeptBytes { base64 } = api.post(&self.path("unsent/read"), &wanted).await?;
+                let KeptBytes { base64 } = api.send(standbys::READ_UNSENT.of(&self.account), &wanted).await?;
                 let bytes = STANDARD.decode(base64).ok().filter(|bytes| !bytes.is_empty());
                 let bytes = bytes.ok_or_else(|| CliError::Refused("the control plane sent no bytes".into()))?;
                 to.write_all(&bytes).map_err(failed)?;
@@ -177,7 +175,7 @@ impl Unsent {
     async fn give_up(&self, api: &Connection) -> Result<Output, CliError> {
         let what = "This deletes the only copy of the versions that could not be copied from the account's first cell.";
         self.confirmed.demand(what, &self.account.to_string())?;
-        let abandoned: Abandoned = api.post(&self.path("unsent/abandon"), &()).await?;
+        let abandoned: Abandoned = api.call(standbys::ABANDON_UNSENT.of(&self.account)).await?;
         let mut text = format!("{} versions were given up.\n", abandoned.versions.len());
         abandoned.versions.iter().for_each(|name| text.push_str(&format!("  {name}\n")));
         Ok(Output::new(text, &abandoned))

@@ -5,13 +5,11 @@ use super::{
     output::{table, time},
     who::Who,
 };
+use crate::endpoints::{cells, monitoring};
 use bulkhead_control_plane::text::bytes;
 use bulkhead_model::{
     CellId,
-    api::{
-        control_plane::Cell,
-        usage::{By, UsageReport, UsedAccount, UsedPeriod},
-    },
+    api::usage::{By, UsageReport, UsedAccount, UsedPeriod},
 };
 use clap::{Args, ValueEnum};
 use std::cmp::Reverse;
@@ -98,14 +96,9 @@ impl Usage {
             Some(Period::Month) => By::Month,
             None => By::Total,
         };
-        let mut query = format!("by={}", by.name());
-        for (name, value) in [("from", &self.from), ("to", &self.to)] {
-            if let Some(value) = value {
-                query.push_str(&format!("&{name}={}", value.replace('+', "%2B")));
-            }
-        }
+        let query = [("by", Some(by.name().to_owned())), ("from", self.from.clone()), ("to", self.to.clone())];
         let report = match &self.account {
-            Some(account) => api.get(&format!("/v1/accounts/{account}/usage?{query}")).await?,
+            Some(account) => api.call(monitoring::ACCOUNT_USAGE.of(account).with_all(&query)).await?,
             None => of_all(api, self.cell.as_ref(), &query).await?,
         };
         let mut rows = self.rows(&report);
@@ -134,11 +127,15 @@ impl Usage {
 }
 
 /// All accounts of one cell, or of all cells.
-async fn of_all(api: &Connection, cell: Option<&CellId>, query: &str) -> Result<UsageReport, CliError> {
+async fn of_all(
+    api: &Connection,
+    cell: Option<&CellId>,
+    query: &[(&str, Option<String>)],
+) -> Result<UsageReport, CliError> {
     let cells = match cell {
         Some(cell) => vec![cell.clone()],
         None => api
-            .get::<Vec<Cell>>("/v1/cells")
+            .call(cells::LIST)
             .await?
             .into_iter()
             .filter(|cell| bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state))
@@ -147,11 +144,12 @@ async fn of_all(api: &Connection, cell: Option<&CellId>, query: &str) -> Result<
     };
     let mut whole: Option<UsageReport> = None;
     for cell in cells {
-        let mut after = String::new();
+        let mut after = None;
         loop {
-            let page: UsageReport = api.get(&format!("/v1/cells/{cell}/usage?{query}{after}")).await?;
+            let page: UsageReport =
+                api.call(monitoring::CELL_USAGE.of(&cell).with_all(query).with("after", after)).await?;
             let Some(last) = page.accounts.last().map(|used| used.account_id) else { break };
-            after = format!("&after={last}");
+            after = Some(last);
             match &mut whole {
                 Some(whole) => whole.accounts.extend(page.accounts),
                 None => whole = Some(page),

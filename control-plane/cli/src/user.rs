@@ -5,6 +5,7 @@ use super::{
     CliError, Connection, Output,
     output::{facts, table, time},
 };
+use crate::endpoints::accounts;
 use bulkhead_model::{
     Timestamp,
     api::{
@@ -13,7 +14,6 @@ use bulkhead_model::{
     },
 };
 use clap::Subcommand;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -54,15 +54,15 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { account, user } => {
-                let created: User = api.post(&users(&account), &CreateUser { name: user }).await?;
+                let created: User = api.send(accounts::CREATE_USER.of(&account), &CreateUser { name: user }).await?;
                 Ok(Output::new(created_text(&account, &created), &created))
             }
             Self::List { account } => {
-                let all: Vec<User> = api.get(&users(&account)).await?;
+                let all: Vec<User> = api.call(accounts::LIST_USERS.of(&account)).await?;
                 Ok(Output::new(list_text(&account, &all), &all))
             }
             Self::Delete { account, user } => {
-                api.delete(&path(&account, &user)).await?;
+                api.call(accounts::DELETE_USER.of(&account, &user)).await?;
                 Ok(Output::done(format!("User {user} is deleted.")))
             }
             Self::Key(key) => key.run(api).await,
@@ -75,32 +75,19 @@ impl Key {
         match self {
             Self::Create { account, user, days } => {
                 let wanted = CreateUserKey { valid_seconds: days.map(|days| days * 24 * 60 * 60) };
-                let created: CreatedUserKey = api.post(&format!("{}/keys", path(&account, &user)), &wanted).await?;
+                let created: CreatedUserKey = api.send(accounts::CREATE_USER_KEY.of(&account, &user), &wanted).await?;
                 Ok(Output::new(created_key_text(&created), &created))
             }
             Self::List { account, user } => {
-                let keys: Vec<UserKey> = api.get(&format!("{}/keys", path(&account, &user))).await?;
+                let keys: Vec<UserKey> = api.call(accounts::LIST_USER_KEYS.of(&account, &user)).await?;
                 Ok(Output::new(keys_text(&account, &user, &keys), &keys))
             }
             Self::Delete { account, user, key } => {
-                api.delete(&format!("{}/keys/{}", path(&account, &user), encoded(&key))).await?;
+                api.call(accounts::DELETE_USER_KEY.of(&account, &user, &key)).await?;
                 Ok(Output::done(format!("Key {key} is deleted.")))
             }
         }
     }
-}
-
-fn users(account: &Who) -> String {
-    format!("/v1/accounts/{account}/users")
-}
-
-fn path(account: &Who, user: &str) -> String {
-    format!("{}/{}", users(account), encoded(user))
-}
-
-/// A name as a part of a path, whatever characters it has.
-fn encoded(name: &str) -> String {
-    utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
 }
 
 fn created_text(account: &Who, created: &User) -> String {

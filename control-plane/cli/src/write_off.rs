@@ -6,6 +6,7 @@ use super::{
     output::{table, time},
     question::TypedName,
 };
+use crate::endpoints::recovery;
 use bulkhead_model::{
     CellId,
     api::control_plane::{AtStake, CopyAtStake, Operation, Recovery, WrittenOffAccount},
@@ -13,13 +14,13 @@ use bulkhead_model::{
 
 /// Shows what is lost, and writes the cell off if that is confirmed.
 pub async fn begin(api: &Connection, cell: &CellId, name: TypedName, wait: Wait) -> Result<Output, CliError> {
-    let at_stake: AtStake = api.get(&format!("/v1/cells/{cell}/write-off")).await?;
+    let at_stake: AtStake = api.call(recovery::AT_STAKE.of(&cell)).await?;
     if let Some(why) = at_stake.not_lost {
         return Err(CliError::Refused(why));
     }
     name.demand(&at_stake_text(&at_stake), cell.as_str())?;
-    let begun: Operation = api.post(&format!("/v1/cells/{cell}/write-off"), &()).await?;
-    let Recovery { unheard, .. } = api.get("/v1/recovery").await?;
+    let begun: Operation = api.call(recovery::WRITE_OFF.of(&cell)).await?;
+    let Recovery { unheard, .. } = api.call(recovery::SHOW).await?;
     let others: Vec<String> = unheard.iter().filter(|other| *other != cell).map(ToString::to_string).collect();
     if !others.is_empty() {
         let text = format!(
@@ -46,11 +47,10 @@ fn copies_text(copies: &[CopyAtStake]) -> String {
 
 /// The accounts that were written off with a cell.
 pub async fn accounts(api: &Connection, cell: &CellId) -> Result<Vec<WrittenOffAccount>, CliError> {
-    let path = format!("/v1/cells/{cell}/written-off");
-    let mut all: Vec<WrittenOffAccount> = api.get(&path).await?;
+    let mut all: Vec<WrittenOffAccount> = api.call(recovery::WRITTEN_OFF.of(cell)).await?;
     let mut last = all.last().map(|account| account.account_id);
     while let Some(after) = last {
-        let more: Vec<WrittenOffAccount> = api.get(&format!("{path}?after={after}")).await?;
+        let more: Vec<WrittenOffAccount> = api.call(recovery::WRITTEN_OFF.of(cell).with("after", Some(after))).await?;
         last = more.last().map(|account| account.account_id);
         all.extend(more);
     }

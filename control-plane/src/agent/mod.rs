@@ -9,12 +9,12 @@
 //! The agent listens nowhere. Orders are data: it makes every path and command line itself. It keeps the last orders, so a fleet starts without its control
 //! plane, and it stops or deletes a node only when an order names it.
 
-pub mod agent;
-#[cfg(test)]
-mod agent_tests;
 pub mod check;
-pub mod command;
 pub mod configs;
 pub(crate) mod link;
 pub mod machine;
+pub mod program;
+pub mod runner;
+#[cfg(test)]
+mod runner_tests;
 pub mod supervisor;

@@ -1,5 +1,7 @@
 //! `/v1/buckets`: ownership of bucket names. Called by cells.
 
+use super::endpoints;
+use crate::http::routes::Routes;
 use crate::{
     context::Context,
     directory::{
@@ -27,6 +29,10 @@ use bulkhead_model::{
 use bulkhead_replica::Reader;
 use http::StatusCode;
 use serde::Deserialize;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes.add(endpoints::CLAIM, claim).add(endpoints::SHOW, show).add(endpoints::RELEASE, release)
+}
 
 pub async fn claim(State(api): State<Context>, Body(wanted): Body<ClaimBucket>) -> Result<Json<Claimed>, Failure> {
     names::check_bucket_name(&wanted.bucket).map_err(Failure::invalid)?;

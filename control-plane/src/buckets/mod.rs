@@ -3,4 +3,5 @@
 pub mod api;
 pub mod apply;
 pub mod controller;
+pub mod endpoints;
 pub mod rules;

@@ -3,6 +3,7 @@
 pub(crate) mod api;
 pub mod apply;
 pub mod controller;
+pub mod endpoints;
 pub mod plan;
 mod read;
 pub mod record;

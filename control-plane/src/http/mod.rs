@@ -1,11 +1,12 @@
 //! What all routes share: access control, errors, idempotency keys, and the OpenAPI document.
 
 pub mod access;
+pub mod endpoint;
 pub mod error;
 pub mod extract;
+mod guards;
 mod idempotency;
 pub mod names;
 pub mod openapi;
-pub mod operations;
 pub mod periods;
 pub mod routes;

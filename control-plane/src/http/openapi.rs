@@ -2,7 +2,10 @@
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
-use super::routes::Call;
+use super::{
+    endpoint::{Call, Endpoint},
+    routes::Described,
+};
 use bulkhead_model::api::{
     control_plane::{IDEMPOTENCY_KEY, Role},
     error::ApiError,
@@ -11,8 +14,11 @@ use http::Method;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
+/// Needs no token: it describes the API and reveals nothing about the fleet.
+pub const DOCUMENT: Endpoint<(), Value> = Endpoint::get("/v1/openapi.json", "This document.");
+
 /// Generates the document.
-pub fn document(calls: &[Call]) -> Value {
+pub fn document(calls: &[Described]) -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| {
         settings.definitions_path = "/components/schemas".into();
         settings.meta_schema = None;
@@ -20,7 +26,7 @@ pub fn document(calls: &[Call]) -> Value {
     let mut generator = settings.into_generator();
     let error = generator.subschema_for::<ApiError>();
     let mut paths: Map<String, Value> = Map::new();
-    for call in calls {
+    for Described { call, body, answer } in calls {
         let mut operation = json!({
             "summary": call.summary,
             "operationId": operation_id(call),
@@ -32,7 +38,7 @@ pub fn document(calls: &[Call]) -> Value {
         if call.status == 202 {
             success = json!({ "description": "in progress: get the returned resource again to see its progress" });
         }
-        if let Some(answer) = call.answer {
+        if let Some(answer) = answer {
             success["content"] = json!({ "application/json": { "schema": answer(&mut generator) } });
         }
         let failure = json!({
@@ -40,7 +46,7 @@ pub fn document(calls: &[Call]) -> Value {
             "content": { "application/json": { "schema": error } },
         });
         operation["responses"] = json!({ call.status.to_string(): success, "default": failure });
-        if let Some(body) = call.body {
+        if let Some(body) = body {
             let schema = body(&mut generator);
             operation["requestBody"] =
                 json!({ "required": true, "content": { "application/json": { "schema": schema } } });
@@ -77,7 +83,7 @@ fn parameters(call: &Call) -> Vec<Value> {
     let in_path = call.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_path = in_path.map(|name| json!({ "name": name, "in": "path", "required": true, "schema": text }));
     let mut all: Vec<Value> = in_path.collect();
-    for (name, meaning) in &call.query {
+    for (name, meaning) in call.query {
         all.push(json!({ "name": name, "in": "query", "description": meaning, "schema": text }));
     }
     if call.method != Method::GET {

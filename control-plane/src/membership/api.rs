@@ -1,5 +1,7 @@
 //! `/v1/status`: the control plane as this node sees it.
 
+use super::endpoints;
+use crate::http::routes::Routes;
 use crate::{
     context::Context,
     directory::{DirectoryError, read, rules::cell},
@@ -17,6 +19,10 @@ use bulkhead_model::{
     },
 };
 use bulkhead_service::build;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes.add(endpoints::REPLACE_NODE, replace_node).add(endpoints::STATUS, show)
+}
 
 pub async fn show(State(api): State<Context>) -> Result<Json<Status>, Failure> {
     let view = api.directory.local_view();

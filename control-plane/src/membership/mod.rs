@@ -1,3 +1,4 @@
 //! The control plane's own nodes: their status, their jobs, and their replacement.
 
 pub mod api;
+pub mod endpoints;

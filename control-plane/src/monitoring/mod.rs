@@ -2,6 +2,7 @@
 
 pub mod api;
 pub mod controller;
+pub mod endpoints;
 mod plan;
 pub mod read;
 pub mod record;

@@ -3,5 +3,6 @@
 pub(crate) mod api;
 pub mod apply;
 pub mod controller;
+pub mod endpoints;
 pub mod plan;
 pub mod rules;

@@ -7,6 +7,7 @@
 pub mod api;
 pub mod apply;
 pub mod controller;
+pub mod endpoints;
 mod plan;
 pub mod read;
 pub mod rules;

@@ -1,14 +1,11 @@
 //! `/v1/accounts/{account}/undo-log`, `/rewinds` and `/timers`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
 
+use super::endpoints;
 use crate::{
     accounts::api::identities::{audit, home, refused},
     context::Context,
     directory::rules::cell::time,
-    http::{
-        error::Failure,
-        extract::Body,
-        routes::{Call, Routes},
-    },
+    http::{error::Failure, extract::Body, routes::Routes},
 };
 use axum::{
     Json,
@@ -21,26 +18,14 @@ use bulkhead_model::api::cell::{
 use http::Method;
 
 pub fn routes(routes: Routes) -> Routes {
-    let (log, rewinds) = ("/v1/accounts/{account}/undo-log", "/v1/accounts/{account}/restores");
-    let days = Call::put(log, "Set for how many days the account can go back. Fewer delete older records for good.");
-    let begin_one = Call::post(rewinds, "Take the account, a bucket or a prefix back to a moment.");
-    let ask = Call::ask("/v1/accounts/{account}/restores/plan", "A page of what a restore would change.");
-    let stop = Call::post("/v1/accounts/{account}/restores/cancel", "Stop a restore. Its changes so far stay.");
-    let list = Call::get("/v1/accounts/{account}/timers", "Paused lifecycle rules, and KMS keys pending deletion.");
-    let resume = Call::post("/v1/accounts/{account}/timers/confirm", "Let paused lifecycle rules delete again.");
     routes
-        .call(stop.admin().takes::<CancelRewind>().answers::<RewindStatus>(), cancel)
-        .call(list.answers::<Timers>(), timers)
-        .call(resume.admin().takes::<ConfirmRules>().answers::<Timers>(), confirm)
-        .call(
-            Call::get(log, "How far the account can go back, what that costs, and its last restore.")
-                .answers::<UndoLog>(),
-            show,
-        )
-        .call(days.admin().takes::<SetUndoDays>().answers::<UndoLog>(), set_days)
-        .call(begin_one.admin().takes::<BeginRewind>().answers::<UndoLog>(), begin)
-        // A plan names the keys of tenants' objects.
-        .call(ask.admin().takes::<AskRewindPlan>().answers::<RewindPlan>(), plan)
+        .add(endpoints::CANCEL, cancel)
+        .add(endpoints::TIMERS, timers)
+        .add(endpoints::CONFIRM_RULES, confirm)
+        .add(endpoints::UNDO_LOG, show)
+        .add(endpoints::SET_UNDO_DAYS, set_days)
+        .add(endpoints::BEGIN, begin)
+        .add(endpoints::PLAN, plan)
 }
 
 async fn show(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<UndoLog>, Failure> {

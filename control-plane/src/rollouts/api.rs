@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
+use super::endpoints;
 use super::{command::RolloutCommand, plan::processes, rules};
 use crate::{
     context::Context,
@@ -13,11 +14,7 @@ use crate::{
             rollout::{BuildRollout, Pace, Proof, RolloutState},
         },
     },
-    http::{
-        error::Failure,
-        extract::Body,
-        routes::{Call, Routes},
-    },
+    http::{error::Failure, extract::Body, routes::Routes},
     limits::{
         BAKE_SECONDS_MAX, CELL_CALL_DEADLINE, POLL_PAUSE,
         hosts::SILENT_AFTER,
@@ -37,6 +34,16 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, path::PathBuf};
 use tokio_util::io::ReaderStream;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes
+        .add(endpoints::STATUS, status)
+        .add(endpoints::START, start)
+        .add(endpoints::PAUSE, |api| change(api, RolloutCommand::PauseRollout))
+        .add(endpoints::RESUME, |api| change(api, RolloutCommand::ResumeRollout))
+        .add(endpoints::ROLL_BACK, |api| change(api, RolloutCommand::RollBackRollout))
+        .add(endpoints::FINISH, |api| change(api, RolloutCommand::FinishRollout))
+}
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -59,25 +66,6 @@ pub struct RolloutStatus {
     pub unproven: Vec<CellId>,
     /// The directory with `builds/` on the machine that answers.
     pub home: PathBuf,
-}
-
-pub fn routes(routes: Routes) -> Routes {
-    let steer = |path, summary| Call::post(path, summary).answers::<RolloutStatus>();
-    let begin = Call::post("/v1/rollout", "Bring a build to all processes, in waves.").admin().takes::<StartRollout>();
-    routes
-        .call(Call::get("/v1/rollout", "The last rollout, and the builds that run.").answers::<RolloutStatus>(), status)
-        .call(begin.answers_with::<RolloutStatus>(202), start)
-        .call(steer("/v1/rollout/pause", "Restart no further process."), |api| {
-            change(api, RolloutCommand::PauseRollout)
-        })
-        .call(steer("/v1/rollout/resume", "Go on after a pause."), |api| change(api, RolloutCommand::ResumeRollout))
-        .call(steer("/v1/rollout/rollback", "Give every process the build that it had before."), |api| {
-            change(api, RolloutCommand::RollBackRollout)
-        })
-        .call(
-            steer("/v1/rollout/finish", "Let the build write its new formats. There is no rollback then.").admin(),
-            |api| change(api, RolloutCommand::FinishRollout),
-        )
 }
 
 /// The program of a build, for machines that fetch it.

@@ -4,6 +4,7 @@ pub mod api;
 pub mod apply;
 pub mod command;
 pub mod controller;
+pub mod endpoints;
 pub mod known_answers;
 mod plan;
 pub mod rules;

@@ -1,5 +1,6 @@
 //! The routing table that routers fetch, and the DNS names of accounts.
 
 pub mod api;
-pub mod controller;
+pub mod endpoints;
+pub mod publisher;
 pub mod read;

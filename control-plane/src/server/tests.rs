@@ -121,7 +121,8 @@ async fn each_token_opens_what_it_is_for() {
 async fn processes_report_their_certificates_and_the_status_names_those_that_expire() {
     let world = World::start().await;
     let (env, token) = (&world.api.env, |text| Token::new(text).expect("long enough"));
-    let routes = world.api.clone().router(Tokens { admin: token(ADMIN), machine: token(MACHINE) });
+    let routes =
+        super::router(world.api.clone(), Default::default(), Tokens { admin: token(ADMIN), machine: token(MACHINE) });
     let any = "127.0.0.1:0".parse().expect("an address");
     let server = serve(env, any, Options::new("api"), routes).await.expect("a free port");
     let (_, before) = world.call(Method::GET, "/v1/status", None).await;

@@ -2,11 +2,13 @@
 //!
 //! Values are validated here, against the settings of this build, because the replicas that apply a change may run other builds.
 
+use super::endpoints;
 use super::{
     plan::look,
     record::SettingRecord,
     rules::{self, next},
 };
+use crate::http::routes::Routes;
 use crate::{
     context::Context,
     directory::{
@@ -18,9 +20,10 @@ use crate::{
         extract::{self, Body},
     },
     limits::{BAKE_SECONDS, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN},
+    routing::publisher::Publisher,
 };
 use axum::{
-    Json,
+    Extension, Json,
     extract::{Path, Query, State, rejection::QueryRejection},
 };
 use bulkhead_model::{
@@ -31,6 +34,16 @@ use bulkhead_model::{
 use bulkhead_replica::View;
 use http::StatusCode;
 use serde::Deserialize;
+use std::sync::Arc;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes
+        .add(endpoints::LIST, list)
+        .add(endpoints::SHOW, show)
+        .add(endpoints::SET, set)
+        .add(endpoints::ROLL_BACK, roll_back)
+        .add(endpoints::FOR_MACHINES, for_machines)
+}
 
 pub async fn list(State(api): State<Context>) -> Result<Json<Vec<Setting>>, Failure> {
     let view = api.directory.view().await?;
@@ -44,6 +57,7 @@ pub async fn show(State(api): State<Context>, Path(name): Path<String>) -> Resul
 
 pub async fn set(
     State(api): State<Context>,
+    Extension(publisher): Extension<Arc<Publisher>>,
     Path(name): Path<String>,
     Body(wanted): Body<SetSetting>,
 ) -> Result<(StatusCode, Json<Setting>), Failure> {
@@ -73,18 +87,19 @@ pub async fn set(
         )));
     }
     let change = command::SetSetting { setting: name, target, to, expected: expected_version, bake_seconds };
-    api.publisher.begin_generation(&api.directory).await?;
+    publisher.begin_generation(&api.directory).await?;
     api.directory.propose(Command::SetSetting(change)).await?;
     Ok((StatusCode::ACCEPTED, done(&api, setting).await?))
 }
 
 pub async fn roll_back(
     State(api): State<Context>,
+    Extension(publisher): Extension<Arc<Publisher>>,
     Path(name): Path<String>,
     Body(RollBackSetting { expected_version: expected }): Body<RollBackSetting>,
 ) -> Result<Json<Setting>, Failure> {
     let setting = known(&name)?;
-    api.publisher.begin_generation(&api.directory).await?;
+    publisher.begin_generation(&api.directory).await?;
     api.directory.propose(Command::RollBackSetting { setting: name, expected, why: None }).await?;
     done(&api, setting).await
 }

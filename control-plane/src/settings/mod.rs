@@ -3,6 +3,7 @@
 pub mod api;
 pub mod apply;
 pub mod controller;
+pub mod endpoints;
 pub mod plan;
 pub mod read;
 pub mod record;

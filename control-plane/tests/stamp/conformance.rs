@@ -5,7 +5,7 @@
 use super::fleet::{Fleet, Provisioned, TIMEOUT};
 use anyhow::{Context as _, ensure};
 use bulkhead_control_plane::{
-    agent::agent::Agent,
+    agent::runner::Agent,
     directory::{
         Directory,
         command::{Command, hosts::HostCommand},

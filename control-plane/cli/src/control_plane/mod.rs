@@ -6,6 +6,7 @@ mod restore;
 pub use restore::config_of;
 
 use super::{CliError, Connection, Output, Settings, output::time};
+use crate::endpoints::recovery;
 use bulkhead_control_plane::{
     bootstrap::{Beginning, CellAt},
     config::Config,
@@ -77,7 +78,7 @@ impl Command {
 async fn backup(api: &Connection, file: PathBuf) -> Result<Output, CliError> {
     let temporary = file.with_extension("part");
     let failed = |why| CopyError::File { file: file.clone(), why };
-    api.download("/v1/backup", &temporary).await?;
+    api.download(recovery::SNAPSHOT.target(), &temporary).await?;
     // Only a copy that can be read back gets its name.
     let copy = DirectoryCopy::open(&temporary)?;
     durable::publish(&temporary, &file).map_err(failed)?;
@@ -88,10 +89,9 @@ async fn backup(api: &Connection, file: PathBuf) -> Result<Output, CliError> {
 
 async fn recovery(api: &Connection, finish: bool, nodes: &[CellAt]) -> Result<Output, CliError> {
     for node in nodes {
-        let _: Recovery = api.post("/v1/recovery/nodes", node).await?;
+        let _: Recovery = api.send(recovery::ADD_NODE, node).await?;
     }
-    let known: Recovery =
-        if finish { api.post("/v1/recovery/finish", &()).await? } else { api.get("/v1/recovery").await? };
+    let known: Recovery = if finish { api.call(recovery::FINISH).await? } else { api.call(recovery::SHOW).await? };
     Ok(Output::new(text(&known), &known))
 }
 

@@ -1,7 +1,7 @@
 //! `bulkhead control-plane replace-node`. The new node gets a new id, and the addresses of the old one unless others are given.
 
 use super::Settings;
-use crate::{CliError, Output};
+use crate::{CliError, Output, endpoints::membership};
 use bulkhead_control_plane::{
     bootstrap::{self, Beginning},
     config::Config,
@@ -52,7 +52,7 @@ impl ReplaceNode {
         let deadline = clock.now() + Duration::from_secs(RESTORE_WAIT_SECONDS);
         // The leader changes the members one after the other; another node says that it does not lead.
         let status: Status = loop {
-            match api.post(&format!("/v1/nodes/{old}/replace"), &new).await {
+            match api.send(membership::REPLACE_NODE.of(&old), &new).await {
                 Ok(status) => break status,
                 Err(error) if clock.now() >= deadline => return Err(error),
                 Err(_) => tokio::time::sleep(POLL_PAUSE).await,

@@ -1,7 +1,7 @@
 //! `bulkhead control-plane restore`. Checks everything first, then states for each node how its directory begins, and starts the nodes of this machine.
 
 use super::{Settings, taken, text};
-use crate::{CliError, Output};
+use crate::{CliError, Output, endpoints::recovery};
 use bulkhead_control_plane::{
     bootstrap::{self, Beginning, BeginningError, CellAt},
     config::Config,
@@ -111,7 +111,7 @@ impl Restore {
         let (api, deadline) = (settings.connect()?, clock.now() + Duration::from_secs(self.wait));
         let mut told = Vec::new();
         loop {
-            let known: Result<Recovery, CliError> = api.get("/v1/recovery").await;
+            let known: Result<Recovery, CliError> = api.call(recovery::SHOW).await;
             match known {
                 Ok(known) if known.whole => return Ok(Output::new(text(&known), &known)),
                 Ok(known) if known.waits_for != told && clock.now() < deadline => {

@@ -11,6 +11,7 @@ use super::{
     question::Yes,
     replace::Replace,
 };
+use crate::endpoints::{cells, hosts};
 use bulkhead_control_plane::{
     directory::record::hosts::Roles,
     limits::hosts::{INVITATION_SECONDS, REPORT_INTERVAL},
@@ -99,18 +100,18 @@ impl Command {
             Self::Check(check) => check.run(&Home::new(&settings.data)?).await,
             Self::Invite { az, control_plane, router, seconds } => {
                 let invite = Invite { az, roles: Roles { control_plane, router }, seconds };
-                let invited: Invited = settings.connect()?.post("/v1/invitations", &invite).await?;
+                let invited: Invited = settings.connect()?.send(hosts::INVITE, &invite).await?;
                 let (line, until) = (join_line(&invited), time(invited.expires_at));
                 Ok(Output::new(
                     format!("On the new machine, with the package installed, until {until}:\n\n  {line}\n"),
                     &invited,
                 ))
             }
-            Self::List => Ok(listed(&settings.connect()?.get::<Vec<Host>>("/v1/hosts").await?)),
+            Self::List => Ok(listed(&settings.connect()?.call(hosts::LIST).await?)),
             Self::Drain { host, until_back, wait } => drain(&settings.connect()?, &host, until_back, wait).await,
             Self::Resume { host, wait } => {
                 let api = settings.connect()?;
-                api.post::<_, Host>(&format!("/v1/hosts/{host}/resume"), &()).await?;
+                api.call(hosts::RESUME.of(&host)).await?;
                 Ok(listed(&until(&api, wait, |all| is_not(all, &host, &[HostState::Serving])).await?))
             }
             Self::Remove { host, yes, wait } => remove(&settings.connect()?, &host, yes, wait).await,
@@ -176,7 +177,7 @@ async fn until(
     let (clock, mut told) = (Clock::system(), String::new());
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     loop {
-        let what = match api.get::<Vec<Host>>("/v1/hosts").await {
+        let what = match api.call(hosts::LIST).await {
             Ok(all) => match waits_for(&all) {
                 Some(what) if wait.wait > 0 => what,
                 Some(_) | None => return Ok(all),
@@ -200,7 +201,7 @@ async fn until(
 }
 
 async fn drain(api: &Connection, name: &HostName, until_back: bool, wait: Wait) -> Result<Output, CliError> {
-    api.post::<_, Host>(&format!("/v1/hosts/{name}/drain"), &()).await?;
+    api.call(hosts::DRAIN.of(&name)).await?;
     let all = until(api, wait, |all| is_not(all, name, &[HostState::Drained])).await?;
     if let Some(progress) = is_not(&all, name, &[HostState::Drained]) {
         return Ok(Output::done(progress));
@@ -215,19 +216,18 @@ async fn drain(api: &Connection, name: &HostName, until_back: bool, wait: Wait) 
 }
 
 async fn remove(api: &Connection, name: &HostName, yes: Yes, wait: Wait) -> Result<Output, CliError> {
-    let path = format!("/v1/hosts/{name}");
-    let host: Host = api.get(&path).await?;
+    let host: Host = api.call(hosts::SHOW.of(name)).await?;
     if yes.asks() {
         yes.ask(listed(std::slice::from_ref(&host)).render(false).trim_end())?;
     }
     for node in &host.nodes {
-        let cell: bulkhead_model::api::control_plane::Cell = api.get(&format!("/v1/cells/{}", node.cell)).await?;
+        let cell: bulkhead_model::api::control_plane::Cell = api.call(cells::SHOW.of(&node.cell)).await?;
         if bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state) && cell.nodes.contains(&node.node) {
             let replace = Replace { cell: node.cell.clone(), node: node.node.node, lost: false, wait: wait.wait };
             eprint!("{}", replace.run(api).await?.render(false));
         }
     }
-    api.delete(&path).await?;
+    api.call(hosts::REMOVE.of(name)).await?;
     let control_plane =
         format!(" The control plane lacks a node now: bulkhead host invite --az {} --control-plane", host.az);
     let control_plane = if host.roles.control_plane { &control_plane } else { "" };

@@ -5,7 +5,7 @@ use super::{
     env_file::{self, Credentials},
     layout::Layout,
 };
-use crate::{CliError, Connection};
+use crate::{CliError, Connection, endpoints::accounts};
 use bulkhead_control_plane::provision::local::files::replace;
 use bulkhead_model::{
     AccountId, AccountLimits,
@@ -25,7 +25,7 @@ pub async fn credentials(layout: &Layout, api: &Connection) -> Result<Credential
     };
     let mut known = api.accounts().await?.into_iter().find(is_there);
     if let Some(deleted) = known.take_if(|account| account.state == AccountState::Deleted) {
-        known = Some(api.post(&format!("/v1/accounts/{}/restore", deleted.account_id), &()).await?);
+        known = Some(api.call(accounts::UNDELETE.of(&deleted.account_id)).await?);
     }
     let file = layout.file("dev.env");
     let credentials = match known {
@@ -54,19 +54,19 @@ async fn create(api: &Connection) -> Result<Credentials, CliError> {
         regions: Vec::new(),
         apart: None,
     };
-    let created: CreatedAccount = api.post("/v1/accounts", &body).await?;
+    let created: CreatedAccount = api.send(accounts::CREATE, &body).await?;
     let CreatedAccount { access_key_id, secret_access_key, .. } = created;
     Ok(Credentials { access_key_id: access_key_id.to_string(), secret_access_key })
 }
 
 async fn is_key_of(api: &Connection, account: AccountId, saved: &Credentials) -> Result<bool, CliError> {
-    let keys: Vec<Key> = api.get(&format!("/v1/accounts/{account}/keys")).await?;
+    let keys: Vec<Key> = api.call(accounts::LIST_KEYS.of(&account)).await?;
     Ok(keys.iter().any(|key| key.access_key_id.as_str() == saved.access_key_id))
 }
 
 /// Creates another key: without `dev.env` the secret of the first one is lost.
 async fn another_key(api: &Connection, account: AccountId) -> Result<Credentials, CliError> {
-    let created: CreatedKey = api.post(&format!("/v1/accounts/{account}/keys"), &()).await?;
+    let created: CreatedKey = api.call(accounts::CREATE_KEY.of(&account)).await?;
     let CreatedKey { access_key_id, secret_access_key, .. } = created;
     Ok(Credentials { access_key_id: access_key_id.to_string(), secret_access_key })
 }

@@ -7,7 +7,10 @@ use super::{
     layout::Layout,
     moved, place, probe, upgrade,
 };
-use crate::{CliError, Connection, Output, Wait};
+use crate::{
+    CliError, Connection, Output, Wait,
+    endpoints::{cells, rollouts},
+};
 use bulkhead_control_plane::{
     bootstrap::Beginning,
     directory::rules::cell,
@@ -160,7 +163,7 @@ impl Fleet {
     /// Brings this build to the fleet. Returns the cells as they are afterwards.
     async fn upgrade(&self, api: &Connection, cells: Vec<Cell>) -> Result<Vec<Cell>, CliError> {
         // A control plane from before rollouts cannot lead one, so it is upgraded first.
-        if !api.text("/v1/openapi.json").await?.contains("/v1/rollout") {
+        if !api.offers(&rollouts::STATUS.call).await? {
             for one in self.layout.control_planes() {
                 let name = self.layout.control_plane(&one).name;
                 programs::switch(&self.processes, &name, &self.layout.binaries, &self.env.clock).await?;
@@ -276,7 +279,7 @@ async fn is_ready(client: &Client, address: SocketAddr) -> Result<(), String> {
 /// Stamps both cells at the same time, which is mostly waiting, and prints each step. Their certifications run one after the other.
 async fn stamp_cells(api: &Connection) -> Result<Vec<Cell>, CliError> {
     let stamp = async |name: &str| -> Result<Cell, CliError> {
-        let known: Result<Cell, CliError> = api.get(&format!("/v1/cells/{name}")).await;
+        let known: Result<Cell, CliError> = api.call(cells::SHOW.of(&name)).await;
         if let Ok(cell) = known
             && !cell::is_being_stamped(&cell.state)
             && !matches!(cell.state, CellState::Failed { .. })
@@ -285,10 +288,10 @@ async fn stamp_cells(api: &Connection) -> Result<Vec<Cell>, CliError> {
         }
         let label = name.parse().expect("the names of the dev cells are labels");
         let wanted = StampCell { name: label, blueprint: BLUEPRINT.into(), region: None, blueprint_text: None };
-        let begun = api.post("/v1/cells", &wanted).await?;
+        let begun = api.send(cells::STAMP, &wanted).await?;
         let hint = format!("\nRepeat `make up` to continue, or look at the cell with `bulkhead cell show {name}`.");
         crate::watch(api, begun, Wait { wait: DEV_STAMP_WAIT.as_secs() }, &hint).await?;
-        api.get(&format!("/v1/cells/{name}")).await
+        api.call(cells::SHOW.of(&name)).await
     };
     let [first, second] = CELLS;
     let (first, second) = futures::future::try_join(stamp(first), stamp(second)).await?;

@@ -1,7 +1,7 @@
 //! `dev up` after a rebuild: brings the new build to the fleet that is there, with a short rollout.
 
 use super::{DevError, layout::Layout};
-use crate::{CliError, Connection, Wait, rollout};
+use crate::{CliError, Connection, Wait, endpoints::rollouts, rollout};
 use bulkhead_control_plane::{
     directory::record::rollout::Pace,
     limits::{
@@ -59,7 +59,7 @@ pub fn is_new(layout: &Layout) -> Result<bool, DevError> {
 
 /// Rolls this build out, unless the fleet runs it and it is proven. Returns whether it did.
 pub async fn upgrade(layout: &Layout, api: &Connection) -> Result<bool, CliError> {
-    let status: RolloutStatus = api.get("/v1/rollout").await?;
+    let status: RolloutStatus = api.call(rollouts::STATUS).await?;
     let is_needed = status.builds.keys().any(|build| build != build::own()) || !status.unproven.is_empty();
     if is_needed {
         eprintln!("The fleet is upgraded to build {}.", build::own());

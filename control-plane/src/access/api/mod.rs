@@ -3,3 +3,15 @@
 pub mod audit;
 pub mod requests;
 pub mod tokens;
+
+use super::endpoints;
+use crate::http::routes::Routes;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes
+        .add(endpoints::REQUESTS, requests::find)
+        .add(endpoints::AUDIT, audit::list)
+        .add(endpoints::CREATE_TOKEN, tokens::create)
+        .add(endpoints::LIST_TOKENS, tokens::list)
+        .add(endpoints::REVOKE_TOKEN, tokens::revoke)
+}

@@ -4,7 +4,8 @@ use crate::{
     accounts::plan::{self, locks},
     context::Context,
     directory::{command::Command, read, rules::account},
-    http::{error::Failure, extract, operations},
+    http::{error::Failure, extract},
+    operations,
 };
 use axum::{
     Json,
@@ -46,12 +47,12 @@ pub async fn purge(
     }
     if days == 0 {
         let done = api.directory.propose(Command::MoveAccount { account: id, to }).await?;
-        return operations::accepted(&api, done).await;
+        return operations::api::accepted(&api, done).await;
     }
     let delete = Command::SoftDeleteAccount { account: id, keep_seconds: days * DAY_SECONDS };
     let done = api.directory.propose(delete).await?;
     super::settle(&api, id).await?;
-    operations::accepted(&api, done).await
+    operations::api::accepted(&api, done).await
 }
 
 /// Restores a deleted account as it was.

@@ -8,7 +8,9 @@ pub mod identities;
 pub mod keys;
 pub mod reservations;
 
+use super::endpoints;
 use super::plan::{self, deliver};
+use crate::http::routes::Routes;
 use crate::{
     cell_client::CellError,
     context::Context,
@@ -38,6 +40,36 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Reader, StoreError};
 use http::StatusCode;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes
+        .add(endpoints::CREATE, create)
+        .add(endpoints::LIST, list)
+        .add(endpoints::SHOW, show)
+        .add(endpoints::EXPLAIN, explain)
+        .add(endpoints::SET_LIMITS, set_limits)
+        .add(endpoints::SET_QUOTA, set_quota)
+        .add(endpoints::SET_RESERVATION, reservations::set)
+        .add(endpoints::SUSPEND, suspend)
+        .add(endpoints::RESUME, resume)
+        .add(endpoints::DELETE, delete)
+        .add(endpoints::PURGE, deletions::purge)
+        .add(endpoints::UNDELETE, deletions::restore)
+        .add(endpoints::CREATE_KEY, keys::create)
+        .add(endpoints::FIND_KEY, keys::find)
+        .add(endpoints::LIST_KEYS, keys::list)
+        .add(endpoints::DELETE_KEY, keys::delete)
+        .add(endpoints::DISABLE_KEY, keys::disable)
+        .add(endpoints::ENABLE_KEY, keys::enable)
+        .add(endpoints::ROTATE_KEY, keys::rotate)
+        .add(endpoints::EXPLAIN_ACCESS, identities::explain_access)
+        .add(endpoints::LIST_USERS, identities::list_users)
+        .add(endpoints::CREATE_USER, identities::create_user)
+        .add(endpoints::DELETE_USER, identities::delete_user)
+        .add(endpoints::LIST_USER_KEYS, identities::list_keys)
+        .add(endpoints::CREATE_USER_KEY, identities::create_key)
+        .add(endpoints::DELETE_USER_KEY, identities::delete_key)
+}
 
 pub async fn create(
     State(api): State<Context>,

@@ -3,6 +3,8 @@
 pub mod lifecycle;
 pub mod quarantine;
 
+use super::endpoints;
+use crate::http::routes::Routes;
 use crate::{
     cell_client::disks,
     context::Context,
@@ -15,9 +17,9 @@ use crate::{
     http::{
         error::Failure,
         extract::{self, Body},
-        operations,
     },
     limits::{CERTIFICATE_BYTES_MAX, LABEL_CHARS_MAX},
+    operations,
     placement::plan::{
         cells::{down, refuses, vouched},
         headroom,
@@ -37,6 +39,28 @@ use bulkhead_model::{
 };
 use bytes::Bytes;
 use http::{StatusCode, header};
+
+pub fn routes(routes: Routes) -> Routes {
+    routes
+        .add(endpoints::STAMP, stamp)
+        .add(endpoints::LIST, list)
+        .add(endpoints::SHOW, show)
+        .add(endpoints::RESUME, resume)
+        .add(endpoints::TEAR_DOWN, teardown)
+        .add(endpoints::CLOSE, close)
+        .add(endpoints::OPEN, open)
+        .add(endpoints::RETIRE, retire)
+        .add(endpoints::CERTIFICATE, certificate)
+        .add(endpoints::SET_CERTIFICATE, put_certificate)
+        .add(endpoints::REPLACE_NODE, replace)
+        .add(endpoints::STORAGE, storage)
+        .add(endpoints::LOAD, load)
+        .add(endpoints::JOBS, jobs)
+        .add(endpoints::LIFECYCLE, lifecycle::show)
+        .add(endpoints::QUARANTINE, quarantine::list)
+        .add(endpoints::LIFT_QUARANTINE, quarantine::lift)
+        .add(endpoints::REPLACE_LOST_NODE, replace_lost)
+}
 
 pub async fn stamp(
     State(api): State<Context>,
@@ -65,7 +89,7 @@ pub async fn stamp(
         region,
     };
     let done = api.directory.propose(command).await?;
-    operations::accepted(&api, done).await
+    operations::api::accepted(&api, done).await
 }
 
 /// The region for a cell. A cell that exists keeps its region.
@@ -89,7 +113,7 @@ pub async fn resume(
     Path(cell): Path<String>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
     let done = api.directory.propose(Command::ResumeCell { cell: extract::id(&cell)? }).await?;
-    operations::accepted(&api, done).await
+    operations::api::accepted(&api, done).await
 }
 
 /// Removes a cell that never took an account; its name may be used again.
@@ -111,7 +135,7 @@ pub async fn retire(
 async fn dismantle(api: &Context, cell: CellId, forget: bool) -> Result<(StatusCode, Json<Operation>), Failure> {
     api.relies_on_directory().await?;
     let done = api.directory.propose(Command::DismantleCell { cell, forget }).await?;
-    operations::accepted(api, done).await
+    operations::api::accepted(api, done).await
 }
 
 pub async fn close(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {

@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 
 impl CellKeeper {
     /// Takes one step of a replacement. `taken` are the ports in use by the fleet.
-    pub async fn replace(
+    pub(super) async fn replace(
         &self,
         id: &CellId,
         cell: &Cell,

@@ -3,6 +3,7 @@
 mod enrolment;
 pub mod servers;
 
+use super::endpoints;
 use super::plan::shown;
 use crate::{
     context::Context,
@@ -16,7 +17,7 @@ use crate::{
         access::{HOST, digest},
         error::Failure,
         extract::{self, Body},
-        routes::{Call, Routes},
+        routes::Routes,
     },
     limits::hosts::{CERTIFICATE_RENEWED, INVITATION_SECONDS_MAX},
     provision::hosts::{
@@ -35,26 +36,17 @@ use http::StatusCode;
 use std::{collections::BTreeSet, time::Duration};
 
 pub fn routes(routes: Routes) -> Routes {
-    let host = |call: Call| call.answers::<Host>();
-    let invitation = "Invite a machine to become a host. The token is shown only once.";
     routes
-        .call(Call::post("/v1/invitations", invitation).admin().takes::<Invite>().answers_with::<Invited>(201), invite)
-        .call(Call::get("/v1/hosts", "All hosts.").answers::<Vec<Host>>(), list)
-        .call(host(Call::get("/v1/hosts/{host}", "One host.")), show)
-        .call(Call::delete("/v1/hosts/{host}", "Remove a host that has no node of a cell.").admin(), remove)
-        .call(
-            host(Call::post("/v1/hosts/{host}/drain", "Stop its processes in its turn, until it has booted again.")),
-            drain,
-        )
-        .call(host(Call::post("/v1/hosts/{host}/resume", "End a drain without a reboot.")), resume)
-        .call(
-            Call::ask("/v1/host/report", "Report as a host, and get its orders.")
-                .hosts()
-                .takes::<Report>()
-                .answers::<Answer>(),
-            report,
-        )
-        .call(Call::get("/v1/host/builds/{build}", "The program of a build, if this node has it.").hosts(), build)
+        .add(endpoints::INVITE, invite)
+        .add(endpoints::LIST, list)
+        .add(endpoints::SHOW, show)
+        .add(endpoints::REMOVE, remove)
+        .add(endpoints::DRAIN, drain)
+        .add(endpoints::RESUME, resume)
+        .add(endpoints::REPORT, report)
+        .add(endpoints::BUILD, build)
+        .add(endpoints::SERVER_REPORT, servers::report)
+        .add(endpoints::SERVER_BUILD, servers::build)
 }
 
 pub(super) fn hosts(api: &Context) -> Result<&Hosts, Failure> {

@@ -6,10 +6,23 @@ pub(crate) mod slo;
 pub mod targets;
 pub mod usage;
 
+use super::endpoints;
 use super::plan;
+use crate::http::routes::Routes;
 use crate::{context::Context, http::error::Failure};
 use axum::{Json, extract::State};
 use bulkhead_model::api::health::Health;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes
+        .add(endpoints::ACCOUNT_USAGE, usage::of_account)
+        .add(endpoints::CELL_USAGE, usage::of_cell)
+        .add(endpoints::HEALTH, show)
+        .add(endpoints::SLO, slo::of_fleet)
+        .add(endpoints::ACCOUNT_SLO, slo::of_account)
+        .add(endpoints::TARGETS, targets::list)
+        .add(endpoints::REPORT_CERTIFICATES, certificates::report)
+}
 
 /// The last answers of all processes, or new ones if these are old.
 pub async fn show(State(api): State<Context>) -> Result<Json<Health>, Failure> {

@@ -2,7 +2,7 @@
 
 #[cfg(test)]
 mod tests {
-    
+
     use crate::{
         directory::command::probes::{Counts, ProbeNote},
         limits::BREACHES_MAX,

@@ -3,10 +3,12 @@
 #[cfg(test)]
 mod tests;
 
+use super::endpoints;
 use super::{
     plan::{cells, headroom::headroom},
     rules::regions,
 };
+use crate::http::routes::Routes;
 use crate::{
     context::Context,
     directory::{read, record, rules::cell},
@@ -17,6 +19,10 @@ use bulkhead_model::{
     CellId,
     api::control_plane::{CellState, ClosedBy, Dimension, Fleet, FleetCell, FleetDimension},
 };
+
+pub fn routes(routes: Routes) -> Routes {
+    routes.add(endpoints::FLEET, show)
+}
 
 pub async fn show(State(api): State<Context>) -> Result<Json<Fleet>, Failure> {
     let view = api.directory.view().await?;

@@ -2,7 +2,9 @@
 
 pub mod write_off;
 
+use super::endpoints;
 use super::snapshot::{self, CopyError};
+use crate::http::routes::Routes;
 use crate::{
     bootstrap::CellAt,
     context::Context,
@@ -27,6 +29,17 @@ use bytes::Bytes;
 use http::header;
 use std::io::{self, Write};
 use tokio::sync::mpsc;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes
+        .add(endpoints::AT_STAKE, write_off::at_stake)
+        .add(endpoints::WRITE_OFF, write_off::begin)
+        .add(endpoints::WRITTEN_OFF, write_off::list)
+        .add(endpoints::SNAPSHOT, backup)
+        .add(endpoints::SHOW, show)
+        .add(endpoints::FINISH, finish)
+        .add(endpoints::ADD_NODE, add_node)
+}
 
 /// Pieces of a copy that wait for a slow client.
 const PIECES: usize = 4;

@@ -11,9 +11,9 @@ use crate::{
     http::{
         error::Failure,
         extract::{self, After},
-        operations,
     },
     limits::{ACCOUNTS_PER_ANSWER, AT_STAKE_SHOWN, CELL_CALL_DEADLINE, WRITTEN_OFF_BUCKETS_PER_ANSWER},
+    operations,
     provision::local::Local,
 };
 use axum::{
@@ -54,7 +54,7 @@ pub async fn begin(
     let held = held.map_or_else(String::new, |held| format!("; it last held {} bytes", held.bytes));
     let note = format!("written off with {accounts} accounts and {buckets} buckets{held}");
     let done = api.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
-    operations::accepted(&api, done).await
+    operations::api::accepted(&api, done).await
 }
 
 /// The accounts that were written off with a cell.

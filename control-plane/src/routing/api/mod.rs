@@ -4,6 +4,8 @@
 
 pub mod dns;
 
+use super::endpoints;
+use crate::http::routes::Routes;
 use crate::{
     context::Context,
     directory::{
@@ -12,9 +14,10 @@ use crate::{
     },
     http::error::Failure,
     limits::{JSON_TABLE_ENTRIES_MAX, ROUTING_JUMP_MAX},
+    routing::publisher::Publisher,
 };
 use axum::{
-    Json,
+    Extension, Json,
     body::Body,
     extract::{Query, State, rejection::QueryRejection},
     response::{IntoResponse as _, Response},
@@ -23,14 +26,22 @@ use bulkhead_model::{api::control_plane::Changes, routing::binary};
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use serde::Deserialize;
-use std::convert::Infallible;
+use std::{convert::Infallible, sync::Arc};
 
-pub async fn table(State(api): State<Context>, headers: HeaderMap) -> Result<Response, Failure> {
+pub fn routes(routes: Routes) -> Routes {
+    routes.add(endpoints::DNS, dns::list).add(endpoints::TABLE, table).add(endpoints::CHANGES, changes)
+}
+
+pub async fn table(
+    State(api): State<Context>,
+    Extension(publisher): Extension<Arc<Publisher>>,
+    headers: HeaderMap,
+) -> Result<Response, Failure> {
     api.relies_on_routing().await?;
-    api.publisher.begin_generation(&api.directory).await?;
+    publisher.begin_generation(&api.directory).await?;
     // Refreshed from a linearizable view: a stale node must not send a router an older table.
-    api.publisher.refresh(&api.directory.view().await?)?;
-    let table = api.publisher.table();
+    publisher.refresh(&api.directory.view().await?)?;
+    let table = publisher.table();
     let accepts = |accepted: &http::HeaderValue| accepted.as_bytes() == binary::CONTENT_TYPE.as_bytes();
     if headers.get_all(header::ACCEPT).iter().any(accepts) {
         let pieces = binary::pieces(&table).map(|piece| Ok::<_, Infallible>(Bytes::from(piece)));
@@ -54,15 +65,16 @@ pub struct After {
 
 pub async fn changes(
     State(api): State<Context>,
+    Extension(publisher): Extension<Arc<Publisher>>,
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<Changes>, Failure> {
     let Query(After { after }) = query.map_err(Failure::invalid)?;
     api.relies_on_routing().await?;
-    api.publisher.begin_generation(&api.directory).await?;
+    publisher.begin_generation(&api.directory).await?;
     catch_up(&api, after).await?;
     // A waiting router must not delay the end of this process. It gets no changes and asks again.
     let stopping = api.env.tasks.stopping();
-    let news = stopping.run_until_cancelled(api.publisher.changes_after(&api.directory, after)).await;
+    let news = stopping.run_until_cancelled(publisher.changes_after(&api.directory, after)).await;
     Ok(Json(news.transpose()?.unwrap_or_default()))
 }
 

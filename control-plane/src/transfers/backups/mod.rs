@@ -5,6 +5,7 @@ pub mod apply;
 pub mod archive;
 pub mod command;
 pub mod controller;
+pub mod endpoints;
 pub(crate) mod plan;
 pub mod read;
 pub mod record;

@@ -1,5 +1,6 @@
 //! `/v1/moves` and `/v1/accounts/{account}/move`: moves are recorded here and carried out by [`super::controller`].
 
+use super::endpoints;
 use super::{command::MoveCommand, plan};
 use crate::{
     cells::{
@@ -16,7 +17,7 @@ use crate::{
     http::{
         error::Failure,
         extract::{self, Body},
-        routes::{Call, Routes},
+        routes::Routes,
     },
     limits::MOVES_SHOWN,
 };
@@ -35,38 +36,15 @@ use futures::future::{join, join_all};
 use serde::Deserialize;
 
 pub fn routes(routes: Routes) -> Routes {
-    let one = |call: Call| call.answers::<AccountMove>();
     routes
-        .call(
-            one(Call::post("/v1/accounts/{account}/move", "Move the account to another cell. May be repeated.")
-                .takes::<BeginMove>()),
-            begin,
-        )
-        .call(one(Call::get("/v1/accounts/{account}/move", "The account's latest move.")), show)
-        .call(one(Call::post("/v1/accounts/{account}/move/cancel", "Give up a move that is not decided yet.")), cancel)
-        .call(
-            one(Call::post(
-                "/v1/accounts/{account}/move/undo",
-                "Move the account back to the cell that keeps its copy.",
-            )),
-            undo,
-        )
-        .call(
-            Call::post(
-                "/v1/accounts/{account}/move/release",
-                "Delete the account's kept copies as soon as its cell has read all of its bytes.",
-            )
-            .admin()
-            .query("force", "true deletes them now, and removed standbys too, even if they are the last copies")
-            .answers::<Vec<KeptCopy>>(),
-            release,
-        )
-        .call(Call::get("/v1/moves", "Moves of accounts, and the copies that they have left.").answers::<Moves>(), list)
-        .call(
-            Call::get("/v1/moves/proposals", "Moves of accounts that take more than their share.")
-                .answers::<Vec<ProposedMove>>(),
-            proposals,
-        )
+        .add(endpoints::DRAIN, drain)
+        .add(endpoints::BEGIN, begin)
+        .add(endpoints::SHOW, show)
+        .add(endpoints::CANCEL, cancel)
+        .add(endpoints::UNDO, undo)
+        .add(endpoints::RELEASE, release)
+        .add(endpoints::LIST, list)
+        .add(endpoints::PROPOSALS, proposals)
 }
 
 async fn begin(

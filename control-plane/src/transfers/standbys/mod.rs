@@ -4,6 +4,7 @@ pub mod api;
 pub mod apply;
 pub mod command;
 pub mod controller;
+pub mod endpoints;
 mod plan;
 mod read;
 pub mod record;

@@ -8,7 +8,13 @@ use super::{
     system::{self, as_owner},
     until,
 };
-use crate::{CliError, Connection, Output, Settings, blueprint, operation, output::time, question::Yes};
+use crate::{
+    CliError, Connection, Output, Settings, blueprint,
+    endpoints::{cells, hosts},
+    operation,
+    output::time,
+    question::Yes,
+};
 use answers::{Answers, Plan};
 use bulkhead_control_plane::{
     agent::check::Place,
@@ -145,7 +151,7 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
 /// The first host joins as every other does.
 async fn enrol_first(api: &Connection, home: &Home, plan: &Plan, machine: Machine) -> Result<(), CliError> {
     let (az, roles) = plan.machines().swap_remove(0);
-    let invited: Invited = api.post("/v1/invitations", &Invite { az, roles, seconds: INVITATION_SECONDS }).await?;
+    let invited: Invited = api.send(hosts::INVITE, &Invite { az, roles, seconds: INVITATION_SECONDS }).await?;
     let door = Door::new(&[plan.address], invited.token.0, &invited.fingerprint)?;
     door.enrol(home, &plan.name, plan.address, machine).await.map(drop)
 }
@@ -155,7 +161,7 @@ async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<
     let missing = plan.missing(&until(api, wait, |_| None).await?);
     for (number, az, roles) in &missing {
         let invite = Invite { az: az.clone(), roles: *roles, seconds: INVITATION_SECONDS };
-        let invited: Invited = api.post("/v1/invitations", &invite).await?;
+        let invited: Invited = api.send(hosts::INVITE, &invite).await?;
         eprintln!(
             "On machine {number} ({}), until {}:\n  {}\n",
             answers::describe(az, *roles),
@@ -184,7 +190,7 @@ async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<
 
 async fn stamp(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
     let name: CellId = CELL.parse().expect("a label");
-    let cells: Vec<Cell> = api.get("/v1/cells").await?;
+    let cells: Vec<Cell> = api.call(cells::LIST).await?;
     if cells.iter().any(|cell| {
         bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state) || cell.state == CellState::Retired
     }) {
@@ -193,14 +199,13 @@ async fn stamp(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(
     let (blueprint, blueprint_text) = match cells.into_iter().find(|cell| cell.cell == name) {
         Some(begun) if begun.blueprint == answers::FIT && plan.blueprint == answers::FIT => (begun.blueprint, None),
         Some(_) | None if plan.blueprint == answers::FIT => {
-            let fitted =
-                fit::propose(answers::FIT, &api.get::<Vec<Host>>("/v1/hosts").await?).map_err(CliError::Refused)?;
+            let fitted = fit::propose(answers::FIT, &api.call(hosts::LIST).await?).map_err(CliError::Refused)?;
             eprint!("The blueprint for these machines:\n{}", blueprint::text(&fitted));
             (fitted.name.clone(), Some(to_toml(&fitted)))
         }
         Some(_) | None => blueprint::named(&plan.blueprint)?,
     };
-    let begun = api.post("/v1/cells", &StampCell { name, blueprint, region: None, blueprint_text }).await?;
+    let begun = api.send(cells::STAMP, &StampCell { name, blueprint, region: None, blueprint_text }).await?;
     let hint = "\nRepeat this command to try again. For another blueprint, `bulkhead cell teardown c1` first.";
     operation::watch(api, begun, wait, hint).await.map(drop)
 }

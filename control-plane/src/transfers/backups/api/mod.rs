@@ -2,6 +2,7 @@
 
 pub mod damage;
 
+use super::endpoints;
 use super::{
     archive::{Archive, BackupError},
     command::BackupCommand,
@@ -14,7 +15,7 @@ use crate::{
     http::{
         error::Failure,
         extract::{self, Body},
-        routes::{Call, Routes},
+        routes::Routes,
     },
     limits::backups::{ACCOUNTS_PER_COMMAND, STORED_PER_ANSWER},
     transfers::moves::rules::cannot_move,
@@ -34,38 +35,19 @@ use http::StatusCode;
 use serde::Deserialize;
 
 pub fn routes(routes: Routes) -> Routes {
-    let (stored, restore) = ("/v1/accounts/{account}/backups", "/v1/accounts/{account}/backups/restore");
-    let all = |call: Call| call.answers::<Backups>();
-    // A restore names the keys of tenants' objects.
-    let one = |call: Call| call.admin().answers::<BackupRestore>();
-    let target = Call::put("/v1/backups/target", "Set where backups of accounts go, and how often.");
-    let own = Call::post("/v1/backups/take-over", "Make this fleet the only one that writes to the target.");
-    let begin = Call::post("/v1/backups/start", "Back up these accounts now, and regularly from now on.");
-    let every = Call::get("/v1/backups/stored", "What the target has, of some accounts at a time.");
     routes
-        .call(all(Call::get("/v1/backups", "The target, and the last backup of each account.")), show)
-        .call(all(target.admin().takes::<BackupTarget>()), set_target)
-        .call(all(own.admin()), take_over)
-        .call(all(begin.takes::<BackupScope>()), start_scope)
-        .call(
-            all(Call::post("/v1/backups/stop", "Make no more backups of these accounts.")
-                .admin()
-                .takes::<BackupScope>()),
-            stop,
-        )
-        .call(every.query("after", "only accounts after this one").answers::<Vec<StoredBackups>>(), all_stored)
-        .call(
-            Call::get(stored, "The moments to which the account can be restored.").answers::<StoredBackups>(),
-            of_account,
-        )
-        .call(Call::delete(stored, "Remove all backups of an account that is not backed up any more.").admin(), forget)
-        .call(
-            one(Call::post(restore, "Restore the account or some objects, or make a drill.")
-                .takes::<BeginBackupRestore>()),
-            begin_restore,
-        )
-        .call(one(Call::get(restore, "The account's latest restore or drill.")), latest_restore)
-        .call(one(Call::post("/v1/accounts/{account}/backups/restore/cancel", "Give up a restore or a drill.")), cancel)
+        .add(endpoints::LIST, show)
+        .add(endpoints::SET_TARGET, set_target)
+        .add(endpoints::TAKE_OVER, take_over)
+        .add(endpoints::START, start_scope)
+        .add(endpoints::STOP, stop)
+        .add(endpoints::LIST_STORED, all_stored)
+        .add(endpoints::STORED, of_account)
+        .add(endpoints::FORGET, forget)
+        .add(endpoints::BEGIN_RESTORE, begin_restore)
+        .add(endpoints::LAST_RESTORE, latest_restore)
+        .add(endpoints::CANCEL_RESTORE, cancel)
+        .add(endpoints::DAMAGED_OBJECTS, damage::list)
 }
 
 impl From<BackupError> for Failure {

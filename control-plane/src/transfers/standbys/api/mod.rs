@@ -5,6 +5,7 @@ mod revival;
 pub mod unsent;
 
 use super::command::StandbyCommand;
+use super::endpoints;
 use crate::{
     context::Context,
     directory::{
@@ -18,7 +19,7 @@ use crate::{
     http::{
         error::Failure,
         extract::{self, Body},
-        routes::{Call, Routes},
+        routes::Routes,
     },
     limits::standbys::{
         ACCOUNTS_AT_ONCE, DOWN_FOR_FAILOVER, FAILOVER_ASK_PAUSE, FAILOVER_UNSURE_MAX, LAGS_AWAITED, REGIONS_MAX,
@@ -42,23 +43,18 @@ use serde::Deserialize;
 use std::time::Duration;
 
 pub fn routes(routes: Routes) -> Routes {
-    let (standbys, failover) = ("/v1/accounts/{account}/standbys", "/v1/accounts/{account}/failover");
-    let regions = Call::put("/v1/accounts/{account}/regions", "Replace the regions that may hold the account's data.");
-    let add_one = Call::post(standbys, "Keep a copy of the account in another region. May be repeated.");
-    let begin = Call::post(
-        failover,
-        "Have the account's standby, or else the copy that a move has left, serve it. Loses nothing if its cell answers.",
-    );
-    let unsent = Call::get(failover, "The account's last failover, with the changes that it has left behind.");
     routes
-        .call(regions.admin().takes::<SetRegions>().answers::<SetRegions>(), set_regions)
-        .call(Call::get("/v1/standbys", "All standbys with their lag.").answers::<Vec<Standby>>(), list)
-        .call(Call::get(standbys, "The account's standbys with their lag.").answers::<Vec<Standby>>(), of_account)
-        .call(add_one.takes::<AddStandby>().answers::<Vec<Standby>>(), add)
-        .call(Call::delete("/v1/accounts/{account}/standbys/{cell}", "Delete a standby.").admin(), remove)
-        .call(begin.admin().takes::<BeginFailover>().answers::<AccountMove>(), fail_over)
-        // The changes name the keys of tenants' objects.
-        .call(unsent.admin().query("page", "of the changes, from 0 on").answers::<Failover>(), last_failover)
+        .add(endpoints::SET_REGIONS, set_regions)
+        .add(endpoints::LIST, list)
+        .add(endpoints::OF_ACCOUNT, of_account)
+        .add(endpoints::ADD, add)
+        .add(endpoints::REMOVE, remove)
+        .add(endpoints::FAIL_OVER, fail_over)
+        .add(endpoints::LAST_FAILOVER, last_failover)
+        .add(endpoints::LIST_UNSENT, unsent::list)
+        .add(endpoints::READ_UNSENT, unsent::download)
+        .add(endpoints::MERGE_UNSENT, unsent::merge)
+        .add(endpoints::ABANDON_UNSENT, unsent::abandon)
 }
 
 async fn propose(api: &Context, command: StandbyCommand) -> Result<(), Failure> {

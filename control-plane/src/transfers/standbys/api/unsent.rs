@@ -7,7 +7,6 @@ use crate::{
     http::{
         error::Failure,
         extract::{self, Body},
-        routes::{Call, Routes},
     },
     limits::standbys::ABANDONED_MAX,
     transfers::standbys::plan::LastFailover,
@@ -28,26 +27,13 @@ use bulkhead_moves::{
 };
 use bulkhead_replica::{Reader, StoreError};
 
-pub fn routes(routes: Routes) -> Routes {
-    let page = Call::ask("/v1/accounts/{account}/unsent/list", "A page of the versions that failovers left behind.");
-    let bytes = Call::ask("/v1/accounts/{account}/unsent/read", "The next bytes of such a version, decrypted.");
-    let one =
-        Call::post("/v1/accounts/{account}/unsent/merge", "Move such a version into its bucket. May be repeated.");
-    let give_up = "Give up the versions that cannot be copied from a deposed cell, unless one is locked.";
-    routes
-        .call(page.admin().takes::<ListKept>().answers::<KeptVersions>(), list)
-        .call(bytes.admin().takes::<ReadKept>().answers::<KeptBytes>(), download)
-        .call(one.admin().takes::<MergeKept>().answers::<KeptMerged>(), merge)
-        .call(Call::post("/v1/accounts/{account}/unsent/abandon", give_up).admin().answers::<Abandoned>(), abandon)
-}
-
 fn awaited(view: &dyn Reader, account: AccountId) -> Result<Vec<AwaitedCell>, StoreError> {
     let deposed =
         read::moves::copies(view, account)?.into_iter().filter(|(_, copy)| copy.phase() == Some(Phase::Deposed));
     Ok(deposed.map(|(cell, copy)| AwaitedCell { cell, why: copy.trouble }).collect())
 }
 
-async fn list(
+pub async fn list(
     State(api): State<Context>,
     Path(account): Path<String>,
     Body(ListKept { after }): Body<ListKept>,
@@ -59,7 +45,7 @@ async fn list(
     Ok(Json(KeptVersions { versions, has_more, awaited }))
 }
 
-async fn download(
+pub async fn download(
     State(api): State<Context>,
     Path(account): Path<String>,
     Body(ReadKept { id, offset }): Body<ReadKept>,
@@ -75,7 +61,7 @@ async fn download(
     Ok(Json(KeptBytes { base64: STANDARD.encode(chunk.bytes) }))
 }
 
-async fn merge(
+pub async fn merge(
     State(api): State<Context>,
     Path(account): Path<String>,
     Body(MergeKept { id, allow_sse_s3 }): Body<MergeKept>,
@@ -88,7 +74,7 @@ async fn merge(
     }
 }
 
-async fn abandon(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Abandoned>, Failure> {
+pub async fn abandon(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Abandoned>, Failure> {
     api.relies_on_directory().await?;
     let home = home(&api, extract::id(&account)?).await?;
     let (account, mut versions) = (home.account, Vec::new());

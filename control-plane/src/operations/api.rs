@@ -1,6 +1,7 @@
 //! `/v1/operations`: progress of long-running work.
 
-use super::{error::Failure, extract};
+use super::endpoints;
+use crate::http::routes::Routes;
 use crate::{
     context::Context,
     directory::{
@@ -9,6 +10,7 @@ use crate::{
         read,
         record::OperationRecord,
     },
+    http::{error::Failure, extract},
     limits::AUDIT_PER_ANSWER,
 };
 use axum::{
@@ -17,6 +19,10 @@ use axum::{
 };
 use bulkhead_model::api::control_plane::Operation;
 use http::StatusCode;
+
+pub fn routes(routes: Routes) -> Routes {
+    routes.add(endpoints::LIST, list).add(endpoints::SHOW, show)
+}
 
 pub async fn list(State(api): State<Context>) -> Result<Json<Vec<Operation>>, Failure> {
     let operations = read::operations(&api.directory.view().await?, AUDIT_PER_ANSWER)?;

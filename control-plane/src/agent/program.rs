@@ -1,6 +1,6 @@
 //! `bulkhead-host`: the agent of a host. Three loops run side by side, so that a slow stop or download does not silence the host.
 
-use super::{agent::Agent, link::Link, supervisor};
+use super::{link::Link, runner::Agent, supervisor};
 use crate::{
     limits::hosts::{AGENT_INTERVAL, FETCH_PAUSE, REPORT_INTERVAL},
     provision::{

@@ -1,6 +1,6 @@
 //! Tests of the agent, with a program that only waits.
 
-use super::agent::Agent;
+use super::runner::Agent;
 use crate::{
     directory::record::hosts::NodeRef,
     hosts::apply::tests::{node, record},

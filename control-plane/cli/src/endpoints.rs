@@ -1,0 +1,10 @@
+//! The endpoints of each subject, under the name of the subject.
+
+pub use bulkhead_control_plane::{
+    access::endpoints as access, accounts::endpoints as accounts, cells::endpoints as cells, hosts::endpoints as hosts,
+    membership::endpoints as membership, monitoring::endpoints as monitoring, operations::endpoints as operations,
+    placement::endpoints as placement, recovery::endpoints as recovery, rewind::endpoints as rewind,
+    rollouts::endpoints as rollouts, routing::endpoints as routing, settings::endpoints as settings,
+    transfers::backups::endpoints as backups, transfers::moves::endpoints as moves,
+    transfers::standbys::endpoints as standbys,
+};

@@ -1,0 +1,14 @@
+//! The calls of this subject, as the server and the command line share them.
+
+use crate::http::endpoint::Endpoint;
+use bulkhead_model::api::control_plane::{Bucket, ClaimBucket, Claimed};
+
+/// Admins only: taking a name away by hand makes somebody's data unreachable.
+pub const CLAIM: Endpoint<ClaimBucket, Claimed> =
+    Endpoint::post("/v1/buckets", "Claim a bucket name for an account.").admin().machines();
+pub const SHOW: Endpoint<(), Bucket, 1> =
+    Endpoint::get("/v1/buckets/{bucket}", "The owner of a bucket name.").machines();
+pub const RELEASE: Endpoint<(), (), 1> = Endpoint::delete("/v1/buckets/{bucket}", "Release a claim.")
+    .admin()
+    .machines()
+    .query(&[("claim", "the claim's id")]);

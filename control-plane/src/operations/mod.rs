@@ -1,0 +1,4 @@
+//! Long-running operations, which other subjects begin and operators watch.
+
+pub mod api;
+pub mod endpoints;
