@@ -12,7 +12,11 @@ use crate::{
         Context, config::HeadroomConfig, dns::DnsConfig, expiries::Expiries, health::HealthWatch, trust::Standing,
         watch::Watch,
     },
-    directory::{Directory, command::Command, record::Certified},
+    directory::{
+        Directory,
+        command::{Command, Proposal},
+        record::Certified,
+    },
     http::access::Tokens,
     machine::DirectoryMachine,
     placement::plan::headroom::figures,
@@ -170,7 +174,7 @@ impl World {
         self.api.directory.local_cell(&cell).expect("readable").expect("requested")
     }
 
-    pub async fn propose(&self, command: Command) {
+    pub async fn propose(&self, command: impl Into<Proposal>) {
         self.api.directory.propose(command).await.expect("accepted");
     }
 

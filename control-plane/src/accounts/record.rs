@@ -1,6 +1,8 @@
 //! The records that only this subject has. Accounts themselves are in [`crate::directory::record`].
 
+use crate::directory::format::V7;
 use bulkhead_model::{Timestamp, api::control_plane::AccountState};
+use bulkhead_replica::records;
 use serde::{Deserialize, Serialize};
 
 /// What a deleted account needs to be restored.
@@ -11,3 +13,5 @@ pub struct Deletion {
     /// The state to which the account is restored.
     pub was: AccountState,
 }
+
+records! { V7; Deletion => "deletion"; }

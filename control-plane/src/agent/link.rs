@@ -1,7 +1,7 @@
 //! A host's calls to the control plane: it reports to every node, takes the orders of any, and fetches builds.
 
 use crate::{
-    limits::hosts::{BUILD_BYTES_MAX, BUILD_TIMEOUT, CALL_TIMEOUT, READINESS_BYTES_MAX},
+    limits::hosts::{BUILD_BYTES_MAX, BUILD_TIMEOUT, CALL_TIMEOUT},
     provision::{
         builds::{self, Arrival},
         hosts::{
@@ -10,6 +10,7 @@ use crate::{
             wire::{Answer, Duty, Orders, Report, ports},
         },
         local::files::replace,
+        programs::is_ready,
     },
 };
 use bulkhead_model::Timestamp;
@@ -79,14 +80,8 @@ impl Link {
 
     /// The names of the processes that say that they are ready.
     pub async fn ready(client: &Client, admins: &BTreeMap<String, SocketAddr>) -> Vec<String> {
-        let ask =
-            async |(name, admin): (&String, &SocketAddr)| Self::is_ready(client, *admin).await.then(|| name.clone());
+        let ask = async |(name, admin): (&String, &SocketAddr)| is_ready(client, *admin).await.then(|| name.clone());
         join_all(admins.iter().map(ask)).await.into_iter().flatten().collect()
-    }
-
-    pub async fn is_ready(client: &Client, admin: SocketAddr) -> bool {
-        let Ok(request) = client.request(Method::GET, admin, "/readyz", full("")) else { return false };
-        client.call(request, CALL_TIMEOUT, READINESS_BYTES_MAX).await.is_ok_and(|answer| answer.status().is_success())
     }
 
     /// Installs the builds that the orders name, from whichever node of the control plane has them.

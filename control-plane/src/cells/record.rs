@@ -1,6 +1,8 @@
 //! The records that only this subject has. Cells themselves are in [`crate::directory::record`].
 
+use crate::directory::format::V12;
 use bulkhead_model::Timestamp;
+use bulkhead_replica::records;
 use serde::{Deserialize, Serialize};
 
 /// A node whose data an operator has declared gone, so that its replacement does not wait for it.
@@ -10,3 +12,5 @@ pub struct LostNode {
     pub cell_created: Timestamp,
     pub node: bulkhead_model::NodeId,
 }
+
+records! { V12; LostNode => "lost node"; }

@@ -4,7 +4,7 @@
 //! after the change. Commands of version 1 carry no caller, so they leave no audit entries.
 
 use super::{
-    command::{Envelope, probes::ProbeNote, recovery::ImportedRow},
+    command::{CommandSet, Envelope, recovery::ImportedRow},
     format::{self, Record},
     keys, read,
     record::{
@@ -18,13 +18,7 @@ use super::{
         setting::SettingsVersion,
     },
 };
-use crate::{
-    accounts::record::Deletion,
-    hosts::record::Invitation,
-    limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENT_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT},
-    monitoring,
-    settings::{self, record::SettingRecord},
-};
+use crate::limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENT_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, HostName, Timestamp,
     api::control_plane::{OperationKind, OperationState, OperationStep, Role},
@@ -45,7 +39,7 @@ pub struct ChangeSet<'a> {
 
 impl<'a> ChangeSet<'a> {
     /// Starts a command. Its time is never earlier than that of a previous command.
-    pub fn new(view: &'a dyn Reader, envelope: &Envelope) -> Result<Self, StoreError> {
+    pub fn new(view: &'a dyn Reader, envelope: &Envelope<impl CommandSet>) -> Result<Self, StoreError> {
         let (mut meta, counters) = (read::meta(view)?, read::counters(view)?);
         meta.time = meta.time.max(envelope.time);
         let (who, what) = (envelope.who.clone(), envelope.command.name());
@@ -67,11 +61,11 @@ impl<'a> ChangeSet<'a> {
         self.who.is_some()
     }
 
-    fn put<T: Record>(&mut self, family: Family, key: Vec<u8>, value: &T) {
+    pub fn put<T: Record>(&mut self, family: Family, key: Vec<u8>, value: &T) {
         self.mutations.push(Mutation::Put { family, key, value: format::encode(value) });
     }
 
-    fn delete(&mut self, family: Family, key: Vec<u8>) {
+    pub fn delete(&mut self, family: Family, key: Vec<u8>) {
         self.mutations.push(Mutation::Delete { family, key });
     }
 
@@ -85,16 +79,6 @@ impl<'a> ChangeSet<'a> {
         self.audit(format!("account {id}"), read::account(self.view, id)?.as_ref(), None);
         self.delete(keys::ACCOUNTS, keys::account(id));
         Ok(())
-    }
-
-    /// Stores until when an account can be restored. The account's own audit entry does not have that.
-    pub fn put_deletion(&mut self, id: AccountId, record: &Deletion) {
-        self.audit(format!("deletion of account {id}"), None, Some(record));
-        self.put(keys::DELETIONS, keys::account(id), record);
-    }
-
-    pub fn delete_deletion(&mut self, id: AccountId) {
-        self.delete(keys::DELETIONS, keys::account(id));
     }
 
     pub fn put_written_off(&mut self, id: AccountId, record: &WrittenOff) {
@@ -146,17 +130,6 @@ impl<'a> ChangeSet<'a> {
         self.delete(keys::CELLS, keys::cell(id));
         self.delete(keys::CERTIFICATES, keys::cell(id));
         self.delete(keys::META, keys::probed(id));
-        Ok(())
-    }
-
-    pub fn put_lost_node(&mut self, id: &CellId, lost: &crate::cells::record::LostNode) {
-        self.put(keys::META, keys::lost_node(id), lost);
-    }
-
-    pub fn note_probes(&mut self, id: &CellId, note: ProbeNote) -> Result<(), StoreError> {
-        let mut probed = monitoring::read::probed(self.view, id)?;
-        probed.add(self.time(), note);
-        self.put(keys::META, keys::probed(id), &probed);
         Ok(())
     }
 
@@ -218,10 +191,6 @@ impl<'a> ChangeSet<'a> {
 
     pub fn put_proofs(&mut self, proofs: &Proofs) {
         self.put(keys::META, keys::PROOFS_KEY.into(), proofs);
-    }
-
-    pub fn put_invitation(&mut self, digest: &str, record: Option<&Invitation>) {
-        self.put_or_delete(keys::invitation(digest), record);
     }
 
     /// Stores or deletes a record of [`keys::META`], without an audit entry.
@@ -302,15 +271,6 @@ impl<'a> ChangeSet<'a> {
         let version = SettingsVersion(read::settings_version(self.view)?.0 + 1);
         self.put(keys::META, keys::SETTINGS_KEY.into(), &version);
         Ok(version.0)
-    }
-
-    /// The audit entry omits the history: earlier entries have it already.
-    pub fn put_setting(&mut self, name: &str, record: &SettingRecord) -> Result<(), StoreError> {
-        let shown = |record: SettingRecord| SettingRecord { history: Vec::new(), ..record };
-        let before = settings::read::setting(self.view, name)?.map(shown);
-        self.audit(format!("setting {name}"), before.as_ref(), Some(&shown(record.clone())));
-        self.put(keys::SETTINGS, name.into(), record);
-        Ok(())
     }
 
     /// Hands an item to the reconcilers until it is settled.

@@ -1,7 +1,7 @@
-//! The formats of everything that the directory stores or sends through its log. How formats work is in [`bulkhead_replica::record`].
+//! The format versions of the directory, and the formats of the records that several subjects share. How formats work is in [`bulkhead_replica::record`].
 
 use super::{
-    command::{Done, Envelope, Refusal},
+    command::{Done, Refusal},
     record::{
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder, IdempotencyKey,
         Idempotent, Key, Meta, OperationRecord, PublishedChange, TokenRecord,
@@ -14,13 +14,6 @@ use super::{
         rollout::{BuildRollout, Proofs},
         setting::SettingsVersion,
     },
-};
-use crate::{
-    accounts::record::Deletion,
-    hosts::record::Invitation,
-    monitoring::record::Probed,
-    settings::record::SettingRecord,
-    transfers::{backups::record::BackupRecord, standbys::record::UnsentPage},
 };
 use bulkhead_model::api::control_plane::{AccountState, CellState};
 pub use bulkhead_replica::record::{Record, decode, encode};
@@ -69,37 +62,25 @@ records! {
     Idempotent => "idempotent request",
     Counters => "counters";
     V3;
-    SettingRecord => "setting",
     SettingsVersion => "version of settings";
     V4;
     BlueprintRecord => "blueprint";
     V7;
     Fleet => "fleet",
-    Deletion => "deletion",
     WrittenOff => "written-off account";
-    V8;
-    Probed => "results of probes";
     V9;
     Drain => "drain";
     V10;
     HostRecord => "host",
-    Invitation => "invitation",
     RemovedHost => "removed host",
     BuildRollout => "rollout",
     Proofs => "proofs of builds";
     V11;
     FailoverRecord => "failover",
-    UnsentPage => "unsent changes",
     BackupPlan => "plan of backups",
-    BackupRecord => "backups of an account",
     RestoreRecord => "restore";
     V12;
-    Generation => "generation";
-}
-
-records! {
-    V12;
-    crate::cells::record::LostNode => "lost node",
+    Generation => "generation",
     Hold => "hold of a recovery",
     StoredTombstone => "tombstone";
 }
@@ -165,13 +146,6 @@ impl Record for Cell {
         vouched: V2,
         operation: V2,
     }
-}
-
-impl Record for Envelope {
-    const WHAT: &'static str = "command";
-    const NEWEST: u8 = NEWEST;
-
-    later_fields! { |envelope| envelope.command.version(); who: V2 }
 }
 
 impl Record for Done {

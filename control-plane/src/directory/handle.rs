@@ -2,7 +2,7 @@
 
 use super::{
     caller,
-    command::{Command, DisasterCommand, Done, Envelope, Outcome, Refusal},
+    command::{DisasterCommand, Done, Outcome, Proposal, Refusal},
     format,
 };
 use crate::limits::{DIRECTORY_DEADLINE, POLL_PAUSE, VERSION_TIMEOUT};
@@ -59,11 +59,15 @@ impl Directory {
     ///
     /// # Errors
     /// [`DirectoryError`] distinguishes a refusal, a command that was not executed, and an unknown outcome.
-    pub async fn propose(&self, command: Command) -> Result<Done, DirectoryError> {
+    pub async fn propose(&self, command: impl Into<Proposal>) -> Result<Done, DirectoryError> {
+        self.replicate(command.into()).await
+    }
+
+    async fn replicate(&self, command: Proposal) -> Result<Done, DirectoryError> {
         let deadline = self.env.clock.now() + DIRECTORY_DEADLINE;
-        self.agree(command.version(), deadline).await;
+        self.agree(command.version, deadline).await;
         let who = (self.replica.version() >= format::V2).then(caller::name);
-        let envelope = format::encode(&Envelope { time: self.env.clock.wall(), command, who });
+        let envelope = command.encode(self.env.clock.wall(), who);
         let outcome = match self.replica.propose(envelope.into(), deadline).await {
             Ok(outcome) => outcome,
             Err(ProposeError::NotExecuted(why)) => return Err(DirectoryError::Unavailable(why)),
@@ -80,7 +84,7 @@ impl Directory {
     /// As [`Directory::propose`].
     pub async fn add_tombstones(&self, tombstones: Vec<Tombstone>) -> Result<(), DirectoryError> {
         if !tombstones.is_empty() && self.replica.version() >= format::V12 {
-            self.propose(Command::Disaster(DisasterCommand::AddTombstones(tombstones))).await?;
+            self.propose(DisasterCommand::AddTombstones(tombstones)).await?;
         }
         Ok(())
     }

@@ -2,11 +2,7 @@
 
 use crate::{
     context::leader::LeaderSchedule,
-    directory::{
-        Directory,
-        command::{Command, hosts::HostCommand},
-        read,
-    },
+    directory::{Directory, command::hosts::HostCommand, read},
     provision::{
         ProvisionError,
         hosts::{
@@ -48,7 +44,7 @@ async fn pass(directory: &Directory, hosts: &Hosts) -> Result<(), ProvisionError
     if let Some((host, to)) = turn.filter(|(host, to)| !restarts || host.record.turn.is_out() || !to.is_out()) {
         tracing::info!(host = %host.name, ?to, "a host's turn changes");
         let command = HostCommand::TurnHost { name: host.name.clone(), from: host.record.turn.clone(), to };
-        directory.propose(Command::Host(command)).await?;
+        directory.propose(command).await?;
     }
     Ok(())
 }

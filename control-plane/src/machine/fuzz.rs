@@ -3,7 +3,7 @@
 use crate::{
     accounts::record::Deletion,
     directory::{
-        command::{Envelope, Outcome},
+        command::{DisasterCommand, Envelope, Outcome, hosts::HostCommand},
         format::{Record, decode, encode},
         record::{
             Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, EmailHolder,
@@ -19,8 +19,13 @@ use crate::{
         },
     },
     hosts::record::Invitation,
+    rollouts::command::RolloutCommand,
     settings::record::SettingRecord,
-    transfers::{backups::record::BackupRecord, standbys::record::UnsentPage},
+    transfers::{
+        backups::{command::BackupCommand, record::BackupRecord},
+        moves::command::MoveCommand,
+        standbys::{command::StandbyCommand, record::UnsentPage},
+    },
 };
 
 macro_rules! try_each {
@@ -33,6 +38,7 @@ pub fn directory_records(input: &[u8]) {
         Account, AuditRecord, BlueprintRecord, Bucket, Cell, CertificateRecord, Counters, Deletion, EmailHolder, Envelope, Fleet, Generation, IdempotencyKey, Idempotent, Key,
         Meta, OperationRecord, Outcome, SettingRecord, PublishedChange, SettingsVersion, TokenRecord, WrittenOff, MoveRecord, CopyRecord, Drain,
         HostRecord, Invitation, RemovedHost, BuildRollout, Proofs, BackupPlan, BackupRecord, RestoreRecord, FailoverRecord, UnsentPage,
+        Envelope<MoveCommand>, Envelope<HostCommand>, Envelope<RolloutCommand>, Envelope<StandbyCommand>, Envelope<BackupCommand>, Envelope<DisasterCommand>,
     }
 }
 

@@ -22,17 +22,21 @@ use crate::{
     directory::{
         apply::{generation, idempotent, operations, tombstones},
         change_set::ChangeSet,
-        command::{Command, DisasterCommand, Done, Envelope, Outcome},
+        command::{self, Command, CommandSet, DisasterCommand, Done, Envelope, Outcome, hosts::HostCommand},
         format, keys,
     },
-    hosts,
+    hosts, monitoring,
     placement::{self, apply::reserving},
     recovery::{
         self,
         apply::{hold, write_off},
     },
-    rollouts,
-    transfers::{backups, moves, standbys},
+    rollouts::{self, command::RolloutCommand},
+    transfers::{
+        backups::{self, command::BackupCommand},
+        moves::{self, command::MoveCommand},
+        standbys::{self, command::StandbyCommand},
+    },
 };
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
 
@@ -54,12 +58,28 @@ impl Machine for DirectoryMachine {
     }
 
     fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
-        let envelope: Envelope = format::decode(command)?;
-        let mut set = ChangeSet::new(view, &envelope)?;
-        let outcome = decide(&mut set, envelope.command)?;
-        let mutations = if outcome.is_ok() { set.into_mutations() } else { Vec::new() };
-        Ok(Applied { mutations, outcome: format::encode(&outcome).into() })
+        match command::tag(command) {
+            MoveCommand::TAG => run(view, command, moves::apply::run),
+            HostCommand::TAG => run(view, command, hosts::apply::run),
+            RolloutCommand::TAG => run(view, command, rollouts::apply::run),
+            StandbyCommand::TAG => run(view, command, standbys::apply::run),
+            BackupCommand::TAG => run(view, command, backups::apply::run),
+            DisasterCommand::TAG => run(view, command, disaster),
+            _ => run(view, command, decide),
+        }
     }
+}
+
+fn run<C: CommandSet>(
+    view: &dyn Reader,
+    command: &[u8],
+    decide: fn(&mut ChangeSet<'_>, C) -> Result<Outcome, StoreError>,
+) -> Result<Applied, StoreError> {
+    let envelope: Envelope<C> = format::decode(command)?;
+    let mut set = ChangeSet::new(view, &envelope)?;
+    let outcome = decide(&mut set, envelope.command)?;
+    let mutations = if outcome.is_ok() { set.into_mutations() } else { Vec::new() };
+    Ok(Applied { mutations, outcome: format::encode(&outcome).into() })
 }
 
 fn disaster(set: &mut ChangeSet<'_>, command: DisasterCommand) -> Result<Outcome, StoreError> {
@@ -132,16 +152,10 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::KeepBlueprint { hash, text } => always(|| set.put_blueprint(&hash, text)),
         Command::NoteChange { what, target } => always(|| set.note_change(what, target)),
         Command::RevokeFirstToken { digest } => always(|| set.revoke_first_token(&digest)),
-        Command::NoteProbes { cell, note } => set.note_probes(&cell, note).map(|()| Ok(Done::Ok)),
+        Command::NoteProbes { cell, note } => monitoring::apply::note_probes(set, &cell, note),
         Command::SoftDeleteAccount { account, keep_seconds } => deletions::begin(set, account, keep_seconds),
-        Command::RestoreAccount { account } => deletions::restore(set, account),
+        Command::UndeleteAccount { account } => deletions::restore(set, account),
         Command::PurgeDeletedAccount { account } => deletions::purge(set, account),
-        Command::Move(command) => moves::apply::run(set, command),
-        Command::Standby(command) => standbys::apply::run(set, command),
-        Command::Backup(command) => backups::apply::run(set, *command),
-        Command::Disaster(command) => disaster(set, command),
-        Command::Host(command) => hosts::apply::run(set, command),
-        Command::Rollout(command) => rollouts::apply::run(set, command),
         Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),
         Command::WriteOffAccounts { cell, accounts } => write_off::accounts(set, cell, accounts),
         Command::WriteOffBuckets { cell, buckets } => write_off::buckets(set, cell, buckets),

@@ -3,7 +3,7 @@
 use super::DirectoryMachine;
 use crate::{
     directory::{
-        command::{Command, CreateAccount, Done, Envelope, Outcome, Refusal},
+        command::{Command, CreateAccount, Done, Outcome, Proposal, Refusal},
         format,
         keys::{self, Unsettled},
         read,
@@ -49,8 +49,8 @@ impl Fleet {
         self
     }
 
-    pub fn apply(&mut self, command: Command) -> Outcome {
-        let envelope = format::encode(&Envelope { time: self.time, command, who: self.who.clone() });
+    pub fn apply(&mut self, command: impl Into<Proposal>) -> Outcome {
+        let envelope = command.into().encode(self.time, self.who.clone());
         let applied = DirectoryMachine.apply(&self.store, &envelope).expect("a readable directory");
         let outcome: Outcome = format::decode(&applied.outcome).expect("an outcome");
         assert!(outcome.is_ok() || applied.mutations.is_empty(), "a refusal changes nothing");
@@ -58,9 +58,10 @@ impl Fleet {
         outcome
     }
 
-    pub fn ok(&mut self, command: Command) {
-        let outcome = self.apply(command.clone());
-        assert!(outcome.is_ok(), "{command:?}: {outcome:?}");
+    #[track_caller]
+    pub fn ok(&mut self, command: impl Into<Proposal>) {
+        let outcome = self.apply(command);
+        assert!(outcome.is_ok(), "{outcome:?}");
     }
 
     fn create(&mut self, n: u64, candidates: &[&str]) -> Outcome {

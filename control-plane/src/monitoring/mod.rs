@@ -1,6 +1,7 @@
 //! Health, probes, error budgets, usage, and the targets for Prometheus.
 
 pub mod api;
+pub mod apply;
 pub mod controller;
 pub mod endpoints;
 mod plan;

@@ -1,7 +1,10 @@
 //! The results of a cell's probes, as the directory stores them.
 
 use crate::{
-    directory::command::probes::{Counts, ProbeNote},
+    directory::{
+        command::probes::{Counts, ProbeNote},
+        format::V8,
+    },
     limits::{BREACHES_MAX, PROBES_FAIL_AFTER, PROBES_FRESH, SLO_DAYS},
 };
 use bulkhead_model::{
@@ -9,6 +12,7 @@ use bulkhead_model::{
     api::slo::{Breach, Budget, CellSlo},
     certification::Slo,
 };
+use bulkhead_replica::records;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -87,3 +91,5 @@ pub const DAY_MS: u64 = 24 * 3_600_000;
 
 /// Latencies are promised at the 99th percentile.
 const SLOW_PER_MILLION: u64 = 10_000;
+
+records! { V8; Probed => "results of probes"; }

@@ -1,12 +1,17 @@
 //! A provisioner's part in rollouts. The rollout's record says which build each process is to run, and which one may be restarted for it.
 
 use super::{ProvisionError, hosts::wire::Running};
-use crate::directory::record::{
-    hosts::node_name,
-    rollout::{BuildRollout, Instance},
+use crate::{
+    directory::record::{
+        hosts::node_name,
+        rollout::{BuildRollout, Instance},
+    },
+    limits::hosts::{CALL_TIMEOUT, READINESS_BYTES_MAX},
 };
 use async_trait::async_trait;
 use bulkhead_model::{CellId, NodeId, api::control_plane::CellNode};
+use bulkhead_service::client::{Client, full};
+use http::Method;
 use std::{net::SocketAddr, path::PathBuf};
 
 #[async_trait]
@@ -91,4 +96,9 @@ impl Process {
         let what = if serves { "have all its copies" } else { "be ready" };
         (!serves || !self.is_whole).then(|| format!("waits for {} to {what}", self.name))
     }
+}
+
+pub async fn is_ready(client: &Client, admin: SocketAddr) -> bool {
+    let Ok(request) = client.request(Method::GET, admin, "/readyz", full("")) else { return false };
+    client.call(request, CALL_TIMEOUT, READINESS_BYTES_MAX).await.is_ok_and(|answer| answer.status().is_success())
 }

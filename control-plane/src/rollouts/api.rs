@@ -7,7 +7,6 @@ use super::{command::RolloutCommand, plan::processes, rules};
 use crate::{
     context::Context,
     directory::{
-        command::Command,
         format, read,
         record::{
             Cell, Vouched,
@@ -103,7 +102,7 @@ async fn status(State(api): State<Context>) -> Result<Json<RolloutStatus>, Failu
 }
 
 async fn change(State(api): State<Context>, command: RolloutCommand) -> Result<Json<RolloutStatus>, Failure> {
-    api.directory.propose(Command::Rollout(command)).await?;
+    api.directory.propose(command).await?;
     api.wake.notify_waiters();
     status(State(api)).await
 }

@@ -1,6 +1,10 @@
 //! Commands about rollouts of builds.
 
-use crate::directory::record::rollout::{BuildRollout, Proof};
+use crate::directory::{
+    command::CommandSet,
+    format::V10,
+    record::rollout::{BuildRollout, Proof},
+};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,4 +20,12 @@ pub enum RolloutCommand {
     RollBackRollout,
     FinishRollout,
     ProveBuild(Proof),
+}
+
+impl CommandSet for RolloutCommand {
+    const TAG: Option<u32> = Some(61);
+
+    fn version(&self) -> u8 {
+        V10
+    }
 }

@@ -1,6 +1,8 @@
 //! A setting as the directory stores it.
 
+use crate::directory::format::V3;
 use bulkhead_model::api::control_plane::{ConfiguredValues, PastValues, Rollout};
+use bulkhead_replica::records;
 use serde::{Deserialize, Serialize};
 
 /// One setting. A setting that was never set has no record.
@@ -16,3 +18,5 @@ pub struct SettingRecord {
     /// The last change in words.
     pub note: String,
 }
+
+records! { V3; SettingRecord => "setting"; }

@@ -62,7 +62,7 @@ pub async fn restore(State(api): State<Context>, Path(account): Path<String>) ->
     let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
     plan::check_not_written_off(&view, id, &record.cell)?;
     drop(view);
-    api.directory.propose(Command::RestoreAccount { account: id }).await?;
+    api.directory.propose(Command::UndeleteAccount { account: id }).await?;
     super::settle(&api, id).await?;
     super::show(State(api), Path(account)).await
 }

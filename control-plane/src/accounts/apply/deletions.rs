@@ -9,7 +9,7 @@ use crate::{
     directory::{
         change_set::ChangeSet,
         command::{Done, Outcome, Refusal},
-        read,
+        keys, read,
         rules::{account, cell},
     },
 };
@@ -62,4 +62,16 @@ pub fn restore(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreE
 pub fn purge(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
     let is_due = crate::accounts::read::deletion(set.view, id)?.is_some_and(|deletion| deletion.until <= set.time());
     if is_due { settings::move_account(set, id, AccountState::Purging) } else { Ok(Ok(Done::Ok)) }
+}
+
+impl ChangeSet<'_> {
+    /// Stores until when an account can be restored. The account's own audit entry does not have that.
+    pub fn put_deletion(&mut self, id: AccountId, record: &Deletion) {
+        self.audit(format!("deletion of account {id}"), None, Some(record));
+        self.put(keys::DELETIONS, keys::account(id), record);
+    }
+
+    pub fn delete_deletion(&mut self, id: AccountId) {
+        self.delete(keys::DELETIONS, keys::account(id));
+    }
 }

@@ -68,14 +68,14 @@ fn a_deleted_account_keeps_what_it_has_and_is_restored_to_the_state_it_had() {
         assert_eq!(fleet.store.len(keys::CHANGES), published, "routers go on to send its requests to its cell");
 
         fleet.time = Timestamp(5_000);
-        fleet.ok(Command::RestoreAccount { account: account(1) });
+        fleet.ok(Command::UndeleteAccount { account: account(1) });
         let mut after = record(&fleet);
         assert_eq!((after.state, after.since), (was, Timestamp(5_000)));
         assert_eq!(after.settings_version, before.settings_version + 2, "the cell is told twice");
         (after.since, after.operation) = (before.since, before.operation);
         after.settings_version = before.settings_version;
         assert_eq!(after, before);
-        let again = fleet.apply(Command::RestoreAccount { account: account(1) });
+        let again = fleet.apply(Command::UndeleteAccount { account: account(1) });
         assert_eq!(again, Err(Refusal::AccountNotDeleted { account: account(1), state: was }));
     }
 }
@@ -91,7 +91,7 @@ fn a_deleted_account_is_purged_when_its_time_is_over_and_not_if_it_was_restored(
     fleet.ok(purge.clone());
     assert_eq!(record(&fleet).state, AccountState::Deleted);
     fleet.time = until;
-    fleet.ok(Command::RestoreAccount { account: account(1) });
+    fleet.ok(Command::UndeleteAccount { account: account(1) });
     fleet.ok(purge.clone());
     assert_eq!(record(&fleet).state, AccountState::Active);
     fleet.ok(delete());
@@ -101,7 +101,7 @@ fn a_deleted_account_is_purged_when_its_time_is_over_and_not_if_it_was_restored(
     fleet.ok(purge);
     assert_eq!(record(&fleet).state, AccountState::Purging);
     assert_eq!(crate::accounts::read::deletion(&fleet.store, account(1)).expect("readable"), None);
-    assert!(fleet.apply(Command::RestoreAccount { account: account(1) }).is_err());
+    assert!(fleet.apply(Command::UndeleteAccount { account: account(1) }).is_err());
 }
 
 #[test]

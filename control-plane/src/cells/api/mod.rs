@@ -298,7 +298,7 @@ pub async fn replace_lost(
             )));
         }
     }
-    api.directory.propose(Command::Disaster(DisasterCommand::ReplaceLostNode { cell: id, node })).await?;
+    api.directory.propose(DisasterCommand::ReplaceLostNode { cell: id, node }).await?;
     api.wake.notify_waiters();
     let Json(cell) = show(State(api), Path(cell)).await?;
     Ok((StatusCode::ACCEPTED, Json(cell)))

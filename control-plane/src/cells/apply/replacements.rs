@@ -5,7 +5,7 @@ use crate::{
     directory::{
         change_set::ChangeSet,
         command::{Done, Outcome, Refusal},
-        read,
+        keys, read,
         record::Cell,
         rules::cell,
     },
@@ -154,4 +154,10 @@ fn with(
     set.note_operation(cell.operation, Some(what), state)?;
     set.put_cell(&id, &cell)?;
     Ok(Ok(Done::Ok))
+}
+
+impl ChangeSet<'_> {
+    fn put_lost_node(&mut self, id: &CellId, lost: &LostNode) {
+        self.put(keys::META, keys::lost_node(id), lost);
+    }
 }

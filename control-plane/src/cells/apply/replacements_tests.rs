@@ -149,7 +149,7 @@ fn a_new_node_that_dies_is_followed_by_another_wherever_the_replacement_was() {
 #[test]
 fn a_lost_node_is_replaced_in_place_of_the_replacement_that_waits_for_it() {
     let mut fleet = fleet();
-    let lose = |number| Command::Disaster(DisasterCommand::ReplaceLostNode { cell: c1(), node: NodeId(number) });
+    let lose = |number| DisasterCommand::ReplaceLostNode { cell: c1(), node: NodeId(number) };
     let lost =
         |fleet: &Fleet| crate::cells::read::lost_node(&fleet.store, &c1()).expect("readable").map(|lost| lost.node.0);
     let under_way = |fleet: &Fleet| record(fleet).replacement.map(|one| (one.old.0, one.new.0));
@@ -158,8 +158,10 @@ fn a_lost_node_is_replaced_in_place_of_the_replacement_that_waits_for_it() {
     assert_eq!(lost(&fleet), None);
     fleet.ok(lose(1));
     assert_eq!((under_way(&fleet), lost(&fleet)), (Some((1, 4)), Some(1)));
-    for command in [plan(4), advance(4, ReplaceStep::Swapping), advance(4, ReplaceStep::Repairing), lose(2), lose(2)] {
+    for command in [plan(4), advance(4, ReplaceStep::Swapping), advance(4, ReplaceStep::Repairing)] {
         fleet.ok(command);
     }
+    fleet.ok(lose(2));
+    fleet.ok(lose(2));
     assert_eq!((under_way(&fleet), lost(&fleet), ids(&fleet)), (Some((2, 5)), Some(2), vec![4, 2, 3]));
 }

@@ -1,6 +1,7 @@
 //! Commands that prepare for the loss of a node, a cell or the directory, and that recover from it. Since version 12. The formats are frozen.
 
-use super::hold::HoldCommand;
+use super::{CommandSet, hold::HoldCommand, variant_name};
+use crate::directory::format::V12;
 use bulkhead_model::{AccountId, CellId, NodeId, tombstone::Tombstone};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -22,4 +23,16 @@ pub enum DisasterCommand {
         cell: CellId,
         accounts: BTreeSet<AccountId>,
     },
+}
+
+impl CommandSet for DisasterCommand {
+    const TAG: Option<u32> = Some(64);
+
+    fn version(&self) -> u8 {
+        V12
+    }
+
+    fn name(&self) -> String {
+        if let Self::Hold(command) = self { variant_name(command) } else { variant_name(self) }
+    }
 }

@@ -1,6 +1,10 @@
 //! Commands about hosts.
 
-use crate::directory::record::hosts::{HostRecord, NodeRef, Roles, Turn, Wish};
+use super::CommandSet;
+use crate::directory::{
+    format::V10,
+    record::hosts::{HostRecord, NodeRef, Roles, Turn, Wish},
+};
 use bulkhead_model::{Az, HostName};
 use serde::{Deserialize, Serialize};
 
@@ -33,4 +37,12 @@ pub enum HostCommand {
         from: Turn,
         to: Turn,
     },
+}
+
+impl CommandSet for HostCommand {
+    const TAG: Option<u32> = Some(60);
+
+    fn version(&self) -> u8 {
+        V10
+    }
 }

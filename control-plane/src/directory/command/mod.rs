@@ -1,15 +1,12 @@
-//! Commands: everything that can change the directory. Proposed by one node, applied by every replica.
+//! Commands: everything that can change the directory. One node proposes a command, and every replica applies it. Formats are frozen.
 //!
-//! The proposer adds the time, new ids and the placement candidates; `apply` decides. Formats are frozen.
+//! The proposer adds the time, new ids and the placement candidates; `apply` decides. The commands of formats 1 to 8 share the enum [`Command`], which takes
+//! no more variants. Later ones belong to a [`CommandSet`] of their subject.
 
 pub use disaster::DisasterCommand;
 
-use super::format::{V1, V2, V3, V4, V5, V6, V7, V8, V9, V10, V11, V12};
+use super::format::{V1, V2, V3, V4, V5, V6, V7, V8};
 use super::record::{Answered, Certified};
-use crate::{
-    rollouts,
-    transfers::{backups, moves, standbys},
-};
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, NodeId, Timestamp,
     api::control_plane::{
@@ -21,24 +18,17 @@ use probes::ProbeNote;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-mod disaster;
+pub mod disaster;
+mod envelope;
 pub mod hold;
 pub mod hosts;
 pub mod outcome;
 pub mod probes;
 pub mod recovery;
 
+pub use envelope::{CommandSet, Envelope, Proposal, tag, variant_name};
 pub use outcome::{Done, Outcome, Refusal};
 pub use recovery::RecoveryStep;
-
-/// A command with the proposer's wall clock, which `apply` makes monotonic, and the caller.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Envelope {
-    pub time: Timestamp,
-    pub command: Command,
-    /// The caller. `None` in version 1, whose changes are not in the audit log.
-    pub who: Option<String>,
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
@@ -298,7 +288,7 @@ pub enum Command {
         keep_seconds: u64,
     },
     /// Restores a deleted account to the state it had.
-    RestoreAccount {
+    UndeleteAccount {
         account: AccountId,
     },
     /// Starts to purge a deleted account whose time is over. Does nothing if the account was restored meanwhile.
@@ -336,16 +326,6 @@ pub enum Command {
         cell: CellId,
         note: ProbeNote,
     },
-    // From here on: version 9.
-    Move(moves::command::MoveCommand),
-    // From here on: version 10.
-    Host(hosts::HostCommand),
-    Rollout(rollouts::command::RolloutCommand),
-    // From here on: version 11.
-    Standby(standbys::command::StandbyCommand),
-    Backup(Box<backups::command::BackupCommand>),
-    // From here on: version 12.
-    Disaster(DisasterCommand),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -382,9 +362,11 @@ pub struct PlaceAccount {
     pub left_out: Vec<(CellId, String)>,
 }
 
-impl Command {
+impl CommandSet for Command {
+    const TAG: Option<u32> = None;
+
     /// The format version that added the command.
-    pub fn version(&self) -> u8 {
+    fn version(&self) -> u8 {
         match self {
             Self::CreateAccount(_)
             | Self::ActivateAccount { .. }
@@ -437,35 +419,21 @@ impl Command {
             | Self::CapStorage { .. }
             | Self::SetReservation { .. }
             | Self::SoftDeleteAccount { .. }
-            | Self::RestoreAccount { .. }
+            | Self::UndeleteAccount { .. }
             | Self::PurgeDeletedAccount { .. }
             | Self::WriteOffCell { .. }
             | Self::WriteOffAccounts { .. }
             | Self::WriteOffBuckets { .. } => V7,
             Self::NoteChange { .. } | Self::RevokeFirstToken { .. } | Self::NoteProbes { .. } => V8,
-            Self::Move(_) => V9,
-            Self::Host(_) | Self::Rollout(_) => V10,
-            Self::Standby(standbys::command::StandbyCommand::FailOverToCopy { .. }) => super::format::V12,
-            Self::Standby(_) | Self::Backup(_) => V11,
-            Self::Disaster(_) => V12,
         }
     }
 
     /// The command's name in the audit log. Later forms of a command keep the name of the first.
-    pub fn name(&self) -> String {
-        let shown = match self {
-            Self::Move(command) => format!("{command:?}"),
-            Self::Disaster(DisasterCommand::Hold(command)) => format!("{command:?}"),
-            Self::Disaster(command) => format!("{command:?}"),
-            Self::Host(command) => format!("{command:?}"),
-            Self::Rollout(command) => format!("{command:?}"),
-            Self::Standby(command) => format!("{command:?}"),
-            Self::Backup(command) => format!("{command:?}"),
-            command => format!("{command:?}"),
-        };
-        let own = shown.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
-        let name = match own {
+    fn name(&self) -> String {
+        let own = variant_name(self);
+        let name = match own.as_str() {
             "PlaceAccountWithin" | "PlaceAccountReserving" => "PlaceAccount",
+            "UndeleteAccount" => "RestoreAccount",
             "CapRequests" => "SetLimits",
             "CapStorage" => "SetQuota",
             "RevokeFirstToken" => "RevokeToken",

@@ -5,7 +5,7 @@ use crate::{
     context::Context,
     directory::{
         caller::{self, Caller},
-        command::{Command, hosts::HostCommand},
+        command::hosts::HostCommand,
         read,
         record::hosts::{HostRecord, Turn},
     },
@@ -85,7 +85,7 @@ async fn enrol(State(api): State<Context>, Body(enrol): Body<Enrol>) -> Result<J
     let caller = Caller { name: format!("{}{name}", crate::http::access::HOST), role: Role::ReadOnly };
     let command =
         HostCommand::EnrolHost { invitation: digest(invitation.0.as_bytes()), name, record: Box::new(record) };
-    caller::scope(caller, api.directory.propose(Command::Host(command))).await?;
+    caller::scope(caller, api.directory.propose(command)).await?;
     Ok(Json(enrolled))
 }
 

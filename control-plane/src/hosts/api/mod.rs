@@ -9,7 +9,7 @@ use crate::{
     context::Context,
     directory::{
         caller,
-        command::{Command, Refusal, hosts::HostCommand},
+        command::{Refusal, hosts::HostCommand},
         read,
         record::hosts::Turn,
     },
@@ -55,7 +55,7 @@ pub(super) fn hosts(api: &Context) -> Result<&Hosts, Failure> {
 }
 
 async fn propose(api: &Context, command: HostCommand) -> Result<(), Failure> {
-    api.directory.propose(Command::Host(command)).await?;
+    api.directory.propose(command).await?;
     api.wake.notify_waiters();
     Ok(())
 }

@@ -8,7 +8,7 @@ use crate::{
     directory::{
         change_set::ChangeSet,
         command::{Done, Outcome, Refusal, hosts::HostCommand},
-        read,
+        keys, read,
         record::{
             hosts::{HostRecord, NodeRef, Placed, Wish},
             rollout::BuildRollout,
@@ -154,4 +154,10 @@ fn change(
         set.put_host(name, &HostRecord { version: before.version + 1, ..record })?;
     }
     Ok(Ok(Done::Ok))
+}
+
+impl ChangeSet<'_> {
+    fn put_invitation(&mut self, digest: &str, record: Option<&Invitation>) {
+        self.put_or_delete(keys::invitation(digest), record);
+    }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     directory::{
-        command::{Command, hosts::HostCommand},
+        command::hosts::HostCommand,
         record::{
             Cell,
             hosts::{HostRecord, Machine, NodeRef, Placed, Roles, Turn, Wish},
@@ -67,7 +67,7 @@ pub fn node(cell: &str, n: u8) -> NodeRef {
 
 impl Fleet {
     fn host(&mut self, command: HostCommand) -> Result<(), String> {
-        self.apply(Command::Host(command)).map(drop).map_err(|refusal| refusal.to_string())
+        self.apply(command).map(drop).map_err(|refusal| refusal.to_string())
     }
 
     fn invite(&mut self, digest: &str) {

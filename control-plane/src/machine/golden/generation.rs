@@ -2,7 +2,7 @@
 
 use super::Lines;
 use crate::directory::{
-    command::{Command, DisasterCommand, Envelope},
+    command::{DisasterCommand, Envelope},
     record::generation::Generation,
 };
 use bulkhead_model::Timestamp;
@@ -13,7 +13,7 @@ const PINNED: &str = include_str!("generation.txt");
 fn generations_have_the_bytes_they_were_released_with() {
     let mut lines = Lines::default();
     lines.add("Generation", &Generation { first: 300, settings_counter: 2, settings_version: 7 });
-    let command = Command::Disaster(DisasterCommand::BeginGeneration);
+    let command = DisasterCommand::BeginGeneration;
     lines.add("Command.BeginGeneration", &Envelope { time: Timestamp(300), command, who: Some("ci".into()) });
     assert_eq!(lines.0, PINNED.lines().collect::<Vec<_>>(), "now:\n{}\n", lines.0.join("\n"));
 }

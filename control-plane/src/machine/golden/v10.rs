@@ -3,7 +3,7 @@
 use super::Lines;
 use crate::{
     directory::{
-        command::{Command, Envelope, Outcome, Refusal, hosts::HostCommand},
+        command::{Envelope, Outcome, Refusal, hosts::HostCommand},
         record::{
             hosts::{HostRecord, Placed, RemovedHost, Roles, Turn, Wish},
             rollout::{BuildRollout, Instance, Proof, Proofs, Reached, Restart, RolloutState as State, Wave},
@@ -35,7 +35,7 @@ fn everything_that_version_10_brought_has_the_bytes_it_was_released_with() {
         ("PlaceNode", HostCommand::PlaceNode { name: name(), node: node("c1", 2), wish: Some(Wish::Stop) }),
         ("TurnHost", HostCommand::TurnHost { name: name(), from: Turn::AwaitsDrain, to: Turn::Restarting }),
     ] {
-        let envelope = Envelope { time: Timestamp(300), command: Command::Host(command), who: Some("ci".into()) };
+        let envelope = Envelope { time: Timestamp(300), command: command, who: Some("ci".into()) };
         lines.add(&format!("Command.{name}"), &envelope);
     }
     lines.add("Outcome.NoSuchHost", &Outcome::Err(Refusal::NoSuchHost(name())));
@@ -78,7 +78,7 @@ fn of_rollouts(lines: &mut Lines) {
         ("FinishRollout", RolloutCommand::FinishRollout),
         ("ProveBuild", RolloutCommand::ProveBuild(proof)),
     ] {
-        let envelope = Envelope { time: at, command: Command::Rollout(command), who: Some("ci".into()) };
+        let envelope = Envelope { time: at, command: command, who: Some("ci".into()) };
         lines.add(&format!("Command.{name}"), &envelope);
     }
     lines.add("Outcome.Rollout", &Outcome::Err(Refusal::Rollout { why: why() }));

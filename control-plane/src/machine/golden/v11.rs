@@ -3,7 +3,7 @@
 use super::{Lines, cell};
 use crate::{
     directory::{
-        command::{Command, Envelope, Outcome, Refusal},
+        command::{CommandSet, Envelope, Outcome, Refusal},
         record::{
             backups::{BackupPlan, RestoreRecord},
             moves::{CopyRecord, FailoverRecord, MoveRecord, Phase, Purpose},
@@ -29,7 +29,7 @@ fn text(text: &str) -> Option<String> {
     Some(text.into())
 }
 
-fn add_command(lines: &mut Lines, command: Command) {
+fn add_command(lines: &mut Lines, command: impl CommandSet + PartialEq) {
     lines.add(&format!("Command.{}", command.name()), &Envelope { time: AT, command, who: text("ci") });
 }
 
@@ -75,7 +75,7 @@ fn add_standbys(lines: &mut Lines, account: AccountId) {
         StandbyCommand::NoteUnsent { account, from: cell(), epoch, page: 1, changes },
         StandbyCommand::EndUnsent { account, from: cell(), epoch, changes: 1, why: text("w") },
     ] {
-        add_command(lines, Command::Standby(command));
+        add_command(lines, command);
     }
     lines.add("Outcome.Standby", &Outcome::Err(Refusal::Standby { account, why: "w".into() }));
 }
@@ -139,7 +139,7 @@ fn add_backups(lines: &mut Lines, account: AccountId) {
         BackupCommand::NoteRestore { account, began: AT, outcome, ends: true },
         BackupCommand::RefuseDrill { why: "w".into() },
     ] {
-        add_command(lines, Command::Backup(Box::new(command)));
+        add_command(lines, command);
     }
     lines.add("Outcome.Backup", &Outcome::Err(Refusal::Backup { why: "w".into() }));
 }

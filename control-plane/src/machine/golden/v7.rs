@@ -83,7 +83,7 @@ fn commands() -> Vec<(&'static str, Command)> {
     let (account, cell, bucket) = (account(), cell(), "abc".to_owned());
     vec![
         ("SoftDeleteAccount", Command::SoftDeleteAccount { account, keep_seconds: 300 }),
-        ("RestoreAccount", Command::RestoreAccount { account }),
+        ("RestoreAccount", Command::UndeleteAccount { account }),
         ("PurgeDeletedAccount", Command::PurgeDeletedAccount { account }),
         ("WriteOffCell", Command::WriteOffCell { cell: cell.clone(), note: "n".into() }),
         ("WriteOffAccounts", Command::WriteOffAccounts { cell: cell.clone(), accounts: [account].into() }),

@@ -3,7 +3,7 @@
 use super::{Lines, cell};
 use crate::{
     directory::{
-        command::{Command, Envelope, Outcome, Refusal},
+        command::{Envelope, Outcome, Refusal},
         record::moves::{CopyRecord, CopyState, Drain, MoveRecord},
     },
     transfers::moves::command::MoveCommand,
@@ -66,7 +66,7 @@ fn everything_that_version_9_brought_has_the_bytes_it_was_released_with() {
         ("BeginDrain", MoveCommand::BeginDrain { cell: cell() }),
         ("EndDrain", MoveCommand::EndDrain { cell: cell() }),
     ] {
-        let envelope = Envelope { time: Timestamp(300), command: Command::Move(command), who: Some("ci".into()) };
+        let envelope = Envelope { time: Timestamp(300), command: command, who: Some("ci".into()) };
         lines.add(&format!("Command.{name}"), &envelope);
     }
     lines.add("Outcome.CannotMove", &Outcome::Err(Refusal::CannotMove { account, why: "w".into() }));

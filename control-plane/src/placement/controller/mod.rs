@@ -130,7 +130,7 @@ impl Headroom {
         let has_proofs = self.directory.replica().version() >= format::V10;
         for proof in cells.iter().filter(|_| has_proofs).filter_map(|(id, cell)| cell.proof(id)) {
             if read::proofs(&self.directory.local_view())?.lack(&proof) {
-                self.directory.propose(Command::Rollout(RolloutCommand::ProveBuild(proof))).await?;
+                self.directory.propose(RolloutCommand::ProveBuild(proof)).await?;
             }
         }
         Ok(())

@@ -18,7 +18,7 @@ use super::{ProvisionError, blueprints::Blueprints, reports::Reports};
 use crate::{
     directory::{
         Directory,
-        command::{Command, hosts::HostCommand},
+        command::hosts::HostCommand,
         read,
         record::hosts::{NodeRef, Wish},
     },
@@ -86,7 +86,7 @@ impl Hosts {
 
     async fn wish(&self, host: &Seen, node: &NodeRef, wish: Option<Wish>) -> Result<(), ProvisionError> {
         let command = HostCommand::PlaceNode { name: host.name.clone(), node: node.clone(), wish };
-        Ok(self.directory.propose(Command::Host(command)).await.map(drop)?)
+        Ok(self.directory.propose(command).await.map(drop)?)
     }
 
     /// Forgets the nodes that their hosts have removed, which frees those hosts.

@@ -22,7 +22,7 @@ use crate::{
     context::trust::Standing,
     directory::{
         Directory, DirectoryError,
-        command::{Command, DisasterCommand, RecoveryStep, SetSetting, hold::HoldCommand},
+        command::{Command, DisasterCommand, Proposal, RecoveryStep, SetSetting, hold::HoldCommand},
         format, read,
         record::fleet::{Fleet, Recovery},
     },
@@ -142,7 +142,7 @@ impl Keeper {
             if !unheard.is_empty() || !hosts.is_empty() {
                 return self.hold(&fleet, unheard, hosts, census.conflicts).await;
             }
-            for command in notes::restore(&before, &census.reports)? {
+            for command in notes::reapply(&before, &census.reports)? {
                 self.propose(command).await?;
             }
         } else if self.is_on_hold()? {
@@ -194,7 +194,7 @@ impl Keeper {
         let (cells, known) = (unheard.keys().cloned().collect(), read::hold(&self.directory.view().await?)?);
         // Nodes may reach different cells, so only the leader updates the list.
         if known.is_none_or(|known| known.unheard != cells && self.directory.replica().is_leader()) {
-            self.propose(Command::Disaster(DisasterCommand::Hold(HoldCommand::AwaitCells { unheard: cells }))).await?;
+            self.propose(DisasterCommand::Hold(HoldCommand::AwaitCells { unheard: cells })).await?;
         }
         self.standing.hold(unheard.into_values().chain(hosts).collect(), conflicts);
         Ok(fleet.recovery == Recovery::Done)
@@ -207,7 +207,7 @@ impl Keeper {
             self.step(RecoveryStep::Trust { last_claim }).await?;
         }
         if read::is_on_hold(before)? && read::hold(&self.directory.view().await?)?.is_some() {
-            self.propose(Command::Disaster(DisasterCommand::Hold(HoldCommand::LiftHold))).await?;
+            self.propose(DisasterCommand::Hold(HoldCommand::LiftHold)).await?;
         }
         conflicts.truncate(CONFLICTS_MAX);
         for conflict in &conflicts {
@@ -228,8 +228,9 @@ impl Keeper {
         self.directory.propose(Command::Recover(step)).await.map(drop)
     }
 
-    pub(super) async fn propose(&self, command: Command) -> Result<(), RecoveryError> {
-        if !self.directory.reads(command.version()).await {
+    pub(super) async fn propose(&self, command: impl Into<Proposal>) -> Result<(), RecoveryError> {
+        let command = command.into();
+        if !self.directory.reads(command.version).await {
             let why =
                 "a node of the control plane runs an older build, and the recovery needs the newer one: upgrade it";
             return Err(RecoveryError::Waits(why.into()));

@@ -4,7 +4,7 @@ use super::RecoveryError;
 use crate::{
     bootstrap::Beginning,
     directory::{
-        command::{Command, DisasterCommand, RecoveryStep, hold::HoldCommand, recovery::AdoptedCell},
+        command::{Command, DisasterCommand, Proposal, RecoveryStep, hold::HoldCommand, recovery::AdoptedCell},
         read,
         record::Cell,
         rules::cell,
@@ -100,18 +100,16 @@ impl Keeper {
             created: self.provisioner.requested(id).unwrap_or(self.env.clock.wall()),
             waived: false,
         };
-        self.propose(Command::Disaster(DisasterCommand::Hold(HoldCommand::RecordCell(placeholder)))).await?;
+        self.propose(DisasterCommand::Hold(HoldCommand::RecordCell(placeholder))).await?;
         tracing::warn!(cell = %id, "the directory lacked this cell, which has not answered yet");
         Ok(true)
     }
 
     async fn adopt(&self, found: &FoundCell, record: AdoptedCell) -> Result<(), RecoveryError> {
         let id = &found.cell;
-        let command = match self.directory.local_cell(id)? {
-            Some(known) if known.is_placeholder() => {
-                Command::Disaster(DisasterCommand::Hold(HoldCommand::RecordCell(record)))
-            }
-            Some(_) | None => Command::Recover(RecoveryStep::AdoptCell(record)),
+        let command: Proposal = match self.directory.local_cell(id)? {
+            Some(known) if known.is_placeholder() => DisasterCommand::Hold(HoldCommand::RecordCell(record)).into(),
+            Some(_) | None => Command::Recover(RecoveryStep::AdoptCell(record)).into(),
         };
         self.propose(command).await?;
         tracing::warn!(cell = %id, "the directory lacked this cell, and has it now");

@@ -6,7 +6,7 @@ use crate::{
     context::leader::LeaderSchedule,
     directory::{
         Directory, DirectoryError,
-        command::{Command, DisasterCommand, Refusal},
+        command::{Command, DisasterCommand, Proposal, Refusal},
         format, read,
     },
     limits::{WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
@@ -58,10 +58,10 @@ async fn remove_accounts(directory: &Directory, id: &CellId) -> Result<(), Direc
         let here = batch.iter().filter(|(_, record)| record.cell == *id).map(|(account, _)| *account);
         for some in here.collect::<Vec<_>>().chunks(WRITE_OFF_ACCOUNTS) {
             let (cell, accounts) = (id.clone(), some.iter().copied().collect());
-            let command = if directory.replica().version() >= format::V12 {
-                Command::Disaster(DisasterCommand::WriteOffAccounts { cell, accounts })
+            let command: Proposal = if directory.replica().version() >= format::V12 {
+                DisasterCommand::WriteOffAccounts { cell, accounts }.into()
             } else {
-                Command::WriteOffAccounts { cell, accounts }
+                Command::WriteOffAccounts { cell, accounts }.into()
             };
             directory.propose(command).await?;
             FailPoint::CellStepRecorded.pass();

@@ -4,7 +4,7 @@
 
 use crate::{
     directory::{
-        command::{Command, SetSetting},
+        command::{Command, Proposal, SetSetting},
         read,
         record::backups::RestoreRecord,
         rules::cell,
@@ -72,8 +72,8 @@ pub fn cells(reports: &BTreeMap<CellId, Report>) -> Vec<CellId> {
     newest(reports).cells
 }
 
-/// The commands that end a recovery. They restore the undo days and the backups, and cancel restores that may have ended since the directory was copied.
-pub fn restore(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<Command>, StoreError> {
+/// The commands that end a recovery. They set the undo days and the backups again, and cancel restores that may have ended since the directory was copied.
+pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<Proposal>, StoreError> {
     let (notes, plan, mut backups) = (newest(reports), read::backups::plan(view)?, Vec::new());
     let is_later = plan.target.is_none() || plan.since < notes.backup_target_since;
     let target = notes.backup_target.filter(|_| is_later);
@@ -102,7 +102,7 @@ pub fn restore(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
         }
     }
     let undo_days = undo_days(&settings::read::setting(view, UNDO_DAYS.name)?.unwrap_or_default(), reports);
-    Ok(backups.into_iter().map(|command| Command::Backup(Box::new(command))).chain(undo_days).collect())
+    Ok(backups.into_iter().map(Proposal::from).chain(undo_days.into_iter().map(Proposal::from)).collect())
 }
 
 /// Raises `cell.undo-days` so that no cell gets fewer days than it has now.

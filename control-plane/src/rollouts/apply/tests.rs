@@ -21,7 +21,7 @@ use bulkhead_model::{
 
 impl Fleet {
     fn roll(&mut self, command: RolloutCommand) -> Result<(), String> {
-        self.apply(Command::Rollout(command)).map(drop).map_err(|refusal| refusal.to_string())
+        self.apply(command).map(drop).map_err(|refusal| refusal.to_string())
     }
 
     fn start(&mut self, build: &str, waves: Vec<Wave>) -> Result<(), String> {

@@ -8,12 +8,11 @@ use super::{
     rules::{self, Facts, Next, comparison::Verdict},
 };
 use crate::{
-    agent::link::Link,
     cell_client::CellError,
     context::{Context, leader::LeaderSchedule, observation::CellHealth},
     directory::{
         DirectoryError,
-        command::{Command, SetSetting},
+        command::{Command, Proposal, SetSetting},
         read,
         record::{
             Cell,
@@ -25,7 +24,7 @@ use crate::{
     limits::rollouts::PROGRESS_EVERY,
     provision::{
         ProvisionError,
-        programs::{Group, Process},
+        programs::{Group, Process, is_ready},
     },
     settings::{self, plan::look, rules::of_cell},
 };
@@ -109,8 +108,7 @@ impl Roller {
                 process.is_leader = status.leader == Some(process.node);
             }
         } else {
-            (process.is_ready, process.is_whole) =
-                (Link::is_ready(&self.api.cells.s3_client(), process.admin).await, true);
+            (process.is_ready, process.is_whole) = (is_ready(&self.api.cells.s3_client(), process.admin).await, true);
             process.is_leader = process.group == Group::ControlPlane && process.node == self.api.node;
         }
     }
@@ -156,7 +154,7 @@ impl Roller {
                 if let Some((id, cell)) = facts.cells.iter().find(|(id, _)| is_of_nodes && Some(id) == cell.as_ref()) {
                     let (build, blueprint_hash) = (rollout.build.clone(), cell.blueprint_hash.clone());
                     let proof = Proof { build, blueprint_hash, cell: id.clone(), at: facts.now, certificate: None };
-                    self.api.directory.propose(Command::Rollout(RolloutCommand::ProveBuild(proof))).await?;
+                    self.api.directory.propose(RolloutCommand::ProveBuild(proof)).await?;
                 }
                 rules::end_wave(rollout, &found)
             }
@@ -170,7 +168,7 @@ impl Roller {
         next: Next,
     ) -> Result<(), DirectoryError> {
         let now = self.api.env.clock.now();
-        let step = |next, step| Command::Rollout(RolloutCommand::StepRollout { next, step });
+        let step = |next, step| Proposal::from(RolloutCommand::StepRollout { next, step });
         let command = match next {
             Next::Nothing | Next::Bake(_) => return Ok(()),
             Next::Wait(progress) if progress == rollout.progress || now < self.progress_due => return Ok(()),
@@ -194,8 +192,9 @@ impl Roller {
                     region: like.region(self.api.provisioner.region()).into(),
                     capacity: like.declared,
                 }
+                .into()
             }
-            Next::Remove(cell) => Command::DismantleCell { cell, forget: true },
+            Next::Remove(cell) => Command::DismantleCell { cell, forget: true }.into(),
         };
         self.progress_due = now + PROGRESS_EVERY;
         self.api.directory.propose(command).await.map(drop)

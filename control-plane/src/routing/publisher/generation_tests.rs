@@ -71,7 +71,7 @@ async fn a_new_generation_leaves_the_version_of_unchanged_settings_alone() {
     let (world, _) = lost_and_restored().await;
     set_retries(&world, 3).await;
     let before = get(&world, "/v1/settings/for?known=0").await;
-    world.propose(Command::Disaster(DisasterCommand::BeginGeneration)).await;
+    world.propose(DisasterCommand::BeginGeneration).await;
     assert_eq!(get(&world, "/v1/settings/for?known=0").await, before);
 }
 

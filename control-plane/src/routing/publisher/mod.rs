@@ -6,7 +6,7 @@
 use crate::{
     directory::{
         Directory, DirectoryError,
-        command::{Command, DisasterCommand},
+        command::DisasterCommand,
         format, read,
         record::{Cell, fleet::Recovery},
         rules::cell,
@@ -55,7 +55,7 @@ impl Publisher {
         if fleet.is_none_or(|fleet| matches!(fleet.recovery, Recovery::Importing { .. })) {
             return Ok(());
         }
-        let begin = || async { directory.propose(Command::Disaster(DisasterCommand::BeginGeneration)).await.map(drop) };
+        let begin = || async { directory.propose(DisasterCommand::BeginGeneration).await.map(drop) };
         self.generation.get_or_try_init(begin).await.copied()
     }
 

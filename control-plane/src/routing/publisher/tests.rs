@@ -21,7 +21,7 @@ fn command() -> impl Strategy<Value = Command> {
         accounts().prop_map(|account| Command::BeginDeleteAccount { account }),
         accounts().prop_map(|account| Command::ForgetAccount { account }),
         accounts().prop_map(|account| Command::SoftDeleteAccount { account, keep_seconds: 0 }),
-        accounts().prop_map(|account| Command::RestoreAccount { account }),
+        accounts().prop_map(|account| Command::UndeleteAccount { account }),
         accounts().prop_map(|account| Command::PurgeDeletedAccount { account }),
         Just(Command::WriteOffCell { cell: cell("c1"), note: "n".into() }),
         accounts().prop_map(|one| Command::WriteOffAccounts { cell: cell("c1"), accounts: [one].into() }),

@@ -9,7 +9,7 @@ use crate::{
     directory::{
         change_set::ChangeSet,
         command::{Done, Outcome, Refusal, SetSetting},
-        read,
+        keys, read,
         record::Cell,
         rules::cell,
     },
@@ -156,4 +156,15 @@ fn stale(setting: &str, record: &SettingRecord, expected: Option<u64>) -> Option
 fn seen_at(set: &ChangeSet<'_>, setting: &str, seen: u64) -> Result<Result<SettingRecord, Refusal>, StoreError> {
     let record = super::read::setting(set.view, setting)?.unwrap_or_default();
     Ok(stale(setting, &record, Some(seen)).map_or(Ok(record), Err))
+}
+
+impl ChangeSet<'_> {
+    /// The audit entry omits the history: earlier entries have it already.
+    fn put_setting(&mut self, name: &str, record: &SettingRecord) -> Result<(), StoreError> {
+        let shown = |record: SettingRecord| SettingRecord { history: Vec::new(), ..record };
+        let before = super::read::setting(self.view, name)?.map(shown);
+        self.audit(format!("setting {name}"), before.as_ref(), Some(&shown(record.clone())));
+        self.put(keys::SETTINGS, name.into(), record);
+        Ok(())
+    }
 }

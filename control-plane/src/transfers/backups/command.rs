@@ -1,6 +1,6 @@
 //! The commands of the backups of accounts. Formats are frozen.
 
-use crate::directory::record::backups::RestoreRecord;
+use crate::directory::{command::CommandSet, format::V11, record::backups::RestoreRecord};
 use bulkhead_model::{
     AccountId, Timestamp,
     api::control_plane::{BackupPoint, BackupScope, BackupTarget, RestoreOutcome},
@@ -46,4 +46,12 @@ pub enum BackupCommand {
     RefuseDrill {
         why: String,
     },
+}
+
+impl CommandSet for BackupCommand {
+    const TAG: Option<u32> = Some(63);
+
+    fn version(&self) -> u8 {
+        V11
+    }
 }

@@ -10,7 +10,7 @@ use crate::{
     context::Context,
     directory::{
         caller,
-        command::{Command, Refusal},
+        command::Refusal,
         read,
         record::moves::{CopyRecord, CopyState, MoveRecord, Phase, Purpose},
     },
@@ -255,7 +255,7 @@ pub async fn drain(State(api): State<Context>, Path(cell): Path<String>) -> Resu
         return advance(api, cell, CellState::Draining, "drained: it takes no accounts any more").await;
     }
     api.relies_on_directory().await?;
-    api.directory.propose(Command::Move(MoveCommand::BeginDrain { cell: id })).await?;
+    api.directory.propose(MoveCommand::BeginDrain { cell: id }).await?;
     api.wake.notify_waiters();
     cells::api::show(State(api), Path(cell)).await
 }

@@ -1,6 +1,6 @@
 //! The commands of moves and drains. Formats are frozen.
 
-use crate::directory::record::moves::CopyState;
+use crate::directory::{command::CommandSet, format::V9, record::moves::CopyState};
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
 use bulkhead_moves::Event;
 use serde::{Deserialize, Serialize};
@@ -57,4 +57,12 @@ pub enum MoveCommand {
     EndDrain {
         cell: CellId,
     },
+}
+
+impl CommandSet for MoveCommand {
+    const TAG: Option<u32> = Some(59);
+
+    fn version(&self) -> u8 {
+        V9
+    }
 }

@@ -1,6 +1,10 @@
 //! The commands of standbys and failovers. Formats are frozen.
 
-use crate::directory::record::moves::Phase;
+use crate::directory::{
+    command::CommandSet,
+    format::{V11, V12},
+    record::moves::Phase,
+};
 use bulkhead_model::{
     AccountId, CellId, Epoch,
     api::control_plane::{Figures, InSync, UnsentChange},
@@ -67,4 +71,12 @@ pub enum StandbyCommand {
         to: CellId,
         is_stale: bool,
     },
+}
+
+impl CommandSet for StandbyCommand {
+    const TAG: Option<u32> = Some(62);
+
+    fn version(&self) -> u8 {
+        if matches!(self, Self::FailOverToCopy { .. }) { V12 } else { V11 }
+    }
 }

@@ -1,7 +1,11 @@
 //! The records that only this subject has. Copies and failovers are in [`crate::directory::record::moves`].
 
+use crate::directory::format::V11;
 use bulkhead_model::api::control_plane::UnsentChange;
+use bulkhead_replica::records;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsentPage(pub Vec<UnsentChange>);
+
+records! { V11; UnsentPage => "unsent changes"; }

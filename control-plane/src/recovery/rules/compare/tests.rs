@@ -88,11 +88,11 @@ fn what_only_the_cell_has_is_found_and_what_it_has_lost_too() {
 #[test]
 fn a_cell_that_holds_a_purged_account_does_not_bring_it_back() {
     let mut fleet = fleet();
-    fleet.ok(Command::Disaster(DisasterCommand::AddTombstones(vec![Tombstone {
+    fleet.ok(DisasterCommand::AddTombstones(vec![Tombstone {
         account: account(2),
         what: Deleted::Account,
         epoch: Epoch(2),
-    }])));
+    }]));
     let at = |epoch| Held {
         accounts: vec![held(1), HeldAccount { epoch: Epoch(epoch), ..held(2) }],
         buckets: vec![bucket("erased", 2, 7)],

@@ -6,7 +6,7 @@
 use super::compare::without_home;
 use crate::{
     directory::{
-        command::{Command, DisasterCommand, RecoveryStep, hold::HoldCommand, recovery::adopted},
+        command::{Command, DisasterCommand, Proposal, RecoveryStep, hold::HoldCommand, recovery::adopted},
         read,
         record::{
             Account, KeyState,
@@ -29,11 +29,11 @@ use bulkhead_replica::{Reader, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What brings the directory closer to the cells. It is made again until it has no commands.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct Plan {
     /// Cells that copies follow, and that the directory lacks.
     pub unknown_cells: BTreeSet<CellId>,
-    pub commands: Vec<Command>,
+    pub commands: Vec<Proposal>,
     /// Accounts that were fenced by a move of which the directory has no record.
     pub fenced: Vec<(CellId, AccountId, Epoch)>,
     pub conflicts: Vec<String>,
@@ -140,7 +140,7 @@ impl Planner<'_> {
             // The creation has succeeded since the directory was copied, so it must not be undone.
             let exists = known.state == AccountState::Creating && (is_served || traces.any_cell().is_some());
             let key = known.keys.first().filter(|_| exists);
-            self.plan.commands.extend(key.map(|key| Command::ActivateAccount { account: id, key: key.clone() }));
+            self.plan.commands.extend(key.map(|key| Command::ActivateAccount { account: id, key: key.clone() }.into()));
             return Ok(());
         }
         let running = read::moves::running(self.view, id)?.map(|record| record.state);
@@ -233,7 +233,7 @@ impl Planner<'_> {
             if let Some(cell) = self.destination(traces, None)?.filter(|_| is_free) {
                 // Its keys and buckets are taken over when it fails over.
                 let accounts = vec![adopted(&copy.account, Vec::new())];
-                self.plan.commands.push(Command::Recover(RecoveryStep::AdoptAccounts { cell, accounts }));
+                self.plan.commands.push(Command::Recover(RecoveryStep::AdoptAccounts { cell, accounts }).into());
                 return Ok(());
             }
             self.plan.conflicts.extend(traces.any_cell().map(|cell| without_home(id, cell)));
@@ -303,11 +303,7 @@ impl Planner<'_> {
             let can_list = self.reports.get(&cell).is_some_and(|report| report.copies.is_some());
             let is_absent = can_list && !traces.copies.contains_key(&cell) && !traces.holders.contains_key(&cell);
             if cell == known.cell && is_served {
-                self.plan.commands.push(Command::Move(MoveCommand::ForgetCopy {
-                    account: id,
-                    cell,
-                    began: record.began,
-                }));
+                self.plan.commands.push(MoveCommand::ForgetCopy { account: id, cell, began: record.began }.into());
             } else if is_absent && record.state == CopyState::Following {
                 let copy = match record.standby {
                     Some(_) => CopyRecord::of_standby(known.epoch, Phase::Clearing, None),
@@ -331,7 +327,7 @@ impl Planner<'_> {
         let buckets = names.chunks(ADOPTED_BUCKETS).map(|some| RecoveryStep::DropBuckets { buckets: some.to_vec() });
         let accounts = accounts.chunks(ADOPTED_ACCOUNTS);
         let accounts = accounts.map(|some| RecoveryStep::DropAccounts { keys: Vec::new(), accounts: some.to_vec() });
-        self.plan.commands.extend(buckets.chain(accounts).map(Command::Recover));
+        self.plan.commands.extend(buckets.chain(accounts).map(|step| Command::Recover(step).into()));
         Ok(())
     }
 
@@ -344,14 +340,14 @@ impl Planner<'_> {
         })?;
         for (key, id) in creating.into_iter().filter(|(_, id)| !self.dropped.contains(id)) {
             if read::account(self.view, id)?.is_some_and(|known| known.state == AccountState::Active) {
-                self.plan.commands.push(Command::ActivateKey { key });
+                self.plan.commands.push(Command::ActivateKey { key }.into());
             }
         }
         Ok(())
     }
 
     fn hold(&mut self, command: HoldCommand) {
-        self.plan.commands.push(Command::Disaster(DisasterCommand::Hold(command)));
+        self.plan.commands.push(DisasterCommand::Hold(command).into());
     }
 }
 

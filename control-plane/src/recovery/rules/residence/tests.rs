@@ -63,7 +63,7 @@ fn counts(fleet: &Fleet) -> Vec<u64> {
 
 fn purge(fleet: &mut Fleet, epoch: u64) {
     let tombstone = Tombstone { account: account(1), what: Deleted::Account, epoch: Epoch(epoch) };
-    fleet.ok(Command::Disaster(DisasterCommand::AddTombstones(vec![tombstone])));
+    fleet.ok(DisasterCommand::AddTombstones(vec![tombstone]));
 }
 
 #[test]
@@ -77,8 +77,8 @@ fn an_account_that_moved_to_a_lost_cell_keeps_its_copies_and_fails_over_above_an
         (CopyState::Following, Some(Phase::Following))
     );
 
-    fleet.ok(Command::Disaster(DisasterCommand::Hold(HoldCommand::AwaitCells { unheard: [cell("c2")].into() })));
-    fleet.ok(Command::Standby(StandbyCommand::FailOver { account: account(1), to: cell("c3") }));
+    fleet.ok(DisasterCommand::Hold(HoldCommand::AwaitCells { unheard: [cell("c2")].into() }));
+    fleet.ok(StandbyCommand::FailOver { account: account(1), to: cell("c3") });
     assert_eq!(home(&fleet), Some((cell("c3"), EPOCHS_SKIPPED_ON_HOLD + 2)));
 }
 
@@ -139,7 +139,7 @@ fn an_incomplete_copy_is_not_offered_for_a_failover_and_an_unwanted_one_is_kept_
     settle(&mut fleet, &standby(true));
     settle(&mut fleet, &standby(false));
     assert_eq!(record(&fleet, "c3").phase(), Some(Phase::Copying));
-    fleet.ok(Command::Standby(StandbyCommand::RemoveStandby { account: account(1), cell: cell("c3") }));
+    fleet.ok(StandbyCommand::RemoveStandby { account: account(1), cell: cell("c3") });
     settle(&mut fleet, &standby(true));
     assert_eq!((record(&fleet, "c3").phase(), counts(&fleet)), (Some(Phase::Following), vec![1, 0, 1]));
 }
@@ -151,7 +151,7 @@ fn the_copy_that_a_move_left_is_not_taken_for_current_once_it_is_known_to_be_sta
     settle(&mut fleet, &reports);
     for state in [CopyState::Stale, CopyState::Unwanted] {
         let (account, cell, began) = (account(1), cell("c2"), Epoch(1));
-        fleet.ok(Command::Move(MoveCommand::NoteCopy { account, cell, began, state, trouble: None }));
+        fleet.ok(MoveCommand::NoteCopy { account, cell, began, state, trouble: None });
         settle(&mut fleet, &reports);
         assert_eq!(record(&fleet, "c2").state, CopyState::Stale);
     }

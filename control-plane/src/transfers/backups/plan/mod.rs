@@ -5,13 +5,7 @@ pub mod target;
 use super::{archive::Archive, command::BackupCommand};
 use crate::{
     context::Context,
-    directory::{
-        DirectoryError,
-        command::{Command, Refusal},
-        read,
-        record::backups::RestoreRecord,
-        rules::cell,
-    },
+    directory::{DirectoryError, command::Refusal, read, record::backups::RestoreRecord, rules::cell},
     http::error::Failure,
     limits::{
         LEFT_OUT_MAX,
@@ -199,5 +193,5 @@ pub async fn start(api: &Context, accounts: &[AccountId]) -> Result<(), Director
 }
 
 pub async fn propose(api: &Context, command: BackupCommand) -> Result<(), DirectoryError> {
-    api.directory.propose(Command::Backup(Box::new(command))).await.map(drop)
+    api.directory.propose(command).await.map(drop)
 }

@@ -30,18 +30,13 @@ pub fn fleet() -> Fleet {
 
 pub fn begin(fleet: &mut Fleet, to: &str) -> Outcome {
     let holds = Figures { bytes: 300, ..Figures::default() };
-    fleet.apply(Command::Move(MoveCommand::BeginMove {
-        account: account(1),
-        to: cell(to),
-        seen: Figures::default(),
-        holds,
-    }))
+    fleet.apply(MoveCommand::BeginMove { account: account(1), to: cell(to), seen: Figures::default(), holds })
 }
 
 pub fn advance(fleet: &mut Fleet, seen: u64, events: impl IntoIterator<Item = Event>) -> Move {
     for event in events {
         let command = MoveCommand::AdvanceMove { account: account(1), seen: Epoch(seen), event, keep_seconds: 60 };
-        fleet.ok(Command::Move(command));
+        fleet.ok(command);
     }
     crate::transfers::moves::read::latest(&fleet.store, account(1)).expect("readable").expect("begun").state
 }
@@ -60,7 +55,7 @@ pub fn copy_in(fleet: &Fleet, name: &str) -> Option<CopyState> {
 }
 
 fn forget_copy(fleet: &mut Fleet, name: &str, began: u64) {
-    fleet.ok(Command::Move(MoveCommand::ForgetCopy { account: account(1), cell: cell(name), began: Epoch(began) }));
+    fleet.ok(MoveCommand::ForgetCopy { account: account(1), cell: cell(name), began: Epoch(began) });
 }
 
 #[test]
@@ -125,7 +120,7 @@ fn a_move_back_goes_on_from_the_kept_copy_unless_the_account_has_moved_on() {
 #[test]
 fn a_move_is_refused_with_the_reason() {
     let mut fleet = fleet();
-    fleet.ok(Command::Move(MoveCommand::BeginDrain { cell: cell("c3") }));
+    fleet.ok(MoveCommand::BeginDrain { cell: cell("c3") });
     let why = |fleet: &mut Fleet, to| match begin(fleet, to) {
         Err(Refusal::CannotMove { why, .. }) => why,
         other => panic!("a move to {to}: {other:?}"),
@@ -142,8 +137,8 @@ fn a_move_is_refused_with_the_reason() {
 #[test]
 fn a_drain_ends_when_the_last_copy_is_gone() {
     let mut fleet = fleet();
-    let end = || Command::Move(MoveCommand::EndDrain { cell: cell("c1") });
-    fleet.ok(Command::Move(MoveCommand::BeginDrain { cell: cell("c1") }));
+    let end = || MoveCommand::EndDrain { cell: cell("c1") };
+    fleet.ok(MoveCommand::BeginDrain { cell: cell("c1") });
     begin(&mut fleet, "c2").expect("there is room");
     advance(&mut fleet, 1, [Event::Fence, Event::Switch, FINISH]);
     fleet.ok(end());

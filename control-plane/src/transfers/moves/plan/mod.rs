@@ -10,7 +10,7 @@ use crate::{
     context::Context,
     directory::{
         DirectoryError,
-        command::{Command, Refusal},
+        command::Refusal,
         read,
         record::{
             Account, Cell,
@@ -59,7 +59,7 @@ pub async fn begin(api: &Context, account: AccountId, to: Option<CellId>) -> Res
             .await
             .map_err(|why| Refusal::CannotMove { account, why: why.to_string() })?;
     }
-    api.directory.propose(Command::Move(MoveCommand::BeginMove { account, to, seen, holds: holds(&source) })).await?;
+    api.directory.propose(MoveCommand::BeginMove { account, to, seen, holds: holds(&source) }).await?;
     api.wake.notify_waiters();
     Ok(())
 }
@@ -249,7 +249,7 @@ pub fn pace(api: &Context) -> Pace {
 
 /// Proposes a command of the control plane's own.
 pub async fn propose(api: &Context, command: MoveCommand) -> Result<(), DirectoryError> {
-    api.directory.propose(Command::Move(command)).await.map(drop)
+    api.directory.propose(command).await.map(drop)
 }
 
 /// Logs and counts the end of a move.

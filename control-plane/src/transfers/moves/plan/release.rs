@@ -4,7 +4,6 @@ use crate::{
     accounts::plan::locks,
     context::Context,
     directory::{
-        command::Command,
         read,
         record::moves::{CopyRecord, CopyState},
     },
@@ -44,7 +43,7 @@ pub async fn release(
     for (cell, copy) in copies {
         let (state, began) = (CopyState::Unwanted, copy.began);
         let note = MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble: None };
-        api.directory.propose(Command::Move(note)).await?;
+        api.directory.propose(note).await?;
         if force {
             delete(api, account, cell).await?;
         }

@@ -2,12 +2,7 @@
 
 use crate::{
     context::Context,
-    directory::{
-        command::{Command, Refusal},
-        read,
-        record::moves::CopyState,
-        rules::cell,
-    },
+    directory::{command::Refusal, read, record::moves::CopyState, rules::cell},
     http::error::Failure,
     transfers::{moves::plan::release::is_served, standbys::command::StandbyCommand},
 };
@@ -91,7 +86,7 @@ pub(super) async fn fail_over(api: &Context, home: &CellId, Usable { link, is_st
     // As in a standby, the copy's own feed is the way back for the first cell.
     let pin = Call::Pin { follower: call::follower(home) };
     link.call::<()>(&pin).await.map_err(|why| refused(account, why))?;
-    api.directory.propose(Command::Standby(StandbyCommand::FailOverToCopy { account, to, is_stale })).await?;
+    api.directory.propose(StandbyCommand::FailOverToCopy { account, to, is_stale }).await?;
     api.wake.notify_waiters();
     Ok(())
 }

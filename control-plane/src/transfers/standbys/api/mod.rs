@@ -9,7 +9,7 @@ use super::endpoints;
 use crate::{
     context::Context,
     directory::{
-        command::{Command, Refusal},
+        command::Refusal,
         read,
         record::{
             Account,
@@ -58,7 +58,7 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 async fn propose(api: &Context, command: StandbyCommand) -> Result<(), Failure> {
-    api.directory.propose(Command::Standby(command)).await?;
+    api.directory.propose(command).await?;
     api.wake.notify_waiters();
     Ok(())
 }

@@ -5,7 +5,7 @@
 use super::copies::{self, refused};
 use crate::{
     context::Context,
-    directory::{caller, command::Command, read, rules::account::unique_email},
+    directory::{caller, read, rules::account::unique_email},
     http::error::Failure,
     limits::backups::EPOCHS_SKIPPED,
     transfers::{
@@ -117,7 +117,7 @@ async fn adopt(api: &Context, link: &Link) -> Result<(), Failure> {
     }
     let record = read::moves::copy(&api.directory.view().await?, account, &cell)?;
     if let Some(record) = record {
-        api.directory.propose(Command::Move(MoveCommand::ForgetCopy { account, cell, began: record.began })).await?;
+        api.directory.propose(MoveCommand::ForgetCopy { account, cell, began: record.began }).await?;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     directory::{
-        command::{Command, Outcome},
+        command::Outcome,
         read,
         record::moves::{CopyState, Phase},
     },
@@ -21,22 +21,17 @@ fn phase(fleet: &Fleet, name: &str) -> Option<Phase> {
 
 fn note(fleet: &mut Fleet, name: &str, seen: (u64, Phase), to: Phase) {
     let (account, cell, seen) = (account(1), cell(name), (Epoch(seen.0), seen.1));
-    fleet.ok(Command::Standby(StandbyCommand::NoteStandby { account, cell, seen, to, in_sync: None, trouble: None }));
+    fleet.ok(StandbyCommand::NoteStandby { account, cell, seen, to, in_sync: None, trouble: None });
 }
 
 fn fail_over(fleet: &mut Fleet, to: &str) -> Outcome {
-    fleet.apply(Command::Standby(StandbyCommand::FailOver { account: account(1), to: cell(to) }))
+    fleet.apply(StandbyCommand::FailOver { account: account(1), to: cell(to) })
 }
 
 /// Account 1 is in c1, and has a standby in c2.
 fn with_standby() -> Fleet {
     let (mut fleet, none) = (fleet(), Figures::default());
-    fleet.ok(Command::Standby(StandbyCommand::AddStandby {
-        account: account(1),
-        cell: cell("c2"),
-        seen: none,
-        holds: none,
-    }));
+    fleet.ok(StandbyCommand::AddStandby { account: account(1), cell: cell("c2"), seen: none, holds: none });
     note(&mut fleet, "c2", (1, Phase::Clearing), Phase::Copying);
     assert!(fail_over(&mut fleet, "c2").is_err(), "it is not complete yet");
     note(&mut fleet, "c2", (1, Phase::Copying), Phase::Following);
@@ -53,7 +48,7 @@ fn after_a_failover_the_first_cell_takes_nothing_until_it_is_fenced() {
         (phase(&fleet, "c1"), record(&fleet, "c1").accounts, record(&fleet, "c2").accounts),
         (Some(Phase::Deposed), 1, 1)
     );
-    let remove = Command::Standby(StandbyCommand::RemoveStandby { account: account(1), cell: cell("c1") });
+    let remove = StandbyCommand::RemoveStandby { account: account(1), cell: cell("c1") };
     assert!(begin(&mut fleet, "c1").is_err() && fail_over(&mut fleet, "c1").is_err() && fleet.apply(remove).is_err());
     // Also if the account moves on meanwhile.
     begin(&mut fleet, "c3").expect("there is room");
@@ -92,7 +87,7 @@ fn a_standby_outlasts_a_cancelled_switchover_and_is_copied_anew_when_its_account
 }
 
 fn fail_over_to_copy(fleet: &mut Fleet, to: &str, is_stale: bool) -> Outcome {
-    fleet.apply(Command::Standby(StandbyCommand::FailOverToCopy { account: account(1), to: cell(to), is_stale }))
+    fleet.apply(StandbyCommand::FailOverToCopy { account: account(1), to: cell(to), is_stale })
 }
 
 #[test]

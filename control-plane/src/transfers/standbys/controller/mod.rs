@@ -8,9 +8,7 @@ use crate::{
     cell_client::CellError,
     context::Context,
     directory::{
-        DirectoryError,
-        command::Command,
-        read,
+        DirectoryError, read,
         record::moves::{CopyRecord, CopyState, Phase},
     },
     limits::{
@@ -36,7 +34,7 @@ use tokio::{sync::Semaphore, time::Instant};
 
 pub async fn propose(api: &Context, command: StandbyCommand) -> Result<(), DirectoryError> {
     let is_step = !matches!(&command, StandbyCommand::NoteStandby { seen: (_, phase), to, .. } if phase == to);
-    api.directory.propose(Command::Standby(command)).await?;
+    api.directory.propose(command).await?;
     if is_step {
         FailPoint::MoveStep.pass();
     }

@@ -22,9 +22,9 @@ fn fleet() -> Fleet {
     let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1).with_account(2);
     let bucket = |name: &str| Deleted::Bucket { name: name.into(), claim: ClaimId(5) };
     let deleted = [bucket("deleted"), bucket("created-again"), Deleted::Key(key(8))];
-    fleet.ok(Command::Disaster(DisasterCommand::AddTombstones(
+    fleet.ok(DisasterCommand::AddTombstones(
         deleted.map(|what| Tombstone { account: account(1), what, epoch: Epoch(1) }).into(),
-    )));
+    ));
     fleet.ok(Command::ClaimBucket { bucket: "of-another".into(), account: account(2) });
     fleet
 }
