@@ -198,6 +198,8 @@ pub const FAILED_PASSES_TOLD: u32 = 6;
 pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a pass that is waiting checks whether this node still leads. Before each step it checks anyway.
 pub const LEAD_LOOK: Duration = Duration::from_millis(250);
+/// How long a controller is shown as failing after one of its workers has failed.
+pub const WORKER_FAILURE_SHOWN: Duration = Duration::from_secs(5);
 /// Unsettled items read at a time.
 pub const RECONCILE_BATCH: usize = 64;
 

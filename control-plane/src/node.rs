@@ -1,35 +1,46 @@
-//! One node of the control plane: wires directory, publisher, API and reconcilers together. Makes no decisions.
+//! One node of the control plane: wires directory, publisher, API and controllers together. Makes no decisions.
 
 use crate::{
-    accounts::{self, controller::purge::Purger},
+    accounts::controller::{SettleAccounts, purge::Purger},
     bootstrap::{Beginning, BeginningError},
-    buckets,
+    buckets::controller::SettleClaims,
     cell_client::Cells,
-    cells::{self, controller::CellKeeper},
+    cells::controller::{CellKeeper, LeaveCertifications},
     certification::Certifier,
     config::Config,
     context::{
-        self, Context, config::SnapshotConfig, expiries::Expiries, leader::LeaderSchedule, trust::Standing,
-        watch::Watch,
+        Context, config::SnapshotConfig, expiries::Expiries, health::HealthWatch, trust::Standing, watch::Watch,
     },
     directory::Directory,
+    hosts::controller::KeepHosts,
     http::access::Tokens,
     limits::{
-        DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES, RECONCILE_INTERVAL, SHUTDOWN_TIMEOUT,
+        DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES, SHUTDOWN_TIMEOUT,
         hosts::{ENROLMENT_CONNECTIONS_MAX, ENROLMENT_CONNECTIONS_PER_SOURCE_MAX},
     },
     machine::DirectoryMachine,
-    monitoring::{self, api::gauges::with_gauges, controller::probes},
-    placement::controller::Headroom,
-    provision::{Provisioner, local::files::Surroundings},
-    recovery::{
-        Keeper,
-        controller::{members, snapshots, write_off},
+    membership::controller::FormGroup,
+    monitoring::{
+        api::gauges::with_gauges,
+        controller::{CheckHealth, ObserveCells, probes::Probes},
     },
-    routing::publisher::Publisher,
-    server, settings,
+    placement::controller::{Headroom, MeasureHeadroom},
+    provision::{Provisioner, local::files::Surroundings},
+    recovery::controller::{
+        ConfirmDirectory, Keeper, members::TellCells, snapshots::TakeSnapshots, write_off::WriteOffCells,
+    },
+    rollouts::controller::Roller,
+    routing::publisher::{Publish, Publisher},
+    server,
+    settings::controller::RollOutSettings,
+    transfers::{
+        backups::controller::{Backups, damage::RepairObjects},
+        moves::controller::Movers,
+        replication::controller::Replicators,
+        standbys::controller::workers::Standbys,
+    },
 };
-use bulkhead_model::api::{cell::Member, control_plane::Process};
+use bulkhead_model::api::control_plane::Process;
 use bulkhead_replica::{FormError, OpenError, Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
@@ -37,13 +48,14 @@ use bulkhead_service::{
     config::{self, ConfigError},
     health,
     http::{self, Options, Running},
+    jobs::Runner,
     shutdown,
     telemetry::Metrics,
     tls::{self, TlsConfig, TlsError, TlsFiles, Wire},
 };
 use futures::{FutureExt as _, future::BoxFuture};
-use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
-use tokio::sync::Notify;
+use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use tokio::sync::{Notify, Semaphore};
 
 /// Why a node fails to start.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +83,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens the directory, forms its group if this node is the first member, serves the API, and starts the reconcilers.
+    /// Opens the directory, forms its group if this node is the first member, serves the API, and starts the jobs.
     ///
     /// # Errors
     /// [`StartError`].
@@ -95,15 +107,15 @@ impl Node {
         }
         let peer = http::serve(&env, config.peer, Options::new("peer").over(&wire), replica.peer_api());
         let peer = peer.await.map_err(refused(config.peer))?;
-        match config.voters() {
+        let voters = match config.voters() {
             // Formed before: the members may have changed since.
-            _ if replica.is_formed().await? || Beginning::of(&config.data)? == Some(Beginning::Join) => {}
-            alone if alone.len() == 1 => replica.form(&alone).await?,
+            _ if replica.is_formed().await? || Beginning::of(&config.data)? == Some(Beginning::Join) => None,
+            alone if alone.len() == 1 => replica.form(&alone).await.map(|()| None)?,
             // The other nodes may start later than this one.
-            voters if config.forms_group() => env.tasks.spawn("form", form(replica.clone(), voters, env.clone())),
-            _ => {}
-        }
-        env.tasks.spawn("forget new fleet", forget_new_fleet(replica.clone(), config.data.clone(), env.clone()));
+            voters => config.forms_group().then_some(voters),
+        };
+        let jobs = Runner::new(env.clone());
+        jobs.start(FormGroup::new(replica.clone(), voters, config.data.clone()));
         let directory = Directory::new(replica.clone(), env.clone());
         let surroundings = Surroundings {
             control_plane: config.apis(),
@@ -133,12 +145,13 @@ impl Node {
             env: env.clone(),
             node: config.node,
             wake: Arc::new(Notify::new()),
+            jobs,
             standing: Standing::default(),
-            health: context::health::HealthWatch::new(env.clock.now(), config.backup.clone()),
+            health: HealthWatch::new(env.clock.now(), config.backup.clone()),
         };
         let enrolment = enrolment(&api, config.tls.as_ref()).await?;
         let publisher = Arc::new(Publisher::new());
-        start_background(&api, Arc::clone(&publisher), config.data, config.backup, config.probe_seconds);
+        start_jobs(&api, Arc::clone(&publisher), config.data, config.backup, config.probe_seconds);
         let in_use = wire.clone();
         env.tasks.spawn("report certificates", tls::report(own, None, move || in_use.in_use(), others, env.clone()));
         let waits = waits(replica.clone());
@@ -209,33 +222,6 @@ fn refused(address: SocketAddr) -> impl FnOnce(std::io::Error) -> StartError {
     move |why| StartError::Listen { address, why }
 }
 
-/// Forms the group once all members answer, unless it is formed already.
-async fn form(replica: Replica, voters: Vec<Member>, env: Env) {
-    let stopping = env.tasks.stopping();
-    while let Err(error) = replica.form(&voters).await {
-        tracing::info!(%error, "the directory's group is not formed yet");
-        if stopping.run_until_cancelled(tokio::time::sleep(RECONCILE_INTERVAL)).await.is_none() {
-            return;
-        }
-    }
-}
-
-/// Forgets that this node was to begin a new fleet, once it has. If its directory were lost later, it would begin another.
-async fn forget_new_fleet(replica: Replica, data: PathBuf, env: Env) {
-    let forget = async {
-        while !replica.is_formed().await? {
-            tokio::time::sleep(RECONCILE_INTERVAL).await;
-        }
-        match Beginning::of(&data)? {
-            Some(Beginning::NewFleet) => Ok(Beginning::done(&data)?),
-            Some(_) | None => Ok::<_, StartError>(()),
-        }
-    };
-    if let Some(Err(error)) = env.tasks.stopping().run_until_cancelled(forget).await {
-        tracing::error!(%error, "the statement that a new fleet begins here cannot be removed");
-    }
-}
-
 async fn open(config: &Config, wire: &Wire, env: &Env) -> Result<Replica, StartError> {
     let peer_token = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
     let replica = ReplicaConfig {
@@ -251,87 +237,48 @@ async fn open(config: &Config, wire: &Wire, env: &Env) -> Result<Replica, StartE
     Ok(Replica::open(replica, Arc::new(DirectoryMachine), env.clone()).await?)
 }
 
-fn start_background(
+fn start_jobs(
     api: &Context,
     publisher: Arc<Publisher>,
     data: PathBuf,
-    backup: Option<SnapshotConfig>,
+    snapshots: Option<SnapshotConfig>,
     probe_seconds: u64,
 ) {
-    let schedule =
-        || LeaderSchedule::new(api.directory.clone(), api.env.clone(), Arc::clone(&api.wake), api.standing.clone());
-    let (directory, cells, env) = (api.directory.clone(), api.cells.clone(), api.env.clone());
-    let tasks = &api.env.tasks;
-    let keeper = Keeper {
-        directory: directory.clone(),
-        cells: cells.clone(),
-        provisioner: api.provisioner.clone(),
-        certifier: api.certifier.clone(),
-        standing: api.standing.clone(),
-        data,
-        keep: api.moves.keep(),
-        env: env.clone(),
-    };
-    tasks.spawn("confirm the directory", keeper.run());
-    tasks
-        .spawn("tell cells their fleet", members::run(schedule(), directory.clone(), cells.clone(), env.clock.clone()));
-    if let Some(backup) = backup {
-        tasks.spawn("copy the directory", snapshots::run(backup, directory.clone(), env.clone()));
+    let Context { directory, cells, provisioner, certifier, env, jobs, .. } = api.clone();
+    let headroom = Headroom::new(api);
+    jobs.start(ConfirmDirectory::new(Keeper::new(api, data)));
+    jobs.start(Publish(publisher, directory.clone()));
+    jobs.start(ObserveCells(api.clone()));
+    jobs.start(CheckHealth(api.clone()));
+    jobs.start(MeasureHeadroom(headroom.clone(), BTreeSet::new()));
+    if let Some(config) = snapshots {
+        jobs.start(TakeSnapshots(api.clone(), config));
     }
-    tasks.spawn("publish", publisher.run(directory.clone(), env.clone()));
-    tasks.spawn(
-        "reconcile accounts",
-        accounts::controller::run(schedule(), directory.clone(), cells.clone(), env.clone()),
-    );
-    tasks
-        .spawn("reconcile claims", buckets::controller::run(schedule(), directory.clone(), cells.clone(), env.clone()));
-    tasks.spawn("purge accounts", Purger::new(directory.clone(), cells.clone(), env.clone()).run(schedule()));
-    tasks.spawn("move accounts", crate::transfers::moves::controller::run(schedule().also_on_hold(), api.clone()));
-    tasks.spawn(
-        "replicate buckets",
-        crate::transfers::replication::controller::run(schedule().also_on_hold(), api.clone()),
-    );
-    tasks.spawn("back up accounts", crate::transfers::backups::controller::run(schedule(), api.clone()));
-    tasks.spawn("repair damaged objects", crate::transfers::backups::controller::damage::run(schedule(), api.clone()));
-    tasks.spawn("write off cells", write_off::run(schedule(), directory.clone()));
-    let (provisioner, certifier, watch) = (api.provisioner.clone(), api.certifier.clone(), api.watch.clone());
-    let headroom = Headroom {
-        directory: directory.clone(),
-        provisioner: provisioner.clone(),
-        certifier: certifier.clone(),
-        watch: watch.clone(),
-        config: api.headroom.clone(),
-        clock: env.clock.clone(),
-    };
-    tasks.spawn(
-        "roll out settings",
-        settings::controller::run(schedule(), directory.clone(), watch.clone(), env.clone()),
-    );
-    tasks.spawn("watch health", monitoring::controller::run(api.clone()));
-    if probe_seconds > 0 {
-        tasks.spawn(
-            "probe cells",
-            probes::run(schedule().also_on_hold(), api.clone(), Duration::from_secs(probe_seconds)),
-        );
-    }
-    tasks.spawn("watch cells", watch.run(directory.clone(), cells.clone(), env.clone()));
-    tasks.spawn("follow headroom", headroom.run(schedule()));
-    if let Some(hosts) = provisioner.hosts() {
-        tasks.spawn(
-            "look after hosts",
-            crate::hosts::controller::run(schedule().also_on_hold(), directory.clone(), Arc::clone(hosts)),
-        );
-    }
-    tasks.spawn("roll out builds", crate::rollouts::controller::run(schedule(), api.clone()));
     if provisioner.local().is_none() {
-        let (schedule, provisioner) = (schedule(), provisioner.clone());
-        tasks
-            .spawn("leave certifications", cells::controller::leave_certifications(schedule, provisioner, env.clone()));
+        jobs.start(LeaveCertifications(api.clone()));
     }
-    tasks.spawn(
-        "reconcile cells",
-        CellKeeper::new(directory, cells, provisioner, certifier, env).run(schedule().also_on_hold()),
-    );
+
+    let inspections = Arc::new(Semaphore::new(api.moves.at_once));
+    api.control(SettleAccounts(api.clone()));
+    api.control(Purger::new(directory.clone(), cells.clone(), env.clone()));
+    api.control(SettleClaims::new(api.clone()));
+    api.control(headroom);
+    api.control(RollOutSettings(api.clone()));
+    api.control(Roller::new(api.clone()));
+    api.control(Movers::new(api.clone(), Arc::clone(&inspections)));
+    api.control(Standbys::new(api.clone(), inspections));
+    api.control(Backups::new(api.clone()));
+    api.control(RepairObjects::new(api.clone()));
+    api.control(Replicators::new(api.clone()));
+    api.control(TellCells::new(api.clone()));
+    api.control(WriteOffCells(api.clone()));
+    if probe_seconds > 0 {
+        api.control(Probes::new(api.clone(), Duration::from_secs(probe_seconds)));
+    }
+    if let Some(hosts) = provisioner.hosts() {
+        api.control(KeepHosts { directory: directory.clone(), hosts: Arc::clone(hosts) });
+    }
+    api.control(CellKeeper::new(directory, cells, provisioner, certifier, env));
 }
 
 fn waits(replica: Replica) -> health::Waits {

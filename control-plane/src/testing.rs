@@ -24,7 +24,7 @@ use crate::{
         Provision, Provisioner,
         local::{LocalConfig, files::Surroundings},
     },
-    routing::publisher::Publisher,
+    routing::publisher::{Publish, Publisher},
 };
 use axum::{Router, body::Body};
 use bulkhead_model::{
@@ -39,6 +39,7 @@ use bulkhead_service::{
     Env,
     auth::Token,
     http::{self as server, Options},
+    jobs::Runner,
     tls::Wire,
 };
 use http::{Method, Request, StatusCode, header};
@@ -100,12 +101,13 @@ impl World {
             env: env.clone(),
             node: NodeId(1),
             wake: Arc::default(),
+            jobs: Runner::new(env.clone()),
             standing: Standing::default(),
             health: HealthWatch::new(env.clock.now(), None),
             apis: Vec::new(),
         };
         let publisher = Arc::new(Publisher::new());
-        env.tasks.spawn("publish", Arc::clone(&publisher).run(api.directory.clone(), env.clone()));
+        api.jobs.start(Publish(Arc::clone(&publisher), api.directory.clone()));
         let token = |text| Token::new(text).expect("long enough");
         let router = crate::server::router(
             api.clone(),

@@ -176,6 +176,12 @@ impl Connection {
         Self { client, addresses, preferred, token_file, idempotency_key: None, in_use: Vec::new() }
     }
 
+    /// A connection to each single address.
+    pub fn each_node(&self) -> impl Iterator<Item = (SocketAddr, Self)> {
+        let only = |address| Self { addresses: vec![address], preferred: Arc::default(), ..self.clone() };
+        self.addresses.iter().map(move |address| (*address, only(*address)))
+    }
+
     /// Calls an endpoint that takes no body.
     ///
     /// # Errors

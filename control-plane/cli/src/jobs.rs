@@ -1,6 +1,7 @@
-//! How `bulkhead cell jobs` prints the background jobs of a cell: a row for each job of each node, then what failed.
+//! `bulkhead cell jobs` and `bulkhead control-plane jobs`: a row for each job of each node, then what failed.
 
 use super::{output::table, storage::age};
+use crate::{CliError, Connection, Output, endpoints::membership};
 use bulkhead_model::{
     Timestamp,
     api::{
@@ -8,14 +9,45 @@ use bulkhead_model::{
         control_plane::CellNodeJobs,
     },
 };
+use futures::future::join_all;
+use serde::Serialize;
+use std::net::SocketAddr;
+
+/// What one address of the control plane has answered.
+#[derive(Serialize)]
+struct ControlPlaneJobs {
+    address: SocketAddr,
+    jobs: Option<NodeJobs>,
+    unreachable: Option<String>,
+}
+
+/// Asks every address of the connection. Controllers work only on the leader.
+pub async fn of_control_plane(api: &Connection) -> Result<Output, CliError> {
+    let ask = async |(address, node): (SocketAddr, Connection)| (address, node.call(membership::JOBS).await);
+    let mut nodes = Vec::new();
+    for (address, answer) in join_all(api.each_node().map(ask)).await {
+        let unreachable = answer.as_ref().err().map(ToString::to_string);
+        nodes.push(ControlPlaneJobs { address, jobs: answer.ok(), unreachable });
+    }
+    let known: Vec<_> = nodes.iter().filter_map(|node| node.jobs.as_ref()).collect();
+    let silent = nodes.iter().filter_map(|node| Some(format!("{}: {}", node.address, node.unreachable.as_ref()?)));
+    if known.is_empty() {
+        return Err(CliError::Refused(silent.collect::<Vec<_>>().join("\n")));
+    }
+    Ok(Output::new(listing(&known, silent), &nodes))
+}
 
 /// The text of `cell jobs`.
 pub fn text(nodes: &[CellNodeJobs]) -> String {
-    let known = || nodes.iter().filter_map(|node| node.jobs.as_ref());
-    let rows: Vec<_> = known().flat_map(|node| node.jobs.iter().map(|job| row(node, job))).collect();
-    let mut text = table(["node", "job", "state", "last step", "next", "progress"], &rows, "No node has answered.");
-    let failures = known().flat_map(|node| node.jobs.iter().filter_map(|job| failure(node, job)));
-    let silent = nodes.iter().filter_map(|node| Some(format!("node {}: {}", node.node, node.unreachable.as_ref()?)));
+    let known: Vec<_> = nodes.iter().filter_map(|node| node.jobs.as_ref()).collect();
+    listing(&known, nodes.iter().filter_map(|node| Some(format!("node {}: {}", node.node, node.unreachable.as_ref()?))))
+}
+
+fn listing(nodes: &[&NodeJobs], silent: impl Iterator<Item = String>) -> String {
+    let rows: Vec<_> = nodes.iter().flat_map(|node| node.jobs.iter().map(|job| row(node, job))).collect();
+    let mut text =
+        table(["node", "job", "state", "last step", "took", "next", "progress"], &rows, "No node has answered.");
+    let failures = nodes.iter().flat_map(|node| node.jobs.iter().filter_map(|job| failure(node, job)));
     let notes: Vec<_> = failures.chain(silent).collect();
     if !notes.is_empty() {
         text.push_str(&format!("\n{}\n", notes.join("\n")));
@@ -23,7 +55,7 @@ pub fn text(nodes: &[CellNodeJobs]) -> String {
     text
 }
 
-fn row(node: &NodeJobs, job: &JobStatus) -> [String; 6] {
+fn row(node: &NodeJobs, job: &JobStatus) -> [String; 7] {
     let state = match job.state {
         _ if job.failures > 0 => "FAILS",
         JobState::Working => "works",
@@ -31,7 +63,8 @@ fn row(node: &NodeJobs, job: &JobStatus) -> [String; 6] {
         JobState::Ended => "ended",
     };
     let next = job.next_step.map_or_else(|| "-".to_owned(), |next| until(node.now, next));
-    [node.node.to_string(), job.job.clone(), state.to_owned(), age(node.now, job.last_step), next, progress(job)]
+    let took = job.last_step_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
+    [node.node.to_string(), job.job.clone(), state.to_owned(), age(node.now, job.last_step), took, next, progress(job)]
 }
 
 fn until(now: Timestamp, next: Timestamp) -> String {
@@ -85,7 +118,10 @@ mod tests {
         let silent = CellNodeJobs { node: NodeId(2), jobs: None, unreachable: Some("refused".into()) };
         let shown = text(&[known, silent]);
         let lines: Vec<_> = shown.lines().collect();
-        assert_eq!(lines[1].split_whitespace().collect::<Vec<_>>().join(" "), "1 census waits 5 s ago in 3 s copies 7");
+        assert_eq!(
+            lines[1].split_whitespace().collect::<Vec<_>>().join(" "),
+            "1 census waits 5 s ago 12 ms in 3 s copies 7"
+        );
         assert!(lines[2].contains("repair") && lines[2].contains("FAILS"), "{shown}");
         assert_eq!(lines[4], "node 1: repair has failed 3 times in a row; last 5 s ago: the disk is full");
         assert_eq!(lines[5], "node 2: refused");

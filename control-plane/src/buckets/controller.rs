@@ -4,7 +4,7 @@
 
 use crate::{
     cell_client::{CellError, Cells},
-    context::leader::LeaderSchedule,
+    context::{Context, controller::Controller},
     directory::{
         Directory, DirectoryError,
         command::Command,
@@ -12,23 +12,41 @@ use crate::{
         read,
         record::{Account, Bucket},
     },
-    limits::{CLAIM_PENDING, RECONCILE_BATCH},
+    limits::{CLAIM_PENDING, RECONCILE_BATCH, RECONCILE_INTERVAL},
 };
 use bulkhead_model::{
     Timestamp,
     api::cell::{ClaimSettled, SettleClaim},
 };
-use bulkhead_service::Env;
-use std::collections::BTreeSet;
+use bulkhead_service::jobs::Job;
+use std::{collections::BTreeSet, time::Duration};
 
-/// Runs passes until the process stops. The first pass after this node becomes leader settles all pending claims, later ones those that are due.
-pub async fn run(mut schedule: LeaderSchedule, directory: Directory, cells: Cells, env: Env) {
-    while let Some(round) = schedule.next().await {
-        let now = env.clock.wall();
-        let before = if round.newly_leading { now } else { now.minus(CLAIM_PENDING) };
-        if let Some(Err(error)) = schedule.led(pass(&directory, &cells, before)).await {
-            tracing::warn!(%error, "pending claims could not be read");
-        }
+/// The controller of bucket names. The first pass of a term settles all pending claims, and later ones those that are due.
+pub struct SettleClaims {
+    api: Context,
+    is_first: bool,
+}
+
+impl SettleClaims {
+    pub fn new(api: Context) -> Self {
+        Self { api, is_first: true }
+    }
+}
+
+impl Job for SettleClaims {
+    const NAME: &'static str = "bucket names";
+    type Error = DirectoryError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let now = self.api.env.clock.wall();
+        let before = if std::mem::take(&mut self.is_first) { now } else { now.minus(CLAIM_PENDING) };
+        pass(&self.api.directory, &self.api.cells, before).await.map(|()| RECONCILE_INTERVAL)
+    }
+}
+
+impl Controller for SettleClaims {
+    fn begin_term(&mut self) {
+        self.is_first = true;
     }
 }
 

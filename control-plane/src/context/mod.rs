@@ -1,18 +1,19 @@
 //! What every subject may use: the directory, the client of cells, the provisioner, and what this node has observed.
 
 pub mod config;
+pub mod controller;
 pub mod dns;
 pub mod expiries;
 pub mod health;
-pub mod leader;
 pub mod observation;
 pub mod outage;
 pub mod trust;
 pub mod watch;
+pub mod workers;
 
 use crate::{cell_client::Cells, certification::Certifier, directory::Directory, provision::Provisioner};
 use bulkhead_model::NodeId;
-use bulkhead_service::Env;
+use bulkhead_service::{Env, jobs::Runner};
 use config::{HeadroomConfig, MovesConfig};
 use dns::DnsConfig;
 use expiries::Expiries;
@@ -42,6 +43,8 @@ pub struct Context {
     pub node: NodeId,
     /// Wakes the controllers before their next interval.
     pub wake: Arc<Notify>,
+    /// The background jobs of this node.
+    pub jobs: Runner,
     pub standing: Standing,
     pub health: HealthWatch,
     /// The addresses at which the control plane serves its API.

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     cell_client::{CellError, Cells},
     directory::{Directory, read, record::Cell, rules::cell},
-    limits::{OUTAGE_LASTING, RATE_LEAST, RATE_WINDOW, SETTING_SEEN, USAGE_FRESH, USAGE_INTERVAL},
+    limits::{OUTAGE_LASTING, RATE_LEAST, RATE_WINDOW, SETTING_SEEN, USAGE_FRESH},
 };
 use bulkhead_model::{
     CellId, NodeId,
@@ -16,7 +16,8 @@ use bulkhead_model::{
         control_plane::Figures,
     },
 };
-use bulkhead_service::{Env, env::Clock};
+use bulkhead_replica::StoreError;
+use bulkhead_service::env::Clock;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -100,29 +101,19 @@ impl Watch {
         Self { clock, since, seen: Arc::default(), outages: Arc::default() }
     }
 
-    /// Observes every cell until the process stops. Runs on every node of the control plane, since each of them places accounts.
-    pub async fn run(self, directory: Directory, cells: Cells, env: Env) {
-        let stopping = env.tasks.stopping();
-        while stopping.run_until_cancelled(env.clock.pause(USAGE_INTERVAL)).await.is_some() {
-            let all = match read::cells(&directory.local_view()) {
-                Ok(all) => all,
-                Err(error) => {
-                    tracing::warn!(%error, "the cells could not be read");
-                    continue;
-                }
-            };
-            // Usage during certification says nothing about usage afterwards.
-            let is_watched = |cell: &Cell| cell::runs(&cell.state) && !cell::is_being_stamped(&cell.state);
-            let watched: Vec<_> = all.into_iter().filter(|(_, cell)| is_watched(cell)).collect();
-            let is_there = |known: &CellId| watched.iter().any(|(id, _)| id == known);
-            self.seen.lock().retain(|known, _| is_there(known));
-            self.outages.lock().retain(|known, _| is_there(known));
-            let looks = join_all(watched.iter().map(|(id, cell)| self.look(&cells, id, cell)));
-            // A node that hangs must not delay the end of this process.
-            if stopping.run_until_cancelled(looks).await.is_none() {
-                return;
-            }
-        }
+    /// Observes every cell once.
+    ///
+    /// # Errors
+    /// When the directory cannot be read.
+    pub async fn observe(&self, directory: &Directory, cells: &Cells) -> Result<(), StoreError> {
+        let mut watched = read::cells(&directory.local_view())?;
+        // Usage during certification says nothing about usage afterwards.
+        watched.retain(|(_, cell)| cell::runs(&cell.state) && !cell::is_being_stamped(&cell.state));
+        let is_there = |known: &CellId| watched.iter().any(|(id, _)| id == known);
+        self.seen.lock().retain(|known, _| is_there(known));
+        self.outages.lock().retain(|known, _| is_there(known));
+        join_all(watched.iter().map(|(id, cell)| self.look(cells, id, cell))).await;
+        Ok(())
     }
 
     /// The latest observation of a cell, unless it is too old.
@@ -281,6 +272,7 @@ fn rate(before: &Observed, counted: &HashMap<NodeId, Counted>, now: Instant) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::USAGE_INTERVAL;
 
     fn observed(at: Instant, average: Option<Average>) -> Observed {
         let (figures, build, counted) = (Figures::default(), Ok(String::new()), admitted(100, 1_000));

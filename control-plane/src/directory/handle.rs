@@ -116,8 +116,8 @@ impl Directory {
         &self.replica
     }
 
-    /// Resolves when a command proposed through this node is applied after this call.
-    pub fn changed(&self) -> tokio::sync::futures::Notified<'_> {
-        self.changed.notified()
+    /// Notified when a command that was proposed through this node has been applied.
+    pub fn on_change(&self) -> Arc<Notify> {
+        Arc::clone(&self.changed)
     }
 }

@@ -1,8 +1,9 @@
 //! Gives hosts their turns, and makes the hosts that run the control plane its members.
 
 use crate::{
-    context::leader::LeaderSchedule,
+    context::controller::Controller,
     directory::{Directory, command::hosts::HostCommand, read},
+    limits::RECONCILE_INTERVAL,
     provision::{
         ProvisionError,
         hosts::{
@@ -15,15 +16,26 @@ use crate::{
 };
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_replica::{MembershipError, Replica};
-use std::{net::SocketAddr, sync::Arc};
+use bulkhead_service::jobs::Job;
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-/// Runs passes until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, directory: Directory, hosts: Arc<Hosts>) {
-    while schedule.next().await.is_some() {
-        if let Some(Err(error)) = schedule.led(pass(&directory, &hosts)).await {
-            tracing::warn!(%error, "the hosts could not be looked after");
-        }
+/// The controller of hosts.
+pub struct KeepHosts {
+    pub directory: Directory,
+    pub hosts: Arc<Hosts>,
+}
+
+impl Job for KeepHosts {
+    const NAME: &'static str = "hosts";
+    type Error = ProvisionError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        pass(&self.directory, &self.hosts).await.map(|()| RECONCILE_INTERVAL)
     }
+}
+
+impl Controller for KeepHosts {
+    const RUNS_ON_HOLD: bool = true;
 }
 
 async fn pass(directory: &Directory, hosts: &Hosts) -> Result<(), ProvisionError> {

@@ -1,4 +1,4 @@
-//! `/v1/status`: the control plane as this node sees it.
+//! The status and the jobs of this node of the control plane, and the replacement of a node.
 
 use super::endpoints;
 use crate::http::routes::Routes;
@@ -14,14 +14,14 @@ use axum::{
 use bulkhead_model::{
     NodeId,
     api::{
-        cell::Member,
+        cell::{Member, NodeJobs},
         control_plane::{Process, Status},
     },
 };
 use bulkhead_service::build;
 
 pub fn routes(routes: Routes) -> Routes {
-    routes.add(endpoints::REPLACE_NODE, replace_node).add(endpoints::STATUS, show)
+    routes.add(endpoints::REPLACE_NODE, replace_node).add(endpoints::STATUS, show).add(endpoints::JOBS, jobs)
 }
 
 pub async fn show(State(api): State<Context>) -> Result<Json<Status>, Failure> {
@@ -84,4 +84,8 @@ pub async fn replace_node(
     replica.add_learner(&new).await.map_err(refused)?;
     replica.set_voters(&[stay, vec![new.node]].concat()).await.map_err(refused)?;
     show(State(api)).await
+}
+
+async fn jobs(State(api): State<Context>) -> Json<NodeJobs> {
+    Json(NodeJobs { node: api.node, now: api.env.clock.wall(), jobs: api.jobs.list() })
 }

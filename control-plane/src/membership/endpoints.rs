@@ -1,8 +1,12 @@
 //! The calls of this subject, as the server and the command line share them.
 
 use crate::http::endpoint::Endpoint;
-use bulkhead_model::api::{cell::Member, control_plane::Status};
+use bulkhead_model::api::{
+    cell::{Member, NodeJobs},
+    control_plane::Status,
+};
 
 pub const REPLACE_NODE: Endpoint<Member, Status, 1> =
     Endpoint::post("/v1/nodes/{node}/replace", "Replace a node of the control plane that has lost its data.").admin();
 pub const STATUS: Endpoint<(), Status> = Endpoint::get("/v1/status", "Status of this control-plane node.").machines();
+pub const JOBS: Endpoint<(), NodeJobs> = Endpoint::get("/v1/jobs", "The background jobs of this control-plane node.");

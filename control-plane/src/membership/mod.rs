@@ -1,4 +1,5 @@
 //! The control plane's own nodes: their status, their jobs, and their replacement.
 
 pub mod api;
+pub mod controller;
 pub mod endpoints;

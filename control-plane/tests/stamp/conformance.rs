@@ -148,7 +148,7 @@ impl Bench {
         for command in
             [invite, HostCommand::EnrolHost { invitation: digest, name: name.clone(), record: Box::new(record) }]
         {
-            self.directory.propose(Command::Host(command)).await?;
+            self.directory.propose(command).await?;
         }
         let home = Home::new(&self.fleet.at(name.as_str()))?;
         fs::create_dir_all(home.file("builds"))?;

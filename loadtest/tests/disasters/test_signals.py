@@ -82,3 +82,19 @@ def test_health_suggests_the_copy_that_a_move_has_left(fleet):
     wait("health to suggest the copy", lambda: problems(fleet).get("cell-down", {}).get("help", "").endswith(command))
     fleet.run(*command.split(), "--yes")
     account.assert_holds("files", bodies)
+
+
+def test_the_control_plane_lists_its_jobs_with_their_last_error(fleet):
+    def jobs():
+        (node,) = fleet.json("control-plane", "jobs")
+        return {job["job"]: job for job in node["jobs"]["jobs"]}
+
+    until("every job has run", lambda: all(job["last_step_ms"] is not None for job in jobs().values()))
+    assert {"accounts", "cells", "moves", "standbys", "backups", "recovery"} <= set(jobs())
+    snapshots = fleet.data / "backups" / "control-plane"
+    until("the first snapshot", lambda: jobs()["snapshots"]["failures"] == 0 and snapshots.is_dir())
+    snapshots.rename(snapshots.with_name("away"))
+    snapshots.write_text("not a directory")
+    until("the job fails", lambda: jobs()["snapshots"]["failures"] > 0)
+    shown = fleet.run("control-plane", "jobs")
+    assert "snapshots has failed" in shown and str(snapshots) in shown, shown

@@ -45,6 +45,9 @@ pub enum Command {
         #[arg(long, value_parser = restore::cell_at)]
         node: Vec<CellAt>,
     },
+    /// Show the background jobs of each node: when each last ran, how long it took, and its last error. Most jobs work only on the leader.
+    #[command(after_help = "Example: bulkhead control-plane jobs")]
+    Jobs,
     /// Replace a node of the control plane that has lost its data, while the others run.
     #[command(after_help = "Example: bulkhead control-plane replace-node 2")]
     ReplaceNode(replace::ReplaceNode),
@@ -61,6 +64,7 @@ impl Command {
                     config.data.display()
                 )))
             }
+            Self::Jobs => crate::jobs::of_control_plane(&settings.connect()?).await,
             Self::Backup { file } => backup(&settings.connect()?, file).await,
             Self::Restore(restore) if Home::is_at(&settings.data) && restore.config.is_none() => Err(CliError::Refused(
                 "on a host, the agent starts the control plane: see \"The control plane is lost\" in docs/servers.md".into(),

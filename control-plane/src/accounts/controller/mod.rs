@@ -9,22 +9,28 @@ mod tests;
 use super::plan::deliver::{deliver, home};
 use crate::{
     cell_client::{CellError, Cells},
-    context::leader::LeaderSchedule,
+    context::{Context, controller::Controller},
     directory::{Directory, DirectoryError, command::Command, keys::Unsettled, read, record::KeyState},
-    limits::{CREATION_GRACE, RECONCILE_BATCH},
+    limits::{CREATION_GRACE, RECONCILE_BATCH, RECONCILE_INTERVAL},
 };
 use bulkhead_model::{AccessKeyId, AccountId, Timestamp, api::control_plane::AccountState};
-use bulkhead_service::Env;
-use std::collections::BTreeSet;
+use bulkhead_service::jobs::Job;
+use std::{collections::BTreeSet, time::Duration};
 
-/// Runs passes until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, directory: Directory, cells: Cells, env: Env) {
-    while schedule.next().await.is_some() {
-        if let Some(Err(error)) = schedule.led(pass(&directory, &cells, env.clock.wall())).await {
-            tracing::warn!(%error, "unsettled accounts could not be read");
-        }
+/// The controller of accounts and their keys.
+pub struct SettleAccounts(pub Context);
+
+impl Job for SettleAccounts {
+    const NAME: &'static str = "accounts";
+    type Error = DirectoryError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let api = &self.0;
+        pass(&api.directory, &api.cells, api.env.clock.wall()).await.map(|()| RECONCILE_INTERVAL)
     }
 }
+
+impl Controller for SettleAccounts {}
 
 /// Works on every unsettled account and key once. Failures are left for the next pass. If a cell does not answer, its other items are skipped: waiting for
 /// it again would delay those of other cells.

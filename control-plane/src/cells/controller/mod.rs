@@ -16,7 +16,7 @@ use super::rules::{
 use crate::{
     cell_client::{CellError, Cells},
     certification::{Certifier, gate},
-    context::{leader::LeaderSchedule, observation::NodesSeen},
+    context::{Context, controller::Controller, observation::NodesSeen},
     directory::{
         Directory, DirectoryError,
         command::{Command, Refusal},
@@ -24,6 +24,7 @@ use crate::{
         record::Cell,
         rules::cell,
     },
+    limits::RECONCILE_INTERVAL,
     provision::{
         ProvisionError, Provisioner,
         certifications::Attempt,
@@ -38,7 +39,7 @@ use bulkhead_model::{
         control_plane::{CellNode, CellState, Replacement},
     },
 };
-use bulkhead_service::{Env, fail_point::FailPoint};
+use bulkhead_service::{Env, fail_point::FailPoint, jobs::Job};
 use futures::future::join_all;
 use http::StatusCode;
 use parking_lot::Mutex;
@@ -73,26 +74,32 @@ pub struct CellKeeper {
     kept: Mutex<BTreeMap<CellId, String>>,
 }
 
+impl Job for CellKeeper {
+    const NAME: &'static str = "cells";
+    type Error = DirectoryError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let passed = self.pass().await;
+        if let Some(Err(error)) = self.provisioner.local().map(Local::keep_routers_running) {
+            tracing::warn!(%error, "a router of this machine could not be started again");
+        }
+        passed.map(|()| RECONCILE_INTERVAL)
+    }
+}
+
+impl Controller for CellKeeper {
+    const RUNS_ON_HOLD: bool = true;
+
+    fn begin_term(&mut self) {
+        self.started = self.env.clock.wall();
+    }
+}
+
 impl CellKeeper {
     pub fn new(directory: Directory, cells: Cells, provisioner: Provisioner, certifier: Certifier, env: Env) -> Self {
         let started = env.clock.wall();
         let (troubles, kept) = (Mutex::default(), Mutex::default());
         Self { directory, cells, provisioner, certifier, env, started, troubles, kept }
-    }
-
-    /// Runs passes until the process stops.
-    pub async fn run(mut self, mut schedule: LeaderSchedule) {
-        while let Some(round) = schedule.next().await {
-            if round.newly_leading {
-                self.started = self.env.clock.wall();
-            }
-            if let Some(Err(error)) = schedule.led(self.pass()).await {
-                tracing::warn!(%error, "the cells could not be read");
-            }
-            if let Some(Err(error)) = self.provisioner.local().map(Local::keep_routers_running) {
-                tracing::warn!(%error, "a router of this machine could not be started again");
-            }
-        }
     }
 
     /// Takes one step for every cell.
@@ -430,13 +437,22 @@ impl CellKeeper {
 
 /// Stops this machine's certifications once another node leads. The new leader sees only its own and starts again, and two certifications at a time would
 /// distort each other's measurements.
-pub async fn leave_certifications(mut schedule: LeaderSchedule, provisioner: Provisioner, env: Env) {
-    while schedule.followed().await.is_some() {
-        match provisioner.certifications.end_all(&env.clock).await {
-            Ok(0) => {}
-            Ok(ended) => tracing::info!(ended, "stopped certifications because another node leads"),
-            Err(error) => tracing::warn!(%error, "a certification could not be stopped"),
+pub struct LeaveCertifications(pub Context);
+
+impl Job for LeaveCertifications {
+    const NAME: &'static str = "certifications";
+    const RETRY_MAX: Duration = RECONCILE_INTERVAL;
+    type Error = ProvisionError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let (api, replica) = (&self.0, self.0.directory.replica());
+        if replica.status().leader.is_some() && !replica.is_leader() {
+            let ended = api.provisioner.certifications.end_all(&api.env.clock).await?;
+            if ended > 0 {
+                tracing::info!(ended, "stopped certifications because another node leads");
+            }
         }
+        Ok(RECONCILE_INTERVAL)
     }
 }
 

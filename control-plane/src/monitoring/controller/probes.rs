@@ -2,7 +2,7 @@
 
 use crate::{
     cell_client::CellError,
-    context::{Context, leader::LeaderSchedule},
+    context::{Context, controller::Controller},
     directory::{
         DirectoryError,
         command::{
@@ -12,7 +12,7 @@ use crate::{
         format, read,
         rules::cell,
     },
-    limits::{BREACH_TEXT_MAX, PROBE_TIMEOUT, PROBES_NOTED_EVERY},
+    limits::{BREACH_TEXT_MAX, PROBE_TIMEOUT, PROBES_NOTED_EVERY, RECONCILE_INTERVAL},
     monitoring::read::objectives,
     rollouts::known_answers::{TestObject, element},
     s3::Signer,
@@ -23,32 +23,50 @@ use bulkhead_model::{
     certification::Slo,
     comparison, probe,
 };
-use bulkhead_service::client::Client;
+use bulkhead_service::{client::Client, jobs::Job};
 use bytes::Bytes;
 use futures::future::join_all;
 use http::{Response, StatusCode};
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use tokio::time::Instant;
 
-/// Probes every `every`, until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Context, every: Duration) {
-    let (client, stopping) = (Client::new(None, None), api.env.tasks.stopping());
-    let (mut probers, mut due) = (BTreeMap::new(), api.env.clock.now());
-    while let Some(round) = schedule.next().await {
-        // Another leader may have made a cell again under its name, with another secret.
-        if round.newly_leading {
-            probers.clear();
+/// The controller of probes.
+pub struct Probes {
+    api: Context,
+    every: Duration,
+    client: Client,
+    probers: BTreeMap<CellId, Prober>,
+}
+
+impl Probes {
+    pub fn new(api: Context, every: Duration) -> Self {
+        Self { api, every, client: Client::new(None, None), probers: BTreeMap::new() }
+    }
+}
+
+impl Job for Probes {
+    const NAME: &'static str = "probes";
+    type Error = DirectoryError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let Self { api, every, client, probers } = self;
+        let (routers, began) = (api.expiries.routers(), api.env.clock.now());
+        if routers.is_empty() || api.directory.replica().version() < format::V8 {
+            return Ok(RECONCILE_INTERVAL);
         }
-        let (routers, now) = (api.expiries.routers(), api.env.clock.now());
-        if now < due || routers.is_empty() || api.directory.replica().version() < format::V8 {
-            continue;
-        }
-        due = now + every;
-        if let Err(error) = follow_cells(&api, &client, &mut probers) {
-            tracing::warn!(%error, "the cells to probe cannot be read");
-        }
-        let round = join_all(probers.values_mut().map(|prober| prober.round(&routers)));
-        stopping.run_until_cancelled(schedule.led(round)).await;
+        follow_cells(api, client, probers)?;
+        join_all(probers.values_mut().map(|prober| prober.round(&routers))).await;
+        Ok(every.saturating_sub(api.env.clock.now() - began).max(RECONCILE_INTERVAL))
+    }
+}
+
+impl Controller for Probes {
+    const RUNS_ON_HOLD: bool = true;
+    const IS_WOKEN: bool = false;
+
+    /// Another leader may have made a cell again under its name, with another secret.
+    fn begin_term(&mut self) {
+        self.probers.clear();
     }
 }
 

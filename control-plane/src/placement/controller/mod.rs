@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     certification::Certifier,
-    context::{config::HeadroomConfig, leader::LeaderSchedule, watch::Watch},
+    context::{Context, config::HeadroomConfig, controller::Controller, watch::Watch},
     directory::{Directory, DirectoryError, command::Command, format, read, record::Cell, rules::cell},
     limits::{USAGE_INTERVAL, rollouts::UNPROVEN_GRACE},
     provision::Provisioner,
@@ -26,10 +26,11 @@ use bulkhead_model::{
     api::control_plane::{CellState, ClosedBy},
 };
 use bulkhead_replica::{Reader, StoreError};
-use bulkhead_service::env::Clock;
-use std::collections::BTreeSet;
+use bulkhead_service::{env::Clock, jobs::Job};
+use std::{collections::BTreeSet, time::Duration};
 
-/// The reconciler of headroom.
+/// The controller of headroom.
+#[derive(Clone)]
 pub struct Headroom {
     pub directory: Directory,
     pub provisioner: Provisioner,
@@ -39,32 +40,35 @@ pub struct Headroom {
     pub clock: Clock,
 }
 
-impl Headroom {
-    /// Runs passes until the process stops, and keeps the gauges up to date.
-    pub async fn run(self, schedule: LeaderSchedule) {
-        let (stopping, clock) = (schedule.env.tasks.stopping(), schedule.env.clock.clone());
-        let measure = async {
-            let mut known = BTreeSet::new();
-            while stopping.run_until_cancelled(clock.pause(USAGE_INTERVAL)).await.is_some() {
-                if let Err(error) = self.measure(&mut known) {
-                    tracing::warn!(%error, "headroom could not be measured");
-                }
-            }
-        };
-        tokio::join!(self.follow_all(schedule), measure);
-    }
+impl Job for Headroom {
+    const NAME: &'static str = "headroom";
+    type Error = DirectoryError;
 
-    async fn follow_all(&self, mut schedule: LeaderSchedule) {
-        let mut due = self.clock.now();
-        while schedule.next().await.is_some() {
-            if self.clock.now() < due {
-                continue;
-            }
-            due = self.clock.now() + USAGE_INTERVAL;
-            if let Some(Err(error)) = schedule.led(self.pass()).await {
-                tracing::warn!(%error, "headroom could not be checked");
-            }
-        }
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        self.pass().await.map(|()| USAGE_INTERVAL)
+    }
+}
+
+impl Controller for Headroom {
+    const IS_WOKEN: bool = false;
+}
+
+/// Keeps the gauges of headroom current. Runs on every node, with the labels that it last set.
+pub struct MeasureHeadroom(pub Headroom, pub BTreeSet<(String, String)>);
+
+impl Job for MeasureHeadroom {
+    const NAME: &'static str = "headroom gauges";
+    type Error = StoreError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        self.0.measure(&mut self.1).map(|()| USAGE_INTERVAL)
+    }
+}
+
+impl Headroom {
+    pub fn new(api: &Context) -> Self {
+        let Context { directory, provisioner, certifier, watch, headroom, env, .. } = api.clone();
+        Self { directory, provisioner, certifier, watch, config: headroom, clock: env.clock }
     }
 
     /// Sets the gauges, on every node of the control plane: they would end with a leader's term otherwise. `known` has the regions and blueprints of the last

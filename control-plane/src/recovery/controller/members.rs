@@ -2,15 +2,16 @@
 
 use crate::{
     cell_client::{CellError, Cells},
-    context::leader::LeaderSchedule,
+    context::{Context, controller::Controller},
     directory::{Directory, DirectoryError, read},
+    limits::RECONCILE_INTERVAL,
     recovery::plan::notes::Notes,
 };
 use bulkhead_model::{CellId, FleetId, Timestamp, api::control_plane::CellState};
-use bulkhead_service::env::Clock;
+use bulkhead_service::jobs::Job;
 use futures::future::join_all;
 use http::StatusCode;
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 /// What this process has told the cells. A cell goes by its name and the time of its creation.
 #[derive(Default)]
@@ -20,17 +21,32 @@ struct Told {
     have_notes: BTreeSet<(CellId, Timestamp)>,
 }
 
-/// Runs passes until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, directory: Directory, cells: Cells, clock: Clock) {
-    let mut told = Told::default();
-    while let Some(round) = schedule.next().await {
-        // Another leader may have sent other notes.
-        if round.newly_leading {
-            told.have_notes.clear();
-        }
-        if let Some(Err(error)) = schedule.led(pass(&directory, &cells, clock.wall(), &mut told)).await {
-            tracing::warn!(%error, "the cells could not be read");
-        }
+/// The controller that keeps the fleet's identity and notes in every cell.
+pub struct TellCells {
+    api: Context,
+    told: Told,
+}
+
+impl TellCells {
+    pub fn new(api: Context) -> Self {
+        Self { api, told: Told::default() }
+    }
+}
+
+impl Job for TellCells {
+    const NAME: &'static str = "recovery notes";
+    type Error = DirectoryError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let Self { api, told } = self;
+        pass(&api.directory, &api.cells, api.env.clock.wall(), told).await.map(|()| RECONCILE_INTERVAL)
+    }
+}
+
+impl Controller for TellCells {
+    /// Another leader may have sent other notes.
+    fn begin_term(&mut self) {
+        self.told.have_notes.clear();
     }
 }
 

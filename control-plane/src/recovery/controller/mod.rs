@@ -19,7 +19,7 @@ use crate::{
     bootstrap::{self, Beginning, BeginningError, CellAt},
     cell_client::{CellError, Cells},
     certification::Certifier,
-    context::trust::Standing,
+    context::{Context, trust::Standing},
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand, Proposal, RecoveryStep, SetSetting, hold::HoldCommand},
@@ -37,7 +37,7 @@ use bulkhead_model::{
 };
 use bulkhead_moves::{Order, call::Terms};
 use bulkhead_replica::View;
-use bulkhead_service::Env;
+use bulkhead_service::{Env, jobs::Job};
 use census::Census;
 use roster::Roster;
 use std::{
@@ -79,30 +79,38 @@ pub struct Keeper {
     pub env: Env,
 }
 
+/// Runs the [`Keeper`] on every node. Once every cell was compared, it only watches for a recovery that another node begins.
+pub struct ConfirmDirectory {
+    keeper: Keeper,
+    silent: BTreeSet<CellId>,
+    is_done: bool,
+}
+
+impl ConfirmDirectory {
+    pub fn new(keeper: Keeper) -> Self {
+        Self { keeper, silent: BTreeSet::new(), is_done: false }
+    }
+}
+
+impl Job for ConfirmDirectory {
+    const NAME: &'static str = "recovery";
+    const RETRY_MAX: Duration = RECONCILE_INTERVAL.saturating_mul(2);
+    type Error = RecoveryError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let Self { keeper, silent, is_done } = self;
+        let is_idle = *is_done && matches!(keeper.is_on_hold(), Ok(false));
+        let passed = if is_idle { Ok(true) } else { keeper.pass(silent).await };
+        *is_done = matches!(passed, Ok(true)) && silent.is_empty() && keeper.has_identity();
+        let is_compared = passed.inspect_err(|error| keeper.standing.wait(vec![error.to_string()]))?;
+        Ok(if is_compared { COMPARE_PAUSE } else { RECONCILE_INTERVAL })
+    }
+}
+
 impl Keeper {
-    /// Runs until the process stops. Once every cell was compared, it only watches for a recovery that another node begins.
-    pub async fn run(self) {
-        let stopping = self.env.tasks.stopping();
-        let (mut silent, mut is_done) = (BTreeSet::new(), false);
-        loop {
-            let is_idle = is_done && matches!(self.is_on_hold(), Ok(false));
-            let passed =
-                if is_idle { Some(Ok(true)) } else { stopping.run_until_cancelled(self.pass(&mut silent)).await };
-            is_done = matches!(passed, Some(Ok(true))) && silent.is_empty() && self.has_identity();
-            let pause = match passed {
-                None => return,
-                Some(Ok(true)) => COMPARE_PAUSE,
-                Some(Ok(false)) => RECONCILE_INTERVAL,
-                Some(Err(error)) => {
-                    self.standing.wait(vec![error.to_string()]);
-                    tracing::warn!(%error, "the directory is not confirmed yet");
-                    RECONCILE_INTERVAL * 2
-                }
-            };
-            if stopping.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
-                return;
-            }
-        }
+    pub fn new(api: &Context, data: PathBuf) -> Self {
+        let Context { directory, cells, provisioner, certifier, standing, moves, env, .. } = api.clone();
+        Self { directory, cells, provisioner, certifier, standing, data, keep: moves.keep(), env }
     }
 
     /// A group gets its identity only once all of its nodes run a build that knows it.

@@ -1,9 +1,10 @@
 //! Copies of the directory on a schedule, and which of them are kept.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
-
 use crate::{
-    context::config::{HOUR, SnapshotConfig},
+    context::{
+        Context,
+        config::{HOUR, SnapshotConfig},
+    },
     directory::Directory,
     provision::local::files::private_dir,
     recovery::{
@@ -12,7 +13,7 @@ use crate::{
     },
 };
 use bulkhead_model::Timestamp;
-use bulkhead_service::{Env, build, durable};
+use bulkhead_service::{Env, build, durable, jobs::Job};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -21,37 +22,30 @@ use std::{
 
 const DAY: u64 = 24 * HOUR;
 
-/// Makes copies until the process stops. Every node of the control plane makes its own, so that the loss of a machine does not take the copies along.
-pub async fn run(config: SnapshotConfig, directory: Directory, env: Env) {
-    let stopping = env.tasks.stopping();
-    let every = Duration::from_secs(config.every_seconds);
-    loop {
-        let now = env.clock.wall();
+/// Takes the snapshots. Every node takes its own, so that they survive the loss of a machine.
+pub struct TakeSnapshots(pub Context, pub SnapshotConfig);
+
+impl Job for TakeSnapshots {
+    const NAME: &'static str = "snapshots";
+    type Error = CopyError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let Self(api, config) = self;
+        let (now, every) = (api.env.clock.wall(), Duration::from_secs(config.every_seconds));
         let age = age(&config.dir, now).unwrap_or(every);
         metrics::gauge!("bulkhead_control_plane_backup_age_seconds").set(age.as_secs_f64());
-        let pause = if age < every {
-            every - age
-        } else {
-            match make(&config, &directory, &env, now).await {
-                Ok(file) => {
-                    tracing::info!(file = %file.display(), "the directory was copied");
-                    every
-                }
-                // The first copy waits for the group and the fleet's identity.
-                Err(error) => {
-                    tracing::warn!(%error, dir = %config.dir.display(), "the directory was not copied, will be retried");
-                    every.min(RETRY)
-                }
-            }
-        };
-        // Short pauses, so that the gauge shows the age of the last copy.
-        if stopping.run_until_cancelled(tokio::time::sleep(pause.min(RETRY))).await.is_none() {
-            return;
+        if age < every {
+            return Ok((every - age).min(GAUGE_INTERVAL));
         }
+        // The first attempts fail until the group is formed and the fleet has its identity.
+        let file = make(config, &api.directory, &api.env, now).await?;
+        tracing::info!(file = %file.display(), "the directory was copied");
+        Ok(every.min(GAUGE_INTERVAL))
     }
 }
 
-const RETRY: Duration = Duration::from_secs(10);
+/// The longest pause, so that the gauge shows the age of the last snapshot.
+const GAUGE_INTERVAL: Duration = Duration::from_secs(10);
 
 async fn make(config: &SnapshotConfig, directory: &Directory, env: &Env, now: Timestamp) -> Result<PathBuf, CopyError> {
     let failed = |why: String| CopyError::File { file: config.dir.clone(), why: io::Error::other(why) };

@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use super::*;
-use crate::{context::leader::LeaderSchedule, recovery::rules::compare::Held, testing::World};
+use crate::{context::controller::why_idle, recovery::rules::compare::Held, testing::World};
 use bulkhead_model::{
     AccountId, ClaimId,
     api::{
@@ -113,15 +113,8 @@ async fn a_recovery_waits_for_every_cell_and_an_ordinary_start_does_not() {
     assert_eq!(claim(&world, "photos", 2).await, StatusCode::SERVICE_UNAVAILABLE, "the silent cell may have that name");
     let stamp = json!({ "name": "c2", "blueprint": "dev" });
     assert_eq!(world.call(Method::POST, "/v1/cells", Some(stamp)).await.0, StatusCode::SERVICE_UNAVAILABLE);
-    let api = &world.api;
-    let schedule =
-        || LeaderSchedule::new(api.directory.clone(), api.env.clone(), Default::default(), api.standing.clone());
-    let (mut held_back, mut exempt) = (schedule(), schedule().also_on_hold());
-    let two_passes = async { (exempt.next().await, exempt.next().await) };
-    tokio::select! {
-        _ = held_back.next() => panic!("a reconciler runs on hold"),
-        _ = two_passes => {}
-    }
+    assert_eq!(why_idle(&world.api, false), Some("idle: a recovery is waiting for cells"));
+    assert_eq!(why_idle(&world.api, true), None);
 
     world.cell.lock().held = Some(held());
     world.cell.lock().broken = None;
@@ -130,7 +123,7 @@ async fn a_recovery_waits_for_every_cell_and_an_ordinary_start_does_not() {
     }
     let (_, shown) = world.call(Method::GET, "/v1/recovery", None).await;
     assert_eq!((&shown["whole"], &shown["unheard"]), (&json!(true), &json!([])), "{shown}");
-    assert!(held_back.next().await.is_some());
+    assert_eq!(why_idle(&world.api, false), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

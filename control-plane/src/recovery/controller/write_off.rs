@@ -3,26 +3,32 @@
 //! Each pass begins anew with what the directory still has, so a new leader continues where the last one stopped.
 
 use crate::{
-    context::leader::LeaderSchedule,
+    context::{Context, controller::Controller},
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand, Proposal, Refusal},
         format, read,
     },
-    limits::{WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
+    limits::{RECONCILE_INTERVAL, WRITE_OFF_ACCOUNTS, WRITE_OFF_SCAN},
 };
 use bulkhead_model::{CellId, api::control_plane::CellState};
-use bulkhead_service::fail_point::FailPoint;
-use std::collections::BTreeSet;
+use bulkhead_service::{fail_point::FailPoint, jobs::Job};
+use std::{collections::BTreeSet, time::Duration};
 
-/// Runs passes until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, directory: Directory) {
-    while schedule.next().await.is_some() {
-        if let Some(Err(error)) = schedule.led(pass(&directory)).await {
-            tracing::warn!(%error, "a cell is not written off yet, will be retried");
-        }
+/// The controller of write-offs.
+pub struct WriteOffCells(pub Context);
+
+impl Job for WriteOffCells {
+    const NAME: &'static str = "write-offs";
+    type Error = DirectoryError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let api = &self.0;
+        pass(&api.directory).await.map(|()| RECONCILE_INTERVAL)
     }
 }
+
+impl Controller for WriteOffCells {}
 
 /// Finishes every cell that is being written off.
 ///

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     cell_client::CellError,
-    context::{Context, leader::LeaderSchedule, observation::CellHealth},
+    context::{Context, controller::Controller, observation::CellHealth},
     directory::{
         DirectoryError,
         command::{Command, Proposal, SetSetting},
@@ -21,7 +21,7 @@ use crate::{
         },
         rules::cell,
     },
-    limits::rollouts::PROGRESS_EVERY,
+    limits::{RECONCILE_INTERVAL, rollouts::PROGRESS_EVERY},
     provision::{
         ProvisionError,
         programs::{Group, Process, is_ready},
@@ -34,10 +34,13 @@ use bulkhead_model::{
     api::control_plane::Target,
     settings::{COMPARE_NODES, SettingValue, Value},
 };
+use bulkhead_service::jobs::Job;
 use futures::future::join_all;
+use std::time::Duration;
 use tokio::time::Instant;
 
-struct Roller {
+/// The controller of rollouts.
+pub struct Roller {
     api: Context,
     leading_since: Timestamp,
     /// In memory only: the next leader begins the wave's bake anew.
@@ -45,18 +48,24 @@ struct Roller {
     progress_due: Instant,
 }
 
-/// Runs passes until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Context) {
-    let (leading_since, progress_due) = (api.env.clock.wall(), api.env.clock.now());
-    let stopping = api.env.tasks.stopping();
-    let mut roller = Roller { api, leading_since, bake: None, progress_due };
-    while let Some(round) = schedule.next().await {
-        if round.newly_leading {
-            (roller.leading_since, roller.bake) = (roller.api.env.clock.wall(), None);
-        }
-        if let Some(Some(Err(error))) = stopping.run_until_cancelled(schedule.led(Box::pin(roller.pass()))).await {
-            tracing::warn!(%error, "a step of the rollout failed");
-        }
+impl Roller {
+    pub fn new(api: Context) -> Self {
+        Self { leading_since: api.env.clock.wall(), bake: None, progress_due: api.env.clock.now(), api }
+    }
+}
+
+impl Job for Roller {
+    const NAME: &'static str = "rollouts";
+    type Error = ProvisionError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        self.pass().await.map(|()| RECONCILE_INTERVAL)
+    }
+}
+
+impl Controller for Roller {
+    fn begin_term(&mut self) {
+        (self.leading_since, self.bake) = (self.api.env.clock.wall(), None);
     }
 }
 

@@ -20,10 +20,10 @@ use bulkhead_model::{
     routing::NodeRoute,
 };
 use bulkhead_replica::{Reader, StoreError};
-use bulkhead_service::Env;
+use bulkhead_service::jobs::Job;
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{Notify, OnceCell, watch};
 
 /// The routing table as one control-plane node publishes it.
 pub struct Publisher {
@@ -31,6 +31,23 @@ pub struct Publisher {
     version: watch::Sender<u64>,
     /// Set once this process has started a generation.
     generation: OnceCell<()>,
+}
+
+/// Keeps the published table current. Runs on every node.
+pub struct Publish(pub Arc<Publisher>, pub Directory);
+
+impl Job for Publish {
+    const NAME: &'static str = "routing table";
+    const RETRY_MAX: Duration = PUBLISH_INTERVAL;
+    type Error = StoreError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        self.0.refresh(&self.1.local_view()).map(|()| PUBLISH_INTERVAL)
+    }
+
+    fn woken_by(&self) -> Option<Arc<Notify>> {
+        Some(self.1.on_change())
+    }
 }
 
 impl Publisher {
@@ -112,22 +129,6 @@ impl Publisher {
             });
         }
         Ok(Changes::default())
-    }
-
-    /// Refreshes the table until the process stops.
-    pub async fn run(self: Arc<Self>, directory: Directory, env: Env) {
-        let stopping = env.tasks.stopping();
-        loop {
-            let changed = directory.changed();
-            if let Err(error) = self.refresh(&directory.local_view()) {
-                tracing::error!(%error, "the routing table could not be refreshed");
-            }
-            tokio::select! {
-                () = stopping.cancelled() => return,
-                () = changed => {}
-                () = env.clock.pause(PUBLISH_INTERVAL) => {}
-            }
-        }
     }
 }
 

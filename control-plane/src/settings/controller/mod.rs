@@ -8,21 +8,28 @@ use super::{
     rules::{Next, next},
 };
 use crate::{
-    context::{leader::LeaderSchedule, watch::Watch},
+    context::{Context, controller::Controller, watch::Watch},
     directory::{Directory, DirectoryError, command::Command, read, record::Cell},
+    limits::RECONCILE_INTERVAL,
 };
 use bulkhead_model::{CellId, Timestamp};
-use bulkhead_service::Env;
-use std::collections::HashMap;
+use bulkhead_service::jobs::Job;
+use std::{collections::HashMap, time::Duration};
 
-/// Runs passes until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, directory: Directory, watch: Watch, env: Env) {
-    while schedule.next().await.is_some() {
-        if let Some(Err(error)) = schedule.led(pass(&directory, &watch, env.clock.wall())).await {
-            tracing::warn!(%error, "rollouts of settings could not be checked");
-        }
+/// The controller of settings.
+pub struct RollOutSettings(pub Context);
+
+impl Job for RollOutSettings {
+    const NAME: &'static str = "settings";
+    type Error = DirectoryError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let api = &self.0;
+        pass(&api.directory, &api.watch, api.env.clock.wall()).await.map(|()| RECONCILE_INTERVAL)
     }
 }
+
+impl Controller for RollOutSettings {}
 
 /// Takes the next step of every rollout.
 ///

@@ -4,7 +4,7 @@
 
 use crate::{
     cell_client::CellError,
-    context::{Context, leader::LeaderSchedule},
+    context::{Context, controller::Controller, workers::Workers},
     directory::{DirectoryError, read, rules::cell},
     limits::standbys::{
         FAILED_PAUSE_MAX, PENDING_PAUSE_MAX, QUEUE_PAUSE_FIRST, QUEUES_AT_ONCE, QUEUES_LOOK, REPLICAS_AT_ONCE,
@@ -18,6 +18,7 @@ use bulkhead_moves::{
     call::{Call, Failure},
     replication::{self, Outcome, Queue, Queued, Settled},
 };
+use bulkhead_service::jobs::{Job, Progress};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -27,37 +28,48 @@ use std::{
 };
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-/// Works until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Context) {
-    let stopping = api.env.tasks.stopping();
-    while schedule.next().await.is_some() {
-        if let Some(Some(Err(error))) = stopping.run_until_cancelled(schedule.led(all_cells(&api))).await {
-            tracing::warn!(%error, "the cells could not be read for replication");
-        }
+/// The controller of replication. Each cell has a worker, so that no cell waits for another.
+pub struct Replicators {
+    api: Context,
+    workers: Workers<CellId>,
+}
+
+impl Replicators {
+    pub fn new(api: Context) -> Self {
+        Self { api, workers: Workers::default() }
     }
 }
 
-/// Runs a worker for each cell, so that no cell waits for another.
-async fn all_cells(api: &Context) -> Result<(), DirectoryError> {
-    let (mut begun, mut running, mut look) = (BTreeSet::new(), FuturesUnordered::new(), interval(QUEUES_LOOK * 4));
-    while api.standing.doubt(&api.directory)?.is_none() {
-        for (id, record) in read::cells(&api.directory.local_view())? {
-            if cell::is_routed(&record.state) && begun.insert(id.clone()) {
-                running.push(async move {
-                    if let Err(error) = one_cell(api, &id).boxed().await {
-                        tracing::warn!(cell = %id, %error, "replication will be tried again");
-                    }
-                    tokio::time::sleep(QUEUES_LOOK).await;
-                    id
-                });
-            }
+impl Job for Replicators {
+    const NAME: &'static str = "replication";
+    const RETRY_MAX: Duration = Duration::ZERO;
+    type Error = String;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let cells = read::cells(&self.api.directory.local_view());
+        for (id, _) in cells.iter().flatten().filter(|(_, record)| cell::is_routed(&record.state)) {
+            let api = self.api.clone();
+            self.workers.start(id.clone(), |id| async move {
+                one_cell(&api, &id).boxed().await?;
+                tokio::time::sleep(QUEUES_LOOK).await;
+                Ok::<_, CellError>(())
+            });
         }
-        tokio::select! {
-            Some(id) = running.next() => drop(begun.remove(&id)),
-            _ = look.tick() => {}
-        }
+        self.workers.run(&self.api.env.clock, &self.api.wake, QUEUES_LOOK * 4).await?;
+        cells.map(|_| Duration::ZERO).map_err(|error| error.to_string())
     }
-    Ok(())
+
+    fn progress(&self) -> Progress {
+        self.workers.progress()
+    }
+}
+
+impl Controller for Replicators {
+    const RUNS_ON_HOLD: bool = true;
+
+    fn suspend(&mut self) {
+        self.workers = Workers::default();
+    }
 }
 
 /// How far the work on a queue is.

@@ -6,9 +6,9 @@ mod through_s3;
 use crate::{
     accounts::plan::deliver,
     cell_client::{CellError, Cells},
-    context::leader::LeaderSchedule,
+    context::controller::Controller,
     directory::{Directory, DirectoryError, command::Command, keys::Unsettled, read, record::Account},
-    limits::{PURGE_LOCKED_PAUSE, RECONCILE_BATCH},
+    limits::{PURGE_LOCKED_PAUSE, RECONCILE_BATCH, RECONCILE_INTERVAL},
     s3::Signer,
 };
 use bulkhead_model::{
@@ -18,10 +18,10 @@ use bulkhead_model::{
         control_plane::{AccountState, OperationState},
     },
 };
-use bulkhead_service::{Env, client::Client};
+use bulkhead_service::{Env, client::Client, jobs::Job};
 use http::StatusCode;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
 /// Why a purge is interrupted.
@@ -51,19 +51,21 @@ pub struct Purger {
     paused: Mutex<HashMap<AccountId, Instant>>,
 }
 
+impl Job for Purger {
+    const NAME: &'static str = "purges";
+    type Error = DirectoryError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        self.pass().await.map(|()| RECONCILE_INTERVAL)
+    }
+}
+
+impl Controller for Purger {}
+
 impl Purger {
     pub fn new(directory: Directory, cells: Cells, env: Env) -> Self {
         let client = cells.s3_client();
         Self { directory, cells, env, client, signers: Mutex::default(), paused: Mutex::default() }
-    }
-
-    /// Runs passes until the process stops.
-    pub async fn run(self, mut schedule: LeaderSchedule) {
-        while schedule.next().await.is_some() {
-            if let Some(Err(error)) = schedule.led(self.pass()).await {
-                tracing::warn!(%error, "purges could not be read");
-            }
-        }
     }
 
     /// Begins the purges that are due, and advances every purge.

@@ -3,7 +3,7 @@
 //! Invariant: a chunk is declared unrecoverable only when every source has answered that it lacks the chunk. Keeps no state that matters after a crash.
 
 use crate::{
-    context::{Context, leader::LeaderSchedule},
+    context::{Context, controller::Controller},
     directory::read,
     limits::{
         CELL_CALL_DEADLINE,
@@ -17,24 +17,40 @@ use bulkhead_moves::{
     damage::{DamageCall, LostChunk},
 };
 use bulkhead_replica::{Reader, StoreError};
+use bulkhead_service::jobs::Job;
 use futures::FutureExt as _;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::Instant;
 
-/// Works until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Context) {
-    let (stopping, mut searched) = (api.env.tasks.stopping(), None);
-    while schedule.next().await.is_some() {
-        let pass = async {
-            let began = api.env.clock.now();
-            if let Err(error) = pass(&api, &mut searched).boxed().await {
-                tracing::warn!(%error, "damaged objects could not be listed");
-            }
-            // A search that keeps failing must not read the backups without a break.
-            api.env.clock.pause(LOST_CHUNKS_LOOK.max(api.env.clock.now() - began)).await;
-        };
-        stopping.run_until_cancelled(schedule.led(pass)).await;
+/// The controller that repairs damaged objects.
+pub struct RepairObjects {
+    api: Context,
+    searched: Option<(Instant, Option<BackupTarget>)>,
+}
+
+impl RepairObjects {
+    pub fn new(api: Context) -> Self {
+        Self { api, searched: None }
     }
+}
+
+impl Job for RepairObjects {
+    const NAME: &'static str = "damaged objects";
+    type Error = BackupError;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let began = self.api.env.clock.now();
+        pass(&self.api, &mut self.searched).boxed().await?;
+        // A search that keeps failing must not read the backups without a break.
+        Ok(LOST_CHUNKS_LOOK.max(self.api.env.clock.now() - began))
+    }
+}
+
+impl Controller for RepairObjects {
+    const IS_WOKEN: bool = false;
 }
 
 /// `searched` says when, and in which target, unrecoverable chunks were last searched for.

@@ -15,7 +15,7 @@ use super::{
     record::BackupRecord,
 };
 use crate::{
-    context::{Context, leader::LeaderSchedule},
+    context::{Context, controller::Controller, workers::Workers},
     directory::{DirectoryError, read, record::backups::BackupPlan},
     limits::{
         RECONCILE_INTERVAL,
@@ -30,11 +30,14 @@ use bulkhead_model::{
     api::control_plane::{BackupPoint, BackupScope, BackupTarget, BeginBackupRestore, RestoreOutcome, Restored},
 };
 use bulkhead_moves::{backup, call::Call};
-use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use bulkhead_service::jobs::{Job, Progress};
+use futures::{FutureExt as _, StreamExt as _};
 use std::{
     collections::{BTreeSet, VecDeque},
+    sync::Arc,
     time::Duration,
 };
+use tokio::time::Instant;
 
 /// A piece of work, done by a future of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,53 +50,71 @@ enum Work {
     Purges,
 }
 
-/// Works until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Context) {
-    let stopping = api.env.tasks.stopping();
-    while schedule.next().await.is_some() {
-        let is_used = read::backups::plan(&api.directory.local_view()).map_or(true, |plan| plan.target.is_some());
-        if is_used && let Some(Some(Err(error))) = stopping.run_until_cancelled(schedule.led(work(&api))).await {
-            tracing::warn!(%error, "the backups of accounts could not be read");
+/// The controller of backups, drills and restores.
+pub struct Backups {
+    api: Context,
+    purges: Arc<target::Purges>,
+    due: VecDeque<AccountId>,
+    /// The revision of the plan for which `due` was listed, and when.
+    listed: Option<(u64, Instant)>,
+    workers: Workers<Work>,
+}
+
+impl Backups {
+    pub fn new(api: Context) -> Self {
+        Self { api, purges: Arc::default(), due: VecDeque::new(), listed: None, workers: Workers::default() }
+    }
+
+    fn start_due(&mut self) -> Result<(), DirectoryError> {
+        let (api, view) = (&self.api, self.api.directory.local_view());
+        let (plan, now) = (read::backups::plan(&view)?, api.env.clock.now());
+        if plan.target.is_none() {
+            return Ok(());
         }
+        let lists = self.listed.is_none_or(|(revision, at)| revision != plan.revision || now >= at + DUE_LOOK);
+        if lists {
+            let mut all = super::read::all(&view)?;
+            all.retain(|(_, record)| is_due(&plan, record, api.env.clock.wall()));
+            all.sort_by_key(|(_, record)| record.backup.due);
+            self.due = all.into_iter().map(|(account, _)| account).collect();
+            self.listed = Some((plan.revision, now));
+        }
+        for work in next(api, self.workers.begun(), &mut self.due)?.into_iter().chain(lists.then_some(Work::Purges)) {
+            self.workers.start(work, |work| run(api.clone(), work, Arc::clone(&self.purges)));
+        }
+        Ok(())
     }
 }
 
-async fn work(api: &Context) -> Result<(), DirectoryError> {
-    let purges = &target::Purges::default();
-    let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
-    let (mut due, mut looked) = (VecDeque::new(), None);
-    while api.standing.doubt(&api.directory)?.is_none() {
-        let (plan, now) = (read::backups::plan(&api.directory.local_view())?, api.env.clock.now());
-        let looks = looked.is_none_or(|(revision, at)| revision != plan.revision || now >= at + DUE_LOOK);
-        if looks {
-            let mut all = super::read::all(&api.directory.local_view())?;
-            all.retain(|(_, record)| is_due(&plan, record, api.env.clock.wall()));
-            all.sort_by_key(|(_, record)| record.backup.due);
-            (due, looked) = (all.into_iter().map(|(account, _)| account).collect(), Some((plan.revision, now)));
-        }
-        let periodic = Some(Work::Purges).filter(|work| looks && !begun.contains(work));
-        for work in next(api, &begun, &mut due)?.into_iter().chain(periodic) {
-            begun.insert(work);
-            running.push(async move {
-                let ended = match work {
-                    Work::Backup(account) => back_up(api, account).boxed().await,
-                    Work::Restore(account) => restores::run(api, account).boxed().await,
-                    Work::Upkeep => upkeep(api).boxed().await,
-                    Work::Purges => purges.record(api).boxed().await,
-                };
-                if let Err(error) = ended {
-                    tracing::warn!(?work, %error, "will be tried again");
-                    tokio::time::sleep(RECONCILE_INTERVAL).await;
-                }
-                work
-            });
-        }
-        tokio::select! {
-            Some(work) = running.next() => drop(begun.remove(&work)),
-            () = api.env.clock.pause(RECONCILE_INTERVAL) => {}
-        }
+impl Job for Backups {
+    const NAME: &'static str = "backups";
+    const RETRY_MAX: Duration = Duration::ZERO;
+    type Error = String;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let started = self.start_due();
+        self.workers.run(&self.api.env.clock, &self.api.wake, RECONCILE_INTERVAL).await?;
+        started.map(|()| Duration::ZERO).map_err(|error| error.to_string())
     }
-    Ok(())
+
+    fn progress(&self) -> Progress {
+        self.workers.progress()
+    }
+}
+
+impl Controller for Backups {
+    fn suspend(&mut self) {
+        *self = Self::new(self.api.clone());
+    }
+}
+
+async fn run(api: Context, work: Work, purges: Arc<target::Purges>) -> Result<(), BackupError> {
+    match work {
+        Work::Backup(account) => back_up(&api, account).boxed().await,
+        Work::Restore(account) => restores::run(&api, account).boxed().await,
+        Work::Upkeep => upkeep(&api).boxed().await,
+        Work::Purges => purges.record(&api).boxed().await,
+    }
 }
 
 /// The work for which there is room. An account that is due while its last backup runs stays in the queue.

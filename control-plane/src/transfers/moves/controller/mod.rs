@@ -2,8 +2,6 @@
 //!
 //! Nothing here is needed to go on after a crash: the directory has each move's step, and the cells have the rest.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
-
 mod copies;
 pub mod discards;
 mod drains;
@@ -14,18 +12,19 @@ use super::{
 };
 use crate::{
     cell_client::CellError,
-    context::{Context, leader::LeaderSchedule},
+    context::{Context, controller::Controller, workers::Workers},
     directory::{
         DirectoryError, read,
-        record::moves::{MoveRecord, Phase, Purpose},
+        record::moves::{MoveRecord, Purpose},
     },
     limits::{MOVE_CHANGE_LOOK, MOVE_RETRY_PAUSE, RECONCILE_INTERVAL, TROUBLE_AFTER},
-    transfers::standbys::{self, controller::failovers},
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{Event, Move, Mover, Step, call::Failure};
-use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use std::collections::BTreeSet;
+use bulkhead_replica::{Reader, StoreError};
+use bulkhead_service::jobs::{Job, Progress};
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
+use std::{sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 
 /// A piece of work, done by a future of its own.
@@ -33,85 +32,66 @@ use tokio::sync::Semaphore;
 enum Work {
     Move(AccountId),
     Copy(AccountId, CellId),
-    Standby(AccountId, CellId),
-    Failover(AccountId),
     Drain(CellId),
     /// Forgets old moves, and begins those that are proposed.
     Upkeep,
 }
 
-/// Works until the process stops.
-pub async fn run(mut schedule: LeaderSchedule, api: Context) {
-    let stopping = api.env.tasks.stopping();
-    while schedule.next().await.is_some() {
-        if let Some(Some(Err(error))) = stopping.run_until_cancelled(schedule.led(work(&api))).await {
-            tracing::warn!(%error, "the moves of accounts could not be read");
-        }
+/// The controller of moves, drains and kept copies.
+pub struct Movers {
+    api: Context,
+    /// Bounds how many accounts are read in full at a time.
+    inspections: Arc<Semaphore>,
+    workers: Workers<Work>,
+}
+
+impl Movers {
+    pub fn new(api: Context, inspections: Arc<Semaphore>) -> Self {
+        Self { api, inspections, workers: Workers::default() }
     }
 }
 
-/// Starts a future for each piece of work that has none, until the directory is in doubt.
-async fn work(api: &Context) -> Result<(), DirectoryError> {
-    let inspections = Semaphore::new(api.moves.at_once);
-    let (mut begun, mut running) = (BTreeSet::new(), FuturesUnordered::new());
-    while api.standing.doubt(&api.directory)?.is_none() {
-        for work in due(api)?.into_iter().filter(|work| begun.insert(work.clone())) {
-            let inspections = &inspections;
-            running.push(async move {
-                let ended = match &work {
-                    Work::Move(account) => drive(api, *account).boxed().await,
-                    Work::Copy(account, cell) => copies::keep(api, (*account, cell), inspections).boxed().await,
-                    Work::Standby(account, cell) => {
-                        standbys::controller::keep(api, (*account, cell), inspections).boxed().await
-                    }
-                    Work::Failover(account) => failovers::finish(api, *account).boxed().await,
-                    Work::Drain(cell) => drains::drain(api, cell).boxed().await,
-                    Work::Upkeep => drains::upkeep(api).boxed().await,
-                };
-                if let Err(error) = ended {
-                    tracing::warn!(?work, %error, "will be tried again");
-                    tokio::time::sleep(RECONCILE_INTERVAL).await;
-                }
-                work
-            });
+impl Job for Movers {
+    const NAME: &'static str = "moves";
+    const RETRY_MAX: Duration = Duration::ZERO;
+    type Error = String;
+
+    async fn step(&mut self) -> Result<Duration, Self::Error> {
+        let due = due(&self.api.directory.local_view());
+        for work in due.iter().flatten() {
+            self.workers.start(work.clone(), |work| run(self.api.clone(), work, Arc::clone(&self.inspections)));
         }
-        tokio::select! {
-            Some(work) = running.next() => drop(begun.remove(&work)),
-            () = api.wake.notified() => {}
-            () = api.env.clock.pause(RECONCILE_INTERVAL) => {}
-        }
+        self.workers.run(&self.api.env.clock, &self.api.wake, RECONCILE_INTERVAL).await?;
+        due.map(|_| Duration::ZERO).map_err(|error| error.to_string())
     }
-    Ok(())
+
+    fn progress(&self) -> Progress {
+        self.workers.progress()
+    }
 }
 
-fn due(api: &Context) -> Result<Vec<Work>, DirectoryError> {
-    let view = api.directory.local_view();
-    if crate::recovery::is_on_hold(&view)? {
-        return due_on_hold(&view);
+impl Controller for Movers {
+    fn suspend(&mut self) {
+        self.workers = Workers::default();
     }
-    let moves = super::read::all_running(&view)?.into_iter().map(|(account, record)| match record.purpose {
-        Purpose::Move | Purpose::Switchover => Work::Move(account),
-        Purpose::Failover => Work::Failover(account),
-    });
-    let copies = read::moves::all_copies(&view)?.into_iter().map(|((account, cell), copy)| match copy.standby {
-        Some(_) => Work::Standby(account, cell),
-        None => Work::Copy(account, cell),
-    });
-    let drains = read::moves::drains(&view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
+}
+
+fn due(view: &dyn Reader) -> Result<Vec<Work>, StoreError> {
+    let moves = super::read::all_running(view)?.into_iter().filter(|(_, record)| record.purpose != Purpose::Failover);
+    let copies = read::moves::all_copies(view)?.into_iter().filter(|(_, copy)| copy.standby.is_none());
+    let moves = moves.map(|(account, _)| Work::Move(account));
+    let copies = copies.map(|((account, cell), _)| Work::Copy(account, cell));
+    let drains = read::moves::drains(view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
     Ok(moves.chain(copies).chain(drains).chain([Work::Upkeep]).collect())
 }
 
-/// While a recovery waits for cells, accounts only fail over, and standbys only follow.
-fn due_on_hold(view: &dyn bulkhead_replica::Reader) -> Result<Vec<Work>, DirectoryError> {
-    let failovers =
-        super::read::all_running(view)?.into_iter().filter(|(_, record)| record.purpose == Purpose::Failover);
-    let mut due: Vec<Work> = failovers.map(|(account, _)| Work::Failover(account)).collect();
-    for ((account, cell), copy) in read::moves::all_copies(view)? {
-        if matches!(copy.phase(), Some(Phase::Copying | Phase::Following)) && read::account(view, account)?.is_some() {
-            due.push(Work::Standby(account, cell));
-        }
+async fn run(api: Context, work: Work, inspections: Arc<Semaphore>) -> Result<(), CellError> {
+    match &work {
+        Work::Move(account) => drive(&api, *account).boxed().await,
+        Work::Copy(account, cell) => copies::keep(&api, (*account, cell), &inspections).boxed().await,
+        Work::Drain(cell) => drains::drain(&api, cell).boxed().await,
+        Work::Upkeep => drains::upkeep(&api).boxed().await,
     }
-    Ok(due)
 }
 
 /// Advances a move until it has ended, or one of its cells has other nodes.

@@ -1,7 +1,8 @@
 //! Looks after a standby: copies the account, has the copy follow it, and compares the two every minute.
 
-pub mod deposed;
-pub mod failovers;
+mod deposed;
+mod failovers;
+pub mod workers;
 
 use super::command::StandbyCommand;
 use crate::{
