@@ -15,7 +15,7 @@ use std::{
 /// How the directory of a node begins. Kept in the node's data directory until the directory is there.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Beginning {
+pub enum BootstrapMode {
     /// A new fleet.
     NewFleet,
     /// This node joins the others, and gets the directory from them.
@@ -37,7 +37,7 @@ pub struct CellAt {
 
 /// Why a node has no directory and none may be made.
 #[derive(Debug, thiserror::Error)]
-pub enum BeginningError {
+pub enum BootstrapError {
     #[error("{}", no_data(data))]
     NoData { data: PathBuf },
     #[error(
@@ -53,7 +53,7 @@ fn no_data(data: &Path) -> String {
     format!(
         "there is no directory of accounts, buckets and cells in {data}, and an empty one would give the names of a living fleet away.\n\
          - Is a volume not mounted?\n\
-         - The data are lost: `bulkhead control-plane restore FILE`, or `… restore --from-cells` without a copy\n\
+         - The data are lost: `bulkhead control-plane recover FILE`, or `… recover --from-cells` without a copy\n\
          - Other control-plane nodes still run: `bulkhead control-plane replace-node`\n\
          - This is a new fleet: start once with --new-fleet",
         data = data.display()
@@ -74,55 +74,55 @@ fn file(data: &Path) -> PathBuf {
     data.join("begin.json")
 }
 
-impl Beginning {
+impl BootstrapMode {
     /// What was stated for a node, if its directory has not begun yet.
     ///
     /// # Errors
     /// When the file cannot be read.
-    pub fn of(data: &Path) -> Result<Option<Self>, BeginningError> {
+    pub fn of(data: &Path) -> Result<Option<Self>, BootstrapError> {
         let file = file(data);
         let text = match fs::read(&file) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(why) => return Err(BeginningError::File { file, why }),
+            Err(why) => return Err(BootstrapError::File { file, why }),
         };
-        serde_json::from_slice(&text).map(Some).map_err(|why| BeginningError::File { file, why: why.into() })
+        serde_json::from_slice(&text).map(Some).map_err(|why| BootstrapError::File { file, why: why.into() })
     }
 
     /// Checks that a node has a directory, or may begin one. Nothing is written.
     ///
     /// # Errors
-    /// [`BeginningError::NoData`] says what can be done.
-    pub fn check(data: &Path) -> Result<(), BeginningError> {
+    /// [`BootstrapError::NoData`] says what can be done.
+    pub fn check(data: &Path) -> Result<(), BootstrapError> {
         if directory(data).is_dir() || Self::of(data)?.is_some() {
             return Ok(());
         }
-        Err(BeginningError::NoData { data: data.into() })
+        Err(BootstrapError::NoData { data: data.into() })
     }
 
     /// States how the directory of a node begins.
     ///
     /// # Errors
     /// When the node has a directory, or the file cannot be written.
-    pub fn state(&self, data: &Path) -> Result<(), BeginningError> {
+    pub fn state(&self, data: &Path) -> Result<(), BootstrapError> {
         let found = directory(data);
-        if found.try_exists().map_err(|why| BeginningError::File { file: found, why })? {
-            return Err(BeginningError::HasData { data: data.into() });
+        if found.try_exists().map_err(|why| BootstrapError::File { file: found, why })? {
+            return Err(BootstrapError::HasData { data: data.into() });
         }
         let file = file(data);
         let text = serde_json::to_string(self).expect("plain data with string keys");
         let written = private_dir(data).and_then(|()| replace(&file, &text));
-        written.map_err(|error| BeginningError::File { file, why: io::Error::other(error.to_string()) })
+        written.map_err(|error| BootstrapError::File { file, why: io::Error::other(error.to_string()) })
     }
 
     /// Forgets the statement, and the copy. May be repeated.
     ///
     /// # Errors
     /// When a file cannot be removed.
-    pub fn done(data: &Path) -> Result<(), BeginningError> {
+    pub fn done(data: &Path) -> Result<(), BootstrapError> {
         for file in [file(data), copy(data)] {
             match fs::remove_file(&file) {
-                Err(why) if why.kind() != io::ErrorKind::NotFound => return Err(BeginningError::File { file, why }),
+                Err(why) if why.kind() != io::ErrorKind::NotFound => return Err(BootstrapError::File { file, why }),
                 Ok(()) | Err(_) => {}
             }
         }
@@ -138,20 +138,20 @@ mod tests {
     fn a_node_without_data_starts_only_if_somebody_has_said_how() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let data = dir.path().join("control-plane");
-        let refused = Beginning::check(&data).expect_err("nothing is there").to_string();
-        for help in ["not mounted", "restore FILE", "--from-cells", "replace-node", "--new-fleet"] {
+        let refused = BootstrapMode::check(&data).expect_err("nothing is there").to_string();
+        for help in ["not mounted", "recover FILE", "--from-cells", "replace-node", "--new-fleet"] {
             assert!(refused.contains(help), "{refused}");
         }
         assert!(!data.exists(), "a check writes nothing");
-        Beginning::NewFleet.state(&data).expect("writable");
-        Beginning::check(&data).expect("a new fleet");
-        assert_eq!(Beginning::of(&data).expect("readable"), Some(Beginning::NewFleet));
+        BootstrapMode::NewFleet.state(&data).expect("writable");
+        BootstrapMode::check(&data).expect("a new fleet");
+        assert_eq!(BootstrapMode::of(&data).expect("readable"), Some(BootstrapMode::NewFleet));
         fs::create_dir(directory(&data)).expect("writable");
         for _ in 0..2 {
-            Beginning::done(&data).expect("removable");
+            BootstrapMode::done(&data).expect("removable");
         }
-        Beginning::check(&data).expect("it has a directory");
-        let error = Beginning::NewFleet.state(&data).expect_err("nothing is overwritten").to_string();
+        BootstrapMode::check(&data).expect("it has a directory");
+        let error = BootstrapMode::NewFleet.state(&data).expect_err("nothing is overwritten").to_string();
         assert!(error.contains("has a directory already"), "{error}");
     }
 }

@@ -63,7 +63,7 @@ pub struct Config {
     pub headroom: HeadroomConfig,
     #[serde(default)]
     pub moves: MovesConfig,
-    /// Days for which an account that is deleted with its data can be restored. With 0 the data is deleted at once. The same on all nodes.
+    /// Days for which an account that is deleted with its data can be undeleted. With 0 the data is deleted at once. The same on all nodes.
     #[serde(default)]
     pub restore_days: u64,
     /// Seconds between two probes of each cell through the `s3` port of each router, at most 30. With 0 nothing is probed.

@@ -88,14 +88,14 @@ pub const PURGE_AT_ONCE: usize = 16;
 pub const PURGE_PAGES: usize = 10;
 /// How long a purge waits after it met a locked version. Such a lock was set in the moment before the account's keys were disabled.
 pub const PURGE_LOCKED_PAUSE: Duration = Duration::from_hours(1);
-/// Days for which a deleted account can be restored: what new fleets have, and the maximum.
+/// Days for which a deleted account can be undeleted: what new fleets have, and the maximum.
 pub const RESTORE_DAYS: u64 = 7;
 pub const RESTORE_DAYS_MAX: u64 = 3_650;
 /// The setting `cell.undo-days` of a new fleet.
 pub const NEW_UNDO_DAYS: u64 = 7;
-/// Names that the preview of a restore shows for each kind of change, and how often the command line asks how far a restore is.
+/// Names that the preview of a rewind shows for each kind of change, and how often the command line asks how far a rewind is.
 pub const CHANGES_SHOWN: u64 = 3;
-pub const RESTORE_WATCH_PAUSE: Duration = Duration::from_millis(250);
+pub const REWIND_WATCH_PAUSE: Duration = Duration::from_millis(250);
 /// Accounts or bucket names that are read at a time when a cell is written off. Those of the cell then go into one command, or several.
 pub const WRITE_OFF_SCAN: usize = 1_000;
 // A bucket name has at most 63 bytes, and a byte for its length.
@@ -141,7 +141,7 @@ pub const COMPARE_PAUSE: Duration = Duration::from_secs(5);
 /// Node ids that are left out when a cell's record is made from its nodes: those of abandoned replacements may be among them.
 pub const NODE_IDS_SKIPPED: u64 = 1_000;
 /// How long the CLI waits by default until a directory was made again, or a node of the control plane was replaced.
-pub const RESTORE_WAIT_SECONDS: u64 = 300;
+pub const RECOVER_WAIT_SECONDS: u64 = 300;
 /// Seconds between two scheduled copies of the directory, and days for which they are kept.
 pub const BACKUP_SECONDS_MIN: u64 = 60;
 pub const BACKUP_DAYS_MAX: u64 = 3_650;
@@ -194,7 +194,7 @@ pub const CREATION_GRACE: Duration = Duration::from_secs(60);
 const _: () = assert!(CREATION_GRACE.as_secs() > 2 * REQUEST_DEADLINE.as_secs());
 /// Failed passes in a row after which the operation on a cell says what is wrong.
 pub const FAILED_PASSES_TOLD: u32 = 6;
-/// Interval between the passes of each reconciler.
+/// Interval between the passes of each controller.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a pass that is waiting checks whether this node still leads. Before each step it checks anyway.
 pub const LEAD_LOOK: Duration = Duration::from_millis(250);

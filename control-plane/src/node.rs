@@ -2,15 +2,13 @@
 
 use crate::{
     accounts::controller::{SettleAccounts, purge::Purger},
-    bootstrap::{Beginning, BeginningError},
+    bootstrap::{BootstrapError, BootstrapMode},
     buckets::controller::SettleClaims,
     cell_client::Cells,
     cells::controller::{CellKeeper, LeaveCertifications},
     certification::Certifier,
     config::Config,
-    context::{
-        Context, config::SnapshotConfig, expiries::Expiries, health::HealthWatch, trust::Standing, watch::Watch,
-    },
+    context::{Context, config::SnapshotConfig, expiries::Expiries, health::HealthWatch, trust::Trust, watch::Watch},
     directory::Directory,
     hosts::controller::KeepHosts,
     http::access::Tokens,
@@ -71,7 +69,7 @@ pub enum StartError {
     #[error("cannot listen on {address}: {why}")]
     Listen { address: SocketAddr, why: std::io::Error },
     #[error(transparent)]
-    Beginning(#[from] BeginningError),
+    BootstrapMode(#[from] BootstrapError),
 }
 
 /// A running node.
@@ -98,18 +96,18 @@ impl Node {
             machine: config::read_token(&config.machine_token_file)?,
         };
         let wire = Wire::open(config.tls.as_ref(), &[config.api, config.peer], &env)?;
-        Beginning::check(&config.data)?;
+        BootstrapMode::check(&config.data)?;
         let replica = open(&config, &wire, &env).await?;
         // The directory of a process that died before its group was formed is empty too.
-        if Beginning::of(&config.data)?.is_none() && !replica.is_formed().await? {
+        if BootstrapMode::of(&config.data)?.is_none() && !replica.is_formed().await? {
             replica.shutdown().await;
-            return Err(BeginningError::NoData { data: config.data }.into());
+            return Err(BootstrapError::NoData { data: config.data }.into());
         }
         let peer = http::serve(&env, config.peer, Options::new("peer").over(&wire), replica.peer_api());
         let peer = peer.await.map_err(refused(config.peer))?;
         let voters = match config.voters() {
             // Formed before: the members may have changed since.
-            _ if replica.is_formed().await? || Beginning::of(&config.data)? == Some(Beginning::Join) => None,
+            _ if replica.is_formed().await? || BootstrapMode::of(&config.data)? == Some(BootstrapMode::Join) => None,
             alone if alone.len() == 1 => replica.form(&alone).await.map(|()| None)?,
             // The other nodes may start later than this one.
             voters => config.forms_group().then_some(voters),
@@ -130,7 +128,7 @@ impl Node {
         let others = Endpoints::new(Client::new(Some(&tokens.machine), wire.client()), &others);
         let certifier = Certifier::new(&config.certification, env.clock.clone())?;
         warn_of_risks(&config, &provisioner, &certifier);
-        let api = Context {
+        let cx = Context {
             cells: Cells::new(directory.clone(), provisioner.tokens(), wire.clone(), env.clone()),
             directory,
             provisioner,
@@ -146,18 +144,18 @@ impl Node {
             node: config.node,
             wake: Arc::new(Notify::new()),
             jobs,
-            standing: Standing::default(),
+            trust: Trust::default(),
             health: HealthWatch::new(env.clock.now(), config.backup.clone()),
         };
-        let enrolment = enrolment(&api, config.tls.as_ref()).await?;
+        let enrolment = enrolment(&cx, config.tls.as_ref()).await?;
         let publisher = Arc::new(Publisher::new());
-        start_jobs(&api, Arc::clone(&publisher), config.data, config.backup, config.probe_seconds);
+        start_jobs(&cx, Arc::clone(&publisher), config.data, config.backup, config.probe_seconds);
         let in_use = wire.clone();
         env.tasks.spawn("report certificates", tls::report(own, None, move || in_use.in_use(), others, env.clone()));
         let waits = waits(replica.clone());
         env.tasks.spawn("tell systemd", health::tell_systemd(Arc::clone(&waits)));
         let routes =
-            server::router(api.clone(), publisher, tokens).merge(health::routes(with_gauges(metrics, api), waits));
+            server::router(cx.clone(), publisher, tokens).merge(health::routes(with_gauges(metrics, cx), waits));
         let api = http::serve(&env, config.api, Options::new("api").over(&wire), routes);
         let api = api.await.map_err(refused(config.api))?;
         Ok(Self { env, replica, servers: enrolment.into_iter().chain([api, peer]).collect() })
@@ -193,18 +191,18 @@ impl Node {
 }
 
 /// The listener for machines that join, if the fleet has hosts.
-async fn enrolment(api: &Context, tls: Option<&TlsConfig>) -> Result<Option<Running>, StartError> {
-    let Some((hosts, TlsConfig { certificate, key, .. })) = api.provisioner.hosts().zip(tls.cloned()) else {
+async fn enrolment(cx: &Context, tls: Option<&TlsConfig>) -> Result<Option<Running>, StartError> {
+    let Some((hosts, TlsConfig { certificate, key, .. })) = cx.provisioner.hosts().zip(tls.cloned()) else {
         return Ok(None);
     };
     let options = Options {
-        tls: Some(tls::public(&[TlsFiles { certificate, key }], false, &api.env)?.server),
+        tls: Some(tls::public(&[TlsFiles { certificate, key }], false, &cx.env)?.server),
         connections_max: ENROLMENT_CONNECTIONS_MAX,
         connections_per_source_max: ENROLMENT_CONNECTIONS_PER_SOURCE_MAX,
         ..Options::new("enrolment")
     };
     let address = hosts.config.enrolment;
-    http::serve(&api.env, address, options, api.clone().enrolment()).await.map(Some).map_err(refused(address))
+    http::serve(&cx.env, address, options, cx.clone().enrolment()).await.map(Some).map_err(refused(address))
 }
 
 fn warn_of_risks(config: &Config, provisioner: &Provisioner, certifier: &Certifier) {
@@ -238,47 +236,47 @@ async fn open(config: &Config, wire: &Wire, env: &Env) -> Result<Replica, StartE
 }
 
 fn start_jobs(
-    api: &Context,
+    cx: &Context,
     publisher: Arc<Publisher>,
     data: PathBuf,
     snapshots: Option<SnapshotConfig>,
     probe_seconds: u64,
 ) {
-    let Context { directory, cells, provisioner, certifier, env, jobs, .. } = api.clone();
-    let headroom = Headroom::new(api);
-    jobs.start(ConfirmDirectory::new(Keeper::new(api, data)));
+    let Context { directory, cells, provisioner, certifier, env, jobs, .. } = cx.clone();
+    let headroom = Headroom::new(cx);
+    jobs.start(ConfirmDirectory::new(Keeper::new(cx, data)));
     jobs.start(Publish(publisher, directory.clone()));
-    jobs.start(ObserveCells(api.clone()));
-    jobs.start(CheckHealth(api.clone()));
+    jobs.start(ObserveCells(cx.clone()));
+    jobs.start(CheckHealth(cx.clone()));
     jobs.start(MeasureHeadroom(headroom.clone(), BTreeSet::new()));
     if let Some(config) = snapshots {
-        jobs.start(TakeSnapshots(api.clone(), config));
+        jobs.start(TakeSnapshots(cx.clone(), config));
     }
     if provisioner.local().is_none() {
-        jobs.start(LeaveCertifications(api.clone()));
+        jobs.start(LeaveCertifications(cx.clone()));
     }
 
-    let inspections = Arc::new(Semaphore::new(api.moves.at_once));
-    api.control(SettleAccounts(api.clone()));
-    api.control(Purger::new(directory.clone(), cells.clone(), env.clone()));
-    api.control(SettleClaims::new(api.clone()));
-    api.control(headroom);
-    api.control(RollOutSettings(api.clone()));
-    api.control(Roller::new(api.clone()));
-    api.control(Movers::new(api.clone(), Arc::clone(&inspections)));
-    api.control(Standbys::new(api.clone(), inspections));
-    api.control(Backups::new(api.clone()));
-    api.control(RepairObjects::new(api.clone()));
-    api.control(Replicators::new(api.clone()));
-    api.control(TellCells::new(api.clone()));
-    api.control(WriteOffCells(api.clone()));
+    let inspections = Arc::new(Semaphore::new(cx.moves.at_once));
+    cx.control(SettleAccounts(cx.clone()));
+    cx.control(Purger::new(directory.clone(), cells.clone(), env.clone()));
+    cx.control(SettleClaims::new(cx.clone()));
+    cx.control(headroom);
+    cx.control(RollOutSettings(cx.clone()));
+    cx.control(Roller::new(cx.clone()));
+    cx.control(Movers::new(cx.clone(), Arc::clone(&inspections)));
+    cx.control(Standbys::new(cx.clone(), inspections));
+    cx.control(Backups::new(cx.clone()));
+    cx.control(RepairObjects::new(cx.clone()));
+    cx.control(Replicators::new(cx.clone()));
+    cx.control(TellCells::new(cx.clone()));
+    cx.control(WriteOffCells(cx.clone()));
     if probe_seconds > 0 {
-        api.control(Probes::new(api.clone(), Duration::from_secs(probe_seconds)));
+        cx.control(Probes::new(cx.clone(), Duration::from_secs(probe_seconds)));
     }
     if let Some(hosts) = provisioner.hosts() {
-        api.control(KeepHosts { directory: directory.clone(), hosts: Arc::clone(hosts) });
+        cx.control(KeepHosts { directory: directory.clone(), hosts: Arc::clone(hosts) });
     }
-    api.control(CellKeeper::new(directory, cells, provisioner, certifier, env));
+    cx.control(CellKeeper::new(directory, cells, provisioner, certifier, env));
 }
 
 fn waits(replica: Replica) -> health::Waits {

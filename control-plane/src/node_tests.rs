@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::{
-    bootstrap::Beginning,
+    bootstrap::BootstrapMode,
     certification::CertificationConfig,
     config::Config,
     context::config::HeadroomConfig,
@@ -67,7 +67,9 @@ fn config(dir: &Path, node: u64) -> Config {
         domains: Vec::new(),
         otlp_endpoint: None,
     };
-    Beginning::NewFleet.state(&data).unwrap_or_else(|error| assert!(error.to_string().contains("already"), "{error}"));
+    BootstrapMode::NewFleet
+        .state(&data)
+        .unwrap_or_else(|error| assert!(error.to_string().contains("already"), "{error}"));
     Config {
         backup: None,
         node: NodeId(node),
@@ -175,7 +177,7 @@ async fn three_nodes_are_one_control_plane_and_any_may_be_lost() {
     for node in 1..=3 {
         assert_eq!(cells(node).await, names(&["c1"]), "as node {node} has it");
         let (data, deadline) = (dir.path().join(format!("node-{node}")), Clock::system().now() + TIMEOUT);
-        while Beginning::of(&data).expect("readable").is_some() {
+        while BootstrapMode::of(&data).expect("readable").is_some() {
             assert!(Clock::system().now() < deadline, "node {node} would begin another fleet without its directory");
             tokio::task::yield_now().await;
         }

@@ -1,6 +1,6 @@
 //! `bulkhead-control-plane`: one node of the control plane.
 
-use crate::{bootstrap::Beginning, config::Config, node::Node};
+use crate::{bootstrap::BootstrapMode, config::Config, node::Node};
 use anyhow::Context as _;
 use bulkhead_service::{
     Env, config, fail_point, open_files, shutdown,
@@ -40,10 +40,10 @@ async fn run(file: &Path, arguments: &Arguments) -> anyhow::Result<()> {
     let mut config: Config = config::load(file)?;
     config.telemetry.unless_named(bulkhead_replica::LIBRARIES_LOG);
     if arguments.new_fleet {
-        Beginning::NewFleet.state(&config.data)?;
+        BootstrapMode::NewFleet.state(&config.data)?;
     }
     if arguments.join {
-        Beginning::Join.state(&config.data)?;
+        BootstrapMode::Join.state(&config.data)?;
     }
     let env = Env::system();
     let labels = vec![("node", config.node.to_string()), ("az", config.az.to_string())];

@@ -9,7 +9,7 @@ use crate::{
         gate::tests::{SEED, signed, statement},
     },
     context::{
-        Context, config::HeadroomConfig, dns::DnsConfig, expiries::Expiries, health::HealthWatch, trust::Standing,
+        Context, config::HeadroomConfig, dns::DnsConfig, expiries::Expiries, health::HealthWatch, trust::Trust,
         watch::Watch,
     },
     directory::{
@@ -61,7 +61,7 @@ type Shared = Arc<Mutex<cell::FakeCell>>;
 
 /// A node and its cell `c1`. Wall time stands still until a test advances it.
 pub struct World {
-    pub api: Context,
+    pub cx: Context,
     pub cell: Shared,
     router: Router,
     publisher: Arc<Publisher>,
@@ -72,7 +72,7 @@ pub struct World {
 impl World {
     pub async fn start() -> Self {
         let world = Self::start_unconfirmed().await;
-        world.api.standing.end(Vec::new());
+        world.cx.trust.end(Vec::new());
         world
     }
 
@@ -87,7 +87,7 @@ impl World {
         let clock = env.clock.clone();
         std::fs::write(dir.path().join("dev.toml"), BLUEPRINT).expect("writable");
         let provisioner = provisioner(dir.path(), &directory, &env);
-        let api = Context {
+        let cx = Context {
             cells: Cells::new(directory.clone(), provisioner.tokens(), Wire::Plain, env.clone()),
             provisioner,
             certifier: Certifier::with_key(SigningKey::from_seed(&SEED).verifying(), false, clock.clone()),
@@ -102,19 +102,19 @@ impl World {
             node: NodeId(1),
             wake: Arc::default(),
             jobs: Runner::new(env.clone()),
-            standing: Standing::default(),
+            trust: Trust::default(),
             health: HealthWatch::new(env.clock.now(), None),
             apis: Vec::new(),
         };
         let publisher = Arc::new(Publisher::new());
-        api.jobs.start(Publish(Arc::clone(&publisher), api.directory.clone()));
+        cx.jobs.start(Publish(Arc::clone(&publisher), cx.directory.clone()));
         let token = |text| Token::new(text).expect("long enough");
         let router = crate::server::router(
-            api.clone(),
+            cx.clone(),
             Arc::clone(&publisher),
             Tokens { admin: token(ADMIN), machine: token(MACHINE) },
         );
-        let world = Self { api, cell, router, publisher, dir, admin };
+        let world = Self { cx, cell, router, publisher, dir, admin };
         world.add_cell("c1", "us-east-1", 100).await;
         world
     }
@@ -153,7 +153,7 @@ impl World {
     /// A valid certificate for a simulated cell.
     pub fn certificate(&self, name: &str) -> String {
         let hash = Blueprint::parse(BLUEPRINT).expect("valid").hash();
-        signed(statement(&name.parse().expect("a label"), &hash, BUILD, self.api.env.clock.wall()))
+        signed(statement(&name.parse().expect("a label"), &hash, BUILD, self.cx.env.clock.wall()))
     }
 
     /// Records a certificate as if the gate had admitted it.
@@ -173,11 +173,11 @@ impl World {
     /// A cell's record.
     pub fn record(&self, name: &str) -> crate::directory::record::Cell {
         let cell: CellId = name.parse().expect("a label");
-        self.api.directory.local_cell(&cell).expect("readable").expect("requested")
+        self.cx.directory.local_cell(&cell).expect("readable").expect("requested")
     }
 
     pub async fn propose(&self, command: impl Into<Proposal>) {
-        self.api.directory.propose(command).await.expect("accepted");
+        self.cx.directory.propose(command).await.expect("accepted");
     }
 
     /// The directory that contains one directory for each cell.
@@ -187,25 +187,25 @@ impl World {
 
     /// Advances wall time.
     pub fn pass(&self, time: Duration) {
-        self.api.env.clock.set_wall(self.api.env.clock.wall().plus(time));
+        self.cx.env.clock.set_wall(self.cx.env.clock.wall().plus(time));
     }
 
     /// Publishes DNS names through the API from now on.
     pub fn publish_names(&mut self, dns: DnsConfig) {
-        self.api.dns = Some(Arc::new(dns));
+        self.cx.dns = Some(Arc::new(dns));
         self.serve();
     }
 
-    /// Accounts that are deleted with their data from now on can be restored for a week.
-    pub fn restore_for_a_week(&mut self) {
-        self.api.restore_days = 7;
+    /// Accounts that are deleted with their data from now on can be undeleted for a week.
+    pub fn keep_deleted_for_a_week(&mut self) {
+        self.cx.restore_days = 7;
         self.serve();
     }
 
     fn serve(&mut self) {
         let token = |text| Token::new(text).expect("long enough");
         self.router = crate::server::router(
-            self.api.clone(),
+            self.cx.clone(),
             Arc::clone(&self.publisher),
             Tokens { admin: token(ADMIN), machine: token(MACHINE) },
         );

@@ -1,14 +1,18 @@
 //! `bulkhead account`.
 
-use super::who::Who;
 use super::{
-    CliError, Connection, Output, amount, limits, moves,
+    CliError, Connection, Output, amount, moves,
     operation::{self, Wait},
     output::{facts, table, time},
     question::Yes,
-    restore, standby, timers,
+    standby, timers,
+    who::Who,
 };
-use crate::endpoints::{accounts, membership};
+use crate::{
+    account_limits,
+    endpoints::{accounts, membership},
+    rewind,
+};
 use bulkhead_model::{
     AccountLimits, CellId,
     api::cell::SetUndoDays,
@@ -17,7 +21,7 @@ use bulkhead_model::{
         Status,
     },
 };
-use clap::Subcommand;
+use clap::{ArgGroup, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -32,11 +36,11 @@ pub enum Command {
         #[arg(long)]
         email: String,
         #[command(flatten)]
-        limits: limits::Wanted,
+        limits: account_limits::LimitOptions,
         #[command(flatten)]
-        quota: limits::WantedQuota,
+        quota: account_limits::WantedQuota,
         #[command(flatten)]
-        reserve: limits::WantedReservation,
+        reserve: account_limits::WantedReservation,
         /// Region in which the account's data must stay; repeat the option to allow several. Default: the fleet's own region.
         #[arg(long = "region")]
         regions: Vec<String>,
@@ -56,7 +60,7 @@ pub enum Command {
     Limits {
         account: Who,
         #[command(flatten)]
-        limits: limits::Wanted,
+        limits: account_limits::LimitOptions,
     },
     /// Show why an account was placed in its cell: the cells that were compared, and how much room each had.
     #[command(after_help = "Example: bulkhead account explain 123456789012")]
@@ -67,7 +71,7 @@ pub enum Command {
     Quota {
         account: Who,
         #[command(flatten)]
-        quota: limits::WantedQuota,
+        quota: account_limits::WantedQuota,
     },
     /// Change what an account's cell keeps for it, whatever others use. Refused if the cell does not have that much. What is not given stays as it is.
     #[command(after_help = "Example: bulkhead account reserve 123456789012 --bytes 1073741824 --requests 0")]
@@ -128,14 +132,14 @@ pub enum Command {
     #[command(after_help = "Example: bulkhead account resume 123456789012")]
     Resume { account: Who },
     /// Delete an account without buckets, and its keys. With --purge, delete it with its buckets and objects: if the control plane's configuration
-    /// says so, it can be restored for some days.
+    /// says so, it can be undeleted for some days.
     #[command(after_help = "Example: bulkhead account delete 123456789012 --purge")]
     Delete {
         account: Who,
         /// Delete the account with its buckets and objects. Refused while object lock protects any of them. Needs a token with role admin.
         #[arg(long)]
         purge: bool,
-        /// With --purge: delete the data now, so that the account cannot be restored.
+        /// With --purge: delete the data now, so that the account cannot be undeleted.
         #[arg(long, requires = "purge")]
         now: bool,
         #[command(flatten)]
@@ -143,23 +147,33 @@ pub enum Command {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Restore a deleted account as it was, with its data, keys, users and settings. With --at: take the objects, buckets, users and policies of a living account back to
-    /// a moment. No bytes are copied, and it can be undone in the same way.
-    #[command(after_help = "Example: bulkhead account restore 123456789012 --at 14:05 --bucket photos --show")]
+    /// Bring back a deleted account as it was, with its data, keys, users and settings.
+    #[command(after_help = "Example: bulkhead account undelete 123456789012")]
+    Undelete { account: Who },
+    /// Take the objects, buckets, users and policies of an account back to an earlier moment. No bytes are copied, and another rewind undoes it.
+    #[command(after_help = "Example: bulkhead account rewind 123456789012 --at 14:05 --bucket photos --show")]
+    #[command(group = ArgGroup::new("action").args(["at", "cancel"]).required(true))]
+    Rewind {
+        account: Who,
+        #[command(flatten)]
+        options: rewind::Rewind,
+    },
+    /// The earlier name of `undelete`, and of `rewind` when it has --at or --cancel.
+    #[command(hide = true, after_help = "Example: bulkhead account restore 123456789012")]
     Restore {
         account: Who,
         #[command(flatten)]
-        moment: restore::Moment,
+        options: rewind::Rewind,
     },
-    /// List the lifecycle rules that a restore or a forced failover has paused, and the KMS keys that are pending deletion. Or confirm the rules.
+    /// List the lifecycle rules that a rewind, a restore or a forced failover has paused, and the KMS keys that are pending deletion. Or confirm the rules.
     #[command(after_help = "Example: bulkhead account timers 123456789012 --confirm")]
     Timers(timers::Command),
-    /// Show how far back an account can be restored, the disk space that this takes, and its last restore.
+    /// Show how far back an account can be rewound, the disk space that this takes, and its last rewind.
     #[command(after_help = "Example: bulkhead account undo-log 123456789012 --days 30")]
     UndoLog {
         account: Who,
         /// Keep records for so many days: 0 to 90, or `default` for those of the setting cell.undo-days.
-        #[arg(long, value_parser = restore::days)]
+        #[arg(long, value_parser = rewind::days)]
         days: Option<SetUndoDays>,
         #[command(flatten)]
         yes: Yes,
@@ -221,12 +235,15 @@ impl Command {
                 api.call(accounts::DELETE.of(&account)).await?;
                 Ok(Output::done(format!("Account {account} is deleted.")))
             }
-            Self::Restore { account, moment } => match moment.run(api, &account).await? {
-                Some(output) => Ok(output),
-                None => shown(api.call(accounts::UNDELETE.of(&account)).await?),
-            },
+            Self::Undelete { account } => shown(api.call(accounts::UNDELETE.of(&account)).await?),
+            Self::Rewind { account, options } | Self::Restore { account, options } => {
+                match options.run(api, &account).await? {
+                    Some(output) => Ok(output),
+                    None => shown(api.call(accounts::UNDELETE.of(&account)).await?),
+                }
+            }
             Self::Timers(command) => command.run(api).await,
-            Self::UndoLog { account, days, yes } => restore::undo_log(api, &account, days, yes).await,
+            Self::UndoLog { account, days, yes } => rewind::undo_log(api, &account, days, yes).await,
             Self::Delete { account, purge: true, now, yes, wait } => purge(api, &account, now, (yes, wait)).await,
         }
     }
@@ -241,14 +258,14 @@ async fn purge(api: &Connection, account: &Who, now: bool, (yes, wait): (Yes, Wa
     Ok(Output::new(operation::watched_text(&ended), &ended))
 }
 
-/// What is deleted, and whether it can be restored.
+/// What is deleted, and whether it can be undeleted.
 async fn deleted_text(api: &Connection, account: &Who, now: bool) -> Result<String, CliError> {
     let known: Account = api.call(accounts::SHOW.of(&account)).await?;
     let status: Status = api.call(membership::STATUS).await?;
     let restore = match status.restore_days {
-        0 => "It cannot be restored.".to_owned(),
-        _ if now => "It cannot be restored: without --now it could.".to_owned(),
-        days => format!("For {days} days `bulkhead account restore {account}` brings it back."),
+        0 => "It cannot be undeleted.".to_owned(),
+        _ if now => "It cannot be undeleted: without --now it could.".to_owned(),
+        days => format!("For {days} days `bulkhead account undelete {account}` brings it back."),
     };
     Ok(format!("{}\nThis deletes the account with everything in its buckets. {restore}", show_text(&known)))
 }
@@ -306,7 +323,7 @@ fn created_text(created: &CreatedAccount) -> String {
         ("name", created.display_name.clone()),
         ("email", created.email.clone()),
         ("cell", created.cell.to_string()),
-        ("quota", limits::quota_text(&created.quota)),
+        ("quota", account_limits::quota_text(&created.quota)),
         ("canonical id", created.canonical_id.clone()),
         ("access key id", created.access_key_id.to_string()),
         ("secret access key", created.secret_access_key.clone()),
@@ -340,9 +357,9 @@ fn show_text(account: &Account) -> String {
         ("state", state(account)),
         ("canonical id", account.canonical_id.clone()),
         ("created", time(account.created_at)),
-        ("limits", limits::text(account)),
-        ("quota", limits::quota_text(&account.quota)),
-        ("reserved", limits::reserved_text(&account.reserved)),
+        ("limits", account_limits::text(account)),
+        ("quota", account_limits::quota_text(&account.quota)),
+        ("reserved", account_limits::reserved_text(&account.reserved)),
         ("buckets", account.buckets.to_string()),
     ])
 }
@@ -356,6 +373,6 @@ fn state(account: &Account) -> String {
         AccountState::Purging => "purging",
         AccountState::Deleted => "deleted",
     };
-    let until = account.restorable_until.map(|until| format!(", can be restored until {}", time(until)));
+    let until = account.restorable_until.map(|until| format!(", can be undeleted until {}", time(until)));
     state.to_owned() + &until.unwrap_or_default()
 }

@@ -69,7 +69,7 @@ impl Command {
                 foreground,
                 control_planes,
             } => {
-                let wanted = local_fleet::Wanted {
+                let wanted = local_fleet::UpOptions {
                     hosts,
                     blueprints,
                     uncertified,

@@ -3,9 +3,9 @@
 use crate::local_fleet::DevError;
 use bulkhead_control_plane::{
     authority::RenewalError,
-    bootstrap::BeginningError,
+    bootstrap::BootstrapError,
     provision::{ProvisionError, local::process::ProcessError},
-    recovery::snapshot::CopyError,
+    recovery::snapshot::SnapshotError,
 };
 use bulkhead_service::{client::ClientError, config::ConfigError, tls::TlsError};
 use std::{net::SocketAddr, path::PathBuf};
@@ -63,9 +63,9 @@ pub enum CliError {
     #[error(transparent)]
     Dev(#[from] DevError),
     #[error(transparent)]
-    Copy(#[from] CopyError),
+    Copy(#[from] SnapshotError),
     #[error(transparent)]
-    Beginning(#[from] BeginningError),
+    Bootstrap(#[from] BootstrapError),
 }
 
 impl CliError {

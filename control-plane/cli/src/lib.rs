@@ -4,6 +4,7 @@
 
 mod access;
 mod account;
+pub mod account_limits;
 mod amount;
 mod audit;
 mod backup;
@@ -25,7 +26,6 @@ mod host;
 mod jobs;
 mod key;
 mod lifecycle;
-mod limits;
 mod load;
 pub mod local_fleet;
 mod moves;
@@ -35,7 +35,7 @@ mod output;
 mod quarantine;
 mod question;
 mod replace;
-mod restore;
+pub mod rewind;
 pub(crate) mod rollout;
 mod setting;
 mod slo;
@@ -118,7 +118,7 @@ enum Command {
     /// Back up accounts to a directory or another S3 store, and restore them.
     #[command(subcommand, after_help = "Example: bulkhead backup start --all")]
     Backup(Box<backup::Command>),
-    /// Back up the control plane's directory, restore it, and replace its nodes.
+    /// Back up the control plane's directory, recover it, list its jobs, and replace its nodes.
     #[command(subcommand, after_help = "Example: bulkhead control-plane backup directory.copy")]
     ControlPlane(control_plane::Command),
     /// Show every problem of the fleet, the worst first: what tenants notice, since when, and the command that helps. The exit status is 0 without problems, 1

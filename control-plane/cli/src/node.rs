@@ -3,7 +3,7 @@
 use super::{CliError, Output, Settings, control_plane, output::table};
 use crate::local_fleet::DevError;
 use bulkhead_control_plane::{
-    bootstrap::Beginning,
+    bootstrap::BootstrapMode,
     config::Config,
     limits::POLL_PAUSE,
     provision::{
@@ -137,7 +137,7 @@ fn has_data(run: &RunFile) -> Result<(), CliError> {
     let config = (run.role == Role::ControlPlane).then(|| control_plane::config_of(run)).flatten();
     // The process itself reports a configuration that cannot be read.
     match config.and_then(|file| config::load::<Config>(&file).ok()) {
-        Some(config) => Ok(Beginning::check(&config.data)?),
+        Some(config) => Ok(BootstrapMode::check(&config.data)?),
         None => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! `bulkhead account timers`, and the same list at the end of a restore or a forced failover.
+//! `bulkhead account timers`, and the same list at the end of a rewind, a restore or a forced failover.
 
 use super::{
     CliError, Connection, Output,
@@ -62,7 +62,7 @@ impl Command {
     }
 }
 
-/// The text that follows a restore or a forced failover of these accounts. Empty if they have no such timers.
+/// The text that follows a rewind, a restore or a forced failover of these accounts. Empty if they have no such timers.
 pub async fn notice(api: &Connection, accounts: Vec<AccountId>) -> String {
     let all = request(api, accounts, None).await;
     let mut shown = text(&all);

@@ -117,7 +117,7 @@ impl Unsent {
 
     async fn list(&self, api: &Connection) -> Result<Output, CliError> {
         let (last, kept) = (self.last_failover(api).await, self.kept(api).await);
-        // A directory that was restored from an older copy may lack the failover, although versions are kept.
+        // A directory that was recovered from an older snapshot may lack the failover, although versions are kept.
         let has_versions = kept.as_ref().is_ok_and(|(kept, awaited)| !kept.is_empty() || !awaited.is_empty());
         let (mut text, last) = match last {
             Ok(last) => (changes_text(&last), Some(last)),

@@ -5,12 +5,12 @@ use bulkhead_model::{Timestamp, api::control_plane::AccountState};
 use bulkhead_replica::records;
 use serde::{Deserialize, Serialize};
 
-/// What a deleted account needs to be restored.
+/// What a deleted account needs to be undeleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deletion {
     /// The account's data is kept until then.
     pub until: Timestamp,
-    /// The state to which the account is restored.
+    /// The state to which the account is undeleted.
     pub was: AccountState,
 }
 

@@ -8,7 +8,7 @@ use super::{
     machine,
 };
 use crate::{
-    bootstrap::{self, Beginning},
+    bootstrap::{self, BootstrapMode},
     directory::record::hosts::NodeRef,
     limits::hosts::{CONFIG_CHECK_TIMEOUT, LOG_BYTES_MAX},
     provision::{
@@ -147,7 +147,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Only a rollout changes the build of a process that runs. A directory that was restored from an older copy may name older builds.
+    /// Only a rollout changes the build of a process that runs. A directory that was recovered from an older snapshot may name older builds.
     fn with_running_builds(&self, orders: &Orders) -> Result<Orders, HostError> {
         let mut orders = orders.clone();
         for run in self.processes.list()?.into_iter().filter(RunFile::is_alive) {
@@ -254,9 +254,9 @@ impl Agent {
     fn prepare_control_plane(&self) -> Result<(), HostError> {
         let data = self.home.file(CONTROL_PLANE);
         let invalid =
-            |error: bootstrap::BeginningError| HostError::Invalid { file: data.clone(), why: error.to_string() };
-        match Beginning::check(&data) {
-            Err(bootstrap::BeginningError::NoData { .. }) => Beginning::Join.state(&data).map_err(invalid),
+            |error: bootstrap::BootstrapError| HostError::Invalid { file: data.clone(), why: error.to_string() };
+        match BootstrapMode::check(&data) {
+            Err(bootstrap::BootstrapError::NoData { .. }) => BootstrapMode::Join.state(&data).map_err(invalid),
             checked => checked.map_err(invalid),
         }
     }

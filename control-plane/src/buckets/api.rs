@@ -34,12 +34,12 @@ pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::CLAIM, claim).add(endpoints::SHOW, show).add(endpoints::RELEASE, release)
 }
 
-pub async fn claim(State(api): State<Context>, Body(wanted): Body<ClaimBucket>) -> Result<Json<Claimed>, Failure> {
+pub async fn claim(State(cx): State<Context>, Body(wanted): Body<ClaimBucket>) -> Result<Json<Claimed>, Failure> {
     names::check_bucket_name(&wanted.bucket).map_err(Failure::invalid)?;
-    api.relies_on_directory().await?;
-    check_name(&api.directory.local_view(), &wanted.bucket, wanted.account)?;
+    cx.relies_on_directory().await?;
+    check_name(&cx.directory.local_view(), &wanted.bucket, wanted.account)?;
     let command = Command::ClaimBucket { bucket: wanted.bucket, account: wanted.account };
-    match api.directory.propose(command).await? {
+    match cx.directory.propose(command).await? {
         Done::Claimed { claim } => Ok(Json(Claimed { claim })),
         Done::Ok
         | Done::AccountPlaced { .. }
@@ -50,8 +50,8 @@ pub async fn claim(State(api): State<Context>, Body(wanted): Body<ClaimBucket>) 
     }
 }
 
-pub async fn show(State(api): State<Context>, Path(bucket): Path<String>) -> Result<Json<Bucket>, Failure> {
-    let record = read::bucket(&api.directory.view().await?, &bucket).map_err(DirectoryError::from)?;
+pub async fn show(State(cx): State<Context>, Path(bucket): Path<String>) -> Result<Json<Bucket>, Failure> {
+    let record = read::bucket(&cx.directory.view().await?, &bucket).map_err(DirectoryError::from)?;
     let record = record.ok_or_else(|| Failure::not_found("the bucket name is free"))?;
     Ok(Json(Bucket { bucket, account: record.account, claim: record.claim, committed: record.committed }))
 }
@@ -63,37 +63,37 @@ pub struct Release {
 }
 
 pub async fn release(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(bucket): Path<String>,
     query: Result<Query<Release>, axum::extract::rejection::QueryRejection>,
 ) -> Result<StatusCode, Failure> {
     let Query(Release { claim }) = query.map_err(Failure::invalid)?;
     let claim: ClaimId = extract::id(&claim)?;
     // A directory that is behind may take a deposed cell for the account's cell. The caller's outbox retries.
-    if read::is_on_hold(&api.directory.view().await?)? {
+    if read::is_on_hold(&cx.directory.view().await?)? {
         return Err(Failure::unavailable("the directory is being recovered, and no bucket name is released meanwhile"));
     }
-    if let Some((account, home, has_copies)) = copied_owner(&api, &bucket, claim).await? {
+    if let Some((account, home, has_copies)) = copied_owner(&cx, &bucket, claim).await? {
         // After a failover, the previous cell may report a deletion that it never sent to the standby.
         let question = SettleClaim { bucket: bucket.clone(), account, claim };
-        if api.cells.settle_claim(&home.cell, &question).await? == ClaimSettled::Exists {
+        if cx.cells.settle_claim(&home.cell, &question).await? == ClaimSettled::Exists {
             return Ok(StatusCode::NO_CONTENT);
         }
         // A copy that begins later cannot contain the bucket, so other accounts need no tombstone.
         let tombstone = Tombstone { account, what: Deleted::Bucket { name: bucket.clone(), claim }, epoch: home.epoch };
-        api.directory.add_tombstones(Vec::from_iter(has_copies.then_some(tombstone))).await?;
+        cx.directory.add_tombstones(Vec::from_iter(has_copies.then_some(tombstone))).await?;
     }
-    api.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
+    cx.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// The bucket's owner if it has copies in other cells or has ever failed over, and whether it has copies.
 async fn copied_owner(
-    api: &Context,
+    cx: &Context,
     bucket: &str,
     claim: ClaimId,
 ) -> Result<Option<(AccountId, Account, bool)>, Failure> {
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let Some(account) = read::bucket(&view, bucket)?.filter(|known| known.claim == claim).map(|known| known.account)
     else {
         return Ok(None);

@@ -23,13 +23,13 @@ use std::{collections::BTreeSet, time::Duration};
 
 /// The controller of bucket names. The first pass of a term settles all pending claims, and later ones those that are due.
 pub struct SettleClaims {
-    api: Context,
+    cx: Context,
     is_first: bool,
 }
 
 impl SettleClaims {
-    pub fn new(api: Context) -> Self {
-        Self { api, is_first: true }
+    pub fn new(cx: Context) -> Self {
+        Self { cx, is_first: true }
     }
 }
 
@@ -38,9 +38,9 @@ impl Job for SettleClaims {
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let now = self.api.env.clock.wall();
+        let now = self.cx.env.clock.wall();
         let before = if std::mem::take(&mut self.is_first) { now } else { now.minus(CLAIM_PENDING) };
-        pass(&self.api.directory, &self.api.cells, before).await.map(|()| RECONCILE_INTERVAL)
+        pass(&self.cx.directory, &self.cx.cells, before).await.map(|()| RECONCILE_INTERVAL)
     }
 }
 

@@ -26,12 +26,12 @@ pub trait Controller: Job {
 impl Context {
     /// Starts a controller.
     pub fn control(&self, controller: impl Controller) {
-        self.jobs.start(OnLeader { api: self.clone(), controller, idle: Some("starting") });
+        self.jobs.start(OnLeader { cx: self.clone(), controller, idle: Some("starting") });
     }
 }
 
 struct OnLeader<C> {
-    api: Context,
+    cx: Context,
     controller: C,
     /// Why the controller did not run at the last step.
     idle: Option<&'static str>,
@@ -44,12 +44,12 @@ impl<C: Controller> Job for OnLeader<C> {
     type Error = C::Error;
 
     async fn step(&mut self) -> Result<Duration, C::Error> {
-        let was_idle = std::mem::replace(&mut self.idle, why_idle(&self.api, C::RUNS_ON_HOLD)).is_some();
+        let was_idle = std::mem::replace(&mut self.idle, why_idle(&self.cx, C::RUNS_ON_HOLD)).is_some();
         if self.idle.is_none() {
             if was_idle {
                 self.controller.begin_term();
             }
-            if let Some(outcome) = while_leading(&self.api, Box::pin(self.controller.step())).await {
+            if let Some(outcome) = while_leading(&self.cx, Box::pin(self.controller.step())).await {
                 return outcome;
             }
         }
@@ -62,17 +62,17 @@ impl<C: Controller> Job for OnLeader<C> {
     }
 
     fn woken_by(&self) -> Option<Arc<Notify>> {
-        C::IS_WOKEN.then(|| Arc::clone(&self.api.wake))
+        C::IS_WOKEN.then(|| Arc::clone(&self.cx.wake))
     }
 }
 
 /// Why a controller may not run now.
-pub(crate) fn why_idle(api: &Context, runs_on_hold: bool) -> Option<&'static str> {
-    if !api.directory.replica().is_leader() {
+pub(crate) fn why_idle(cx: &Context, runs_on_hold: bool) -> Option<&'static str> {
+    if !cx.directory.replica().is_leader() {
         Some("idle: this node is not the leader")
-    } else if !matches!(api.standing.doubt(&api.directory), Ok(None)) {
+    } else if !matches!(cx.trust.doubt(&cx.directory), Ok(None)) {
         Some("idle: the directory is being compared with the cells")
-    } else if !runs_on_hold && !matches!(api.standing.why_on_hold(&api.directory), Ok(None)) {
+    } else if !runs_on_hold && !matches!(cx.trust.why_on_hold(&cx.directory), Ok(None)) {
         Some("idle: a recovery is waiting for cells")
     } else {
         None
@@ -80,8 +80,8 @@ pub(crate) fn why_idle(api: &Context, runs_on_hold: bool) -> Option<&'static str
 }
 
 /// Runs a step while this node leads, and checks that before every poll. `None` when leadership was lost.
-async fn while_leading<T>(api: &Context, step: impl Future<Output = T>) -> Option<T> {
-    let (replica, clock) = (api.directory.replica(), &api.env.clock);
+async fn while_leading<T>(cx: &Context, step: impl Future<Output = T>) -> Option<T> {
+    let (replica, clock) = (cx.directory.replica(), &cx.env.clock);
     let (mut step, mut look) = (pin!(step), pin!(clock.pause(LEAD_LOOK)));
     poll_fn(|context| {
         while look.as_mut().poll(context).is_ready() {
@@ -128,10 +128,10 @@ mod tests {
     #[tokio::test]
     async fn a_controller_waits_until_the_directory_is_confirmed_and_says_so() {
         let world = World::start_unconfirmed().await;
-        let mut job = OnLeader { api: world.api.clone(), controller: Listing::default(), idle: Some("starting") };
+        let mut job = OnLeader { cx: world.cx.clone(), controller: Listing::default(), idle: Some("starting") };
         assert_eq!(job.step().await, Ok(RECONCILE_INTERVAL));
         assert_eq!(job.progress().doing, "idle: the directory is being compared with the cells");
-        world.api.standing.end(Vec::new());
+        world.cx.trust.end(Vec::new());
         for _ in 0..2 {
             assert_eq!(job.step().await, Err("the cell does not answer"));
         }

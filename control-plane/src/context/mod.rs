@@ -20,7 +20,7 @@ use expiries::Expiries;
 use health::HealthWatch;
 use std::{net::SocketAddr, sync::Arc};
 use tokio::sync::Notify;
-use trust::Standing;
+use trust::Trust;
 use watch::Watch;
 
 /// The state of handlers and controllers. Cheap to clone.
@@ -37,7 +37,7 @@ pub struct Context {
     /// Published DNS names; `None` when the configuration has none.
     pub dns: Option<Arc<DnsConfig>>,
     pub env: Env,
-    /// Days for which an account that is deleted with its data can be restored.
+    /// Days for which an account that is deleted with its data can be undeleted.
     pub restore_days: u64,
     /// This node of the control plane.
     pub node: NodeId,
@@ -45,7 +45,7 @@ pub struct Context {
     pub wake: Arc<Notify>,
     /// The background jobs of this node.
     pub jobs: Runner,
-    pub standing: Standing,
+    pub trust: Trust,
     pub health: HealthWatch,
     /// The addresses at which the control plane serves its API.
     pub apis: Vec<SocketAddr>,

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// The result of the comparison with the cells since this process began. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Standing {
+pub struct Trust {
     state: Arc<Mutex<State>>,
 }
 
@@ -28,8 +28,8 @@ struct State {
     read: BTreeSet<CellId>,
 }
 
-impl Standing {
-    /// As [`Standing::doubt`], after waiting for the comparison that follows each start. It takes milliseconds if the cells answer.
+impl Trust {
+    /// As [`Trust::doubt`], after waiting for the comparison that follows each start. It takes milliseconds if the cells answer.
     ///
     /// # Errors
     /// When the directory cannot be read.
@@ -41,7 +41,7 @@ impl Standing {
         self.doubt(directory)
     }
 
-    /// Why nothing may be published now; `None` when routers may rely on the directory. It may still be on hold: see [`Standing::why_on_hold`].
+    /// Why nothing may be published now; `None` when routers may rely on the directory. It may still be on hold: see [`Trust::why_on_hold`].
     ///
     /// # Errors
     /// When the directory cannot be read.

@@ -273,7 +273,7 @@ impl<'a> ChangeSet<'a> {
         Ok(version.0)
     }
 
-    /// Hands an item to the reconcilers until it is settled.
+    /// Hands an item to the controllers until it is settled.
     pub fn unsettled(&mut self, thing: &keys::Unsettled) {
         self.put(keys::UNSETTLED, thing.encode(), &());
     }

@@ -21,7 +21,7 @@ pub const CHANGES: Family = family(5, "changes");
 /// [`copy`] → [`super::record::moves::CopyRecord`], [`drain`] → [`super::record::moves::Drain`], [`host`], [`invitation`] and [`removed_host`] → the
 /// records of [`super::record::hosts`].
 pub const META: Family = family(6, "meta");
-/// Item that a reconciler must finish ([`Unsettled`]) → nothing. The entry exists exactly while the item is unsettled.
+/// Item that a controller must finish ([`Unsettled`]) → nothing. The entry exists exactly while the item is unsettled.
 pub const UNSETTLED: Family = family(7, "unsettled");
 
 /// Cell id → [`super::record::CertificateRecord`].
@@ -44,7 +44,7 @@ pub const SETTINGS: Family = family(14, "settings");
 /// Hash → [`super::record::BlueprintRecord`].
 pub const BLUEPRINTS: Family = family(15, "blueprints");
 
-/// Account id (8 bytes, big-endian) → [`crate::accounts::record::Deletion`]. The entry exists exactly while the account is deleted and can be restored.
+/// Account id (8 bytes, big-endian) → [`crate::accounts::record::Deletion`]. The entry exists exactly while the account is deleted and can be undeleted.
 pub const DELETIONS: Family = family(16, "deletions");
 
 /// Account id (8 bytes, big-endian) → [`super::record::gone::WrittenOff`]; account id and a bucket name → nothing: the account held that name.
@@ -235,7 +235,7 @@ pub fn apart(group: &str, cell: &CellId) -> Vec<u8> {
     [group.as_bytes(), &[0], cell.as_str().as_bytes()].concat()
 }
 
-/// An item that a reconciler must still bring to a settled state.
+/// An item that a controller must still bring to a settled state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unsettled {
     /// Being created or deleted.

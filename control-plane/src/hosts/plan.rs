@@ -2,7 +2,7 @@
 
 use crate::{
     context::Context,
-    directory::{read, record::hosts::Wish},
+    directory::{read, record::hosts::DesiredState},
     provision::hosts::{
         Hosts,
         turns::{Fleet, Next},
@@ -16,9 +16,9 @@ use std::collections::BTreeSet;
 ///
 /// # Errors
 /// When the directory cannot be read.
-pub fn shown(api: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
+pub fn shown(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
     let (all, cells) = (hosts.seen(view)?, read::cells(view)?);
-    let fleet = Fleet { hosts: &all, cells: &cells, voters: api.directory.replica().status().members.len() };
+    let fleet = Fleet { hosts: &all, cells: &cells, voters: cx.directory.replica().status().members.len() };
     let shown = all.iter().map(|host| {
         let (record, report) = (host.record.clone(), host.report.clone());
         let waits = match fleet.next(host) {
@@ -35,7 +35,7 @@ pub fn shown(api: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host
             nodes: record
                 .nodes
                 .into_iter()
-                .filter(|placed| placed.wish != Wish::Remove)
+                .filter(|placed| placed.desired != DesiredState::Remove)
                 .map(|placed| placed.node)
                 .collect(),
             az: record.az,

@@ -154,7 +154,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::RevokeFirstToken { digest } => always(|| set.revoke_first_token(&digest)),
         Command::NoteProbes { cell, note } => monitoring::apply::note_probes(set, &cell, note),
         Command::SoftDeleteAccount { account, keep_seconds } => deletions::begin(set, account, keep_seconds),
-        Command::UndeleteAccount { account } => deletions::restore(set, account),
+        Command::UndeleteAccount { account } => deletions::undelete(set, account),
         Command::PurgeDeletedAccount { account } => deletions::purge(set, account),
         Command::WriteOffCell { cell, note } => write_off::cell(set, cell, &note),
         Command::WriteOffAccounts { cell, accounts } => write_off::accounts(set, cell, accounts),

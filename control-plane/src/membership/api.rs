@@ -24,14 +24,14 @@ pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::REPLACE_NODE, replace_node).add(endpoints::STATUS, show).add(endpoints::JOBS, jobs)
 }
 
-pub async fn show(State(api): State<Context>) -> Result<Json<Status>, Failure> {
-    let view = api.directory.local_view();
+pub async fn show(State(cx): State<Context>) -> Result<Json<Status>, Failure> {
+    let view = cx.directory.local_view();
     let meta = read::meta(&view).map_err(DirectoryError::from)?;
-    let replica = api.directory.replica();
+    let replica = cx.directory.replica();
     let group = replica.status();
     // A node without data or without a majority would count 0, or too few.
     let unknown = if group.wiped {
-        Some(format!("node {} has lost its data: `bulkhead control-plane replace-node {}`", api.node, api.node))
+        Some(format!("node {} has lost its data: `bulkhead control-plane replace-node {}`", cx.node, cx.node))
     } else if group.members.is_empty() {
         Some("this node has no directory yet".to_owned())
     } else {
@@ -45,31 +45,31 @@ pub async fn show(State(api): State<Context>) -> Result<Json<Status>, Failure> {
     let control_plane = group.members.iter().map(|member| Process::ControlPlane { node: member.node });
     Ok(Json(Status {
         build: build::own().into(),
-        node: api.node,
+        node: cx.node,
         leader: group.leader,
         nodes: group.members.iter().map(|member| member.node).collect(),
         accounts: known(meta.accounts),
         buckets: known(meta.buckets),
         cells: known(meta.cells),
         routing_version: known(meta.routing_version),
-        uncertified: api.certifier.waives_any(),
+        uncertified: cx.certifier.waives_any(),
         unknown,
-        tls: api.expiries.status(&nodes.chain(control_plane).collect()),
-        restore_days: api.restore_days,
+        tls: cx.expiries.status(&nodes.chain(control_plane).collect()),
+        restore_days: cx.restore_days,
     }))
 }
 
 /// Gives the place of a node that has lost its data to another. May be repeated until it succeeds.
 pub async fn replace_node(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(old): Path<u64>,
     extract::Body(new): extract::Body<Member>,
 ) -> Result<Json<Status>, Failure> {
-    let (replica, old) = (api.directory.replica(), NodeId(old));
+    let (replica, old) = (cx.directory.replica(), NodeId(old));
     if !replica.is_leader() {
         return Err(Failure::unavailable("this node does not lead the control plane: ask the others"));
     }
-    if old == api.node {
+    if old == cx.node {
         return Err(Failure::conflict(format!("node {old} leads the control plane, so it is not lost")));
     }
     let refused = |error: bulkhead_replica::MembershipError| Failure::unavailable(error);
@@ -83,9 +83,9 @@ pub async fn replace_node(
     }
     replica.add_learner(&new).await.map_err(refused)?;
     replica.set_voters(&[stay, vec![new.node]].concat()).await.map_err(refused)?;
-    show(State(api)).await
+    show(State(cx)).await
 }
 
-async fn jobs(State(api): State<Context>) -> Json<NodeJobs> {
-    Json(NodeJobs { node: api.node, now: api.env.clock.wall(), jobs: api.jobs.list() })
+async fn jobs(State(cx): State<Context>) -> Json<NodeJobs> {
+    Json(NodeJobs { node: cx.node, now: cx.env.clock.wall(), jobs: cx.jobs.list() })
 }

@@ -1,6 +1,6 @@
 //! Forms the directory's Raft group when a new fleet starts.
 
-use crate::{bootstrap::Beginning, limits::RECONCILE_INTERVAL};
+use crate::{bootstrap::BootstrapMode, limits::RECONCILE_INTERVAL};
 use bulkhead_model::api::cell::Member;
 use bulkhead_replica::Replica;
 use bulkhead_service::jobs::Job;
@@ -29,8 +29,8 @@ impl Job for FormGroup {
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         if self.replica.is_formed().await? {
-            if Beginning::of(&self.data)? == Some(Beginning::NewFleet) {
-                Beginning::done(&self.data)?;
+            if BootstrapMode::of(&self.data)? == Some(BootstrapMode::NewFleet) {
+                BootstrapMode::done(&self.data)?;
             }
             self.is_finished = true;
         } else if let Some(voters) = &self.voters {

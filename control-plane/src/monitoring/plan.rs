@@ -1,7 +1,7 @@
 //! Asks every process of the fleet how it is, and lists the problems.
 
 use super::rules::{
-    self, Found, NodeSaid, Spare,
+    self, Found, NodeAnswers, Spare,
     protection::{self, Coverage},
 };
 use crate::{
@@ -36,10 +36,10 @@ use std::{collections::HashMap, time::Duration};
 ///
 /// # Errors
 /// When the directory cannot be read.
-pub async fn current(api: &Context) -> Result<Health, DirectoryError> {
-    let now = api.env.clock.wall();
-    if let Some(latest) = api.health.latest().filter(|health| health.at.plus(HEALTH_INTERVAL * 2) > now) {
-        let view = api.directory.local_view();
+pub async fn current(cx: &Context) -> Result<Health, DirectoryError> {
+    let now = cx.env.clock.wall();
+    if let Some(latest) = cx.health.latest().filter(|health| health.at.plus(HEALTH_INTERVAL * 2) > now) {
+        let view = cx.directory.local_view();
         let (found, _) = of_protection(&view, &read::moves::all_copies(&view)?, now)?;
         let is_listed =
             |one: &Found| latest.problems.iter().any(|known| (known.kind, &known.subject) == (one.kind, &one.subject));
@@ -47,22 +47,22 @@ pub async fn current(api: &Context) -> Result<Health, DirectoryError> {
             return Ok(latest);
         }
     }
-    look(api).await
+    look(cx).await
 }
 
 /// Asks everything now.
 ///
 /// # Errors
 /// When the directory cannot be read.
-pub async fn look(api: &Context) -> Result<Health, DirectoryError> {
-    let (view, now) = (api.directory.local_view(), api.env.clock.wall());
+pub async fn look(cx: &Context) -> Result<Health, DirectoryError> {
+    let (view, now) = (cx.directory.local_view(), cx.env.clock.wall());
     let all = read::cells(&view)?;
     let running: Vec<_> =
         all.iter().filter(|(_, of)| cell::runs(&of.state) && !cell::is_being_stamped(&of.state)).collect();
-    let mut found = of_control_plane(api, &running, &heard(api, &view)?, now);
-    found.extend(rules::of_recovery(read::is_on_hold(&view)?, api.standing.conflicts().len()));
-    if let Some(hosts) = api.provisioner.hosts() {
-        let shown = crate::hosts::plan::shown(api, hosts, &view)?;
+    let mut found = of_control_plane(cx, &running, &heard(cx, &view)?, now);
+    found.extend(rules::of_recovery(read::is_on_hold(&view)?, cx.trust.conflicts().len()));
+    if let Some(hosts) = cx.provisioner.hosts() {
+        let shown = crate::hosts::plan::shown(cx, hosts, &view)?;
         let mut problems = shown.iter().filter_map(rules::of_host);
         if hosts.reports.has_listened() {
             found.extend(problems);
@@ -85,26 +85,26 @@ pub async fn look(api: &Context) -> Result<Health, DirectoryError> {
     let (unprotected, coverage) = of_protection(&view, &copies, now)?;
     found.extend(unprotected);
     let spares = spares(&view, &copies)?;
-    let (_, headroom) = headroom::headroom(api, &view, &all)?;
+    let (_, headroom) = headroom::headroom(cx, &view, &all)?;
     drop(view);
     let idle = all.iter().filter(|(id, _)| running.iter().all(|(other, _)| other != id));
     found.extend(idle.flat_map(|(id, record)| rules::of_cell(id, record, None, None)));
-    for problems in join_all(running.iter().map(|(id, record)| of_cell(api, id, record, now))).await {
+    for problems in join_all(running.iter().map(|(id, record)| of_cell(cx, id, record, now))).await {
         found.extend(problems);
     }
     found.extend(
         headroom
             .iter()
-            .filter_map(|one| rules::of_headroom(&one.region, one.percent, api.headroom.floor_percent, &one.next)),
+            .filter_map(|one| rules::of_headroom(&one.region, one.percent, cx.headroom.floor_percent, &one.next)),
     );
     for (id, _) in &running {
-        found.extend(rules::of_probes(id, &super::read::probed(&api.directory.local_view(), id)?, &found, now));
+        found.extend(rules::of_probes(id, &super::read::probed(&cx.directory.local_view(), id)?, &found, now));
     }
     rules::suggest_failover(&mut found, &spares);
     let nodes: usize = running.iter().map(|(_, record)| record.nodes.len()).sum();
-    let routers = api.expiries.heard().iter().filter(|(process, _)| matches!(process, Process::Router { .. })).count();
+    let routers = cx.expiries.heard().iter().filter(|(process, _)| matches!(process, Process::Router { .. })).count();
     let asked = format!("{nodes} nodes of {} cells, {routers} routers", running.len());
-    let mut latest = api.health.latest.lock();
+    let mut latest = cx.health.latest.lock();
     let health = Health { at: now, asked, problems: lasting(found, latest.as_ref(), now), backups: coverage.summary() };
     *latest = Some(health.clone());
     Ok(health)
@@ -147,9 +147,8 @@ fn spares(view: &dyn Reader, copies: &[(read::moves::CopyId, CopyRecord)]) -> Re
 }
 
 /// The routers and nodes of the control plane that have reported, without the routers of removed hosts.
-fn heard(api: &Context, view: &dyn Reader) -> Result<Vec<(Process, Timestamp)>, StoreError> {
-    let (removed, hosts, mut heard) =
-        (read::hosts::all_removed(view)?, read::hosts::hosts(view)?, api.expiries.heard());
+fn heard(cx: &Context, view: &dyn Reader) -> Result<Vec<(Process, Timestamp)>, StoreError> {
+    let (removed, hosts, mut heard) = (read::hosts::all_removed(view)?, read::hosts::hosts(view)?, cx.expiries.heard());
     let is_gone = |address| {
         removed.iter().any(|(_, host)| host.address == address)
             && !hosts.iter().any(|(_, host)| host.router && host.address == address)
@@ -160,15 +159,15 @@ fn heard(api: &Context, view: &dyn Reader) -> Result<Vec<(Process, Timestamp)>, 
 
 /// Problems of the control plane, the routers and certificates.
 fn of_control_plane(
-    api: &Context,
+    cx: &Context,
     running: &[&(CellId, Cell)],
     heard: &[(Process, Timestamp)],
     now: Timestamp,
 ) -> Vec<Found> {
-    let group = api.directory.replica().status();
+    let group = cx.directory.replica().status();
     let members: Vec<NodeId> = group.members.iter().map(|member| member.node).collect();
     let mut found = Vec::new();
-    if let Some(waits) = api.directory.replica().waits_for_majority() {
+    if let Some(waits) = cx.directory.replica().waits_for_majority() {
         found.push(Found {
             severity: Severity::Outage,
             kind: Kind::ControlPlaneDown,
@@ -181,30 +180,30 @@ fn of_control_plane(
     let nodes = running.iter().flat_map(|(id, cell)| cell.nodes.iter().map(|node| (id.clone(), node.node)));
     let nodes = nodes.map(|(cell, node)| Process::Node { cell, node });
     let control_plane = members.iter().map(|node| Process::ControlPlane { node: *node });
-    if let Some(tls) = api.expiries.status(&nodes.chain(control_plane).collect()) {
+    if let Some(tls) = cx.expiries.status(&nodes.chain(control_plane).collect()) {
         found.extend(rules::of_certificates(&tls, now));
     }
-    let listening = api.env.clock.now().saturating_duration_since(api.health.began);
-    if let Some(backup) = &api.health.backup {
+    let listening = cx.env.clock.now().saturating_duration_since(cx.health.began);
+    if let Some(backup) = &cx.health.backup {
         let age = recovery::read::age(&backup.dir, now).unwrap_or(listening);
-        found.extend(rules::of_backup(api.node, age, Duration::from_secs(backup.every_seconds)));
+        found.extend(rules::of_backup(cx.node, age, Duration::from_secs(backup.every_seconds)));
     }
-    found.extend(rules::of_processes(heard, &members, api.node, listening, now));
+    found.extend(rules::of_processes(heard, &members, cx.node, listening, now));
     found
 }
 
-async fn of_cell(api: &Context, id: &CellId, record: &Cell, now: Timestamp) -> Vec<Found> {
-    let statuses = join_all(record.nodes.iter().map(|node| api.cells.status(id, node.admin)));
-    let (storage, jobs) = (api.cells.storage(id, &record.nodes), api.cells.jobs(id, &record.nodes));
+async fn of_cell(cx: &Context, id: &CellId, record: &Cell, now: Timestamp) -> Vec<Found> {
+    let statuses = join_all(record.nodes.iter().map(|node| cx.cells.status(id, node.admin)));
+    let (storage, jobs) = (cx.cells.storage(id, &record.nodes), cx.cells.jobs(id, &record.nodes));
     let (statuses, storage, jobs) = tokio::join!(statuses, storage, jobs);
     let storage = storage.map(compare).unwrap_or_default();
     let jobs = jobs.unwrap_or_default();
-    let down = api.watch.outage(id).map(|outage| outage.why);
-    let builds = api.watch.of(id).and_then(|seen| seen.build.err());
+    let down = cx.watch.outage(id).map(|outage| outage.why);
+    let builds = cx.watch.of(id).and_then(|seen| seen.build.err());
     let mut found = rules::of_cell(id, record, down.as_deref(), builds.as_deref());
     for (node, status) in record.nodes.iter().zip(statuses) {
         let of_node = storage.iter().find(|one| one.node == node.node);
-        let said = NodeSaid {
+        let said = NodeAnswers {
             node: node.node,
             status: status.map_err(|error| match error {
                 CellError::Unreachable { why, .. } | CellError::Unknown { why, .. } => why,
@@ -218,7 +217,7 @@ async fn of_cell(api: &Context, id: &CellId, record: &Cell, now: Timestamp) -> V
         found.extend(rules::of_node(id, &said, is_replaced, now));
     }
     if found.iter().any(|one| one.kind == Kind::DataUnreadable) {
-        let lost = api.cells.lost_chunks(id, &record.nodes).await.unwrap_or_default();
+        let lost = cx.cells.lost_chunks(id, &record.nodes).await.unwrap_or_default();
         rules::list_damaged(id, &crate::cell_client::damage::damaged_objects(lost), &mut found);
     }
     found

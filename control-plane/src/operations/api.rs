@@ -24,24 +24,24 @@ pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::LIST, list).add(endpoints::SHOW, show)
 }
 
-pub async fn list(State(api): State<Context>) -> Result<Json<Vec<Operation>>, Failure> {
-    let operations = read::operations(&api.directory.view().await?, AUDIT_PER_ANSWER)?;
+pub async fn list(State(cx): State<Context>) -> Result<Json<Vec<Operation>>, Failure> {
+    let operations = read::operations(&cx.directory.view().await?, AUDIT_PER_ANSWER)?;
     Ok(Json(operations.into_iter().map(|(id, record)| shown(id, record)).collect()))
 }
 
-pub async fn show(State(api): State<Context>, Path(operation): Path<String>) -> Result<Json<Operation>, Failure> {
+pub async fn show(State(cx): State<Context>, Path(operation): Path<String>) -> Result<Json<Operation>, Failure> {
     let id: u64 = extract::id(&operation)?;
-    let record = read::operation(&api.directory.view().await?, id)?.ok_or(Refusal::NoSuchOperation(id))?;
+    let record = read::operation(&cx.directory.view().await?, id)?.ok_or(Refusal::NoSuchOperation(id))?;
     Ok(Json(shown(id, record)))
 }
 
 /// The response to a request that started an operation.
-pub async fn accepted(api: &Context, done: Done) -> Result<(StatusCode, Json<Operation>), Failure> {
+pub async fn accepted(cx: &Context, done: Done) -> Result<(StatusCode, Json<Operation>), Failure> {
     let Done::Operation { operation } = done else {
         return Err(Failure::failed("the directory gave an unexpected answer"));
     };
-    api.wake.notify_waiters();
-    let record = read::operation(&api.directory.view().await?, operation).map_err(DirectoryError::from)?;
+    cx.wake.notify_waiters();
+    let record = read::operation(&cx.directory.view().await?, operation).map_err(DirectoryError::from)?;
     let record = record.ok_or(Refusal::NoSuchOperation(operation))?;
     Ok((StatusCode::ACCEPTED, Json(shown(operation, record))))
 }

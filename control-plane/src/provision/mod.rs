@@ -80,7 +80,7 @@ pub enum ProvisionError {
     Certificate(#[from] rcgen::Error),
     #[error(
         "{} belongs to another cell of this name, so nothing is written or removed there. If that cell has tenants, the control plane has forgotten it: \
-         `bulkhead control-plane restore --from-cells`. If it is left over, remove the directory",
+         `bulkhead control-plane recover --from-cells`. If it is left over, remove the directory",
         home.display()
     )]
     OtherCell { home: PathBuf },

@@ -47,7 +47,7 @@ pub struct Header {
 
 /// Why a copy cannot be written or used.
 #[derive(Debug, thiserror::Error)]
-pub enum CopyError {
+pub enum SnapshotError {
     #[error("{}: {why}", file.display())]
     File { file: PathBuf, why: io::Error },
     #[error("{} is no copy of a control plane's directory", file.display())]
@@ -66,13 +66,13 @@ pub enum CopyError {
 ///
 /// # Errors
 /// When the state cannot be read, or the copy cannot be written.
-pub fn write(view: &dyn Reader, build: &str, taken: Timestamp, to: &mut dyn Write) -> Result<(), CopyError> {
-    let fleet = read::fleet(view)?.ok_or(CopyError::NoFleet)?.id;
+pub fn write(view: &dyn Reader, build: &str, taken: Timestamp, to: &mut dyn Write) -> Result<(), SnapshotError> {
+    let fleet = read::fleet(view)?.ok_or(SnapshotError::NoFleet)?.id;
     // The build before can restore a copy that has nothing of version 8.
     let (kind, records) = (KIND.to_owned(), if has_version_8(view)? { format::V8 } else { format::V7 });
     let header = Header { kind, format: FORMAT, fleet, records, build: build.into(), taken };
     let mut sink = Hashing { to, hash: Sha256::new() };
-    let failed = |why| CopyError::File { file: "the copy".into(), why };
+    let failed = |why| SnapshotError::File { file: "the copy".into(), why };
     let line = serde_json::to_string(&header).expect("plain data with string keys");
     sink.write_all(format!("{line}\n").as_bytes()).map_err(failed)?;
     let mut count = 0_u64;
@@ -131,7 +131,7 @@ impl Write for Hashing<'_> {
 
 /// A copy whose every byte was checked.
 #[derive(Debug)]
-pub struct DirectoryCopy {
+pub struct DirectorySnapshot {
     file: PathBuf,
     pub header: Header,
     /// Hex SHA-256.
@@ -139,12 +139,12 @@ pub struct DirectoryCopy {
     pub rows: u64,
 }
 
-impl DirectoryCopy {
+impl DirectorySnapshot {
     /// Reads a copy from beginning to end and checks it.
     ///
     /// # Errors
     /// When it is something else, was written by a newer build, or is not whole.
-    pub fn open(file: &Path) -> Result<Self, CopyError> {
+    pub fn open(file: &Path) -> Result<Self, SnapshotError> {
         let (header, mut source) = begin(file, content(file)?)?;
         while source.row()?.is_some() {}
         let hash = source.check_end()?;
@@ -155,28 +155,28 @@ impl DirectoryCopy {
     ///
     /// # Errors
     /// When the file cannot be read again.
-    pub fn batches(&self, bytes: usize) -> Result<Batches, CopyError> {
+    pub fn batches(&self, bytes: usize) -> Result<Batches, SnapshotError> {
         let (_, source) = begin(&self.file, content(&self.file)?)?;
         Ok(Batches { source, bytes, next: None })
     }
 }
 
-fn content(file: &Path) -> Result<BufReader<File>, CopyError> {
-    File::open(file).map(BufReader::new).map_err(|why| CopyError::File { file: file.into(), why })
+fn content(file: &Path) -> Result<BufReader<File>, SnapshotError> {
+    File::open(file).map(BufReader::new).map_err(|why| SnapshotError::File { file: file.into(), why })
 }
 
 /// Reads the header of a copy. `file` is for errors.
-fn begin<R: BufRead>(file: &Path, mut from: R) -> Result<(Header, Source<R>), CopyError> {
-    let failed = |why| CopyError::File { file: file.into(), why };
+fn begin<R: BufRead>(file: &Path, mut from: R) -> Result<(Header, Source<R>), SnapshotError> {
+    let failed = |why| SnapshotError::File { file: file.into(), why };
     let mut line = Vec::new();
     (&mut from).take(HEADER_BYTES_MAX).read_until(b'\n', &mut line).map_err(failed)?;
-    let foreign = || CopyError::Foreign { file: file.into() };
+    let foreign = || SnapshotError::Foreign { file: file.into() };
     let header: Header = serde_json::from_slice(&line).map_err(|_| foreign())?;
     if header.kind != KIND || !line.ends_with(b"\n") {
         return Err(foreign());
     }
     if header.format > FORMAT || header.records > format::NEWEST {
-        return Err(CopyError::Newer { file: file.into(), build: header.build });
+        return Err(SnapshotError::Newer { file: file.into(), build: header.build });
     }
     let hash = Sha256::new().chain_update(&line);
     Ok((header, Source { file: file.into(), from, hash, rows: 0, count: None }))
@@ -194,7 +194,7 @@ struct Source<R> {
 
 impl<R: BufRead> Source<R> {
     /// The next record; `None` after the last.
-    fn row(&mut self) -> Result<Option<ImportedRow>, CopyError> {
+    fn row(&mut self) -> Result<Option<ImportedRow>, SnapshotError> {
         if self.count.is_some() {
             return Ok(None);
         }
@@ -212,17 +212,17 @@ impl<R: BufRead> Source<R> {
     }
 
     /// Checks what comes behind the last record. Returns the checksum.
-    fn check_end(&mut self) -> Result<[u8; 32], CopyError> {
+    fn check_end(&mut self) -> Result<[u8; 32], SnapshotError> {
         let (count, computed) = (self.count.map(u64::from_be_bytes), self.hash.clone().finalize());
         let hash: [u8; 32] = self.plain()?;
         if count != Some(self.rows) || hash != <[u8; 32]>::from(computed) {
             return Err(self.damaged("its checksum does not match"));
         }
-        let rest = self.from.fill_buf().map_err(|why| CopyError::File { file: self.file.clone(), why })?;
+        let rest = self.from.fill_buf().map_err(|why| SnapshotError::File { file: self.file.clone(), why })?;
         if rest.is_empty() { Ok(hash) } else { Err(self.damaged("there is more behind its end")) }
     }
 
-    fn field(&mut self) -> Result<Vec<u8>, CopyError> {
+    fn field(&mut self) -> Result<Vec<u8>, SnapshotError> {
         let length = u32::from_be_bytes(self.hashed()?);
         if length > FIELD_BYTES_MAX {
             return Err(self.damaged("a record is too long"));
@@ -233,20 +233,20 @@ impl<R: BufRead> Source<R> {
         Ok(field)
     }
 
-    fn hashed<const N: usize>(&mut self) -> Result<[u8; N], CopyError> {
+    fn hashed<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
         let bytes = self.plain()?;
         self.hash.update(bytes);
         Ok(bytes)
     }
 
-    fn plain<const N: usize>(&mut self) -> Result<[u8; N], CopyError> {
+    fn plain<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
         let mut bytes = [0; N];
         self.from.read_exact(&mut bytes).map_err(|why| self.damaged(&why.to_string()))?;
         Ok(bytes)
     }
 
-    fn damaged(&self, why: &str) -> CopyError {
-        CopyError::Damaged { file: self.file.clone(), why: why.into() }
+    fn damaged(&self, why: &str) -> SnapshotError {
+        SnapshotError::Damaged { file: self.file.clone(), why: why.into() }
     }
 }
 
@@ -259,7 +259,7 @@ pub struct Batches {
 }
 
 impl Iterator for Batches {
-    type Item = Result<Vec<ImportedRow>, CopyError>;
+    type Item = Result<Vec<ImportedRow>, SnapshotError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let (mut batch, mut size) = (Vec::new(), 0);
@@ -320,7 +320,7 @@ mod tests {
     #[test]
     fn a_copy_is_read_back_in_groups() {
         let (_dir, file, _) = copied();
-        let copy = DirectoryCopy::open(&file).expect("whole");
+        let copy = DirectorySnapshot::open(&file).expect("whole");
         assert_eq!((copy.header.fleet, copy.header.taken), (FleetId(7), Timestamp(5)));
         for bytes in [1, 200, 1 << 20] {
             let groups: Vec<_> = copy.batches(bytes).expect("readable").map(|batch| batch.expect("whole")).collect();
@@ -338,7 +338,7 @@ mod tests {
         let (_dir, file, bytes) = copied();
         let refused = |changed: &[u8]| {
             fs::write(&file, changed).expect("writable");
-            DirectoryCopy::open(&file).expect_err("not usable").to_string()
+            DirectorySnapshot::open(&file).expect_err("not usable").to_string()
         };
         for length in [bytes.len() - 1, bytes.len() / 2, bytes.len() - 42] {
             assert!(refused(&bytes[..length]).contains("cut off or damaged"), "{length}");

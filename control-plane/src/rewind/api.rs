@@ -28,77 +28,74 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::PLAN, plan)
 }
 
-async fn show(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<UndoLog>, Failure> {
-    let (account, cell) = home(&api, &account).await?;
-    api.cells.of_account(&cell, account, (Method::GET, "undo-log"), None::<&()>).await.map(Json).map_err(refused)
+async fn show(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<UndoLog>, Failure> {
+    let (account, cell) = home(&cx, &account).await?;
+    cx.cells.of_account(&cell, account, (Method::GET, "undo-log"), None::<&()>).await.map(Json).map_err(refused)
 }
 
 async fn set_days(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(days): Body<SetUndoDays>,
 ) -> Result<Json<UndoLog>, Failure> {
-    let (account, cell) = home(&api, &account).await?;
+    let (account, cell) = home(&cx, &account).await?;
     let log: UndoLog =
-        api.cells.of_account(&cell, account, (Method::PUT, "undo-log"), Some(&days)).await.map_err(refused)?;
-    audit(&api, "SetUndoDays", format!("{} days of account {account}", log.days)).await;
+        cx.cells.of_account(&cell, account, (Method::PUT, "undo-log"), Some(&days)).await.map_err(refused)?;
+    audit(&cx, "SetUndoDays", format!("{} days of account {account}", log.days)).await;
     Ok(Json(log))
 }
 
 async fn begin(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<BeginRewind>,
 ) -> Result<Json<UndoLog>, Failure> {
-    let (account, cell) = home(&api, &account).await?;
-    let log = api.cells.of_account(&cell, account, (Method::POST, "restores"), Some(&wanted)).await.map_err(refused)?;
+    let (account, cell) = home(&cx, &account).await?;
+    let log = cx.cells.of_account(&cell, account, (Method::POST, "restores"), Some(&wanted)).await.map_err(refused)?;
     let RewindTarget { at, bucket, .. } = wanted.target;
     let part = bucket.map_or_else(|| "everything".to_owned(), |bucket| format!("bucket {bucket}"));
-    audit(&api, "RestoreToMoment", format!("{part} at {} of account {account}", time(at))).await;
+    audit(&cx, "RestoreToMoment", format!("{part} at {} of account {account}", time(at))).await;
     Ok(Json(log))
 }
 
 async fn plan(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(asked): Body<AskRewindPlan>,
 ) -> Result<Json<RewindPlan>, Failure> {
-    let (account, cell) = home(&api, &account).await?;
-    api.cells.of_account(&cell, account, (Method::POST, "restores/plan"), Some(&asked)).await.map(Json).map_err(refused)
+    let (account, cell) = home(&cx, &account).await?;
+    cx.cells.of_account(&cell, account, (Method::POST, "restores/plan"), Some(&asked)).await.map(Json).map_err(refused)
 }
 
 async fn cancel(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<CancelRewind>,
 ) -> Result<Json<RewindStatus>, Failure> {
-    let (account, cell) = home(&api, &account).await?;
-    let rewind: RewindStatus = api
-        .cells
-        .of_account(&cell, account, (Method::POST, "restores/cancel"), Some(&wanted))
-        .await
-        .map_err(refused)?;
+    let (account, cell) = home(&cx, &account).await?;
+    let rewind: RewindStatus =
+        cx.cells.of_account(&cell, account, (Method::POST, "restores/cancel"), Some(&wanted)).await.map_err(refused)?;
     if rewind.cancelled {
-        audit(&api, "CancelRestoreToMoment", format!("restore to {} of account {account}", time(rewind.target.at)))
+        audit(&cx, "CancelRestoreToMoment", format!("restore to {} of account {account}", time(rewind.target.at)))
             .await;
     }
     Ok(Json(rewind))
 }
 
-async fn timers(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Timers>, Failure> {
-    let (account, cell) = home(&api, &account).await?;
-    api.cells.of_account(&cell, account, (Method::GET, "timers"), None::<&()>).await.map(Json).map_err(refused)
+async fn timers(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Timers>, Failure> {
+    let (account, cell) = home(&cx, &account).await?;
+    cx.cells.of_account(&cell, account, (Method::GET, "timers"), None::<&()>).await.map(Json).map_err(refused)
 }
 
 async fn confirm(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<ConfirmRules>,
 ) -> Result<Json<Timers>, Failure> {
-    let (account, cell) = home(&api, &account).await?;
+    let (account, cell) = home(&cx, &account).await?;
     let timers =
-        api.cells.of_account(&cell, account, (Method::POST, "timers/confirm"), Some(&wanted)).await.map_err(refused)?;
+        cx.cells.of_account(&cell, account, (Method::POST, "timers/confirm"), Some(&wanted)).await.map_err(refused)?;
     let part = wanted.bucket.map_or_else(|| "all buckets".to_owned(), |bucket| format!("bucket {bucket}"));
-    audit(&api, "ConfirmLifecycleRules", format!("{part} of account {account}")).await;
+    audit(&cx, "ConfirmLifecycleRules", format!("{part} of account {account}")).await;
     Ok(Json(timers))
 }

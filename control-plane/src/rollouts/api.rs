@@ -38,10 +38,10 @@ pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::STATUS, status)
         .add(endpoints::START, start)
-        .add(endpoints::PAUSE, |api| change(api, RolloutCommand::PauseRollout))
-        .add(endpoints::RESUME, |api| change(api, RolloutCommand::ResumeRollout))
-        .add(endpoints::ROLL_BACK, |api| change(api, RolloutCommand::RollBackRollout))
-        .add(endpoints::FINISH, |api| change(api, RolloutCommand::FinishRollout))
+        .add(endpoints::PAUSE, |cx| change(cx, RolloutCommand::PauseRollout))
+        .add(endpoints::RESUME, |cx| change(cx, RolloutCommand::ResumeRollout))
+        .add(endpoints::ROLL_BACK, |cx| change(cx, RolloutCommand::RollBackRollout))
+        .add(endpoints::FINISH, |cx| change(cx, RolloutCommand::FinishRollout))
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -68,11 +68,11 @@ pub struct RolloutStatus {
 }
 
 /// The program of a build, for machines that fetch it.
-pub async fn program(api: &Context, build: &str) -> Result<axum::body::Body, Failure> {
-    let dir = builds::dir(&Home { dir: api.provisioner.programs.home() }, build).map_err(Failure::invalid)?;
+pub async fn program(cx: &Context, build: &str) -> Result<axum::body::Body, Failure> {
+    let dir = builds::dir(&Home { dir: cx.provisioner.programs.home() }, build).map_err(Failure::invalid)?;
     let program = tokio::fs::File::open(dir.join("bulkhead")).await;
     let program =
-        program.map_err(|why| Failure::not_found(format!("node {} of the control plane lacks it: {why}", api.node)))?;
+        program.map_err(|why| Failure::not_found(format!("node {} of the control plane lacks it: {why}", cx.node)))?;
     Ok(axum::body::Body::from_stream(ReaderStream::with_capacity(program, 256 << 10)))
 }
 
@@ -80,8 +80,8 @@ fn builds_of(processes: &[Process]) -> impl Iterator<Item = (&Process, &String)>
     processes.iter().filter_map(|process| Some((process, &process.running.as_ref()?.build)))
 }
 
-async fn status(State(api): State<Context>) -> Result<Json<RolloutStatus>, Failure> {
-    let (programs, view) = (&*api.provisioner.programs, api.directory.view().await?);
+async fn status(State(cx): State<Context>) -> Result<Json<RolloutStatus>, Failure> {
+    let (programs, view) = (&*cx.provisioner.programs, cx.directory.view().await?);
     let (cells, proofs) = (read::cells(&view)?, read::proofs(&view)?);
     let (processes, mut builds) = (processes(programs, &cells, "")?, BTreeMap::<String, Vec<String>>::new());
     builds_of(&processes)
@@ -101,14 +101,14 @@ async fn status(State(api): State<Context>) -> Result<Json<RolloutStatus>, Failu
     }))
 }
 
-async fn change(State(api): State<Context>, command: RolloutCommand) -> Result<Json<RolloutStatus>, Failure> {
-    api.directory.propose(command).await?;
-    api.wake.notify_waiters();
-    status(State(api)).await
+async fn change(State(cx): State<Context>, command: RolloutCommand) -> Result<Json<RolloutStatus>, Failure> {
+    cx.directory.propose(command).await?;
+    cx.wake.notify_waiters();
+    status(State(cx)).await
 }
 
 async fn start(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Body(StartRollout { about, pace, new_cell }): Body<StartRollout>,
 ) -> Result<(StatusCode, Json<RolloutStatus>), Failure> {
     builds::check_name(&about.build).map_err(Failure::invalid)?;
@@ -118,23 +118,23 @@ async fn start(
             pace.bake_seconds, pace.requests
         )));
     }
-    api.relies_on_directory().await?;
+    cx.relies_on_directory().await?;
     // A control plane that was just upgraded by hand takes a second to write the format of rollouts.
-    let deadline = api.env.clock.now() + CELL_CALL_DEADLINE;
-    while api.directory.replica().version() < format::V10 && api.env.clock.now() < deadline {
+    let deadline = cx.env.clock.now() + CELL_CALL_DEADLINE;
+    while cx.directory.replica().version() < format::V10 && cx.env.clock.now() < deadline {
         tokio::time::sleep(POLL_PAUSE).await;
     }
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let (cells, proofs, last) = (read::cells(&view)?, read::proofs(&view)?, read::rollout(&view)?);
     drop(view);
-    let processes = with_build(&api, &cells, &about.build).await?;
+    let processes = with_build(&cx, &cells, &about.build).await?;
     if processes.len() > PROCESSES_MAX {
         return Err(Failure::refused(format!(
             "a rollout takes up to {PROCESSES_MAX} processes, not {}",
             processes.len()
         )));
     }
-    let has_new_format = has_new_format(&api, &about, &cells).await?;
+    let has_new_format = has_new_format(&cx, &about, &cells).await?;
     let mut names = (last.map_or(0, |last| last.version) + 1..).map(|number| format!("trial-{number}").parse());
     let waves = rules::plan(&cells, |cell| {
         let is_certified =
@@ -157,18 +157,18 @@ async fn start(
         version: 0,
         build: about.build,
     };
-    Ok((StatusCode::ACCEPTED, change(State(api), RolloutCommand::StartRollout(Box::new(rollout))).await?))
+    Ok((StatusCode::ACCEPTED, change(State(cx), RolloutCommand::StartRollout(Box::new(rollout))).await?))
 }
 
 /// All processes, once a machine of the control plane has reported that it has the build.
-async fn with_build(api: &Context, cells: &[(CellId, Cell)], build: &str) -> Result<Vec<Process>, Failure> {
-    let (programs, deadline) = (&*api.provisioner.programs, api.env.clock.now() + SILENT_AFTER);
+async fn with_build(cx: &Context, cells: &[(CellId, Cell)], build: &str) -> Result<Vec<Process>, Failure> {
+    let (programs, deadline) = (&*cx.provisioner.programs, cx.env.clock.now() + SILENT_AFTER);
     loop {
         let (has_listened, all) = (programs.has_listened(), processes(programs, cells, build)?);
         if has_listened && all.iter().any(|process| process.group == Group::ControlPlane && process.has_build) {
             return Ok(all);
         }
-        if has_listened && api.env.clock.now() >= deadline {
+        if has_listened && cx.env.clock.now() >= deadline {
             let why = "is not on a machine of the control plane: run `bulkhead rollout start --build PATH` on one";
             return Err(Failure::not_found(format!("build {build} {why}")));
         }
@@ -187,13 +187,13 @@ fn usual(processes: &[Process]) -> Option<String> {
 ///
 /// # Errors
 /// When the build cannot read what one of them writes, or a cell does not answer.
-async fn has_new_format(api: &Context, about: &About, cells: &[(CellId, Cell)]) -> Result<bool, Failure> {
+async fn has_new_format(cx: &Context, about: &About, cells: &[(CellId, Cell)]) -> Result<bool, Failure> {
     let check = |whose: &str, reads: Formats, writes: u8| {
         reads.is_newer_than(writes).map_err(|why| Failure::refused(format!("{whose} {why}")))
     };
-    let mut is_newer = check("the control plane", about.directory, api.directory.replica().version())?;
+    let mut is_newer = check("the control plane", about.directory, cx.directory.replica().version())?;
     let cells: Vec<_> = cells.iter().filter(|(_, cell)| rules::takes_part(cell)).collect();
-    let formats = join_all(cells.iter().map(|(id, cell)| api.cells.index_format(id, &cell.nodes))).await;
+    let formats = join_all(cells.iter().map(|(id, cell)| cx.cells.index_format(id, &cell.nodes))).await;
     for ((id, _), format) in cells.iter().zip(formats) {
         let format = format.map_err(|error| {
             let why = "so it is not known whether the build reads its format: start its nodes, or write it off";
@@ -214,8 +214,8 @@ mod tests {
         let world = World::start().await;
         let (cells, about) = ([("c1".parse().expect("a label"), world.record("c1"))], About::own(1));
         world.cell.lock().is_old = true;
-        assert!(has_new_format(&world.api, &about, &cells).await.is_ok_and(|is_newer| is_newer));
+        assert!(has_new_format(&world.cx, &about, &cells).await.is_ok_and(|is_newer| is_newer));
         world.cell.lock().is_old = false;
-        assert!(has_new_format(&world.api, &about, &cells).await.is_err());
+        assert!(has_new_format(&world.cx, &about, &cells).await.is_err());
     }
 }

@@ -76,14 +76,14 @@ pub struct Load {
 impl Load {
     /// # Errors
     /// When the cell does not give the key of its probes.
-    pub async fn new(api: &Context, cell: &CellId) -> Result<Self, CellError> {
-        let signer = Signer::of_probes(api.cells.probe_key(cell).await?.secret_access_key);
+    pub async fn new(cx: &Context, cell: &CellId) -> Result<Self, CellError> {
+        let signer = Signer::of_probes(cx.cells.probe_key(cell).await?.secret_access_key);
         Ok(Self {
-            client: api.cells.s3_client(),
+            client: cx.cells.s3_client(),
             plain: Client::new(None, None),
             signer,
             bucket: probe::bucket(cell),
-            env: api.env.clone(),
+            env: cx.env.clone(),
         })
     }
 

@@ -47,9 +47,9 @@ const SUBJECTS: &[fn(Routes) -> Routes] = &[
 ];
 
 /// All routes, each behind the check of its caller.
-pub fn router(api: Context, publisher: Arc<Publisher>, tokens: Tokens) -> Router {
+pub fn router(cx: Context, publisher: Arc<Publisher>, tokens: Tokens) -> Router {
     let first = FirstToken { digest: digest(tokens.admin.as_bytes()) };
-    let gatekeeper = Arc::new(Gatekeeper { tokens, directory: api.directory.clone() });
+    let gatekeeper = Arc::new(Gatekeeper { tokens, directory: cx.directory.clone() });
     let (router, calls) =
         SUBJECTS.iter().fold(Routes::new(Arc::clone(&gatekeeper)), |routes, add| add(routes)).finish();
     let document = Arc::new(openapi::document(&calls));
@@ -62,6 +62,6 @@ pub fn router(api: Context, publisher: Arc<Publisher>, tokens: Tokens) -> Router
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn(names::explain))
         .layer(middleware::from_fn(extract::traced))
-        .with_state(api);
+        .with_state(cx);
     Router::new().fallback_service(calls.map_request(move |request| names::with_id(&gatekeeper, request)))
 }

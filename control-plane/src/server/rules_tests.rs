@@ -183,7 +183,7 @@ async fn a_cell_without_a_certificate_that_holds_takes_no_account_and_the_refusa
     let world = World::start().await;
     let hash = Blueprint::parse(BLUEPRINT).expect("valid").hash();
     let cell = "c1".parse().expect("a label");
-    let now = world.api.env.clock.wall();
+    let now = world.cx.env.clock.wall();
     let good = || statement(&cell, &hash, BUILD, now);
     let tampered = signed(Statement { build: "0.0.9".into(), ..good() }).replace("0.0.9", BUILD);
     let expired = now.plus(Duration::from_secs(1));
@@ -197,7 +197,7 @@ async fn a_cell_without_a_certificate_that_holds_takes_no_account_and_the_refusa
         // Stored without the check: the certificate is checked again when an account is placed.
         world.certify("c1", &document).await;
         world.pass(Duration::from_secs(2));
-        world.api.watch.look(&world.api.cells, &cell, &world.record("c1")).await;
+        world.cx.watch.look(&world.cx.cells, &cell, &world.record("c1")).await;
         let (status, refused) = create(&world, "ada", Value::Null).await;
         assert_eq!((status, &refused["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{refused}");
         assert!(message(&refused).contains(reason), "{refused}");
@@ -241,7 +241,7 @@ async fn the_next_cell_is_made_as_those_are_that_take_accounts_whatever_became_o
     let (status, refused) = stamp().await;
     assert_eq!(status, StatusCode::CONFLICT, "nobody here has the old one: {refused}");
     let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
-    world.api.provisioner.blueprints.keep(&"c1".parse().expect("a label"), &blueprint).expect("writable");
+    world.cx.provisioner.blueprints.keep(&"c1".parse().expect("a label"), &blueprint).expect("writable");
     assert_eq!(stamp().await.0, StatusCode::ACCEPTED);
     assert_eq!(world.record("c3").blueprint_hash, blueprint.hash());
 }
@@ -343,8 +343,8 @@ async fn quota_suspension_and_disabled_keys_reach_the_cell_and_what_it_missed_is
     let (status, answer) = call(Method::PUT, "/quota", Some(json!({ "objects": 5 }))).await;
     assert_eq!((status, &answer["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("outcome_unknown")));
     world.cell.lock().broken = None;
-    let now = world.api.env.clock.wall();
-    crate::accounts::controller::pass(&world.api.directory, &world.api.cells, now).await.expect("readable");
+    let now = world.cx.env.clock.wall();
+    crate::accounts::controller::pass(&world.cx.directory, &world.cx.cells, now).await.expect("readable");
     assert_eq!((in_cell().quota.objects, in_cell().quota.bytes, in_cell().suspended), (Some(5), None, false));
     assert_eq!(call(Method::GET, "", None).await.1["limits_in_force"], true);
     assert_eq!(call(Method::POST, "/purge", None).await.0, StatusCode::ACCEPTED);

@@ -50,7 +50,7 @@ async fn an_account_is_created_in_a_cell_and_its_secret_is_nowhere_else() {
     assert_eq!(fields, expected);
     let secret = created["secret_access_key"].as_str().expect("a secret");
     assert_eq!(world.cell.lock().keys.values().collect::<Vec<_>>(), [secret]);
-    let view = world.api.directory.local_view();
+    let view = world.cx.directory.local_view();
     for &family in FAMILIES {
         let mut cursor = view.cursor(family);
         cursor.seek(&[]).expect("readable");
@@ -91,7 +91,7 @@ async fn the_router_learns_of_an_account_its_key_and_its_bucket_from_the_feed() 
 #[tokio::test]
 async fn a_waiting_feed_answers_as_soon_as_something_changes_and_a_version_from_the_future_is_reset() {
     let world = World::start().await;
-    let version = read::meta(&world.api.directory.local_view()).expect("readable").routing_version;
+    let version = read::meta(&world.cx.directory.local_view()).expect("readable").routing_version;
     let path = format!("/v1/routing/changes?after={version}");
     let waiting = world.call(Method::GET, &path, None);
     let (answer, _account) = tokio::join!(waiting, create(&world));
@@ -120,9 +120,9 @@ async fn each_token_opens_what_it_is_for() {
 #[tokio::test]
 async fn processes_report_their_certificates_and_the_status_names_those_that_expire() {
     let world = World::start().await;
-    let (env, token) = (&world.api.env, |text| Token::new(text).expect("long enough"));
+    let (env, token) = (&world.cx.env, |text| Token::new(text).expect("long enough"));
     let routes =
-        super::router(world.api.clone(), Default::default(), Tokens { admin: token(ADMIN), machine: token(MACHINE) });
+        super::router(world.cx.clone(), Default::default(), Tokens { admin: token(ADMIN), machine: token(MACHINE) });
     let any = "127.0.0.1:0".parse().expect("an address");
     let server = serve(env, any, Options::new("api"), routes).await.expect("a free port");
     let (_, before) = world.call(Method::GET, "/v1/status", None).await;
@@ -131,7 +131,7 @@ async fn processes_report_their_certificates_and_the_status_names_those_that_exp
     let expires_at = env.clock.machine().plus(Duration::from_hours(24));
     let in_use = || vec![TlsCertificate { purpose: TlsPurpose::Clients, file: "/tls/s3.crt".into(), expires_at }];
     let router = Process::Router { admin: "0.0.0.0:9001".parse().expect("an address") };
-    let api = Endpoints::new(Client::new(Some(&token(MACHINE)), None), &[server.address]);
+    let cx = Endpoints::new(Client::new(Some(&token(MACHINE)), None), &[server.address]);
     let reported = async {
         loop {
             let (_, status) = world.call(Method::GET, "/v1/status", None).await;
@@ -142,7 +142,7 @@ async fn processes_report_their_certificates_and_the_status_names_those_that_exp
         }
     };
     let status = tokio::select! {
-        () = tls::report(router, None, in_use, api, env.clone()) => panic!("it reports until the process stops"),
+        () = tls::report(router, None, in_use, cx, env.clone()) => panic!("it reports until the process stops"),
         status = tokio::time::timeout(Duration::from_secs(30), reported) => status.expect("a report"),
     };
     assert_eq!((&status["processes"], &status["unknown"]), (&json("1"), &json("[]")), "{status}");
@@ -248,7 +248,7 @@ async fn a_cell_that_refuses_leaves_no_account_and_one_that_may_have_acted_leave
     assert_eq!((status, code(&refused)), (StatusCode::INTERNAL_SERVER_ERROR, "failed"));
     let (_, listed) = world.call(Method::GET, "/v1/accounts", None).await;
     assert_eq!(listed[0]["state"], Value::from("deleting"));
-    let settle = crate::accounts::controller::pass(&world.api.directory, &world.api.cells, world.api.env.clock.wall());
+    let settle = crate::accounts::controller::pass(&world.cx.directory, &world.cx.cells, world.cx.env.clock.wall());
     world.cell.lock().broken = None;
     settle.await.expect("readable");
     assert_eq!(world.call(Method::GET, "/v1/accounts", None).await.1, Value::Array(Vec::new()));

@@ -45,18 +45,18 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::FOR_MACHINES, for_machines)
 }
 
-pub async fn list(State(api): State<Context>) -> Result<Json<Vec<Setting>>, Failure> {
-    let view = api.directory.view().await?;
-    KNOWN.into_iter().map(|setting| one(&api, &view, setting)).collect::<Result<_, _>>().map(Json)
+pub async fn list(State(cx): State<Context>) -> Result<Json<Vec<Setting>>, Failure> {
+    let view = cx.directory.view().await?;
+    KNOWN.into_iter().map(|setting| one(&cx, &view, setting)).collect::<Result<_, _>>().map(Json)
 }
 
-pub async fn show(State(api): State<Context>, Path(name): Path<String>) -> Result<Json<Setting>, Failure> {
+pub async fn show(State(cx): State<Context>, Path(name): Path<String>) -> Result<Json<Setting>, Failure> {
     let setting = known(&name)?;
-    one(&api, &api.directory.view().await?, setting).map(Json)
+    one(&cx, &cx.directory.view().await?, setting).map(Json)
 }
 
 pub async fn set(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Extension(publisher): Extension<Arc<Publisher>>,
     Path(name): Path<String>,
     Body(wanted): Body<SetSetting>,
@@ -81,33 +81,33 @@ pub async fn set(
         )));
     }
     if setting.critical && expected_version.is_none() {
-        let version = super::read::setting(&api.directory.view().await?, &name)?.unwrap_or_default().version;
+        let version = super::read::setting(&cx.directory.view().await?, &name)?.unwrap_or_default().version;
         return Err(Failure::refused(format!(
             "{name} is critical: state the version that you read, with --expected-version or expected_version; it is at version {version}"
         )));
     }
     let change = command::SetSetting { setting: name, target, to, expected: expected_version, bake_seconds };
-    publisher.begin_generation(&api.directory).await?;
-    api.directory.propose(Command::SetSetting(change)).await?;
-    Ok((StatusCode::ACCEPTED, done(&api, setting).await?))
+    publisher.begin_generation(&cx.directory).await?;
+    cx.directory.propose(Command::SetSetting(change)).await?;
+    Ok((StatusCode::ACCEPTED, done(&cx, setting).await?))
 }
 
 pub async fn roll_back(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Extension(publisher): Extension<Arc<Publisher>>,
     Path(name): Path<String>,
     Body(RollBackSetting { expected_version: expected }): Body<RollBackSetting>,
 ) -> Result<Json<Setting>, Failure> {
     let setting = known(&name)?;
-    publisher.begin_generation(&api.directory).await?;
-    api.directory.propose(Command::RollBackSetting { setting: name, expected, why: None }).await?;
-    done(&api, setting).await
+    publisher.begin_generation(&cx.directory).await?;
+    cx.directory.propose(Command::RollBackSetting { setting: name, expected, why: None }).await?;
+    done(&cx, setting).await
 }
 
-/// Wakes the reconcilers, and returns the setting.
-async fn done(api: &Context, setting: &settings::Setting) -> Result<Json<Setting>, Failure> {
-    api.wake.notify_waiters();
-    one(api, &api.directory.view().await?, setting).map(Json)
+/// Wakes the controllers, and returns the setting.
+async fn done(cx: &Context, setting: &settings::Setting) -> Result<Json<Setting>, Failure> {
+    cx.wake.notify_waiters();
+    one(cx, &cx.directory.view().await?, setting).map(Json)
 }
 
 fn known(name: &str) -> Result<&'static settings::Setting, Failure> {
@@ -117,14 +117,14 @@ fn known(name: &str) -> Result<&'static settings::Setting, Failure> {
     })
 }
 
-fn one(api: &Context, view: &View, setting: &settings::Setting) -> Result<Setting, Failure> {
+fn one(cx: &Context, view: &View, setting: &settings::Setting) -> Result<Setting, Failure> {
     let record = super::read::setting(view, setting.name)?.unwrap_or_default();
     let SettingRecord { version, said, rollout, history, note } = record;
     let next = match &rollout {
         None => "nothing".to_owned(),
         Some(rollout) => {
             let cells: std::collections::HashMap<CellId, _> = read::cells(view)?.into_iter().collect();
-            next(rollout, api.env.clock.wall(), |id| look(cells.get(id), id, &api.watch)).to_string()
+            next(rollout, cx.env.clock.wall(), |id| look(cells.get(id), id, &cx.watch)).to_string()
         }
     };
     Ok(Setting {
@@ -151,12 +151,12 @@ pub struct Asked {
 
 /// Reads this node's own state, which may be stale: callers reject versions older than the one they have.
 pub async fn for_machines(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     query: Result<Query<Asked>, QueryRejection>,
 ) -> Result<Json<SettingsFor>, Failure> {
     let Query(Asked { known, cell }) = query.map_err(Failure::invalid)?;
     let cell: Option<CellId> = cell.as_deref().map(extract::id).transpose()?;
-    let view = api.directory.local_view();
+    let view = cx.directory.local_view();
     let version = read::generation(&view)?.published(read::settings_version(&view)?);
     // A recovery restores `cell.undo-days` only at its end. Until then, the directory's value could make a cell delete undo logs.
     if version == known || (cell.is_some() && read::is_on_hold(&view)?) {

@@ -2,7 +2,7 @@
 
 use super::load_test::REFUSES;
 use anyhow::Context as _;
-use bulkhead_control_plane::bootstrap::Beginning;
+use bulkhead_control_plane::bootstrap::BootstrapMode;
 use bulkhead_model::{
     NodeId,
     api::control_plane::{Cell, CellState, Operation, StampCell, Status},
@@ -117,7 +117,7 @@ impl Fleet {
                 path("certification"),
             );
             fs::write(at(&format!("control-plane-{index}.toml")), config)?;
-            Beginning::NewFleet.state(&at(&format!("control-plane-{index}")))?;
+            BootstrapMode::NewFleet.state(&at(&format!("control-plane-{index}")))?;
         }
         let client = Client::new(Some(&Token::new(TOKEN)?), None);
         let endpoints = Endpoints::new(client.clone(), &apis);

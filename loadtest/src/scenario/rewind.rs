@@ -71,7 +71,7 @@ async fn scene(stage: &mut Stage, count: usize) -> anyhow::Result<()> {
         ensure!(clock::now() < deadline, "the restore does not end");
     };
     println!(
-        "restored: {} of {} objects in {:.1} s",
+        "rewound: {} of {} objects in {:.1} s",
         counts.restored,
         counts.compared,
         (ended.0 - began.0) as f64 / 1e3

@@ -18,7 +18,7 @@ def restore_without(fleet, cell, *source):
     """Loses a cell and the directory, and restores the directory as far as that is possible without the cell."""
     fleet.nodes("kill", cell)
     fleet.lose_directory()
-    fleet.fails("control-plane", "restore", *source, "--wait", 1)
+    fleet.fails("control-plane", "recover", *source, "--wait", 1)
     return wait("the cells that answer", lambda: fleet.json("control-plane", "recovery", "--finish"))
 
 
@@ -107,7 +107,7 @@ def test_a_purged_account_stays_deleted_when_its_deposed_cell_returns(fleet):
     # Only the cell that purged the account knows of that now.
     fleet.lose_directory()
     fleet.nodes("start", home)
-    fleet.run("control-plane", "restore", "--from-cells", "--wait", DEADLINE_SECONDS)
+    fleet.run("control-plane", "recover", "--from-cells", "--wait", DEADLINE_SECONDS)
     assert not fleet.has(account)
     wait("the deposed cell to erase the account", lambda: fleet.json("account", "standby") == [] and fleet.objects(home) == 0)
     assert read(account.s3, "erased", "k") != b"secret"

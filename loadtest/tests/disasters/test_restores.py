@@ -23,7 +23,7 @@ def test_a_replica_keeps_its_legal_hold_and_follows_a_restore(fleet):
     wait("the tags", lambda: vault.s3.get_object_tagging(**replica)["TagSet"])
     assert vault.s3.head_object(**replica).get("ObjectLockLegalHoldStatus") == "ON"
 
-    fleet.run("account", "restore", source.id, "--at", before_rule, "--bucket", "src", "--yes")
+    fleet.run("account", "rewind", source.id, "--at", before_rule, "--bucket", "src", "--yes")
     assert source.s3.get_bucket_replication(Bucket="src")["ReplicationConfiguration"]["Role"] == role
     wait("the replicated deletion", lambda: read(vault.s3, "dst", "k") == "NoSuchKey")
 
@@ -43,7 +43,7 @@ def test_a_revived_rule_waits_for_confirmation_and_a_restore_can_be_cancelled(fl
     then = moment()
     tenant.s3.delete_bucket_lifecycle(Bucket="data")
     wanted = old_version("data")
-    restore = ("account", "restore", tenant.id)
+    restore = ("account", "rewind", tenant.id)
     shown = fleet.run(*restore, "--at", then, "--show").output
     done = fleet.run(*restore, "--at", then, "--yes").output
     # Each pass visits `data` first, and the second one begins after the version there was due.

@@ -47,7 +47,7 @@ def test_a_router_follows_a_failover_after_the_directory_was_restored(fleet):
 
     known = fleet.json("status")["routing_version"]
     fleet.lose_directory()
-    fleet.run("control-plane", "restore", copy, "--wait", 3, check=False)
+    fleet.run("control-plane", "recover", copy, "--wait", 3, check=False)
     wait("the recovery", lambda: fleet.run("control-plane", "recovery", "--finish"))
     wait("the failover", lambda: fleet.run("account", "failover", account.id, "--force", "--yes"))
     account.assert_holds("older", bodies)
@@ -89,12 +89,12 @@ def test_the_control_plane_lists_its_jobs_with_their_last_error(fleet):
         (node,) = fleet.json("control-plane", "jobs")
         return {job["job"]: job for job in node["jobs"]["jobs"]}
 
-    until("every job has run", lambda: all(job["last_step_ms"] is not None for job in jobs().values()))
+    wait("every job has run", lambda: all(job["last_step_ms"] is not None for job in jobs().values()))
     assert {"accounts", "cells", "moves", "standbys", "backups", "recovery"} <= set(jobs())
-    snapshots = fleet.data / "backups" / "control-plane"
-    until("the first snapshot", lambda: jobs()["snapshots"]["failures"] == 0 and snapshots.is_dir())
+    snapshots = Path(fleet.data, "backups", "control-plane")
+    wait("the first snapshot", lambda: jobs()["snapshots"]["failures"] == 0 and snapshots.is_dir())
     snapshots.rename(snapshots.with_name("away"))
     snapshots.write_text("not a directory")
-    until("the job fails", lambda: jobs()["snapshots"]["failures"] > 0)
-    shown = fleet.run("control-plane", "jobs")
+    wait("the job fails", lambda: jobs()["snapshots"]["failures"] > 0)
+    shown = fleet.run("control-plane", "jobs").stdout
     assert "snapshots has failed" in shown and str(snapshots) in shown, shown

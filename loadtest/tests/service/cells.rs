@@ -192,7 +192,7 @@ async fn bounded(fleet: &Fleet) -> anyhow::Result<Verdict> {
     session.put(&put("more", 1)).await.required("without a quota")?;
     for (lock, code, unlock) in [
         (["account", "suspend", &id, ""], "AccessDenied", ["account", "resume", &id, ""]),
-        (["account", "delete", &id, "--purge"], "AccessDenied", ["account", "restore", &id, ""]),
+        (["account", "delete", &id, "--purge"], "AccessDenied", ["account", "undelete", &id, ""]),
         (["key", "disable", &id, &key], "AccessDenied", ["key", "enable", &id, &key]),
     ] {
         let command = async |words: [&str; 4]| {

@@ -84,7 +84,7 @@ async fn scenario(fleet: &Fleet) -> anyhow::Result<Verdict> {
         region: first.target.credentials().region.clone(),
     }));
 
-    let beside = cluster.command(&["control-plane", "restore", &copy]).await.err().context("beside a living one")?;
+    let beside = cluster.command(&["control-plane", "recover", &copy]).await.err().context("beside a living one")?;
     ensure!(beside.to_string().contains("the control plane runs"), "{beside:#}");
     bad_copies(cluster, &file).await?;
     for (round, arguments) in [["restore", copy.as_str()], ["restore", "--from-cells"]].into_iter().enumerate() {
@@ -163,7 +163,7 @@ async fn bad_copies(cluster: &Cluster, file: &Path) -> anyhow::Result<()> {
     for (bytes, reason) in [(&whole[..whole.len() - 100], "cut off"), (&whole[1..], "is no copy"), (b"", "is no copy")]
     {
         fs::write(&bad, bytes)?;
-        let refused = cluster.command(&["control-plane", "restore", &bad.to_string_lossy()]).await;
+        let refused = cluster.command(&["control-plane", "recover", &bad.to_string_lossy()]).await;
         let refused = refused.err().context("a bad copy was accepted")?.to_string();
         ensure!(refused.contains(reason), "{refused}");
     }

@@ -1,21 +1,20 @@
 //! `bulkhead control-plane`: copies of the directory, its recovery, and its nodes.
 
+mod recover;
 mod replace;
-mod restore;
-
-pub use restore::config_of;
 
 use super::{CliError, Connection, Output, Settings, output::time};
 use crate::endpoints::recovery;
 use bulkhead_control_plane::{
-    bootstrap::{Beginning, CellAt},
+    bootstrap::{BootstrapMode, CellAt},
     config::Config,
     provision::hosts::home::Home,
-    recovery::snapshot::{CopyError, DirectoryCopy},
+    recovery::snapshot::{DirectorySnapshot, SnapshotError},
 };
 use bulkhead_model::api::control_plane::Recovery;
 use bulkhead_service::{config, durable};
 use clap::Subcommand;
+pub use recover::config_of;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
@@ -26,13 +25,14 @@ pub enum Command {
         /// The configuration file of the control plane's node.
         config: PathBuf,
     },
-    /// Write a copy of the directory of accounts, buckets and cells to a file, while the control plane runs. It holds no secrets and no object data.
+    /// Write a snapshot of the directory of accounts, buckets and cells to a file, while the control plane runs. It holds no secrets and no object data.
     #[command(after_help = "Example: bulkhead control-plane backup directory.copy")]
     Backup { file: PathBuf },
-    /// Make the lost directory again: from a copy, or from the cells alone. Accounts, keys and buckets that the cells have and the copy lacks are taken
+    /// Recover a lost directory from a snapshot, or from the cells alone. Accounts, keys and buckets that the cells have and the snapshot lacks are taken
     /// over, before anything is published. Tenants go on working meanwhile.
-    #[command(after_help = "Example: bulkhead control-plane restore --from-cells")]
-    Restore(restore::Restore),
+    #[command(after_help = "Example: bulkhead control-plane recover --from-cells")]
+    #[command(alias = "restore")]
+    Recover(recover::Recover),
     /// Show whether the directory has everything that the cells hold, and what somebody has to settle.
     #[command(after_help = "Example: bulkhead control-plane recovery")]
     Recovery {
@@ -42,7 +42,7 @@ pub enum Command {
         finish: bool,
         /// A node of a cell that the recovery cannot find: the cell's name and the node's admin address, such as c1=10.64.0.11:9001. Repeat it for
         /// every node of the cell.
-        #[arg(long, value_parser = restore::cell_at)]
+        #[arg(long, value_parser = recover::cell_at)]
         node: Vec<CellAt>,
     },
     /// Show the background jobs of each node: when each last ran, how long it took, and its last error. Most jobs work only on the leader.
@@ -58,7 +58,7 @@ impl Command {
         match self {
             Self::Begin { config } => {
                 let config: Config = config::load(&config).map_err(|error| CliError::Refused(error.to_string()))?;
-                Beginning::NewFleet.state(&config.data)?;
+                BootstrapMode::NewFleet.state(&config.data)?;
                 Ok(Output::done(format!(
                     "The control plane in {} begins a new fleet when it starts.",
                     config.data.display()
@@ -66,13 +66,13 @@ impl Command {
             }
             Self::Jobs => crate::jobs::of_control_plane(&settings.connect()?).await,
             Self::Backup { file } => backup(&settings.connect()?, file).await,
-            Self::Restore(restore) if Home::is_at(&settings.data) && restore.config.is_none() => Err(CliError::Refused(
+            Self::Recover(recover) if Home::is_at(&settings.data) && recover.config.is_none() => Err(CliError::Refused(
                 "on a host, the agent starts the control plane: see \"The control plane is lost\" in docs/servers.md".into(),
             )),
             Self::ReplaceNode(_) if Home::is_at(&settings.data) => Err(CliError::Refused(
                 "on hosts, a node goes with its host: `bulkhead host remove NAME`, then `bulkhead host invite --control-plane`".into(),
             )),
-            Self::Restore(restore) => restore.run(settings).await,
+            Self::Recover(recover) => recover.run(settings).await,
             Self::Recovery { finish, node } => recovery(&settings.connect()?, finish, &node).await,
             Self::ReplaceNode(replace) => replace.run(settings).await,
         }
@@ -81,10 +81,10 @@ impl Command {
 
 async fn backup(api: &Connection, file: PathBuf) -> Result<Output, CliError> {
     let temporary = file.with_extension("part");
-    let failed = |why| CopyError::File { file: file.clone(), why };
+    let failed = |why| SnapshotError::File { file: file.clone(), why };
     api.download(recovery::SNAPSHOT.target(), &temporary).await?;
     // Only a copy that can be read back gets its name.
-    let copy = DirectoryCopy::open(&temporary)?;
+    let copy = DirectorySnapshot::open(&temporary)?;
     durable::publish(&temporary, &file).map_err(failed)?;
     let (records, fleet) = (copy.rows, copy.header.fleet);
     let text = format!("{} has {records} records of fleet {fleet}, and was read back.\n", file.display());
@@ -116,6 +116,6 @@ fn text(known: &Recovery) -> String {
 }
 
 /// When a copy was taken, for messages.
-fn taken(copy: &DirectoryCopy) -> String {
+fn taken(copy: &DirectorySnapshot) -> String {
     time(copy.header.taken)
 }

@@ -3,9 +3,9 @@
 use super::Settings;
 use crate::{CliError, Output, endpoints::membership};
 use bulkhead_control_plane::{
-    bootstrap::{self, Beginning},
+    bootstrap::{self, BootstrapMode},
     config::Config,
-    limits::{POLL_PAUSE, RESTORE_WAIT_SECONDS},
+    limits::{POLL_PAUSE, RECOVER_WAIT_SECONDS},
     provision::local::{
         files::replace,
         process::End,
@@ -49,7 +49,7 @@ impl ReplaceNode {
             (_, _, _) => begin_here(settings, old).await?,
         };
         let (api, clock) = (settings.connect()?, Clock::system());
-        let deadline = clock.now() + Duration::from_secs(RESTORE_WAIT_SECONDS);
+        let deadline = clock.now() + Duration::from_secs(RECOVER_WAIT_SECONDS);
         // The leader changes the members one after the other; another node says that it does not lead.
         let status: Status = loop {
             match api.send(membership::REPLACE_NODE.of(&old), &new).await {
@@ -92,7 +92,7 @@ async fn begin_here(settings: &Settings, old: NodeId) -> Result<Member, CliError
     if run.is_alive() {
         processes.end(&run.name, End::Kill, &Clock::system()).await?;
     }
-    Beginning::Join.state(&config.data)?;
+    BootstrapMode::Join.state(&config.data)?;
     processes.forget(&run.name)?;
     let successor =
         RunFile { name: format!("control-plane-{new}"), node: new, instance: None, held: false, ..run.clone() };

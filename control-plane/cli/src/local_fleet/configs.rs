@@ -5,7 +5,7 @@ use super::{
     layout::{self, Layout},
 };
 use bulkhead_control_plane::{
-    bootstrap::Beginning,
+    bootstrap::BootstrapMode,
     limits::RESTORE_DAYS,
     provision::{
         ProvisionError,
@@ -146,7 +146,7 @@ pub fn write(layout: &Layout, blueprints: Option<&Path>, choice: Choice, rng: &R
     if !port.try_exists().map_err(|why| ProvisionError::File { file: port, why })? {
         for one in layout.control_planes() {
             let data = layout.file(&one.files);
-            let begun = Beginning::NewFleet.state(&data);
+            let begun = BootstrapMode::NewFleet.state(&data);
             begun
                 .map_err(|error| ProvisionError::File { file: data, why: std::io::Error::other(error.to_string()) })?;
         }
@@ -182,7 +182,7 @@ pub fn write(layout: &Layout, blueprints: Option<&Path>, choice: Choice, rng: &R
     replace(&layout.file("router.toml"), &to_toml(&router))
 }
 
-/// The days for which deleted accounts can be restored. An existing fleet keeps what its configuration says, also if that is nothing: its scripts may rely
+/// The days for which deleted accounts can be undeleted. An existing fleet keeps what its configuration says, also if that is nothing: its scripts may rely
 /// on it.
 fn restore_days(layout: &Layout) -> Option<i64> {
     let new = i64::try_from(RESTORE_DAYS).ok();

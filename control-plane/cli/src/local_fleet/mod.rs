@@ -15,10 +15,10 @@ mod up;
 mod upgrade;
 
 pub use down::down;
-pub use up::{Wanted, up};
+pub use up::{UpOptions, up};
 
 use bulkhead_control_plane::{
-    bootstrap::BeginningError,
+    bootstrap::BootstrapError,
     provision::{ProvisionError, local::process::ProcessError},
 };
 use std::path::PathBuf;
@@ -72,7 +72,7 @@ pub enum DevError {
     )]
     MovedWhileRunning { old: PathBuf, data: PathBuf },
     #[error(transparent)]
-    Beginning(#[from] BeginningError),
+    Bootstrap(#[from] BootstrapError),
     #[error(transparent)]
     Process(#[from] ProcessError),
     #[error(transparent)]

@@ -12,7 +12,7 @@ use crate::{
     endpoints::{cells, rollouts},
 };
 use bulkhead_control_plane::{
-    bootstrap::Beginning,
+    bootstrap::BootstrapMode,
     directory::rules::cell,
     limits::{DEV_STAMP_WAIT, DEV_TIMEOUT, NODE_ENDS_MAX, POLL_PAUSE, USAGE_FRESH},
     provision::local::{
@@ -54,7 +54,7 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 ///
 /// # Errors
 /// [`CliError`] gives the cause and what to do.
-pub async fn up(data: &Path, port: Option<u16>, wanted: Wanted) -> Result<Output, CliError> {
+pub async fn up(data: &Path, port: Option<u16>, wanted: UpOptions) -> Result<Output, CliError> {
     place::check(data)?;
     let env = Env::system();
     let _alone = place::alone(data, &env.clock).await?;
@@ -84,7 +84,7 @@ pub async fn up(data: &Path, port: Option<u16>, wanted: Wanted) -> Result<Output
     let choice = Choice { uncertified: wanted.uncertified, floor_percent, public: wanted.public };
     configs::write(&layout, blueprints.as_deref(), choice, &env.rng)?;
     for one in layout.control_planes() {
-        Beginning::check(&layout.file(&one.files)).map_err(DevError::from)?;
+        BootstrapMode::check(&layout.file(&one.files)).map_err(DevError::from)?;
     }
     let mutual = layout.tls().map(|files| Mutual::open(&files, &[], &env.clock)).transpose()?;
     let fleet = Fleet { processes: Processes::new(layout.file("run")), layout, mutual, env };
@@ -118,7 +118,7 @@ pub async fn up(data: &Path, port: Option<u16>, wanted: Wanted) -> Result<Output
 
 /// The options of `dev up`.
 #[derive(Debug, Clone)]
-pub struct Wanted {
+pub struct UpOptions {
     pub hosts: Vec<IpAddr>,
     pub blueprints: Option<PathBuf>,
     pub uncertified: bool,

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Wanted {
+pub struct AuditQuery {
     #[serde(default)]
     after: u64,
     who: Option<String>,
@@ -38,11 +38,11 @@ struct Filter {
 }
 
 impl Filter {
-    fn of(wanted: Wanted, api: &Context) -> Result<Self, Failure> {
+    fn of(wanted: AuditQuery, cx: &Context) -> Result<Self, Failure> {
         let time = |name, text: Option<String>, default| {
             text.map_or(Ok(Timestamp(default)), |text| periods::moment(name, &text))
         };
-        let account = wanted.account.map(|name| names::resolve(&api.directory, &name));
+        let account = wanted.account.map(|name| names::resolve(&cx.directory, &name));
         Ok(Self {
             who: wanted.who,
             what: wanted.what.map(|what| what.to_lowercase()),
@@ -71,12 +71,12 @@ impl Filter {
 }
 
 pub async fn list(
-    State(api): State<Context>,
-    query: Result<Query<Wanted>, QueryRejection>,
+    State(cx): State<Context>,
+    query: Result<Query<AuditQuery>, QueryRejection>,
 ) -> Result<Json<Vec<AuditEntry>>, Failure> {
     let Query(wanted) = query.map_err(Failure::invalid)?;
     let mut after = wanted.after;
-    let (filter, view) = (Filter::of(wanted, &api)?, api.directory.view().await?);
+    let (filter, view) = (Filter::of(wanted, &cx)?, cx.directory.view().await?);
     let mut entries = Vec::new();
     while entries.len() < AUDIT_PER_ANSWER {
         let page = read::audit(&view, after, AUDIT_PER_ANSWER)?;

@@ -23,7 +23,7 @@ use serde::Deserialize;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Wanted {
+pub struct RequestsQuery {
     who: Option<String>,
     what: Option<String>,
     account: Option<String>,
@@ -34,19 +34,19 @@ pub struct Wanted {
 }
 
 pub async fn find(
-    State(api): State<Context>,
-    query: Result<Query<Wanted>, QueryRejection>,
+    State(cx): State<Context>,
+    query: Result<Query<RequestsQuery>, QueryRejection>,
 ) -> Result<Json<FoundChanges>, Failure> {
-    let Query(Wanted { who, what, account, bucket, object, from, to }) = query.map_err(Failure::invalid)?;
+    let Query(RequestsQuery { who, what, account, bucket, object, from, to }) = query.map_err(Failure::invalid)?;
     let time = |name, text: Option<String>| {
         text.map(|text| periods::moment(name, &text)).transpose().map_err(Failure::invalid)
     };
-    let account = account.map(|name| names::resolve(&api.directory, &name)).transpose()?;
+    let account = account.map(|name| names::resolve(&cx.directory, &name)).transpose()?;
     let wanted = FindChanges { from: time("from", from)?, to: time("to", to)?, account, who, what, bucket, object };
-    let (cells, mut all) = (cells(&api.directory.view().await?, account)?, FoundChanges::default());
+    let (cells, mut all) = (cells(&cx.directory.view().await?, account)?, FoundChanges::default());
     let (running, gone): (Vec<_>, Vec<_>) = cells.into_iter().partition(|(_, record)| cell::runs(&record.state));
     for some in running.chunks(CELLS_SEARCHED_AT_ONCE) {
-        for found in join_all(some.iter().map(|(cell, _)| api.cells.changes(cell, &wanted))).await {
+        for found in join_all(some.iter().map(|(cell, _)| cx.cells.changes(cell, &wanted))).await {
             all.merge(found?);
         }
     }

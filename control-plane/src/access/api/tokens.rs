@@ -21,7 +21,7 @@ use bulkhead_model::{
 use http::StatusCode;
 
 pub async fn create(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Body(wanted): Body<CreateToken>,
 ) -> Result<(StatusCode, Json<CreatedToken>), Failure> {
     // A token's name is a label, like a cell's.
@@ -32,9 +32,9 @@ pub async fn create(
     if [FIRST_TOKEN, "machine", crate::directory::caller::ITSELF].contains(&name.as_str()) {
         return Err(Failure::invalid(format!("{name} has another meaning in the audit log; choose another name")));
     }
-    let token = secrets::token(&api.env.rng);
+    let token = secrets::token(&cx.env.rng);
     let digest = digest(token.as_bytes());
-    api.directory.propose(Command::CreateToken { name: name.to_string(), role: wanted.role, digest }).await?;
+    cx.directory.propose(Command::CreateToken { name: name.to_string(), role: wanted.role, digest }).await?;
     Ok((StatusCode::CREATED, Json(CreatedToken { name: name.to_string(), role: wanted.role, token })))
 }
 
@@ -45,10 +45,10 @@ pub struct FirstToken {
 }
 
 pub async fn list(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Extension(first): Extension<FirstToken>,
 ) -> Result<Json<Vec<Token>>, Failure> {
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let shown = read::tokens(&view)?.into_iter().map(|(name, record)| Token {
         name,
         role: record.role,
@@ -60,7 +60,7 @@ pub async fn list(
 }
 
 pub async fn revoke(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Extension(first): Extension<FirstToken>,
     Path(name): Path<String>,
 ) -> Result<StatusCode, Failure> {
@@ -73,6 +73,6 @@ pub async fn revoke(
         FIRST_TOKEN => Command::RevokeFirstToken { digest: first.digest },
         _ => Command::RevokeToken { name },
     };
-    api.directory.propose(command).await?;
+    cx.directory.propose(command).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,4 +1,4 @@
-//! Deleting an account together with its data, and restoring it.
+//! Deleting an account together with its data, and undeleting it.
 
 use crate::{
     accounts::plan::{self, locks},
@@ -23,48 +23,48 @@ const DAY_SECONDS: u64 = 24 * 60 * 60;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Purge {
-    /// Deletes the data now, although the account could be restored for some days.
+    /// Deletes the data now, although the account could be undeleted for some days.
     #[serde(default)]
     now: bool,
 }
 
-/// Deletes an account with its data. If the configuration says so, the account can be restored for some days; the reconciler purges it afterwards.
+/// Deletes an account with its data. If the configuration says so, the account can be undeleted for some days; the controller purges it afterwards.
 ///
 /// Refused while object lock protects data of the account: a purge could not end, and the account's owner could not reach the data any more.
 pub async fn purge(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     query: Result<Query<Purge>, QueryRejection>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
     let (id, Query(Purge { now })): (AccountId, _) = (extract::id(&account)?, query.map_err(Failure::invalid)?);
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
     drop(view);
-    let days = if now { 0 } else { api.restore_days };
+    let days = if now { 0 } else { cx.restore_days };
     let to = if days == 0 { AccountState::Purging } else { AccountState::Deleted };
     if account::may_become(record.state, to) {
-        locks::check(&api, &record.cell, id).await?;
+        locks::check(&cx, &record.cell, id).await?;
     }
     if days == 0 {
-        let done = api.directory.propose(Command::MoveAccount { account: id, to }).await?;
-        return operations::api::accepted(&api, done).await;
+        let done = cx.directory.propose(Command::MoveAccount { account: id, to }).await?;
+        return operations::api::accepted(&cx, done).await;
     }
     let delete = Command::SoftDeleteAccount { account: id, keep_seconds: days * DAY_SECONDS };
-    let done = api.directory.propose(delete).await?;
-    super::settle(&api, id).await?;
-    operations::api::accepted(&api, done).await
+    let done = cx.directory.propose(delete).await?;
+    super::settle(&cx, id).await?;
+    operations::api::accepted(&cx, done).await
 }
 
-/// Restores a deleted account as it was.
-pub async fn restore(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
+/// Undeletes a deleted account as it was.
+pub async fn undelete(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
     plan::check_not_written_off(&view, id, &record.cell)?;
     drop(view);
-    api.directory.propose(Command::UndeleteAccount { account: id }).await?;
-    super::settle(&api, id).await?;
-    super::show(State(api), Path(account)).await
+    cx.directory.propose(Command::UndeleteAccount { account: id }).await?;
+    super::settle(&cx, id).await?;
+    super::show(State(cx), Path(account)).await
 }
 
 #[cfg(test)]
@@ -82,10 +82,10 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(DAY_SECONDS);
 
-    /// A world in which deleted accounts can be restored, and an account in it.
+    /// A world in which deleted accounts can be undeleted, and an account in it.
     async fn world() -> (World, AccountId) {
         let mut world = World::start().await;
-        world.restore_for_a_week();
+        world.keep_deleted_for_a_week();
         let body = json!({ "name": "Ada", "email": "ada@example.com" });
         let (_, created) = world.call(Method::POST, "/v1/accounts", Some(body)).await;
         let account = created["account_id"].as_str().and_then(|id| id.parse().ok()).expect("an id");
@@ -107,8 +107,8 @@ mod tests {
 
     /// One pass of a control plane that has just started.
     async fn purge_pass(world: &World) {
-        let (directory, cells) = (world.api.directory.clone(), world.api.cells.clone());
-        Purger::new(directory, cells, world.api.env.clone()).pass().await.expect("readable");
+        let (directory, cells) = (world.cx.directory.clone(), world.cx.cells.clone());
+        Purger::new(directory, cells, world.cx.env.clone()).pass().await.expect("readable");
     }
 
     #[tokio::test]
@@ -120,7 +120,7 @@ mod tests {
             assert_eq!((status, &operation["state"]), (StatusCode::ACCEPTED, &json!("succeeded")), "{operation}");
             assert!(told(&world, account).suspended, "its cell goes on to serve it");
             let (_, listed) = world.call(Method::GET, "/v1/accounts", None).await;
-            let until = world.api.env.clock.wall().plus(7 * DAY);
+            let until = world.cx.env.clock.wall().plus(7 * DAY);
             assert_eq!((&listed[0]["state"], &listed[0]["restorable_until"]), (&json!("deleted"), &json!(until)));
             assert_eq!(post(&world, account, "purge").await.0, StatusCode::ACCEPTED, "it may be repeated");
             let (status, restored) = post(&world, account, "restore").await;

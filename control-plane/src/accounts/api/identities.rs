@@ -30,35 +30,35 @@ use bulkhead_model::{
 use http::StatusCode;
 
 pub async fn explain_access(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(question): Body<ExplainAccess>,
 ) -> Result<Json<AccessExplained>, Failure> {
-    let (account, cell) = home(&api, &account).await?;
-    api.cells.explain_access(&cell, account, &question).await.map(Json).map_err(refused)
+    let (account, cell) = home(&cx, &account).await?;
+    cx.cells.explain_access(&cell, account, &question).await.map(Json).map_err(refused)
 }
 
-pub async fn list_users(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<User>>, Failure> {
-    let (account, cell) = home(&api, &account).await?;
-    api.cells.users(&cell, account).await.map(Json).map_err(refused)
+pub async fn list_users(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<User>>, Failure> {
+    let (account, cell) = home(&cx, &account).await?;
+    cx.cells.users(&cell, account).await.map(Json).map_err(refused)
 }
 
 pub async fn create_user(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(CreateUser { name }): Body<CreateUser>,
 ) -> Result<(StatusCode, Json<User>), Failure> {
-    match change(&api, &account, UserChange::CreateUser { user: name }).await? {
+    match change(&cx, &account, UserChange::CreateUser { user: name }).await? {
         UsersChanged::User(user) => Ok((StatusCode::CREATED, Json(user))),
         UsersChanged::Key(_) | UsersChanged::Deleted => Err(unexpected()),
     }
 }
 
 pub async fn delete_user(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path((account, user)): Path<(String, String)>,
 ) -> Result<StatusCode, Failure> {
-    change(&api, &account, UserChange::DeleteUser { user }).await.map(|_| StatusCode::NO_CONTENT)
+    change(&cx, &account, UserChange::DeleteUser { user }).await.map(|_| StatusCode::NO_CONTENT)
 }
 
 pub async fn list_keys(
@@ -74,27 +74,27 @@ pub async fn list_keys(
 }
 
 pub async fn create_key(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path((account, user)): Path<(String, String)>,
     Body(CreateUserKey { valid_seconds }): Body<CreateUserKey>,
 ) -> Result<(StatusCode, Json<CreatedUserKey>), Failure> {
-    match change(&api, &account, UserChange::CreateKey { user, valid_seconds }).await? {
+    match change(&cx, &account, UserChange::CreateKey { user, valid_seconds }).await? {
         UsersChanged::Key(key) => Ok((StatusCode::CREATED, Json(key))),
         UsersChanged::User(_) | UsersChanged::Deleted => Err(unexpected()),
     }
 }
 
 pub async fn delete_key(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path((account, user, key)): Path<(String, String, String)>,
 ) -> Result<StatusCode, Failure> {
-    change(&api, &account, UserChange::DeleteKey { user, key }).await.map(|_| StatusCode::NO_CONTENT)
+    change(&cx, &account, UserChange::DeleteKey { user, key }).await.map(|_| StatusCode::NO_CONTENT)
 }
 
 /// Has the cell change the users of an account, and notes that in the audit log.
-async fn change(api: &Context, account: &str, change: UserChange) -> Result<UsersChanged, Failure> {
-    let (account, cell) = home(api, account).await?;
-    let changed = api.cells.change_users(&cell, account, change.clone()).await.map_err(refused)?;
+async fn change(cx: &Context, account: &str, change: UserChange) -> Result<UsersChanged, Failure> {
+    let (account, cell) = home(cx, account).await?;
+    let changed = cx.cells.change_users(&cell, account, change.clone()).await.map_err(refused)?;
     tracing::info!(%account, who = caller::name(), ?change, "users changed");
     let (what, user) = match change {
         UserChange::CreateUser { user } => ("CreateUser", user),
@@ -102,15 +102,15 @@ async fn change(api: &Context, account: &str, change: UserChange) -> Result<User
         UserChange::CreateKey { user, .. } => ("CreateUserKey", user),
         UserChange::DeleteKey { user, .. } => ("DeleteUserKey", user),
     };
-    audit(api, what, format!("user {user} of account {account}")).await;
+    audit(cx, what, format!("user {user} of account {account}")).await;
     Ok(changed)
 }
 
 /// Notes a change that a cell has made. A failure is only logged: the answer may have the only copy of a secret.
-pub async fn audit(api: &Context, what: &str, target: String) {
-    if api.directory.replica().version() >= format::V8
+pub async fn audit(cx: &Context, what: &str, target: String) {
+    if cx.directory.replica().version() >= format::V8
         && let Err(error) =
-            api.directory.propose(Command::NoteChange { what: what.into(), target: target.clone() }).await
+            cx.directory.propose(Command::NoteChange { what: what.into(), target: target.clone() }).await
     {
         tracing::error!(what, target, %error, "the audit log may lack this change");
     }
@@ -121,9 +121,9 @@ fn unexpected() -> Failure {
 }
 
 /// The account with this id, and its cell.
-pub async fn home(api: &Context, account: &str) -> Result<(AccountId, CellId), Failure> {
+pub async fn home(cx: &Context, account: &str) -> Result<(AccountId, CellId), Failure> {
     let account: AccountId = extract::id(account)?;
-    let record = read::account(&api.directory.view().await?, account).map_err(DirectoryError::from)?;
+    let record = read::account(&cx.directory.view().await?, account).map_err(DirectoryError::from)?;
     Ok((account, record.ok_or(Refusal::NoSuchAccount(account))?.cell))
 }
 

@@ -26,39 +26,39 @@ use bulkhead_model::{
 use http::StatusCode;
 
 pub async fn create(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
 ) -> Result<(StatusCode, Json<CreatedKey>), Failure> {
-    let created = another(&api, extract::id(&account)?).await?;
+    let created = another(&cx, extract::id(&account)?).await?;
     Ok((StatusCode::CREATED, Json(created)))
 }
 
 /// Creates a key that replaces another. The old key is disabled once the new one works, and may be enabled again.
 pub async fn rotate(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path((account, key)): Path<(String, String)>,
 ) -> Result<(StatusCode, Json<CreatedKey>), Failure> {
     let (account, key): (AccountId, AccessKeyId) = (extract::id(&account)?, extract::id(&key)?);
-    let known = read::key(&api.directory.view().await?, &key)?;
+    let known = read::key(&cx.directory.view().await?, &key)?;
     if known.is_none_or(|known| known.account != account || known.state != KeyState::Active) {
         return Err(Refusal::NoSuchKey { account, key }.into());
     }
-    let mut created = another(&api, account).await?;
+    let mut created = another(&cx, account).await?;
     // The response must carry the new secret even if disabling the old key fails.
-    if let Err(error) = api.directory.propose(Command::SwitchKey { account, key: key.clone(), disabled: true }).await {
+    if let Err(error) = cx.directory.propose(Command::SwitchKey { account, key: key.clone(), disabled: true }).await {
         created.not_disabled =
             Some(format!("{key} may still be enabled: {error}. Run `bulkhead key disable {account} {key}`"));
-    } else if super::settle(&api, account).await.is_err() {
+    } else if super::settle(&cx, account).await.is_err() {
         created.not_disabled = Some(format!("{key} works until its cell answers and disables it"));
     }
     Ok((StatusCode::CREATED, Json(created)))
 }
 
 /// Finds the owner of a key: by the directory, or by the account in the id of a user's key.
-pub async fn find(State(api): State<Context>, Path(key): Path<String>) -> Result<Json<KeyOwner>, Failure> {
+pub async fn find(State(cx): State<Context>, Path(key): Path<String>) -> Result<Json<KeyOwner>, Failure> {
     let id: AccessKeyId = extract::id(&key)?;
     let unknown = || Failure::not_found(format!("no account and no user of this fleet has the access key {id}"));
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let known = read::key(&view, &id)?;
     let account_id = known.as_ref().map(|known| known.account).or_else(|| id.account()).ok_or_else(unknown)?;
     let account = read::account(&view, account_id)?.ok_or_else(unknown)?;
@@ -66,7 +66,7 @@ pub async fn find(State(api): State<Context>, Path(key): Path<String>) -> Result
     let (user, disabled) = match known {
         Some(known) => (None, known.disabled),
         None => {
-            let users = api.cells.users(&account.cell, account_id).await?;
+            let users = cx.cells.users(&account.cell, account_id).await?;
             let mut keys = users.iter().flat_map(|user| user.keys.iter().map(move |key| (user, key)));
             let (user, key) = keys.find(|(_, key)| key.access_key_id == id).ok_or_else(unknown)?;
             (Some(user.name.clone()), key.disabled)
@@ -85,32 +85,32 @@ pub async fn enable(state: State<Context>, path: Path<(String, String)>) -> Resu
 }
 
 async fn switch(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path((of, key)): Path<(String, String)>,
     disabled: bool,
 ) -> Result<Json<Vec<Key>>, Failure> {
     let (account, key): (AccountId, AccessKeyId) = (extract::id(&of)?, extract::id(&key)?);
-    api.directory.propose(Command::SwitchKey { account, key, disabled }).await?;
-    super::settle(&api, account).await?;
-    list(State(api), Path(of)).await
+    cx.directory.propose(Command::SwitchKey { account, key, disabled }).await?;
+    super::settle(&cx, account).await?;
+    list(State(cx), Path(of)).await
 }
 
-async fn another(api: &Context, account: AccountId) -> Result<CreatedKey, Failure> {
-    let (key, secret) = (secrets::access_key_id(&api.env.rng), secrets::secret(&api.env.rng));
-    api.directory.propose(Command::CreateKey { account, key: key.clone() }).await?;
+async fn another(cx: &Context, account: AccountId) -> Result<CreatedKey, Failure> {
+    let (key, secret) = (secrets::access_key_id(&cx.env.rng), secrets::secret(&cx.env.rng));
+    cx.directory.propose(Command::CreateKey { account, key: key.clone() }).await?;
     let new = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
-    if let Err(error) = deliver::deliver(&api.directory, &api.cells, account, Some(new)).await {
+    if let Err(error) = deliver::deliver(&cx.directory, &cx.cells, account, Some(new)).await {
         let message = format!("{error}; the incomplete key is removed within two minutes, create another");
         return Err(Failure::unknown(message));
     }
-    api.directory.propose(Command::ActivateKey { key: key.clone() }).await?;
+    cx.directory.propose(Command::ActivateKey { key: key.clone() }).await?;
     tracing::info!(%account, %key, "access key created");
     Ok(CreatedKey { account_id: account, access_key_id: key, secret_access_key: secret, not_disabled: None })
 }
 
-pub async fn list(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<Key>>, Failure> {
+pub async fn list(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<Key>>, Failure> {
     let id: AccountId = extract::id(&account)?;
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let account = read::account(&view, id).map_err(DirectoryError::from)?.ok_or(Refusal::NoSuchAccount(id))?;
     let mut shown = Vec::new();
     for access_key_id in account.keys {
@@ -124,12 +124,12 @@ pub async fn list(State(api): State<Context>, Path(account): Path<String>) -> Re
 }
 
 pub async fn delete(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path((account, key)): Path<(String, String)>,
 ) -> Result<StatusCode, Failure> {
     let (account, key): (AccountId, AccessKeyId) = (extract::id(&account)?, extract::id(&key)?);
-    api.directory.propose(Command::BeginDeleteKey { account, key }).await?;
-    match deliver::deliver(&api.directory, &api.cells, account, None).await {
+    cx.directory.propose(Command::BeginDeleteKey { account, key }).await?;
+    match deliver::deliver(&cx.directory, &cx.cells, account, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
         Err(error) => {
             Err(Failure::unknown(format!("{error}; the deletion is recorded and will be finished in the background")))

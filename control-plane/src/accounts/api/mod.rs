@@ -54,7 +54,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::RESUME, resume)
         .add(endpoints::DELETE, delete)
         .add(endpoints::PURGE, deletions::purge)
-        .add(endpoints::UNDELETE, deletions::restore)
+        .add(endpoints::UNDELETE, deletions::undelete)
         .add(endpoints::CREATE_KEY, keys::create)
         .add(endpoints::FIND_KEY, keys::find)
         .add(endpoints::LIST_KEYS, keys::list)
@@ -72,7 +72,7 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 pub async fn create(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Body(wanted): Body<CreateAccount>,
 ) -> Result<(StatusCode, Json<CreatedAccount>), Failure> {
     account::check_name(&wanted.name)?;
@@ -81,14 +81,14 @@ pub async fn create(
     wanted.quota.validate().map_err(Failure::invalid)?;
     wanted.reserve.validate(&wanted.quota).map_err(Failure::invalid)?;
     placement::plan::check(&wanted)?;
-    api.relies_on_directory().await?;
-    let Reserved { account, key, cell, quota } = placement::plan::reserve(&api, &wanted).await?;
-    let secret = secrets::secret(&api.env.rng);
+    cx.relies_on_directory().await?;
+    let Reserved { account, key, cell, quota } = placement::plan::reserve(&cx, &wanted).await?;
+    let secret = secrets::secret(&cx.env.rng);
     let first = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
-    if let Err(error) = deliver::deliver(&api.directory, &api.cells, account, Some(first)).await {
-        return Err(give_up(&api, account, error).await);
+    if let Err(error) = deliver::deliver(&cx.directory, &cx.cells, account, Some(first)).await {
+        return Err(give_up(&cx, account, error).await);
     }
-    if let Err(error) = api.directory.propose(Command::ActivateAccount { account, key: key.clone() }).await {
+    if let Err(error) = cx.directory.propose(Command::ActivateAccount { account, key: key.clone() }).await {
         let look =
             format!("if `bulkhead account show {account}` says active, get a key with `bulkhead key create {account}`");
         return Err(Failure::unknown(format!("{error}; {look}; otherwise the creation is undone within two minutes")));
@@ -107,8 +107,8 @@ pub async fn create(
     Ok((StatusCode::CREATED, Json(created)))
 }
 
-/// Undoes a creation at once if the cell certainly did nothing. Leaves it to the reconciler if a write may still reach the cell.
-async fn give_up(api: &Context, account: AccountId, error: CellError) -> Failure {
+/// Undoes a creation at once if the cell certainly did nothing. Leaves it to the controller if a write may still reach the cell.
+async fn give_up(cx: &Context, account: AccountId, error: CellError) -> Failure {
     match &error {
         CellError::Unknown { .. } | CellError::Directory(_) => {
             let message = format!(
@@ -122,96 +122,96 @@ async fn give_up(api: &Context, account: AccountId, error: CellError) -> Failure
         | CellError::Refused { .. }
         | CellError::Token(_) => {}
     }
-    if let Err(error) = api.directory.propose(Command::BeginDeleteAccount { account }).await {
+    if let Err(error) = cx.directory.propose(Command::BeginDeleteAccount { account }).await {
         tracing::warn!(%account, %error, "the reconciler will undo the incomplete account");
     }
-    api.wake.notify_waiters();
+    cx.wake.notify_waiters();
     // Not `unavailable`: a client would repeat that at another control-plane node, which would find the email address taken.
     Failure::failed(format!("{error}; the creation is being undone, try again later"))
 }
 
 pub async fn list(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<Vec<Account>>, Failure> {
     let Query(After { after }) = query.map_err(Failure::invalid)?;
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let accounts = read::accounts_after(&view, after, ACCOUNTS_PER_ANSWER)?;
     Ok(Json(accounts.into_iter().map(|(id, record)| shown(&view, id, record)).collect::<Result<_, _>>()?))
 }
 
-pub async fn show(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
+pub async fn show(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
     Ok(Json(shown(&view, id, record)?))
 }
 
-/// Replaces the limits of an account, whatever its cell can serve. They are recorded first; if the cell does not confirm now, the reconciler sends them later.
+/// Replaces the limits of an account, whatever its cell can serve. They are recorded first; if the cell does not confirm now, the controller sends them later.
 pub async fn set_limits(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(limits): Body<AccountLimits>,
 ) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
     limits.validate()?;
-    let command = if api.directory.reads(format::V7).await {
+    let command = if cx.directory.reads(format::V7).await {
         Command::CapRequests { account: id, limits }
     } else {
         // A control-plane node runs an older build. A noisy tenant must not have to wait for its upgrade.
         Command::SetLimits { account: id, limits }
     };
-    api.directory.propose(command).await?;
-    settle(&api, id).await?;
-    show(State(api), Path(account)).await
+    cx.directory.propose(command).await?;
+    settle(&cx, id).await?;
+    show(State(cx), Path(account)).await
 }
 
 /// Replaces the quota of an account. Recorded first, like limits.
 pub async fn set_quota(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(quota): Body<Quota>,
 ) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
     quota.validate().map_err(Failure::invalid)?;
-    api.directory.propose(Command::CapStorage { account: id, quota }).await?;
-    settle(&api, id).await?;
-    show(State(api), Path(account)).await
+    cx.directory.propose(Command::CapStorage { account: id, quota }).await?;
+    settle(&cx, id).await?;
+    show(State(cx), Path(account)).await
 }
 
-pub async fn suspend(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
+pub async fn suspend(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
-    api.directory.propose(Command::MoveAccount { account: id, to: AccountState::Suspended }).await?;
-    settle(&api, id).await?;
-    show(State(api), Path(account)).await
+    cx.directory.propose(Command::MoveAccount { account: id, to: AccountState::Suspended }).await?;
+    settle(&cx, id).await?;
+    show(State(cx), Path(account)).await
 }
 
-pub async fn resume(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
+pub async fn resume(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
-    api.directory.propose(Command::MoveAccount { account: id, to: AccountState::Active }).await?;
-    settle(&api, id).await?;
-    show(State(api), Path(account)).await
+    cx.directory.propose(Command::MoveAccount { account: id, to: AccountState::Active }).await?;
+    settle(&cx, id).await?;
+    show(State(cx), Path(account)).await
 }
 
-/// Sends the recorded account to its cell now. When that fails, the error says that the reconciler will send it.
-pub async fn settle(api: &Context, account: AccountId) -> Result<(), Failure> {
-    deliver::deliver(&api.directory, &api.cells, account, None).await.map_err(|error| {
+/// Sends the recorded account to its cell now. When that fails, the error says that the controller will send it.
+pub async fn settle(cx: &Context, account: AccountId) -> Result<(), Failure> {
+    deliver::deliver(&cx.directory, &cx.cells, account, None).await.map_err(|error| {
         Failure::unknown(format!("{error}; the change is recorded and will be sent to the cell once it answers"))
     })
 }
 
-pub async fn explain(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Explained>, Failure> {
+pub async fn explain(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Explained>, Failure> {
     let id: AccountId = extract::id(&account)?;
-    let record = read::account(&api.directory.view().await?, id)?.ok_or(Refusal::NoSuchAccount(id))?;
+    let record = read::account(&cx.directory.view().await?, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     let record::Account { cell, regions, apart, placed, .. } = record;
     Ok(Json(Explained { account_id: id, cell, regions, apart, placed }))
 }
 
-pub async fn delete(State(api): State<Context>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
+pub async fn delete(State(cx): State<Context>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
     let id: AccountId = extract::id(&account)?;
-    super::plan::unsent::check_none_kept(&api, id).await?;
-    api.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
-    match deliver::deliver(&api.directory, &api.cells, id, None).await {
+    super::plan::unsent::check_none_kept(&cx, id).await?;
+    cx.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
+    match deliver::deliver(&cx.directory, &cx.cells, id, None).await {
         Ok(()) => Ok(StatusCode::NO_CONTENT),
         Err(error @ CellError::Refused { status: StatusCode::CONFLICT, .. }) => Err(error.into()),
         Err(error) => {

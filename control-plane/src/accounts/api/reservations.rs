@@ -23,27 +23,27 @@ use bulkhead_model::{
 
 /// Replaces what is reserved for an account, if its cell has that much. Recorded first, like limits.
 pub async fn set(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<Reservation>,
 ) -> Result<Json<Account>, Failure> {
     let id: AccountId = extract::id(&account)?;
-    let known = read::account(&api.directory.view().await?, id)?.ok_or(Refusal::NoSuchAccount(id))?;
+    let known = read::account(&cx.directory.view().await?, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     wanted.validate(&known.quota).map_err(Failure::invalid)?;
-    let others = others(&api, id, &known).await?;
-    api.directory.propose(Command::SetReservation { account: id, reserved: wanted.into(), others }).await?;
-    super::settle(&api, id).await?;
-    super::show(State(api), Path(account)).await
+    let others = others(&cx, id, &known).await?;
+    cx.directory.propose(Command::SetReservation { account: id, reserved: wanted.into(), others }).await?;
+    super::settle(&cx, id).await?;
+    super::show(State(cx), Path(account)).await
 }
 
 /// What the other accounts of its cell hold and have reserved, as last measured. Their requests are not counted: they vary, and a busy cell is shared by weight.
-async fn others(api: &Context, id: AccountId, known: &Record) -> Result<Figures, Failure> {
-    let Some(cell) = api.directory.local_cell(&known.cell)? else { return Ok(Figures::default()) };
-    if api.watch.of(&known.cell).is_none() {
-        api.watch.look(&api.cells, &known.cell, &cell).await;
+async fn others(cx: &Context, id: AccountId, known: &Record) -> Result<Figures, Failure> {
+    let Some(cell) = cx.directory.local_cell(&known.cell)? else { return Ok(Figures::default()) };
+    if cx.watch.of(&known.cell).is_none() {
+        cx.watch.look(&cx.cells, &known.cell, &cell).await;
     }
-    let own = api.cells.usage(&known.cell, id).await?;
-    let (all, has) = (api.watch.figures(&known.cell, &cell), known.reserved);
+    let own = cx.cells.usage(&known.cell, id).await?;
+    let (all, has) = (cx.watch.figures(&known.cell, &cell), known.reserved);
     let (bytes, objects) = (own.bytes.max(has.bytes), own.objects.max(has.objects));
     Ok(Figures {
         bytes: all.bytes.saturating_sub(bytes),

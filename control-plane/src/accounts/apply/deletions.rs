@@ -1,4 +1,4 @@
-//! Deleting accounts together with their data: for some days they can be restored.
+//! Deleting accounts together with their data: for some days they can be undeleted.
 //!
 //! A deleted account keeps everything the directory has of it, so nobody else gets its names, and it counts towards its cell's capacity. Its cell refuses its
 //! requests like those of a suspended account.
@@ -46,8 +46,8 @@ pub fn begin(set: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> Resul
     Ok(Ok(Done::Operation { operation }))
 }
 
-/// Restores a deleted account to the state it had.
-pub fn restore(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
+/// Undeletes a deleted account to the state it had.
+pub fn undelete(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
     let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
     let Some(deletion) = crate::accounts::read::deletion(set.view, id)? else {
         return Ok(Err(Refusal::AccountNotDeleted { account: id, state: record.state }));
@@ -58,14 +58,14 @@ pub fn restore(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreE
     Ok(Ok(Done::Ok))
 }
 
-/// Starts to purge a deleted account if its time is over. The account may have been restored, or even deleted again, since the proposer looked.
+/// Starts to purge a deleted account if its time is over. The account may have been undeleted, or even deleted again, since the proposer looked.
 pub fn purge(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
     let is_due = crate::accounts::read::deletion(set.view, id)?.is_some_and(|deletion| deletion.until <= set.time());
     if is_due { settings::move_account(set, id, AccountState::Purging) } else { Ok(Ok(Done::Ok)) }
 }
 
 impl ChangeSet<'_> {
-    /// Stores until when an account can be restored. The account's own audit entry does not have that.
+    /// Stores until when an account can be undeleted. The account's own audit entry does not have that.
     pub fn put_deletion(&mut self, id: AccountId, record: &Deletion) {
         self.audit(format!("deletion of account {id}"), None, Some(record));
         self.put(keys::DELETIONS, keys::account(id), record);

@@ -57,7 +57,7 @@ fn a_deleted_account_keeps_what_it_has_and_is_restored_to_the_state_it_had() {
             limits: AccountLimits::default(),
         };
         let taken = fleet.apply(Command::CreateAccount(same_email)).expect_err("the address is taken").to_string();
-        assert!(taken.contains("bulkhead account restore"), "{taken}");
+        assert!(taken.contains("bulkhead account undelete"), "{taken}");
         let refused = fleet.apply(Command::ClaimBucket { bucket: "films".into(), account: account(1) });
         assert!(matches!(refused, Err(Refusal::AccountNotActive { .. })), "{refused:?}");
         for to in [AccountState::Active, AccountState::Suspended] {

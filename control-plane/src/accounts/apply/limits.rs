@@ -1,4 +1,4 @@
-//! Request limits of accounts. They are recorded here first; the reconciler then sends them to the account's cell.
+//! Request limits of accounts. They are recorded here first; the controller then sends them to the account's cell.
 
 use crate::{
     directory::{
@@ -12,7 +12,7 @@ use crate::{
 use bulkhead_model::{AccountId, AccountLimits, api::control_plane::AccountState};
 use bulkhead_replica::StoreError;
 
-/// Replaces an account's limits, and hands them to the reconciler until the cell has them. Setting equal limits changes nothing. Reserves the rates too, as
+/// Replaces an account's limits, and hands them to the controller until the cell has them. Setting equal limits changes nothing. Reserves the rates too, as
 /// all versions before 7.
 pub fn set(set: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Result<Outcome, StoreError> {
     let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };

@@ -16,7 +16,7 @@ use bulkhead_model::{
 };
 use bulkhead_replica::StoreError;
 
-/// Replaces an account's limits, and hands them to the reconciler until the cell has them. Setting equal limits changes nothing.
+/// Replaces an account's limits, and hands them to the controller until the cell has them. Setting equal limits changes nothing.
 pub fn cap_requests(set: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Result<Outcome, StoreError> {
     let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
     if let Some(refusal) = not_settled(id, &record) {

@@ -1,4 +1,4 @@
-//! Quota, suspension and disabled keys of an account. They are recorded here first; the reconciler then sends them to the account's cell.
+//! Quota, suspension and disabled keys of an account. They are recorded here first; the controller then sends them to the account's cell.
 
 use crate::{
     directory::{
@@ -99,7 +99,7 @@ pub fn in_force(set: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Result<
     Ok(Ok(Done::Ok))
 }
 
-/// Stores an account whose settings changed, and hands them to the reconciler until the cell has them.
+/// Stores an account whose settings changed, and hands them to the controller until the cell has them.
 pub(super) fn changed(set: &mut ChangeSet<'_>, id: AccountId, record: &mut Account) -> Result<(), StoreError> {
     record.settings_version += 1;
     set.put_account(id, record)?;

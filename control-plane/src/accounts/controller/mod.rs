@@ -25,8 +25,8 @@ impl Job for SettleAccounts {
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let api = &self.0;
-        pass(&api.directory, &api.cells, api.env.clock.wall()).await.map(|()| RECONCILE_INTERVAL)
+        let cx = &self.0;
+        pass(&cx.directory, &cx.cells, cx.env.clock.wall()).await.map(|()| RECONCILE_INTERVAL)
     }
 }
 
@@ -72,7 +72,7 @@ async fn settle_account(
     let record = read::account(&directory.view().await?, account).map_err(DirectoryError::from)?;
     let Some(record) = record else { return Ok(()) };
     match record.state {
-        // The purge reconciler handles accounts that are being purged.
+        // The purge controller handles accounts that are being purged.
         AccountState::Active | AccountState::Suspended | AccountState::Purging | AccountState::Deleted => Ok(()),
         AccountState::Creating if now < record.since.plus(CREATION_GRACE) => Ok(()),
         AccountState::Creating => {

@@ -1,4 +1,4 @@
-//! Tests that the reconcilers finish what a crash leaves behind: one test for each point at which a process may die.
+//! Tests that the controllers finish what a crash leaves behind: one test for each point at which a process may die.
 
 use crate::{
     buckets,
@@ -42,21 +42,21 @@ async fn active_account(world: &World) {
 }
 
 async fn settle_accounts(world: &World) {
-    super::pass(&world.api.directory, &world.api.cells, world.api.env.clock.wall()).await.expect("readable");
+    super::pass(&world.cx.directory, &world.cx.cells, world.cx.env.clock.wall()).await.expect("readable");
 }
 
 async fn settle_claims(world: &World) {
-    let before = world.api.env.clock.wall().minus(CLAIM_PENDING);
-    buckets::controller::pass(&world.api.directory, &world.api.cells, before).await.expect("readable");
+    let before = world.cx.env.clock.wall().minus(CLAIM_PENDING);
+    buckets::controller::pass(&world.cx.directory, &world.cx.cells, before).await.expect("readable");
 }
 
 fn state(world: &World) -> Option<AccountState> {
-    let record = read::account(&world.api.directory.local_view(), account()).expect("readable");
+    let record = read::account(&world.cx.directory.local_view(), account()).expect("readable");
     record.map(|record| record.state)
 }
 
 fn unsettled(world: &World) -> Vec<Unsettled> {
-    read::unsettled(&world.api.directory.local_view(), &[], 10).expect("readable")
+    read::unsettled(&world.cx.directory.local_view(), &[], 10).expect("readable")
 }
 
 #[tokio::test]
@@ -110,7 +110,7 @@ async fn a_key_that_died_in_creation_or_deletion_is_gone_everywhere() {
     world.pass(CREATION_GRACE);
     settle_accounts(&world).await;
     assert!(world.cell.lock().keys.is_empty() && unsettled(&world).is_empty());
-    let record = read::account(&world.api.directory.local_view(), account()).expect("readable").expect("active");
+    let record = read::account(&world.cx.directory.local_view(), account()).expect("readable").expect("active");
     assert_eq!(record.keys, [key(1)]);
 }
 
@@ -131,7 +131,7 @@ async fn limits_that_the_cell_did_not_get_are_brought_to_it_and_the_latest_ones_
     settle_accounts(&world).await;
     let put = world.cell.lock().limits.get(&account()).copied().expect("told");
     assert_eq!((put.version, put.limits.write_requests), (2, Some(60)));
-    let record = read::account(&world.api.directory.local_view(), account()).expect("readable").expect("there");
+    let record = read::account(&world.cx.directory.local_view(), account()).expect("readable").expect("there");
     assert_eq!((record.limits_version, record.limits_in_cell), (2, 2));
     assert!(unsettled(&world).is_empty());
 }
@@ -149,7 +149,7 @@ async fn a_pending_claim_is_committed_when_the_bucket_exists_and_released_when_i
     assert!(world.cell.lock().settled.is_empty(), "a young claim may still be at work");
     world.pass(SECOND);
     settle_claims(&world).await;
-    let view = world.api.directory.local_view();
+    let view = world.cx.directory.local_view();
     let photos = read::bucket(&view, "photos").expect("readable").expect("kept");
     assert_eq!((photos.claim, photos.committed), (ClaimId(1), true));
     assert_eq!(read::bucket(&view, "films").expect("readable"), None);
@@ -166,5 +166,5 @@ async fn a_claim_stays_pending_while_its_cell_does_not_answer() {
     world.cell.lock().broken = Some(StatusCode::NOT_FOUND);
     world.pass(CLAIM_PENDING);
     settle_claims(&world).await;
-    assert!(read::bucket(&world.api.directory.local_view(), "photos").expect("readable").is_some());
+    assert!(read::bucket(&world.cx.directory.local_view(), "photos").expect("readable").is_some());
 }

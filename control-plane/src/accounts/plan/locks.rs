@@ -7,8 +7,8 @@ use bulkhead_model::{AccountId, CellId, api::cell::AccountLocks};
 ///
 /// # Errors
 /// When there are any, or the search does not end in time.
-pub async fn check(api: &Context, cell: &CellId, account: AccountId) -> Result<(), Failure> {
-    let found = match api.cells.all_locks(cell, account).await {
+pub async fn check(cx: &Context, cell: &CellId, account: AccountId) -> Result<(), Failure> {
+    let found = match cx.cells.all_locks(cell, account).await {
         Ok(found) => found,
         Err(error @ CellError::Unknown { .. }) => {
             return Err(Failure::unavailable(format!("{error}; the deletion has not begun")));

@@ -11,7 +11,7 @@ use crate::{
 use bulkhead_model::{AccountId, CellId, api::control_plane::CellState};
 use bulkhead_replica::Reader;
 
-/// Refuses to restore an account whose cell is being written off.
+/// Refuses to undelete an account whose cell is being written off.
 pub fn check_not_written_off(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<(), Failure> {
     let is_lost = read::cell(view, cell)?.is_some_and(|record| record.state == CellState::Lost);
     if is_lost { Err(written_off(account, cell)) } else { Ok(()) }

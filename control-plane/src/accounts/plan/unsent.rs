@@ -9,10 +9,10 @@ use bulkhead_model::{AccountId, CellId, api::control_plane::KeptVersion};
 use bulkhead_moves::{Link, call, rescue};
 
 /// Refuses to delete an account that has no buckets, but kept versions. Its cell would refuse only after the directory has begun.
-pub async fn check_none_kept(api: &Context, account: AccountId) -> Result<(), Failure> {
-    let has_failed_over = !read::moves::failovers(&api.directory.view().await?, account)?.is_empty();
+pub async fn check_none_kept(cx: &Context, account: AccountId) -> Result<(), Failure> {
+    let has_failed_over = !read::moves::failovers(&cx.directory.view().await?, account)?.is_empty();
     // If the cell does not answer now, its own refusal protects the versions.
-    if has_failed_over && page(api, account, String::new()).await.is_ok_and(|(kept, _)| !kept.is_empty()) {
+    if has_failed_over && page(cx, account, String::new()).await.is_ok_and(|(kept, _)| !kept.is_empty()) {
         return Err(Failure::conflict(format!(
             "account {account} has writes that a failover left behind; `bulkhead account unsent {account}` lists them, and --purge deletes them"
         )));
@@ -20,17 +20,17 @@ pub async fn check_none_kept(api: &Context, account: AccountId) -> Result<(), Fa
     Ok(())
 }
 
-pub async fn page(api: &Context, account: AccountId, after: String) -> Result<(Vec<KeptVersion>, bool), Failure> {
-    home(api, account).await?.call(&rescue::Call::List { after }.into()).await.map_err(failed)
+pub async fn page(cx: &Context, account: AccountId, after: String) -> Result<(Vec<KeptVersion>, bool), Failure> {
+    home(cx, account).await?.call(&rescue::Call::List { after }.into()).await.map_err(failed)
 }
 
-pub async fn home(api: &Context, account: AccountId) -> Result<Link, Failure> {
-    let known = read::account(&api.directory.view().await?, account)?.ok_or(Refusal::NoSuchAccount(account))?;
-    link(api, &known.cell, account).await
+pub async fn home(cx: &Context, account: AccountId) -> Result<Link, Failure> {
+    let known = read::account(&cx.directory.view().await?, account)?.ok_or(Refusal::NoSuchAccount(account))?;
+    link(cx, &known.cell, account).await
 }
 
-pub async fn link(api: &Context, cell: &CellId, account: AccountId) -> Result<Link, Failure> {
-    api.cells.link(cell, account).await?.ok_or_else(|| Failure::unavailable(format!("cell {cell} is out of service")))
+pub async fn link(cx: &Context, cell: &CellId, account: AccountId) -> Result<Link, Failure> {
+    cx.cells.link(cell, account).await?.ok_or_else(|| Failure::unavailable(format!("cell {cell} is out of service")))
 }
 
 pub fn failed(failure: call::Failure) -> Failure {

@@ -62,9 +62,9 @@ enum Step {
     Release {
         answer_lost: bool,
     },
-    /// The reconciler asks the cell about the claim that the directory has, and remembers the answer.
+    /// The controller asks the cell about the claim that the directory has, and remembers the answer.
     Ask,
-    /// The reconciler sends the remembered answer to the directory, perhaps much later and perhaps twice.
+    /// The controller sends the remembered answer to the directory, perhaps much later and perhaps twice.
     Tell {
         remembered: usize,
     },

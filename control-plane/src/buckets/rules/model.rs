@@ -43,9 +43,9 @@ struct Cell {
 enum Message {
     /// `CreateBucket` on its way to the account's cell.
     Create(usize, ClaimId),
-    /// The reconciler's question about a pending claim, on its way to the account's cell.
+    /// The controller's question about a pending claim, on its way to the account's cell.
     Settle(usize, ClaimId),
-    /// To the directory, from a cell's outbox, from a creator whose claim was refused, or from the reconciler.
+    /// To the directory, from a cell's outbox, from a creator whose claim was refused, or from the controller.
     Release(ClaimId),
     Commit(ClaimId),
 }
@@ -65,7 +65,7 @@ enum Action {
     Claim(usize),
     /// The owner deletes its bucket.
     Delete(usize),
-    /// The reconciler reads a pending claim.
+    /// The controller reads a pending claim.
     Read,
     Deliver(Message),
 }
@@ -201,7 +201,7 @@ impl Claims {
         }
     }
 
-    /// The state after all releases are delivered and the reconciler has run, with no new claims, creations or deletions.
+    /// The state after all releases are delivered and the controller has run, with no new claims, creations or deletions.
     fn settled(&self, state: &State) -> State {
         let mut state = state.clone();
         // A cell's outbox repeats a release until the directory answers.

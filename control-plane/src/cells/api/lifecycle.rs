@@ -13,11 +13,11 @@ use axum::{
 use bulkhead_model::{CellId, api::cell::CellLifecycle};
 use http::StatusCode;
 
-pub async fn show(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<CellLifecycle>, Failure> {
+pub async fn show(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<CellLifecycle>, Failure> {
     let id: CellId = extract::id(&cell)?;
-    let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
+    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
     record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
-    match api.cells.lifecycle(&id).await {
+    match cx.cells.lifecycle(&id).await {
         Ok(shown) => Ok(Json(shown)),
         Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
             Err(Failure::conflict(format!("cell {id} runs a build without lifecycle rules: upgrade its nodes")))

@@ -63,18 +63,18 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 pub async fn stamp(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Body(wanted): Body<StampCell>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
     cell::check_name(&wanted.name).map_err(Failure::invalid)?;
-    api.relies_on_directory().await?;
-    let region = region(&api, &wanted.name, wanted.region).await?;
+    cx.relies_on_directory().await?;
+    let region = region(&cx, &wanted.name, wanted.region).await?;
     if region.is_empty() || region.len() > LABEL_CHARS_MAX || !region.bytes().all(|b| b.is_ascii_graphic()) {
         let accepted = format!("a region has 1 to {LABEL_CHARS_MAX} visible ASCII characters, such as eu-west");
         return Err(Failure::invalid(accepted));
     }
-    let blueprint = blueprint(&api, &wanted.name, &wanted.blueprint, wanted.blueprint_text.as_deref()).await?;
-    if !api.certifier.waives(&blueprint.name) && !blueprint.is_certifiable() {
+    let blueprint = blueprint(&cx, &wanted.name, &wanted.blueprint, wanted.blueprint_text.as_deref()).await?;
+    if !cx.certifier.waives(&blueprint.name) && !blueprint.is_certifiable() {
         return Err(Failure::invalid(format!(
             "blueprint {} declares no rates or objectives, and a cell of it could never be certified: see [capacity] and [slo] of \
              blueprints/dev.toml",
@@ -88,13 +88,13 @@ pub async fn stamp(
         blueprint: wanted.blueprint,
         region,
     };
-    let done = api.directory.propose(command).await?;
-    operations::api::accepted(&api, done).await
+    let done = cx.directory.propose(command).await?;
+    operations::api::accepted(&cx, done).await
 }
 
 /// The region for a cell. A cell that exists keeps its region.
-async fn region(api: &Context, cell: &CellId, wanted: Option<String>) -> Result<String, Failure> {
-    let known = read::cell(&api.directory.view().await?, cell)?.map(|known| known.region);
+async fn region(cx: &Context, cell: &CellId, wanted: Option<String>) -> Result<String, Failure> {
+    let known = read::cell(&cx.directory.view().await?, cell)?.map(|known| known.region);
     // A cell from version 1 has no region.
     let known = known.filter(|region| !region.is_empty());
     match (known, wanted) {
@@ -103,64 +103,64 @@ async fn region(api: &Context, cell: &CellId, wanted: Option<String>) -> Result<
         ))),
         (Some(known), _) => Ok(known),
         (None, Some(wanted)) => Ok(wanted),
-        (None, None) => Ok(api.provisioner.region().to_owned()),
+        (None, None) => Ok(cx.provisioner.region().to_owned()),
     }
 }
 
 /// Retries stamping a failed cell.
 pub async fn resume(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(cell): Path<String>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
-    let done = api.directory.propose(Command::ResumeCell { cell: extract::id(&cell)? }).await?;
-    operations::api::accepted(&api, done).await
+    let done = cx.directory.propose(Command::ResumeCell { cell: extract::id(&cell)? }).await?;
+    operations::api::accepted(&cx, done).await
 }
 
 /// Removes a cell that never took an account; its name may be used again.
 pub async fn teardown(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(cell): Path<String>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
-    dismantle(&api, extract::id(&cell)?, true).await
+    dismantle(&cx, extract::id(&cell)?, true).await
 }
 
 /// Removes a drained cell; its name stays taken.
 pub async fn retire(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(cell): Path<String>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
-    dismantle(&api, extract::id(&cell)?, false).await
+    dismantle(&cx, extract::id(&cell)?, false).await
 }
 
-async fn dismantle(api: &Context, cell: CellId, forget: bool) -> Result<(StatusCode, Json<Operation>), Failure> {
-    api.relies_on_directory().await?;
-    let done = api.directory.propose(Command::DismantleCell { cell, forget }).await?;
-    operations::api::accepted(api, done).await
+async fn dismantle(cx: &Context, cell: CellId, forget: bool) -> Result<(StatusCode, Json<Operation>), Failure> {
+    cx.relies_on_directory().await?;
+    let done = cx.directory.propose(Command::DismantleCell { cell, forget }).await?;
+    operations::api::accepted(cx, done).await
 }
 
-pub async fn close(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
-    advance(api, cell, CellState::Closed { by: ClosedBy::Operator }, "closed by an operator").await
+pub async fn close(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
+    advance(cx, cell, CellState::Closed { by: ClosedBy::Operator }, "closed by an operator").await
 }
 
 /// A cell that is full or has no valid certificate closes again at once.
-pub async fn open(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
-    advance(api, cell, CellState::Active, "opened by an operator").await
+pub async fn open(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
+    advance(cx, cell, CellState::Active, "opened by an operator").await
 }
 
-pub async fn advance(api: Context, cell: String, to: CellState, note: &str) -> Result<Json<Cell>, Failure> {
+pub async fn advance(cx: Context, cell: String, to: CellState, note: &str) -> Result<Json<Cell>, Failure> {
     let id: CellId = extract::id(&cell)?;
-    let record = record(&api, &id).await?;
+    let record = record(&cx, &id).await?;
     let command = Command::AdvanceCell { cell: id, seen: record.since, to, note: note.into() };
-    api.directory.propose(command).await?;
-    api.wake.notify_waiters();
-    show(State(api), Path(cell)).await
+    cx.directory.propose(command).await?;
+    cx.wake.notify_waiters();
+    show(State(cx), Path(cell)).await
 }
 
 /// The signed document, byte for byte.
-pub async fn certificate(State(api): State<Context>, Path(cell): Path<String>) -> Result<Response, Failure> {
+pub async fn certificate(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Response, Failure> {
     let id: CellId = extract::id(&cell)?;
-    record(&api, &id).await?;
-    let found = read::certificate(&api.directory.view().await?, &id)?;
+    record(&cx, &id).await?;
+    let found = read::certificate(&cx.directory.view().await?, &id)?;
     let found = found.ok_or_else(|| Failure::not_found(format!(
             "cell {id} has no certificate: stamping makes one, or `bulkhead cell certify {id} --certificate FILE` adds one"
         )))?;
@@ -169,7 +169,7 @@ pub async fn certificate(State(api): State<Context>, Path(cell): Path<String>) -
 
 /// Stores a certificate from another run of the load test, if the gate admits it.
 pub async fn put_certificate(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(cell): Path<String>,
     document: Bytes,
 ) -> Result<Json<Cell>, Failure> {
@@ -180,48 +180,48 @@ pub async fn put_certificate(
             document.len()
         )));
     }
-    let record = record(&api, &id).await?;
+    let record = record(&cx, &id).await?;
     if cell::is_being_stamped(&record.state) {
         let state = cell::name(&record.state);
         return Err(Failure::conflict(format!("cell {id} is {state}: stamping makes its certificate and opens it")));
     }
-    let blueprint = api.provisioner.blueprint(&id, &record).map_err(Failure::failed)?;
-    let build = build(&api, &id, &record).await?;
-    let view = api.directory.view().await?;
-    let judged = api.certifier.judge(&view, &id, &record, &blueprint.certification, &document, &build)?;
+    let blueprint = cx.provisioner.blueprint(&id, &record).map_err(Failure::failed)?;
+    let build = build(&cx, &id, &record).await?;
+    let view = cx.directory.view().await?;
+    let judged = cx.certifier.judge(&view, &id, &record, &blueprint.certification, &document, &build)?;
     drop(view);
     let certified = judged.map_err(|error| Failure::refused(error.to_string()))?.certified;
     let document = String::from_utf8(document.to_vec()).map_err(Failure::invalid)?;
-    api.directory.propose(Command::CertifyCell { cell: id, certified, document }).await?;
-    show(State(api), Path(cell)).await
+    cx.directory.propose(Command::CertifyCell { cell: id, certified, document }).await?;
+    show(State(cx), Path(cell)).await
 }
 
 /// The build that all nodes of a cell run, asked now.
-async fn build(api: &Context, id: &CellId, record: &record::Cell) -> Result<String, Failure> {
-    let asked = api.env.clock.now();
-    api.watch.look(&api.cells, id, record).await;
-    match api.watch.of(id).filter(|seen| seen.at >= asked && seen.whole).map(|seen| seen.build) {
+async fn build(cx: &Context, id: &CellId, record: &record::Cell) -> Result<String, Failure> {
+    let asked = cx.env.clock.now();
+    cx.watch.look(&cx.cells, id, record).await;
+    match cx.watch.of(id).filter(|seen| seen.at >= asked && seen.whole).map(|seen| seen.build) {
         Some(Ok(build)) => Ok(build),
         Some(Err(builds)) => Err(Failure::conflict(format!("the nodes of cell {id} run different builds: {builds}"))),
         None => Err(Failure::unavailable(format!("not every node of cell {id} reports its build"))),
     }
 }
 
-pub async fn record(api: &Context, id: &CellId) -> Result<record::Cell, Failure> {
-    let record = read::cell(&api.directory.view().await?, id)?;
+pub async fn record(cx: &Context, id: &CellId) -> Result<record::Cell, Failure> {
+    let record = read::cell(&cx.directory.view().await?, id)?;
     Ok(record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?)
 }
 
 /// The blueprint of a new cell: that of other cells with this name, else the `text` that was sent, else a file.
-async fn blueprint(api: &Context, cell: &CellId, name: &str, text: Option<&str>) -> Result<Blueprint, Failure> {
+async fn blueprint(cx: &Context, cell: &CellId, name: &str, text: Option<&str>) -> Result<Blueprint, Failure> {
     // A blueprint's name is a label, so it cannot be a path to another directory.
     let label: CellId =
         name.parse().map_err(|_| Failure::invalid(format!("{name:?} is not a blueprint's name, such as dev")))?;
-    let view = api.directory.view().await?;
-    let known = api.provisioner.blueprints.in_use(name, &view, &read::cells(&view)?);
+    let view = cx.directory.view().await?;
+    let known = cx.provisioner.blueprints.in_use(name, &view, &read::cells(&view)?);
     // A cell that has failed goes on with its own, which may have been sent.
     let own = read::cell(&view, cell)?
-        .filter(|own| own.blueprint == name && !api.provisioner.blueprints.names().iter().any(|known| known == name));
+        .filter(|own| own.blueprint == name && !cx.provisioner.blueprints.names().iter().any(|known| known == name));
     let own = own.map(|own| read::blueprint(&view, &own.blueprint_hash)).transpose()?.flatten().map(|own| own.text);
     drop(view);
     let sent = text.or(own.as_deref()).map(Blueprint::parse).transpose().map_err(Failure::invalid)?;
@@ -236,48 +236,48 @@ async fn blueprint(api: &Context, cell: &CellId, name: &str, text: Option<&str>)
             return Err(Failure::invalid(format!("the blueprint has the name {}, not {name}", sent.name)));
         }
         (None, Some(sent)) => {
-            api.directory.propose(Command::KeepBlueprint { hash: sent.hash(), text: to_toml(&sent) }).await?;
+            cx.directory.propose(Command::KeepBlueprint { hash: sent.hash(), text: to_toml(&sent) }).await?;
             return Ok(sent);
         }
         (None, None) => {}
     }
-    let fresh = api.provisioner.blueprints.fresh(label.as_str());
+    let fresh = cx.provisioner.blueprints.fresh(label.as_str());
     fresh.map_err(|error| match error {
         ProvisionError::NoBlueprint { .. } => Failure::not_found(error),
         other => Failure::invalid(other),
     })
 }
 
-/// Starts a replacement. The reconciler carries it out.
+/// Starts a replacement. The controller carries it out.
 pub async fn replace(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
 ) -> Result<(StatusCode, Json<Cell>), Failure> {
     let (id, node): (CellId, _) = (extract::id(&cell)?, NodeId(node));
-    match api.directory.propose(Command::ReplaceNode { cell: id.clone(), node }).await {
+    match cx.directory.propose(Command::ReplaceNode { cell: id.clone(), node }).await {
         // This node is itself the new one of a replacement.
         Err(DirectoryError::Refused(Refusal::ReplacementUnderWay { new, .. })) if new == node => {
-            is_dead(&api, &id, node).await?;
-            api.directory.propose(Command::RestartReplacement { cell: id, node }).await?
+            is_dead(&cx, &id, node).await?;
+            cx.directory.propose(Command::RestartReplacement { cell: id, node }).await?
         }
         begun => begun?,
     };
-    api.wake.notify_waiters();
-    let Json(cell) = show(State(api), Path(cell)).await?;
+    cx.wake.notify_waiters();
+    let Json(cell) = show(State(cx), Path(cell)).await?;
     Ok((StatusCode::ACCEPTED, Json(cell)))
 }
 
 /// Starts the replacement of a node whose data is gone, even if it may have held the last copy of a chunk.
 pub async fn replace_lost(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path((cell, node)): Path<(String, u64)>,
 ) -> Result<(StatusCode, Json<Cell>), Failure> {
     let (id, node): (CellId, _) = (extract::id(&cell)?, NodeId(node));
-    let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
+    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
     let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
     let status = async |node| {
         let known = record.nodes.iter().find(|known| known.node == node)?;
-        api.cells.status(&id, known.admin).await.ok().filter(|status| status.node == node && !status.wiped)
+        cx.cells.status(&id, known.admin).await.ok().filter(|status| status.node == node && !status.wiped)
     };
     if status(node).await.is_some() {
         return Err(Failure::conflict(format!(
@@ -298,18 +298,18 @@ pub async fn replace_lost(
             )));
         }
     }
-    api.directory.propose(DisasterCommand::ReplaceLostNode { cell: id, node }).await?;
-    api.wake.notify_waiters();
-    let Json(cell) = show(State(api), Path(cell)).await?;
+    cx.directory.propose(DisasterCommand::ReplaceLostNode { cell: id, node }).await?;
+    cx.wake.notify_waiters();
+    let Json(cell) = show(State(cx), Path(cell)).await?;
     Ok((StatusCode::ACCEPTED, Json(cell)))
 }
 
 /// Refuses to give up a new node that answers: the cell may need it for its majority.
-async fn is_dead(api: &Context, id: &CellId, node: NodeId) -> Result<(), Failure> {
-    let Some(cell) = api.directory.local_cell(id)? else { return Ok(()) };
+async fn is_dead(cx: &Context, id: &CellId, node: NodeId) -> Result<(), Failure> {
+    let Some(cell) = cx.directory.local_cell(id)? else { return Ok(()) };
     let planned = cell.replacement.as_ref().and_then(|replacement| replacement.planned.as_ref());
     let Some(known) = cell.nodes.iter().chain(planned).find(|known| known.node == node) else { return Ok(()) };
-    if api.cells.status(id, known.admin).await.is_err() {
+    if cx.cells.status(id, known.admin).await.is_err() {
         return Ok(());
     }
     Err(Failure::conflict(format!(
@@ -317,52 +317,52 @@ async fn is_dead(api: &Context, id: &CellId, node: NodeId) -> Result<(), Failure
     )))
 }
 
-pub async fn list(State(api): State<Context>) -> Result<Json<Vec<Cell>>, Failure> {
-    let cells = read::cells(&api.directory.view().await?).map_err(DirectoryError::from)?;
-    Ok(Json(cells.into_iter().map(|(id, record)| shown(&api, id, record)).collect()))
+pub async fn list(State(cx): State<Context>) -> Result<Json<Vec<Cell>>, Failure> {
+    let cells = read::cells(&cx.directory.view().await?).map_err(DirectoryError::from)?;
+    Ok(Json(cells.into_iter().map(|(id, record)| shown(&cx, id, record)).collect()))
 }
 
-pub async fn show(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
+pub async fn show(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
     let id: CellId = extract::id(&cell)?;
-    let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
+    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
     let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
-    Ok(Json(shown(&api, id, record)))
+    Ok(Json(shown(&cx, id, record)))
 }
 
 /// Chunk storage of a cell, from all its nodes.
-pub async fn storage(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<CellStorage>, Failure> {
+pub async fn storage(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<CellStorage>, Failure> {
     let id: CellId = extract::id(&cell)?;
-    let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
+    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
     let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
-    let answers = api.cells.storage(&id, &record.nodes).await?;
+    let answers = cx.cells.storage(&id, &record.nodes).await?;
     Ok(Json(CellStorage { nodes: disks::compare(answers) }))
 }
 
 /// Load of a cell, from all its nodes.
-pub async fn load(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<CellLoad>, Failure> {
+pub async fn load(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<CellLoad>, Failure> {
     let id: CellId = extract::id(&cell)?;
-    let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
+    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
     let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
-    Ok(Json(api.cells.load(&id, &record.nodes).await?))
+    Ok(Json(cx.cells.load(&id, &record.nodes).await?))
 }
 
 /// Background jobs of a cell, from all its nodes.
-pub async fn jobs(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Vec<CellNodeJobs>>, Failure> {
+pub async fn jobs(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Vec<CellNodeJobs>>, Failure> {
     let id: CellId = extract::id(&cell)?;
-    let record = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
+    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
     let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
-    Ok(Json(api.cells.jobs(&id, &record.nodes).await?))
+    Ok(Json(cx.cells.jobs(&id, &record.nodes).await?))
 }
 
-fn shown(api: &Context, id: CellId, record: record::Cell) -> Cell {
-    let (capacity, refuses, down) = (record.capacity(), refuses(api, &id, &record), down(api, &id, &record));
+fn shown(cx: &Context, id: CellId, record: record::Cell) -> Cell {
+    let (capacity, refuses, down) = (record.capacity(), refuses(cx, &id, &record), down(cx, &id, &record));
     Cell {
         cell: id,
         down,
         certificate: vouched(&record.vouched),
         refuses,
         capacity,
-        region: record.region(api.provisioner.region()).into(),
+        region: record.region(cx.provisioner.region()).into(),
         operation: record.operation,
         blueprint: record.blueprint,
         blueprint_hash: record.blueprint_hash,

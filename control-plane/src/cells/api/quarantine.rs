@@ -16,23 +16,23 @@ use bulkhead_model::{
 };
 use http::StatusCode;
 
-pub async fn list(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Vec<NodeQuarantine>>, Failure> {
+pub async fn list(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Vec<NodeQuarantine>>, Failure> {
     let id: CellId = extract::id(&cell)?;
-    let nodes = nodes(&api, &id).await?;
-    Ok(Json(api.cells.quarantine(&id, &nodes).await?))
+    let nodes = nodes(&cx, &id).await?;
+    Ok(Json(cx.cells.quarantine(&id, &nodes).await?))
 }
 
 /// Sent to every node: a shape may be refused on only one of them.
 pub async fn lift(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path((cell, shape)): Path<(String, String)>,
 ) -> Result<StatusCode, Failure> {
     let id: CellId = extract::id(&cell)?;
     if shape.len() != 16 || !shape.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(Failure::invalid(format!("{shape:?} is not a request shape: one has 16 hex digits")));
     }
-    let nodes = nodes(&api, &id).await?;
-    let lifted = nodes.iter().map(|node| api.cells.lift(&id, node.admin, &shape));
+    let nodes = nodes(&cx, &id).await?;
+    let lifted = nodes.iter().map(|node| cx.cells.lift(&id, node.admin, &shape));
     let lifted = futures::future::join_all(lifted).await;
     if lifted.iter().any(Result::is_ok) {
         return Ok(StatusCode::NO_CONTENT);
@@ -64,8 +64,8 @@ fn not_lifted(cell: &CellId, shape: &str, errors: Vec<CellError>) -> Failure {
     }
 }
 
-async fn nodes(api: &Context, cell: &CellId) -> Result<Vec<CellNode>, Failure> {
-    let record = read::cell(&api.directory.view().await?, cell).map_err(DirectoryError::from)?;
+async fn nodes(cx: &Context, cell: &CellId) -> Result<Vec<CellNode>, Failure> {
+    let record = read::cell(&cx.directory.view().await?, cell).map_err(DirectoryError::from)?;
     Ok(record.ok_or_else(|| Refusal::NoSuchCell(cell.clone()))?.nodes)
 }
 

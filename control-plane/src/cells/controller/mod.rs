@@ -60,7 +60,7 @@ pub(super) enum StepError {
     Directory(#[from] DirectoryError),
 }
 
-/// The reconciler of cells.
+/// The controller of cells.
 pub struct CellKeeper {
     pub directory: Directory,
     pub cells: Cells,
@@ -331,7 +331,7 @@ impl CellKeeper {
                     let (node, account, count) = (node.node, held[0].account, held.len());
                     Some(format!(
                         "node {node} holds accounts that the directory does not know ({count} or more, such as {account}): `bulkhead \
-                         control-plane restore --from-cells` takes them over"
+                         control-plane recover --from-cells` takes them over"
                     ))
                 }
                 Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => None,
@@ -445,9 +445,9 @@ impl Job for LeaveCertifications {
     type Error = ProvisionError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let (api, replica) = (&self.0, self.0.directory.replica());
+        let (cx, replica) = (&self.0, self.0.directory.replica());
         if replica.status().leader.is_some() && !replica.is_leader() {
-            let ended = api.provisioner.certifications.end_all(&api.env.clock).await?;
+            let ended = cx.provisioner.certifications.end_all(&cx.env.clock).await?;
             if ended > 0 {
                 tracing::info!(ended, "stopped certifications because another node leads");
             }

@@ -103,7 +103,7 @@ async fn pretend(world: &World, node: u64, group: &Shared, at: SocketAddr) -> Ce
         .route("/admin/v1/members", post(add))
         .route("/admin/v1/voters", put(set_voters))
         .with_state((node, Arc::clone(group)));
-    let running = server::serve(&world.api.env, at, Options::new("node"), routes).await.expect("a free port");
+    let running = server::serve(&world.cx.env, at, Options::new("node"), routes).await.expect("a free port");
     let az = format!("az-{node}").parse().expect("a label");
     CellNode { node: NodeId(node), az, s3: at, admin: running.address, peer: at }
 }

@@ -69,18 +69,11 @@ pub(super) fn local(dir: &Path, world: &World) -> Provisioner {
         domains: Vec::new(),
         otlp_endpoint: None,
     };
-    let rng = world.api.env.rng.clone();
+    let rng = world.cx.env.rng.clone();
     let machine_token_file = dir.join("machine.token");
     let surroundings = Surroundings { control_plane: Vec::new(), machine_token_file, tls: None, rng };
     let key = dir.join("certification.key");
-    Provisioner::new(
-        &Provision::Local(config),
-        surroundings,
-        Some(dir.into()),
-        key,
-        &world.api.directory,
-        &world.api.env,
-    )
+    Provisioner::new(&Provision::Local(config), surroundings, Some(dir.into()), key, &world.cx.directory, &world.cx.env)
 }
 
 /// A simulated node, which is not ready before the group is formed.
@@ -118,19 +111,19 @@ async fn pretended_node(world: &World, node: u64, formed: Arc<AtomicUsize>) -> C
     };
     let routes = Router::new().route("/admin/v1/status", get(status)).route("/admin/v1/form", post(form));
     let any: SocketAddr = ([127, 0, 0, 1], 0).into();
-    let running = http::serve(&world.api.env, any, Options::new("node"), routes).await.expect("a free port");
+    let running = http::serve(&world.cx.env, any, Options::new("node"), routes).await.expect("a free port");
     CellNode { node: NodeId(node), az, s3: any, admin: running.address, peer: any }
 }
 
 pub(super) fn record(world: &World) -> Cell {
-    read::cell(&world.api.directory.local_view(), &c2()).expect("readable").expect("stamped")
+    read::cell(&world.cx.directory.local_view(), &c2()).expect("readable").expect("stamped")
 }
 
 /// Starts a control plane, runs one pass, and stops it.
 pub async fn one_life(world: &World, local: &Provisioner) {
-    let api = &world.api;
-    let (directory, cells) = (api.directory.clone(), api.cells.clone());
-    let keeper = CellKeeper::new(directory, cells, local.clone(), api.certifier.clone(), api.env.clone());
+    let cx = &world.cx;
+    let (directory, cells) = (cx.directory.clone(), cx.cells.clone());
+    let keeper = CellKeeper::new(directory, cells, local.clone(), cx.certifier.clone(), cx.env.clone());
     keeper.pass().await.expect("readable");
 }
 
@@ -153,7 +146,7 @@ pub(super) async fn stamp(world: &World, nodes: Vec<CellNode>) {
 
 pub(super) async fn end_all(processes: &Processes, world: &World) {
     for run in processes.list().expect("readable") {
-        processes.end(&run.name, End::Kill, &world.api.env.clock).await.expect("killed");
+        processes.end(&run.name, End::Kill, &world.cx.env.clock).await.expect("killed");
     }
 }
 
@@ -170,7 +163,7 @@ async fn three(world: &World) -> (Vec<CellNode>, Arc<AtomicUsize>) {
 /// Starts control planes for one pass each, until the cell reaches the expected state.
 async fn live_until(world: &World, local: &Provisioner, is_there: impl Fn(&CellState) -> bool) -> Vec<CellState> {
     let mut states: Vec<CellState> = Vec::new();
-    let deadline = world.api.env.clock.now() + Duration::from_secs(120);
+    let deadline = world.cx.env.clock.now() + Duration::from_secs(120);
     loop {
         let now = record(world).state;
         if states.last() != Some(&now) {
@@ -179,14 +172,14 @@ async fn live_until(world: &World, local: &Provisioner, is_there: impl Fn(&CellS
         if is_there(&now) {
             return states;
         }
-        assert!(world.api.env.clock.now() < deadline, "{states:?}");
+        assert!(world.cx.env.clock.now() < deadline, "{states:?}");
         one_life(world, local).await;
     }
 }
 
 fn steps(world: &World) -> Vec<String> {
     let operation = record(world).operation.expect("it is watched");
-    let found = read::operation(&world.api.directory.local_view(), operation).expect("readable").expect("kept");
+    let found = read::operation(&world.cx.directory.local_view(), operation).expect("readable").expect("kept");
     found.steps.into_iter().map(|step| step.what).collect()
 }
 
@@ -218,7 +211,7 @@ async fn a_stamp_that_dies_after_every_step_comes_to_the_same_end_with_the_same_
     for part in ["requested", "addresses planned", "starting", "forming", "certification began", "certified"] {
         assert!(steps.iter().any(|step| step.contains(part)), "{part} is not in {steps:?}");
     }
-    assert_eq!(record(&world).unvouched(world.api.env.clock.wall()), None);
+    assert_eq!(record(&world).unvouched(world.cx.env.clock.wall()), None);
     end_all(&processes, &world).await;
 }
 
@@ -233,7 +226,7 @@ async fn a_cell_whose_certificate_does_not_hold_fails_with_the_reason_and_is_tor
     let failed = |state: &CellState| matches!(state, CellState::Failed { .. });
     live_until(&world, &local, failed).await;
     assert!(matches!(record(&world).state, CellState::Failed { why } if why.contains("tampered with")));
-    assert_eq!(world.api.directory.local_cell(&c2()).expect("readable").map(|cell| cell.nodes.len()), Some(3));
+    assert_eq!(world.cx.directory.local_cell(&c2()).expect("readable").map(|cell| cell.nodes.len()), Some(3));
 
     fs::write(dir.path().join("signed.json"), world.certificate("c2")).expect("writable");
     world.pass(Duration::from_secs(1));
@@ -245,12 +238,11 @@ async fn a_cell_whose_certificate_does_not_hold_fails_with_the_reason_and_is_tor
 #[tokio::test]
 async fn what_keeps_a_cell_from_being_stamped_is_said_in_its_operation_until_it_goes_on() {
     let (world, dir) = (World::start().await, tempfile::tempdir().expect("a temporary directory"));
-    let (api, local) = (&world.api, local(dir.path(), &world));
+    let (cx, local) = (&world.cx, local(dir.path(), &world));
     request(&world, Vec::new()).await;
     let in_the_way = world.cells_dir().join("c2");
     fs::write(&in_the_way, "a file").expect("writable");
-    let keeper =
-        CellKeeper::new(api.directory.clone(), api.cells.clone(), local, api.certifier.clone(), api.env.clone());
+    let keeper = CellKeeper::new(cx.directory.clone(), cx.cells.clone(), local, cx.certifier.clone(), cx.env.clone());
     for _ in 0..FAILED_PASSES_TOLD {
         keeper.pass().await.expect("readable");
     }
@@ -279,7 +271,7 @@ async fn who_leads_next_has_the_blueprint_that_a_cell_was_requested_with() {
     fs::remove_dir_all(&own).expect("it has one");
     assert!(local.blueprint(&c2(), &cell).is_err());
     let (view, cells) =
-        (world.api.directory.local_view(), vec![(c2(), Cell { state: CellState::Active, ..cell.clone() })]);
+        (world.cx.directory.local_view(), vec![(c2(), Cell { state: CellState::Active, ..cell.clone() })]);
     let in_use = local.blueprints.in_use("dev", &view, &cells).expect("out of the directory").expect("used");
     assert_eq!(in_use.hash(), cell.blueprint_hash);
     one_life(&world, &local).await;
@@ -304,7 +296,7 @@ async fn a_cell_that_failed_is_torn_down_and_leaves_nothing_behind() {
     );
     world.propose(Command::DismantleCell { cell: c2(), forget: true }).await;
     one_life(&world, &local).await;
-    assert_eq!(world.api.directory.local_cell(&c2()).expect("readable"), None);
+    assert_eq!(world.cx.directory.local_cell(&c2()).expect("readable"), None);
     let processes = Processes::new(dir.path().join("run"));
     let left: Vec<_> = processes.list().expect("readable").into_iter().filter(|run| run.cell == Some(c2())).collect();
     assert!(left.is_empty(), "{left:?}");
@@ -323,15 +315,15 @@ async fn a_cell_with_accounts_that_the_directory_has_forgotten_is_not_removed() 
     world.cell.lock().held = Some(Held { accounts: vec![held], buckets: Vec::new() });
     world.advance("c1", CellState::Draining).await;
     world.propose(Command::DismantleCell { cell: "c1".parse().expect("a label"), forget: false }).await;
-    one_life(&world, &world.api.provisioner).await;
+    one_life(&world, &world.cx.provisioner).await;
     assert!(matches!(world.record("c1").state, CellState::Dismantling { .. }), "it is still there");
     assert!(world.cells_dir().join("c1").is_dir());
     let operation = world.record("c1").operation.expect("an operation");
-    let known = read::operation(&world.api.directory.local_view(), operation).expect("readable").expect("kept");
+    let known = read::operation(&world.cx.directory.local_view(), operation).expect("readable").expect("kept");
     let last = known.steps.last().map(|step| step.what.clone()).unwrap_or_default();
     assert!(last.contains("holds accounts that the directory does not know"), "{last}");
     // They are deleted after all.
     world.cell.lock().held = Some(Held::default());
-    one_life(&world, &world.api.provisioner).await;
+    one_life(&world, &world.cx.provisioner).await;
     assert_eq!(world.record("c1").state, CellState::Retired);
 }

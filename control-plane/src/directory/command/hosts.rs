@@ -3,7 +3,7 @@
 use super::CommandSet;
 use crate::directory::{
     format::V10,
-    record::hosts::{HostRecord, NodeRef, Roles, Turn, Wish},
+    record::hosts::{DesiredState, HostRecord, NodeRef, Roles, Turn},
 };
 use bulkhead_model::{Az, HostName};
 use serde::{Deserialize, Serialize};
@@ -29,7 +29,7 @@ pub enum HostCommand {
     PlaceNode {
         name: HostName,
         node: NodeRef,
-        wish: Option<Wish>,
+        desired: Option<DesiredState>,
     },
     /// Refused if the host's turn is not `from` any more, or a host of another AZ is out.
     TurnHost {

@@ -114,7 +114,7 @@ pub enum Command {
         cell: CellId,
         node: NodeId,
     },
-    /// Replaces the limits of an account. The reconciler then sends them to the cell.
+    /// Replaces the limits of an account. The controller then sends them to the cell.
     SetLimits {
         account: AccountId,
         limits: AccountLimits,
@@ -282,16 +282,16 @@ pub enum Command {
         reserved: Figures,
         others: Figures,
     },
-    /// Deletes an account with its data, which is kept for a while, so that the account can be restored.
+    /// Deletes an account with its data, which is kept for a while, so that the account can be undeleted.
     SoftDeleteAccount {
         account: AccountId,
         keep_seconds: u64,
     },
-    /// Restores a deleted account to the state it had.
+    /// Undeletes a deleted account to the state it had.
     UndeleteAccount {
         account: AccountId,
     },
-    /// Starts to purge a deleted account whose time is over. Does nothing if the account was restored meanwhile.
+    /// Starts to purge a deleted account whose time is over. Does nothing if the account was undeleted meanwhile.
     PurgeDeletedAccount {
         account: AccountId,
     },

@@ -143,7 +143,7 @@ pub enum Refusal {
     NotRecovering,
     #[error("cell {cell} cannot reserve this for account {account}: {why}")]
     CannotReserve { account: AccountId, cell: CellId, why: String },
-    #[error("account {account} is {state:?}; only a deleted account can be restored")]
+    #[error("account {account} is {state:?}; only a deleted account can be undeleted")]
     AccountNotDeleted { account: AccountId, state: AccountState },
     // From here on: version 9.
     #[error("account {account} cannot move: {why}")]

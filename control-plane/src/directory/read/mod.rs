@@ -248,7 +248,7 @@ pub fn generation(view: &dyn Reader) -> Result<super::record::generation::Genera
     Ok(get(view, keys::META, keys::GENERATION_KEY)?.unwrap_or_default())
 }
 
-/// Whether a reconciler must still finish this item.
+/// Whether a controller must still finish this item.
 pub fn is_unsettled(view: &dyn Reader, thing: &keys::Unsettled) -> Result<bool, StoreError> {
     Ok(view.get(keys::UNSETTLED, &thing.encode())?.is_some())
 }

@@ -20,7 +20,7 @@ pub struct Generation {
 impl Generation {
     /// The version under which routers and cells receive the settings.
     ///
-    /// The version enters this generation only with the next change. Until then, a process keeps settings that are newer than a restored directory,
+    /// The version enters this generation only with the next change. Until then, a process keeps settings that are newer than a recovered directory,
     /// so a restore alone shortens no retention period.
     pub fn published(&self, SettingsVersion(counter): SettingsVersion) -> u64 {
         if counter == self.settings_counter { self.settings_version } else { self.first + counter }

@@ -1,4 +1,4 @@
-//! Accounts that were deleted and can be restored, and accounts that were lost with their cell. Since version 7. Since version 12, lost nodes too.
+//! Accounts that were deleted and can be undeleted, and accounts that were lost with their cell. Since version 7. Since version 12, lost nodes too.
 
 use bulkhead_model::{CellId, Timestamp, tombstone::Tombstone};
 use serde::{Deserialize, Serialize};

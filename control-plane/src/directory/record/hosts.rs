@@ -35,7 +35,7 @@ impl HostRecord {
 
     /// The nodes that are to run.
     pub fn running(&self) -> impl Iterator<Item = &NodeRef> {
-        self.nodes.iter().filter(|placed| placed.wish == Wish::Run).map(|placed| &placed.node)
+        self.nodes.iter().filter(|placed| placed.desired == DesiredState::Run).map(|placed| &placed.node)
     }
 }
 
@@ -78,11 +78,12 @@ impl Turn {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placed {
     pub node: NodeRef,
-    pub wish: Wish,
+    #[serde(rename = "wish")]
+    pub desired: DesiredState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wish {
+pub enum DesiredState {
     Run,
     Stop,
     /// The entry goes once the host has deleted the node.

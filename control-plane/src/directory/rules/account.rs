@@ -68,7 +68,7 @@ pub fn random_id(rng: &Rng) -> AccountId {
     AccountId::new(value).expect("a value between FIRST and RESERVED has twelve digits")
 }
 
-/// Whether an account may go from one state to another. See [`AccountState`] for the drawing. A deleted account comes back only by being restored, to the
+/// Whether an account may go from one state to another. See [`AccountState`] for the drawing. A deleted account comes back only by being undeleted, to the
 /// state it had.
 pub fn may_become(from: AccountState, to: AccountState) -> bool {
     use AccountState::{Active, Creating, Deleted, Deleting, Purging, Suspended};
@@ -93,7 +93,7 @@ pub fn holds_email(state: AccountState) -> &'static str {
             "it is being deleted, which needs its cell: use another address, or try again later"
         }
         AccountState::Deleted => {
-            "it is deleted and can be restored (`bulkhead account restore`): use another address, or delete its data now with `bulkhead account \
+            "it is deleted and can be undeleted (`bulkhead account undelete`): use another address, or delete its data now with `bulkhead account \
              delete --purge --now`"
         }
     }
@@ -102,7 +102,7 @@ pub fn holds_email(state: AccountState) -> &'static str {
 /// The end of a message that refuses something because of this state: how to bring the account back.
 pub fn way_back(state: AccountState) -> &'static str {
     match state {
-        AccountState::Deleted => "; `bulkhead account restore` brings it back",
+        AccountState::Deleted => "; `bulkhead account undelete` brings it back",
         AccountState::Creating
         | AccountState::Active
         | AccountState::Suspended

@@ -33,29 +33,29 @@ impl Context {
     }
 }
 
-async fn invitation(api: &Context, invitation: &Secret, token: Option<&Secret>) -> Result<Invitation, Failure> {
-    let known = crate::hosts::read::invitation(&api.directory.view().await?, &digest(invitation.0.as_bytes()))?;
+async fn invitation(cx: &Context, invitation: &Secret, token: Option<&Secret>) -> Result<Invitation, Failure> {
+    let known = crate::hosts::read::invitation(&cx.directory.view().await?, &digest(invitation.0.as_bytes()))?;
     let by = token.map(|token| digest(token.0.as_bytes()));
-    usable(known, by.as_deref(), api.env.clock.wall()).map_err(Failure::forbidden)
+    usable(known, by.as_deref(), cx.env.clock.wall()).map_err(Failure::forbidden)
 }
 
-async fn terms(State(api): State<Context>, Body(ask): Body<AskTerms>) -> Result<Json<Terms>, Failure> {
-    let Invitation { az, roles, .. } = invitation(&api, &ask.invitation, ask.token.as_ref()).await?;
-    let all = hosts(&api)?.seen(&api.directory.local_view())?;
+async fn terms(State(cx): State<Context>, Body(ask): Body<AskTerms>) -> Result<Json<Terms>, Failure> {
+    let Invitation { az, roles, .. } = invitation(&cx, &ask.invitation, ask.token.as_ref()).await?;
+    let all = hosts(&cx)?.seen(&cx.directory.local_view())?;
     let others = all.into_iter().filter(|host| host.record.az != az && host.report.is_some());
     let others: BTreeMap<_, _> = others.map(|host| (host.record.az, host.record.address)).collect();
-    let (now, build) = (api.env.clock.machine(), build::own().into());
+    let (now, build) = (cx.env.clock.machine(), build::own().into());
     Ok(Json(Terms { az, roles, now, build, others: others.into_iter().collect() }))
 }
 
-async fn enrol(State(api): State<Context>, Body(enrol): Body<Enrol>) -> Result<Json<Enrolled>, Failure> {
+async fn enrol(State(cx): State<Context>, Body(enrol): Body<Enrol>) -> Result<Json<Enrolled>, Failure> {
     let (Invitation { az, roles, .. }, hosts) =
-        (invitation(&api, &enrol.invitation, Some(&enrol.token)).await?, hosts(&api)?);
+        (invitation(&cx, &enrol.invitation, Some(&enrol.token)).await?, hosts(&cx)?);
     check(&enrol).map_err(Failure::invalid)?;
     let Enrol { invitation, name, address, token, public_key, build, machine, runs_control_plane } = enrol;
-    let group = api.directory.replica().status();
+    let group = cx.directory.replica().status();
     let recorded =
-        read::hosts::hosts(&api.directory.local_view())?.into_iter().filter_map(|(_, host)| host.control_plane);
+        read::hosts::hosts(&cx.directory.local_view())?.into_iter().filter_map(|(_, host)| host.control_plane);
     let last = group.members.iter().chain(&group.learners).map(|member| member.node).chain(recorded).max();
     let node = runs_control_plane.unwrap_or(NodeId(last.map_or(1, |last| last.0 + 1)));
     let record = HostRecord {
@@ -85,7 +85,7 @@ async fn enrol(State(api): State<Context>, Body(enrol): Body<Enrol>) -> Result<J
     let caller = Caller { name: format!("{}{name}", crate::http::access::HOST), role: Role::ReadOnly };
     let command =
         HostCommand::EnrolHost { invitation: digest(invitation.0.as_bytes()), name, record: Box::new(record) };
-    caller::scope(caller, api.directory.propose(command)).await?;
+    caller::scope(caller, cx.directory.propose(command)).await?;
     Ok(Json(enrolled))
 }
 

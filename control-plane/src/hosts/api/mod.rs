@@ -49,22 +49,22 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::SERVER_BUILD, servers::build)
 }
 
-pub(super) fn hosts(api: &Context) -> Result<&Hosts, Failure> {
-    let hosts = api.provisioner.hosts().map(|hosts| &**hosts);
+pub(super) fn hosts(cx: &Context) -> Result<&Hosts, Failure> {
+    let hosts = cx.provisioner.hosts().map(|hosts| &**hosts);
     hosts.ok_or_else(|| Failure::conflict("this fleet does not run on hosts: `bulkhead init` begins one that does"))
 }
 
-async fn propose(api: &Context, command: HostCommand) -> Result<(), Failure> {
-    api.directory.propose(command).await?;
-    api.wake.notify_waiters();
+async fn propose(cx: &Context, command: HostCommand) -> Result<(), Failure> {
+    cx.directory.propose(command).await?;
+    cx.wake.notify_waiters();
     Ok(())
 }
 
 async fn invite(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Body(Invite { az, roles, seconds }): Body<Invite>,
 ) -> Result<(StatusCode, Json<Invited>), Failure> {
-    let (hosts, blueprints) = (hosts(&api)?, &api.provisioner.blueprints);
+    let (hosts, blueprints) = (hosts(&cx)?, &cx.provisioner.blueprints);
     if !(1..=INVITATION_SECONDS_MAX).contains(&seconds) {
         return Err(Failure::invalid(format!(
             "an invitation is valid for 1 to {INVITATION_SECONDS_MAX} seconds, not {seconds}"
@@ -80,32 +80,32 @@ async fn invite(
     }
     let fingerprint =
         tls::fingerprint(&hosts.ca()?).ok_or_else(|| Failure::failed("the CA's file holds no certificate"))?;
-    let (token, expires_at) = (secrets::secret(&api.env.rng), api.env.clock.wall().plus(Duration::from_secs(seconds)));
-    propose(&api, HostCommand::InviteHost { digest: digest(token.as_bytes()), az, roles, seconds }).await?;
+    let (token, expires_at) = (secrets::secret(&cx.env.rng), cx.env.clock.wall().plus(Duration::from_secs(seconds)));
+    propose(&cx, HostCommand::InviteHost { digest: digest(token.as_bytes()), az, roles, seconds }).await?;
     let invited = Invited { token: Secret(token), fingerprint, control_plane: hosts.control_plane(), expires_at };
     Ok((StatusCode::CREATED, Json(invited)))
 }
 
-async fn list(State(api): State<Context>) -> Result<Json<Vec<Host>>, Failure> {
-    Ok(Json(shown(&api, hosts(&api)?, &api.directory.view().await?)?))
+async fn list(State(cx): State<Context>) -> Result<Json<Vec<Host>>, Failure> {
+    Ok(Json(shown(&cx, hosts(&cx)?, &cx.directory.view().await?)?))
 }
 
-async fn show(State(api): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
-    let (name, Json(all)): (HostName, _) = (extract::id(&name)?, list(State(api)).await?);
+async fn show(State(cx): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+    let (name, Json(all)): (HostName, _) = (extract::id(&name)?, list(State(cx)).await?);
     Ok(Json(all.into_iter().find(|host| host.name == name).ok_or(Refusal::NoSuchHost(name))?))
 }
 
-async fn remove(State(api): State<Context>, Path(name): Path<String>) -> Result<StatusCode, Failure> {
-    hosts(&api)?;
-    api.relies_on_routing().await?;
-    propose(&api, HostCommand::RemoveHost { name: extract::id(&name)? }).await?;
+async fn remove(State(cx): State<Context>, Path(name): Path<String>) -> Result<StatusCode, Failure> {
+    hosts(&cx)?;
+    cx.relies_on_routing().await?;
+    propose(&cx, HostCommand::RemoveHost { name: extract::id(&name)? }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn drain(State(api): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
-    let Json(host) = show(State(api.clone()), Path(name.clone())).await?;
+async fn drain(State(cx): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+    let Json(host) = show(State(cx.clone()), Path(name.clone())).await?;
     let boot = host.report.map(|report| report.boot);
-    turn(api, name, |turn| match turn {
+    turn(cx, name, |turn| match turn {
         Turn::None => Some(Turn::AwaitsDrain),
         // A host that restarts is out already, and needs no turn.
         Turn::Restarting => boot.map(|boot| Turn::Drained { boot }),
@@ -114,8 +114,8 @@ async fn drain(State(api): State<Context>, Path(name): Path<String>) -> Result<J
     .await
 }
 
-async fn resume(State(api): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
-    turn(api, name, |turn| match turn {
+async fn resume(State(cx): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+    turn(cx, name, |turn| match turn {
         Turn::AwaitsDrain => Some(Turn::None),
         Turn::Drained { .. } => Some(Turn::Restarting),
         Turn::None | Turn::Restarting => None,
@@ -123,35 +123,35 @@ async fn resume(State(api): State<Context>, Path(name): Path<String>) -> Result<
     .await
 }
 
-async fn turn(api: Context, given: String, next: impl FnOnce(&Turn) -> Option<Turn>) -> Result<Json<Host>, Failure> {
+async fn turn(cx: Context, given: String, next: impl FnOnce(&Turn) -> Option<Turn>) -> Result<Json<Host>, Failure> {
     let name: HostName = extract::id(&given)?;
-    let known = read::hosts::host(&api.directory.view().await?, &name)?;
+    let known = read::hosts::host(&cx.directory.view().await?, &name)?;
     if let Some(from) = known.map(|record| record.turn)
         && let Some(to) = next(&from)
     {
-        propose(&api, HostCommand::TurnHost { name, from, to }).await?;
+        propose(&cx, HostCommand::TurnHost { name, from, to }).await?;
     }
-    show(State(api), Path(given)).await
+    show(State(cx), Path(given)).await
 }
 
-async fn report(State(api): State<Context>, Body(report): Body<Report>) -> Result<Json<Answer>, Failure> {
-    let hosts = hosts(&api)?;
+async fn report(State(cx): State<Context>, Body(report): Body<Report>) -> Result<Json<Answer>, Failure> {
+    let hosts = hosts(&cx)?;
     let Some(name) = caller::name().strip_prefix(HOST).map(extract::id::<HostName>).transpose()? else {
         return Ok(Json(Answer { orders: hosts.dismissal(), certificate: None }));
     };
-    let is_due = report.certificate_expires_at.is_some_and(|at| at < api.env.clock.machine().plus(CERTIFICATE_RENEWED));
+    let is_due = report.certificate_expires_at.is_some_and(|at| at < cx.env.clock.machine().plus(CERTIFICATE_RENEWED));
     hosts.reports.hear(name.clone(), report);
     // An old copy of the directory might order a living node to stop.
-    api.relies_on_routing().await?;
-    let view = api.directory.view().await?;
+    cx.relies_on_routing().await?;
+    let view = cx.directory.view().await?;
     let record = read::hosts::host(&view, &name)?.ok_or_else(|| Refusal::NoSuchHost(name.clone()))?;
     let certificate = is_due.then(|| hosts.certificate(&name, &record)).transpose()?;
     Ok(Json(Answer { orders: hosts.orders(&view, &name, &record)?, certificate }))
 }
 
-async fn build(State(api): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
+async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
     if !caller::name().starts_with(HOST) {
         return Err(Failure::forbidden("this host was removed"));
     }
-    crate::rollouts::api::program(&api, &build).await
+    crate::rollouts::api::program(&cx, &build).await
 }

@@ -15,21 +15,21 @@ use axum::{
     extract::{Path, State},
 };
 
-fn supervisors(api: &Context) -> Result<&Supervisors, Failure> {
-    api.provisioner.supervisors().ok_or_else(|| Failure::not_found("only a fleet that Terraform makes has supervisors"))
+fn supervisors(cx: &Context) -> Result<&Supervisors, Failure> {
+    cx.provisioner.supervisors().ok_or_else(|| Failure::not_found("only a fleet that Terraform makes has supervisors"))
 }
 
 pub async fn report(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Body(report): Body<ServerReport>,
 ) -> Result<Json<ServerOrders>, Failure> {
     let server = report.server.clone();
-    supervisors(&api)?.hear(report);
-    let rollout = read::rollout(&api.directory.view().await?)?;
+    supervisors(&cx)?.hear(report);
+    let rollout = read::rollout(&cx.directory.view().await?)?;
     Ok(Json(rollout.map(|rollout| orders(&server, &rollout)).unwrap_or_default()))
 }
 
-pub async fn build(State(api): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
-    supervisors(&api)?;
-    program(&api, &build).await
+pub async fn build(State(cx): State<Context>, Path(build): Path<String>) -> Result<axum::body::Body, Failure> {
+    supervisors(&cx)?;
+    program(&cx, &build).await
 }

@@ -10,7 +10,7 @@ use crate::{
         command::{Done, Outcome, Refusal, hosts::HostCommand},
         keys, read,
         record::{
-            hosts::{HostRecord, NodeRef, Placed, Wish},
+            hosts::{DesiredState, HostRecord, NodeRef, Placed},
             rollout::BuildRollout,
         },
     },
@@ -48,7 +48,9 @@ pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Result<Outcome, Sto
             set.remove_host(&name, record);
             Ok(Ok(Done::Ok))
         }
-        HostCommand::PlaceNode { name, node, wish } => change(set, &name, |record| place(&name, record, node, wish)),
+        HostCommand::PlaceNode { name, node, desired } => {
+            change(set, &name, |record| place(&name, record, node, desired))
+        }
         HostCommand::TurnHost { name, from, to } => change(set, &name, |record| {
             if record.turn != from || !from.may_become(&to) {
                 return Err(format!("host {name} has changed in the meantime: `bulkhead host list`"));
@@ -116,21 +118,21 @@ fn enrol(
     Ok(Ok(Done::Ok))
 }
 
-fn place(name: &HostName, record: &mut HostRecord, node: NodeRef, wish: Option<Wish>) -> Result<(), String> {
+fn place(name: &HostName, record: &mut HostRecord, node: NodeRef, desired: Option<DesiredState>) -> Result<(), String> {
     let known = record.nodes.iter().position(|placed| placed.node.name() == node.name());
-    match (known.map(|at| (at, record.nodes[at].wish)), wish) {
-        (Some((at, Wish::Remove)), None) => drop(record.nodes.remove(at)),
-        (Some((_, Wish::Remove)), Some(Wish::Run | Wish::Stop)) => {
+    match (known.map(|at| (at, record.nodes[at].desired)), desired) {
+        (Some((at, DesiredState::Remove)), None) => drop(record.nodes.remove(at)),
+        (Some((_, DesiredState::Remove)), Some(DesiredState::Run | DesiredState::Stop)) => {
             return Err(format!("node {} is being removed from host {name}", node.name()));
         }
-        (Some((at, _)), Some(wish)) => record.nodes[at].wish = wish,
-        (None, Some(wish)) => {
+        (Some((at, _)), Some(desired)) => record.nodes[at].desired = desired,
+        (None, Some(desired)) => {
             // Beside its own predecessor, which has stopped, or alone.
-            let is_in_the_way = |placed: &&Placed| placed.node.cell != node.cell || placed.wish == Wish::Run;
+            let is_in_the_way = |placed: &&Placed| placed.node.cell != node.cell || placed.desired == DesiredState::Run;
             if let Some(other) = record.nodes.iter().find(is_in_the_way) {
                 return Err(format!("host {name} has node {} already", other.node.name()));
             }
-            record.nodes.push(Placed { node, wish });
+            record.nodes.push(Placed { node, desired });
         }
         (Some(_) | None, None) => {}
     }

@@ -5,7 +5,7 @@ use crate::{
         command::hosts::HostCommand,
         record::{
             Cell,
-            hosts::{HostRecord, Machine, NodeRef, Placed, Roles, Turn, Wish},
+            hosts::{DesiredState, HostRecord, Machine, NodeRef, Placed, Roles, Turn},
         },
     },
     hosts::rules::fit,
@@ -119,14 +119,15 @@ fn an_invitation_admits_one_machine_once_and_in_time() {
 #[test]
 fn a_host_never_runs_two_nodes_and_is_not_removed_with_one() {
     let mut fleet = Fleet::with_hosts(1);
-    let place = |cell, n, wish| HostCommand::PlaceNode { name: name(1), node: node(cell, n), wish: Some(wish) };
-    fleet.host(place("c1", 1, Wish::Run)).expect("it is free");
-    says(fleet.host(place("c1", 4, Wish::Run)), "has node c1-1 already");
+    let place =
+        |cell, n, desired| HostCommand::PlaceNode { name: name(1), node: node(cell, n), desired: Some(desired) };
+    fleet.host(place("c1", 1, DesiredState::Run)).expect("it is free");
+    says(fleet.host(place("c1", 4, DesiredState::Run)), "has node c1-1 already");
     says(fleet.host(HostCommand::RemoveHost { name: name(1) }), "node replace --cell c1 --node 1");
-    fleet.host(place("c1", 1, Wish::Stop)).expect("placed");
-    says(fleet.host(place("c2", 1, Wish::Run)), "has node c1-1 already");
-    fleet.host(place("c1", 4, Wish::Run)).expect("in the place of the stopped one");
-    says(fleet.host(place("c1", 1, Wish::Run)), "runs another node");
+    fleet.host(place("c1", 1, DesiredState::Stop)).expect("placed");
+    says(fleet.host(place("c2", 1, DesiredState::Run)), "has node c1-1 already");
+    fleet.host(place("c1", 4, DesiredState::Run)).expect("in the place of the stopped one");
+    says(fleet.host(place("c1", 1, DesiredState::Run)), "runs another node");
 }
 
 #[test]
@@ -144,7 +145,7 @@ fn serving() -> (Vec<Seen>, Cell) {
         let process =
             ProcessReport { name: format!("c1-{n}"), is_ready: true, is_outdated: true, ..Default::default() };
         let report = Report { version: 1, processes: vec![process], ..Report::default() };
-        let nodes = vec![Placed { node: node("c1", n), wish: Wish::Run }];
+        let nodes = vec![Placed { node: node("c1", n), desired: DesiredState::Run }];
         Seen { name: name(n), record: HostRecord { nodes, ..record(n) }, report: Some(report) }
     };
     let nodes = (1..=3).map(|n| node("c1", n).node).collect();

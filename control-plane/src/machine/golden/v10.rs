@@ -5,7 +5,7 @@ use crate::{
     directory::{
         command::{Envelope, Outcome, Refusal, hosts::HostCommand},
         record::{
-            hosts::{HostRecord, Placed, RemovedHost, Roles, Turn, Wish},
+            hosts::{DesiredState, HostRecord, Placed, RemovedHost, Roles, Turn},
             rollout::{BuildRollout, Instance, Proof, Proofs, Reached, Restart, RolloutState as State, Wave},
         },
     },
@@ -21,7 +21,9 @@ use bulkhead_model::{CellId, HostName, NodeId, Timestamp};
 fn everything_that_version_10_brought_has_the_bytes_it_was_released_with() {
     let (mut lines, roles) = (Lines::default(), Roles { control_plane: true, router: false });
     let name = || "h1".parse::<HostName>().expect("a label");
-    let nodes = [Wish::Run, Wish::Stop, Wish::Remove].map(|wish| Placed { node: node("c1", 2), wish }).into();
+    let nodes = [DesiredState::Run, DesiredState::Stop, DesiredState::Remove]
+        .map(|desired| Placed { node: node("c1", 2), desired })
+        .into();
     let turn = Turn::Drained { boot: "b".into() };
     let host = HostRecord { control_plane: Some(NodeId(3)), nodes, turn, ..record(1) };
     lines.add("HostRecord", &host);
@@ -32,7 +34,7 @@ fn everything_that_version_10_brought_has_the_bytes_it_was_released_with() {
         ("InviteHost", HostCommand::InviteHost { digest: "d".into(), az: host.az, roles, seconds: 300 }),
         ("EnrolHost", HostCommand::EnrolHost { invitation: "d".into(), name: name(), record: Box::new(record(1)) }),
         ("RemoveHost", HostCommand::RemoveHost { name: name() }),
-        ("PlaceNode", HostCommand::PlaceNode { name: name(), node: node("c1", 2), wish: Some(Wish::Stop) }),
+        ("PlaceNode", HostCommand::PlaceNode { name: name(), node: node("c1", 2), desired: Some(DesiredState::Stop) }),
         ("TurnHost", HostCommand::TurnHost { name: name(), from: Turn::AwaitsDrain, to: Turn::Restarting }),
     ] {
         let envelope = Envelope { time: Timestamp(300), command: command, who: Some("ci".into()) };

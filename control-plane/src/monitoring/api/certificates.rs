@@ -6,7 +6,7 @@ use bulkhead_model::api::control_plane::{Process, ReportTlsCertificates};
 use bulkhead_service::http::Peer;
 
 pub async fn report(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     peer: Option<Extension<Peer>>,
     Body(mut report): Body<ReportTlsCertificates>,
 ) {
@@ -24,5 +24,5 @@ pub async fn report(
             report.s3 = None;
         }
     }
-    api.expiries.take(report);
+    cx.expiries.take(report);
 }

@@ -11,19 +11,19 @@ use bulkhead_replica::StoreError;
 use bulkhead_service::telemetry::Metrics;
 use metrics::gauge;
 
-pub fn with_gauges(metrics: Metrics, api: Context) -> Metrics {
+pub fn with_gauges(metrics: Metrics, cx: Context) -> Metrics {
     metrics.sampling(move || {
-        if let Err(error) = sample(&api) {
+        if let Err(error) = sample(&cx) {
             tracing::error!(%error, "the gauges of the fleet cannot be read");
         }
     })
 }
 
-fn sample(api: &Context) -> Result<(), StoreError> {
-    let (view, now) = (api.directory.local_view(), api.env.clock.wall());
+fn sample(cx: &Context) -> Result<(), StoreError> {
+    let (view, now) = (cx.directory.local_view(), cx.env.clock.wall());
     for (id, record) in read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)) {
-        let (name, is_down) = (("cell", id.to_string()), api.watch.outage(&id).is_some());
-        let ready = api.watch.of(&id).filter(|_| !is_down).map_or(0, |seen| seen.ready);
+        let (name, is_down) = (("cell", id.to_string()), cx.watch.outage(&id).is_some());
+        let ready = cx.watch.of(&id).filter(|_| !is_down).map_or(0, |seen| seen.ready);
         let labels = [name.clone()];
         gauge!("bulkhead_cell_nodes", &labels).set(record.nodes.len() as f64);
         gauge!("bulkhead_cell_nodes_ready", &labels).set(ready as f64);

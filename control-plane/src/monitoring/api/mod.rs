@@ -25,6 +25,6 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 /// The last answers of all processes, or new ones if these are old.
-pub async fn show(State(api): State<Context>) -> Result<Json<Health>, Failure> {
-    Ok(Json(plan::current(&api).await?))
+pub async fn show(State(cx): State<Context>) -> Result<Json<Health>, Failure> {
+    Ok(Json(plan::current(&cx).await?))
 }

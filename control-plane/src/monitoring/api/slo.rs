@@ -19,21 +19,21 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Reader, StoreError};
 
-pub async fn of_fleet(State(api): State<Context>) -> Result<Json<SloReport>, Failure> {
-    let (view, now) = (api.directory.view().await?, api.env.clock.wall());
+pub async fn of_fleet(State(cx): State<Context>) -> Result<Json<SloReport>, Failure> {
+    let (view, now) = (cx.directory.view().await?, cx.env.clock.wall());
     let routed = read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state));
     let cells = routed.map(|(id, record)| of_cell(&view, &id, &record, now)).collect::<Result<_, _>>()?;
     Ok(Json(SloReport { from: window_start(now), to: now, cells, account: None }))
 }
 
-pub async fn of_account(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<SloReport>, Failure> {
-    let (id, view, now) = (extract::id::<AccountId>(&account)?, api.directory.view().await?, api.env.clock.wall());
+pub async fn of_account(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<SloReport>, Failure> {
+    let (id, view, now) = (extract::id::<AccountId>(&account)?, cx.directory.view().await?, cx.env.clock.wall());
     let record = read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     let home = read::cell(&view, &record.cell)?.ok_or_else(|| Refusal::NoSuchCell(record.cell.clone()))?;
     let (probed, allowed) = (of_cell(&view, &record.cell, &home, now)?, objectives(&view, &home)?.failures_allowed());
     drop(view);
     let (from, next_hour) = (window_start(now), Timestamp((now.0 + 1).next_multiple_of(3_600_000)));
-    let used = api.cells.used_by(&record.cell, id, &AskUsage { bounds: vec![from, next_hour] }).await?;
+    let used = cx.cells.used_by(&record.cell, id, &AskUsage { bounds: vec![from, next_hour] }).await?;
     let traffic = used.sum().first().map(|period| period.traffic).unwrap_or_default();
     let availability = Budget::new(allowed, traffic.requests(), traffic.faults);
     let account = AccountSlo { account_id: id, display_name: record.display_name, availability };

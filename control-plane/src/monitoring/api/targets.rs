@@ -8,19 +8,19 @@ use crate::{
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::{MetricsTarget, Process};
 
-pub async fn list(State(api): State<Context>) -> Result<Json<Vec<MetricsTarget>>, Failure> {
+pub async fn list(State(cx): State<Context>) -> Result<Json<Vec<MetricsTarget>>, Failure> {
     let target = |address: std::net::SocketAddr, labels: &[(&str, String)]| MetricsTarget {
         targets: vec![address.to_string()],
         labels: labels.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),
     };
     let role = |role: &str| ("role", role.to_owned());
-    let mut all: Vec<_> = api.apis.iter().map(|address| target(*address, &[role("control-plane")])).collect();
-    for (process, _) in api.expiries.heard() {
+    let mut all: Vec<_> = cx.apis.iter().map(|address| target(*address, &[role("control-plane")])).collect();
+    for (process, _) in cx.expiries.heard() {
         if let Process::Router { admin } = process {
             all.push(target(admin, &[role("router")]));
         }
     }
-    for (id, record) in read::cells(&api.directory.view().await?)? {
+    for (id, record) in read::cells(&cx.directory.view().await?)? {
         for node in record.nodes.iter().filter(|_| cell::runs(&record.state)) {
             let labels =
                 [role("cell"), ("cell", id.to_string()), ("node", node.node.to_string()), ("az", node.az.to_string())];

@@ -20,7 +20,7 @@ const FINAL_AFTER_MS: u64 = 2 * 3_600_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Wanted {
+pub struct UsageQuery {
     from: Option<String>,
     to: Option<String>,
     #[serde(default)]
@@ -28,7 +28,7 @@ pub struct Wanted {
     after: Option<AccountId>,
 }
 
-impl Wanted {
+impl UsageQuery {
     fn ask(&self, now: Timestamp) -> Result<AskUsage, Failure> {
         let read = |name, text: &Option<String>| text.as_deref().map(|text| periods::parse(name, text)).transpose();
         let bounds = read("from", &self.from).and_then(|from| {
@@ -40,29 +40,29 @@ impl Wanted {
 }
 
 pub async fn of_account(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<UsageQuery>,
 ) -> Result<Json<UsageReport>, Failure> {
-    let (id, now) = (extract::id::<AccountId>(&account)?, api.env.clock.wall());
+    let (id, now) = (extract::id::<AccountId>(&account)?, cx.env.clock.wall());
     let ask = wanted.ask(now)?;
-    let record = read::account(&api.directory.view().await?, id).map_err(DirectoryError::from)?;
+    let record = read::account(&cx.directory.view().await?, id).map_err(DirectoryError::from)?;
     let record = record.ok_or(Refusal::NoSuchAccount(id))?;
-    let used = api.cells.used_by(&record.cell, id, &ask).await?;
+    let used = cx.cells.used_by(&record.cell, id, &ask).await?;
     Ok(Json(UsageReport { final_until: final_until(now), accounts: vec![used] }))
 }
 
 /// Accounts of a cell in the order of their ids, some at a time.
 pub async fn of_cell(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(cell): Path<String>,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<UsageQuery>,
 ) -> Result<Json<UsageReport>, Failure> {
-    let (id, now) = (extract::id::<CellId>(&cell)?, api.env.clock.wall());
+    let (id, now) = (extract::id::<CellId>(&cell)?, cx.env.clock.wall());
     let ask = wanted.ask(now)?;
-    let known = read::cell(&api.directory.view().await?, &id).map_err(DirectoryError::from)?;
+    let known = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
     known.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
-    let accounts = api.cells.used_by_all(&id, wanted.after, &ask).await?;
+    let accounts = cx.cells.used_by_all(&id, wanted.after, &ask).await?;
     Ok(Json(UsageReport { final_until: final_until(now), accounts }))
 }
 

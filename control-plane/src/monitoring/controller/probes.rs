@@ -32,15 +32,15 @@ use tokio::time::Instant;
 
 /// The controller of probes.
 pub struct Probes {
-    api: Context,
+    cx: Context,
     every: Duration,
     client: Client,
     probers: BTreeMap<CellId, Prober>,
 }
 
 impl Probes {
-    pub fn new(api: Context, every: Duration) -> Self {
-        Self { api, every, client: Client::new(None, None), probers: BTreeMap::new() }
+    pub fn new(cx: Context, every: Duration) -> Self {
+        Self { cx, every, client: Client::new(None, None), probers: BTreeMap::new() }
     }
 }
 
@@ -49,14 +49,14 @@ impl Job for Probes {
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let Self { api, every, client, probers } = self;
-        let (routers, began) = (api.expiries.routers(), api.env.clock.now());
-        if routers.is_empty() || api.directory.replica().version() < format::V8 {
+        let Self { cx, every, client, probers } = self;
+        let (routers, began) = (cx.expiries.routers(), cx.env.clock.now());
+        if routers.is_empty() || cx.directory.replica().version() < format::V8 {
             return Ok(RECONCILE_INTERVAL);
         }
-        follow_cells(api, client, probers)?;
+        follow_cells(cx, client, probers)?;
         join_all(probers.values_mut().map(|prober| prober.round(&routers))).await;
-        Ok(every.saturating_sub(api.env.clock.now() - began).max(RECONCILE_INTERVAL))
+        Ok(every.saturating_sub(cx.env.clock.now() - began).max(RECONCILE_INTERVAL))
     }
 }
 
@@ -71,18 +71,16 @@ impl Controller for Probes {
 }
 
 /// Keeps one prober for each cell that routers know.
-fn follow_cells(api: &Context, client: &Client, probers: &mut BTreeMap<CellId, Prober>) -> Result<(), DirectoryError> {
-    let view = api.directory.local_view();
+fn follow_cells(cx: &Context, client: &Client, probers: &mut BTreeMap<CellId, Prober>) -> Result<(), DirectoryError> {
+    let view = cx.directory.local_view();
     let routed: Vec<_> = read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state)).collect();
     probers.retain(|known, _| routed.iter().any(|(id, _)| id == known));
     for (cell, record) in routed {
         if !probers.contains_key(&cell) {
-            let (api, client, objectives) = (api.clone(), client.clone(), objectives(&view, &record)?);
+            let (cx, client, objectives) = (cx.clone(), client.clone(), objectives(&view, &record)?);
             let unnoted = ProbeNote::default();
-            probers.insert(
-                cell.clone(),
-                Prober { api, client, cell, objectives, signer: None, unnoted, noted_well: None },
-            );
+            probers
+                .insert(cell.clone(), Prober { cx, client, cell, objectives, signer: None, unnoted, noted_well: None });
         }
     }
     Ok(())
@@ -90,7 +88,7 @@ fn follow_cells(api: &Context, client: &Client, probers: &mut BTreeMap<CellId, P
 
 /// Probes one cell.
 struct Prober {
-    api: Context,
+    cx: Context,
     client: Client,
     cell: CellId,
     objectives: Slo,
@@ -131,15 +129,15 @@ impl Prober {
         if let Some(signer) = &self.signer {
             return Ok(signer.clone());
         }
-        let secret_access_key = self.api.cells.probe_key(&self.cell).await?.secret_access_key;
+        let secret_access_key = self.cx.cells.probe_key(&self.cell).await?.secret_access_key;
         Ok(self.signer.insert(Signer::of_probes(secret_access_key)).clone())
     }
 
     /// Makes the requests through one router. Those after a failure count as failed, so that a bad round weighs as much as a good one.
     async fn probe(&self, signer: &Signer, router: SocketAddr) -> Vec<Outcome> {
-        let (clock, bucket) = (&self.api.env.clock, probe::bucket(&self.cell));
+        let (clock, bucket) = (&self.cx.env.clock, probe::bucket(&self.cell));
         let key = router.to_string().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
-        let content = format!("{:032x}", self.api.env.rng.u128()).repeat(32);
+        let content = format!("{:032x}", self.cx.env.rng.u128()).repeat(32);
         let object = TestObject::new(&bucket, &key, content);
         let Slo { put_p99_ms, get_p99_ms, list_p99_ms, .. } = self.objectives;
         let objectives = [put_p99_ms, get_p99_ms, list_p99_ms, put_p99_ms];
@@ -182,16 +180,16 @@ impl Prober {
             Some(Outcome::Good) | None => None,
         };
         if let Some(symptom) = symptom {
-            let cause = self.api.health.latest().and_then(|health| cause(&health, &self.cell, failed > 0));
+            let cause = self.cx.health.latest().and_then(|health| cause(&health, &self.cell, failed > 0));
             (self.unnoted.symptom, self.unnoted.cause) = (Some(symptom), cause.map(short));
         }
-        let (now, is_well) = (self.api.env.clock.now(), self.unnoted.symptom.is_none());
+        let (now, is_well) = (self.cx.env.clock.now(), self.unnoted.symptom.is_none());
         if is_well && self.noted_well.is_some_and(|at| now < at + PROBES_NOTED_EVERY) {
             return;
         }
         let note = Command::NoteProbes { cell: self.cell.clone(), note: self.unnoted.clone() };
         self.noted_well = None;
-        match self.api.directory.propose(note).await {
+        match self.cx.directory.propose(note).await {
             Ok(_) => (self.unnoted, self.noted_well) = (ProbeNote::default(), is_well.then_some(now)),
             // They may be counted twice, which is better than a breach that is never recorded.
             Err(error) => {
@@ -235,9 +233,9 @@ mod tests {
     use crate::testing::World;
 
     async fn prober(world: &World, cell: &str) -> Prober {
-        assert!(world.api.directory.reads(format::V8).await);
+        assert!(world.cx.directory.reads(format::V8).await);
         let mut probers = BTreeMap::new();
-        follow_cells(&world.api, &Client::new(None, None), &mut probers).expect("readable");
+        follow_cells(&world.cx, &Client::new(None, None), &mut probers).expect("readable");
         probers.remove(&cell.parse().expect("a label")).expect("a prober")
     }
 
@@ -247,7 +245,7 @@ mod tests {
         std::fs::remove_file(world.cells_dir().join("c1/admin.token")).expect("removable");
         let mut prober = prober(&world, "c1").await;
         prober.round(&[([127, 0, 0, 1], 0).into()]).await;
-        let probed = crate::monitoring::read::probed(&world.api.directory.view().await.expect("a view"), &prober.cell)
+        let probed = crate::monitoring::read::probed(&world.cx.directory.view().await.expect("a view"), &prober.cell)
             .expect("readable");
         assert_eq!(probed.breaches.iter().map(|breach| breach.failed).collect::<Vec<_>>(), [4]);
     }
@@ -256,11 +254,11 @@ mod tests {
     async fn a_failure_that_could_not_be_recorded_is_recorded_with_the_next_round() {
         let (down, up) = (World::start().await, World::start().await);
         let mut prober = prober(&down, "c1").await;
-        down.api.directory.replica().shutdown().await;
+        down.cx.directory.replica().shutdown().await;
         prober.note(vec![Outcome::Failed("503".into())]).await;
-        prober.api = up.api.clone();
+        prober.cx = up.cx.clone();
         prober.note(vec![Outcome::Good]).await;
-        let probed = crate::monitoring::read::probed(&up.api.directory.view().await.expect("a view"), &prober.cell)
+        let probed = crate::monitoring::read::probed(&up.cx.directory.view().await.expect("a view"), &prober.cell)
             .expect("readable");
         assert_eq!(
             probed.breaches.iter().map(|breach| (breach.failed, &*breach.symptom)).collect::<Vec<_>>(),

@@ -14,7 +14,7 @@ pub mod slo;
 pub use cells::{of_cell, of_headroom, of_probes};
 pub use damage::list_damaged;
 pub use failover::{Spare, suggest_failover};
-pub use nodes::{NodeSaid, of_node};
+pub use nodes::{NodeAnswers, of_node};
 pub use operations::{of_copy, of_move, of_operation, of_rollout};
 pub use processes::{of_backup, of_certificates, of_host, of_processes};
 

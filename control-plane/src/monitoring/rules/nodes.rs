@@ -11,7 +11,7 @@ use bulkhead_model::{
 };
 
 /// What a node said about itself.
-pub struct NodeSaid {
+pub struct NodeAnswers {
     pub node: NodeId,
     pub status: Result<NodeStatus, String>,
     pub storage: Option<NodeStorage>,
@@ -21,7 +21,7 @@ pub struct NodeSaid {
 }
 
 /// Problems of one node. `replaced` says that another takes its place already.
-pub fn of_node(cell: &CellId, said: &NodeSaid, replaced: bool, now: Timestamp) -> Vec<Found> {
+pub fn of_node(cell: &CellId, said: &NodeAnswers, replaced: bool, now: Timestamp) -> Vec<Found> {
     let (name, node) = (format!("{cell}-{}", said.node), said.node);
     let subject = format!("node {name}");
     let replace = format!("bulkhead node replace --cell {cell} --node {node}");
@@ -137,7 +137,7 @@ mod tests {
     fn a_node_that_does_not_answer_is_a_problem_with_the_command_that_helps() {
         let cell: CellId = "c1".parse().expect("a label");
         let said =
-            NodeSaid { node: NodeId(2), status: Err("refused".into()), storage: None, slow: Vec::new(), jobs: None };
+            NodeAnswers { node: NodeId(2), status: Err("refused".into()), storage: None, slow: Vec::new(), jobs: None };
         let found = of_node(&cell, &said, false, NOW);
         assert_eq!(found.len(), 1);
         assert!(found[0].help.contains("bulkhead node start c1-2"), "{found:?}");
@@ -147,7 +147,7 @@ mod tests {
     fn a_node_that_does_not_say_how_its_disk_is_is_not_healthy() {
         let cell: CellId = "c1".parse().expect("a label");
         let status = crate::cells::rules::replacement::tests::status(2, 1, &[1, 2, 3], &[]);
-        let said = NodeSaid { node: NodeId(2), status: Ok(status), storage: None, slow: Vec::new(), jobs: None };
+        let said = NodeAnswers { node: NodeId(2), status: Ok(status), storage: None, slow: Vec::new(), jobs: None };
         let found = of_node(&cell, &said, false, NOW);
         assert!(matches!(&found[..], [one] if one.what.contains("how its disk is")), "{found:?}");
     }

@@ -24,28 +24,28 @@ pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::FLEET, show)
 }
 
-pub async fn show(State(api): State<Context>) -> Result<Json<Fleet>, Failure> {
-    let view = api.directory.view().await?;
+pub async fn show(State(cx): State<Context>) -> Result<Json<Fleet>, Failure> {
+    let view = cx.directory.view().await?;
     let all = read::cells(&view)?;
-    let (regions, headroom) = headroom(&api, &view, &all)?;
-    let configured = &api.headroom.blueprint;
+    let (regions, headroom) = headroom(&cx, &view, &all)?;
+    let configured = &cx.headroom.blueprint;
     let scarcest = regions::scarcest(&regions, configured).map(|(region, percent)| {
         let (decisive, _) = region.decisive(configured);
         let its = headroom.iter().find(|one| one.region == region.name && one.blueprint == decisive);
         (percent, its.map(|one| one.next.clone()).unwrap_or_default())
     });
     let (headroom_percent, next) = scarcest.unwrap_or_default();
-    let floor_percent = Some(api.headroom.floor_percent).filter(|floor| *floor > 0);
+    let floor_percent = Some(cx.headroom.floor_percent).filter(|floor| *floor > 0);
     let drains = read::moves::drains(&view)?;
     let is_drained = |id: &CellId| drains.iter().any(|(drained, _)| drained == id);
-    let cells = all.into_iter().map(|(id, record)| one(&api, is_drained(&id), id, record)).collect();
+    let cells = all.into_iter().map(|(id, record)| one(&cx, is_drained(&id), id, record)).collect();
     Ok(Json(Fleet { cells, headroom_percent, floor_percent, next, headroom }))
 }
 
-fn one(api: &Context, is_drained: bool, id: CellId, record: record::Cell) -> FleetCell {
-    let seen = api.watch.of(&id);
-    let load = record.load(api.watch.figures(&id, &record));
-    let down = cells::down(api, &id, &record);
+fn one(cx: &Context, is_drained: bool, id: CellId, record: record::Cell) -> FleetCell {
+    let seen = cx.watch.of(&id);
+    let load = record.load(cx.watch.figures(&id, &record));
+    let down = cells::down(cx, &id, &record);
     let dimension = |dimension: Dimension| FleetDimension {
         dimension,
         used: load.used.get(dimension),
@@ -57,7 +57,7 @@ fn one(api: &Context, is_drained: bool, id: CellId, record: record::Cell) -> Fle
         next: match &down {
             Some(why) => format!("serve again once a majority of its nodes runs: {why}"),
             None if is_drained => format!("be drained: {} accounts or copies are left", record.accounts),
-            None => next(&record, cells::refuses(api, &id, &record)),
+            None => next(&record, cells::refuses(cx, &id, &record)),
         },
         certificate: cells::vouched(&record.vouched),
         build,
@@ -66,7 +66,7 @@ fn one(api: &Context, is_drained: bool, id: CellId, record: record::Cell) -> Fle
         nodes: record.nodes.len() as u64,
         dimensions: Dimension::ALL.map(dimension).to_vec(),
         cell: id,
-        region: record.region(api.provisioner.region()).into(),
+        region: record.region(cx.provisioner.region()).into(),
         blueprint: record.blueprint,
         state: record.state,
     }

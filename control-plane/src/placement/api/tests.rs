@@ -96,7 +96,7 @@ async fn nobody_is_promised_bytes_that_others_hold() {
     let ada = created(&world, "ada", json!({ "unlimited": ["bytes"] })).await;
     world.cell.lock().usage = CellUsage { bytes: 15 * GIB, ..CellUsage::default() };
     world.cell.lock().stored.insert(ada, 2 * GIB);
-    world.api.watch.look(&world.api.cells, &"c1".parse().expect("a label"), &world.record("c1")).await;
+    world.cx.watch.look(&world.cx.cells, &"c1".parse().expect("a label"), &world.record("c1")).await;
     let (status, refused) = set(&world, ada, "reservation", json!({ "bytes": 8 * GIB })).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{refused}");
     let why = format!("at most {} can be had: others hold or have reserved {}", 7 * GIB, 13 * GIB);

@@ -1,8 +1,6 @@
 //! Closes a cell to new accounts at a soft limit or without a valid certificate, opens it again, and stamps the next cell before the fleet runs out of
 //! room.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
-
 #[cfg(test)]
 mod tests;
 
@@ -66,8 +64,8 @@ impl Job for MeasureHeadroom {
 }
 
 impl Headroom {
-    pub fn new(api: &Context) -> Self {
-        let Context { directory, provisioner, certifier, watch, headroom, env, .. } = api.clone();
+    pub fn new(cx: &Context) -> Self {
+        let Context { directory, provisioner, certifier, watch, headroom, env, .. } = cx.clone();
         Self { directory, provisioner, certifier, watch, config: headroom, clock: env.clock }
     }
 

@@ -22,14 +22,14 @@ use std::{collections::BTreeSet, time::Duration};
 const GIB: u64 = 1 << 30;
 
 fn headroom(world: &World, floor_percent: u64, cells_max: u64) -> Headroom {
-    let api = &world.api;
+    let cx = &world.cx;
     Headroom {
-        directory: api.directory.clone(),
-        provisioner: api.provisioner.clone(),
-        certifier: api.certifier.clone(),
-        watch: api.watch.clone(),
+        directory: cx.directory.clone(),
+        provisioner: cx.provisioner.clone(),
+        certifier: cx.certifier.clone(),
+        watch: cx.watch.clone(),
         config: HeadroomConfig { floor_percent, cells_max, blueprint: "dev".into() },
-        clock: api.env.clock.clone(),
+        clock: cx.env.clock.clone(),
     }
 }
 
@@ -37,7 +37,7 @@ fn headroom(world: &World, floor_percent: u64, cells_max: u64) -> Headroom {
 async fn holds(world: &World, bytes: u64) {
     world.cell.lock().usage = CellUsage { bytes, ..CellUsage::default() };
     let cell = "c1".parse().expect("a label");
-    world.api.watch.look(&world.api.cells, &cell, &world.record("c1")).await;
+    world.cx.watch.look(&world.cx.cells, &cell, &world.record("c1")).await;
 }
 
 async fn create(world: &World, n: usize) -> (StatusCode, Value) {
@@ -80,7 +80,7 @@ async fn a_cell_that_serves_nobody_is_down_gets_no_account_and_counts_for_nothin
     for seen_before in [true, false] {
         let world = World::start().await;
         let follow = headroom(&world, 50, 8);
-        let cells = || read::cells(&world.api.directory.local_view()).expect("readable").len();
+        let cells = || read::cells(&world.cx.directory.local_view()).expect("readable").len();
         let shown = async || world.call(Method::GET, "/v1/fleet", None).await.1;
         if seen_before {
             holds(&world, 0).await;
@@ -131,7 +131,7 @@ async fn what_accounts_have_reserved_and_what_others_hold_is_added_up() {
         let reserved_unused = reserved_unused.map(|gib| StorageAmount { bytes: gib * GIB, objects: 0 });
         world.cell.lock().usage = CellUsage { bytes: held * GIB, reserved_unused, ..CellUsage::default() };
         let cell = "c1".parse().expect("a label");
-        world.api.watch.look(&world.api.cells, &cell, &world.record("c1")).await;
+        world.cx.watch.look(&world.cx.cells, &cell, &world.record("c1")).await;
         let (_, fleet) = world.call(Method::GET, "/v1/fleet", None).await;
         assert_eq!(fleet["cells"][0]["dimensions"][1]["used"], used * GIB, "{held} {reserved_unused:?}");
         let (status, answer) = create(&world, usize::from(used == 9)).await;
@@ -161,7 +161,7 @@ async fn a_cell_that_runs_another_build_is_closed_until_a_cell_is_certified_with
     world.cell.lock().build = Some("0.2.0".into());
     world.add_cell("c2", "us-east-1", 100).await;
     let (c2, hash) = ("c2".parse().expect("a label"), world.record("c2").blueprint_hash);
-    world.certify("c2", &signed(statement(&c2, &hash, "0.2.0", world.api.env.clock.wall()))).await;
+    world.certify("c2", &signed(statement(&c2, &hash, "0.2.0", world.cx.env.clock.wall()))).await;
     holds(&world, 0).await;
     follow.pass().await.expect("readable");
     assert_eq!(world.record("c1").state, CellState::Active);
@@ -270,7 +270,7 @@ async fn a_cell_that_fails_is_tried_again_after_a_pause_and_then_another_and_no_
     let fail = async |cell: &str| world.advance(cell, CellState::Failed { why: "w".into() }).await;
     let look = async || {
         follow.pass().await.expect("readable");
-        read::cells(&world.api.directory.local_view()).expect("readable").len()
+        read::cells(&world.cx.directory.local_view()).expect("readable").len()
     };
     holds(&world, 0).await;
     for (cell, cells) in [("c2", 2), ("c3", 3)] {
@@ -337,7 +337,7 @@ async fn a_region_without_room_gets_its_next_cell_whatever_other_regions_have() 
         follow.pass().await.expect("readable");
     }
     assert_eq!((world.record("c3").region.as_str(), world.record("c3").state), ("us-east-1", CellState::Requested));
-    assert_eq!(read::cells(&world.api.directory.local_view()).expect("readable").len(), 3, "one is enough");
+    assert_eq!(read::cells(&world.cx.directory.local_view()).expect("readable").len(), 3, "one is enough");
     world.advance("c2", CellState::Draining).await;
     follow.config.floor_percent = 0;
     assert_eq!(measure(&follow), (Some("NaN".into()), Some("100".into())), "a region that is given up is not short");

@@ -10,26 +10,26 @@ use bulkhead_model::{
 };
 
 /// Why a cell takes no accounts at all: it is closed or down. For a full cell the reason has the present usage.
-pub fn closed(api: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
+pub fn closed(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     if let CellState::Closed { by: ClosedBy::SoftLimit { .. } } = record.state {
-        return Some(record.load(api.watch.figures(id, record)).waits_for_room());
+        return Some(record.load(cx.watch.figures(id, record)).waits_for_room());
     }
-    let closed = record.closed(api.env.clock.wall());
-    closed.or_else(|| down(api, id, record).map(|why| format!("it is down: {why}")))
+    let closed = record.closed(cx.env.clock.wall());
+    closed.or_else(|| down(cx, id, record).map(|why| format!("it is down: {why}")))
 }
 
 /// Why a cell that should serve requests does not, and how to start it; `None` while it serves.
-pub fn down(api: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
-    let outage = api.watch.outage(id).filter(|_| cell::is_routed(&record.state))?;
-    let silent = outage.silent.filter(|_| api.provisioner.local().is_some());
+pub fn down(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
+    let outage = cx.watch.outage(id).filter(|_| cell::is_routed(&record.state))?;
+    let silent = outage.silent.filter(|_| cx.provisioner.local().is_some());
     let start = silent.map(|node| format!(" (`bulkhead node start {id}-{node}`)")).unwrap_or_default();
     Some(outage.why + &start)
 }
 
 /// Why a cell refuses even an account without reservations.
-pub fn refuses(api: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
+pub fn refuses(cx: &Context, id: &CellId, record: &record::Cell) -> Option<String> {
     let one = Figures { accounts: 1, ..Figures::default() };
-    closed(api, id, record).or_else(|| record.load(api.watch.figures(id, record)).refuses(one))
+    closed(cx, id, record).or_else(|| record.load(cx.watch.figures(id, record)).refuses(one))
 }
 
 /// The certificate of a cell as the API shows it.

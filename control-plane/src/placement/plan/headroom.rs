@@ -11,7 +11,7 @@ use crate::{
     placement::rules::{
         self,
         headroom::{CellHeadroom, Need},
-        regions::{self, Region, Standing},
+        regions::{self, Region, RegionCell},
     },
 };
 use bulkhead_model::{
@@ -26,12 +26,12 @@ use bulkhead_replica::{Reader, StoreError};
 /// # Errors
 /// When the directory cannot be read.
 pub fn headroom(
-    api: &Context,
+    cx: &Context,
     view: &dyn Reader,
     all: &[(CellId, record::Cell)],
 ) -> Result<(Vec<Region>, Vec<BlueprintHeadroom>), StoreError> {
-    let HeadroomConfig { floor_percent: floor, cells_max, blueprint: configured } = &api.headroom;
-    let regions = by_region(view, all, &api.watch, api.env.clock.wall(), api.provisioner.region(), configured)?;
+    let HeadroomConfig { floor_percent: floor, cells_max, blueprint: configured } = &cx.headroom;
+    let regions = by_region(view, all, &cx.watch, cx.env.clock.wall(), cx.provisioner.region(), configured)?;
     let (mut rows, cells) = (Vec::new(), count(all));
     for (region, need) in regions::needs(&regions, configured, *floor, cells < *cells_max) {
         let (decisive, _) = region.decisive(configured);
@@ -82,7 +82,7 @@ pub fn by_region(
                 }
             }
         };
-        standings.push(Standing { region: cell.region(own).into(), blueprint: cell.blueprint.clone(), headroom });
+        standings.push(RegionCell { region: cell.region(own).into(), blueprint: cell.blueprint.clone(), headroom });
     }
     Ok(Region::all(standings, own, blueprint))
 }

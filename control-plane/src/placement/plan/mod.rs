@@ -36,11 +36,11 @@ pub struct Reserved {
 }
 
 /// Reserves ids and a place. Retries a few times, because a random id may be taken and candidates may fill up.
-pub async fn reserve(api: &Context, wanted: &CreateAccount) -> Result<Reserved, Failure> {
+pub async fn reserve(cx: &Context, wanted: &CreateAccount) -> Result<Reserved, Failure> {
     let mut last = Refusal::NoCellFits { why: "there is no cell; stamp one with `bulkhead cell stamp`".into() };
     for _ in 0..PLACEMENT_ATTEMPTS {
-        let (account, key) = (account::random_id(&api.env.rng), secrets::access_key_id(&api.env.rng));
-        let Candidates { near, defaults, left_out, regions } = candidates(api, account, wanted).await?;
+        let (account, key) = (account::random_id(&cx.env.rng), secrets::access_key_id(&cx.env.rng));
+        let Candidates { near, defaults, left_out, regions } = candidates(cx, account, wanted).await?;
         let place = command::PlaceAccount {
             account,
             display_name: wanted.name.clone(),
@@ -53,7 +53,7 @@ pub async fn reserve(api: &Context, wanted: &CreateAccount) -> Result<Reserved, 
             candidates: near.clone(),
             left_out,
         };
-        match propose(api, wanted, place, regions, defaults.clone()).await {
+        match propose(cx, wanted, place, regions, defaults.clone()).await {
             Ok((Done::AccountPlaced { cell, .. }, has_defaults)) => {
                 let position = near.iter().position(|near| near.cell == cell).filter(|_| has_defaults);
                 let default = position.and_then(|at| defaults.get(at)).copied().unwrap_or_default();
@@ -93,22 +93,22 @@ fn reservation(wanted: &CreateAccount) -> Figures {
 /// Proposes the placement, and returns whether the account got default quotas. It gets none until every control-plane node can read the command that has
 /// them. Until all read version 7, limits and quota are reserved, and nothing else can be.
 async fn propose(
-    api: &Context,
+    cx: &Context,
     wanted: &CreateAccount,
     place: command::PlaceAccount,
     regions: Vec<String>,
     defaults: Vec<Quota>,
 ) -> Result<(Done, bool), DirectoryError> {
-    if !wanted.reserve.is_default() || api.directory.reads(format::V7).await {
+    if !wanted.reserve.is_default() || cx.directory.reads(format::V7).await {
         let (place, reserved) = (command::PlaceAccount { regions, ..place }, reservation(wanted));
         let command = Command::PlaceAccountReserving { place, defaults, reserved };
-        return Ok((api.directory.propose(command).await?, true));
+        return Ok((cx.directory.propose(command).await?, true));
     }
-    if !api.directory.reads(format::V5).await {
+    if !cx.directory.reads(format::V5).await {
         tracing::warn!(account = %place.account, "the account gets no default quota: a control-plane node runs an older build");
-        return Ok((api.directory.propose(Command::PlaceAccount(place)).await?, false));
+        return Ok((cx.directory.propose(Command::PlaceAccount(place)).await?, false));
     }
-    Ok((api.directory.propose(Command::PlaceAccountWithin { place, defaults }).await?, true))
+    Ok((cx.directory.propose(Command::PlaceAccountWithin { place, defaults }).await?, true))
 }
 
 /// The candidates for an account.
@@ -125,12 +125,12 @@ struct Candidates {
 
 /// Finds the candidates: the nearest eligible cells on the hash ring. Their certificates are verified here, signature included: that a cell was opened
 /// once is not enough.
-async fn candidates(api: &Context, account: AccountId, wanted: &CreateAccount) -> Result<Candidates, Failure> {
-    let view = api.directory.view().await?;
+async fn candidates(cx: &Context, account: AccountId, wanted: &CreateAccount) -> Result<Candidates, Failure> {
+    let view = cx.directory.view().await?;
     let wants = Figures { accounts: 1, ..reservation(wanted) };
     let (mut eligible, mut left_out) = (Vec::new(), Vec::new());
     let known = read::cells(&view)?;
-    let regions = regions_of(api, wanted, &known)?;
+    let regions = regions_of(cx, wanted, &known)?;
     refuse_if_too_large(&known, wants)?;
     // Said once: it is the same for all cells.
     let mut hint = Some(RESERVE_LESS);
@@ -139,13 +139,13 @@ async fn candidates(api: &Context, account: AccountId, wanted: &CreateAccount) -
             Some(group) if read::is_apart(&view, group, id)? => Some(format!("it has an account of group {group}")),
             Some(_) | None => None,
         };
-        let why = cells::closed(api, id, cell)
-            .or_else(|| elsewhere(cell.region(api.provisioner.region()), &regions, wanted))
+        let why = cells::closed(cx, id, cell)
+            .or_else(|| elsewhere(cell.region(cx.provisioner.region()), &regions, wanted))
             .or(apart)
             .or_else(|| {
                 cell.load(Figures::default()).exceeds_share(wants).map(|why| why + hint.take().unwrap_or_default())
             })
-            .or_else(|| cell.load(api.watch.figures(id, cell)).refuses(wants));
+            .or_else(|| cell.load(cx.watch.figures(id, cell)).refuses(wants));
         match why {
             Some(why) => left_out.push((id.clone(), why)),
             None => eligible.push(id.clone()),
@@ -153,7 +153,7 @@ async fn candidates(api: &Context, account: AccountId, wanted: &CreateAccount) -
     }
     let mut near = rules::candidates(account, &eligible);
     loop {
-        let unfit = unfit(api, &view, &known, &near).await?;
+        let unfit = unfit(cx, &view, &known, &near).await?;
         if unfit.is_empty() {
             break;
         }
@@ -167,8 +167,8 @@ async fn candidates(api: &Context, account: AccountId, wanted: &CreateAccount) -
     let (mut candidates, mut defaults) = (Vec::new(), Vec::new());
     for id in near {
         let Some((_, cell)) = known.iter().find(|(known, _)| *known == id) else { continue };
-        defaults.push(default_quota(api, &view, &id, cell, wanted)?);
-        candidates.push(Candidate { seen: api.watch.figures(&id, cell), cell: id });
+        defaults.push(default_quota(cx, &view, &id, cell, wanted)?);
+        candidates.push(Candidate { seen: cx.watch.figures(&id, cell), cell: id });
     }
     Ok(Candidates { near: candidates, defaults, left_out, regions })
 }
@@ -182,11 +182,11 @@ fn refuse_if_too_large(known: &[(CellId, record::Cell)], wants: Figures) -> Resu
 }
 
 /// The regions in which an account may be: those that it names, or else one of the fleet's.
-fn regions_of(api: &Context, wanted: &CreateAccount, known: &[(CellId, record::Cell)]) -> Result<Vec<String>, Failure> {
+fn regions_of(cx: &Context, wanted: &CreateAccount, known: &[(CellId, record::Cell)]) -> Result<Vec<String>, Failure> {
     if !wanted.regions.is_empty() {
         return Ok(wanted.regions.clone());
     }
-    let own = api.provisioner.region();
+    let own = cx.provisioner.region();
     let has_cells: BTreeSet<&str> =
         known.iter().filter(|(_, cell)| cell::is_in_service(&cell.state)).map(|(_, cell)| cell.region(own)).collect();
     let home = regions::home(own, &has_cells).map_err(Failure::refused)?;
@@ -202,14 +202,14 @@ fn elsewhere(region: &str, regions: &[String], wanted: &CreateAccount) -> Option
 
 /// The default quota of a new account in a cell. It is at least what is reserved.
 fn default_quota(
-    api: &Context,
+    cx: &Context,
     view: &View,
     id: &CellId,
     cell: &record::Cell,
     wanted: &CreateAccount,
 ) -> Result<Quota, Failure> {
     let kept = read::blueprint(view, &cell.blueprint_hash)?.and_then(|kept| Blueprint::parse(&kept.text).ok());
-    let blueprint = kept.or_else(|| api.provisioner.blueprint(id, cell).ok());
+    let blueprint = kept.or_else(|| cx.provisioner.blueprint(id, cell).ok());
     let capacity = cell.capacity();
     let all =
         blueprint.map(|blueprint| blueprint.account_quota).unwrap_or_default().of(capacity.bytes, capacity.objects);
@@ -227,22 +227,22 @@ fn default_quota(
 /// The cells without a valid certificate for their present build, or that do not serve, each with the reason. Cells without a recent observation are observed
 /// first, all at once.
 pub async fn unfit(
-    api: &Context,
+    cx: &Context,
     view: &View,
     known: &[(CellId, record::Cell)],
     of: &[CellId],
 ) -> Result<Vec<(CellId, String)>, Failure> {
     let of = || known.iter().filter(|(id, _)| of.contains(id));
-    let unseen = of().filter(|(id, _)| api.watch.of(id).is_none());
-    join_all(unseen.map(|(id, cell)| api.watch.look(&api.cells, id, cell))).await;
+    let unseen = of().filter(|(id, _)| cx.watch.of(id).is_none());
+    join_all(unseen.map(|(id, cell)| cx.watch.look(&cx.cells, id, cell))).await;
     let is_rolling = read::rollout(view)?.is_some_and(|rollout| rollout.is_under_way());
     let (mut unfit, mut fit) = (Vec::new(), Vec::new());
     for (id, cell) in of() {
-        let why = match (cells::closed(api, id, cell), api.watch.of(id).map(|seen| seen.build)) {
+        let why = match (cells::closed(cx, id, cell), cx.watch.of(id).map(|seen| seen.build)) {
             (Some(closed), _) => Some(closed),
-            (None, Some(Ok(build))) => api.certifier.unvouched(view, id, cell, Some(&build))?,
+            (None, Some(Ok(build))) => cx.certifier.unvouched(view, id, cell, Some(&build))?,
             // A rollout watches such a cell, and may do so for hours.
-            (None, Some(Err(_))) if is_rolling => api.certifier.unvouched(view, id, cell, None)?,
+            (None, Some(Err(_))) if is_rolling => cx.certifier.unvouched(view, id, cell, None)?,
             (None, Some(Err(builds))) => Some(format!("its nodes run different builds: {builds}")),
             (None, None) => Some("none of its nodes answers".into()),
         };
@@ -252,7 +252,7 @@ pub async fn unfit(
         }
     }
     // A cell that has just lost its majority could not finish creating the account.
-    let served = join_all(fit.iter().map(|id| api.cells.serves(id))).await;
+    let served = join_all(fit.iter().map(|id| cx.cells.serves(id))).await;
     for (id, served) in fit.into_iter().zip(served) {
         unfit.extend(served.err().map(|error| (id.clone(), format!("it serves no requests now: {error}"))));
     }

@@ -24,7 +24,7 @@ pub fn home<'a>(own: &'a str, has_cells: &BTreeSet<&'a str>) -> Result<&'a str, 
 
 /// A cell as it counts for the headroom of its region.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Standing {
+pub struct RegionCell {
     pub region: String,
     pub blueprint: String,
     pub headroom: CellHeadroom,
@@ -43,9 +43,9 @@ pub struct Region {
 impl Region {
     /// The regions of these cells. One in which every attempt to stamp a cell failed is none: its name may be misspelt. A fleet without any has its own
     /// region, where the configured blueprint has no cells.
-    pub fn all(cells: Vec<Standing>, own: &str, configured: &str) -> Vec<Self> {
+    pub fn all(cells: Vec<RegionCell>, own: &str, configured: &str) -> Vec<Self> {
         let mut regions: BTreeMap<String, Self> = BTreeMap::new();
-        for Standing { region: name, blueprint, headroom } in cells {
+        for RegionCell { region: name, blueprint, headroom } in cells {
             let region = regions.entry(name.clone()).or_insert_with(|| Self { name, ..Self::default() });
             match headroom {
                 CellHeadroom::Failed | CellHeadroom::GivenUp => region.failed.push(headroom),
@@ -120,7 +120,7 @@ mod tests {
 
     /// The regions of a fleet in `us`, where the next cells are of blueprint `small`.
     fn fleet(cells: &[(&str, &str, CellHeadroom)]) -> Vec<Region> {
-        let standing = |(region, blueprint, headroom): &(&str, &str, CellHeadroom)| Standing {
+        let standing = |(region, blueprint, headroom): &(&str, &str, CellHeadroom)| RegionCell {
             region: (*region).into(),
             blueprint: (*blueprint).into(),
             headroom: *headroom,

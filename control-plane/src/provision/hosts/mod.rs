@@ -1,6 +1,6 @@
 //! The provisioner `hosts`: places each node of a cell on a machine of its own, whose agent runs it ([`crate::agent`]).
 //!
-//! The provisioner only writes wishes into the directory. Hosts fetch them as orders from any node of the control plane, and report to all of them; reports are kept in
+//! The provisioner only writes desired states into the directory. Hosts fetch them as orders from any node of the control plane, and report to all of them; reports are kept in
 //! memory.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
@@ -20,7 +20,7 @@ use crate::{
         Directory,
         command::hosts::HostCommand,
         read,
-        record::hosts::{NodeRef, Wish},
+        record::hosts::{DesiredState, NodeRef},
     },
     limits::hosts::SILENT_AFTER,
 };
@@ -84,8 +84,8 @@ impl Hosts {
         self.seen(&self.directory.local_view())
     }
 
-    async fn wish(&self, host: &Seen, node: &NodeRef, wish: Option<Wish>) -> Result<(), ProvisionError> {
-        let command = HostCommand::PlaceNode { name: host.name.clone(), node: node.clone(), wish };
+    async fn desire(&self, host: &Seen, node: &NodeRef, desired: Option<DesiredState>) -> Result<(), ProvisionError> {
+        let command = HostCommand::PlaceNode { name: host.name.clone(), node: node.clone(), desired };
         Ok(self.directory.propose(command).await.map(drop)?)
     }
 
@@ -97,9 +97,13 @@ impl Hosts {
         for host in self.all()? {
             let Some(report) = host.current() else { continue };
             let is_gone = |node: &NodeRef| report.nodes.iter().all(|kept| kept.name() != node.name());
-            for placed in host.record.nodes.iter().filter(|placed| placed.wish == Wish::Remove && is_gone(&placed.node))
+            for placed in host
+                .record
+                .nodes
+                .iter()
+                .filter(|placed| placed.desired == DesiredState::Remove && is_gone(&placed.node))
             {
-                self.wish(&host, &placed.node, None).await?;
+                self.desire(&host, &placed.node, None).await?;
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Turns the steps of a cell's life into wishes for its hosts.
+//! Turns the steps of a cell's life into desired states for its hosts.
 
 use super::{
     Hosts,
@@ -6,7 +6,7 @@ use super::{
     turns::is_ready,
 };
 use crate::{
-    directory::record::hosts::{NodeRef, Placed, Turn, Wish},
+    directory::record::hosts::{DesiredState, NodeRef, Placed, Turn},
     limits::CELL_STEP_DEADLINE,
     provision::{
         ProvisionError,
@@ -20,7 +20,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 const UNHEARD: &str = "the hosts have not all reported yet";
 
-/// The host that has a node, and the wish for it.
+/// The host that has a node, and the desired state for it.
 fn find<'h>(hosts: &'h [Seen], cell: &CellId, node: NodeId) -> Option<(&'h Seen, &'h Placed)> {
     hosts.iter().find_map(|host| Some((host, host.record.placed(cell, node)?)))
 }
@@ -30,22 +30,24 @@ impl Hosts {
         let node = node_on(&host.record, node);
         let node = node.ok_or_else(|| ProvisionError::NoHost(format!("host {} has no ports left", host.name)))?;
         let placed = NodeRef { cell: of.id.clone(), requested: of.cell.created, node };
-        self.wish(host, &placed, Some(Wish::Run)).await?;
+        self.desire(host, &placed, Some(DesiredState::Run)).await?;
         Ok(placed.node)
     }
 
-    /// Changes the wish for those nodes of a cell that `applies` names. A removal stays.
+    /// Changes the desired state for those nodes of a cell that `applies` names. A removal stays.
     async fn wish_for(
         &self,
         cell: &CellId,
-        wish: Wish,
+        desired: DesiredState,
         applies: impl Fn(NodeId) -> bool,
     ) -> Result<(), ProvisionError> {
         for host in self.all()? {
             let of_cell =
                 host.record.nodes.iter().filter(|placed| placed.node.cell == *cell && applies(placed.node.node.node));
-            for placed in of_cell.filter(|placed| ![wish, Wish::Remove].contains(&placed.wish)).collect::<Vec<_>>() {
-                self.wish(&host, &placed.node, Some(wish)).await?;
+            for placed in
+                of_cell.filter(|placed| ![desired, DesiredState::Remove].contains(&placed.desired)).collect::<Vec<_>>()
+            {
+                self.desire(&host, &placed.node, Some(desired)).await?;
             }
         }
         Ok(())
@@ -65,7 +67,7 @@ fn in_place<'h>(hosts: &'h [Seen], of: Of<'_>, old: &CellNode) -> Option<&'h See
     }
     hosts.iter().find(|host| {
         let is_done = |placed: &Placed| {
-            placed.node.cell == *of.id && (placed.wish == Wish::Stop || placed.node.node.node == old.node)
+            placed.node.cell == *of.id && (placed.desired == DesiredState::Stop || placed.node.node.node == old.node)
         };
         let is_there = host.record.az == old.az && host.record.turn == Turn::None && host.report.is_some();
         is_there && !host.record.nodes.is_empty() && host.record.nodes.iter().all(is_done)
@@ -124,7 +126,7 @@ impl Nodes for Hosts {
         let host = match (choose(&hosts, &old.az, &blueprint, 1), in_place(&hosts, of, old)) {
             (Ok(free), _) => free[0],
             (Err(_), Some(host)) if self.reports.has_listened() => {
-                self.wish_for(of.id, Wish::Stop, |node| host.record.placed(of.id, node).is_some()).await?;
+                self.wish_for(of.id, DesiredState::Stop, |node| host.record.placed(of.id, node).is_some()).await?;
                 host
             }
             (Err(why), _) => return self.lacks(why),
@@ -141,14 +143,14 @@ impl Nodes for Hosts {
         let hosts = self.all()?;
         let is_old = of.cell.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
         let unwished = match find(&hosts, of.id, node.node) {
-            Some((host, placed)) => (placed.wish == Wish::Stop).then_some((host, &placed.node)),
+            Some((host, placed)) => (placed.desired == DesiredState::Stop).then_some((host, &placed.node)),
             // The directory was lost, and has the cell from what its nodes say.
             None => hosts.iter().find_map(|host| {
                 Some((host, host.report.as_ref()?.nodes.iter().find(|kept| kept.cell == *of.id && kept.node == *node)?))
             }),
         };
         match unwished {
-            Some((host, placed)) if !is_old => self.wish(host, placed, Some(Wish::Run)).await,
+            Some((host, placed)) if !is_old => self.desire(host, placed, Some(DesiredState::Run)).await,
             Some(_) | None => Ok(()),
         }
     }
@@ -161,28 +163,28 @@ impl Nodes for Hosts {
             Some(report) => report.process(&placed.node.name()).is_some_and(|process| process.running.is_some()),
             None => host.report.is_some() || !self.reports.has_listened(),
         };
-        Ok(answers || placed.wish == Wish::Run || may_run)
+        Ok(answers || placed.desired == DesiredState::Run || may_run)
     }
 
     async fn retire(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError> {
-        self.wish_for(of.id, Wish::Stop, |placed| placed == node).await
+        self.wish_for(of.id, DesiredState::Stop, |placed| placed == node).await
     }
 
     /// With it go the nodes of replacements that were given up.
     async fn release(&self, of: Of<'_>, _: NodeId) -> Result<(), ProvisionError> {
-        self.wish_for(of.id, Wish::Remove, |node| !of.has(node)).await
+        self.wish_for(of.id, DesiredState::Remove, |node| !of.has(node)).await
     }
 
     async fn end_given_up(&self, of: Of<'_>) -> Result<(), ProvisionError> {
-        self.wish_for(of.id, Wish::Stop, |node| !of.has(node)).await
+        self.wish_for(of.id, DesiredState::Stop, |node| !of.has(node)).await
     }
 
     async fn stop(&self, of: Of<'_>) -> Result<(), ProvisionError> {
-        self.wish_for(of.id, Wish::Stop, |_| true).await
+        self.wish_for(of.id, DesiredState::Stop, |_| true).await
     }
 
     async fn dismantle(&self, of: Of<'_>) -> Result<Progress<()>, ProvisionError> {
-        self.wish_for(of.id, Wish::Remove, |_| true).await?;
+        self.wish_for(of.id, DesiredState::Remove, |_| true).await?;
         self.forget_removed().await?;
         let has_node = |host: &Seen| host.record.nodes.iter().any(|placed| placed.node.cell == *of.id);
         let left: Vec<_> = self.all()?.into_iter().filter(has_node).collect();

@@ -8,7 +8,7 @@ use crate::{
     authority,
     directory::{
         read,
-        record::hosts::{HostRecord, NodeRef, Turn, Wish},
+        record::hosts::{DesiredState, HostRecord, NodeRef, Turn},
     },
     limits::hosts::CERTIFICATE_DAYS,
     provision::{ProvisionError, local::files::to_toml, tokens::derive},
@@ -33,10 +33,10 @@ impl Hosts {
         let rollout = read::rollout(view)?;
         let mut nodes = Vec::new();
         for placed in &host.nodes {
-            let action = match placed.wish {
-                Wish::Run => self.setup(view, &placed.node)?.map(|setup| Action::Run(Box::new(setup))),
-                Wish::Stop => Some(Action::Stop),
-                Wish::Remove => Some(Action::Remove),
+            let action = match placed.desired {
+                DesiredState::Run => self.setup(view, &placed.node)?.map(|setup| Action::Run(Box::new(setup))),
+                DesiredState::Stop => Some(Action::Stop),
+                DesiredState::Remove => Some(Action::Remove),
             };
             nodes.extend(action.map(|action| NodeOrder { node: placed.node.clone(), action }));
         }

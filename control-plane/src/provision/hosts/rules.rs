@@ -2,7 +2,7 @@
 
 use super::wire::{Report, ports};
 use crate::{
-    directory::record::hosts::{HostRecord, Turn, Wish},
+    directory::record::hosts::{DesiredState, HostRecord, Turn},
     text::bytes,
 };
 use bulkhead_model::{Az, Blueprint, HostName, NodeId, api::control_plane::CellNode, machine};
@@ -125,8 +125,9 @@ pub fn choose<'h>(hosts: &'h [Seen], az: &Az, blueprint: &Blueprint, count: usiz
 
 /// The addresses of a new node on a host; `None` while its earlier nodes have all ports.
 pub fn node_on(host: &HostRecord, node: NodeId) -> Option<CellNode> {
-    let is_taken =
-        |port| host.nodes.iter().any(|placed| placed.wish == Wish::Run && placed.node.node.s3.port() == port);
+    let is_taken = |port| {
+        host.nodes.iter().any(|placed| placed.desired == DesiredState::Run && placed.node.node.s3.port() == port)
+    };
     // The control plane still calls a stopped node at its address, so a new one prefers other ports.
     let was_used = |port| host.nodes.iter().any(|placed| placed.node.node.s3.port() == port);
     let ports = ports::NODES.into_iter().filter(|[s3, ..]| !is_taken(*s3)).min_by_key(|[s3, ..]| was_used(*s3))?;

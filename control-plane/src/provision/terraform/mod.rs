@@ -26,7 +26,7 @@ use std::{
     sync::Arc,
 };
 use tokio::time::Instant;
-use work::Wanted;
+use work::DesiredMachines;
 
 /// Instead of `[provision.local]`: a Terraform module makes a machine for each node of a cell.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -95,7 +95,7 @@ impl TerraformConfig {
 #[derive(Debug)]
 struct Run {
     /// The machines to create; `None` to destroy all.
-    wanted: Option<Wanted>,
+    wanted: Option<DesiredMachines>,
     ended: Ended,
 }
 
@@ -136,7 +136,7 @@ impl Terraform {
         cell: &Cell,
         blueprint: &Blueprint,
     ) -> Result<Option<Vec<CellNode>>, TerraformError> {
-        self.bring(id, Wanted::of(id, cell, blueprint))
+        self.bring(id, DesiredMachines::of(id, cell, blueprint))
     }
 
     /// Creates the machine of node `new`, which replaces `old`, in the same AZ.
@@ -148,7 +148,7 @@ impl Terraform {
         new: NodeId,
         old: &CellNode,
     ) -> Result<Option<CellNode>, TerraformError> {
-        let mut wanted = Wanted::of(id, cell, blueprint).with(blueprint, new, &old.az);
+        let mut wanted = DesiredMachines::of(id, cell, blueprint).with(blueprint, new, &old.az);
         // An earlier replacement that failed may have destroyed the old machine already.
         if !self.may_run(id, old.node) {
             wanted = wanted.without(blueprint, old.node);
@@ -159,7 +159,7 @@ impl Terraform {
 
     /// Destroys the machine and the disk of a node that was replaced.
     pub fn remove(&self, id: &CellId, cell: &Cell, blueprint: &Blueprint, old: NodeId) -> Result<(), TerraformError> {
-        self.bring(id, Wanted::of(id, cell, blueprint).without(blueprint, old)).map(drop)
+        self.bring(id, DesiredMachines::of(id, cell, blueprint).without(blueprint, old)).map(drop)
     }
 
     /// Whether a node may still have a machine. Only `false` after a run without it has succeeded.
@@ -180,7 +180,7 @@ impl Terraform {
 
     /// Destroys everything that was created for a cell. Returns whether that is complete.
     pub fn destroy(&self, id: &CellId, cell: &Cell, blueprint: &Blueprint) -> Result<bool, TerraformError> {
-        let all = Wanted::of(id, cell, blueprint);
+        let all = DesiredMachines::of(id, cell, blueprint);
         let config = Arc::clone(&self.config);
         let done = self.begin(id, None, async move { work::destroy(&config, &all).await.map(|()| Vec::new()) })?;
         if done.is_some() {
@@ -190,13 +190,18 @@ impl Terraform {
         Ok(done.is_some())
     }
 
-    fn bring(&self, id: &CellId, wanted: Wanted) -> Result<Option<Vec<CellNode>>, TerraformError> {
+    fn bring(&self, id: &CellId, wanted: DesiredMachines) -> Result<Option<Vec<CellNode>>, TerraformError> {
         let (config, all) = (Arc::clone(&self.config), wanted.clone());
         self.begin(id, Some(wanted), async move { work::make(&config, &all).await })
     }
 
     /// Returns the result of the last run if it had the same goal, or starts a run.
-    fn begin<F>(&self, id: &CellId, wanted: Option<Wanted>, work: F) -> Result<Option<Vec<CellNode>>, TerraformError>
+    fn begin<F>(
+        &self,
+        id: &CellId,
+        wanted: Option<DesiredMachines>,
+        work: F,
+    ) -> Result<Option<Vec<CellNode>>, TerraformError>
     where
         F: Future<Output = Result<Vec<CellNode>, TerraformError>> + Send + 'static,
     {

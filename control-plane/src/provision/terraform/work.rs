@@ -36,7 +36,7 @@ pub struct Variables {
 
 /// The machines that one cell should have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct DesiredMachines {
     /// The time at which the cell was requested. It tells the cell from others of the same name.
     life: Timestamp,
     variables: Variables,
@@ -46,7 +46,7 @@ pub struct Wanted {
 
 const BLUEPRINT: &str = "blueprint.json";
 
-impl Wanted {
+impl DesiredMachines {
     /// The nodes in the cell's record, or those of the blueprint if it has none yet.
     pub fn of(id: &CellId, cell: &Cell, blueprint: &Blueprint) -> Self {
         let azs = blueprint.topology.azs.iter().cycle().take(blueprint.nodes() as usize);
@@ -104,7 +104,7 @@ struct Made {
 ///
 /// # Errors
 /// [`TerraformError`]. Another attempt continues where this one failed.
-pub async fn make(config: &TerraformConfig, wanted: &Wanted) -> Result<Vec<CellNode>, TerraformError> {
+pub async fn make(config: &TerraformConfig, wanted: &DesiredMachines) -> Result<Vec<CellNode>, TerraformError> {
     let program = prepare(config, wanted).await?;
     apply(&program, &[]).await?;
     let answer = program.run(Step::Output, &["-json".into(), "cell".into()]).await?;
@@ -125,13 +125,13 @@ pub async fn make(config: &TerraformConfig, wanted: &Wanted) -> Result<Vec<CellN
 ///
 /// # Errors
 /// As for [`make`].
-pub async fn destroy(config: &TerraformConfig, wanted: &Wanted) -> Result<(), TerraformError> {
+pub async fn destroy(config: &TerraformConfig, wanted: &DesiredMachines) -> Result<(), TerraformError> {
     let program = prepare(config, wanted).await?;
     apply(&program, &["-destroy".into()]).await
 }
 
 /// Writes the cell's directory and runs `terraform init` there.
-async fn prepare(config: &TerraformConfig, wanted: &Wanted) -> Result<Program, TerraformError> {
+async fn prepare(config: &TerraformConfig, wanted: &DesiredMachines) -> Result<Program, TerraformError> {
     // Named after the time of the request: files of an earlier cell of the same name may still be here.
     let home = config.dir.join(wanted.variables.cell.as_str()).join("terraform").join(wanted.life.0.to_string());
     let failed = |file: &Path, why: &dyn ToString| TerraformError::File { file: file.into(), why: why.to_string() };
@@ -207,7 +207,7 @@ mod tests {
         CellNode { node: NodeId(number), az: "az-a".parse().expect("a label"), s3: any, admin: any, peer: any }
     }
 
-    fn variables(wanted: Wanted) -> String {
+    fn variables(wanted: DesiredMachines) -> String {
         let Variables { added, removed, .. } = wanted.variables;
         serde_json::to_string(&(added, removed)).expect("plain values")
     }
@@ -216,16 +216,16 @@ mod tests {
     fn what_terraform_is_asked_for_follows_from_what_is_recorded() {
         let (id, blueprint) = ("c1".parse().expect("a label"), Blueprint::parse(BLUEPRINT).expect("valid"));
         let mut cell = Cell::new("dev".into(), blueprint.hash(), CellState::Requested, 0, Timestamp(1));
-        let begun = Wanted::of(&id, &cell, &blueprint);
+        let begun = DesiredMachines::of(&id, &cell, &blueprint);
         assert_eq!(begun.nodes.len(), 3, "what the blueprint begins with");
         assert_eq!(variables(begun), r#"[{},[]]"#);
         cell.nodes = (1..=3).map(node).collect();
         let az = "az-a".parse().expect("a label");
-        let more = Wanted::of(&id, &cell, &blueprint).with(&blueprint, NodeId(4), &az);
+        let more = DesiredMachines::of(&id, &cell, &blueprint).with(&blueprint, NodeId(4), &az);
         assert_eq!(variables(more.clone()), r#"[{"4":"az-a"},[]]"#);
         assert_eq!(variables(more.without(&blueprint, NodeId(1))), r#"[{"4":"az-a"},[1]]"#);
         cell.nodes = [2, 3, 5].map(node).into();
-        let later = Wanted::of(&id, &cell, &blueprint);
+        let later = DesiredMachines::of(&id, &cell, &blueprint);
         assert_eq!(variables(later), r#"[{"5":"az-a"},[1]]"#, "node 4 was replaced too, and is added no more");
     }
 }

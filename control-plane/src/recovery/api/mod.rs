@@ -2,8 +2,10 @@
 
 pub mod write_off;
 
-use super::endpoints;
-use super::snapshot::{self, CopyError};
+use super::{
+    endpoints,
+    snapshot::{self, SnapshotError},
+};
 use crate::http::routes::Routes;
 use crate::{
     bootstrap::CellAt,
@@ -46,11 +48,11 @@ const PIECES: usize = 4;
 const PIECE_BYTES: usize = 256 << 10;
 
 /// A consistent copy of the directory, written while it is read. A client recognises one that was broken off by its missing end.
-pub async fn backup(State(api): State<Context>) -> Result<Response, Failure> {
-    let view = api.directory.view().await?;
-    read::fleet(&view)?.ok_or_else(|| Failure::unavailable(CopyError::NoFleet))?;
+pub async fn backup(State(cx): State<Context>) -> Result<Response, Failure> {
+    let view = cx.directory.view().await?;
+    read::fleet(&view)?.ok_or_else(|| Failure::unavailable(SnapshotError::NoFleet))?;
     let (sender, mut pieces) = mpsc::channel::<io::Result<Bytes>>(PIECES);
-    let now = api.env.clock.wall();
+    let now = cx.env.clock.wall();
     let write = move || {
         let mut to = io::BufWriter::with_capacity(PIECE_BYTES, Sending(sender.clone()));
         if let Err(error) = snapshot::write(&view, build::own(), now, &mut to) {
@@ -59,8 +61,8 @@ pub async fn backup(State(api): State<Context>) -> Result<Response, Failure> {
             drop(sender.blocking_send(Err(io::Error::other(error.to_string()))));
         }
     };
-    let tasks = api.env.tasks.clone();
-    api.env.tasks.spawn("send a copy of the directory", async move { drop(tasks.blocking(write).await) });
+    let tasks = cx.env.tasks.clone();
+    cx.env.tasks.spawn("send a copy of the directory", async move { drop(tasks.blocking(write).await) });
     let body = Body::from_stream(futures::stream::poll_fn(move |context| pieces.poll_recv(context)));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], body).into_response())
 }
@@ -80,11 +82,11 @@ impl Write for Sending {
 }
 
 /// How far the directory agrees with the cells.
-pub async fn show(State(api): State<Context>) -> Result<Json<Recovery>, Failure> {
-    let view = api.directory.view().await?;
+pub async fn show(State(cx): State<Context>) -> Result<Json<Recovery>, Failure> {
+    let view = cx.directory.view().await?;
     let (fleet, is_on_hold) = (read::fleet(&view)?, read::is_on_hold(&view)?);
-    let publishes = fleet.as_ref().is_none_or(|fleet| fleet.recovery == Stage::Done) && api.standing.is_compared();
-    let (hold, mut waits_for) = (read::hold(&view)?, api.standing.waits());
+    let publishes = fleet.as_ref().is_none_or(|fleet| fleet.recovery == Stage::Done) && cx.trust.is_compared();
+    let (hold, mut waits_for) = (read::hold(&view)?, cx.trust.waits());
     if hold.is_some() && !publishes {
         waits_for.push("`bulkhead control-plane recovery --finish` publishes the routing table without them, so that accounts can fail over".into());
     }
@@ -92,44 +94,44 @@ pub async fn show(State(api): State<Context>) -> Result<Json<Recovery>, Failure>
         fleet: fleet.map(|fleet| fleet.id),
         whole: publishes && !is_on_hold,
         waits_for,
-        conflicts: api.standing.conflicts(),
+        conflicts: cx.trust.conflicts(),
         unheard: hold.into_iter().flat_map(|hold| hold.unheard).collect(),
         publishes,
     }))
 }
 
 /// Publishes the routing table although some cells did not answer. The directory stays on hold until they do, or are written off.
-pub async fn finish(State(api): State<Context>) -> Result<Json<Recovery>, Failure> {
-    let deadline = api.env.clock.now() + FINISH_WAIT;
+pub async fn finish(State(cx): State<Context>) -> Result<Json<Recovery>, Failure> {
+    let deadline = cx.env.clock.now() + FINISH_WAIT;
     // The hold is recorded once the directory has everything of the cells that do answer.
     let is_comparing = |view: View| Ok::<_, Failure>(read::is_on_hold(&view)? && read::hold(&view)?.is_none());
-    while is_comparing(api.directory.view().await?)? {
-        if api.env.clock.now() >= deadline {
-            let waits = api.standing.waits().join("; ");
+    while is_comparing(cx.directory.view().await?)? {
+        if cx.env.clock.now() >= deadline {
+            let waits = cx.trust.waits().join("; ");
             return Err(Failure::unavailable(format!(
                 "the cells that answer are still being compared: try again. {waits}"
             )));
         }
         tokio::time::sleep(POLL_PAUSE).await;
     }
-    if read::hold(&api.directory.view().await?)?.is_some() {
-        api.directory.propose(Command::Recover(RecoveryStep::Trust { last_claim: ClaimId(0) })).await?;
+    if read::hold(&cx.directory.view().await?)?.is_some() {
+        cx.directory.propose(Command::Recover(RecoveryStep::Trust { last_claim: ClaimId(0) })).await?;
     }
-    show(State(api)).await
+    show(State(cx)).await
 }
 
 /// Has the recovery ask a node that no provisioner knows.
 pub async fn add_node(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     extract::Body(node): extract::Body<CellAt>,
 ) -> Result<Json<Recovery>, Failure> {
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     if read::fleet(&view)?.is_some() && !read::is_on_hold(&view)? {
         return Err(Failure::conflict("no recovery is running, so no address is needed"));
     }
     drop(view);
-    if !api.standing.name(node) {
+    if !cx.trust.name(node) {
         return Err(Failure::invalid(format!("a recovery takes the addresses of at most {NAMED_NODES_MAX} nodes")));
     }
-    show(State(api)).await
+    show(State(cx)).await
 }

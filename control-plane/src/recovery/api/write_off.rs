@@ -33,40 +33,40 @@ use http::{Method, StatusCode};
 use std::cmp::Reverse;
 
 /// What would be given up.
-pub async fn at_stake(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<AtStake>, Failure> {
+pub async fn at_stake(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<AtStake>, Failure> {
     let id: CellId = extract::id(&cell)?;
-    let record = known(&api, &id).await?;
-    look(&api, id, &record).await.map(Json)
+    let record = known(&cx, &id).await?;
+    look(&cx, id, &record).await.map(Json)
 }
 
 /// Writes the cell off, unless one of its nodes still has data.
 pub async fn begin(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(cell): Path<String>,
 ) -> Result<(StatusCode, Json<Operation>), Failure> {
     let id: CellId = extract::id(&cell)?;
-    api.relies_on_routing().await?;
-    let record = known(&api, &id).await?;
-    let AtStake { not_lost, accounts, buckets, held, .. } = look(&api, id.clone(), &record).await?;
+    cx.relies_on_routing().await?;
+    let record = known(&cx, &id).await?;
+    let AtStake { not_lost, accounts, buckets, held, .. } = look(&cx, id.clone(), &record).await?;
     if let Some(why) = not_lost {
         return Err(Failure::conflict(why));
     }
     let held = held.map_or_else(String::new, |held| format!("; it last held {} bytes", held.bytes));
     let note = format!("written off with {accounts} accounts and {buckets} buckets{held}");
-    let done = api.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
-    operations::api::accepted(&api, done).await
+    let done = cx.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
+    operations::api::accepted(&cx, done).await
 }
 
 /// The accounts that were written off with a cell.
 pub async fn list(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(cell): Path<String>,
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<Vec<WrittenOffAccount>>, Failure> {
     let (id, Query(After { after })): (CellId, _) = (extract::id(&cell)?, query.map_err(Failure::invalid)?);
-    known(&api, &id).await?;
+    known(&cx, &id).await?;
     let most = (ACCOUNTS_PER_ANSWER, WRITTEN_OFF_BUCKETS_PER_ANSWER);
-    let found = crate::recovery::read::written_off_with(&api.directory.view().await?, &id, after, most)?;
+    let found = crate::recovery::read::written_off_with(&cx.directory.view().await?, &id, after, most)?;
     let shown = |(account_id, record, buckets): (AccountId, record::gone::WrittenOff, Vec<String>)| WrittenOffAccount {
         account_id,
         display_name: record.display_name,
@@ -77,21 +77,21 @@ pub async fn list(
     Ok(Json(found.into_iter().map(shown).collect()))
 }
 
-async fn known(api: &Context, id: &CellId) -> Result<record::Cell, Failure> {
-    let record = read::cell(&api.directory.view().await?, id)?;
+async fn known(cx: &Context, id: &CellId) -> Result<record::Cell, Failure> {
+    let record = read::cell(&cx.directory.view().await?, id)?;
     Ok(record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?)
 }
 
-async fn look(api: &Context, cell: CellId, record: &record::Cell) -> Result<AtStake, Failure> {
+async fn look(cx: &Context, cell: CellId, record: &record::Cell) -> Result<AtStake, Failure> {
     // The new node of a replacement may have copied the data already.
     let joining = record.replacement.iter().filter_map(|replacement| replacement.planned.as_ref());
     let nodes = record.nodes.iter().chain(joining).filter(|_| cell::may_be_written_off(&record.state));
-    let alive = join_all(nodes.map(|node| why_alive(api, &cell, node))).await;
+    let alive = join_all(nodes.map(|node| why_alive(cx, &cell, node))).await;
     let not_lost = alive.into_iter().flatten().next().map(|why| format!("cell {cell} is not lost: {why}"));
-    let not_lost = not_lost.or(crate::transfers::standbys::api::could_fail_over(&api.directory.view().await?, &cell)?);
-    let copies = crate::transfers::standbys::api::copies::at_stake(&api.directory.view().await?, &cell)?;
+    let not_lost = not_lost.or(crate::transfers::standbys::api::could_fail_over(&cx.directory.view().await?, &cell)?);
+    let copies = crate::transfers::standbys::api::copies::at_stake(&cx.directory.view().await?, &cell)?;
     // A copy whose cell is down too must not block the write-off. It can still be served afterwards.
-    let usable = copies.iter().find(|copy| copy.follows && api.watch.outage(&copy.cell).is_none());
+    let usable = copies.iter().find(|copy| copy.follows && cx.watch.outage(&copy.cell).is_none());
     let not_lost = not_lost.or(usable.filter(|_| cell::may_be_written_off(&record.state)).map(|copy| {
         let (account, other) = (copy.account_id, &copy.cell);
         format!(
@@ -101,7 +101,7 @@ async fn look(api: &Context, cell: CellId, record: &record::Cell) -> Result<AtSt
     }));
     let (mut accounts, mut buckets, mut largest, mut after) = (0, 0, Vec::new(), None);
     loop {
-        let batch = read::accounts_after(&api.directory.view().await?, after, ACCOUNTS_PER_ANSWER)?;
+        let batch = read::accounts_after(&cx.directory.view().await?, after, ACCOUNTS_PER_ANSWER)?;
         let Some((last, _)) = batch.last() else { break };
         after = Some(*last);
         for (account_id, record) in batch.into_iter().filter(|(_, record)| record.cell == cell) {
@@ -113,29 +113,29 @@ async fn look(api: &Context, cell: CellId, record: &record::Cell) -> Result<AtSt
         largest.sort_by_key(|account| (Reverse(account.buckets), account.account_id));
         largest.truncate(AT_STAKE_SHOWN);
     }
-    let held = api.watch.last_figures(&cell).map(|last| StorageAmount { bytes: last.bytes, objects: last.objects });
+    let held = cx.watch.last_figures(&cell).map(|last| StorageAmount { bytes: last.bytes, objects: last.objects });
     Ok(AtStake { cell, not_lost, accounts, buckets, held, largest, copies })
 }
 
 /// Why a node speaks against writing off its cell; `None` if it does not answer, or restarted with an empty disk.
-async fn why_alive(api: &Context, id: &CellId, node: &CellNode) -> Option<String> {
+async fn why_alive(cx: &Context, id: &CellId, node: &CellNode) -> Option<String> {
     let number = node.node;
-    let stop = api.provisioner.local().map(|_| format!(" (`bulkhead node stop {}`)", Local::process_name(id, number)));
+    let stop = cx.provisioner.local().map(|_| format!(" (`bulkhead node stop {}`)", Local::process_name(id, number)));
     let stop = format!("stop it to give its data up{}", stop.unwrap_or_default());
-    match api.cells.status(id, node.admin).await {
+    match cx.cells.status(id, node.admin).await {
         Ok(status) if status.cell != *id || status.node != number || status.wiped || status.applied == 0 => None,
         Ok(_) => Some(format!("node {number} answers and has data; start the others, or {stop}")),
         Err(CellError::Unreachable { .. } | CellError::Unknown { silent: true, .. }) => None,
         // The token may be lost with the cell's files.
-        Err(CellError::Token(_)) if is_silent(api, node).await => None,
+        Err(CellError::Token(_)) if is_silent(cx, node).await => None,
         Err(error) => {
             Some(format!("something answers at {}, the address of node {number}: {error}; {stop}", node.admin))
         }
     }
 }
 
-async fn is_silent(api: &Context, node: &CellNode) -> bool {
-    let client = api.cells.s3_client();
+async fn is_silent(cx: &Context, node: &CellNode) -> bool {
+    let client = cx.cells.s3_client();
     let asked = client.json::<(), ()>(Method::GET, node.admin, "/livez", None, CELL_CALL_DEADLINE).await;
     match asked {
         Ok(()) | Err(ClientError::Refused { .. } | ClientError::Malformed(_) | ClientError::Untrusted(_)) => false,
@@ -167,14 +167,14 @@ mod tests {
     #[tokio::test]
     async fn only_a_cell_of_which_no_node_has_data_is_written_off_and_its_accounts_are_remembered() {
         let mut world = World::start().await;
-        world.restore_for_a_week();
+        world.keep_deleted_for_a_week();
         let (ada, eve) = (create(&world, "ada").await, create(&world, "eve").await);
         let account = ada.parse().expect("an id");
         for bucket in ["photos", "films"] {
             world.propose(Command::ClaimBucket { bucket: bucket.into(), account }).await;
         }
         let record = world.record("c1");
-        world.api.watch.look(&world.api.cells, &"c1".parse().expect("a label"), &record).await;
+        world.cx.watch.look(&world.cx.cells, &"c1".parse().expect("a label"), &record).await;
         let (_, at_stake) = world.call(Method::GET, "/v1/cells/c1/write-off", None).await;
         assert_eq!((&at_stake["accounts"], &at_stake["buckets"]), (&json!(2), &json!(2)), "{at_stake}");
         assert_eq!((&at_stake["held"]["bytes"], &at_stake["largest"][0]["account_id"]), (&json!(0), &json!(ada)));
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!((status, &begun["state"]), (StatusCode::ACCEPTED, &json!("running")), "{begun}");
         let restore = async || world.call(Method::POST, &format!("/v1/accounts/{eve}/restore"), None).await;
         assert!(message(&restore().await.1).contains("only from a backup"), "{:?}", restore().await);
-        write_off::pass(&world.api.directory).await.expect("readable");
+        write_off::pass(&world.cx.directory).await.expect("readable");
         let (status, gone) = restore().await;
         assert_eq!(status, StatusCode::NOT_FOUND);
         assert!(message(&gone).contains("written off with its cell c1"), "{gone}");

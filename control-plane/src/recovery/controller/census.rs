@@ -44,7 +44,7 @@ impl Keeper {
         only: &BTreeSet<CellId>,
     ) -> Result<Census, RecoveryError> {
         let is_on_hold = read::is_on_hold(before)?;
-        let all = !self.standing.is_compared() || is_on_hold;
+        let all = !self.trust.is_compared() || is_on_hold;
         let has_tenants = |cell: &Cell| cell::is_routed(&cell.state) || cell.state == CellState::Draining;
         let is_due = |id: &CellId, cell: &Cell| has_tenants(cell) && (all || only.contains(id));
         let cells = read::cells(before)?.into_iter().filter(|(id, cell)| is_due(id, cell)).map(|(id, _)| id);
@@ -132,14 +132,14 @@ impl Keeper {
 
     /// Takes over the tombstones of the cells that answered, once per cell and recovery. The directory must agree with those cells already.
     pub(super) async fn take_tombstones(&self, census: &mut Census) -> Result<(), RecoveryError> {
-        for cell in census.reports.keys().filter(|cell| !self.standing.has_tombstones_of(cell)) {
+        for cell in census.reports.keys().filter(|cell| !self.trust.has_tombstones_of(cell)) {
             let held = if_supported(self.cells.held_tombstones(cell).await)?.unwrap_or_default();
             let lacking = lacking(&self.directory.view().await?, cell, held)?;
             for some in lacking.chunks(ADOPTED_BUCKETS) {
                 self.directory.add_tombstones(some.to_vec()).await?;
                 census.has_changed = true;
             }
-            self.standing.note_tombstones_of(cell);
+            self.trust.note_tombstones_of(cell);
         }
         Ok(())
     }

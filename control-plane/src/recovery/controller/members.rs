@@ -23,13 +23,13 @@ struct Told {
 
 /// The controller that keeps the fleet's identity and notes in every cell.
 pub struct TellCells {
-    api: Context,
+    cx: Context,
     told: Told,
 }
 
 impl TellCells {
-    pub fn new(api: Context) -> Self {
-        Self { api, told: Told::default() }
+    pub fn new(cx: Context) -> Self {
+        Self { cx, told: Told::default() }
     }
 }
 
@@ -38,8 +38,8 @@ impl Job for TellCells {
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let Self { api, told } = self;
-        pass(&api.directory, &api.cells, api.env.clock.wall(), told).await.map(|()| RECONCILE_INTERVAL)
+        let Self { cx, told } = self;
+        pass(&cx.directory, &cx.cells, cx.env.clock.wall(), told).await.map(|()| RECONCILE_INTERVAL)
     }
 }
 

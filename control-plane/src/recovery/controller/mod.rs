@@ -13,13 +13,13 @@ mod write_off_tests;
 use super::{
     plan::{found, notes},
     rules::residence,
-    snapshot::{CopyError, DirectoryCopy},
+    snapshot::{DirectorySnapshot, SnapshotError},
 };
 use crate::{
-    bootstrap::{self, Beginning, BeginningError, CellAt},
+    bootstrap::{self, BootstrapError, BootstrapMode, CellAt},
     cell_client::{CellError, Cells},
     certification::Certifier,
-    context::{Context, trust::Standing},
+    context::{Context, trust::Trust},
     directory::{
         Directory, DirectoryError,
         command::{Command, DisasterCommand, Proposal, RecoveryStep, SetSetting, hold::HoldCommand},
@@ -54,9 +54,9 @@ pub enum RecoveryError {
     #[error(transparent)]
     Store(#[from] bulkhead_replica::StoreError),
     #[error(transparent)]
-    Copy(#[from] CopyError),
+    Copy(#[from] SnapshotError),
     #[error(transparent)]
-    Beginning(#[from] BeginningError),
+    BootstrapMode(#[from] BootstrapError),
     #[error(transparent)]
     Cell(#[from] CellError),
     /// What has to happen first.
@@ -71,7 +71,7 @@ pub struct Keeper {
     pub cells: Cells,
     pub provisioner: Provisioner,
     pub certifier: Certifier,
-    pub standing: Standing,
+    pub trust: Trust,
     /// The data directory of this node.
     pub data: PathBuf,
     /// How long the copy that a move has left is kept.
@@ -102,15 +102,15 @@ impl Job for ConfirmDirectory {
         let is_idle = *is_done && matches!(keeper.is_on_hold(), Ok(false));
         let passed = if is_idle { Ok(true) } else { keeper.pass(silent).await };
         *is_done = matches!(passed, Ok(true)) && silent.is_empty() && keeper.has_identity();
-        let is_compared = passed.inspect_err(|error| keeper.standing.wait(vec![error.to_string()]))?;
+        let is_compared = passed.inspect_err(|error| keeper.trust.wait(vec![error.to_string()]))?;
         Ok(if is_compared { COMPARE_PAUSE } else { RECONCILE_INTERVAL })
     }
 }
 
 impl Keeper {
-    pub fn new(api: &Context, data: PathBuf) -> Self {
-        let Context { directory, cells, provisioner, certifier, standing, moves, env, .. } = api.clone();
-        Self { directory, cells, provisioner, certifier, standing, data, keep: moves.keep(), env }
+    pub fn new(cx: &Context, data: PathBuf) -> Self {
+        let Context { directory, cells, provisioner, certifier, trust, moves, env, .. } = cx.clone();
+        Self { directory, cells, provisioner, certifier, trust, data, keep: moves.keep(), env }
     }
 
     /// A group gets its identity only once all of its nodes run a build that knows it.
@@ -125,7 +125,7 @@ impl Keeper {
     pub async fn pass(&self, silent: &mut BTreeSet<CellId>) -> Result<bool, RecoveryError> {
         let Some(fleet) = self.fleet().await? else {
             // Another node of the control plane runs a build that knows no identity.
-            self.standing.end(Vec::new());
+            self.trust.end(Vec::new());
             return Ok(true);
         };
         if let Recovery::Importing { copy } = &fleet.recovery {
@@ -204,7 +204,7 @@ impl Keeper {
         if known.is_none_or(|known| known.unheard != cells && self.directory.replica().is_leader()) {
             self.propose(DisasterCommand::Hold(HoldCommand::AwaitCells { unheard: cells })).await?;
         }
-        self.standing.hold(unheard.into_values().chain(hosts).collect(), conflicts);
+        self.trust.hold(unheard.into_values().chain(hosts).collect(), conflicts);
         Ok(fleet.recovery == Recovery::Done)
     }
 
@@ -221,7 +221,7 @@ impl Keeper {
         for conflict in &conflicts {
             tracing::error!(conflict, "the directory and a cell disagree, and an operator has to decide");
         }
-        self.standing.end(conflicts);
+        self.trust.end(conflicts);
         Ok(())
     }
 
@@ -249,29 +249,29 @@ impl Keeper {
     /// The identity of the fleet, which is made if there is none. `None` while some node cannot read it.
     async fn fleet(&self) -> Result<Option<Fleet>, RecoveryError> {
         let known = read::fleet(&self.directory.view().await?)?;
-        let beginning = Beginning::of(&self.data)?;
-        match (known, beginning) {
-            (Some(fleet), Some(Beginning::Copy)) if matches!(fleet.recovery, Recovery::Importing { .. }) => {
+        let mode = BootstrapMode::of(&self.data)?;
+        match (known, mode) {
+            (Some(fleet), Some(BootstrapMode::Copy)) if matches!(fleet.recovery, Recovery::Importing { .. }) => {
                 self.import().await?;
             }
-            (Some(fleet), beginning) => {
+            (Some(fleet), mode) => {
                 // The addresses of `--node` are needed until their cells have answered.
-                let is_needed = matches!(beginning, Some(Beginning::Cells { .. })) && self.is_on_hold()?;
-                if beginning.is_some() && !is_needed {
-                    Beginning::done(&self.data)?;
+                let is_needed = matches!(mode, Some(BootstrapMode::Cells { .. })) && self.is_on_hold()?;
+                if mode.is_some() && !is_needed {
+                    BootstrapMode::done(&self.data)?;
                 }
                 return Ok(Some(fleet));
             }
             (None, _) if !self.directory.reads(format::V7).await => return Ok(None),
-            (None, None | Some(Beginning::NewFleet)) => {
+            (None, None | Some(BootstrapMode::NewFleet)) => {
                 self.keep_undo_logs().await?;
                 self.step(RecoveryStep::Found { fleet: FleetId(self.env.rng.u128()) }).await?;
             }
-            (None, Some(Beginning::Join)) => {
+            (None, Some(BootstrapMode::Join)) => {
                 return Err(RecoveryError::Waits("the first node of the control plane begins the directory".into()));
             }
-            (None, Some(Beginning::Copy)) => self.import().await?,
-            (None, Some(Beginning::Cells { nodes })) => {
+            (None, Some(BootstrapMode::Copy)) => self.import().await?,
+            (None, Some(BootstrapMode::Cells { nodes })) => {
                 let fleet = self.fleet_of_cells(&nodes).await?;
                 self.step(RecoveryStep::Begin { fleet, copy: None }).await?;
             }
@@ -293,7 +293,7 @@ impl Keeper {
     /// Reads the copy into the directory.
     async fn import(&self) -> Result<(), RecoveryError> {
         let file = bootstrap::copy(&self.data);
-        let copy = DirectoryCopy::open(&file)?;
+        let copy = DirectorySnapshot::open(&file)?;
         let fleet = copy.header.fleet;
         self.step(RecoveryStep::Begin { fleet, copy: Some(copy.digest.clone()) }).await?;
         for rows in copy.batches(IMPORT_BYTES)? {
@@ -307,7 +307,7 @@ impl Keeper {
     /// The fleet that all cells belong to.
     async fn fleet_of_cells(&self, named: &[CellAt]) -> Result<FleetId, RecoveryError> {
         let started = self.provisioner.nodes.known_nodes().map_err(|error| RecoveryError::Waits(error.to_string()))?;
-        let found = found::find(&started, &self.cells, &[named.to_vec(), self.standing.named()].concat()).await;
+        let found = found::find(&started, &self.cells, &[named.to_vec(), self.trust.named()].concat()).await;
         if found.is_empty() {
             return Err(RecoveryError::Waits(
                 "no node of any cell answers: start them, or name their addresses with `--node CELL=ADDRESS`".into(),

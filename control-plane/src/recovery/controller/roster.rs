@@ -2,7 +2,7 @@
 
 use super::RecoveryError;
 use crate::{
-    bootstrap::Beginning,
+    bootstrap::BootstrapMode,
     directory::{
         command::{Command, DisasterCommand, Proposal, RecoveryStep, hold::HoldCommand, recovery::AdoptedCell},
         read,
@@ -32,8 +32,8 @@ pub(super) struct Roster {
 impl Keeper {
     /// Records the cells that the provisioner knows, or whose addresses an operator has given.
     pub(super) async fn roster(&self, fleet: FleetId) -> Result<Roster, RecoveryError> {
-        let mut named = self.standing.named();
-        if let Some(Beginning::Cells { nodes }) = Beginning::of(&self.data)? {
+        let mut named = self.trust.named();
+        if let Some(BootstrapMode::Cells { nodes }) = BootstrapMode::of(&self.data)? {
             named.extend(nodes);
         }
         let started = self.provisioner.nodes.known_nodes().map_err(|error| {

@@ -9,7 +9,7 @@ use crate::{
     provision::local::files::private_dir,
     recovery::{
         read::{PREFIX, SUFFIX, age, times},
-        snapshot::{self, CopyError},
+        snapshot::{self, SnapshotError},
     },
 };
 use bulkhead_model::Timestamp;
@@ -27,18 +27,18 @@ pub struct TakeSnapshots(pub Context, pub SnapshotConfig);
 
 impl Job for TakeSnapshots {
     const NAME: &'static str = "snapshots";
-    type Error = CopyError;
+    type Error = SnapshotError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let Self(api, config) = self;
-        let (now, every) = (api.env.clock.wall(), Duration::from_secs(config.every_seconds));
+        let Self(cx, config) = self;
+        let (now, every) = (cx.env.clock.wall(), Duration::from_secs(config.every_seconds));
         let age = age(&config.dir, now).unwrap_or(every);
         metrics::gauge!("bulkhead_control_plane_backup_age_seconds").set(age.as_secs_f64());
         if age < every {
             return Ok((every - age).min(GAUGE_INTERVAL));
         }
         // The first attempts fail until the group is formed and the fleet has its identity.
-        let file = make(config, &api.directory, &api.env, now).await?;
+        let file = make(config, &cx.directory, &cx.env, now).await?;
         tracing::info!(file = %file.display(), "the directory was copied");
         Ok(every.min(GAUGE_INTERVAL))
     }
@@ -47,8 +47,13 @@ impl Job for TakeSnapshots {
 /// The longest pause, so that the gauge shows the age of the last snapshot.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(10);
 
-async fn make(config: &SnapshotConfig, directory: &Directory, env: &Env, now: Timestamp) -> Result<PathBuf, CopyError> {
-    let failed = |why: String| CopyError::File { file: config.dir.clone(), why: io::Error::other(why) };
+async fn make(
+    config: &SnapshotConfig,
+    directory: &Directory,
+    env: &Env,
+    now: Timestamp,
+) -> Result<PathBuf, SnapshotError> {
+    let failed = |why: String| SnapshotError::File { file: config.dir.clone(), why: io::Error::other(why) };
     let view = directory.view().await.map_err(|error| failed(error.to_string()))?;
     let (dir, keep_days) = (config.dir.clone(), config.keep_days);
     let written = env.tasks.blocking(move || {
@@ -56,7 +61,7 @@ async fn make(config: &SnapshotConfig, directory: &Directory, env: &Env, now: Ti
         save(&dir, &file, |to| snapshot::write(&view, build::own(), now, to))?;
         for old in surplus(times(&dir), now, keep_days) {
             let old = dir.join(format!("{PREFIX}{}{SUFFIX}", old.0));
-            fs::remove_file(&old).map_err(|why| CopyError::File { file: old, why })?;
+            fs::remove_file(&old).map_err(|why| SnapshotError::File { file: old, why })?;
         }
         Ok(file)
     });
@@ -70,9 +75,9 @@ async fn make(config: &SnapshotConfig, directory: &Directory, env: &Env, now: Ti
 pub fn save(
     dir: &Path,
     file: &Path,
-    write: impl FnOnce(&mut dyn io::Write) -> Result<(), CopyError>,
-) -> Result<(), CopyError> {
-    let failed = |why: io::Error| CopyError::File { file: file.into(), why };
+    write: impl FnOnce(&mut dyn io::Write) -> Result<(), SnapshotError>,
+) -> Result<(), SnapshotError> {
+    let failed = |why: io::Error| SnapshotError::File { file: file.into(), why };
     private_dir(dir).map_err(|error| failed(io::Error::other(error.to_string())))?;
     // One name for all, so that an interrupted copy is replaced by the next.
     let temporary = dir.join("unfinished");

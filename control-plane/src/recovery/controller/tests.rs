@@ -41,16 +41,16 @@ fn held() -> Held {
 }
 
 fn keeper(world: &World) -> Keeper {
-    let api = &world.api;
+    let cx = &world.cx;
     Keeper {
-        directory: api.directory.clone(),
-        cells: api.cells.clone(),
-        provisioner: api.provisioner.clone(),
-        certifier: api.certifier.clone(),
-        standing: api.standing.clone(),
+        directory: cx.directory.clone(),
+        cells: cx.cells.clone(),
+        provisioner: cx.provisioner.clone(),
+        certifier: cx.certifier.clone(),
+        trust: cx.trust.clone(),
         data: world.cells_dir(),
-        keep: api.moves.keep(),
-        env: api.env.clone(),
+        keep: cx.moves.keep(),
+        env: cx.env.clone(),
     }
 }
 
@@ -62,7 +62,7 @@ async fn settle(keeper: &Keeper) {
             return;
         }
     }
-    panic!("it is not whole after five passes: {:?}", keeper.standing.waits());
+    panic!("it is not whole after five passes: {:?}", keeper.trust.waits());
 }
 
 /// Claims a name for a second account, as its cell does.
@@ -75,7 +75,7 @@ async fn claim(world: &World, bucket: &str, n: u64) -> StatusCode {
 async fn a_directory_that_went_back_gives_no_name_away_and_takes_over_what_the_cell_holds() {
     let world = World::start_unconfirmed().await;
     world.cell.lock().held = Some(held());
-    assert!(world.api.standing.doubt(&world.api.directory).expect("readable").is_some(), "nothing is compared yet");
+    assert!(world.cx.trust.doubt(&world.cx.directory).expect("readable").is_some(), "nothing is compared yet");
     let keeper = keeper(&world);
     assert!(!keeper.pass(&mut BTreeSet::new()).await.expect("a pass"), "it differs");
     assert_eq!(claim(&world, "photos", 2).await, StatusCode::SERVICE_UNAVAILABLE, "others may differ too");
@@ -113,8 +113,8 @@ async fn a_recovery_waits_for_every_cell_and_an_ordinary_start_does_not() {
     assert_eq!(claim(&world, "photos", 2).await, StatusCode::SERVICE_UNAVAILABLE, "the silent cell may have that name");
     let stamp = json!({ "name": "c2", "blueprint": "dev" });
     assert_eq!(world.call(Method::POST, "/v1/cells", Some(stamp)).await.0, StatusCode::SERVICE_UNAVAILABLE);
-    assert_eq!(why_idle(&world.api, false), Some("idle: a recovery is waiting for cells"));
-    assert_eq!(why_idle(&world.api, true), None);
+    assert_eq!(why_idle(&world.cx, false), Some("idle: a recovery is waiting for cells"));
+    assert_eq!(why_idle(&world.cx, true), None);
 
     world.cell.lock().held = Some(held());
     world.cell.lock().broken = None;
@@ -123,18 +123,18 @@ async fn a_recovery_waits_for_every_cell_and_an_ordinary_start_does_not() {
     }
     let (_, shown) = world.call(Method::GET, "/v1/recovery", None).await;
     assert_eq!((&shown["whole"], &shown["unheard"]), (&json!(true), &json!([])), "{shown}");
-    assert_eq!(why_idle(&world.api, false), None);
+    assert_eq!(why_idle(&world.cx, false), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_key_and_an_account_leaves_tombstones() {
     let world = World::start().await;
-    assert!(world.api.directory.reads(format::V12).await);
+    assert!(world.cx.directory.reads(format::V12).await);
     let (_, created) =
         world.call(Method::POST, "/v1/accounts", Some(json!({ "name": "Ada", "email": "a@example.com" }))).await;
     let text = |field: &str| created[field].as_str().expect("a string").to_owned();
     let (id, key) = (text("account_id").parse().expect("an id"), text("access_key_id").parse().expect("a key"));
-    let view = || world.api.directory.local_view();
+    let view = || world.cx.directory.local_view();
     assert!(world.call(Method::DELETE, &format!("/v1/accounts/{id}/keys/{key}"), None).await.0.is_success());
     assert!(read::tombstones::is_key_deleted(&view(), id, &key).expect("readable"));
     assert_eq!(read::tombstones::purged(&view(), id).expect("readable"), None);

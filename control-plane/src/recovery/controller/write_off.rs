@@ -23,8 +23,8 @@ impl Job for WriteOffCells {
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let api = &self.0;
-        pass(&api.directory).await.map(|()| RECONCILE_INTERVAL)
+        let cx = &self.0;
+        pass(&cx.directory).await.map(|()| RECONCILE_INTERVAL)
     }
 }
 

@@ -62,7 +62,7 @@ async fn full() -> World {
 }
 
 fn len(world: &World, family: bulkhead_replica::Family) -> usize {
-    let view = world.api.directory.local_view();
+    let view = world.cx.directory.local_view();
     let mut cursor = view.cursor(family);
     let mut len = 0;
     cursor.seek(&[]).expect("readable");
@@ -81,16 +81,16 @@ async fn a_write_off_that_died_at_any_point_is_finished_and_touches_no_other_cel
     // An earlier leader died after these.
     world.propose(Command::WriteOffAccounts { cell: c1(), accounts: [account(0), account(7)].into() }).await;
     world.propose(Command::WriteOffBuckets { cell: c1(), buckets: ["b00000".to_owned()].into() }).await;
-    write_off::pass(&world.api.directory).await.expect("readable");
+    write_off::pass(&world.cx.directory).await.expect("readable");
     assert_eq!([keys::ACCOUNTS, keys::EMAILS, keys::KEYS].map(|family| len(&world, family)), [1; 3]);
     assert_eq!(len(&world, keys::BUCKETS), of_c2);
     assert_eq!(len(&world, keys::WRITTEN_OFF), WRITE_OFF_ACCOUNTS + 1 + 2 * WRITE_OFF_SCAN - of_c2);
     let record = world.record("c1");
     assert_eq!((record.state, record.accounts), (CellState::Dismantling { forget: false }, 0));
-    let view = world.api.directory.local_view();
+    let view = world.cx.directory.local_view();
     let operation = read::operation(&view, record.operation.expect("it is watched")).expect("readable");
     assert_eq!(operation.expect("kept").state, OperationState::Running, "machines and files are left");
-    write_off::pass(&world.api.directory).await.expect("nothing is left to do");
+    write_off::pass(&world.cx.directory).await.expect("nothing is left to do");
 }
 
 #[tokio::test]
@@ -98,7 +98,7 @@ async fn a_lost_cell_is_removed_though_a_node_comes_back_unless_it_holds_what_wa
     let world = World::start().await;
     world.propose(create(1, "c1")).await;
     world.propose(Command::WriteOffCell { cell: c1(), note: "n".into() }).await;
-    write_off::pass(&world.api.directory).await.expect("readable");
+    write_off::pass(&world.cx.directory).await.expect("readable");
     let held = |n| HeldAccount {
         account: account(n),
         display_name: "n".into(),
@@ -117,7 +117,7 @@ async fn a_lost_cell_is_removed_though_a_node_comes_back_unless_it_holds_what_wa
         [(vec![held(1), held(2)], CellState::Dismantling { forget: false }), (vec![held(1)], CellState::Retired)]
     {
         world.cell.lock().held = Some(Held { accounts, buckets: Vec::new() });
-        one_life(&world, &world.api.provisioner).await;
+        one_life(&world, &world.cx.provisioner).await;
         assert_eq!(world.record("c1").state, state);
     }
 }

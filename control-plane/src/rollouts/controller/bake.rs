@@ -63,7 +63,7 @@ impl Bake {
     /// When the cell does not give the key of its probes.
     pub async fn look(
         &mut self,
-        api: &Context,
+        cx: &Context,
         rollout: &BuildRollout,
         processes: &[Process],
         cell: Option<&CellId>,
@@ -76,22 +76,22 @@ impl Bake {
         let members: Vec<&Process> = processes.iter().filter(|process| process.group == group).collect();
         let mut unchecked = None;
         if let Group::Cell(cell) = &group {
-            match self.damage(api, cell, &members, &rollout.build).await? {
+            match self.damage(cx, cell, &members, &rollout.build).await? {
                 Verdict::Worse(why) => return Ok(Verdict::Worse(why)),
                 Verdict::Undecided(why) => unchecked = Some(why),
                 Verdict::Good(_) => {}
             }
-            let tenants = self.of_routers(api, cell, processes).await;
+            let tenants = self.of_routers(cx, cell, processes).await;
             self.add(
                 &rollout.build,
                 members.iter().filter_map(|process| Some((*process, tenants.get(&process.node)?))),
             );
         }
         let verdict = match cell {
-            Some(cell) => self.try_out(api, rollout, &members, cell).await?,
+            Some(cell) => self.try_out(cx, rollout, &members, cell).await?,
             None => Verdict::Good("it is ready".into()),
         };
-        let left = self.until.saturating_duration_since(api.env.clock.now());
+        let left = self.until.saturating_duration_since(cx.env.clock.now());
         let unready = members.iter().find(|process| !process.is_ready);
         Ok(match (verdict, unready.map(|process| format!("{} is not ready", process.name)).or(unchecked)) {
             (Verdict::Good(_), Some(why)) => Verdict::Undecided(why),
@@ -104,7 +104,7 @@ impl Bake {
 
     async fn try_out(
         &mut self,
-        api: &Context,
+        cx: &Context,
         rollout: &BuildRollout,
         members: &[&Process],
         cell: &CellId,
@@ -113,7 +113,7 @@ impl Bake {
             let load = match self.load.take() {
                 Some(load) => load,
                 None => {
-                    let load = match Load::new(api, cell).await {
+                    let load = match Load::new(cx, cell).await {
                         Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Ok(self.without_load()),
                         load => load?,
                     };
@@ -156,8 +156,8 @@ impl Bake {
     }
 
     /// The requests of tenants since the last look. A router that does not answer, or is too old to count, adds nothing.
-    async fn of_routers(&mut self, api: &Context, cell: &CellId, processes: &[Process]) -> Tallies {
-        let (client, path) = (api.cells.s3_client(), format!("/tallies/{cell}"));
+    async fn of_routers(&mut self, cx: &Context, cell: &CellId, processes: &[Process]) -> Tallies {
+        let (client, path) = (cx.cells.s3_client(), format!("/tallies/{cell}"));
         let routers: Vec<_> = processes.iter().filter(|one| one.group == Group::Routers).map(|one| one.admin).collect();
         let ask =
             |router: &SocketAddr| client.json::<(), Tallies>(Method::GET, *router, &path, None, CELL_CALL_DEADLINE);
@@ -173,15 +173,15 @@ impl Bake {
     /// Whether replicas differ, or a node with the build has found a wrong checksum. Undecided if such a node does not answer.
     async fn damage(
         &mut self,
-        api: &Context,
+        cx: &Context,
         cell: &CellId,
         members: &[&Process],
         build: &str,
     ) -> Result<Verdict, CellError> {
-        let record = api.directory.local_cell(cell)?;
+        let record = cx.directory.local_cell(cell)?;
         let nodes: Vec<CellNode> = record.map(|record| record.nodes).unwrap_or_default();
         let (replicas, storage) =
-            futures::future::try_join(api.cells.replicas(cell, &nodes), api.cells.storage(cell, &nodes)).await?;
+            futures::future::try_join(cx.cells.replicas(cell, &nodes), cx.cells.storage(cell, &nodes)).await?;
         let is_new = |node: NodeId| members.iter().any(|process| process.node == node && process.runs(build));
         let failures = replicas.iter().map(|(node, replica)| (*node, replica.as_ref().err()));
         let mut failures = failures.chain(storage.iter().map(|one| (one.node, one.storage.as_ref().err())));
@@ -230,8 +230,8 @@ mod tests {
         let node = Process::of_node(&cell, &world.record("c1").nodes[0]);
         let node = Process { running: tests::running(&rollout.build, 1), ..node };
         // The simulated cell answers neither of the two calls.
-        let mut bake = Bake::begin(&rollout, &world.api.env.clock);
-        let verdict = bake.damage(&world.api, &cell, &[&node], &rollout.build).await.expect("a verdict");
+        let mut bake = Bake::begin(&rollout, &world.cx.env.clock);
+        let verdict = bake.damage(&world.cx, &cell, &[&node], &rollout.build).await.expect("a verdict");
         assert!(matches!(&verdict, Verdict::Undecided(why) if why.contains("c1-1")), "{verdict:?}");
     }
 }

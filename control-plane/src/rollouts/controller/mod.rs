@@ -41,7 +41,7 @@ use tokio::time::Instant;
 
 /// The controller of rollouts.
 pub struct Roller {
-    api: Context,
+    cx: Context,
     leading_since: Timestamp,
     /// In memory only: the next leader begins the wave's bake anew.
     bake: Option<Bake>,
@@ -49,8 +49,8 @@ pub struct Roller {
 }
 
 impl Roller {
-    pub fn new(api: Context) -> Self {
-        Self { leading_since: api.env.clock.wall(), bake: None, progress_due: api.env.clock.now(), api }
+    pub fn new(cx: Context) -> Self {
+        Self { leading_since: cx.env.clock.wall(), bake: None, progress_due: cx.env.clock.now(), cx }
     }
 }
 
@@ -65,21 +65,21 @@ impl Job for Roller {
 
 impl Controller for Roller {
     fn begin_term(&mut self) {
-        (self.leading_since, self.bake) = (self.api.env.clock.wall(), None);
+        (self.leading_since, self.bake) = (self.cx.env.clock.wall(), None);
     }
 }
 
 impl Roller {
     async fn pass(&mut self) -> Result<(), ProvisionError> {
-        if read::rollout(&self.api.directory.local_view())?.is_none() {
+        if read::rollout(&self.cx.directory.local_view())?.is_none() {
             return Ok(());
         }
-        let view = self.api.directory.view().await?;
+        let view = self.cx.directory.view().await?;
         let Some(rollout) = read::rollout(&view)? else { return Ok(()) };
         let (cells, hosts) = (read::cells(&view)?, read::hosts::hosts(&view)?);
         drop(view);
         // A build that cannot be started must still be taken back.
-        let programs = &*self.api.provisioner.programs;
+        let programs = &*self.cx.provisioner.programs;
         let trouble = programs.follow(&rollout).await.err();
         if !rollout.is_under_way() || !programs.has_listened() {
             self.bake = None;
@@ -89,7 +89,7 @@ impl Roller {
         join_all(processes.iter_mut().map(|process| self.ask(process))).await;
         let out = hosts.iter().find(|(_, host)| host.turn.is_out()).map(|(name, _)| format!("host {name} to be back"));
         let busy = out.or_else(|| cells.iter().find_map(|(id, cell)| busy(id, cell)));
-        let (now, leading_since) = (self.api.env.clock.wall(), self.leading_since);
+        let (now, leading_since) = (self.cx.env.clock.wall(), self.leading_since);
         let facts = Facts { processes: &processes, cells: &cells, busy: busy.as_deref(), now, leading_since };
         let next = match rules::next(&rollout, &facts) {
             Next::Bake(cell) => self.bake(&rollout, &facts, cell).await?,
@@ -112,13 +112,13 @@ impl Roller {
     /// Adds what a process says about itself.
     async fn ask(&self, process: &mut Process) {
         if let Group::Cell(cell) = &process.group {
-            if let Ok(status) = self.api.cells.status(cell, process.admin).await {
+            if let Ok(status) = self.cx.cells.status(cell, process.admin).await {
                 (process.is_ready, process.is_whole) = (status.ready, status.missing_copies == Some(0));
                 process.is_leader = status.leader == Some(process.node);
             }
         } else {
-            (process.is_ready, process.is_whole) = (is_ready(&self.api.cells.s3_client(), process.admin).await, true);
-            process.is_leader = process.group == Group::ControlPlane && process.node == self.api.node;
+            (process.is_ready, process.is_whole) = (is_ready(&self.cx.cells.s3_client(), process.admin).await, true);
+            process.is_leader = process.group == Group::ControlPlane && process.node == self.cx.node;
         }
     }
 
@@ -126,14 +126,14 @@ impl Roller {
     async fn compare_nodes(&self, rollout: &BuildRollout, is_on: bool) -> Result<(), DirectoryError> {
         let Some(Wave::FirstNode { cell, .. }) = rollout.waves.first() else { return Ok(()) };
         let said =
-            settings::read::setting(&self.api.directory.local_view(), COMPARE_NODES.name)?.unwrap_or_default().said;
+            settings::read::setting(&self.cx.directory.local_view(), COMPARE_NODES.name)?.unwrap_or_default().said;
         let to = is_on.then(|| SettingValue::everyone(Value::Switch(true)));
         if said.cells.contains_key(cell) == is_on && (!is_on || of_cell(&said, None, cell) == to) {
             return Ok(());
         }
         let (setting, target) = (COMPARE_NODES.name.into(), Target::Cell(cell.clone()));
         let change = SetSetting { setting, target, to, expected: None, bake_seconds: 0 };
-        self.api.directory.propose(Command::SetSetting(change)).await.map(drop)
+        self.cx.directory.propose(Command::SetSetting(change)).await.map(drop)
     }
 
     async fn bake(
@@ -144,14 +144,14 @@ impl Roller {
     ) -> Result<Next, DirectoryError> {
         self.compare_nodes(rollout, true).await?;
         let begun = self.bake.take().filter(|bake| bake.is_of(rollout));
-        let bake = self.bake.insert(begun.unwrap_or_else(|| Bake::begin(rollout, &self.api.env.clock)));
-        let verdict = match bake.look(&self.api, rollout, facts.processes, cell.as_ref()).await {
+        let bake = self.bake.insert(begun.unwrap_or_else(|| Bake::begin(rollout, &self.cx.env.clock)));
+        let verdict = match bake.look(&self.cx, rollout, facts.processes, cell.as_ref()).await {
             Ok(verdict) => verdict,
             Err(CellError::Directory(error)) => return Err(error),
             Err(error) => Verdict::Undecided(error.to_string()),
         };
         let verdict =
-            with_upgraded_cells(verdict, rollout, facts.cells, |id, cell| look(Some(cell), id, &self.api.watch));
+            with_upgraded_cells(verdict, rollout, facts.cells, |id, cell| look(Some(cell), id, &self.cx.watch));
         if !matches!(verdict, Verdict::Undecided(_)) {
             self.compare_nodes(rollout, false).await?;
         }
@@ -163,7 +163,7 @@ impl Roller {
                 if let Some((id, cell)) = facts.cells.iter().find(|(id, _)| is_of_nodes && Some(id) == cell.as_ref()) {
                     let (build, blueprint_hash) = (rollout.build.clone(), cell.blueprint_hash.clone());
                     let proof = Proof { build, blueprint_hash, cell: id.clone(), at: facts.now, certificate: None };
-                    self.api.directory.propose(RolloutCommand::ProveBuild(proof)).await?;
+                    self.cx.directory.propose(RolloutCommand::ProveBuild(proof)).await?;
                 }
                 rules::end_wave(rollout, &found)
             }
@@ -176,7 +176,7 @@ impl Roller {
         cells: &[(CellId, Cell)],
         next: Next,
     ) -> Result<(), DirectoryError> {
-        let now = self.api.env.clock.now();
+        let now = self.cx.env.clock.now();
         let step = |next, step| Proposal::from(RolloutCommand::StepRollout { next, step });
         let command = match next {
             Next::Nothing | Next::Bake(_) => return Ok(()),
@@ -198,7 +198,7 @@ impl Roller {
                     cell,
                     blueprint: like.blueprint.clone(),
                     blueprint_hash: like.blueprint_hash.clone(),
-                    region: like.region(self.api.provisioner.region()).into(),
+                    region: like.region(self.cx.provisioner.region()).into(),
                     capacity: like.declared,
                 }
                 .into()
@@ -206,7 +206,7 @@ impl Roller {
             Next::Remove(cell) => Command::DismantleCell { cell, forget: true }.into(),
         };
         self.progress_due = now + PROGRESS_EVERY;
-        self.api.directory.propose(command).await.map(drop)
+        self.cx.directory.propose(command).await.map(drop)
     }
 }
 

@@ -13,14 +13,14 @@ use axum::{
 use bulkhead_model::api::control_plane::{DnsName, DnsPage};
 
 pub async fn list(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<DnsPage>, Failure> {
     let Query(After { after }) = query.map_err(Failure::invalid)?;
-    let Some(dns) = &api.dns else {
+    let Some(dns) = &cx.dns else {
         return Err(Failure::not_found("no DNS names are published: the control plane's configuration has no [dns]"));
     };
-    let accounts = read::account_ids_after(&api.directory.view().await?, after, DNS_NAMES_PER_ANSWER)?;
+    let accounts = read::account_ids_after(&cx.directory.view().await?, after, DNS_NAMES_PER_ANSWER)?;
     let next = accounts.last().copied().filter(|_| accounts.len() == DNS_NAMES_PER_ANSWER);
     let name = |account| DnsName { account, name: dns.name(account), addresses: dns.addresses(account) };
     let names = accounts.into_iter().map(name).collect();

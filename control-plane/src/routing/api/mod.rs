@@ -33,14 +33,14 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 pub async fn table(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Extension(publisher): Extension<Arc<Publisher>>,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
-    api.relies_on_routing().await?;
-    publisher.begin_generation(&api.directory).await?;
+    cx.relies_on_routing().await?;
+    publisher.begin_generation(&cx.directory).await?;
     // Refreshed from a linearizable view: a stale node must not send a router an older table.
-    publisher.refresh(&api.directory.view().await?)?;
+    publisher.refresh(&cx.directory.view().await?)?;
     let table = publisher.table();
     let accepts = |accepted: &http::HeaderValue| accepted.as_bytes() == binary::CONTENT_TYPE.as_bytes();
     if headers.get_all(header::ACCEPT).iter().any(accepts) {
@@ -64,24 +64,24 @@ pub struct After {
 }
 
 pub async fn changes(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Extension(publisher): Extension<Arc<Publisher>>,
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<Changes>, Failure> {
     let Query(After { after }) = query.map_err(Failure::invalid)?;
-    api.relies_on_routing().await?;
-    publisher.begin_generation(&api.directory).await?;
-    catch_up(&api, after).await?;
+    cx.relies_on_routing().await?;
+    publisher.begin_generation(&cx.directory).await?;
+    catch_up(&cx, after).await?;
     // A waiting router must not delay the end of this process. It gets no changes and asks again.
-    let stopping = api.env.tasks.stopping();
-    let news = stopping.run_until_cancelled(publisher.changes_after(&api.directory, after)).await;
+    let stopping = cx.env.tasks.stopping();
+    let news = stopping.run_until_cancelled(publisher.changes_after(&cx.directory, after)).await;
     Ok(Json(news.transpose()?.unwrap_or_default()))
 }
 
 /// Raises the version of the table above that of a router that knows a later one, because the router would refuse an older table. A new
 /// generation normally does that; this is for a restore with a clock that is behind, or with a directory format that has no generations.
-async fn catch_up(api: &Context, router: u64) -> Result<(), Failure> {
-    let own = read::meta(&api.directory.view().await?)?.routing_version;
+async fn catch_up(cx: &Context, router: u64) -> Result<(), Failure> {
+    let own = read::meta(&cx.directory.view().await?)?.routing_version;
     if router <= own {
         return Ok(());
     }
@@ -90,6 +90,6 @@ async fn catch_up(api: &Context, router: u64) -> Result<(), Failure> {
     }
     tracing::warn!(router, own, "a router knows a later routing table: the version goes on from there");
     let step = RecoveryStep::SkipVersions { to: router + 1 };
-    api.directory.propose(Command::Recover(step)).await?;
+    cx.directory.propose(Command::Recover(step)).await?;
     Ok(())
 }

@@ -24,8 +24,8 @@ impl Job for RollOutSettings {
     type Error = DirectoryError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let api = &self.0;
-        pass(&api.directory, &api.watch, api.env.clock.wall()).await.map(|()| RECONCILE_INTERVAL)
+        let cx = &self.0;
+        pass(&cx.directory, &cx.watch, cx.env.clock.wall()).await.map(|()| RECONCILE_INTERVAL)
     }
 }
 

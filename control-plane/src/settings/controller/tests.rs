@@ -25,9 +25,9 @@ async fn show(world: &World, path: &str) -> Value {
 async fn go_on(world: &World) {
     for name in ["c1", "c2"] {
         let cell: CellId = name.parse().expect("a label");
-        world.api.watch.look(&world.api.cells, &cell, &world.record(name)).await;
+        world.cx.watch.look(&world.cx.cells, &cell, &world.record(name)).await;
     }
-    pass(&world.api.directory, &world.api.watch, world.api.env.clock.wall()).await.expect("readable");
+    pass(&world.cx.directory, &world.cx.watch, world.cx.env.clock.wall()).await.expect("readable");
 }
 
 /// The settings that the nodes of a cell receive, or a router if `cell` is `None`.

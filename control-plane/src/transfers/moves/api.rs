@@ -48,16 +48,16 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 async fn begin(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<BeginMove>,
 ) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
     if wanted.dry_run {
-        let (plan, now) = (plan::plan(&api, id, wanted.to).await?, api.env.clock.wall());
+        let (plan, now) = (plan::plan(&cx, id, wanted.to).await?, cx.env.clock.wall());
         return Ok(Json(AccountMove {
             account_id: id,
-            progress: Some(progress(&api, &plan.source, &plan.target)),
+            progress: Some(progress(&cx, &plan.source, &plan.target)),
             from: plan.from,
             to: Some(plan.to),
             state: MoveState::Possible,
@@ -70,22 +70,22 @@ async fn begin(
             is_failover: false,
         }));
     }
-    let running = read::moves::running(&api.directory.view().await?, id)?;
+    let running = read::moves::running(&cx.directory.view().await?, id)?;
     let is_repeated = running.is_some_and(|running| wanted.to.as_ref().is_none_or(|to| *to == running.state.to));
     if !is_repeated {
-        plan::begin(&api, id, wanted.to).await?;
+        plan::begin(&cx, id, wanted.to).await?;
     }
-    show(State(api), Path(account)).await
+    show(State(cx), Path(account)).await
 }
 
-pub async fn show(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
+pub async fn show(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
-    let record = latest(&api, id).await?;
-    Ok(Json(shown(&api, id, record).await))
+    let record = latest(&cx, id).await?;
+    Ok(Json(shown(&cx, id, record).await))
 }
 
-async fn latest(api: &Context, id: AccountId) -> Result<MoveRecord, Failure> {
-    let view = api.directory.view().await?;
+async fn latest(cx: &Context, id: AccountId) -> Result<MoveRecord, Failure> {
+    let view = cx.directory.view().await?;
     let found = super::read::latest(&view, id)?;
     if found.is_none() {
         read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
@@ -95,15 +95,15 @@ async fn latest(api: &Context, id: AccountId) -> Result<MoveRecord, Failure> {
     })
 }
 
-async fn cancel(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
+async fn cancel(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
-    let mut record = latest(&api, id).await?;
+    let mut record = latest(&cx, id).await?;
     if matches!(record.state.step, Step::Copying | Step::Fencing | Step::Resuming { gives_up: None }) {
         let event = Event::Retreat { gives_up: Some(format!("{} cancelled it", caller::name())) };
-        record = plan::record(&api, id, record.state.epoch, event).await?.unwrap_or(record);
+        record = plan::record(&cx, id, record.state.epoch, event).await?.unwrap_or(record);
     }
     match record.state.step {
-        Step::Resuming { gives_up: Some(_) } | Step::Failed { .. } => Ok(Json(shown(&api, id, record).await)),
+        Step::Resuming { gives_up: Some(_) } | Step::Failed { .. } => Ok(Json(shown(&cx, id, record).await)),
         Step::Switched { .. } | Step::Done { .. } => Err(Failure::conflict(format!(
             "account {id} is in cell {} already; `bulkhead account moves undo {id}` moves it back",
             record.state.to
@@ -114,12 +114,12 @@ async fn cancel(State(api): State<Context>, Path(account): Path<String>) -> Resu
     }
 }
 
-async fn undo(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
+async fn undo(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
-    let (record, copies) = (latest(&api, id).await?, read::moves::copies(&api.directory.view().await?, id)?);
+    let (record, copies) = (latest(&cx, id).await?, read::moves::copies(&cx.directory.view().await?, id)?);
     // The undo itself has taken over the copy.
     if record.state.keeps.is_some() && !record.state.has_ended() {
-        return Ok(Json(shown(&api, id, record).await));
+        return Ok(Json(shown(&cx, id, record).await));
     }
     let Some((cell, _)) =
         copies.into_iter().find(|(_, copy)| copy.state == CopyState::Following && copy.standby.is_none())
@@ -133,8 +133,8 @@ async fn undo(State(api): State<Context>, Path(account): Path<String>) -> Result
             _ => super::rules::is_moving(id, &record.state).replacen("it", &format!("account {id}"), 1),
         }));
     };
-    plan::begin(&api, id, Some(cell)).await?;
-    show(State(api), Path(account)).await
+    plan::begin(&cx, id, Some(cell)).await?;
+    show(State(cx), Path(account)).await
 }
 
 #[derive(Deserialize)]
@@ -145,13 +145,13 @@ struct Release {
 }
 
 async fn release(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     query: Result<Query<Release>, QueryRejection>,
 ) -> Result<Json<Vec<KeptCopy>>, Failure> {
     let (account, Query(Release { force })) = (extract::id(&account)?, query.map_err(Failure::invalid)?);
-    let mut copies = read::moves::copies(&api.directory.view().await?, account)?;
-    let exists = read::account(&api.directory.view().await?, account)?.is_some();
+    let mut copies = read::moves::copies(&cx.directory.view().await?, account)?;
+    let exists = read::account(&cx.directory.view().await?, account)?.is_some();
     let is_given_up = |copy: &CopyRecord| copy.phase().is_none_or(|phase| !exists && phase != Phase::Deposed);
     copies.retain(|(_, copy)| copy.standby.is_none() || force && is_given_up(copy));
     if copies.is_empty() {
@@ -159,19 +159,19 @@ async fn release(
             "no cell keeps a copy of account {account}; `bulkhead account moves` lists all copies"
         )));
     }
-    super::plan::release::release(&api, account, &copies, force).await?;
+    super::plan::release::release(&cx, account, &copies, force).await?;
     let released = |(cell, copy)| kept(account, cell, CopyRecord { state: CopyState::Unwanted, trouble: None, ..copy });
     Ok(Json(copies.into_iter().map(released).collect()))
 }
 
-async fn list(State(api): State<Context>) -> Result<Json<Moves>, Failure> {
-    let view = api.directory.view().await?;
+async fn list(State(cx): State<Context>) -> Result<Json<Moves>, Failure> {
+    let view = cx.directory.view().await?;
     let (running, mut ended, copies) =
         (super::read::all_running(&view)?, super::read::all_ended(&view)?, read::moves::all_copies(&view)?);
     drop(view);
     ended.sort_by_key(|(_, record)| std::cmp::Reverse(record.since));
     let all = running.into_iter().chain(ended.into_iter().take(MOVES_SHOWN));
-    let moves = join_all(all.map(|(account, record)| shown(&api, account, record))).await;
+    let moves = join_all(all.map(|(account, record)| shown(&cx, account, record))).await;
     Ok(Json(Moves {
         moves,
         copies: copies
@@ -182,8 +182,8 @@ async fn list(State(api): State<Context>) -> Result<Json<Moves>, Failure> {
     }))
 }
 
-async fn proposals(State(api): State<Context>) -> Result<Json<Vec<ProposedMove>>, Failure> {
-    Ok(Json(plan::proposals(&api).await?))
+async fn proposals(State(cx): State<Context>) -> Result<Json<Vec<ProposedMove>>, Failure> {
+    Ok(Json(plan::proposals(&cx).await?))
 }
 
 fn kept(account_id: AccountId, cell: CellId, copy: CopyRecord) -> KeptCopy {
@@ -192,13 +192,13 @@ fn kept(account_id: AccountId, cell: CellId, copy: CopyRecord) -> KeptCopy {
 }
 
 /// A move as the API shows it. While it copies, both cells are asked how far it is.
-async fn shown(api: &Context, account_id: AccountId, record: MoveRecord) -> AccountMove {
+async fn shown(cx: &Context, account_id: AccountId, record: MoveRecord) -> AccountMove {
     let MoveRecord { state, began, since, by, trouble, expected_pause_ms, room: _, purpose } = record;
     let (mut why, mut pause_ms, mut counted) = (trouble, None, None);
     let shown = match state.step {
         Step::Copying => {
-            match join(plan::status(api, &state.from, account_id), plan::status(api, &state.to, account_id)).await {
-                (Ok(source), Ok(target)) => counted = Some(progress(api, &source, &target)),
+            match join(plan::status(cx, &state.from, account_id), plan::status(cx, &state.to, account_id)).await {
+                (Ok(source), Ok(target)) => counted = Some(progress(cx, &source, &target)),
                 (Err(silent), _) | (_, Err(silent)) => why = why.or(Some(silent)),
             }
             MoveState::Copying
@@ -235,7 +235,7 @@ async fn shown(api: &Context, account_id: AccountId, record: MoveRecord) -> Acco
     }
 }
 
-fn progress(api: &Context, source: &Status, target: &Status) -> MoveProgress {
+fn progress(cx: &Context, source: &Status, target: &Status) -> MoveProgress {
     let is_copy = matches!(target.presence, Presence::Copy { .. });
     let (objects_copied, bytes_copied) = if is_copy { (target.objects, target.bytes) } else { (0, 0) };
     MoveProgress {
@@ -244,18 +244,18 @@ fn progress(api: &Context, source: &Status, target: &Status) -> MoveProgress {
         bytes: source.bytes,
         bytes_copied,
         lag: target.read_to.filter(|_| is_copy).map_or(0, |next| source.feed_end.saturating_sub(next)),
-        seconds_left: source.bytes.saturating_sub(bytes_copied).div_ceil(api.moves.bytes_per_second),
+        seconds_left: source.bytes.saturating_sub(bytes_copied).div_ceil(cx.moves.bytes_per_second),
     }
 }
 
 /// A cell with accounts is closed until they have left it.
-pub async fn drain(State(api): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
+pub async fn drain(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
     let id: CellId = extract::id(&cell)?;
-    if record(&api, &id).await?.accounts == 0 {
-        return advance(api, cell, CellState::Draining, "drained: it takes no accounts any more").await;
+    if record(&cx, &id).await?.accounts == 0 {
+        return advance(cx, cell, CellState::Draining, "drained: it takes no accounts any more").await;
     }
-    api.relies_on_directory().await?;
-    api.directory.propose(MoveCommand::BeginDrain { cell: id }).await?;
-    api.wake.notify_waiters();
-    cells::api::show(State(api), Path(cell)).await
+    cx.relies_on_directory().await?;
+    cx.directory.propose(MoveCommand::BeginDrain { cell: id }).await?;
+    cx.wake.notify_waiters();
+    cells::api::show(State(cx), Path(cell)).await
 }

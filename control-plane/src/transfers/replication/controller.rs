@@ -30,13 +30,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 /// The controller of replication. Each cell has a worker, so that no cell waits for another.
 pub struct Replicators {
-    api: Context,
+    cx: Context,
     workers: Workers<CellId>,
 }
 
 impl Replicators {
-    pub fn new(api: Context) -> Self {
-        Self { api, workers: Workers::default() }
+    pub fn new(cx: Context) -> Self {
+        Self { cx, workers: Workers::default() }
     }
 }
 
@@ -46,16 +46,16 @@ impl Job for Replicators {
     type Error = String;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let cells = read::cells(&self.api.directory.local_view());
+        let cells = read::cells(&self.cx.directory.local_view());
         for (id, _) in cells.iter().flatten().filter(|(_, record)| cell::is_routed(&record.state)) {
-            let api = self.api.clone();
+            let cx = self.cx.clone();
             self.workers.start(id.clone(), |id| async move {
-                one_cell(&api, &id).boxed().await?;
+                one_cell(&cx, &id).boxed().await?;
                 tokio::time::sleep(QUEUES_LOOK).await;
                 Ok::<_, CellError>(())
             });
         }
-        self.workers.run(&self.api.env.clock, &self.api.wake, QUEUES_LOOK * 4).await?;
+        self.workers.run(&self.cx.env.clock, &self.cx.wake, QUEUES_LOOK * 4).await?;
         cells.map(|_| Duration::ZERO).map_err(|error| error.to_string())
     }
 
@@ -85,21 +85,21 @@ struct Pass {
 }
 
 /// Works on the queues of a cell, a page at a time and the longest due first, until the cell has other nodes.
-async fn one_cell(api: &Context, id: &CellId) -> Result<(), CellError> {
-    let nodes = api.cells.addresses(id)?;
-    let Some(cell) = api.cells.link(id, AccountId::PROBE).await? else { return Ok(()) };
+async fn one_cell(cx: &Context, id: &CellId) -> Result<(), CellError> {
+    let nodes = cx.cells.addresses(id)?;
+    let Some(cell) = cx.cells.link(id, AccountId::PROBE).await? else { return Ok(()) };
     let (mut waiting, mut begun) = (BTreeMap::<Queue, Pass>::new(), BTreeSet::new());
     let (mut running, mut asking, mut look) = (FuturesUnordered::new(), FuturesUnordered::new(), interval(QUEUES_LOOK));
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while api.cells.addresses(id)? == nodes {
-        let now = api.env.clock.now();
+    while cx.cells.addresses(id)? == nodes {
+        let now = cx.env.clock.now();
         let mut due: Vec<_> =
             waiting.iter().filter(|(_, pass)| pass.due <= now).map(|(queue, pass)| (pass.due, *queue)).collect();
         due.sort_unstable();
         for (_, queue) in due.into_iter().take(QUEUES_AT_ONCE - running.len()) {
             let (Some(pass), cell) = (waiting.remove(&queue), cell.fork()) else { continue };
             begun.insert(queue);
-            running.push(async move { (queue, advance(api, &cell, queue, pass).await) }.boxed());
+            running.push(async move { (queue, advance(cx, &cell, queue, pass).await) }.boxed());
         }
         tokio::select! {
             Some((queue, pass)) = running.next() => {
@@ -129,13 +129,13 @@ impl Pass {
 }
 
 /// Works on the next page of a queue. Returns how to go on; `None` if the queue is empty.
-async fn advance(api: &Context, cell: &Link, queue: Queue, mut pass: Pass) -> Option<Pass> {
-    let has_more = page(api, cell, queue, &mut pass).await.unwrap_or_else(|failure| {
+async fn advance(cx: &Context, cell: &Link, queue: Queue, mut pass: Pass) -> Option<Pass> {
+    let has_more = page(cx, cell, queue, &mut pass).await.unwrap_or_else(|failure| {
         tracing::warn!(account = %queue.account, %failure, "replication will be tried again");
         pass.has_left_some = true;
         false
     });
-    let (now, most) = (api.env.clock.now(), if queue.has_failed { FAILED_PAUSE_MAX } else { PENDING_PAUSE_MAX });
+    let (now, most) = (cx.env.clock.now(), if queue.has_failed { FAILED_PAUSE_MAX } else { PENDING_PAUSE_MAX });
     if has_more {
         return Some(Pass { due: now, ..pass });
     }
@@ -143,11 +143,11 @@ async fn advance(api: &Context, cell: &Link, queue: Queue, mut pass: Pass) -> Op
 }
 
 /// Returns false at the end of the queue.
-async fn page(api: &Context, cell: &Link, queue: Queue, pass: &mut Pass) -> Result<bool, Failure> {
+async fn page(cx: &Context, cell: &Link, queue: Queue, pass: &mut Pass) -> Result<bool, Failure> {
     let versions: Vec<Queued> = cell.call(&Call::Queued { queue, after: pass.after.clone() }).await?;
     let Some(last) = versions.last().map(|last| last.place.clone()) else { return Ok(false) };
     let (silent, count) = (Mutex::new(std::mem::take(&mut pass.silent)), versions.len());
-    let one = |version| replicate(api, (cell, queue.account), version, &silent).boxed();
+    let one = |version| replicate(cx, (cell, queue.account), version, &silent).boxed();
     let ended: Vec<_> = stream::iter(versions).map(one).buffer_unordered(REPLICAS_AT_ONCE).collect().await;
     let (mut settled, mut last_failure) = (Vec::new(), None);
     for (version, failure) in ended {
@@ -176,7 +176,7 @@ async fn page(api: &Context, cell: &Link, queue: Queue, pass: &mut Pass) -> Resu
 
 /// Delivers a version to all its destinations, whatever one of them does. A refusal counts more than silence.
 async fn replicate(
-    api: &Context,
+    cx: &Context,
     (cell, owner): (&Link, AccountId),
     Queued { place, revision, replicas }: Queued,
     silent: &Mutex<BTreeMap<String, usize>>,
@@ -188,7 +188,7 @@ async fn replicate(
             if silent.lock().get(&bucket) >= Some(&SILENCES_MAX) {
                 return Err(Failure::Transient(format!("bucket {bucket} takes no replicas at the moment")));
             }
-            replication::deliver(cell, &destination(api, owner, &bucket).await?, replica, &pace(api)).await
+            replication::deliver(cell, &destination(cx, owner, &bucket).await?, replica, &pace(cx)).await
         };
         match delivered.await {
             Ok(()) => drop(silent.lock().remove(&bucket)),
@@ -203,9 +203,9 @@ async fn replicate(
 }
 
 /// The link to the owner of a bucket, if data of the account `source` may go there.
-async fn destination(api: &Context, source: AccountId, bucket: &str) -> Result<Link, Failure> {
+async fn destination(cx: &Context, source: AccountId, bucket: &str) -> Result<Link, Failure> {
     let find = || {
-        let view = api.directory.local_view();
+        let view = cx.directory.local_view();
         let Some(owner) = read::bucket(&view, bucket)?.map(|known| known.account) else {
             return Ok(Err("there is none".into()));
         };
@@ -213,7 +213,7 @@ async fn destination(api: &Context, source: AccountId, bucket: &str) -> Result<L
             return Ok(Err("it has no owner".into()));
         };
         let region = read::cell(&view, &home)?
-            .map(|record| record.region(api.provisioner.region()).to_owned())
+            .map(|record| record.region(cx.provisioner.region()).to_owned())
             .unwrap_or_default();
         let Some(allowed) = read::account(&view, source)?.map(|known| known.regions) else {
             return Ok(Err("the directory does not know in which regions the source's data may be".into()));
@@ -224,6 +224,6 @@ async fn destination(api: &Context, source: AccountId, bucket: &str) -> Result<L
         Ok::<_, DirectoryError>(Ok((owner, home)))
     };
     let (owner, home) = find().map_err(|error| Failure::Transient(error.to_string()))?.map_err(Failure::Permanent)?;
-    let link = api.cells.link(&home, owner).await.map_err(|error| Failure::Transient(error.to_string()))?;
+    let link = cx.cells.link(&home, owner).await.map_err(|error| Failure::Transient(error.to_string()))?;
     link.ok_or_else(|| Failure::Permanent("it is written off".into()).of(&home))
 }

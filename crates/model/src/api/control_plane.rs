@@ -126,14 +126,14 @@ pub struct Account {
     pub apart: Option<String>,
     #[serde(default)]
     pub buckets: u64,
-    /// A deleted account can be restored until then, and afterwards for as long as its purge has not begun.
+    /// A deleted account can be undeleted until then, and afterwards for as long as its purge has not begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_until: Option<Timestamp>,
 }
 
 /// ```text
 ///  Creating ─► Active ◄─► Suspended ◄─┐
-///      │         └──────┬─────┘       │ restored to the state it had
+///      │         └──────┬─────┘       │ undeleted to the state it had
 ///      │                ├─► Deleted ──┘
 ///      │                │      ▼
 ///      │                ├─► Purging
@@ -150,7 +150,7 @@ pub enum AccountState {
     Suspended,
     /// Its data is being deleted, then the account.
     Purging,
-    /// Its requests are refused, and it can be restored. After some days it is purged.
+    /// Its requests are refused, and it can be undeleted. After some days it is purged.
     Deleted,
 }
 
@@ -442,7 +442,7 @@ pub struct Status {
     /// The TLS certificates of the fleet's processes. `None` if none are used, and from older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
-    /// Days for which an account that is deleted with its data can be restored; 0 if it cannot.
+    /// Days for which an account that is deleted with its data can be undeleted; 0 if it cannot.
     #[serde(default)]
     pub restore_days: u64,
 }

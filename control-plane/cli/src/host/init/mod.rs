@@ -19,7 +19,7 @@ use answers::{Answers, Plan};
 use bulkhead_control_plane::{
     agent::check::Place,
     authority,
-    bootstrap::Beginning,
+    bootstrap::BootstrapMode,
     directory::record::hosts::Machine,
     hosts::rules::fit,
     limits::hosts::{CA_DAYS, CERTIFICATE_DAYS, INVITATION_SECONDS},
@@ -123,7 +123,7 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
     let certificate =
         authority::certify(&ca.key, plan.name.as_str(), plan.address, key.public_key_raw(), CERTIFICATE_DAYS, &clock)?;
     // First, as it refuses a directory that has the data of a fleet.
-    Beginning::NewFleet.state(&home.file(CONTROL_PLANE))?;
+    BootstrapMode::NewFleet.state(&home.file(CONTROL_PLANE))?;
     replace(&tls.certificate, &(certificate + &ca.certificate))?;
     replace(&tls.ca, &ca.certificate)?;
     replace(&home.secret(FleetSecret::CaKey), &ca.key)?;

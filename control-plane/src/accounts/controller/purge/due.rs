@@ -1,4 +1,4 @@
-//! Begins the purges of deleted accounts that nobody restored in time.
+//! Begins the purges of deleted accounts that nobody undeleted in time.
 
 use super::Purger;
 use crate::{
@@ -11,7 +11,7 @@ use bulkhead_model::{AccountId, api::cell::AccountLocks};
 impl Purger {
     /// Begins the purge of every deleted account whose time is over.
     ///
-    /// An account stays deleted, and can still be restored, while object lock protects any of its data or its cell does not answer. The lock was set after
+    /// An account stays deleted, and can still be undeleted, while object lock protects any of its data or its cell does not answer. The lock was set after
     /// the account was deleted, before its cell knew that.
     pub(super) async fn begin_due(&self) -> Result<(), DirectoryError> {
         let (now, today) = (self.env.clock.now(), self.env.clock.wall());
@@ -22,7 +22,7 @@ impl Purger {
             }
             match self.is_locked(account).await {
                 Ok(false) => {
-                    tracing::info!(%account, "a deleted account was not restored in time: its purge begins");
+                    tracing::info!(%account, "a deleted account was not undeleted in time: its purge begins");
                     self.directory.propose(Command::PurgeDeletedAccount { account }).await?;
                 }
                 locked => {

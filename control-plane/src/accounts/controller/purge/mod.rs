@@ -39,7 +39,7 @@ enum PurgeError {
     Client(#[from] bulkhead_service::client::ClientError),
 }
 
-/// The reconciler of purges.
+/// The controller of purges.
 pub struct Purger {
     directory: Directory,
     cells: Cells,

@@ -4,6 +4,6 @@ use crate::{cell_client::damage::damaged_objects, context::Context, http::error:
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::DamagedObject;
 
-pub async fn list(State(api): State<Context>) -> Result<Json<Vec<DamagedObject>>, Failure> {
-    Ok(Json(damaged_objects(api.cells.all_lost_chunks().await?)))
+pub async fn list(State(cx): State<Context>) -> Result<Json<Vec<DamagedObject>>, Failure> {
+    Ok(Json(damaged_objects(cx.cells.all_lost_chunks().await?)))
 }

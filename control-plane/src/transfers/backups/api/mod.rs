@@ -57,39 +57,39 @@ impl From<BackupError> for Failure {
     }
 }
 
-async fn show(State(api): State<Context>) -> Result<Json<Backups>, Failure> {
-    let view = api.directory.view().await?;
+async fn show(State(cx): State<Context>) -> Result<Json<Backups>, Failure> {
+    let view = cx.directory.view().await?;
     let (plan, all) = (read::backups::plan(&view)?, super::read::all(&view)?);
     let accounts = all.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
     let (target, scopes, last_good_drill) = (plan.target, plan.scopes, plan.last_good_drill);
     Ok(Json(Backups { target, scopes, accounts, last_good_drill, read_only: None }))
 }
 
-async fn set_target(State(api): State<Context>, Body(target): Body<BackupTarget>) -> Result<Json<Backups>, Failure> {
+async fn set_target(State(cx): State<Context>, Body(target): Body<BackupTarget>) -> Result<Json<Backups>, Failure> {
     if let Some(cell) = &target.drill_cell {
-        read::cell(&api.directory.view().await?, cell)?.ok_or_else(|| Refusal::NoSuchCell(cell.clone()))?;
+        read::cell(&cx.directory.view().await?, cell)?.ok_or_else(|| Refusal::NoSuchCell(cell.clone()))?;
     }
-    let mut archive = Archive::create(target, &api.env).await?;
-    propose(&api, BackupCommand::SetBackupTarget(archive.target.clone())).await?;
-    let read_only = match target::claim(&api, &mut archive).await {
+    let mut archive = Archive::create(target, &cx.env).await?;
+    propose(&cx, BackupCommand::SetBackupTarget(archive.target.clone())).await?;
+    let read_only = match target::claim(&cx, &mut archive).await {
         Ok(()) => None,
         Err(BackupError::ReadOnly(why)) => Some(why),
         Err(error) => return Err(Failure::refused(format!("the target is set, but cannot be written to: {error}"))),
     };
-    Ok(Json(Backups { read_only, ..show(State(api)).await?.0 }))
+    Ok(Json(Backups { read_only, ..show(State(cx)).await?.0 }))
 }
 
-async fn take_over(State(api): State<Context>) -> Result<Json<Backups>, Failure> {
-    let mut archive = archive(&api).await?;
-    let fleet = target::fleet(&api.directory.view().await?)?;
-    audit(&api, "TakeOverBackupTarget", "target of backups".to_owned()).await;
+async fn take_over(State(cx): State<Context>) -> Result<Json<Backups>, Failure> {
+    let mut archive = archive(&cx).await?;
+    let fleet = target::fleet(&cx.directory.view().await?)?;
+    audit(&cx, "TakeOverBackupTarget", "target of backups".to_owned()).await;
     archive.take_over(fleet).await?;
-    show(State(api)).await
+    show(State(cx)).await
 }
 
 /// The accounts of a scope that can be backed up.
-async fn accounts_of(api: &Context, scope: &BackupScope) -> Result<Vec<AccountId>, Failure> {
-    let (view, mut accounts) = (api.directory.view().await?, Vec::new());
+async fn accounts_of(cx: &Context, scope: &BackupScope) -> Result<Vec<AccountId>, Failure> {
+    let (view, mut accounts) = (cx.directory.view().await?, Vec::new());
     let cell = match scope {
         BackupScope::Account(id) => {
             return Ok(read::account(&view, *id)?.map(|_| vec![*id]).ok_or(Refusal::NoSuchAccount(*id))?);
@@ -107,21 +107,21 @@ async fn accounts_of(api: &Context, scope: &BackupScope) -> Result<Vec<AccountId
 }
 
 /// Answers with the accounts of the scope only.
-async fn start_scope(State(api): State<Context>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
-    target::claim(&api, &mut archive(&api).await?).await?;
-    let accounts = accounts_of(&api, &scope).await?;
+async fn start_scope(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
+    target::claim(&cx, &mut archive(&cx).await?).await?;
+    let accounts = accounts_of(&cx, &scope).await?;
     if !matches!(scope, BackupScope::Account(_)) {
-        propose(&api, BackupCommand::SetBackupScope { scope, is_wanted: true }).await?;
+        propose(&cx, BackupCommand::SetBackupScope { scope, is_wanted: true }).await?;
     }
-    start(&api, &accounts).await?;
-    let Json(mut all) = show(State(api)).await?;
+    start(&cx, &accounts).await?;
+    let Json(mut all) = show(State(cx)).await?;
     all.accounts.retain(|backup| accounts.binary_search(&backup.account_id).is_ok());
     Ok(Json(all))
 }
 
-async fn stop(State(api): State<Context>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
-    let accounts = accounts_of(&api, &scope).await?;
-    let view = api.directory.view().await?;
+async fn stop(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
+    let accounts = accounts_of(&cx, &scope).await?;
+    let view = cx.directory.view().await?;
     let scopes = read::backups::plan(&view)?.scopes;
     let wider = match &scope {
         BackupScope::Account(id) => read::account(&view, *id)?
@@ -140,12 +140,12 @@ async fn stop(State(api): State<Context>, Body(scope): Body<BackupScope>) -> Res
         )));
     }
     for scope in scopes.into_iter().filter(|known| *known == scope || scope == BackupScope::All) {
-        propose(&api, BackupCommand::SetBackupScope { scope, is_wanted: false }).await?;
+        propose(&cx, BackupCommand::SetBackupScope { scope, is_wanted: false }).await?;
     }
     for some in accounts.chunks(ACCOUNTS_PER_COMMAND) {
-        propose(&api, BackupCommand::StopBackups { accounts: some.to_vec() }).await?;
+        propose(&cx, BackupCommand::StopBackups { accounts: some.to_vec() }).await?;
     }
-    show(State(api)).await
+    show(State(cx)).await
 }
 
 #[derive(Deserialize)]
@@ -155,24 +155,24 @@ struct After {
 }
 
 async fn all_stored(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     query: Result<Query<After>, QueryRejection>,
 ) -> Result<Json<Vec<StoredBackups>>, Failure> {
-    let (Query(After { after }), archive) = (query.map_err(Failure::invalid)?, archive(&api).await?);
+    let (Query(After { after }), archive) = (query.map_err(Failure::invalid)?, archive(&cx).await?);
     let accounts =
         archive.accounts().await?.into_iter().filter(|account| Some(*account) > after).take(STORED_PER_ANSWER);
-    Ok(Json(try_join_all(accounts.map(|account| stored(&api, &archive, account))).await?))
+    Ok(Json(try_join_all(accounts.map(|account| stored(&cx, &archive, account))).await?))
 }
 
-async fn of_account(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<StoredBackups>, Failure> {
+async fn of_account(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<StoredBackups>, Failure> {
     let id = extract::id(&account)?;
-    Ok(Json(stored(&api, &archive(&api).await?, id).await?))
+    Ok(Json(stored(&cx, &archive(&cx).await?, id).await?))
 }
 
 /// What the target has of an account, together with what the directory knows about the account.
-async fn stored(api: &Context, archive: &Archive, id: AccountId) -> Result<StoredBackups, Failure> {
+async fn stored(cx: &Context, archive: &Archive, id: AccountId) -> Result<StoredBackups, Failure> {
     let stored = archive.stored(id).await?;
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let (known, lost) = (read::account(&view, id)?, read::written_off(&view, id)?);
     // The directory also knows whether the account has been restored since its purge.
     let purged = match read::tombstones::account(&view, id)? {
@@ -185,8 +185,8 @@ async fn stored(api: &Context, archive: &Archive, id: AccountId) -> Result<Store
     Ok(StoredBackups { display_name: name.or(stored.display_name), purged, cell, ..stored })
 }
 
-async fn forget(State(api): State<Context>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
-    let (id, view) = (extract::id(&account)?, api.directory.view().await?);
+async fn forget(State(cx): State<Context>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
+    let (id, view) = (extract::id(&account)?, cx.directory.view().await?);
     let is_backed_up =
         super::read::backup(&view, id)?.is_some_and(|record| !record.is_stopped) && read::account(&view, id)?.is_some();
     if is_backed_up || read::backups::restoring(&view, id)?.is_some() {
@@ -195,39 +195,39 @@ async fn forget(State(api): State<Context>, Path(account): Path<String>) -> Resu
         )));
     }
     drop(view);
-    let mut archive = archive(&api).await?;
-    target::claim(&api, &mut archive).await?;
-    audit(&api, "RemoveBackups", format!("backups of account {id}")).await;
+    let mut archive = archive(&cx).await?;
+    target::claim(&cx, &mut archive).await?;
+    audit(&cx, "RemoveBackups", format!("backups of account {id}")).await;
     archive.forget(id).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 async fn begin_restore(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<BeginBackupRestore>,
 ) -> Result<Json<BackupRestore>, Failure> {
-    plan::begin(&api, extract::id(&account)?, wanted).await?;
-    latest_restore(State(api), Path(account)).await
+    plan::begin(&cx, extract::id(&account)?, wanted).await?;
+    latest_restore(State(cx), Path(account)).await
 }
 
 async fn latest_restore(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
 ) -> Result<Json<BackupRestore>, Failure> {
     let id = extract::id(&account)?;
-    let record = read::backups::latest_restore(&api.directory.view().await?, id)?;
+    let record = read::backups::latest_restore(&cx.directory.view().await?, id)?;
     record
         .map(|record| Json(record.restore))
         .ok_or_else(|| Failure::not_found(format!("account {id} was never restored from a backup")))
 }
 
-async fn cancel(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<BackupRestore>, Failure> {
+async fn cancel(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<BackupRestore>, Failure> {
     let id = extract::id(&account)?;
-    let record = read::backups::restoring(&api.directory.view().await?, id)?;
+    let record = read::backups::restoring(&cx.directory.view().await?, id)?;
     let BackupRestore { began, outcome, .. } =
         record.ok_or_else(|| Failure::conflict(format!("no restore of account {id} is under way")))?.restore;
     let outcome = RestoreOutcome { failed: Some(format!("{} cancelled it", caller::name())), ..outcome };
-    propose(&api, BackupCommand::NoteRestore { account: id, began, outcome, ends: false }).await?;
-    latest_restore(State(api), Path(account)).await
+    propose(&cx, BackupCommand::NoteRestore { account: id, began, outcome, ends: false }).await?;
+    latest_restore(State(cx), Path(account)).await
 }

@@ -27,13 +27,13 @@ use tokio::time::Instant;
 
 /// The controller that repairs damaged objects.
 pub struct RepairObjects {
-    api: Context,
+    cx: Context,
     searched: Option<(Instant, Option<BackupTarget>)>,
 }
 
 impl RepairObjects {
-    pub fn new(api: Context) -> Self {
-        Self { api, searched: None }
+    pub fn new(cx: Context) -> Self {
+        Self { cx, searched: None }
     }
 }
 
@@ -42,10 +42,10 @@ impl Job for RepairObjects {
     type Error = BackupError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let began = self.api.env.clock.now();
-        pass(&self.api, &mut self.searched).boxed().await?;
+        let began = self.cx.env.clock.now();
+        pass(&self.cx, &mut self.searched).boxed().await?;
         // A search that keeps failing must not read the backups without a break.
-        Ok(LOST_CHUNKS_LOOK.max(self.api.env.clock.now() - began))
+        Ok(LOST_CHUNKS_LOOK.max(self.cx.env.clock.now() - began))
     }
 }
 
@@ -54,11 +54,11 @@ impl Controller for RepairObjects {
 }
 
 /// `searched` says when, and in which target, unrecoverable chunks were last searched for.
-async fn pass(api: &Context, searched: &mut Option<(Instant, Option<BackupTarget>)>) -> Result<(), BackupError> {
-    let (now, target) = (api.env.clock.now(), read::backups::plan(&api.directory.local_view())?.target);
+async fn pass(cx: &Context, searched: &mut Option<(Instant, Option<BackupTarget>)>) -> Result<(), BackupError> {
+    let (now, target) = (cx.env.clock.now(), read::backups::plan(&cx.directory.local_view())?.target);
     let is_due = searched.as_ref().is_none_or(|(at, then)| now >= *at + SEARCH_AGAIN || *then != target);
     let mut work: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for chunk in api.cells.all_lost_chunks().await? {
+    for chunk in cx.cells.all_lost_chunks().await? {
         if is_due || !chunk.object.is_unrecoverable {
             work.entry((chunk.object.account_id, chunk.object.cell.clone())).or_default().push(chunk);
         }
@@ -67,7 +67,7 @@ async fn pass(api: &Context, searched: &mut Option<(Instant, Option<BackupTarget
         *searched = Some((now, target));
     }
     for ((account, cell), chunks) in work {
-        if let Err(error) = repair(api, account, &cell, chunks).await {
+        if let Err(error) = repair(cx, account, &cell, chunks).await {
             tracing::warn!(%account, %cell, %error, "the search for intact copies of damaged objects will be retried");
         }
     }
@@ -85,22 +85,22 @@ fn holders(view: &dyn Reader, account: AccountId) -> Result<BTreeSet<CellId>, St
 }
 
 /// Searches all sources for the lost chunks of one account in one cell, and tells the cell's nodes the result.
-async fn repair(api: &Context, account: AccountId, cell: &CellId, chunks: Vec<LostChunk>) -> Result<(), BackupError> {
-    let Some(link) = api.cells.link(cell, account).await? else { return Ok(()) };
+async fn repair(cx: &Context, account: AccountId, cell: &CellId, chunks: Vec<LostChunk>) -> Result<(), BackupError> {
+    let Some(link) = cx.cells.link(cell, account).await? else { return Ok(()) };
     let (cells, target) = {
-        let view = api.directory.view().await?;
+        let view = cx.directory.view().await?;
         (holders(&view, account)?, read::backups::plan(&view)?.target)
     };
     let mut repair = Repair { link: link.clone(), lost: chunks, repaired: Vec::new() };
     // One source that does not answer must not keep the others from being asked.
     let mut searched = Ok(());
     for other in cells.iter().filter(|other| *other != cell) {
-        if let Some(source) = api.cells.link(other, account).await? {
+        if let Some(source) = cx.cells.link(other, account).await? {
             searched = searched.and(repair.search_cell(&source).await);
         }
     }
     if let Some(target) = target.filter(|_| !repair.names().is_empty()) {
-        let in_backups = async { repair.search_backups(&Archive::open(target, &api.env).await?).await };
+        let in_backups = async { repair.search_backups(&Archive::open(target, &cx.env).await?).await };
         searched = searched.and(in_backups.await);
     }
     let Repair { lost, repaired, .. } = repair;

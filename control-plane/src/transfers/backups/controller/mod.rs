@@ -52,7 +52,7 @@ enum Work {
 
 /// The controller of backups, drills and restores.
 pub struct Backups {
-    api: Context,
+    cx: Context,
     purges: Arc<target::Purges>,
     due: VecDeque<AccountId>,
     /// The revision of the plan for which `due` was listed, and when.
@@ -61,26 +61,26 @@ pub struct Backups {
 }
 
 impl Backups {
-    pub fn new(api: Context) -> Self {
-        Self { api, purges: Arc::default(), due: VecDeque::new(), listed: None, workers: Workers::default() }
+    pub fn new(cx: Context) -> Self {
+        Self { cx, purges: Arc::default(), due: VecDeque::new(), listed: None, workers: Workers::default() }
     }
 
     fn start_due(&mut self) -> Result<(), DirectoryError> {
-        let (api, view) = (&self.api, self.api.directory.local_view());
-        let (plan, now) = (read::backups::plan(&view)?, api.env.clock.now());
+        let (cx, view) = (&self.cx, self.cx.directory.local_view());
+        let (plan, now) = (read::backups::plan(&view)?, cx.env.clock.now());
         if plan.target.is_none() {
             return Ok(());
         }
         let lists = self.listed.is_none_or(|(revision, at)| revision != plan.revision || now >= at + DUE_LOOK);
         if lists {
             let mut all = super::read::all(&view)?;
-            all.retain(|(_, record)| is_due(&plan, record, api.env.clock.wall()));
+            all.retain(|(_, record)| is_due(&plan, record, cx.env.clock.wall()));
             all.sort_by_key(|(_, record)| record.backup.due);
             self.due = all.into_iter().map(|(account, _)| account).collect();
             self.listed = Some((plan.revision, now));
         }
-        for work in next(api, self.workers.begun(), &mut self.due)?.into_iter().chain(lists.then_some(Work::Purges)) {
-            self.workers.start(work, |work| run(api.clone(), work, Arc::clone(&self.purges)));
+        for work in next(cx, self.workers.begun(), &mut self.due)?.into_iter().chain(lists.then_some(Work::Purges)) {
+            self.workers.start(work, |work| run(cx.clone(), work, Arc::clone(&self.purges)));
         }
         Ok(())
     }
@@ -93,7 +93,7 @@ impl Job for Backups {
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let started = self.start_due();
-        self.workers.run(&self.api.env.clock, &self.api.wake, RECONCILE_INTERVAL).await?;
+        self.workers.run(&self.cx.env.clock, &self.cx.wake, RECONCILE_INTERVAL).await?;
         started.map(|()| Duration::ZERO).map_err(|error| error.to_string())
     }
 
@@ -104,28 +104,28 @@ impl Job for Backups {
 
 impl Controller for Backups {
     fn suspend(&mut self) {
-        *self = Self::new(self.api.clone());
+        *self = Self::new(self.cx.clone());
     }
 }
 
-async fn run(api: Context, work: Work, purges: Arc<target::Purges>) -> Result<(), BackupError> {
+async fn run(cx: Context, work: Work, purges: Arc<target::Purges>) -> Result<(), BackupError> {
     match work {
-        Work::Backup(account) => back_up(&api, account).boxed().await,
-        Work::Restore(account) => restores::run(&api, account).boxed().await,
-        Work::Upkeep => upkeep(&api).boxed().await,
-        Work::Purges => purges.record(&api).boxed().await,
+        Work::Backup(account) => back_up(&cx, account).boxed().await,
+        Work::Restore(account) => restores::run(&cx, account).boxed().await,
+        Work::Upkeep => upkeep(&cx).boxed().await,
+        Work::Purges => purges.record(&cx).boxed().await,
     }
 }
 
 /// The work for which there is room. An account that is due while its last backup runs stays in the queue.
-fn next(api: &Context, begun: &BTreeSet<Work>, due: &mut VecDeque<AccountId>) -> Result<Vec<Work>, DirectoryError> {
+fn next(cx: &Context, begun: &BTreeSet<Work>, due: &mut VecDeque<AccountId>) -> Result<Vec<Work>, DirectoryError> {
     let room = |most: usize, is_such: fn(&&Work) -> bool| most.saturating_sub(begun.iter().filter(is_such).count());
     let mut next: Vec<_> = [Work::Upkeep].into_iter().filter(|work| !begun.contains(work)).collect();
     for _ in 0..room(BACKUPS_AT_ONCE, |work| matches!(work, Work::Backup(_))) {
         let first = due.iter().position(|account| !begun.contains(&Work::Backup(*account)));
         next.extend(first.and_then(|first| due.remove(first)).map(Work::Backup));
     }
-    let mut waiting = super::read::all_restoring(&api.directory.local_view())?;
+    let mut waiting = super::read::all_restoring(&cx.directory.local_view())?;
     waiting.retain(|(account, _)| !begun.contains(&Work::Restore(*account)));
     let running = begun.iter().filter(|work| matches!(work, Work::Restore(_))).count();
     let waiting = waiting.iter().map(|(account, record)| (*account, &record.restore.outcome)).collect();
@@ -150,17 +150,17 @@ fn is_due(plan: &BackupPlan, BackupRecord { backup, is_stopped }: &BackupRecord,
     *is_stopped || is_elsewhere || backup.due <= now
 }
 
-async fn back_up(api: &Context, account: AccountId) -> Result<(), BackupError> {
-    let view = api.directory.view().await?;
+async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
+    let view = cx.directory.view().await?;
     let (plan, record, known) =
         (read::backups::plan(&view)?, super::read::backup(&view, account)?, read::account(&view, account)?);
     drop(view);
-    let began = api.env.clock.wall();
+    let began = cx.env.clock.wall();
     let Some((target, record)) = plan.target.clone().zip(record.filter(|record| is_due(&plan, record, began))) else {
         return Ok(());
     };
     let link = match &known {
-        Some(known) => api.cells.link(&known.cell, account).await?,
+        Some(known) => cx.cells.link(&known.cell, account).await?,
         None => None,
     };
     let Some((known, link)) = known.zip(link.clone()).filter(|_| !record.is_stopped) else {
@@ -170,10 +170,10 @@ async fn back_up(api: &Context, account: AccountId) -> Result<(), BackupError> {
             link.call::<()>(&Call::Pin { follower: follower() }).await?;
             link.call::<()>(&Call::Unfollow { follower: follower() }).await?;
         }
-        return Ok(propose(api, BackupCommand::ForgetBackups { account }).await?);
+        return Ok(propose(cx, BackupCommand::ForgetBackups { account }).await?);
     };
     let (directory, to, every) =
-        (api.directory.clone(), target.to.clone(), Duration::from_secs(u64::from(target.every_hours) * 3_600));
+        (cx.directory.clone(), target.to.clone(), Duration::from_secs(u64::from(target.every_hours) * 3_600));
     let is_wanted = Box::new(move || {
         let view = directory.local_view();
         let is_same = read::backups::plan(&view).is_ok_and(|plan| plan.target.is_some_and(|target| target.to == to));
@@ -184,19 +184,19 @@ async fn back_up(api: &Context, account: AccountId) -> Result<(), BackupError> {
         name: known.display_name,
         epoch: known.epoch,
         regions: known.regions,
-        pace: pace(api),
+        pace: pace(cx),
         is_wanted,
     };
-    let ended = make(api, target, &source).await.map_err(|error| error.to_string());
+    let ended = make(cx, target, &source).await.map_err(|error| error.to_string());
     match &ended {
         Ok(point) => tracing::info!(%account, chain = point.chain, written = point.written, "an account is backed up"),
         Err(why) => tracing::warn!(%account, why, "a backup has failed, and is tried again"),
     }
-    let next = if ended.is_ok() { began.plus(every) } else { api.env.clock.wall().plus(BACKUP_RETRY_PAUSE) };
-    Ok(propose(api, BackupCommand::NoteBackup { account, seen: record.backup.due, ended, next }).await?)
+    let next = if ended.is_ok() { began.plus(every) } else { cx.env.clock.wall().plus(BACKUP_RETRY_PAUSE) };
+    Ok(propose(cx, BackupCommand::NoteBackup { account, seen: record.backup.due, ended, next }).await?)
 }
 
-async fn make(api: &Context, target: BackupTarget, source: &Source) -> Result<BackupPoint, BackupError> {
+async fn make(cx: &Context, target: BackupTarget, source: &Source) -> Result<BackupPoint, BackupError> {
     let (account, regions) = (source.link.account, &source.regions);
     if let Some(region) = target.region.as_ref().filter(|region| !regions.contains(region)) {
         let all = regions.iter().chain([region]).cloned().collect::<Vec<_>>().join(" ");
@@ -204,8 +204,8 @@ async fn make(api: &Context, target: BackupTarget, source: &Source) -> Result<Ba
             "the target is in {region}, where its data may not be; `bulkhead account regions {account} {all}` allows that"
         )));
     }
-    let mut archive = Archive::open(target, &api.env).await?;
-    target::claim(api, &mut archive).await?;
+    let mut archive = Archive::open(target, &cx.env).await?;
+    target::claim(cx, &mut archive).await?;
     archive.check_conditional_writes().await?;
     let point = writer::back_up(&archive, source).await?;
     match archive.prune(account, &point.chain).await {
@@ -217,9 +217,9 @@ async fn make(api: &Context, target: BackupTarget, source: &Source) -> Result<Ba
     Ok(point)
 }
 
-async fn upkeep(api: &Context) -> Result<(), BackupError> {
+async fn upkeep(cx: &Context) -> Result<(), BackupError> {
     tokio::time::sleep(DUE_LOOK).await;
-    let (view, now) = (api.directory.local_view(), api.env.clock.wall());
+    let (view, now) = (cx.directory.local_view(), cx.env.clock.wall());
     let (plan, all, mut new) = (read::backups::plan(&view)?, super::read::all(&view)?, Vec::new());
     let known: BTreeSet<_> = all.iter().map(|(account, _)| *account).collect();
     if !plan.scopes.is_empty() {
@@ -233,7 +233,7 @@ async fn upkeep(api: &Context) -> Result<(), BackupError> {
         .iter()
         .any(|(_, record)| matches!(record.restore.what, Restored::Drill { .. }));
     drop(view);
-    start(api, &new).await?;
+    start(cx, &new).await?;
     let Some(target) = plan.target.filter(|target| target.drill_days > 0 && !is_drilling) else { return Ok(()) };
     let pause = |failed: &Option<String>| if failed.is_some() { DRILL_RETRY_PAUSE } else { days(target.drill_days) };
     let backed_up: Vec<_> = all
@@ -243,10 +243,10 @@ async fn upkeep(api: &Context) -> Result<(), BackupError> {
     if backed_up.is_empty() || plan.last_drill.is_some_and(|(at, failed)| now < at.plus(pause(&failed))) {
         return Ok(());
     }
-    let (account, _) = backed_up[usize::try_from(api.env.rng.below(backed_up.len() as u64)).unwrap_or(0)];
+    let (account, _) = backed_up[usize::try_from(cx.env.rng.below(backed_up.len() as u64)).unwrap_or(0)];
     let wanted = BeginBackupRestore { at: None, what: Restored::Drill { to: None }, skip_damaged: false };
-    if let Err(failure) = plan::begin(api, *account, wanted).await {
-        propose(api, BackupCommand::RefuseDrill { why: format!("account {account}: {}", failure.message()) }).await?;
+    if let Err(failure) = plan::begin(cx, *account, wanted).await {
+        propose(cx, BackupCommand::RefuseDrill { why: format!("account {account}: {}", failure.message()) }).await?;
     }
     Ok(())
 }

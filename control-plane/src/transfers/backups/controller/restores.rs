@@ -48,25 +48,25 @@ use parking_lot::Mutex;
 const FOLLOWER: &str = bulkhead_moves::discard::RESTORE_FOLLOWER;
 
 /// Tries once. A restore that has not ended is tried again.
-pub(super) async fn run(api: &Context, account: AccountId) -> Result<(), BackupError> {
-    let Some(record) = read::backups::restoring(&api.directory.view().await?, account)? else { return Ok(()) };
+pub(super) async fn run(cx: &Context, account: AccountId) -> Result<(), BackupError> {
+    let Some(record) = read::backups::restoring(&cx.directory.view().await?, account)? else { return Ok(()) };
     let (began, mut outcome) =
         (record.restore.began, RestoreOutcome { trouble: None, ..record.restore.outcome.clone() });
-    let note = |outcome, ends| propose(api, BackupCommand::NoteRestore { account, began, outcome, ends });
-    let noted = Mutex::new((api.env.clock.now(), outcome.left_out));
+    let note = |outcome, ends| propose(cx, BackupCommand::NoteRestore { account, began, outcome, ends });
+    let noted = Mutex::new((cx.env.clock.now(), outcome.left_out));
     let progress = |outcome: RestoreOutcome| {
-        let (now, mut noted) = (api.env.clock.now(), noted.lock());
+        let (now, mut noted) = (cx.env.clock.now(), noted.lock());
         let is_due = now >= noted.0 + PROGRESS_EVERY || outcome.left_out != noted.1;
         *noted = if is_due { (now, outcome.left_out) } else { *noted };
         async move {
             if is_due {
                 note(outcome, false).await?;
             }
-            check_wanted(api, account)
+            check_wanted(cx, account)
         }
         .boxed()
     };
-    match attempt(api, &record, &mut outcome, &progress).await {
+    match attempt(cx, &record, &mut outcome, &progress).await {
         Ok(()) => {
             tracing::info!(%account, what = ?record.restore.what, failed = outcome.failed, left_out = outcome.left_out, "a restore has ended");
             Ok(note(outcome, true).await?)
@@ -87,14 +87,14 @@ pub(super) async fn run(api: &Context, account: AccountId) -> Result<(), BackupE
 }
 
 /// Fails once the restore has been cancelled.
-fn check_wanted(api: &Context, account: AccountId) -> Result<(), BackupError> {
-    let record = read::backups::restoring(&api.directory.local_view(), account)?;
+fn check_wanted(cx: &Context, account: AccountId) -> Result<(), BackupError> {
+    let record = read::backups::restoring(&cx.directory.local_view(), account)?;
     record.and_then(|record| record.restore.outcome.failed).map_or(Ok(()), |why| Err(BackupError::Refused(why)))
 }
 
 /// Abandons `work` when the restore is cancelled, even if the target or a cell does not answer.
 async fn unless_cancelled<T>(
-    api: &Context,
+    cx: &Context,
     account: AccountId,
     work: impl Future<Output = Result<T, BackupError>>,
 ) -> Result<T, BackupError> {
@@ -102,13 +102,13 @@ async fn unless_cancelled<T>(
     loop {
         tokio::select! {
             ended = &mut work => return ended,
-            () = api.env.clock.pause(RECONCILE_INTERVAL) => check_wanted(api, account)?,
+            () = cx.env.clock.pause(RECONCILE_INTERVAL) => check_wanted(cx, account)?,
         }
     }
 }
 
 async fn attempt(
-    api: &Context,
+    cx: &Context,
     RestoreRecord { restore, copy }: &RestoreRecord,
     outcome: &mut RestoreOutcome,
     progress: Progress<'_>,
@@ -117,10 +117,10 @@ async fn attempt(
     let cell = match copy {
         Some((cell, _)) => Some(cell.clone()),
         None if has_failed => None,
-        None => read::account(&api.directory.local_view(), account)?.map(|known| known.cell),
+        None => read::account(&cx.directory.local_view(), account)?.map(|known| known.cell),
     };
     let link = match cell {
-        Some(cell) => api.cells.link(&cell, account).await?,
+        Some(cell) => cx.cells.link(&cell, account).await?,
         None => None,
     };
     let Some(link) = link else {
@@ -128,8 +128,8 @@ async fn attempt(
         return if has_failed { Ok(()) } else { Err(gone) };
     };
     let Some((_, began)) = *copy else {
-        let read = read_backup(api, (restore, None), &link, outcome, progress);
-        return unless_cancelled(api, account, read.boxed()).await.map(drop);
+        let read = read_backup(cx, (restore, None), &link, outcome, progress);
+        return unless_cancelled(cx, account, read.boxed()).await.map(drop);
     };
     let is_drill = matches!(restore.what, Restored::Drill { .. });
     let is_served = |status: Status| !is_drill && matches!(status.presence, Presence::Serving { .. });
@@ -138,42 +138,42 @@ async fn attempt(
         standby::forget(&link).await?;
     }
     if is_served(link.status().await?) {
-        return finish_served(api, restore, &link, outcome).await;
+        return finish_served(cx, restore, &link, outcome).await;
     }
     if has_failed {
         return Ok(());
     }
     let terms = Terms { follower: FOLLOWER.into(), ..Terms::default() };
     let status = link.order(Order::Prepare { began, keeps: None }, terms).await?;
-    let read = read_backup(api, (restore, Some((began, &status))), &link, outcome, progress);
-    let (chain, taken) = unless_cancelled(api, account, read.boxed()).await?;
+    let read = read_backup(cx, (restore, Some((began, &status))), &link, outcome, progress);
+    let (chain, taken) = unless_cancelled(cx, account, read.boxed()).await?;
     if is_drill {
         return Ok(standby::forget(&link).await?);
     }
-    check_wanted(api, account)?;
-    activate(api, &link, began, taken).await?;
-    adopt(api, &link, chain.summaries.last().map(|(last, _)| last), outcome).await
+    check_wanted(cx, account)?;
+    activate(cx, &link, began, taken).await?;
+    adopt(cx, &link, chain.summaries.last().map(|(last, _)| last), outcome).await
 }
 
-async fn open(api: &Context) -> Result<Archive, BackupError> {
-    let target = read::backups::plan(&api.directory.local_view())?.target;
-    Archive::open(target.ok_or_else(|| BackupError::Refused("there is no target".into()))?, &api.env).await
+async fn open(cx: &Context) -> Result<Archive, BackupError> {
+    let target = read::backups::plan(&cx.directory.local_view())?.target;
+    Archive::open(target.ok_or_else(|| BackupError::Refused("there is no target".into()))?, &cx.env).await
 }
 
 /// Stores the selected objects, or fills the `copy` and compares it. Returns the chain, and the buckets whose names other accounts have now.
 ///
 /// Damage and a failed drill end the chain, so that no further backup depends on it.
 async fn read_backup(
-    api: &Context,
+    cx: &Context,
     (restore, copy): (&BackupRestore, Option<(Epoch, &Status)>),
     link: &Link,
     outcome: &mut RestoreOutcome,
     progress: Progress<'_>,
 ) -> Result<(Chain, Vec<String>), BackupError> {
     let (account, is_drill) = (restore.account_id, matches!(restore.what, Restored::Drill { .. }));
-    let mut archive = open(api).await?;
+    let mut archive = open(cx).await?;
     let chain = archive.chain(account, &restore.point).await?;
-    let reader = Reader::new(&archive, &chain, link, pace(api));
+    let reader = Reader::new(&archive, &chain, link, pace(cx));
     let read = async {
         if let Restored::Objects { bucket, prefix, is_one_key, into } = &restore.what {
             // Each try counts all objects anew, also those that an earlier try has stored.
@@ -183,21 +183,21 @@ async fn read_backup(
         }
         let (began, status) = copy.ok_or_else(|| BackupError::Refused("it names no cell".into()))?;
         reader.import(began, status, outcome, progress).await?;
-        let taken = compare(api, (link, &chain), restore, outcome).await?;
+        let taken = compare(cx, (link, &chain), restore, outcome).await?;
         if is_drill {
-            inspect(api, link).await?;
+            inspect(cx, link).await?;
         }
         Ok(taken)
     };
     let read = read.await;
     let is_suspect = match &read {
         Err(BackupError::Damaged { .. }) => true,
-        Err(BackupError::Refused(_)) if is_drill && check_wanted(api, account).is_ok() => true,
+        Err(BackupError::Refused(_)) if is_drill && check_wanted(cx, account).is_ok() => true,
         Ok(_) | Err(BackupError::Refused(_) | BackupError::Unavailable(_) | BackupError::ReadOnly(_)) => {
             reader.has_found_damage()
         }
     };
-    if is_suspect && let Err(error) = target::end_chain(api, &mut archive, account, &chain.name).await {
+    if is_suspect && let Err(error) = target::end_chain(cx, &mut archive, account, &chain.name).await {
         if is_drill {
             return Err(error);
         }
@@ -209,13 +209,13 @@ async fn read_backup(
 
 /// Finishes a restore whose cell serves the account already. That cannot be undone, so a cancellation only ends the wait for the target.
 async fn finish_served(
-    api: &Context,
+    cx: &Context,
     restore: &BackupRestore,
     link: &Link,
     outcome: &mut RestoreOutcome,
 ) -> Result<(), BackupError> {
     let account = restore.account_id;
-    let chain = async { open(api).await?.chain(account, &restore.point).await }.await;
+    let chain = async { open(cx).await?.chain(account, &restore.point).await }.await;
     let last = match chain {
         Ok(mut chain) => chain.summaries.pop().map(|(last, _)| last),
         Err(why) if outcome.failed.is_some() => {
@@ -227,14 +227,14 @@ async fn finish_served(
         }
         Err(error) => return Err(error),
     };
-    adopt(api, link, last.as_ref(), outcome).await?;
+    adopt(cx, link, last.as_ref(), outcome).await?;
     outcome.failed = None;
     Ok(())
 }
 
 /// Compares the copy with the digests in its backup. Returns the buckets whose names other accounts have now.
 async fn compare(
-    api: &Context,
+    cx: &Context,
     (link, chain): (&Link, &Chain),
     restore: &BackupRestore,
     outcome: &mut RestoreOutcome,
@@ -243,7 +243,7 @@ async fn compare(
     let stored = &stored.ok_or_else(|| BackupError::Refused("the backup is not complete".into()))?.proof;
     let (copy, status): (Proof, _) = (link.call(&Call::Prove).await?, link.status().await?);
     (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
-    let (view, mut taken) = (api.directory.view().await?, Vec::new());
+    let (view, mut taken) = (cx.directory.view().await?, Vec::new());
     for name in stored.buckets.keys() {
         taken.extend(read::bucket(&view, name)?.filter(|known| known.account != link.account).map(|_| name.clone()));
     }
@@ -266,17 +266,17 @@ async fn compare(
 }
 
 /// Has the cell read all bytes of the copy.
-async fn inspect(api: &Context, link: &Link) -> Result<(), BackupError> {
+async fn inspect(cx: &Context, link: &Link) -> Result<(), BackupError> {
     let mut from = None;
-    while let Some(next) = kept::inspect(link, from, &pace(api)).await? {
+    while let Some(next) = kept::inspect(link, from, &pace(cx)).await? {
         from = Some(next);
     }
     Ok(())
 }
 
-async fn activate(api: &Context, link: &Link, began: Epoch, taken: Vec<String>) -> Result<(), BackupError> {
+async fn activate(cx: &Context, link: &Link, began: Epoch, taken: Vec<String>) -> Result<(), BackupError> {
     let held: Holdings = link.call(&Call::Holdings).await?;
-    let (view, email) = (api.directory.view().await?, &held.account.email);
+    let (view, email) = (cx.directory.view().await?, &held.account.email);
     if let Some(other) = read::email(&view, &unique_email(email))? {
         return Err(BackupError::Refused(format!("account {other} has the email address {email} now")));
     }
@@ -294,7 +294,7 @@ async fn activate(api: &Context, link: &Link, began: Epoch, taken: Vec<String>) 
 
 /// Has the directory take over the account that the cell serves, as a recovery does.
 async fn adopt(
-    api: &Context,
+    cx: &Context,
     link: &Link,
     last: Option<&Summary>,
     outcome: &mut RestoreOutcome,
@@ -302,9 +302,9 @@ async fn adopt(
     let (account, held): (_, Holdings) = (link.account, link.call(&Call::Holdings).await?);
     link.call::<()>(&Call::Unfollow { follower: FOLLOWER.into() }).await?;
     let accounts = vec![adopted(&held.account, held.account.keys.clone())];
-    api.directory.propose(Command::Recover(RecoveryStep::AdoptAccounts { cell: link.cell.clone(), accounts })).await?;
+    cx.directory.propose(Command::Recover(RecoveryStep::AdoptAccounts { cell: link.cell.clone(), accounts })).await?;
     FailPoint::BackupStep.pass();
-    if read::account(&api.directory.view().await?, account)?.is_none() {
+    if read::account(&cx.directory.view().await?, account)?.is_none() {
         return Err(BackupError::Unavailable(format!(
             "another account has the email address {} now",
             held.account.email
@@ -312,13 +312,13 @@ async fn adopt(
     }
     for some in held.buckets.chunks(ACCOUNTS_PER_COMMAND) {
         let buckets = some.iter().cloned().map(|(bucket, claim)| AdoptedBucket { bucket, account, claim }).collect();
-        api.directory.propose(Command::Recover(RecoveryStep::AdoptBuckets { buckets })).await?;
+        cx.directory.propose(Command::Recover(RecoveryStep::AdoptBuckets { buckets })).await?;
     }
     let mut regions = last.map(|last| last.regions.clone()).unwrap_or_default();
-    let here = api.directory.local_cell(&link.cell)?.map(|cell| cell.region(api.provisioner.region()).to_owned());
+    let here = cx.directory.local_cell(&link.cell)?.map(|cell| cell.region(cx.provisioner.region()).to_owned());
     regions.extend(here.filter(|here| !regions.contains(here)));
-    standbys::controller::propose(api, StandbyCommand::SetRegions { account, regions }).await?;
-    let (view, status) = (api.directory.view().await?, link.status().await?);
+    standbys::controller::propose(cx, StandbyCommand::SetRegions { account, regions }).await?;
+    let (view, status) = (cx.directory.view().await?, link.status().await?);
     (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
     let names = last.and_then(|last| last.point.as_ref()).into_iter().flat_map(|point| point.proof.buckets.keys());
     for name in names {

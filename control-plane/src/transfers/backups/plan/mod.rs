@@ -25,12 +25,12 @@ use futures::{FutureExt as _, StreamExt as _};
 
 /// # Errors
 /// Says why the account cannot be restored in this way.
-pub async fn begin(api: &Context, id: AccountId, wanted: BeginBackupRestore) -> Result<(), Failure> {
-    api.relies_on_directory().await?;
+pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> Result<(), Failure> {
+    cx.relies_on_directory().await?;
     let BeginBackupRestore { at, mut what, skip_damaged } = wanted;
-    let (archive, known) = (archive(api).await?, check(api, id, &what).await?);
+    let (archive, known) = (archive(cx).await?, check(cx, id, &what).await?);
     // Read before the target is, because a backup may finish meanwhile.
-    let last = last_backup(api, id).await?;
+    let last = last_backup(cx, id).await?;
     let (mut stored, damage) = archive.survey(id).await?;
     let newest = stored.points.iter().map(|point| point.at).max();
     let missing = last.filter(|last| newest.is_some_and(|newest| newest < *last));
@@ -39,7 +39,7 @@ pub async fn begin(api: &Context, id: AccountId, wanted: BeginBackupRestore) -> 
     if at.is_none()
         && let Some(why) = damage.map(|damage| damage.to_string()).or(missing)
     {
-        target::back_up_now(api, id).await?;
+        target::back_up_now(cx, id).await?;
         return Err(Failure::conflict(format!(
             "{why}; --at chooses one of the backups that `bulkhead backup list {id}` shows"
         )));
@@ -58,34 +58,34 @@ pub async fn begin(api: &Context, id: AccountId, wanted: BeginBackupRestore) -> 
             let last = archive.chain(id, &point).await?.summaries.pop().map(|(last, _)| last).ok_or_else(none)?;
             let named = to.clone().or(archive.target.drill_cell.clone().filter(|_| known.is_some()));
             let regions = known.as_ref().map_or(last.regions, |known| known.regions.clone());
-            let (cell, after) = choose(api, (id, &point), named, &regions).await?;
+            let (cell, after) = choose(cx, (id, &point), named, &regions).await?;
             *to = Some(cell.clone());
             // An account that was purged must return at an epoch that its tombstone does not cover.
-            let tombstone = read::tombstones::account(&api.directory.view().await?, id)?;
+            let tombstone = read::tombstones::account(&cx.directory.view().await?, id)?;
             let after = tombstone.map_or(after, |tombstone| after.max(tombstone.epoch));
             // A drill must leave the cell able to take the account at its present epoch.
             Some((cell, known.map_or(Epoch(last.epoch.max(after).0 + EPOCHS_SKIPPED), |known| known.epoch)))
         }
     };
-    let (began, outcome) = (api.env.clock.wall(), RestoreOutcome::default());
+    let (began, outcome) = (cx.env.clock.wall(), RestoreOutcome::default());
     let restore = BackupRestore { account_id: id, point, what, skip_damaged, began, ended: None, outcome };
-    Ok(propose(api, BackupCommand::BeginRestore(RestoreRecord { restore, copy })).await?)
+    Ok(propose(cx, BackupCommand::BeginRestore(RestoreRecord { restore, copy })).await?)
 }
 
 /// The time of the last backup that this fleet has written to its present target.
-async fn last_backup(api: &Context, id: AccountId) -> Result<Option<Timestamp>, Failure> {
-    let view = api.directory.view().await?;
+async fn last_backup(cx: &Context, id: AccountId) -> Result<Option<Timestamp>, Failure> {
+    let view = cx.directory.view().await?;
     let (since, record) = (read::backups::plan(&view)?.since, super::read::backup(&view, id)?);
     Ok(record.and_then(|record| record.backup.last).map(|last| last.at).filter(|at| *at >= since))
 }
 
 /// The account, if the restore needs it to exist.
 async fn check(
-    api: &Context,
+    cx: &Context,
     id: AccountId,
     what: &Restored,
 ) -> Result<Option<crate::directory::record::Account>, Failure> {
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let known = read::account(&view, id)?;
     match (what, &known) {
         (Restored::Account { .. }, Some(known)) => Err(Failure::conflict(format!(
@@ -112,12 +112,12 @@ async fn check(
 
 /// A cell with room for the backup that has nothing of the account, and the last epoch at which it had. A cell that is named may be closed.
 async fn choose(
-    api: &Context,
+    cx: &Context,
     (id, point): (AccountId, &BackupPoint),
     named: Option<CellId>,
     regions: &[String],
 ) -> Result<(CellId, Epoch), Failure> {
-    let (view, own) = (api.directory.view().await?, api.provisioner.region());
+    let (view, own) = (cx.directory.view().await?, cx.provisioner.region());
     let (all, home) = (read::cells(&view)?, read::account(&view, id)?.map(|known| known.cell));
     if let Some(named) = named.as_ref().filter(|named| all.iter().all(|(cell, _)| cell != *named)) {
         return Err(Refusal::NoSuchCell(named.clone()).into());
@@ -130,7 +130,7 @@ async fn choose(
     for (cell, record) in
         all.iter().filter(|(cell, record)| named.as_ref().map_or(cell::is_routed(&record.state), |named| named == cell))
     {
-        let (region, mut load) = (record.region(own), record.load(api.watch.figures(cell, record)));
+        let (region, mut load) = (record.region(own), record.load(cx.watch.figures(cell, record)));
         load.used = load.used.zip(expected(&running, cell), u64::saturating_add);
         // The account's own regions may be gone, so the cell that an operator names for it counts.
         let is_own = regions.iter().any(|one| one == region)
@@ -146,9 +146,9 @@ async fn choose(
             }
             () if !is_allowed => Some(format!("it is in {region}, where the account's data may not be")),
             () if named.is_some() && home.is_some() => load.refuses(room),
-            () => record.closed(api.env.clock.wall()).or_else(|| load.refuses(room)),
+            () => record.closed(cx.env.clock.wall()).or_else(|| load.refuses(room)),
         };
-        match why.or_else(|| cells::down(api, cell, record).map(|why| format!("it is down: {why}"))) {
+        match why.or_else(|| cells::down(cx, cell, record).map(|why| format!("it is down: {why}"))) {
             Some(why) => left_out.push(format!("cell {cell}: {why}")),
             None => open.push((cell.clone(), load)),
         }
@@ -157,7 +157,7 @@ async fn choose(
     while !open.is_empty() {
         let loads: Vec<_> = open.iter().map(|(_, load)| *load).collect();
         let (cell, _) = open.swap_remove(headroom::choose(&loads, room).unwrap_or(0));
-        match moves::plan::status(api, &cell, id).await.map(|status| status.presence) {
+        match moves::plan::status(cx, &cell, id).await.map(|status| status.presence) {
             Ok(Presence::Absent { after }) => return Ok((cell, after)),
             Ok(presence) => left_out.push(format!("cell {cell}: {presence}")),
             Err(why) => left_out.push(why),
@@ -178,20 +178,20 @@ fn expected(running: &[(AccountId, RestoreRecord)], cell: &CellId) -> Figures {
     })
 }
 
-pub(super) async fn archive(api: &Context) -> Result<Archive, Failure> {
-    let target = read::backups::plan(&api.directory.view().await?)?.target;
+pub(super) async fn archive(cx: &Context) -> Result<Archive, Failure> {
+    let target = read::backups::plan(&cx.directory.view().await?)?.target;
     let none = || Failure::conflict("backups have no target yet; `bulkhead backup target --help` says how to set one");
-    Ok(Archive::open(target.ok_or_else(none)?, &api.env).await?)
+    Ok(Archive::open(target.ok_or_else(none)?, &cx.env).await?)
 }
 
 /// Makes a backup of each due now.
-pub async fn start(api: &Context, accounts: &[AccountId]) -> Result<(), DirectoryError> {
+pub async fn start(cx: &Context, accounts: &[AccountId]) -> Result<(), DirectoryError> {
     for some in accounts.chunks(ACCOUNTS_PER_COMMAND) {
-        propose(api, BackupCommand::StartBackups { accounts: some.to_vec() }).await?;
+        propose(cx, BackupCommand::StartBackups { accounts: some.to_vec() }).await?;
     }
     Ok(())
 }
 
-pub async fn propose(api: &Context, command: BackupCommand) -> Result<(), DirectoryError> {
-    api.directory.propose(command).await.map(drop)
+pub async fn propose(cx: &Context, command: BackupCommand) -> Result<(), DirectoryError> {
+    cx.directory.propose(command).await.map(drop)
 }

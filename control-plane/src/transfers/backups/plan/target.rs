@@ -25,12 +25,12 @@ pub fn fleet(view: &dyn Reader) -> Result<FleetId, BackupError> {
 ///
 /// # Errors
 /// [`BackupError::ReadOnly`] if the target belongs to another fleet.
-pub async fn claim(api: &Context, archive: &mut Archive) -> Result<(), BackupError> {
-    let view = api.directory.view().await?;
+pub async fn claim(cx: &Context, archive: &mut Archive) -> Result<(), BackupError> {
+    let view = cx.directory.view().await?;
     let (fleet, since) = (fleet(&view)?, read::backups::plan(&view)?.since);
     drop(view);
     let has_backups = || {
-        let all = crate::transfers::backups::read::all(&api.directory.local_view())?;
+        let all = crate::transfers::backups::read::all(&cx.directory.local_view())?;
         Ok(all.iter().any(|(_, record)| record.backup.last.as_ref().is_some_and(|last| last.at >= since)))
     };
     archive.claim(fleet, since, has_backups).await
@@ -38,31 +38,31 @@ pub async fn claim(api: &Context, archive: &mut Archive) -> Result<(), BackupErr
 
 /// Marks a chain as damaged, and has a full backup made. Does nothing in the target of another fleet.
 pub async fn end_chain(
-    api: &Context,
+    cx: &Context,
     archive: &mut Archive,
     account: AccountId,
     chain: &str,
 ) -> Result<(), BackupError> {
-    match claim(api, archive).await {
+    match claim(cx, archive).await {
         Err(BackupError::ReadOnly(_)) => return Ok(()),
         claimed => claimed?,
     }
     archive.note(account, chain, Note::Damaged).await?;
-    back_up_now(api, account).await
+    back_up_now(cx, account).await
 }
 
 /// Makes the next backup of an account due now, if the account is backed up.
 ///
 /// # Errors
 /// When the directory cannot be read or changed.
-pub async fn back_up_now(api: &Context, account: AccountId) -> Result<(), BackupError> {
-    let view = api.directory.view().await?;
+pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupError> {
+    let view = cx.directory.view().await?;
     let is_backed_up = crate::transfers::backups::read::backup(&view, account)?
         .is_some_and(|record| !record.is_stopped)
         && read::account(&view, account)?.is_some();
     drop(view);
     if is_backed_up {
-        propose(api, BackupCommand::StartBackups { accounts: vec![account] }).await?;
+        propose(cx, BackupCommand::StartBackups { accounts: vec![account] }).await?;
     }
     Ok(())
 }
@@ -73,15 +73,15 @@ pub struct Purges(Mutex<BTreeSet<(AccountId, Epoch)>>);
 
 impl Purges {
     /// Copies the tombstones of accounts to their backups, so that a fleet that is rebuilt from the target alone does not revive them.
-    pub async fn record(&self, api: &Context) -> Result<(), BackupError> {
-        let Some(target) = read::backups::plan(&api.directory.local_view())?.target else { return Ok(()) };
-        let mut archive = Archive::open(target, &api.env).await?;
-        match claim(api, &mut archive).await {
+    pub async fn record(&self, cx: &Context) -> Result<(), BackupError> {
+        let Some(target) = read::backups::plan(&cx.directory.local_view())?.target else { return Ok(()) };
+        let mut archive = Archive::open(target, &cx.env).await?;
+        match claim(cx, &mut archive).await {
             Err(BackupError::ReadOnly(_)) => return Ok(()),
             claimed => claimed?,
         }
         for account in archive.accounts().await? {
-            let Some(tombstone) = read::tombstones::purged(&api.directory.local_view(), account)? else { continue };
+            let Some(tombstone) = read::tombstones::purged(&cx.directory.local_view(), account)? else { continue };
             let purge = (account, tombstone.epoch);
             if !self.0.lock().contains(&purge) {
                 archive.note_purge(account).await?;

@@ -43,8 +43,8 @@ struct Seen {
     need: Need,
 }
 
-fn look(api: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
-    let view = api.directory.local_view();
+fn look(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
+    let view = cx.directory.local_view();
     let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_none()) else {
         return Ok(None);
     };
@@ -54,8 +54,8 @@ fn look(api: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>
             !read::cell(&view, id)?.is_some_and(|known| crate::directory::rules::cell::runs(&known.state)),
         )
     };
-    let is_due = record.until <= api.env.clock.wall() || read::moves::drain(&view, cell)?.is_some();
-    let made = record.until.minus(api.moves.keep());
+    let is_due = record.until <= cx.env.clock.wall() || read::moves::drain(&view, cell)?.is_some();
+    let made = record.until.minus(cx.moves.keep());
     let need = match &home {
         _ if record.state == CopyState::Unwanted || is_lost(cell)? => Need::DiscardIfProven,
         None => Need::DiscardIfProven,
@@ -73,16 +73,16 @@ fn look(api: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>
 
 /// Works on a copy until it is gone.
 pub(super) async fn keep(
-    api: &Context,
+    cx: &Context,
     (account, cell): (AccountId, &CellId),
     inspections: &Semaphore,
 ) -> Result<(), CellError> {
-    let mut keeper = Keeper { api, account, cell, prover: Prover::new(api, inspections) };
+    let mut keeper = Keeper { cx, account, cell, prover: Prover::new(cx, inspections) };
     let mut failing = None;
-    while let Some(seen) = look(api, account, cell)? {
+    while let Some(seen) = look(cx, account, cell)? {
         let began = seen.record.began;
         let note =
-            |state, trouble| propose(api, MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble });
+            |state, trouble| propose(cx, MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble });
         match keeper.step(&seen).await? {
             Ok(()) if failing.take().is_some() && seen.record.trouble.is_some() => {
                 note(seen.record.state, None).await?
@@ -91,13 +91,13 @@ pub(super) async fn keep(
             // An account that has begun to move again refuses too, and only for a moment.
             Err(Failure::Permanent(why))
                 if seen.need == Need::Follow
-                    && look(api, account, cell)?.is_some_and(|now| now.need == Need::Follow) =>
+                    && look(cx, account, cell)?.is_some_and(|now| now.need == Need::Follow) =>
             {
                 note(CopyState::Stale, Some(why)).await?;
             }
             Err(failure) => {
-                let since = *failing.get_or_insert(api.env.clock.now());
-                if seen.record.trouble != Some(failure.to_string()) && api.env.clock.now() >= since + TROUBLE_AFTER {
+                let since = *failing.get_or_insert(cx.env.clock.now());
+                if seen.record.trouble != Some(failure.to_string()) && cx.env.clock.now() >= since + TROUBLE_AFTER {
                     tracing::warn!(%account, %cell, %failure, "a kept copy cannot be looked after");
                     note(seen.record.state, Some(failure.to_string())).await?;
                 }
@@ -109,7 +109,7 @@ pub(super) async fn keep(
 }
 
 struct Keeper<'a> {
-    api: &'a Context,
+    cx: &'a Context,
     account: AccountId,
     cell: &'a CellId,
     prover: Prover<'a>,
@@ -117,21 +117,21 @@ struct Keeper<'a> {
 
 impl Keeper<'_> {
     async fn step(&mut self, seen: &Seen) -> Result<Result<(), Failure>, CellError> {
-        let (api, account, began) = (self.api, self.account, seen.record.began);
-        let copy = api.cells.link(self.cell, account).await?;
+        let (cx, account, began) = (self.cx, self.account, seen.record.began);
+        let copy = cx.cells.link(self.cell, account).await?;
         let home = match &seen.home {
-            Some(home) => api.cells.link(home, account).await?,
+            Some(home) => cx.cells.link(home, account).await?,
             None => None,
         };
         match (&seen.need, &home, &copy) {
-            (Need::Follow, Some(home), Some(copy)) => match kept::follow(home, copy, began, &pace(api)).await {
+            (Need::Follow, Some(home), Some(copy)) => match kept::follow(home, copy, began, &pace(cx)).await {
                 Ok(true) => tokio::time::sleep(COPY_FOLLOW_EVERY).await,
                 followed => return Ok(followed.map(drop)),
             },
             (Need::DiscardIfProven, _, Some(copy)) => {
                 // The proof may take long, and a failover needs a recent copy until then.
                 if let Some(home) = home.as_ref().filter(|_| seen.record.state == CopyState::Following)
-                    && let Err(failure) = kept::follow(home, copy, began, &pace(api)).await
+                    && let Err(failure) = kept::follow(home, copy, began, &pace(cx)).await
                 {
                     tracing::debug!(%account, %failure, "a copy that is due for deletion does not follow");
                 }
@@ -162,8 +162,8 @@ impl Keeper<'_> {
         let (account, cell, began) = (self.account, self.cell.clone(), seen.record.began);
         // From here on no move continues from this copy. A move or failover that has begun meanwhile has taken it over.
         let (state, trouble) = (CopyState::Unwanted, seen.record.trouble.clone());
-        propose(self.api, MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble }).await?;
-        let now = read::moves::copy(&self.api.directory.view().await?, account, &cell).map_err(DirectoryError::from)?;
+        propose(self.cx, MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble }).await?;
+        let now = read::moves::copy(&self.cx.directory.view().await?, account, &cell).map_err(DirectoryError::from)?;
         if now.is_none_or(|now| now.began != began) {
             return Ok(Ok(()));
         }
@@ -180,7 +180,7 @@ impl Keeper<'_> {
             return Ok(Err(failure));
         }
         tracing::info!(%account, %cell, "a copy of an account was deleted");
-        propose(self.api, MoveCommand::ForgetCopy { account, cell, began }).await?;
+        propose(self.cx, MoveCommand::ForgetCopy { account, cell, began }).await?;
         Ok(Ok(()))
     }
 }

@@ -76,25 +76,25 @@ async fn check_not_ahead(copy: &Link, read_to: Option<u64>, home: &Link, lost: &
 
 /// Works towards the proof for one copy.
 pub struct Prover<'a> {
-    api: &'a Context,
+    cx: &'a Context,
     /// Bounds the accounts that are being read at the same time.
     inspections: &'a Semaphore,
     verification: Verification,
 }
 
 impl<'a> Prover<'a> {
-    pub fn new(api: &'a Context, inspections: &'a Semaphore) -> Self {
-        Self { api, inspections, verification: Verification::default() }
+    pub fn new(cx: &'a Context, inspections: &'a Semaphore) -> Self {
+        Self { cx, inspections, verification: Verification::default() }
     }
 
     /// Does one bounded step. Returns the proof once there is one, or why the copy must stay for now.
     pub async fn advance(&mut self, copy: &Link) -> Result<Result<Option<DiscardProof>, Failure>, CellError> {
-        let (api, account) = (self.api, copy.account);
+        let (cx, account) = (self.cx, copy.account);
         let (presence, read_to) = match copy.status().await {
             Ok(status) => (status.presence, status.read_to),
             Err(failure) => return Ok(Err(failure)),
         };
-        let known = elsewhere(&api.directory.view().await?, account).map_err(DirectoryError::from)?;
+        let known = elsewhere(&cx.directory.view().await?, account).map_err(DirectoryError::from)?;
         let home = match (presence, known) {
             (Presence::Serving { .. }, known)
                 if known == Elsewhere::Unknown || known == Elsewhere::Home(copy.cell.clone()) =>
@@ -113,12 +113,12 @@ impl<'a> Prover<'a> {
                 return Ok(Err(Failure::Transient(why.into())));
             }
             (Presence::Copy { .. }, Elsewhere::Deleted(proof)) => return Ok(Ok(Some(proof))),
-            (Presence::Copy { .. }, Elsewhere::Home(home)) => api.cells.link(&home, account).await?,
+            (Presence::Copy { .. }, Elsewhere::Home(home)) => cx.cells.link(&home, account).await?,
             (Presence::Copy { .. }, Elsewhere::Unknown) => None,
         };
         let Some(home) = home else { return Ok(Err(last_copy(account, &copy.cell))) };
         if let Presence::Copy { began } = presence {
-            let lost = missing_source(&api.directory.view().await?, copy, began, &home.cell);
+            let lost = missing_source(&cx.directory.view().await?, copy, began, &home.cell);
             if let Some(lost) = lost.map_err(DirectoryError::from)?
                 && let Err(failure) = check_not_ahead(copy, read_to, &home, &lost).await
             {
@@ -126,6 +126,6 @@ impl<'a> Prover<'a> {
             }
         }
         let _permit = self.inspections.acquire().await.expect("the semaphore is never closed");
-        Ok(self.verification.advance(&home, copy, &pace(api)).await)
+        Ok(self.verification.advance(&home, copy, &pace(cx)).await)
     }
 }

@@ -18,11 +18,11 @@ use bulkhead_model::{AccountId, CellId};
 use bulkhead_moves::Step;
 
 /// Moves the accounts of a cell away, a few at a time, until the drain has ended. One that cannot move is tried again later, and holds up no other.
-pub(super) async fn drain(api: &Context, cell: &CellId) -> Result<(), CellError> {
+pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> {
     let mut after = None;
     loop {
         let (is_over, batch) = {
-            let view = api.directory.local_view();
+            let view = cx.directory.local_view();
             if read::moves::drain(&view, cell).map_err(DirectoryError::from)?.is_none() {
                 return Ok(());
             }
@@ -31,15 +31,15 @@ pub(super) async fn drain(api: &Context, cell: &CellId) -> Result<(), CellError>
             (is_over, read::accounts_after(&view, after, DRAIN_SCAN).map_err(DirectoryError::from)?)
         };
         if is_over {
-            return Ok(propose(api, MoveCommand::EndDrain { cell: cell.clone() }).await?);
+            return Ok(propose(cx, MoveCommand::EndDrain { cell: cell.clone() }).await?);
         }
         after = batch.last().map(|(account, _)| *account).filter(|_| batch.len() == DRAIN_SCAN);
         for (account, _) in batch.iter().filter(|(_, record)| record.cell == *cell) {
-            while is_crowded(api, cell)? {
+            while is_crowded(cx, cell)? {
                 tokio::time::sleep(DRAIN_LOOK).await;
             }
-            if is_due(api, cell, *account)? {
-                begin(api, *account).await?;
+            if is_due(cx, cell, *account)? {
+                begin(cx, *account).await?;
             }
         }
         tokio::time::sleep(if after.is_none() { DRAIN_SCAN_PAUSE } else { DRAIN_LOOK }).await;
@@ -47,8 +47,8 @@ pub(super) async fn drain(api: &Context, cell: &CellId) -> Result<(), CellError>
 }
 
 /// Whether enough accounts are leaving the cell. Copies that wait for their inspection count too, since the targets keep a feed for each.
-fn is_crowded(api: &Context, cell: &CellId) -> Result<bool, DirectoryError> {
-    let view = api.directory.local_view();
+fn is_crowded(cx: &Context, cell: &CellId) -> Result<bool, DirectoryError> {
+    let view = cx.directory.local_view();
     let moves = crate::transfers::moves::read::all_running(&view)?;
     let leaving = moves.iter().filter(|(_, record)| record.state.from == *cell && record.trouble.is_none()).count();
     let copies = read::moves::all_copies(&view)?;
@@ -56,53 +56,53 @@ fn is_crowded(api: &Context, cell: &CellId) -> Result<bool, DirectoryError> {
         .iter()
         .filter(|((_, of), record)| of == cell && record.trouble.is_none() && record.standby.is_none())
         .count();
-    Ok(leaving >= api.moves.at_once || inspected >= 4 * api.moves.at_once)
+    Ok(leaving >= cx.moves.at_once || inspected >= 4 * cx.moves.at_once)
 }
 
-fn is_due(api: &Context, cell: &CellId, account: AccountId) -> Result<bool, DirectoryError> {
-    let view = api.directory.local_view();
+fn is_due(cx: &Context, cell: &CellId, account: AccountId) -> Result<bool, DirectoryError> {
+    let view = cx.directory.local_view();
     let is_drained = read::cell(&view, cell)?.is_some_and(|record| rules::is_drainable(&record.state));
     let is_here = read::account(&view, account)?
         .is_some_and(|record| record.cell == *cell && rules::cannot_move(&record).is_none());
     let began = read::moves::drain(&view, cell)?.map(|drain| drain.since);
     let has_waited = crate::transfers::moves::read::latest(&view, account)?.is_none_or(|last| match last.state.step {
-        Step::Failed { .. } => Some(last.since) < began || last.since.plus(DRAIN_RETRY) <= api.env.clock.wall(),
+        Step::Failed { .. } => Some(last.since) < began || last.since.plus(DRAIN_RETRY) <= cx.env.clock.wall(),
         _ => last.state.has_ended(),
     });
     Ok(is_drained && is_here && has_waited)
 }
 
-async fn begin(api: &Context, account: AccountId) -> Result<(), DirectoryError> {
-    match plan::begin(api, account, None).await {
+async fn begin(cx: &Context, account: AccountId) -> Result<(), DirectoryError> {
+    match plan::begin(cx, account, None).await {
         Ok(()) => Ok(()),
-        Err(failure) => propose(api, MoveCommand::RefuseMove { account, why: failure.message().to_owned() }).await,
+        Err(failure) => propose(cx, MoveCommand::RefuseMove { account, why: failure.message().to_owned() }).await,
     }
 }
 
 /// Waits, forgets moves that ended long ago, and begins a proposed one if that is allowed and no other is under way.
-pub(super) async fn upkeep(api: &Context) -> Result<(), CellError> {
+pub(super) async fn upkeep(cx: &Context) -> Result<(), CellError> {
     tokio::time::sleep(MOVES_UPKEEP_EVERY).await;
     let (ended, running) = {
-        let view = api.directory.local_view();
+        let view = cx.directory.local_view();
         (
             crate::transfers::moves::read::all_ended(&view).map_err(DirectoryError::from)?,
             crate::transfers::moves::read::all_running(&view).map_err(DirectoryError::from)?,
         )
     };
-    let oldest = api.env.clock.wall().minus(api.moves.keep().max(MOVES_REMEMBERED));
+    let oldest = cx.env.clock.wall().minus(cx.moves.keep().max(MOVES_REMEMBERED));
     let old = ended.iter().filter(|(_, record)| record.since < oldest).map(|(account, _)| *account);
     let accounts: Vec<_> = old.take(MOVES_FORGOTTEN_AT_ONCE).collect();
     if !accounts.is_empty() {
-        propose(api, MoveCommand::ForgetMoves { accounts }).await?;
+        propose(cx, MoveCommand::ForgetMoves { accounts }).await?;
     }
-    if !api.moves.automatic || !running.is_empty() {
+    if !cx.moves.automatic || !running.is_empty() {
         return Ok(());
     }
     // An account that has moved lately stays, whether that went well or not.
-    let proposals = plan::proposals(api).await?;
+    let proposals = plan::proposals(cx).await?;
     if let Some(one) = proposals.into_iter().find(|one| ended.iter().all(|(account, _)| *account != one.account_id)) {
         tracing::info!(account = %one.account_id, to = %one.to, why = one.why, "a proposed move begins");
-        if let Err(failure) = plan::begin(api, one.account_id, Some(one.to)).await {
+        if let Err(failure) = plan::begin(cx, one.account_id, Some(one.to)).await {
             tracing::warn!(account = %one.account_id, why = failure.message(), "a proposed move cannot begin");
         }
     }

@@ -39,15 +39,15 @@ enum Work {
 
 /// The controller of moves, drains and kept copies.
 pub struct Movers {
-    api: Context,
+    cx: Context,
     /// Bounds how many accounts are read in full at a time.
     inspections: Arc<Semaphore>,
     workers: Workers<Work>,
 }
 
 impl Movers {
-    pub fn new(api: Context, inspections: Arc<Semaphore>) -> Self {
-        Self { api, inspections, workers: Workers::default() }
+    pub fn new(cx: Context, inspections: Arc<Semaphore>) -> Self {
+        Self { cx, inspections, workers: Workers::default() }
     }
 }
 
@@ -57,11 +57,11 @@ impl Job for Movers {
     type Error = String;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let due = due(&self.api.directory.local_view());
+        let due = due(&self.cx.directory.local_view());
         for work in due.iter().flatten() {
-            self.workers.start(work.clone(), |work| run(self.api.clone(), work, Arc::clone(&self.inspections)));
+            self.workers.start(work.clone(), |work| run(self.cx.clone(), work, Arc::clone(&self.inspections)));
         }
-        self.workers.run(&self.api.env.clock, &self.api.wake, RECONCILE_INTERVAL).await?;
+        self.workers.run(&self.cx.env.clock, &self.cx.wake, RECONCILE_INTERVAL).await?;
         due.map(|_| Duration::ZERO).map_err(|error| error.to_string())
     }
 
@@ -85,26 +85,26 @@ fn due(view: &dyn Reader) -> Result<Vec<Work>, StoreError> {
     Ok(moves.chain(copies).chain(drains).chain([Work::Upkeep]).collect())
 }
 
-async fn run(api: Context, work: Work, inspections: Arc<Semaphore>) -> Result<(), CellError> {
+async fn run(cx: Context, work: Work, inspections: Arc<Semaphore>) -> Result<(), CellError> {
     match &work {
-        Work::Move(account) => drive(&api, *account).boxed().await,
-        Work::Copy(account, cell) => copies::keep(&api, (*account, cell), &inspections).boxed().await,
-        Work::Drain(cell) => drains::drain(&api, cell).boxed().await,
-        Work::Upkeep => drains::upkeep(&api).boxed().await,
+        Work::Move(account) => drive(&cx, *account).boxed().await,
+        Work::Copy(account, cell) => copies::keep(&cx, (*account, cell), &inspections).boxed().await,
+        Work::Drain(cell) => drains::drain(&cx, cell).boxed().await,
+        Work::Upkeep => drains::upkeep(&cx).boxed().await,
     }
 }
 
 /// Advances a move until it has ended, or one of its cells has other nodes.
-async fn drive(api: &Context, account: AccountId) -> Result<(), CellError> {
+async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
     let stored = || {
-        let record = read::moves::running(&api.directory.local_view(), account)?;
+        let record = read::moves::running(&cx.directory.local_view(), account)?;
         Ok::<_, DirectoryError>(record.filter(|record| record.purpose != Purpose::Failover))
     };
     let Some(MoveRecord { state: Move { from, to, began, .. }, .. }) = stored()? else { return Ok(()) };
-    let addresses = || Ok::<_, CellError>([api.cells.addresses(&from)?, api.cells.addresses(&to)?]);
+    let addresses = || Ok::<_, CellError>([cx.cells.addresses(&from)?, cx.cells.addresses(&to)?]);
     let first = addresses()?;
-    let mut mover = Mover::new(api.cells.link(&from, account).await?, api.cells.link(&to, account).await?, pace(api));
-    let (directory, mut failing) = (MoveDirectory { api, account }, None);
+    let mut mover = Mover::new(cx.cells.link(&from, account).await?, cx.cells.link(&to, account).await?, pace(cx));
+    let (directory, mut failing) = (MoveDirectory { cx, account }, None);
     while let Some(record) = stored()?.filter(|record| record.state.began == began)
         && addresses()? == first
     {
@@ -130,10 +130,10 @@ async fn drive(api: &Context, account: AccountId) -> Result<(), CellError> {
                 None
             }
             Err(failure) => {
-                let since = *failing.get_or_insert(api.env.clock.now());
+                let since = *failing.get_or_insert(cx.env.clock.now());
                 tracing::debug!(%account, %failure, "a step of a move will be tried again");
                 tokio::time::sleep(MOVE_RETRY_PAUSE).await;
-                (api.env.clock.now() >= since + TROUBLE_AFTER).then(|| failure.to_string())
+                (cx.env.clock.now() >= since + TROUBLE_AFTER).then(|| failure.to_string())
             }
         };
         let expected = mover.expected_pause().map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
@@ -141,21 +141,21 @@ async fn drive(api: &Context, account: AccountId) -> Result<(), CellError> {
             if let Some(trouble) = &trouble {
                 tracing::warn!(%account, %from, %to, trouble, "a move cannot go on at the moment");
             }
-            propose(api, MoveCommand::NoteMove { account, trouble, expected_pause_ms: expected }).await?;
+            propose(cx, MoveCommand::NoteMove { account, trouble, expected_pause_ms: expected }).await?;
         }
     }
     Ok(())
 }
 
 struct MoveDirectory<'a> {
-    pub api: &'a Context,
+    pub cx: &'a Context,
     pub account: AccountId,
 }
 
 impl bulkhead_moves::Directory for MoveDirectory<'_> {
     fn record(&self, seen: Epoch, event: Event) -> BoxFuture<'_, Result<Move, Failure>> {
         let recorded = async move {
-            let now = record(self.api, self.account, seen, event).await;
+            let now = record(self.cx, self.account, seen, event).await;
             let now = now.map_err(|error| Failure::Transient(error.to_string()))?;
             now.map(|record| record.state).ok_or_else(|| Failure::Transient("the directory has no such move".into()))
         };

@@ -47,49 +47,49 @@ pub struct Plan {
 ///
 /// # Errors
 /// Says why the account cannot move, for each cell.
-pub async fn begin(api: &Context, account: AccountId, to: Option<CellId>) -> Result<(), Failure> {
-    let Plan { from, to, source, seen, .. } = plan(api, account, to).await?;
+pub async fn begin(cx: &Context, account: AccountId, to: Option<CellId>) -> Result<(), Failure> {
+    let Plan { from, to, source, seen, .. } = plan(cx, account, to).await?;
     let region = |cell| {
-        api.directory.local_cell(cell).map(|record| record.map(|of| of.region(api.provisioner.region()).to_owned()))
+        cx.directory.local_cell(cell).map(|record| record.map(|of| of.region(cx.provisioner.region()).to_owned()))
     };
     if region(&from)? != region(&to)?
-        && let Some(link) = api.cells.link(&from, account).await?
+        && let Some(link) = cx.cells.link(&from, account).await?
     {
         link.call::<()>(&Call::KeepRegion)
             .await
             .map_err(|why| Refusal::CannotMove { account, why: why.to_string() })?;
     }
-    api.directory.propose(MoveCommand::BeginMove { account, to, seen, holds: holds(&source) }).await?;
-    api.wake.notify_waiters();
+    cx.directory.propose(MoveCommand::BeginMove { account, to, seen, holds: holds(&source) }).await?;
+    cx.wake.notify_waiters();
     Ok(())
 }
 
 /// # Errors
 /// As [`begin`].
-pub async fn plan(api: &Context, id: AccountId, to: Option<CellId>) -> Result<Plan, Failure> {
+pub async fn plan(cx: &Context, id: AccountId, to: Option<CellId>) -> Result<Plan, Failure> {
     // Unless it is told to, an account does not join its standby in one region.
-    let apart = if to.is_none() { standby_regions(api, &api.directory.view().await?, id)? } else { Vec::new() };
-    plan_in(api, id, to, &|region| !apart.iter().any(|other| other == region)).await
+    let apart = if to.is_none() { standby_regions(cx, &cx.directory.view().await?, id)? } else { Vec::new() };
+    plan_in(cx, id, to, &|region| !apart.iter().any(|other| other == region)).await
 }
 
 /// The regions of an account's standbys.
-fn standby_regions(api: &Context, view: &dyn Reader, id: AccountId) -> Result<Vec<String>, StoreError> {
+fn standby_regions(cx: &Context, view: &dyn Reader, id: AccountId) -> Result<Vec<String>, StoreError> {
     let mut regions = Vec::new();
     for (cell, _) in read::moves::copies(view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
-        regions.extend(read::cell(view, &cell)?.map(|record| record.region(api.provisioner.region()).to_owned()));
+        regions.extend(read::cell(view, &cell)?.map(|record| record.region(cx.provisioner.region()).to_owned()));
     }
     Ok(regions)
 }
 
 /// The same among the cells of some regions.
 pub async fn plan_in(
-    api: &Context,
+    cx: &Context,
     id: AccountId,
     to: Option<CellId>,
     is_wanted: &(dyn Fn(&str) -> bool + Sync),
 ) -> Result<Plan, Failure> {
-    api.relies_on_directory().await?;
-    let view = api.directory.view().await?;
+    cx.relies_on_directory().await?;
+    let view = cx.directory.view().await?;
     let (account, known) = (read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?, read::cells(&view)?);
     let refused = |why| Failure::from(Refusal::CannotMove { account: id, why });
     if let Some(to) = to.as_ref().filter(|to| known.iter().all(|(cell, _)| cell != *to)) {
@@ -99,17 +99,17 @@ pub async fn plan_in(
     if let Some(why) = running.or_else(|| rules::cannot_move(&account)) {
         return Err(refused(why));
     }
-    let source = status(api, &account.cell, id).await.map_err(refused)?;
+    let source = status(cx, &account.cell, id).await.map_err(refused)?;
     let room = rules::room(&account, holds(&source));
     let is_asked = |cell: &CellId| to.as_ref().map_or(*cell != account.cell, |to| to == cell);
     let (mut open, mut left_out) = (Vec::new(), Vec::new());
-    let wanted = known.iter().filter(|(_, record)| is_wanted(record.region(api.provisioner.region())));
+    let wanted = known.iter().filter(|(_, record)| is_wanted(record.region(cx.provisioner.region())));
     for (cell, record) in
         wanted.filter(|(cell, record)| is_asked(cell) && (to.is_some() || cell::is_in_service(&record.state)))
     {
-        match refuses(api, &view, (id, &account, room), (cell, record))? {
+        match refuses(cx, &view, (id, &account, room), (cell, record))? {
             Some(why) => left_out.push(format!("cell {cell}: {why}")),
-            None => open.push((cell.clone(), record.load(api.watch.figures(cell, record)))),
+            None => open.push((cell.clone(), record.load(cx.watch.figures(cell, record)))),
         }
     }
     while !open.is_empty() {
@@ -120,11 +120,11 @@ pub async fn plan_in(
         let unfit = if has_copy {
             None
         } else {
-            placement::plan::unfit(api, &view, &known, std::slice::from_ref(&cell)).await?.pop()
+            placement::plan::unfit(cx, &view, &known, std::slice::from_ref(&cell)).await?.pop()
         };
         let target = match unfit {
             Some((_, why)) => Err(format!("cell {cell}: {why}")),
-            None => status(api, &cell, id).await,
+            None => status(cx, &cell, id).await,
         };
         match target {
             Ok(target) => return Ok(Plan { from: account.cell, to: cell, source, target, seen: load.used }),
@@ -143,12 +143,12 @@ pub async fn plan_in(
 
 /// Why a cell does not take an account that needs `room`, as far as the directory and the last observation say.
 fn refuses(
-    api: &Context,
+    cx: &Context,
     view: &dyn Reader,
     (id, account, room): (AccountId, &Account, Figures),
     (cell, record): (&CellId, &Cell),
 ) -> Result<Option<String>, StoreError> {
-    let own = api.provisioner.region();
+    let own = cx.provisioner.region();
     let (region, home) = (record.region(own), read::cell(view, &account.cell)?);
     let is_allowed = match account.regions.as_slice() {
         [] => home.is_some_and(|home| home.region(own) == region),
@@ -161,15 +161,15 @@ fn refuses(
     let target = Target {
         id: cell,
         cell: record,
-        seen: api.watch.figures(cell, record),
+        seen: cx.watch.figures(cell, record),
         has_copy: follows(view, id, cell)?,
         is_apart: is_apart.unwrap_or(false),
         is_drained: read::moves::drain(view, cell)?.is_some(),
         is_taken: read::moves::copy(view, id, cell)?.is_some_and(|copy| copy.phase() == Some(Phase::Deposed))
             || read::backups::has_copy(view, id, cell)?,
     };
-    let down = || cells::down(api, cell, record).map(|why| format!("it is down: {why}"));
-    Ok(target.refuses(account, room, api.env.clock.wall()).or_else(down))
+    let down = || cells::down(cx, cell, record).map(|why| format!("it is down: {why}"));
+    Ok(target.refuses(account, room, cx.env.clock.wall()).or_else(down))
 }
 
 fn follows(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool, StoreError> {
@@ -177,8 +177,8 @@ fn follows(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool,
 }
 
 /// An account in a cell, or why the cell does not say.
-pub async fn status(api: &Context, cell: &CellId, account: AccountId) -> Result<Status, String> {
-    let link = api.cells.link(cell, account).await.map_err(|error| error.to_string())?;
+pub async fn status(cx: &Context, cell: &CellId, account: AccountId) -> Result<Status, String> {
+    let link = cx.cells.link(cell, account).await.map_err(|error| error.to_string())?;
     link.ok_or_else(|| format!("cell {cell} is out of service"))?.status().await.map_err(|failure| failure.to_string())
 }
 
@@ -190,19 +190,19 @@ pub fn holds(status: &Status) -> Figures {
 ///
 /// # Errors
 /// When the directory cannot be read.
-pub async fn proposals(api: &Context) -> Result<Vec<ProposedMove>, DirectoryError> {
-    let known = read::cells(&api.directory.local_view())?;
-    let load = |(id, cell): &(CellId, Cell)| cell.load(api.watch.figures(id, cell));
+pub async fn proposals(cx: &Context) -> Result<Vec<ProposedMove>, DirectoryError> {
+    let known = read::cells(&cx.directory.local_view())?;
+    let load = |(id, cell): &(CellId, Cell)| cell.load(cx.watch.figures(id, cell));
     // Only a cell that holds more than one account's share can have such an account.
     let is_large = |one: &&(CellId, Cell)| {
         let load = load(one);
         cell::is_routed(&one.1.state)
-            && api.watch.outage(&one.0).is_none()
+            && cx.watch.outage(&one.0).is_none()
             && load.exceeds_share(Figures { requests: 0, ..load.used }).is_some()
     };
     let asked =
-        join_all(known.iter().filter(is_large).map(|one| async move { (one, api.cells.largest(&one.0).await) })).await;
-    let (view, mut proposed) = (api.directory.local_view(), Vec::new());
+        join_all(known.iter().filter(is_large).map(|one| async move { (one, cx.cells.largest(&one.0).await) })).await;
+    let (view, mut proposed) = (cx.directory.local_view(), Vec::new());
     for (source, largest) in asked {
         let largest = largest.inspect_err(|error| tracing::info!(%error, "a cell does not name its largest accounts"));
         'accounts: for large in largest.unwrap_or_default() {
@@ -212,12 +212,12 @@ pub async fn proposals(api: &Context) -> Result<Vec<ProposedMove>, DirectoryErro
             if read::moves::running(&view, id)?.is_some() || rules::cannot_move(&account).is_some() {
                 continue;
             }
-            let apart = standby_regions(api, &view, id)?;
+            let apart = standby_regions(cx, &view, id)?;
             for target in
-                known.iter().filter(|(_, of)| !apart.iter().any(|region| region == of.region(api.provisioner.region())))
+                known.iter().filter(|(_, of)| !apart.iter().any(|region| region == of.region(cx.provisioner.region())))
             {
                 if let Some(why) = rules::relieves(holds, &load(source), &load(target))
-                    && refuses(api, &view, (id, &account, rules::room(&account, holds)), (&target.0, &target.1))?
+                    && refuses(cx, &view, (id, &account, rules::room(&account, holds)), (&target.0, &target.1))?
                         .is_none()
                 {
                     proposed.push(ProposedMove { account_id: id, from: source.0.clone(), to: target.0.clone(), why });
@@ -234,22 +234,22 @@ pub async fn proposals(api: &Context) -> Result<Vec<ProposedMove>, DirectoryErro
 /// # Errors
 /// When the directory does not confirm.
 pub async fn record(
-    api: &Context,
+    cx: &Context,
     account: AccountId,
     seen: Epoch,
     event: Event,
 ) -> Result<Option<MoveRecord>, DirectoryError> {
-    propose(api, MoveCommand::AdvanceMove { account, seen, event, keep_seconds: api.moves.keep().as_secs() }).await?;
-    Ok(super::read::latest(&api.directory.view().await?, account)?)
+    propose(cx, MoveCommand::AdvanceMove { account, seen, event, keep_seconds: cx.moves.keep().as_secs() }).await?;
+    Ok(super::read::latest(&cx.directory.view().await?, account)?)
 }
 
-pub fn pace(api: &Context) -> Pace {
-    Pace { clock: api.env.clock.clone(), bytes_per_second: api.moves.bytes_per_second }
+pub fn pace(cx: &Context) -> Pace {
+    Pace { clock: cx.env.clock.clone(), bytes_per_second: cx.moves.bytes_per_second }
 }
 
 /// Proposes a command of the control plane's own.
-pub async fn propose(api: &Context, command: MoveCommand) -> Result<(), DirectoryError> {
-    api.directory.propose(command).await.map(drop)
+pub async fn propose(cx: &Context, command: MoveCommand) -> Result<(), DirectoryError> {
+    cx.directory.propose(command).await.map(drop)
 }
 
 /// Logs and counts the end of a move.

@@ -18,15 +18,15 @@ use bulkhead_moves::{
 
 /// Marks copies as unwanted, so that they are deleted after the account has been read in its cell. With `force` they are deleted now.
 pub async fn release(
-    api: &Context,
+    cx: &Context,
     account: AccountId,
     copies: &[(CellId, CopyRecord)],
     force: bool,
 ) -> Result<(), Failure> {
-    api.relies_on_directory().await?;
-    let home = read::account(&api.directory.view().await?, account)?.map(|known| known.cell);
+    cx.relies_on_directory().await?;
+    let home = read::account(&cx.directory.view().await?, account)?.map(|known| known.cell);
     let is_last = match &home {
-        Some(home) => !is_served(api, home, account).await,
+        Some(home) => !is_served(cx, home, account).await,
         None => true,
     };
     if is_last && !force {
@@ -36,26 +36,26 @@ pub async fn release(
         )));
     }
     for (cell, _) in copies {
-        if is_last && api.cells.addresses(cell)?.is_some() {
-            locks::check(api, cell, account).await?;
+        if is_last && cx.cells.addresses(cell)?.is_some() {
+            locks::check(cx, cell, account).await?;
         }
     }
     for (cell, copy) in copies {
         let (state, began) = (CopyState::Unwanted, copy.began);
         let note = MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble: None };
-        api.directory.propose(note).await?;
+        cx.directory.propose(note).await?;
         if force {
-            delete(api, account, cell).await?;
+            delete(cx, account, cell).await?;
         }
     }
     Ok(())
 }
 
-/// Deletes an unwanted copy in its cell, unless a move or a failover has taken it over. The reconciler then removes its record.
-async fn delete(api: &Context, account: AccountId, cell: &CellId) -> Result<(), Failure> {
-    let record = read::moves::copy(&api.directory.view().await?, account, cell)?;
+/// Deletes an unwanted copy in its cell, unless a move or a failover has taken it over. The controller then removes its record.
+async fn delete(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), Failure> {
+    let record = read::moves::copy(&cx.directory.view().await?, account, cell)?;
     let record = record.filter(|record| record.state == CopyState::Unwanted);
-    let Some((record, link)) = record.zip(api.cells.link(cell, account).await?) else { return Ok(()) };
+    let Some((record, link)) = record.zip(cx.cells.link(cell, account).await?) else { return Ok(()) };
     let deleted = match record.standby {
         Some(_) => discard::forget(&link, DiscardProof::Released).await,
         None => discard::up_to(&link, record.began, DiscardProof::Released).await,
@@ -65,6 +65,6 @@ async fn delete(api: &Context, account: AccountId, cell: &CellId) -> Result<(), 
     Ok(())
 }
 
-pub async fn is_served(api: &Context, cell: &CellId, account: AccountId) -> bool {
-    super::status(api, cell, account).await.is_ok_and(|status| matches!(status.presence, Presence::Serving { .. }))
+pub async fn is_served(cx: &Context, cell: &CellId, account: AccountId) -> bool {
+    super::status(cx, cell, account).await.is_ok_and(|status| matches!(status.presence, Presence::Serving { .. }))
 }

@@ -29,12 +29,12 @@ pub(super) struct Usable {
 
 /// Chooses the copy for a failover. A stale one is taken only if it is named and the failover forced. `why` is the refusal if there is no copy.
 pub(super) async fn choose(
-    api: &Context,
+    cx: &Context,
     id: AccountId,
     wanted: &BeginFailover,
     mut why: String,
 ) -> Result<Usable, Failure> {
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let mut all: Vec<_> = read::moves::copies(&view, id)?
         .into_iter()
         .map(|(cell, copy)| (copy.state != CopyState::Following, cell))
@@ -46,7 +46,7 @@ pub(super) async fn choose(
     all.retain(|(_, cell)| wanted.to.as_ref().is_none_or(|to| to == cell));
     all.sort();
     for (is_stale, cell) in all {
-        let Some(link) = api.cells.link(&cell, id).await? else { continue };
+        let Some(link) = cx.cells.link(&cell, id).await? else { continue };
         match is_complete(&link, is_stale).await {
             Ok(true) if is_stale && !(wanted.force && wanted.to.is_some()) => {
                 let why = format!(
@@ -75,9 +75,9 @@ async fn is_complete(link: &Link, is_stale: bool) -> Result<bool, call::Failure>
 }
 
 /// Switches an account to a copy. The caller has found its cell `home` down, or the failover is forced.
-pub(super) async fn fail_over(api: &Context, home: &CellId, Usable { link, is_stale }: Usable) -> Result<(), Failure> {
+pub(super) async fn fail_over(cx: &Context, home: &CellId, Usable { link, is_stale }: Usable) -> Result<(), Failure> {
     let (account, to) = (link.account, link.cell.clone());
-    if is_stale && is_served(api, home, account).await {
+    if is_stale && is_served(cx, home, account).await {
         let why = format!(
             "cell {home} serves it, and the copy in cell {to} is old; `bulkhead account move {account} --to {to}` loses nothing"
         );
@@ -86,8 +86,8 @@ pub(super) async fn fail_over(api: &Context, home: &CellId, Usable { link, is_st
     // As in a standby, the copy's own feed is the way back for the first cell.
     let pin = Call::Pin { follower: call::follower(home) };
     link.call::<()>(&pin).await.map_err(|why| refused(account, why))?;
-    api.directory.propose(StandbyCommand::FailOverToCopy { account, to, is_stale }).await?;
-    api.wake.notify_waiters();
+    cx.directory.propose(StandbyCommand::FailOverToCopy { account, to, is_stale }).await?;
+    cx.wake.notify_waiters();
     Ok(())
 }
 

@@ -57,9 +57,9 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::ABANDON_UNSENT, unsent::abandon)
 }
 
-async fn propose(api: &Context, command: StandbyCommand) -> Result<(), Failure> {
-    api.directory.propose(command).await?;
-    api.wake.notify_waiters();
+async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), Failure> {
+    cx.directory.propose(command).await?;
+    cx.wake.notify_waiters();
     Ok(())
 }
 
@@ -67,23 +67,23 @@ fn known(view: &dyn Reader, id: AccountId) -> Result<Account, Failure> {
     Ok(read::account(view, id)?.ok_or(Refusal::NoSuchAccount(id))?)
 }
 
-fn region_of(api: &Context, view: &dyn Reader, cell: &CellId) -> Result<String, StoreError> {
-    Ok(read::cell(view, cell)?.map(|record| record.region(api.provisioner.region()).to_owned()).unwrap_or_default())
+fn region_of(cx: &Context, view: &dyn Reader, cell: &CellId) -> Result<String, StoreError> {
+    Ok(read::cell(view, cell)?.map(|record| record.region(cx.provisioner.region()).to_owned()).unwrap_or_default())
 }
 
 async fn set_regions(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(mut wanted): Body<SetRegions>,
 ) -> Result<Json<SetRegions>, Failure> {
-    let (account, view) = (extract::id(&account)?, api.directory.view().await?);
+    let (account, view) = (extract::id(&account)?, cx.directory.view().await?);
     wanted.regions.sort_unstable();
     wanted.regions.dedup();
     if wanted.regions.len() > REGIONS_MAX {
         return Err(Failure::invalid(format!("an account may name at most {REGIONS_MAX} regions")));
     }
     let cells = read::cells(&view)?;
-    let has_cells = |region: &&String| cells.iter().any(|(_, cell)| cell.region(api.provisioner.region()) == *region);
+    let has_cells = |region: &&String| cells.iter().any(|(_, cell)| cell.region(cx.provisioner.region()) == *region);
     let (record, target) =
         (known(&view, account)?, read::backups::plan(&view)?.target.and_then(|target| target.region));
     let is_known =
@@ -95,7 +95,7 @@ async fn set_regions(
     let moving =
         read::moves::running(&view, account)?.into_iter().flat_map(|record| [record.state.from, record.state.to]);
     for cell in copies.chain(moving).chain([record.cell]) {
-        let region = region_of(&api, &view, &cell)?;
+        let region = region_of(&cx, &view, &cell)?;
         if !wanted.regions.contains(&region) {
             let why = format!(
                 "cell {cell} in {region} has the account or a copy of it: name that region too, or take the data away first"
@@ -104,20 +104,20 @@ async fn set_regions(
         }
     }
     drop(view);
-    propose(&api, StandbyCommand::SetRegions { account, regions: wanted.regions.clone() }).await?;
+    propose(&cx, StandbyCommand::SetRegions { account, regions: wanted.regions.clone() }).await?;
     Ok(Json(wanted))
 }
 
 async fn add(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<AddStandby>,
 ) -> Result<Json<Vec<Standby>>, Failure> {
-    let (id, view) = (extract::id(&account)?, api.directory.view().await?);
+    let (id, view) = (extract::id(&account)?, cx.directory.view().await?);
     let record = known(&view, id)?;
     let (home, of_cell) = (
-        region_of(&api, &view, &record.cell)?,
-        wanted.cell.as_ref().map(|cell| region_of(&api, &view, cell)).transpose()?,
+        region_of(&cx, &view, &record.cell)?,
+        wanted.cell.as_ref().map(|cell| region_of(&cx, &view, cell)).transpose()?,
     );
     let region = match (wanted.region, of_cell, &wanted.cell) {
         (_, Some(region), Some(cell)) if region.is_empty() => return Err(Refusal::NoSuchCell(cell.clone()).into()),
@@ -141,49 +141,49 @@ async fn add(
     }
     let mut has_one = false;
     for (cell, _) in read::moves::copies(&view, id)?.into_iter().filter(|(_, copy)| copy.phase().is_some()) {
-        has_one |= wanted.cell.as_ref().map_or(region_of(&api, &view, &cell)? == region, |wanted| *wanted == cell);
+        has_one |= wanted.cell.as_ref().map_or(region_of(&cx, &view, &cell)? == region, |wanted| *wanted == cell);
     }
     drop(view);
     if !has_one {
-        let plan = moves::plan::plan_in(&api, id, wanted.cell, &|other| other == region).await?;
+        let plan = moves::plan::plan_in(&cx, id, wanted.cell, &|other| other == region).await?;
         // A cell of an older build refuses this call.
         for cell in [&plan.from, &plan.to] {
-            if let Some(link) = api.cells.link(cell, id).await? {
+            if let Some(link) = cx.cells.link(cell, id).await? {
                 link.call::<Vec<bulkhead_moves::replication::Queue>>(&call::Call::Queues)
                     .await
                     .map_err(|why| refused(why.to_string()))?;
             }
         }
         let holds = moves::plan::holds(&plan.source);
-        propose(&api, StandbyCommand::AddStandby { account: id, cell: plan.to, seen: plan.seen, holds }).await?;
+        propose(&cx, StandbyCommand::AddStandby { account: id, cell: plan.to, seen: plan.seen, holds }).await?;
     }
-    of_account(State(api), Path(account)).await
+    of_account(State(cx), Path(account)).await
 }
 
 async fn remove(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path((account, cell)): Path<(String, String)>,
 ) -> Result<StatusCode, Failure> {
-    propose(&api, StandbyCommand::RemoveStandby { account: extract::id(&account)?, cell: extract::id(&cell)? }).await?;
+    propose(&cx, StandbyCommand::RemoveStandby { account: extract::id(&account)?, cell: extract::id(&cell)? }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn list(State(api): State<Context>) -> Result<Json<Vec<Standby>>, Failure> {
-    let copies = read::moves::all_copies(&api.directory.view().await?)?;
-    shown(&api, copies).await.map(Json)
+async fn list(State(cx): State<Context>) -> Result<Json<Vec<Standby>>, Failure> {
+    let copies = read::moves::all_copies(&cx.directory.view().await?)?;
+    shown(&cx, copies).await.map(Json)
 }
 
-async fn of_account(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<Standby>>, Failure> {
-    let (id, view) = (extract::id(&account)?, api.directory.view().await?);
+async fn of_account(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<Standby>>, Failure> {
+    let (id, view) = (extract::id(&account)?, cx.directory.view().await?);
     known(&view, id)?;
     let copies = read::moves::copies(&view, id)?.into_iter().map(|(cell, copy)| ((id, cell), copy)).collect();
     drop(view);
-    shown(&api, copies).await.map(Json)
+    shown(&cx, copies).await.map(Json)
 }
 
 /// The standbys among these copies. Their lags are asked of both cells, as far as time allows.
-async fn shown(api: &Context, copies: Vec<(read::moves::CopyId, CopyRecord)>) -> Result<Vec<Standby>, Failure> {
-    let (view, mut all) = (api.directory.local_view(), Vec::new());
+async fn shown(cx: &Context, copies: Vec<(read::moves::CopyId, CopyRecord)>) -> Result<Vec<Standby>, Failure> {
+    let (view, mut all) = (cx.directory.local_view(), Vec::new());
     for ((account_id, cell), copy) in copies.into_iter().filter(|(_, copy)| copy.standby.is_some()) {
         let state = match copy.phase() {
             Some(Phase::Deposed) => StandbyState::Deposed,
@@ -191,17 +191,17 @@ async fn shown(api: &Context, copies: Vec<(read::moves::CopyId, CopyRecord)>) ->
             Some(Phase::Following) => StandbyState::Following,
             None => StandbyState::Deleting,
         };
-        let (home, region) = (read::account(&view, account_id)?.map(|known| known.cell), region_of(api, &view, &cell)?);
+        let (home, region) = (read::account(&view, account_id)?.map(|known| known.cell), region_of(cx, &view, &cell)?);
         let (in_sync, why) = (copy.standby.and_then(|standby| standby.in_sync), copy.trouble);
         all.push(Standby { account_id, home, cell, region, state, lag_changes: None, lag_ms: None, in_sync, why });
     }
     drop(view);
-    let deadline = api.env.clock.now() + LAGS_AWAITED;
+    let deadline = cx.env.clock.now() + LAGS_AWAITED;
     let with_lag = |mut one: Standby| {
         async move {
-            if let Ok(Some(Lag { changes, oldest })) = tokio::time::timeout_at(deadline, lag(api, &one)).await {
+            if let Ok(Some(Lag { changes, oldest })) = tokio::time::timeout_at(deadline, lag(cx, &one)).await {
                 one.lag_changes = Some(changes);
-                one.lag_ms = Some(oldest.map_or(0, |oldest| api.env.clock.wall().0.saturating_sub(oldest.0)));
+                one.lag_ms = Some(oldest.map_or(0, |oldest| cx.env.clock.wall().0.saturating_sub(oldest.0)));
             }
             one
         }
@@ -211,26 +211,26 @@ async fn shown(api: &Context, copies: Vec<(read::moves::CopyId, CopyRecord)>) ->
 }
 
 /// `None` if it is not known.
-async fn lag(api: &Context, one: &Standby) -> Option<Lag> {
+async fn lag(cx: &Context, one: &Standby) -> Option<Lag> {
     let home = one.home.as_ref().filter(|_| one.state == StandbyState::Following)?;
-    if [home, &one.cell].iter().any(|cell| api.watch.outage(cell).is_some()) {
+    if [home, &one.cell].iter().any(|cell| cx.watch.outage(cell).is_some()) {
         return None;
     }
-    let position = moves::plan::status(api, &one.cell, one.account_id).await.ok()?.position;
-    api.cells.link(home, one.account_id).await.ok()??.call(&call::Call::Lag { position }).await.ok()
+    let position = moves::plan::status(cx, &one.cell, one.account_id).await.ok()?.position;
+    cx.cells.link(home, one.account_id).await.ok()??.call(&call::Call::Lag { position }).await.ok()
 }
 
 async fn fail_over(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<BeginFailover>,
 ) -> Result<Json<AccountMove>, Failure> {
     let id = extract::id(&account)?;
-    api.relies_on_routing().await?;
-    if let Some(revived) = revival::run(&api, id, &wanted).await? {
+    cx.relies_on_routing().await?;
+    if let Some(revived) = revival::run(&cx, id, &wanted).await? {
         return Ok(Json(revived));
     }
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let (home, running) = (known(&view, id)?.cell, read::moves::running(&view, id)?);
     let mut following: Vec<_> = read::moves::copies(&view, id)?
         .into_iter()
@@ -240,43 +240,43 @@ async fn fail_over(
     drop(view);
     let switching = running.filter(|record| record.purpose != Purpose::Move).map(|record| record.state.to);
     if wanted.to.as_ref() == Some(&home) || switching.as_ref() == Some(&home) {
-        return moves::api::show(State(api), Path(account)).await;
+        return moves::api::show(State(cx), Path(account)).await;
     }
     following.extend(switching.clone());
     following.retain(|cell| wanted.to.as_ref().is_none_or(|to| to == cell));
     let (mut furthest, mut why) =
         (None, "it has no complete standby there; `bulkhead account standby` lists all".to_owned());
     for cell in following {
-        match moves::plan::status(&api, &cell, id).await {
+        match moves::plan::status(&cx, &cell, id).await {
             Ok(status) if status.read_to.is_none() => why = format!("cell {cell} has lost its copy"),
             Ok(status) => furthest = furthest.max(Some((status.read_to, cell))),
             Err(silent) => why = format!("its standby does not answer: {silent}"),
         }
     }
     if let Some((_, to)) = furthest {
-        if wanted.force || is_lost(&api, &home, id).await? {
-            propose(&api, StandbyCommand::FailOver { account: id, to }).await?;
+        if wanted.force || is_lost(&cx, &home, id).await? {
+            propose(&cx, StandbyCommand::FailOver { account: id, to }).await?;
         } else if switching.is_none() {
-            moves::plan::begin(&api, id, Some(to)).await?;
+            moves::plan::begin(&cx, id, Some(to)).await?;
         }
     } else {
-        let copy = copies::choose(&api, id, &wanted, why).await?;
-        if !wanted.force && !is_lost(&api, &home, id).await? {
+        let copy = copies::choose(&cx, id, &wanted, why).await?;
+        if !wanted.force && !is_lost(&cx, &home, id).await? {
             let why = format!(
                 "it has no complete standby, and cell {home} answers; `bulkhead account moves undo {id}` moves it to its copy in cell {}",
                 copy.link.cell
             );
             return Err(copies::refused(id, why));
         }
-        copies::fail_over(&api, &home, copy).await?;
+        copies::fail_over(&cx, &home, copy).await?;
     }
-    moves::api::show(State(api), Path(account)).await
+    moves::api::show(State(cx), Path(account)).await
 }
 
 /// Whether the account's cell is down. Refuses if that is not known.
-async fn is_lost(api: &Context, home: &CellId, id: AccountId) -> Result<bool, Failure> {
-    let ask = || moves::plan::status(api, home, id);
-    is_down(&api.env.clock, || api.watch.down_for(home), ask).await.map_err(|why| {
+async fn is_lost(cx: &Context, home: &CellId, id: AccountId) -> Result<bool, Failure> {
+    let ask = || moves::plan::status(cx, home, id);
+    is_down(&cx.env.clock, || cx.watch.down_for(home), ask).await.map_err(|why| {
         let why = format!(
             "cell {home} does not answer, but is not known to be down ({why}); try again, or add --force, which loses unsent changes"
         );
@@ -309,12 +309,12 @@ struct Page {
 }
 
 async fn last_failover(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     query: Result<Query<Page>, QueryRejection>,
 ) -> Result<Json<Failover>, Failure> {
     let (account_id, Query(Page { page })) = (extract::id(&account)?, query.map_err(Failure::invalid)?);
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let last = read::moves::failovers(&view, account_id)?.into_iter().max_by_key(|(_, record)| record.epoch);
     let none =
         || Failure::not_found(format!("account {account_id} has had no failover that could leave changes behind"));

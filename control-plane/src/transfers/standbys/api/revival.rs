@@ -24,8 +24,8 @@ use bulkhead_moves::{
 use bulkhead_replica::Reader;
 
 /// Has a copy serve a written-off account. Returns `None` for any other account.
-pub(super) async fn run(api: &Context, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
-    let view = api.directory.view().await?;
+pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
+    let view = cx.directory.view().await?;
     let Some(from) = read::written_off(&view, id)?.map(|record| record.cell) else { return Ok(None) };
     let (home, copies) = (read::account(&view, id)?.map(|known| known.cell), read::moves::copies(&view, id)?);
     if home.is_some_and(|home| copies.iter().all(|(cell, _)| *cell != home)) {
@@ -33,11 +33,11 @@ pub(super) async fn run(api: &Context, id: AccountId, wanted: &BeginFailover) ->
     }
     check(&view, id, &from)?;
     drop(view);
-    api.relies_on_directory().await?;
+    cx.relies_on_directory().await?;
     let mut activated = None;
     for (cell, _) in copies.iter().filter(|(cell, _)| *cell != from) {
-        if release::is_served(api, cell, id).await {
-            activated = api.cells.link(cell, id).await?;
+        if release::is_served(cx, cell, id).await {
+            activated = cx.cells.link(cell, id).await?;
         }
     }
     let link = match activated {
@@ -46,14 +46,14 @@ pub(super) async fn run(api: &Context, id: AccountId, wanted: &BeginFailover) ->
             let none = format!(
                 "it was written off with cell {from} and has no complete copy; try `bulkhead backup restore {id}`"
             );
-            let link = copies::choose(api, id, wanted, none).await?.link;
-            activate(api, &link).await?;
+            let link = copies::choose(cx, id, wanted, none).await?.link;
+            activate(cx, &link).await?;
             link
         }
     };
-    adopt(api, &link).await?;
+    adopt(cx, &link).await?;
     tracing::warn!(account = %id, cell = %link.cell, "a copy serves an account that was written off");
-    let now = api.env.clock.wall();
+    let now = cx.env.clock.wall();
     Ok(Some(AccountMove {
         account_id: id,
         from,
@@ -85,13 +85,13 @@ fn check(view: &dyn Reader, id: AccountId, from: &CellId) -> Result<(), Failure>
     Err(refused(id, why))
 }
 
-async fn activate(api: &Context, link: &Link) -> Result<(), Failure> {
+async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
     let (id, failed) = (link.account, |why| refused(link.account, why));
     let Presence::Copy { began } = link.status().await.map_err(failed)?.presence else {
         return Err(refused(id, "its copy has changed meanwhile; try again"));
     };
     let held: Holdings = link.call(&Call::Holdings).await.map_err(failed)?;
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let email = &held.account.email;
     if let Some(other) = read::email(&view, &unique_email(email))? {
         return Err(refused(
@@ -101,23 +101,23 @@ async fn activate(api: &Context, link: &Link) -> Result<(), Failure> {
     }
     let claims = read::meta(&view)?.last_claim;
     drop(view);
-    let deleted = names::deleted(api, held, began).await?;
+    let deleted = names::deleted(cx, held, began).await?;
     link.call::<Status>(&deleted).await.map_err(failed)?;
     // The account may have moved on since this copy began.
     let epoch = Epoch(began.0 + EPOCHS_SKIPPED + 1);
     link.activate_outdated(began, epoch, Terms { claims, ..Terms::default() }).await.map(drop).map_err(failed)
 }
 
-async fn adopt(api: &Context, link: &Link) -> Result<(), Failure> {
+async fn adopt(cx: &Context, link: &Link) -> Result<(), Failure> {
     let (account, cell) = (link.account, link.cell.clone());
     let held: Holdings = link.call(&Call::Holdings).await.map_err(|why| refused(account, why))?;
-    names::adopt(api, &cell, &held).await?;
-    if read::account(&api.directory.view().await?, account)?.is_none() {
+    names::adopt(cx, &cell, &held).await?;
+    if read::account(&cx.directory.view().await?, account)?.is_none() {
         return Err(refused(account, format!("another account has its email address {} now", held.account.email)));
     }
-    let record = read::moves::copy(&api.directory.view().await?, account, &cell)?;
+    let record = read::moves::copy(&cx.directory.view().await?, account, &cell)?;
     if let Some(record) = record {
-        api.directory.propose(MoveCommand::ForgetCopy { account, cell, began: record.began }).await?;
+        cx.directory.propose(MoveCommand::ForgetCopy { account, cell, began: record.began }).await?;
     }
     Ok(())
 }

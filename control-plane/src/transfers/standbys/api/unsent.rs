@@ -34,23 +34,23 @@ fn awaited(view: &dyn Reader, account: AccountId) -> Result<Vec<AwaitedCell>, St
 }
 
 pub async fn list(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(ListKept { after }): Body<ListKept>,
 ) -> Result<Json<KeptVersions>, Failure> {
     let account = extract::id(&account)?;
     // Read first: the versions of a cell that is not awaited any more are then in the list.
-    let awaited = awaited(&api.directory.view().await?, account)?;
-    let (versions, has_more) = page(&api, account, after).await?;
+    let awaited = awaited(&cx.directory.view().await?, account)?;
+    let (versions, has_more) = page(&cx, account, after).await?;
     Ok(Json(KeptVersions { versions, has_more, awaited }))
 }
 
 pub async fn download(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(ReadKept { id, offset }): Body<ReadKept>,
 ) -> Result<Json<KeptBytes>, Failure> {
-    let home = home(&api, extract::id(&account)?).await?;
+    let home = home(&cx, extract::id(&account)?).await?;
     if offset == 0 {
         tracing::info!(account = %home.account, "an operator downloads a version that a failover left behind");
     }
@@ -62,11 +62,11 @@ pub async fn download(
 }
 
 pub async fn merge(
-    State(api): State<Context>,
+    State(cx): State<Context>,
     Path(account): Path<String>,
     Body(MergeKept { id, allow_sse_s3 }): Body<MergeKept>,
 ) -> Result<Json<KeptMerged>, Failure> {
-    let home = home(&api, extract::id(&account)?).await?;
+    let home = home(&cx, extract::id(&account)?).await?;
     match home.call::<()>(&rescue::Call::Merge { id, allow_sse_s3 }.into()).await {
         Ok(()) => Ok(Json(KeptMerged { skipped: None })),
         Err(call::Failure::Permanent(why)) => Ok(Json(KeptMerged { skipped: Some(why) })),
@@ -74,20 +74,20 @@ pub async fn merge(
     }
 }
 
-pub async fn abandon(State(api): State<Context>, Path(account): Path<String>) -> Result<Json<Abandoned>, Failure> {
-    api.relies_on_directory().await?;
-    let home = home(&api, extract::id(&account)?).await?;
+pub async fn abandon(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Abandoned>, Failure> {
+    cx.relies_on_directory().await?;
+    let home = home(&cx, extract::id(&account)?).await?;
     let (account, mut versions) = (home.account, Vec::new());
-    let deposed = awaited(&api.directory.view().await?, account)?;
+    let deposed = awaited(&cx.directory.view().await?, account)?;
     // Without a reason, the versions are still being copied.
     let Some(AwaitedCell { cell, .. }) = deposed.into_iter().find(|one| one.why.is_some()) else {
         return Err(Failure::conflict(format!("no cell has failed to hand over versions of account {account}")));
     };
-    let old = link(&api, &cell, account).await?;
+    let old = link(&cx, &cell, account).await?;
     let Presence::Fenced { epoch } = old.status().await.map_err(failed)?.presence else {
         return Err(Failure::conflict(format!("cell {cell} is not fenced; try again in a minute")));
     };
-    let known = LastFailover::read(&api.directory.view().await?, account, &cell, epoch)?;
+    let known = LastFailover::read(&cx.directory.view().await?, account, &cell, epoch)?;
     let mut pass = known.rescue(&old, &home);
     while let Some(lacking) = pass.lacking().await.map_err(failed)? {
         if let Some(locked) = lacking.iter().find(|one| one.is_locked) {

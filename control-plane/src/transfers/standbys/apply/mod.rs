@@ -170,7 +170,7 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
         moves::apply::leave_target(set, (id, Some(&account)), &other)?;
     }
     let (from, epoch) = (account.cell.clone(), running.as_ref().map_or(account.epoch, |record| record.state.epoch));
-    // The silent cell may have reached later epochs than a restored directory knows, and must not win when it returns.
+    // The silent cell may have reached later epochs than a recovered directory knows, and must not win when it returns.
     let epoch = Epoch(epoch.0 + read::hold(set.view)?.map_or(0, |_| EPOCHS_SKIPPED_ON_HOLD));
     let step = Step::Switched { claims: set.meta.last_claim };
     let state = Move { step, ..Move::new(from.clone(), to.clone(), epoch, None) };

@@ -33,30 +33,30 @@ fn transient(error: impl ToString) -> Failure {
 
 /// Fences the cell that has lost an account by a failover, keeps what it had not sent, and makes its account a copy. Returns the copy's phase.
 pub(super) async fn depose(
-    api: &Context,
+    cx: &Context,
     old: &Link,
     home: Option<&Link>,
 ) -> Result<Result<Phase, Failure>, DirectoryError> {
-    let (epoch, is_fenced) = match fence(api, old).await {
+    let (epoch, is_fenced) = match fence(cx, old).await {
         Ok(Presence::Fenced { epoch }) => (epoch, true),
         Ok(Presence::Copy { began: epoch } | Presence::Absent { after: epoch }) => (epoch, false),
         Ok(serving @ Presence::Serving { .. }) => return Ok(Err(transient(serving).of(&old.cell))),
         Err(failure) => return Ok(Err(failure)),
     };
-    let view = api.directory.view().await?;
+    let view = cx.directory.view().await?;
     let known = LastFailover::read(&view, old.account, &old.cell, epoch)?;
     let is_purged = read::tombstones::purged(&view, old.account)?.is_some_and(|tombstone| tombstone.epoch >= epoch);
     drop(view);
     let deposed = async {
         let unsent = match &known.record {
             Some(FailoverRecord { unsent: Some(unsent), .. }) => Some(unsent.clone()),
-            Some(record) => Some(list_unsent(api, old, record).await?),
+            Some(record) => Some(list_unsent(cx, old, record).await?),
             None => None,
         };
         let has_sent_all = known.has_all_sent && unsent == Some((0, None));
         if is_fenced && !has_sent_all && !is_purged {
             let lost = || transient("no cell serves the account, so its unsent versions stay here");
-            rescue(api, known.rescue(old, home.ok_or_else(lost)?)).await?;
+            rescue(cx, known.rescue(old, home.ok_or_else(lost)?)).await?;
         }
         let home = home.filter(|home| known.record.as_ref().is_some_and(|record| record.to == home.cell));
         // Without unsent changes the cell has what the standby had, and continues from there.
@@ -74,11 +74,11 @@ pub(super) async fn depose(
     Ok(deposed.await)
 }
 
-async fn fence(api: &Context, old: &Link) -> Result<Presence, Failure> {
+async fn fence(cx: &Context, old: &Link) -> Result<Presence, Failure> {
     let presence = old.status().await?.presence;
     let Presence::Serving { epoch } = presence else { return Ok(presence) };
     // Read after the status: another failover may have given the account back to this cell.
-    let known = read::account(&api.directory.view().await.map_err(transient)?, old.account).map_err(transient)?;
+    let known = read::account(&cx.directory.view().await.map_err(transient)?, old.account).map_err(transient)?;
     if known.is_some_and(|known| known.cell == old.cell) {
         return Ok(presence);
     }
@@ -88,9 +88,9 @@ async fn fence(api: &Context, old: &Link) -> Result<Presence, Failure> {
 }
 
 /// Succeeds only if the serving cell has all versions of the deposed one.
-async fn rescue(api: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
+async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
     let (account, cell) = (pass.deposed.account, pass.deposed.cell.clone());
-    let why = match pass.run(&pace(api)).await {
+    let why = match pass.run(&pace(cx)).await {
         Ok(None) => return Ok(()),
         Ok(Some((count, first))) => format!("{count} unsent versions cannot be copied, first {first}"),
         Err(Failure::Permanent(why)) => {
@@ -99,19 +99,19 @@ async fn rescue(api: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
         Err(silent @ Failure::Transient(_)) => return Err(silent),
     };
     // This replaces the reason from the time when the cell was down.
-    let copy = read::moves::copy(&api.directory.local_view(), account, &cell).map_err(transient)?;
+    let copy = read::moves::copy(&cx.directory.local_view(), account, &cell).map_err(transient)?;
     if let Some(copy) = copy.filter(|copy| copy.trouble.as_ref() != Some(&why)) {
         tracing::warn!(%account, %cell, why, "a deposed cell keeps an account, because it has versions that no other cell has");
         let (seen, to, trouble) = ((copy.began, Phase::Deposed), Phase::Deposed, Some(why.clone()));
         let note = StandbyCommand::NoteStandby { account, cell, seen, to, in_sync: None, trouble };
-        propose(api, note).await.map_err(transient)?;
+        propose(cx, note).await.map_err(transient)?;
     }
     tokio::time::sleep(RESCUE_RETRY_PAUSE).await;
     Err(Failure::Transient(why))
 }
 
 /// Stores the changes that the standby lacked. Returns their number, and why the list is not complete.
-async fn list_unsent(api: &Context, old: &Link, record: &FailoverRecord) -> Result<(u64, Option<String>), Failure> {
+async fn list_unsent(cx: &Context, old: &Link, record: &FailoverRecord) -> Result<(u64, Option<String>), Failure> {
     let (account, epoch, from) = (old.account, record.epoch, || old.cell.clone());
     let (mut next, mut count, mut page) = (record.position.clone().map(Bytes::from), 0, 0);
     let mut why = next.is_none().then(|| "the standby never served the account".to_owned());
@@ -132,7 +132,7 @@ async fn list_unsent(api: &Context, old: &Link, record: &FailoverRecord) -> Resu
         if page >= UNSENT_PAGES_MAX && !changes.is_empty() {
             why = Some("only the oldest changes are listed".into());
         } else if !changes.is_empty() {
-            propose(api, StandbyCommand::NoteUnsent { account, from: from(), epoch, page, changes })
+            propose(cx, StandbyCommand::NoteUnsent { account, from: from(), epoch, page, changes })
                 .await
                 .map_err(transient)?;
             page += 1;
@@ -140,6 +140,6 @@ async fn list_unsent(api: &Context, old: &Link, record: &FailoverRecord) -> Resu
     }
     tracing::warn!(%account, cell = %old.cell, unsent = count, why, "a cell that has lost an account by a failover is back");
     let end = StandbyCommand::EndUnsent { account, from: from(), epoch, changes: count, why: why.clone() };
-    propose(api, end).await.map_err(transient)?;
+    propose(cx, end).await.map_err(transient)?;
     Ok((count, why))
 }

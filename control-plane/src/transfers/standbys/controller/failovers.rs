@@ -29,31 +29,31 @@ fn transient(error: impl ToString) -> Failure {
 }
 
 /// Has the standby serve the account. Tries until that is done.
-pub async fn finish(api: &Context, account: AccountId) -> Result<(), CellError> {
-    let began = api.env.clock.now();
+pub async fn finish(cx: &Context, account: AccountId) -> Result<(), CellError> {
+    let began = cx.env.clock.now();
     loop {
-        let record = read::moves::running(&api.directory.local_view(), account).map_err(DirectoryError::from)?;
+        let record = read::moves::running(&cx.directory.local_view(), account).map_err(DirectoryError::from)?;
         let Some(record) = record.filter(|record| record.purpose == Purpose::Failover) else { return Ok(()) };
-        let activated = match api.cells.link(&record.state.to, account).await? {
-            Some(target) => activate(api, &target, &record).await,
+        let activated = match cx.cells.link(&record.state.to, account).await? {
+            Some(target) => activate(cx, &target, &record).await,
             None => Ok(()),
         };
         match activated {
             Ok(()) => {
                 let ended =
-                    moves::plan::record(api, account, record.state.epoch, Event::Finish { pause_ms: None }).await?;
+                    moves::plan::record(cx, account, record.state.epoch, Event::Finish { pause_ms: None }).await?;
                 ended.iter().for_each(|ended| moves::plan::tell(account, &ended.state));
             }
-            Err(failure) if record.trouble.is_none() && api.env.clock.now() >= began + TROUBLE_AFTER => {
+            Err(failure) if record.trouble.is_none() && cx.env.clock.now() >= began + TROUBLE_AFTER => {
                 let trouble = Some(failure.to_string());
-                moves::plan::propose(api, MoveCommand::NoteMove { account, trouble, expected_pause_ms: None }).await?;
+                moves::plan::propose(cx, MoveCommand::NoteMove { account, trouble, expected_pause_ms: None }).await?;
             }
             Err(_) => tokio::time::sleep(MOVE_RETRY_PAUSE).await,
         }
     }
 }
 
-async fn activate(api: &Context, target: &Link, record: &MoveRecord) -> Result<(), Failure> {
+async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -> Result<(), Failure> {
     let (account, state) = (target.account, &record.state);
     let Step::Switched { claims } = state.step else { return Ok(()) };
     let mut status = target.status().await?;
@@ -68,7 +68,7 @@ async fn activate(api: &Context, target: &Link, record: &MoveRecord) -> Result<(
             // The record is from an old copy of the directory, and the recovery will end it.
             return Err(transient("its copy is newer than this failover").of(&target.cell));
         }
-        let drop = names::deleted(api, target.call(&Call::Holdings).await?, began).await.map_err(transient)?;
+        let drop = names::deleted(cx, target.call(&Call::Holdings).await?, began).await.map_err(transient)?;
         target.call::<Status>(&drop).await?;
         FailPoint::MoveStep.pass();
         status = target.activate_outdated(began, state.home().1, Terms { claims, ..Terms::default() }).await?;
@@ -77,10 +77,10 @@ async fn activate(api: &Context, target: &Link, record: &MoveRecord) -> Result<(
     if !matches!(status.presence, Presence::Serving { .. }) {
         return Err(transient(status.presence).of(&target.cell));
     }
-    names::adopt(api, &target.cell, &target.call(&Call::Holdings).await?).await.map_err(transient)?;
+    names::adopt(cx, &target.cell, &target.call(&Call::Holdings).await?).await.map_err(transient)?;
     // Suspension, quota, limits and disabled keys may have changed since they were copied.
-    deliver::deliver(&api.directory, &api.cells, account, None).await.map_err(transient)?;
-    names::release(api, target, target.call(&Call::Holdings).await?, record).await.map_err(transient)?;
+    deliver::deliver(&cx.directory, &cx.cells, account, None).await.map_err(transient)?;
+    names::release(cx, target, target.call(&Call::Holdings).await?, record).await.map_err(transient)?;
     let (from, epoch, position) = (state.from.clone(), state.epoch, status.position.to_vec());
-    propose(api, StandbyCommand::NoteFailover { account, from, epoch, position }).await.map_err(transient)
+    propose(cx, StandbyCommand::NoteFailover { account, from, epoch, position }).await.map_err(transient)
 }

@@ -33,9 +33,9 @@ use bulkhead_service::fail_point::FailPoint;
 use std::time::Duration;
 use tokio::{sync::Semaphore, time::Instant};
 
-pub async fn propose(api: &Context, command: StandbyCommand) -> Result<(), DirectoryError> {
+pub async fn propose(cx: &Context, command: StandbyCommand) -> Result<(), DirectoryError> {
     let is_step = !matches!(&command, StandbyCommand::NoteStandby { seen: (_, phase), to, .. } if phase == to);
-    api.directory.propose(command).await?;
+    cx.directory.propose(command).await?;
     if is_step {
         FailPoint::MoveStep.pass();
     }
@@ -52,8 +52,8 @@ struct Seen {
     is_moving: bool,
 }
 
-fn look(api: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
-    let view = api.directory.local_view();
+fn look(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>, DirectoryError> {
+    let view = cx.directory.local_view();
     let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_some()) else {
         return Ok(None);
     };
@@ -67,25 +67,25 @@ fn look(api: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>
 
 /// Works on a standby until it is gone, or a move has taken it over.
 pub async fn keep(
-    api: &Context,
+    cx: &Context,
     (account, cell): (AccountId, &CellId),
     inspections: &Semaphore,
 ) -> Result<(), CellError> {
-    let prover = Prover::new(api, inspections);
-    let mut keeper = Keeper { api, account, cell, prover, prepared: None, compared: None, pause: FOLLOW_PAUSE_MIN };
+    let prover = Prover::new(cx, inspections);
+    let mut keeper = Keeper { cx, account, cell, prover, prepared: None, compared: None, pause: FOLLOW_PAUSE_MIN };
     let mut failing = None;
-    while let Some(seen) = look(api, account, cell)? {
+    while let Some(seen) = look(cx, account, cell)? {
         let Err(failure) = keeper.step(&seen).await? else {
             failing = None;
             continue;
         };
-        let since = *failing.get_or_insert(api.env.clock.now());
+        let since = *failing.get_or_insert(cx.env.clock.now());
         // A standby that is to be copied again has the cause of that as its trouble.
         let is_news = match seen.record.phase() {
             Some(Phase::Clearing) | None => seen.record.trouble != Some(failure.to_string()),
             Some(Phase::Deposed | Phase::Copying | Phase::Following) => seen.record.trouble.is_none(),
         };
-        if is_news && api.env.clock.now() >= since + TROUBLE_AFTER {
+        if is_news && cx.env.clock.now() >= since + TROUBLE_AFTER {
             tracing::warn!(%account, %cell, %failure, "a standby cannot be looked after");
             match seen.record.phase() {
                 Some(phase) => keeper.note(&seen, phase, in_sync(&seen), Some(failure.to_string())).await?,
@@ -102,7 +102,7 @@ fn in_sync(seen: &Seen) -> Option<InSync> {
 }
 
 struct Keeper<'a> {
-    api: &'a Context,
+    cx: &'a Context,
     account: AccountId,
     cell: &'a CellId,
     prover: Prover<'a>,
@@ -125,20 +125,20 @@ impl Keeper<'_> {
     ) -> Result<(), DirectoryError> {
         let Some(phase) = seen.record.phase() else { return Ok(()) };
         let (account, cell, seen) = (self.account, self.cell.clone(), (seen.record.began, phase));
-        propose(self.api, StandbyCommand::NoteStandby { account, cell, seen, to, in_sync, trouble }).await
+        propose(self.cx, StandbyCommand::NoteStandby { account, cell, seen, to, in_sync, trouble }).await
     }
 
     async fn step(&mut self, seen: &Seen) -> Stepped {
-        let (api, account, phase) = (self.api, self.account, seen.record.phase());
+        let (cx, account, phase) = (self.cx, self.account, seen.record.phase());
         let home = match &seen.home {
-            Some((home, _)) => api.cells.link(home, account).await?,
+            Some((home, _)) => cx.cells.link(home, account).await?,
             None => None,
         };
-        let (copy, prepared) = (api.cells.link(self.cell, account).await?, self.prepared.take());
+        let (copy, prepared) = (cx.cells.link(self.cell, account).await?, self.prepared.take());
         let (Some(phase), Some(copy)) = (phase, &copy) else { return self.delete(seen, home, copy).await };
         let home = match home {
             _ if phase == Phase::Deposed => {
-                return match deposed::depose(api, copy, home.as_ref()).await? {
+                return match deposed::depose(cx, copy, home.as_ref()).await? {
                     Ok(next) => Ok(Ok(self.note(seen, next, None, None).await?)),
                     Err(failure) => Ok(Err(failure)),
                 };
@@ -164,7 +164,7 @@ impl Keeper<'_> {
             // The only copy of an account must not be deleted because its cell has lost it, or because it is leaving.
             Err(Failure::Permanent(why))
                 if discard::served_epoch(&home).await.is_ok()
-                    && look(api, account, self.cell)?.as_ref() == Some(seen)
+                    && look(cx, account, self.cell)?.as_ref() == Some(seen)
                     && !seen.is_moving =>
             {
                 tracing::warn!(%account, cell = %self.cell, why, "a standby cannot go on, and is copied anew");
@@ -183,7 +183,7 @@ impl Keeper<'_> {
         prepared: Option<(Link, Link, Status)>,
         links: (Link, Link),
     ) -> Result<Option<InSync>, Failure> {
-        let (clock, began) = (&self.api.env.clock, seen.record.began);
+        let (clock, began) = (&self.cx.env.clock, seen.record.began);
         // The links of the last step know the nodes that answer.
         let (home, copy, status) = match prepared {
             Some(prepared) => prepared,
@@ -198,11 +198,11 @@ impl Keeper<'_> {
         };
         let (at, step) = (clock.wall(), status.step);
         let proves = self.compared.is_none_or(|compared| clock.now() >= compared + COMPARE_EVERY);
-        let followed = standby::follow((&home, &copy), began, status, proves, &pace(self.api)).await?;
+        let followed = standby::follow((&home, &copy), began, status, proves, &pace(self.cx)).await?;
         let in_sync = InSync { position: followed.status.read_to.unwrap_or(0), at };
         if followed.is_proven {
             let mut bytes = vec![0; CANARY_BYTES];
-            self.api.env.rng.fill(&mut bytes);
+            self.cx.env.rng.fill(&mut bytes);
             standby::canary(&copy, Chunk::new(bytes.into()))
                 .await
                 .map_err(|why| Failure::Transient(why.to_string()))?;
@@ -218,7 +218,7 @@ impl Keeper<'_> {
 
     async fn give_up(&self, seen: &Seen, trouble: Option<String>) -> Result<(), DirectoryError> {
         let (account, cell, began, state) = (self.account, self.cell.clone(), seen.record.began, CopyState::Unwanted);
-        moves::plan::propose(self.api, MoveCommand::NoteCopy { account, cell, began, state, trouble }).await
+        moves::plan::propose(self.cx, MoveCommand::NoteCopy { account, cell, began, state, trouble }).await
     }
 
     async fn delete(&mut self, seen: &Seen, home: Option<Link>, copy: Option<Link>) -> Stepped {
@@ -228,7 +228,7 @@ impl Keeper<'_> {
             return Ok(Ok(self.give_up(seen, None).await?));
         }
         match self.clear(seen, home.as_ref(), copy.as_ref()).await? {
-            Ok(true) => Ok(Ok(moves::plan::propose(self.api, MoveCommand::ForgetCopy { account, cell, began }).await?)),
+            Ok(true) => Ok(Ok(moves::plan::propose(self.cx, MoveCommand::ForgetCopy { account, cell, began }).await?)),
             unfinished => Ok(unfinished.map(drop)),
         }
     }
@@ -248,7 +248,7 @@ impl Keeper<'_> {
             None => None,
         };
         // A move or a failover may have taken over the copy meanwhile.
-        if look(self.api, self.account, self.cell)?.as_ref() != Some(seen) {
+        if look(self.cx, self.account, self.cell)?.as_ref() != Some(seen) {
             return Ok(Ok(false));
         }
         let cell = self.cell;

@@ -26,15 +26,15 @@ enum Work {
 
 /// The controller of standbys and failovers.
 pub struct Standbys {
-    api: Context,
+    cx: Context,
     /// Bounds how many accounts are read in full at a time.
     inspections: Arc<Semaphore>,
     workers: Workers<Work>,
 }
 
 impl Standbys {
-    pub fn new(api: Context, inspections: Arc<Semaphore>) -> Self {
-        Self { api, inspections, workers: Workers::default() }
+    pub fn new(cx: Context, inspections: Arc<Semaphore>) -> Self {
+        Self { cx, inspections, workers: Workers::default() }
     }
 }
 
@@ -44,11 +44,11 @@ impl Job for Standbys {
     type Error = String;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let due = due(&self.api.directory.local_view());
+        let due = due(&self.cx.directory.local_view());
         for work in due.iter().flatten() {
-            self.workers.start(work.clone(), |work| run(self.api.clone(), work, Arc::clone(&self.inspections)));
+            self.workers.start(work.clone(), |work| run(self.cx.clone(), work, Arc::clone(&self.inspections)));
         }
-        self.workers.run(&self.api.env.clock, &self.api.wake, RECONCILE_INTERVAL).await?;
+        self.workers.run(&self.cx.env.clock, &self.cx.wake, RECONCILE_INTERVAL).await?;
         due.map(|_| Duration::ZERO).map_err(|error| error.to_string())
     }
 
@@ -80,9 +80,9 @@ fn due(view: &dyn Reader) -> Result<Vec<Work>, StoreError> {
     Ok(due)
 }
 
-async fn run(api: Context, work: Work, inspections: Arc<Semaphore>) -> Result<(), CellError> {
+async fn run(cx: Context, work: Work, inspections: Arc<Semaphore>) -> Result<(), CellError> {
     match &work {
-        Work::Standby(account, cell) => keep(&api, (*account, cell), &inspections).boxed().await,
-        Work::Failover(account) => failovers::finish(&api, *account).boxed().await,
+        Work::Standby(account, cell) => keep(&cx, (*account, cell), &inspections).boxed().await,
+        Work::Failover(account) => failovers::finish(&cx, *account).boxed().await,
     }
 }

@@ -23,7 +23,7 @@ impl LastFailover {
     /// # Errors
     /// When the directory cannot be read.
     pub fn read(view: &dyn Reader, account: AccountId, cell: &CellId, epoch: Epoch) -> Result<Self, StoreError> {
-        // A directory that was restored from an older copy may have the record of an earlier failover.
+        // A directory that was recovered from an older snapshot may have the record of an earlier failover.
         let record = super::read::failover(view, account, cell)?.filter(|record| record.epoch >= epoch);
         let last = read::moves::failovers(view, account)?.into_iter().map(|(_, record)| record.epoch).max();
         let created = read::account(view, account)?.map(|known| known.created);

@@ -1,6 +1,6 @@
 //! Reconciles the bucket names and root access keys of an account that fails over with the directory.
 //!
-//! Either side may be behind: the standby may lack the last changes, and the directory may have been restored from an older copy. So the standby loses
+//! Either side may be behind: the standby may lack the last changes, and the directory may have been recovered from an older snapshot. So the standby loses
 //! only what has a tombstone, and the directory takes over the rest.
 
 use crate::{
@@ -28,8 +28,8 @@ use bulkhead_moves::{
 use bulkhead_replica::{Reader, StoreError};
 
 /// The call that removes the deleted buckets and keys from the copy that began at epoch `began`.
-pub(crate) async fn deleted(api: &Context, held: Holdings, began: Epoch) -> Result<Call, DirectoryError> {
-    Ok(drop_call(&api.directory.view().await?, held, began)?)
+pub(crate) async fn deleted(cx: &Context, held: Holdings, began: Epoch) -> Result<Call, DirectoryError> {
+    Ok(drop_call(&cx.directory.view().await?, held, began)?)
 }
 
 fn drop_call(view: &dyn Reader, held: Holdings, began: Epoch) -> Result<Call, StoreError> {
@@ -49,14 +49,14 @@ fn drop_call(view: &dyn Reader, held: Holdings, began: Epoch) -> Result<Call, St
 }
 
 /// Records the keys, buckets, limits and settings that the account's new cell has and the directory lacks.
-pub(crate) async fn adopt(api: &Context, cell: &CellId, held: &Holdings) -> Result<(), DirectoryError> {
-    let (steps, conflicts) = adoption(&api.directory.view().await?, cell, held)?;
+pub(crate) async fn adopt(cx: &Context, cell: &CellId, held: &Holdings) -> Result<(), DirectoryError> {
+    let (steps, conflicts) = adoption(&cx.directory.view().await?, cell, held)?;
     for step in steps {
-        api.directory.propose(Command::Recover(step)).await?;
+        cx.directory.propose(Command::Recover(step)).await?;
     }
     for conflict in conflicts {
         tracing::error!(conflict, "a bucket of an account that has failed over is kept, but cannot be reached");
-        api.standing.add_conflict(conflict);
+        cx.trust.add_conflict(conflict);
     }
     Ok(())
 }
@@ -89,16 +89,16 @@ fn adoption(view: &dyn Reader, cell: &CellId, held: &Holdings) -> Result<(Vec<Re
 }
 
 /// Frees the bucket names and access keys that never reached the standby.
-pub async fn release(api: &Context, target: &Link, held: Holdings, record: &MoveRecord) -> Result<(), CellError> {
+pub async fn release(cx: &Context, target: &Link, held: Holdings, record: &MoveRecord) -> Result<(), CellError> {
     let account = target.account;
-    let (keys, names) = lacking(api, account, &held, record).await?;
+    let (keys, names) = lacking(cx, account, &held, record).await?;
     for key in keys {
-        api.directory.propose(Command::BeginDeleteKey { account, key }).await?;
+        cx.directory.propose(Command::BeginDeleteKey { account, key }).await?;
     }
     for (bucket, claim) in names {
         let question = SettleClaim { bucket: bucket.clone(), account, claim };
-        if api.cells.settle_claim(&target.cell, &question).await? == ClaimSettled::Absent {
-            api.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
+        if cx.cells.settle_claim(&target.cell, &question).await? == ClaimSettled::Absent {
+            cx.directory.propose(Command::ReleaseBucket { bucket, claim }).await?;
         }
     }
     Ok(())
@@ -108,12 +108,12 @@ type Lacking = (Vec<AccessKeyId>, Vec<(String, ClaimId)>);
 
 /// Keys and names from before the failover that the cell does not have.
 async fn lacking(
-    api: &Context,
+    cx: &Context,
     account: AccountId,
     held: &Holdings,
     record: &MoveRecord,
 ) -> Result<Lacking, DirectoryError> {
-    let (view, mut keys, mut names) = (api.directory.view().await?, Vec::new(), Vec::new());
+    let (view, mut keys, mut names) = (cx.directory.view().await?, Vec::new(), Vec::new());
     let (Some(known), Step::Switched { claims }) = (read::account(&view, account)?, &record.state.step) else {
         return Ok((keys, names));
     };

@@ -1,15 +1,15 @@
-//! `bulkhead control-plane restore`. Checks everything first, then states for each node how its directory begins, and starts the nodes of this machine.
+//! `bulkhead control-plane recover`. Checks everything first, then states for each node how its directory begins, and starts the nodes of this machine.
 
 use super::{Settings, taken, text};
 use crate::{CliError, Output, endpoints::recovery};
 use bulkhead_control_plane::{
-    bootstrap::{self, Beginning, BeginningError, CellAt},
+    bootstrap::{self, BootstrapError, BootstrapMode, CellAt},
     config::Config,
-    limits::{POLL_PAUSE, RESTORE_WAIT_SECONDS},
+    limits::{POLL_PAUSE, RECOVER_WAIT_SECONDS},
     provision::local::run_file::{Role, RunFile},
     recovery::{
         controller::snapshots,
-        snapshot::{CopyError, DirectoryCopy},
+        snapshot::{DirectorySnapshot, SnapshotError},
     },
 };
 use bulkhead_model::{FleetId, api::cell::NodeStatus, api::control_plane::Recovery};
@@ -21,11 +21,11 @@ use std::{collections::BTreeMap, fs, io::Write as _, net::TcpStream, path::PathB
 const ASK: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
-pub struct Restore {
-    /// A copy that `control-plane backup` or the schedule has made.
+pub struct Recover {
+    /// A snapshot that `control-plane backup` or the schedule has made.
     #[arg(required_unless_present = "from_cells", conflicts_with = "from_cells")]
     file: Option<PathBuf>,
-    /// Use no copy. Tokens of the API, the audit log, the regions of accounts, and all settings except `cell.undo-days` are lost then.
+    /// Use no snapshot. Tokens of the API, the audit log, the regions of accounts, and all settings except `cell.undo-days` are lost then.
     #[arg(long)]
     from_cells: bool,
     /// A node of a cell, for cells that do not run on this machine: its name and admin address, such as c1=10.64.0.11:9001. Repeat it for every node.
@@ -36,7 +36,7 @@ pub struct Restore {
     #[arg(long)]
     pub config: Option<PathBuf>,
     /// Seconds to wait for the end. The recovery continues either way.
-    #[arg(long, default_value_t = RESTORE_WAIT_SECONDS)]
+    #[arg(long, default_value_t = RECOVER_WAIT_SECONDS)]
     wait: u64,
 }
 
@@ -46,7 +46,7 @@ pub(super) fn cell_at(text: &str) -> Result<CellAt, String> {
     Ok(CellAt { cell, admin })
 }
 
-impl Restore {
+impl Recover {
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         let mut runs = settings.processes().list()?;
         runs.retain(|run| run.role == Role::ControlPlane);
@@ -62,7 +62,7 @@ impl Restore {
         }
         let configs = files.iter().map(|file| config::load(file)).collect::<Result<Vec<Config>, _>>();
         let configs = configs.map_err(|error| CliError::Refused(error.to_string()))?;
-        let copy = self.file.as_deref().map(DirectoryCopy::open).transpose()?;
+        let copy = self.file.as_deref().map(DirectorySnapshot::open).transpose()?;
         check(&configs, &runs)?;
         if let Some(copy) = &copy {
             same_fleet(copy.header.fleet, settings).await?;
@@ -90,16 +90,16 @@ impl Restore {
     /// States how the directory of a node begins: the one that forms the group fills it, the others get it from there.
     fn begin(&self, config: &Config) -> Result<(), CliError> {
         let beginning = match (&self.file, config.forms_group()) {
-            (_, false) => Beginning::Join,
-            (None, true) => Beginning::Cells { nodes: self.node.clone() },
+            (_, false) => BootstrapMode::Join,
+            (None, true) => BootstrapMode::Cells { nodes: self.node.clone() },
             (Some(file), true) => {
                 let (data, to) = (&config.data, bootstrap::copy(&config.data));
                 let copied = |to: &mut dyn std::io::Write| {
                     let copied = fs::File::open(file).and_then(|mut from| std::io::copy(&mut from, to));
-                    copied.map(drop).map_err(|why| CopyError::File { file: file.clone(), why })
+                    copied.map(drop).map_err(|why| SnapshotError::File { file: file.clone(), why })
                 };
                 snapshots::save(data, &to, copied)?;
-                Beginning::Copy
+                BootstrapMode::Copy
             }
         };
         Ok(beginning.state(&config.data)?)
@@ -149,7 +149,7 @@ fn check(configs: &[Config], runs: &[RunFile]) -> Result<(), CliError> {
         )));
     }
     let has_data = configs.iter().find(|config| bootstrap::directory(&config.data).exists());
-    has_data.map_or(Ok(()), |config| Err(BeginningError::HasData { data: config.data.clone() }.into()))
+    has_data.map_or(Ok(()), |config| Err(BootstrapError::HasData { data: config.data.clone() }.into()))
 }
 
 /// Refuses the copy of another fleet, as far as cells run on this machine.

@@ -11,7 +11,7 @@ use super::{
 use crate::endpoints::{accounts, rewind};
 use bulkhead_control_plane::{
     http::periods::{exact, past_moment},
-    limits::{CHANGES_SHOWN, RESTORE_WATCH_PAUSE},
+    limits::{CHANGES_SHOWN, REWIND_WATCH_PAUSE},
     text::bytes,
 };
 use bulkhead_model::api::cell::{
@@ -24,7 +24,7 @@ use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
 
 #[derive(Debug, Args)]
-pub struct Moment {
+pub struct Rewind {
     /// Take the account back to this moment: 2026-12-01T14:05Z, 2026-12-01T15:05+01:00, or 14:05 for the last time that it was so late in UTC.
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
@@ -37,7 +37,7 @@ pub struct Moment {
     /// Show what would change, and change nothing.
     #[arg(long, requires = "at")]
     show: bool,
-    /// Stop the running rewind to a moment, and report what it has changed. Those changes stay.
+    /// Stop the running rewind, and report what it has changed. Those changes stay.
     #[arg(long, conflicts_with = "at")]
     cancel: bool,
     #[command(flatten)]
@@ -56,7 +56,7 @@ struct Preview {
     compared: u64,
 }
 
-impl Moment {
+impl Rewind {
     /// `None` if no moment is given.
     pub async fn run(self, api: &Connection, account: &Who) -> Result<Option<Output>, CliError> {
         if self.cancel {
@@ -79,16 +79,16 @@ impl Moment {
         let deadline = env.clock.now() + Duration::from_secs(wait.wait);
         loop {
             let Some(rewind) = log.rewind.filter(|rewind| rewind.id == id) else {
-                let why = "has moved or is restored again, so the end of this restore is not known";
+                let why = "has moved or is being rewound again, so the end of this rewind is not known";
                 return Err(CliError::Refused(format!("account {account} {why}: repeat the command with --show")));
             };
             if rewind.ended.is_some() || env.clock.now() >= deadline {
                 let is_incomplete = rewind.counts.failed > 0 || rewind.ended.is_none() && wait.wait > 0;
                 return Ok(Some(report(api, account, &rewind).await.ending_with(is_incomplete.into())));
             }
-            tokio::time::sleep(RESTORE_WATCH_PAUSE).await;
+            tokio::time::sleep(REWIND_WATCH_PAUSE).await;
             log = api.call(rewind::UNDO_LOG.of(account)).await.inspect_err(|_| {
-                eprintln!("The restore goes on: `bulkhead account undo-log {account}` shows it.");
+                eprintln!("The rewind continues: `bulkhead account undo-log {account}` shows it.");
             })?;
         }
     }
@@ -97,14 +97,14 @@ impl Moment {
 async fn cancel(api: &Connection, account: &Who) -> Result<Output, CliError> {
     let log: UndoLog = api.call(rewind::UNDO_LOG.of(&account)).await?;
     let Some(last) = log.rewind else {
-        return Err(CliError::Refused(format!("account {account} has no restore to cancel")));
+        return Err(CliError::Refused(format!("account {account} has no rewind to cancel")));
     };
     let rewind: RewindStatus = api.send(rewind::CANCEL.of(&account), &CancelRewind { id: last.id }).await?;
     let output = report(api, account, &rewind).await;
     if rewind.cancelled {
         return Ok(output);
     }
-    Ok(output.and("Nothing was cancelled, because the restore had already ended.\n").ending_with(1))
+    Ok(output.and("Nothing was cancelled, because the rewind had already ended.\n").ending_with(1))
 }
 
 /// What a rewind has done, and the timers that it has paused or restarted.
@@ -167,18 +167,18 @@ fn rewind_facts(rewind: &RewindStatus, account: &Who) -> Vec<(&'static str, Stri
             format!("{how} after {:.1} s", Duration::from_millis(ended.0.saturating_sub(began.0)).as_secs_f64())
         }
         None => format!(
-            "running; `bulkhead account undo-log {account}` shows how far it is, and `bulkhead account restore {account} --cancel` stops it"
+            "running; `bulkhead account undo-log {account}` shows how far it is, and `bulkhead account rewind {account} --cancel` stops it"
         ),
     };
     let mut lines = vec![
-        ("restore", format!("to {}{part}, {state}", time(*at))),
-        ("objects", format!("{restored} restored and {deleted} deleted, of {compared} keys")),
+        ("rewind", format!("to {}{part}, {state}", time(*at))),
+        ("objects", format!("{restored} brought back and {deleted} deleted, of {compared} keys")),
         ("settings", format!("{buckets} buckets; {identities} users, groups, roles and policies")),
     ];
-    lines.extend(failures.iter().map(|why| ("not restored", why.clone())));
+    lines.extend(failures.iter().map(|why| ("not rewound", why.clone())));
     let untold = failed.saturating_sub(failures.len() as u64);
-    lines.extend((untold > 0).then(|| ("not restored", format!("{untold} more"))));
-    lines.push(("to undo it", format!("bulkhead account restore {account} --at {}{part}", exact(*began))));
+    lines.extend((untold > 0).then(|| ("not rewound", format!("{untold} more"))));
+    lines.push(("to undo it", format!("bulkhead account rewind {account} --at {}{part}", exact(*began))));
     lines
 }
 

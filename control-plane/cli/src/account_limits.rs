@@ -10,7 +10,7 @@ use std::str::FromStr;
 
 /// The limits to set. An option that is not given changes nothing.
 #[derive(Debug, Clone, Default, Args)]
-pub struct Wanted {
+pub struct LimitOptions {
     /// Reads of objects and settings per second; `default` for the cell's default.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
     read_requests: Option<Setting>,
@@ -52,7 +52,7 @@ impl FromStr for Setting {
     }
 }
 
-impl Wanted {
+impl LimitOptions {
     /// `limits` with the given options applied.
     pub fn over(&self, mut limits: AccountLimits) -> AccountLimits {
         for limit in Limit::ALL {
@@ -193,10 +193,10 @@ mod tests {
 
     #[test]
     fn what_is_named_is_set_or_given_back_and_the_rest_stays() {
-        let wanted = Wanted {
+        let wanted = LimitOptions {
             write_requests: Some("50".parse().expect("a number")),
             bytes_in: Some("default".parse().expect("a word")),
-            ..Wanted::default()
+            ..LimitOptions::default()
         };
         let before = AccountLimits { bytes_in: Some(1 << 20), list_requests: Some(3), ..AccountLimits::default() };
         let after = AccountLimits { write_requests: Some(50), list_requests: Some(3), ..AccountLimits::default() };
