@@ -33,7 +33,7 @@ down: ## stop what `make up` started; the data stays in DATA
 	@if [ -x $(BULKHEAD) ]; then $(BULKHEAD) dev down --data $(DATA); else echo "nothing was built here, so nothing runs"; fi
 
 observe: ## run Prometheus with the alerts beside the fleet that `make up` started (PROMETHEUS=127.0.0.1:19090)
-	@monitoring/observe $(DATA) $(PROMETHEUS)
+	@deploy/monitoring/observe $(DATA) $(PROMETHEUS)
 
 test: needs ## unit tests, and integration tests with real processes and clients
 	@.ci/test
@@ -44,7 +44,7 @@ verify: needs ## check formatting, lints, documentation, licences, patches of mu
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --quiet
 	@.ci/ruff
 	@.ci/deny
-	@for bug in mutants/*.patch; do git apply -C1 --check $$bug || exit 1; done
+	@for bug in testing/mutants/*.patch; do git apply -C1 --check $$bug || exit 1; done
 	@.ci/alerts
 	@.ci/terraform
 
@@ -126,14 +126,14 @@ index: needs ## measure CPU time of PUTs, GETs and listings in a cell's index by
 fleet: needs ## simulate a year of a fleet with a million accounts; writes plots to docs/placement/
 	@cargo run -p bulkhead-control-plane --example fleet -- --plots docs/placement
 
-mutants: needs ## plant each bug of mutants/list in a copy of the tree; the named test must catch it
-	@mutants/run
+mutants: needs ## plant each bug of testing/mutants/list in a copy of the tree; the named test must catch it
+	@testing/mutants/run
 
 fuzz: needs ## run a fuzzer on the parsers of all bytes from outside, or on one; needs cargo-fuzz (SECONDS=60 TARGET=policies)
-	@fuzz/run $(SECONDS) $(TARGET)
+	@testing/fuzz/run $(SECONDS) $(TARGET)
 
 package: needs ## build the Debian package and the archive in target/package, for speed; 10 minutes or more
-	@package/build
+	@deploy/package/build
 
 clean: ## remove build output; keep DATA
 	cargo clean

@@ -1,6 +1,6 @@
-//! The control plane: accounts, bucket names, cells, placement, stamping, and the CLI.
+//! The control plane, and the agent of hosts. Each subject is one folder; `ARCHITECTURE.md` describes the files in it.
 //!
-//! Tenants read and write without the control plane. For moves, replicas and backups it carries pages and chunks without opening objects, and never stores a secret.
+//! Tenants read and write without the control plane. For moves, replication and backups it carries pages and chunks without opening objects, and never stores a secret.
 
 pub mod access;
 pub mod accounts;

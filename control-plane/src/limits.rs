@@ -93,9 +93,6 @@ pub const RESTORE_DAYS: u64 = 7;
 pub const RESTORE_DAYS_MAX: u64 = 3_650;
 /// The setting `cell.undo-days` of a new fleet.
 pub const NEW_UNDO_DAYS: u64 = 7;
-/// Names that the preview of a rewind shows for each kind of change, and how often the command line asks how far a rewind is.
-pub const CHANGES_SHOWN: u64 = 3;
-pub const REWIND_WATCH_PAUSE: Duration = Duration::from_millis(250);
 /// Accounts or bucket names that are read at a time when a cell is written off. Those of the cell then go into one command, or several.
 pub const WRITE_OFF_SCAN: usize = 1_000;
 // A bucket name has at most 63 bytes, and a byte for its length.
@@ -140,8 +137,6 @@ pub const CONFLICTS_MAX: usize = 1_000;
 pub const COMPARE_PAUSE: Duration = Duration::from_secs(5);
 /// Node ids that are left out when a cell's record is made from its nodes: those of abandoned replacements may be among them.
 pub const NODE_IDS_SKIPPED: u64 = 1_000;
-/// How long the CLI waits by default until a directory was made again, or a node of the control plane was replaced.
-pub const RECOVER_WAIT_SECONDS: u64 = 300;
 /// Seconds between two scheduled copies of the directory, and days for which they are kept.
 pub const BACKUP_SECONDS_MIN: u64 = 60;
 pub const BACKUP_DAYS_MAX: u64 = 3_650;
@@ -181,10 +176,6 @@ const _: () = assert!(API_TIMEOUT.as_secs() > REQUEST_DEADLINE.as_secs());
 /// How long an account's versions are searched for locks before a purge. The last call to the cell may begin then.
 pub const LOCK_SEARCH: Duration = Duration::from_secs(10);
 const _: () = assert!(API_TIMEOUT.as_secs() > LOCK_SEARCH.as_secs() + REQUEST_DEADLINE.as_secs());
-/// Bytes of a response that the CLI reads.
-pub const API_ANSWER_BYTES_MAX: usize = 64 << 20;
-/// How long the CLI watches an operation by default.
-pub const WATCH_SECONDS: u64 = 3_600;
 
 /// A claim still pending after this long is settled with the cell.
 pub const CLAIM_PENDING: Duration = Duration::from_secs(60);
@@ -206,8 +197,6 @@ pub const RECONCILE_BATCH: usize = 64;
 /// A new node becomes a voter once it is at most this many entries behind the leader. Further behind, it would slow every commit after the loss of another
 /// node.
 pub const CAUGHT_UP_ENTRIES: u64 = 1_000;
-/// How long the CLI waits for a replacement by default.
-pub const REPLACE_WAIT_SECONDS: u64 = 3_600;
 /// How long a cell may stay in `Provisioning` or `Forming`.
 pub const CELL_STEP_DEADLINE: Duration = Duration::from_secs(90);
 /// Pause before a dead node process is restarted. It doubles with each death in a row.
@@ -239,15 +228,6 @@ pub const TOKEN_TIMEOUT: Duration = Duration::from_secs(15);
 pub const PORTS_TRIED_MAX: u16 = 10_000;
 /// How long a stopped process may take to exit before it is killed.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long `dev up` waits for its cells to be stamped: two certifications in a row on a busy machine.
-pub const DEV_STAMP_WAIT: Duration = Duration::from_secs(300);
-/// How long `dev up` waits for each process to become ready.
-pub const DEV_TIMEOUT: Duration = Duration::from_secs(120);
-/// Validity of the certificates of a development fleet, which are never renewed.
-pub const DEV_CERTIFICATE_DAYS: u32 = 3_650;
-/// Default validity of a CA that an operator creates, and of the certificates that it issues.
-pub const AUTHORITY_DAYS: u32 = 3_650;
-pub const CERTIFICATE_DAYS: u32 = 90;
 /// Processes whose TLS certificates are known, and certificates of one process: the first to expire are kept.
 pub const REPORTS_MAX: usize = 100_000;
 pub const CERTIFICATES_REPORTED_MAX: usize = 100;
@@ -280,23 +260,12 @@ pub const DIRECTORY_CACHE_BYTES: u64 = 32 << 20;
 pub const DIRECTORY_CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
 /// How long background work may take to end at shutdown.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Port at which the CLI looks for a control plane by default.
-pub const DEFAULT_API_PORT: u16 = 9002;
 /// A disk is slow when its p99 latency exceeds both this multiple of the median of its cell's nodes and the floor. Disks with fewer operations in the last
 /// minute are not judged.
 pub const SLOW_DISK_RATIO: u64 = 4;
 pub const SLOW_DISK_FLOOR_MICROSECONDS: u64 = 20_000;
 pub const SLOW_DISK_SAMPLES_MIN: u64 = 100;
 
-/// How long `dev up` waits for another one that is at work in the same directory.
-pub const OTHER_START_WAIT: Duration = Duration::from_secs(300);
-/// How long `dev up` waits for a directory to be free whose control plane does not run. A killed process holds it until its last write has ended.
-pub const ELSEWHERE_WAIT: Duration = Duration::from_secs(10);
-/// How often a node of a cell may end while `dev up` waits for it. The control plane starts it again each time.
-pub const NODE_ENDS_MAX: usize = 2;
-
-/// Free space that the disk of a new fleet on one machine must have. Cells refuse writes when less than about 1 GiB is free.
-pub const NEW_FLEET_FREE_BYTES_MIN: u64 = 2 << 30;
 /// Cells whose journals of changes one call searches at the same time.
 pub const CELLS_SEARCHED_AT_ONCE: usize = 32;
 /// Seconds between two rounds of probes, unless the configuration says otherwise.
@@ -342,5 +311,3 @@ pub const MOVES_SHOWN: usize = 1_000;
 pub const MOVES_FORGOTTEN_AT_ONCE: usize = 4_096;
 /// How often old moves are forgotten, and proposed ones begun.
 pub const MOVES_UPKEEP_EVERY: Duration = Duration::from_secs(60);
-/// How often the CLI prints the progress of a move.
-pub const MOVE_TOLD_EVERY: Duration = Duration::from_secs(5);

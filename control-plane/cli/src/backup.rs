@@ -8,12 +8,11 @@ use super::{
     question::{TypedName, Yes},
     who::Who,
 };
-use crate::endpoints::{accounts, backups};
-use bulkhead_control_plane::{
-    http::periods::past_moment,
-    limits::{MOVE_TOLD_EVERY, RECONCILE_INTERVAL},
-    text::bytes,
+use crate::{
+    endpoints::{accounts, backups},
+    limits::MOVE_TOLD_EVERY,
 };
+use bulkhead_control_plane::{http::periods::past_moment, limits::RECONCILE_INTERVAL, text::bytes};
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{

@@ -1,13 +1,17 @@
 //! Finds the control plane (from options, the environment or the data directory) and calls its API.
 
 use super::CliError;
-use crate::{endpoints::accounts, local_fleet::certificates};
+use crate::{
+    endpoints::accounts,
+    limits::{API_ANSWER_BYTES_MAX, DEFAULT_API_PORT},
+    local_fleet::certificates,
+};
 use bulkhead_control_plane::{
     http::{
         endpoint::{Call, Target},
         openapi,
     },
-    limits::{API_ANSWER_BYTES_MAX, API_TIMEOUT, DEFAULT_API_PORT},
+    limits::API_TIMEOUT,
     provision::{
         hosts::{
             home::{self, Home},

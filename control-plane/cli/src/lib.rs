@@ -26,6 +26,7 @@ mod host;
 mod jobs;
 mod key;
 mod lifecycle;
+mod limits;
 mod load;
 pub mod local_fleet;
 mod moves;

@@ -7,9 +7,12 @@ use super::{
     question::Yes,
     who::Who,
 };
-use crate::endpoints::{cells, moves};
+use crate::{
+    endpoints::{cells, moves},
+    limits::MOVE_TOLD_EVERY,
+};
 use bulkhead_control_plane::{
-    limits::{MOVE_TOLD_EVERY, POLL_PAUSE, RECONCILE_INTERVAL},
+    limits::{POLL_PAUSE, RECONCILE_INTERVAL},
     text::bytes,
 };
 use bulkhead_model::{

@@ -4,8 +4,8 @@ use super::{
     CliError, Connection, Output,
     output::{table, time},
 };
-use crate::endpoints::operations;
-use bulkhead_control_plane::limits::{POLL_PAUSE, WATCH_SECONDS};
+use crate::{endpoints::operations, limits::WATCH_SECONDS};
+use bulkhead_control_plane::limits::POLL_PAUSE;
 use bulkhead_model::api::control_plane::{Operation, OperationKind, OperationState, OperationStep};
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};

@@ -1,11 +1,11 @@
 //! `bulkhead node replace`: begins a replacement and waits until the new node holds all its chunks.
 
 use super::{CliError, Connection, Output, damage};
-use crate::endpoints::{cells, operations};
-use bulkhead_control_plane::{
-    cells::rules::troubles::CANNOT_GO_ON,
-    limits::{POLL_PAUSE, REPLACE_WAIT_SECONDS},
+use crate::{
+    endpoints::{cells, operations},
+    limits::REPLACE_WAIT_SECONDS,
 };
+use bulkhead_control_plane::{cells::rules::troubles::CANNOT_GO_ON, limits::POLL_PAUSE};
 use bulkhead_model::{
     CellId, NodeId,
     api::control_plane::{Cell, Operation, ReplaceStep, Replacement},

@@ -8,10 +8,12 @@ use super::{
     timers,
     who::Who,
 };
-use crate::endpoints::{accounts, rewind};
+use crate::{
+    endpoints::{accounts, rewind},
+    limits::{CHANGES_SHOWN, REWIND_WATCH_PAUSE},
+};
 use bulkhead_control_plane::{
     http::periods::{exact, past_moment},
-    limits::{CHANGES_SHOWN, REWIND_WATCH_PAUSE},
     text::bytes,
 };
 use bulkhead_model::api::cell::{

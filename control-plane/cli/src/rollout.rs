@@ -6,13 +6,13 @@ use super::{
     operation::Wait,
     output::{facts, table, time},
 };
-use crate::endpoints::{operations, rollouts};
+use crate::{
+    endpoints::{operations, rollouts},
+    limits::{WAVE_REQUESTS, WAVE_SECONDS},
+};
 use bulkhead_control_plane::{
     directory::record::rollout::{BuildRollout, Pace, RolloutState},
-    limits::{
-        hosts::REPORT_INTERVAL,
-        rollouts::{WAVE_REQUESTS, WAVE_SECONDS},
-    },
+    limits::hosts::REPORT_INTERVAL,
     provision::{
         builds::{self, About},
         hosts::{error::at, home::Home},

@@ -6,9 +6,11 @@ use super::{
     question::TypedName,
     who::Who,
 };
-use crate::endpoints::standbys;
+use crate::{
+    endpoints::standbys,
+    limits::{FILE_KEY_CHARS_MAX, MERGES_AT_ONCE},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bulkhead_control_plane::limits::standbys::{FILE_KEY_CHARS_MAX, MERGES_AT_ONCE};
 use bulkhead_model::api::control_plane::{
     Abandoned, AwaitedCell, Failover, KeptBytes, KeptMerged, KeptVersion, KeptVersions, ListKept, MergeKept, ReadKept,
     UnsentChange,

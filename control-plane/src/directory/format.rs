@@ -163,7 +163,7 @@ impl Record for Done {
 
 impl Record for Refusal {
     const WHAT: &'static str = "a refusal";
-    const NEWEST: u8 = V11;
+    const NEWEST: u8 = V12;
 
     fn version(&self) -> u8 {
         match self {
@@ -212,6 +212,7 @@ impl Record for Refusal {
             Self::CannotMove { .. } => V9,
             Self::NoSuchHost(_) | Self::Host { .. } | Self::Rollout { .. } => V10,
             Self::Standby { .. } | Self::Backup { .. } => V11,
+            Self::Conflict { .. } => V12,
         }
     }
 }

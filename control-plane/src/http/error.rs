@@ -173,6 +173,7 @@ impl From<Refusal> for Failure {
             | Refusal::Rollout { .. }
             | Refusal::Standby { .. }
             | Refusal::Backup { .. }
+            | Refusal::Conflict { .. }
             | Refusal::BucketTaken => (StatusCode::CONFLICT, "conflict"),
             Refusal::TooManyKeys { .. }
             | Refusal::TooManyCells { .. }

@@ -6,8 +6,6 @@ use std::time::Duration;
 pub const HOSTS_MAX: usize = 512;
 /// Invitations that are kept, used or not.
 pub const INVITATIONS_MAX: usize = 1_024;
-/// How long an invitation is valid by default, and at most.
-pub const INVITATION_SECONDS: u64 = 15 * 60;
 pub const INVITATION_SECONDS_MAX: u64 = 60 * 60;
 /// How long an invitation is kept after its end, to say why it is refused.
 pub const INVITATION_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
@@ -15,13 +13,10 @@ pub const INVITATION_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
 pub const ENROLMENT_CONNECTIONS_MAX: usize = 256;
 pub const ENROLMENT_CONNECTIONS_PER_SOURCE_MAX: usize = 8;
 pub const ENROLMENT_BYTES_MAX: usize = 16 << 10;
-/// How long a machine that joins tries to reach the control plane, which may be restarting.
-pub const ENROLMENT_PATIENCE: Duration = Duration::from_secs(15);
 
 /// How long a host's certificate is valid, and how much of that is left when it is renewed. A fleet may be switched off for so long.
 pub const CERTIFICATE_DAYS: u32 = 365;
 pub const CERTIFICATE_RENEWED: Duration = Duration::from_secs(275 * 24 * 60 * 60);
-pub const CA_DAYS: u32 = 20 * 365;
 
 /// The pauses of an agent between two passes, two reports, and after a build could not be fetched.
 pub const AGENT_INTERVAL: Duration = Duration::from_millis(500);

@@ -9,13 +9,7 @@ pub const PROOFS_KEPT: usize = 256;
 /// The shares of all cells, in percent, that have the build after the second and the third wave of cells.
 pub const WAVE_PERCENTS: [usize; 2] = [5, 25];
 
-/// How long a wave is watched by default, and how many requests of each kind it must answer: by default, and at most.
-pub const WAVE_SECONDS: u64 = 600;
-pub const WAVE_REQUESTS: u64 = 1_000;
 pub const WAVE_REQUESTS_MAX: u64 = 10_000_000;
-/// The same for `dev up`, whose user waits.
-pub const DEV_WAVE_SECONDS: u64 = 2;
-pub const DEV_WAVE_REQUESTS: u64 = 100;
 /// How often the directory is told the progress within a wave.
 pub const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 

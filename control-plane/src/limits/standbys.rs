@@ -19,10 +19,6 @@ pub const UNSENT_PAGES_MAX: u32 = 400;
 pub const RESCUE_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Unsent versions that may be given up with one request.
 pub const ABANDONED_MAX: usize = 10_000;
-/// Kept versions that the command line merges at once.
-pub const MERGES_AT_ONCE: usize = 8;
-/// Characters of an object's key in the name of its downloaded file.
-pub const FILE_KEY_CHARS_MAX: usize = 180;
 /// Accounts that the command line fails over at once, and standbys whose lag one request asks for at once.
 pub const ACCOUNTS_AT_ONCE: usize = 32;
 /// How long a list of standbys waits for lags.

@@ -54,7 +54,7 @@ pub enum SnapshotError {
     Foreign { file: PathBuf },
     #[error("{} was written by build {build} in a newer format: use that build, or a later one", file.display())]
     Newer { file: PathBuf, build: String },
-    #[error("{} is cut off or damaged: {why}. Use another copy", file.display())]
+    #[error("{} is cut off or damaged: {why}. Use another snapshot", file.display())]
     Damaged { file: PathBuf, why: String },
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -62,13 +62,13 @@ pub enum SnapshotError {
     NoFleet,
 }
 
-/// Writes a copy of one consistent state.
+/// Writes a snapshot of one consistent state.
 ///
 /// # Errors
 /// When the state cannot be read, or the copy cannot be written.
 pub fn write(view: &dyn Reader, build: &str, taken: Timestamp, to: &mut dyn Write) -> Result<(), SnapshotError> {
     let fleet = read::fleet(view)?.ok_or(SnapshotError::NoFleet)?.id;
-    // The build before can restore a copy that has nothing of version 8.
+    // The build before can recover from a snapshot that has nothing of version 8.
     let (kind, records) = (KIND.to_owned(), if has_version_8(view)? { format::V8 } else { format::V7 });
     let header = Header { kind, format: FORMAT, fleet, records, build: build.into(), taken };
     let mut sink = Hashing { to, hash: Sha256::new() };

@@ -3,80 +3,49 @@
 //! There is no exemption list: change the file, or the rule.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
 
 const FILE_LINES_MAX: usize = 600;
 
-/// Each crate, and the crates of the workspace it may name.
-const CRATE_DIRECTIONS: [(&str, &[&str]); 14] = [
-    // For the fuzz targets of all others.
-    ("crates/fuzzing", &[]),
-    ("crates/model", &["bulkhead_fuzzing"]),
-    ("crates/md5", &[]),
-    ("crates/s3", &["bulkhead_fuzzing"]),
-    ("crates/policy", &["bulkhead_fuzzing", "bulkhead_model", "bulkhead_s3"]),
-    ("crates/service", &["bulkhead_fuzzing", "bulkhead_model"]),
-    ("crates/replica", &["bulkhead_fuzzing", "bulkhead_model", "bulkhead_service"]),
-    ("crates/moves", &["bulkhead_model", "bulkhead_service"]),
-    ("router", &["bulkhead_fuzzing", "bulkhead_model", "bulkhead_s3", "bulkhead_service"]),
-    (
-        "cell",
-        &[
-            "bulkhead_fuzzing",
-            "bulkhead_model",
-            "bulkhead_s3",
-            "bulkhead_policy",
-            "bulkhead_service",
-            "bulkhead_replica",
-            "bulkhead_moves",
-            "bulkhead_md5",
-        ],
-    ),
-    (
-        "control-plane",
-        &["bulkhead_fuzzing", "bulkhead_model", "bulkhead_service", "bulkhead_replica", "bulkhead_moves"],
-    ),
-    ("loadtest", &["bulkhead_model"]),
-    // Only chooses which of them to be.
-    (
-        "bulkhead",
-        &["bulkhead_service", "bulkhead_router", "bulkhead_cell", "bulkhead_control_plane", "bulkhead_loadtest"],
-    ),
-    // Tests only. The one place where a router, a cell and the load test's oracle meet.
-    (
-        "simulation",
-        &[
-            "bulkhead_model",
-            "bulkhead_s3",
-            "bulkhead_service",
-            "bulkhead_replica",
-            "bulkhead_moves",
-            "bulkhead_router",
-            "bulkhead_cell",
-            "bulkhead_loadtest",
-        ],
-    ),
-];
+/// The libraries that every server may use.
+const SHARED: &str = "fuzzing model s3 policy service replica moves md5";
 
-/// Each module of the cell, and the modules it may not use.
-const CELL_DIRECTIONS: [(&str, &[&str]); 14] = [
-    ("moves", &["s3", "peer", "jobs", "admin", "node"]),
-    ("encryption", &["ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),
-    ("journal", &["ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),
-    ("issuers", &["meta", "ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),
-    ("admit", &["ops", "meta", "chunks", "peer", "jobs", "admin", "node"]),
-    ("limit", &["meta", "ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),
-    ("poison", &["meta", "ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),
-    ("meta", &["ops", "s3", "chunks", "peer", "jobs", "admin", "node"]),
-    ("chunks", &["meta", "ops", "s3", "jobs", "admin", "node"]),
-    ("peer", &["meta", "ops", "s3", "jobs", "admin", "node"]),
-    ("ops", &["s3", "peer", "jobs", "admin", "node"]),
-    ("s3", &["chunks", "peer", "jobs", "admin", "node"]),
-    ("jobs", &["ops", "s3", "peer", "admin", "node"]),
-    ("admin", &["s3", "peer", "node"]),
+/// The directory of each crate, and the crates of the workspace that it may depend on, in its tests too.
+const CRATES: [(&str, &[&str]); 23] = [
+    ("crates/fuzzing", &[]),
+    ("crates/model", &["fuzzing"]),
+    ("crates/md5", &[]),
+    ("crates/s3", &["fuzzing"]),
+    ("crates/policy", &["fuzzing model s3"]),
+    ("crates/service", &["fuzzing model"]),
+    ("crates/replica", &["fuzzing model service"]),
+    ("crates/moves", &["model service"]),
+    ("router", &["fuzzing model s3 service"]),
+    ("cell/limits", &[SHARED]),
+    ("cell/index", &[SHARED, "cell-limits"]),
+    ("cell/chunks", &[SHARED, "cell-limits"]),
+    ("cell/admission", &[SHARED, "cell-limits"]),
+    ("cell/ops", &[SHARED, "cell-limits cell-index cell-chunks cell-admission"]),
+    ("cell/s3", &[SHARED, "cell-limits cell-index cell-admission cell-ops"]),
+    ("cell/jobs", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops"]),
+    ("cell/admin", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs"]),
+    ("cell", &[SHARED, CELL]),
+    ("control-plane", &["fuzzing model service replica moves"]),
+    ("control-plane/cli", &["fuzzing model service replica moves control-plane"]),
+    ("loadtest", &["model"]),
+    // Only chooses which of them to be.
+    ("bulkhead", &["service router cell cell-index control-plane cli loadtest"]),
+    // Tests only. The one place where a router, a cell and the load test's oracle meet.
+    ("testing/simulation", &[SHARED, CELL, "cell router loadtest"]),
 ];
+const CELL: &str = "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-admin";
+
+/// The roles of files in a subject of the control plane, by level. A file may use its own role and lower levels.
+const ROLES: [&[&str]; 5] =
+    [&["endpoints", "record", "command"], &["read", "rules"], &["apply"], &["plan"], &["api", "controller"]];
 
 /// Names that only `crates/replica` may use.
 const REPLICA_ONLY: [&str; 3] = ["openraft", "raft_log", "rocksdb"];
@@ -109,7 +78,7 @@ fn root() -> PathBuf {
 fn sources() -> Vec<Source> {
     let root = root();
     let mut sources = Vec::new();
-    for (dir, _) in CRATE_DIRECTIONS {
+    for dir in ["crates", "router", "cell", "control-plane", "loadtest", "bulkhead", "testing/simulation"] {
         collect(&root, &root.join(dir), &mut sources);
     }
     assert!(sources.len() > 20, "only {} sources found: the walk is broken", sources.len());
@@ -162,49 +131,153 @@ fn every_module_says_what_it_is_for() {
 
 #[test]
 fn crates_depend_only_in_the_allowed_direction() {
-    let crate_name =
-        |dir: &str| format!("bulkhead_{}", dir.rsplit('/').next().expect("a path has a last part").replace('-', "_"));
-    let mut broken = Vec::new();
-    for source in sources() {
-        let inside = |dir: &str| source.path.starts_with(&format!("{dir}/"));
-        let (own, allowed) = CRATE_DIRECTIONS.iter().find(|(dir, _)| inside(dir)).expect("every source is in a crate");
-        for (dir, _) in CRATE_DIRECTIONS.iter().filter(|(dir, _)| dir != own) {
-            let name = crate_name(dir);
-            if !allowed.contains(&name.as_str()) {
-                broken.extend(source.code_lines(|line| names_crate(line, &name)));
-            }
-        }
+    let manifests =
+        sources().into_iter().filter_map(|source| Some(source.path.strip_suffix("/src/lib.rs")?.to_owned()));
+    let mut broken: Vec<_> = manifests.filter(|dir| CRATES.iter().all(|(known, _)| known != dir)).collect();
+    for (dir, allowed) in CRATES {
+        let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).expect("a crate has a manifest");
+        let named = manifest.lines().filter_map(|line| line.strip_prefix("bulkhead-")?.split(['.', ' ']).next());
+        let is_allowed = |name: &&str| allowed.iter().flat_map(|names| names.split(' ')).any(|one| one == *name);
+        broken.extend(named.filter(|name| !is_allowed(name)).map(|name| format!("{dir} depends on {name}")));
     }
-    assert_none(
-        "model <- service <- replica <- cell | control-plane; service <- router; s3 <- router | cell; model <- loadtest; all <- simulation | bulkhead",
-        &broken,
-    );
+    assert_none("a crate is listed in CRATES, with all that it depends on", &broken);
 }
 
 #[test]
 fn the_simulation_is_a_test_and_no_library() {
-    let outside = sources().into_iter().filter(|source| source.path.starts_with("simulation/"));
+    let outside = sources().into_iter().filter(|source| source.path.starts_with("testing/simulation/"));
     let broken: Vec<_> =
-        outside.map(|source| source.path).filter(|path| !path.starts_with("simulation/tests/")).collect();
+        outside.map(|source| source.path).filter(|path| !path.starts_with("testing/simulation/tests/")).collect();
     assert_none("the simulation has tests alone, so that no server crate can reach another through it", &broken);
 }
 
-#[test]
-fn modules_of_the_cell_point_only_downwards() {
-    let mut broken = Vec::new();
-    for source in sources() {
-        let Some(inside) = source.path.strip_prefix("cell/src/") else { continue };
-        let is_in = |module: &str| inside.starts_with(&format!("{module}/")) || inside == format!("{module}.rs");
-        let Some((_, forbidden)) = CELL_DIRECTIONS.iter().find(|(module, _)| is_in(module)) else { continue };
-        for module in *forbidden {
-            let (path, name) = (format!("crate::{module}::"), format!("crate::{module};"));
-            broken.extend(source.code_lines(|line| line.contains(&path) || line.contains(&name)));
+/// Every path in some code, with the braces of `use` expanded.
+fn paths(code: &str) -> Vec<Vec<&str>> {
+    let (mut found, mut open, mut path) = (Vec::new(), Vec::<Vec<&str>>::new(), Vec::new());
+    let mut rest = code;
+    while let Some(first) = rest.chars().next() {
+        let word = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
+        let (token, after) = rest.split_at(word.max(first.len_utf8()));
+        rest = after.strip_prefix("::").unwrap_or(after);
+        if word > 0 {
+            path.extend(Some(token).filter(|token| *token != "self"));
+            if rest.len() == after.len() {
+                found.push(std::mem::replace(&mut path, open.last().cloned().unwrap_or_default()));
+            }
+        } else if first == '{' {
+            open.push(path.clone());
+        } else if !first.is_whitespace() {
+            open.truncate(open.len().saturating_sub(usize::from(first == '}')));
+            path = open.last().cloned().unwrap_or_default();
         }
     }
+    found
+}
+
+/// A file of the control plane, without its tests.
+struct Module {
+    file: String,
+    path: Vec<String>,
+    code: String,
+}
+
+impl Module {
+    fn all() -> Vec<Self> {
+        let module = |Source { path: file, text }| {
+            let name = file.strip_prefix("control-plane/src/")?.strip_suffix(".rs")?.trim_end_matches("/mod");
+            let is_test =
+                |part: &str| part.ends_with("tests") || ["testing", "golden", "fuzz", "model"].contains(&part);
+            let path: Vec<String> = name.split('/').map(str::to_owned).collect();
+            let lines = text.lines().take_while(|line| *line != "mod tests {");
+            let code = lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
+            (!name.split('/').any(is_test) && name != "lib").then(|| Self { file: file.clone(), path, code })
+        };
+        let all: Vec<_> = sources().into_iter().filter_map(module).collect();
+        assert!(all.len() > 100, "only {} modules of the control plane found", all.len());
+        all
+    }
+
+    /// What the file refers to in its own crate, as paths from the crate's root.
+    fn uses(&self) -> Vec<Vec<String>> {
+        let (mut imported, mut all) = (BTreeMap::<&str, Vec<String>>::new(), Vec::new());
+        for path in paths(&self.code) {
+            let up = path.iter().take_while(|part| **part == "super").count();
+            let (base, rest) = match path.split_first() {
+                Some((&"crate", rest)) => (&[][..], rest),
+                Some((&"super", _)) => (&self.path[..self.path.len().saturating_sub(up)], &path[up..]),
+                Some((first, rest)) if !rest.is_empty() && imported.contains_key(first) => (&imported[first][..], rest),
+                Some(_) | None => continue,
+            };
+            let whole: Vec<String> = base.iter().cloned().chain(rest.iter().map(|part| (*part).to_owned())).collect();
+            if let Some(last) = rest.last() {
+                imported.entry(last).or_insert_with(|| whole.clone());
+            }
+            all.push(whole);
+        }
+        all
+    }
+}
+
+/// The folder or top-level file of a path in the control plane, and the rest of the path. Each kind of transfer is a folder of its own.
+fn folder(path: &[String]) -> (String, &[String]) {
+    let depth = if path.first().is_some_and(|first| first == "transfers") { 2 } else { 1 };
+    let (folder, rest) = path.split_at(depth.min(path.len()));
+    (folder.join("/"), rest)
+}
+
+#[test]
+fn the_folders_of_the_control_plane_import_each_other_in_no_cycle() {
+    let mut imports = BTreeMap::<(String, String), String>::new();
+    for module in Module::all() {
+        for path in module.uses() {
+            for (from, to) in [
+                (folder(&module.path).0, folder(&path).0),
+                (module.path[0].clone(), path.first().cloned().unwrap_or_default()),
+            ] {
+                if from != to {
+                    imports.insert((from, to), module.file.clone());
+                }
+            }
+        }
+    }
+    assert!(imports.contains_key(&("transfers/standbys".into(), "transfers/moves".into())), "imports are not found");
+    // An import is on a cycle only if its source is imported and its target imports.
+    for _ in 0..imports.len() {
+        let (sources, targets): (BTreeSet<_>, BTreeSet<_>) = imports.keys().cloned().unzip();
+        imports.retain(|(from, to), _| targets.contains(from) && sources.contains(to));
+    }
+    let mut broken: Vec<_> = imports
+        .iter()
+        .map(|((from, to), file)| (!imports.contains_key(&(to.clone(), from.clone())), format!("{file} imports {to}")))
+        .collect();
+    broken.sort();
     assert_none(
-        "s3 -> ops -> meta -> replica; ops -> chunks; jobs -> meta, chunks; admin -> ops; node -> all",
-        &broken,
+        "no cycle; the mutual imports are listed first",
+        &broken.into_iter().map(|(_, line)| line).collect::<Vec<_>>(),
     );
+}
+
+#[test]
+fn the_files_of_a_subject_import_only_lower_roles() {
+    let role = |path: &[String]| {
+        let (folder, rest) = folder(path);
+        let name = rest.first().filter(|_| !["directory", "context"].contains(&folder.as_str()))?.clone();
+        Some((ROLES.iter().position(|level| level.contains(&name.as_str()))?, name))
+    };
+    let mut broken = Vec::new();
+    for module in Module::all() {
+        let Some((level, own)) = role(&module.path) else { continue };
+        for (used_level, used) in module.uses().iter().filter_map(|path| role(path)) {
+            if used_level > level || used_level == ROLES.len() - 1 && used != own {
+                broken.push(format!("{} imports {used}", module.file));
+            }
+        }
+        let is_impure = |path: &Vec<&str>| path.contains(&"Context") || path.starts_with(&["tokio"]);
+        if ["apply", "rules"].contains(&own.as_str()) && paths(&module.code).iter().any(is_impure) {
+            broken.push(format!("{} uses Context or tokio", module.file));
+        }
+    }
+    assert_none("api | controller -> plan -> apply -> read, rules -> record, command, endpoints", &broken);
 }
 
 #[test]

@@ -119,7 +119,7 @@ def lost_cell():
     assert sum(point["written"] for point in points if point["chain"] == points[-1]["chain"]) < 1.5 * len(large), "only what has changed"
 
     extracted = HERE / "extracted"
-    read = subprocess.run([PYTHON, "../package/read-backup", target, KEY, tenant.id, "--extract", extracted], capture_output=True, text=True)
+    read = subprocess.run([PYTHON, "../deploy/package/read-backup", target, KEY, tenant.id, "--extract", extracted], capture_output=True, text=True)
     assert all("only its client has the key" in line for line in read.stderr.splitlines()), read.stderr
     for one in tenant.s3.list_objects_v2(Bucket=files.name)["Contents"]:
         if not one["Key"].startswith("SSE-C"):

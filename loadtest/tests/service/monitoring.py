@@ -195,14 +195,14 @@ def dashboards(prometheus):
             return False
         return any(series["value"][1] != "NaN" for series in answer["data"]["result"])
 
-    boards = [json.load(open(file)) for file in glob.glob("../monitoring/dashboards/*.json")]
+    boards = [json.load(open(file)) for file in glob.glob("../deploy/monitoring/dashboards/*.json")]
     queries = [target["expr"] for board in boards for panel in board["panels"] for target in panel["targets"]]
     variables = [one["query"] for board in boards for one in board["templating"]["list"] if one["type"] == "query"]
     queries += [re.fullmatch(r"label_values\((.*), \w+\)", query)[1] for query in variables]
     assert len(boards) == 4
     s3.create_bucket(Bucket="observed")
     environment = os.environ | {"BULKHEAD_BIN_DIR": PROGRAMS, "PATH": f"{prometheus}:{os.environ['PATH']}"}
-    server = subprocess.Popen(["timeout", "180", "../monitoring/observe", DATA, address], env=environment, stdout=subprocess.DEVNULL)
+    server = subprocess.Popen(["timeout", "180", "../deploy/monitoring/observe", DATA, address], env=environment, stdout=subprocess.DEVNULL)
     try:
         for query in queries:
             until(query, lambda: s3.put_object(Bucket="observed", Key="load", Body=bytes(64 << 10)) and has_data(query))

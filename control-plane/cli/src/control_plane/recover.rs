@@ -1,11 +1,11 @@
 //! `bulkhead control-plane recover`. Checks everything first, then states for each node how its directory begins, and starts the nodes of this machine.
 
 use super::{Settings, taken, text};
-use crate::{CliError, Output, endpoints::recovery};
+use crate::{CliError, Output, endpoints::recovery, limits::RECOVER_WAIT_SECONDS};
 use bulkhead_control_plane::{
     bootstrap::{self, BootstrapError, BootstrapMode, CellAt},
     config::Config,
-    limits::{POLL_PAUSE, RECOVER_WAIT_SECONDS},
+    limits::POLL_PAUSE,
     provision::local::run_file::{Role, RunFile},
     recovery::{
         controller::snapshots,

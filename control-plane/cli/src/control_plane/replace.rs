@@ -1,11 +1,11 @@
 //! `bulkhead control-plane replace-node`. The new node gets a new id, and the addresses of the old one unless others are given.
 
 use super::Settings;
-use crate::{CliError, Output, endpoints::membership};
+use crate::{CliError, Output, endpoints::membership, limits::RECOVER_WAIT_SECONDS};
 use bulkhead_control_plane::{
     bootstrap::{self, BootstrapMode},
     config::Config,
-    limits::{POLL_PAUSE, RECOVER_WAIT_SECONDS},
+    limits::POLL_PAUSE,
     provision::local::{
         files::replace,
         process::End,

@@ -1,14 +1,14 @@
 //! `bulkhead host check` and `bulkhead host join`, on the machine that is to become a host.
 
 use super::system::{self, as_owner};
-use crate::{CliError, Output};
+use crate::{CliError, Output, limits::ENROLMENT_PATIENCE};
 use bulkhead_control_plane::{
     agent::{
         check::{self, Checked, Place},
         machine,
     },
     directory::record::hosts::{Machine, Roles},
-    limits::{API_TIMEOUT, POLL_PAUSE, hosts::ENROLMENT_PATIENCE},
+    limits::{API_TIMEOUT, POLL_PAUSE},
     provision::{
         builds,
         hosts::{

@@ -11,10 +11,13 @@ use super::{
     question::Yes,
     replace::Replace,
 };
-use crate::endpoints::{cells, hosts};
+use crate::{
+    endpoints::{cells, hosts},
+    limits::INVITATION_SECONDS,
+};
 use bulkhead_control_plane::{
     directory::record::hosts::Roles,
-    limits::hosts::{INVITATION_SECONDS, REPORT_INTERVAL},
+    limits::hosts::REPORT_INTERVAL,
     provision::hosts::{
         home::Home,
         wire::{Host, HostState, Invite, Invited},

@@ -3,10 +3,9 @@
 //! The key of a CA is never written to disk, so nobody can issue another certificate.
 
 use super::{DevError, layout::Layout};
-use crate::CliError;
+use crate::{CliError, limits::DEV_CERTIFICATE_DAYS};
 use bulkhead_control_plane::{
     authority,
-    limits::DEV_CERTIFICATE_DAYS,
     provision::{
         hosts::home::tls_files,
         local::files::{private_dir, replace},

@@ -1,10 +1,8 @@
 //! Checks that a data directory can hold a fleet, before anything is written there.
 
 use super::{DevError, layout::Layout};
-use bulkhead_control_plane::{
-    limits::{ELSEWHERE_WAIT, NEW_FLEET_FREE_BYTES_MIN, OTHER_START_WAIT, POLL_PAUSE},
-    provision::local::process::Processes,
-};
+use crate::limits::{ELSEWHERE_WAIT, NEW_FLEET_FREE_BYTES_MIN, OTHER_START_WAIT};
+use bulkhead_control_plane::{limits::POLL_PAUSE, provision::local::process::Processes};
 use bulkhead_service::env::Clock;
 use rustix::{fs::statvfs, process::geteuid};
 use std::{

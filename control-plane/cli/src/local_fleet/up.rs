@@ -10,11 +10,12 @@ use super::{
 use crate::{
     CliError, Connection, Output, Wait,
     endpoints::{cells, rollouts},
+    limits::{DEV_STAMP_WAIT, DEV_TIMEOUT, NODE_ENDS_MAX},
 };
 use bulkhead_control_plane::{
     bootstrap::BootstrapMode,
     directory::rules::cell,
-    limits::{DEV_STAMP_WAIT, DEV_TIMEOUT, NODE_ENDS_MAX, POLL_PAUSE, USAGE_FRESH},
+    limits::{POLL_PAUSE, USAGE_FRESH},
     provision::local::{
         plan,
         process::{Hold, Processes, Spec, log_tail},

@@ -1,14 +1,15 @@
 //! `dev up` after a rebuild: brings the new build to the fleet that is there, with a short rollout.
 
 use super::{DevError, layout::Layout};
-use crate::{CliError, Connection, Wait, endpoints::rollouts, rollout};
+use crate::{
+    CliError, Connection, Wait,
+    endpoints::rollouts,
+    limits::{DEV_STAMP_WAIT, DEV_WAVE_REQUESTS, DEV_WAVE_SECONDS},
+    rollout,
+};
 use bulkhead_control_plane::{
     directory::record::rollout::Pace,
-    limits::{
-        DEV_STAMP_WAIT,
-        hosts::CONFIG_CHECK_TIMEOUT,
-        rollouts::{DEV_WAVE_REQUESTS, DEV_WAVE_SECONDS},
-    },
+    limits::hosts::CONFIG_CHECK_TIMEOUT,
     provision::local::{
         files,
         process::{Processes, Spec},

@@ -6,9 +6,9 @@ mod renew;
 pub use renew::fuzz;
 
 use super::{CliError, Output};
+use crate::limits::{AUTHORITY_DAYS, CERTIFICATE_DAYS};
 use bulkhead_control_plane::{
     authority,
-    limits::{AUTHORITY_DAYS, CERTIFICATE_DAYS},
     provision::local::files::{private_dir, replace},
 };
 use bulkhead_service::env::Clock;

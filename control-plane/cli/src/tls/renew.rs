@@ -1,7 +1,8 @@
 //! `bulkhead tls renew`: issues certificates again, for the same keys, names and uses. Needs no private key but the CA's.
 
 use super::{CliError, Output};
-use bulkhead_control_plane::{authority::Signer, limits::CERTIFICATE_DAYS};
+use crate::limits::CERTIFICATE_DAYS;
+use bulkhead_control_plane::authority::Signer;
 use bulkhead_model::Timestamp;
 use bulkhead_service::{
     durable,

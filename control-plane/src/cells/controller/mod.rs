@@ -62,11 +62,11 @@ pub(super) enum StepError {
 
 /// The controller of cells.
 pub struct CellKeeper {
-    pub directory: Directory,
-    pub cells: Cells,
-    pub provisioner: Provisioner,
-    pub certifier: Certifier,
-    pub env: Env,
+    pub(super) directory: Directory,
+    pub(super) cells: Cells,
+    pub(super) provisioner: Provisioner,
+    pub(super) certifier: Certifier,
+    pub(super) env: Env,
     /// When this node began to lead. The deadline of a step starts here at the earliest: without a leader nothing was done.
     started: Timestamp,
     troubles: Mutex<Troubles>,
@@ -156,7 +156,7 @@ impl CellKeeper {
     }
 
     /// Records a step that was taken. After a crash before or after this, the next pass continues.
-    pub async fn record(&self, command: Command) -> Result<(), DirectoryError> {
+    pub(super) async fn record(&self, command: Command) -> Result<(), DirectoryError> {
         FailPoint::CellStepTaken.pass();
         match self.directory.propose(command).await {
             // The cell changed since this pass read it; the next pass sees how.

@@ -160,4 +160,8 @@ pub enum Refusal {
     Standby { account: AccountId, why: String },
     #[error("{why}")]
     Backup { why: String },
+    // From here on: version 12.
+    /// For every later command that does not fit the state of the directory.
+    #[error("{why}")]
+    Conflict { why: String },
 }

@@ -1,5 +1,7 @@
 //! Records of hosts and of their invitations. They hold digests of tokens, and no secret.
 
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
 use bulkhead_model::{Az, CellId, NodeId, Timestamp, api::control_plane::CellNode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

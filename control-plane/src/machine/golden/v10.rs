@@ -37,7 +37,7 @@ fn everything_that_version_10_brought_has_the_bytes_it_was_released_with() {
         ("PlaceNode", HostCommand::PlaceNode { name: name(), node: node("c1", 2), desired: Some(DesiredState::Stop) }),
         ("TurnHost", HostCommand::TurnHost { name: name(), from: Turn::AwaitsDrain, to: Turn::Restarting }),
     ] {
-        let envelope = Envelope { time: Timestamp(300), command: command, who: Some("ci".into()) };
+        let envelope = Envelope { time: Timestamp(300), command, who: Some("ci".into()) };
         lines.add(&format!("Command.{name}"), &envelope);
     }
     lines.add("Outcome.NoSuchHost", &Outcome::Err(Refusal::NoSuchHost(name())));
@@ -80,7 +80,7 @@ fn of_rollouts(lines: &mut Lines) {
         ("FinishRollout", RolloutCommand::FinishRollout),
         ("ProveBuild", RolloutCommand::ProveBuild(proof)),
     ] {
-        let envelope = Envelope { time: at, command: command, who: Some("ci".into()) };
+        let envelope = Envelope { time: at, command, who: Some("ci".into()) };
         lines.add(&format!("Command.{name}"), &envelope);
     }
     lines.add("Outcome.Rollout", &Outcome::Err(Refusal::Rollout { why: why() }));

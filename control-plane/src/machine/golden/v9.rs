@@ -66,7 +66,7 @@ fn everything_that_version_9_brought_has_the_bytes_it_was_released_with() {
         ("BeginDrain", MoveCommand::BeginDrain { cell: cell() }),
         ("EndDrain", MoveCommand::EndDrain { cell: cell() }),
     ] {
-        let envelope = Envelope { time: Timestamp(300), command: command, who: Some("ci".into()) };
+        let envelope = Envelope { time: Timestamp(300), command, who: Some("ci".into()) };
         lines.add(&format!("Command.{name}"), &envelope);
     }
     lines.add("Outcome.CannotMove", &Outcome::Err(Refusal::CannotMove { account, why: "w".into() }));

@@ -59,7 +59,7 @@ impl HostsConfig {
 
 pub struct Hosts {
     pub config: HostsConfig,
-    pub directory: Directory,
+    directory: Directory,
     blueprints: Blueprints,
     pub reports: Reports<HostName, Report>,
     clock: Clock,

@@ -325,12 +325,12 @@ impl Keeper {
         }
     }
 
-    pub fn is_on_hold(&self) -> Result<bool, RecoveryError> {
+    pub(super) fn is_on_hold(&self) -> Result<bool, RecoveryError> {
         Ok(read::is_on_hold(&self.directory.local_view())?)
     }
 
     /// Records that the directory lacks something that cells hold: older data was put back. From now on no node relies on it.
-    pub async fn doubt(&self) -> Result<(), RecoveryError> {
+    pub(super) async fn doubt(&self) -> Result<(), RecoveryError> {
         if !self.is_on_hold()? {
             tracing::warn!("the directory lacks what cells hold: nothing is given away until it has taken that over");
             self.step(RecoveryStep::Doubt).await?;

@@ -78,7 +78,7 @@ impl Keeper {
     }
 
     /// Records a placeholder for a cell that the directory lacks. Returns whether that was a change.
-    pub async fn expect(&self, id: &CellId, mut nodes: Vec<CellNode>) -> Result<bool, RecoveryError> {
+    pub(super) async fn expect(&self, id: &CellId, mut nodes: Vec<CellNode>) -> Result<bool, RecoveryError> {
         let known = self.directory.local_cell(id)?;
         let has_placeholder =
             known.as_ref().is_some_and(|known| known.is_placeholder() && known.nodes.len() >= nodes.len());

@@ -121,7 +121,7 @@ impl Facts<'_> {
         self.processes.iter().find(|process| process.name == name)
     }
 
-    pub fn cell(&self, id: &CellId) -> Option<&Cell> {
+    fn cell(&self, id: &CellId) -> Option<&Cell> {
         self.cells.iter().find(|(known, _)| known == id).map(|(_, cell)| cell)
     }
 

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     CliError, Connection, Output, Settings, blueprint,
     endpoints::{cells, hosts},
+    limits::{CA_DAYS, INVITATION_SECONDS},
     operation,
     output::time,
     question::Yes,
@@ -22,7 +23,7 @@ use bulkhead_control_plane::{
     bootstrap::BootstrapMode,
     directory::record::hosts::Machine,
     hosts::rules::fit,
-    limits::hosts::{CA_DAYS, CERTIFICATE_DAYS, INVITATION_SECONDS},
+    limits::hosts::CERTIFICATE_DAYS,
     provision::{
         builds,
         hosts::{

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 /// What the directory has recorded about one cell, apart from what is being created or deleted.
 #[derive(Debug, Default)]
 pub struct Recorded {
-    pub keys: Vec<(AccountId, AccessKeyId)>,
+    keys: Vec<(AccountId, AccessKeyId)>,
     buckets: Vec<(AccountId, String, ClaimId)>,
 }
 

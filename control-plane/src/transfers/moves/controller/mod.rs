@@ -148,8 +148,8 @@ async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
 }
 
 struct MoveDirectory<'a> {
-    pub cx: &'a Context,
-    pub account: AccountId,
+    cx: &'a Context,
+    account: AccountId,
 }
 
 impl bulkhead_moves::Directory for MoveDirectory<'_> {

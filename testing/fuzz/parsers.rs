@@ -21,7 +21,7 @@ static TARGET: LazyLock<Target> = LazyLock::new(|| {
         &bulkhead_s3::fuzz::TARGETS,
         &bulkhead_service::http::fuzz::TARGETS,
     ];
-    let wanted = std::env::var("FUZZ_TARGET").expect("FUZZ_TARGET names a target, which is a directory of fuzz/seeds");
+    let wanted = std::env::var("FUZZ_TARGET").expect("FUZZ_TARGET names a target, which is a directory of testing/fuzz/seeds");
     let found = all.into_iter().flatten().find(|(name, _)| *name == wanted);
     *found.unwrap_or_else(|| panic!("there is no target {wanted}"))
 });

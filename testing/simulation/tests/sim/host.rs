@@ -49,7 +49,7 @@ use tokio::{
 use tower::ServiceExt as _;
 
 const SCRUB_FILE: &str = "scrub.json";
-const BLUEPRINT: &str = include_str!("../../../blueprints/dev.toml");
+const BLUEPRINT: &str = include_str!("../../../../blueprints/dev.toml");
 /// The cells' names, and the region in signatures. Most runs have only the first cell.
 pub const CELLS: [&str; 2] = ["c1", "c2"];
 pub const REGION: &str = "us-east-1";
