@@ -12,6 +12,7 @@ OBJECTS ?= 2000000
 A ?= .bulkhead
 B ?=
 COMMIT ?= 75cca00
+CRATE ?= cell-s3
 PROMETHEUS ?= 127.0.0.1:19090
 
 CARGO_TARGET_DIR ?= target
@@ -21,10 +22,10 @@ LOADTEST := $(BIN)/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test verify terraform fix bench certify compare neighbours overload gray drill runbooks sim crash partition corrupt wipe moves restore downgrade fill reclaim table index fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test unit test-clients test-package release-check verify terraform fix bench certify compare neighbours overload gray chaos drill runbooks sim crash partition corrupt wipe moves rewind restore downgrade fill reclaim table index fleet mutants fuzz package clean needs build
 
 help: ## list all commands
-	@grep -hE '^[a-z]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z]+):.*## /\1\t/' | expand -t 10
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 15
 
 up: build ## build and start a fleet with two certified cells; print endpoint and keys (PORT=9000 DATA=.bulkhead CONTROL_PLANES=1 TLS=1)
 	@$(BULKHEAD) dev up --data $(DATA) $(if $(PORT),--port $(PORT)) $(if $(CONTROL_PLANES),--control-planes $(CONTROL_PLANES)) $(if $(TLS),--tls)
@@ -35,21 +36,38 @@ down: ## stop what `make up` started; the data stays in DATA
 observe: ## run Prometheus with the alerts beside the fleet that `make up` started (PROMETHEUS=127.0.0.1:19090)
 	@deploy/monitoring/observe $(DATA) $(PROMETHEUS)
 
-test: needs ## unit tests, and integration tests with real processes and clients
-	@.ci/test
+test: needs ## run every test that needs no outside tool: unit tests, the simulation, and real processes under faults
+	@.ci/no-skips .ci/test own
+
+# Naming `bulkhead` too gives dependencies the features with which they are built already.
+unit: ## run the unit tests of one crate (CRATE=cell-s3)
+	cargo test -p bulkhead -p bulkhead-$(CRATE) --lib
+
+test-clients: needs ## run the tests with boto3, aws-cli, Terraform and other clients, and the tests of disasters; installs most clients
+	@.ci/needs clients
+	@.ci/no-skips .ci/test clients
+
+test-package: build ## package this build, and install it in a clean system in every way; needs root
+	@.ci/needs clients
+	@PACKAGE_PROFILE=dev deploy/package/build $(CARGO_TARGET_DIR)/package-dev
+	@.ci/no-skips deploy/package/test $(CARGO_TARGET_DIR)/package-dev --uncertified package archive source container units mistakes three
+
+release-check: package ## install the optimised package in every way, and run fleets of three and nine hosts; run it after changes to packaging, hosts or rollouts
+	@.ci/needs clients
+	@.ci/no-skips deploy/package/test $(CARGO_TARGET_DIR)/package --uncertified
 
 verify: needs ## check formatting, lints, documentation, licences, patches of mutants, alerts, and Terraform; changes no files
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --quiet
-	@.ci/ruff
-	@.ci/deny
+	@.ci/no-skips .ci/python
+	@.ci/no-skips .ci/deny
 	@for bug in testing/mutants/*.patch; do git apply -C1 --check $$bug || exit 1; done
-	@.ci/alerts
-	@.ci/terraform
+	@.ci/no-skips .ci/alerts
+	@.ci/no-skips .ci/terraform
 
 terraform: ## check and test the Terraform modules with AWS mocked; part of verify
-	@.ci/terraform
+	@.ci/no-skips .ci/terraform
 
 fix: ## format the code and apply the lints' suggestions
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
@@ -80,8 +98,8 @@ gray: build ## measure how a slow node, a failing cell and slow clients affect o
 	@$(LOADTEST) sickcell --private-cluster
 	@$(LOADTEST) slowclients --private-cluster
 
-drill: build ## kill nodes, the router and whole cells of a private cluster under load; verify every object (ROUNDS=10)
-	@$(LOADTEST) drill --private-cluster --rounds $(ROUNDS)
+chaos: build ## kill nodes, the router and whole cells of a private cluster under load; verify every object (ROUNDS=10)
+	@$(LOADTEST) chaos --private-cluster --rounds $(ROUNDS)
 
 sim: needs ## simulate a cell, routers and clients for a range of seeds; stop at the first that fails (SEEDS=100 FIRST=1)
 	cargo test -p bulkhead-simulation --test sim -- seeds --first $(FIRST) --count $(SEEDS)
@@ -105,8 +123,8 @@ wipe: build ## remove a node's data under load and replace the node; measure dur
 moves: build ## move an account 50 times under load, then with crashes at each step; undo a move and drain a cell; 30 minutes (SEED=1)
 	@$(LOADTEST) moves --private-cluster --seed $(SEED)
 
-restore: build ## damage 30% of a million objects, take their account back to the moment before, and verify every object (SEED=1)
-	@$(LOADTEST) restore --private-cluster --seed $(SEED)
+rewind: build ## damage 30% of a million objects, rewind their account to the moment before, and verify every object (SEED=1)
+	@$(LOADTEST) rewind --private-cluster --seed $(SEED)
 
 downgrade: build ## roll this build out on the fleet of an earlier commit, write, go back, and verify every object; needs boto3 (COMMIT=75cca00)
 	@.ci/downgrade $(COMMIT) $(BULKHEAD_BIN_DIR)
@@ -137,6 +155,10 @@ package: needs ## build the Debian package and the archive in target/package, fo
 
 clean: ## remove build output; keep DATA
 	cargo clean
+
+# Earlier names.
+drill: chaos
+restore: rewind
 
 needs:
 	@.ci/needs

@@ -56,13 +56,23 @@ fn run(name: &str) -> anyhow::Result<()> {
         "bulkhead-loadtest" => load_test::run(),
         _ => {
             let only = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
-            runtime.block_on(all(&only.unwrap_or_default()))
+            let (only, has) = (only.unwrap_or_default(), |flag| std::env::args().any(|argument| argument == flag));
+            if !has("--clients") {
+                runtime.block_on(own(&only))?;
+            }
+            if !has("--own") && TERRAFORM.contains(&only) {
+                match runtime.block_on(terraform::run())? {
+                    None => println!("test {TERRAFORM} ... ok"),
+                    Some(why) => println!("test {TERRAFORM} ... SKIPPED: {why}"),
+                }
+            }
+            Ok(())
         }
     }
 }
 
-/// Every test whose name has `only` in it.
-async fn all(only: &str) -> anyhow::Result<()> {
+/// Every test that needs no outside tool and whose name has `only` in it.
+async fn own(only: &str) -> anyhow::Result<()> {
     if STAMP.contains(only) || REMOVAL.contains(only) {
         walk().await?;
     }
@@ -79,12 +89,6 @@ async fn all(only: &str) -> anyhow::Result<()> {
         conformance::run(conformance::Kind::Local).await?;
         conformance::run(conformance::Kind::Hosts).await?;
         println!("test {CONFORMANCE} ... ok");
-    }
-    if TERRAFORM.contains(only) {
-        match terraform::run().await? {
-            None => println!("test {TERRAFORM} ... ok"),
-            Some(why) => println!("test {TERRAFORM} ... SKIPPED: {why}"),
-        }
     }
     Ok(())
 }

@@ -18,7 +18,9 @@ impl Rig {
     /// `None`, with a message, if nothing can be mounted.
     fn new(seed: u64) -> Option<Self> {
         if let Err(error) = works_here() {
-            eprintln!("skipped: no file system can be mounted here: {error}");
+            // `eprintln!` would be captured by the test harness.
+            let skipped = format!("SKIPPED: no file system can be mounted here: {error}\n");
+            std::io::Write::write_all(&mut std::io::stderr(), skipped.as_bytes()).expect("writable");
             return None;
         }
         let directory = tempfile::tempdir().expect("a temporary directory");
@@ -79,7 +81,9 @@ impl Namespace {
                 Some(Self(process))
             }
             Err(error) => {
-                eprintln!("skipped: `unshare` cannot be started: {error}");
+                // `eprintln!` would be captured by the test harness.
+                let skipped = format!("SKIPPED: `unshare` cannot be started: {error}\n");
+                std::io::Write::write_all(&mut std::io::stderr(), skipped.as_bytes()).expect("writable");
                 None
             }
         }

@@ -27,54 +27,33 @@ fn main() -> ExitCode {
     let plain = ClusterOptions::default();
     let modest = ClusterOptions { modest: true, ..plain };
     let mutual = ClusterOptions { mutual_tls: true, ..plain };
-    // The groups that take longest come first.
+    let (tls, three) =
+        (ClusterOptions { s3_tls: true, ..plain }, ClusterOptions { three_control_planes: true, ..plain });
+    // In each suite, the groups that take longest come first.
     suite::main(&[
-        Group { name: "faults", cases: faults::CASES, ground: plain, at_once: 1 },
-        Group { name: "clients", cases: clients::CASES, ground: plain, at_once: 3 },
-        Group { name: "cells", cases: cells::CASES, ground: plain, at_once: 1 },
-        Group { name: "moves", cases: moves::CASES, ground: plain, at_once: 1 },
-        Group { name: "rollouts", cases: rollouts::CASES, ground: ClusterOptions { ample: true, ..plain }, at_once: 1 },
-        Group { name: "certify", cases: certify::CASES, ground: modest, at_once: 1 },
-        Group {
-            name: "at rest",
-            cases: at_rest::CASES,
-            ground: ClusterOptions { small: true, brisk: true, ..plain },
-            at_once: 1,
-        },
-        Group { name: "regions", cases: protection::REGION_CASES, ground: plain, at_once: 1 },
-        Group { name: "backups", cases: protection::BACKUP_CASES, ground: plain, at_once: 1 },
-        Group { name: "restores", cases: restores::CASES, ground: plain, at_once: 1 },
-        Group { name: "commands", cases: clients::COMMAND_CASES, ground: plain, at_once: 1 },
-        Group { name: "recovery", cases: recovery::CASES, ground: plain, at_once: 1 },
-        Group {
-            name: "control planes",
-            cases: recovery::CASES_OF_THREE,
-            ground: ClusterOptions { three_control_planes: true, ..plain },
-            at_once: 1,
-        },
-        Group {
-            name: "operators",
-            cases: faults::CASES_OF_OPERATORS,
-            ground: ClusterOptions { three_control_planes: true, s3_tls: true, ..plain },
-            at_once: 1,
-        },
-        Group {
-            name: "monitoring",
-            cases: monitoring::CASES,
-            ground: ClusterOptions { s3_tls: true, ..plain },
-            at_once: 1,
-        },
-        Group { name: "limits", cases: limits::CASES, ground: plain, at_once: 1 },
-        Group {
-            name: "terraform",
-            cases: terraform::CASES,
-            ground: ClusterOptions { brisk: true, ..mutual },
-            at_once: 1,
-        },
-        Group { name: "poison", cases: limits::POISON_CASES, ground: plain, at_once: 1 },
-        Group { name: "tls", cases: tls::CASES, ground: ClusterOptions { s3_tls: true, ..plain }, at_once: 1 },
-        Group { name: "telemetry", cases: telemetry::CASES, ground: plain, at_once: 1 },
-        Group { name: "stored", cases: stored::CASES, ground: plain, at_once: 1 },
-        Group { name: "mutual_tls", cases: mutual_tls::CASES, ground: mutual, at_once: 1 },
+        Group::own("faults", faults::CASES, plain),
+        Group::own("cells", cells::CASES, plain),
+        Group::own("certify", certify::CASES, modest),
+        Group::own("moves under load", moves::LOAD_CASES, plain),
+        Group::own("commands", clients::COMMAND_CASES, plain),
+        Group::own("recovery", recovery::CASES, plain),
+        Group::own("control planes", recovery::CASES_OF_THREE, three),
+        Group::own("operators", faults::CASES_OF_OPERATORS, ClusterOptions { s3_tls: true, ..three }),
+        Group::own("limits", limits::CASES, plain),
+        Group::own("poison", limits::POISON_CASES, plain),
+        Group::own("telemetry", telemetry::CASES, plain),
+        Group::own("mutual_tls", mutual_tls::CASES, mutual),
+        Group { at_once: 3, ..Group::clients("clients", clients::CASES, plain) },
+        Group::clients("rollouts", rollouts::CASES, ClusterOptions { ample: true, ..plain }),
+        Group::clients("moves", moves::CASES, plain),
+        Group::clients("at rest", at_rest::CASES, ClusterOptions { small: true, brisk: true, ..plain }),
+        Group::clients("regions", protection::REGION_CASES, plain),
+        Group::clients("backups", protection::BACKUP_CASES, plain),
+        Group::clients("restores", restores::CASES, plain),
+        Group::clients("several accounts", clients::ACCOUNT_CASES, plain),
+        Group::clients("monitoring", monitoring::CASES, tls),
+        Group::clients("terraform", terraform::CASES, ClusterOptions { brisk: true, ..mutual }),
+        Group::clients("tls", tls::CASES, tls),
+        Group::clients("stored", stored::CASES, plain),
     ])
 }

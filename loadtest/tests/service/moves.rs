@@ -19,8 +19,10 @@ pub const CASES: &[Case] = &[
     ("a_restored_directory_finds_accounts_that_have_moved_or_are_fenced", |fleet| {
         run(fleet, "lost_directory").boxed_local()
     }),
-    ("nothing_is_lost_in_moves_under_load_with_crashes_and_in_a_drain", |fleet| under_load(fleet).boxed_local()),
 ];
+
+pub const LOAD_CASES: &[Case] =
+    &[("nothing_is_lost_in_moves_under_load_with_crashes_and_in_a_drain", |fleet| under_load(fleet).boxed_local())];
 
 async fn run(fleet: &Fleet, case: &str) -> anyhow::Result<Verdict> {
     let (binaries, data) = (binaries()?, fleet.cluster().data().to_string_lossy());

@@ -66,7 +66,9 @@ async fn a_node_whose_disk_is_full_starts_again() {
     let mut config = config(dir.path(), 1, "az-a", nobody);
     let bytes = DISK_RESERVE_BYTES + config.blueprint.sizes.extent_bytes + (512 << 20);
     let Some(disk) = Disk::mount(dir.path(), bytes) else {
-        eprintln!("SKIPPED: a disk can be mounted by root only, with mkfs.ext4 and loop devices");
+        // `eprintln!` would be captured by the test harness.
+        let skipped = "SKIPPED: a disk can be mounted by root only, with mkfs.ext4 and loop devices\n";
+        std::io::Write::write_all(&mut std::io::stderr(), skipped.as_bytes()).expect("writable");
         return;
     };
     config.file.data = disk.0.join("data");

@@ -49,7 +49,9 @@ mod tests {
     fn a_log_is_read_from_its_disk_and_not_from_the_page_cache() {
         let dir = tempfile::tempdir().expect("a directory");
         if rustix::fs::statfs(dir.path()).expect("a file system").f_type == TMPFS {
-            eprintln!("SKIPPED: {} is a tmpfs, which has no disk", dir.path().display());
+            // `eprintln!` would be captured by the test harness.
+            let skipped = format!("SKIPPED: {} is a tmpfs, which has no disk\n", dir.path().display());
+            std::io::Write::write_all(&mut std::io::stderr(), skipped.as_bytes()).expect("writable");
             return;
         }
         let path = dir.path().join("r-0.wal");

@@ -25,7 +25,7 @@ fn installed() -> PathBuf {
 pub async fn tables(fleet: &Fleet, library: &str) -> anyhow::Result<Verdict> {
     let python = installed().join("bin/python3");
     if !python.exists() {
-        return Ok(Verdict::Skipped(format!("{library} is not installed: CI=true .ci/clients does that")));
+        return Ok(Verdict::Skipped(format!("{library} is not installed: make test-clients does that")));
     }
     let python = Tool::at(python, fleet.target(), fleet.scratch());
     python.run(&["-c", TABLES, library]).await?;
@@ -37,7 +37,7 @@ pub async fn sdk(fleet: &Fleet, version: &str) -> anyhow::Result<Verdict> {
     let (node, modules) = (Tool::find("node", fleet.target(), fleet.scratch()), installed().join("node_modules"));
     let node = match node {
         Ok(node) if modules.exists() => node.with("NODE_PATH", &modules),
-        Ok(_) => return Ok(Verdict::Skipped("the SDKs are not installed: CI=true .ci/clients does that".into())),
+        Ok(_) => return Ok(Verdict::Skipped("the SDKs are not installed: make test-clients does that".into())),
         Err(skipped) => return Ok(skipped),
     };
     let script = fleet.scratch().join("sdk.js");

@@ -72,23 +72,27 @@ pub const CASES: &[Case] = &[
     ("the_javascript_sdk_2_works_and_its_urls_do", |fleet| libraries::sdk(fleet, "two").boxed_local()),
     ("the_javascript_sdk_3_works", |fleet| libraries::sdk(fleet, "three").boxed_local()),
     ("terraform_keeps_its_state", |fleet| libraries::terraform(fleet).boxed_local()),
-    ("an_account_sees_only_its_own_buckets", |fleet| accounts::isolated(fleet).boxed_local()),
-    ("requests_that_two_servers_may_read_differently_are_refused", |fleet| wire::smuggling(fleet).boxed_local()),
-    ("an_expectation_is_answered_before_the_body", |fleet| wire::expectations(fleet).boxed_local()),
 ];
 
 /// Cases that close a cell, or measure the cluster.
 pub const COMMAND_CASES: &[Case] = &[
     ("accounts_are_placed_in_both_cells", |fleet| accounts::placed(fleet).boxed_local()),
+    ("an_account_sees_only_its_own_buckets", |fleet| accounts::isolated(fleet).boxed_local()),
+    ("requests_that_two_servers_may_read_differently_are_refused", |fleet| wire::smuggling(fleet).boxed_local()),
+    ("an_expectation_is_answered_before_the_body", |fleet| wire::expectations(fleet).boxed_local()),
+    ("racers_have_exactly_one_winner", |fleet| commands::racers(fleet).boxed_local()),
+    ("a_delimiter_listing_touches_as_many_keys_as_prefixes", |fleet| commands::listing(fleet).boxed_local()),
+    ("a_large_object_passes_through_little_memory", |fleet| commands::bigobject(fleet).boxed_local()),
+    ("a_growing_bucket_is_measured", |fleet| commands::growth(fleet).boxed_local()),
+    ("the_benchmark_runs", |fleet| commands::bench(fleet).boxed_local()),
+];
+
+/// Cases with outside tools that create accounts, and so run one at a time.
+pub const ACCOUNT_CASES: &[Case] = &[
     ("an_account_uses_a_bucket_of_another_cell", |fleet| accounts::guests(fleet).boxed_local()),
     ("encrypted_objects_are_copied_between_cells", |fleet| accounts::encrypted(fleet).boxed_local()),
     ("operators_manage_users_and_see_what_decides_about_their_requests", |fleet| {
         operators::access(fleet).boxed_local()
     }),
     ("a_pod_lists_a_bucket_with_the_token_of_its_identity_provider", |fleet| web_identity::all(fleet).boxed_local()),
-    ("racers_have_exactly_one_winner", |fleet| commands::racers(fleet).boxed_local()),
-    ("a_delimiter_listing_touches_as_many_keys_as_prefixes", |fleet| commands::listing(fleet).boxed_local()),
-    ("a_large_object_passes_through_little_memory", |fleet| commands::bigobject(fleet).boxed_local()),
-    ("a_growing_bucket_is_measured", |fleet| commands::growth(fleet).boxed_local()),
-    ("the_benchmark_runs", |fleet| commands::bench(fleet).boxed_local()),
 ];

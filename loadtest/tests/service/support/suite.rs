@@ -1,6 +1,7 @@
 //! The test runner. Runs two groups of test cases at a time, since their cases mostly wait. Each group has its own cluster.
 //!
-//! Takes the arguments of `cargo test`: parts of the names of cases to run, and `--list`. Other flags are ignored.
+//! Takes the arguments of `cargo test`: parts of the names of cases to run, and `--list`. `--own` selects the groups that need no outside tool, and
+//! `--clients` the others. Other flags are ignored.
 
 use super::fleet::Fleet;
 use bulkhead_loadtest::{clock, faults::ClusterOptions};
@@ -13,7 +14,7 @@ const GROUPS_AT_ONCE: usize = 2;
 /// The result of a case that did not fail.
 pub enum Verdict {
     Passed,
-    /// This machine lacks something that the case needs. The reason is printed, and the run does not fail.
+    /// This machine lacks something that the case needs. The reason is printed. Only in CI does that fail the run.
     Skipped(String),
 }
 
@@ -28,6 +29,20 @@ pub struct Group {
     pub ground: ClusterOptions,
     /// How many cases run at a time. More than one only if no case changes the cluster or measures it.
     pub at_once: usize,
+    /// Whether the cases need boto3, aws-cli, Terraform or another outside tool.
+    pub needs_clients: bool,
+}
+
+impl Group {
+    /// Cases that need nothing but Bulkhead.
+    pub fn own(name: &'static str, cases: &'static [Case], ground: ClusterOptions) -> Self {
+        Self { name, cases, ground, at_once: 1, needs_clients: false }
+    }
+
+    /// Cases that need outside tools.
+    pub fn clients(name: &'static str, cases: &'static [Case], ground: ClusterOptions) -> Self {
+        Self { needs_clients: true, ..Self::own(name, cases, ground) }
+    }
 }
 
 /// Runs the cases that the arguments name, or all if they name none.
@@ -40,7 +55,9 @@ pub fn main(groups: &[Group]) -> ExitCode {
     let names: Vec<&String> = arguments.iter().filter(|argument| !argument.starts_with('-')).collect();
     let wanted = |name: &str| names.is_empty() || names.iter().any(|part| name.contains(part.as_str()));
     let runtime = tokio::runtime::Runtime::new().expect("a process may have threads");
-    let waiting = Mutex::new(groups.iter());
+    let is_left_out =
+        |group: &Group| arguments.iter().any(|flag| flag == if group.needs_clients { "--own" } else { "--clients" });
+    let waiting = Mutex::new(groups.iter().filter(|group| !is_left_out(group)));
     let next = || waiting.lock().expect("no thread panics while it holds the lock").next();
     let work = || {
         let mut failed = Vec::new();
