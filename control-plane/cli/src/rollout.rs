@@ -17,7 +17,7 @@ use bulkhead_control_plane::{
         builds::{self, About},
         hosts::{error::at, home::Home},
     },
-    rollouts::api::{RolloutStatus, StartRollout},
+    rollouts::endpoints::{RolloutStatus, StartRollout},
 };
 use bulkhead_model::api::control_plane::OperationStep;
 use bulkhead_service::env::Clock;

@@ -2,15 +2,19 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use super::endpoints;
-use super::{command::RolloutCommand, plan::processes, rules};
+use super::{
+    command::RolloutCommand,
+    endpoints::{self, RolloutStatus, StartRollout},
+    plan::processes,
+    rules,
+};
 use crate::{
     context::Context,
     directory::{
         format, read,
         record::{
             Cell, Vouched,
-            rollout::{BuildRollout, Pace, Proof, RolloutState},
+            rollout::{BuildRollout, RolloutState},
         },
     },
     http::{error::Failure, extract::Body, routes::Routes},
@@ -29,9 +33,7 @@ use axum::{Json, extract::State};
 use bulkhead_model::CellId;
 use futures::future::join_all;
 use http::StatusCode;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, path::PathBuf};
+use std::collections::BTreeMap;
 use tokio_util::io::ReaderStream;
 
 pub fn routes(routes: Routes) -> Routes {
@@ -42,29 +44,6 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::RESUME, |cx| change(cx, RolloutCommand::ResumeRollout))
         .add(endpoints::ROLL_BACK, |cx| change(cx, RolloutCommand::RollBackRollout))
         .add(endpoints::FINISH, |cx| change(cx, RolloutCommand::FinishRollout))
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct StartRollout {
-    /// The output of the build's `bulkhead about`. Its program must be in `builds/` of a machine of the control plane.
-    pub about: About,
-    pub pace: Pace,
-    /// Certify the build in a new cell first, unless it is certified for the blueprint.
-    pub new_cell: bool,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-pub struct RolloutStatus {
-    /// The last rollout.
-    pub rollout: Option<BuildRollout>,
-    /// The processes that run, by their build.
-    pub builds: BTreeMap<String, Vec<String>>,
-    pub proofs: Vec<Proof>,
-    /// The cells that run a build which is not proven for their blueprint.
-    pub unproven: Vec<CellId>,
-    /// The directory with `builds/` on the machine that answers.
-    pub home: PathBuf,
 }
 
 /// The program of a build, for machines that fetch it.

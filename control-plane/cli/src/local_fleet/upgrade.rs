@@ -15,7 +15,7 @@ use bulkhead_control_plane::{
         process::{Processes, Spec},
         run_file::RunFile,
     },
-    rollouts::api::RolloutStatus,
+    rollouts::endpoints::RolloutStatus,
 };
 use bulkhead_service::build;
 use std::{fs, io, path::Path, process::Stdio};
