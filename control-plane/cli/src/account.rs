@@ -15,10 +15,12 @@ use crate::{
 };
 use bulkhead_model::{
     AccountLimits, CellId,
-    api::cell::SetUndoDays,
-    api::control_plane::{
-        Account, AccountState, BeginMove, CreateAccount, CreatedAccount, Explained, Operation, Quota, Reservation,
-        Status,
+    api::{
+        cell::SetUndoDays,
+        control_plane::{
+            Account, AccountState, BeginMove, CreateAccount, CreatedAccount, Explained, Operation, Quota, Reservation,
+            Status,
+        },
     },
 };
 use clap::{ArgGroup, Subcommand};
@@ -156,14 +158,14 @@ pub enum Command {
     Rewind {
         account: Who,
         #[command(flatten)]
-        options: rewind::Rewind,
+        options: rewind::RewindOptions,
     },
     /// The earlier name of `undelete`, and of `rewind` when it has --at or --cancel.
     #[command(hide = true, after_help = "Example: bulkhead account restore 123456789012")]
     Restore {
         account: Who,
         #[command(flatten)]
-        options: rewind::Rewind,
+        options: rewind::RewindOptions,
     },
     /// List the lifecycle rules that a rewind, a restore or a forced failover has paused, and the KMS keys that are pending deletion. Or confirm the rules.
     #[command(after_help = "Example: bulkhead account timers 123456789012 --confirm")]

@@ -191,7 +191,10 @@ impl Connection {
     /// # Errors
     /// [`CliError`] with the API's own reason, as for all calls below.
     pub async fn call<A: DeserializeOwned>(&self, target: impl Into<Target<(), A>>) -> Result<A, CliError> {
-        self.send_text(target.into(), String::new()).await
+        let target = target.into();
+        // The body is part of what an idempotency key identifies, and earlier builds send `null`.
+        let body = if target.method == Method::POST { "null" } else { "" };
+        self.send_text(target, body.into()).await
     }
 
     pub async fn send<Q: Serialize, A: DeserializeOwned>(

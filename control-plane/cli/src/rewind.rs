@@ -26,7 +26,7 @@ use serde::Serialize;
 use std::{collections::BTreeMap, time::Duration};
 
 #[derive(Debug, Args)]
-pub struct Rewind {
+pub struct RewindOptions {
     /// Take the account back to this moment: 2026-12-01T14:05Z, 2026-12-01T15:05+01:00, or 14:05 for the last time that it was so late in UTC.
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
@@ -58,7 +58,7 @@ struct Preview {
     compared: u64,
 }
 
-impl Rewind {
+impl RewindOptions {
     /// `None` if no moment is given.
     pub async fn run(self, api: &Connection, account: &Who) -> Result<Option<Output>, CliError> {
         if self.cancel {
