@@ -108,12 +108,7 @@ impl World {
         };
         let publisher = Arc::new(Publisher::new());
         cx.jobs.start(Publish(Arc::clone(&publisher), cx.directory.clone()));
-        let token = |text| Token::new(text).expect("long enough");
-        let router = crate::server::router(
-            cx.clone(),
-            Arc::clone(&publisher),
-            Tokens { admin: token(ADMIN), machine: token(MACHINE) },
-        );
+        let router = router(&cx, &publisher);
         let world = Self { cx, cell, router, publisher, dir, admin };
         world.add_cell("c1", "us-east-1", 100).await;
         world
@@ -193,22 +188,13 @@ impl World {
     /// Publishes DNS names through the API from now on.
     pub fn publish_names(&mut self, dns: DnsConfig) {
         self.cx.dns = Some(Arc::new(dns));
-        self.serve();
+        self.router = router(&self.cx, &self.publisher);
     }
 
     /// Accounts that are deleted with their data from now on can be undeleted for a week.
     pub fn keep_deleted_for_a_week(&mut self) {
         self.cx.restore_days = 7;
-        self.serve();
-    }
-
-    fn serve(&mut self) {
-        let token = |text| Token::new(text).expect("long enough");
-        self.router = crate::server::router(
-            self.cx.clone(),
-            Arc::clone(&self.publisher),
-            Tokens { admin: token(ADMIN), machine: token(MACHINE) },
-        );
+        self.router = router(&self.cx, &self.publisher);
     }
 
     /// Calls the API with the admin token.
@@ -271,6 +257,11 @@ impl World {
         assert!(response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes() == accept.as_bytes()));
         response.into_body().collect().await.expect("a body").to_bytes().to_vec()
     }
+}
+
+fn router(cx: &Context, publisher: &Arc<Publisher>) -> Router {
+    let token = |text| Token::new(text).expect("long enough");
+    crate::server::router(cx.clone(), Arc::clone(publisher), Tokens { admin: token(ADMIN), machine: token(MACHINE) })
 }
 
 async fn replica(dir: &TempDir, env: &Env) -> Replica {

@@ -7,6 +7,7 @@ use crate::{
         format,
         keys::{self, Unsettled},
         read,
+        record::Cell,
     },
     limits::{CHANGES_KEPT, CLAIMS_PER_ACCOUNT_MAX, KEYS_PER_ACCOUNT_MAX},
 };
@@ -64,15 +65,8 @@ impl Fleet {
         assert!(outcome.is_ok(), "{outcome:?}");
     }
 
-    fn create(&mut self, n: u64, candidates: &[&str]) -> Outcome {
-        self.apply(Command::CreateAccount(CreateAccount {
-            account: account(n),
-            display_name: format!("Account {n}"),
-            email: format!("A{n}@example.com"),
-            candidates: candidates.iter().map(|name| cell(name)).collect(),
-            key: key(n),
-            limits: AccountLimits::default(),
-        }))
+    pub fn create(&mut self, n: u64, candidates: &[&str]) -> Outcome {
+        self.apply(Command::CreateAccount(new_account(n, candidates)))
     }
 
     fn claim(&mut self, bucket: &str, n: u64) -> Outcome {
@@ -83,8 +77,14 @@ impl Fleet {
         read::account(&self.store, account(n)).expect("readable").map(|record| record.state)
     }
 
-    fn accounts_in(&self, name: &str) -> u64 {
-        read::cell(&self.store, &cell(name)).expect("readable").expect("stamped").accounts
+    pub fn cell(&self, name: &str) -> Cell {
+        read::cell(&self.store, &cell(name)).expect("readable").expect("the cell exists")
+    }
+
+    /// Moves a cell from its current state to another.
+    pub fn advance_cell(&mut self, name: &str, to: CellState) -> Outcome {
+        let seen = self.cell(name).since;
+        self.apply(Command::AdvanceCell { cell: cell(name), seen, to, note: "n".into() })
     }
 
     fn unsettled(&self) -> Vec<Unsettled> {
@@ -96,6 +96,17 @@ pub fn account(n: u64) -> AccountId {
     AccountId::new(AccountId::FIRST + n).expect("in range")
 }
 
+pub fn new_account(n: u64, candidates: &[&str]) -> CreateAccount {
+    CreateAccount {
+        account: account(n),
+        display_name: format!("Account {n}"),
+        email: format!("A{n}@example.com"),
+        candidates: candidates.iter().map(|name| cell(name)).collect(),
+        key: key(n),
+        limits: AccountLimits::default(),
+    }
+}
+
 pub fn key(n: u64) -> AccessKeyId {
     format!("BK{n:018}").parse().expect("20 characters")
 }
@@ -104,7 +115,7 @@ pub fn cell(name: &str) -> CellId {
     name.parse().expect("a label")
 }
 
-fn node() -> CellNode {
+pub fn node() -> CellNode {
     let address = "127.0.0.1:1".parse().expect("an address");
     CellNode { node: NodeId(1), az: "az-a".parse().expect("a label"), s3: address, admin: address, peer: address }
 }
@@ -139,14 +150,7 @@ fn a_full_or_unfinished_cell_takes_no_account() {
 fn ids_and_emails_are_taken_once_whatever_the_case() {
     let mut fleet = Fleet::with_cells(&["c1"], 100).with_account(1);
     let create = |n: u64, email: &str, key_of: u64| {
-        Command::CreateAccount(CreateAccount {
-            account: account(n),
-            display_name: "x".into(),
-            email: email.into(),
-            candidates: vec![cell("c1")],
-            key: key(key_of),
-            limits: AccountLimits::default(),
-        })
+        Command::CreateAccount(CreateAccount { email: email.into(), key: key(key_of), ..new_account(n, &["c1"]) })
     };
     let taken = Refusal::EmailTaken { account: account(1), state: AccountState::Active };
     assert_eq!(fleet.apply(create(2, "a1@EXAMPLE.com", 2)), Err(taken));
@@ -167,7 +171,7 @@ fn a_deleted_account_leaves_nothing_behind_and_its_place_and_email_are_free_agai
     for family in [keys::ACCOUNTS, keys::EMAILS, keys::KEYS, keys::UNSETTLED] {
         assert_eq!(fleet.store.len(family), before.len(family), "{}", family.name);
     }
-    assert_eq!(fleet.accounts_in("c1"), 0);
+    assert_eq!(fleet.cell("c1").accounts, 0);
     assert!(fleet.create(2, &["c1"]).is_ok());
 }
 
@@ -253,7 +257,7 @@ fn a_cell_keeps_its_blueprint_and_its_addresses_and_a_failed_one_may_be_tried_ag
     fleet.ok(Command::MoveCell { cell: cell("c1"), to: CellState::Failed { why: "no disk".into() } });
     assert!(fleet.apply(Command::MoveCell { cell: cell("c1"), to: CellState::Active }).is_err());
     fleet.ok(stamp("c1", "h1", 10));
-    let record = read::cell(&fleet.store, &cell("c1")).expect("readable").expect("stamped");
+    let record = fleet.cell("c1");
     assert_eq!((record.state, record.nodes), (CellState::Provisioning, vec![node()]));
 }
 
@@ -274,6 +278,6 @@ fn time_never_goes_back() {
     fleet.ok(stamp("c1", "h1", 10));
     fleet.time = Timestamp(10);
     fleet.ok(stamp("c2", "h1", 10));
-    let second = read::cell(&fleet.store, &cell("c2")).expect("readable").expect("stamped");
+    let second = fleet.cell("c2");
     assert_eq!(second.created, Timestamp(1_000));
 }

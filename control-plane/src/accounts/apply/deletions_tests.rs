@@ -6,10 +6,10 @@ use crate::{
         keys, read,
         record::Account,
     },
-    machine::tests::{Fleet, account, cell, key},
+    machine::tests::{Fleet, account, cell, key, new_account},
 };
 use bulkhead_model::{
-    AccountLimits, Timestamp,
+    Timestamp,
     api::control_plane::{AccountState, OperationState, Quota},
 };
 
@@ -48,14 +48,7 @@ fn a_deleted_account_keeps_what_it_has_and_is_restored_to_the_state_it_had() {
         assert_eq!(operation.state, OperationState::Succeeded);
         assert!(operation.steps[0].what.contains("until 1970-01-08T00:00:01Z"), "{:?}", operation.steps);
 
-        let same_email = CreateAccount {
-            account: account(2),
-            display_name: "x".into(),
-            email: "a1@example.com".into(),
-            candidates: vec![cell("c1")],
-            key: key(3),
-            limits: AccountLimits::default(),
-        };
+        let same_email = CreateAccount { email: "a1@example.com".into(), key: key(3), ..new_account(2, &["c1"]) };
         let taken = fleet.apply(Command::CreateAccount(same_email)).expect_err("the address is taken").to_string();
         assert!(taken.contains("bulkhead account undelete"), "{taken}");
         let refused = fleet.apply(Command::ClaimBucket { bucket: "films".into(), account: account(1) });

@@ -3,8 +3,7 @@
 use crate::{
     directory::{
         command::{Command, DisasterCommand, Refusal},
-        keys, read,
-        record::Cell,
+        keys,
     },
     machine::tests::Fleet,
 };
@@ -52,12 +51,8 @@ fn fleet() -> Fleet {
     fleet
 }
 
-fn record(fleet: &Fleet) -> Cell {
-    read::cell(&fleet.store, &c1()).expect("readable").expect("stamped")
-}
-
 fn ids(fleet: &Fleet) -> Vec<u64> {
-    record(fleet).nodes.iter().map(|node| node.node.0).collect()
+    fleet.cell("c1").nodes.iter().map(|node| node.node.0).collect()
 }
 
 #[test]
@@ -90,7 +85,7 @@ fn a_node_is_replaced_step_by_step_and_every_step_may_be_repeated() {
     for _ in 0..2 {
         fleet.ok(finish(4));
     }
-    assert_eq!(record(&fleet).replacement, None);
+    assert_eq!(fleet.cell("c1").replacement, None);
 }
 
 #[test]
@@ -106,7 +101,7 @@ fn a_cell_spares_one_node_at_a_time_and_an_id_is_never_used_again() {
     fleet.ok(finish(4));
     assert!(matches!(fleet.apply(replace(3)), Err(Refusal::NoSuchNode { .. })));
     fleet.ok(replace(4));
-    assert_eq!(record(&fleet).replacement.map(|replacement| replacement.new), Some(NodeId(5)));
+    assert_eq!(fleet.cell("c1").replacement.map(|replacement| replacement.new), Some(NodeId(5)));
 }
 
 fn restart(number: u64) -> Command {
@@ -115,7 +110,7 @@ fn restart(number: u64) -> Command {
 
 /// The old and the new node of the replacement in progress.
 fn pair(fleet: &Fleet) -> Option<(u64, u64)> {
-    record(fleet).replacement.map(|replacement| (replacement.old.0, replacement.new.0))
+    fleet.cell("c1").replacement.map(|replacement| (replacement.old.0, replacement.new.0))
 }
 
 #[test]
@@ -129,7 +124,7 @@ fn a_new_node_that_dies_is_followed_by_another_wherever_the_replacement_was() {
     fleet.ok(plan(5));
     fleet.ok(advance(5, ReplaceStep::Swapping));
     fleet.ok(restart(5));
-    let begun_again = record(&fleet).replacement.expect("under way");
+    let begun_again = fleet.cell("c1").replacement.expect("under way");
     assert_eq!((begun_again.new, begun_again.planned, begun_again.step), (NodeId(6), None, ReplaceStep::Joining));
     assert!(matches!(fleet.apply(plan(5)), Err(Refusal::NoSuchReplacement { .. })), "node 5 takes no place any more");
     fleet.ok(plan(6));
@@ -152,16 +147,15 @@ fn a_lost_node_is_replaced_in_place_of_the_replacement_that_waits_for_it() {
     let lose = |number| DisasterCommand::ReplaceLostNode { cell: c1(), node: NodeId(number) };
     let lost =
         |fleet: &Fleet| crate::cells::read::lost_node(&fleet.store, &c1()).expect("readable").map(|lost| lost.node.0);
-    let under_way = |fleet: &Fleet| record(fleet).replacement.map(|one| (one.old.0, one.new.0));
     assert!(matches!(fleet.apply(lose(9)), Err(Refusal::NoSuchNode { .. })));
     fleet.ok(replace(1));
     assert_eq!(lost(&fleet), None);
     fleet.ok(lose(1));
-    assert_eq!((under_way(&fleet), lost(&fleet)), (Some((1, 4)), Some(1)));
+    assert_eq!((pair(&fleet), lost(&fleet)), (Some((1, 4)), Some(1)));
     for command in [plan(4), advance(4, ReplaceStep::Swapping), advance(4, ReplaceStep::Repairing)] {
         fleet.ok(command);
     }
     fleet.ok(lose(2));
     fleet.ok(lose(2));
-    assert_eq!((under_way(&fleet), lost(&fleet), ids(&fleet)), (Some((2, 5)), Some(2), vec![4, 2, 3]));
+    assert_eq!((pair(&fleet), lost(&fleet), ids(&fleet)), (Some((2, 5)), Some(2), vec![4, 2, 3]));
 }

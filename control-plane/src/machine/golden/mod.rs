@@ -4,7 +4,7 @@
 //! version 1 are still written in it: see [`crate::directory::format`].
 
 use crate::directory::{
-    command::{Command, CreateAccount, Done, Envelope, Outcome, Refusal},
+    command::{Command, CommandSet, CreateAccount, Done, Envelope, Outcome, Refusal},
     format::{Record, decode, encode},
     record::{Account, Bucket, Cell, EmailHolder, Key, KeyState, Meta, PublishedChange},
 };
@@ -14,8 +14,6 @@ use bulkhead_model::{
     routing::{Change, Home, NodeRoute},
 };
 use std::{fmt::Debug, net::SocketAddr};
-
-const PINNED: &str = include_str!("v1.txt");
 
 fn account() -> AccountId {
     AccountId::new(123_456_789_012).expect("twelve digits")
@@ -141,6 +139,22 @@ impl Lines {
         self.0.push(format!("{name} {}", hex::encode(bytes)));
     }
 
+    /// Adds a command with a fixed time and caller.
+    fn command(&mut self, name: &str, command: impl CommandSet + PartialEq) {
+        self.add(&format!("Command.{name}"), &Envelope { time: Timestamp(300), command, who: Some("ci".into()) });
+    }
+
+    #[track_caller]
+    fn assert_version(&self, version: u8) {
+        let prefix = format!(" {version:02x}");
+        assert!(self.0.iter().all(|line| line.contains(&prefix)), "it is written in version {version}");
+    }
+
+    #[track_caller]
+    fn assert_pinned(&self, pinned: &str) {
+        assert_eq!(self.0, pinned.lines().collect::<Vec<_>>(), "now:\n{}\n", self.0.join("\n"));
+    }
+
     fn records(&mut self) {
         let (created, since) = (Timestamp(300), Timestamp(301));
         let record = Account {
@@ -182,7 +196,8 @@ impl Lines {
     }
 }
 
-fn lines() -> Vec<String> {
+#[test]
+fn everything_the_directory_stores_has_the_bytes_it_was_released_with() {
     let mut lines = Lines::default();
     lines.records();
     for (name, change) in changes() {
@@ -199,13 +214,7 @@ fn lines() -> Vec<String> {
     for (name, refusal) in refusals() {
         lines.add(&format!("Outcome.{name}"), &Outcome::Err(refusal));
     }
-    lines.0
-}
-
-#[test]
-fn everything_the_directory_stores_has_the_bytes_it_was_released_with() {
-    let (lines, pinned) = (lines(), PINNED.lines().collect::<Vec<_>>());
-    assert_eq!(lines, pinned, "now:\n{}\n", lines.join("\n"));
+    lines.assert_pinned(include_str!("v1.txt"));
 }
 
 mod generation;

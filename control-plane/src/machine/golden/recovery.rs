@@ -2,7 +2,7 @@
 
 use super::{Lines, account, cell, key};
 use crate::directory::{
-    command::{DisasterCommand, Envelope, hold::HoldCommand, recovery::AdoptedCell},
+    command::{DisasterCommand, hold::HoldCommand, recovery::AdoptedCell},
     record::{
         fleet::Hold,
         gone::StoredTombstone,
@@ -24,8 +24,7 @@ fn tombstones_and_holds_have_the_bytes_they_were_released_with() {
         lines.add(&format!("Tombstone.{name}"), &StoredTombstone { tombstone: tombstone(what), at: Timestamp(300) });
     }
     lines.add("Hold", &Hold { unheard: [cell()].into() });
-    let envelope = |command| Envelope { time: Timestamp(300), command, who: Some("ci".into()) };
-    lines.add("Command.AddTombstones", &envelope(DisasterCommand::AddTombstones(vec![tombstone(Deleted::Account)])));
+    lines.command("AddTombstones", DisasterCommand::AddTombstones(vec![tombstone(Deleted::Account)]));
     let (account, epoch, copy) = (account(), Epoch(2), CopyRecord::of_standby(Epoch(1), Phase::Following, None));
     let placeholder = AdoptedCell {
         cell: cell(),
@@ -45,8 +44,7 @@ fn tombstones_and_holds_have_the_bytes_they_were_released_with() {
         ("RelocateAccount", HoldCommand::RelocateAccount { account, seen: Epoch(1), to: cell(), epoch }),
         ("RecordCopy", HoldCommand::RecordCopy { account, seen: Some(epoch), cell: cell(), copy }),
     ] {
-        lines.add(&format!("Command.{name}"), &envelope(DisasterCommand::Hold(command)));
+        lines.command(name, DisasterCommand::Hold(command));
     }
-    let pinned: Vec<_> = include_str!("v12_recovery.txt").lines().collect();
-    assert_eq!(lines.0, pinned, "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_pinned(include_str!("v12_recovery.txt"));
 }

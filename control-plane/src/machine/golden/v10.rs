@@ -3,7 +3,7 @@
 use super::Lines;
 use crate::{
     directory::{
-        command::{Envelope, Outcome, Refusal, hosts::HostCommand},
+        command::{Outcome, Refusal, hosts::HostCommand},
         record::{
             hosts::{DesiredState, HostRecord, Placed, RemovedHost, Roles, Turn},
             rollout::{BuildRollout, Instance, Proof, Proofs, Reached, Restart, RolloutState as State, Wave},
@@ -37,14 +37,13 @@ fn everything_that_version_10_brought_has_the_bytes_it_was_released_with() {
         ("PlaceNode", HostCommand::PlaceNode { name: name(), node: node("c1", 2), desired: Some(DesiredState::Stop) }),
         ("TurnHost", HostCommand::TurnHost { name: name(), from: Turn::AwaitsDrain, to: Turn::Restarting }),
     ] {
-        let envelope = Envelope { time: Timestamp(300), command, who: Some("ci".into()) };
-        lines.add(&format!("Command.{name}"), &envelope);
+        lines.command(name, command);
     }
     lines.add("Outcome.NoSuchHost", &Outcome::Err(Refusal::NoSuchHost(name())));
     lines.add("Outcome.Host", &Outcome::Err(Refusal::Host { why: "w".into() }));
     of_rollouts(&mut lines);
-    assert!(lines.0.iter().all(|line| line.contains(" 0a")), "it is written in version 10");
-    assert_eq!(lines.0, include_str!("v10.txt").lines().collect::<Vec<_>>(), "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_version(10);
+    lines.assert_pinned(include_str!("v10.txt"));
 }
 
 fn of_rollouts(lines: &mut Lines) {
@@ -80,8 +79,7 @@ fn of_rollouts(lines: &mut Lines) {
         ("FinishRollout", RolloutCommand::FinishRollout),
         ("ProveBuild", RolloutCommand::ProveBuild(proof)),
     ] {
-        let envelope = Envelope { time: at, command, who: Some("ci".into()) };
-        lines.add(&format!("Command.{name}"), &envelope);
+        lines.command(name, command);
     }
     lines.add("Outcome.Rollout", &Outcome::Err(Refusal::Rollout { why: why() }));
 }

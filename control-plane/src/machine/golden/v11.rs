@@ -3,7 +3,7 @@
 use super::{Lines, cell};
 use crate::{
     directory::{
-        command::{CommandSet, Envelope, Outcome, Refusal},
+        command::{CommandSet as _, Outcome, Refusal},
         record::{
             backups::{BackupPlan, RestoreRecord},
             moves::{CopyRecord, FailoverRecord, MoveRecord, Phase, Purpose},
@@ -27,10 +27,6 @@ const AT: Timestamp = Timestamp(300);
 
 fn text(text: &str) -> Option<String> {
     Some(text.into())
-}
-
-fn add_command(lines: &mut Lines, command: impl CommandSet + PartialEq) {
-    lines.add(&format!("Command.{}", command.name()), &Envelope { time: AT, command, who: text("ci") });
 }
 
 fn add_standbys(lines: &mut Lines, account: AccountId) {
@@ -75,7 +71,7 @@ fn add_standbys(lines: &mut Lines, account: AccountId) {
         StandbyCommand::NoteUnsent { account, from: cell(), epoch, page: 1, changes },
         StandbyCommand::EndUnsent { account, from: cell(), epoch, changes: 1, why: text("w") },
     ] {
-        add_command(lines, command);
+        lines.command(&command.name(), command);
     }
     lines.add("Outcome.Standby", &Outcome::Err(Refusal::Standby { account, why: "w".into() }));
 }
@@ -139,7 +135,7 @@ fn add_backups(lines: &mut Lines, account: AccountId) {
         BackupCommand::NoteRestore { account, began: AT, outcome, ends: true },
         BackupCommand::RefuseDrill { why: "w".into() },
     ] {
-        add_command(lines, command);
+        lines.command(&command.name(), command);
     }
     lines.add("Outcome.Backup", &Outcome::Err(Refusal::Backup { why: "w".into() }));
 }
@@ -149,6 +145,6 @@ fn everything_that_version_11_brought_has_the_bytes_it_was_released_with() {
     let (mut lines, account) = (Lines::default(), AccountId::new(AccountId::FIRST).expect("in range"));
     add_standbys(&mut lines, account);
     add_backups(&mut lines, account);
-    assert!(lines.0.iter().all(|line| line.contains(" 0b")), "it is written in version 11");
-    assert_eq!(lines.0, include_str!("v11.txt").lines().collect::<Vec<_>>(), "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_version(11);
+    lines.assert_pinned(include_str!("v11.txt"));
 }

@@ -9,6 +9,5 @@ fn a_failover_to_a_copy_has_the_bytes_it_was_released_with() {
     let (mut lines, account) = (Lines::default(), AccountId::new(AccountId::FIRST).expect("in range"));
     let command = StandbyCommand::FailOverToCopy { account, to: cell(), is_stale: true };
     lines.add("Command.FailOverToCopy", &Envelope { time: Timestamp(300), command, who: None });
-    let pinned: Vec<_> = include_str!("v12_copies.txt").lines().collect();
-    assert_eq!(lines.0, pinned, "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_pinned(include_str!("v12_copies.txt"));
 }

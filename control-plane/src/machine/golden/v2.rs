@@ -2,7 +2,7 @@
 
 use super::{Lines, account, cell, key, limits, node};
 use crate::directory::{
-    command::{Candidate, Command, Done, Envelope, Outcome, PlaceAccount, Refusal},
+    command::{Candidate, Command, Done, Outcome, PlaceAccount, Refusal},
     record::{
         Account, Answered, AuditRecord, Cell, CertificateRecord, Certified, Counters, IdempotencyKey, Idempotent, Key,
         KeyState, OperationRecord, TokenRecord, Vouched,
@@ -15,8 +15,6 @@ use bulkhead_model::{
         OperationStep, Placed, Quota, Role,
     },
 };
-
-const PINNED: &str = include_str!("v2.txt");
 
 pub(super) fn figures() -> Figures {
     Figures { accounts: 1, bytes: 300, objects: 3, requests: 4 }
@@ -184,12 +182,12 @@ fn records(lines: &mut Lines) {
     lines.add("Counters", &Counters { last_operation: 1, last_audit: 2, last_idempotent: 3 });
 }
 
-fn lines() -> Vec<String> {
+#[test]
+fn everything_that_version_2_brought_has_the_bytes_it_was_released_with() {
     let mut lines = Lines::default();
     records(&mut lines);
     for (name, command) in commands() {
-        let who = Some("ci".to_owned());
-        lines.add(&format!("Command.{name}"), &Envelope { time: Timestamp(300), command, who });
+        lines.command(name, command);
     }
     let answer = Some(Answered { status: 201, body: "b".into() });
     for (name, done) in
@@ -200,12 +198,6 @@ fn lines() -> Vec<String> {
     for (name, refusal) in refusals() {
         lines.add(&format!("Outcome.{name}"), &Outcome::Err(refusal));
     }
-    lines.0
-}
-
-#[test]
-fn everything_that_version_2_brought_has_the_bytes_it_was_released_with() {
-    let (lines, pinned) = (lines(), PINNED.lines().collect::<Vec<_>>());
-    assert!(lines.iter().all(|line| line.contains(" 02")), "it is written in version 2");
-    assert_eq!(lines, pinned, "now:\n{}\n", lines.join("\n"));
+    lines.assert_version(2);
+    lines.assert_pinned(include_str!("v2.txt"));
 }

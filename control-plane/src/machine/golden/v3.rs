@@ -3,7 +3,7 @@
 use super::{Lines, cell};
 use crate::{
     directory::{
-        command::{Command, Done, Envelope, Outcome, Refusal, SetSetting},
+        command::{Command, Done, Outcome, Refusal, SetSetting},
         record::setting::SettingsVersion,
     },
     settings::record::SettingRecord,
@@ -14,8 +14,6 @@ use bulkhead_model::{
     settings::{SettingValue, Share, Value},
 };
 use std::collections::BTreeMap;
-
-const PINNED: &str = include_str!("v3.txt");
 
 fn held() -> SettingValue {
     SettingValue { value: Value::Number(300), shares: vec![Share { percent: 10, value: Value::Switch(true) }] }
@@ -53,13 +51,13 @@ fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-fn lines() -> Vec<String> {
+#[test]
+fn everything_that_version_3_brought_has_the_bytes_it_was_released_with() {
     let mut lines = Lines::default();
     lines.add("Setting", &record());
     lines.add("SettingsVersion", &SettingsVersion(7));
     for (name, command) in commands() {
-        let who = Some("ci".to_owned());
-        lines.add(&format!("Command.{name}"), &Envelope { time: Timestamp(300), command, who });
+        lines.command(name, command);
     }
     lines.add("Outcome.Setting", &Outcome::Ok(Done::Setting { version: 7 }));
     let setting = || "s".to_owned();
@@ -72,12 +70,6 @@ fn lines() -> Vec<String> {
     ] {
         lines.add(&format!("Outcome.{name}"), &Outcome::Err(refusal));
     }
-    lines.0
-}
-
-#[test]
-fn everything_that_version_3_brought_has_the_bytes_it_was_released_with() {
-    let (lines, pinned) = (lines(), PINNED.lines().collect::<Vec<_>>());
-    assert!(lines.iter().all(|line| line.contains(" 03")), "it is written in version 3");
-    assert_eq!(lines, pinned, "now:\n{}\n", lines.join("\n"));
+    lines.assert_version(3);
+    lines.assert_pinned(include_str!("v3.txt"));
 }

@@ -8,7 +8,7 @@ use crate::{
     accounts::record::Deletion,
     directory::{
         command::{
-            Command, Envelope, Outcome, RecoveryStep, Refusal,
+            Command, Outcome, RecoveryStep, Refusal,
             recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
         },
         record::{
@@ -23,7 +23,6 @@ use bulkhead_model::{
     api::control_plane::{AccountState, CellState, Figures},
 };
 
-const PINNED: &str = include_str!("v7.txt");
 const FLEET: FleetId = FleetId(0xAB);
 
 fn steps() -> Vec<(&'static str, RecoveryStep)> {
@@ -104,8 +103,7 @@ fn everything_that_version_7_brought_has_the_bytes_it_was_released_with() {
     let steps = steps().into_iter().map(|(name, step)| (format!("Recover.{name}"), Command::Recover(step)));
     let reservations = reservations().into_iter().map(|(name, command)| (name.to_owned(), command));
     for (name, command) in steps.chain(reservations) {
-        let envelope = Envelope { time: Timestamp(300), command, who: Some("ci".into()) };
-        lines.add(&format!("Command.{name}"), &envelope);
+        lines.command(&name, command);
     }
     let cannot = Refusal::CannotReserve { account: account(), cell: cell(), why: "w".into() };
     for (name, refusal) in [
@@ -121,11 +119,10 @@ fn everything_that_version_7_brought_has_the_bytes_it_was_released_with() {
     lines.add("Deletion", &Deletion { until, was: AccountState::Suspended });
     lines.add("WrittenOff", &WrittenOff { cell: cell(), display_name: "n".into(), email: "n@e".into(), at });
     for (name, command) in commands() {
-        lines.add(&format!("Command.{name}"), &Envelope { time: at, command, who: Some("ci".into()) });
+        lines.command(name, command);
     }
     let refusal = Refusal::AccountNotDeleted { account: account(), state: AccountState::Active };
     lines.add("Outcome.AccountNotDeleted", &Outcome::Err(refusal));
-    let pinned: Vec<_> = PINNED.lines().collect();
-    assert!(lines.0.iter().all(|line| line.contains(" 07")), "it is written in version 7");
-    assert_eq!(lines.0, pinned, "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_version(7);
+    lines.assert_pinned(include_str!("v7.txt"));
 }

@@ -3,7 +3,7 @@
 use super::{Lines, cell};
 use crate::{
     directory::command::{
-        Command, Envelope,
+        Command,
         probes::{Counts, ProbeNote},
     },
     monitoring::record::Probed,
@@ -26,8 +26,8 @@ fn everything_that_version_8_brought_has_the_bytes_it_was_released_with() {
         ("NoteChange", Command::NoteChange { what: "w".into(), target: "t".into() }),
         ("RevokeFirstToken", Command::RevokeFirstToken { digest: "d".into() }),
     ] {
-        lines.add(&format!("Command.{name}"), &Envelope { time: Timestamp(300), command, who: Some("ci".into()) });
+        lines.command(name, command);
     }
-    assert!(lines.0.iter().all(|line| line.contains(" 08")), "it is written in version 8");
-    assert_eq!(lines.0, include_str!("v8.txt").lines().collect::<Vec<_>>(), "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_version(8);
+    lines.assert_pinned(include_str!("v8.txt"));
 }

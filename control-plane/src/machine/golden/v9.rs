@@ -3,7 +3,7 @@
 use super::{Lines, cell};
 use crate::{
     directory::{
-        command::{Envelope, Outcome, Refusal},
+        command::{Outcome, Refusal},
         record::moves::{CopyRecord, CopyState, Drain, MoveRecord},
     },
     transfers::moves::command::MoveCommand,
@@ -66,10 +66,9 @@ fn everything_that_version_9_brought_has_the_bytes_it_was_released_with() {
         ("BeginDrain", MoveCommand::BeginDrain { cell: cell() }),
         ("EndDrain", MoveCommand::EndDrain { cell: cell() }),
     ] {
-        let envelope = Envelope { time: Timestamp(300), command, who: Some("ci".into()) };
-        lines.add(&format!("Command.{name}"), &envelope);
+        lines.command(name, command);
     }
     lines.add("Outcome.CannotMove", &Outcome::Err(Refusal::CannotMove { account, why: "w".into() }));
-    assert!(lines.0.iter().all(|line| line.contains(" 09")), "it is written in version 9");
-    assert_eq!(lines.0, include_str!("v9.txt").lines().collect::<Vec<_>>(), "now:\n{}\n", lines.0.join("\n"));
+    lines.assert_version(9);
+    lines.assert_pinned(include_str!("v9.txt"));
 }

@@ -84,7 +84,7 @@ fn what_a_cell_holds_is_taken_over_and_nothing_is_taken_from_others() {
     let meta = read::meta(&fleet.store).expect("readable");
     assert_eq!((meta.accounts, meta.buckets, meta.last_claim), (3, 3, ClaimId(43)));
     let held = read::account(&fleet.store, account(2)).expect("readable").expect("adopted").buckets;
-    let home = read::cell(&fleet.store, &cell("c2")).expect("readable").expect("stamped").accounts;
+    let home = fleet.cell("c2").accounts;
     assert_eq!((held, home), (2, 2), "taking over twice counts once");
 }
 

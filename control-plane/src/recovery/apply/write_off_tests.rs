@@ -2,14 +2,13 @@
 
 use crate::{
     directory::{
-        command::{Command, CreateAccount, Done, Outcome, Refusal},
+        command::{Command, Done, Refusal},
         keys, read,
-        record::Cell,
     },
     machine::tests::{Fleet, account, cell, key},
 };
 use bulkhead_model::{
-    AccountLimits, ClaimId, Timestamp,
+    ClaimId, Timestamp,
     api::control_plane::{CellState, OperationState},
 };
 
@@ -17,7 +16,7 @@ use bulkhead_model::{
 fn fleet() -> Fleet {
     let mut fleet = Fleet::with_cells(&["c1"], 10).with_account(1).with_account(2).and_cells(&["c2"], 1_000);
     (fleet.who, fleet.time) = (Some("ci".into()), Timestamp(1_000));
-    fleet.ok(create(3, "c2"));
+    fleet.create(3, &["c2"]).expect("there is room");
     fleet.ok(Command::ActivateAccount { account: account(3), key: key(3) });
     for (name, n) in [("photos", 1), ("films", 2), ("books", 3)] {
         fleet.ok(Command::ClaimBucket { bucket: name.into(), account: account(n) });
@@ -26,28 +25,8 @@ fn fleet() -> Fleet {
     fleet
 }
 
-fn create(n: u64, home: &str) -> Command {
-    Command::CreateAccount(CreateAccount {
-        account: account(n),
-        display_name: format!("Account {n}"),
-        email: format!("A{n}@example.com"),
-        candidates: vec![cell(home)],
-        key: key(n),
-        limits: AccountLimits::default(),
-    })
-}
-
 fn write_off() -> Command {
     Command::WriteOffCell { cell: cell("c1"), note: "n".into() }
-}
-
-fn record(fleet: &Fleet) -> Cell {
-    read::cell(&fleet.store, &cell("c1")).expect("readable").expect("its name is never used again")
-}
-
-fn advance(fleet: &mut Fleet, to: CellState) -> Outcome {
-    let seen = record(fleet).since;
-    fleet.apply(Command::AdvanceCell { cell: cell("c1"), seen, to, note: "n".into() })
 }
 
 #[test]
@@ -66,7 +45,7 @@ fn what_the_accounts_of_a_lost_cell_held_is_free_again_and_their_owners_can_be_t
     }
     let left = [keys::ACCOUNTS, keys::EMAILS, keys::KEYS, keys::BUCKETS].map(|family| fleet.store.len(family));
     assert_eq!(left, [1; 4], "only what the account in c2 has");
-    assert_eq!((record(&fleet).accounts, fleet.store.len(keys::DELETIONS)), (0, 0));
+    assert_eq!((fleet.cell("c1").accounts, fleet.store.len(keys::DELETIONS)), (0, 0));
     let meta = read::meta(&fleet.store).expect("readable");
     assert_eq!((meta.accounts, meta.buckets), (1, 1));
 
@@ -83,7 +62,7 @@ fn what_the_accounts_of_a_lost_cell_held_is_free_again_and_their_owners_can_be_t
 
     let operation = read::operation(&fleet.store, operation).expect("readable").expect("kept");
     assert_eq!(operation.state, OperationState::Running, "machines and files are left");
-    assert_eq!(fleet.apply(create(1, "c2")), Err(Refusal::AccountIdTaken(account(1))), "ids are in policies and lists");
+    assert_eq!(fleet.create(1, &["c2"]), Err(Refusal::AccountIdTaken(account(1))), "ids are in policies and lists");
     fleet.ok(Command::ClaimBucket { bucket: "photos".into(), account: account(3) });
 }
 
@@ -94,15 +73,15 @@ fn a_written_off_cell_never_serves_again_however_far_its_write_off_has_come() {
     fleet.ok(write_off());
     assert_eq!(fleet.store.len(keys::CHANGES), published + 1, "routers forget it at once");
     for to in [CellState::Active, CellState::Draining, CellState::Retired, CellState::Lost] {
-        let outcome = advance(&mut fleet, to.clone());
+        let outcome = fleet.advance_cell("c1", to.clone());
         assert_eq!(outcome.is_ok(), to == CellState::Lost, "{to:?}: {outcome:?}");
     }
-    let early = advance(&mut fleet, CellState::Dismantling { forget: false });
+    let early = fleet.advance_cell("c1", CellState::Dismantling { forget: false });
     assert!(matches!(early, Err(Refusal::CellHasAccounts { accounts: 2, .. })), "{early:?}");
-    assert_eq!(fleet.apply(create(4, "c1")), Err(Refusal::NoRoom));
+    assert_eq!(fleet.create(4, &["c1"]), Err(Refusal::NoRoom));
     fleet.ok(Command::WriteOffAccounts { cell: cell("c1"), accounts: [1, 2].map(account).into() });
-    advance(&mut fleet, CellState::Dismantling { forget: false }).expect("it has no accounts");
-    advance(&mut fleet, CellState::Retired).expect("nothing of it is left");
+    fleet.advance_cell("c1", CellState::Dismantling { forget: false }).expect("it has no accounts");
+    fleet.advance_cell("c1", CellState::Retired).expect("nothing of it is left");
     let again = fleet.apply(write_off());
     assert!(matches!(again, Err(Refusal::CellCannot { .. })), "{again:?}");
 }

@@ -83,16 +83,14 @@ fn the_new_cell_of_a_rollout_never_opens_and_its_proof_outlives_it_and_a_rollbac
     let (blueprint, blueprint_hash, region) = ("dev".into(), "h1".into(), "eu".into());
     let request = Command::RequestCell { cell: id(), blueprint, blueprint_hash, region, capacity: Figures::default() };
     fleet.apply(request).expect("a new name");
-    let record = |fleet: &Fleet| read::cell(&fleet.store, &cell).expect("readable").expect("requested");
     for to in [CellState::Provisioning, CellState::Forming, CellState::Certifying] {
-        let seen = record(&fleet).since;
-        fleet.apply(Command::AdvanceCell { cell: id(), seen, to, note: "n".into() }).expect("the next state");
+        fleet.advance_cell("trial-1", to).expect("the next state");
     }
     let (issued, expires) = (Timestamp(0), Timestamp(u64::MAX));
     let certified = Certified { blueprint_hash: "h1".into(), build: "2".into(), digest: "d".into(), issued, expires };
     fleet.apply(Command::CertifyCell { cell: id(), certified, document: "{}".into() }).expect("valid");
     assert_eq!(
-        (record(&fleet).state, fleet.rollout().waves),
+        (fleet.cell("trial-1").state, fleet.rollout().waves),
         (CellState::Dismantling { forget: true }, vec![Wave::Routers])
     );
     fleet.apply(Command::ForgetCell { cell: id() }).expect("it is removed");

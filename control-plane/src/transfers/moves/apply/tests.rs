@@ -4,7 +4,7 @@ use crate::{
     directory::{
         command::{Command, Outcome, Refusal},
         read,
-        record::{Cell, Certified, moves::CopyState},
+        record::{Certified, moves::CopyState},
     },
     machine::tests::{Fleet, account, cell},
     transfers::moves::command::MoveCommand,
@@ -46,10 +46,6 @@ pub fn home(fleet: &Fleet) -> (String, u64) {
     (known.cell.to_string(), known.epoch.0)
 }
 
-pub fn record(fleet: &Fleet, name: &str) -> Cell {
-    read::cell(&fleet.store, &cell(name)).expect("readable").expect("stamped")
-}
-
 pub fn copy_in(fleet: &Fleet, name: &str) -> Option<CopyState> {
     read::moves::copy(&fleet.store, account(1), &cell(name)).expect("readable").map(|copy| copy.state)
 }
@@ -69,9 +65,9 @@ fn only_the_switch_changes_the_home_of_an_account_and_nothing_takes_it_back() {
     assert!(matches!(state.step, Step::Switched { .. }), "{state:?}");
     assert_eq!(home(&fleet), ("c2".into(), 2));
     advance(&mut fleet, 1, [FINISH]);
-    assert_eq!((copy_in(&fleet, "c1"), record(&fleet, "c1").accounts), (Some(CopyState::Following), 1));
+    assert_eq!((copy_in(&fleet, "c1"), fleet.cell("c1").accounts), (Some(CopyState::Following), 1));
     forget_copy(&mut fleet, "c1", 1);
-    assert_eq!((record(&fleet, "c1").accounts, record(&fleet, "c2").accounts), (0, 1));
+    assert_eq!((fleet.cell("c1").accounts, fleet.cell("c2").accounts), (0, 1));
 }
 
 #[test]
@@ -87,14 +83,14 @@ fn a_switch_that_comes_after_a_retreat_does_nothing() {
 #[test]
 fn a_move_that_is_given_up_leaves_the_target_as_it_was() {
     let mut fleet = fleet();
-    let before = record(&fleet, "c2");
+    let before = fleet.cell("c2");
     begin(&mut fleet, "c2").expect("there is room");
-    assert_eq!(record(&fleet, "c2").reserved.bytes, before.reserved.bytes + 300);
+    assert_eq!(fleet.cell("c2").reserved.bytes, before.reserved.bytes + 300);
     advance(&mut fleet, 1, [Event::Retreat { gives_up: Some("cancelled".into()) }]);
     assert_eq!(advance(&mut fleet, 3, [Event::Resumed]).step, Step::Failed { why: "cancelled".into() });
     assert_eq!(copy_in(&fleet, "c2"), Some(CopyState::Unwanted));
     forget_copy(&mut fleet, "c2", 1);
-    assert_eq!(record(&fleet, "c2"), before);
+    assert_eq!(fleet.cell("c2"), before);
 }
 
 #[test]
@@ -114,7 +110,7 @@ fn a_move_back_goes_on_from_the_kept_copy_unless_the_account_has_moved_on() {
         begin(&mut fleet, to).expect("there is room");
         assert_eq!(advance(&mut fleet, epoch, [Event::Fence, Event::Switch, FINISH]).keeps, keeps, "to {to}");
     }
-    assert_eq!(["c1", "c2", "c3"].map(|name| record(&fleet, name).accounts), [1, 1, 1]);
+    assert_eq!(["c1", "c2", "c3"].map(|name| fleet.cell(name).accounts), [1, 1, 1]);
 }
 
 #[test]
@@ -131,7 +127,7 @@ fn a_move_is_refused_with_the_reason() {
     begin(&mut fleet, "c2").expect("there is room");
     begin(&mut fleet, "c2").expect("it may be repeated");
     assert!(why(&mut fleet, "small").starts_with("it is moving to cell c2 already"));
-    assert_eq!(record(&fleet, "c2").accounts, 1);
+    assert_eq!(fleet.cell("c2").accounts, 1);
 }
 
 #[test]
@@ -142,8 +138,8 @@ fn a_drain_ends_when_the_last_copy_is_gone() {
     begin(&mut fleet, "c2").expect("there is room");
     advance(&mut fleet, 1, [Event::Fence, Event::Switch, FINISH]);
     fleet.ok(end());
-    assert!(matches!(record(&fleet, "c1").state, CellState::Closed { .. }));
+    assert!(matches!(fleet.cell("c1").state, CellState::Closed { .. }));
     forget_copy(&mut fleet, "c1", 1);
     fleet.ok(end());
-    assert_eq!(record(&fleet, "c1").state, CellState::Draining);
+    assert_eq!(fleet.cell("c1").state, CellState::Draining);
 }

@@ -8,7 +8,7 @@ use crate::{
     },
     machine::tests::{Fleet, account, cell},
     transfers::{
-        moves::apply::tests::{FINISH, advance, begin, copy_in, fleet, home, record},
+        moves::apply::tests::{FINISH, advance, begin, copy_in, fleet, home},
         standbys::command::StandbyCommand,
     },
 };
@@ -45,7 +45,7 @@ fn after_a_failover_the_first_cell_takes_nothing_until_it_is_fenced() {
     assert_eq!((home(&fleet), phase(&fleet, "c2")), (("c2".into(), 2), None));
     advance(&mut fleet, 1, [FINISH]);
     assert_eq!(
-        (phase(&fleet, "c1"), record(&fleet, "c1").accounts, record(&fleet, "c2").accounts),
+        (phase(&fleet, "c1"), fleet.cell("c1").accounts, fleet.cell("c2").accounts),
         (Some(Phase::Deposed), 1, 1)
     );
     let remove = StandbyCommand::RemoveStandby { account: account(1), cell: cell("c1") };
@@ -69,7 +69,7 @@ fn a_failover_ends_a_move_whose_source_has_died_and_passes_its_epochs() {
             (home(&fleet), copy_in(&fleet, "c3")),
             (("c2".into(), 4), (to == "c3").then_some(CopyState::Unwanted))
         );
-        assert_eq!([record(&fleet, "c2").reserved, record(&fleet, "c3").reserved], [Figures::default(); 2]);
+        assert_eq!([fleet.cell("c2").reserved, fleet.cell("c3").reserved], [Figures::default(); 2]);
     }
 }
 
@@ -104,8 +104,8 @@ fn the_copy_that_a_move_has_left_takes_over_even_during_a_move_back_to_it() {
         fail_over_to_copy(&mut fleet, "c1", false).expect("it follows");
         advance(&mut fleet, 2, [FINISH]);
         assert_eq!((home(&fleet), phase(&fleet, "c2")), (("c1".into(), 3), Some(Phase::Deposed)));
-        assert_eq!(["c1", "c2"].map(|name| record(&fleet, name).accounts), [1, 1]);
-        assert_eq!(record(&fleet, "c1").reserved, Figures::default());
+        assert_eq!(["c1", "c2"].map(|name| fleet.cell(name).accounts), [1, 1]);
+        assert_eq!(fleet.cell("c1").reserved, Figures::default());
         assert!(fail_over_to_copy(&mut fleet, "c2", true).is_err(), "it is not fenced yet");
     }
 }
