@@ -14,7 +14,7 @@ use crate::{
     provision::tokens::{TokenError, Tokens},
 };
 use bulkhead_model::{
-    AccountId, CellId, FleetId, NodeId, RequestId, Timestamp,
+    AccountId, CellId, Epoch, FleetId, NodeId, RequestId, Timestamp,
     api::{
         audit::{FindChanges, FoundChanges},
         cell::{
@@ -127,12 +127,7 @@ impl Cells {
     ///
     /// # Errors
     /// [`CellError`] says whether the call may have been executed. The same holds for all calls below.
-    pub async fn purge(
-        &self,
-        cell: &CellId,
-        account: AccountId,
-        epoch: bulkhead_model::Epoch,
-    ) -> Result<AccountPurge, CellError> {
+    pub async fn purge(&self, cell: &CellId, account: AccountId, epoch: Epoch) -> Result<AccountPurge, CellError> {
         let path = format!("/admin/v1/accounts/{account}/purge?epoch={epoch}");
         self.on_any_node(cell, Method::POST, &path, None::<&()>).await
     }
@@ -175,9 +170,7 @@ impl Cells {
 
     /// The first accounts that the cell of this node holds.
     pub async fn accounts_at(&self, cell: &CellId, node: SocketAddr) -> Result<Vec<HeldAccount>, CellError> {
-        let (client, path) = (self.client(cell).await?, "/admin/v1/holdings/accounts");
-        let asked = client.json(Method::GET, node, path, None::<&()>, CELL_CALL_DEADLINE);
-        asked.await.map_err(|error| cell_error(cell, error))
+        self.on_node(cell, node, Method::GET, "/admin/v1/holdings/accounts", None::<&()>).await
     }
 
     /// The accounts that the cell holds, in the order of their ids.
@@ -212,22 +205,13 @@ impl Cells {
         self.on_any_node(cell, Method::GET, "/admin/v1/lifecycle", None::<&()>).await
     }
 
-    /// Searches some of an account's versions for locks.
-    pub async fn find_locks(
-        &self,
-        cell: &CellId,
-        account: AccountId,
-        body: &FindLocks,
-    ) -> Result<AccountLocks, CellError> {
-        self.on_any_node(cell, Method::POST, &format!("/admin/v1/accounts/{account}/locks"), Some(body)).await
-    }
-
     /// Searches all versions of an account for locks. `next` of the result is set if the search did not end within [`LOCK_SEARCH`].
     pub async fn all_locks(&self, cell: &CellId, account: AccountId) -> Result<AccountLocks, CellError> {
         let deadline = self.env.clock.now() + LOCK_SEARCH;
         let mut found = AccountLocks::default();
         loop {
-            let page = match self.find_locks(cell, account, &FindLocks { after: found.next.take() }).await {
+            let body = FindLocks { after: found.next.take() };
+            let page = match self.of_account(cell, account, (Method::POST, "locks"), Some(&body)).await {
                 // A build without this call has no object lock.
                 Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => AccountLocks::default(),
                 page => page?,
@@ -278,30 +262,22 @@ impl Cells {
 
     /// Forms the cell's Raft group through one node.
     pub async fn form(&self, cell: &CellId, node: SocketAddr, body: &Form) -> Result<(), CellError> {
-        let client = self.client(cell).await?;
-        let sent = client.json(Method::POST, node, "/admin/v1/form", Some(body), CELL_CALL_DEADLINE);
-        sent.await.map_err(|error| cell_error(cell, error))
+        self.on_node(cell, node, Method::POST, "/admin/v1/form", Some(body)).await
     }
 
     /// Adds a learner through the leader.
     pub async fn add_member(&self, cell: &CellId, leader: SocketAddr, body: &Member) -> Result<(), CellError> {
-        let client = self.client(cell).await?;
-        let sent = client.json(Method::POST, leader, "/admin/v1/members", Some(body), CELL_CALL_DEADLINE);
-        sent.await.map_err(|error| cell_error(cell, error))
+        self.on_node(cell, leader, Method::POST, "/admin/v1/members", Some(body)).await
     }
 
     /// Replaces the voters, through the leader.
     pub async fn set_voters(&self, cell: &CellId, leader: SocketAddr, body: &Voters) -> Result<(), CellError> {
-        let client = self.client(cell).await?;
-        let sent = client.json(Method::PUT, leader, "/admin/v1/voters", Some(body), CELL_CALL_DEADLINE);
-        sent.await.map_err(|error| cell_error(cell, error))
+        self.on_node(cell, leader, Method::PUT, "/admin/v1/voters", Some(body)).await
     }
 
     /// One node's view of itself and its cell.
     pub async fn status(&self, cell: &CellId, node: SocketAddr) -> Result<NodeStatus, CellError> {
-        let client = self.client(cell).await?;
-        let asked = client.json(Method::GET, node, "/admin/v1/status", None::<&()>, CELL_CALL_DEADLINE);
-        asked.await.map_err(|error| cell_error(cell, error))
+        self.on_node(cell, node, Method::GET, "/admin/v1/status", None::<&()>).await
     }
 
     /// Checks that a cell serves requests: one of its nodes must complete a read that needs a majority. All nodes are asked at once.
@@ -419,10 +395,7 @@ impl Cells {
 
     /// Makes a node accept a request shape again; the node tells the others.
     pub async fn lift(&self, cell: &CellId, node: SocketAddr, shape: &str) -> Result<(), CellError> {
-        let client = self.client(cell).await?;
-        let path = format!("/admin/v1/quarantine/{shape}");
-        let lifted = client.json(Method::DELETE, node, &path, None::<&()>, CELL_CALL_DEADLINE);
-        lifted.await.map_err(|error| cell_error(cell, error))
+        self.on_node(cell, node, Method::DELETE, &format!("/admin/v1/quarantine/{shape}"), None::<&()>).await
     }
 
     async fn client(&self, cell: &CellId) -> Result<Client, CellError> {
@@ -445,6 +418,19 @@ impl Cells {
         let record = read::cell(&self.directory.local_view(), cell).map_err(DirectoryError::from)?;
         let nodes = record.map(|record| record.nodes).unwrap_or_default();
         Ok(answered_first(nodes, self.answered.lock().get(cell).copied()))
+    }
+
+    /// Calls one node, once.
+    async fn on_node<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        cell: &CellId,
+        node: SocketAddr,
+        method: Method,
+        path: &str,
+        body: Option<&Q>,
+    ) -> Result<A, CellError> {
+        let client = self.client(cell).await?;
+        client.json(method, node, path, body, CELL_CALL_DEADLINE).await.map_err(|error| cell_error(cell, error))
     }
 
     /// Calls all nodes at once, and returns the first success. Otherwise a refusal is preferred to the silence of another node.

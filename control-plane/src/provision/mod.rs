@@ -32,7 +32,7 @@ use programs::Programs;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeSet, fs, io, path::PathBuf, sync::Arc};
-use terraform::{Machines, Terraform, TerraformConfig, TerraformError, programs::Supervisors};
+use terraform::{Terraform, TerraformConfig, TerraformError, programs::Supervisors};
 use tokens::{TokenError, Tokens};
 
 /// How cells are made: `[provision.local]`, `[provision.hosts]` or `[provision.terraform]`.
@@ -144,10 +144,9 @@ impl Provisioner {
                 (made.clone(), made.clone())
             }
             Provision::Terraform(config) => {
-                let terraform = Terraform::new(config.clone(), env.clone());
+                let terraform = Terraform::new(config.clone(), blueprints.clone(), env.clone());
                 let made = Supervisors::new(config.supervisor_dir.clone(), directory.clone(), env.clock.clone());
-                let machines = Machines { terraform, blueprints: blueprints.clone() };
-                (Arc::new(machines), supervisors.insert(Arc::new(made)).clone())
+                (Arc::new(terraform), supervisors.insert(Arc::new(made)).clone())
             }
             Provision::Hosts(config) => {
                 let made = Hosts::new(config.clone(), directory.clone(), blueprints.clone(), env.clock.clone());

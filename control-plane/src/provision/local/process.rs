@@ -161,19 +161,8 @@ impl Processes {
             Some(run) if run.held && hold == Hold::Respect => return Ok(Started::Held),
             run => run.and_then(|run| run.stopped),
         };
-        let run = RunFile {
-            name: spec.name.clone(),
-            role: spec.role,
-            cell: spec.cell.clone(),
-            az: spec.az.clone(),
-            node: spec.node,
-            instance: None,
-            argv: spec.argv.clone(),
-            addresses: spec.addresses.clone(),
-            log: spec.log.clone(),
-            held: false,
-            stopped,
-        };
+        let Spec { name, role, cell, az, node, argv, addresses, log } = spec.clone();
+        let run = RunFile { name, role, cell, az, node, argv, addresses, log, instance: None, held: false, stopped };
         self.save(&run)?;
         let instance = spawn(spec, self.mode)?;
         FailPoint::ProcessStarted.pass();

@@ -12,10 +12,10 @@ pub mod programs;
 mod work;
 
 pub use command::TerraformError;
-pub use nodes::Machines;
 
-use crate::{directory::record::Cell, limits::TERRAFORM_PAUSE};
-use bulkhead_model::{Blueprint, CellId, NodeId, api::control_plane::CellNode};
+use super::blueprints::Blueprints;
+use crate::limits::TERRAFORM_PAUSE;
+use bulkhead_model::{CellId, NodeId, api::control_plane::CellNode};
 use bulkhead_service::Env;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -107,95 +107,38 @@ enum Ended {
     Badly(Option<TerraformError>, Instant),
 }
 
-/// The provisioner. Cheap to clone.
-#[derive(Debug, Clone)]
+/// The provisioner.
 pub struct Terraform {
     config: Arc<TerraformConfig>,
+    blueprints: Blueprints,
     /// The last run for each cell.
     runs: Arc<Mutex<HashMap<CellId, Run>>>,
     env: Env,
 }
 
 impl Terraform {
-    pub fn new(config: TerraformConfig, env: Env) -> Self {
-        Self { config: Arc::new(config), runs: Arc::default(), env }
-    }
-
-    pub fn config(&self) -> &TerraformConfig {
-        &self.config
-    }
-
-    /// Creates the machines of a cell and returns the addresses of its nodes; `None` while Terraform is at work.
-    ///
-    /// # Errors
-    /// The error of the last attempt, returned once. Later calls start another attempt, after [`TERRAFORM_PAUSE`]. The same holds for all
-    /// calls below.
-    pub fn nodes(
-        &self,
-        id: &CellId,
-        cell: &Cell,
-        blueprint: &Blueprint,
-    ) -> Result<Option<Vec<CellNode>>, TerraformError> {
-        self.bring(id, DesiredMachines::of(id, cell, blueprint))
-    }
-
-    /// Creates the machine of node `new`, which replaces `old`, in the same AZ.
-    pub fn another(
-        &self,
-        id: &CellId,
-        cell: &Cell,
-        blueprint: &Blueprint,
-        new: NodeId,
-        old: &CellNode,
-    ) -> Result<Option<CellNode>, TerraformError> {
-        let mut wanted = DesiredMachines::of(id, cell, blueprint).with(blueprint, new, &old.az);
-        // An earlier replacement that failed may have destroyed the old machine already.
-        if !self.may_run(id, old.node) {
-            wanted = wanted.without(blueprint, old.node);
-        }
-        let nodes = self.bring(id, wanted)?;
-        Ok(nodes.and_then(|nodes| nodes.into_iter().find(|node| node.node == new)))
-    }
-
-    /// Destroys the machine and the disk of a node that was replaced.
-    pub fn remove(&self, id: &CellId, cell: &Cell, blueprint: &Blueprint, old: NodeId) -> Result<(), TerraformError> {
-        self.bring(id, DesiredMachines::of(id, cell, blueprint).without(blueprint, old)).map(drop)
+    pub fn new(config: TerraformConfig, blueprints: Blueprints, env: Env) -> Self {
+        Self { config: Arc::new(config), blueprints, runs: Arc::default(), env }
     }
 
     /// Whether a node may still have a machine. Only `false` after a run without it has succeeded.
-    pub fn may_run(&self, id: &CellId, node: NodeId) -> bool {
+    fn may_have_machine(&self, id: &CellId, node: NodeId) -> bool {
         match self.runs.lock().get(id) {
             Some(Run { wanted: Some(wanted), ended: Ended::Well(_) }) => wanted.has(node),
             Some(_) | None => true,
         }
     }
 
-    /// Forgets a failed run, so that a cell that is resumed does not wait for the pause to end.
-    pub fn forgive(&self, id: &CellId) {
-        let mut runs = self.runs.lock();
-        if runs.get(id).is_some_and(|run| matches!(run.ended, Ended::Badly(..))) {
-            runs.remove(id);
-        }
-    }
-
-    /// Destroys everything that was created for a cell. Returns whether that is complete.
-    pub fn destroy(&self, id: &CellId, cell: &Cell, blueprint: &Blueprint) -> Result<bool, TerraformError> {
-        let all = DesiredMachines::of(id, cell, blueprint);
-        let config = Arc::clone(&self.config);
-        let done = self.begin(id, None, async move { work::destroy(&config, &all).await.map(|()| Vec::new()) })?;
-        if done.is_some() {
-            // The name may be used for another cell.
-            self.runs.lock().remove(id);
-        }
-        Ok(done.is_some())
-    }
-
+    /// Brings a cell's machines to the desired state and returns the addresses of its nodes; `None` while Terraform is running.
     fn bring(&self, id: &CellId, wanted: DesiredMachines) -> Result<Option<Vec<CellNode>>, TerraformError> {
         let (config, all) = (Arc::clone(&self.config), wanted.clone());
         self.begin(id, Some(wanted), async move { work::make(&config, &all).await })
     }
 
     /// Returns the result of the last run if it had the same goal, or starts a run.
+    ///
+    /// # Errors
+    /// The error of the last attempt, returned once. Later calls start another attempt, after [`TERRAFORM_PAUSE`].
     fn begin<F>(
         &self,
         id: &CellId,

@@ -1,31 +1,28 @@
 //! Terraform as a provisioner. Machines configure themselves, and restart their own processes.
 
-use super::Terraform;
+use super::{
+    Ended, Terraform,
+    work::{self, DesiredMachines},
+};
 use crate::{
     limits::MACHINE_STEP_DEADLINE,
     provision::{
         ProvisionError,
-        blueprints::Blueprints,
         nodes::{Nodes, Of, Progress},
     },
 };
 use async_trait::async_trait;
 use bulkhead_model::{Blueprint, CellId, NodeId, api::control_plane::CellNode};
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-pub struct Machines {
-    pub terraform: Terraform,
-    pub blueprints: Blueprints,
-}
-
-impl Machines {
+impl Terraform {
     fn blueprint(&self, of: Of<'_>) -> Result<Blueprint, ProvisionError> {
         self.blueprints.of(of.id, &of.cell.blueprint, &of.cell.blueprint_hash)
     }
 }
 
 #[async_trait]
-impl Nodes for Machines {
+impl Nodes for Terraform {
     fn patience(&self) -> Duration {
         MACHINE_STEP_DEADLINE
     }
@@ -36,7 +33,8 @@ impl Nodes for Machines {
         blueprint: &Blueprint,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
-        Ok(Progress::of(self.terraform.nodes(of.id, of.cell, blueprint)?, "terraform makes its machines"))
+        let nodes = self.bring(of.id, DesiredMachines::of(of.id, of.cell, blueprint))?;
+        Ok(Progress::of(nodes, "terraform makes its machines"))
     }
 
     async fn plan_one(
@@ -46,7 +44,13 @@ impl Nodes for Machines {
         old: &CellNode,
         _: &BTreeSet<u16>,
     ) -> Result<Progress<CellNode>, ProvisionError> {
-        let node = self.terraform.another(of.id, of.cell, &self.blueprint(of)?, new, old)?;
+        let blueprint = self.blueprint(of)?;
+        let mut wanted = DesiredMachines::of(of.id, of.cell, &blueprint).with(&blueprint, new, &old.az);
+        // An earlier replacement that failed may have destroyed the old machine already.
+        if !self.may_have_machine(of.id, old.node) {
+            wanted = wanted.without(&blueprint, old.node);
+        }
+        let node = self.bring(of.id, wanted)?.and_then(|nodes| nodes.into_iter().find(|node| node.node == new));
         Ok(Progress::of(node, "terraform makes a machine"))
     }
 
@@ -59,11 +63,14 @@ impl Nodes for Machines {
     }
 
     fn may_run(&self, of: Of<'_>, node: NodeId, _: bool) -> Result<bool, ProvisionError> {
-        Ok(self.terraform.may_run(of.id, node))
+        Ok(self.may_have_machine(of.id, node))
     }
 
+    /// Destroys the node's machine and disk.
     async fn retire(&self, of: Of<'_>, node: NodeId) -> Result<(), ProvisionError> {
-        Ok(self.terraform.remove(of.id, of.cell, &self.blueprint(of)?, node)?)
+        let blueprint = self.blueprint(of)?;
+        self.bring(of.id, DesiredMachines::of(of.id, of.cell, &blueprint).without(&blueprint, node))?;
+        Ok(())
     }
 
     /// Its machine went when it was retired.
@@ -78,13 +85,23 @@ impl Nodes for Machines {
 
     /// The machines run on until the cell is torn down.
     async fn stop(&self, of: Of<'_>) -> Result<(), ProvisionError> {
-        self.terraform.forgive(of.id);
+        // Forget a failed run, so that a cell that is resumed does not wait for the pause to end.
+        let mut runs = self.runs.lock();
+        if runs.get(of.id).is_some_and(|run| matches!(run.ended, Ended::Badly(..))) {
+            runs.remove(of.id);
+        }
         Ok(())
     }
 
     async fn dismantle(&self, of: Of<'_>) -> Result<Progress<()>, ProvisionError> {
-        let is_done = self.terraform.destroy(of.id, of.cell, &self.blueprint(of)?)?;
-        Ok(Progress::of(is_done.then_some(()), "terraform destroys its machines"))
+        let all = DesiredMachines::of(of.id, of.cell, &self.blueprint(of)?);
+        let config = Arc::clone(&self.config);
+        let done = self.begin(of.id, None, async move { work::destroy(&config, &all).await.map(|()| Vec::new()) })?;
+        if done.is_some() {
+            // The name may be used for another cell.
+            self.runs.lock().remove(of.id);
+        }
+        Ok(Progress::of(done.map(drop), "terraform destroys its machines"))
     }
 
     fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {
