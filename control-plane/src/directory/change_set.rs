@@ -4,7 +4,7 @@
 //! after the change. Commands of version 1 carry no caller, so they leave no audit entries.
 
 use super::{
-    command::{CommandSet, Envelope, recovery::ImportedRow},
+    command::{CommandSet, Done, Envelope, Refusal, recovery::ImportedRow},
     format::{self, Record},
     keys, read,
     record::{
@@ -21,11 +21,25 @@ use super::{
 use crate::limits::{AUDIT_KEPT, CHANGES_KEPT, IDEMPOTENT_KEPT, OPERATION_STEPS_MAX, OPERATIONS_KEPT};
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId, HostName, Timestamp,
-    api::control_plane::{OperationKind, OperationState, OperationStep, Role},
+    api::control_plane::{AccountState, OperationKind, OperationState, OperationStep, Role},
     routing,
 };
 use bulkhead_replica::{Family, Mutation, Reader, StoreError};
 use serde::Serialize;
+
+/// Why a command ended early.
+#[derive(Debug, thiserror::Error)]
+pub enum Stop {
+    /// The refusal becomes the command's outcome, and its change set is discarded.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The store cannot be read, so the node must stop.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// The result of applying a command, or of one step that may refuse it.
+pub type Decision<T = Done> = Result<T, Stop>;
 
 pub struct ChangeSet<'a> {
     pub view: &'a dyn Reader,
@@ -59,6 +73,25 @@ impl<'a> ChangeSet<'a> {
     /// Whether formats of version 2 may be written. A command of version 1 has no caller, and then a member of the group may still read only version 1.
     pub fn names_somebody(&self) -> bool {
         self.who.is_some()
+    }
+
+    /// Reads an account, or refuses the command if there is none.
+    pub fn require_account(&self, id: AccountId) -> Decision<Account> {
+        Ok(read::account(self.view, id)?.ok_or(Refusal::NoSuchAccount(id))?)
+    }
+
+    /// Reads an account, or refuses the command unless the account is active.
+    pub fn require_active_account(&self, id: AccountId) -> Decision<Account> {
+        let account = self.require_account(id)?;
+        if account.state != AccountState::Active {
+            return Err(Refusal::AccountNotActive { account: id, state: account.state }.into());
+        }
+        Ok(account)
+    }
+
+    /// Reads a cell, or refuses the command if there is none.
+    pub fn require_cell(&self, id: &CellId) -> Decision<Cell> {
+        Ok(read::cell(self.view, id)?.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?)
     }
 
     pub fn put<T: Record>(&mut self, family: Family, key: Vec<u8>, value: &T) {
@@ -226,12 +259,8 @@ impl<'a> ChangeSet<'a> {
     }
 
     pub fn put_token(&mut self, name: &str, record: &TokenRecord) -> Result<(), StoreError> {
-        let role = |record: &TokenRecord| record.role;
-        self.audit(
-            format!("token {name}"),
-            read::token(self.view, name)?.as_ref().map(role).as_ref(),
-            Some(&role(record)),
-        );
+        let before = read::token(self.view, name)?.map(|before| before.role);
+        self.audit(format!("token {name}"), before.as_ref(), Some(&record.role));
         self.put(keys::TOKENS, name.into(), record);
         Ok(())
     }
@@ -294,11 +323,8 @@ impl<'a> ChangeSet<'a> {
 
     /// Deletes all stored routing changes.
     pub fn clear_changes(&mut self) -> Result<(), StoreError> {
-        let mut cursor = self.view.cursor(keys::CHANGES);
-        cursor.seek(&[])?;
-        while let Some((key, _)) = cursor.entry() {
-            self.mutations.push(Mutation::Delete { family: keys::CHANGES, key: key.to_vec() });
-            cursor.advance()?;
+        for key in read::scan(self.view, keys::CHANGES, &[], usize::MAX, |key, _| Ok(key.to_vec()))? {
+            self.delete(keys::CHANGES, key);
         }
         Ok(())
     }

@@ -21,12 +21,12 @@ use crate::{
     },
     directory::{
         apply::{generation, idempotent, operations, tombstones},
-        change_set::ChangeSet,
+        change_set::{ChangeSet, Decision, Stop},
         command::{self, Command, CommandSet, DisasterCommand, Done, Envelope, Outcome, hosts::HostCommand},
         format, keys,
     },
     hosts, monitoring,
-    placement::{self, apply::reserving},
+    placement::apply::place,
     recovery::{
         self,
         apply::{hold, write_off},
@@ -73,16 +73,19 @@ impl Machine for DirectoryMachine {
 fn run<C: CommandSet>(
     view: &dyn Reader,
     command: &[u8],
-    decide: fn(&mut ChangeSet<'_>, C) -> Result<Outcome, StoreError>,
+    decide: fn(&mut ChangeSet<'_>, C) -> Decision,
 ) -> Result<Applied, StoreError> {
     let envelope: Envelope<C> = format::decode(command)?;
     let mut set = ChangeSet::new(view, &envelope)?;
-    let outcome = decide(&mut set, envelope.command)?;
-    let mutations = if outcome.is_ok() { set.into_mutations() } else { Vec::new() };
+    let (outcome, mutations): (Outcome, _) = match decide(&mut set, envelope.command) {
+        Ok(done) => (Ok(done), set.into_mutations()),
+        Err(Stop::Refused(refusal)) => (Err(refusal), Vec::new()),
+        Err(Stop::Store(error)) => return Err(error),
+    };
     Ok(Applied { mutations, outcome: format::encode(&outcome).into() })
 }
 
-fn disaster(set: &mut ChangeSet<'_>, command: DisasterCommand) -> Result<Outcome, StoreError> {
+fn disaster(set: &mut ChangeSet<'_>, command: DisasterCommand) -> Decision {
     match command {
         DisasterCommand::BeginGeneration => generation::begin(set),
         DisasterCommand::ReplaceLostNode { cell, node } => replacements::begin_lost(set, cell, node),
@@ -92,7 +95,7 @@ fn disaster(set: &mut ChangeSet<'_>, command: DisasterCommand) -> Result<Outcome
     }
 }
 
-fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreError> {
+fn decide(set: &mut ChangeSet<'_>, command: Command) -> Decision {
     match command {
         Command::CreateAccount(create) => accounts::apply::create(set, create),
         Command::ActivateAccount { account, key } => accounts::apply::activate(set, account, key),
@@ -126,9 +129,9 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
         Command::WaiveCertificate { cell, seen } => life::waive(set, cell, seen),
         Command::DismantleCell { cell, forget } => life::dismantle(set, cell, forget),
         Command::ForgetCell { cell } => life::forget(set, cell),
-        Command::PlaceAccount(place) => placement::apply::place(set, place, &[], None),
-        Command::PlaceAccountWithin { place, defaults } => placement::apply::place(set, place, &defaults, None),
-        Command::PlaceAccountReserving { place, defaults, reserved } => reserving(set, place, &defaults, reserved),
+        Command::PlaceAccount(new) => place(set, new, &[], None),
+        Command::PlaceAccountWithin { place: new, defaults } => place(set, new, &defaults, None),
+        Command::PlaceAccountReserving { place: new, defaults, reserved } => place(set, new, &defaults, Some(reserved)),
         Command::CapRequests { account, limits } => reservations::cap_requests(set, account, limits),
         Command::CapStorage { account, quota } => reservations::cap_storage(set, account, quota),
         Command::SetReservation { account, reserved, others } => reservations::set(set, account, reserved, others),
@@ -163,7 +166,7 @@ fn decide(set: &mut ChangeSet<'_>, command: Command) -> Result<Outcome, StoreErr
 }
 
 /// A change that is never refused.
-fn always(change: impl FnOnce()) -> Result<Outcome, StoreError> {
+fn always(change: impl FnOnce()) -> Decision {
     change();
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }

@@ -2,16 +2,15 @@
 
 use super::read::probed;
 use crate::directory::{
-    change_set::ChangeSet,
-    command::{Done, Outcome, probes::ProbeNote},
+    change_set::{ChangeSet, Decision},
+    command::{Done, probes::ProbeNote},
     keys,
 };
 use bulkhead_model::CellId;
-use bulkhead_replica::StoreError;
 
-pub fn note_probes(set: &mut ChangeSet<'_>, cell: &CellId, note: ProbeNote) -> Result<Outcome, StoreError> {
+pub fn note_probes(set: &mut ChangeSet<'_>, cell: &CellId, note: ProbeNote) -> Decision {
     let mut probed = probed(set.view, cell)?;
     probed.add(set.time(), note);
     set.put(keys::META, keys::probed(cell), &probed);
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }

@@ -2,8 +2,8 @@
 
 use super::rules::headroom;
 use crate::directory::{
-    change_set::ChangeSet,
-    command::{Candidate, Done, Outcome, PlaceAccount, Refusal},
+    change_set::{ChangeSet, Decision},
+    command::{Candidate, Done, PlaceAccount, Refusal},
     keys::Unsettled,
     read,
     record::{self, Account, Cell, Key, KeyState},
@@ -17,16 +17,9 @@ use bulkhead_replica::StoreError;
 
 /// Reserves id, email address, key and a place in the candidate with the most headroom, and records why it was chosen. `defaults` has one quota for
 /// each candidate, and fills in what the account's own quota leaves out. Before version 7 there is no `reserved`: limits and quota are reserved.
-pub fn place(
-    set: &mut ChangeSet<'_>,
-    place: PlaceAccount,
-    defaults: &[Quota],
-    reserved: Option<Figures>,
-) -> Result<Outcome, StoreError> {
+pub fn place(set: &mut ChangeSet<'_>, place: PlaceAccount, defaults: &[Quota], reserved: Option<Figures>) -> Decision {
     let unique = account::unique_email(&place.email);
-    if let Some(refusal) = taken(set, &unique, place.account, &place.key)? {
-        return Ok(Err(refusal));
-    }
+    check_unused(set, &unique, place.account, &place.key)?;
     // Since version 7 the proposer compares regions: it also knows that of a cell from version 1.
     let regions: &[String] = if reserved.is_some() { &[] } else { &place.regions };
     let is_told = reserved.is_some_and(|reserved| reserved != Figures::default());
@@ -39,7 +32,7 @@ pub fn place(
     let mut open: Vec<&Looked> = looked_at.iter().filter(|looked| looked.considered.refused.is_none()).collect();
     let loads: Vec<_> = open.iter().map(|looked| looked.load).collect();
     let Some(chosen) = headroom::choose(&loads, wanted).map(|position| open.swap_remove(position)) else {
-        return Ok(Err(Refusal::NoCellFits { why: why_none(&looked_at, &place.left_out) }));
+        return Err(Refusal::NoCellFits { why: why_none(&looked_at, &place.left_out) }.into());
     };
     let (cell, mut home) = (chosen.considered.cell.clone(), chosen.cell.clone());
     let position = place.candidates.iter().position(|candidate| candidate.cell == cell);
@@ -70,17 +63,7 @@ pub fn place(
     set.put_account(place.account, &record)?;
     set.unsettled(&Unsettled::Account(place.account));
     set.meta.accounts += 1;
-    Ok(Ok(Done::AccountPlaced { cell, epoch: record.epoch }))
-}
-
-/// The same with a reservation of its own.
-pub fn reserving(
-    set: &mut ChangeSet<'_>,
-    wanted: PlaceAccount,
-    defaults: &[Quota],
-    reserved: Figures,
-) -> Result<Outcome, StoreError> {
-    place(set, wanted, defaults, Some(reserved))
+    Ok(Done::AccountPlaced { cell, epoch: record.epoch })
 }
 
 struct Looked {
@@ -140,19 +123,17 @@ pub fn reserve(set: &mut ChangeSet<'_>, record: &mut Account, wanted: Figures) -
 }
 
 /// Refuses a new account whose email address, id or key id is taken.
-pub fn taken(
-    set: &ChangeSet<'_>,
-    unique_email: &str,
-    id: AccountId,
-    key: &AccessKeyId,
-) -> Result<Option<Refusal>, StoreError> {
+pub fn check_unused(set: &ChangeSet<'_>, unique_email: &str, id: AccountId, key: &AccessKeyId) -> Decision<()> {
     if let Some(holder) = read::email(set.view, unique_email)? {
         let state = read::account(set.view, holder)?.map_or(AccountState::Deleting, |record| record.state);
-        return Ok(Some(Refusal::EmailTaken { account: holder, state }));
+        return Err(Refusal::EmailTaken { account: holder, state }.into());
     }
     // The bucket names of a written-off account are freed by its id.
     if read::account(set.view, id)?.is_some() || read::written_off(set.view, id)?.is_some() {
-        return Ok(Some(Refusal::AccountIdTaken(id)));
+        return Err(Refusal::AccountIdTaken(id).into());
     }
-    Ok(read::key(set.view, key)?.map(|_| Refusal::KeyIdTaken))
+    if read::key(set.view, key)?.is_some() {
+        return Err(Refusal::KeyIdTaken.into());
+    }
+    Ok(())
 }

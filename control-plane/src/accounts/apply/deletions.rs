@@ -7,9 +7,9 @@ use super::settings;
 use crate::{
     accounts::record::Deletion,
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
-        keys, read,
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal},
+        keys,
         rules::{account, cell},
     },
 };
@@ -17,12 +17,11 @@ use bulkhead_model::{
     AccountId,
     api::control_plane::{AccountState, OperationKind},
 };
-use bulkhead_replica::StoreError;
 use std::time::Duration;
 
 /// Deletes an account whose data is kept for `keep_seconds`. May be repeated, which does not extend that time.
-pub fn begin(set: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+pub fn begin(set: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> Decision {
+    let mut record = set.require_account(id)?;
     if record.state == AccountState::Purging {
         return settings::move_account(set, id, AccountState::Purging);
     }
@@ -30,7 +29,7 @@ pub fn begin(set: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> Resul
     let is_new = known.is_none();
     if is_new && !account::may_become(record.state, AccountState::Deleted) {
         let to = AccountState::Deleted;
-        return Ok(Err(Refusal::IllegalAccountMove { account: id, state: record.state, to }));
+        return Err(Refusal::IllegalAccountMove { account: id, state: record.state, to }.into());
     }
     let until = set.time().plus(Duration::from_secs(keep_seconds));
     let deletion = known.unwrap_or(Deletion { until, was: record.state });
@@ -43,25 +42,25 @@ pub fn begin(set: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> Resul
         record.operation = Some(operation);
         settings::changed(set, id, &mut record)?;
     }
-    Ok(Ok(Done::Operation { operation }))
+    Ok(Done::Operation { operation })
 }
 
 /// Undeletes a deleted account to the state it had.
-pub fn undelete(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+pub fn undelete(set: &mut ChangeSet<'_>, id: AccountId) -> Decision {
+    let mut record = set.require_account(id)?;
     let Some(deletion) = crate::accounts::read::deletion(set.view, id)? else {
-        return Ok(Err(Refusal::AccountNotDeleted { account: id, state: record.state }));
+        return Err(Refusal::AccountNotDeleted { account: id, state: record.state }.into());
     };
     set.delete_deletion(id);
     (record.state, record.since) = (deletion.was, set.time());
     settings::changed(set, id, &mut record)?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Starts to purge a deleted account if its time is over. The account may have been undeleted, or even deleted again, since the proposer looked.
-pub fn purge(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
+pub fn purge(set: &mut ChangeSet<'_>, id: AccountId) -> Decision {
     let is_due = crate::accounts::read::deletion(set.view, id)?.is_some_and(|deletion| deletion.until <= set.time());
-    if is_due { settings::move_account(set, id, AccountState::Purging) } else { Ok(Ok(Done::Ok)) }
+    if is_due { settings::move_account(set, id, AccountState::Purging) } else { Ok(Done::Ok) }
 }
 
 impl ChangeSet<'_> {

@@ -2,8 +2,8 @@
 
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal},
         keys::Unsettled,
         read,
         record::{Key, KeyState},
@@ -15,63 +15,60 @@ use bulkhead_model::{AccessKeyId, AccountId, api::control_plane::AccountState, r
 use bulkhead_replica::StoreError;
 
 /// Reserves a key id.
-pub fn create(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Result<Outcome, StoreError> {
-    let Some(mut account) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
-    if account.state != AccountState::Active {
-        return Ok(Err(Refusal::AccountNotActive { account: id, state: account.state }));
-    }
+pub fn create(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Decision {
+    let mut account = set.require_active_account(id)?;
     if account.keys.len() >= KEYS_PER_ACCOUNT_MAX {
         let (keys, max) = (account.keys.len() as u64, KEYS_PER_ACCOUNT_MAX as u64);
-        return Ok(Err(Refusal::TooManyKeys { account: id, keys, max }));
+        return Err(Refusal::TooManyKeys { account: id, keys, max }.into());
     }
     if read::key(set.view, &key)?.is_some() {
-        return Ok(Err(Refusal::KeyIdTaken));
+        return Err(Refusal::KeyIdTaken.into());
     }
     set.put_key(&key, &Key { account: id, state: KeyState::Creating, created: set.time(), disabled: false })?;
     set.unsettled(&Unsettled::Key(key.clone()));
     account.keys.push(key);
     set.put_account(id, &account)?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Activates a key, and publishes it to routers. May be repeated.
-pub fn activate(set: &mut ChangeSet<'_>, key: AccessKeyId) -> Result<Outcome, StoreError> {
-    let Some(record) = read::key(set.view, &key)? else { return Ok(Err(Refusal::KeyGone(key))) };
+pub fn activate(set: &mut ChangeSet<'_>, key: AccessKeyId) -> Decision {
+    let Some(record) = read::key(set.view, &key)? else { return Err(Refusal::KeyGone(key).into()) };
     match record.state {
-        KeyState::Active => return Ok(Ok(Done::Ok)),
-        KeyState::Deleting => return Ok(Err(Refusal::KeyGone(key))),
+        KeyState::Active => return Ok(Done::Ok),
+        KeyState::Deleting => return Err(Refusal::KeyGone(key).into()),
         KeyState::Creating => {}
     }
     if let Some(state) = account_state(set, record.account)?.filter(|&state| state != AccountState::Active) {
-        return Ok(Err(Refusal::AccountNotActive { account: record.account, state }));
+        return Err(Refusal::AccountNotActive { account: record.account, state }.into());
     }
     set.put_key(&key, &Key { state: KeyState::Active, ..record.clone() })?;
     set.settled(&Unsettled::Key(key.clone()));
     set.publish(&Change::Key { key, account: record.account });
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Marks a key for deletion. May be repeated.
-pub fn begin_delete(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Result<Outcome, StoreError> {
+pub fn begin_delete(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Decision {
     let Some(record) = read::key(set.view, &key)?.filter(|record| record.account == id) else {
-        return Ok(Err(Refusal::NoSuchKey { account: id, key }));
+        return Err(Refusal::NoSuchKey { account: id, key }.into());
     };
     if record.state == KeyState::Deleting {
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     if record.state == KeyState::Active && account_state(set, id)?.is_some_and(is_routed) {
         set.publish(&Change::KeyGone { key: key.clone() });
     }
     set.put_key(&key, &Key { state: KeyState::Deleting, ..record })?;
     set.unsettled(&Unsettled::Key(key));
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Removes the record of a key that its cell has deleted. May be repeated.
-pub fn forget(set: &mut ChangeSet<'_>, key: AccessKeyId) -> Result<Outcome, StoreError> {
-    let Some(record) = read::key(set.view, &key)? else { return Ok(Ok(Done::Ok)) };
+pub fn forget(set: &mut ChangeSet<'_>, key: AccessKeyId) -> Decision {
+    let Some(record) = read::key(set.view, &key)? else { return Ok(Done::Ok) };
     if record.state != KeyState::Deleting {
-        return Ok(Err(Refusal::KeyNotDeleting(key)));
+        return Err(Refusal::KeyNotDeleting(key).into());
     }
     if let Some(mut account) = read::account(set.view, record.account)? {
         account.keys.retain(|held| *held != key);
@@ -79,7 +76,7 @@ pub fn forget(set: &mut ChangeSet<'_>, key: AccessKeyId) -> Result<Outcome, Stor
     }
     set.delete_key(&key)?;
     set.settled(&Unsettled::Key(key));
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Removes the record of a key that its cell does not have, and withdraws it from routers. The record of its account stays as it is.

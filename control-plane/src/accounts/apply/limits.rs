@@ -2,23 +2,19 @@
 
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::Done,
         keys::Unsettled,
         read,
     },
     placement,
 };
-use bulkhead_model::{AccountId, AccountLimits, api::control_plane::AccountState};
-use bulkhead_replica::StoreError;
+use bulkhead_model::{AccountId, AccountLimits};
 
 /// Replaces an account's limits, and hands them to the controller until the cell has them. Setting equal limits changes nothing. Reserves the rates too, as
 /// all versions before 7.
-pub fn set(set: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
-    if record.state != AccountState::Active {
-        return Ok(Err(Refusal::AccountNotActive { account: id, state: record.state }));
-    }
+pub fn set(set: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Decision {
+    let mut record = set.require_active_account(id)?;
     if record.limits != limits {
         let wanted = record.reserves_with(&limits, &record.quota);
         record.limits = limits;
@@ -27,14 +23,14 @@ pub fn set(set: &mut ChangeSet<'_>, id: AccountId, limits: AccountLimits) -> Res
         set.put_account(id, &record)?;
         set.unsettled(&Unsettled::Limits(id));
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Records the version of the limits that the cell has. Older versions are ignored. If the limits changed in the meantime, the account stays unsettled.
-pub fn in_force(set: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Result<Outcome, StoreError> {
+pub fn in_force(set: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Decision {
     let Some(mut record) = read::account(set.view, id)? else {
         set.settled(&Unsettled::Limits(id));
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     };
     if version > record.limits_in_cell {
         record.limits_in_cell = version;
@@ -43,5 +39,5 @@ pub fn in_force(set: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Result<
     if record.limits_in_cell >= record.limits_version {
         set.settled(&Unsettled::Limits(id));
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }

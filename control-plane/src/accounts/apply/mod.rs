@@ -10,15 +10,15 @@ pub mod settings;
 
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{CreateAccount, Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::{CreateAccount, Done, Refusal},
         keys::Unsettled,
         read,
         record::{Account, Cell, Key, KeyState},
         rules::account,
     },
     limits::KEYS_PER_ACCOUNT_MAX,
-    placement::{self, apply::taken},
+    placement::{self, apply::check_unused},
 };
 use bulkhead_model::{
     AccessKeyId, AccountId, CellId,
@@ -30,12 +30,10 @@ use bulkhead_replica::StoreError;
 const _: () = assert!(KEYS_PER_ACCOUNT_MAX >= 1);
 
 /// Reserves id, email address, key and a place in the candidate with the most headroom.
-pub fn create(set: &mut ChangeSet<'_>, create: CreateAccount) -> Result<Outcome, StoreError> {
+pub fn create(set: &mut ChangeSet<'_>, create: CreateAccount) -> Decision {
     let unique = account::unique_email(&create.email);
-    if let Some(refusal) = taken(set, &unique, create.account, &create.key)? {
-        return Ok(Err(refusal));
-    }
-    let Some((cell, mut home)) = best(set, &create.candidates)? else { return Ok(Err(Refusal::NoRoom)) };
+    check_unused(set, &unique, create.account, &create.key)?;
+    let (cell, mut home) = best(set, &create.candidates)?.ok_or(Refusal::NoRoom)?;
     home.accounts += 1;
     set.reserve(&cell, &home);
     set.put_email(&unique, create.account);
@@ -52,7 +50,7 @@ pub fn create(set: &mut ChangeSet<'_>, create: CreateAccount) -> Result<Outcome,
     set.put_account(create.account, &record)?;
     set.unsettled(&Unsettled::Account(create.account));
     set.meta.accounts += 1;
-    Ok(Ok(Done::AccountPlaced { cell, epoch: record.epoch }))
+    Ok(Done::AccountPlaced { cell, epoch: record.epoch })
 }
 
 fn best(set: &ChangeSet<'_>, candidates: &[CellId]) -> Result<Option<(CellId, Cell)>, StoreError> {
@@ -67,17 +65,15 @@ fn best(set: &ChangeSet<'_>, candidates: &[CellId]) -> Result<Option<(CellId, Ce
 }
 
 /// Activates an account and its first key, and publishes both to routers. May be repeated.
-pub fn activate(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+pub fn activate(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Decision {
+    let mut record = set.require_account(id)?;
     if record.state == AccountState::Active {
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     let Some(first) = read::key(set.view, &key)?.filter(|first| first.account == id) else {
-        return Ok(Err(Refusal::NoSuchKey { account: id, key }));
+        return Err(Refusal::NoSuchKey { account: id, key }.into());
     };
-    if let Err(refusal) = change_state(set, id, &mut record, AccountState::Active) {
-        return Ok(Err(refusal));
-    }
+    change_state(set, id, &mut record, AccountState::Active)?;
     // The cell received these settings together with the account and the key.
     record.limits_in_cell = record.limits_version;
     record.settings_in_cell = record.settings_version;
@@ -86,22 +82,20 @@ pub fn activate(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId) -> Res
     set.settled(&Unsettled::Account(id));
     set.publish(&Change::Account { account: id, home: Home { cell: record.cell, epoch: record.epoch } });
     set.publish(&Change::Key { key, account: id });
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Starts deleting an account without buckets; from now on none can be created. May be repeated.
-pub fn begin_delete(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+pub fn begin_delete(set: &mut ChangeSet<'_>, id: AccountId) -> Decision {
+    let mut record = set.require_account(id)?;
     if record.state == AccountState::Deleting {
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     if record.buckets > 0 {
-        return Ok(Err(Refusal::AccountNotEmpty { account: id, buckets: record.buckets }));
+        return Err(Refusal::AccountNotEmpty { account: id, buckets: record.buckets }.into());
     }
     let was = record.state;
-    if let Err(refusal) = change_state(set, id, &mut record, AccountState::Deleting) {
-        return Ok(Err(refusal));
-    }
+    change_state(set, id, &mut record, AccountState::Deleting)?;
     if was == AccountState::Deleted {
         set.delete_deletion(id);
     }
@@ -110,7 +104,7 @@ pub fn begin_delete(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, S
     if account::is_routed(was) {
         unpublish(set, id, &record)?;
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Removes the account and its active keys from the routing table.
@@ -125,10 +119,10 @@ pub fn unpublish(set: &mut ChangeSet<'_>, id: AccountId, record: &Account) -> Re
 }
 
 /// Removes the records of an account that its cell has deleted. May be repeated.
-pub fn forget(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreError> {
-    let Some(record) = read::account(set.view, id)? else { return Ok(Ok(Done::Ok)) };
+pub fn forget(set: &mut ChangeSet<'_>, id: AccountId) -> Decision {
+    let Some(record) = read::account(set.view, id)? else { return Ok(Done::Ok) };
     if record.state != AccountState::Deleting {
-        return Ok(Err(Refusal::AccountNotDeleting { account: id, state: record.state }));
+        return Err(Refusal::AccountNotDeleting { account: id, state: record.state }.into());
     }
     if let Some(mut cell) = read::cell(set.view, &record.cell)? {
         leave(&mut cell, &record);
@@ -137,7 +131,7 @@ pub fn forget(set: &mut ChangeSet<'_>, id: AccountId) -> Result<Outcome, StoreEr
     let done = Some("the account is deleted".to_owned());
     set.note_operation(record.operation, done, OperationState::Succeeded)?;
     remove(set, id, &record)?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Gives back what an account takes of its cell.

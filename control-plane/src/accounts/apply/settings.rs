@@ -2,8 +2,8 @@
 
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal},
         keys::Unsettled,
         read,
         record::{Account, Key, KeyState},
@@ -18,30 +18,28 @@ use bulkhead_model::{
 use bulkhead_replica::StoreError;
 
 /// Replaces an account's quota. Existing data above the quota stays; only growth is refused. Reserves the quota too, as all versions before 7.
-pub fn set_quota(set: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
-    if let Some(refusal) = not_settled(id, &record) {
-        return Ok(Err(refusal));
-    }
+pub fn set_quota(set: &mut ChangeSet<'_>, id: AccountId, quota: Quota) -> Decision {
+    let mut record = set.require_account(id)?;
+    check_settled(id, &record)?;
     if record.quota != quota {
         let wanted = record.reserves_with(&record.limits, &quota);
         record.quota = quota;
         placement::apply::reserve(set, &mut record, wanted)?;
         changed(set, id, &mut record)?;
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Suspends, resumes or starts to purge an account. May be repeated.
-pub fn move_account(set: &mut ChangeSet<'_>, id: AccountId, to: AccountState) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+pub fn move_account(set: &mut ChangeSet<'_>, id: AccountId, to: AccountState) -> Decision {
+    let mut record = set.require_account(id)?;
     let purges = to == AccountState::Purging;
     if record.state == to {
-        return Ok(Ok(record.operation.filter(|_| purges).map_or(Done::Ok, |operation| Done::Operation { operation })));
+        return Ok(record.operation.filter(|_| purges).map_or(Done::Ok, |operation| Done::Operation { operation }));
     }
     let is_plain = matches!(to, AccountState::Active | AccountState::Suspended | AccountState::Purging);
     if record.state == AccountState::Creating || !is_plain || !account::may_become(record.state, to) {
-        return Ok(Err(Refusal::IllegalAccountMove { account: id, state: record.state, to }));
+        return Err(Refusal::IllegalAccountMove { account: id, state: record.state, to }.into());
     }
     if record.state == AccountState::Deleted {
         set.delete_deletion(id);
@@ -56,38 +54,31 @@ pub fn move_account(set: &mut ChangeSet<'_>, id: AccountId, to: AccountState) ->
         done = Done::Operation { operation };
     }
     changed(set, id, &mut record)?;
-    Ok(Ok(done))
+    Ok(done)
 }
 
 /// Disables or enables a key. May be repeated.
-pub fn switch_key(
-    set: &mut ChangeSet<'_>,
-    id: AccountId,
-    key: AccessKeyId,
-    disabled: bool,
-) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+pub fn switch_key(set: &mut ChangeSet<'_>, id: AccountId, key: AccessKeyId, disabled: bool) -> Decision {
+    let mut record = set.require_account(id)?;
     let Some(known) = read::key(set.view, &key)?.filter(|known| known.account == id) else {
-        return Ok(Err(Refusal::NoSuchKey { account: id, key }));
+        return Err(Refusal::NoSuchKey { account: id, key }.into());
     };
     if known.state != KeyState::Active {
-        return Ok(Err(Refusal::KeyGone(key)));
+        return Err(Refusal::KeyGone(key).into());
     }
-    if let Some(refusal) = not_settled(id, &record) {
-        return Ok(Err(refusal));
-    }
+    check_settled(id, &record)?;
     if known.disabled != disabled {
         set.put_key(&key, &Key { disabled, ..known })?;
         changed(set, id, &mut record)?;
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Records the version of the settings that the cell has. If they changed in the meantime, the account stays unsettled.
-pub fn in_force(set: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Result<Outcome, StoreError> {
+pub fn in_force(set: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Decision {
     let Some(mut record) = read::account(set.view, id)? else {
         set.settled(&Unsettled::Settings(id));
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     };
     if version > record.settings_in_cell {
         record.settings_in_cell = version;
@@ -96,7 +87,7 @@ pub fn in_force(set: &mut ChangeSet<'_>, id: AccountId, version: u64) -> Result<
     if record.settings_in_cell >= record.settings_version {
         set.settled(&Unsettled::Settings(id));
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Stores an account whose settings changed, and hands them to the controller until the cell has them.
@@ -107,12 +98,12 @@ pub(super) fn changed(set: &mut ChangeSet<'_>, id: AccountId, record: &mut Accou
     Ok(())
 }
 
-/// Why the account's settings cannot be changed in its present state.
-pub(super) fn not_settled(id: AccountId, record: &Account) -> Option<Refusal> {
+/// Refuses if the account's settings cannot be changed in its present state.
+pub(super) fn check_settled(id: AccountId, record: &Account) -> Result<(), Refusal> {
     match record.state {
-        AccountState::Active | AccountState::Suspended => None,
+        AccountState::Active | AccountState::Suspended => Ok(()),
         state @ (AccountState::Creating | AccountState::Deleting | AccountState::Purging | AccountState::Deleted) => {
-            Some(Refusal::AccountNotActive { account: id, state })
+            Err(Refusal::AccountNotActive { account: id, state })
         }
     }
 }

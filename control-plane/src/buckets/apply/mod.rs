@@ -6,30 +6,27 @@ mod tests;
 use super::rules::{self, Verdict};
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal},
         keys::Unsettled,
         read,
         record::Bucket,
     },
     limits::CLAIMS_PER_ACCOUNT_MAX,
 };
-use bulkhead_model::{AccountId, ClaimId, api::control_plane::AccountState, routing::Change};
+use bulkhead_model::{AccountId, ClaimId, routing::Change};
 use bulkhead_replica::StoreError;
 
 /// Claims a free name for an account. If the account has the name already, returns the existing claim.
-pub fn claim(set: &mut ChangeSet<'_>, name: String, id: AccountId) -> Result<Outcome, StoreError> {
-    let Some(mut account) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
-    if account.state != AccountState::Active {
-        return Ok(Err(Refusal::AccountNotActive { account: id, state: account.state }));
-    }
+pub fn claim(set: &mut ChangeSet<'_>, name: String, id: AccountId) -> Decision {
+    let mut account = set.require_active_account(id)?;
     let held = read::bucket(set.view, &name)?.map(|bucket| bucket.held());
     match rules::claim(held, id) {
-        Verdict::Repeated(claim) => Ok(Ok(Done::Claimed { claim })),
-        Verdict::Taken => Ok(Err(Refusal::BucketTaken)),
+        Verdict::Repeated(claim) => Ok(Done::Claimed { claim }),
+        Verdict::Taken => Err(Refusal::BucketTaken.into()),
         Verdict::Granted if account.buckets >= CLAIMS_PER_ACCOUNT_MAX => {
             let (buckets, max) = (account.buckets, CLAIMS_PER_ACCOUNT_MAX);
-            Ok(Err(Refusal::TooManyBuckets { account: id, buckets, max }))
+            Err(Refusal::TooManyBuckets { account: id, buckets, max }.into())
         }
         Verdict::Granted => {
             set.meta.last_claim.0 += 1;
@@ -40,30 +37,30 @@ pub fn claim(set: &mut ChangeSet<'_>, name: String, id: AccountId) -> Result<Out
             account.buckets += 1;
             set.count_buckets(id, &account);
             set.meta.buckets += 1;
-            Ok(Ok(Done::Claimed { claim }))
+            Ok(Done::Claimed { claim })
         }
     }
 }
 
 /// Records that the cell has the bucket. A message about an earlier claim changes nothing.
-pub fn commit(set: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> Result<Outcome, StoreError> {
-    let Some(bucket) = current(set, &name, claim)? else { return Ok(Ok(Done::Ok)) };
+pub fn commit(set: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> Decision {
+    let Some(bucket) = current(set, &name, claim)? else { return Ok(Done::Ok) };
     if !bucket.committed {
         set.put_bucket(&name, &Bucket { committed: true, ..bucket });
         set.settled(&Unsettled::Bucket(name));
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Frees a name. A message about an earlier claim changes nothing.
-pub fn release(set: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> Result<Outcome, StoreError> {
-    let Some(bucket) = current(set, &name, claim)? else { return Ok(Ok(Done::Ok)) };
+pub fn release(set: &mut ChangeSet<'_>, name: String, claim: ClaimId) -> Decision {
+    let Some(bucket) = current(set, &name, claim)? else { return Ok(Done::Ok) };
     if let Some(mut account) = read::account(set.view, bucket.account)? {
         account.buckets = account.buckets.saturating_sub(1);
         set.count_buckets(bucket.account, &account);
     }
     free(set, name);
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Removes a name, and tells routers.

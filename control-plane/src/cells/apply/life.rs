@@ -4,8 +4,8 @@
 
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal},
         read,
         record::{Cell, Certified, Vouched},
         rules::cell,
@@ -28,23 +28,22 @@ pub fn request(
     blueprint_hash: String,
     region: String,
     capacity: Figures,
-) -> Result<Outcome, StoreError> {
+) -> Decision {
     if let Some(known) = read::cell(set.view, &id)? {
         if known.blueprint_hash != blueprint_hash || known.region != region {
             let (blueprint, blueprint_hash) = (known.blueprint, known.blueprint_hash);
-            return Ok(Err(Refusal::CellExists { cell: id, blueprint, blueprint_hash }));
+            return Err(Refusal::CellExists { cell: id, blueprint, blueprint_hash }.into());
         }
         return match (&known.state, known.operation) {
             (CellState::Failed { .. }, _) => resume(set, id),
             (CellState::Dismantling { .. } | CellState::Retired | CellState::Lost, _) | (_, None) => {
-                let (state, accepted) = (cell::name(&known.state).into(), "new, or being stamped".into());
-                Ok(Err(Refusal::CellCannot { cell: id, state, accepted }))
+                wrong_state(id, &known, "new, or being stamped")
             }
-            (_, Some(operation)) => Ok(Ok(Done::Operation { operation })),
+            (_, Some(operation)) => Ok(Done::Operation { operation }),
         };
     }
     if set.meta.cells >= CELLS_MAX {
-        return Ok(Err(Refusal::TooManyCells { cells: set.meta.cells, max: CELLS_MAX }));
+        return Err(Refusal::TooManyCells { cells: set.meta.cells, max: CELLS_MAX }.into());
     }
     let what = format!("requested: blueprint {blueprint}, region {region}");
     let operation = set.begin_operation(OperationKind::StampCell, id.to_string(), &what)?;
@@ -56,46 +55,39 @@ pub fn request(
     };
     set.put_cell(&id, &record)?;
     set.meta.cells += 1;
-    Ok(Ok(Done::Operation { operation }))
+    Ok(Done::Operation { operation })
 }
 
 /// Retries stamping a failed cell.
-pub fn resume(set: &mut ChangeSet<'_>, id: CellId) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+pub fn resume(set: &mut ChangeSet<'_>, id: CellId) -> Decision {
+    let mut record = set.require_cell(&id)?;
     if !matches!(record.state, CellState::Failed { .. }) {
-        let (state, accepted) = (cell::name(&record.state).into(), "failed".into());
-        return Ok(Err(Refusal::CellCannot { cell: id, state, accepted }));
+        return wrong_state(id, &record, "failed");
     }
     let operation = set.begin_operation(OperationKind::StampCell, id.to_string(), "resumed")?;
     record.operation = Some(operation);
     enter(set, &id, record, CellState::Provisioning)?;
-    Ok(Ok(Done::Operation { operation }))
+    Ok(Done::Operation { operation })
 }
 
 /// Moves a cell to another state. May be repeated.
-pub fn advance(
-    set: &mut ChangeSet<'_>,
-    id: CellId,
-    seen: Timestamp,
-    to: CellState,
-    note: String,
-) -> Result<Outcome, StoreError> {
-    let Some(record) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+pub fn advance(set: &mut ChangeSet<'_>, id: CellId, seen: Timestamp, to: CellState, note: String) -> Decision {
+    let record = set.require_cell(&id)?;
     if record.state == to {
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     if record.since != seen {
-        return Ok(Err(Refusal::CellMoved { cell: id, state: cell::name(&record.state).into() }));
+        return Err(Refusal::CellMoved { cell: id, state: cell::name(&record.state).into() }.into());
     }
     if !cell::may_become(&record.state, &to) {
         let (from, to) = (cell::name(&record.state).into(), cell::name(&to).into());
-        return Ok(Err(Refusal::IllegalCellMove { cell: id, from, to }));
+        return Err(Refusal::IllegalCellMove { cell: id, from, to }.into());
     }
     if matches!(to, CellState::Draining | CellState::Dismantling { .. }) && record.accounts > 0 {
-        return Ok(Err(Refusal::CellHasAccounts { cell: id, accounts: record.accounts }));
+        return Err(Refusal::CellHasAccounts { cell: id, accounts: record.accounts }.into());
     }
     if let Some(why) = record.unvouched(set.time()).filter(|_| to == CellState::Active) {
-        return Ok(Err(Refusal::CellUnvouched { cell: id, why }));
+        return Err(Refusal::CellUnvouched { cell: id, why }.into());
     }
     let state = match &to {
         CellState::Failed { why } => OperationState::Failed { why: why.clone() },
@@ -112,72 +104,65 @@ pub fn advance(
     };
     set.note_operation(record.operation, Some(note), state)?;
     enter(set, &id, record, to)?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Stores the certificate of a cell. A cell that lacked only the certificate takes accounts from now on.
-pub fn certify(
-    set: &mut ChangeSet<'_>,
-    id: CellId,
-    certified: Certified,
-    document: String,
-) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+pub fn certify(set: &mut ChangeSet<'_>, id: CellId, certified: Certified, document: String) -> Decision {
+    let mut record = set.require_cell(&id)?;
     if !cell::may_be_certified(&record.state) {
-        let (state, accepted) = (cell::name(&record.state).into(), "certifying, active or closed".into());
-        return Ok(Err(Refusal::CellCannot { cell: id, state, accepted }));
+        return wrong_state(id, &record, "certifying, active or closed");
     }
     let digest = certified.digest.clone();
     record.vouched = Vouched::By(certified);
     // The proposer has verified the signature. Every replica repeats the checks that need no key.
     if let Some(why) = record.unvouched(set.time()) {
-        return Ok(Err(Refusal::CellUnvouched { cell: id, why }));
+        return Err(Refusal::CellUnvouched { cell: id, why }.into());
     }
     set.put_certificate(&id, document);
     open(set, &id, record, format!("certified: {digest}"))
 }
 
 /// Opens a cell that needs no certificate.
-pub fn waive(set: &mut ChangeSet<'_>, id: CellId, seen: Timestamp) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+pub fn waive(set: &mut ChangeSet<'_>, id: CellId, seen: Timestamp) -> Decision {
+    let mut record = set.require_cell(&id)?;
     if record.state != CellState::Certifying || record.since != seen {
-        return Ok(Err(Refusal::CellMoved { cell: id, state: cell::name(&record.state).into() }));
+        return Err(Refusal::CellMoved { cell: id, state: cell::name(&record.state).into() }.into());
     }
     record.vouched = Vouched::Waived;
     open(set, &id, record, "not certified: the configuration asks for no certificate".into())
 }
 
-fn open(set: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> Result<Outcome, StoreError> {
+fn open(set: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> Decision {
     if !cell::may_be_opened(&record.state) {
         set.put_cell(id, &record)?;
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     if record.state == CellState::Certifying && rollouts::apply::end_trial(set, id, record.proof(id))? {
         set.note_operation(record.operation, Some(note), OperationState::Running)?;
         enter(set, id, record, CellState::Dismantling { forget: true })?;
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     // The latest operation of a closed cell is not about its certificate.
     if record.state == CellState::Certifying {
         set.note_operation(record.operation, Some(note), OperationState::Succeeded)?;
     }
     enter(set, id, record, CellState::Active)?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Starts removing a cell.
-pub fn dismantle(set: &mut ChangeSet<'_>, id: CellId, forget: bool) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+pub fn dismantle(set: &mut ChangeSet<'_>, id: CellId, forget: bool) -> Decision {
+    let mut record = set.require_cell(&id)?;
     if let (CellState::Dismantling { .. }, Some(operation)) = (&record.state, record.operation) {
-        return Ok(Ok(Done::Operation { operation }));
+        return Ok(Done::Operation { operation });
     }
     if record.accounts > 0 {
-        return Ok(Err(Refusal::CellHasAccounts { cell: id, accounts: record.accounts }));
+        return Err(Refusal::CellHasAccounts { cell: id, accounts: record.accounts }.into());
     }
     if !cell::may_be_dismantled(&record.state, forget) {
         let accepted = if forget { "failed, or being stamped" } else { "draining (bulkhead cell drain)" };
-        let (state, accepted) = (cell::name(&record.state).into(), accepted.into());
-        return Ok(Err(Refusal::CellCannot { cell: id, state, accepted }));
+        return wrong_state(id, &record, accepted);
     }
     // A running operation on the cell ends here.
     let why = "the cell is being removed".to_owned();
@@ -185,21 +170,20 @@ pub fn dismantle(set: &mut ChangeSet<'_>, id: CellId, forget: bool) -> Result<Ou
     let operation = set.begin_operation(OperationKind::DismantleCell, id.to_string(), "removing processes and data")?;
     (record.operation, record.replacement) = (Some(operation), None);
     enter(set, &id, record, CellState::Dismantling { forget })?;
-    Ok(Ok(Done::Operation { operation }))
+    Ok(Done::Operation { operation })
 }
 
 /// Deletes the record of a cell whose processes and data are gone. May be repeated.
-pub fn forget(set: &mut ChangeSet<'_>, id: CellId) -> Result<Outcome, StoreError> {
-    let Some(record) = read::cell(set.view, &id)? else { return Ok(Ok(Done::Ok)) };
+pub fn forget(set: &mut ChangeSet<'_>, id: CellId) -> Decision {
+    let Some(record) = read::cell(set.view, &id)? else { return Ok(Done::Ok) };
     if record.state != (CellState::Dismantling { forget: true }) {
-        let (state, accepted) = (cell::name(&record.state).into(), "dismantling".into());
-        return Ok(Err(Refusal::CellCannot { cell: id, state, accepted }));
+        return wrong_state(id, &record, "dismantling");
     }
     let done = Some("nothing of it is left".to_owned());
     set.note_operation(record.operation, done, OperationState::Succeeded)?;
     set.delete_cell(&id)?;
     set.meta.cells = set.meta.cells.saturating_sub(1);
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Stores the new state of a cell, and tells routers when the cell becomes routed or stops being so.
@@ -216,4 +200,9 @@ pub fn enter(set: &mut ChangeSet<'_>, id: &CellId, mut record: Cell, to: CellSta
         (true, true) | (false, false) => {}
     }
     Ok(())
+}
+
+/// Refuses a command because the cell is not in one of the `accepted` states.
+pub fn wrong_state<T>(id: CellId, record: &Cell, accepted: &str) -> Decision<T> {
+    Err(Refusal::CellCannot { cell: id, state: cell::name(&record.state).into(), accepted: accepted.into() }.into())
 }

@@ -11,8 +11,8 @@ mod replacements_tests;
 
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal},
         read,
         record::Cell,
         rules::cell,
@@ -24,7 +24,6 @@ use bulkhead_model::{
     api::control_plane::{CellNode, CellState, OperationState},
     routing::{Change, NodeRoute},
 };
-use bulkhead_replica::StoreError;
 
 /// Records a cell to be stamped. A failed cell with the same blueprint is retried, with the same addresses.
 pub fn stamp(
@@ -33,36 +32,36 @@ pub fn stamp(
     blueprint: String,
     blueprint_hash: String,
     capacity: u64,
-) -> Result<Outcome, StoreError> {
+) -> Decision {
     if let Some(mut cell) = read::cell(set.view, &id)? {
         if cell.blueprint_hash != blueprint_hash {
             let (blueprint, blueprint_hash) = (cell.blueprint, cell.blueprint_hash);
-            return Ok(Err(Refusal::CellExists { cell: id, blueprint, blueprint_hash }));
+            return Err(Refusal::CellExists { cell: id, blueprint, blueprint_hash }.into());
         }
         if cell::v1::may_become(&cell.state, &CellState::Provisioning) {
             cell.state = CellState::Provisioning;
             cell.since = set.time();
             set.put_cell(&id, &cell)?;
         }
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     if set.meta.cells >= CELLS_MAX {
-        return Ok(Err(Refusal::TooManyCells { cells: set.meta.cells, max: CELLS_MAX }));
+        return Err(Refusal::TooManyCells { cells: set.meta.cells, max: CELLS_MAX }.into());
     }
     let cell = Cell::new(blueprint, blueprint_hash, CellState::Provisioning, capacity, set.time());
     set.put_cell(&id, &cell)?;
     set.meta.cells += 1;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Records the addresses of a cell's nodes, once: a restarted provisioner must find the same processes.
-pub fn plan(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> Result<Outcome, StoreError> {
-    let Some(mut cell) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+pub fn plan(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> Decision {
+    let mut cell = set.require_cell(&id)?;
     if cell.nodes == nodes {
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     if !cell.nodes.is_empty() {
-        return Ok(Err(Refusal::CellPlanned(id)));
+        return Err(Refusal::CellPlanned(id).into());
     }
     cell.last_node = nodes.iter().map(|node| node.node).max().unwrap_or(cell.last_node);
     cell.nodes = nodes;
@@ -70,18 +69,18 @@ pub fn plan(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> Result
     let planned =
         cell.nodes.iter().map(|node| format!("node {} in {}", node.node, node.az)).collect::<Vec<_>>().join(", ");
     set.note_operation(cell.operation, Some(format!("addresses planned: {planned}")), OperationState::Running)?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Moves a cell to another state. May be repeated.
-pub fn change_state(set: &mut ChangeSet<'_>, id: CellId, to: CellState) -> Result<Outcome, StoreError> {
-    let Some(mut cell) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+pub fn change_state(set: &mut ChangeSet<'_>, id: CellId, to: CellState) -> Decision {
+    let mut cell = set.require_cell(&id)?;
     if cell.state == to {
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     if !cell::v1::may_become(&cell.state, &to) {
         let (from, to) = (cell::name(&cell.state).into(), cell::name(&to).into());
-        return Ok(Err(Refusal::IllegalCellMove { cell: id, from, to }));
+        return Err(Refusal::IllegalCellMove { cell: id, from, to }.into());
     }
     cell.state = to;
     cell.since = set.time();
@@ -89,7 +88,7 @@ pub fn change_state(set: &mut ChangeSet<'_>, id: CellId, to: CellState) -> Resul
     if cell.state == CellState::Active {
         publish(set, id, cell.nodes);
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Publishes the S3 addresses of a cell's nodes to routers.

@@ -3,8 +3,8 @@
 use crate::{
     cells::{record::LostNode, rules::replacement},
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal},
         keys, read,
         record::Cell,
         rules::cell,
@@ -14,32 +14,31 @@ use bulkhead_model::{
     CellId, NodeId,
     api::control_plane::{CellNode, OperationKind, OperationState, ReplaceStep, Replacement},
 };
-use bulkhead_replica::StoreError;
 
 /// Starts replacing `node` by one with the next id.
-pub fn begin(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<Outcome, StoreError> {
-    let Some(cell) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+pub fn begin(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
+    let cell = set.require_cell(&id)?;
     match &cell.replacement {
-        Some(under_way) if under_way.old == node => return Ok(Ok(Done::Ok)),
+        Some(under_way) if under_way.old == node => return Ok(Done::Ok),
         Some(Replacement { old, new, .. }) => {
-            return Ok(Err(Refusal::ReplacementUnderWay { cell: id, old: *old, new: *new }));
+            return Err(Refusal::ReplacementUnderWay { cell: id, old: *old, new: *new }.into());
         }
         None => {}
     }
     if !cell::is_routed(&cell.state) {
-        return Ok(Err(Refusal::CellNotActive { cell: id, state: cell::name(&cell.state).into() }));
+        return Err(Refusal::CellNotActive { cell: id, state: cell::name(&cell.state).into() }.into());
     }
     if !cell.nodes.iter().any(|known| known.node == node) {
-        return Ok(Err(Refusal::NoSuchNode { cell: id, node }));
+        return Err(Refusal::NoSuchNode { cell: id, node }.into());
     }
     start(set, id, cell, node)
 }
 
 /// Records that the data of `node` is gone, and replaces the node. The replacement of another node is given up, since it may be waiting for this one.
-pub fn begin_lost(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<Outcome, StoreError> {
-    let Some(cell) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+pub fn begin_lost(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
+    let cell = set.require_cell(&id)?;
     let lost = LostNode { cell_created: cell.created, node };
-    let outcome = match &cell.replacement {
+    let done = match &cell.replacement {
         Some(other) if other.old != node && cell.nodes.iter().any(|known| known.node == node) => {
             let why = format!("node {node} is lost, and is replaced first");
             set.note_operation(cell.operation, None, OperationState::Failed { why })?;
@@ -47,18 +46,16 @@ pub fn begin_lost(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<O
         }
         Some(_) | None => begin(set, id.clone(), node)?,
     };
-    if outcome.is_ok() {
-        set.put_lost_node(&id, &lost);
-    }
-    Ok(outcome)
+    set.put(keys::META, keys::lost_node(&id), &lost);
+    Ok(done)
 }
 
 /// Gives up the new node of a replacement because it is dead, and starts again with the next id. If the dead node is a member already, it is the one
 /// that is replaced.
-pub fn restart(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<Outcome, StoreError> {
-    let Some(cell) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+pub fn restart(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
+    let cell = set.require_cell(&id)?;
     let Some(given_up) = cell.replacement.as_ref().filter(|replacement| replacement.new == node) else {
-        return Ok(Err(Refusal::NoSuchReplacement { cell: id, node }));
+        return Err(Refusal::NoSuchReplacement { cell: id, node }.into());
     };
     let old = match given_up.step {
         ReplaceStep::Joining | ReplaceStep::Swapping => given_up.old,
@@ -69,7 +66,7 @@ pub fn restart(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<Outc
     start(set, id, cell, old)
 }
 
-fn start(set: &mut ChangeSet<'_>, id: CellId, mut cell: Cell, node: NodeId) -> Result<Outcome, StoreError> {
+fn start(set: &mut ChangeSet<'_>, id: CellId, mut cell: Cell, node: NodeId) -> Decision {
     cell.last_node = NodeId(cell.last_node.0 + 1);
     let (new, step, since) = (cell.last_node, ReplaceStep::Joining, set.time());
     cell.replacement = Some(Replacement { old: node, new, planned: None, step, since });
@@ -79,11 +76,11 @@ fn start(set: &mut ChangeSet<'_>, id: CellId, mut cell: Cell, node: NodeId) -> R
         cell.operation = Some(set.begin_operation(OperationKind::ReplaceNode, id.to_string(), &what)?);
     }
     set.put_cell(&id, &cell)?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Records the new node's addresses, once: a restarted provisioner must find the same process.
-pub fn plan(set: &mut ChangeSet<'_>, id: CellId, planned: CellNode) -> Result<Outcome, StoreError> {
+pub fn plan(set: &mut ChangeSet<'_>, id: CellId, planned: CellNode) -> Decision {
     let node = planned.node;
     with(set, id, node, |_, cell, mut replacement| {
         if replacement.planned.as_ref().is_some_and(|known| *known != planned) {
@@ -96,7 +93,7 @@ pub fn plan(set: &mut ChangeSet<'_>, id: CellId, planned: CellNode) -> Result<Ou
 }
 
 /// Moves a replacement to its next step. Once the new node is a member, it takes the old one's place in the cell's list of nodes, and routers are told.
-pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceStep) -> Result<Outcome, StoreError> {
+pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceStep) -> Decision {
     with(set, id.clone(), node, |set, cell, mut replacement| {
         let Some(planned) = replacement.planned.clone() else { return false };
         if replacement.step == to {
@@ -117,10 +114,10 @@ pub fn advance(set: &mut ChangeSet<'_>, id: CellId, node: NodeId, to: ReplaceSte
 }
 
 /// Ends a replacement. May be repeated.
-pub fn finish(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Result<Outcome, StoreError> {
+pub fn finish(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
     let known = read::cell(set.view, &id)?;
     if known.is_some_and(|cell| cell.replacement.is_none() && cell.nodes.iter().any(|known| known.node == node)) {
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     with(set, id, node, |_, cell, replacement| {
         cell.replacement = None;
@@ -134,12 +131,12 @@ fn with(
     id: CellId,
     node: NodeId,
     change: impl FnOnce(&mut ChangeSet<'_>, &mut Cell, Replacement) -> bool,
-) -> Result<Outcome, StoreError> {
-    let Some(mut cell) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+) -> Decision {
+    let mut cell = set.require_cell(&id)?;
     let under_way = cell.replacement.clone().filter(|replacement| replacement.new == node);
     let changed = under_way.is_some_and(|replacement| change(set, &mut cell, replacement));
     if !changed {
-        return Ok(Err(Refusal::NoSuchReplacement { cell: id, node }));
+        return Err(Refusal::NoSuchReplacement { cell: id, node }.into());
     }
     let (what, state) = match cell.replacement.as_ref().map(|replacement| replacement.step) {
         Some(ReplaceStep::Joining) => (format!("node {node} is started and catches up"), OperationState::Running),
@@ -153,11 +150,5 @@ fn with(
     };
     set.note_operation(cell.operation, Some(what), state)?;
     set.put_cell(&id, &cell)?;
-    Ok(Ok(Done::Ok))
-}
-
-impl ChangeSet<'_> {
-    fn put_lost_node(&mut self, id: &CellId, lost: &LostNode) {
-        self.put(keys::META, keys::lost_node(id), lost);
-    }
+    Ok(Done::Ok)
 }

@@ -2,16 +2,15 @@
 
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome},
+        change_set::{ChangeSet, Decision},
+        command::Done,
         keys, read,
         record::generation::Generation,
     },
     limits::GENERATION_VERSIONS,
 };
-use bulkhead_replica::StoreError;
 
-pub fn begin(set: &mut ChangeSet<'_>) -> Result<Outcome, StoreError> {
+pub fn begin(set: &mut ChangeSet<'_>) -> Decision {
     let number = set.time().seconds().max(set.meta.routing_version / GENERATION_VERSIONS + 1);
     let counter = read::settings_version(set.view)?;
     let generation = Generation {
@@ -23,5 +22,5 @@ pub fn begin(set: &mut ChangeSet<'_>) -> Result<Outcome, StoreError> {
     set.meta.routing_version = generation.first;
     // No change leads from an earlier generation to this one, so every router fetches the whole table.
     set.clear_changes()?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }

@@ -6,8 +6,8 @@ pub(crate) mod tests;
 use super::{record::Invitation, rules};
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal, hosts::HostCommand},
+        change_set::{ChangeSet, Decision, Stop},
+        command::{Done, Refusal, hosts::HostCommand},
         keys, read,
         record::{
             hosts::{DesiredState, HostRecord, NodeRef, Placed},
@@ -18,10 +18,9 @@ use crate::{
     provision::hosts,
 };
 use bulkhead_model::HostName;
-use bulkhead_replica::StoreError;
 use std::time::Duration;
 
-pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Result<Outcome, StoreError> {
+pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Decision {
     let all = read::hosts::hosts(set.view)?;
     let rollout = read::rollout(set.view)?.filter(BuildRollout::is_under_way);
     let restart = rollout.as_ref().and_then(|rollout| rollout.restart.clone());
@@ -32,7 +31,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Result<Outcome, Sto
     match command {
         HostCommand::InviteHost { digest, az, roles, seconds } => {
             if let Some(why) = roles.control_plane.then(|| hosts::rules::refuses_control_plane(&all, &az)).flatten() {
-                return Ok(refused(why));
+                return Err(refused(why));
             }
             let expires = set.time().plus(Duration::from_secs(seconds));
             invite(set, &digest, &Invitation { az, roles, expires, used_by: None })
@@ -40,13 +39,13 @@ pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Result<Outcome, Sto
         HostCommand::EnrolHost { invitation, name, record } => enrol(set, &all, &invitation, &name, &record),
         HostCommand::RemoveHost { name } => {
             let Some((_, record)) = all.iter().find(|(known, _)| *known == name) else {
-                return Ok(Err(Refusal::NoSuchHost(name)));
+                return Err(Refusal::NoSuchHost(name).into());
             };
             if let Some(why) = hosts::rules::refuses_removal(&all, &name, record) {
-                return Ok(refused(why));
+                return Err(refused(why));
             }
             set.remove_host(&name, record);
-            Ok(Ok(Done::Ok))
+            Ok(Done::Ok)
         }
         HostCommand::PlaceNode { name, node, desired } => {
             change(set, &name, |record| place(&name, record, node, desired))
@@ -68,20 +67,20 @@ pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Result<Outcome, Sto
     }
 }
 
-fn refused(why: String) -> Outcome {
-    Err(Refusal::Host { why })
+fn refused(why: String) -> Stop {
+    Refusal::Host { why }.into()
 }
 
-fn invite(set: &mut ChangeSet<'_>, digest: &str, invitation: &Invitation) -> Result<Outcome, StoreError> {
+fn invite(set: &mut ChangeSet<'_>, digest: &str, invitation: &Invitation) -> Decision {
     let is_old = |(_, known): &(String, Invitation)| known.expires.plus(INVITATION_KEPT) < set.time();
     let (old, kept): (Vec<_>, Vec<_>) = super::read::invitations(set.view)?.into_iter().partition(is_old);
     if kept.len() >= INVITATIONS_MAX {
-        return Ok(refused(format!("{INVITATIONS_MAX} hosts were invited within a day: try again tomorrow")));
+        return Err(refused(format!("{INVITATIONS_MAX} hosts were invited within a day: try again tomorrow")));
     }
     old.iter().for_each(|(digest, _)| set.put_invitation(digest, None));
     set.put_invitation(digest, Some(invitation));
     set.note_change("InviteHost".into(), format!("a host in {}", invitation.az));
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 fn enrol(
@@ -90,32 +89,29 @@ fn enrol(
     digest: &str,
     name: &HostName,
     record: &HostRecord,
-) -> Result<Outcome, StoreError> {
+) -> Decision {
     let invitation = super::read::invitation(set.view, digest)?;
-    let invitation = match rules::usable(invitation, Some(&record.token_digest), set.time()) {
-        Ok(invitation) => invitation,
-        Err(why) => return Ok(refused(why)),
-    };
+    let invitation = rules::usable(invitation, Some(&record.token_digest), set.time()).map_err(refused)?;
     if invitation.used_by.is_some() {
         let is_same = |(known, of): &(HostName, HostRecord)| {
             known == name
                 && (&of.token_digest, &of.public_key, of.address)
                     == (&record.token_digest, &record.public_key, record.address)
         };
-        return Ok(if all.iter().any(is_same) { Ok(Done::Ok) } else { refused(hosts::rules::USED.into()) });
+        return if all.iter().any(is_same) { Ok(Done::Ok) } else { Err(refused(hosts::rules::USED.into())) };
     }
     if all.len() >= HOSTS_MAX {
-        return Ok(refused(format!("the fleet has {HOSTS_MAX} hosts, and takes no more: remove one first")));
+        return Err(refused(format!("the fleet has {HOSTS_MAX} hosts, and takes no more: remove one first")));
     }
     if read::hosts::removed(set.view, &record.token_digest)?.is_some() {
-        return Ok(refused(hosts::rules::REMOVED.into()));
+        return Err(refused(hosts::rules::REMOVED.into()));
     }
     if let Some(why) = hosts::rules::refuses_host(all, name, record) {
-        return Ok(refused(why));
+        return Err(refused(why));
     }
     set.put_invitation(digest, Some(&Invitation { used_by: Some(record.token_digest.clone()), ..invitation }));
     set.put_host(name, record)?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 fn place(name: &HostName, record: &mut HostRecord, node: NodeRef, desired: Option<DesiredState>) -> Result<(), String> {
@@ -146,16 +142,14 @@ fn change(
     set: &mut ChangeSet<'_>,
     name: &HostName,
     change: impl FnOnce(&mut HostRecord) -> Result<(), String>,
-) -> Result<Outcome, StoreError> {
-    let Some(before) = read::hosts::host(set.view, name)? else { return Ok(Err(Refusal::NoSuchHost(name.clone()))) };
+) -> Decision {
+    let before = read::hosts::host(set.view, name)?.ok_or_else(|| Refusal::NoSuchHost(name.clone()))?;
     let mut record = before.clone();
-    if let Err(why) = change(&mut record) {
-        return Ok(refused(why));
-    }
+    change(&mut record).map_err(refused)?;
     if record != before {
         set.put_host(name, &HostRecord { version: before.version + 1, ..record })?;
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 impl ChangeSet<'_> {

@@ -2,8 +2,8 @@
 
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal, hold::HoldCommand},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal, hold::HoldCommand},
         keys, read,
         record::{Account, Cell, fleet::Hold},
         rules::account::is_routed,
@@ -18,9 +18,9 @@ use bulkhead_model::{
 use bulkhead_replica::StoreError;
 use std::collections::BTreeMap;
 
-pub fn run(set: &mut ChangeSet<'_>, command: HoldCommand) -> Result<Outcome, StoreError> {
+pub fn run(set: &mut ChangeSet<'_>, command: HoldCommand) -> Decision {
     if !read::is_on_hold(set.view)? {
-        return Ok(Err(Refusal::NotRecovering));
+        return Err(Refusal::NotRecovering.into());
     }
     match command {
         HoldCommand::AwaitCells { unheard } => put(set, Some(&Hold { unheard }))?,
@@ -28,7 +28,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: HoldCommand) -> Result<Outcome, Sto
         HoldCommand::RecordCell(cell) => return super::record_cell(set, cell),
         HoldCommand::RelocateAccount { account, seen, to, epoch } => return relocate(set, account, seen, (to, epoch)),
         HoldCommand::RecordCopy { account, seen, cell, copy } => {
-            let Some(mut record) = read::cell(set.view, &cell)? else { return Ok(Err(Refusal::NoSuchCell(cell))) };
+            let mut record = set.require_cell(&cell)?;
             if read::account(set.view, account)?.map(|known| known.epoch) == seen {
                 record.accounts += u64::from(read::moves::copy(set.view, account, &cell)?.is_none());
                 set.reserve(&cell, &record);
@@ -36,7 +36,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: HoldCommand) -> Result<Outcome, Sto
             }
         }
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 fn put(set: &mut ChangeSet<'_>, hold: Option<&Hold>) -> Result<(), StoreError> {
@@ -45,30 +45,17 @@ fn put(set: &mut ChangeSet<'_>, hold: Option<&Hold>) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn relocate(
-    set: &mut ChangeSet<'_>,
-    id: AccountId,
-    seen: Epoch,
-    (to, epoch): (CellId, Epoch),
-) -> Result<Outcome, StoreError> {
+fn relocate(set: &mut ChangeSet<'_>, id: AccountId, seen: Epoch, (to, epoch): (CellId, Epoch)) -> Decision {
     let Some(account) = read::account(set.view, id)?.filter(|known| known.epoch == seen) else {
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     };
-    let Some(mut target) = read::cell(set.view, &to)? else { return Ok(Err(Refusal::NoSuchCell(to))) };
+    let mut target = set.require_cell(&to)?;
     target.accounts += 1;
     target.reserved = target.reserved.zip(account.reserved, u64::saturating_add);
     let mut cells: BTreeMap<CellId, Cell> = BTreeMap::from([(to.clone(), target)]);
     let mut freed: Vec<(CellId, Figures)> = moves::apply::overtaken(set, id, &to)?;
     freed.push((account.cell.clone(), account.reserved));
-    for (cell, room) in freed {
-        if !cells.contains_key(&cell) {
-            cells.extend(read::cell(set.view, &cell)?.map(|record| (cell.clone(), record)));
-        }
-        if let Some(record) = cells.get_mut(&cell) {
-            record.accounts = record.accounts.saturating_sub(1);
-            record.reserved = record.reserved.zip(room, u64::saturating_sub);
-        }
-    }
+    super::free_places(set, &mut cells, freed)?;
     for (cell, record) in &cells {
         set.reserve(cell, record);
     }
@@ -80,5 +67,5 @@ fn relocate(
         set.publish(&Change::Account { account: id, home: Home { cell: to.clone(), epoch } });
     }
     set.put_account(id, &Account { cell: to, epoch, ..account })?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }

@@ -12,11 +12,11 @@ mod write_off_tests;
 
 use crate::{
     accounts::{self, apply},
-    cells,
+    buckets, cells,
     directory::{
-        change_set::ChangeSet,
+        change_set::{ChangeSet, Decision},
         command::{
-            Done, Outcome, RecoveryStep, Refusal,
+            Done, RecoveryStep, Refusal,
             recovery::{AdoptedAccount, AdoptedBucket, AdoptedCell, ImportedRow},
         },
         keys::{self, Unsettled},
@@ -37,7 +37,7 @@ use bulkhead_model::{
 use bulkhead_replica::StoreError;
 use std::collections::BTreeMap;
 
-pub fn step(set: &mut ChangeSet<'_>, step: RecoveryStep) -> Result<Outcome, StoreError> {
+pub fn step(set: &mut ChangeSet<'_>, step: RecoveryStep) -> Decision {
     match step {
         RecoveryStep::Found { fleet } => found(set, fleet),
         RecoveryStep::Begin { fleet, copy } => begin(set, fleet, copy),
@@ -53,34 +53,34 @@ pub fn step(set: &mut ChangeSet<'_>, step: RecoveryStep) -> Result<Outcome, Stor
         RecoveryStep::SkipVersions { to } => {
             // No change leads from an earlier version to this one, so routers fetch the whole table.
             set.meta.routing_version = set.meta.routing_version.max(to);
-            Ok(Ok(Done::Ok))
+            Ok(Done::Ok)
         }
     }
 }
 
-fn found(set: &mut ChangeSet<'_>, id: FleetId) -> Result<Outcome, StoreError> {
+fn found(set: &mut ChangeSet<'_>, id: FleetId) -> Decision {
     if read::fleet(set.view)?.is_none() {
         set.put_fleet(&Fleet { id, since: set.time(), recovery: Recovery::Done })?;
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Begins to fill an empty directory. May be repeated with the same copy.
-fn begin(set: &mut ChangeSet<'_>, id: FleetId, copy: Option<String>) -> Result<Outcome, StoreError> {
+fn begin(set: &mut ChangeSet<'_>, id: FleetId, copy: Option<String>) -> Decision {
     let recovery = copy.map_or(Recovery::Comparing, |copy| Recovery::Importing { copy });
     match read::fleet(set.view)? {
-        Some(known) if known.id == id && known.recovery == recovery => Ok(Ok(Done::Ok)),
-        Some(known) => Ok(Err(Refusal::FleetKnown(known.id))),
+        Some(known) if known.id == id && known.recovery == recovery => Ok(Done::Ok),
+        Some(known) => Err(Refusal::FleetKnown(known.id).into()),
         None => {
             set.put_fleet(&Fleet { id, since: set.time(), recovery })?;
-            Ok(Ok(Done::Ok))
+            Ok(Done::Ok)
         }
     }
 }
 
-fn import(set: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> Result<Outcome, StoreError> {
+fn import(set: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> Decision {
     if !matches!(read::fleet(set.view)?, Some(Fleet { recovery: Recovery::Importing { .. }, .. })) {
-        return Ok(Err(Refusal::NotRecovering));
+        return Err(Refusal::NotRecovering.into());
     }
     // The hold of an earlier recovery would let this one be finished before any cell is compared.
     for row in rows.into_iter().filter(|row| (row.family, row.key.as_slice()) != (keys::META.index, keys::HOLD_KEY)) {
@@ -89,58 +89,58 @@ fn import(set: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> Result<Outcome, St
             || StoreError::Corrupt { what: "imported row", why: format!("there is no family {}", row.family) };
         set.import(*family.ok_or_else(unknown)?, row)?;
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
-fn finish_import(set: &mut ChangeSet<'_>) -> Result<Outcome, StoreError> {
+fn finish_import(set: &mut ChangeSet<'_>) -> Decision {
     match read::fleet(set.view)? {
         Some(fleet) if matches!(fleet.recovery, Recovery::Importing { .. }) => {
             set.put_fleet(&Fleet { recovery: Recovery::Comparing, ..fleet })?;
-            Ok(Ok(Done::Ok))
+            Ok(Done::Ok)
         }
-        Some(Fleet { recovery: Recovery::Comparing, .. }) => Ok(Ok(Done::Ok)),
-        Some(_) | None => Ok(Err(Refusal::NotRecovering)),
+        Some(Fleet { recovery: Recovery::Comparing, .. }) => Ok(Done::Ok),
+        Some(_) | None => Err(Refusal::NotRecovering.into()),
     }
 }
 
-fn doubt(set: &mut ChangeSet<'_>) -> Result<Outcome, StoreError> {
+fn doubt(set: &mut ChangeSet<'_>) -> Decision {
     if let Some(fleet) = read::fleet(set.view)?.filter(|fleet| fleet.recovery == Recovery::Done) {
         set.put_fleet(&Fleet { recovery: Recovery::Comparing, ..fleet })?;
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
-fn trust(set: &mut ChangeSet<'_>, last_claim: ClaimId) -> Result<Outcome, StoreError> {
+fn trust(set: &mut ChangeSet<'_>, last_claim: ClaimId) -> Decision {
     match read::fleet(set.view)? {
-        Some(Fleet { recovery: Recovery::Importing { .. }, .. }) => return Ok(Err(Refusal::NotRecovering)),
+        Some(Fleet { recovery: Recovery::Importing { .. }, .. }) => return Err(Refusal::NotRecovering.into()),
         Some(fleet) if fleet.recovery == Recovery::Comparing => {
             set.put_fleet(&Fleet { recovery: Recovery::Done, ..fleet })?;
         }
         Some(_) | None => {}
     }
     set.meta.last_claim = set.meta.last_claim.max(last_claim);
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Records a cell with the addresses that its nodes have now. One that was being stamped when the copy was made has been finished since.
-fn adopt_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, StoreError> {
+fn adopt_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
     let known = read::cell(set.view, &adopted.cell)?;
     if known.is_some_and(|known| cell::is_routed(&known.state) && known.nodes == adopted.nodes) {
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     put_cell(set, adopted)
 }
 
 /// See [`crate::directory::command::hold::HoldCommand::RecordCell`].
-pub(super) fn record_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, StoreError> {
+pub(super) fn record_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
     let known = read::cell(set.view, &adopted.cell)?;
     if known.is_none_or(|known| cell::may_be_outdated(&known.state) || known.is_placeholder()) {
         return put_cell(set, adopted);
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
-fn put_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, StoreError> {
+fn put_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
     let AdoptedCell { cell: id, blueprint, blueprint_hash, region, capacity, nodes, last_node, created, waived } =
         adopted;
     let known = read::cell(set.view, &id)?;
@@ -166,16 +166,12 @@ fn put_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Result<Outcome, St
     set.put_cell(&id, &record)?;
     set.meta.cells += u64::from(known.is_none());
     cells::apply::publish(set, id, record.nodes);
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Adds accounts that the directory lacks, and brings the others up to what their cell has.
-fn adopt_accounts(
-    set: &mut ChangeSet<'_>,
-    cell: &CellId,
-    accounts: Vec<AdoptedAccount>,
-) -> Result<Outcome, StoreError> {
-    let Some(known) = read::cell(set.view, cell)? else { return Ok(Err(Refusal::NoSuchCell(cell.clone()))) };
+fn adopt_accounts(set: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<AdoptedAccount>) -> Decision {
+    let known = set.require_cell(cell)?;
     let mut home = known.clone();
     // Places that accounts and their moves do not take any more, by cell.
     let mut freed: Vec<(CellId, Figures)> = Vec::new();
@@ -210,6 +206,19 @@ fn adopt_accounts(
         home.reserved = home.reserved.zip(was, u64::saturating_sub).zip(is, u64::saturating_add);
     }
     let mut cells = BTreeMap::from([(cell.clone(), home)]);
+    free_places(set, &mut cells, freed)?;
+    for (id, record) in cells.iter().filter(|(id, record)| *id != cell || **record != known) {
+        set.reserve(id, record);
+    }
+    Ok(Done::Ok)
+}
+
+/// Subtracts one account and its reservation for each entry of `freed`. Reads any record that `cells` lacks; the caller stores them.
+fn free_places(
+    set: &ChangeSet<'_>,
+    cells: &mut BTreeMap<CellId, Cell>,
+    freed: Vec<(CellId, Figures)>,
+) -> Result<(), StoreError> {
     for (id, room) in freed {
         if !cells.contains_key(&id) {
             cells.extend(read::cell(set.view, &id)?.map(|record| (id.clone(), record)));
@@ -219,10 +228,7 @@ fn adopt_accounts(
                 (record.accounts.saturating_sub(1), record.reserved.zip(room, u64::saturating_sub));
         }
     }
-    for (id, record) in cells.iter().filter(|(id, record)| *id != cell || **record != known) {
-        set.reserve(id, record);
-    }
-    Ok(Ok(Done::Ok))
+    Ok(())
 }
 
 fn add_account(set: &mut ChangeSet<'_>, cell: &CellId, adopted: AdoptedAccount) -> Result<bool, StoreError> {
@@ -304,7 +310,7 @@ fn add_keys(
     Ok(added)
 }
 
-fn adopt_buckets(set: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> Result<Outcome, StoreError> {
+fn adopt_buckets(set: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> Decision {
     let mut counts = BTreeMap::new();
     for AdoptedBucket { bucket: name, account, claim } in buckets {
         let known = read::bucket(set.view, &name)?;
@@ -329,7 +335,7 @@ fn adopt_buckets(set: &mut ChangeSet<'_>, buckets: Vec<AdoptedBucket>) -> Result
             set.count_buckets(id, &account);
         }
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 fn is_recovering(set: &ChangeSet<'_>) -> Result<bool, StoreError> {
@@ -337,17 +343,14 @@ fn is_recovering(set: &ChangeSet<'_>) -> Result<bool, StoreError> {
         || read::hold(set.view)?.is_some())
 }
 
-fn drop_buckets(set: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> Result<Outcome, StoreError> {
+fn drop_buckets(set: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> Decision {
     if !is_recovering(set)? {
-        return Ok(Err(Refusal::NotRecovering));
+        return Err(Refusal::NotRecovering.into());
     }
     let mut counts = BTreeMap::new();
     for (name, claim) in buckets {
         let Some(bucket) = read::bucket(set.view, name)?.filter(|bucket| bucket.claim == *claim) else { continue };
-        set.delete_bucket(name);
-        set.settled(&Unsettled::Bucket(name.clone()));
-        set.publish(&Change::BucketGone { bucket: name.clone() });
-        set.meta.buckets = set.meta.buckets.saturating_sub(1);
+        buckets::apply::free(set, name.clone());
         *counts.entry(bucket.account).or_insert(0_u64) += 1;
     }
     for (id, removed) in counts {
@@ -356,16 +359,12 @@ fn drop_buckets(set: &mut ChangeSet<'_>, buckets: &[(String, ClaimId)]) -> Resul
             set.count_buckets(id, &account);
         }
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
-fn drop_accounts(
-    set: &mut ChangeSet<'_>,
-    keys: Vec<AccessKeyId>,
-    accounts: Vec<AccountId>,
-) -> Result<Outcome, StoreError> {
+fn drop_accounts(set: &mut ChangeSet<'_>, keys: Vec<AccessKeyId>, accounts: Vec<AccountId>) -> Decision {
     if !is_recovering(set)? {
-        return Ok(Err(Refusal::NotRecovering));
+        return Err(Refusal::NotRecovering.into());
     }
     let mut holders: BTreeMap<AccountId, Vec<AccessKeyId>> = BTreeMap::new();
     for key in keys {
@@ -395,5 +394,5 @@ fn drop_accounts(
             set.reserve(&id, &cell);
         }
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }

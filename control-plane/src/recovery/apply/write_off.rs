@@ -8,8 +8,8 @@ use crate::{
     buckets::apply::free,
     cells::apply::life,
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::Done,
         keys, read,
         record::{Cell, gone::WrittenOff},
         rules::{account, cell as rules},
@@ -19,17 +19,16 @@ use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{AccountState, CellState, OperationKind, OperationState},
 };
-use bulkhead_replica::StoreError;
 use std::collections::BTreeSet;
 
 /// Writes off a cell. May be repeated.
-pub fn cell(set: &mut ChangeSet<'_>, id: CellId, note: &str) -> Result<Outcome, StoreError> {
-    let Some(mut record) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+pub fn cell(set: &mut ChangeSet<'_>, id: CellId, note: &str) -> Decision {
+    let mut record = set.require_cell(&id)?;
     if let (CellState::Lost, Some(operation)) = (&record.state, record.operation) {
-        return Ok(Ok(Done::Operation { operation }));
+        return Ok(Done::Operation { operation });
     }
     if !rules::may_be_written_off(&record.state) {
-        return Ok(Err(cannot(id, &record, "active, closed or draining")));
+        return life::wrong_state(id, &record, "active, closed or draining");
     }
     // A running operation on the cell ends here.
     let why = "the cell is written off".to_owned();
@@ -37,15 +36,12 @@ pub fn cell(set: &mut ChangeSet<'_>, id: CellId, note: &str) -> Result<Outcome, 
     let operation = set.begin_operation(OperationKind::DismantleCell, id.to_string(), note)?;
     (record.operation, record.replacement) = (Some(operation), None);
     life::enter(set, &id, record, CellState::Lost)?;
-    Ok(Ok(Done::Operation { operation }))
+    Ok(Done::Operation { operation })
 }
 
 /// Removes accounts of a written-off cell. Skips those that are gone or in another cell.
-pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountId>) -> Result<Outcome, StoreError> {
-    let mut home = match lost(set, &id)? {
-        Ok(home) => home,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
+pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountId>) -> Decision {
+    let mut home = lost(set, &id)?;
     let mut last = None;
     for account in accounts {
         let Some(record) = read::account(set.view, account)?.filter(|record| record.cell == id) else { continue };
@@ -63,15 +59,11 @@ pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountI
     let done = last.map(|last| format!("accounts up to {last} are written off"));
     set.note_operation(home.operation, done, OperationState::Running)?;
     set.reserve(&id, &home);
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// As [`accounts`], and records which of them had been deleted, so that a restore of the whole cell does not bring them back.
-pub fn accounts_and_deletions(
-    set: &mut ChangeSet<'_>,
-    id: CellId,
-    all: BTreeSet<AccountId>,
-) -> Result<Outcome, StoreError> {
+pub fn accounts_and_deletions(set: &mut ChangeSet<'_>, id: CellId, all: BTreeSet<AccountId>) -> Decision {
     for &account in &all {
         if let Some(record) = read::account(set.view, account)?.filter(|record| record.cell == id) {
             let is_deleted =
@@ -83,11 +75,8 @@ pub fn accounts_and_deletions(
 }
 
 /// Frees bucket names of accounts that were written off with the cell. Skips other names.
-pub fn buckets(set: &mut ChangeSet<'_>, id: CellId, buckets: BTreeSet<String>) -> Result<Outcome, StoreError> {
-    let home = match lost(set, &id)? {
-        Ok(home) => home,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
+pub fn buckets(set: &mut ChangeSet<'_>, id: CellId, buckets: BTreeSet<String>) -> Decision {
+    let home = lost(set, &id)?;
     let mut last = None;
     for name in buckets {
         let Some(bucket) = read::bucket(set.view, &name)? else { continue };
@@ -99,17 +88,13 @@ pub fn buckets(set: &mut ChangeSet<'_>, id: CellId, buckets: BTreeSet<String>) -
     }
     let done = last.map(|last| format!("bucket names up to {last} are free"));
     set.note_operation(home.operation, done, OperationState::Running)?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
-fn lost(set: &ChangeSet<'_>, id: &CellId) -> Result<Result<Cell, Refusal>, StoreError> {
-    Ok(match read::cell(set.view, id)? {
-        None => Err(Refusal::NoSuchCell(id.clone())),
-        Some(record) if record.state == CellState::Lost => Ok(record),
-        Some(record) => Err(cannot(id.clone(), &record, "lost (bulkhead cell write-off)")),
-    })
-}
-
-fn cannot(cell: CellId, record: &Cell, accepted: &str) -> Refusal {
-    Refusal::CellCannot { cell, state: rules::name(&record.state).into(), accepted: accepted.into() }
+fn lost(set: &ChangeSet<'_>, id: &CellId) -> Decision<Cell> {
+    let record = set.require_cell(id)?;
+    if record.state != CellState::Lost {
+        return life::wrong_state(id.clone(), &record, "lost (bulkhead cell write-off)");
+    }
+    Ok(record)
 }

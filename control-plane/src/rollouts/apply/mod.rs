@@ -6,8 +6,8 @@ mod tests;
 use super::command::RolloutCommand;
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal},
         read,
         record::rollout::{BuildRollout, Proof, RolloutState as State},
     },
@@ -19,10 +19,13 @@ use bulkhead_model::{
 };
 use bulkhead_replica::StoreError;
 
-pub fn run(set: &mut ChangeSet<'_>, command: RolloutCommand) -> Result<Outcome, StoreError> {
+pub fn run(set: &mut ChangeSet<'_>, command: RolloutCommand) -> Decision {
     let (known, who) = (read::rollout(set.view)?, set.who());
     let (known, state, step) = match (command, known) {
-        (RolloutCommand::ProveBuild(proof), _) => return prove(set, proof).map(|()| Ok(Done::Ok)),
+        (RolloutCommand::ProveBuild(proof), _) => {
+            prove(set, proof)?;
+            return Ok(Done::Ok);
+        }
         (RolloutCommand::StartRollout(new), known) => return start(set, *new, known),
         (_, None) => return refused("no rollout was ever started: `bulkhead rollout start`"),
         (RolloutCommand::StepRollout { next, step }, Some(known)) => return take_step(set, &known, *next, step),
@@ -35,8 +38,8 @@ pub fn run(set: &mut ChangeSet<'_>, command: RolloutCommand) -> Result<Outcome, 
     };
     let build = &known.build;
     match (&known.state, &state) {
-        (State::RollingBack { .. }, State::RollingBack { .. }) => return Ok(Ok(Done::Ok)),
-        (from, to) if from == to => return Ok(Ok(Done::Ok)),
+        (State::RollingBack { .. }, State::RollingBack { .. }) => return Ok(Done::Ok),
+        (from, to) if from == to => return Ok(Done::Ok),
         (State::Finished, State::RollingBack { .. }) if known.has_new_format => {
             return refused(format!(
                 "build {build} is finished and writes formats that the build before does not read: roll out one that reads them"
@@ -57,14 +60,14 @@ pub fn run(set: &mut ChangeSet<'_>, command: RolloutCommand) -> Result<Outcome, 
     store(set, &known, next, Some(step))
 }
 
-fn refused(why: impl Into<String>) -> Result<Outcome, StoreError> {
-    Ok(Err(Refusal::Rollout { why: why.into() }))
+fn refused(why: impl Into<String>) -> Decision {
+    Err(Refusal::Rollout { why: why.into() }.into())
 }
 
-fn start(set: &mut ChangeSet<'_>, new: BuildRollout, known: Option<BuildRollout>) -> Result<Outcome, StoreError> {
+fn start(set: &mut ChangeSet<'_>, new: BuildRollout, known: Option<BuildRollout>) -> Decision {
     if let Some(known @ BuildRollout { build, state, .. }) = &known {
         if matches!(state, State::Running | State::Paused) && *build == new.build {
-            return Ok(Ok(Done::Operation { operation: known.operation }));
+            return Ok(Done::Operation { operation: known.operation });
         }
         if known.is_under_way() {
             return refused(format!("the rollout of {build} is under way: `bulkhead rollout status`, or `rollback`"));
@@ -77,15 +80,10 @@ fn start(set: &mut ChangeSet<'_>, new: BuildRollout, known: Option<BuildRollout>
     let (version, restart_seconds) = known.map(|known| (known.version, known.restart_seconds)).unwrap_or_default();
     set.note_change_of(format!("rollout of {}", new.build));
     set.put_rollout(&BuildRollout { operation, version: version + 1, restart_seconds, ..new });
-    Ok(Ok(Done::Operation { operation }))
+    Ok(Done::Operation { operation })
 }
 
-fn take_step(
-    set: &mut ChangeSet<'_>,
-    known: &BuildRollout,
-    next: BuildRollout,
-    step: Option<String>,
-) -> Result<Outcome, StoreError> {
+fn take_step(set: &mut ChangeSet<'_>, known: &BuildRollout, next: BuildRollout, step: Option<String>) -> Decision {
     if next.version != known.version {
         return refused("the rollout has changed in the meantime");
     }
@@ -97,12 +95,7 @@ fn take_step(
     store(set, known, next, step)
 }
 
-fn store(
-    set: &mut ChangeSet<'_>,
-    known: &BuildRollout,
-    mut next: BuildRollout,
-    step: Option<String>,
-) -> Result<Outcome, StoreError> {
+fn store(set: &mut ChangeSet<'_>, known: &BuildRollout, mut next: BuildRollout, step: Option<String>) -> Decision {
     let state = match &next.state {
         State::Running | State::Paused | State::RollingBack { .. } => OperationState::Running,
         State::Done | State::Finished => OperationState::Succeeded,
@@ -119,7 +112,7 @@ fn store(
         set.put_proofs(&proofs);
     }
     set.put_rollout(&BuildRollout { version: known.version + 1, ..next });
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 fn prove(set: &mut ChangeSet<'_>, proof: Proof) -> Result<(), StoreError> {

@@ -7,8 +7,8 @@ mod tests;
 use super::{record::SettingRecord, rules};
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal, SetSetting},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal, SetSetting},
         keys, read,
         record::Cell,
         rules::cell,
@@ -23,25 +23,19 @@ use bulkhead_model::{
 use bulkhead_replica::StoreError;
 
 /// Starts a rollout, or applies the change at once if the bake time is 0.
-pub fn set(set: &mut ChangeSet<'_>, change: SetSetting) -> Result<Outcome, StoreError> {
+pub fn set(set: &mut ChangeSet<'_>, change: SetSetting) -> Decision {
     let SetSetting { setting, target, to, expected, bake_seconds } = change;
-    let mut record = super::read::setting(set.view, &setting)?.unwrap_or_default();
-    if let Some(refusal) = stale(&setting, &record, expected) {
-        return Ok(Err(refusal));
-    }
+    let mut record = at_version(set, &setting, expected)?;
     if let Some(Rollout { reached, left, .. }) = &record.rollout {
         let (reached, cells) = (reached.len() as u64, (reached.len() + left.len()) as u64);
-        return Ok(Err(Refusal::SettingUnderWay { setting, reached, cells }));
+        return Err(Refusal::SettingUnderWay { setting, reached, cells }.into());
     }
     let targets = rules::said_after(record.said.clone(), &target, to.as_ref());
     let targets = (targets.waves.len() + targets.cells.len()) as u64;
     if targets > SETTING_TARGETS_MAX {
-        return Ok(Err(Refusal::TooManyTargets { targets, max: SETTING_TARGETS_MAX }));
+        return Err(Refusal::TooManyTargets { targets, max: SETTING_TARGETS_MAX }.into());
     }
-    let left = match cells_of(set, &target, to.is_some())? {
-        Ok(left) => left,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
+    let left = cells_of(set, &target, to.is_some())?;
     let (since, by) = (set.time(), set.who());
     if bake_seconds == 0 {
         record.note = format!("changed at once by {by}");
@@ -54,16 +48,12 @@ pub fn set(set: &mut ChangeSet<'_>, change: SetSetting) -> Result<Outcome, Store
 }
 
 /// The cells of a rollout, in order. Cells that do not run are left out: nothing there reads settings.
-fn cells_of(
-    set: &ChangeSet<'_>,
-    target: &Target,
-    must_exist: bool,
-) -> Result<Result<Vec<CellId>, Refusal>, StoreError> {
+fn cells_of(set: &ChangeSet<'_>, target: &Target, must_exist: bool) -> Decision<Vec<CellId>> {
     let runs = |record: &Cell| cell::runs(&record.state) && !cell::is_being_stamped(&record.state);
     let named = match target {
         Target::Fleet => {
             let all = read::cells(set.view)?.into_iter();
-            return Ok(Ok(all.filter(|(_, record)| runs(record)).map(|(id, _)| id).collect()));
+            return Ok(all.filter(|(_, record)| runs(record)).map(|(id, _)| id).collect());
         }
         Target::Wave(wave) => wave.as_slice(),
         Target::Cell(cell) => std::slice::from_ref(cell),
@@ -71,23 +61,20 @@ fn cells_of(
     let mut cells = Vec::new();
     for id in named {
         match read::cell(set.view, id)? {
-            None if must_exist => return Ok(Err(Refusal::NoSuchCell(id.clone()))),
+            None if must_exist => return Err(Refusal::NoSuchCell(id.clone()).into()),
             Some(record) if runs(&record) && !cells.contains(id) => cells.push(id.clone()),
             // The value of a cell that no longer exists can still be removed.
             None | Some(_) => {}
         }
     }
-    Ok(Ok(cells))
+    Ok(cells)
 }
 
 /// Marks the next cell as reached. `ready: None` skips a cell that no longer exists.
-pub fn step(set: &mut ChangeSet<'_>, setting: String, seen: u64, ready: Option<u64>) -> Result<Outcome, StoreError> {
-    let mut record = match seen_at(set, &setting, seen)? {
-        Ok(record) => record,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
+pub fn step(set: &mut ChangeSet<'_>, setting: String, seen: u64, ready: Option<u64>) -> Decision {
+    let mut record = at_version(set, &setting, Some(seen))?;
     let Some(rollout) = record.rollout.as_mut().filter(|rollout| !rollout.left.is_empty()) else {
-        return Ok(Err(Refusal::NoRollout(setting)));
+        return Err(Refusal::NoRollout(setting).into());
     };
     let cell = rollout.left.remove(0);
     if let Some(ready) = ready {
@@ -99,14 +86,11 @@ pub fn step(set: &mut ChangeSet<'_>, setting: String, seen: u64, ready: Option<u
 }
 
 /// Ends a rollout that has reached every cell: its value becomes the configured value of the target.
-pub fn finish(set: &mut ChangeSet<'_>, setting: String, seen: u64) -> Result<Outcome, StoreError> {
-    let mut record = match seen_at(set, &setting, seen)? {
-        Ok(record) => record,
-        Err(refusal) => return Ok(Err(refusal)),
-    };
+pub fn finish(set: &mut ChangeSet<'_>, setting: String, seen: u64) -> Decision {
+    let mut record = at_version(set, &setting, Some(seen))?;
     let Some(Rollout { target, to, reached, by, .. }) = record.rollout.take_if(|rollout| rollout.left.is_empty())
     else {
-        return Ok(Err(Refusal::NoRollout(setting)));
+        return Err(Refusal::NoRollout(setting).into());
     };
     record.note = format!("changed by {by}, {} cells one by one", reached.len());
     settle(set, &mut record, &target, to.as_ref(), by);
@@ -114,18 +98,10 @@ pub fn finish(set: &mut ChangeSet<'_>, setting: String, seen: u64) -> Result<Out
 }
 
 /// Rolls back the current rollout, or else the last change.
-pub fn roll_back(
-    set: &mut ChangeSet<'_>,
-    setting: String,
-    expected: Option<u64>,
-    why: Option<String>,
-) -> Result<Outcome, StoreError> {
-    let mut record = super::read::setting(set.view, &setting)?.unwrap_or_default();
-    if let Some(refusal) = stale(&setting, &record, expected) {
-        return Ok(Err(refusal));
-    }
+pub fn roll_back(set: &mut ChangeSet<'_>, setting: String, expected: Option<u64>, why: Option<String>) -> Decision {
+    let mut record = at_version(set, &setting, expected)?;
     if record.rollout.take().is_none() {
-        let Some(was) = record.history.pop() else { return Ok(Err(Refusal::NothingToRollBack(setting))) };
+        let Some(was) = record.history.pop() else { return Err(Refusal::NothingToRollBack(setting).into()) };
         record.said = was.said;
     }
     let why = why.map_or_else(|| format!("by {}", set.who()), |why| format!("by itself: {why}"));
@@ -141,21 +117,19 @@ fn settle(set: &ChangeSet<'_>, record: &mut SettingRecord, target: &Target, to: 
     record.history.drain(..forgotten);
 }
 
-fn put(set: &mut ChangeSet<'_>, setting: &str, mut record: SettingRecord) -> Result<Outcome, StoreError> {
+fn put(set: &mut ChangeSet<'_>, setting: &str, mut record: SettingRecord) -> Decision {
     record.version = set.next_settings_version()?;
     set.put_setting(setting, &record)?;
-    Ok(Ok(Done::Setting { version: record.version }))
+    Ok(Done::Setting { version: record.version })
 }
 
-/// Refuses a change that expects another version than the present one.
-fn stale(setting: &str, record: &SettingRecord, expected: Option<u64>) -> Option<Refusal> {
-    let (expected, version) = (expected?, record.version);
-    (expected != version).then(|| Refusal::SettingStale { setting: setting.to_owned(), expected, version })
-}
-
-fn seen_at(set: &ChangeSet<'_>, setting: &str, seen: u64) -> Result<Result<SettingRecord, Refusal>, StoreError> {
+/// Reads a setting, and refuses if its version is not the expected one.
+fn at_version(set: &ChangeSet<'_>, setting: &str, expected: Option<u64>) -> Decision<SettingRecord> {
     let record = super::read::setting(set.view, setting)?.unwrap_or_default();
-    Ok(stale(setting, &record, Some(seen)).map_or(Ok(record), Err))
+    if let Some(expected) = expected.filter(|&expected| expected != record.version) {
+        return Err(Refusal::SettingStale { setting: setting.to_owned(), expected, version: record.version }.into());
+    }
+    Ok(record)
 }
 
 impl ChangeSet<'_> {

@@ -3,8 +3,8 @@
 use super::{command::BackupCommand, record::BackupRecord};
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal},
         keys, read,
         record::backups::{BackupPlan, RestoreRecord},
     },
@@ -16,7 +16,7 @@ use bulkhead_model::{
 };
 use bulkhead_replica::StoreError;
 
-pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Result<Outcome, StoreError> {
+pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
     let (before, now) = (read::backups::plan(set.view)?, set.time());
     let mut plan = before.clone();
     match command {
@@ -58,7 +58,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Result<Outcome, S
     if plan != before {
         set.put_or_delete(keys::BACKUP_PLAN_KEY.into(), Some(&plan));
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 fn put(set: &mut ChangeSet<'_>, account: AccountId, record: Option<&BackupRecord>) {
@@ -96,7 +96,7 @@ fn note(
     Ok(())
 }
 
-fn begin(set: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Result<Outcome, StoreError> {
+fn begin(set: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Decision {
     let id = record.restore.account_id;
     let (account, running) = (read::account(set.view, id)?, super::read::all_restoring(set.view)?);
     let has_account = |cell: &CellId| {
@@ -116,10 +116,10 @@ fn begin(set: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Result<Outcome, 
             record.restore.began = set.time();
             set.audit(format!("restore of account {id}"), None, Some(&(&record.restore.what, record.restore.point.at)));
             set.put_or_delete(keys::of_account(keys::RUNNING_RESTORES, id), Some(&record));
-            return Ok(Ok(Done::Ok));
+            return Ok(Done::Ok);
         }
     };
-    Ok(Err(Refusal::Backup { why }))
+    Err(Refusal::Backup { why }.into())
 }
 
 fn note_restore(

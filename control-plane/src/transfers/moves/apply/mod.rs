@@ -10,8 +10,8 @@ use super::{command::MoveCommand, rules};
 use crate::{
     cells::apply::life,
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal},
         read,
         record::{
             Account, Cell,
@@ -30,7 +30,7 @@ use bulkhead_moves::{Event, Move, Step};
 use bulkhead_replica::StoreError;
 use std::time::Duration;
 
-pub fn run(set: &mut ChangeSet<'_>, command: MoveCommand) -> Result<Outcome, StoreError> {
+pub fn run(set: &mut ChangeSet<'_>, command: MoveCommand) -> Decision {
     match command {
         MoveCommand::BeginMove { account, to, seen, holds } => return begin(set, account, to, seen, holds),
         MoveCommand::BeginDrain { cell } => return begin_drain(set, cell),
@@ -59,18 +59,12 @@ pub fn run(set: &mut ChangeSet<'_>, command: MoveCommand) -> Result<Outcome, Sto
         }
         MoveCommand::EndDrain { cell } => end_drain(set, &cell)?,
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
-fn begin(
-    set: &mut ChangeSet<'_>,
-    id: AccountId,
-    to: CellId,
-    seen: Figures,
-    holds: Figures,
-) -> Result<Outcome, StoreError> {
-    let Some(account) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
-    let Some(mut target) = read::cell(set.view, &to)? else { return Ok(Err(Refusal::NoSuchCell(to))) };
+fn begin(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, seen: Figures, holds: Figures) -> Decision {
+    let account = set.require_account(id)?;
+    let mut target = set.require_cell(&to)?;
     let running = super::read::all_running(set.view)?;
     let copy = read::moves::copy(set.view, id, &to)?;
     let keeps = copy.as_ref().filter(|copy| copy.state == CopyState::Following).map(|copy| copy.began);
@@ -79,14 +73,14 @@ fn begin(
         if copy.as_ref().is_some_and(|copy| copy.phase().is_some()) { Purpose::Switchover } else { Purpose::Move };
     let place = rules::Target { has_copy: keeps.is_some(), ..as_target(set, (id, &account), (&to, &target), seen)? };
     let why = match running.iter().find(|(moving, _)| *moving == id) {
-        Some((_, record)) if record.state.to == to => return Ok(Ok(Done::Ok)),
+        Some((_, record)) if record.state.to == to => return Ok(Done::Ok),
         Some((_, record)) => Some(rules::is_moving(id, &record.state)),
         None if running.len() >= MOVES_MAX => Some(format!("{MOVES_MAX} accounts are moving already")),
         None => rules::cannot_move(&account)
             .or_else(|| place.refuses(&account, room, set.time()).map(|why| format!("cell {to}: {why}"))),
     };
     if let Some(why) = why {
-        return Ok(Err(Refusal::CannotMove { account: id, why }));
+        return Err(Refusal::CannotMove { account: id, why }.into());
     }
     // The move takes over a copy that is there, and its place among the cell's accounts.
     match copy {
@@ -100,7 +94,7 @@ fn begin(
     }
     let record = MoveRecord { purpose, ..new_record(set, Move::new(account.cell, to, account.epoch, keeps), room) };
     set.put_move(id, &record)?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// A cell as the target of a move or a standby.
@@ -298,11 +292,10 @@ fn change_cell(set: &mut ChangeSet<'_>, id: &CellId, change: impl FnOnce(&mut Ce
 }
 
 /// May be repeated.
-fn begin_drain(set: &mut ChangeSet<'_>, id: CellId) -> Result<Outcome, StoreError> {
-    let Some(record) = read::cell(set.view, &id)? else { return Ok(Err(Refusal::NoSuchCell(id))) };
+fn begin_drain(set: &mut ChangeSet<'_>, id: CellId) -> Decision {
+    let record = set.require_cell(&id)?;
     if !cell::is_routed(&record.state) {
-        let (state, accepted) = (cell::name(&record.state).into(), "active or closed".into());
-        return Ok(Err(Refusal::CellCannot { cell: id, state, accepted }));
+        return life::wrong_state(id, &record, "active or closed");
     }
     let closed = CellState::Closed { by: ClosedBy::Operator };
     if record.state != closed {
@@ -312,7 +305,7 @@ fn begin_drain(set: &mut ChangeSet<'_>, id: CellId) -> Result<Outcome, StoreErro
         let drain = Drain { since: set.time() };
         set.put_drain(&id, Some(&drain))?;
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 fn end_drain(set: &mut ChangeSet<'_>, id: &CellId) -> Result<(), StoreError> {

@@ -6,8 +6,8 @@ mod tests;
 use super::{command::StandbyCommand, record::UnsentPage};
 use crate::{
     directory::{
-        change_set::ChangeSet,
-        command::{Done, Outcome, Refusal},
+        change_set::{ChangeSet, Decision},
+        command::{Done, Refusal},
         keys, read,
         record::{
             Account,
@@ -23,10 +23,10 @@ use bulkhead_moves::{Move, Step};
 use bulkhead_replica::StoreError;
 use std::time::Duration;
 
-pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Result<Outcome, StoreError> {
+pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Decision {
     match command {
         StandbyCommand::SetRegions { account: id, regions } => {
-            let Some(account) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+            let account = set.require_account(id)?;
             set.put_account(id, &Account { regions, ..account })?;
         }
         StandbyCommand::AddStandby { account, cell, seen, holds } => return add(set, account, cell, (seen, holds)),
@@ -59,24 +59,19 @@ pub fn run(set: &mut ChangeSet<'_>, command: StandbyCommand) -> Result<Outcome, 
             note(set, (account, &from, epoch), |_, record| record.unsent = Some((changes, why)))?;
         }
     }
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
-fn refused(account: AccountId, why: impl Into<String>) -> Result<Outcome, StoreError> {
-    Ok(Err(Refusal::Standby { account, why: why.into() }))
+fn refused(account: AccountId, why: impl Into<String>) -> Decision {
+    Err(Refusal::Standby { account, why: why.into() }.into())
 }
 
-fn add(
-    set: &mut ChangeSet<'_>,
-    id: AccountId,
-    to: CellId,
-    (seen, holds): (Figures, Figures),
-) -> Result<Outcome, StoreError> {
-    let Some(account) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
-    let Some(mut target) = read::cell(set.view, &to)? else { return Ok(Err(Refusal::NoSuchCell(to))) };
+fn add(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, (seen, holds): (Figures, Figures)) -> Decision {
+    let account = set.require_account(id)?;
+    let mut target = set.require_cell(&to)?;
     let copy = read::moves::copy(set.view, id, &to)?;
     if copy.as_ref().is_some_and(|copy| copy.phase().is_some()) {
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     let all = read::moves::all_copies(set.view)?;
     let standbys: Vec<_> = all.iter().filter(|(_, copy)| copy.phase().is_some()).map(|((of, _), _)| *of).collect();
@@ -102,10 +97,10 @@ fn add(
     target.accounts += u64::from(copy.is_none());
     set.reserve(&to, &target);
     set.put_copy(id, &to, Some(&CopyRecord::of_standby(account.epoch, Phase::Clearing, None)))?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
-fn remove(set: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Result<Outcome, StoreError> {
+fn remove(set: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Decision {
     let Some(copy) = read::moves::copy(set.view, id, cell)?.filter(|copy| copy.standby.is_some()) else {
         return refused(id, format!("it has no standby in cell {cell}"));
     };
@@ -118,7 +113,7 @@ fn remove(set: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Result<Outco
         );
     }
     set.put_copy(id, cell, Some(&CopyRecord { state: CopyState::Unwanted, trouble: None, ..copy }))?;
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// The kind of copy that takes over in a failover.
@@ -140,10 +135,10 @@ impl Successor {
 }
 
 /// Switches the account to a copy. A move that is not decided ends here: its source may never answer again.
-fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Successor) -> Result<Outcome, StoreError> {
-    let Some(account) = read::account(set.view, id)? else { return Ok(Err(Refusal::NoSuchAccount(id))) };
+fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Successor) -> Decision {
+    let account = set.require_account(id)?;
     if account.cell == to {
-        return Ok(Ok(Done::Ok));
+        return Ok(Done::Ok);
     }
     let (copy, running) = (read::moves::copy(set.view, id, &to)?, read::moves::running(set.view, id)?);
     let purpose = if successor == Successor::Standby { Purpose::Switchover } else { Purpose::Move };
@@ -189,7 +184,7 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
     let unsent = (successor == Successor::StaleCopy).then(|| (0, Some("the copy had stopped following".to_owned())));
     let failover = FailoverRecord { to, epoch, at: set.time(), in_sync, position: None, pages: 0, unsent };
     set.put_or_delete(keys::failover(id, &from), Some(&failover));
-    Ok(Ok(Done::Ok))
+    Ok(Done::Ok)
 }
 
 /// Changes the record of a failover, unless its list of unsent changes is done or another failover has replaced it.
