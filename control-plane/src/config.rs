@@ -110,9 +110,7 @@ impl Config {
     pub fn forms_group(&self) -> bool {
         self.voters().iter().map(|member| member.node).min() == Some(self.node)
     }
-}
 
-impl Config {
     fn validate_members(&self) -> Result<(), String> {
         let members = &self.members;
         let nodes: BTreeSet<_> = members.iter().map(|member| member.node).collect();

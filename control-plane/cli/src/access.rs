@@ -1,7 +1,6 @@
 //! `bulkhead access`.
 
-use super::who::Who;
-use super::{CliError, Connection, Output};
+use super::{CliError, Connection, Output, who::Who};
 use crate::endpoints::accounts;
 use bulkhead_model::api::cell::{
     AccessBlock, AccessExplained, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
@@ -57,9 +56,8 @@ impl FromStr for Value {
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let Self::Explain(asked) = self;
-        let explained: AccessExplained =
-            api.send(accounts::EXPLAIN_ACCESS.of(&asked.account), &asked.question()).await?;
-        Ok(Output::new(text(&explained), &explained))
+        let explained = api.send(accounts::EXPLAIN_ACCESS.of(&asked.account), &asked.question()).await?;
+        Ok(Output::of(text, &explained))
     }
 }
 

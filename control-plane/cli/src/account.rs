@@ -18,8 +18,7 @@ use bulkhead_model::{
     api::{
         cell::SetUndoDays,
         control_plane::{
-            Account, AccountState, BeginMove, CreateAccount, CreatedAccount, Explained, Operation, Quota, Reservation,
-            Status,
+            Account, AccountState, BeginMove, CreateAccount, CreatedAccount, Explained, Quota, Reservation,
         },
     },
 };
@@ -190,28 +189,19 @@ impl Command {
                 let quota = quota.over(Quota::default());
                 let reserve = reserve.into();
                 let wanted = CreateAccount { name, email, limits, quota, reserve, unlimited, regions, apart };
-                let created: CreatedAccount = api.send(accounts::CREATE, &wanted).await?;
+                let created = api.send(accounts::CREATE, &wanted).await?;
                 Ok(Output::new(created_text(&created) + &namesake(api, &created).await, &created))
             }
-            Self::List => {
-                let accounts = api.accounts().await?;
-                Ok(Output::new(list_text(&accounts), &accounts))
-            }
-            Self::Show { account } => {
-                let account: Account = api.call(accounts::SHOW.of(&account)).await?;
-                Ok(Output::new(show_text(&account), &account))
-            }
+            Self::List => Ok(Output::of(list_text, &api.accounts().await?)),
+            Self::Show { account } => Ok(Output::of(show_text, &api.call(accounts::SHOW.of(&account)).await?)),
             Self::Limits { account, limits } => {
-                let now: Account = api.call(accounts::SHOW.of(&account)).await?;
-                let account: Account = api.send(accounts::SET_LIMITS.of(&account), &limits.over(now.limits)).await?;
-                Ok(Output::new(show_text(&account), &account))
+                let now = api.call(accounts::SHOW.of(&account)).await?;
+                let account = api.send(accounts::SET_LIMITS.of(&account), &limits.over(now.limits)).await?;
+                Ok(Output::of(show_text, &account))
             }
-            Self::Explain { account } => {
-                let explained: Explained = api.call(accounts::EXPLAIN.of(&account)).await?;
-                Ok(Output::new(explain_text(&explained), &explained))
-            }
+            Self::Explain { account } => Ok(Output::of(explain_text, &api.call(accounts::EXPLAIN.of(&account)).await?)),
             Self::Quota { account, quota } => {
-                let now: Account = api.call(accounts::SHOW.of(&account)).await?;
+                let now = api.call(accounts::SHOW.of(&account)).await?;
                 shown(api.send(accounts::SET_QUOTA.of(&account), &quota.over(now.quota)).await?)
             }
             Self::Reserve { account, requests, bytes, objects } => {
@@ -255,15 +245,15 @@ async fn purge(api: &Connection, account: &Who, now: bool, (yes, wait): (Yes, Wa
     if yes.asks() {
         yes.ask(&deleted_text(api, account, now).await?)?;
     }
-    let begun: Operation = api.call(accounts::PURGE.of(account).with("now", now.then_some(true))).await?;
+    let begun = api.call(accounts::PURGE.of(account).with("now", now.then_some(true))).await?;
     let ended = operation::watch(api, begun, wait, "").await?;
-    Ok(Output::new(operation::watched_text(&ended), &ended))
+    Ok(Output::of(operation::watched_text, &ended))
 }
 
 /// What is deleted, and whether it can be undeleted.
 async fn deleted_text(api: &Connection, account: &Who, now: bool) -> Result<String, CliError> {
-    let known: Account = api.call(accounts::SHOW.of(&account)).await?;
-    let status: Status = api.call(membership::STATUS).await?;
+    let known = api.call(accounts::SHOW.of(&account)).await?;
+    let status = api.call(membership::STATUS).await?;
     let restore = match status.restore_days {
         0 => "It cannot be undeleted.".to_owned(),
         _ if now => "It cannot be undeleted: without --now it could.".to_owned(),
@@ -273,7 +263,7 @@ async fn deleted_text(api: &Connection, account: &Who, now: bool) -> Result<Stri
 }
 
 fn shown(account: Account) -> Result<Output, CliError> {
-    Ok(Output::new(show_text(&account), &account))
+    Ok(Output::of(show_text, &account))
 }
 
 fn explain_text(explained: &Explained) -> String {
@@ -299,9 +289,9 @@ fn explain_text(explained: &Explained) -> String {
         };
         [one.cell.to_string(), left, verdict]
     };
-    let rows: Vec<_> = placed.considered.iter().map(row).collect();
+    let rows = placed.considered.iter().map(row);
     let mut text = format!("{head}\nPlaced at {}. Compared the cells nearest on the ring:\n", time(placed.at));
-    text.push_str(&table(["cell", "least left", "verdict"], &rows, "No cell was compared."));
+    text.push_str(&table(["cell", "least left", "verdict"], rows, "No cell was compared."));
     for (cell, why) in &placed.left_out {
         text.push_str(&format!("{cell} was not compared: {why}\n"));
     }
@@ -345,9 +335,8 @@ fn list_text(accounts: &[Account]) -> String {
             time(account.created_at),
         ]
     };
-    let rows: Vec<_> = accounts.iter().map(row).collect();
     let hint = "There are no accounts yet; create one with `bulkhead account create --name NAME --email EMAIL`.";
-    table(["account", "name", "email", "cell", "state", "created"], &rows, hint)
+    table(["account", "name", "email", "cell", "state", "created"], accounts.iter().map(row), hint)
 }
 
 fn show_text(account: &Account) -> String {

@@ -68,19 +68,17 @@ impl Audit {
 
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         if self.requests || self.bucket.is_some() || self.object.is_some() {
-            let found: FoundChanges = api.call(access::REQUESTS.target().with_all(&self.query())).await?;
-            return Ok(Output::new(requests_text(&found), &found).ending_with((!found.gaps.is_empty()).into()));
+            let found = api.call(access::REQUESTS.target().with_all(&self.query())).await?;
+            return Ok(Output::of(requests_text, &found).ending_with((!found.gaps.is_empty()).into()));
         }
-        let entries: Vec<AuditEntry> =
-            api.call(access::AUDIT.target().with("after", Some(self.after)).with_all(&self.query())).await?;
+        let entries = api.call(access::AUDIT.target().with("after", Some(self.after)).with_all(&self.query())).await?;
         let row = |one: &AuditEntry| {
             let (what, who) = (if one.command.is_empty() { &one.what } else { &one.command }.clone(), one.who.clone());
             [one.sequence.to_string(), time(one.at), who, what, one.target.clone(), changed(one)]
         };
-        let rows: Vec<_> = entries.iter().map(row).collect();
         let mut text = table(
             ["entry", "time", "who", "what", "target", "changed"],
-            &rows,
+            entries.iter().map(row),
             "No entry of the audit log is like that. What tenants changed is shown with --requests.",
         );
         if let Some(last) = entries.get(ENTRIES_MAX - 1) {
@@ -119,9 +117,9 @@ fn requests_text(found: &FoundChanges) -> String {
             format!("{}{object}", one.target).escape_debug().to_string(),
         ]
     };
-    let rows: Vec<_> = found.changes.iter().map(row).collect();
+    let rows = found.changes.iter().map(row);
     let none = "No request in the nodes' journals is like that.";
-    let mut text = table(["time", "who", "access key id", "address", "what", "target"], &rows, none);
+    let mut text = table(["time", "who", "access key id", "address", "what", "target"], rows, none);
     if let Some(before) = found.more_before {
         let exact = time(before).replace('Z', &format!(".{:03}Z", before.0 % 1_000));
         text.push_str(&format!("There may be earlier ones: add --to {exact}\n"));

@@ -21,7 +21,7 @@ use bulkhead_model::{
 };
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{collections::{BTreeMap, BTreeSet}, path::Path, time::Duration};
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -178,13 +178,13 @@ pub struct Restore {
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let shown = |all: Backups| Output::new(list_text(&all), &all);
+        let shown = |all: Backups| Output::of(list_text, &all);
         match self {
             Self::Target(target) => Ok(shown(api.send(backups::SET_TARGET, &target.wanted()?).await?)),
             Self::TakeOver { yes } => {
                 let what = "This makes this fleet the owner of the backup target. The fleet that has used it so far can make no more backups there.";
                 yes.demand(what, "take-over")?;
-                let all: Backups = api.call(backups::TAKE_OVER).await?;
+                let all = api.call(backups::TAKE_OVER).await?;
                 let done = "This fleet now owns the target. `bulkhead backup start --all` backs up its accounts.\n";
                 Ok(Output::new(done.into(), &all))
             }
@@ -196,13 +196,13 @@ impl Command {
                     Some(account) => vec![api.call(backups::STORED.of(&account)).await?],
                     None => all_stored(api).await?,
                 };
-                Ok(Output::new(stored_text(&all), &all))
+                Ok(Output::of(stored_text, &all))
             }
             Self::Restore(restore) => restore.run(api).await,
             Self::Drill { account, to, wait } => {
                 let wanted = BeginBackupRestore { at: None, what: Restored::Drill { to }, skip_damaged: false };
-                ended(api, vec![api.send(backups::BEGIN_RESTORE.of(&account), &wanted).await?], String::new(), wait)
-                    .await
+                let begun = api.send(backups::BEGIN_RESTORE.of(&account), &wanted).await?;
+                ended(api, vec![begun], String::new(), wait).await
             }
             Self::Cancel { account, wait } => cancel(api, &account, wait).await,
             Self::Remove { account, yes } => {
@@ -263,7 +263,11 @@ async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Outp
         all = api.call(backups::LIST).await?;
         all.accounts.retain(|one| asked.contains_key(&one.account_id));
     }
-    let has_failed = all.accounts.iter().any(|one| one.why.is_some() || wait.wait > 0 && is_running(one));
+    let listed: BTreeSet<_> = all.accounts.iter().map(|one| one.account_id).collect();
+    for account in asked.keys().filter(|account| !listed.contains(account)) {
+        eprintln!("The backup of account {account} is not confirmed: its backups were stopped, or it was purged.");
+    }
+    let has_failed = listed.len() < asked.len() || all.accounts.iter().any(|one| one.why.is_some() || wait.wait > 0 && is_running(one));
     let output = Output::new(accounts_text(&all.accounts), &all.accounts).ending_with(has_failed.into());
     super::damage::check(api, &asked.into_keys().collect::<Vec<_>>(), output).await
 }
@@ -292,23 +296,15 @@ impl Restore {
             None => Restored::Account { to: self.to },
             Some(bucket) => {
                 let (into, is_one_key) = (self.into.unwrap_or_else(|| bucket.clone()), self.key.is_some());
-                if self.yes.asks() {
-                    self.yes.ask(&format!(
-                        "Objects in bucket {into} that have the keys of restored ones are overwritten."
-                    ))?;
-                }
+                self.yes
+                    .ask(&format!("Objects in bucket {into} that have the keys of restored ones are overwritten."))?;
                 Restored::Objects { bucket, prefix: self.key.or(self.prefix).unwrap_or_default(), is_one_key, into }
             }
         };
         let wanted = BeginBackupRestore { at, what, skip_damaged: self.skip_damaged };
         if let Some(account) = &self.account {
-            return ended(
-                api,
-                vec![api.send(backups::BEGIN_RESTORE.of(account), &wanted).await?],
-                String::new(),
-                self.wait,
-            )
-            .await;
+            let begun = api.send(backups::BEGIN_RESTORE.of(account), &wanted).await?;
+            return ended(api, vec![begun], String::new(), self.wait).await;
         }
         let selected = backup_selection::select(api, self.cell.as_ref()).await?;
         let (mut begun, mut refusals) = (Vec::new(), selected.failures);
@@ -441,28 +437,26 @@ fn accounts_text(accounts: &[AccountBackup]) -> String {
     };
     let (rows, hint): (Vec<_>, _) =
         (accounts.iter().map(row).collect(), "No account is backed up; `bulkhead backup start --all` begins.");
-    table(["account", "last backup", "objects", "size", "written", "next", "failure"], &rows, hint)
+    table(["account", "last backup", "objects", "size", "written", "next", "failure"], rows, hint)
 }
 
 fn stored_text(all: &[StoredBackups]) -> String {
     let points = all.iter().flat_map(|one| one.points.iter().map(move |point| (one, point)));
-    let rows: Vec<_> = points
-        .map(|(one, of)| {
-            [
-                one.account_id.to_string(),
-                time(of.at),
-                of.cell.to_string(),
-                of.objects.to_string(),
-                bytes(of.bytes),
-                bytes(of.written),
-                of.chain.clone(),
-                one.display_name.as_deref().unwrap_or("-").to_owned() + if one.purged { " (purged)" } else { "" },
-            ]
-        })
-        .collect();
+    let rows = points.map(|(one, of)| {
+        [
+            one.account_id.to_string(),
+            time(of.at),
+            of.cell.to_string(),
+            of.objects.to_string(),
+            bytes(of.bytes),
+            bytes(of.written),
+            of.chain.clone(),
+            one.display_name.as_deref().unwrap_or("-").to_owned() + if one.purged { " (purged)" } else { "" },
+        ]
+    });
     let text = table(
         ["account", "backup", "cell", "objects", "size", "written", "chain", "name"],
-        &rows,
+        rows,
         "The target has no such backups.",
     );
     all.iter()

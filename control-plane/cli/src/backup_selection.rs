@@ -19,15 +19,7 @@ pub struct Selected {
 
 /// What the target has, of all accounts.
 pub async fn all_stored(api: &Connection) -> Result<Vec<StoredBackups>, CliError> {
-    let mut all: Vec<StoredBackups> = Vec::new();
-    loop {
-        let after = all.last().map(|last| last.account_id);
-        let more: Vec<_> = api.call(backups::LIST_STORED.target().with("after", after)).await?;
-        if more.is_empty() {
-            return Ok(all);
-        }
-        all.extend(more);
-    }
+    api.all_pages(|| backups::LIST_STORED.target(), |stored| stored.account_id).await
 }
 
 /// The lost accounts of a cell, or of the whole fleet.

@@ -9,7 +9,6 @@ use bulkhead_control_plane::{
     hosts::rules::fit,
     provision::{
         blueprints::{BUILT_IN, built_in},
-        hosts::wire::Host,
         local::files::to_toml,
     },
     text::bytes,
@@ -63,7 +62,7 @@ impl Command {
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         match self {
             Self::Fit { name } => {
-                let hosts: Vec<Host> = settings.connect()?.call(hosts::LIST).await?;
+                let hosts = settings.connect()?.call(hosts::LIST).await?;
                 let blueprint = fit::propose(name.as_str(), &hosts).map_err(CliError::Refused)?;
                 let text =
                     format!("# bulkhead cell stamp --name NAME --blueprint {name}.toml\n{}", to_toml(&blueprint));
@@ -76,8 +75,7 @@ impl Command {
                     let nodes = format!("{} in {} AZs", one.nodes(), one.topology.azs.len());
                     [one.name.clone(), nodes, bytes(capacity.bytes), capacity.accounts.to_string()]
                 };
-                let rows: Vec<_> = all.iter().map(row).collect();
-                Ok(Output::new(table(["name", "nodes", "bytes", "accounts"], &rows, ""), &all))
+                Ok(Output::new(table(["name", "nodes", "bytes", "accounts"], all.iter().map(row), ""), &all))
             }
             Self::Show { file } => {
                 let blueprint = read(&file)?;

@@ -12,7 +12,7 @@ use crate::endpoints::cells;
 use bulkhead_control_plane::http::endpoint::Endpoint;
 use bulkhead_model::{
     CellId,
-    api::control_plane::{Cell, CellLoad, CellNodeJobs, CellState, CellStorage, Operation, StampCell},
+    api::control_plane::{Cell, CellState, CellStorage, Operation, StampCell},
 };
 use clap::Subcommand;
 use serde::Serialize;
@@ -176,32 +176,23 @@ impl Command {
                 damage::check_drain(api, &cell, one(moves::drain(api, &cell, wait).await?)?).await
             }
             Self::ReplaceNode(replace) => replace.run(api).await,
-            Self::Load { cell } => {
-                let shown: CellLoad = api.call(cells::LOAD.of(&cell)).await?;
-                Ok(Output::new(load::text(&shown), &shown))
-            }
-            Self::Jobs { cell } => {
-                let shown: Vec<CellNodeJobs> = api.call(cells::JOBS.of(&cell)).await?;
-                Ok(Output::new(jobs::text(&shown), &shown))
-            }
+            Self::Load { cell } => Ok(Output::of(load::text, &api.call(cells::LOAD.of(&cell)).await?)),
+            Self::Jobs { cell } => Ok(Output::of(jobs::text, &api.call(cells::JOBS.of(&cell)).await?)),
             Self::Lifecycle { cell } => lifecycle::show(api, &cell).await,
             Self::Quarantine { cell } => quarantine::list(api, &cell).await,
             Self::Lift { cell, shape } => quarantine::lift(api, &cell, &shape).await,
-            Self::List => {
-                let cells: Vec<Cell> = api.call(cells::LIST).await?;
-                Ok(Output::new(list_text(&cells), &cells))
-            }
+            Self::List => Ok(Output::of(list_text, &api.call(cells::LIST).await?)),
         }
     }
 }
 
 fn one(cell: Cell) -> Result<Output, CliError> {
-    Ok(Output::new(show_text(&cell), &cell))
+    Ok(Output::of(show_text, &cell))
 }
 
 async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let one: Cell = api.call(cells::SHOW.of(&cell)).await?;
-    let storage: CellStorage = api.call(cells::STORAGE.of(&cell)).await?;
+    let one = api.call(cells::SHOW.of(&cell)).await?;
+    let storage = api.call(cells::STORAGE.of(&cell)).await?;
     let text = format!("{}\n{}", show_text(&one), storage::text(&storage));
     Ok(Output::new(text, &Shown { cell: one, storage }))
 }
@@ -223,12 +214,12 @@ async fn removed(
     wait: Wait,
 ) -> Result<Output, CliError> {
     if yes.asks() {
-        let one: Cell = api.call(cells::SHOW.of(&cell)).await?;
+        let one = api.call(cells::SHOW.of(&cell)).await?;
         yes.ask(&format!("{}\nThis removes the cell with its machines and files.", show_text(&one)))?;
     }
-    let begun: Operation = api.call(how.of(cell)).await?;
+    let begun = api.call(how.of(cell)).await?;
     let ended = operation::watch(api, begun, wait, "").await?;
-    Ok(Output::new(operation::watched_text(&ended), &ended))
+    Ok(Output::of(operation::watched_text, &ended))
 }
 
 fn list_text(cells: &[Cell]) -> String {
@@ -244,9 +235,9 @@ fn list_text(cells: &[Cell]) -> String {
             time(one.created_at),
         ]
     };
-    let rows: Vec<_> = cells.iter().map(row).collect();
+    let rows = cells.iter().map(row);
     let hint = "There are no cells yet; stamp one with `bulkhead cell stamp --blueprint dev --name c1`.";
-    table(["cell", "state", "blueprint", "region", "certificate", "nodes", "accounts", "created"], &rows, hint)
+    table(["cell", "state", "blueprint", "region", "certificate", "nodes", "accounts", "created"], rows, hint)
 }
 
 /// One cell and its nodes.
@@ -267,12 +258,11 @@ pub fn show_text(one: &Cell) -> String {
     if let Some(replacement) = &one.replacement {
         shown.push(("replacement", replace::progress(replacement).trim_end().into()));
     }
-    let rows: Vec<_> = one
+    let rows = one
         .nodes
         .iter()
-        .map(|n| [n.node.to_string(), n.az.to_string(), n.s3.to_string(), n.admin.to_string(), n.peer.to_string()])
-        .collect();
+        .map(|n| [n.node.to_string(), n.az.to_string(), n.s3.to_string(), n.admin.to_string(), n.peer.to_string()]);
     let nodes =
-        table(["node", "az", "s3", "admin", "peer"], &rows, "It has no nodes: they are not planned yet, or removed.");
+        table(["node", "az", "s3", "admin", "peer"], rows, "It has no nodes: they are not planned yet, or removed.");
     format!("{}\n{nodes}", facts(&shown))
 }

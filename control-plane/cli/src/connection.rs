@@ -20,9 +20,12 @@ use bulkhead_control_plane::{
         local::{plan::loopback, process::Processes, run_file::Role},
     },
 };
-use bulkhead_model::api::{
-    control_plane::{Account, IDEMPOTENCY_KEY, TlsCertificate},
-    error::{ApiError, UNAVAILABLE},
+use bulkhead_model::{
+    AccountId,
+    api::{
+        control_plane::{Account, IDEMPOTENCY_KEY, TlsCertificate},
+        error::{ApiError, UNAVAILABLE},
+    },
 };
 use bulkhead_service::{
     client::{Client, ClientError, full, may_ask_another},
@@ -226,10 +229,19 @@ impl Connection {
 
     /// All accounts, in the order of their ids.
     pub async fn accounts(&self) -> Result<Vec<Account>, CliError> {
-        let mut all: Vec<Account> = Vec::new();
+        self.all_pages(|| accounts::LIST.target(), |account| account.account_id).await
+    }
+
+    /// Reads a list that is paged by account id, until a page is empty.
+    pub async fn all_pages<T: DeserializeOwned>(
+        &self,
+        list: impl Fn() -> Target<(), Vec<T>>,
+        id: fn(&T) -> AccountId,
+    ) -> Result<Vec<T>, CliError> {
+        let mut all = Vec::new();
         loop {
-            let after = all.last().map(|account| account.account_id);
-            let more = self.call(accounts::LIST.target().with("after", after)).await?;
+            let after = all.last().map(id);
+            let more = self.call(list().with("after", after)).await?;
             if more.is_empty() {
                 return Ok(all);
             }

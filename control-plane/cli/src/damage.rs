@@ -4,11 +4,11 @@ use super::{CliError, Connection, Output};
 use crate::endpoints::{backups, moves};
 use bulkhead_model::{
     AccountId, CellId,
-    api::control_plane::{DamagedObject, MoveState, Moves},
+    api::control_plane::{DamagedObject, MoveState},
 };
 
 pub async fn list(api: &Connection, cell: Option<CellId>) -> Result<Output, CliError> {
-    let mut all: Vec<DamagedObject> = api.call(backups::DAMAGED_OBJECTS).await?;
+    let mut all = api.call(backups::DAMAGED_OBJECTS).await?;
     all.retain(|object| cell.as_ref().is_none_or(|cell| object.cell == *cell));
     let text = if all.is_empty() { "No node reports a damaged object.\n".to_owned() } else { text(&all) };
     Ok(Output::new(text, &all))
@@ -48,7 +48,7 @@ pub async fn check(api: &Connection, accounts: &[AccountId], output: Output) -> 
 
 /// The same for the accounts that have left a drained cell.
 pub async fn check_drain(api: &Connection, cell: &CellId, output: Output) -> Result<Output, CliError> {
-    let all: Moves = api.call(moves::LIST).await?;
+    let all = api.call(moves::LIST).await?;
     let moved = all.moves.iter().filter(|one| one.from == *cell && one.state == MoveState::Done);
     check(api, &moved.map(|one| one.account_id).collect::<Vec<_>>(), output).await
 }

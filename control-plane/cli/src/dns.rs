@@ -6,7 +6,7 @@ use bulkhead_model::api::control_plane::{DnsName, DnsPage};
 use std::fmt::Write as _;
 
 pub async fn zone(api: &Connection) -> Result<Output, CliError> {
-    let mut page: DnsPage = api.call(routing::DNS).await?;
+    let mut page = api.call(routing::DNS).await?;
     let mut names = std::mem::take(&mut page.names);
     while let Some(after) = page.next {
         page = api.call(routing::DNS.target().with("after", Some(after))).await?;

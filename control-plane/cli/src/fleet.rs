@@ -14,8 +14,8 @@ use bulkhead_model::api::control_plane::{
 const BAR: u64 = 20;
 
 pub async fn show(api: &Connection) -> Result<Output, CliError> {
-    let fleet: Fleet = api.call(placement::FLEET).await?;
-    Ok(Output::new(text(&fleet), &fleet).and(&moves::proposals(api).await).and(&health::worst(api).await))
+    let fleet = api.call(placement::FLEET).await?;
+    Ok(Output::of(text, &fleet).and(&moves::proposals(api).await).and(&health::worst(api).await))
 }
 
 fn text(fleet: &Fleet) -> String {
@@ -32,7 +32,7 @@ fn text(fleet: &Fleet) -> String {
     };
     let rows: Vec<_> = fleet.cells.iter().map(row).collect();
     let hint = "There are no cells yet; stamp one with `bulkhead cell stamp --blueprint dev --name c1`.";
-    let mut text = table(["cell", "state", "blueprint", "certificate", "build", "ready", "next"], &rows, hint);
+    let mut text = table(["cell", "state", "blueprint", "certificate", "build", "ready", "next"], rows, hint);
     let bars = fleet.cells.iter().flat_map(|one| one.dimensions.iter().map(move |of| (one, of)));
     let bars = bars.filter(|(one, of)| of.capacity > 0 && one.nodes > 0);
     let rows: Vec<_> = bars
@@ -48,7 +48,7 @@ fn text(fleet: &Fleet) -> String {
         .collect();
     if !rows.is_empty() {
         text.push('\n');
-        text.push_str(&table(["cell", "dimension", "used ('|' closes it to new accounts)", "", "figures"], &rows, ""));
+        text.push_str(&table(["cell", "dimension", "used ('|' closes it to new accounts)", "", "figures"], rows, ""));
     }
     // With one region and blueprint, the last line says it all.
     if fleet.headroom.len() > 1 {
@@ -57,7 +57,7 @@ fn text(fleet: &Fleet) -> String {
         };
         let rows: Vec<_> = fleet.headroom.iter().map(row).collect();
         text.push('\n');
-        text.push_str(&table(["region", "blueprint", "headroom", "next"], &rows, ""));
+        text.push_str(&table(["region", "blueprint", "headroom", "next"], rows, ""));
     }
     let floor = fleet.floor_percent.map_or_else(|| "none".to_owned(), |floor| format!("{floor}%"));
     text.push_str(&format!("\nheadroom {}% of a cell, floor {floor}; next: {}\n", fleet.headroom_percent, fleet.next));

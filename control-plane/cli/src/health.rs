@@ -8,13 +8,13 @@ use bulkhead_model::api::health::{Health, Problem, Severity};
 pub const CRITICAL: u8 = 2;
 
 pub async fn show(api: &Connection) -> Result<Output, CliError> {
-    let health: Health = api.call(monitoring::HEALTH).await?;
+    let health = api.call(monitoring::HEALTH).await?;
     let status = match health.worst() {
         None => 0,
         Some(Severity::Warning) => 1,
         Some(Severity::Outage) => CRITICAL,
     };
-    Ok(Output::new(text(&health), &health).ending_with(status))
+    Ok(Output::of(text, &health).ending_with(status))
 }
 
 fn text(health: &Health) -> String {

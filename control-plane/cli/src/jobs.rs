@@ -44,9 +44,9 @@ pub fn text(nodes: &[CellNodeJobs]) -> String {
 }
 
 fn listing(nodes: &[&NodeJobs], silent: impl Iterator<Item = String>) -> String {
-    let rows: Vec<_> = nodes.iter().flat_map(|node| node.jobs.iter().map(|job| row(node, job))).collect();
+    let rows = nodes.iter().flat_map(|node| node.jobs.iter().map(|job| row(node, job)));
     let mut text =
-        table(["node", "job", "state", "last step", "took", "next", "progress"], &rows, "No node has answered.");
+        table(["node", "job", "state", "last step", "took", "next", "progress"], rows, "No node has answered.");
     let failures = nodes.iter().flat_map(|node| node.jobs.iter().filter_map(|job| failure(node, job)));
     let notes: Vec<_> = failures.chain(silent).collect();
     if !notes.is_empty() {

@@ -1,10 +1,10 @@
 //! `bulkhead key`.
 
-use super::who::Who;
 use super::{
     CliError, Connection, Output,
     output::{facts, table, time},
     question::Yes,
+    who::Who,
 };
 use crate::endpoints::accounts;
 use bulkhead_model::{
@@ -52,11 +52,10 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { account } => {
-                let created: CreatedKey = api.call(accounts::CREATE_KEY.of(&account)).await?;
-                Ok(Output::new(created_text(&created), &created))
+                Ok(Output::of(created_text, &api.call(accounts::CREATE_KEY.of(&account)).await?))
             }
             Self::Find { key, stop } => {
-                let mut owner: KeyOwner = api.call(accounts::FIND_KEY.of(&key)).await?;
+                let mut owner = api.call(accounts::FIND_KEY.of(&key)).await?;
                 if stop {
                     match &owner.user {
                         Some(user) => api.call(accounts::DELETE_USER_KEY.of(&owner.account_id, user, &key)).await?,
@@ -64,35 +63,35 @@ impl Command {
                     }
                     owner.disabled = true;
                 }
-                Ok(Output::new(owner_text(&owner), &owner))
+                Ok(Output::of(owner_text, &owner))
             }
             Self::Rotate { account, key } => {
-                let created: CreatedKey = api.call(accounts::ROTATE_KEY.of(&account, &key)).await?;
+                let created = api.call(accounts::ROTATE_KEY.of(&account, &key)).await?;
                 let disabled = format!("{key} is disabled; `bulkhead key enable {account} {key}` enables it again");
                 let of_the_other = created.not_disabled.clone().unwrap_or(disabled);
                 let text = format!("{}\n{of_the_other}.\n", created_text(&created));
                 Ok(Output::new(text, &created))
             }
             Self::Disable { account, key } => {
-                let keys: Vec<Key> = api.call(accounts::DISABLE_KEY.of(&account, &key)).await?;
+                let keys = api.call(accounts::DISABLE_KEY.of(&account, &key)).await?;
                 Ok(Output::new(list_text(&account, &keys), &keys))
             }
             Self::Enable { account, key } => {
-                let keys: Vec<Key> = api.call(accounts::ENABLE_KEY.of(&account, &key)).await?;
+                let keys = api.call(accounts::ENABLE_KEY.of(&account, &key)).await?;
                 Ok(Output::new(list_text(&account, &keys), &keys))
             }
             Self::List { account } => {
-                let keys: Vec<Key> = api.call(accounts::LIST_KEYS.of(&account)).await?;
+                let keys = api.call(accounts::LIST_KEYS.of(&account)).await?;
                 Ok(Output::new(list_text(&account, &keys), &keys))
             }
             Self::Delete { account, key, yes } => {
                 if yes.asks() {
-                    let keys: Vec<Key> = api.call(accounts::LIST_KEYS.of(&account)).await?;
+                    let keys = api.call(accounts::LIST_KEYS.of(&account)).await?;
                     // Nobody misses a disabled key.
                     if keys.iter().any(|one| one.access_key_id == key && !one.disabled) {
                         let disable = format!("`bulkhead key disable {account} {key}` can be undone");
                         yes.ask(&format!(
-                            "Key {key} of account {account} may be in use. It cannot be restored; {disable}."
+                            "Key {key} of account {account} may be in use. Deleting it cannot be undone; {disable}."
                         ))?;
                     }
                 }
@@ -127,8 +126,7 @@ fn created_text(created: &CreatedKey) -> String {
 
 fn list_text(account: &Who, keys: &[Key]) -> String {
     let state = |key: &Key| if key.disabled { "disabled" } else { "good" }.to_owned();
-    let rows: Vec<_> =
-        keys.iter().map(|key| [key.access_key_id.to_string(), state(key), time(key.created_at)]).collect();
+    let rows = keys.iter().map(|key| [key.access_key_id.to_string(), state(key), time(key.created_at)]);
     let hint = format!("Account {account} has no keys; create one with `bulkhead key create {account}`.");
-    table(["access key id", "state", "created"], &rows, &hint)
+    table(["access key id", "state", "created"], rows, &hint)
 }

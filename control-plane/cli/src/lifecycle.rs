@@ -12,14 +12,13 @@ use bulkhead_model::{
 };
 
 pub async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let shown: CellLifecycle = api.call(cells::LIFECYCLE.of(&cell)).await?;
-    Ok(Output::new(text(&shown), &shown))
+    Ok(Output::of(text, &api.call(cells::LIFECYCLE.of(&cell)).await?))
 }
 
 fn text(shown: &CellLifecycle) -> String {
-    let rows: Vec<_> = shown.buckets.iter().flat_map(rows).collect();
+    let rows = shown.buckets.iter().flat_map(rows);
     let head = ["bucket", "account", "began", "ended", "rule", "examined", "expired", "freed", "locked", "left"];
-    let mut text = table(head, &rows, "No bucket of this cell has lifecycle rules.");
+    let mut text = table(head, rows, "No bucket of this cell has lifecycle rules.");
     if shown.left_out > 0 {
         text.push_str(&format!("{} more buckets have rules and are not shown.\n", shown.left_out));
     }

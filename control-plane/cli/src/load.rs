@@ -17,10 +17,10 @@ const ACCOUNTS_SHOWN: usize = 20;
 pub fn text(load: &CellLoad) -> String {
     let nodes: Vec<_> = load.nodes.iter().map(node_row).collect();
     let head = ["node", "isolation", "limit", "executing", "waiting", "admitted", "refused"];
-    let nodes = table(head, &nodes, "No node was asked.");
+    let nodes = table(head, nodes, "No node was asked.");
     let accounts: Vec<_> = top(load).iter().take(ACCOUNTS_SHOWN).map(account_row).collect();
     let head = ["account", "units", "waited ms", "refused"];
-    let accounts = table(head, &accounts, "No account has sent a request in the last minutes.");
+    let accounts = table(head, accounts, "No account has sent a request in the last minutes.");
     format!("{nodes}\n{accounts}")
 }
 

@@ -55,20 +55,15 @@ pub enum Command {
 
 pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, CliError> {
     match command {
-        None => {
-            let all: Moves = api.call(moves::LIST).await?;
-            Ok(Output::new(list_text(&all), &all))
-        }
+        None => Ok(Output::of(list_text, &api.call(moves::LIST).await?)),
         Some(Command::Cancel { account, wait }) => {
             let ended = watch(api, api.call(moves::CANCEL.of(&account)).await?, wait).await?;
-            Ok(Output::new(sentence(&ended), &ended))
+            Ok(Output::of(sentence, &ended))
         }
         Some(Command::Undo { account, wait }) => moved(api, api.call(moves::UNDO.of(&account)).await?, wait).await,
         Some(Command::Release { account, force, yes, wait }) => {
-            if yes.asks() {
-                let loss = if force { "Data that only they have is lost" } else { "Its move cannot be undone then" };
-                yes.ask(&format!("This deletes the copies of account {account} in other cells. {loss}."))?;
-            }
+            let loss = if force { "Data that only they have is lost" } else { "Its move cannot be undone then" };
+            yes.ask(&format!("This deletes the copies of account {account} in other cells. {loss}."))?;
             release(api, &account, force, wait).await
         }
     }
@@ -109,7 +104,7 @@ async fn moved(api: &Connection, begun: AccountMove, wait: Wait) -> Result<Outpu
     if ended.state == MoveState::Failed {
         return Err(CliError::Refused(sentence(&ended).trim_end().to_owned()));
     }
-    let output = Output::new(sentence(&ended), &ended);
+    let output = Output::of(sentence, &ended);
     if ended.state == MoveState::Done {
         super::damage::check(api, &[ended.account_id], output).await
     } else {
@@ -143,7 +138,7 @@ pub(super) async fn watch(api: &Connection, mut one: AccountMove, wait: Wait) ->
 pub async fn drain(api: &Connection, cell: &CellId, wait: Wait) -> Result<Cell, CliError> {
     let (clock, mut told) = (Clock::system(), BTreeMap::new());
     let (began, deadline) = (clock.wall(), clock.now() + Duration::from_secs(wait.wait));
-    let mut one: Cell = api.call(moves::DRAIN.of(&cell)).await?;
+    let mut one = api.call(moves::DRAIN.of(&cell)).await?;
     while matches!(one.state, CellState::Closed { .. }) && wait.wait > 0 {
         if clock.now() >= deadline {
             let look = "the drain continues; `bulkhead account moves` shows its progress";
@@ -154,7 +149,7 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: Wait) -> Result<Cell, 
         }
         tokio::time::sleep(RECONCILE_INTERVAL).await;
         one = api.call(cells::SHOW.of(&cell)).await?;
-        let all: Moves = api.call(moves::LIST).await?;
+        let all = api.call(moves::LIST).await?;
         let is_news = |of: &&AccountMove| {
             of.from == *cell && of.since >= began && (of.state == MoveState::Done || of.why.is_some())
         };
@@ -222,18 +217,16 @@ fn list_text(all: &Moves) -> String {
         let state = format!("{:?}", one.state).to_lowercase();
         [one.account_id.to_string(), one.from.to_string(), to, state, time(one.since), details(one)]
     };
-    let rows: Vec<_> = all.moves.iter().map(row).collect();
     let hint = "No account has moved lately; `bulkhead account move ACCOUNT` moves one.";
-    let mut text = table(["account", "from", "to", "state", "since", "details"], &rows, hint);
+    let mut text = table(["account", "from", "to", "state", "since", "details"], all.moves.iter().map(row), hint);
     let row = |one: &KeptCopy| {
         let until = if one.until == Timestamp::default() { "being deleted".to_owned() } else { time(one.until) };
         let undo = if one.follows { "yes" } else { "no" };
         [one.account_id.to_string(), one.cell.to_string(), until, undo.to_owned(), one.why.clone().unwrap_or_default()]
     };
     if !all.copies.is_empty() {
-        let rows: Vec<_> = all.copies.iter().map(row).collect();
         text.push('\n');
-        text.push_str(&table(["account", "copy in", "kept until", "undo", "details"], &rows, ""));
+        text.push_str(&table(["account", "copy in", "kept until", "undo", "details"], all.copies.iter().map(row), ""));
     }
     text
 }

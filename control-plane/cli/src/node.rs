@@ -87,7 +87,7 @@ impl Command {
         match self {
             Self::List => {
                 let shown: Vec<Shown> = processes.list()?.into_iter().map(Shown::from).collect();
-                Ok(Output::new(list_text(&shown), &shown))
+                Ok(Output::of(list_text, &shown))
             }
             // As children of the agent they have its user and limits.
             Self::Start { names, .. } if Home::is_at(&settings.data) => {
@@ -173,10 +173,9 @@ fn list_text(shown: &[Shown]) -> String {
             addresses.join(" "),
         ]
     };
-    let rows: Vec<_> = shown.iter().map(row).collect();
     table(
         ["name", "state", "pid", "az", "addresses"],
-        &rows,
+        shown.iter().map(row),
         "No process was started here; `bulkhead dev up` starts a fleet.",
     )
 }

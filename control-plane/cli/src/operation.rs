@@ -47,18 +47,12 @@ fn number(text: &str) -> Result<u64, &'static str> {
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
-            Self::List => {
-                let all: Vec<Operation> = api.call(operations::LIST).await?;
-                Ok(Output::new(list_text(&all), &all))
-            }
-            Self::Show { operation } => {
-                let one: Operation = api.call(operations::SHOW.of(&operation)).await?;
-                Ok(Output::new(show_text(&one), &one))
-            }
+            Self::List => Ok(Output::of(list_text, &api.call(operations::LIST).await?)),
+            Self::Show { operation } => Ok(Output::of(show_text, &api.call(operations::SHOW.of(&operation)).await?)),
             Self::Watch { operation, wait } => {
-                let one: Operation = api.call(operations::SHOW.of(&operation)).await?;
+                let one = api.call(operations::SHOW.of(&operation)).await?;
                 let ended = watch(api, one, wait, "").await?;
-                Ok(Output::new(watched_text(&ended), &ended))
+                Ok(Output::of(watched_text, &ended))
             }
         }
     }
@@ -119,8 +113,8 @@ fn list_text(all: &[Operation]) -> String {
         let (what, id) = (format!("{} {}", kind(one.kind), one.target), one.id.to_string());
         [id, what, state(&one.state).into(), one.by.clone(), time(one.began_at), last]
     };
-    let rows: Vec<_> = all.iter().rev().map(row).collect();
-    table(["id", "what", "state", "by", "began", "last step"], &rows, "There are no operations yet.")
+    let rows = all.iter().rev().map(row);
+    table(["id", "what", "state", "by", "began", "last step"], rows, "There are no operations yet.")
 }
 
 /// An operation after [`watch`]. Its steps are not repeated where standard error has just shown them.

@@ -21,6 +21,11 @@ impl Output {
         Self { people, programs, status: 0 }
     }
 
+    /// `value` as JSON, and formatted by `text` for people.
+    pub fn of<T: Serialize + ?Sized>(text: fn(&T) -> String, value: &T) -> Self {
+        Self::new(text(value), &value)
+    }
+
     /// One sentence as text, `{}` as JSON: programs read the exit status.
     pub fn done(sentence: impl Into<String>) -> Self {
         let programs = serde_json::Value::Object(serde_json::Map::new());
@@ -58,19 +63,24 @@ impl Output {
 }
 
 /// Rows in aligned columns under upper-case headings, or `when_empty` if there are no rows.
-pub fn table<const N: usize>(headings: [&str; N], rows: &[[String; N]], when_empty: &str) -> String {
+pub fn table<const N: usize>(
+    headings: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+    when_empty: &str,
+) -> String {
+    let rows: Vec<_> = rows.into_iter().collect();
     if rows.is_empty() {
         return format!("{when_empty}\n");
     }
     let mut widths = headings.map(str::len);
-    for row in rows {
+    for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
             *width = (*width).max(cell.chars().count());
         }
     }
     let mut text = String::new();
     let head = headings.map(str::to_uppercase);
-    for row in std::iter::once(&head).chain(rows) {
+    for row in std::iter::once(&head).chain(&rows) {
         let mut line = String::new();
         for (width, cell) in widths.iter().zip(row) {
             // Writing to a string cannot fail.

@@ -11,8 +11,7 @@ use bulkhead_model::{
 };
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    let nodes: Vec<NodeQuarantine> = api.call(cells::QUARANTINE.of(&cell)).await?;
-    Ok(Output::new(text(&nodes), &nodes))
+    Ok(Output::of(text, &api.call(cells::QUARANTINE.of(&cell)).await?))
 }
 
 pub async fn lift(api: &Connection, cell: &CellId, shape: &str) -> Result<Output, CliError> {
@@ -42,7 +41,7 @@ fn text(nodes: &[NodeQuarantine]) -> String {
     }
     let mut text = table(
         ["node", "shape", "account", "operation", "crashes", "refused by", "until"],
-        &rows,
+        rows,
         "No request is in quarantine: none has crashed a process lately.",
     );
     for node in nodes {

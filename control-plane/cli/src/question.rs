@@ -22,11 +22,14 @@ impl Yes {
         !self.yes && is_terminal()
     }
 
-    /// Shows what goes, and asks whether to go on. Call it only if [`Yes::asks`].
+    /// Shows `what` and asks for confirmation. Does nothing unless [`Yes::asks`].
     ///
     /// # Errors
     /// When the answer is not `y` or `yes`.
     pub fn ask(self, what: &str) -> Result<(), CliError> {
+        if !self.asks() {
+            return Ok(());
+        }
         let answer = answer(&format!("{what}\nGo on? [y/N] "), &mut io::stdin().lock(), &mut io::stderr())?;
         if matches!(answer.to_lowercase().as_str(), "y" | "yes") { Ok(()) } else { Err(nothing_done()) }
     }

@@ -8,7 +8,7 @@ use crate::{
 use bulkhead_control_plane::{cells::rules::troubles::CANNOT_GO_ON, limits::POLL_PAUSE};
 use bulkhead_model::{
     CellId, NodeId,
-    api::control_plane::{Cell, Operation, ReplaceStep, Replacement},
+    api::control_plane::{ReplaceStep, Replacement},
 };
 use bulkhead_service::env::Clock;
 use clap::Args;
@@ -40,7 +40,7 @@ impl Replace {
         let clock = Clock::system();
         let deadline = clock.now() + Duration::from_secs(self.wait);
         let call = if self.lost { cells::REPLACE_LOST_NODE } else { cells::REPLACE_NODE };
-        let mut cell: Cell = api.call(call.of(&self.cell, &self.node)).await?;
+        let mut cell = api.call(call.of(&self.cell, &self.node)).await?;
         let (begun, mut told, mut trouble) = (cell.replacement.clone(), None, None);
         while let Some(replacement) = &cell.replacement
             && clock.now() < deadline
@@ -49,7 +49,7 @@ impl Replace {
                 eprint!("{}", progress(replacement));
             }
             if let Some(number) = cell.operation {
-                let operation: Operation = api.call(operations::SHOW.of(&number)).await?;
+                let operation = api.call(operations::SHOW.of(&number)).await?;
                 let last = operation
                     .steps
                     .into_iter()

@@ -77,7 +77,7 @@ impl RewindOptions {
             yes.ask(&preview_text(&preview, &target))?;
         }
         let id = u32::try_from(env.rng.u64() >> 32).unwrap_or_default();
-        let mut log: UndoLog = api.send(rewind::BEGIN.of(account), &BeginRewind { target, id }).await?;
+        let mut log = api.send(rewind::BEGIN.of(account), &BeginRewind { target, id }).await?;
         let deadline = env.clock.now() + Duration::from_secs(wait.wait);
         loop {
             let Some(rewind) = log.rewind.filter(|rewind| rewind.id == id) else {
@@ -97,11 +97,11 @@ impl RewindOptions {
 }
 
 async fn cancel(api: &Connection, account: &Who) -> Result<Output, CliError> {
-    let log: UndoLog = api.call(rewind::UNDO_LOG.of(&account)).await?;
+    let log = api.call(rewind::UNDO_LOG.of(&account)).await?;
     let Some(last) = log.rewind else {
         return Err(CliError::Refused(format!("account {account} has no rewind to cancel")));
     };
-    let rewind: RewindStatus = api.send(rewind::CANCEL.of(&account), &CancelRewind { id: last.id }).await?;
+    let rewind = api.send(rewind::CANCEL.of(&account), &CancelRewind { id: last.id }).await?;
     let output = report(api, account, &rewind).await;
     if rewind.cancelled {
         return Ok(output);
@@ -153,7 +153,7 @@ fn preview_text(preview: &Preview, target: &RewindTarget) -> String {
             rows.push([verb.to_owned(), kind.clone(), count.to_string(), names.join(", ") + more]);
         }
     }
-    let changes = table(["would", "kind", "count", "names"], &rows, "Nothing would change.");
+    let changes = table(["would", "kind", "count", "names"], rows, "Nothing would change.");
     format!("Back to {}; {} keys compared.\n{changes}", time(target.at), preview.compared)
 }
 
@@ -191,9 +191,9 @@ pub async fn undo_log(
     days: Option<SetUndoDays>,
     yes: Yes,
 ) -> Result<Output, CliError> {
-    let mut log: UndoLog = api.call(rewind::UNDO_LOG.of(account)).await?;
+    let mut log = api.call(rewind::UNDO_LOG.of(account)).await?;
     if let Some(wanted) = days {
-        if log.records > 0 && wanted.days.is_none_or(|days| days < log.days) && yes.asks() {
+        if log.records > 0 && wanted.days.is_none_or(|days| days < log.days) {
             yes.ask(&format!(
                 "{}\nRecords that are older than the new days are deleted for good.",
                 log_text(&log, account)

@@ -101,7 +101,7 @@ impl Command {
                 watch(api, wait).await?
             }
         };
-        Ok(Output::new(text(&status), &status))
+        Ok(Output::of(text, &status))
     }
 }
 
@@ -191,12 +191,8 @@ fn text(status: &RolloutStatus) -> String {
     let unproven = status.unproven.iter().map(|cell| format!("Cell {cell} runs a build that is not proven yet.\n"));
     format!(
         "{last}\n{}\n{}{}",
-        table(["build", "runs"], &running.collect::<Vec<_>>(), "No process runs."),
-        table(
-            ["proven", "blueprint", "cell", "at", "by"],
-            &proofs.collect::<Vec<_>>(),
-            "No build that runs has a proof."
-        ),
+        table(["build", "runs"], running, "No process runs."),
+        table(["proven", "blueprint", "cell", "at", "by"], proofs, "No build that runs has a proof."),
         unproven.collect::<String>()
     )
 }

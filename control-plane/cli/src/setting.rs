@@ -84,24 +84,19 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::List => {
-                let all: Vec<Setting> = api.call(settings::LIST).await?;
-                let rows: Vec<_> = all.iter().map(row).collect();
+                let all = api.call(settings::LIST).await?;
                 let headings = ["setting", "fleet", "elsewhere", "version", "critical", "next"];
-                Ok(Output::new(table(headings, &rows, "There are no settings."), &all))
+                Ok(Output::new(table(headings, all.iter().map(row), "There are no settings."), &all))
             }
-            Self::Show { setting } => {
-                let one: Setting = api.call(settings::SHOW.of(&setting)).await?;
-                Ok(Output::new(text(&one), &one))
-            }
+            Self::Show { setting } => Ok(Output::of(text, &api.call(settings::SHOW.of(&setting)).await?)),
             Self::Set(set) => {
                 let (name, wait) = (set.setting.clone(), set.wait);
                 let one = watch(api, api.send(settings::SET.of(&name), &set.wanted()).await?, wait).await?;
-                Ok(Output::new(text(&one), &one))
+                Ok(Output::of(text, &one))
             }
             Self::Rollback { setting, expected_version } => {
-                let one: Setting =
-                    api.send(settings::ROLL_BACK.of(&setting), &RollBackSetting { expected_version }).await?;
-                Ok(Output::new(text(&one), &one))
+                let one = api.send(settings::ROLL_BACK.of(&setting), &RollBackSetting { expected_version }).await?;
+                Ok(Output::of(text, &one))
             }
         }
     }

@@ -9,9 +9,9 @@ use crate::endpoints::monitoring;
 use bulkhead_model::api::slo::{Breach, Budget, SloReport};
 
 pub async fn show(api: &Connection, account: Option<Who>) -> Result<Output, CliError> {
-    let report: SloReport =
+    let report =
         api.call(account.map_or(monitoring::SLO.target(), |account| monitoring::ACCOUNT_SLO.of(&account))).await?;
-    Ok(Output::new(text(&report), &report))
+    Ok(Output::of(text, &report))
 }
 
 fn text(report: &SloReport) -> String {
@@ -34,7 +34,7 @@ fn text(report: &SloReport) -> String {
         details.extend(one.breaches.iter().map(breach));
     }
     let head = ["measured", "objective", "reached", "requests", "bad", "budget left"];
-    let budgets = table(head, &rows, "No cell serves accounts.");
+    let budgets = table(head, rows, "No cell serves accounts.");
     format!("Objectives from {} to {}\n\n{budgets}{details}", time(report.from), time(report.to))
 }
 

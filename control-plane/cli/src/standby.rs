@@ -12,7 +12,7 @@ use bulkhead_control_plane::limits::{RECONCILE_INTERVAL, standbys::ACCOUNTS_AT_O
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{
-        AccountMove, AddStandby, AtStake, BeginFailover, Cell, CellState, MoveState, SetRegions, Standby, StandbyState,
+        AccountMove, AddStandby, BeginFailover, Cell, CellState, MoveState, SetRegions, Standby, StandbyState,
     },
 };
 use bulkhead_service::env::Clock;
@@ -42,11 +42,11 @@ impl Accounts {
         }
         let mut all = self.find(api).await?;
         if self.account.is_none() {
-            let cells: Vec<Cell> = api.call(cells::LIST).await?;
+            let cells = api.call(cells::LIST).await?;
             let serves =
                 |cell: &Cell| matches!(cell.state, CellState::Active | CellState::Closed { .. } | CellState::Draining);
             for cell in cells.iter().filter(|cell| self.includes(cell) && !serves(cell)) {
-                let lost: AtStake = api.call(recovery::AT_STAKE.of(&cell.cell)).await?;
+                let lost = api.call(recovery::AT_STAKE.of(&cell.cell)).await?;
                 all.extend(lost.copies.iter().map(|copy| copy.account_id));
             }
             all.sort_unstable();
@@ -63,7 +63,7 @@ impl Accounts {
         if let Some(account) = &self.account {
             return Ok(vec![api.call(accounts::SHOW.of(&account)).await?.account_id]);
         }
-        let mut cells: Vec<Cell> = api.call(cells::LIST).await?;
+        let mut cells = api.call(cells::LIST).await?;
         cells.retain(|cell| self.includes(cell));
         if cells.is_empty() {
             return Err(CliError::Refused("there is no such cell or region; `bulkhead fleet` shows all".into()));
@@ -103,23 +103,18 @@ pub enum Command {
 }
 
 pub async fn regions(api: &Connection, account: &Who, regions: Vec<String>) -> Result<Output, CliError> {
-    let set: SetRegions = api.send(standbys::SET_REGIONS.of(&account), &SetRegions { regions }).await?;
+    let set = api.send(standbys::SET_REGIONS.of(&account), &SetRegions { regions }).await?;
     Ok(Output::new(format!("The data of account {account} may be in {}.\n", set.regions.join(", ")), &set))
 }
 
 pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, CliError> {
     match command {
-        None => {
-            let all: Vec<Standby> = api.call(standbys::LIST).await?;
-            Ok(Output::new(list_text(&all), &all))
-        }
+        None => Ok(Output::of(list_text, &api.call(standbys::LIST).await?)),
         Some(Command::Add { accounts, in_region, to, wait }) => {
             add(api, &accounts.find(api).await?, &AddStandby { region: in_region, cell: to }, wait).await
         }
         Some(Command::Remove { account, cell, yes }) => {
-            if yes.asks() {
-                yes.ask(&format!("This deletes the standby of account {account} in cell {cell}."))?;
-            }
+            yes.ask(&format!("This deletes the standby of account {account} in cell {cell}."))?;
             api.call(standbys::REMOVE.of(&account, &cell)).await?;
             Ok(Output::done(format!(
                 "The standby of account {account} in cell {cell} is being deleted, once the account has been read in its own cell; `bulkhead account standby` shows the progress."
@@ -139,7 +134,7 @@ async fn add(api: &Connection, accounts: &[AccountId], wanted: &AddStandby, wait
         }
     }
     loop {
-        let mut all: Vec<Standby> = api.call(standbys::LIST).await?;
+        let mut all = api.call(standbys::LIST).await?;
         all.retain(|one| accounts.contains(&one.account_id));
         let is_copying = all.iter().any(|one| one.state == StandbyState::Copying);
         if !is_copying || clock.now() >= deadline {
@@ -167,11 +162,7 @@ fn list_text(all: &[Standby]) -> String {
         ]
     };
     let hint = "No account has a standby; `bulkhead account standby add ACCOUNT --in REGION` makes one.";
-    table(
-        ["account", "cell", "standby", "state", "lag", "last in sync", "details"],
-        &all.iter().map(row).collect::<Vec<_>>(),
-        hint,
-    )
+    table(["account", "cell", "standby", "state", "lag", "last in sync", "details"], all.iter().map(row), hint)
 }
 
 #[derive(Debug, Args)]
@@ -206,10 +197,8 @@ struct Switched {
 impl FailOver {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let accounts = self.accounts.find_with_lost(api).await?;
-        if self.yes.asks() {
-            let count = accounts.len();
-            self.yes.ask(&format!("This has standbys serve {count} accounts. Of a cell that does not answer, the changes that were not sent are missing afterwards."))?;
-        }
+        let count = accounts.len();
+        self.yes.ask(&format!("This has standbys serve {count} accounts. Of a cell that does not answer, the changes that were not sent are missing afterwards."))?;
         let all: Vec<_> = stream::iter(accounts)
             .map(|account| self.one(api, account).boxed())
             .buffered(ACCOUNTS_AT_ONCE)
@@ -226,11 +215,7 @@ impl FailOver {
             };
             [id.to_string(), one.to.as_ref().map_or_else(|| "not switched".into(), ToString::to_string), details]
         };
-        let text = table(
-            ["account", "served by", "details"],
-            &all.iter().map(row).collect::<Vec<_>>(),
-            "No account is served there.",
-        );
+        let text = table(["account", "served by", "details"], all.iter().map(row), "No account is served there.");
         let is_served = |one: &&Switched| one.is_forced && one.why.as_deref() != Some(UNDER_WAY);
         let forced = all.iter().filter(is_served).map(|one| one.account_id).collect();
         let text = text + &super::timers::notice(api, forced).await;
@@ -239,7 +224,7 @@ impl FailOver {
 
     async fn one(&self, api: &Connection, account_id: AccountId) -> Switched {
         let ended = async {
-            let begun: AccountMove = api
+            let begun = api
                 .send(standbys::FAIL_OVER.of(&account_id), &BeginFailover { to: self.to.clone(), force: self.force })
                 .await?;
             moves::watch(api, begun, self.wait).await

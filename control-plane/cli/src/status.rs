@@ -7,7 +7,7 @@ use super::{
 use crate::endpoints::membership;
 use bulkhead_model::{
     Timestamp,
-    api::control_plane::{Status, TlsCertificate, TlsStatus},
+    api::control_plane::{TlsCertificate, TlsStatus},
 };
 use bulkhead_service::{
     env::Clock,
@@ -19,7 +19,7 @@ use bulkhead_service::{
 const NAMED_MAX: usize = 10;
 
 pub async fn show(api: &Connection, clock: &Clock) -> Result<Output, CliError> {
-    let status: Status = api.call(membership::STATUS).await?;
+    let status = api.call(membership::STATUS).await?;
     let leader = status.leader.map_or("none; changes must wait".into(), |node| format!("node {node}"));
     let nodes: Vec<_> = status.nodes.iter().map(ToString::to_string).collect();
     // Never 0 for what the node does not know.

@@ -18,10 +18,10 @@ const EXTENTS_SHOWN: usize = 10;
 pub fn text(storage: &CellStorage) -> String {
     let nodes: Vec<_> = storage.nodes.iter().map(copies_row).collect();
     let head = ["node", "chunks", "missing", "corrupt", "backlog", "repaired", "scrubbed", "damaged", "compared"];
-    let copies = table(head, &nodes, "No node was asked.");
+    let copies = table(head, nodes, "No node was asked.");
     let nodes: Vec<_> = storage.nodes.iter().map(space_row).collect();
     let head = ["node", "disk", "free", "reserve", "extents", "live", "dead", "ratio", "trash", "freed", "removed"];
-    let space = table(head, &nodes, "No node was asked.");
+    let space = table(head, nodes, "No node was asked.");
     format!("{copies}\n{space}{}{}", extents(storage), notes(storage))
 }
 
@@ -99,8 +99,7 @@ fn extents(storage: &CellStorage) -> String {
         let ExtentStorage { extent, state, live, dead, corrupt } = extent.clone();
         [node.to_string(), extent, state, bytes(live), bytes(dead), ratio(live, dead), corrupt.to_string()]
     };
-    let rows: Vec<_> = all.iter().map(row).collect();
-    format!("\n{}", table(["node", "extent", "state", "live", "dead", "ratio", "corrupt"], &rows, ""))
+    format!("\n{}", table(["node", "extent", "state", "live", "dead", "ratio", "corrupt"], all.iter().map(row), ""))
 }
 
 /// A line for each problem that an operator should look at.

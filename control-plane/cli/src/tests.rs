@@ -46,8 +46,8 @@ fn a_wrong_id_is_refused_with_what_is_allowed() {
 #[test]
 fn tables_are_aligned_and_empty_ones_say_what_to_do() {
     let rows = [["c1".to_owned(), "active".to_owned()], ["cell-two".to_owned(), "failed".to_owned()]];
-    assert_eq!(table(["cell", "state"], &rows, "none"), "CELL      STATE\nc1        active\ncell-two  failed\n");
-    assert_eq!(table(["cell"], &[], "There are none."), "There are none.\n");
+    assert_eq!(table(["cell", "state"], rows, "none"), "CELL      STATE\nc1        active\ncell-two  failed\n");
+    assert_eq!(table(["cell"], [], "There are none."), "There are none.\n");
     assert_eq!(facts(&[("name", "Ada".into()), ("id", "1".into())]), "name  Ada\nid    1\n");
     assert_eq!(time(Timestamp(1_800_000_000_123)), "2027-01-15T08:00:00Z");
 }

@@ -101,14 +101,14 @@ fn text(all: &[Listed]) -> String {
     if let Some([first, ..]) = rules.first() {
         let account = if rules.iter().all(|[account, ..]| account == first) { first.as_str() } else { "ACCOUNT" };
         text.push_str("These lifecycle rules are paused, because their owner may have removed them:\n");
-        text.push_str(&table(["account", "bucket", "rules"], &rules, ""));
+        text.push_str(&table(["account", "bucket", "rules"], rules.iter().cloned(), ""));
         text.push_str(&format!("If they are still wanted, run `bulkhead account timers {account} --confirm`.\n"));
     }
     if !keys.is_empty() {
         text.push_str(
             "These KMS keys are pending deletion. Their owner can keep them with `aws kms cancel-key-deletion`:\n",
         );
-        text.push_str(&table(["account", "key", "destroyed after"], &keys, ""));
+        text.push_str(&table(["account", "key", "destroyed after"], keys, ""));
     }
     text + &errors
 }

@@ -5,7 +5,7 @@ use super::{
     output::{facts, table, time},
 };
 use crate::endpoints::access;
-use bulkhead_model::api::control_plane::{CreateToken, CreatedToken, Role, Token};
+use bulkhead_model::api::control_plane::{CreateToken, Role, Token};
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
@@ -32,7 +32,7 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { name, role } => {
-                let created: CreatedToken = api.send(access::CREATE_TOKEN, &CreateToken { name, role }).await?;
+                let created = api.send(access::CREATE_TOKEN, &CreateToken { name, role }).await?;
                 let shown = facts(&[
                     ("name", created.name.clone()),
                     ("role", created.role.to_string()),
@@ -44,12 +44,11 @@ impl Command {
                 Ok(Output::new(text, &created))
             }
             Self::List => {
-                let tokens: Vec<Token> = api.call(access::LIST_TOKENS).await?;
+                let tokens = api.call(access::LIST_TOKENS).await?;
                 let row = |one: &Token| [one.name.clone(), one.role.to_string(), time(one.created_at)];
-                let rows: Vec<_> = tokens.iter().map(row).collect();
                 let hint =
                     "There is only the first token; make another with `bulkhead token create --name NAME --role ROLE`.";
-                Ok(Output::new(table(["name", "role", "created"], &rows, hint), &tokens))
+                Ok(Output::new(table(["name", "role", "created"], tokens.iter().map(row), hint), &tokens))
             }
             Self::Revoke { name } => {
                 api.call(access::REVOKE_TOKEN.of(&name)).await?;

@@ -12,7 +12,7 @@ use crate::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_model::api::control_plane::{
-    Abandoned, AwaitedCell, Failover, KeptBytes, KeptMerged, KeptVersion, KeptVersions, ListKept, MergeKept, ReadKept,
+    AwaitedCell, Failover, KeptBytes, KeptMerged, KeptVersion, KeptVersions, ListKept, MergeKept, ReadKept,
     UnsentChange,
 };
 use bulkhead_service::durable;
@@ -100,7 +100,7 @@ impl Unsent {
         let KeptVersions { mut versions, mut has_more, awaited } =
             api.send(standbys::LIST_UNSENT.of(&self.account), &ListKept::default()).await?;
         while let Some(after) = versions.last().filter(|_| has_more).map(|last| last.id.clone()) {
-            let page: KeptVersions = api.send(standbys::LIST_UNSENT.of(&self.account), &ListKept { after }).await?;
+            let page = api.send(standbys::LIST_UNSENT.of(&self.account), &ListKept { after }).await?;
             has_more = page.has_more;
             versions.extend(page.versions);
         }
@@ -109,7 +109,7 @@ impl Unsent {
     }
 
     async fn last_failover(&self, api: &Connection) -> Result<Failover, CliError> {
-        let mut last: Failover = api.call(standbys::LAST_FAILOVER.of(&self.account)).await?;
+        let mut last = api.call(standbys::LAST_FAILOVER.of(&self.account)).await?;
         for page in 1..last.pages {
             last.changes
                 .extend(api.call(standbys::LAST_FAILOVER.of(&self.account).with("page", Some(page))).await?.changes);
@@ -177,7 +177,7 @@ impl Unsent {
     async fn give_up(&self, api: &Connection) -> Result<Output, CliError> {
         let what = "This deletes the only copy of the versions that could not be copied from the account's first cell.";
         self.confirmed.demand(what, &self.account.to_string())?;
-        let abandoned: Abandoned = api.call(standbys::ABANDON_UNSENT.of(&self.account)).await?;
+        let abandoned = api.call(standbys::ABANDON_UNSENT.of(&self.account)).await?;
         let mut text = format!("{} versions were given up.\n", abandoned.versions.len());
         abandoned.versions.iter().for_each(|name| text.push_str(&format!("  {name}\n")));
         Ok(Output::new(text, &abandoned))
@@ -201,7 +201,7 @@ fn report(verb: &str, report: &Report) -> Output {
     };
     let (rows, mut text): (Vec<_>, _) = (versions.iter().filter_map(row).collect(), String::new());
     if !rows.is_empty() {
-        text = table(["bucket", "key", "version", "result"], &rows, "");
+        text = table(["bucket", "key", "version", "result"], rows, "");
     }
     let skipped = versions.iter().filter(|one| one.skipped.is_some()).count();
     text.push_str(&format!("{verb} {} versions and skipped {skipped}.\n", versions.len() - skipped));
@@ -226,11 +226,10 @@ fn kept_text(account: &Who, kept: &[KeptVersion]) -> String {
             (one.key.escape_debug().to_string(), one.kept_until.map_or_else(|| "legal hold".into(), time));
         [time(one.written), one.bucket.clone(), key, one.version.clone(), one.size.to_string(), until]
     };
-    let rows: Vec<_> = kept.iter().map(row).collect();
     format!(
         "{} versions are kept. `bulkhead account unsent {account} --merge` puts them back, and --download saves them.\n{}",
         kept.len(),
-        table(["written", "bucket", "key", "version", "bytes", "kept until"], &rows, "")
+        table(["written", "bucket", "key", "version", "bytes", "kept until"], kept.iter().map(row), "")
     )
 }
 
@@ -255,7 +254,7 @@ fn changes_text(last: &Failover) -> String {
         None => format!("{count} changes were not sent.\n"),
     });
     if !rows.is_empty() {
-        text.push_str(&table(["time", "change", "bucket", "name", "version"], &rows, ""));
+        text.push_str(&table(["time", "change", "bucket", "name", "version"], rows, ""));
     }
     text
 }

@@ -146,8 +146,7 @@ async fn of_all(
     for cell in cells {
         let mut after = None;
         loop {
-            let page: UsageReport =
-                api.call(monitoring::CELL_USAGE.of(&cell).with_all(query).with("after", after)).await?;
+            let page = api.call(monitoring::CELL_USAGE.of(&cell).with_all(query).with("after", after)).await?;
             let Some(last) = page.accounts.last().map(|used| used.account_id) else { break };
             after = Some(last);
             match &mut whole {
@@ -176,7 +175,6 @@ fn people(rows: &[Row], report: &UsageReport) -> String {
             bytes(traffic.bytes_out),
         ]
     };
-    let rows: Vec<_> = rows.iter().map(row).collect();
     let head = [
         "from",
         "account or bucket",
@@ -190,7 +188,7 @@ fn people(rows: &[Row], report: &UsageReport) -> String {
         "in",
         "out",
     ];
-    let text = table(head, &rows, "Nothing was used in this time.");
+    let text = table(head, rows.iter().map(row), "Nothing was used in this time.");
     let may_grow = "requests after that may still be reported";
     format!("{text}\nFinal until {}; {may_grow}.\n", time(report.final_until))
 }

@@ -1,9 +1,9 @@
 //! `bulkhead user`.
 
-use super::who::Who;
 use super::{
     CliError, Connection, Output,
     output::{facts, table, time},
+    who::Who,
 };
 use crate::endpoints::accounts;
 use bulkhead_model::{
@@ -54,11 +54,11 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { account, user } => {
-                let created: User = api.send(accounts::CREATE_USER.of(&account), &CreateUser { name: user }).await?;
+                let created = api.send(accounts::CREATE_USER.of(&account), &CreateUser { name: user }).await?;
                 Ok(Output::new(created_text(&account, &created), &created))
             }
             Self::List { account } => {
-                let all: Vec<User> = api.call(accounts::LIST_USERS.of(&account)).await?;
+                let all = api.call(accounts::LIST_USERS.of(&account)).await?;
                 Ok(Output::new(list_text(&account, &all), &all))
             }
             Self::Delete { account, user } => {
@@ -75,11 +75,11 @@ impl Key {
         match self {
             Self::Create { account, user, days } => {
                 let wanted = CreateUserKey { valid_seconds: days.map(|days| days * 24 * 60 * 60) };
-                let created: CreatedUserKey = api.send(accounts::CREATE_USER_KEY.of(&account, &user), &wanted).await?;
-                Ok(Output::new(created_key_text(&created), &created))
+                let created = api.send(accounts::CREATE_USER_KEY.of(&account, &user), &wanted).await?;
+                Ok(Output::of(created_key_text, &created))
             }
             Self::List { account, user } => {
-                let keys: Vec<UserKey> = api.call(accounts::LIST_USER_KEYS.of(&account, &user)).await?;
+                let keys = api.call(accounts::LIST_USER_KEYS.of(&account, &user)).await?;
                 Ok(Output::new(keys_text(&account, &user, &keys), &keys))
             }
             Self::Delete { account, user, key } => {
@@ -113,9 +113,8 @@ fn list_text(account: &Who, users: &[User]) -> String {
         let groups = if user.groups.is_empty() { "-".to_owned() } else { user.groups.join(", ") };
         [user.name.clone(), groups, user.keys.len().to_string(), time(user.created_at)]
     };
-    let rows: Vec<_> = users.iter().map(row).collect();
     let hint = format!("Account {account} has no users; create one with `bulkhead user create {account} NAME`.");
-    table(["user", "groups", "keys", "created"], &rows, &hint)
+    table(["user", "groups", "keys", "created"], users.iter().map(row), &hint)
 }
 
 fn keys_text(account: &Who, user: &str, keys: &[UserKey]) -> String {
@@ -128,7 +127,7 @@ fn keys_text(account: &Who, user: &str, keys: &[UserKey]) -> String {
         })
         .collect();
     let hint = format!("User {user} has no keys; create one with `bulkhead user key create {account} {user}`.");
-    table(["access key id", "state", "created", "expires", "last used"], &rows, &hint)
+    table(["access key id", "state", "created", "expires", "last used"], rows, &hint)
 }
 
 fn or_never(at: Option<Timestamp>) -> String {

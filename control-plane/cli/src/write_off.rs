@@ -9,17 +9,17 @@ use super::{
 use crate::endpoints::recovery;
 use bulkhead_model::{
     CellId,
-    api::control_plane::{AtStake, CopyAtStake, Operation, Recovery, WrittenOffAccount},
+    api::control_plane::{AtStake, CopyAtStake, Recovery, WrittenOffAccount},
 };
 
 /// Shows what is lost, and writes the cell off if that is confirmed.
 pub async fn begin(api: &Connection, cell: &CellId, name: TypedName, wait: Wait) -> Result<Output, CliError> {
-    let at_stake: AtStake = api.call(recovery::AT_STAKE.of(&cell)).await?;
+    let at_stake = api.call(recovery::AT_STAKE.of(&cell)).await?;
     if let Some(why) = at_stake.not_lost {
         return Err(CliError::Refused(why));
     }
     name.demand(&at_stake_text(&at_stake), cell.as_str())?;
-    let begun: Operation = api.call(recovery::WRITE_OFF.of(&cell)).await?;
+    let begun = api.call(recovery::WRITE_OFF.of(&cell)).await?;
     let Recovery { unheard, .. } = api.call(recovery::SHOW).await?;
     let others: Vec<String> = unheard.iter().filter(|other| *other != cell).map(ToString::to_string).collect();
     if !others.is_empty() {
@@ -47,14 +47,7 @@ fn copies_text(copies: &[CopyAtStake]) -> String {
 
 /// The accounts that were written off with a cell.
 pub async fn accounts(api: &Connection, cell: &CellId) -> Result<Vec<WrittenOffAccount>, CliError> {
-    let mut all: Vec<WrittenOffAccount> = api.call(recovery::WRITTEN_OFF.of(cell)).await?;
-    let mut last = all.last().map(|account| account.account_id);
-    while let Some(after) = last {
-        let more: Vec<WrittenOffAccount> = api.call(recovery::WRITTEN_OFF.of(cell).with("after", Some(after))).await?;
-        last = more.last().map(|account| account.account_id);
-        all.extend(more);
-    }
-    Ok(all)
+    api.all_pages(|| recovery::WRITTEN_OFF.of(cell), |account| account.account_id).await
 }
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
@@ -63,9 +56,8 @@ pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
         let buckets = if one.buckets.is_empty() { "-".into() } else { one.buckets.join(" ") };
         [one.account_id.to_string(), one.display_name.clone(), one.email.clone(), time(one.written_off_at), buckets]
     };
-    let rows: Vec<_> = all.iter().map(row).collect();
     let hint = format!("No account was written off with cell {cell}.");
-    Ok(Output::new(table(["account", "name", "email", "written off", "buckets"], &rows, &hint), &all))
+    Ok(Output::new(table(["account", "name", "email", "written off", "buckets"], all.iter().map(row), &hint), &all))
 }
 
 fn at_stake_text(at_stake: &AtStake) -> String {
@@ -78,10 +70,9 @@ fn at_stake_text(at_stake: &AtStake) -> String {
     let row = |one: &bulkhead_model::api::control_plane::AccountAtStake| {
         [one.account_id.to_string(), one.display_name.clone(), one.email.clone(), one.buckets.to_string()]
     };
-    let rows: Vec<_> = largest.iter().map(row).collect();
     let more = accounts.saturating_sub(largest.len() as u64);
     let more = if more > 0 { format!("and {more} more accounts\n") } else { String::new() };
-    let accounts_text = table(["account", "name", "email", "buckets"], &rows, "It has no accounts.");
+    let accounts_text = table(["account", "name", "email", "buckets"], largest.iter().map(row), "It has no accounts.");
     format!(
         "This gives up cell {cell} for ever, with {accounts} accounts and {buckets} buckets. {held}\n{accounts_text}{more}{copies}\
          Their bucket names, keys and email addresses are free again, and the cell's machines and files are removed."

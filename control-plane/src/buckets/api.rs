@@ -1,28 +1,29 @@
 //! `/v1/buckets`: ownership of bucket names. Called by cells.
 
 use super::endpoints;
-use crate::http::routes::Routes;
 use crate::{
     context::Context,
     directory::{
-        DirectoryError,
         command::{Command, Done},
         keys, read,
         record::Account,
     },
     http::{
-        error::Failure,
-        extract::{self, Body},
+        error::{Failure, Reply},
+        extract::{self, Body, Params},
+        routes::Routes,
     },
 };
 use axum::{
     Json,
-    extract::{Path, Query, State},
+    extract::{Path, State},
 };
 use bulkhead_model::{
     AccountId, ClaimId,
-    api::cell::{ClaimSettled, SettleClaim},
-    api::control_plane::{Bucket, ClaimBucket, Claimed},
+    api::{
+        cell::{ClaimSettled, SettleClaim},
+        control_plane::{Bucket, ClaimBucket, Claimed},
+    },
     names,
     tombstone::{Deleted, Tombstone},
 };
@@ -34,7 +35,7 @@ pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::CLAIM, claim).add(endpoints::SHOW, show).add(endpoints::RELEASE, release)
 }
 
-pub async fn claim(State(cx): State<Context>, Body(wanted): Body<ClaimBucket>) -> Result<Json<Claimed>, Failure> {
+pub async fn claim(State(cx): State<Context>, Body(wanted): Body<ClaimBucket>) -> Reply<Claimed> {
     names::check_bucket_name(&wanted.bucket).map_err(Failure::invalid)?;
     cx.relies_on_directory().await?;
     check_name(&cx.directory.local_view(), &wanted.bucket, wanted.account)?;
@@ -50,8 +51,8 @@ pub async fn claim(State(cx): State<Context>, Body(wanted): Body<ClaimBucket>) -
     }
 }
 
-pub async fn show(State(cx): State<Context>, Path(bucket): Path<String>) -> Result<Json<Bucket>, Failure> {
-    let record = read::bucket(&cx.directory.view().await?, &bucket).map_err(DirectoryError::from)?;
+pub async fn show(State(cx): State<Context>, Path(bucket): Path<String>) -> Reply<Bucket> {
+    let record = read::bucket(&cx.directory.view().await?, &bucket)?;
     let record = record.ok_or_else(|| Failure::not_found("the bucket name is free"))?;
     Ok(Json(Bucket { bucket, account: record.account, claim: record.claim, committed: record.committed }))
 }
@@ -65,9 +66,8 @@ pub struct Release {
 pub async fn release(
     State(cx): State<Context>,
     Path(bucket): Path<String>,
-    query: Result<Query<Release>, axum::extract::rejection::QueryRejection>,
+    Params(Release { claim }): Params<Release>,
 ) -> Result<StatusCode, Failure> {
-    let Query(Release { claim }) = query.map_err(Failure::invalid)?;
     let claim: ClaimId = extract::id(&claim)?;
     // A directory that is behind may take a deposed cell for the account's cell. The caller's outbox retries.
     if read::is_on_hold(&cx.directory.view().await?)? {

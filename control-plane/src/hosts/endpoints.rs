@@ -2,7 +2,9 @@
 
 use crate::{
     http::endpoint::Endpoint,
-    provision::hosts::wire::{Answer, Host, Invite, Invited, Report, ServerOrders, ServerReport},
+    provision::hosts::wire::{
+        Answer, AskTerms, Enrol, Enrolled, Host, Invite, Invited, Report, ServerOrders, ServerReport, Terms,
+    },
 };
 
 pub const INVITE: Endpoint<Invite, Invited> =
@@ -24,3 +26,7 @@ pub const SERVER_REPORT: Endpoint<ServerReport, ServerOrders> =
     Endpoint::ask("/v1/servers/report", "Report as the supervisor of a server, and get its build.").admin().machines();
 pub const SERVER_BUILD: Endpoint<(), (), 1> =
     Endpoint::get("/v1/servers/builds/{build}", "The program of a build, if this node has it.").admin().machines();
+
+// The enrolment listener serves these two. It checks the invitation in the body instead of a token.
+pub const TERMS: Endpoint<AskTerms, Terms> = Endpoint::ask("/v1/terms", "The requirements for joining as a host.");
+pub const ENROL: Endpoint<Enrol, Enrolled> = Endpoint::post("/v1/enrol", "Join as a host.");

@@ -16,6 +16,9 @@ use bulkhead_model::{
 };
 use http::StatusCode;
 
+/// The result of a handler that responds with JSON.
+pub type Reply<T> = Result<Json<T>, Failure>;
+
 /// An error response.
 #[derive(Debug)]
 pub struct Failure {

@@ -2,13 +2,14 @@
 
 use super::error::Failure;
 use axum::{
-    extract::{FromRequest, MatchedPath, Request},
+    extract::{FromRequest, FromRequestParts, MatchedPath, Path, Query, Request},
     middleware::Next,
-    response::Response,
+    response::{IntoResponse as _, Response},
 };
 use bulkhead_model::AccountId;
 use bulkhead_service::telemetry::trace_context;
 use bytes::Bytes;
+use http::request::Parts;
 use serde::{Deserialize, de::DeserializeOwned};
 use std::{fmt::Display, str::FromStr};
 use tracing::Instrument as _;
@@ -22,6 +23,29 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
     async fn from_request(request: Request, state: &S) -> Result<Self, Failure> {
         let body = Bytes::from_request(request, state).await.map_err(Failure::invalid)?;
         serde_json::from_slice(&body).map(Self).map_err(|error| Failure::invalid(format!("the body: {error}")))
+    }
+}
+
+/// The query parameters.
+pub struct Params<T>(pub T);
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
+        Query::from_request_parts(parts, state).await.map(|Query(query)| Self(query)).map_err(Failure::invalid)
+    }
+}
+
+/// The id in a path that has one parameter.
+pub struct Id<T>(pub T);
+
+impl<S: Send + Sync, T: FromStr<Err: Display>> FromRequestParts<S> for Id<T> {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Response> {
+        let text = Path::<String>::from_request_parts(parts, state).await.map_err(|error| error.into_response())?;
+        id(&text).map(Self).map_err(Failure::into_response)
     }
 }
 

@@ -1,11 +1,14 @@
 //! The status and the jobs of this node of the control plane, and the replacement of a node.
 
 use super::endpoints;
-use crate::http::routes::Routes;
 use crate::{
     context::Context,
-    directory::{DirectoryError, read, rules::cell},
-    http::{error::Failure, extract},
+    directory::{read, rules::cell},
+    http::{
+        error::{Failure, Reply},
+        extract,
+        routes::Routes,
+    },
 };
 use axum::{
     Json,
@@ -24,9 +27,9 @@ pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::REPLACE_NODE, replace_node).add(endpoints::STATUS, show).add(endpoints::JOBS, jobs)
 }
 
-pub async fn show(State(cx): State<Context>) -> Result<Json<Status>, Failure> {
+pub async fn show(State(cx): State<Context>) -> Reply<Status> {
     let view = cx.directory.local_view();
-    let meta = read::meta(&view).map_err(DirectoryError::from)?;
+    let meta = read::meta(&view)?;
     let replica = cx.directory.replica();
     let group = replica.status();
     // A node without data or without a majority would count 0, or too few.
@@ -38,7 +41,7 @@ pub async fn show(State(cx): State<Context>) -> Result<Json<Status>, Failure> {
         replica.waits_for_majority().map(|waits| format!("this node waits for {waits}"))
     };
     let known = |count: u64| unknown.is_none().then_some(count);
-    let cells = read::cells(&view).map_err(DirectoryError::from)?;
+    let cells = read::cells(&view)?;
     let running = cells.iter().filter(|(_, cell)| cell::runs(&cell.state) && !cell::is_being_stamped(&cell.state));
     let nodes = running.flat_map(|(id, cell)| cell.nodes.iter().map(|node| (id.clone(), node.node)));
     let nodes = nodes.map(|(cell, node)| Process::Node { cell, node });
@@ -64,7 +67,7 @@ pub async fn replace_node(
     State(cx): State<Context>,
     Path(old): Path<u64>,
     extract::Body(new): extract::Body<Member>,
-) -> Result<Json<Status>, Failure> {
+) -> Reply<Status> {
     let (replica, old) = (cx.directory.replica(), NodeId(old));
     if !replica.is_leader() {
         return Err(Failure::unavailable("this node does not lead the control plane: ask the others"));

@@ -1,47 +1,48 @@
 //! `/v1/operations`: progress of long-running work.
 
 use super::endpoints;
-use crate::http::routes::Routes;
 use crate::{
     context::Context,
     directory::{
-        DirectoryError,
         command::{Done, Refusal},
         read,
         record::OperationRecord,
     },
-    http::{error::Failure, extract},
+    http::{
+        error::{Failure, Reply},
+        extract::Id,
+        routes::Routes,
+    },
     limits::AUDIT_PER_ANSWER,
 };
-use axum::{
-    Json,
-    extract::{Path, State},
-};
+use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::Operation;
 use http::StatusCode;
+
+/// A response with status 202 and the operation that the request has started.
+pub type Accepted = (StatusCode, Json<Operation>);
 
 pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::LIST, list).add(endpoints::SHOW, show)
 }
 
-pub async fn list(State(cx): State<Context>) -> Result<Json<Vec<Operation>>, Failure> {
+pub async fn list(State(cx): State<Context>) -> Reply<Vec<Operation>> {
     let operations = read::operations(&cx.directory.view().await?, AUDIT_PER_ANSWER)?;
     Ok(Json(operations.into_iter().map(|(id, record)| shown(id, record)).collect()))
 }
 
-pub async fn show(State(cx): State<Context>, Path(operation): Path<String>) -> Result<Json<Operation>, Failure> {
-    let id: u64 = extract::id(&operation)?;
+pub async fn show(State(cx): State<Context>, Id(id): Id<u64>) -> Reply<Operation> {
     let record = read::operation(&cx.directory.view().await?, id)?.ok_or(Refusal::NoSuchOperation(id))?;
     Ok(Json(shown(id, record)))
 }
 
 /// The response to a request that started an operation.
-pub async fn accepted(cx: &Context, done: Done) -> Result<(StatusCode, Json<Operation>), Failure> {
+pub async fn accepted(cx: &Context, done: Done) -> Result<Accepted, Failure> {
     let Done::Operation { operation } = done else {
         return Err(Failure::failed("the directory gave an unexpected answer"));
     };
     cx.wake.notify_waiters();
-    let record = read::operation(&cx.directory.view().await?, operation).map_err(DirectoryError::from)?;
+    let record = read::operation(&cx.directory.view().await?, operation)?;
     let record = record.ok_or(Refusal::NoSuchOperation(operation))?;
     Ok((StatusCode::ACCEPTED, Json(shown(operation, record))))
 }

@@ -1,11 +1,11 @@
-//! `/v1/accounts/{account}/undo-log`, `/rewinds` and `/timers`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
+//! `/v1/accounts/{account}/undo-log`, `/restores` and `/timers`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
 
 use super::endpoints;
 use crate::{
     accounts::api::identities::{audit, home, refused},
     context::Context,
     directory::rules::cell::time,
-    http::{error::Failure, extract::Body, routes::Routes},
+    http::{error::Reply, extract::Body, routes::Routes},
 };
 use axum::{
     Json,
@@ -28,7 +28,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::PLAN, plan)
 }
 
-async fn show(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<UndoLog>, Failure> {
+async fn show(State(cx): State<Context>, Path(account): Path<String>) -> Reply<UndoLog> {
     let (account, cell) = home(&cx, &account).await?;
     cx.cells.of_account(&cell, account, (Method::GET, "undo-log"), None::<&()>).await.map(Json).map_err(refused)
 }
@@ -37,7 +37,7 @@ async fn set_days(
     State(cx): State<Context>,
     Path(account): Path<String>,
     Body(days): Body<SetUndoDays>,
-) -> Result<Json<UndoLog>, Failure> {
+) -> Reply<UndoLog> {
     let (account, cell) = home(&cx, &account).await?;
     let log: UndoLog =
         cx.cells.of_account(&cell, account, (Method::PUT, "undo-log"), Some(&days)).await.map_err(refused)?;
@@ -49,7 +49,7 @@ async fn begin(
     State(cx): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<BeginRewind>,
-) -> Result<Json<UndoLog>, Failure> {
+) -> Reply<UndoLog> {
     let (account, cell) = home(&cx, &account).await?;
     let log = cx.cells.of_account(&cell, account, (Method::POST, "restores"), Some(&wanted)).await.map_err(refused)?;
     let RewindTarget { at, bucket, .. } = wanted.target;
@@ -62,7 +62,7 @@ async fn plan(
     State(cx): State<Context>,
     Path(account): Path<String>,
     Body(asked): Body<AskRewindPlan>,
-) -> Result<Json<RewindPlan>, Failure> {
+) -> Reply<RewindPlan> {
     let (account, cell) = home(&cx, &account).await?;
     cx.cells.of_account(&cell, account, (Method::POST, "restores/plan"), Some(&asked)).await.map(Json).map_err(refused)
 }
@@ -71,7 +71,7 @@ async fn cancel(
     State(cx): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<CancelRewind>,
-) -> Result<Json<RewindStatus>, Failure> {
+) -> Reply<RewindStatus> {
     let (account, cell) = home(&cx, &account).await?;
     let rewind: RewindStatus =
         cx.cells.of_account(&cell, account, (Method::POST, "restores/cancel"), Some(&wanted)).await.map_err(refused)?;
@@ -82,7 +82,7 @@ async fn cancel(
     Ok(Json(rewind))
 }
 
-async fn timers(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Timers>, Failure> {
+async fn timers(State(cx): State<Context>, Path(account): Path<String>) -> Reply<Timers> {
     let (account, cell) = home(&cx, &account).await?;
     cx.cells.of_account(&cell, account, (Method::GET, "timers"), None::<&()>).await.map(Json).map_err(refused)
 }
@@ -91,7 +91,7 @@ async fn confirm(
     State(cx): State<Context>,
     Path(account): Path<String>,
     Body(wanted): Body<ConfirmRules>,
-) -> Result<Json<Timers>, Failure> {
+) -> Reply<Timers> {
     let (account, cell) = home(&cx, &account).await?;
     let timers =
         cx.cells.of_account(&cell, account, (Method::POST, "timers/confirm"), Some(&wanted)).await.map_err(refused)?;

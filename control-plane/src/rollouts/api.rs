@@ -1,7 +1,5 @@
 //! `/v1/rollout`: starts, shows and steers the rollout of a build.
 
-#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
-
 use super::{
     command::RolloutCommand,
     endpoints::{self, RolloutStatus, StartRollout},
@@ -17,7 +15,11 @@ use crate::{
             rollout::{BuildRollout, RolloutState},
         },
     },
-    http::{error::Failure, extract::Body, routes::Routes},
+    http::{
+        error::{Failure, Reply},
+        extract::Body,
+        routes::Routes,
+    },
     limits::{
         BAKE_SECONDS_MAX, CELL_CALL_DEADLINE, POLL_PAUSE,
         hosts::SILENT_AFTER,
@@ -59,7 +61,7 @@ fn builds_of(processes: &[Process]) -> impl Iterator<Item = (&Process, &String)>
     processes.iter().filter_map(|process| Some((process, &process.running.as_ref()?.build)))
 }
 
-async fn status(State(cx): State<Context>) -> Result<Json<RolloutStatus>, Failure> {
+async fn status(State(cx): State<Context>) -> Reply<RolloutStatus> {
     let (programs, view) = (&*cx.provisioner.programs, cx.directory.view().await?);
     let (cells, proofs) = (read::cells(&view)?, read::proofs(&view)?);
     let (processes, mut builds) = (processes(programs, &cells, "")?, BTreeMap::<String, Vec<String>>::new());
@@ -80,7 +82,7 @@ async fn status(State(cx): State<Context>) -> Result<Json<RolloutStatus>, Failur
     }))
 }
 
-async fn change(State(cx): State<Context>, command: RolloutCommand) -> Result<Json<RolloutStatus>, Failure> {
+async fn change(State(cx): State<Context>, command: RolloutCommand) -> Reply<RolloutStatus> {
     cx.directory.propose(command).await?;
     cx.wake.notify_waiters();
     status(State(cx)).await

@@ -1,5 +1,7 @@
 //! The calls of this subject, as the server and the command line share them.
 
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
 use crate::{
     directory::record::rollout::{BuildRollout, Pace, Proof},
     http::endpoint::Endpoint,

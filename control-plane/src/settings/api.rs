@@ -2,13 +2,12 @@
 //!
 //! Values are validated here, against the settings of this build, because the replicas that apply a change may run other builds.
 
-use super::endpoints;
 use super::{
+    endpoints,
     plan::look,
     record::SettingRecord,
     rules::{self, next},
 };
-use crate::http::routes::Routes;
 use crate::{
     context::Context,
     directory::{
@@ -16,15 +15,16 @@ use crate::{
         read,
     },
     http::{
-        error::Failure,
-        extract::{self, Body},
+        error::{Failure, Reply},
+        extract::{self, Body, Params},
+        routes::Routes,
     },
     limits::{BAKE_SECONDS, BAKE_SECONDS_MAX, BAKE_SECONDS_MIN},
     routing::publisher::Publisher,
 };
 use axum::{
     Extension, Json,
-    extract::{Path, Query, State, rejection::QueryRejection},
+    extract::{Path, State},
 };
 use bulkhead_model::{
     CellId,
@@ -45,12 +45,12 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::FOR_MACHINES, for_machines)
 }
 
-pub async fn list(State(cx): State<Context>) -> Result<Json<Vec<Setting>>, Failure> {
+pub async fn list(State(cx): State<Context>) -> Reply<Vec<Setting>> {
     let view = cx.directory.view().await?;
     KNOWN.into_iter().map(|setting| one(&cx, &view, setting)).collect::<Result<_, _>>().map(Json)
 }
 
-pub async fn show(State(cx): State<Context>, Path(name): Path<String>) -> Result<Json<Setting>, Failure> {
+pub async fn show(State(cx): State<Context>, Path(name): Path<String>) -> Reply<Setting> {
     let setting = known(&name)?;
     one(&cx, &cx.directory.view().await?, setting).map(Json)
 }
@@ -97,7 +97,7 @@ pub async fn roll_back(
     Extension(publisher): Extension<Arc<Publisher>>,
     Path(name): Path<String>,
     Body(RollBackSetting { expected_version: expected }): Body<RollBackSetting>,
-) -> Result<Json<Setting>, Failure> {
+) -> Reply<Setting> {
     let setting = known(&name)?;
     publisher.begin_generation(&cx.directory).await?;
     cx.directory.propose(Command::RollBackSetting { setting: name, expected, why: None }).await?;
@@ -105,7 +105,7 @@ pub async fn roll_back(
 }
 
 /// Wakes the controllers, and returns the setting.
-async fn done(cx: &Context, setting: &settings::Setting) -> Result<Json<Setting>, Failure> {
+async fn done(cx: &Context, setting: &settings::Setting) -> Reply<Setting> {
     cx.wake.notify_waiters();
     one(cx, &cx.directory.view().await?, setting).map(Json)
 }
@@ -152,9 +152,8 @@ pub struct Asked {
 /// Reads this node's own state, which may be stale: callers reject versions older than the one they have.
 pub async fn for_machines(
     State(cx): State<Context>,
-    query: Result<Query<Asked>, QueryRejection>,
-) -> Result<Json<SettingsFor>, Failure> {
-    let Query(Asked { known, cell }) = query.map_err(Failure::invalid)?;
+    Params(Asked { known, cell }): Params<Asked>,
+) -> Reply<SettingsFor> {
     let cell: Option<CellId> = cell.as_deref().map(extract::id).transpose()?;
     let view = cx.directory.local_view();
     let version = read::generation(&view)?.published(read::settings_version(&view)?);

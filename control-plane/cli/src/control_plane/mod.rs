@@ -96,7 +96,7 @@ async fn recovery(api: &Connection, finish: bool, nodes: &[CellAt]) -> Result<Ou
         let _: Recovery = api.send(recovery::ADD_NODE, node).await?;
     }
     let known: Recovery = if finish { api.call(recovery::FINISH).await? } else { api.call(recovery::SHOW).await? };
-    Ok(Output::new(text(&known), &known))
+    Ok(Output::of(text, &known))
 }
 
 /// The state of a recovery in words.

@@ -12,7 +12,10 @@ use bulkhead_control_plane::{
         snapshot::{DirectorySnapshot, SnapshotError},
     },
 };
-use bulkhead_model::{FleetId, api::cell::NodeStatus, api::control_plane::Recovery};
+use bulkhead_model::{
+    FleetId,
+    api::{cell::NodeStatus, control_plane::Recovery},
+};
 use bulkhead_service::{client::Client, config, env::Clock, tls::Mutual};
 use clap::Args;
 use http::Method;
@@ -113,7 +116,7 @@ impl Recover {
         loop {
             let known: Result<Recovery, CliError> = api.call(recovery::SHOW).await;
             match known {
-                Ok(known) if known.whole => return Ok(Output::new(text(&known), &known)),
+                Ok(known) if known.whole => return Ok(Output::of(text, &known)),
                 Ok(known) if known.waits_for != told && clock.now() < deadline => {
                     known.waits_for.iter().for_each(|waits| eprintln!("waits: {waits}"));
                     told = known.waits_for;

@@ -1,13 +1,14 @@
 //! `bulkhead host check` and `bulkhead host join`, on the machine that is to become a host.
 
 use super::system::{self, as_owner};
-use crate::{CliError, Output, limits::ENROLMENT_PATIENCE};
+use crate::{CliError, Output, endpoints::hosts, limits::ENROLMENT_PATIENCE};
 use bulkhead_control_plane::{
     agent::{
         check::{self, Checked, Place},
         machine,
     },
     directory::record::hosts::{Machine, Roles},
+    http::endpoint::{Call, Endpoint},
     limits::{API_TIMEOUT, POLL_PAUSE},
     provision::{
         builds,
@@ -29,7 +30,6 @@ use bulkhead_service::{
     tls,
 };
 use clap::Args;
-use http::Method;
 use rcgen::KeyPair;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
@@ -89,11 +89,12 @@ impl Door {
         Ok(Self { addresses: addresses.to_vec(), endpoints, invitation: Secret(invitation) })
     }
 
-    async fn call<A: DeserializeOwned>(&self, path: &str, question: &impl Serialize) -> Result<A, CliError> {
+    async fn call<Q: Serialize, A: DeserializeOwned>(&self, to: Endpoint<Q, A>, question: &Q) -> Result<A, CliError> {
+        let Call { method, path, .. } = to.call;
         let clock = Clock::system();
         let deadline = clock.now() + ENROLMENT_PATIENCE;
         let error = loop {
-            match self.endpoints.repeatable(Method::POST, path, Some(question), API_TIMEOUT).await {
+            match self.endpoints.repeatable(method.clone(), path, Some(question), API_TIMEOUT).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) if is_untrusted(&error) || !may_ask_another(true, &error) || clock.now() >= deadline => {
                     break error;
@@ -118,7 +119,7 @@ impl Door {
     /// The terms that the machine has to meet, and how many milliseconds the control plane's clock is ahead.
     async fn terms(&self, home: &Home) -> Result<(Terms, i64), CliError> {
         let ask = AskTerms { invitation: self.invitation.clone(), token: home::text(&home.token())?.map(Secret) };
-        let terms: Terms = self.call("/v1/terms", &ask).await?;
+        let terms = self.call(hosts::TERMS, &ask).await?;
         let ahead = terms.now.0.checked_signed_diff(Clock::system().machine().0).unwrap_or(i64::MAX);
         Ok((terms, ahead))
     }
@@ -148,7 +149,7 @@ impl Door {
             runs_control_plane: home.orders()?.and_then(|orders| orders.control_plane_node),
         };
         let Enrolled { az, certificate, ca, secrets, control_plane, region, domains } =
-            self.call("/v1/enrol", &enrol).await?;
+            self.call(hosts::ENROL, &enrol).await?;
         let identity = Identity { name: name.clone(), az, address, control_plane, region, domains };
         as_owner(home, || {
             replace(&home.tls().certificate, &certificate)?;

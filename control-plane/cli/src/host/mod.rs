@@ -103,7 +103,7 @@ impl Command {
             Self::Check(check) => check.run(&Home::new(&settings.data)?).await,
             Self::Invite { az, control_plane, router, seconds } => {
                 let invite = Invite { az, roles: Roles { control_plane, router }, seconds };
-                let invited: Invited = settings.connect()?.send(hosts::INVITE, &invite).await?;
+                let invited = settings.connect()?.send(hosts::INVITE, &invite).await?;
                 let (line, until) = (join_line(&invited), time(invited.expires_at));
                 Ok(Output::new(
                     format!("On the new machine, with the package installed, until {until}:\n\n  {line}\n"),
@@ -155,9 +155,8 @@ fn listed(all: &[Host]) -> Output {
             host.waits_for.join("; "),
         ]
     };
-    let rows: Vec<_> = all.iter().map(row).collect();
     let headings = ["host", "az", "address", "state", "runs", "free", "build", "details"];
-    Output::new(table(headings, &rows, "There are no hosts; `bulkhead host invite` adds one."), &all)
+    Output::new(table(headings, all.iter().map(row), "There are no hosts; `bulkhead host invite` adds one."), &all)
 }
 
 /// A host and what it waits for, in a line.
@@ -219,12 +218,10 @@ async fn drain(api: &Connection, name: &HostName, until_back: bool, wait: Wait) 
 }
 
 async fn remove(api: &Connection, name: &HostName, yes: Yes, wait: Wait) -> Result<Output, CliError> {
-    let host: Host = api.call(hosts::SHOW.of(name)).await?;
-    if yes.asks() {
-        yes.ask(listed(std::slice::from_ref(&host)).render(false).trim_end())?;
-    }
+    let host = api.call(hosts::SHOW.of(name)).await?;
+    yes.ask(listed(std::slice::from_ref(&host)).render(false).trim_end())?;
     for node in &host.nodes {
-        let cell: bulkhead_model::api::control_plane::Cell = api.call(cells::SHOW.of(&node.cell)).await?;
+        let cell = api.call(cells::SHOW.of(&node.cell)).await?;
         if bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state) && cell.nodes.contains(&node.node) {
             let replace = Replace { cell: node.cell.clone(), node: node.node.node, lost: false, wait: wait.wait };
             eprint!("{}", replace.run(api).await?.render(false));

@@ -10,7 +10,7 @@ use bulkhead_control_plane::provision::local::files::replace;
 use bulkhead_model::{
     AccountId, AccountLimits,
     api::control_plane::{
-        Account, AccountState, CreateAccount, CreatedAccount, CreatedKey, Dimension, Key, Quota, Reservation,
+        Account, AccountState, CreateAccount, CreatedAccount, CreatedKey, Dimension, Quota, Reservation,
     },
 };
 use std::fs;
@@ -54,19 +54,19 @@ async fn create(api: &Connection) -> Result<Credentials, CliError> {
         regions: Vec::new(),
         apart: None,
     };
-    let created: CreatedAccount = api.send(accounts::CREATE, &body).await?;
+    let created = api.send(accounts::CREATE, &body).await?;
     let CreatedAccount { access_key_id, secret_access_key, .. } = created;
     Ok(Credentials { access_key_id: access_key_id.to_string(), secret_access_key })
 }
 
 async fn is_key_of(api: &Connection, account: AccountId, saved: &Credentials) -> Result<bool, CliError> {
-    let keys: Vec<Key> = api.call(accounts::LIST_KEYS.of(&account)).await?;
+    let keys = api.call(accounts::LIST_KEYS.of(&account)).await?;
     Ok(keys.iter().any(|key| key.access_key_id.as_str() == saved.access_key_id))
 }
 
 /// Creates another key: without `dev.env` the secret of the first one is lost.
 async fn another_key(api: &Connection, account: AccountId) -> Result<Credentials, CliError> {
-    let created: CreatedKey = api.call(accounts::CREATE_KEY.of(&account)).await?;
+    let created = api.call(accounts::CREATE_KEY.of(&account)).await?;
     let CreatedKey { access_key_id, secret_access_key, .. } = created;
     Ok(Credentials { access_key_id: access_key_id.to_string(), secret_access_key })
 }

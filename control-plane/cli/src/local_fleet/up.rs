@@ -34,6 +34,10 @@ use bulkhead_service::{
     config,
     tls::Mutual,
 };
+use clap::{
+    Args,
+    builder::{PossibleValuesParser, TypedValueParser as _},
+};
 use http::{Method, StatusCode};
 use serde::Serialize;
 use std::{
@@ -55,11 +59,11 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 ///
 /// # Errors
 /// [`CliError`] gives the cause and what to do.
-pub async fn up(data: &Path, port: Option<u16>, wanted: UpOptions) -> Result<Output, CliError> {
+pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     place::check(data)?;
     let env = Env::system();
     let _alone = place::alone(data, &env.clock).await?;
-    let layout = Layout::resolve(data, port)?.on(&wanted.hosts).of(wanted.control_planes)?;
+    let layout = Layout::resolve(data, wanted.port)?.on(&wanted.hosts).of(wanted.control_planes)?;
     let blueprints = configs::blueprints(wanted.blueprints.as_deref())?;
     let certifies = (!wanted.uncertified).then_some("bulkhead-loadtest");
     for binary in ["bulkhead-control-plane", "bulkhead-router", "bulkhead-cell"].into_iter().chain(certifies) {
@@ -118,18 +122,40 @@ pub async fn up(data: &Path, port: Option<u16>, wanted: UpOptions) -> Result<Out
 }
 
 /// The options of `dev up`.
-#[derive(Debug, Clone)]
+#[derive(Debug, Args)]
 pub struct UpOptions {
+    /// S3 port of the router; the fleet's other ports are the ones above it. Default: the port of the data directory, or 9000.
+    #[arg(long)]
+    pub port: Option<u16>,
+    /// IP addresses to listen on: the first for router and control plane, the others for the nodes of each cell. Default: loopback.
+    /// For tests that put every node into its own network.
+    #[arg(long, value_delimiter = ',')]
     pub hosts: Vec<IpAddr>,
+    /// Directory with the blueprint files. Default: `blueprints` in the working directory, or else the program's own.
+    #[arg(long)]
     pub blueprints: Option<PathBuf>,
+    /// Do not require certificates of cells. Only for tests that start many clusters; such cells are shown as WAIVED.
+    #[arg(long)]
     pub uncertified: bool,
+    /// Create another cell when the fleet's headroom is below this percentage of one cell; 0 never does. Default: 50, or 0 with
+    /// --uncertified.
+    #[arg(long, value_name = "PERCENT")]
     pub floor: Option<u64>,
+    /// Use mutual TLS on every connection but those to the router's S3 port, with a CA made for this fleet. Cannot be added to an
+    /// existing fleet.
+    #[arg(long)]
     pub mutual_tls: bool,
-    /// TLS for S3 clients too.
+    /// Serve S3 with TLS too, on the eighth port above --port, with a CA made for this fleet. Once added, TLS stays.
+    #[arg(long)]
     pub tls: bool,
-    /// S3 for clients of other machines.
+    /// Serve S3 clients of other machines too. Everything else stays on the loopback interface.
+    #[arg(long, conflicts_with = "hosts")]
     pub public: bool,
-    /// The number of control plane nodes, if given.
+    /// Stay until interrupted, then stop the fleet. For containers and supervisors.
+    #[arg(long)]
+    pub foreground: bool,
+    /// Number of control plane nodes: 1, or 3 to survive the loss of any one. Cannot be changed later. Default: 1.
+    #[arg(long, value_name = "NODES", value_parser = PossibleValuesParser::new(["1", "3"]).try_map(|nodes| nodes.parse::<u64>()))]
     pub control_planes: Option<u64>,
 }
 

@@ -15,7 +15,6 @@ use bulkhead_control_plane::{
         process::{Processes, Spec},
         run_file::RunFile,
     },
-    rollouts::endpoints::RolloutStatus,
 };
 use bulkhead_service::build;
 use std::{fs, io, path::Path, process::Stdio};
@@ -60,7 +59,7 @@ pub fn is_new(layout: &Layout) -> Result<bool, DevError> {
 
 /// Rolls this build out, unless the fleet runs it and it is proven. Returns whether it did.
 pub async fn upgrade(layout: &Layout, api: &Connection) -> Result<bool, CliError> {
-    let status: RolloutStatus = api.call(rollouts::STATUS).await?;
+    let status = api.call(rollouts::STATUS).await?;
     let is_needed = status.builds.keys().any(|build| build != build::own()) || !status.unproven.is_empty();
     if is_needed {
         eprintln!("The fleet is upgraded to build {}.", build::own());

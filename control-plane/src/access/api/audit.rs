@@ -4,13 +4,14 @@ use crate::{
     access::read,
     context::Context,
     directory::record::AuditRecord,
-    http::{error::Failure, names, periods},
+    http::{
+        error::{Failure, Reply},
+        extract::Params,
+        names, periods,
+    },
     limits::AUDIT_PER_ANSWER,
 };
-use axum::{
-    Json,
-    extract::{Query, State, rejection::QueryRejection},
-};
+use axum::{Json, extract::State};
 use bulkhead_model::{AccountId, Timestamp, api::control_plane::AuditEntry};
 use serde::Deserialize;
 use serde_json::Value;
@@ -70,11 +71,7 @@ impl Filter {
     }
 }
 
-pub async fn list(
-    State(cx): State<Context>,
-    query: Result<Query<AuditQuery>, QueryRejection>,
-) -> Result<Json<Vec<AuditEntry>>, Failure> {
-    let Query(wanted) = query.map_err(Failure::invalid)?;
+pub async fn list(State(cx): State<Context>, Params(wanted): Params<AuditQuery>) -> Reply<Vec<AuditEntry>> {
     let mut after = wanted.after;
     let (filter, view) = (Filter::of(wanted, &cx)?, cx.directory.view().await?);
     let mut entries = Vec::new();

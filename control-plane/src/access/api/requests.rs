@@ -3,13 +3,14 @@
 use crate::{
     context::Context,
     directory::{read, record::Cell, rules::cell},
-    http::{error::Failure, names, periods},
+    http::{
+        error::{Failure, Reply},
+        extract::Params,
+        names, periods,
+    },
     limits::CELLS_SEARCHED_AT_ONCE,
 };
-use axum::{
-    Json,
-    extract::{Query, State, rejection::QueryRejection},
-};
+use axum::{Json, extract::State};
 use bulkhead_model::{
     AccountId, CellId, Epoch,
     api::{
@@ -35,9 +36,8 @@ pub struct RequestsQuery {
 
 pub async fn find(
     State(cx): State<Context>,
-    query: Result<Query<RequestsQuery>, QueryRejection>,
-) -> Result<Json<FoundChanges>, Failure> {
-    let Query(RequestsQuery { who, what, account, bucket, object, from, to }) = query.map_err(Failure::invalid)?;
+    Params(RequestsQuery { who, what, account, bucket, object, from, to }): Params<RequestsQuery>,
+) -> Reply<FoundChanges> {
     let time = |name, text: Option<String>| {
         text.map(|text| periods::moment(name, &text)).transpose().map_err(Failure::invalid)
     };

@@ -5,7 +5,7 @@ use crate::{
     directory::{command::Command, read},
     http::{
         access::{FIRST_TOKEN, digest},
-        error::Failure,
+        error::{Failure, Reply},
         extract::Body,
     },
     secrets,
@@ -44,10 +44,7 @@ pub struct FirstToken {
     pub digest: String,
 }
 
-pub async fn list(
-    State(cx): State<Context>,
-    Extension(first): Extension<FirstToken>,
-) -> Result<Json<Vec<Token>>, Failure> {
+pub async fn list(State(cx): State<Context>, Extension(first): Extension<FirstToken>) -> Reply<Vec<Token>> {
     let view = cx.directory.view().await?;
     let shown = read::tokens(&view)?.into_iter().map(|(name, record)| Token {
         name,

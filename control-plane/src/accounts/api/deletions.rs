@@ -4,18 +4,17 @@ use crate::{
     accounts::plan::{self, locks},
     context::Context,
     directory::{command::Command, read, rules::account},
-    http::{error::Failure, extract},
-    operations,
+    http::{
+        error::{Failure, Reply},
+        extract::{Id, Params},
+    },
+    operations::{self, api::Accepted},
 };
-use axum::{
-    Json,
-    extract::{Path, Query, State, rejection::QueryRejection},
-};
+use axum::extract::State;
 use bulkhead_model::{
     AccountId,
-    api::control_plane::{Account, AccountState, Operation},
+    api::control_plane::{Account, AccountState},
 };
-use http::StatusCode;
 use serde::Deserialize;
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;
@@ -33,10 +32,9 @@ pub struct Purge {
 /// Refused while object lock protects data of the account: a purge could not end, and the account's owner could not reach the data any more.
 pub async fn purge(
     State(cx): State<Context>,
-    Path(account): Path<String>,
-    query: Result<Query<Purge>, QueryRejection>,
-) -> Result<(StatusCode, Json<Operation>), Failure> {
-    let (id, Query(Purge { now })): (AccountId, _) = (extract::id(&account)?, query.map_err(Failure::invalid)?);
+    Id(id): Id<AccountId>,
+    Params(Purge { now }): Params<Purge>,
+) -> Result<Accepted, Failure> {
     let view = cx.directory.view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
     drop(view);
@@ -56,15 +54,12 @@ pub async fn purge(
 }
 
 /// Undeletes a deleted account as it was.
-pub async fn undelete(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
-    let id: AccountId = extract::id(&account)?;
+pub async fn undelete(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
     let view = cx.directory.view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
     plan::check_not_written_off(&view, id, &record.cell)?;
     drop(view);
-    cx.directory.propose(Command::UndeleteAccount { account: id }).await?;
-    super::settle(&cx, id).await?;
-    super::show(State(cx), Path(account)).await
+    super::change(cx, id, Command::UndeleteAccount { account: id }).await
 }
 
 #[cfg(test)]
@@ -76,7 +71,7 @@ mod tests {
         AccessKeyId,
         api::cell::{AccountPurge, PutSettings},
     };
-    use http::Method;
+    use http::{Method, StatusCode};
     use serde_json::{Value, json};
     use std::time::Duration;
 

@@ -6,12 +6,12 @@ use crate::{
     cell_client::CellError,
     context::Context,
     directory::{
-        DirectoryError, caller,
+        caller,
         command::{Command, Refusal},
         format, read,
     },
     http::{
-        error::Failure,
+        error::{Failure, Reply},
         extract::{self, Body},
     },
 };
@@ -33,12 +33,12 @@ pub async fn explain_access(
     State(cx): State<Context>,
     Path(account): Path<String>,
     Body(question): Body<ExplainAccess>,
-) -> Result<Json<AccessExplained>, Failure> {
+) -> Reply<AccessExplained> {
     let (account, cell) = home(&cx, &account).await?;
     cx.cells.explain_access(&cell, account, &question).await.map(Json).map_err(refused)
 }
 
-pub async fn list_users(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<User>>, Failure> {
+pub async fn list_users(State(cx): State<Context>, Path(account): Path<String>) -> Reply<Vec<User>> {
     let (account, cell) = home(&cx, &account).await?;
     cx.cells.users(&cell, account).await.map(Json).map_err(refused)
 }
@@ -61,10 +61,7 @@ pub async fn delete_user(
     change(&cx, &account, UserChange::DeleteUser { user }).await.map(|_| StatusCode::NO_CONTENT)
 }
 
-pub async fn list_keys(
-    state: State<Context>,
-    Path((account, name)): Path<(String, String)>,
-) -> Result<Json<Vec<UserKey>>, Failure> {
+pub async fn list_keys(state: State<Context>, Path((account, name)): Path<(String, String)>) -> Reply<Vec<UserKey>> {
     let Json(users) = list_users(state, Path(account.clone())).await?;
     let user = users.into_iter().find(|user| user.name.eq_ignore_ascii_case(&name));
     let missing = || {
@@ -123,7 +120,7 @@ fn unexpected() -> Failure {
 /// The account with this id, and its cell.
 pub async fn home(cx: &Context, account: &str) -> Result<(AccountId, CellId), Failure> {
     let account: AccountId = extract::id(account)?;
-    let record = read::account(&cx.directory.view().await?, account).map_err(DirectoryError::from)?;
+    let record = read::account(&cx.directory.view().await?, account)?;
     Ok((account, record.ok_or(Refusal::NoSuchAccount(account))?.cell))
 }
 

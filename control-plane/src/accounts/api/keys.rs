@@ -4,12 +4,14 @@ use crate::{
     accounts::plan::deliver,
     context::Context,
     directory::{
-        DirectoryError,
         command::{Command, Refusal},
         read,
         record::KeyState,
     },
-    http::{error::Failure, extract},
+    http::{
+        error::{Failure, Reply},
+        extract::{self, Id},
+    },
     secrets,
 };
 use axum::{
@@ -27,9 +29,9 @@ use http::StatusCode;
 
 pub async fn create(
     State(cx): State<Context>,
-    Path(account): Path<String>,
+    Id(account): Id<AccountId>,
 ) -> Result<(StatusCode, Json<CreatedKey>), Failure> {
-    let created = another(&cx, extract::id(&account)?).await?;
+    let created = another(&cx, account).await?;
     Ok((StatusCode::CREATED, Json(created)))
 }
 
@@ -55,8 +57,7 @@ pub async fn rotate(
 }
 
 /// Finds the owner of a key: by the directory, or by the account in the id of a user's key.
-pub async fn find(State(cx): State<Context>, Path(key): Path<String>) -> Result<Json<KeyOwner>, Failure> {
-    let id: AccessKeyId = extract::id(&key)?;
+pub async fn find(State(cx): State<Context>, Id(id): Id<AccessKeyId>) -> Reply<KeyOwner> {
     let unknown = || Failure::not_found(format!("no account and no user of this fleet has the access key {id}"));
     let view = cx.directory.view().await?;
     let known = read::key(&view, &id)?;
@@ -76,23 +77,19 @@ pub async fn find(State(cx): State<Context>, Path(key): Path<String>) -> Result<
     Ok(Json(KeyOwner { access_key_id: id, account_id, display_name, email, user, disabled }))
 }
 
-pub async fn disable(state: State<Context>, path: Path<(String, String)>) -> Result<Json<Vec<Key>>, Failure> {
+pub async fn disable(state: State<Context>, path: Path<(String, String)>) -> Reply<Vec<Key>> {
     switch(state, path, true).await
 }
 
-pub async fn enable(state: State<Context>, path: Path<(String, String)>) -> Result<Json<Vec<Key>>, Failure> {
+pub async fn enable(state: State<Context>, path: Path<(String, String)>) -> Reply<Vec<Key>> {
     switch(state, path, false).await
 }
 
-async fn switch(
-    State(cx): State<Context>,
-    Path((of, key)): Path<(String, String)>,
-    disabled: bool,
-) -> Result<Json<Vec<Key>>, Failure> {
+async fn switch(State(cx): State<Context>, Path((of, key)): Path<(String, String)>, disabled: bool) -> Reply<Vec<Key>> {
     let (account, key): (AccountId, AccessKeyId) = (extract::id(&of)?, extract::id(&key)?);
     cx.directory.propose(Command::SwitchKey { account, key, disabled }).await?;
     super::settle(&cx, account).await?;
-    list(State(cx), Path(of)).await
+    list(State(cx), Id(account)).await
 }
 
 async fn another(cx: &Context, account: AccountId) -> Result<CreatedKey, Failure> {
@@ -108,13 +105,12 @@ async fn another(cx: &Context, account: AccountId) -> Result<CreatedKey, Failure
     Ok(CreatedKey { account_id: account, access_key_id: key, secret_access_key: secret, not_disabled: None })
 }
 
-pub async fn list(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<Key>>, Failure> {
-    let id: AccountId = extract::id(&account)?;
+pub async fn list(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Vec<Key>> {
     let view = cx.directory.view().await?;
-    let account = read::account(&view, id).map_err(DirectoryError::from)?.ok_or(Refusal::NoSuchAccount(id))?;
+    let account = read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     let mut shown = Vec::new();
     for access_key_id in account.keys {
-        let record = read::key(&view, &access_key_id).map_err(DirectoryError::from)?;
+        let record = read::key(&view, &access_key_id)?;
         if let Some(record) = record.filter(|record| record.state == KeyState::Active) {
             let (created_at, disabled) = (record.created, record.disabled);
             shown.push(Key { access_key_id, account_id: id, created_at, disabled });

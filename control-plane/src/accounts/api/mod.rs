@@ -8,9 +8,10 @@ pub mod identities;
 pub mod keys;
 pub mod reservations;
 
-use super::endpoints;
-use super::plan::{self, deliver};
-use crate::http::routes::Routes;
+use super::{
+    endpoints,
+    plan::{self, deliver},
+};
 use crate::{
     cell_client::CellError,
     context::Context,
@@ -20,17 +21,15 @@ use crate::{
         rules::account,
     },
     http::{
-        error::Failure,
-        extract::{self, After, Body},
+        error::{Failure, Reply},
+        extract::{After, Body, Id, Params},
+        routes::Routes,
     },
     limits::ACCOUNTS_PER_ANSWER,
     placement::{self, plan::Reserved},
     secrets,
 };
-use axum::{
-    Json,
-    extract::{Path, Query, State, rejection::QueryRejection},
-};
+use axum::{Json, extract::State};
 use bulkhead_model::{
     AccountId, AccountLimits,
     api::{
@@ -130,18 +129,13 @@ async fn give_up(cx: &Context, account: AccountId, error: CellError) -> Failure 
     Failure::failed(format!("{error}; the creation is being undone, try again later"))
 }
 
-pub async fn list(
-    State(cx): State<Context>,
-    query: Result<Query<After>, QueryRejection>,
-) -> Result<Json<Vec<Account>>, Failure> {
-    let Query(After { after }) = query.map_err(Failure::invalid)?;
+pub async fn list(State(cx): State<Context>, Params(After { after }): Params<After>) -> Reply<Vec<Account>> {
     let view = cx.directory.view().await?;
     let accounts = read::accounts_after(&view, after, ACCOUNTS_PER_ANSWER)?;
     Ok(Json(accounts.into_iter().map(|(id, record)| shown(&view, id, record)).collect::<Result<_, _>>()?))
 }
 
-pub async fn show(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
-    let id: AccountId = extract::id(&account)?;
+pub async fn show(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
     let view = cx.directory.view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
     Ok(Json(shown(&view, id, record)?))
@@ -150,10 +144,9 @@ pub async fn show(State(cx): State<Context>, Path(account): Path<String>) -> Res
 /// Replaces the limits of an account, whatever its cell can serve. They are recorded first; if the cell does not confirm now, the controller sends them later.
 pub async fn set_limits(
     State(cx): State<Context>,
-    Path(account): Path<String>,
+    Id(id): Id<AccountId>,
     Body(limits): Body<AccountLimits>,
-) -> Result<Json<Account>, Failure> {
-    let id: AccountId = extract::id(&account)?;
+) -> Reply<Account> {
     limits.validate()?;
     let command = if cx.directory.reads(format::V7).await {
         Command::CapRequests { account: id, limits }
@@ -161,36 +154,28 @@ pub async fn set_limits(
         // A control-plane node runs an older build. A noisy tenant must not have to wait for its upgrade.
         Command::SetLimits { account: id, limits }
     };
-    cx.directory.propose(command).await?;
-    settle(&cx, id).await?;
-    show(State(cx), Path(account)).await
+    change(cx, id, command).await
 }
 
 /// Replaces the quota of an account. Recorded first, like limits.
-pub async fn set_quota(
-    State(cx): State<Context>,
-    Path(account): Path<String>,
-    Body(quota): Body<Quota>,
-) -> Result<Json<Account>, Failure> {
-    let id: AccountId = extract::id(&account)?;
+pub async fn set_quota(State(cx): State<Context>, Id(id): Id<AccountId>, Body(quota): Body<Quota>) -> Reply<Account> {
     quota.validate().map_err(Failure::invalid)?;
-    cx.directory.propose(Command::CapStorage { account: id, quota }).await?;
-    settle(&cx, id).await?;
-    show(State(cx), Path(account)).await
+    change(cx, id, Command::CapStorage { account: id, quota }).await
 }
 
-pub async fn suspend(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
-    let id: AccountId = extract::id(&account)?;
-    cx.directory.propose(Command::MoveAccount { account: id, to: AccountState::Suspended }).await?;
-    settle(&cx, id).await?;
-    show(State(cx), Path(account)).await
+pub async fn suspend(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
+    change(cx, id, Command::MoveAccount { account: id, to: AccountState::Suspended }).await
 }
 
-pub async fn resume(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Account>, Failure> {
-    let id: AccountId = extract::id(&account)?;
-    cx.directory.propose(Command::MoveAccount { account: id, to: AccountState::Active }).await?;
+pub async fn resume(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
+    change(cx, id, Command::MoveAccount { account: id, to: AccountState::Active }).await
+}
+
+/// Records a change, sends it to the account's cell, and returns the changed account.
+async fn change(cx: Context, id: AccountId, command: Command) -> Reply<Account> {
+    cx.directory.propose(command).await?;
     settle(&cx, id).await?;
-    show(State(cx), Path(account)).await
+    show(State(cx), Id(id)).await
 }
 
 /// Sends the recorded account to its cell now. When that fails, the error says that the controller will send it.
@@ -200,15 +185,13 @@ pub async fn settle(cx: &Context, account: AccountId) -> Result<(), Failure> {
     })
 }
 
-pub async fn explain(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Explained>, Failure> {
-    let id: AccountId = extract::id(&account)?;
+pub async fn explain(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Explained> {
     let record = read::account(&cx.directory.view().await?, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     let record::Account { cell, regions, apart, placed, .. } = record;
     Ok(Json(Explained { account_id: id, cell, regions, apart, placed }))
 }
 
-pub async fn delete(State(cx): State<Context>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
-    let id: AccountId = extract::id(&account)?;
+pub async fn delete(State(cx): State<Context>, Id(id): Id<AccountId>) -> Result<StatusCode, Failure> {
     super::plan::unsent::check_none_kept(&cx, id).await?;
     cx.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
     match deliver::deliver(&cx.directory, &cx.cells, id, None).await {

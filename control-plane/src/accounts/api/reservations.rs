@@ -8,32 +8,22 @@ use crate::{
         record::Account as Record,
     },
     http::{
-        error::Failure,
-        extract::{self, Body},
+        error::{Failure, Reply},
+        extract::{Body, Id},
     },
 };
-use axum::{
-    Json,
-    extract::{Path, State},
-};
+use axum::extract::State;
 use bulkhead_model::{
     AccountId,
     api::control_plane::{Account, Figures, Reservation},
 };
 
 /// Replaces what is reserved for an account, if its cell has that much. Recorded first, like limits.
-pub async fn set(
-    State(cx): State<Context>,
-    Path(account): Path<String>,
-    Body(wanted): Body<Reservation>,
-) -> Result<Json<Account>, Failure> {
-    let id: AccountId = extract::id(&account)?;
+pub async fn set(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Body<Reservation>) -> Reply<Account> {
     let known = read::account(&cx.directory.view().await?, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     wanted.validate(&known.quota).map_err(Failure::invalid)?;
     let others = others(&cx, id, &known).await?;
-    cx.directory.propose(Command::SetReservation { account: id, reserved: wanted.into(), others }).await?;
-    super::settle(&cx, id).await?;
-    super::show(State(cx), Path(account)).await
+    super::change(cx, id, Command::SetReservation { account: id, reserved: wanted.into(), others }).await
 }
 
 /// What the other accounts of its cell hold and have reserved, as last measured. Their requests are not counted: they vary, and a busy cell is shared by weight.

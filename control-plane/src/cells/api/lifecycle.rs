@@ -3,20 +3,17 @@
 use crate::{
     cell_client::CellError,
     context::Context,
-    directory::{DirectoryError, command::Refusal, read},
-    http::{error::Failure, extract},
+    http::{
+        error::{Failure, Reply},
+        extract::Id,
+    },
 };
-use axum::{
-    Json,
-    extract::{Path, State},
-};
+use axum::{Json, extract::State};
 use bulkhead_model::{CellId, api::cell::CellLifecycle};
 use http::StatusCode;
 
-pub async fn show(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<CellLifecycle>, Failure> {
-    let id: CellId = extract::id(&cell)?;
-    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
-    record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
+pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellLifecycle> {
+    super::record(&cx, &id).await?;
     match cx.cells.lifecycle(&id).await {
         Ok(shown) => Ok(Json(shown)),
         Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => {

@@ -4,7 +4,6 @@ pub mod lifecycle;
 pub mod quarantine;
 
 use super::endpoints;
-use crate::http::routes::Routes;
 use crate::{
     cell_client::disks,
     context::Context,
@@ -15,11 +14,12 @@ use crate::{
         rules::cell,
     },
     http::{
-        error::Failure,
-        extract::{self, Body},
+        error::{Failure, Reply},
+        extract::{self, Body, Id},
+        routes::Routes,
     },
     limits::{CERTIFICATE_BYTES_MAX, LABEL_CHARS_MAX},
-    operations,
+    operations::{self, api::Accepted},
     placement::plan::{
         cells::{down, refuses, vouched},
         headroom,
@@ -33,9 +33,7 @@ use axum::{
 };
 use bulkhead_model::{
     Blueprint, CellId, NodeId,
-    api::control_plane::{
-        Cell, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, Operation, ReplaceStep, StampCell,
-    },
+    api::control_plane::{Cell, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, ReplaceStep, StampCell},
 };
 use bytes::Bytes;
 use http::{StatusCode, header};
@@ -62,10 +60,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::REPLACE_LOST_NODE, replace_lost)
 }
 
-pub async fn stamp(
-    State(cx): State<Context>,
-    Body(wanted): Body<StampCell>,
-) -> Result<(StatusCode, Json<Operation>), Failure> {
+pub async fn stamp(State(cx): State<Context>, Body(wanted): Body<StampCell>) -> Result<Accepted, Failure> {
     cell::check_name(&wanted.name).map_err(Failure::invalid)?;
     cx.relies_on_directory().await?;
     let region = region(&cx, &wanted.name, wanted.region).await?;
@@ -108,57 +103,46 @@ async fn region(cx: &Context, cell: &CellId, wanted: Option<String>) -> Result<S
 }
 
 /// Retries stamping a failed cell.
-pub async fn resume(
-    State(cx): State<Context>,
-    Path(cell): Path<String>,
-) -> Result<(StatusCode, Json<Operation>), Failure> {
-    let done = cx.directory.propose(Command::ResumeCell { cell: extract::id(&cell)? }).await?;
+pub async fn resume(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<Accepted, Failure> {
+    let done = cx.directory.propose(Command::ResumeCell { cell }).await?;
     operations::api::accepted(&cx, done).await
 }
 
 /// Removes a cell that never took an account; its name may be used again.
-pub async fn teardown(
-    State(cx): State<Context>,
-    Path(cell): Path<String>,
-) -> Result<(StatusCode, Json<Operation>), Failure> {
-    dismantle(&cx, extract::id(&cell)?, true).await
+pub async fn teardown(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<Accepted, Failure> {
+    dismantle(&cx, cell, true).await
 }
 
 /// Removes a drained cell; its name stays taken.
-pub async fn retire(
-    State(cx): State<Context>,
-    Path(cell): Path<String>,
-) -> Result<(StatusCode, Json<Operation>), Failure> {
-    dismantle(&cx, extract::id(&cell)?, false).await
+pub async fn retire(State(cx): State<Context>, Id(cell): Id<CellId>) -> Result<Accepted, Failure> {
+    dismantle(&cx, cell, false).await
 }
 
-async fn dismantle(cx: &Context, cell: CellId, forget: bool) -> Result<(StatusCode, Json<Operation>), Failure> {
+async fn dismantle(cx: &Context, cell: CellId, forget: bool) -> Result<Accepted, Failure> {
     cx.relies_on_directory().await?;
     let done = cx.directory.propose(Command::DismantleCell { cell, forget }).await?;
     operations::api::accepted(cx, done).await
 }
 
-pub async fn close(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
+pub async fn close(State(cx): State<Context>, Id(cell): Id<CellId>) -> Reply<Cell> {
     advance(cx, cell, CellState::Closed { by: ClosedBy::Operator }, "closed by an operator").await
 }
 
 /// A cell that is full or has no valid certificate closes again at once.
-pub async fn open(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
+pub async fn open(State(cx): State<Context>, Id(cell): Id<CellId>) -> Reply<Cell> {
     advance(cx, cell, CellState::Active, "opened by an operator").await
 }
 
-pub async fn advance(cx: Context, cell: String, to: CellState, note: &str) -> Result<Json<Cell>, Failure> {
-    let id: CellId = extract::id(&cell)?;
+pub async fn advance(cx: Context, id: CellId, to: CellState, note: &str) -> Reply<Cell> {
     let record = record(&cx, &id).await?;
-    let command = Command::AdvanceCell { cell: id, seen: record.since, to, note: note.into() };
+    let command = Command::AdvanceCell { cell: id.clone(), seen: record.since, to, note: note.into() };
     cx.directory.propose(command).await?;
     cx.wake.notify_waiters();
-    show(State(cx), Path(cell)).await
+    show(State(cx), Id(id)).await
 }
 
 /// The signed document, byte for byte.
-pub async fn certificate(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Response, Failure> {
-    let id: CellId = extract::id(&cell)?;
+pub async fn certificate(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Response, Failure> {
     record(&cx, &id).await?;
     let found = read::certificate(&cx.directory.view().await?, &id)?;
     let found = found.ok_or_else(|| Failure::not_found(format!(
@@ -168,12 +152,7 @@ pub async fn certificate(State(cx): State<Context>, Path(cell): Path<String>) ->
 }
 
 /// Stores a certificate from another run of the load test, if the gate admits it.
-pub async fn put_certificate(
-    State(cx): State<Context>,
-    Path(cell): Path<String>,
-    document: Bytes,
-) -> Result<Json<Cell>, Failure> {
-    let id: CellId = extract::id(&cell)?;
+pub async fn put_certificate(State(cx): State<Context>, Id(id): Id<CellId>, document: Bytes) -> Reply<Cell> {
     if document.len() > CERTIFICATE_BYTES_MAX {
         return Err(Failure::invalid(format!(
             "a certificate has at most {CERTIFICATE_BYTES_MAX} bytes here, not {}",
@@ -192,8 +171,8 @@ pub async fn put_certificate(
     drop(view);
     let certified = judged.map_err(|error| Failure::refused(error.to_string()))?.certified;
     let document = String::from_utf8(document.to_vec()).map_err(Failure::invalid)?;
-    cx.directory.propose(Command::CertifyCell { cell: id, certified, document }).await?;
-    show(State(cx), Path(cell)).await
+    cx.directory.propose(Command::CertifyCell { cell: id.clone(), certified, document }).await?;
+    show(State(cx), Id(id)).await
 }
 
 /// The build that all nodes of a cell run, asked now.
@@ -258,13 +237,12 @@ pub async fn replace(
         // This node is itself the new one of a replacement.
         Err(DirectoryError::Refused(Refusal::ReplacementUnderWay { new, .. })) if new == node => {
             is_dead(&cx, &id, node).await?;
-            cx.directory.propose(Command::RestartReplacement { cell: id, node }).await?
+            cx.directory.propose(Command::RestartReplacement { cell: id.clone(), node }).await?
         }
         begun => begun?,
     };
     cx.wake.notify_waiters();
-    let Json(cell) = show(State(cx), Path(cell)).await?;
-    Ok((StatusCode::ACCEPTED, Json(cell)))
+    Ok((StatusCode::ACCEPTED, show(State(cx), Id(id)).await?))
 }
 
 /// Starts the replacement of a node whose data is gone, even if it may have held the last copy of a chunk.
@@ -273,8 +251,7 @@ pub async fn replace_lost(
     Path((cell, node)): Path<(String, u64)>,
 ) -> Result<(StatusCode, Json<Cell>), Failure> {
     let (id, node): (CellId, _) = (extract::id(&cell)?, NodeId(node));
-    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
-    let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
+    let record = record(&cx, &id).await?;
     let status = async |node| {
         let known = record.nodes.iter().find(|known| known.node == node)?;
         cx.cells.status(&id, known.admin).await.ok().filter(|status| status.node == node && !status.wiped)
@@ -298,10 +275,9 @@ pub async fn replace_lost(
             )));
         }
     }
-    cx.directory.propose(DisasterCommand::ReplaceLostNode { cell: id, node }).await?;
+    cx.directory.propose(DisasterCommand::ReplaceLostNode { cell: id.clone(), node }).await?;
     cx.wake.notify_waiters();
-    let Json(cell) = show(State(cx), Path(cell)).await?;
-    Ok((StatusCode::ACCEPTED, Json(cell)))
+    Ok((StatusCode::ACCEPTED, show(State(cx), Id(id)).await?))
 }
 
 /// Refuses to give up a new node that answers: the cell may need it for its majority.
@@ -317,40 +293,32 @@ async fn is_dead(cx: &Context, id: &CellId, node: NodeId) -> Result<(), Failure>
     )))
 }
 
-pub async fn list(State(cx): State<Context>) -> Result<Json<Vec<Cell>>, Failure> {
-    let cells = read::cells(&cx.directory.view().await?).map_err(DirectoryError::from)?;
+pub async fn list(State(cx): State<Context>) -> Reply<Vec<Cell>> {
+    let cells = read::cells(&cx.directory.view().await?)?;
     Ok(Json(cells.into_iter().map(|(id, record)| shown(&cx, id, record)).collect()))
 }
 
-pub async fn show(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
-    let id: CellId = extract::id(&cell)?;
-    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
-    let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
+pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Cell> {
+    let record = record(&cx, &id).await?;
     Ok(Json(shown(&cx, id, record)))
 }
 
 /// Chunk storage of a cell, from all its nodes.
-pub async fn storage(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<CellStorage>, Failure> {
-    let id: CellId = extract::id(&cell)?;
-    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
-    let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
+pub async fn storage(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellStorage> {
+    let record = record(&cx, &id).await?;
     let answers = cx.cells.storage(&id, &record.nodes).await?;
     Ok(Json(CellStorage { nodes: disks::compare(answers) }))
 }
 
 /// Load of a cell, from all its nodes.
-pub async fn load(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<CellLoad>, Failure> {
-    let id: CellId = extract::id(&cell)?;
-    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
-    let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
+pub async fn load(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellLoad> {
+    let record = record(&cx, &id).await?;
     Ok(Json(cx.cells.load(&id, &record.nodes).await?))
 }
 
 /// Background jobs of a cell, from all its nodes.
-pub async fn jobs(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Vec<CellNodeJobs>>, Failure> {
-    let id: CellId = extract::id(&cell)?;
-    let record = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
-    let record = record.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
+pub async fn jobs(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Vec<CellNodeJobs>> {
+    let record = record(&cx, &id).await?;
     Ok(Json(cx.cells.jobs(&id, &record.nodes).await?))
 }
 

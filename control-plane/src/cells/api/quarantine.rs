@@ -3,22 +3,20 @@
 use crate::{
     cell_client::CellError,
     context::Context,
-    directory::{DirectoryError, command::Refusal, read},
-    http::{error::Failure, extract},
+    http::{
+        error::{Failure, Reply},
+        extract::{self, Id},
+    },
 };
 use axum::{
     Json,
     extract::{Path, State},
 };
-use bulkhead_model::{
-    CellId,
-    api::control_plane::{CellNode, NodeQuarantine},
-};
+use bulkhead_model::{CellId, api::control_plane::NodeQuarantine};
 use http::StatusCode;
 
-pub async fn list(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Vec<NodeQuarantine>>, Failure> {
-    let id: CellId = extract::id(&cell)?;
-    let nodes = nodes(&cx, &id).await?;
+pub async fn list(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Vec<NodeQuarantine>> {
+    let nodes = super::record(&cx, &id).await?.nodes;
     Ok(Json(cx.cells.quarantine(&id, &nodes).await?))
 }
 
@@ -31,7 +29,7 @@ pub async fn lift(
     if shape.len() != 16 || !shape.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(Failure::invalid(format!("{shape:?} is not a request shape: one has 16 hex digits")));
     }
-    let nodes = nodes(&cx, &id).await?;
+    let nodes = super::record(&cx, &id).await?.nodes;
     let lifted = nodes.iter().map(|node| cx.cells.lift(&id, node.admin, &shape));
     let lifted = futures::future::join_all(lifted).await;
     if lifted.iter().any(Result::is_ok) {
@@ -62,11 +60,6 @@ fn not_lifted(cell: &CellId, shape: &str, errors: Vec<CellError>) -> Failure {
             Failure::unavailable(format!("not every node of cell {cell} could be asked about {shape}: {why}"))
         }
     }
-}
-
-async fn nodes(cx: &Context, cell: &CellId) -> Result<Vec<CellNode>, Failure> {
-    let record = read::cell(&cx.directory.view().await?, cell).map_err(DirectoryError::from)?;
-    Ok(record.ok_or_else(|| Refusal::NoSuchCell(cell.clone()))?.nodes)
 }
 
 #[cfg(test)]

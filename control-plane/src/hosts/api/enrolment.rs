@@ -9,8 +9,16 @@ use crate::{
         read,
         record::hosts::{HostRecord, Turn},
     },
-    hosts::{record::Invitation, rules::usable},
-    http::{access::digest, error::Failure, extract::Body},
+    hosts::{
+        endpoints::{ENROL, TERMS},
+        record::Invitation,
+        rules::usable,
+    },
+    http::{
+        access::digest,
+        error::{Failure, Reply},
+        extract::Body,
+    },
     limits::hosts::ENROLMENT_BYTES_MAX,
     provision::hosts::wire::{AskTerms, Enrol, Enrolled, FleetSecret, Secret, Terms},
 };
@@ -28,7 +36,7 @@ const PUBLIC_KEY_BYTES: usize = 65;
 
 impl Context {
     pub fn enrolment(self) -> Router {
-        let calls = Router::new().route("/v1/terms", post(terms)).route("/v1/enrol", post(enrol));
+        let calls = Router::new().route(TERMS.call.path, post(terms)).route(ENROL.call.path, post(enrol));
         calls.layer(DefaultBodyLimit::max(ENROLMENT_BYTES_MAX)).with_state(self)
     }
 }
@@ -39,7 +47,7 @@ async fn invitation(cx: &Context, invitation: &Secret, token: Option<&Secret>) -
     usable(known, by.as_deref(), cx.env.clock.wall()).map_err(Failure::forbidden)
 }
 
-async fn terms(State(cx): State<Context>, Body(ask): Body<AskTerms>) -> Result<Json<Terms>, Failure> {
+async fn terms(State(cx): State<Context>, Body(ask): Body<AskTerms>) -> Reply<Terms> {
     let Invitation { az, roles, .. } = invitation(&cx, &ask.invitation, ask.token.as_ref()).await?;
     let all = hosts(&cx)?.seen(&cx.directory.local_view())?;
     let others = all.into_iter().filter(|host| host.record.az != az && host.report.is_some());
@@ -48,7 +56,7 @@ async fn terms(State(cx): State<Context>, Body(ask): Body<AskTerms>) -> Result<J
     Ok(Json(Terms { az, roles, now, build, others: others.into_iter().collect() }))
 }
 
-async fn enrol(State(cx): State<Context>, Body(enrol): Body<Enrol>) -> Result<Json<Enrolled>, Failure> {
+async fn enrol(State(cx): State<Context>, Body(enrol): Body<Enrol>) -> Reply<Enrolled> {
     let (Invitation { az, roles, .. }, hosts) =
         (invitation(&cx, &enrol.invitation, Some(&enrol.token)).await?, hosts(&cx)?);
     check(&enrol).map_err(Failure::invalid)?;

@@ -3,8 +3,7 @@
 mod enrolment;
 pub mod servers;
 
-use super::endpoints;
-use super::plan::shown;
+use super::{endpoints, plan::shown};
 use crate::{
     context::Context,
     directory::{
@@ -15,7 +14,7 @@ use crate::{
     },
     http::{
         access::{HOST, digest},
-        error::Failure,
+        error::{Failure, Reply},
         extract::{self, Body},
         routes::Routes,
     },
@@ -86,11 +85,11 @@ async fn invite(
     Ok((StatusCode::CREATED, Json(invited)))
 }
 
-async fn list(State(cx): State<Context>) -> Result<Json<Vec<Host>>, Failure> {
+async fn list(State(cx): State<Context>) -> Reply<Vec<Host>> {
     Ok(Json(shown(&cx, hosts(&cx)?, &cx.directory.view().await?)?))
 }
 
-async fn show(State(cx): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+async fn show(State(cx): State<Context>, Path(name): Path<String>) -> Reply<Host> {
     let (name, Json(all)): (HostName, _) = (extract::id(&name)?, list(State(cx)).await?);
     Ok(Json(all.into_iter().find(|host| host.name == name).ok_or(Refusal::NoSuchHost(name))?))
 }
@@ -102,7 +101,7 @@ async fn remove(State(cx): State<Context>, Path(name): Path<String>) -> Result<S
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn drain(State(cx): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+async fn drain(State(cx): State<Context>, Path(name): Path<String>) -> Reply<Host> {
     let Json(host) = show(State(cx.clone()), Path(name.clone())).await?;
     let boot = host.report.map(|report| report.boot);
     turn(cx, name, |turn| match turn {
@@ -114,7 +113,7 @@ async fn drain(State(cx): State<Context>, Path(name): Path<String>) -> Result<Js
     .await
 }
 
-async fn resume(State(cx): State<Context>, Path(name): Path<String>) -> Result<Json<Host>, Failure> {
+async fn resume(State(cx): State<Context>, Path(name): Path<String>) -> Reply<Host> {
     turn(cx, name, |turn| match turn {
         Turn::AwaitsDrain => Some(Turn::None),
         Turn::Drained { .. } => Some(Turn::Restarting),
@@ -123,7 +122,7 @@ async fn resume(State(cx): State<Context>, Path(name): Path<String>) -> Result<J
     .await
 }
 
-async fn turn(cx: Context, given: String, next: impl FnOnce(&Turn) -> Option<Turn>) -> Result<Json<Host>, Failure> {
+async fn turn(cx: Context, given: String, next: impl FnOnce(&Turn) -> Option<Turn>) -> Reply<Host> {
     let name: HostName = extract::id(&given)?;
     let known = read::hosts::host(&cx.directory.view().await?, &name)?;
     if let Some(from) = known.map(|record| record.turn)
@@ -134,7 +133,7 @@ async fn turn(cx: Context, given: String, next: impl FnOnce(&Turn) -> Option<Tur
     show(State(cx), Path(given)).await
 }
 
-async fn report(State(cx): State<Context>, Body(report): Body<Report>) -> Result<Json<Answer>, Failure> {
+async fn report(State(cx): State<Context>, Body(report): Body<Report>) -> Reply<Answer> {
     let hosts = hosts(&cx)?;
     let Some(name) = caller::name().strip_prefix(HOST).map(extract::id::<HostName>).transpose()? else {
         return Ok(Json(Answer { orders: hosts.dismissal(), certificate: None }));

@@ -3,7 +3,10 @@
 use crate::{
     context::Context,
     directory::read,
-    http::{error::Failure, extract::Body},
+    http::{
+        error::{Failure, Reply},
+        extract::Body,
+    },
     provision::{
         hosts::wire::{ServerOrders, ServerReport},
         terraform::programs::{Supervisors, orders},
@@ -19,10 +22,7 @@ fn supervisors(cx: &Context) -> Result<&Supervisors, Failure> {
     cx.provisioner.supervisors().ok_or_else(|| Failure::not_found("only a fleet that Terraform makes has supervisors"))
 }
 
-pub async fn report(
-    State(cx): State<Context>,
-    Body(report): Body<ServerReport>,
-) -> Result<Json<ServerOrders>, Failure> {
+pub async fn report(State(cx): State<Context>, Body(report): Body<ServerReport>) -> Reply<ServerOrders> {
     let server = report.server.clone();
     supervisors(&cx)?.hear(report);
     let rollout = read::rollout(&cx.directory.view().await?)?;

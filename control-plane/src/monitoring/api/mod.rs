@@ -6,10 +6,11 @@ pub(crate) mod slo;
 pub mod targets;
 pub mod usage;
 
-use super::endpoints;
-use super::plan;
-use crate::http::routes::Routes;
-use crate::{context::Context, http::error::Failure};
+use super::{endpoints, plan};
+use crate::{
+    context::Context,
+    http::{error::Reply, routes::Routes},
+};
 use axum::{Json, extract::State};
 use bulkhead_model::api::health::Health;
 
@@ -25,6 +26,6 @@ pub fn routes(routes: Routes) -> Routes {
 }
 
 /// The last answers of all processes, or new ones if these are old.
-pub async fn show(State(cx): State<Context>) -> Result<Json<Health>, Failure> {
+pub async fn show(State(cx): State<Context>) -> Reply<Health> {
     Ok(Json(plan::current(&cx).await?))
 }

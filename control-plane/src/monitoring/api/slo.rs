@@ -3,13 +3,10 @@
 use crate::{
     context::Context,
     directory::{command::Refusal, read, record::Cell, rules::cell},
-    http::{error::Failure, extract},
+    http::{error::Reply, extract::Id},
     monitoring::{read::objectives, record::window_start},
 };
-use axum::{
-    Json,
-    extract::{Path, State},
-};
+use axum::{Json, extract::State};
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
     api::{
@@ -19,15 +16,15 @@ use bulkhead_model::{
 };
 use bulkhead_replica::{Reader, StoreError};
 
-pub async fn of_fleet(State(cx): State<Context>) -> Result<Json<SloReport>, Failure> {
+pub async fn of_fleet(State(cx): State<Context>) -> Reply<SloReport> {
     let (view, now) = (cx.directory.view().await?, cx.env.clock.wall());
     let routed = read::cells(&view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state));
     let cells = routed.map(|(id, record)| of_cell(&view, &id, &record, now)).collect::<Result<_, _>>()?;
     Ok(Json(SloReport { from: window_start(now), to: now, cells, account: None }))
 }
 
-pub async fn of_account(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<SloReport>, Failure> {
-    let (id, view, now) = (extract::id::<AccountId>(&account)?, cx.directory.view().await?, cx.env.clock.wall());
+pub async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<SloReport> {
+    let (view, now) = (cx.directory.view().await?, cx.env.clock.wall());
     let record = read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     let home = read::cell(&view, &record.cell)?.ok_or_else(|| Refusal::NoSuchCell(record.cell.clone()))?;
     let (probed, allowed) = (of_cell(&view, &record.cell, &home, now)?, objectives(&view, &home)?.failures_allowed());

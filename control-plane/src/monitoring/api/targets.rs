@@ -3,12 +3,12 @@
 use crate::{
     context::Context,
     directory::{read, rules::cell},
-    http::error::Failure,
+    http::error::Reply,
 };
 use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::{MetricsTarget, Process};
 
-pub async fn list(State(cx): State<Context>) -> Result<Json<Vec<MetricsTarget>>, Failure> {
+pub async fn list(State(cx): State<Context>) -> Reply<Vec<MetricsTarget>> {
     let target = |address: std::net::SocketAddr, labels: &[(&str, String)]| MetricsTarget {
         targets: vec![address.to_string()],
         labels: labels.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect(),

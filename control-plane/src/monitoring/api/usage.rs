@@ -2,12 +2,16 @@
 
 use crate::{
     context::Context,
-    directory::{DirectoryError, command::Refusal, read},
-    http::{error::Failure, extract, periods},
+    directory::{command::Refusal, read},
+    http::{
+        error::{Failure, Reply},
+        extract::Id,
+        periods,
+    },
 };
 use axum::{
     Json,
-    extract::{Path, Query, State},
+    extract::{Query, State},
 };
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
@@ -41,12 +45,12 @@ impl UsageQuery {
 
 pub async fn of_account(
     State(cx): State<Context>,
-    Path(account): Path<String>,
+    Id(id): Id<AccountId>,
     Query(wanted): Query<UsageQuery>,
-) -> Result<Json<UsageReport>, Failure> {
-    let (id, now) = (extract::id::<AccountId>(&account)?, cx.env.clock.wall());
+) -> Reply<UsageReport> {
+    let now = cx.env.clock.wall();
     let ask = wanted.ask(now)?;
-    let record = read::account(&cx.directory.view().await?, id).map_err(DirectoryError::from)?;
+    let record = read::account(&cx.directory.view().await?, id)?;
     let record = record.ok_or(Refusal::NoSuchAccount(id))?;
     let used = cx.cells.used_by(&record.cell, id, &ask).await?;
     Ok(Json(UsageReport { final_until: final_until(now), accounts: vec![used] }))
@@ -55,12 +59,12 @@ pub async fn of_account(
 /// Accounts of a cell in the order of their ids, some at a time.
 pub async fn of_cell(
     State(cx): State<Context>,
-    Path(cell): Path<String>,
+    Id(id): Id<CellId>,
     Query(wanted): Query<UsageQuery>,
-) -> Result<Json<UsageReport>, Failure> {
-    let (id, now) = (extract::id::<CellId>(&cell)?, cx.env.clock.wall());
+) -> Reply<UsageReport> {
+    let now = cx.env.clock.wall();
     let ask = wanted.ask(now)?;
-    let known = read::cell(&cx.directory.view().await?, &id).map_err(DirectoryError::from)?;
+    let known = read::cell(&cx.directory.view().await?, &id)?;
     known.ok_or_else(|| Refusal::NoSuchCell(id.clone()))?;
     let accounts = cx.cells.used_by_all(&id, wanted.after, &ask).await?;
     Ok(Json(UsageReport { final_until: final_until(now), accounts }))

@@ -3,16 +3,15 @@
 #[cfg(test)]
 mod tests;
 
-use super::endpoints;
 use super::{
+    endpoints,
     plan::{cells, headroom::headroom},
     rules::regions,
 };
-use crate::http::routes::Routes;
 use crate::{
     context::Context,
     directory::{read, record, rules::cell},
-    http::error::Failure,
+    http::{error::Reply, routes::Routes},
 };
 use axum::{Json, extract::State};
 use bulkhead_model::{
@@ -24,7 +23,7 @@ pub fn routes(routes: Routes) -> Routes {
     routes.add(endpoints::FLEET, show)
 }
 
-pub async fn show(State(cx): State<Context>) -> Result<Json<Fleet>, Failure> {
+pub async fn show(State(cx): State<Context>) -> Reply<Fleet> {
     let view = cx.directory.view().await?;
     let all = read::cells(&view)?;
     let (regions, headroom) = headroom(&cx, &view, &all)?;

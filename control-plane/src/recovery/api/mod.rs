@@ -6,7 +6,6 @@ use super::{
     endpoints,
     snapshot::{self, SnapshotError},
 };
-use crate::http::routes::Routes;
 use crate::{
     bootstrap::CellAt,
     context::Context,
@@ -15,7 +14,11 @@ use crate::{
         read,
         record::fleet::Recovery as Stage,
     },
-    http::{error::Failure, extract},
+    http::{
+        error::{Failure, Reply},
+        extract,
+        routes::Routes,
+    },
     limits::{FINISH_WAIT, NAMED_NODES_MAX, POLL_PAUSE},
 };
 use axum::{
@@ -82,7 +85,7 @@ impl Write for Sending {
 }
 
 /// How far the directory agrees with the cells.
-pub async fn show(State(cx): State<Context>) -> Result<Json<Recovery>, Failure> {
+pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
     let view = cx.directory.view().await?;
     let (fleet, is_on_hold) = (read::fleet(&view)?, read::is_on_hold(&view)?);
     let publishes = fleet.as_ref().is_none_or(|fleet| fleet.recovery == Stage::Done) && cx.trust.is_compared();
@@ -101,7 +104,7 @@ pub async fn show(State(cx): State<Context>) -> Result<Json<Recovery>, Failure> 
 }
 
 /// Publishes the routing table although some cells did not answer. The directory stays on hold until they do, or are written off.
-pub async fn finish(State(cx): State<Context>) -> Result<Json<Recovery>, Failure> {
+pub async fn finish(State(cx): State<Context>) -> Reply<Recovery> {
     let deadline = cx.env.clock.now() + FINISH_WAIT;
     // The hold is recorded once the directory has everything of the cells that do answer.
     let is_comparing = |view: View| Ok::<_, Failure>(read::is_on_hold(&view)? && read::hold(&view)?.is_none());
@@ -121,10 +124,7 @@ pub async fn finish(State(cx): State<Context>) -> Result<Json<Recovery>, Failure
 }
 
 /// Has the recovery ask a node that no provisioner knows.
-pub async fn add_node(
-    State(cx): State<Context>,
-    extract::Body(node): extract::Body<CellAt>,
-) -> Result<Json<Recovery>, Failure> {
+pub async fn add_node(State(cx): State<Context>, extract::Body(node): extract::Body<CellAt>) -> Reply<Recovery> {
     let view = cx.directory.view().await?;
     if read::fleet(&view)?.is_some() && !read::is_on_hold(&view)? {
         return Err(Failure::conflict("no recovery is running, so no address is needed"));

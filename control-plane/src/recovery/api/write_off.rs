@@ -9,42 +9,34 @@ use crate::{
         rules::cell,
     },
     http::{
-        error::Failure,
-        extract::{self, After},
+        error::{Failure, Reply},
+        extract::{After, Id, Params},
     },
     limits::{ACCOUNTS_PER_ANSWER, AT_STAKE_SHOWN, CELL_CALL_DEADLINE, WRITTEN_OFF_BUCKETS_PER_ANSWER},
-    operations,
+    operations::{self, api::Accepted},
     provision::local::Local,
 };
-use axum::{
-    Json,
-    extract::{Path, Query, State, rejection::QueryRejection},
-};
+use axum::{Json, extract::State};
 use bulkhead_model::{
     AccountId, CellId,
     api::{
         cell::StorageAmount,
-        control_plane::{AccountAtStake, AtStake, CellNode, Operation, WrittenOffAccount},
+        control_plane::{AccountAtStake, AtStake, CellNode, WrittenOffAccount},
     },
 };
 use bulkhead_service::client::ClientError;
 use futures::future::join_all;
-use http::{Method, StatusCode};
+use http::Method;
 use std::cmp::Reverse;
 
 /// What would be given up.
-pub async fn at_stake(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<AtStake>, Failure> {
-    let id: CellId = extract::id(&cell)?;
+pub async fn at_stake(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<AtStake> {
     let record = known(&cx, &id).await?;
     look(&cx, id, &record).await.map(Json)
 }
 
 /// Writes the cell off, unless one of its nodes still has data.
-pub async fn begin(
-    State(cx): State<Context>,
-    Path(cell): Path<String>,
-) -> Result<(StatusCode, Json<Operation>), Failure> {
-    let id: CellId = extract::id(&cell)?;
+pub async fn begin(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Accepted, Failure> {
     cx.relies_on_routing().await?;
     let record = known(&cx, &id).await?;
     let AtStake { not_lost, accounts, buckets, held, .. } = look(&cx, id.clone(), &record).await?;
@@ -60,10 +52,9 @@ pub async fn begin(
 /// The accounts that were written off with a cell.
 pub async fn list(
     State(cx): State<Context>,
-    Path(cell): Path<String>,
-    query: Result<Query<After>, QueryRejection>,
-) -> Result<Json<Vec<WrittenOffAccount>>, Failure> {
-    let (id, Query(After { after })): (CellId, _) = (extract::id(&cell)?, query.map_err(Failure::invalid)?);
+    Id(id): Id<CellId>,
+    Params(After { after }): Params<After>,
+) -> Reply<Vec<WrittenOffAccount>> {
     known(&cx, &id).await?;
     let most = (ACCOUNTS_PER_ANSWER, WRITTEN_OFF_BUCKETS_PER_ANSWER);
     let found = crate::recovery::read::written_off_with(&cx.directory.view().await?, &id, after, most)?;
@@ -151,6 +142,7 @@ mod tests {
     use super::*;
     use crate::{recovery::controller::write_off, testing::World};
     use bulkhead_model::api::control_plane::CellState;
+    use http::StatusCode;
     use serde_json::{Value, json};
 
     async fn create(world: &World, name: &str) -> String {

@@ -2,21 +2,17 @@
 
 use crate::{
     context::Context,
-    http::{error::Failure, extract::After},
+    http::{
+        error::{Failure, Reply},
+        extract::{After, Params},
+    },
     limits::DNS_NAMES_PER_ANSWER,
     routing::read,
 };
-use axum::{
-    Json,
-    extract::{Query, State, rejection::QueryRejection},
-};
+use axum::{Json, extract::State};
 use bulkhead_model::api::control_plane::{DnsName, DnsPage};
 
-pub async fn list(
-    State(cx): State<Context>,
-    query: Result<Query<After>, QueryRejection>,
-) -> Result<Json<DnsPage>, Failure> {
-    let Query(After { after }) = query.map_err(Failure::invalid)?;
+pub async fn list(State(cx): State<Context>, Params(After { after }): Params<After>) -> Reply<DnsPage> {
     let Some(dns) = &cx.dns else {
         return Err(Failure::not_found("no DNS names are published: the control plane's configuration has no [dns]"));
     };

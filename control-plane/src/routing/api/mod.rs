@@ -5,21 +5,24 @@
 pub mod dns;
 
 use super::endpoints;
-use crate::http::routes::Routes;
 use crate::{
     context::Context,
     directory::{
         command::{Command, RecoveryStep},
         read,
     },
-    http::error::Failure,
+    http::{
+        error::{Failure, Reply},
+        extract::Params,
+        routes::Routes,
+    },
     limits::{JSON_TABLE_ENTRIES_MAX, ROUTING_JUMP_MAX},
     routing::publisher::Publisher,
 };
 use axum::{
     Extension, Json,
     body::Body,
-    extract::{Query, State, rejection::QueryRejection},
+    extract::State,
     response::{IntoResponse as _, Response},
 };
 use bulkhead_model::{api::control_plane::Changes, routing::binary};
@@ -66,9 +69,8 @@ pub struct After {
 pub async fn changes(
     State(cx): State<Context>,
     Extension(publisher): Extension<Arc<Publisher>>,
-    query: Result<Query<After>, QueryRejection>,
-) -> Result<Json<Changes>, Failure> {
-    let Query(After { after }) = query.map_err(Failure::invalid)?;
+    Params(After { after }): Params<After>,
+) -> Reply<Changes> {
     cx.relies_on_routing().await?;
     publisher.begin_generation(&cx.directory).await?;
     catch_up(&cx, after).await?;
@@ -79,7 +81,7 @@ pub async fn changes(
 }
 
 /// Raises the version of the table above that of a router that knows a later one, because the router would refuse an older table. A new
-/// generation normally does that; this is for a restore with a clock that is behind, or with a directory format that has no generations.
+/// generation normally does that; this is for a recovery with a clock that is behind, or with a directory format that has no generations.
 async fn catch_up(cx: &Context, router: u64) -> Result<(), Failure> {
     let own = read::meta(&cx.directory.view().await?)?.routing_version;
     if router <= own {

@@ -1,7 +1,6 @@
 //! `/v1/moves` and `/v1/accounts/{account}/move`: moves are recorded here and carried out by [`super::controller`].
 
-use super::endpoints;
-use super::{command::MoveCommand, plan};
+use super::{command::MoveCommand, endpoints, plan};
 use crate::{
     cells::{
         self,
@@ -15,16 +14,13 @@ use crate::{
         record::moves::{CopyRecord, CopyState, MoveRecord, Phase, Purpose},
     },
     http::{
-        error::Failure,
-        extract::{self, Body},
+        error::{Failure, Reply},
+        extract::{Body, Id, Params},
         routes::Routes,
     },
     limits::MOVES_SHOWN,
 };
-use axum::{
-    Json,
-    extract::{Path, Query, State, rejection::QueryRejection},
-};
+use axum::{Json, extract::State};
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{
@@ -47,12 +43,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::PROPOSALS, proposals)
 }
 
-async fn begin(
-    State(cx): State<Context>,
-    Path(account): Path<String>,
-    Body(wanted): Body<BeginMove>,
-) -> Result<Json<AccountMove>, Failure> {
-    let id = extract::id(&account)?;
+async fn begin(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Body<BeginMove>) -> Reply<AccountMove> {
     if wanted.dry_run {
         let (plan, now) = (plan::plan(&cx, id, wanted.to).await?, cx.env.clock.wall());
         return Ok(Json(AccountMove {
@@ -75,11 +66,10 @@ async fn begin(
     if !is_repeated {
         plan::begin(&cx, id, wanted.to).await?;
     }
-    show(State(cx), Path(account)).await
+    show(State(cx), Id(id)).await
 }
 
-pub async fn show(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
-    let id = extract::id(&account)?;
+pub async fn show(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<AccountMove> {
     let record = latest(&cx, id).await?;
     Ok(Json(shown(&cx, id, record).await))
 }
@@ -95,8 +85,7 @@ async fn latest(cx: &Context, id: AccountId) -> Result<MoveRecord, Failure> {
     })
 }
 
-async fn cancel(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
-    let id = extract::id(&account)?;
+async fn cancel(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<AccountMove> {
     let mut record = latest(&cx, id).await?;
     if matches!(record.state.step, Step::Copying | Step::Fencing | Step::Resuming { gives_up: None }) {
         let event = Event::Retreat { gives_up: Some(format!("{} cancelled it", caller::name())) };
@@ -114,8 +103,7 @@ async fn cancel(State(cx): State<Context>, Path(account): Path<String>) -> Resul
     }
 }
 
-async fn undo(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<AccountMove>, Failure> {
-    let id = extract::id(&account)?;
+async fn undo(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<AccountMove> {
     let (record, copies) = (latest(&cx, id).await?, read::moves::copies(&cx.directory.view().await?, id)?);
     // The undo itself has taken over the copy.
     if record.state.keeps.is_some() && !record.state.has_ended() {
@@ -134,7 +122,7 @@ async fn undo(State(cx): State<Context>, Path(account): Path<String>) -> Result<
         }));
     };
     plan::begin(&cx, id, Some(cell)).await?;
-    show(State(cx), Path(account)).await
+    show(State(cx), Id(id)).await
 }
 
 #[derive(Deserialize)]
@@ -146,10 +134,9 @@ struct Release {
 
 async fn release(
     State(cx): State<Context>,
-    Path(account): Path<String>,
-    query: Result<Query<Release>, QueryRejection>,
-) -> Result<Json<Vec<KeptCopy>>, Failure> {
-    let (account, Query(Release { force })) = (extract::id(&account)?, query.map_err(Failure::invalid)?);
+    Id(account): Id<AccountId>,
+    Params(Release { force }): Params<Release>,
+) -> Reply<Vec<KeptCopy>> {
     let mut copies = read::moves::copies(&cx.directory.view().await?, account)?;
     let exists = read::account(&cx.directory.view().await?, account)?.is_some();
     let is_given_up = |copy: &CopyRecord| copy.phase().is_none_or(|phase| !exists && phase != Phase::Deposed);
@@ -164,7 +151,7 @@ async fn release(
     Ok(Json(copies.into_iter().map(released).collect()))
 }
 
-async fn list(State(cx): State<Context>) -> Result<Json<Moves>, Failure> {
+async fn list(State(cx): State<Context>) -> Reply<Moves> {
     let view = cx.directory.view().await?;
     let (running, mut ended, copies) =
         (super::read::all_running(&view)?, super::read::all_ended(&view)?, read::moves::all_copies(&view)?);
@@ -182,7 +169,7 @@ async fn list(State(cx): State<Context>) -> Result<Json<Moves>, Failure> {
     }))
 }
 
-async fn proposals(State(cx): State<Context>) -> Result<Json<Vec<ProposedMove>>, Failure> {
+async fn proposals(State(cx): State<Context>) -> Reply<Vec<ProposedMove>> {
     Ok(Json(plan::proposals(&cx).await?))
 }
 
@@ -249,13 +236,12 @@ fn progress(cx: &Context, source: &Status, target: &Status) -> MoveProgress {
 }
 
 /// A cell with accounts is closed until they have left it.
-pub async fn drain(State(cx): State<Context>, Path(cell): Path<String>) -> Result<Json<Cell>, Failure> {
-    let id: CellId = extract::id(&cell)?;
+pub async fn drain(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Cell> {
     if record(&cx, &id).await?.accounts == 0 {
-        return advance(cx, cell, CellState::Draining, "drained: it takes no accounts any more").await;
+        return advance(cx, id, CellState::Draining, "drained: it takes no accounts any more").await;
     }
     cx.relies_on_directory().await?;
-    cx.directory.propose(MoveCommand::BeginDrain { cell: id }).await?;
+    cx.directory.propose(MoveCommand::BeginDrain { cell: id.clone() }).await?;
     cx.wake.notify_waiters();
-    cells::api::show(State(cx), Path(cell)).await
+    cells::api::show(State(cx), Id(id)).await
 }

@@ -28,7 +28,7 @@ use bulkhead_control_plane::{
         builds,
         hosts::{
             home::{self, Home, Identity},
-            wire::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Invite, Invited, Orders, ROUTER, ports},
+            wire::{CONTROL_PLANE, Duty, FleetSecret, Host, HostState, Invite, Orders, ROUTER, ports},
         },
         local::files::{replace, to_toml, write_once},
     },
@@ -36,7 +36,7 @@ use bulkhead_control_plane::{
 };
 use bulkhead_model::{
     CellId, NodeId,
-    api::control_plane::{Cell, CellState, StampCell},
+    api::control_plane::{CellState, StampCell},
 };
 use bulkhead_service::{
     build,
@@ -152,7 +152,7 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
 /// The first host joins as every other does.
 async fn enrol_first(api: &Connection, home: &Home, plan: &Plan, machine: Machine) -> Result<(), CliError> {
     let (az, roles) = plan.machines().swap_remove(0);
-    let invited: Invited = api.send(hosts::INVITE, &Invite { az, roles, seconds: INVITATION_SECONDS }).await?;
+    let invited = api.send(hosts::INVITE, &Invite { az, roles, seconds: INVITATION_SECONDS }).await?;
     let door = Door::new(&[plan.address], invited.token.0, &invited.fingerprint)?;
     door.enrol(home, &plan.name, plan.address, machine).await.map(drop)
 }
@@ -162,7 +162,7 @@ async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<
     let missing = plan.missing(&until(api, wait, |_| None).await?);
     for (number, az, roles) in &missing {
         let invite = Invite { az: az.clone(), roles: *roles, seconds: INVITATION_SECONDS };
-        let invited: Invited = api.send(hosts::INVITE, &invite).await?;
+        let invited = api.send(hosts::INVITE, &invite).await?;
         eprintln!(
             "On machine {number} ({}), until {}:\n  {}\n",
             answers::describe(az, *roles),
@@ -191,7 +191,7 @@ async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<
 
 async fn stamp(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(), CliError> {
     let name: CellId = CELL.parse().expect("a label");
-    let cells: Vec<Cell> = api.call(cells::LIST).await?;
+    let cells = api.call(cells::LIST).await?;
     if cells.iter().any(|cell| {
         bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state) || cell.state == CellState::Retired
     }) {

@@ -2,10 +2,10 @@
 
 pub mod damage;
 
-use super::endpoints;
 use super::{
     archive::{Archive, BackupError},
     command::BackupCommand,
+    endpoints,
     plan::{self, archive, propose, start, target},
 };
 use crate::{
@@ -13,17 +13,14 @@ use crate::{
     context::Context,
     directory::{caller, command::Refusal, read},
     http::{
-        error::Failure,
-        extract::{self, Body},
+        error::{Failure, Reply},
+        extract::{After, Body, Id, Params},
         routes::Routes,
     },
     limits::backups::{ACCOUNTS_PER_COMMAND, STORED_PER_ANSWER},
     transfers::moves::rules::cannot_move,
 };
-use axum::{
-    Json,
-    extract::{Path, Query, State, rejection::QueryRejection},
-};
+use axum::{Json, extract::State};
 use bulkhead_model::{
     AccountId,
     api::control_plane::{
@@ -32,7 +29,6 @@ use bulkhead_model::{
 };
 use futures::future::try_join_all;
 use http::StatusCode;
-use serde::Deserialize;
 
 pub fn routes(routes: Routes) -> Routes {
     routes
@@ -57,7 +53,7 @@ impl From<BackupError> for Failure {
     }
 }
 
-async fn show(State(cx): State<Context>) -> Result<Json<Backups>, Failure> {
+async fn show(State(cx): State<Context>) -> Reply<Backups> {
     let view = cx.directory.view().await?;
     let (plan, all) = (read::backups::plan(&view)?, super::read::all(&view)?);
     let accounts = all.into_iter().filter(|(_, record)| !record.is_stopped).map(|(_, record)| record.backup).collect();
@@ -65,7 +61,7 @@ async fn show(State(cx): State<Context>) -> Result<Json<Backups>, Failure> {
     Ok(Json(Backups { target, scopes, accounts, last_good_drill, read_only: None }))
 }
 
-async fn set_target(State(cx): State<Context>, Body(target): Body<BackupTarget>) -> Result<Json<Backups>, Failure> {
+async fn set_target(State(cx): State<Context>, Body(target): Body<BackupTarget>) -> Reply<Backups> {
     if let Some(cell) = &target.drill_cell {
         read::cell(&cx.directory.view().await?, cell)?.ok_or_else(|| Refusal::NoSuchCell(cell.clone()))?;
     }
@@ -79,7 +75,7 @@ async fn set_target(State(cx): State<Context>, Body(target): Body<BackupTarget>)
     Ok(Json(Backups { read_only, ..show(State(cx)).await?.0 }))
 }
 
-async fn take_over(State(cx): State<Context>) -> Result<Json<Backups>, Failure> {
+async fn take_over(State(cx): State<Context>) -> Reply<Backups> {
     let mut archive = archive(&cx).await?;
     let fleet = target::fleet(&cx.directory.view().await?)?;
     audit(&cx, "TakeOverBackupTarget", "target of backups".to_owned()).await;
@@ -107,7 +103,7 @@ async fn accounts_of(cx: &Context, scope: &BackupScope) -> Result<Vec<AccountId>
 }
 
 /// Answers with the accounts of the scope only.
-async fn start_scope(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
+async fn start_scope(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Reply<Backups> {
     target::claim(&cx, &mut archive(&cx).await?).await?;
     let accounts = accounts_of(&cx, &scope).await?;
     if !matches!(scope, BackupScope::Account(_)) {
@@ -119,7 +115,7 @@ async fn start_scope(State(cx): State<Context>, Body(scope): Body<BackupScope>) 
     Ok(Json(all))
 }
 
-async fn stop(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Result<Json<Backups>, Failure> {
+async fn stop(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Reply<Backups> {
     let accounts = accounts_of(&cx, &scope).await?;
     let view = cx.directory.view().await?;
     let scopes = read::backups::plan(&view)?.scopes;
@@ -148,24 +144,14 @@ async fn stop(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Resu
     show(State(cx)).await
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct After {
-    after: Option<AccountId>,
-}
-
-async fn all_stored(
-    State(cx): State<Context>,
-    query: Result<Query<After>, QueryRejection>,
-) -> Result<Json<Vec<StoredBackups>>, Failure> {
-    let (Query(After { after }), archive) = (query.map_err(Failure::invalid)?, archive(&cx).await?);
+async fn all_stored(State(cx): State<Context>, Params(After { after }): Params<After>) -> Reply<Vec<StoredBackups>> {
+    let archive = archive(&cx).await?;
     let accounts =
         archive.accounts().await?.into_iter().filter(|account| Some(*account) > after).take(STORED_PER_ANSWER);
     Ok(Json(try_join_all(accounts.map(|account| stored(&cx, &archive, account))).await?))
 }
 
-async fn of_account(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<StoredBackups>, Failure> {
-    let id = extract::id(&account)?;
+async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<StoredBackups> {
     Ok(Json(stored(&cx, &archive(&cx).await?, id).await?))
 }
 
@@ -185,8 +171,8 @@ async fn stored(cx: &Context, archive: &Archive, id: AccountId) -> Result<Stored
     Ok(StoredBackups { display_name: name.or(stored.display_name), purged, cell, ..stored })
 }
 
-async fn forget(State(cx): State<Context>, Path(account): Path<String>) -> Result<StatusCode, Failure> {
-    let (id, view) = (extract::id(&account)?, cx.directory.view().await?);
+async fn forget(State(cx): State<Context>, Id(id): Id<AccountId>) -> Result<StatusCode, Failure> {
+    let view = cx.directory.view().await?;
     let is_backed_up =
         super::read::backup(&view, id)?.is_some_and(|record| !record.is_stopped) && read::account(&view, id)?.is_some();
     if is_backed_up || read::backups::restoring(&view, id)?.is_some() {
@@ -204,30 +190,25 @@ async fn forget(State(cx): State<Context>, Path(account): Path<String>) -> Resul
 
 async fn begin_restore(
     State(cx): State<Context>,
-    Path(account): Path<String>,
+    Id(account): Id<AccountId>,
     Body(wanted): Body<BeginBackupRestore>,
-) -> Result<Json<BackupRestore>, Failure> {
-    plan::begin(&cx, extract::id(&account)?, wanted).await?;
-    latest_restore(State(cx), Path(account)).await
+) -> Reply<BackupRestore> {
+    plan::begin(&cx, account, wanted).await?;
+    latest_restore(State(cx), Id(account)).await
 }
 
-async fn latest_restore(
-    State(cx): State<Context>,
-    Path(account): Path<String>,
-) -> Result<Json<BackupRestore>, Failure> {
-    let id = extract::id(&account)?;
+async fn latest_restore(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<BackupRestore> {
     let record = read::backups::latest_restore(&cx.directory.view().await?, id)?;
     record
         .map(|record| Json(record.restore))
         .ok_or_else(|| Failure::not_found(format!("account {id} was never restored from a backup")))
 }
 
-async fn cancel(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<BackupRestore>, Failure> {
-    let id = extract::id(&account)?;
+async fn cancel(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<BackupRestore> {
     let record = read::backups::restoring(&cx.directory.view().await?, id)?;
     let BackupRestore { began, outcome, .. } =
         record.ok_or_else(|| Failure::conflict(format!("no restore of account {id} is under way")))?.restore;
     let outcome = RestoreOutcome { failed: Some(format!("{} cancelled it", caller::name())), ..outcome };
     propose(&cx, BackupCommand::NoteRestore { account: id, began, outcome, ends: false }).await?;
-    latest_restore(State(cx), Path(account)).await
+    latest_restore(State(cx), Id(id)).await
 }

@@ -4,8 +4,7 @@ pub mod copies;
 mod revival;
 pub mod unsent;
 
-use super::command::StandbyCommand;
-use super::endpoints;
+use super::{command::StandbyCommand, endpoints};
 use crate::{
     context::Context,
     directory::{
@@ -17,8 +16,8 @@ use crate::{
         },
     },
     http::{
-        error::Failure,
-        extract::{self, Body},
+        error::{Failure, Reply},
+        extract::{self, Body, Id, Params},
         routes::Routes,
     },
     limits::standbys::{
@@ -28,7 +27,7 @@ use crate::{
 };
 use axum::{
     Json,
-    extract::{Path, Query, State, rejection::QueryRejection},
+    extract::{Path, State},
 };
 use bulkhead_model::{
     AccountId, CellId,
@@ -73,10 +72,10 @@ fn region_of(cx: &Context, view: &dyn Reader, cell: &CellId) -> Result<String, S
 
 async fn set_regions(
     State(cx): State<Context>,
-    Path(account): Path<String>,
+    Id(account): Id<AccountId>,
     Body(mut wanted): Body<SetRegions>,
-) -> Result<Json<SetRegions>, Failure> {
-    let (account, view) = (extract::id(&account)?, cx.directory.view().await?);
+) -> Reply<SetRegions> {
+    let view = cx.directory.view().await?;
     wanted.regions.sort_unstable();
     wanted.regions.dedup();
     if wanted.regions.len() > REGIONS_MAX {
@@ -108,12 +107,8 @@ async fn set_regions(
     Ok(Json(wanted))
 }
 
-async fn add(
-    State(cx): State<Context>,
-    Path(account): Path<String>,
-    Body(wanted): Body<AddStandby>,
-) -> Result<Json<Vec<Standby>>, Failure> {
-    let (id, view) = (extract::id(&account)?, cx.directory.view().await?);
+async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Body<AddStandby>) -> Reply<Vec<Standby>> {
+    let view = cx.directory.view().await?;
     let record = known(&view, id)?;
     let (home, of_cell) = (
         region_of(&cx, &view, &record.cell)?,
@@ -157,7 +152,7 @@ async fn add(
         let holds = moves::plan::holds(&plan.source);
         propose(&cx, StandbyCommand::AddStandby { account: id, cell: plan.to, seen: plan.seen, holds }).await?;
     }
-    of_account(State(cx), Path(account)).await
+    of_account(State(cx), Id(id)).await
 }
 
 async fn remove(
@@ -168,13 +163,13 @@ async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn list(State(cx): State<Context>) -> Result<Json<Vec<Standby>>, Failure> {
+async fn list(State(cx): State<Context>) -> Reply<Vec<Standby>> {
     let copies = read::moves::all_copies(&cx.directory.view().await?)?;
     shown(&cx, copies).await.map(Json)
 }
 
-async fn of_account(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Vec<Standby>>, Failure> {
-    let (id, view) = (extract::id(&account)?, cx.directory.view().await?);
+async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Vec<Standby>> {
+    let view = cx.directory.view().await?;
     known(&view, id)?;
     let copies = read::moves::copies(&view, id)?.into_iter().map(|(cell, copy)| ((id, cell), copy)).collect();
     drop(view);
@@ -222,10 +217,9 @@ async fn lag(cx: &Context, one: &Standby) -> Option<Lag> {
 
 async fn fail_over(
     State(cx): State<Context>,
-    Path(account): Path<String>,
+    Id(id): Id<AccountId>,
     Body(wanted): Body<BeginFailover>,
-) -> Result<Json<AccountMove>, Failure> {
-    let id = extract::id(&account)?;
+) -> Reply<AccountMove> {
     cx.relies_on_routing().await?;
     if let Some(revived) = revival::run(&cx, id, &wanted).await? {
         return Ok(Json(revived));
@@ -240,7 +234,7 @@ async fn fail_over(
     drop(view);
     let switching = running.filter(|record| record.purpose != Purpose::Move).map(|record| record.state.to);
     if wanted.to.as_ref() == Some(&home) || switching.as_ref() == Some(&home) {
-        return moves::api::show(State(cx), Path(account)).await;
+        return moves::api::show(State(cx), Id(id)).await;
     }
     following.extend(switching.clone());
     following.retain(|cell| wanted.to.as_ref().is_none_or(|to| to == cell));
@@ -270,7 +264,7 @@ async fn fail_over(
         }
         copies::fail_over(&cx, &home, copy).await?;
     }
-    moves::api::show(State(cx), Path(account)).await
+    moves::api::show(State(cx), Id(id)).await
 }
 
 /// Whether the account's cell is down. Refuses if that is not known.
@@ -310,10 +304,9 @@ struct Page {
 
 async fn last_failover(
     State(cx): State<Context>,
-    Path(account): Path<String>,
-    query: Result<Query<Page>, QueryRejection>,
-) -> Result<Json<Failover>, Failure> {
-    let (account_id, Query(Page { page })) = (extract::id(&account)?, query.map_err(Failure::invalid)?);
+    Id(account_id): Id<AccountId>,
+    Params(Page { page }): Params<Page>,
+) -> Reply<Failover> {
     let view = cx.directory.view().await?;
     let last = read::moves::failovers(&view, account_id)?.into_iter().max_by_key(|(_, record)| record.epoch);
     let none =

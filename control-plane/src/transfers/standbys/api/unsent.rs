@@ -5,16 +5,13 @@ use crate::{
     context::Context,
     directory::{read, record::moves::Phase},
     http::{
-        error::Failure,
-        extract::{self, Body},
+        error::{Failure, Reply},
+        extract::{Body, Id},
     },
     limits::standbys::ABANDONED_MAX,
     transfers::standbys::plan::LastFailover,
 };
-use axum::{
-    Json,
-    extract::{Path, State},
-};
+use axum::{Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_model::{
     AccountId,
@@ -35,10 +32,9 @@ fn awaited(view: &dyn Reader, account: AccountId) -> Result<Vec<AwaitedCell>, St
 
 pub async fn list(
     State(cx): State<Context>,
-    Path(account): Path<String>,
+    Id(account): Id<AccountId>,
     Body(ListKept { after }): Body<ListKept>,
-) -> Result<Json<KeptVersions>, Failure> {
-    let account = extract::id(&account)?;
+) -> Reply<KeptVersions> {
     // Read first: the versions of a cell that is not awaited any more are then in the list.
     let awaited = awaited(&cx.directory.view().await?, account)?;
     let (versions, has_more) = page(&cx, account, after).await?;
@@ -47,10 +43,10 @@ pub async fn list(
 
 pub async fn download(
     State(cx): State<Context>,
-    Path(account): Path<String>,
+    Id(account): Id<AccountId>,
     Body(ReadKept { id, offset }): Body<ReadKept>,
-) -> Result<Json<KeptBytes>, Failure> {
-    let home = home(&cx, extract::id(&account)?).await?;
+) -> Reply<KeptBytes> {
+    let home = home(&cx, account).await?;
     if offset == 0 {
         tracing::info!(account = %home.account, "an operator downloads a version that a failover left behind");
     }
@@ -63,10 +59,10 @@ pub async fn download(
 
 pub async fn merge(
     State(cx): State<Context>,
-    Path(account): Path<String>,
+    Id(account): Id<AccountId>,
     Body(MergeKept { id, allow_sse_s3 }): Body<MergeKept>,
-) -> Result<Json<KeptMerged>, Failure> {
-    let home = home(&cx, extract::id(&account)?).await?;
+) -> Reply<KeptMerged> {
+    let home = home(&cx, account).await?;
     match home.call::<()>(&rescue::Call::Merge { id, allow_sse_s3 }.into()).await {
         Ok(()) => Ok(Json(KeptMerged { skipped: None })),
         Err(call::Failure::Permanent(why)) => Ok(Json(KeptMerged { skipped: Some(why) })),
@@ -74,9 +70,9 @@ pub async fn merge(
     }
 }
 
-pub async fn abandon(State(cx): State<Context>, Path(account): Path<String>) -> Result<Json<Abandoned>, Failure> {
+pub async fn abandon(State(cx): State<Context>, Id(account): Id<AccountId>) -> Reply<Abandoned> {
     cx.relies_on_directory().await?;
-    let home = home(&cx, extract::id(&account)?).await?;
+    let home = home(&cx, account).await?;
     let (account, mut versions) = (home.account, Vec::new());
     let deposed = awaited(&cx.directory.view().await?, account)?;
     // Without a reason, the versions are still being copied.

@@ -61,7 +61,7 @@ pub struct RewindStatus {
     pub began: Timestamp,
     pub ended: Option<Timestamp>,
     pub counts: RewindCounts,
-    /// The first things that could not be restored, each with the reason.
+    /// The first things that could not be rewound, each with the reason.
     pub failures: Vec<String>,
     /// An operator has stopped the rewind. The first failure says how far it had come.
     #[serde(default)]

@@ -55,7 +55,7 @@ pub enum Role {
     ReadOnly,
     /// Changes accounts, keys and cells.
     Operator,
-    /// Also creates and revokes tokens, and deletes what cannot be restored.
+    /// Also creates and revokes tokens, and deletes data permanently.
     Admin,
 }
 

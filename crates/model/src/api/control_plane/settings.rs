@@ -63,7 +63,7 @@ pub struct Setting {
     #[serde(flatten)]
     pub said: ConfiguredValues,
     pub rollout: Option<Rollout>,
-    /// Earlier values, oldest first. A rollback restores the last.
+    /// Earlier values, oldest first. A rollback returns to the last.
     pub history: Vec<PastValues>,
     /// How it got its current values.
     pub note: String,
