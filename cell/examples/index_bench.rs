@@ -10,12 +10,13 @@ use bulkhead_cell_index::{
     feed::FeedCommand,
     format,
     list::ListQuery,
-    record::{Account, BlobId, BucketId, ContentHeaders, Etag, Layout, UploadEpoch},
+    record::{BlobId, BucketId, ContentHeaders, Etag, Layout, UploadEpoch},
+    testing::{account, create_bucket, put_account},
     version::Marks,
     view::IndexView,
 };
 use bulkhead_cell_limits::{REPLAY_TICKS, REPLAYS_MAX};
-use bulkhead_model::{AccountId, Blueprint, ClaimId, Epoch, NodeId, RequestId, Timestamp};
+use bulkhead_model::{Blueprint, NodeId, RequestId, Timestamp};
 use bulkhead_replica::unreplicated::{BlocksRead, StoreMemory, Unreplicated};
 use bulkhead_service::env::Rng;
 use bytes::Bytes;
@@ -62,7 +63,7 @@ fn main() -> anyhow::Result<()> {
     };
     let mut cell = Cell::open(dir.path(), arguments.cache)?;
     if arguments.followed {
-        let follow = FeedCommand::Follow { account: AccountId::new(AccountId::FIRST)?, follower: "bench".into() };
+        let follow = FeedCommand::Follow { account: account(0), follower: "bench".into() };
         cell.run(vec![Command::Feed(follow), Command::Feed(FeedCommand::Sum { bucket: cell.bucket })])?;
     }
     println!(
@@ -138,16 +139,7 @@ impl Cell {
         let state = Unreplicated::open(dir, machine, cache, dev.sizes.checkpoint_log_bytes)?;
         let (bucket, epoch) = (BucketId(0), UploadEpoch(0));
         let mut cell = Self { state, rng: Rng::from_seed(1), bucket, epoch, objects: 0, puts: 0 };
-        let account = AccountId::new(AccountId::FIRST)?;
-        let record = Account { display_name: "a".into(), email: "a@example.org".into(), epoch: Epoch(1) };
-        let create = Command::CreateBucket {
-            name: BUCKET.into(),
-            owner: account,
-            claim: ClaimId(1),
-            location: None,
-            changes: Vec::new(),
-        };
-        let commands = vec![Command::PutAccount { account, record }, Command::OpenEpoch { node: NodeId(1) }, create];
+        let commands = vec![put_account(0, 1), Command::OpenEpoch { node: NodeId(1) }, create_bucket(BUCKET, 0, 1)];
         let done = cell.run(commands)?;
         let [Done::Ok, Done::EpochOpened { epoch }, Done::BucketCreated { bucket }] = done.as_slice() else {
             anyhow::bail!("account, epoch and bucket are made, not {done:?}")

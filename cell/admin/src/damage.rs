@@ -1,7 +1,10 @@
 //! `GET /admin/v1/lost-chunks`: the chunks that this node knows to be damaged on all nodes, with their objects.
 
-use super::{Admin, error::AdminError};
-use crate::moves::damage::names::{self, Owner};
+use super::{
+    Admin,
+    error::AdminError,
+    moves::damage::names::{self, Owner},
+};
 use axum::{Json, extract::State};
 use bulkhead_cell_index::view::IndexView;
 use bulkhead_cell_limits::moves::LOST_CHUNKS_LISTED;

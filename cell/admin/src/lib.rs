@@ -28,6 +28,8 @@ mod usage;
 mod users;
 
 #[cfg(test)]
+mod testing;
+#[cfg(test)]
 mod tests;
 
 use axum::{

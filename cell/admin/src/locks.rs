@@ -133,13 +133,7 @@ mod tests {
         let bucket = locked_bucket(&mut world, "locked");
         let (marks, until) = retained(&world, RetentionMode::Compliance, 9);
         let version = put(&mut world, bucket, "k", marks);
-        let object = DeleteObject {
-            key: "k".into(),
-            version: Some(VersionName::Id(version)),
-            condition: Default::default(),
-            modified: None,
-            len: None,
-        };
+        let object = DeleteObject { key: "k".into(), version: Some(VersionName::Id(version)), ..Default::default() };
         let delete_version = Command::DeleteObjects { bucket, objects: vec![object], bypass: true };
         let Done::VersionsDeleted(outcomes) = world.must(delete_version) else { panic!("the bucket has versions") };
         assert_eq!(outcomes, [Err(Refusal::Locked { until: Some(until) })]);

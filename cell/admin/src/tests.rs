@@ -3,6 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
 use super::*;
+use crate::testing::{blueprint, open_node};
 use axum::body::Body;
 use bulkhead_cell_admission::Admission;
 use bulkhead_cell_chunks::{
@@ -11,9 +12,8 @@ use bulkhead_cell_chunks::{
     payload::{Chunk, Payload},
     remote::Loopback,
 };
-use bulkhead_cell_index::apply::Index;
+use bulkhead_cell_index::testing::create_bucket;
 use bulkhead_cell_jobs::Job;
-use bulkhead_cell_ops::names::Names;
 use bulkhead_model::{
     AccountId, Blueprint, ClaimId,
     api::{
@@ -24,8 +24,6 @@ use bulkhead_model::{
     blueprint::Capacity,
     holdings::HoldingsSum,
 };
-use bulkhead_replica::{Replica, ReplicaConfig};
-use bulkhead_service::client::{Client, Endpoints};
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::json;
@@ -47,34 +45,13 @@ impl Node {
     /// A node whose cell has no group yet.
     async fn fresh() -> Self {
         let (env, dir) = (Env::for_tests(1), TempDir::new().expect("a temporary directory"));
-        let config = ReplicaConfig {
-            dir: dir.path().to_owned(),
-            node: NodeId(1),
-            az: "az-a".parse().expect("a label"),
-            peer: "127.0.0.1:1".parse().expect("an address"),
-            cache_bytes: 8 << 20,
-            checkpoint_log_bytes: 64 << 20,
-            peer_token: None,
-            wire: Default::default(),
-        };
-        let machine = Arc::new(Index::new(Capacity::holding(1 << 30, 1_000, 1)));
-        let replica = Replica::open(config, machine, env.clone()).await.expect("a fresh directory");
-        let index = IndexHandle::new(replica, env.clone(), NodeId(1));
         let local = LocalConfig { node: NodeId(1), extent_bytes: 1 << 20, chunk_bytes: 64 << 10 };
         let disk = Arc::new(FaultyDisk::new(1, 1 << 40));
         let chunks = ChunkStore::open(local, disk, Arc::new(Loopback::default()), env.clone()).await.expect("empty");
-        let waiting = index.clone();
+        let blueprint = Blueprint { capacity: Capacity::holding(1 << 30, 1_000, 1), ..blueprint() };
+        let calls = open_node(dir.path(), blueprint, chunks.clone(), [7; 32], env.clone()).await;
+        let (index, waiting) = (calls.index.clone(), calls.index.clone());
         let poison = Poison::open(&dir.path().join("poison"), NodeId(1), env.clock.clone()).expect("writable");
-        let sizes = Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("valid").sizes;
-        let names = Names::new(Endpoints::new(Client::new(None, None), &[]), env.clock.clone());
-        let calls = NodeContext::new(
-            index.clone(),
-            chunks.clone(),
-            names,
-            bulkhead_cell_ops::encryption::Keyring::of_cell_key([7; 32]),
-            env.clone(),
-            &sizes,
-        );
         let admin = Admin {
             moves: Moves::new(calls.clone(), &Token::new(TOKEN).expect("long enough")),
             calls,
@@ -207,8 +184,7 @@ async fn a_claim_is_settled_by_what_the_cell_has() {
     let node = Node::formed().await;
     assert_eq!(node.put_account(ACCOUNT, 1).await.0, StatusCode::NO_CONTENT);
     let owner: AccountId = "100000000001".parse().expect("twelve digits");
-    let create =
-        Command::CreateBucket { name: "here".into(), owner, claim: ClaimId(3), location: None, changes: Vec::new() };
+    let create = create_bucket("here", 1, 3);
     node.admin.execute(create).await.expect("the name is free");
     for (bucket, settled) in [("here", ClaimSettled::Exists), ("gone", ClaimSettled::Absent)] {
         let body = json!({ "bucket": bucket, "account": owner, "claim": 3 });
@@ -216,8 +192,7 @@ async fn a_claim_is_settled_by_what_the_cell_has() {
         assert_eq!(status, StatusCode::OK);
         assert_eq!(serde_json::from_slice::<ClaimSettled>(&body).expect("an answer"), settled, "{bucket}");
     }
-    let late =
-        Command::CreateBucket { name: "gone".into(), owner, claim: ClaimId(3), location: None, changes: Vec::new() };
+    let late = create_bucket("gone", 1, 3);
     assert!(node.admin.execute(late).await.is_err(), "the claim is fenced");
 }
 
@@ -314,9 +289,7 @@ async fn faults_and_ballast_are_refused_on_a_node_that_is_not_marked_and_a_cell_
     assert_eq!(fault(json!("mend")).await.0, StatusCode::CONFLICT);
 
     assert_eq!(node.put_account(ACCOUNT, 1).await.0, StatusCode::NO_CONTENT);
-    let owner = AccountId::new(100_000_000_001).expect("twelve digits");
-    let command =
-        Command::CreateBucket { name: "b".into(), owner, claim: ClaimId(1), location: None, changes: Vec::new() };
+    let command = create_bucket("b", 1, 1);
     node.admin.execute(command).await.expect("there is room");
     let (status, body) = certify().await;
     assert_eq!(status, StatusCode::CONFLICT);
@@ -369,14 +342,7 @@ async fn a_cell_lists_what_the_directory_also_knows_and_nothing_else() {
     }
     let owner: AccountId = "100000000001".parse().expect("an account id");
     for (name, claim) in [("a", 3), ("a-b", 4), ("b", 5)] {
-        let create = Command::CreateBucket {
-            name: name.into(),
-            owner,
-            claim: ClaimId(claim),
-            location: None,
-            changes: Vec::new(),
-        };
-        node.admin.execute(create).await.expect("created");
+        node.admin.execute(create_bucket(name, 1, claim)).await.expect("created");
     }
     let get = async |path: &str| node.call(Method::GET, path, None).await.1;
     let accounts: Vec<HeldAccount> =

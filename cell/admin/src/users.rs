@@ -20,7 +20,7 @@ use bulkhead_model::{
     api::cell::{ChangeUsers, CreatedUserKey, User, UserChange, UserKey, UsersChanged},
 };
 use bulkhead_replica::StoreError;
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 /// `GET /admin/v1/accounts/{account}/users`: in the order of their names.
 pub(super) async fn list(
@@ -58,8 +58,7 @@ pub(super) async fn change(
 ) -> Result<Json<UsersChanged>, AdminError> {
     let account = id(&account)?;
     let ChangeUsers { request, change } = json(&body)?;
-    let (requester, deadline) = (Arc::new(Requester::root(account)), admin.deadline());
-    let caller = Caller { account, requester, request, routed: None, deadline, admitted: None };
+    let caller = Caller::internal(account, Requester::root(account), request, admin.deadline());
     let decide = |edit: &mut Edit<'_>| match &change {
         UserChange::CreateUser { user } => {
             let created = edit.create(IdentityKind::User, user, "/", Vec::new())?;

@@ -1,8 +1,11 @@
 //! Runs compaction: lets the chunk store compact extents that are mostly garbage, and empty its trash after the index was asked about it.
 //! When tenants and compaction leave the disk alone, a spare extent is prefilled.
 
-use super::{Context, Job, Progress, blocking, pace::of_what_is_left, survey::Survey};
-use crate::survey::Holders;
+use super::{
+    Context, Job, Progress, blocking,
+    pace::of_what_is_left,
+    survey::{Holders, Survey},
+};
 use async_trait::async_trait;
 use bulkhead_cell_chunks::{Budget, ChunkId, Emptied, Inspect, Outcome};
 use bulkhead_cell_index::bytes::{Bytes, Verdict};

@@ -1,7 +1,9 @@
 //! Gives calls the key of an account, and makes it at the account's first write.
 
-use super::{Caller, NodeContext, OpError};
-use crate::encryption::{KeyError, OpenKey, Secret};
+use super::{
+    Caller, NodeContext, OpError,
+    encryption::{KeyError, OpenKey, Secret},
+};
 use bulkhead_cell_index::{
     command::{Command, Refusal},
     encryption::{AccountKey, AccountKeyId, KeyCommand, NamedKeyId},

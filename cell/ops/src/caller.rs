@@ -1,7 +1,6 @@
 //! The caller of a call, and its deadline. The S3 layer creates it after verifying the signature; the calls trust it.
 
-use super::OpError;
-use super::policies::ParsedPolicies;
+use super::{OpError, policies::ParsedPolicies};
 use bulkhead_cell_admission::{AdmittedRequest, HeldUnits, cost::Cost};
 use bulkhead_model::{AccountId, Epoch, RequestId};
 use bulkhead_policy::{Identity, NoValues, Policies, Policy, Values};
@@ -65,6 +64,11 @@ pub struct Caller {
 }
 
 impl Caller {
+    /// A caller inside the cell. Its call was not routed and is not subject to admission.
+    pub fn internal(account: AccountId, requester: Requester, request: RequestId, deadline: Instant) -> Self {
+        Self { account, requester: Arc::new(requester), request, routed: None, deadline, admitted: None }
+    }
+
     /// Whether `owner` itself or one of its users makes the call.
     pub(super) fn is_of(&self, owner: AccountId) -> bool {
         matches!(&self.requester.identity, bulkhead_policy::Caller::Known(identity) if identity.account() == owner)

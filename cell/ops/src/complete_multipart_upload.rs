@@ -4,12 +4,11 @@ use super::{
     Caller, NodeContext, OpError,
     bucket::{self, Target},
     context::unexpected,
-    data_keys::{Shown, check_customer_key, check_repeated},
+    data_keys::{RequestedEncryption, Shown, check_customer_key, check_repeated},
     error::Digest,
     read::Expiry,
     uploads,
 };
-use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::{Command, CompleteUpload, Condition, Done, ListedPart, Refusal},
     lifecycle::Subject,

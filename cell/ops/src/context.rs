@@ -1,10 +1,10 @@
 //! The parts of a node that the calls use, and how a call submits a command and takes a view of the index.
 
 use super::{
-    Caller, OpError, bucket::AGAIN, budget::Budgets, grantees::CanonicalIds, initiator::Initiators, md5_pool::Md5Pool,
+    Caller, OpError, bucket::AGAIN, budget::Budgets, encryption::Keyring, faults::FaultInjector,
+    grantees::CanonicalIds, initiator::Initiators, journal::Journals, md5_pool::Md5Pool, names::Names,
     streamed::StreamedUploads, upload_body::ChunkingPolicy,
 };
-use crate::{encryption::Keyring, faults::FaultInjector, journal::Journals, names::Names};
 use bulkhead_cell_admission::Admission;
 use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_cell_index::{

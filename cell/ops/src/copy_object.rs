@@ -6,14 +6,13 @@ use super::{
     bucket,
     conditions::{self, ReadConditions, Verdict},
     context::{replayed, unexpected},
-    data_keys::{self, CustomerKey, DataKey, Place, Shown},
+    data_keys::{self, CustomerKey, DataKey, Place, RequestedEncryption, Shown},
     put_object::{self, New},
     read::{self, Expiry},
     retention,
     store::{self, Content},
     validate,
 };
-use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::{Condition, Done, Refusal},
     history::Found,
@@ -32,7 +31,7 @@ pub(super) const TOO_LARGE: &str =
     "The specified copy source is larger than the maximum allowable size for a copy source: 5368709120";
 
 /// The object to copy, and the conditions on it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Source {
     pub bucket: String,
     pub key: String,
@@ -50,7 +49,7 @@ pub enum MetadataDirective {
     Replace,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Request {
     pub source: Source,
     pub bucket: String,

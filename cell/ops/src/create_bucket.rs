@@ -6,8 +6,12 @@
 //! While the cell is being certified, only accounts reserved for certification get buckets. The control plane does not know these accounts, so
 //! their bucket names are not claimed.
 
-use super::{Caller, NodeContext, OpError, acls, authorise::authorise_in_account, context::unexpected};
-use crate::names::{ClaimError, ReleaseError};
+use super::{
+    Caller, NodeContext, OpError, acls,
+    authorise::authorise_in_account,
+    context::unexpected,
+    names::{ClaimError, ReleaseError},
+};
 use bulkhead_cell_index::{
     access::{BucketAccess, Ownership},
     command::{BucketChange, Command, Done, Refusal},

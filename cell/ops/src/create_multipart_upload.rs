@@ -3,11 +3,10 @@
 use super::{
     Caller, NodeContext, OpError, bucket, checksum,
     context::unexpected,
-    data_keys::{self, Shown},
+    data_keys::{self, RequestedEncryption, Shown},
     read::Expiry,
     retention, validate,
 };
-use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::{Command, Done},
     encryption::Encryption,

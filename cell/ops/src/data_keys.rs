@@ -5,9 +5,9 @@
 use super::{
     Caller, NodeContext, OpError,
     bucket::Target,
+    encryption::{OpenKey, Secret, blocks::BlobCipher},
     kms::usage::{self, MANAGED_ALIAS, Use},
 };
-use crate::encryption::{OpenKey, Secret, blocks::BlobCipher};
 use bulkhead_cell_index::{
     encryption::{BucketEncryption, DefaultKey, Encryption, EncryptionContext, KeyKind, NamedKeyUse, Stated},
     record::{BlobId, Etag},

@@ -19,7 +19,6 @@ use bulkhead_cell_index::{
 use bulkhead_model::{AccountId, RequestId};
 use futures::TryStreamExt as _;
 use md5::{Digest as _, Md5};
-use std::sync::Arc;
 
 /// Returns the bytes that it has encrypted; `None` if the version is gone or encrypted already.
 ///
@@ -106,6 +105,5 @@ fn check_same(is_same: bool) -> Result<(), OpError> {
 }
 
 fn caller(cell: &NodeContext, account: AccountId) -> Caller {
-    let (requester, request) = (Arc::new(Requester::root(account)), RequestId(cell.env.rng.u128()));
-    Caller { account, requester, request, routed: None, deadline: cell.commit_deadline(), admitted: None }
+    Caller::internal(account, Requester::root(account), RequestId(cell.env.rng.u128()), cell.commit_deadline())
 }

@@ -18,7 +18,7 @@ use bulkhead_cell_index::version::VersionName;
 use bulkhead_s3::Call;
 use std::ops::Range;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Request {
     pub bucket: String,
     pub key: String,

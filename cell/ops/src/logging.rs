@@ -10,13 +10,12 @@ use bulkhead_cell_index::{
     command::{Condition, EtagMatch, Refusal},
     logging::Logging,
     record::ContentHeaders,
-    version::Marks,
 };
 use bulkhead_model::{AccountId, RequestId};
 use bulkhead_policy::{Key, Values};
 use bulkhead_s3::Call;
 use bytes::Bytes;
-use std::{borrow::Cow, sync::Arc};
+use std::borrow::Cow;
 
 /// Access logs of one bucket, as an object for another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,13 +60,9 @@ pub(super) async fn check_target(
 pub async fn deliver(cell: &NodeContext, object: LogObject) -> Result<(), OpError> {
     let LogObject { owner, source, target, key, lines } = object;
     let request = put_object::Request {
-        bucket: target,
-        key,
         headers: ContentHeaders { content_type: Some("text/plain".into()), ..ContentHeaders::default() },
         condition: Condition { if_match: None, if_none_match: Some(EtagMatch::Any) },
-        marks: Marks::default(),
-        encryption: Default::default(),
-        body: Body::from_bytes(lines),
+        ..put_object::Request::new(target, key, Body::from_bytes(lines))
     };
     match put_object::run(cell, &delivery(cell, owner, &source), request).await {
         Ok(_) | Err(OpError::Refused(Refusal::PreconditionFailed)) => Ok(()),
@@ -77,13 +72,12 @@ pub async fn deliver(cell: &NodeContext, object: LogObject) -> Result<(), OpErro
 
 /// The caller that delivers the logs of the bucket `source`.
 fn delivery(cell: &NodeContext, account: AccountId, source: &str) -> Caller {
-    let requester = Arc::new(Requester {
+    let requester = Requester {
         identity: bulkhead_policy::Caller::Service(account),
         values: Box::new(SourceArn(format!("arn:aws:s3:::{source}"))),
         ..Requester::root(account)
-    });
-    let (request, deadline) = (RequestId(cell.env.rng.u128()), cell.commit_deadline());
-    Caller { account, requester, request, routed: None, deadline, admitted: None }
+    };
+    Caller::internal(account, requester, RequestId(cell.env.rng.u128()), cell.commit_deadline())
 }
 
 /// What conditions may ask when the cell acts for the bucket of this ARN.

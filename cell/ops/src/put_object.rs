@@ -5,14 +5,13 @@ use super::{
     body::Body,
     bucket::{self, Target},
     context::{replayed, unexpected},
-    data_keys::{self, Chosen, Shown},
+    data_keys::{self, Chosen, RequestedEncryption, Shown},
     read::Expiry,
     retention,
     store::{self, StoredBody},
     upload_body::Ingested,
     validate,
 };
-use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     apply::condition,
     command::{self, Command, Condition, Done},
@@ -32,6 +31,14 @@ pub struct Request {
     pub marks: Marks,
     pub encryption: RequestedEncryption,
     pub body: Body,
+}
+
+impl Request {
+    /// An unconditional PUT without optional headers.
+    pub fn new(bucket: String, key: String, body: Body) -> Self {
+        let (headers, condition, marks, encryption) = Default::default();
+        Self { bucket, key, headers, condition, marks, encryption, body }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,6 @@
 //! Resolves a requested byte range, and finds the pieces of chunks that hold it. Pure.
 
-use super::error::OpError;
-use crate::encryption::blocks::ChunkPlace;
+use super::{encryption::blocks::ChunkPlace, error::OpError};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::record::{BlobId, Segment};
 use std::ops::Range;

@@ -7,10 +7,10 @@ use super::{
     budget::Budget,
     data_keys::DataKey,
     download_body::{self, ReadStream},
+    encryption::{NotAuthentic, blocks::ChunkPlace},
     range::{Piece, Pieces, chunk_id},
     upload_body::{ChunkingPolicy, Ingested, ingest},
 };
-use crate::encryption::{NotAuthentic, blocks::ChunkPlace};
 use bulkhead_cell_admission::cost::Cost;
 use bulkhead_cell_chunks::{GetError, PutError};
 use bulkhead_cell_index::{

@@ -5,12 +5,11 @@ use super::{
     body::{Body, StatedChecksum},
     bucket::{self, Target},
     context::unexpected,
-    data_keys::{DataKey, Shown},
+    data_keys::{DataKey, RequestedEncryption, Shown},
     store::{self, StoredBody},
     upload_body::{ChunkingPolicy, Ingested},
     uploads, validate,
 };
-use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::{Command, Done},
     record::{self, Checksum, Etag, Upload, UploadId},

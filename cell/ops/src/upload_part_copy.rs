@@ -6,12 +6,11 @@ use super::{
     bucket,
     context::replayed,
     copy_object::{Source, TOO_LARGE, find},
-    data_keys::Shown,
+    data_keys::{RequestedEncryption, Shown},
     store::{self, Content},
     upload_part::{Part, Response, store_part},
     uploads, validate,
 };
-use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::Done,
     record::{self, Bucket, UploadId},

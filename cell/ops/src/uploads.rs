@@ -7,9 +7,8 @@ use super::{
     Caller, NodeContext, OpError,
     authorise::Resource,
     bucket::Target,
-    data_keys::{self, DataKey},
+    data_keys::{self, DataKey, RequestedEncryption},
 };
-use crate::data_keys::RequestedEncryption;
 use bulkhead_cell_index::{
     command::Refusal,
     encryption::KeyKind,

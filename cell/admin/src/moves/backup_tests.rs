@@ -1,55 +1,33 @@
 //! The cell's part in a backup and in the restore of objects, on an index of one node and three chunk stores in memory.
 
 use super::Moves;
-use bulkhead_cell_chunks::{
-    ChunkStore, LocalConfig, Topology,
-    disk::FaultyDisk,
-    remote::{Loopback, Remote},
-};
+use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form, get, open_node, until};
+use bulkhead_cell_chunks::{ChunkStore, disk::FaultyDisk};
 use bulkhead_cell_index::{
-    apply::Index,
     command::Command,
     encryption::stored_bytes,
-    format::NEWEST,
     identity::IdentityChange,
-    index::IndexHandle,
     named_key::{KeyState, NamedKey},
-    record::{Account, Layout, Object},
+    record::{Layout, Object},
+    testing::{account, create_bucket, put_account},
 };
 use bulkhead_cell_limits::moves::INSPECTED_BYTES;
 use bulkhead_cell_ops::{
-    Caller, NodeContext, Requester,
     body::Body,
     data_keys::{Method, RequestedEncryption},
-    encryption::Keyring,
-    get_object,
     kms::{NewKey, manage},
-    names::Names,
     put_object,
     range::chunk_id,
 };
-use bulkhead_model::{AccountId, Blueprint, ClaimId, Epoch, NodeId, RequestId, Timestamp, api::cell::Member};
+use bulkhead_model::Timestamp;
 use bulkhead_moves::{
     backup::{self, BackupKey, BackupPage, Described, ObjectKey, ObjectRestore, RestoreObject, parse_id},
     call::{Chunk, Receipt},
 };
-use bulkhead_replica::{Replica, ReplicaConfig};
-use bulkhead_service::{
-    Env,
-    auth::Token,
-    client::{Client, Endpoints},
-};
+use bulkhead_service::{Env, auth::Token};
 use bytes::Bytes;
-use futures::TryStreamExt as _;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 use tempfile::TempDir;
-
-/// Only a failing test waits this long.
-const TIMEOUT: Duration = Duration::from_secs(120);
-
-fn account() -> AccountId {
-    AccountId::new(AccountId::FIRST).expect("in range")
-}
 
 /// A cell with the bucket `bucket`, and a backup of its account in memory.
 struct Setup {
@@ -61,113 +39,46 @@ struct Setup {
     _dir: TempDir,
 }
 
-async fn start_cell(dir: &TempDir) -> (NodeContext, Vec<ChunkStore>) {
-    let (env, peer) = (Env::system(), ([127, 0, 0, 1], 0).into());
-    let blueprint = Blueprint::parse(include_str!("../../../../blueprints/dev.toml")).expect("valid");
-    let members = (1..).zip(blueprint.topology.azs).map(|(node, az)| Member { node: NodeId(node), az, peer });
-    let (members, loopback, mut stores) = (members.collect::<Vec<_>>(), Arc::new(Loopback::default()), Vec::new());
-    for Member { node, .. } in &members {
-        let config =
-            LocalConfig { node: *node, extent_bytes: 4 << 20, chunk_bytes: stored_bytes(blueprint.sizes.chunk_bytes) };
-        let disk = FaultyDisk::new(node.0, 1 << 40);
-        let remote = Arc::clone(&loopback) as Arc<dyn Remote>;
-        let store = ChunkStore::open(config, Arc::new(disk), remote, env.clone()).await.expect("empty");
-        store.set_topology(Topology::new(members.clone()));
-        loopback.add(*node, Arc::clone(store.local()));
-        stores.push(store);
-    }
-    let config = ReplicaConfig {
-        dir: dir.path().to_owned(),
-        node: NodeId(1),
-        az: members[0].az.clone(),
-        peer,
-        cache_bytes: 8 << 20,
-        checkpoint_log_bytes: 64 << 20,
-        peer_token: None,
-        wire: Default::default(),
-    };
-    let replica = Replica::open(config, Arc::new(Index::new(blueprint.capacity)), env.clone()).await.expect("fresh");
-    let keyring = Keyring::of_cell_key([7; 32]);
-    replica.report(Arc::new(keyring.clone()));
-    replica.form(&members[..1]).await.expect("formed");
-    until(&env, "the group", || replica.status().ready && replica.version() == NEWEST).await;
-    let index = IndexHandle::new(replica, env.clone(), NodeId(1));
-    let names = Names::new(Endpoints::new(Client::new(None, None), &[]), env.clock.clone());
-    (NodeContext::new(index, stores[0].clone(), names, keyring, env, &blueprint.sizes), stores)
-}
-
-async fn until(env: &Env, what: &str, condition: impl Fn() -> bool) {
-    let deadline = env.clock.now() + TIMEOUT;
-    while !condition() {
-        assert!(env.clock.now() < deadline, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
 impl Setup {
     async fn start() -> Self {
         let dir = TempDir::new().expect("a temporary directory");
-        let (cell, stores) = start_cell(&dir).await;
+        let (env, blueprint) = (Env::system(), blueprint());
+        let disks = [1, 2, 3].map(|seed| FaultyDisk::new(seed, 1 << 40));
+        let stores = chunk_stores(&disks, 4 << 20, stored_bytes(blueprint.sizes.chunk_bytes), &env).await;
+        let cell = open_node(dir.path(), blueprint, stores[0].clone(), [7; 32], env).await;
+        cell.index.replica().report(Arc::new(cell.keyring.clone()));
+        form(&cell).await;
         let moves = Moves::new(cell, &Token::new("a-token-that-only-these-tests-know").expect("long enough"));
-        let record = Account { display_name: "n".into(), email: "n@example.org".into(), epoch: Epoch(1) };
-        moves.execute(Command::PutAccount { account: account(), record }).await.expect("a new account");
-        let (name, owner, claim) = ("bucket".to_owned(), account(), ClaimId(1));
-        let bucket = Command::CreateBucket { name, owner, claim, location: None, changes: Vec::new() };
-        moves.execute(bucket).await.expect("a new bucket");
+        moves.execute(put_account(1, 1)).await.expect("a new account");
+        moves.execute(create_bucket(BUCKET, 1, 1)).await.expect("a new bucket");
         Self { moves, stores, objects: BTreeMap::new(), bodies: BTreeMap::new(), chunks: BTreeMap::new(), _dir: dir }
-    }
-
-    fn caller(&self) -> Caller {
-        let env = &self.moves.cell.env;
-        Caller {
-            account: account(),
-            requester: Arc::new(Requester::root(account())),
-            request: RequestId(env.rng.u128()),
-            routed: None,
-            deadline: env.clock.now() + TIMEOUT,
-            admitted: None,
-        }
     }
 
     /// Writes the object `k`, which all tests use.
     async fn put(&self, body: impl Into<Bytes>, method: Option<Method>) {
         let request = put_object::Request {
-            bucket: "bucket".into(),
-            key: "k".into(),
-            headers: Default::default(),
-            condition: Default::default(),
-            marks: Default::default(),
             encryption: RequestedEncryption { method, bucket_key: None },
-            body: Body::from_bytes(body.into()),
+            ..put_object::Request::new(BUCKET.into(), "k".into(), Body::from_bytes(body.into()))
         };
-        put_object::run(&self.moves.cell, &self.caller(), request).await.expect("stored");
+        put_object::run(&self.moves.cell, &caller(&self.moves.cell), request).await.expect("stored");
     }
 
     async fn get(&self) -> Vec<u8> {
-        let request = get_object::Request {
-            bucket: "bucket".into(),
-            key: "k".into(),
-            version: None,
-            range: None,
-            part_number: None,
-            conditions: Default::default(),
-            customer_key: None,
-        };
-        let response = get_object::run(&self.moves.cell, &self.caller(), request).await.expect("found");
-        response.body.try_collect::<Vec<Bytes>>().await.expect("readable").concat()
+        get(&self.moves.cell, "k").await.expect("readable")
     }
 
     async fn current(&self) -> Object {
-        let view = self.moves.serving(account()).await.expect("a view");
-        let bucket = view.bucket("bucket").expect("readable").expect("it was made");
+        let view = self.moves.serving(account(1)).await.expect("a view");
+        let bucket = view.bucket(BUCKET).expect("readable").expect("it was made");
         view.object(bucket.id, "k").expect("readable").expect("it was put")
     }
 
     async fn back_up(&mut self) {
         let (follower, mut position) = (backup::follower("chain"), Bytes::new());
-        self.moves.pin(account(), follower.clone()).await.expect("pinned");
+        self.moves.pin(account(1), follower.clone()).await.expect("pinned");
         loop {
-            let page = self.moves.back(account(), follower.clone(), (&position[..], &[][..]), BackupKey([1; 32])).await;
+            let page =
+                self.moves.back(account(1), follower.clone(), (&position[..], &[][..]), BackupKey([1; 32])).await;
             let BackupPage { exported, bodies, blobs, catalogue, .. } = page.expect("a page");
             let objects = catalogue.buckets.into_iter().flat_map(|bucket| bucket.objects);
             self.objects.extend(objects.filter_map(|(key, object)| Some((key, object?))));
@@ -193,15 +104,15 @@ impl Setup {
     async fn restore_since(&self, began: Timestamp) -> ObjectRestore {
         let object = self.objects["k"].clone();
         let body = object.body.as_deref().and_then(parse_id).map(|origin| self.bodies[&origin].clone());
-        let mut wanted = RestoreObject { bucket: "bucket".into(), key: "k".into(), object, body, began, verified: 0 };
+        let mut wanted = RestoreObject { bucket: BUCKET.into(), key: "k".into(), object, body, began, verified: 0 };
         loop {
-            let answer = self.moves.restore_object(account(), wanted.clone()).await.expect("answered");
+            let answer = self.moves.restore_object(account(1), wanted.clone()).await.expect("answered");
             if let ObjectRestore::Storing(Receipt::Needs { import, blobs }) = &answer {
                 for (index, _) in blobs[0].chunks() {
                     let chunk = self.chunks[&(blobs[0].id, index)].clone();
-                    self.moves.write_chunk(account(), *import, (0, index), chunk).await.expect("stored");
+                    self.moves.write_chunk(account(1), *import, (0, index), chunk).await.expect("stored");
                 }
-                self.moves.commit(account(), *import).await.expect("committed");
+                self.moves.commit(account(1), *import).await.expect("committed");
             }
             let ObjectRestore::Intact { next: Some(next), .. } = answer else { return answer };
             wanted.verified = next;
@@ -210,11 +121,14 @@ impl Setup {
 
     /// Changes the state of a KMS key, or destroys the key.
     async fn change(&self, old: &NamedKey, state: Option<KeyState>) {
-        let view = self.moves.serving(account()).await.expect("a view");
-        let revision = view.identities_revision(account()).expect("readable");
+        let view = self.moves.serving(account(1)).await.expect("a view");
+        let revision = view.identities_revision(account(1)).expect("readable");
         let key = state.map(|state| NamedKey { state, ..old.clone() });
         let changes = vec![IdentityChange::NamedKey { id: old.id, key }];
-        self.moves.execute(Command::ChangeIdentities { account: account(), revision, changes }).await.expect("changed");
+        self.moves
+            .execute(Command::ChangeIdentities { account: account(1), revision, changes })
+            .await
+            .expect("changed");
     }
 }
 
@@ -247,8 +161,8 @@ async fn an_equal_object_is_read_to_its_end_and_replaced_only_if_it_is_damaged()
 async fn an_object_whose_key_is_unusable_or_that_was_written_meanwhile_is_skipped() {
     let mut setup = Setup::start().await;
     let new = || NewKey { description: "", policy: None, may_lock_out: false, tags: Vec::new() };
-    let key =
-        manage(&setup.moves.cell, &setup.caller(), "kms:CreateKey", |keys| keys.create(new())).await.expect("made");
+    let cell = &setup.moves.cell;
+    let key = manage(cell, &caller(cell), "kms:CreateKey", |keys| keys.create(new())).await.expect("made");
     setup.put("old", Some(Method::Named { key: Some(key.id.to_string()), context: Default::default() })).await;
     setup.back_up().await;
     assert!(matches!(setup.objects["k"].key, ObjectKey::Wrapped(_)));

@@ -5,6 +5,7 @@ use bulkhead_cell_index::{command::Refusal, format::FormatError, index::SubmitEr
 use bulkhead_cell_ops::{OpError, encryption::KeyError};
 use bulkhead_moves::call::Failure;
 use bulkhead_replica::{ReadError, StoreError};
+use bulkhead_service::env::BlockingError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum MoveError {
@@ -35,7 +36,7 @@ pub enum MoveError {
     #[error("its disks are nearly full")]
     DiskFull,
     #[error("reading the index did not end: {0}")]
-    Aborted(String),
+    Aborted(#[from] BlockingError),
     #[error("its chunks do not decrypt")]
     NotAuthentic,
     #[error(transparent)]

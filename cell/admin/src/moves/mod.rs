@@ -202,8 +202,7 @@ impl Moves {
         read: impl FnOnce(&IndexView) -> Result<T, MoveError> + Send + 'static,
     ) -> Result<(T, IndexView), MoveError> {
         let view = self.cell.index.read(self.deadline()).await?;
-        let read = self.cell.env.tasks.blocking(move || Ok((read(&view)?, view))).await;
-        read.map_err(|error| MoveError::Aborted(error.to_string()))?
+        self.cell.env.tasks.blocking(move || Ok((read(&view)?, view))).await?
     }
 
     fn is_busy(&self) -> bool {

@@ -102,10 +102,7 @@ impl Moves {
             return Err(MoveError::BadChunk("a chunk was damaged on its way"));
         }
         let bytes = match recipher {
-            Some(recipher) => {
-                let done = self.cell.env.tasks.blocking(move || recipher.chunk(place, chunk.bytes)).await;
-                done.map_err(|error| MoveError::Aborted(error.to_string()))??
-            }
+            Some(recipher) => self.cell.env.tasks.blocking(move || recipher.chunk(place, chunk.bytes)).await??,
             None => chunk.bytes,
         };
         self.cell.chunks.put(chunk_id(blob, place.1), account, bytes, self.cell.chunk_deadline()).await?;

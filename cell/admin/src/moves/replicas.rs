@@ -95,8 +95,7 @@ impl Moves {
         if !keys::meta::cell().get(view.reader())?.is_some_and(|cell| cell.replicates) {
             return Ok(Vec::new());
         }
-        let found = self.cell.env.tasks.blocking(move || all_queues(&view)).await;
-        Ok(found.map_err(|error| MoveError::Aborted(error.to_string()))??)
+        Ok(self.cell.env.tasks.blocking(move || all_queues(&view)).await??)
     }
 
     pub(super) async fn queued(&self, queue: Queue, after: Bytes) -> Result<Vec<Queued>, MoveError> {

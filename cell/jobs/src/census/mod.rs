@@ -10,8 +10,11 @@
 #[cfg(test)]
 mod tests;
 
-use super::{Context, IndexError, Job, Progress, blocking, figures::Census as Counts, survey::Survey};
-use crate::survey::Holders;
+use super::{
+    Context, IndexError, Job, Progress, blocking,
+    figures::Census as Counts,
+    survey::{Holders, Survey},
+};
 use bulkhead_cell_chunks::{ChunkId, Topology};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,

@@ -5,14 +5,14 @@ use super::*;
 use crate::census::{self, ChunkPage};
 use bulkhead_cell_index::{
     apply::Index,
-    command::{Condition, DeleteObject, Done, Envelope, Outcome, PutObject},
+    command::{Done, Envelope, Outcome},
     format,
-    record::{Account, BucketId, ContentHeaders, Etag, Layout},
-    version::Marks,
+    record::{BucketId, Layout},
+    testing::{create_bucket, delete, put, put_account},
     view::IndexView,
 };
 use bulkhead_cell_limits::EPOCHS_PER_NODE_MAX;
-use bulkhead_model::{AccountId, ClaimId, Epoch, blueprint::Capacity};
+use bulkhead_model::blueprint::Capacity;
 use bulkhead_replica::{Machine as _, MemoryStore};
 use proptest::prelude::*;
 
@@ -55,17 +55,8 @@ impl World {
             writers: vec![],
             next: 0,
         };
-        let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let record = Account { display_name: "a".into(), email: "a@example.com".into(), epoch: Epoch(1) };
-        world.must(Command::PutAccount { account, record });
-        let create = Command::CreateBucket {
-            name: "b".into(),
-            owner: account,
-            claim: ClaimId(1),
-            location: None,
-            changes: Vec::new(),
-        };
-        let Done::BucketCreated { bucket } = world.must(create) else { panic!("a bucket") };
+        world.must(put_account(0, 1));
+        let Done::BucketCreated { bucket } = world.must(create_bucket("b", 0, 1)) else { panic!("a bucket") };
         world.bucket = bucket;
         world.open(0);
         world.open(1);
@@ -126,26 +117,13 @@ impl World {
             return;
         }
         let segment = Segment { blob: writer.blob, len: writer.len, chunk_bytes: CHUNK_BYTES };
+        let put = put(self.bucket, KEYS[key], 0, writer.len, Layout::Segments(vec![segment]), None);
         // May be refused.
-        let _ = self.run(Command::PutObject(PutObject {
-            bucket: self.bucket,
-            key: KEYS[key].into(),
-            condition: Condition::default(),
-            len: writer.len,
-            etag: Etag { md5: [0; 16], parts: None },
-            checksum: None,
-            headers: ContentHeaders::default(),
-            layout: Layout::Segments(vec![segment]),
-            body: None,
-            marks: Marks::default(),
-            encryption: None,
-            assumes_no_default_key: false,
-        }));
+        let _ = self.run(Command::PutObject(put));
     }
 
     fn delete(&mut self, key: usize) {
-        let object = DeleteObject { key: KEYS[key].into(), ..DeleteObject::default() };
-        self.must(Command::DeleteObjects { bucket: self.bucket, objects: vec![object], bypass: false });
+        self.must(delete(self.bucket, &[KEYS[key]]));
     }
 
     fn view(&self) -> MemoryStore {

@@ -13,9 +13,9 @@ pub use keys::NewKey;
 
 use super::{
     Caller, NodeContext, OpError,
+    encryption::OpenKey,
     identities::{Edit, IdentityError, change},
 };
-use crate::encryption::OpenKey;
 use access::Question;
 use bulkhead_cell_index::{
     encryption::NamedKeyId,

@@ -10,9 +10,9 @@ use super::{
     body::{Body, BodyError, BodyStream},
     budget::{Budget, Share},
     digests::{self, Hashing},
+    encryption::blocks::{BlobCipher, ChunkPlace},
     md5_pool::Md5Pool,
 };
-use crate::encryption::blocks::{BlobCipher, ChunkPlace};
 use bulkhead_cell_index::{
     command::Refusal,
     record::{Checksum, Etag},

@@ -6,7 +6,7 @@ use crate::{
     context::Context,
     error::Error,
 };
-use bulkhead_cell_ops::{conditions::ReadConditions, get_object, head_object};
+use bulkhead_cell_ops::{get_object, head_object};
 use http::Method;
 
 /// The party that wants the object.
@@ -21,15 +21,7 @@ pub enum Asked {
 pub async fn object(cx: &Context, key: String, by: Asked) -> Result<Answer, Error> {
     let asked = match by {
         Asked::ByClient => get_object::Request { key, ..asked(cx)? },
-        Asked::ByWebsite => get_object::Request {
-            bucket: cx.bucket(),
-            key,
-            version: None,
-            range: None,
-            part_number: None,
-            conditions: ReadConditions::default(),
-            customer_key: None,
-        },
+        Asked::ByWebsite => get_object::Request { bucket: cx.bucket(), key, ..Default::default() },
     };
     let (cell, caller) = (cx.cell(), cx.caller()?);
     let found = if cx.head.method == Method::HEAD {

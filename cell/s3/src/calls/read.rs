@@ -102,15 +102,8 @@ pub async fn object(cx: &Context) -> Result<head_object::Response, Error> {
 
 /// The same for another call than the request's.
 pub async fn object_for(cx: &Context, call: Call) -> Result<head_object::Response, Error> {
-    let asked = get_object::Request {
-        bucket: cx.bucket(),
-        key: cx.key(),
-        version: version(cx.head.query.get("versionId"))?,
-        range: None,
-        part_number: None,
-        conditions: ReadConditions::default(),
-        customer_key: None,
-    };
+    let version = version(cx.head.query.get("versionId"))?;
+    let asked = get_object::Request { bucket: cx.bucket(), key: cx.key(), version, ..Default::default() };
     match head_object::look(cx.cell(), &cx.caller()?, call, asked).await {
         Ok(found) => Ok(found),
         // A delete marker has no settings, also if it is not named.

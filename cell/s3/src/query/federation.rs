@@ -4,12 +4,10 @@
 use super::{
     actions::{Outcome, document},
     form::Form,
-    roles::credentials,
+    roles::{credentials, session_seconds},
 };
 use bulkhead_cell_index::{identity::IdentityKind, seal::CellKey};
-use bulkhead_cell_limits::{
-    ROLE_SESSION_SECONDS_MIN, ROOT_SESSION_SECONDS_MAX, SESSION_SECONDS_MAX, USER_SESSION_SECONDS_MAX,
-};
+use bulkhead_cell_limits::ROLE_SESSION_SECONDS_MIN;
 use bulkhead_cell_ops::{
     OpError,
     identities::{Edit, check_name},
@@ -32,10 +30,7 @@ pub fn token(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
         return Err(OpError::AccessDenied(Some(message.into())));
     };
     let user = user(form, edit)?;
-    let (asked, max) = (form.seconds("DurationSeconds", SESSION_SECONDS_MAX)?, USER_SESSION_SECONDS_MAX);
-    // Those of the root user end earlier than it may ask for.
-    let is_shorter = asked <= max && matches!(form.caller(), Caller::Known(Identity::Root(_)));
-    let seconds = if is_shorter { asked.min(ROOT_SESSION_SECONDS_MAX) } else { asked };
+    let seconds = session_seconds(form)?;
     let made = edit.federate(key, form.need("Name")?, form.get("Policy"), seconds, cell_key)?;
     document(|xml| {
         credentials(xml, &made);

@@ -19,12 +19,12 @@ pub use form::Form;
 
 use super::{
     answer::Answer,
+    body::Incoming,
     changes::Subject,
     context::Context,
     error::{Code, Error},
     xml::Xml,
 };
-use crate::body::Incoming;
 use bulkhead_cell_limits::{FORM_TIMEOUT, QUERY_BYTES_MAX};
 use bulkhead_cell_ops::identities::change;
 use bytes::Bytes;

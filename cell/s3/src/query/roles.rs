@@ -139,12 +139,17 @@ pub fn session(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome 
     if form.get("Policy").is_some() {
         return Err(IdentityError::Invalid("GetSessionToken has no parameter Policy.".into()).into());
     }
-    let (asked, max) = (form.seconds("DurationSeconds", SESSION_SECONDS_MAX)?, USER_SESSION_SECONDS_MAX);
-    // Those of the root user end earlier than it may ask for.
-    let is_shorter = asked <= max && matches!(form.caller(), bulkhead_policy::Caller::Known(Signer::Root(_)));
-    let seconds = if is_shorter { asked.min(ROOT_SESSION_SECONDS_MAX) } else { asked };
-    let made = edit.begin_session(Holder::Key(key.clone()), (None, None), seconds, max, cell_key)?;
+    let seconds = session_seconds(form)?;
+    let made =
+        edit.begin_session(Holder::Key(key.clone()), (None, None), seconds, USER_SESSION_SECONDS_MAX, cell_key)?;
     document(|xml| credentials(xml, &made))
+}
+
+/// The duration of a session that is requested with an access key. Sessions of the root user are shortened.
+pub fn session_seconds(form: &Form) -> Result<u32, OpError> {
+    let asked = form.seconds("DurationSeconds", SESSION_SECONDS_MAX)?;
+    let is_root = matches!(form.caller(), bulkhead_policy::Caller::Known(Signer::Root(_)));
+    Ok(if is_root && asked <= USER_SESSION_SECONDS_MAX { asked.min(ROOT_SESSION_SECONDS_MAX) } else { asked })
 }
 
 pub fn credentials(xml: &mut Xml, made: &NewSession) {

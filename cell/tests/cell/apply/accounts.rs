@@ -1,5 +1,6 @@
 //! Accounts, access keys and routing epochs.
 
+use super::put_small;
 use bulkhead_cell_index::{
     command::{CapacityDimension, Command, Envelope, Refusal, SetAccount},
     record::{Account, Credential, LimitsRecord, Settings},
@@ -129,13 +130,11 @@ fn an_account_gets_exactly_its_quota_and_what_frees_as_much_as_it_takes_has_room
     let bucket = world.bucket("b", 1);
     let (bytes, objects, buckets) = (Some(10), Some(2), Some(1));
     world.must(put_settings(1, Settings { bytes, objects, buckets, version: 1, ..Settings::default() }));
-    let first = world.small(bucket, "a", 1, 10);
-    world.must(Command::PutObject(first));
+    put_small(&mut world, bucket, "a", 1, 10);
     let second = world.small(bucket, "b", 1, 1);
     let full = Refusal::AccountFull { what: CapacityDimension::Bytes, used: 10, max: 10 };
     assert_eq!(world.refused(Command::PutObject(second)), full);
-    let same = world.small(bucket, "a", 1, 10);
-    world.must(Command::PutObject(same));
+    put_small(&mut world, bucket, "a", 1, 10);
     assert_eq!(world.refused(create_bucket("c", 1, 2)), Refusal::TooManyBuckets { used: 1, max: 1 });
     world.bucket("theirs", 2);
 }
@@ -145,8 +144,7 @@ fn what_is_reserved_and_not_held_yet_is_known_and_a_default_quota_reserves_nothi
     let mut world = World::new();
     let (theirs, others) = (world.bucket("b", 1), world.bucket("c", 2));
     for (bucket, n, size) in [(theirs, 1, 10), (others, 2, 30)] {
-        let object = world.small(bucket, "a", n, size);
-        world.must(Command::PutObject(object));
+        put_small(&mut world, bucket, "a", n, size);
     }
     let default = Quota { bytes: Some(100), objects: Some(5), buckets: None };
     for (version, bytes, objects, expected) in [
@@ -214,8 +212,7 @@ fn a_full_cell_takes_probes_and_counts_nothing_of_them() {
     let probes = bulkhead_model::AccountId::PROBE.value() - bulkhead_model::AccountId::FIRST;
     world.must(put_account(probes, 1));
     let bucket = world.bucket("probes", probes);
-    let put = world.small(bucket, "key", 1, 100);
-    world.must(Command::PutObject(put));
+    put_small(&mut world, bucket, "key", 1, 100);
     assert_eq!(world.view().cell_usage().expect("readable"), before);
     assert_eq!(world.view().reserved_buckets().expect("readable"), [], "no certification clears it away");
 }

@@ -1,5 +1,6 @@
 //! Buckets, the claims on their names, and the rows that deleted buckets leave.
 
+use super::put_small;
 use bulkhead_cell_index::{
     bookkeeping::OutboxMessage,
     command::{Command, Done, Refusal},
@@ -26,8 +27,7 @@ fn a_name_is_taken_once() {
 fn a_bucket_with_objects_stays_and_an_empty_one_leaves_a_message() {
     let mut world = World::new();
     let bucket = world.bucket("b", 1);
-    let object = world.small(bucket, "k", 1, 3);
-    world.must(Command::PutObject(object));
+    put_small(&mut world, bucket, "k", 1, 3);
     assert_eq!(world.refused(delete_bucket(bucket, "b")), Refusal::BucketNotEmpty);
     world.must(delete(bucket, &["k"]));
     assert_eq!(world.must(delete_bucket(bucket, "b")), Done::BucketDeleted);

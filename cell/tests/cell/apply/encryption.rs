@@ -1,5 +1,6 @@
 //! Keys of accounts, root keys, and encrypted objects.
 
+use super::{locked_bucket, put_large};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     command::{BucketChange, Command, DeleteObject, Done, ObjectChange, PutObject, Refusal},
@@ -41,10 +42,7 @@ fn encrypted(world: &mut World, bucket: BucketId, id: u8, len: u64) -> PutObject
 /// A world whose first account has key 1, and a bucket with object lock.
 fn locking() -> (World, BucketId) {
     let mut world = World::new();
-    let bucket = world.bucket("one", 1);
-    for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }] {
-        world.must(Command::ChangeBucket { bucket, change });
-    }
+    let bucket = locked_bucket(&mut world, "one", 1);
     world.must(create(1, key(1, "a")));
     (world, bucket)
 }
@@ -156,8 +154,7 @@ fn a_root_key_is_needed_until_it_is_retired_and_wraps_nothing_new() {
 #[test]
 fn an_old_version_is_encrypted_in_place_unless_it_was_replaced() {
     let (mut world, bucket) = locking();
-    let plain = world.large(bucket, "k", 1, 5);
-    world.must(Command::PutObject(plain));
+    put_large(&mut world, bucket, "k", 1, 5);
     lock(&mut world, bucket);
     let before = current(&world, bucket);
     let (version, replaces) = (before.version().name(), before.layout.first_blob());

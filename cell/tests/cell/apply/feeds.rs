@@ -1,5 +1,6 @@
 //! Change feeds and digests: who gets which entries, and how long.
 
+use super::put_small;
 use bulkhead_cell_index::{
     command::{Command, Done, Refusal},
     copy,
@@ -55,8 +56,7 @@ fn entries_go_when_all_have_read_them_and_the_feed_with_its_last_follower() {
     let (slow, fast) = (follow(&mut world, 1, "slow"), follow(&mut world, 1, "fast"));
     assert_eq!((slow, fast), (1, 1));
     for tag in 1..=3 {
-        let object = world.small(bucket, "k", tag, 3);
-        world.must(Command::PutObject(object));
+        put_small(&mut world, bucket, "k", tag, 3);
     }
     let has_read = |follower: &str, next| {
         Command::Feed(FeedCommand::Read { account: account(1), follower: follower.into(), next })
@@ -83,15 +83,13 @@ fn a_feed_is_bounded_in_bytes_and_time_and_says_so_to_who_fell_behind() {
     let bucket = world.bucket("b", 1);
     let next = follow(&mut world, 1, "f");
     let row = keys::feeds::feed(account(1));
-    let object = world.small(bucket, "k", 1, 3);
-    world.must(Command::PutObject(object));
+    put_small(&mut world, bucket, "k", 1, 3);
     // As if the feed were nearly full.
     let mut feed = row.get(&world.store).expect("memory").expect("it is followed");
     feed.bytes += FEED_BYTES_MAX - feed.bytes;
     let (family, key, value) = (row.family, row.key.clone(), format::encode(&feed));
     world.store.write(vec![bulkhead_replica::Mutation::Put { family, key, value }]);
-    let object = world.small(bucket, "k", 2, 3);
-    world.must(Command::PutObject(object));
+    put_small(&mut world, bucket, "k", 2, 3);
     assert_eq!(read(&world, 1, next), FeedPage::Behind);
     assert!(matches!(read(&world, 1, next + 1), FeedPage::Entries(entries) if entries.len() == 1));
 

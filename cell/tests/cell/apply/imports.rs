@@ -4,6 +4,7 @@ use super::{
     encryption::{by_key, create, key},
     histories::{Model, Step, step},
     moves::{Copier, cell_key, proof, target},
+    put_large, put_small,
 };
 use bulkhead_cell_index::{
     access::CorsRule,
@@ -164,8 +165,7 @@ fn furnish(world: &mut World) {
         let (key, tag) = (format!("{:x}/{n}", n % 16), u8::try_from(n % 250).expect("small"));
         let object = if n % 2 == 0 { world.small(plain, &key, tag, 9) } else { world.large(plain, &key, tag, 9) };
         world.must(Command::PutObject(object));
-        let first = world.small(locked, &key, tag, 5);
-        world.must(Command::PutObject(first));
+        put_small(world, locked, &key, tag, 5);
         let second = world.large(locked, &key, tag, 7);
         world.must(Command::PutObject(PutObject {
             marks: if n % 3 == 0 { marks.clone() } else { Marks::default() },
@@ -192,8 +192,7 @@ fn a_whole_account_is_brought_into_another_cell_and_the_digests_agree() {
     for n in 0..40 {
         copier.page(&world, &mut other);
         world.must(delete(plain, &[&format!("{:x}/{n}", n % 16)]));
-        let put = world.large(plain, &format!("{:x}/new", n * 7 % 16), 1, n);
-        world.must(Command::PutObject(put));
+        put_large(&mut world, plain, &format!("{:x}/new", n * 7 % 16), 1, n);
     }
     copier.catch_up(&world, &mut other);
     audit::audit(&other.store);

@@ -1,5 +1,6 @@
 //! Usage by the hour equals a sum that is made by hand, to the byte and millisecond.
 
+use super::{put_large, put_small};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, DeleteObject, Done},
     keys::metering as rows,
@@ -49,8 +50,7 @@ proptest! {
         let mut held: BTreeMap<(usize, usize), u64> = BTreeMap::new();
         // What is there already counts from the start.
         let first = world.bucket("one", 1);
-        let object = world.large(first, "old", 1, before);
-        world.must(Command::PutObject(object));
+        put_large(&mut world, first, "old", 1, before);
         held.insert((0, 9), before);
         world.time.0 += 123_456;
         world.must(Command::Meter(MeterCommand::Start));
@@ -79,8 +79,7 @@ proptest! {
                     held.remove(&(bucket, key));
                 }
                 _ => {
-                    let object = world.large(id, &text, 1, len);
-                    world.must(Command::PutObject(object));
+                    put_large(&mut world, id, &text, 1, len);
                     held.insert((bucket, key), len);
                 }
             }
@@ -145,8 +144,7 @@ fn old_versions_from_before_are_counted_once_while_they_change() {
     let mut world = World::new();
     let bucket = world.bucket("b", 1);
     let put = |world: &mut World, key: &str| {
-        let put = world.small(bucket, key, 1, 1);
-        world.must(Command::PutObject(put));
+        put_small(world, bucket, key, 1, 1);
     };
     ["a", "z"].iter().for_each(|key| put(&mut world, key));
     world.must(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });

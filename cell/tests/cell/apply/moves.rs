@@ -1,14 +1,15 @@
 //! The orders of a move in the index: what a fence refuses, what a kept copy needs, and what a discarded one leaves.
 
 use super::{
+    bucket_id,
     encryption::{by_key, create, key},
     feeds::digests,
+    versioned_bucket,
 };
 use bulkhead_cell_admin::moves::{export, proof, translate};
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, Done, Envelope, ObjectChange, PutObject, Refusal},
+    command::{Command, Done, Envelope, ObjectChange, PutObject, Refusal},
     keys,
-    record::BucketId,
     residence::{self, MoveCommand, NOT_SERVED},
     seal::CellKey,
     testing::{START, World, account, audit, create_bucket, delete, put_account},
@@ -94,21 +95,16 @@ impl Copier {
 }
 
 fn put(world: &mut World, name: &str, key: &str) {
-    let bucket = id(world, name);
+    let bucket = bucket_id(world, name);
     let put = PutObject { encryption: Some(by_key(1)), ..world.large(bucket, key, 1, 9) };
     world.must(Command::PutObject(put));
-}
-
-fn id(world: &World, name: &str) -> BucketId {
-    world.view().bucket(name).expect("memory").expect("it exists").id
 }
 
 /// A source whose account has ten objects in a bucket with versions.
 fn source() -> World {
     let mut world = World::new();
     world.must(create(1, key(1, "root")));
-    let bucket = world.bucket("one", 1);
-    world.must(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
+    versioned_bucket(&mut world, "one", 1);
     (0..10).for_each(|n| put(&mut world, "one", &n.to_string()));
     world
 }
@@ -120,7 +116,7 @@ fn a_fenced_account_and_a_copy_are_changed_by_nobody() {
     world.must(order(Order::Fence { epoch: Epoch(1) }, 0));
     let moved = Err(Refusal::Moved { current: NOT_SERVED });
     for cell in [&mut world, &mut other] {
-        let deletion = delete(id(cell, "one"), &["0"]);
+        let deletion = delete(bucket_id(cell, "one"), &["0"]);
         for epoch in [1, 2] {
             let routed = Some((account(1), Epoch(epoch)));
             assert_eq!(cell.apply(&Envelope { time: START, request: None, routed, command: deletion.clone() }), moved);
@@ -141,7 +137,7 @@ fn a_move_back_brings_only_the_bytes_that_were_written_meanwhile() {
     assert_eq!(Copier::begin(&mut world, &mut other, 1, None).finish(&mut world, &mut other), 10);
     // The objects that become old versions or get tags keep their bytes.
     put(&mut other, "one", "0");
-    let (bucket, change) = (id(&other, "one"), ObjectChange::Tags(vec![("t".into(), "v".into())]));
+    let (bucket, change) = (bucket_id(&other, "one"), ObjectChange::Tags(vec![("t".into(), "v".into())]));
     other.must(Command::ChangeObject { bucket, key: "1".into(), version: None, change });
     other.must(delete(bucket, &["2"]));
     assert_eq!(Copier::begin(&mut other, &mut world, 2, Some(Epoch(1))).finish(&mut other, &mut world), 1);

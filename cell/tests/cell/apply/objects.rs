@@ -1,10 +1,10 @@
 //! Objects: conditions, overwrites, usage, capacity, upload epochs.
 
-use bulkhead_cell_index::record::Layout;
+use super::{put_large, put_small};
 use bulkhead_cell_index::{
     command::{CapacityDimension, Command, Condition, DeleteObject, Done, EtagMatch, PutObject, Refusal},
     keys,
-    record::{BlobId, BucketId, Usage},
+    record::{BlobId, BucketId, Layout, Usage},
     testing::{START, World, account, audit, create_upload, delete, delete_bucket, etag, upload, usage},
 };
 use bulkhead_cell_limits::{DELETE_COMMAND_KEYS_MAX, PART_BYTES_MAX, PART_NUMBER_MAX};
@@ -23,8 +23,7 @@ fn usages(world: &World, bucket: BucketId) -> [Usage; 3] {
 fn an_object_is_read_back_with_its_body() {
     let mut world = World::new();
     let bucket = world.bucket("b", 1);
-    let object = world.small(bucket, "k", 7, 3);
-    let done = world.must(Command::PutObject(object));
+    let done = put_small(&mut world, bucket, "k", 7, 3);
     assert_eq!(done, Done::ObjectPut { etag: etag(7), modified: world.time });
     let object = world.view().object(bucket, "k").expect("memory").expect("it was put");
     let Layout::Inline(blob) = object.layout else { panic!("a small object is inline") };
@@ -35,14 +34,11 @@ fn an_object_is_read_back_with_its_body() {
 fn an_overwrite_releases_what_was_there_and_counts_it_once() {
     let mut world = World::new();
     let bucket = world.bucket("b", 1);
-    let first = world.large(bucket, "k", 1, 100);
-    world.must(Command::PutObject(first));
-    let second = world.small(bucket, "k", 2, 7);
-    world.must(Command::PutObject(second));
+    put_large(&mut world, bucket, "k", 1, 100);
+    put_small(&mut world, bucket, "k", 2, 7);
     assert_eq!(usages(&world, bucket), [usage(7, 1); 3]);
     assert_eq!(world.store.len(keys::garbage::FAMILY), 1);
-    let third = world.large(bucket, "k", 3, 50);
-    world.must(Command::PutObject(third));
+    put_large(&mut world, bucket, "k", 3, 50);
     assert!(world.store.is_empty(keys::inline::FAMILY));
     world.must(delete(bucket, &["k"]));
     assert_eq!(usages(&world, bucket), [usage(0, 0); 3]);
@@ -54,8 +50,7 @@ fn an_overwrite_releases_what_was_there_and_counts_it_once() {
 fn a_failed_precondition_changes_nothing() {
     let mut world = World::new();
     let bucket = world.bucket("b", 1);
-    let first = world.small(bucket, "k", 1, 3);
-    world.must(Command::PutObject(first));
+    put_small(&mut world, bucket, "k", 1, 3);
     let before = world.store.clone();
     let condition = Condition { if_match: None, if_none_match: Some(EtagMatch::Any) };
     let second = PutObject { condition, ..world.large(bucket, "k", 2, 100) };
@@ -68,8 +63,7 @@ fn a_deletion_decides_for_each_object_alone() {
     let mut world = World::new();
     let bucket = world.bucket("b", 1);
     for (key, tag) in [("a", 1), ("b", 2)] {
-        let object = world.small(bucket, key, tag, 3);
-        world.must(Command::PutObject(object));
+        put_small(&mut world, bucket, key, tag, 3);
     }
     let only_if = |key: &str, tag| {
         let if_match = Some(EtagMatch::OneOf(vec![etag(tag)]));
@@ -99,28 +93,24 @@ fn a_deletion_decides_for_each_object_alone() {
 fn a_full_cell_refuses_growth_to_the_byte_and_takes_what_shrinks() {
     let mut world = World::with(Capacity::holding(10, 2, 2));
     let bucket = world.bucket("b", 1);
-    let first = world.small(bucket, "a", 1, 10);
-    world.must(Command::PutObject(first));
+    put_small(&mut world, bucket, "a", 1, 10);
     let over = world.small(bucket, "b", 2, 1);
     let full = Refusal::CellFull { what: CapacityDimension::Bytes, used: 10, max: 10 };
     assert_eq!(world.refused(Command::PutObject(over)), full);
     for key in ["b", "a"] {
-        let object = world.small(bucket, key, 2, 0);
-        world.must(Command::PutObject(object));
+        put_small(&mut world, bucket, key, 2, 0);
     }
     let third = world.small(bucket, "c", 2, 0);
     let full = Refusal::CellFull { what: CapacityDimension::Objects, used: 2, max: 2 };
     assert_eq!(world.refused(Command::PutObject(third)), full);
-    let exact = world.small(bucket, "b", 2, 10);
-    world.must(Command::PutObject(exact));
+    put_small(&mut world, bucket, "b", 2, 10);
 }
 
 #[test]
 fn ballast_makes_a_cell_full_and_goes_without_a_trace() {
     let mut world = World::with(Capacity::holding(100, 10, 2));
     let bucket = world.bucket("b", 1);
-    let first = world.small(bucket, "a", 1, 10);
-    world.must(Command::PutObject(first));
+    put_small(&mut world, bucket, "a", 1, 10);
     let ballast = |bytes, objects| Command::SetBallast { ballast: Usage { bytes, objects } };
     for more in [80, 85] {
         world.must(ballast(more, 0));
@@ -137,8 +127,7 @@ fn ballast_makes_a_cell_full_and_goes_without_a_trace() {
     world.must(ballast(u64::MAX, u64::MAX));
     world.must(ballast(0, 0));
     assert_eq!(world.view().ballast().expect("memory"), Usage::default());
-    let second = world.small(bucket, "b", 2, 90);
-    world.must(Command::PutObject(second));
+    put_small(&mut world, bucket, "b", 2, 90);
     assert_eq!(usages(&world, bucket), [usage(100, 2); 3]);
     audit::audit(&world.store);
 }
@@ -153,8 +142,7 @@ fn bytes_of_a_closed_epoch_are_not_named() {
     assert!(!world.view().epoch_is_open(blob.epoch).expect("memory"));
     assert_eq!(world.refused(Command::PutObject(late)), Refusal::EpochClosed { blob });
     world.must(Command::OpenEpoch { node: NodeId(2) });
-    let fresh = world.large(bucket, "k", 1, 100);
-    world.must(Command::PutObject(fresh));
+    put_large(&mut world, bucket, "k", 1, 100);
 }
 
 #[test]
@@ -183,11 +171,9 @@ fn time_never_goes_back_whatever_the_proposer_s_clock_says() {
     let mut world = World::new();
     let bucket = world.bucket("b", 1);
     world.time = Timestamp(START.0 + 1_000);
-    let first = world.small(bucket, "k", 1, 1);
-    world.must(Command::PutObject(first));
+    put_small(&mut world, bucket, "k", 1, 1);
     world.time = START;
-    let second = world.small(bucket, "k", 2, 1);
-    let done = world.must(Command::PutObject(second));
+    let done = put_small(&mut world, bucket, "k", 2, 1);
     assert_eq!(done, Done::ObjectPut { etag: etag(2), modified: Timestamp(START.0 + 1_000) });
 }
 
@@ -209,8 +195,7 @@ fn what_is_larger_than_any_request_may_be_is_refused_by_apply_itself() {
     let huge = world.large(bucket, "k", 1, PART_BYTES_MAX + 1);
     let too_large = Refusal::EntityTooLarge { len: PART_BYTES_MAX + 1, max: PART_BYTES_MAX };
     assert_eq!(world.refused(Command::PutObject(huge)), too_large);
-    let largest = world.large(bucket, "k", 1, PART_BYTES_MAX);
-    world.must(Command::PutObject(largest));
+    put_large(&mut world, bucket, "k", 1, PART_BYTES_MAX);
     world.must(create_upload(bucket, "u", upload(1)));
     let part = world.part(bucket, "u", upload(1), 1, 1, PART_BYTES_MAX + 1);
     assert_eq!(world.refused(part), too_large);

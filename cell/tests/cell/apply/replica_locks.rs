@@ -1,7 +1,8 @@
 //! What the source of a replica can and cannot do to the replica's locks.
 
+use super::locked_bucket;
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, ObjectChange, PutObject},
+    command::{Command, ObjectChange, PutObject},
     format,
     list::ListQuery,
     record::{BucketId, Object},
@@ -22,10 +23,7 @@ struct Destination {
 impl Destination {
     fn new() -> Self {
         let mut world = World::new();
-        let bucket = world.bucket("vault", 2);
-        for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }] {
-            world.must(Command::ChangeBucket { bucket, change });
-        }
+        let bucket = locked_bucket(&mut world, "vault", 2);
         Self { world, bucket, is_old: false }
     }
 

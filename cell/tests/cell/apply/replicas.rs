@@ -1,6 +1,9 @@
 //! Replication by bucket: which versions wait, and where replicas take their places.
 
-use super::moves::{Copier, target};
+use super::{
+    bucket_id,
+    moves::{Copier, target},
+};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, ObjectChange, PutObject},
     format,
@@ -24,7 +27,7 @@ pub(super) fn replicated(world: &mut World) -> BucketId {
 
 /// The keys in the queue of pending versions, and in that of failed ones.
 pub(super) fn waiting(world: &World) -> [Vec<String>; 2] {
-    let bucket = world.view().bucket("one").expect("memory").expect("made").id;
+    let bucket = bucket_id(world, "one");
     [false, true].map(|has_failed| {
         let (prefix, mut cursor, mut found) =
             (queues::queue(bucket, has_failed), world.store.cursor(keys::replays::FAMILY), Vec::new());

@@ -1,11 +1,12 @@
 //! Returning to an earlier state: lifecycle rules, key deletions, replication, and cancelling.
 
 use super::{
+    bucket_id,
     encryption::{by_key, create, key},
     moves::{Copier, order, proof, target},
+    put_small,
     replicas::{replicated, waiting},
 };
-use bulkhead_cell_index::testing::replication::rules;
 use bulkhead_cell_index::{
     command::{BucketChange, Command, Done, Expired, ExpiredItem, PutObject, Refusal},
     encryption::{Encryption, KeyKind, NamedKeyUse},
@@ -18,6 +19,7 @@ use bulkhead_cell_index::{
     rewind::{self, RewindCommand},
     testing::{
         self, START, World, account, audit, delete_bucket, etag,
+        replication::rules,
         undo::{DAY, begin, finish, go_back, last, logged, moment, whole},
     },
     undo::UndoCommand,
@@ -26,15 +28,6 @@ use bulkhead_model::{Epoch, Timestamp};
 use bulkhead_moves::{Order, call::Terms};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
-
-fn id(world: &World, name: &str) -> BucketId {
-    world.view().bucket(name).expect("memory").expect("it exists").id
-}
-
-fn write(world: &mut World, bucket: BucketId, key: &str, tag: u8) {
-    let put = world.small(bucket, key, tag, 5);
-    world.must(Command::PutObject(put));
-}
 
 /// Gives the bucket one rule for each prefix, with the prefix as its id.
 fn set_rules(world: &mut World, bucket: BucketId, prefixes: &[&str]) {
@@ -51,12 +44,12 @@ fn set_rules(world: &mut World, bucket: BucketId, prefixes: &[&str]) {
 }
 
 fn paused(world: &World, name: &str) -> Vec<String> {
-    world.view().lifecycle(id(world, name)).expect("memory").expect("it has rules").paused.into_iter().collect()
+    world.view().lifecycle(bucket_id(world, name)).expect("memory").expect("it has rules").paused.into_iter().collect()
 }
 
 /// Whether the bucket's present rules delete this object when a pass finds it due.
 fn expires(world: &mut World, name: &str, key: &str) -> bool {
-    let (bucket, view) = (id(world, name), world.view());
+    let (bucket, view) = (bucket_id(world, name), world.view());
     let revision = view.lifecycle(bucket).expect("memory").expect("it has rules").revision;
     let version = view.object(bucket, key).expect("memory").expect("it exists").version().id;
     let items = vec![Expired::Current { key: key.into(), version }];
@@ -85,7 +78,9 @@ fn a_rule_that_a_rewind_brings_back_deletes_nothing_until_it_is_confirmed() {
     let (bucket, deleted) = (world.bucket("one", 1), world.bucket("deleted", 1));
     set_rules(&mut world, bucket, &["kept", "removed"]);
     set_rules(&mut world, deleted, &["all"]);
-    ["kept", "removed"].into_iter().for_each(|key| write(&mut world, bucket, key, 1));
+    for key in ["kept", "removed"] {
+        put_small(&mut world, bucket, key, 1, 5);
+    }
     let then = moment(&mut world);
     set_rules(&mut world, bucket, &["kept"]);
     world.must(delete_bucket(deleted, "deleted"));
@@ -99,7 +94,7 @@ fn a_rule_that_a_rewind_brings_back_deletes_nothing_until_it_is_confirmed() {
     world.must(confirm(Some("one")));
     assert!(expires(&mut world, "one", "removed"));
     assert_eq!(paused(&world, "deleted"), ["all"]);
-    let again = id(&world, "deleted");
+    let again = bucket_id(&world, "deleted");
     set_rules(&mut world, again, &["all"]);
     assert!(paused(&world, "deleted").is_empty(), "a new configuration confirms its rules");
 }
@@ -125,7 +120,7 @@ fn source_and_copy() -> (World, World) {
     let (mut world, mut copy) = (World::new(), target());
     let bucket = world.bucket("one", 1);
     set_rules(&mut world, bucket, &["k"]);
-    write(&mut world, bucket, "k", 1);
+    put_small(&mut world, bucket, "k", 1, 5);
     schedule_deletion(&mut world, 1, START.plus(7 * DAY));
     Copier::begin(&mut world, &mut copy, 1, None).catch_up(&world, &mut copy);
     copy.time = START.plus(10 * DAY);
@@ -174,7 +169,7 @@ fn rewind_replicated(is_guarded: bool) -> (bool, Vec<String>) {
     let change = |world: &mut World, change| world.must(Command::ChangeBucket { bucket, change });
     change(&mut world, BucketChange::Replication(None));
     let then = moment(&mut world);
-    write(&mut world, bucket, "a", 1);
+    put_small(&mut world, bucket, "a", 1, 5);
     change(&mut world, BucketChange::Replication(Some(rules())));
     change(&mut world, BucketChange::Tags(vec![("t".into(), "v".into())]));
     if is_guarded {
@@ -214,7 +209,9 @@ fn a_rewind_skips_and_reports_an_object_whose_kms_key_is_destroyed() {
         world.must(Command::PutObject(put));
     }
     let then = moment(&mut world);
-    names.into_iter().for_each(|key| write(&mut world, bucket, key, 2));
+    for key in names {
+        put_small(&mut world, bucket, key, 2, 5);
+    }
     let rewind = go_back(&mut world, whole(then));
     assert_eq!(rewind.failures, [r#"object "destroyed" of bucket one: its KMS key has been destroyed"#]);
     let tag = |key| world.view().object(bucket, key).expect("memory").expect("it exists").etag.md5[0];
@@ -226,9 +223,13 @@ fn a_cancelled_rewind_stops_reports_what_it_changed_and_can_be_undone() {
     let mut world = logged(World::new());
     let bucket = world.bucket("one", 1);
     let keys: Vec<String> = (0..100).map(|n| format!("{n:03}")).collect();
-    keys.iter().for_each(|key| write(&mut world, bucket, key, 1));
+    for key in &keys {
+        put_small(&mut world, bucket, key, 1, 5);
+    }
     let then = moment(&mut world);
-    keys.iter().for_each(|key| write(&mut world, bucket, key, 2));
+    for key in &keys {
+        put_small(&mut world, bucket, key, 2, 5);
+    }
     let next_step = |world: &World| {
         let known = last(world).expect("it has begun");
         let page = rewind::plan(&world.store, account(1), &known.target, &known.position).expect("memory").page;

@@ -1,12 +1,12 @@
 //! Standbys: a copy that is behind is whole after any page, its feed outlasts any silence, and what it lacks can be listed.
 
 use super::{
-    moves::{Copier, FOLLOWER, order, target},
-    *,
+    moves::{Copier, FOLLOWER, order, proof, target},
+    put_small, versioned_bucket,
 };
 use bulkhead_cell_admin::moves::standby::unsent;
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, Envelope, ObjectChange},
+    command::{Command, Envelope, ObjectChange},
     feed,
     history::{self, Found},
     record::BucketId,
@@ -18,21 +18,14 @@ use bulkhead_cell_limits::feeds::FEED_KEPT;
 use bulkhead_model::Epoch;
 use bulkhead_moves::{Order, Presence};
 
-fn versioned(world: &mut World) -> BucketId {
-    let bucket = world.bucket("one", 1);
-    world.must(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
-    bucket
-}
-
 fn put(world: &mut World, bucket: BucketId, key: &str) -> VersionId {
-    let put = world.small(bucket, key, 1, 5);
-    world.must(Command::PutObject(put)).and_version().1.expect("the bucket has versions")
+    put_small(world, bucket, key, 1, 5).and_version().1.expect("the bucket has versions")
 }
 
 #[test]
 fn a_copy_that_is_behind_never_loses_a_version_that_it_had() {
     let (mut world, mut other) = (World::new(), target());
-    let bucket = versioned(&mut world);
+    let bucket = versioned_bucket(&mut world, "one", 1);
     let keys: Vec<_> = (0..700).map(|n| format!("k{n}")).collect();
     let first: Vec<_> = keys.iter().map(|key| put(&mut world, bucket, key)).collect();
     let mut copier = Copier::begin(&mut world, &mut other, 1, None);
@@ -61,13 +54,13 @@ fn a_copy_that_is_behind_never_loses_a_version_that_it_had() {
         }
     }
     assert!(pages > 4, "{pages} pages");
-    assert_eq!(moves::proof(&mut world).difference(&moves::proof(&mut other)), None);
+    assert_eq!(proof(&mut world).difference(&proof(&mut other)), None);
 }
 
 #[test]
 fn a_cell_that_was_down_for_days_names_what_it_had_not_sent() {
     let (mut world, mut other) = (World::new(), target());
-    let bucket = versioned(&mut world);
+    let bucket = versioned_bucket(&mut world, "one", 1);
     world.must(Command::Move(MoveCommand::Pin { account: account(1), follower: FOLLOWER.into() }));
     let mut copier = Copier::begin(&mut world, &mut other, 1, None);
     put(&mut world, bucket, "sent");
@@ -87,7 +80,7 @@ fn a_cell_that_was_down_for_days_names_what_it_had_not_sent() {
 #[test]
 fn a_forgotten_copy_begins_again_at_its_epoch_and_a_late_order_spares_the_new_one() {
     let (mut world, mut other) = (World::new(), target());
-    let bucket = versioned(&mut world);
+    let bucket = versioned_bucket(&mut world, "one", 1);
     put(&mut world, bucket, "k");
     let forget = |step| Command::Move(MoveCommand::Forget { account: account(1), step });
     let presence = |world: &World| residence::of(&world.store, account(1)).expect("memory").presence;
@@ -102,5 +95,5 @@ fn a_forgotten_copy_begins_again_at_its_epoch_and_a_late_order_spares_the_new_on
         (None, None)
     );
     Copier::begin(&mut world, &mut other, 1, None).catch_up(&world, &mut other);
-    assert_eq!(moves::proof(&mut world).difference(&moves::proof(&mut other)), None);
+    assert_eq!(proof(&mut world).difference(&proof(&mut other)), None);
 }

@@ -3,19 +3,19 @@
 use super::{
     histories::{Model, step},
     imports::change_something,
+    locked_bucket,
     moves::{Copier, proof, target},
+    put_large, sweep, versioned_bucket,
 };
-use bulkhead_cell_index::command::Done;
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, DeleteObject, ObjectChange, Refusal},
+    command::{Command, DeleteObject, Done, ObjectChange, Refusal},
     identity::{Identity, IdentityChange, IdentityKind, UserKey},
     list::ListQuery,
     past::PastBucket,
     record::{BucketId, Credential, Etag, Layout},
-    residence::MoveCommand,
     rewind::Target,
     testing::{
-        MIB, START, World, account, audit, delete,
+        MIB, START, World, account, delete,
         undo::{DAY, SECOND, begin, finish, forget, go_back, logged, moment, size, whole},
     },
     undo::{self, DiskShortage, UndoCommand, UndoSize},
@@ -45,11 +45,6 @@ fn buckets(world: &World) -> BTreeMap<String, (Objects, Tags, Option<String>)> {
         (objects(&view, id), view.bucket_tags(id).expect("memory"), view.bucket_access(id).expect("memory").policy)
     };
     all.into_iter().map(|(name, bucket)| (name, of(bucket.id))).collect()
-}
-
-fn sweep(world: &mut World) {
-    (0..10).for_each(|_| drop(world.must(Command::Move(MoveCommand::Sweep))));
-    audit::audit(&world.store);
 }
 
 proptest! {
@@ -102,11 +97,6 @@ proptest! {
     }
 }
 
-fn put_large(world: &mut World, bucket: BucketId, key: &str, tag: u8) {
-    let put = world.large(bucket, key, tag, MIB);
-    world.must(Command::PutObject(put));
-}
-
 fn etags(world: &World, bucket: BucketId) -> Vec<(String, u8)> {
     objects(&world.view(), bucket).into_iter().map(|(key, (etag, ..))| (key, etag.md5[0])).collect()
 }
@@ -116,15 +106,19 @@ fn a_rewind_of_a_prefix_takes_many_pages_leaves_newer_writes_and_can_be_undone()
     let mut world = logged(World::new());
     let bucket = world.bucket("b", 1);
     let keys: Vec<String> = (0..1_200).map(|n| format!("p/{n:04}")).chain(["q".into()]).collect();
-    keys.iter().for_each(|key| put_large(&mut world, bucket, key, 1));
+    for key in &keys {
+        put_large(&mut world, bucket, key, 1, MIB);
+    }
     assert_eq!(size(&world, 1), UndoSize { bytes: 0, records: 1 }, "only the bucket: new objects need no record");
     let good = moment(&mut world);
-    keys.iter().for_each(|key| put_large(&mut world, bucket, key, 2));
+    for key in &keys {
+        put_large(&mut world, bucket, key, 2, MIB);
+    }
     assert_eq!(size(&world, 1).bytes, 1_201 * MIB);
     let target = |at| Target { at, bucket: Some("b".into()), prefix: Some("p/".into()) };
     begin(&mut world, target(good)).expect("within the window");
     assert_eq!(begin(&mut world, target(good)), Err(Refusal::RewindRuns));
-    put_large(&mut world, bucket, "p/0700", 3);
+    put_large(&mut world, bucket, "p/0700", 3, MIB);
     world.time = world.time.plus(8 * DAY);
     world.must(Command::Undo(UndoCommand::Forget { account: account(1), to: world.time, is_early: true }));
     let rewind = finish(&mut world);
@@ -141,12 +135,9 @@ fn a_rewind_of_a_prefix_takes_many_pages_leaves_newer_writes_and_can_be_undone()
 #[test]
 fn a_locked_version_stays_and_its_rewound_copy_is_not_locked() {
     let mut world = logged(World::new());
-    let bucket = world.bucket("b", 1);
-    for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }] {
-        world.must(Command::ChangeBucket { bucket, change });
-    }
+    let bucket = locked_bucket(&mut world, "b", 1);
     let held = |world: &mut World, key: &str, tag| {
-        put_large(world, bucket, key, tag);
+        put_large(world, bucket, key, tag, MIB);
         world.must(Command::ChangeObject {
             bucket,
             key: key.into(),
@@ -174,9 +165,8 @@ fn a_locked_version_stays_and_its_rewound_copy_is_not_locked() {
 #[test]
 fn an_object_that_was_below_a_delete_marker_is_not_seen_at_that_moment() {
     let mut world = logged(World::new());
-    let bucket = world.bucket("b", 1);
-    world.must(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
-    put_large(&mut world, bucket, "k", 1);
+    let bucket = versioned_bucket(&mut world, "b", 1);
+    put_large(&mut world, bucket, "k", 1, MIB);
     let Done::VersionsDeleted(deleted) = world.must(delete(bucket, &["k"])) else { panic!("it has versions") };
     let hidden = moment(&mut world);
     let marker =
@@ -200,7 +190,7 @@ fn no_moment_is_offered_whose_records_are_gone_or_were_never_written() {
     assert!(is_refused(&mut world, before) && is_refused(&mut world, soon));
     for (bucket, times) in [(bucket, 4), (theirs, 2)] {
         for tag in 0..times {
-            put_large(&mut world, bucket, "k", tag);
+            put_large(&mut world, bucket, "k", tag, MIB);
             moment(&mut world);
         }
     }
@@ -225,7 +215,7 @@ fn full_disks_take_what_they_lack_from_the_largest_log_and_then_wait_for_the_spa
     let (bucket, theirs) = (world.bucket("b", 1), world.bucket("theirs", 2));
     for (bucket, times) in [(theirs, 1), (bucket, 30)] {
         for tag in 0..=times {
-            put_large(&mut world, bucket, "k", tag);
+            put_large(&mut world, bucket, "k", tag, MIB);
             moment(&mut world);
         }
     }

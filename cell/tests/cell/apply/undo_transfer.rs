@@ -1,10 +1,12 @@
 //! Undo logs that move with their accounts.
 
 use super::{
+    bucket_id,
     encryption::{by_key, create, key},
     histories::{Model, step},
     imports::change_something,
     moves::{Copier, order, target},
+    sweep,
 };
 use bulkhead_cell_admin::moves::undo::{command, export, translate};
 use bulkhead_cell_index::{
@@ -13,10 +15,9 @@ use bulkhead_cell_index::{
     copy, format, keys,
     past::{PastBucket, Walk},
     record::{BlobId, Layout, Object},
-    residence::{self, MoveCommand},
-    rewind,
+    residence, rewind,
     testing::{
-        MIB, START, World, account, audit,
+        MIB, START, World, account,
         undo::{DAY, forget, go_back, logged, moment, size, whole},
     },
     undo::{self, UndoCommand, UndoSize, transfer::LogTransfer},
@@ -145,13 +146,8 @@ fn past(world: &World, at: Timestamp) -> BTreeMap<(String, String), Portable> {
     found
 }
 
-fn sweep(world: &mut World) {
-    (0..10).for_each(|_| drop(world.must(Command::Move(MoveCommand::Sweep))));
-    audit::audit(&world.store);
-}
-
 fn put(world: &mut World, key: &str, tag: u8) {
-    let bucket = world.view().bucket("b").expect("memory").expect("it exists").id;
+    let bucket = bucket_id(world, "b");
     let put = PutObject { encryption: Some(by_key(1)), ..world.large(bucket, key, tag, MIB) };
     world.must(Command::PutObject(put));
 }

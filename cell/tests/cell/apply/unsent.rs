@@ -1,12 +1,13 @@
 //! Versions that a failover left behind: which are found, how long they are kept, and what a merge may replace.
 
 use super::{
-    moves::{Copier, order, target},
-    *,
+    locked_bucket,
+    moves::{Copier, FOLLOWER, order, target},
+    put_large,
 };
 use bulkhead_cell_admin::moves::rescue::search;
 use bulkhead_cell_index::{
-    command::{BucketChange, Command, DeleteObject, Done, Expired, ExpiredItem, ObjectChange, Refusal},
+    command::{Command, DeleteObject, Done, Expired, ExpiredItem, ObjectChange, Refusal},
     format,
     history::{self, Found},
     holdings,
@@ -25,19 +26,10 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-fn with_lock(world: &mut World, name: &str) -> BucketId {
-    let bucket = world.bucket(name, 1);
-    for change in [BucketChange::Versioning { enabled: true }, BucketChange::ObjectLock { default: None }] {
-        world.must(Command::ChangeBucket { bucket, change });
-    }
-    bucket
-}
-
 /// Writes an object a second after the last one.
 fn write(world: &mut World, bucket: BucketId, key: &str, tag: u8) -> Object {
     world.time = world.time.plus(SECOND);
-    let put = world.large(bucket, key, tag, 9);
-    world.must(Command::PutObject(put));
+    put_large(world, bucket, key, tag, 9);
     current(world, bucket, key).expect("it was written")
 }
 
@@ -85,7 +77,7 @@ fn lacking(old: &World, home: &World, from: Search) -> Vec<String> {
 #[test]
 fn unsent_versions_and_locks_are_found_with_the_feed_and_without_it() {
     let (mut old, mut home) = (World::new(), target());
-    let bucket = with_lock(&mut old, "one");
+    let bucket = locked_bucket(&mut old, "one", 1);
     for key in ["held", "removed", "sent"] {
         write(&mut old, bucket, key, 1);
     }
@@ -110,7 +102,7 @@ fn unsent_versions_and_locks_are_found_with_the_feed_and_without_it() {
     // Without the feed, a version that was deleted since the failover looks like one that was never sent.
     expected.push("removed".into());
     assert_eq!(lacking(&old, &home, Search::ALL), expected);
-    let follower = moves::FOLLOWER.into();
+    let follower = FOLLOWER.into();
     old.must(Command::Feed(bulkhead_cell_index::feed::FeedCommand::Unfollow { account: account(1), follower }));
     assert_eq!(lacking(&old, &home, Search::Feed(position)), expected);
 
@@ -122,7 +114,7 @@ fn unsent_versions_and_locks_are_found_with_the_feed_and_without_it() {
 #[test]
 fn a_merged_version_takes_its_place_in_the_history_with_its_locks_whatever_the_quota() {
     let (mut old, mut home) = (World::new(), World::new());
-    let (first, bucket) = (with_lock(&mut old, "one"), with_lock(&mut home, "one"));
+    let (first, bucket) = (locked_bucket(&mut old, "one", 1), locked_bucket(&mut home, "one", 1));
     let marks = Marks { legal_hold: true, tags: vec![("t".into(), "v".into())], ..compliance(START.plus(DAY)) };
     let [alone, older] = ["alone", "both"].map(|key| Object { marks: marks.clone(), ..write(&mut old, first, key, 1) });
     home.time = old.time;
@@ -158,7 +150,7 @@ fn a_merge_replaces_only_an_object_from_before_the_failover_and_only_in_the_acco
     // The first cell was only cut off, and went on serving.
     old.time = home.time;
     let unsent = write(&mut old, first, "k", 2);
-    let worm = with_lock(&mut old, "worm");
+    let worm = locked_bucket(&mut old, "worm", 1);
     let versioned = write(&mut old, worm, "k", 2);
     home.time = old.time;
     for (place, object, failed_over, refusal) in [
@@ -185,7 +177,7 @@ fn a_merge_replaces_only_an_object_from_before_the_failover_and_only_in_the_acco
 #[test]
 fn a_kept_version_is_hidden_and_expires_after_thirty_days_unless_it_is_locked() {
     let (mut old, mut home) = (World::new(), World::new());
-    let first = with_lock(&mut old, "one");
+    let first = locked_bucket(&mut old, "one", 1);
     let object = write(&mut old, first, "k", 1);
     home.time = old.time.plus(100 * DAY);
     let (kept_at, held) = (home.time, Marks { legal_hold: true, ..Marks::default() });

@@ -1,10 +1,10 @@
 //! Multipart uploads from begin to end.
 
-use bulkhead_cell_index::record::Layout;
+use super::put_large;
 use bulkhead_cell_index::{
     command::{Command, Done, Refusal},
     keys,
-    record::{BucketId, Usage},
+    record::{BucketId, Layout, Usage},
     testing::{MIB, World, abort, audit, complete, create_upload, upload, usage},
 };
 
@@ -94,8 +94,7 @@ fn a_part_that_is_uploaded_again_replaces_the_first() {
 #[test]
 fn completing_over_an_object_releases_it() {
     let (mut world, bucket) = three_parts();
-    let old = world.large(bucket, "k", 1, 100);
-    world.must(Command::PutObject(old));
+    put_large(&mut world, bucket, "k", 1, 100);
     world.must(Command::CompleteUpload(complete(bucket, "k", upload(1), &[(1, 1)])));
     assert_eq!(bucket_usage(&world, bucket), usage(5 * MIB, 1));
     audit::audit(&world.store);

@@ -1,5 +1,6 @@
 //! Versions, delete markers, locks, tags and lifecycle rules.
 
+use super::{put_small, versioned_bucket};
 use bulkhead_cell_index::{
     command::{
         BucketChange, CapacityDimension, Command, Condition, DeleteObject, Deleted, Done, EtagMatch, Expired,
@@ -29,15 +30,13 @@ pub(super) fn delete_version(bucket: BucketId, key: &str, version: Option<Versio
 /// A world with a versioned bucket.
 fn versioned() -> (World, BucketId) {
     let mut world = World::new();
-    let bucket = world.bucket("b", 1);
-    world.must(versioning(bucket, true));
+    let bucket = versioned_bucket(&mut world, "b", 1);
     (world, bucket)
 }
 
 /// Puts an object, and returns its version id if there is one.
 fn put(world: &mut World, bucket: BucketId, key: &str, tag: u8) -> Option<VersionId> {
-    let object = world.small(bucket, key, tag, tag.into());
-    world.must(Command::PutObject(object)).and_version().1
+    put_small(world, bucket, key, tag, tag.into()).and_version().1
 }
 
 fn deleted(world: &mut World, command: Command) -> Result<Deleted, Refusal> {
@@ -177,13 +176,7 @@ fn all_versions_of_a_key_go_in_one_command_whatever_their_order() {
         if newest_first {
             versions.reverse();
         }
-        let object = |version| DeleteObject {
-            key: "k".into(),
-            version,
-            condition: Condition::default(),
-            modified: None,
-            len: None,
-        };
+        let object = |version| DeleteObject { key: "k".into(), version, ..Default::default() };
         let objects = versions.into_iter().map(object).collect();
         world.must(Command::DeleteObjects { bucket, objects, bypass: false });
         assert_eq!(world.view().bucket_usage(bucket).expect("memory"), Some(usage(0, 0)));

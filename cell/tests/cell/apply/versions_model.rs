@@ -1,6 +1,9 @@
 //! Random histories of versioned buckets compared with a naive model of S3's rules: one list of versions per key.
 
-use super::versions::{delete_version, versioning};
+use super::{
+    put_small,
+    versions::{delete_version, versioning},
+};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, Done, ObjectChange},
     list::VersionsQuery,
@@ -95,8 +98,7 @@ impl Model {
                 }
             }
             Step::Put { key, tag } => {
-                let object = world.small(bucket, KEYS[key], tag, tag.into());
-                let version = world.must(Command::PutObject(object)).and_version().1;
+                let version = put_small(world, bucket, KEYS[key], tag, tag.into()).and_version().1;
                 prop_assert_eq!(version.is_some(), self.enabled == Some(true));
                 self.add(key, version.map_or(VersionName::Null, VersionName::Id), Some(tag));
             }

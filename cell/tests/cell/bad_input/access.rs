@@ -2,19 +2,13 @@
 
 use super::{
     client::{Answer, Ask, Client},
-    expect,
+    expect, md5_of, ok,
 };
 
 const PAGE: &str = "https://app.example";
 
 fn ask(method: &'static str, target: &str) -> Ask {
     Ask::new(method, &format!("/open{target}"))
-}
-
-#[track_caller]
-fn ok(answer: Answer) -> Answer {
-    assert!((200..300).contains(&answer.status), "{} {}", answer.status, String::from_utf8_lossy(&answer.body));
-    answer
 }
 
 /// Sends a request without a signature.
@@ -49,7 +43,7 @@ pub async fn all(client: &Client) {
 async fn blocks(client: &Client) {
     let public = policy(&[statement("Allow", "s3:GetObject", "")]);
     let block = ok(client.send(ask("GET", "?publicAccessBlock")).await);
-    assert_eq!(String::from_utf8_lossy(&block.body).matches(">true<").count(), 4);
+    assert_eq!(block.text().matches(">true<").count(), 4);
     expect(&client.send(public.clone()).await, 403, "AccessDenied");
     expect(&client.send(ask("GET", "?policy")).await, 404, "NoSuchBucketPolicy");
     expect(&anonymous(client, "GET", "/page", "").await, 403, "AccessDenied");
@@ -84,7 +78,7 @@ async fn everyone(client: &Client) {
     ok(client.send(policy(&[statement("Allow", "s3:GetObject", ""), statement("Allow", "s3:ListBucket", "")])).await);
     expect(&anonymous(client, "GET", "/other", "").await, 404, "NoSuchKey");
     let body = "<Delete><Object><Key>page</Key></Object></Delete>";
-    let delete = format!("content-md5: {}\r\ncontent-length: {}\r\n\r\n{body}", md5(body), body.len());
+    let delete = format!("content-md5: {}\r\ncontent-length: {}\r\n\r\n{body}", md5_of(body), body.len());
     expect(&anonymous(client, "POST", "?delete", &delete).await, 403, "AccessDenied");
     ok(client.send(ask("GET", "/page")).await);
     // The policy itself is never open to others.
@@ -121,7 +115,7 @@ async fn acls(client: &Client) {
     ok(client.send(public(ask("PUT", "?acl"))).await);
     ok(anonymous(client, "GET", "?list-type=2", "").await);
     let listed = ok(client.send(ask("GET", "/listed?acl")).await);
-    assert!(String::from_utf8_lossy(&listed.body).contains("AllUsers"));
+    assert!(listed.text().contains("AllUsers"));
     let wait = ask("PUT", "/page?acl").body(listed.body.clone());
     ok(client.send(wait).await);
     ok(anonymous(client, "GET", "/page", "").await);
@@ -231,10 +225,4 @@ async fn forms(client: &Client) {
     );
     let no_form = client.send(ask("POST", "").body("hello")).await;
     expect(&no_form, 412, "PreconditionFailed");
-}
-
-fn md5(text: &str) -> String {
-    use base64::{Engine as _, engine::general_purpose::STANDARD};
-    use md5::Digest as _;
-    STANDARD.encode(md5::Md5::digest(text))
 }

@@ -10,15 +10,6 @@ use tokio::{
     net::TcpStream,
 };
 
-/// The value of `x-amz-content-sha256`.
-#[derive(Clone)]
-pub enum Payload {
-    /// The digest of the body.
-    Digest,
-    /// Any text.
-    Stated(&'static str),
-}
-
 /// A request to be signed.
 #[derive(Clone)]
 pub struct Ask {
@@ -27,12 +18,13 @@ pub struct Ask {
     pub target: String,
     pub headers: Vec<(&'static str, String)>,
     pub body: Vec<u8>,
-    pub payload: Payload,
+    /// The value of `x-amz-content-sha256`, if it is not the digest of the body.
+    pub payload: Option<&'static str>,
 }
 
 impl Ask {
     pub fn new(method: &'static str, target: &str) -> Self {
-        Self { method, target: target.to_owned(), headers: Vec::new(), body: Vec::new(), payload: Payload::Digest }
+        Self { method, target: target.to_owned(), headers: Vec::new(), body: Vec::new(), payload: None }
     }
 
     pub fn header(mut self, name: &'static str, value: &str) -> Self {
@@ -46,7 +38,7 @@ impl Ask {
     }
 
     pub fn payload(mut self, stated: &'static str) -> Self {
-        self.payload = Payload::Stated(stated);
+        self.payload = Some(stated);
         self
     }
 }
@@ -65,9 +57,13 @@ impl Answer {
         self.headers.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
     }
 
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into_owned()
+    }
+
     /// The text of the first element of this name in the body.
     pub fn element(&self, name: &str) -> Option<String> {
-        let text = String::from_utf8_lossy(&self.body);
+        let text = self.text();
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         rest.split_once('<').map(|(text, _)| text.to_owned())
     }
@@ -118,12 +114,7 @@ impl Client {
 
     /// Sends bytes and reads until the connection ends.
     pub async fn raw(&self, bytes: &[u8]) -> Answer {
-        let mut stream = TcpStream::connect(self.address).await.expect("the node listens");
-        // A node may answer and close before it has read everything.
-        let _ = stream.write_all(bytes).await;
-        let mut answer = Vec::new();
-        let _ = stream.read_to_end(&mut answer).await;
-        Answer::parse(&answer)
+        exchange(self.address, bytes).await
     }
 
     /// Opens a connection for several requests.
@@ -150,10 +141,7 @@ impl Client {
     /// The head of a signed request that announces `content_length` bytes.
     pub fn signed_head(&self, ask: &Ask, content_length: usize) -> String {
         let date = self.date();
-        let payload = match ask.payload {
-            Payload::Digest => hex::encode(Sha256::digest(&ask.body)),
-            Payload::Stated(stated) => stated.to_owned(),
-        };
+        let payload = ask.payload.map_or_else(|| hex::encode(Sha256::digest(&ask.body)), str::to_owned);
         let mut headers = ask.headers.clone();
         headers.push(("host", self.address.to_string()));
         headers.push(("x-amz-date", date.clone()));
@@ -221,6 +209,16 @@ impl Client {
         let text = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
         hex::encode(hmac(&self.key(date), &text))
     }
+}
+
+/// Sends bytes and reads until the connection ends.
+pub async fn exchange(address: SocketAddr, bytes: &[u8]) -> Answer {
+    let mut stream = TcpStream::connect(address).await.expect("the node listens");
+    // A node may answer and close before it has read everything.
+    let _ = stream.write_all(bytes).await;
+    let mut answer = Vec::new();
+    let _ = stream.read_to_end(&mut answer).await;
+    Answer::parse(&answer)
 }
 
 /// One connection for several requests.

@@ -1,6 +1,6 @@
 //! A cell of three nodes on loopback with one account, and a fake control plane for bucket names.
 
-use super::client::{Answer, Client};
+use super::client::{Answer, Client, exchange};
 use axum::{Json, Router, routing::post};
 use bulkhead_cell::{
     config::{Config, File},
@@ -108,7 +108,7 @@ impl Cluster {
         loop {
             let answer = admin.send("GET", "/readyz", "").await;
             if answer.status == 503 {
-                return String::from_utf8_lossy(&answer.body).into_owned();
+                return answer.text();
             }
             assert!(self.env.clock.now() < deadline, "a node without a majority says that it is ready");
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -207,20 +207,12 @@ impl Admin {
                 return;
             }
             let late = self.env.clock.now() >= deadline;
-            assert!(!late, "{method} {target}: {} {}", answer.status, String::from_utf8_lossy(&answer.body));
+            assert!(!late, "{method} {target}: {} {}", answer.status, answer.text());
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 
     async fn send(&self, method: &str, target: &str, body: &str) -> Answer {
-        let client = Client {
-            env: self.env.clone(),
-            address: self.address,
-            access_key: String::new(),
-            secret: String::new(),
-            skew: time::Duration::ZERO,
-            service: "s3",
-        };
         let head = format!(
             "{method} {target} HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {}\r\ncontent-type: application/json\r\n\
              content-length: {}\r\nconnection: close\r\n\r\n",
@@ -228,6 +220,6 @@ impl Admin {
             "t".repeat(32),
             body.len()
         );
-        client.raw(&[head.as_bytes(), body.as_bytes()].concat()).await
+        exchange(self.address, &[head.as_bytes(), body.as_bytes()].concat()).await
     }
 }

@@ -24,7 +24,7 @@ pub async fn all(root: &Client) {
 }
 
 fn has(answer: &Answer, text: &str) -> bool {
-    String::from_utf8_lossy(&answer.body).contains(text)
+    answer.text().contains(text)
 }
 
 async fn roles(admin: &Client, root: &Client) {

@@ -26,13 +26,13 @@ pub(super) fn encoded(value: &str) -> String {
 
 #[track_caller]
 pub(super) fn ok(answer: Answer) -> Answer {
-    assert_eq!(answer.status, 200, "{}", String::from_utf8_lossy(&answer.body));
+    assert_eq!(answer.status, 200, "{}", answer.text());
     answer
 }
 
 #[track_caller]
 pub(super) fn refused(answer: &Answer, status: u16, code: &str) {
-    assert_eq!(answer.error(), (status, code.to_owned()), "{}", String::from_utf8_lossy(&answer.body));
+    assert_eq!(answer.error(), (status, code.to_owned()), "{}", answer.text());
 }
 
 /// Creates an access key, and returns the client that uses it.

@@ -52,7 +52,7 @@ fn content(answer: &Answer) -> Value {
 
 #[track_caller]
 pub(super) fn ok(answer: Answer) -> Value {
-    assert_eq!(answer.status, 200, "{}", String::from_utf8_lossy(&answer.body));
+    assert_eq!(answer.status, 200, "{}", answer.text());
     content(&answer)
 }
 

@@ -29,11 +29,11 @@ fn get(name: &str) -> Ask {
 
 async fn stores(client: &Client, ask: Ask) {
     let answer = client.send(ask).await;
-    assert_eq!(answer.status, 200, "{}", String::from_utf8_lossy(&answer.body));
+    assert_eq!(answer.status, 200, "{}", answer.text());
 }
 
 async fn reads(client: &Client, name: &str) {
-    assert_eq!(String::from_utf8_lossy(&client.send(get(name)).await.body), name);
+    assert_eq!(client.send(get(name)).await.text(), name);
 }
 
 #[track_caller]

@@ -52,7 +52,7 @@ async fn every_kind_of_bad_input_has_its_s3_error() {
     hostile::over_the_limit(&cluster, &client).await;
 
     let listed = cluster.client(1).send(Ask::new("GET", "/bucket?list-type=2")).await;
-    let text = String::from_utf8_lossy(&listed.body).into_owned();
+    let text = listed.text();
     assert_eq!(text.matches("<Key>").count(), 1, "bad input was stored: {text}");
     assert!(text.contains("<Key>kept</Key>"), "{text}");
 
@@ -62,8 +62,19 @@ async fn every_kind_of_bad_input_has_its_s3_error() {
 }
 
 #[track_caller]
+fn ok(answer: Answer) -> Answer {
+    assert!((200..300).contains(&answer.status), "{} {}", answer.status, answer.text());
+    answer
+}
+
+#[track_caller]
+fn is(answer: &Answer, status: u16, body: &str) {
+    assert_eq!((answer.status, answer.text().as_str()), (status, body), "{answer:?}");
+}
+
+#[track_caller]
 fn expect(answer: &Answer, status: u16, code: &str) {
-    assert_eq!(answer.error(), (status, code.to_owned()), "{}", String::from_utf8_lossy(&answer.body));
+    assert_eq!(answer.error(), (status, code.to_owned()), "{}", answer.text());
     assert!(answer.header("x-amz-request-id").is_some(), "no request id");
     assert_eq!(answer.element("RequestId").as_deref(), answer.header("x-amz-request-id"));
 }

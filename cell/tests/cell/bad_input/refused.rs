@@ -68,7 +68,7 @@ pub async fn before_the_body_is_read(client: &Client) {
 
     // The node does not wait for a large body.
     let mut large = put(b"");
-    large.payload = super::client::Payload::Stated("UNSIGNED-PAYLOAD");
+    large.payload = Some("UNSIGNED-PAYLOAD");
     let answer = client.raw(head(client, &large, LARGE).as_bytes()).await;
     slow_down(&answer);
     assert_eq!(answer.header("connection"), Some("close"));

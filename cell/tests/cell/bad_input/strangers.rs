@@ -3,23 +3,13 @@
 use super::{
     client::{Answer, Ask, Client},
     cluster::Cluster,
-    expect, md5_of,
+    expect, md5_of, ok,
 };
 use bulkhead_model::AccountId;
 use futures::future::join_all;
 
 fn ask(method: &'static str, target: &str) -> Ask {
     Ask::new(method, &format!("/shared{target}"))
-}
-
-#[track_caller]
-fn ok(answer: Answer) -> Answer {
-    assert!((200..300).contains(&answer.status), "{} {}", answer.status, String::from_utf8_lossy(&answer.body));
-    answer
-}
-
-fn text(answer: &Answer) -> String {
-    String::from_utf8_lossy(&answer.body).into_owned()
 }
 
 /// Sends a request without a signature.
@@ -69,7 +59,7 @@ async fn adding(owner: &Client, stranger: &Client) {
         expect(&anonymous(owner, &ask).await, 403, "AccessDenied");
     }
     expect(&anonymous(owner, &delete).await, 403, "AccessDenied");
-    assert!(text(&stranger.send(delete).await).contains("<Code>AccessDenied</Code>"));
+    assert!(stranger.send(delete).await.text().contains("<Code>AccessDenied</Code>"));
     ok(stranger.send(put("/theirs").header("x-amz-acl", "public-read")).await);
     ok(anonymous(owner, &ask("GET", "/theirs")).await);
     let copy = |key| ask("PUT", key).header("x-amz-copy-source", "/shared/theirs");
@@ -82,7 +72,7 @@ async fn adding(owner: &Client, stranger: &Client) {
     let answers = join_all((0..4).map(|_| anonymous(owner, &contested))).await;
     let added = answers.iter().filter(|answer| answer.status == 200).count();
     assert_eq!(added, 1, "one replaced another's object: {answers:?}");
-    assert_eq!(text(&ok(owner.send(ask("GET", "/kept")).await)), "mine");
+    assert_eq!(ok(owner.send(ask("GET", "/kept")).await).text(), "mine");
 }
 
 /// Uploads of several parts are no way around that, and each is open to whoever has begun it.
@@ -151,7 +141,7 @@ async fn older_versions(owner: &Client) {
     ok(owner.send(versioning("Suspended")).await);
     expect(&anonymous(owner, &ask("PUT", "/hidden").body("x")).await, 403, "AccessDenied");
     ok(anonymous(owner, &ask("PUT", "/later").body("x")).await);
-    assert_eq!(text(&ok(owner.send(ask("GET", "/hidden?versionId=null")).await)), "old");
+    assert_eq!(ok(owner.send(ask("GET", "/hidden?versionId=null")).await).text(), "old");
     assert!(deleted.header("x-amz-version-id").is_some());
 }
 
@@ -163,7 +153,7 @@ async fn switching_off(owner: &Client, account: AccountId) {
     ok(owner.send(ask("PUT", "/theirs?acl").header("x-amz-grant-read", &to_account)).await);
     // How many grants there are, and how many names: each of them and the owner has one.
     let shown = async |target: &str| {
-        let shown = text(&ok(owner.send(ask("GET", target)).await));
+        let shown = ok(owner.send(ask("GET", target)).await).text();
         (shown.matches("<Grant>").count(), shown.matches("<DisplayName>tester</DisplayName>").count())
     };
     assert_eq!((shown("?acl").await, shown("/theirs?acl").await), ((1, 2), (2, 3)));

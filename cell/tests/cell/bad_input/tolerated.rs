@@ -1,8 +1,8 @@
 //! Input that looks bad but is valid in S3: each gets S3's answer, which most often is to ignore the oddity.
 
 use super::{
-    client::{Answer, Ask, Client},
-    expect, md5_of,
+    client::{Ask, Client},
+    expect, is, md5_of,
 };
 
 fn put(key: &str) -> Ask {
@@ -11,11 +11,6 @@ fn put(key: &str) -> Ask {
 
 fn get(target: &str) -> Ask {
     Ask::new("GET", &format!("/tolerant{target}"))
-}
-
-#[track_caller]
-fn is(answer: &Answer, status: u16, body: &str) {
-    assert_eq!((answer.status, String::from_utf8_lossy(&answer.body).as_ref()), (status, body));
 }
 
 pub async fn all(client: &Client) {

@@ -2,7 +2,7 @@
 
 use super::{
     client::{Answer, Ask, Client},
-    expect,
+    expect, ok,
 };
 
 const UNTIL: &str = "2035-01-01T00:00:00.000Z";
@@ -15,17 +15,6 @@ fn document(root: &str, inner: &str) -> String {
     format!("<{root} xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">{inner}</{root}>")
 }
 
-#[track_caller]
-fn ok(answer: Answer) -> Answer {
-    let body = String::from_utf8_lossy(&answer.body).into_owned();
-    assert!((200..300).contains(&answer.status), "{} {body}", answer.status);
-    answer
-}
-
-fn text(answer: &Answer) -> String {
-    String::from_utf8_lossy(&answer.body).into_owned()
-}
-
 fn version(answer: &Answer) -> String {
     answer.header("x-amz-version-id").expect("a version id").to_owned()
 }
@@ -33,7 +22,7 @@ fn version(answer: &Answer) -> String {
 pub async fn all(client: &Client) {
     let locked = ask("PUT", "").header("x-amz-bucket-object-lock-enabled", "true");
     created_once_all_nodes_read_the_format(client, locked).await;
-    let status = text(&ok(client.send(ask("GET", "?versioning")).await));
+    let status = ok(client.send(ask("GET", "?versioning")).await).text();
     assert!(status.contains("<Status>Enabled</Status>"), "{status}");
     versions(client).await;
     locks(client).await;
@@ -58,7 +47,7 @@ async fn versions(client: &Client) {
     let first = version(&ok(client.send(ask("PUT", "/k").body("one")).await));
     let second = version(&ok(client.send(ask("PUT", "/k").body("two")).await));
     let read = ok(client.send(ask("GET", &format!("/k?versionId={first}"))).await);
-    assert_eq!((text(&read).as_str(), version(&read)), ("one", first.clone()));
+    assert_eq!((read.text().as_str(), version(&read)), ("one", first.clone()));
     let marker = ok(client.send(ask("DELETE", "/k")).await);
     assert_eq!((marker.status, marker.header("x-amz-delete-marker")), (204, Some("true")));
     let behind = client.send(ask("GET", "/k")).await;
@@ -70,7 +59,7 @@ async fn versions(client: &Client) {
     expect(&client.send(ask("GET", &format!("/k?versionId={}", "0".repeat(32)))).await, 404, "NoSuchVersion");
     expect(&client.send(ask("GET", "/k?versionId=null")).await, 404, "NoSuchVersion");
 
-    let listed = text(&ok(client.send(ask("GET", "?versions&max-keys=2")).await));
+    let listed = ok(client.send(ask("GET", "?versions&max-keys=2")).await).text();
     let (markers, versions) = (listed.matches("<DeleteMarker>").count(), listed.matches("<Version>").count());
     assert_eq!((markers, versions), (1, 1), "{listed}");
     assert!(
@@ -78,15 +67,15 @@ async fn versions(client: &Client) {
             && listed.contains(&format!("<NextVersionIdMarker>{second}"))
     );
     let rest = ask("GET", &format!("?versions&key-marker=k&version-id-marker={second}"));
-    let listed = text(&ok(client.send(rest).await));
+    let listed = ok(client.send(rest).await).text();
     assert!(listed.contains(&first) && !listed.contains(&format!("<VersionId>{second}")), "{listed}");
 
     let copy = ask("PUT", "/copy").header("x-amz-copy-source", &format!("versions/k?versionId={first}"));
     assert_eq!(ok(client.send(copy).await).header("x-amz-copy-source-version-id"), Some(first.as_str()));
-    assert_eq!(text(&client.send(ask("GET", "/copy")).await), "one");
+    assert_eq!(client.send(ask("GET", "/copy")).await.text(), "one");
     let undelete = ok(client.send(ask("DELETE", &format!("/k?versionId={}", version(&marker)))).await);
     assert_eq!((undelete.header("x-amz-delete-marker"), version(&undelete)), (Some("true"), version(&marker)));
-    assert_eq!(text(&client.send(ask("GET", "/k")).await), "two");
+    assert_eq!(client.send(ask("GET", "/k")).await.text(), "two");
     let wrong = ask("DELETE", "/k").header("x-amz-if-match-size", "9");
     expect(&client.send(wrong).await, 412, "PreconditionFailed");
 }
@@ -104,7 +93,7 @@ async fn locks(client: &Client) {
     let target = format!("/locked?versionId={stored}");
     let refused = client.send(ask("DELETE", &target)).await;
     expect(&refused, 403, "AccessDenied");
-    assert!(text(&refused).contains("01 Jan 2035"), "{}", text(&refused));
+    assert!(refused.text().contains("01 Jan 2035"), "{}", refused.text());
     let hold = |status: &str| {
         let body = document("LegalHold", &format!("<Status>{status}</Status>"));
         ask("PUT", &format!("/locked?legal-hold&versionId={stored}")).body(body)
@@ -116,7 +105,7 @@ async fn locks(client: &Client) {
     let longer =
         document("Retention", "<Mode>GOVERNANCE</Mode><RetainUntilDate>2036-01-01T00:00:00Z</RetainUntilDate>");
     ok(client.send(ask("PUT", &format!("/locked?retention&versionId={stored}")).body(longer)).await);
-    let shown = text(&ok(client.send(ask("GET", "/locked?retention")).await));
+    let shown = ok(client.send(ask("GET", "/locked?retention")).await).text();
     assert!(shown.contains("<RetainUntilDate>2036-01-01T00:00:00.000Z</RetainUntilDate>"), "{shown}");
     let none = document("Retention", "");
     expect(&client.send(ask("PUT", "/locked?retention").body(none)).await, 403, "AccessDenied");
@@ -128,7 +117,7 @@ async fn locks(client: &Client) {
     let configuration =
         document("ObjectLockConfiguration", &format!("<ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule}"));
     ok(client.send(ask("PUT", "?object-lock").body(configuration)).await);
-    assert!(text(&ok(client.send(ask("GET", "?object-lock")).await)).contains(rule));
+    assert!(ok(client.send(ask("GET", "?object-lock")).await).text().contains(rule));
     expect(&client.send(Ask::new("GET", "/bucket?object-lock")).await, 404, "ObjectLockConfigurationNotFoundError");
     expect(&client.send(Ask::new("GET", "/bucket/kept?retention")).await, 400, "InvalidRequest");
 }
@@ -141,21 +130,21 @@ async fn tags(client: &Client) {
     assert_eq!(head.header("x-amz-tagging-count"), Some("2"));
     ok(client.send(ask("PUT", "/tagged?tagging").body(tagging(&tag("c", "3")))).await);
     let read = ok(client.send(ask("GET", "/tagged?tagging")).await);
-    assert!(text(&read).contains(&format!("<TagSet>{}</TagSet>", tag("c", "3"))), "{}", text(&read));
+    assert!(read.text().contains(&format!("<TagSet>{}</TagSet>", tag("c", "3"))), "{}", read.text());
     assert_eq!(version(&read), stored);
     let eleven: String = (0..11).map(|n| tag(&n.to_string(), "")).collect();
     expect(&client.send(ask("PUT", "/tagged?tagging").body(tagging(&eleven))).await, 400, "BadRequest");
     assert_eq!(ok(client.send(ask("DELETE", "/tagged?tagging")).await).status, 204);
-    assert!(text(&ok(client.send(ask("GET", "/tagged?tagging")).await)).contains("<TagSet></TagSet>"));
+    assert!(ok(client.send(ask("GET", "/tagged?tagging")).await).text().contains("<TagSet></TagSet>"));
 
     expect(&client.send(ask("GET", "?tagging")).await, 404, "NoSuchTagSet");
     assert_eq!(ok(client.send(ask("PUT", "?tagging").body(tagging(&tag("team", "a")))).await).status, 204);
-    assert!(text(&ok(client.send(ask("GET", "?tagging")).await)).contains(&tag("team", "a")));
+    assert!(ok(client.send(ask("GET", "?tagging")).await).text().contains(&tag("team", "a")));
     let control =
         |method| Ask::new(method, "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Aversions").header("x-amz-account-id", "1");
     let added = document("TagResourceRequest", &format!("<Tags>{}</Tags>", tag("env", "b")));
     ok(client.send(control("POST").body(added)).await);
-    let both = text(&ok(client.send(control("GET")).await));
+    let both = ok(client.send(control("GET")).await).text();
     assert!(both.contains(&tag("team", "a")) && both.contains(&tag("env", "b")), "{both}");
 }
 
@@ -168,7 +157,7 @@ async fn lifecycle(client: &Client) {
     expect(&client.send(rules(&[rule, rule].concat())).await, 400, "InvalidArgument");
     ok(client.send(rules(rule)).await);
     let shown = ok(client.send(ask("GET", "?lifecycle")).await);
-    assert!(text(&shown).contains(rule), "{}", text(&shown));
+    assert!(shown.text().contains(rule), "{}", shown.text());
     let minimum = shown.header("x-amz-transition-default-minimum-object-size");
     assert_eq!(minimum, Some("all_storage_classes_128K"));
     for answer in [client.send(ask("PUT", "/logs/a").body("x")).await, client.send(ask("HEAD", "/logs/a")).await] {

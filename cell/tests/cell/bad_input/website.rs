@@ -2,7 +2,7 @@
 
 use super::{
     client::{Answer, Ask, Client},
-    expect,
+    expect, is,
 };
 
 const INDEX: &str = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>";
@@ -24,11 +24,6 @@ async fn page(client: &Client, method: &str, path: &str) -> Answer {
     client.raw(head.as_bytes()).await
 }
 
-#[track_caller]
-fn is(answer: &Answer, status: u16, body: &str) {
-    assert_eq!((answer.status, String::from_utf8_lossy(&answer.body).as_ref()), (status, body), "{answer:?}");
-}
-
 pub async fn all(client: &Client) {
     assert_eq!(client.send(ask("PUT", "")).await.status, 200);
     for (key, body) in [("index.html", "home"), ("docs/index.html", "docs"), ("404.html", "lost"), ("a%20b", "file")] {
@@ -43,7 +38,7 @@ pub async fn all(client: &Client) {
     expect(&page(client, "GET", "/").await, 404, "NoSuchWebsiteConfiguration");
     configure(client, INDEX).await;
     let shown = client.send(ask("GET", "?website")).await;
-    assert!(String::from_utf8_lossy(&shown.body).contains(INDEX), "{shown:?}");
+    assert!(shown.text().contains(INDEX), "{shown:?}");
     // A website shows only what everyone may read.
     let closed = page(client, "GET", "/").await;
     assert_eq!((closed.status, closed.header("content-type")), (403, Some("text/html; charset=utf-8")));
@@ -68,7 +63,7 @@ async fn pages(client: &Client) {
         assert_eq!((redirected.status, redirected.header("location")), (status, Some(location)));
     }
     let lost = page(client, "GET", "/nothing").await;
-    assert!(lost.status == 404 && String::from_utf8_lossy(&lost.body).contains("<p>NoSuchKey: "), "{lost:?}");
+    assert!(lost.status == 404 && lost.text().contains("<p>NoSuchKey: "), "{lost:?}");
     configure(client, &format!("{INDEX}<ErrorDocument><Key>404.html</Key></ErrorDocument>")).await;
     is(&page(client, "GET", "/nothing").await, 404, "lost");
     expect(&page(client, "PUT", "/index.html").await, 405, "MethodNotAllowed");

@@ -4,10 +4,10 @@ use bulkhead_cell_index::{
     apply::Index,
     command::{Command, Condition, Envelope, Outcome, PutObject},
     index::{IndexHandle, SubmitError},
-    record::{Account, BucketId, ContentHeaders, Etag, Layout},
-    version::Marks,
+    record::{BucketId, Layout},
+    testing::{self, START, put_account},
 };
-use bulkhead_model::{AccountId, ClaimId, Epoch, NodeId, RequestId, Timestamp, api::cell::Member, blueprint::Capacity};
+use bulkhead_model::{NodeId, RequestId, Timestamp, api::cell::Member, blueprint::Capacity};
 use bulkhead_replica::{Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
@@ -21,8 +21,6 @@ use tokio::time::Instant;
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// The polling interval.
 const LOOK: Duration = Duration::from_millis(5);
-/// The time at which every clock starts.
-pub const START: Timestamp = Timestamp(1_750_000_000_000);
 pub const HOUR: u64 = 3_600_000;
 
 #[expect(clippy::disallowed_methods, reason = "these tests run in real time")]
@@ -32,10 +30,6 @@ pub fn now() -> Instant {
 
 pub fn deadline() -> Instant {
     now() + TIMEOUT
-}
-
-pub fn account() -> AccountId {
-    AccountId::new(AccountId::FIRST).expect("in range")
 }
 
 pub struct Node {
@@ -76,8 +70,7 @@ impl Cluster {
         for node in cluster.nodes.values() {
             assert!(node.index.replica().wait_ready(deadline()).await);
         }
-        let record = Account { display_name: "n".into(), email: "n@example.com".into(), epoch: Epoch(1) };
-        cluster.run(1, None, Command::PutAccount { account: account(), record }).await.expect("there is room");
+        cluster.run(1, None, put_account(0, 1)).await.expect("there is room");
         cluster
     }
 
@@ -176,32 +169,10 @@ impl Cluster {
     }
 }
 
-pub fn create_bucket(name: &str) -> Command {
-    Command::CreateBucket {
-        name: name.into(),
-        owner: account(),
-        claim: ClaimId(1),
-        location: None,
-        changes: Vec::new(),
-    }
-}
-
 /// A command that puts `len` bytes, which are part of the command.
 pub async fn put(cluster: &Cluster, bucket: BucketId, key: &str, tag: u8, len: u64, condition: Condition) -> Command {
     let lease = cluster.nodes[&1].index.lease_blob(deadline()).await.expect("an epoch opens");
     let body = vec![tag; usize::try_from(len).expect("small")];
-    Command::PutObject(PutObject {
-        bucket,
-        key: key.into(),
-        condition,
-        len,
-        etag: Etag { md5: [tag; 16], parts: None },
-        checksum: None,
-        headers: ContentHeaders::default(),
-        layout: Layout::Inline(lease.blob()),
-        body: Some(body.into()),
-        marks: Marks::default(),
-        encryption: None,
-        assumes_no_default_key: false,
-    })
+    let put = testing::put(bucket, key, tag, len, Layout::Inline(lease.blob()), Some(body.into()));
+    Command::PutObject(PutObject { condition, ..put })
 }

@@ -6,16 +6,17 @@ use bulkhead_cell_index::{
     command::{Command, Condition, DeleteObject, Done, EtagMatch, Refusal},
     index::Origin,
     record::BucketId,
+    testing::{START, create_bucket},
 };
 use bulkhead_cell_limits::{BUCKETS_PER_ACCOUNT_MAX, REPLAY_TICKS};
 use bulkhead_model::{Timestamp, blueprint::Capacity};
-use cluster::{Cluster, HOUR, START, create_bucket, deadline, put};
+use cluster::{Cluster, HOUR, deadline, put};
 use futures::future::join_all;
 
 const ROOMY: Capacity = Capacity::holding(1 << 40, 1_000_000, 10);
 
 async fn bucket(cluster: &Cluster, name: &str) -> BucketId {
-    match cluster.run(1, None, create_bucket(name)).await {
+    match cluster.run(1, None, create_bucket(name, 0, 1)).await {
         Ok(Done::BucketCreated { bucket }) => bucket,
         other => panic!("{other:?}"),
     }
@@ -144,7 +145,7 @@ async fn many_writers_at_once_fill_a_cell_to_its_last_object_and_byte_and_no_fur
 async fn an_account_gets_exactly_as_many_buckets_as_it_may_have() {
     let cluster = Cluster::formed(ROOMY).await;
     let wanted = BUCKETS_PER_ACCOUNT_MAX + 30;
-    let creations = (0..wanted).map(|n| (n % 3 + 1, create_bucket(&format!("bucket-{n}"))));
+    let creations = (0..wanted).map(|n| (n % 3 + 1, create_bucket(&format!("bucket-{n}"), 0, 1)));
     let outcomes = join_all(creations.map(|(node, command)| cluster.run(node, None, command))).await;
     assert_eq!(outcomes.iter().filter(|outcome| outcome.is_ok()).count() as u64, BUCKETS_PER_ACCOUNT_MAX);
     let refused = Refusal::TooManyBuckets { used: BUCKETS_PER_ACCOUNT_MAX, max: BUCKETS_PER_ACCOUNT_MAX };

@@ -1,10 +1,11 @@
 //! Buckets belong to one account, and a node's stale record of a bucket does no harm.
 
-use super::harness::{TestCell, account, bytes, delete_request, get_request, until};
+use super::harness::{TestCell, bytes, delete_request, get_request, until};
 use bulkhead_cell_index::{
     command::{BucketChange, Command, Refusal},
     index::Origin,
     record::Settings,
+    testing::account,
 };
 use bulkhead_cell_ops::{
     OpError, change_bucket, create_bucket, delete_bucket, delete_object, head_bucket, head_object, list_buckets,

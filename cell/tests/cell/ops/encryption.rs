@@ -1,11 +1,12 @@
 //! Encryption at rest: what lies in the files, what a changed chunk does, rotation of the root key, and objects from before.
 
-use super::harness::{CELL_KEY, TestCell, account, bytes, collect, get_request, put_request, until};
+use super::harness::{CELL_KEY, TestCell, bytes, collect, get_request, put_request, until};
 use bulkhead_cell_index::{
-    command::{Command, PutObject},
+    command::Command,
     format::FORMAT_OF_ENCRYPTION,
     index::Origin,
-    record::{Etag, Layout, Object, Segment},
+    record::{Layout, Object, Segment},
+    testing::{self, account},
 };
 use bulkhead_cell_jobs::{Job as _, old_objects::EncryptOldObjects, root_keys::KeepRootKeys};
 use bulkhead_cell_ops::{
@@ -43,24 +44,10 @@ async fn put_plain(cell: &TestCell, key: &str, body: Bytes) {
     for (index, chunk) in (0..).zip(body.chunks(chunk_bytes as usize)).filter(|_| !is_inline) {
         node.chunks.put(chunk_id(blob, index), account(1), body.slice_ref(chunk), deadline).await.expect("stored");
     }
-    let put = PutObject {
-        bucket: node.index.local().bucket("bucket").expect("readable").expect("it was made").id,
-        key: key.into(),
-        condition: Default::default(),
-        len,
-        etag: Etag { md5: [9; 16], parts: None },
-        checksum: None,
-        headers: Default::default(),
-        layout: if is_inline {
-            Layout::Inline(blob)
-        } else {
-            Layout::Segments(vec![Segment { blob, len, chunk_bytes }])
-        },
-        body: is_inline.then_some(body),
-        marks: Default::default(),
-        encryption: None,
-        assumes_no_default_key: false,
-    };
+    let bucket = node.index.local().bucket("bucket").expect("readable").expect("it was made").id;
+    let segments = vec![Segment { blob, len, chunk_bytes }];
+    let layout = if is_inline { Layout::Inline(blob) } else { Layout::Segments(segments) };
+    let put = testing::put(bucket, key, 9, len, layout, is_inline.then_some(body));
     node.index.execute(Origin::default(), Command::PutObject(put), deadline).await.expect("executed").expect("stored");
 }
 

@@ -16,7 +16,8 @@ use bulkhead_cell_index::{
     command::{Command, Condition, DeleteObject, EtagMatch},
     format::NEWEST,
     index::{IndexHandle, Origin},
-    record::{Account, ContentHeaders},
+    record::Account,
+    testing::account,
 };
 use bulkhead_cell_ops::{
     Caller, NodeContext, OpError, Requester, body::Body, create_bucket, delete_object, encryption::Keyring, get_object,
@@ -36,7 +37,7 @@ use bulkhead_service::{
     auth::Token,
     client::{Client, Endpoints},
 };
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::TryStreamExt as _;
 use parking_lot::Mutex;
 use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
@@ -99,11 +100,6 @@ fn real_disk(_node: u64, directory: &std::path::Path) -> Arc<dyn Disk> {
     Arc::new(RealDisk::open(directory).expect("a fresh directory"))
 }
 
-/// The first or the second account.
-pub fn account(n: u64) -> AccountId {
-    AccountId::new(AccountId::FIRST + n).expect("in range")
-}
-
 impl TestCell {
     /// Starts and forms a cell, and creates the accounts.
     pub async fn start() -> Self {
@@ -157,14 +153,8 @@ impl TestCell {
 
     /// A caller with a fresh request id.
     pub fn caller(&self, n: u64) -> Caller {
-        Caller {
-            account: account(n),
-            requester: Arc::new(Requester::root(account(n))),
-            request: RequestId(self.env.rng.u128()),
-            routed: None,
-            deadline: self.env.clock.now() + TIMEOUT,
-            admitted: None,
-        }
+        let (request, deadline) = (RequestId(self.env.rng.u128()), self.env.clock.now() + TIMEOUT);
+        Caller::internal(account(n), Requester::root(account(n)), request, deadline)
     }
 
     /// Node `n`, modulo the number of nodes, for the calls.
@@ -358,37 +348,17 @@ pub fn bytes(len: usize) -> Bytes {
 }
 
 pub async fn collect(body: bulkhead_cell_ops::download_body::ReadStream) -> Bytes {
-    let append = |mut all: BytesMut, piece: Bytes| async move {
-        all.extend_from_slice(&piece);
-        Ok(all)
-    };
-    body.try_fold(BytesMut::new(), append).await.expect("readable to the end").freeze()
+    body.try_collect::<Vec<Bytes>>().await.expect("readable to the end").concat().into()
 }
 
 /// A PUT into the bucket `bucket`.
 pub fn put_request(key: &str, body: Bytes) -> put_object::Request {
-    put_object::Request {
-        bucket: "bucket".into(),
-        key: key.into(),
-        headers: ContentHeaders::default(),
-        condition: Condition::default(),
-        marks: Default::default(),
-        encryption: Default::default(),
-        body: Body::from_bytes(body),
-    }
+    put_object::Request::new("bucket".into(), key.into(), Body::from_bytes(body))
 }
 
 /// A GET from the bucket `bucket`.
 pub fn get_request(key: &str) -> get_object::Request {
-    get_object::Request {
-        bucket: "bucket".into(),
-        key: key.into(),
-        version: None,
-        range: None,
-        part_number: None,
-        conditions: Default::default(),
-        customer_key: None,
-    }
+    get_object::Request { bucket: "bucket".into(), key: key.into(), ..Default::default() }
 }
 
 /// A DELETE of the current object in the bucket `bucket`.

@@ -1,7 +1,8 @@
 //! The background jobs for chunks: lost copies are restored, and garbage is freed.
 
-use super::harness::{TestCell, TestNode, account, bytes, delete_request, until};
+use super::harness::{TestCell, TestNode, bytes, delete_request, until};
 use bulkhead_cell_chunks::ChunkId;
+use bulkhead_cell_index::testing::account;
 use bulkhead_cell_jobs::{
     Context, census::Census, compact::Compaction, figures::Figures, pace::Tenants, repair::Repair,
 };

@@ -1,7 +1,9 @@
 //! The last use of an access key is recorded for all nodes, and goes with the key.
 
-use super::harness::{TestCell, account, until};
-use bulkhead_cell_index::{command::Command, format::NEWEST, identity::KeyUse, index::Origin, seal::CellKey};
+use super::harness::{TestCell, until};
+use bulkhead_cell_index::{
+    command::Command, format::NEWEST, identity::KeyUse, index::Origin, seal::CellKey, testing::account,
+};
 use bulkhead_cell_limits::KEY_USE_EVERY;
 use bulkhead_model::{AccessKeyId, Timestamp};
 use std::time::Duration;

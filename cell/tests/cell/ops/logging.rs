@@ -1,7 +1,10 @@
 //! Access logs reach their target once, however often the node crashes, and no other bucket.
 
-use super::harness::{TestCell, account};
-use bulkhead_cell_index::logging::{KeyFormat, Logging};
+use super::harness::TestCell;
+use bulkhead_cell_index::{
+    logging::{KeyFormat, Logging},
+    testing::account,
+};
 use bulkhead_cell_jobs::{Job as _, log_delivery::LogDelivery};
 use bulkhead_cell_ops::journal::{Journals, access::AccessEntry};
 use bulkhead_model::Timestamp;

@@ -77,13 +77,7 @@ async fn parts_and_copied_parts_become_one_object() {
     let last = upload(&cell, id, 7, bytes(10)).await.expect("put again");
     let range = (MIB as u64 + 5, 7 * MIB as u64);
     let request = upload_part_copy::Request {
-        source: Source {
-            bucket: "bucket".into(),
-            key: "source".into(),
-            version: None,
-            conditions: Default::default(),
-            customer_key: None,
-        },
+        source: Source { bucket: "bucket".into(), key: "source".into(), ..Default::default() },
         range: Some(range),
         bucket: "bucket".into(),
         key: "big".into(),

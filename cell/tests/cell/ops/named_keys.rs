@@ -1,11 +1,12 @@
 //! The job that rotates and destroys named keys, in a running cell.
 
-use super::harness::{TestCell, account, until};
+use super::harness::{TestCell, until};
 use bulkhead_cell_index::{
     command::Command,
     identity::IdentityChange,
     index::Origin,
     named_key::{Deletion, KeyState, NamedKey, Rotation},
+    testing::account,
 };
 use bulkhead_cell_jobs::{Job as _, named_keys::KeepNamedKeys};
 use bulkhead_cell_ops::kms::{NewKey, manage};

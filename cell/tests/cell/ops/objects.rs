@@ -25,23 +25,11 @@ const MIB: usize = 1 << 20;
 
 fn copy_request(from: &str, to: &str, directive: MetadataDirective) -> copy_object::Request {
     copy_object::Request {
-        source: Source {
-            bucket: "bucket".into(),
-            key: from.into(),
-            version: None,
-            conditions: Default::default(),
-            customer_key: None,
-        },
+        source: Source { bucket: "bucket".into(), key: from.into(), ..Default::default() },
         bucket: "bucket".into(),
         key: to.into(),
         directive,
-        headers: ContentHeaders::default(),
-        names_class: false,
-        checksum: None,
-        condition: Condition::default(),
-        tags: None,
-        lock: Default::default(),
-        encryption: Default::default(),
+        ..Default::default()
     }
 }
 

@@ -38,8 +38,7 @@ impl Moves {
         after: String,
     ) -> Result<(Vec<KeptVersion>, bool), MoveError> {
         let view = self.serving(account).await?;
-        let listed = self.cell.env.tasks.blocking(move || list(&view, account, &after)).await;
-        listed.map_err(|error| MoveError::Aborted(error.to_string()))?
+        self.cell.env.tasks.blocking(move || list(&view, account, &after)).await?
     }
 
     /// Succeeds if the version is not kept any more, so that a merge can be repeated.
@@ -74,8 +73,7 @@ impl Moves {
         };
         let Some((secret, encryption)) = secret.zip(object.encryption) else { return Ok(Chunk::new(stored)) };
         let cipher = BlobCipher::new(&secret, encryption.origin(segment.blob));
-        let plain = self.cell.env.tasks.blocking(move || cipher.decrypt(place, &(0..place.len), stored)).await;
-        let plain = plain.map_err(|error| MoveError::Aborted(error.to_string()))?;
+        let plain = self.cell.env.tasks.blocking(move || cipher.decrypt(place, &(0..place.len), stored)).await?;
         Ok(Chunk::new(plain.map_err(|_| MoveError::NotAuthentic)?))
     }
 

@@ -5,47 +5,30 @@ mod objects;
 mod pages;
 
 use super::Moves;
-use bulkhead_cell_chunks::{ChunkStore, LocalConfig, Topology, disk::FaultyDisk, remote::Loopback};
-use bulkhead_cell_index::{apply::Index, command::Command, index::IndexHandle, record::Account, testing::account};
-use bulkhead_cell_ops::{
-    Caller, NodeContext, Requester, body::Body, encryption::Keyring, get_object, names::Names, put_object,
-};
-use bulkhead_model::{Blueprint, ClaimId, Epoch, NodeId, RequestId, api::cell::Member};
+use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form, get, open_node};
+use bulkhead_cell_chunks::disk::FaultyDisk;
+use bulkhead_cell_index::testing::{account, create_bucket, put_account};
+use bulkhead_cell_ops::{body::Body, put_object};
+use bulkhead_model::Epoch;
 use bulkhead_moves::{
     Order,
     call::{self, Blob, Call, Chunk, Exported, Failure, Proof, Receipt, Status, Terms},
 };
-use bulkhead_replica::{Replica, ReplicaConfig};
-use bulkhead_service::{
-    Env,
-    auth::Token,
-    client::{Client, Endpoints},
-    env::Rng,
-};
+use bulkhead_service::{Env, auth::Token, env::Rng};
 use bytes::Bytes;
-use futures::TryStreamExt as _;
 use serde::de::DeserializeOwned;
-use std::{sync::Arc, time::Duration};
 use tempfile::TempDir;
 
 const FLEET_TOKEN: &str = "a-token-of-more-than-32-characters";
 const FOLLOWER: &str = "copy";
-const BUCKET: &str = "bucket";
 const CHUNK_BYTES: u32 = 64 << 10;
 /// An object of three chunks.
 const LARGE: usize = 150_000;
-/// Only a failing test takes this long.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Cell {
     moves: Moves,
     disks: Vec<FaultyDisk>,
     _dir: TempDir,
-}
-
-fn member(node: u64) -> Member {
-    let az = format!("az-{node}").parse().expect("a label");
-    Member { node: NodeId(node), az, peer: ([127, 0, 0, 1], 1).into() }
 }
 
 fn body(seed: u64, len: usize) -> Bytes {
@@ -54,47 +37,16 @@ fn body(seed: u64, len: usize) -> Bytes {
     bytes.into()
 }
 
-/// The chunk store of node 1. Node 3 is down, so that a chunk is on all running nodes once it is acknowledged.
-async fn chunk_store(disks: &[FaultyDisk], env: &Env) -> ChunkStore {
-    let (loopback, mut stores) = (Arc::new(Loopback::default()), Vec::new());
-    for (node, disk) in (1..).map(NodeId).zip(disks) {
-        let config = LocalConfig { node, extent_bytes: 1 << 20, chunk_bytes: 2 * CHUNK_BYTES };
-        let store =
-            ChunkStore::open(config, Arc::new(disk.clone()), loopback.clone(), env.clone()).await.expect("empty");
-        store.set_topology(Topology::new((1..=3).map(member).collect()));
-        loopback.add(node, Arc::clone(store.local()));
-        stores.push(store);
-    }
-    stores.swap_remove(0)
-}
-
 impl Cell {
     async fn start(key: u8, fleet_token: &str) -> Self {
         let (env, dir) = (Env::system(), TempDir::new().expect("a temporary directory"));
-        let mut blueprint = Blueprint::parse(include_str!("../../../../../blueprints/dev.toml")).expect("valid");
+        let mut blueprint = blueprint();
         blueprint.sizes.chunk_bytes = CHUNK_BYTES;
-        let Member { node, az, peer } = member(1);
-        let config = ReplicaConfig {
-            dir: dir.path().to_owned(),
-            node,
-            az,
-            peer,
-            cache_bytes: 8 << 20,
-            checkpoint_log_bytes: 64 << 20,
-            peer_token: None,
-            wire: Default::default(),
-        };
-        let replica = Replica::open(config, Arc::new(Index::new(blueprint.capacity)), env.clone()).await.expect("new");
-        replica.form(&[member(1)]).await.expect("one node needs no other");
-        let deadline = env.clock.now() + TIMEOUT;
-        while !replica.status().ready || replica.version() < bulkhead_cell_index::format::NEWEST {
-            assert!(env.clock.now() < deadline, "the group does not reach the newest format");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        // Node 3 is down, so that a chunk is on all running nodes once it is acknowledged.
         let disks = vec![FaultyDisk::new(1, 1 << 40), FaultyDisk::new(2, 1 << 40)];
-        let (index, chunks) = (IndexHandle::new(replica, env.clone(), node), chunk_store(&disks, &env).await);
-        let names = Names::new(Endpoints::new(Client::new(None, None), &[]), env.clock.clone());
-        let cell = NodeContext::new(index, chunks, names, Keyring::of_cell_key([key; 32]), env, &blueprint.sizes);
+        let chunks = chunk_stores(&disks, 1 << 20, 2 * CHUNK_BYTES, &env).await.swap_remove(0);
+        let cell = open_node(dir.path(), blueprint, chunks, [key; 32], env).await;
+        form(&cell).await;
         let moves = Moves::new(cell.with_key(&[key; 32]), &Token::new(fleet_token).expect("long enough"));
         Self { moves, disks, _dir: dir }
     }
@@ -102,11 +54,8 @@ impl Cell {
     /// A cell that serves the account at epoch 1, with the objects `large` and `small`.
     async fn source() -> Self {
         let cell = Self::start(1, FLEET_TOKEN).await;
-        let record = Account { display_name: "ada".into(), email: "ada@example.org".into(), epoch: Epoch(1) };
-        cell.moves.execute(Command::PutAccount { account: account(1), record }).await.expect("a new account");
-        let (name, owner, claim) = (BUCKET.into(), account(1), ClaimId(1));
-        let create = Command::CreateBucket { name, owner, claim, location: None, changes: Vec::new() };
-        cell.moves.execute(create).await.expect("a new bucket");
+        cell.moves.execute(put_account(1, 1)).await.expect("a new account");
+        cell.moves.execute(create_bucket(BUCKET, 1, 1)).await.expect("a new bucket");
         cell.put("large", body(1, LARGE)).await;
         cell.put("small", body(2, 100)).await;
         cell
@@ -221,42 +170,12 @@ impl Cell {
         }
     }
 
-    fn caller(&self) -> Caller {
-        let env = &self.moves.cell.env;
-        Caller {
-            account: account(1),
-            requester: Arc::new(Requester::root(account(1))),
-            request: RequestId(env.rng.u128()),
-            routed: None,
-            deadline: env.clock.now() + TIMEOUT,
-            admitted: None,
-        }
-    }
-
     async fn put(&self, key: &str, bytes: Bytes) {
-        let request = put_object::Request {
-            bucket: BUCKET.into(),
-            key: key.into(),
-            headers: Default::default(),
-            condition: Default::default(),
-            marks: Default::default(),
-            encryption: Default::default(),
-            body: Body::from_bytes(bytes),
-        };
-        put_object::run(&self.moves.cell, &self.caller(), request).await.expect("stored");
+        let request = put_object::Request::new(BUCKET.into(), key.into(), Body::from_bytes(bytes));
+        put_object::run(&self.moves.cell, &caller(&self.moves.cell), request).await.expect("stored");
     }
 
     async fn has(&self, key: &str, expected: &[u8]) -> bool {
-        let request = get_object::Request {
-            bucket: BUCKET.into(),
-            key: key.into(),
-            version: None,
-            range: None,
-            part_number: None,
-            conditions: Default::default(),
-            customer_key: None,
-        };
-        let Ok(response) = get_object::run(&self.moves.cell, &self.caller(), request).await else { return false };
-        response.body.try_collect::<Vec<Bytes>>().await.is_ok_and(|pieces| pieces.concat() == expected)
+        get(&self.moves.cell, key).await.is_ok_and(|body| body == expected)
     }
 }

@@ -1,0 +1,86 @@
+//! Builds a cell without a network for this crate's tests: an index of one node, and chunk stores on simulated disks.
+
+use bulkhead_cell_chunks::{ChunkStore, LocalConfig, Topology, disk::FaultyDisk, remote::Loopback};
+use bulkhead_cell_index::{apply::Index, format::NEWEST, index::IndexHandle, testing::account};
+use bulkhead_cell_ops::{Caller, NodeContext, Requester, encryption::Keyring, get_object, names::Names};
+use bulkhead_model::{Blueprint, NodeId, RequestId, api::cell::Member};
+use bulkhead_replica::{Replica, ReplicaConfig};
+use bulkhead_service::{
+    Env,
+    client::{Client, Endpoints},
+};
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use std::{path::Path, sync::Arc, time::Duration};
+
+pub const BUCKET: &str = "bucket";
+/// Only a failing test waits this long.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+pub fn blueprint() -> Blueprint {
+    Blueprint::parse(include_str!("../../../blueprints/dev.toml")).expect("valid")
+}
+
+fn members() -> Vec<Member> {
+    let peer = ([127, 0, 0, 1], 1).into();
+    (1..).zip(blueprint().topology.azs).map(|(node, az)| Member { node: NodeId(node), az, peer }).collect()
+}
+
+/// Opens a chunk store on each disk. The topology has three nodes; those without a disk are down.
+pub async fn chunk_stores(disks: &[FaultyDisk], extent_bytes: u64, chunk_bytes: u32, env: &Env) -> Vec<ChunkStore> {
+    let (loopback, mut stores) = (Arc::new(Loopback::default()), Vec::new());
+    for (node, disk) in (1..).map(NodeId).zip(disks) {
+        let (config, disk) = (LocalConfig { node, extent_bytes, chunk_bytes }, Arc::new(disk.clone()));
+        let store = ChunkStore::open(config, disk, loopback.clone(), env.clone()).await.expect("empty");
+        store.set_topology(Topology::new(members()));
+        loopback.add(node, Arc::clone(store.local()));
+        stores.push(store);
+    }
+    stores
+}
+
+/// Opens node 1, whose group is not formed yet.
+pub async fn open_node(dir: &Path, blueprint: Blueprint, chunks: ChunkStore, key: [u8; 32], env: Env) -> NodeContext {
+    let Member { node, az, peer } = members().remove(0);
+    let config = ReplicaConfig {
+        dir: dir.to_owned(),
+        node,
+        az,
+        peer,
+        cache_bytes: 8 << 20,
+        checkpoint_log_bytes: 64 << 20,
+        peer_token: None,
+        wire: Default::default(),
+    };
+    let replica = Replica::open(config, Arc::new(Index::new(blueprint.capacity)), env.clone()).await.expect("fresh");
+    let index = IndexHandle::new(replica, env.clone(), node);
+    let names = Names::new(Endpoints::new(Client::new(None, None), &[]), env.clock.clone());
+    NodeContext::new(index, chunks, names, Keyring::of_cell_key(key), env, &blueprint.sizes)
+}
+
+/// Forms a group of node 1 alone, and waits until it uses the newest format.
+pub async fn form(cell: &NodeContext) {
+    let replica = cell.index.replica();
+    replica.form(&members()[..1]).await.expect("one node needs no other");
+    until(&cell.env, "the group", || replica.status().ready && replica.version() == NEWEST).await;
+}
+
+pub async fn until(env: &Env, what: &str, condition: impl Fn() -> bool) {
+    let deadline = env.clock.now() + TIMEOUT;
+    while !condition() {
+        assert!(env.clock.now() < deadline, "timed out waiting for {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// The root user of account 1, with a fresh request id.
+pub fn caller(NodeContext { env, .. }: &NodeContext) -> Caller {
+    Caller::internal(account(1), Requester::root(account(1)), RequestId(env.rng.u128()), env.clock.now() + TIMEOUT)
+}
+
+/// Reads a whole object from [`BUCKET`].
+pub async fn get(cell: &NodeContext, key: &str) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
+    let request = get_object::Request { bucket: BUCKET.into(), key: key.into(), ..Default::default() };
+    let response = get_object::run(cell, &caller(cell), request).await?;
+    Ok(response.body.try_collect::<Vec<Bytes>>().await?.concat())
+}
