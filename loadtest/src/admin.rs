@@ -2,7 +2,7 @@
 
 use crate::{
     clock,
-    limits::{ADMIN_TIMEOUT, ANSWER_BYTES_MAX, POLL},
+    limits::{ADMIN_TIMEOUT, ANSWER_BYTES_MAX},
     tls::{self, Tls},
 };
 use anyhow::Context as _;
@@ -172,16 +172,12 @@ impl Admin {
     /// # Errors
     /// When it is not ready after `patience`. The error has the reasons.
     pub async fn ready(&self, patience: Duration) -> anyhow::Result<()> {
-        let deadline = clock::now() + patience;
-        loop {
-            let waits_for = match self.status().await {
-                Ok(status) if status.ready => return Ok(()),
-                Ok(status) => status.waits_for.join(", "),
-                Err(error) => error.to_string(),
-            };
-            anyhow::ensure!(clock::now() < deadline, "{} is not ready after {patience:?}: {waits_for}", self.address);
-            tokio::time::sleep(POLL).await;
-        }
+        let ready = clock::retry(patience, async || match self.status().await {
+            Ok(status) if status.ready => Ok(()),
+            Ok(status) => Err(status.waits_for.join(", ")),
+            Err(error) => Err(error.to_string()),
+        });
+        ready.await.map_err(|why| anyhow::anyhow!("{} is not ready after {patience:?}: {why}", self.address))
     }
 
     async fn call<Q: Serialize, A: DeserializeOwned>(

@@ -20,17 +20,20 @@ pub fn stamp() -> u64 {
 }
 
 /// Calls `ready` every 50 ms until it returns `true`. `false` if that does not happen within `patience`.
-pub async fn wait_until<F>(patience: Duration, mut ready: F) -> bool
-where
-    F: AsyncFnMut() -> bool,
-{
+pub async fn wait_until(patience: Duration, mut ready: impl AsyncFnMut() -> bool) -> bool {
+    retry(patience, async || ready().await.then_some(()).ok_or(())).await.is_ok()
+}
+
+/// Calls `attempt` every 50 ms until it succeeds.
+///
+/// # Errors
+/// The last error, if no attempt succeeds within `patience`.
+pub async fn retry<T, E>(patience: Duration, mut attempt: impl AsyncFnMut() -> Result<T, E>) -> Result<T, E> {
     let deadline = now() + patience;
     loop {
-        if ready().await {
-            return true;
-        }
-        if now() >= deadline {
-            return false;
+        let result = attempt().await;
+        if result.is_ok() || now() >= deadline {
+            return result;
         }
         tokio::time::sleep(crate::limits::POLL).await;
     }

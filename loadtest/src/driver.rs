@@ -3,7 +3,7 @@
 //! Operations during ramp-up do not count. Latency is that of one client's request; a closed loop hides queueing that an open loop would
 //! show.
 
-use crate::{clock, limits::LATENCY_MAX_MICROS};
+use crate::{client::Outcome, clock, limits::LATENCY_MAX_MICROS, workload::content::Mismatch};
 use hdrhistogram::Histogram;
 use std::{
     collections::BTreeMap,
@@ -25,6 +25,19 @@ pub struct Done {
     pub bytes: u64,
     /// A short error text. Equal texts are counted together.
     pub error: Option<String>,
+}
+
+/// The prefix of the error of a read that returned unexpected content.
+pub const WRONG_BYTES: &str = "wrong bytes";
+
+impl From<Outcome<Result<u64, Mismatch>>> for Done {
+    fn from(outcome: Outcome<Result<u64, Mismatch>>) -> Self {
+        match outcome.into_result() {
+            Ok(Ok(bytes)) => Self { bytes, error: None },
+            Ok(Err(mismatch)) => Self { bytes: 0, error: Some(format!("{WRONG_BYTES}: {mismatch}")) },
+            Err(error) => Self { bytes: 0, error: Some(error) },
+        }
+    }
 }
 
 /// A client that performs one operation after the other.
@@ -98,6 +111,15 @@ pub async fn closed_loop<W: Worker>(workers: Vec<W>, pace: Pace, mut at_window: 
     }
     total.seconds = pace.window.as_secs_f64();
     total
+}
+
+/// Waits for all tasks and collects their results. The first failure aborts the remaining tasks.
+pub(crate) async fn join_tasks<T: 'static>(mut tasks: JoinSet<anyhow::Result<T>>) -> anyhow::Result<Vec<T>> {
+    let mut results = Vec::new();
+    while let Some(result) = tasks.join_next().await {
+        results.push(result??);
+    }
+    Ok(results)
 }
 
 async fn run<W: Worker>(mut worker: W, begin: Instant, end: Instant) -> Sample {

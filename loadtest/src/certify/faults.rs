@@ -8,16 +8,15 @@ use super::{
     subject::Node,
 };
 use crate::{
-    client::{Condition, Outcome, PayloadHash, Put, Session, Target},
+    client::{Outcome, PayloadHash, Put, Session, Target},
     clock,
     limits::{PROBE_DEADLINE, PROBE_EVERY, PROBE_TIMEOUT},
     load::Phase as Stretch,
-    workload::Content,
 };
 use anyhow::Context as _;
 use bulkhead_model::{
     api::faults::Fault,
-    certificate::{Criterion, Threshold},
+    certificate::Threshold,
     certification::{Phase, Profile},
 };
 use std::{
@@ -66,10 +65,7 @@ pub async fn az_loss(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Resul
     let [takeover, without] = report.phases.as_slice() else { anyhow::bail!("two stretches were asked for") };
     trace.figures = judge::figures(without, TENANTS);
     trace.figures.insert("failed_in_takeover".into(), judge::failed_in(takeover));
-    let blueprint = &run.subject.blueprint;
-    let percent = blueprint.certification.degraded_percent;
-    trace.criteria.extend(judge::objectives(blueprint, Phase::AzLoss, &trace.figures, percent));
-    trace.criteria.push(judge::nothing_failed(Phase::AzLoss, &trace.figures));
+    run.require_objectives(trace, run.subject.blueprint.certification.degraded_percent);
     sound(trace, &report);
 
     let rejoining = clock::now();
@@ -78,8 +74,7 @@ pub async fn az_loss(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Resul
     }
     let took = u64::try_from((clock::now() - rejoining).as_millis()).unwrap_or(u64::MAX);
     run.event(trace, format!("AZ {} is back", az.az));
-    trace.figures.insert("rejoin_ms".into(), took);
-    trace.criteria.push(Criterion::new(Phase::AzLoss, "rejoin_ms", took, Threshold::AtMost(REJOIN_MS_MAX)));
+    trace.record("rejoin_ms", took, Threshold::AtMost(REJOIN_MS_MAX));
     Ok(())
 }
 
@@ -113,8 +108,7 @@ pub async fn failover(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Resu
         run.event(trace, format!("node {} is back", leader.id));
     }
     let most = run.subject.blueprint.certification.failover_gap_ms;
-    trace.figures.insert("write_gap_ms".into(), longest);
-    trace.criteria.push(Criterion::new(Phase::Failover, "write_gap_ms", longest, Threshold::AtMost(most)));
+    trace.record("write_gap_ms", longest, Threshold::AtMost(most));
     trace.criteria.push(judge::nothing_wrong(Phase::Failover, wrong));
     Ok(())
 }
@@ -127,8 +121,7 @@ async fn write_gap(target: &Arc<Target>, bucket: &str, killed: Instant, lasts: D
     let mut session = Session::new(target.clone(), PayloadHash::Unsigned).with_timeout(PROBE_TIMEOUT);
     loop {
         version += 1;
-        let content = Content::of("probe", version, 64);
-        let put = Put { bucket, key: "probe", version, content, condition: Condition::Always };
+        let put = Put::generated(bucket, "probe", version, 64);
         let acknowledged = matches!(session.put(&put).await, Outcome::Ok(_));
         let now = clock::now();
         if acknowledged {
@@ -166,10 +159,7 @@ pub async fn slow_disk(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Res
     if let [takeover, _] = report.phases.as_slice() {
         trace.figures.insert("failed_in_takeover".into(), judge::failed_in(takeover));
     }
-    let blueprint = &run.subject.blueprint;
-    let percent = blueprint.certification.degraded_percent;
-    trace.criteria.extend(judge::objectives(blueprint, Phase::SlowDisk, &trace.figures, percent));
-    trace.criteria.push(judge::nothing_failed(Phase::SlowDisk, &trace.figures));
+    run.require_objectives(trace, run.subject.blueprint.certification.degraded_percent);
     sound(trace, &report);
     Ok(())
 }

@@ -11,12 +11,7 @@ use crate::{
     workload::Content,
 };
 use anyhow::Context as _;
-use bulkhead_model::{
-    api::cell::CellUsage,
-    blueprint::Capacity,
-    certificate::{Criterion, Threshold},
-    certification::Phase,
-};
+use bulkhead_model::{api::cell::CellUsage, blueprint::Capacity, certificate::Threshold, certification::Phase};
 use std::{
     sync::{
         Arc,
@@ -70,11 +65,9 @@ pub async fn run(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()
         ("real_objects_listed", listed, Threshold::AtLeast(filled.objects)),
         ("real_objects_wrong", wrong, Threshold::AtMost(0)),
     ] {
-        trace.figures.insert(name.into(), found);
-        trace.criteria.push(Criterion::new(Phase::Full, name, found, threshold));
+        trace.record(name, found, threshold);
     }
-    trace.criteria.extend(judge::objectives(&run.subject.blueprint, Phase::Full, &trace.figures, 100));
-    trace.criteria.push(judge::nothing_failed(Phase::Full, &trace.figures));
+    run.require_objectives(trace, 100);
     super::run::sound(trace, &report);
     Ok(())
 }

@@ -5,7 +5,7 @@ use super::{
     judge::{self, Figures},
     mix,
     record::PhaseTrace,
-    run::{Run, engine, engine_of},
+    run::{Run, engine},
 };
 use crate::load::Phase as Stretch;
 use anyhow::Context as _;
@@ -26,20 +26,13 @@ const NOISY: &str = "noisy";
 /// Loads the quiet accounts alone for half of the time, then beside the noisy one. The full profile adds an account without a limit.
 pub async fn run(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let (workload, limit) = mix::neighbours(&run.subject.blueprint);
-    let mut made = Vec::new();
-    for group in &workload.groups {
-        for _ in 0..group.accounts {
-            made.push(run.subject.account(&group.name).await?);
-        }
-    }
-    let engine = engine_of(workload, &made, &run.timetable, 3).await?;
+    let (engine, made) = engine(run.subject, workload, &run.timetable, 3).await?;
     let noisy = made.last().context("the noisy one is the last")?;
     run.subject.limit(noisy.id, AccountLimits { write_requests: Some(limit), ..AccountLimits::default() }).await?;
     let lasts = run.lasts(Phase::Isolation) / 2;
     let stretches = [Stretch::new("alone", lasts, 1.0).only(QUIET), Stretch::new("beside", lasts, 1.0)];
     let began = run.now_ms();
-    let view = &mut run.view;
-    let report = engine.run(&stretches, |progress| view.tick(progress)).await?;
+    let report = engine.run(&stretches, |progress| run.view.tick(progress)).await?;
     trace.take(&report, began, |_| true);
     let noise_ms = began + u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX);
     trace.events.push(super::record::Event {
@@ -66,11 +59,10 @@ pub async fn run(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()
 async fn crowd(run: &mut Run<'_>, trace: &mut PhaseTrace, lasts: Duration) -> anyhow::Result<usize> {
     let per_second = run.knee * run.subject.blueprint.certification.overload_percent as f64 / 100.0;
     let workload = mix::crowded(&run.subject.blueprint, per_second);
-    let engine = engine(run.subject, workload, &run.timetable, 5).await?;
+    let (engine, _) = engine(run.subject, workload, &run.timetable, 5).await?;
     run.event(trace, format!("an account without a limit sends {per_second:.0} requests/s"));
     let began = run.now_ms();
-    let view = &mut run.view;
-    let report = engine.run(&[Stretch::new("crowded", lasts, 1.0)], |progress| view.tick(progress)).await?;
+    let report = engine.run(&[Stretch::new("crowded", lasts, 1.0)], |progress| run.view.tick(progress)).await?;
     trace.take(&report, began, |_| true);
     let quiet = judge::figures(report.phases.first().context("a run has its stretch")?, QUIET);
     trace.criteria.extend(served(&quiet, lasts.as_secs_f64()));

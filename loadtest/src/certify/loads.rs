@@ -12,7 +12,7 @@ use crate::{
 };
 use anyhow::Context as _;
 use bulkhead_model::{
-    certificate::{Criterion, Threshold},
+    certificate::Threshold,
     certification::{Phase, Profile},
 };
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub async fn warm_up(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Resul
     trace.figures.insert("objects".into(), usage.objects);
     trace.figures.insert("bytes".into(), usage.bytes);
     let wanted = run.main.keys();
-    trace.criteria.push(Criterion::new(Phase::WarmUp, "objects", usage.objects, Threshold::AtLeast(wanted)));
+    trace.require("objects", usage.objects, Threshold::AtLeast(wanted));
     trace.criteria.push(judge::nothing_failed(Phase::WarmUp, &trace.figures));
     sound(trace, &report);
     Ok(())
@@ -80,13 +80,7 @@ pub async fn ramp(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<(
     }
     run.knee = run.knee.max(knee);
     let declared = run.declared() as u64;
-    trace.figures.insert("knee_per_second".into(), knee.round() as u64);
-    trace.criteria.push(Criterion::new(
-        Phase::Ramp,
-        "knee_per_second",
-        knee.round() as u64,
-        Threshold::AtLeast(declared),
-    ));
+    trace.record("knee_per_second", knee.round() as u64, Threshold::AtLeast(declared));
     trace.criteria.push(judge::nothing_wrong(Phase::Ramp, wrong));
     Ok(())
 }
@@ -98,22 +92,15 @@ pub async fn hold(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<(
     let client = &report.client;
     trace.figures.insert("client_cpu_permille".into(), (client.cpu_share * 1_000.0) as u64);
     trace.figures.insert("client_late_p99_us".into(), (client.late_p99_ms * 1_000.0) as u64);
-    trace.criteria.extend(judge::objectives(&run.subject.blueprint, Phase::Hold, &trace.figures, 100));
-    trace.criteria.push(judge::nothing_failed(Phase::Hold, &trace.figures));
+    run.require_objectives(trace, 100);
     let refused = trace.figures.get("refused").copied().unwrap_or(0);
-    trace.criteria.push(Criterion::new(Phase::Hold, "refused", refused, Threshold::AtMost(0)));
+    trace.require("refused", refused, Threshold::AtMost(0));
     if run.profile == Profile::Full {
         let bottleneck = u64::from(client.bottleneck().is_some());
-        trace.criteria.push(Criterion::new(
-            Phase::Hold,
-            "load_test_was_the_bottleneck",
-            bottleneck,
-            Threshold::AtMost(0),
-        ));
+        trace.require("load_test_was_the_bottleneck", bottleneck, Threshold::AtMost(0));
     }
     let missing = copies_missing(run).await?;
-    trace.figures.insert("copies_missing".into(), missing);
-    trace.criteria.push(Criterion::new(Phase::Hold, "copies_missing", missing, Threshold::AtMost(0)));
+    trace.record("copies_missing", missing, Threshold::AtMost(0));
     sound(trace, &report);
     Ok(())
 }
@@ -148,8 +135,8 @@ pub async fn overload(run: &mut Run<'_>, trace: &mut PhaseTrace, recovery: &mut 
         stretch(Phase::Recovery, after, declared * percent(certification.recovery_percent)),
     ];
     let began = run.now_ms();
-    let view = &mut run.view;
-    let report = run.main.crowded(crowd.clamp(CROWD, CROWD_MAX), &stretches, |progress| view.tick(progress)).await?;
+    let report =
+        run.main.crowded(crowd.clamp(CROWD, CROWD_MAX), &stretches, |progress| run.view.tick(progress)).await?;
     let over_ms = u64::try_from(over.as_millis()).unwrap_or(u64::MAX);
     trace.take(&report, began, |number| number == 0);
     recovery.take(&report, began, |number| number == 1);
@@ -161,14 +148,13 @@ pub async fn overload(run: &mut Run<'_>, trace: &mut PhaseTrace, recovery: &mut 
     let answered: u64 = report.seconds.iter().filter(|tick| tick.phase == 0).map(|tick| tick.answered).sum();
     let goodput = (answered as f64 / over.as_secs_f64()) as u64;
     let least = (declared * percent(certification.goodput_percent)) as u64;
-    trace.figures.insert("answered_per_second".into(), goodput);
-    trace.criteria.push(Criterion::new(Phase::Overload, "answered_per_second", goodput, Threshold::AtLeast(least)));
+    trace.record("answered_per_second", goodput, Threshold::AtLeast(least));
     trace.criteria.push(judge::nothing_failed(Phase::Overload, &trace.figures));
     if run.profile == Profile::Full {
         // Only in the full profile: a growing queue takes longer than a quick phase to show, and a short one is allowed.
         for name in ["put_p99_us", "get_p99_us"] {
             let found = trace.figures.get(name).copied().unwrap_or(0);
-            trace.criteria.push(Criterion::new(Phase::Overload, name, found, Threshold::AtMost(OVERLOAD_P99_US_MAX)));
+            trace.require(name, found, Threshold::AtMost(OVERLOAD_P99_US_MAX));
         }
     }
     sound(trace, &report);
@@ -176,8 +162,7 @@ pub async fn overload(run: &mut Run<'_>, trace: &mut PhaseTrace, recovery: &mut 
     recovery.figures = judge::figures(recovered, TENANTS);
     let found = judge::recovered_after_ms(&run.subject.blueprint, &report, 1);
     let most = (certification.recovery_seconds * 1_000).min(recovery.lasted_ms);
-    recovery.figures.insert("recovered_after_ms".into(), found);
-    recovery.criteria.push(Criterion::new(Phase::Recovery, "recovered_after_ms", found, Threshold::AtMost(most)));
+    recovery.record("recovered_after_ms", found, Threshold::AtMost(most));
     recovery.criteria.push(judge::nothing_failed(Phase::Recovery, &recovery.figures));
     Ok(())
 }
@@ -185,11 +170,10 @@ pub async fn overload(run: &mut Run<'_>, trace: &mut PhaseTrace, recovery: &mut 
 /// Overwrites and deletes at the declared rate, so that garbage collection, compaction and scrub run beside the load.
 pub async fn background(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let blueprint = &run.subject.blueprint;
-    let churn = engine(run.subject, mix::churn(blueprint, CHURN_KEYS), &run.timetable, 5).await?;
+    let (churn, _) = engine(run.subject, mix::churn(blueprint, CHURN_KEYS), &run.timetable, 5).await?;
     let stretch = Stretch::new(trace.phase.name(), run.lasts(Phase::Background), 1.0);
     let began = run.now_ms();
-    let view = &mut run.view;
-    let report = churn.run(&[stretch], |progress| view.tick(progress)).await?;
+    let report = churn.run(&[stretch], |progress| run.view.tick(progress)).await?;
     trace.take(&report, began, |_| true);
     trace.figures = judge::figures(only(&report.phases)?, "churning");
     let storage = run.subject.storage().await?;
@@ -198,12 +182,10 @@ pub async fn background(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Re
     trace.figures.insert("freed_chunks".into(), freed);
     trace.figures.insert("scrubbed_chunks".into(), read);
     trace.figures.insert("compacted_extents".into(), sum(|node| node.trash.removed_extents + node.trash.extents));
-    let percent = blueprint.certification.degraded_percent;
-    trace.criteria.extend(judge::objectives(blueprint, Phase::Background, &trace.figures, percent));
-    trace.criteria.push(judge::nothing_failed(Phase::Background, &trace.figures));
+    run.require_objectives(trace, run.subject.blueprint.certification.degraded_percent);
     if run.profile == Profile::Full {
         // A quick phase is shorter than the grace period, during which deleted chunks are kept.
-        trace.criteria.push(Criterion::new(Phase::Background, "freed_chunks", freed, Threshold::AtLeast(1)));
+        trace.require("freed_chunks", freed, Threshold::AtLeast(1));
     }
     sound(trace, &report);
     run.others.push(churn);

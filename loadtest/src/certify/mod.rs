@@ -68,8 +68,8 @@ pub async fn run(certify: &Certify) -> anyhow::Result<()> {
     };
     let certificate = statement(certify.profile(), subject, issued, &phases).sign(&signing);
     let trace = Trace { certificate, phases };
-    write(&certify.out(), &trace)?;
-    println!("{}", verdict(&trace, &certify.out()));
+    write(&certify.out, &trace)?;
+    println!("{}", verdict(&trace, &certify.out));
     match trace.certificate.statement.judge() {
         Ok(()) => Ok(()),
         Err(refusal) => anyhow::bail!("cell {} is not certified: {refusal}", subject.cell),
@@ -77,7 +77,7 @@ pub async fn run(certify: &Certify) -> anyhow::Result<()> {
 }
 
 async fn try_all(certify: &Certify, subject: &CellUnderTest) -> anyhow::Result<Vec<PhaseTrace>> {
-    let view = View::of(certify.progress());
+    let view = View::of(certify.progress);
     certify.break_it(subject).await?;
     view.say(&format!("cell {} of blueprint {}, profile {}", subject.cell, subject.blueprint.name, certify.profile()));
     let mut run = Run::prepare(subject, certify.profile(), view, SEED).await?;

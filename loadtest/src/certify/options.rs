@@ -48,7 +48,7 @@ pub struct Certify {
     fill_seconds: Option<u64>,
     /// Directory for certificate.json, report.html and trace.json
     #[arg(long, default_value = "certification")]
-    out: PathBuf,
+    pub(super) out: PathBuf,
     /// File with the signing key, created if it does not exist [default: DATA/certify.key, or OUT/certify.key with --private-cluster]
     #[arg(long, env = "BULKHEAD_CERTIFY_KEY")]
     signing_key: Option<PathBuf>,
@@ -60,7 +60,7 @@ pub struct Certify {
     reference_cell: Option<CellId>,
     /// How progress is shown on standard error
     #[arg(long, value_enum, default_value_t)]
-    progress: Mode,
+    pub(super) progress: Mode,
     /// Inject a defect into the private cluster, to check that certification fails
     #[arg(long, value_enum, requires = "private_cluster")]
     broken: Option<Broken>,
@@ -148,14 +148,6 @@ impl Certify {
             Profile::Full => FILLING_MAX,
         };
         self.fill_seconds.map_or(default, Duration::from_secs)
-    }
-
-    pub(super) fn progress(&self) -> Mode {
-        self.progress
-    }
-
-    pub(super) fn out(&self) -> PathBuf {
-        self.out.clone()
     }
 
     pub(super) fn signing_key(&self) -> PathBuf {

@@ -2,7 +2,11 @@
 
 use super::judge::Figures;
 use crate::load::{ClientFigures, Report, SecondResult};
-use bulkhead_model::{Certificate, certificate::Criterion, certification::Phase};
+use bulkhead_model::{
+    Certificate,
+    certificate::{Criterion, Threshold},
+    certification::Phase,
+};
 use serde::{Deserialize, Serialize};
 
 /// The trace of a whole run, with its certificate.
@@ -73,6 +77,17 @@ impl PhaseTrace {
             client: None,
             notes: Vec::new(),
         }
+    }
+
+    /// Adds a criterion to this phase.
+    pub fn require(&mut self, name: &str, found: u64, threshold: Threshold) {
+        self.criteria.push(Criterion::new(self.phase, name, found, threshold));
+    }
+
+    /// Adds a figure, and a criterion for it.
+    pub fn record(&mut self, name: &str, found: u64, threshold: Threshold) {
+        self.figures.insert(name.into(), found);
+        self.require(name, found, threshold);
     }
 
     /// Adds the ticks and notes of a load report. The load began at `began_ms`; only its phases whose number is `wanted` are added.

@@ -8,7 +8,7 @@ use crate::compare::{self, Case, Side, Windows};
 use anyhow::Context as _;
 use bulkhead_model::{
     Certificate,
-    certificate::{BANDED, Criterion, Threshold},
+    certificate::{BANDED, Threshold},
     certification::{Phase, Profile},
 };
 use std::{path::Path, time::Duration};
@@ -40,8 +40,8 @@ fn within(phases: &mut [PhaseTrace], phase: Phase, what: &str, figure: &str, of:
     let Some(trace) = phases.iter_mut().find(|trace| trace.phase == phase) else { return };
     let found = trace.figures.get(figure).copied().unwrap_or(0);
     let by = of * band / 100;
-    trace.criteria.push(Criterion::new(phase, what, found, Threshold::AtLeast(of.saturating_sub(by))));
-    trace.criteria.push(Criterion::new(phase, what, found, Threshold::AtMost(of.saturating_add(by))));
+    trace.require(what, found, Threshold::AtLeast(of.saturating_sub(by)));
+    trace.require(what, found, Threshold::AtMost(of.saturating_add(by)));
 }
 
 /// Measures both cells in turns. The ratio of their rates must be within the blueprint's band.
@@ -100,8 +100,8 @@ async fn both(
             trace.figures.insert(format!("{name}_{what}_permille"), permille(value));
         }
         let (what, found) = (format!("{name}_ratio_permille"), permille(ratio.ratio));
-        trace.criteria.push(Criterion::new(Phase::Ramp, what.clone(), found, Threshold::AtLeast(1_000 - band * 10)));
-        trace.criteria.push(Criterion::new(Phase::Ramp, what, found, Threshold::AtMost(1_000 + band * 10)));
+        trace.require(&what, found, Threshold::AtLeast(1_000 - band * 10));
+        trace.require(&what, found, Threshold::AtMost(1_000 + band * 10));
     }
     Ok(())
 }

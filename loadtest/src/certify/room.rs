@@ -2,15 +2,10 @@
 
 use super::{filling, record::PhaseTrace, run::Run, subject::Made};
 use crate::{
-    client::{Condition, Outcome, PayloadHash, Put, Refusal, Session},
+    client::{Outcome, PayloadHash, Put, Refusal, Session},
     load::Verified,
-    workload::Content,
 };
-use bulkhead_model::{
-    api::faults::Ballast,
-    certificate::{Criterion, Threshold},
-    certification::Phase,
-};
+use bulkhead_model::{api::faults::Ballast, certificate::Threshold};
 use std::time::Duration;
 
 /// The room that is left in the cell while its limits are tested. Ballast fills the rest.
@@ -66,9 +61,7 @@ pub async fn full(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<(
             ("unclear_refusals", filled.unclear.len() as u64, Threshold::AtMost(0)),
             ("taken_after_deletion", filled.taken_again, Threshold::AtLeast(DELETED)),
         ] {
-            let name = format!("{what}_{name}");
-            trace.figures.insert(name.clone(), found);
-            trace.criteria.push(Criterion::new(Phase::Full, name, found, threshold));
+            trace.record(&format!("{what}_{name}"), found, threshold);
         }
     }
     Ok(())
@@ -95,8 +88,7 @@ async fn fill(account: &Made, what: &str, room: u64) -> anyhow::Result<Filled> {
 }
 
 async fn put(session: &mut Session, account: &Made, key: &str) -> Outcome<()> {
-    let content = Content::of(key, 1, OBJECT_BYTES);
-    let put = Put { bucket: &account.bucket, key, version: 1, content, condition: Condition::Always };
+    let put = Put::generated(&account.bucket, key, 1, OBJECT_BYTES);
     session.put(&put).await.map(drop)
 }
 
@@ -143,7 +135,7 @@ pub async fn verify(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result
     }
     for name in ["keys_wrong", "keys_unreadable"] {
         let found = trace.figures.get(name).copied().unwrap_or(0);
-        trace.criteria.push(Criterion::new(Phase::Verify, name, found, Threshold::AtMost(0)));
+        trace.require(name, found, Threshold::AtMost(0));
     }
     trace.notes.extend(all.examples);
     Ok(())

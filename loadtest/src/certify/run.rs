@@ -12,7 +12,7 @@ use crate::{
 };
 use anyhow::Context as _;
 use bulkhead_model::{
-    certificate::{Criterion, Threshold},
+    certificate::Threshold,
     certification::{Phase, Profile, Timetable},
 };
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ impl<'a> Run<'a> {
     pub async fn prepare(subject: &'a CellUnderTest, profile: Profile, view: View, seed: u64) -> anyhow::Result<Self> {
         let timetable = *subject.blueprint.certification.timetable(profile);
         let (began, workload) = (clock::now(), mix::declared(&subject.blueprint, &timetable));
-        let main = engine(subject, workload, &timetable, seed).await?;
+        let (main, _) = engine(subject, workload, &timetable, seed).await?;
         let knee = subject.blueprint.capacity.requests_per_second() as f64;
         let (phases, filling, others) = (Vec::new(), Duration::ZERO, Vec::new());
         Ok(Self { subject, profile, timetable, began, view, phases, main, knee, filling, others })
@@ -107,7 +107,7 @@ impl<'a> Run<'a> {
             trace.notes.push(format!("{error:#}"));
         }
         let completed = u64::from(error.is_none());
-        trace.criteria.push(Criterion::new(trace.phase, COMPLETED, completed, Threshold::AtLeast(1)));
+        trace.require(COMPLETED, completed, Threshold::AtLeast(1));
     }
 
     fn push(&mut self, trace: PhaseTrace) {
@@ -165,10 +165,15 @@ impl<'a> Run<'a> {
     pub async fn load(&mut self, trace: &mut PhaseTrace, per_second: f64, lasts: Duration) -> anyhow::Result<Report> {
         let stretch = Stretch::new(trace.phase.name(), lasts, self.scale(per_second));
         let began = self.now_ms();
-        let view = &mut self.view;
-        let report = self.main.run(&[stretch], |progress| view.tick(progress)).await?;
+        let report = self.main.run(&[stretch], |progress| self.view.tick(progress)).await?;
         trace.take(&report, began, |_| true);
         Ok(report)
+    }
+
+    /// Adds the criteria that latencies are within `percent` of the objectives and that no request failed.
+    pub fn require_objectives(&self, trace: &mut PhaseTrace, percent: u64) {
+        trace.criteria.extend(judge::objectives(&self.subject.blueprint, trace.phase, &trace.figures, percent));
+        trace.criteria.push(judge::nothing_failed(trace.phase, &trace.figures));
     }
 
     /// Records a change to the cell in the trace.
@@ -188,7 +193,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Creates the accounts of a workload, and fills them with objects.
+/// Creates the accounts of a workload, and fills them with objects. Returns the engine and the accounts.
 ///
 /// # Errors
 /// When the cell refuses an account or an object.
@@ -197,33 +202,17 @@ pub async fn engine(
     workload: Workload,
     timetable: &Timetable,
     seed: u64,
-) -> anyhow::Result<Engine> {
-    let mut accounts = Vec::new();
+) -> anyhow::Result<(Engine, Vec<Made>)> {
+    let mut made = Vec::new();
     for group in &workload.groups {
         for _ in 0..group.accounts {
-            accounts.push(subject.account(&group.name).await?.account());
+            made.push(subject.account(&group.name).await?);
         }
     }
-    filled(workload, accounts, timetable, seed).await
-}
-
-/// As [`engine`], with existing accounts.
-///
-/// # Errors
-/// As above.
-pub async fn engine_of(workload: Workload, made: &[Made], timetable: &Timetable, seed: u64) -> anyhow::Result<Engine> {
-    filled(workload, made.iter().map(Made::account).collect(), timetable, seed).await
-}
-
-async fn filled(
-    workload: Workload,
-    accounts: Vec<crate::load::Account>,
-    timetable: &Timetable,
-    seed: u64,
-) -> anyhow::Result<Engine> {
+    let accounts = made.iter().map(Made::account).collect();
     let engine = Engine::prepare(workload, accounts, seed).await.context("filling the accounts")?;
     let fine = timetable.hold_ms < 20_000;
-    Ok(engine.ticking(if fine { FINE_TICK } else { COARSE_TICK }))
+    Ok((engine.ticking(if fine { FINE_TICK } else { COARSE_TICK }), made))
 }
 
 /// Adds the criterion that no answer was wrong.

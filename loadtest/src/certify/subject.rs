@@ -8,7 +8,7 @@ use crate::{
     admin::{Admin, CallError},
     client::{Credentials, ListQuery, Outcome, PayloadHash, Session, Target},
     clock,
-    faults::{Cluster, ListedProcess, Role},
+    faults::{Cluster, Role},
     limits::{ACCOUNTS_TRIED, POLL, RESTART_TIMEOUT, VERIFY_TIMEOUT},
     load::Account,
     scenario::first_bucket,
@@ -103,7 +103,7 @@ impl CellUnderTest {
     pub async fn local(cluster: &Cluster, cell: &CellId) -> anyhow::Result<Self> {
         let rows = cluster.of(Role::Cell, Some(cell)).await?;
         let first = rows.first().with_context(|| format!("there is no cell {cell} in {}", cluster.data().display()))?;
-        let config = config(first)?;
+        let config = first.config()?;
         let token = std::fs::read_to_string(path(&config, "admin_token_file")?)?;
         let blueprint = Blueprint::parse(&std::fs::read_to_string(path(&config, "blueprint")?)?)?;
         let places =
@@ -323,14 +323,10 @@ impl CellUnderTest {
     /// # Errors
     /// When there is none within [`VERIFY_TIMEOUT`].
     pub async fn leader(&self) -> anyhow::Result<Node> {
-        let mut found = None;
-        clock::wait_until(VERIFY_TIMEOUT, async || {
-            let statuses = self.statuses().await;
-            found = statuses.iter().find(|(node, status)| status.leader == Some(node.id)).map(|(node, _)| node.clone());
-            found.is_some()
-        })
-        .await;
-        found.with_context(|| format!("cell {} has no leader", self.cell))
+        let found = clock::retry(VERIFY_TIMEOUT, async || {
+            self.statuses().await.into_iter().find(|(node, status)| status.leader == Some(node.id)).ok_or(())
+        });
+        found.await.ok().map(|(node, _)| node).with_context(|| format!("cell {} has no leader", self.cell))
     }
 
     /// Injects a fault into a marked node.
@@ -445,11 +441,6 @@ fn random_key() -> String {
     let mut dice = dice();
     let tail = (0..16).map(|_| char::from(LETTERS[dice.random_range(0..LETTERS.len())]));
     format!("AKIA{}", tail.collect::<String>())
-}
-
-fn config(row: &ListedProcess) -> anyhow::Result<toml::Table> {
-    let file = row.argv.last().with_context(|| format!("{} has no arguments", row.name))?;
-    Ok(std::fs::read_to_string(file).with_context(|| format!("reading {file}"))?.parse()?)
 }
 
 fn path(config: &toml::Table, name: &str) -> anyhow::Result<PathBuf> {

@@ -1,10 +1,6 @@
 //! Buckets.
 
-use super::{
-    call::Call,
-    outcome::{Lost, Outcome},
-    session::Session,
-};
+use super::{call::Call, outcome::Outcome, session::Session};
 use crate::limits::ANSWER_BYTES_MAX;
 use http::Method;
 use serde::Deserialize;
@@ -39,13 +35,8 @@ impl Session {
 
     /// The names of the account's buckets.
     pub async fn list_buckets(&mut self) -> Outcome<Vec<String>> {
-        let answer = self.call(Call::new(Method::GET, "", "")).await;
-        let body = answer.and_then(async |answer| answer.read(ANSWER_BYTES_MAX).await).await;
-        body.and_then(async |body| match quick_xml::de::from_str::<Document>(&String::from_utf8_lossy(&body)) {
-            Ok(document) => Outcome::Ok(document.buckets.bucket.into_iter().map(|bucket| bucket.name).collect()),
-            Err(error) => Outcome::Unknown(Lost::Malformed(format!("ListBuckets: {error}"))),
-        })
-        .await
+        let document = self.call_xml::<Document>("ListBuckets", Call::new(Method::GET, "", ""), ANSWER_BYTES_MAX).await;
+        document.map(|document| document.buckets.bucket.into_iter().map(|bucket| bucket.name).collect())
     }
 
     /// Creates a bucket.

@@ -4,7 +4,7 @@ use super::{
     body::Payload,
     call::Call,
     object::{Condition, Stored, stored},
-    outcome::{Lost, Outcome},
+    outcome::Outcome,
     session::Session,
 };
 use crate::{limits::ERROR_BYTES_MAX, workload::Content};
@@ -45,12 +45,8 @@ impl Session {
     pub async fn create_upload(&mut self, bucket: &str, key: &str, version: u64) -> Outcome<Upload> {
         let call =
             Call::new(Method::POST, bucket, key).query("uploads", "").header("x-amz-meta-version", version.to_string());
-        let body = self.call(call).await.and_then(async |answer| answer.read(ERROR_BYTES_MAX).await).await;
-        body.and_then(async |body| match quick_xml::de::from_str::<Created>(&String::from_utf8_lossy(&body)) {
-            Ok(created) => Outcome::Ok(Upload { bucket: bucket.into(), key: key.into(), id: created.upload_id }),
-            Err(error) => Outcome::Unknown(Lost::Malformed(format!("CreateMultipartUpload: {error}"))),
-        })
-        .await
+        let created = self.call_xml::<Created>("CreateMultipartUpload", call, ERROR_BYTES_MAX).await;
+        created.map(|created| Upload { bucket: bucket.into(), key: key.into(), id: created.upload_id })
     }
 
     /// Stores the bytes `range` of `content` as part `number`.
@@ -80,14 +76,10 @@ impl Session {
         let call = Call::new(Method::POST, &upload.bucket, &upload.key)
             .query("uploadId", upload.id.clone())
             .payload(Payload::Bytes(Bytes::from(body)));
-        let answer = self.call(condition.apply(call)).await;
-        let body = answer.and_then(async |answer| answer.read(ERROR_BYTES_MAX).await).await;
+        let call = condition.apply(call);
         // A completion may answer 200 and then report an error: only a document with an ETag is a success.
-        body.and_then(async |body| match quick_xml::de::from_str::<Completed>(&String::from_utf8_lossy(&body)) {
-            Ok(completed) => Outcome::Ok(Stored { etag: completed.etag }),
-            Err(error) => Outcome::Unknown(Lost::Malformed(format!("CompleteMultipartUpload: {error}"))),
-        })
-        .await
+        let completed = self.call_xml::<Completed>("CompleteMultipartUpload", call, ERROR_BYTES_MAX).await;
+        completed.map(|completed| Stored { etag: completed.etag })
     }
 
     /// Aborts the upload.

@@ -56,6 +56,13 @@ pub struct Download {
     answer: Answer,
 }
 
+impl<'a> Put<'a> {
+    /// An unconditional PUT of `length` bytes, generated from the key and the version.
+    pub fn generated(bucket: &'a str, key: &'a str, version: u64, length: u64) -> Self {
+        Self { bucket, key, version, content: Content::of(key, version, length), condition: Condition::Always }
+    }
+}
+
 impl Condition {
     pub(super) fn apply<'a>(&self, call: Call<'a>) -> Call<'a> {
         match self {
@@ -97,6 +104,11 @@ impl Session {
     /// Starts reading an object.
     pub async fn get(&mut self, bucket: &str, key: &str) -> Outcome<Download> {
         self.call(Call::new(Method::GET, bucket, key)).await.and_then(async |answer| download(answer)).await
+    }
+
+    /// Reads an object and compares it with `expected`, as [`Download::verify`] does.
+    pub async fn get_verified(&mut self, bucket: &str, key: &str, expected: Content) -> Outcome<Result<u64, Mismatch>> {
+        self.get(bucket, key).await.and_then(async |download| download.verify(expected, 0).await).await
     }
 
     /// Starts reading the bytes of `range`.

@@ -68,6 +68,19 @@ impl<T> Outcome<T> {
         }
     }
 
+    /// The value of a success.
+    ///
+    /// # Errors
+    /// A short description of the failure, suitable for counting equal failures.
+    pub fn into_result(self) -> Result<T, String> {
+        match self {
+            Self::Ok(value) => Ok(value),
+            Self::Refused(refusal) => Err(format!("{} {}", refusal.status, refusal.code)),
+            Self::Unsent(why) => Err(why),
+            Self::Unknown(lost) => Err(lost.to_string()),
+        }
+    }
+
     /// Changes the value of a success.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Outcome<U> {
         match self {

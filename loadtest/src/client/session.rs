@@ -14,7 +14,7 @@ use crate::{
 };
 use bulkhead_model::headers;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
-use serde::Deserialize;
+use serde::{Deserialize, de::DeserializeOwned};
 use std::{
     net::{IpAddr, SocketAddr, ToSocketAddrs},
     sync::{
@@ -208,6 +208,16 @@ impl Session {
             Ok(Outcome::Unknown(lost)) => return Outcome::Unknown(lost),
         };
         if answer.status.is_success() { Outcome::Ok(answer) } else { refusal(answer).await }
+    }
+
+    /// Sends one request and parses the XML response, which may have up to `limit` bytes.
+    pub async fn call_xml<T: DeserializeOwned>(&mut self, name: &str, call: Call<'_>, limit: usize) -> Outcome<T> {
+        let body = self.call(call).await.and_then(async |answer| answer.read(limit).await).await;
+        body.and_then(async |body| match quick_xml::de::from_str(&String::from_utf8_lossy(&body)) {
+            Ok(document) => Outcome::Ok(document),
+            Err(error) => Outcome::Unknown(Lost::Malformed(format!("{name}: {error}"))),
+        })
+        .await
     }
 
     /// Sends a request. If the server closed the connection while it was idle, nothing was written, so the request is sent once more on a

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     clock,
-    driver::{Pace, Sample, Worker as _, closed_loop},
+    driver::{Sample, Worker as _},
     report::Cost,
     scenario::Meter,
 };
@@ -93,21 +93,15 @@ async fn prepare(case: Case, side: &Side) -> anyhow::Result<()> {
 
 async fn window(case: Case, side: &Side, windows: Windows) -> anyhow::Result<Window> {
     let meter = Meter::of(side.pids.clone(), side.data.as_deref());
-    let mut readings = Vec::with_capacity(2);
-    let sample = if let Case::Delete { clients } = case {
+    let (sample, cost) = if let Case::Delete { clients } = case {
         side.fill(windows.delete_keys, work::doomed_key, 64).await?;
-        readings.push(meter.read());
+        let before = meter.read();
         let sample = delete_all(side, case, clients, windows.delete_keys).await?;
-        readings.push(meter.read());
-        sample
+        let cost = meter.read().since(&before, &sample);
+        (sample, cost)
     } else {
         let clients = (0..case.clients()).map(|index| Client::new(side, case, index)).collect();
-        let pace = Pace { ramp_up: windows.lasts / 4, window: windows.lasts };
-        closed_loop(clients, pace, || readings.push(meter.read())).await
-    };
-    let cost = match readings.as_slice() {
-        [before, after] => after.since(before, &sample),
-        _ => Cost::default(),
+        meter.measure(clients, windows.lasts).await
     };
     let counted = if case.unit() == "requests" { sample.operations } else { sample.bytes };
     let millis = |quantile| sample.latency.value_at_quantile(quantile) as f64 / 1_000.0;

@@ -3,6 +3,7 @@
 use crate::{
     client::{Credentials, Outcome, PayloadHash, Session, Target},
     clock,
+    driver::join_tasks,
     faults::{Cluster, binaries},
     limits::COMPARE_FILLERS,
     scenario::first_bucket,
@@ -100,10 +101,7 @@ impl Side {
                 }
             });
         }
-        while let Some(ended) = writers.join_next().await {
-            ended??;
-        }
-        Ok(())
+        join_tasks(writers).await.map(drop)
     }
 }
 

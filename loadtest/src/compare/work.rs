@@ -2,9 +2,9 @@
 
 use super::{case::Case, side::Side};
 use crate::{
-    client::{Condition, ListQuery, Outcome, PayloadHash, Put, Session},
+    client::{ListQuery, Outcome, PayloadHash, Put, Session},
     driver::{Done, Worker},
-    workload::Content,
+    workload::{Content, content::Mismatch},
 };
 use std::sync::Arc;
 
@@ -38,6 +38,9 @@ pub fn doomed_key(number: u64) -> String {
     format!("doomed/{number:06}")
 }
 
+/// The outcome of a request: the amount transferred, or the first mismatch of a read.
+type Checked = Outcome<Result<u64, Mismatch>>;
+
 /// A client of one side.
 pub struct Client {
     session: Session,
@@ -67,10 +70,9 @@ impl Client {
         self
     }
 
-    async fn put(&mut self, key: &str, bytes: u64) -> Outcome<u64> {
-        let content = Content::of(key, 1, bytes);
-        let put = Put { bucket: &self.bucket, key, version: 1, content, condition: Condition::Always };
-        self.session.put(&put).await.map(|_| bytes)
+    async fn put(&mut self, bytes: u64) -> Checked {
+        let key = self.own_key(bytes);
+        self.session.put(&Put::generated(&self.bucket, &key, 1, bytes)).await.map(|_| Ok(bytes))
     }
 
     fn own_key(&self, bytes: u64) -> String {
@@ -83,33 +85,26 @@ impl Client {
         read_key(bytes, (self.index * 37 + self.turn) % read_keys(bytes))
     }
 
-    async fn get(&mut self, bytes: u64) -> Result<Outcome<u64>, String> {
+    async fn get(&mut self, bytes: u64) -> Checked {
         let key = self.shared_key(bytes);
-        let expected = Content::of(&key, 1, bytes);
-        let read = self.session.get(&self.bucket, &key).await;
-        match read.and_then(async |download| download.verify(expected, 0).await).await {
-            Outcome::Ok(Ok(bytes)) => Ok(Outcome::Ok(bytes)),
-            Outcome::Ok(Err(mismatch)) => Err(format!("wrong bytes: {mismatch}")),
-            other => Ok(other.map(|_| 0)),
-        }
+        self.session.get_verified(&self.bucket, &key, Content::of(&key, 1, bytes)).await
+    }
+
+    async fn head(&mut self, bytes: u64) -> Checked {
+        self.session.head(&self.bucket, &self.shared_key(bytes)).await.map(|_| Ok(0))
+    }
+
+    async fn delete(&mut self, key: &str) -> Checked {
+        self.session.delete(&self.bucket, key).await.map(|()| Ok(0))
     }
 
     /// Chooses operations in a fixed order of a hundred, so that every window has the same mix.
-    async fn mixed(&mut self, bytes: u64) -> Result<Outcome<u64>, String> {
+    async fn mixed(&mut self, bytes: u64) -> Checked {
         match (self.turn * 37 + self.index * 11) % 100 {
             0..45 => self.get(bytes).await,
-            45..75 => {
-                let key = self.shared_key(bytes);
-                Ok(self.session.head(&self.bucket, &key).await.map(|_| 0))
-            }
-            75..90 => {
-                let key = self.own_key(bytes);
-                Ok(self.put(&key, bytes).await)
-            }
-            _ => {
-                let key = self.own_key(bytes);
-                Ok(self.session.delete(&self.bucket, &key).await.map(|()| 0))
-            }
+            45..75 => self.head(bytes).await,
+            75..90 => self.put(bytes).await,
+            _ => self.delete(&self.own_key(bytes)).await,
         }
     }
 
@@ -130,31 +125,14 @@ impl Worker for Client {
     /// For listings, `bytes` counts keys or prefixes.
     async fn step(&mut self) -> Done {
         let outcome = match self.case {
-            Case::Put { bytes, .. } => {
-                let key = self.own_key(bytes);
-                Ok(self.put(&key, bytes).await)
-            }
+            Case::Put { bytes, .. } => self.put(bytes).await,
             Case::Get { bytes, .. } => self.get(bytes).await,
-            Case::Head { bytes, .. } => {
-                let key = self.shared_key(bytes);
-                Ok(self.session.head(&self.bucket, &key).await.map(|_| 0))
-            }
+            Case::Head { bytes, .. } => self.head(bytes).await,
             Case::Mixed { bytes, .. } => self.mixed(bytes).await,
-            Case::List { keys, delimiter } => Ok(self.list(keys, delimiter).await),
-            Case::Delete { .. } => {
-                let key = doomed_key(self.index);
-                Ok(self.session.delete(&self.bucket, &key).await.map(|()| 0))
-            }
+            Case::List { keys, delimiter } => self.list(keys, delimiter).await.map(Ok),
+            Case::Delete { .. } => self.delete(&doomed_key(self.index)).await,
         };
         self.turn += 1;
-        match outcome {
-            Ok(Outcome::Ok(bytes)) => Done { bytes, error: None },
-            Ok(Outcome::Refused(refusal)) => {
-                Done { bytes: 0, error: Some(format!("{} {}", refusal.status, refusal.code)) }
-            }
-            Ok(Outcome::Unsent(why)) => Done { bytes: 0, error: Some(why) },
-            Ok(Outcome::Unknown(lost)) => Done { bytes: 0, error: Some(lost.to_string()) },
-            Err(wrong) => Done { bytes: 0, error: Some(wrong) },
-        }
+        outcome.into()
     }
 }

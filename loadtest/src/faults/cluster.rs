@@ -114,7 +114,8 @@ impl ListedProcess {
         Ok(Listener { address: self.address(name)?, tls })
     }
 
-    fn config(&self) -> anyhow::Result<toml::Table> {
+    /// The parsed configuration file.
+    pub(crate) fn config(&self) -> anyhow::Result<toml::Table> {
         let file = self.argv.last().with_context(|| format!("{} has no arguments", self.name))?;
         Ok(std::fs::read_to_string(file).with_context(|| format!("reading {file}"))?.parse()?)
     }
@@ -188,7 +189,7 @@ impl Cluster {
     /// When the command fails.
     pub async fn start_to_fail(&self, name: &str, point: &str, count: u64) -> anyhow::Result<()> {
         let environment = [(FAIL_POINT, format!("{point}:{count}"))];
-        self.command_with(&["node", "start", "--wait=0", name], &environment).await.map(|_| ())
+        self.command_within(COMMAND_TIMEOUT, &["node", "start", "--wait=0", name], &environment).await.map(|_| ())
     }
 
     /// A cell, its nodes, and the state of their chunks.
@@ -250,6 +251,25 @@ impl Cluster {
         Ok(None)
     }
 
+    /// Waits until `cell` has a leader.
+    ///
+    /// # Errors
+    /// When there is none after `patience`.
+    pub async fn wait_for_leader(&self, cell: &CellId, patience: Duration) -> anyhow::Result<ListedProcess> {
+        let leader = clock::retry(patience, async || self.leader(cell).await.ok().flatten().ok_or(())).await;
+        leader.ok().with_context(|| format!("cell {cell} has no leader"))
+    }
+
+    /// Waits until every process is ready.
+    ///
+    /// # Errors
+    /// `message` and the processes that are not ready after `patience`.
+    pub async fn expect_ready(&self, patience: Duration, message: &str) -> anyhow::Result<()> {
+        let missing = self.missing_after(patience).await?;
+        anyhow::ensure!(missing.is_empty(), "{message}: {}", missing.join(", "));
+        Ok(())
+    }
+
     /// Waits at most `patience` until every process is ready. Returns the names of those that are not.
     ///
     /// # Errors
@@ -294,11 +314,7 @@ impl Cluster {
     /// # Errors
     /// When the command fails. The error has its error output.
     pub async fn command(&self, arguments: &[&str]) -> anyhow::Result<String> {
-        self.command_with(arguments, &[]).await
-    }
-
-    async fn command_with(&self, arguments: &[&str], environment: &[(&str, String)]) -> anyhow::Result<String> {
-        self.command_within(COMMAND_TIMEOUT, arguments, environment).await
+        self.command_within(COMMAND_TIMEOUT, arguments, &[]).await
     }
 
     async fn command_within(

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     client::{PayloadHash, Session},
+    driver::join_tasks,
     limits::FILL_CONNECTIONS,
 };
 use std::sync::{
@@ -31,10 +32,7 @@ pub async fn fill(tenant: &Arc<Tenant>) -> anyhow::Result<()> {
             }
         });
     }
-    while let Some(ended) = writers.join_next().await {
-        ended??;
-    }
-    Ok(())
+    join_tasks(writers).await.map(drop)
 }
 
 async fn write(tenant: &Tenant, session: &mut Session, wanted: u32) -> anyhow::Result<()> {

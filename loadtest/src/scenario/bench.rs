@@ -4,9 +4,8 @@
 
 use super::meter::Meter;
 use crate::{
-    client::{Condition, Outcome, PayloadHash, Put, Session, Target},
-    clock,
-    driver::{Done, Pace, Worker, closed_loop},
+    client::{Outcome, PayloadHash, Put, Session, Target},
+    driver::{Done, WRONG_BYTES, Worker},
     faults::{ListedProcess, Role},
     report::{Point, parse_size},
     settings::{Service, Site},
@@ -18,7 +17,6 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 /// Objects each client writes in turn, over and over.
 const KEYS_PER_CLIENT: u64 = 4;
-const WRONG_BYTES: &str = "wrong bytes";
 
 #[derive(Debug, Args)]
 pub struct Bench {
@@ -67,8 +65,7 @@ enum Operation {
 pub async fn run(bench: &Bench) -> anyhow::Result<()> {
     let site = bench.service.open().await?;
     let target = site.target.clone();
-    let bucket = format!("{}-{}", bench.bucket_prefix, clock::stamp());
-    super::first_bucket(&target, &bucket).await?;
+    let bucket = super::new_bucket(&target, &bench.bucket_prefix).await?;
     let processes = local_processes(&site).await;
     let routes = routes(bench, &target, &bucket, &processes).await?;
     let meter = Meter::new(&processes, site.cluster.data());
@@ -152,7 +149,6 @@ async fn measure(
     meter: &Meter,
 ) -> anyhow::Result<Point> {
     let window = Duration::from_secs(bench.seconds.max(1));
-    let pace = Pace { ramp_up: window / 4, window };
     let mut workers: Vec<Client> =
         (0..clients).map(|index| Client::new(route, operation, bucket, object_bytes, clients, index)).collect();
     if operation == Operation::Get {
@@ -160,12 +156,7 @@ async fn measure(
             worker.prepare().await?;
         }
     }
-    let mut readings = Vec::with_capacity(2);
-    let sample = closed_loop(workers, pace, || readings.push(meter.read())).await;
-    let cost = match readings.as_slice() {
-        [before, after] => after.since(before, &sample),
-        _ => Default::default(),
-    };
+    let (sample, cost) = meter.measure(workers, window).await;
     let name = match operation {
         Operation::Put => "PUT",
         Operation::Get => "GET",
@@ -211,15 +202,13 @@ impl Client {
     }
 
     async fn put(&mut self, key: &str) -> Outcome<u64> {
-        let content = Content::of(key, 1, self.object_bytes);
-        let put = Put { bucket: &self.bucket, key, version: 1, content, condition: Condition::Always };
+        let put = Put::generated(&self.bucket, key, 1, self.object_bytes);
         self.session.put(&put).await.map(|_| self.object_bytes)
     }
 
     async fn get(&mut self, key: &str) -> Outcome<Result<u64, Mismatch>> {
         let expected = Content::of(key, 1, self.object_bytes);
-        let read = self.session.get(&self.bucket, key).await;
-        read.and_then(async |download| download.verify(expected, 0).await).await
+        self.session.get_verified(&self.bucket, key, expected).await
     }
 }
 
@@ -231,13 +220,7 @@ impl Worker for Client {
             Operation::Put => self.put(&key).await.map(Ok),
             Operation::Get => self.get(&key).await,
         };
-        match outcome {
-            Outcome::Ok(Ok(bytes)) => Done { bytes, error: None },
-            Outcome::Ok(Err(mismatch)) => Done { bytes: 0, error: Some(format!("{WRONG_BYTES}: {mismatch}")) },
-            Outcome::Refused(refusal) => Done { bytes: 0, error: Some(format!("{} {}", refusal.status, refusal.code)) },
-            Outcome::Unsent(why) => Done { bytes: 0, error: Some(why) },
-            Outcome::Unknown(lost) => Done { bytes: 0, error: Some(lost.to_string()) },
-        }
+        outcome.into()
     }
 }
 

@@ -1,17 +1,17 @@
 //! `bigobject`: uploads one large object in parts and downloads it in one stream, while sampling the memory of router and nodes.
 
+use super::peaks::{self, Peaks};
 use crate::{
     client::{Condition, Part, PayloadHash, Session, Target, Upload},
     clock,
-    faults::{Cluster, Role},
-    limits::{PART_BYTES, POLL, RESIDENT_BYTES_MAX},
-    machine,
+    driver::join_tasks,
+    limits::{PART_BYTES, RESIDENT_BYTES_MAX},
     report::{parse_size, size},
     settings::Service,
     workload::Content,
 };
 use clap::Args;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
 /// Long, because a part may wait for the disk.
@@ -32,12 +32,6 @@ pub struct BigObject {
     keep: bool,
 }
 
-/// The largest resident memory of each process.
-#[derive(Debug, Default)]
-struct Peaks {
-    bytes: BTreeMap<String, u64>,
-}
-
 /// Uploads, downloads and checks the object, and prints times and memory.
 ///
 /// # Errors
@@ -50,9 +44,8 @@ pub async fn run(big: &BigObject) -> anyhow::Result<()> {
     let content = Content::of(key, 1, big.size);
     let mut session = Session::new(target.clone(), PayloadHash::Unsigned).with_timeout(PART_TIMEOUT);
     super::first_bucket(&target, &bucket).await?;
-    let mut watch = JoinSet::new();
-    let (stop, stopped) = tokio::sync::watch::channel(false);
-    watch.spawn(sample_memory(site.cluster.clone(), stopped));
+    // Without local servers the run fails, but only after it has printed the transfer rates.
+    let watcher = Peaks::watch(&site.cluster).await;
 
     let begun = clock::now();
     upload(big, &target, &bucket, key, content).await?;
@@ -63,14 +56,15 @@ pub async fn run(big: &BigObject) -> anyhow::Result<()> {
     download.verify(content, 0).await.required("reading the object")??;
     print_rate("downloaded and verified", big.size, clock::now() - begun);
 
-    stop.send_replace(true);
-    let peaks = watch.join_next().await.expect("the watcher was started")??;
-    peaks.print();
+    let peaks = watcher?.take();
+    for (name, bytes) in &peaks {
+        println!("{name}: at most {} MiB resident", bytes >> 20);
+    }
     if !big.keep {
         session.delete(&bucket, key).await.required("deleting the object")?;
         session.delete_bucket(&bucket).await.required("deleting the bucket")?;
     }
-    peaks.check()
+    peaks::check(&peaks, RESIDENT_BYTES_MAX)
 }
 
 async fn upload(
@@ -88,10 +82,7 @@ async fn upload(
         let numbers = (worker..count).step_by(big.parallel.max(1) as usize).collect::<Vec<_>>();
         tasks.spawn(upload_parts(target.clone(), upload.clone(), content, numbers));
     }
-    let mut parts = Vec::new();
-    while let Some(uploaded) = tasks.join_next().await {
-        parts.extend(uploaded??);
-    }
+    let mut parts = join_tasks(tasks).await?.concat();
     parts.sort_unstable_by_key(|part| part.number);
     session.complete_upload(&upload, &parts, &Condition::Always).await.required("completing the upload")?;
     println!("{} parts of {}", parts.len(), size(PART_BYTES));
@@ -114,44 +105,6 @@ async fn upload_parts(
     Ok(parts)
 }
 
-async fn sample_memory(cluster: Cluster, mut stop: tokio::sync::watch::Receiver<bool>) -> anyhow::Result<Peaks> {
-    let rows = cluster.list().await?;
-    let watched: Vec<(String, u32)> = rows
-        .into_iter()
-        .filter(|row| row.alive && matches!(row.role, Role::Router | Role::Cell))
-        .filter_map(|row| row.pid.map(|pid| (row.name, pid)))
-        .collect();
-    anyhow::ensure!(!watched.is_empty(), "no router and no node runs on this machine: their memory cannot be watched");
-    let mut peaks = Peaks::default();
-    loop {
-        for (name, pid) in &watched {
-            let now = machine::resident_bytes(*pid).unwrap_or(0);
-            let peak = peaks.bytes.entry(name.clone()).or_default();
-            *peak = now.max(*peak);
-        }
-        if tokio::time::timeout(POLL, stop.wait_for(|stop| *stop)).await.is_ok() {
-            return Ok(peaks);
-        }
-    }
-}
-
-impl Peaks {
-    fn print(&self) {
-        for (name, bytes) in &self.bytes {
-            println!("{name}: at most {} MiB resident", bytes >> 20);
-        }
-    }
-
-    fn check(&self) -> anyhow::Result<()> {
-        match self.bytes.iter().find(|(_, bytes)| **bytes > RESIDENT_BYTES_MAX) {
-            Some((name, bytes)) => {
-                anyhow::bail!("{name} held {} MiB; {} MiB are allowed", bytes >> 20, RESIDENT_BYTES_MAX >> 20)
-            }
-            None => Ok(()),
-        }
-    }
-}
-
 fn print_rate(what: &str, bytes: u64, took: Duration) {
     let seconds = took.as_secs_f64();
     println!("{what} {} in {seconds:.1} s, {:.0} MiB/s", size(bytes), bytes as f64 / f64::from(1 << 20) / seconds);
@@ -163,8 +116,8 @@ mod tests {
 
     #[test]
     fn a_process_above_the_bound_fails_the_run() {
-        let peaks = |bytes| Peaks { bytes: BTreeMap::from([("router-1".to_owned(), bytes)]) };
-        assert!(peaks(RESIDENT_BYTES_MAX).check().is_ok());
-        assert!(peaks(RESIDENT_BYTES_MAX + 1).check().is_err());
+        let check = |bytes| peaks::check(&[("router-1".to_owned(), bytes)].into(), RESIDENT_BYTES_MAX);
+        assert!(check(RESIDENT_BYTES_MAX).is_ok());
+        assert!(check(RESIDENT_BYTES_MAX + 1).is_err());
     }
 }

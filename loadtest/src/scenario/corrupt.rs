@@ -239,8 +239,7 @@ async fn watch(stage: &Stage, node: &ListedProcess, held: &Objects) -> anyhow::R
 impl Watched {
     /// Reads one object. The node may refuse, but must not answer wrongly.
     async fn ask(&mut self, session: &mut Session, bucket: &str, key: &str, length: u64) -> anyhow::Result<()> {
-        let read = session.get(bucket, key).await;
-        let read = read.and_then(async |download| download.verify(Content::of(key, 1, length), 0).await).await;
+        let read = session.get_verified(bucket, key, Content::of(key, 1, length)).await;
         let why = match read {
             Outcome::Ok(Ok(_)) => {
                 self.right += 1;

@@ -1,6 +1,6 @@
 //! `crash`: kills nodes under load at random moments and at named points of their code, and verifies every key after each crash.
 
-use super::rounds::{FaultRun, Options, Tally, Who};
+use super::rounds::{FaultRun, Options, Who};
 use crate::{
     clock,
     faults::{ClusterOptions, KillError, Victim},
@@ -8,7 +8,7 @@ use crate::{
 };
 use anyhow::Context;
 use rand::RngExt as _;
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::collections::BTreeMap;
 
 /// A named point of the server's code at which a node aborts.
 #[derive(Debug, Clone, Copy)]
@@ -58,35 +58,23 @@ impl Point {
 /// # Errors
 /// When anything acknowledged is lost, stale or damaged, or a node does not come back.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    let (mut reached, mut tally) = (Reached::new(), Tally::default());
-    for (numbers, seed) in options.clusters() {
-        let ground = ClusterOptions { small: true, ..ClusterOptions::default() };
-        let mut arena = FaultRun::open(options, seed, ground, "crash").await?;
-        let played = rounds(&mut arena, numbers, &mut reached).await;
-        if played.is_err() {
-            arena.explain();
-            return played;
-        }
-        tally += arena.close().await?;
-    }
-    println!("crash passed: {} rounds, seed {}\n{tally}", options.rounds, options.seed);
+    let mut reached = Reached::new();
+    let ground = |_| ClusterOptions { small: true, ..ClusterOptions::default() };
+    options.play("crash", ground, async |arena, round| run_round(arena, round, &mut reached).await).await?;
     for (name, (in_time, not)) in reached {
         println!("  {name}: {in_time} times, and {not} times not reached");
     }
     Ok(())
 }
 
-async fn rounds(arena: &mut FaultRun, numbers: RangeInclusive<u32>, reached: &mut Reached) -> anyhow::Result<()> {
-    for round in numbers {
-        let done = if round % POINT_EVERY == 0 {
-            let point = POINTS[(round / POINT_EVERY) as usize % POINTS.len()];
-            at_point(arena, round, point, reached).await
-        } else {
-            at_random(arena, round).await
-        };
-        done.with_context(|| format!("round {round}"))?;
-    }
-    Ok(())
+async fn run_round(arena: &mut FaultRun, round: u32, reached: &mut Reached) -> anyhow::Result<()> {
+    let done = if round.is_multiple_of(POINT_EVERY) {
+        let point = POINTS[(round / POINT_EVERY) as usize % POINTS.len()];
+        at_point(arena, round, point, reached).await
+    } else {
+        at_random(arena, round).await
+    };
+    done.with_context(|| format!("round {round}"))
 }
 
 async fn at_random(arena: &mut FaultRun, round: u32) -> anyhow::Result<()> {

@@ -57,8 +57,7 @@ impl Drop for Resumed<'_> {
 pub async fn run(gray: &GrayNode) -> anyhow::Result<()> {
     let site = gray.service.open().await?;
     let (target, cell) = site.new_account("graynode").await?;
-    let bucket = format!("graynode-{}", clock::stamp());
-    super::first_bucket(&target, &bucket).await?;
+    let bucket = super::new_bucket(&target, "graynode").await?;
     let pulse = Pulse::start(&target, &bucket, gray.clients, Duration::from_millis(20));
     let mut complaints = Vec::new();
     for leads in [false, true] {
@@ -108,13 +107,7 @@ async fn calm(pulse: &Pulse) -> bool {
 }
 
 async fn choose(cluster: &Cluster, cell: &CellId, leads: bool) -> anyhow::Result<Victim> {
-    let mut leader = None;
-    clock::wait_until(VERIFY_TIMEOUT, async || {
-        leader = cluster.leader(cell).await.ok().flatten();
-        leader.is_some()
-    })
-    .await;
-    let leader = leader.with_context(|| format!("cell {cell} has no leader"))?;
+    let leader = cluster.wait_for_leader(cell, VERIFY_TIMEOUT).await?;
     let rows = cluster.of(Role::Cell, Some(cell)).await?;
     let row = rows.into_iter().find(|row| row.alive && (row.name == leader.name) == leads);
     Ok(Victim::identify(&row.with_context(|| format!("cell {cell} has no such node"))?)?)

@@ -2,22 +2,21 @@
 //!
 //! Keys are written and read in random order, so that neither the index nor its cache gains from neighbouring keys.
 
-use super::meter::Meter;
+use super::{meter::Meter, objects::Place};
 use crate::{
     client::{Condition, ListQuery, PayloadHash, Put, Session, Target},
     clock,
-    driver::{Done, Pace, Worker, closed_loop},
+    driver::{Done, Worker},
     faults::{ListedProcess, Role},
     machine,
     report::parse_size,
     settings::Service,
     workload::Content,
 };
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use clap::{Args, value_parser};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use std::{ops::Range, sync::Arc, time::Duration};
-use tokio::task::JoinSet;
+use std::{sync::Arc, time::Duration};
 
 /// Odd, so that multiplying by it gives every number another key.
 const SCATTER: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -70,9 +69,13 @@ impl Bucket {
     }
 }
 
+fn key(number: u64) -> String {
+    format!("objects/{:016x}", number.wrapping_mul(SCATTER))
+}
+
 /// The key and the content of the object with this number.
 pub fn object(number: u64, bytes: u64) -> (String, Content) {
-    let key = format!("objects/{:016x}", number.wrapping_mul(SCATTER));
+    let key = key(number);
     let content = Content::of(&key, 1, bytes);
     (key, content)
 }
@@ -99,30 +102,14 @@ pub async fn run(growth: &Growth) -> anyhow::Result<()> {
     });
     for &objects in &growth.objects {
         let begun = clock::now();
-        fill(&bucket, held..objects).await?;
+        let bytes = growth.size;
+        let place = Place { target: &bucket.target, bucket: &bucket.name };
+        place.fill(held..objects, FILL_CLIENTS, "filling the bucket", move |number| (key(number), bytes)).await?;
         println!("{objects} objects; {} were added in {:.0} s", objects - held, (clock::now() - begun).as_secs_f64());
         held = objects;
         for operation in [Operation::Put, Operation::Get, Operation::List] {
             measure(growth, &processes, &bucket, operation, objects).await?;
         }
-    }
-    Ok(())
-}
-
-async fn fill(bucket: &Arc<Bucket>, numbers: Range<u64>) -> anyhow::Result<()> {
-    let mut tasks = JoinSet::new();
-    for client in 0..FILL_CLIENTS {
-        let (bucket, own) = (Arc::clone(bucket), (numbers.start + client..numbers.end).step_by(FILL_CLIENTS as usize));
-        tasks.spawn(async move {
-            let mut session = bucket.session();
-            for (key, content) in own.map(|number| object(number, bucket.object_bytes)) {
-                session.prepare(&bucket.name, &key, 1, content).await.required("filling the bucket")?;
-            }
-            anyhow::Ok(())
-        });
-    }
-    while let Some(filled) = tasks.join_next().await {
-        filled??;
     }
     Ok(())
 }
@@ -147,12 +134,9 @@ async fn measure(
         rng: StdRng::seed_from_u64(seed + number),
         token: None,
     };
-    let (window, mut readings) = (Duration::from_secs(growth.seconds), Vec::new());
-    let pace = Pace { ramp_up: window / 4, window };
-    let sample = closed_loop((0..clients).map(client).collect(), pace, || readings.push(meter.read())).await;
+    let (sample, cost) = meter.measure((0..clients).map(client).collect(), Duration::from_secs(growth.seconds)).await;
     ensure!(sample.errors.is_empty(), "{operation:?} failed: {:?}", sample.errors);
-    let [before, after] = readings.first_chunk().context("the window has a start and an end")?;
-    let cpu = after.since(before, &sample).server_cpu_ms_per_operation;
+    let cpu = cost.server_cpu_ms_per_operation;
     let nodes = processes.iter().filter(|row| row.role == Role::Cell);
     let resident = nodes.filter_map(|row| machine::resident_bytes(row.pid?)).max();
     let millis = |quantile| sample.latency.value_at_quantile(quantile) as f64 / 1000.0;

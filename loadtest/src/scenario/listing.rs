@@ -1,15 +1,14 @@
 //! `listing`: creates many keys, lists them page by page and with a delimiter, and counts the index entries that the cell read.
 
+use super::objects::Place;
 use crate::{
     client::{ListQuery, Listed, PayloadHash, Session, Target},
     clock,
     faults::{Cluster, Role},
     settings::Service,
-    workload::Content,
 };
 use clap::Args;
 use std::{sync::Arc, time::Duration};
-use tokio::task::JoinSet;
 
 /// Metric of a node: index entries read by listings.
 const TOUCHED: &str = "bulkhead_cell_list_entries_touched_total";
@@ -58,7 +57,7 @@ pub async fn run(listing: &Listing) -> anyhow::Result<()> {
     let mut session = Session::new(site.target.clone(), PayloadHash::Unsigned);
     let plain = ListQuery { bucket: &bucket, max_keys: Some(listing.page), ..Default::default() };
     let pages = measure(&mut session, &plain, &site.cluster).await?;
-    let keys: Vec<String> = (0..listing.keys).map(|index| key(listing, index)).collect();
+    let keys: Vec<String> = (0..listing.keys).map(|index| key(listing.prefixes, index)).collect();
     check_order(&pages.listed, keys)?;
     print("plain", &pages, pages.listed.objects.len());
     let folded_query = ListQuery { delimiter: Some("/"), ..plain };
@@ -75,31 +74,17 @@ pub async fn run(listing: &Listing) -> anyhow::Result<()> {
 }
 
 /// Neighbouring numbers get different prefixes, so every prefix has many keys.
-fn key(listing: &Listing, index: u64) -> String {
-    let prefixes = listing.prefixes.max(1);
+fn key(prefixes: u64, index: u64) -> String {
+    let prefixes = prefixes.max(1);
     format!("prefix-{:02}/{:08}", index % prefixes, index / prefixes)
 }
 
 async fn create(listing: &Listing, target: &Arc<Target>) -> anyhow::Result<String> {
-    let bucket = format!("listing-{}", clock::stamp());
-    super::first_bucket(target, &bucket).await?;
+    let bucket = super::new_bucket(target, "listing").await?;
     let begun = clock::now();
-    let mut tasks = JoinSet::new();
-    for client in 0..listing.clients {
-        let keys: Vec<String> =
-            (client..listing.keys).step_by(listing.clients as usize).map(|index| key(listing, index)).collect();
-        let (target, bucket) = (target.clone(), bucket.clone());
-        tasks.spawn(async move {
-            let mut session = Session::new(target, PayloadHash::Unsigned);
-            for key in &keys {
-                session.prepare(&bucket, key, 1, Content::of(key, 1, 16)).await.required("creating a key")?;
-            }
-            anyhow::Ok(())
-        });
-    }
-    while let Some(created) = tasks.join_next().await {
-        created??;
-    }
+    let prefixes = listing.prefixes;
+    let place = Place { target, bucket: &bucket };
+    place.fill(0..listing.keys, listing.clients, "creating a key", move |index| (key(prefixes, index), 16)).await?;
     let seconds = (clock::now() - begun).as_secs_f64();
     println!(
         "created {} keys in {bucket} in {seconds:.1} s, {:.0} per second",

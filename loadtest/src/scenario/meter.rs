@@ -2,14 +2,14 @@
 
 use crate::{
     clock,
-    driver::Sample,
+    driver::{Pace, Sample, Worker, closed_loop},
     faults::ListedProcess,
     machine::{self, Device},
     report::Cost,
 };
 use std::{
     path::{Path, PathBuf},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 /// The processes and the data directory to measure.
@@ -36,6 +36,14 @@ impl Meter {
     /// Measures these processes, and the device that holds `data` if it is known.
     pub fn of(servers: Vec<u32>, data: Option<&Path>) -> Self {
         Self { servers, data: data.map(Path::to_owned) }
+    }
+
+    /// Runs a closed loop for `window`, after a ramp-up of a quarter of that time. Returns the results and their cost.
+    pub async fn measure<W: Worker>(&self, workers: Vec<W>, window: Duration) -> (Sample, Cost) {
+        let mut readings = Vec::with_capacity(2);
+        let sample = closed_loop(workers, Pace { ramp_up: window / 4, window }, || readings.push(self.read())).await;
+        let cost = readings[1].since(&readings[0], &sample);
+        (sample, cost)
     }
 
     /// Reads all counters.

@@ -51,13 +51,14 @@ use std::sync::Arc;
 /// The last answer, if no attempt succeeded in time.
 pub async fn first_bucket(target: &Arc<Target>, bucket: &str) -> anyhow::Result<()> {
     let mut session = Session::new(target.clone(), PayloadHash::Signed);
-    let mut last = Ok(());
-    let created = clock::wait_until(VERIFY_TIMEOUT, async || {
-        last = session.ensure_bucket(bucket).await.required("creating a bucket");
-        last.is_ok()
-    })
-    .await;
-    if created { Ok(()) } else { last }
+    clock::retry(VERIFY_TIMEOUT, async || session.ensure_bucket(bucket).await.required("creating a bucket")).await
+}
+
+/// Creates a bucket whose name is `prefix` and a timestamp, and returns the name.
+async fn new_bucket(target: &Arc<Target>, prefix: &str) -> anyhow::Result<String> {
+    let bucket = format!("{prefix}-{}", clock::stamp());
+    first_bucket(target, &bucket).await?;
+    Ok(bucket)
 }
 
 /// Creates another account in the cell, with a bucket.
@@ -65,8 +66,7 @@ async fn neighbour(site: &Site, cell: &CellId) -> anyhow::Result<(Arc<Target>, S
     for number in 0..ACCOUNTS_TRIED {
         let (target, found) = site.new_account(&format!("quiet-{number}")).await?;
         if found == *cell {
-            let bucket = format!("quiet-{}", clock::stamp());
-            first_bucket(&target, &bucket).await?;
+            let bucket = new_bucket(&target, "quiet").await?;
             return Ok((target, bucket));
         }
     }

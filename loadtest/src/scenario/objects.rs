@@ -3,8 +3,9 @@
 //! An object's bytes are derived from its key, so a write can be repeated until it is acknowledged.
 
 use crate::{
-    client::{Condition, Outcome, PayloadHash, Put, Session, Target},
+    client::{Outcome, PayloadHash, Put, Session, Target},
     clock,
+    driver::join_tasks,
     limits::{OBJECT_CLIENTS, OBJECT_TIMEOUT, POLL},
     workload::Content,
 };
@@ -13,10 +14,11 @@ use rand::{RngExt as _, rngs::StdRng};
 use std::{
     collections::BTreeMap,
     fmt,
-    ops::{AddAssign, RangeInclusive},
+    ops::{AddAssign, Range, RangeInclusive},
     sync::Arc,
     time::Duration,
 };
+use tokio::task::JoinSet;
 
 /// The version of every object: each is written once.
 const VERSION: u64 = 1;
@@ -51,6 +53,31 @@ enum Deed {
     Write,
     Read,
     Delete,
+}
+
+impl Place<'_> {
+    /// Creates an object for each number, over `clients` connections. `object` returns its key and length; `what` prefixes errors.
+    pub async fn fill(
+        self,
+        numbers: Range<u64>,
+        clients: u64,
+        what: &'static str,
+        object: impl Fn(u64) -> (String, u64) + Copy + Send + 'static,
+    ) -> anyhow::Result<()> {
+        let mut tasks = JoinSet::new();
+        for client in 0..clients {
+            let own = (numbers.start + client..numbers.end).step_by(clients as usize);
+            let mut session = Session::new(self.target.clone(), PayloadHash::Unsigned);
+            let bucket = self.bucket.to_owned();
+            tasks.spawn(async move {
+                for (key, length) in own.map(object) {
+                    session.prepare(&bucket, &key, VERSION, Content::of(&key, VERSION, length)).await.required(what)?;
+                }
+                Ok(())
+            });
+        }
+        join_tasks(tasks).await.map(drop)
+    }
 }
 
 impl AddAssign for Done {
@@ -183,8 +210,7 @@ async fn once(session: &mut Session, bucket: &str, deed: Deed, key: &str, length
         Deed::Write => put(session, bucket, key, length).await.map(Ok),
         Deed::Delete => session.delete(bucket, key).await.map(Ok),
         Deed::Read => {
-            let read = session.get(bucket, key).await;
-            let verified = read.and_then(async |download| download.verify(content, 0).await).await;
+            let verified = session.get_verified(bucket, key, content).await;
             verified.map(|checked| checked.map(|_| ()).map_err(|mismatch| mismatch.to_string()))
         }
     }
@@ -192,8 +218,7 @@ async fn once(session: &mut Session, bucket: &str, deed: Deed, key: &str, length
 
 /// Writes one object, without retries.
 pub async fn put(session: &mut Session, bucket: &str, key: &str, length: u64) -> Outcome<()> {
-    let content = Content::of(key, VERSION, length);
-    let put = Put { bucket, key, version: VERSION, content, condition: Condition::Always };
+    let put = Put::generated(bucket, key, VERSION, length);
     session.put(&put).await.map(|_| ())
 }
 

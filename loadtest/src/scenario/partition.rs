@@ -3,7 +3,7 @@
 //! Each node runs in its own network namespace (see [`Network`]). A cut drops packets silently. If a majority of the cell can communicate
 //! and clients can reach it, writes must continue.
 
-use super::rounds::{FaultRun, Options, Tally};
+use super::rounds::{FaultRun, Options};
 use crate::{
     clock,
     faults::{ClusterOptions, End, Network},
@@ -11,7 +11,7 @@ use crate::{
 };
 use anyhow::Context;
 use rand::seq::IndexedRandom as _;
-use std::{fmt, ops::RangeInclusive, time::Duration};
+use std::{fmt, time::Duration};
 
 /// The links that are cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,50 +127,35 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
         }
     }
     let network = Network::lay()?;
-    let mut tally = Tally::default();
-    for (numbers, seed) in options.clusters() {
-        let ground = ClusterOptions { network: Some(network), small: true, ..ClusterOptions::default() };
-        let mut arena = FaultRun::open(options, seed, ground, "partition").await?;
-        let played = rounds(&mut arena, network, numbers).await;
-        if played.is_err() {
-            arena.explain();
-            return played;
-        }
-        tally += arena.close().await?;
-    }
-    println!("partition passed: {} rounds, seed {}\n{tally}", options.rounds, options.seed);
-    Ok(())
+    let ground = |_| ClusterOptions { network: Some(network), small: true, ..ClusterOptions::default() };
+    options.play("partition", ground, async |arena, round| run_round(arena, network, round).await).await
 }
 
-async fn rounds(arena: &mut FaultRun, network: Network, numbers: RangeInclusive<u32>) -> anyhow::Result<()> {
-    for round in numbers {
-        let cut = Cut::ROUND[(round as usize - 1) % Cut::ROUND.len()];
-        arena.work().await?;
-        let leader = leader(arena).await?;
-        let others: Vec<End> = End::nodes().filter(|node| *node != leader).collect();
-        let follower = *others.choose(&mut arena.dice).context("a cell has more than one node")?;
-        let what = format!("round {round}: {cut}");
-        let silence = strike(arena, network, &cut.directions(leader, follower), cut).await;
-        network.heal()?;
-        let silence = silence.with_context(|| what.clone())?;
-        let healed = clock::now();
-        let back = async {
-            arena.traffic.expect_flow(VERIFY_TIMEOUT).await?;
-            let back = clock::now() - healed;
-            anyhow::Ok((back, arena.verify().await?))
-        };
-        let (back, verified) = back.await.with_context(|| what.clone())?;
-        println!(
-            "{what}: longest pause of writes {:.1} s; after healing they went on within {:.1} s; {} objects ({} MiB) equal",
-            silence.as_secs_f64(),
-            back.as_secs_f64(),
-            verified.objects,
-            verified.bytes >> 20
-        );
-        let missing = arena.cluster.missing_after(RESTART_TIMEOUT).await?;
-        anyhow::ensure!(missing.is_empty(), "{what}: not ready after healing: {}", missing.join(", "));
-    }
-    Ok(())
+async fn run_round(arena: &mut FaultRun, network: Network, round: u32) -> anyhow::Result<()> {
+    let cut = Cut::ROUND[(round as usize - 1) % Cut::ROUND.len()];
+    arena.work().await?;
+    let leader = leader(arena).await?;
+    let others: Vec<End> = End::nodes().filter(|node| *node != leader).collect();
+    let follower = *others.choose(&mut arena.dice).context("a cell has more than one node")?;
+    let what = format!("round {round}: {cut}");
+    let silence = strike(arena, network, &cut.directions(leader, follower), cut).await;
+    network.heal()?;
+    let silence = silence.with_context(|| what.clone())?;
+    let healed = clock::now();
+    let back = async {
+        arena.traffic.expect_flow(VERIFY_TIMEOUT).await?;
+        let back = clock::now() - healed;
+        anyhow::Ok((back, arena.verify().await?))
+    };
+    let (back, verified) = back.await.with_context(|| what.clone())?;
+    println!(
+        "{what}: longest pause of writes {:.1} s; after healing they went on within {:.1} s; {} objects ({} MiB) equal",
+        silence.as_secs_f64(),
+        back.as_secs_f64(),
+        verified.objects,
+        verified.bytes >> 20
+    );
+    arena.cluster.expect_ready(RESTART_TIMEOUT, &format!("{what}: not ready after healing")).await
 }
 
 /// Cuts the links for [`CUT_FOR`]. Returns the longest time without an acknowledged write.
@@ -189,12 +174,7 @@ async fn strike(arena: &FaultRun, network: Network, directions: &[(End, End)], c
 }
 
 async fn leader(arena: &FaultRun) -> anyhow::Result<End> {
-    let mut found = None;
-    clock::wait_until(RESTART_TIMEOUT, async || {
-        found = arena.cluster.leader(&arena.cell).await.ok().flatten().and_then(|row| row.node);
-        found.is_some()
-    })
-    .await;
+    let found = arena.cluster.wait_for_leader(&arena.cell, RESTART_TIMEOUT).await?.node;
     let node = found.with_context(|| format!("cell {} has no leader", arena.cell))?;
     Ok(End::Node(u8::try_from(node.0)?))
 }

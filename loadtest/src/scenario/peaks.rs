@@ -59,9 +59,14 @@ impl Peaks {
     /// # Errors
     /// Names a process above it.
     pub fn check(&self, most: u64) -> anyhow::Result<()> {
-        match self.bytes.lock().iter().find(|(_, bytes)| **bytes > most) {
-            Some((name, bytes)) => anyhow::bail!("{name} held {} MiB; {} MiB are allowed", bytes >> 20, most >> 20),
-            None => Ok(()),
-        }
+        check(&self.bytes.lock(), most)
     }
+}
+
+/// As [`Peaks::check`], for the result of [`Peaks::take`].
+pub fn check(peaks: &BTreeMap<String, u64>, most: u64) -> anyhow::Result<()> {
+    for (name, bytes) in peaks {
+        anyhow::ensure!(*bytes <= most, "{name} held {} MiB; {} MiB are allowed", bytes >> 20, most >> 20);
+    }
+    Ok(())
 }

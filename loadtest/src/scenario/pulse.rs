@@ -1,7 +1,8 @@
 //! Clients that read and write small objects at a steady rate and record every request: the measure of what a fault elsewhere affects.
 
+use super::objects::put;
 use crate::{
-    client::{Condition, Outcome, PayloadHash, Put, Session, Target},
+    client::{Outcome, PayloadHash, Session, Target},
     clock,
     limits::BEATS_MAX,
     workload::Content,
@@ -145,7 +146,7 @@ async fn beat(mut session: Session, bucket: String, number: u64, every: Duration
         let begun = clock::now();
         let key = format!("pulse/{number}/{}", turn / 2 % KEYS);
         let error = if turn.is_multiple_of(2) {
-            put(&mut session, &bucket, &key).await
+            put(&mut session, &bucket, &key, OBJECT_BYTES).await.failure()
         } else {
             get(&mut session, &bucket, &key).await
         };
@@ -157,16 +158,9 @@ async fn beat(mut session: Session, bucket: String, number: u64, every: Duration
     }
 }
 
-async fn put(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
-    let content = Content::of(key, 1, OBJECT_BYTES);
-    let put = Put { bucket, key, version: 1, content, condition: Condition::Always };
-    session.put(&put).await.failure()
-}
-
 async fn get(session: &mut Session, bucket: &str, key: &str) -> Option<String> {
     let expected = Content::of(key, 1, OBJECT_BYTES);
-    let read = session.get(bucket, key).await;
-    match read.and_then(async |download| download.verify(expected, 0).await).await {
+    match session.get_verified(bucket, key, expected).await {
         Outcome::Ok(Err(mismatch)) => Some(format!("wrong bytes: {mismatch}")),
         other => other.failure(),
     }

@@ -71,8 +71,7 @@ pub async fn run(racers: &Racers) -> anyhow::Result<()> {
     } else {
         (site.target.clone(), None)
     };
-    let bucket = format!("racers-{}", clock::stamp());
-    super::first_bucket(&target, &bucket).await?;
+    let bucket = super::new_bucket(&target, "racers").await?;
     let mut session = Session::new(target.clone(), PayloadHash::Signed);
     let field = Field { racers: racers.racers, target, bucket, kill: cell.map(|cell| (site.cluster.clone(), cell)) };
     for round in 1..=racers.rounds {
@@ -81,8 +80,7 @@ pub async fn run(racers: &Racers) -> anyhow::Result<()> {
     }
     for round in 1..=racers.rounds {
         let key = format!("matches/{round}");
-        let content = Content::of(&key, 0, CONTENT_BYTES);
-        let put = Put { bucket: &field.bucket, key: &key, version: 0, content, condition: Condition::Always };
+        let put = Put::generated(&field.bucket, &key, 0, CONTENT_BYTES);
         let stored = session.put(&put).await.required("writing what the racers replace")?;
         let tally = field.race(&key, Condition::Matches(stored.etag)).await?;
         report("If-Match", round, &tally)?;
@@ -130,8 +128,7 @@ impl Field {
         if let Some((cluster, victim)) = killed {
             victim.gone(RESTART_TIMEOUT).await?;
             cluster.start(&victim.name).await?;
-            let missing = cluster.missing_after(RESTART_TIMEOUT).await?;
-            anyhow::ensure!(missing.is_empty(), "not ready again after the round: {}", missing.join(", "));
+            cluster.expect_ready(RESTART_TIMEOUT, "not ready again after the round").await?;
         }
         judge(&finishes, holder).with_context(|| format!("{key}: held by {holder}"))
     }

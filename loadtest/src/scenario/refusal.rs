@@ -10,7 +10,7 @@ use super::{
 use crate::{
     client::{Call, Outcome, Payload, PayloadHash, Session, Target},
     clock,
-    driver::{Done, Pace, Worker, closed_loop},
+    driver::{Done, Worker},
     limits::VERIFY_TIMEOUT,
     report::parse_size,
     settings::{NewAccount, Service},
@@ -83,8 +83,7 @@ pub struct Refusal {
 pub async fn run(options: &Refusal) -> anyhow::Result<()> {
     let site = options.service.open().await?;
     let NewAccount { id, target, .. } = site.account("refusal").await?;
-    let bucket = format!("refusal-{}", clock::stamp());
-    super::first_bucket(&target, &bucket).await?;
+    let bucket = super::new_bucket(&target, "refusal").await?;
     let processes = local_processes(&site).await;
     let node = serving_node(&target, &bucket, &processes).await.context("no node of the cell is on this machine")?;
     let meter = Meter::new(&processes, site.cluster.data());
@@ -97,11 +96,9 @@ pub async fn run(options: &Refusal) -> anyhow::Result<()> {
         anyhow::ensure!(in_force, "no PUT was {}", fate.name());
         let workers = (0..options.clients).map(client).collect();
         let window = Duration::from_secs(options.seconds.max(1));
-        let mut readings = Vec::with_capacity(2);
-        let sample = closed_loop(workers, Pace { ramp_up: window / 4, window }, || readings.push(meter.read())).await;
+        let (sample, cost) = meter.measure(workers, window).await;
         sample.errors.iter().for_each(|(error, count)| eprintln!("{count} times {error}"));
-        let [before, after] = readings.as_slice() else { anyhow::bail!("the window was not measured") };
-        let cost = after.since(before, &sample).server_cpu_ms_per_operation.context("the servers' CPU is not known")?;
+        let cost = cost.server_cpu_ms_per_operation.context("the servers' CPU is not known")?;
         println!("{:20} {:>9.0} a second {cost:>8.3} ms of CPU each", fate.name(), sample.per_second());
         costs.push(cost);
     }

@@ -107,6 +107,28 @@ impl fmt::Display for Tally {
 }
 
 impl Options {
+    /// Runs `round` for each round number, on clusters that `ground` configures from their seed.
+    ///
+    /// # Errors
+    /// When a cluster does not start, or a round fails. The files of a failed round are kept.
+    pub async fn play(
+        &self,
+        name: &str,
+        ground: impl Fn(u64) -> ClusterOptions,
+        mut round: impl AsyncFnMut(&mut FaultRun, u32) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut tally = Tally::default();
+        for (numbers, seed) in self.clusters() {
+            let mut arena = FaultRun::open(self, seed, ground(seed), name).await?;
+            for number in numbers {
+                round(&mut arena, number).await.inspect_err(|_| arena.explain())?;
+            }
+            tally += arena.close().await?;
+        }
+        println!("{name} passed: {} rounds, seed {}\n{tally}", self.rounds, self.seed);
+        Ok(())
+    }
+
     /// The rounds of each cluster and its seed. A cluster is replaced after some rounds, so that early states are tested again and its disk
     /// space is freed.
     pub fn clusters(&self) -> impl Iterator<Item = (RangeInclusive<u32>, u64)> + use<> {
@@ -139,8 +161,7 @@ impl FaultRun {
     pub async fn open(options: &Options, seed: u64, ground: ClusterOptions, name: &str) -> anyhow::Result<Self> {
         let site = options.service.open_on(ground).await?;
         let (target, cell) = site.new_account(name).await?;
-        let bucket = format!("{name}-{}", clock::stamp());
-        super::first_bucket(&target, &bucket).await?;
+        let bucket = super::new_bucket(&target, name).await?;
         println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
         let traffic = Traffic::start(&target, &bucket, options.clients, seed, Sizes::Small);
         let dice = StdRng::seed_from_u64(seed);
@@ -190,8 +211,7 @@ impl FaultRun {
         tokio::time::sleep(self.dice.random_range(Duration::ZERO..DEAD_FOR_MAX)).await;
         let begun = clock::now();
         self.cluster.start_all(dead).await?;
-        let missing = self.cluster.missing_after(RESTART_TIMEOUT).await?;
-        anyhow::ensure!(missing.is_empty(), "not ready {RESTART_TIMEOUT:?} after the restart: {}", missing.join(", "));
+        self.cluster.expect_ready(RESTART_TIMEOUT, &format!("not ready {RESTART_TIMEOUT:?} after the restart")).await?;
         self.traffic.expect_flow(VERIFY_TIMEOUT).await?;
         let back = clock::now() - begun;
         let verified = self.verify().await?;

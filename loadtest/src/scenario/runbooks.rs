@@ -5,12 +5,11 @@ use super::first_bucket;
 use crate::{
     admin::Admin,
     certify::CellUnderTest,
-    client::{Condition, PayloadHash, Put, Session, Target},
+    client::{PayloadHash, Put, Session, Target},
     clock,
     faults::{ClusterOptions, Role, disks_work_here},
     limits::{LOOK, SCENARIO_DISK_BYTES, WHOLE_TIMEOUT},
     settings::{Service, Site},
-    workload::Content,
 };
 use anyhow::{Context, ensure};
 use bulkhead_model::{
@@ -128,8 +127,7 @@ async fn writes(target: &Arc<Target>) -> anyhow::Result<Infallible> {
     const BETWEEN: Duration = Duration::from_millis(50);
     let mut session = Session::new(target.clone(), PayloadHash::Unsigned);
     for version in 1.. {
-        let content = Content::of("key", version, 64 << 10);
-        let put = Put { bucket: "runbooks", key: "key", version, content, condition: Condition::Always };
+        let put = Put::generated("runbooks", "key", version, 64 << 10);
         session.put(&put).await;
         tokio::time::sleep(BETWEEN).await;
     }

@@ -254,13 +254,8 @@ impl CellFault {
         if sickness == Sickness::Garbled {
             for row in nodes {
                 let address = row.address("s3")?;
-                let mut listener = None;
                 // A killed process releases its port only after its memory is freed.
-                clock::wait_until(RESTART_TIMEOUT, async || {
-                    listener = TcpListener::bind(address).await.ok();
-                    listener.is_some()
-                })
-                .await;
+                let listener = clock::retry(RESTART_TIMEOUT, async || TcpListener::bind(address).await).await.ok();
                 ailment.babblers.spawn(babble(listener.with_context(|| format!("{address} stays in use"))?));
             }
         }
@@ -276,9 +271,7 @@ impl CellFault {
         if !killed.is_empty() {
             cluster.start_all(&killed).await?;
         }
-        let missing = cluster.missing_after(RESTART_TIMEOUT).await?;
-        anyhow::ensure!(missing.is_empty(), "not ready after being {}: {}", self.sickness, missing.join(", "));
-        Ok(())
+        cluster.expect_ready(RESTART_TIMEOUT, &format!("not ready after being {}", self.sickness)).await
     }
 }
 

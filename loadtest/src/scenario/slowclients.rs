@@ -9,6 +9,7 @@ use crate::{
     apart::apart,
     client::{Call, PayloadHash, Session, Target},
     clock,
+    driver::join_tasks,
     limits::SLOW_RESIDENT_BYTES_MAX,
     machine,
     settings::Service,
@@ -100,8 +101,7 @@ pub async fn run(slow: &SlowClients) -> anyhow::Result<()> {
     let (target, cell) = site.new_account("slowclients").await?;
     // Created before the cell is in use, because placement avoids busy cells.
     let (quiet, its_bucket) = neighbour(&site, &cell).await?;
-    let bucket = format!("slowclients-{}", clock::stamp());
-    super::first_bucket(&target, &bucket).await?;
+    let bucket = super::new_bucket(&target, "slowclients").await?;
     let mut session = Session::new(target.clone(), PayloadHash::Unsigned);
     session
         .prepare(&bucket, LARGE, 1, Content::of(LARGE, 1, LARGE_BYTES))
@@ -139,9 +139,7 @@ pub async fn run(slow: &SlowClients) -> anyhow::Result<()> {
     println!("  with them {during}\n  memory    {}", peaks.text());
     println!("  slow connections: at most {most} at a time, {closed} closed by the server, {refused} refused");
     drop(end);
-    while let Some(slow_one) = slow_ones.join_next().await {
-        slow_one??;
-    }
+    join_tasks(slow_ones).await?;
     sleep(Duration::from_secs(2)).await;
     let begun = clock::now();
     sleep(Duration::from_secs(slow.seconds)).await;

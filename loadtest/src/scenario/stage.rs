@@ -64,8 +64,7 @@ impl Stage {
         let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
         anyhow::ensure!(free >= needed, "{:.1} GiB are free, {:.1} GiB are needed", gib(free), gib(needed));
         let NewAccount { target, cell, id: account, .. } = site.account(name).await?;
-        let bucket = format!("{name}-{}", clock::stamp());
-        super::first_bucket(&target, &bucket).await?;
+        let bucket = super::new_bucket(&target, name).await?;
         println!("{name} in cell {cell}, bucket {bucket}, seed {seed}");
         let cluster = site.cluster.clone();
         Ok(Self { site, account, cluster, cell, target, bucket, dice: StdRng::seed_from_u64(seed) })

@@ -5,8 +5,9 @@
 //! that users would see. Unlike warp, every byte read is compared.
 
 use crate::{
-    client::{Condition, Outcome, PayloadHash, Put, Session, Target},
+    client::{PayloadHash, Put, Session, Target},
     clock,
+    driver::{Done, WRONG_BYTES, join_tasks},
     limits::COMPARE_FILLERS,
     report::parse_size,
     settings::Service,
@@ -104,8 +105,7 @@ pub async fn run(warp: &Warp) -> anyhow::Result<()> {
         "--objects must be larger than --concurrent, and --concurrent above 0"
     );
     let site = warp.service.open().await?;
-    let bucket = format!("warp-{}", clock::stamp());
-    super::first_bucket(&site.target, &bucket).await?;
+    let bucket = super::new_bucket(&site.target, "warp").await?;
     fill(&site.target, &bucket, warp).await?;
     let (began, wall) = (clock::now(), clock::wall());
     let end = began + Duration::from_secs(warp.duration);
@@ -124,7 +124,7 @@ pub async fn run(warp: &Warp) -> anyhow::Result<()> {
         let text = csv(&lines, &site.target.endpoint(), began, wall);
         std::fs::write(file, text).with_context(|| format!("writing {}", file.display()))?;
     }
-    let wrong = lines.iter().filter(|line| line.error.starts_with("wrong bytes")).count();
+    let wrong = lines.iter().filter(|line| line.error.starts_with(WRONG_BYTES)).count();
     anyhow::ensure!(wrong == 0, "{wrong} reads returned wrong bytes");
     Ok(())
 }
@@ -150,15 +150,7 @@ async fn fill(target: &Arc<Target>, bucket: &str, warp: &Warp) -> anyhow::Result
             }
         });
     }
-    while let Some(ended) = writers.join_next().await {
-        ended??;
-    }
-    Ok(())
-}
-
-async fn put(session: &mut Session, bucket: &str, key: &str, bytes: u64) -> Outcome<()> {
-    let content = Content::of(key, 1, bytes);
-    session.put(&Put { bucket, key, version: 1, content, condition: Condition::Always }).await.map(drop)
+    join_tasks(writers).await.map(drop)
 }
 
 /// One client with its own share of the objects, so that no client reads what another deletes.
@@ -219,30 +211,21 @@ impl Client {
         let begun = clock::now();
         let mut first_byte = None;
         let outcome = match op {
-            Op::Put => put(&mut self.session, &self.bucket, &key, self.bytes).await.map(|()| self.bytes),
-            Op::Delete => self.session.delete(&self.bucket, &key).await.map(|()| 0),
-            Op::Stat => self.session.head(&self.bucket, &key).await.map(|_| 0),
+            Op::Put => {
+                self.session.put(&Put::generated(&self.bucket, &key, 1, self.bytes)).await.map(|_| Ok(self.bytes))
+            }
+            Op::Delete => self.session.delete(&self.bucket, &key).await.map(|()| Ok(0)),
+            Op::Stat => self.session.head(&self.bucket, &key).await.map(|_| Ok(0)),
             Op::Get => {
                 let expected = Content::of(&key, 1, self.bytes);
                 let read = self.session.get(&self.bucket, &key).await;
                 first_byte = Some(clock::now());
-                match read.and_then(async |download| download.verify(expected, 0).await).await {
-                    Outcome::Ok(Err(mismatch)) => {
-                        let error = format!("wrong bytes: {mismatch}");
-                        let (thread, ended) = (self.thread, clock::now());
-                        return Line { thread, op, bytes: 0, key, error, begun, first_byte, ended };
-                    }
-                    other => other.map(|checked| checked.unwrap_or(0)),
-                }
+                read.and_then(async |download| download.verify(expected, 0).await).await
             }
         };
         let ended = clock::now();
-        let (bytes, error) = match outcome {
-            Outcome::Ok(bytes) => (bytes, String::new()),
-            Outcome::Refused(refusal) => (0, format!("{} {}", refusal.status, refusal.code)),
-            Outcome::Unsent(why) => (0, why),
-            Outcome::Unknown(lost) => (0, lost.to_string()),
-        };
+        let Done { bytes, error } = outcome.into();
+        let error = error.unwrap_or_default();
         if op == Op::Put && error.is_empty() {
             self.keys.push(key.clone());
         }

@@ -142,13 +142,7 @@ async fn scene(stage: &mut Stage, options: &Wipe) -> anyhow::Result<()> {
 }
 
 async fn choose(stage: &Stage, who: Who) -> anyhow::Result<ListedProcess> {
-    let mut leader = None;
-    let found = clock::wait_until(RESTART_TIMEOUT, async || {
-        leader = stage.cluster.leader(&stage.cell).await.ok().flatten();
-        leader.is_some()
-    });
-    anyhow::ensure!(found.await, "cell {} has no leader", stage.cell);
-    let leader = leader.context("a leader was found")?;
+    let leader = stage.cluster.wait_for_leader(&stage.cell, RESTART_TIMEOUT).await?;
     match who {
         Who::Leader => Ok(leader),
         Who::Follower => {

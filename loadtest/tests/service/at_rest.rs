@@ -7,7 +7,6 @@ use crate::{
         suite::{Case, Verdict},
     },
 };
-use bulkhead_loadtest::faults::binaries;
 use futures::FutureExt;
 
 pub const CASES: &[Case] = &[
@@ -18,6 +17,5 @@ pub const CASES: &[Case] = &[
 ];
 
 async fn run(fleet: &Fleet, case: &str) -> anyhow::Result<Verdict> {
-    let (binaries, data) = (binaries()?, fleet.cluster().data().to_string_lossy());
-    boto3::run(fleet, &["tests/service/at_rest.py", &binaries.to_string_lossy(), &data, case]).await
+    boto3::case(fleet, "at_rest", case).await
 }

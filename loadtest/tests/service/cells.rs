@@ -6,12 +6,11 @@ use crate::support::{
 };
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::{
-    client::{Condition, Outcome, PayloadHash, Put, Session, Target},
+    client::{Outcome, PayloadHash, Put, Session, Target},
     clock,
     faults::{ClusterOptions, PrivateCluster, Role, binaries},
     scenario::first_bucket,
     settings::{NewAccount, Site},
-    workload::Content,
 };
 use bulkhead_model::api::control_plane::{Account, CellCertificate, CellState, CreatedAccount, Fleet as Shown};
 use futures::FutureExt;
@@ -41,7 +40,7 @@ async fn next_cell() -> anyhow::Result<Verdict> {
     let site = Site::of(PrivateCluster::up_on(&binaries()?, ground).await?)?;
     first_bucket(&site.target, "grows").await?;
     tokio::select! {
-        broken = writes(&site.target) => broken.map(|never| match never {}),
+        broken = writes(&site.target, "grows", "a write while a cell is made") => broken.map(|never| match never {}),
         grown = grow(&site) => match grown {
             Ok(verdict) => Ok(verdict),
             Err(error) => {
@@ -53,13 +52,12 @@ async fn next_cell() -> anyhow::Result<Verdict> {
     }
 }
 
-/// Writes until cancelled, at a low rate, so that certification gets most of the machine.
-async fn writes(target: &Arc<Target>) -> anyhow::Result<Infallible> {
+/// Writes until cancelled, at a low rate, so that certification gets most of the machine. Fails as soon as a write fails.
+pub async fn writes(target: &Arc<Target>, bucket: &str, what: &str) -> anyhow::Result<Infallible> {
     let mut session = Session::new(target.clone(), PayloadHash::Signed);
     for version in 1.. {
-        let content = Content::of("key", version, 4_096);
-        let put = Put { bucket: "grows", key: "key", version, content, condition: Condition::Always };
-        session.put(&put).await.required("a write while a cell is made")?;
+        let put = Put::generated(bucket, "key", version, 4_096);
+        session.put(&put).await.required(what)?;
         tokio::time::sleep(BETWEEN_WRITES).await;
     }
     anyhow::bail!("there are more versions")
@@ -124,18 +122,13 @@ async fn static_stability(fleet: &Fleet) -> anyhow::Result<Verdict> {
     for process in cluster.of(Role::ControlPlane, None).await? {
         cluster.start(&process.name).await?;
     }
-    let missing = cluster.missing_after(SOON).await?;
-    ensure!(missing.is_empty(), "not ready again: {missing:?}");
+    cluster.expect_ready(SOON, "not ready again").await?;
     outcome?;
     cluster.create_account(&format!("after-{}", clock::stamp())).await?;
     Ok(Verdict::Passed)
 }
 
-async fn gone(
-    fleet: &Fleet,
-    target: &std::sync::Arc<bulkhead_loadtest::client::Target>,
-    cell: &bulkhead_model::CellId,
-) -> anyhow::Result<()> {
+async fn gone(fleet: &Fleet, target: &Arc<Target>, cell: &bulkhead_model::CellId) -> anyhow::Result<()> {
     let cluster = fleet.cluster();
     let leader = cluster.leader(cell).await?.context("the cell has a leader")?;
     let router = cluster.of(Role::Router, None).await?.into_iter().next().context("there is a router")?;
@@ -143,18 +136,11 @@ async fn gone(
         cluster.kill(&[process]).await?;
         cluster.start(process).await?;
         let key = format!("after-{process}");
-        let content = Content::of(&key, 1, 10_000);
-        let mut last = Ok(());
-        let goes_on = clock::wait_until(SOON, async || {
-            let mut session = Session::new(target.clone(), PayloadHash::Signed);
-            let put = Put { bucket: "static", key: &key, version: 1, content, condition: Condition::Always };
-            last = session.put(&put).await.required("a write").map(|_| ());
-            last.is_ok()
-        })
-        .await;
-        ensure!(goes_on, "{number}: no write after {process} died: {last:?}");
+        let put = Put::generated("static", &key, 1, 10_000);
+        let write = async || Session::new(target.clone(), PayloadHash::Signed).put(&put).await.required("a write");
+        clock::retry(SOON, write).await.with_context(|| format!("{number}: no write after {process} died"))?;
         let mut session = Session::new(target.clone(), PayloadHash::Signed);
-        session.get("static", &key).await.required("a read")?.verify(content, 0).await.required("a read")??;
+        session.get_verified("static", &key, put.content).await.required("a read")??;
     }
     let mut session = Session::new(target.clone(), PayloadHash::Signed);
     match session.create_bucket("static-second").await {
@@ -178,13 +164,7 @@ async fn bounded(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let cluster = fleet.cluster();
     let key = target.credentials().access_key_id.clone();
     let mut session = Session::new(target.clone(), PayloadHash::Signed);
-    let put = |key: &'static str, bytes| Put {
-        bucket: "bounded",
-        key,
-        version: 1,
-        content: Content::of(key, 1, bytes),
-        condition: Condition::Always,
-    };
+    let put = |key: &'static str, bytes| Put::generated("bounded", key, 1, bytes);
     cluster.command(&["account", "quota", &id, "--bytes", "20000"]).await?;
     session.put(&put("fits", 20_000)).await.required("what fits")?;
     refused(session.put(&put("more", 1)).await, "QuotaExceeded")?;

@@ -7,10 +7,9 @@ use crate::support::{
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::{
     certify::{CellUnderTest, read_or_make},
-    client::{Condition, PayloadHash, Put, Session},
+    client::{PayloadHash, Put, Session},
     clock,
     faults::binaries,
-    workload::Content,
 };
 use bulkhead_model::{
     Blueprint, Certificate,
@@ -69,8 +68,7 @@ async fn quick(fleet: &Fleet) -> anyhow::Result<Verdict> {
     killed.mark(Duration::from_secs(1)).await?;
     let made = killed.account("killed").await?;
     let mut session = Session::new(made.target.clone(), PayloadHash::Unsigned);
-    let content = Content::of("left", 1, 100);
-    let put = Put { bucket: &made.bucket, key: "left", version: 1, content, condition: Condition::Always };
+    let put = Put::generated(&made.bucket, "left", 1, 100);
     session.put(&put).await.required("an object that is left")?;
     for node in &killed.nodes {
         node.admin.unmark().await?;
@@ -183,8 +181,7 @@ async fn faults(subject: &CellUnderTest) -> anyhow::Result<()> {
     let mut session = Session::new(Arc::new(made.target.at(other.s3)), PayloadHash::Signed);
     let mut writes = async |key: &str| {
         clock::wait_until(SOON, async || {
-            let content = Content::of(key, 1, 4_096);
-            let put = Put { bucket: &made.bucket, key, version: 1, content, condition: Condition::Always };
+            let put = Put::generated(&made.bucket, key, 1, 4_096);
             session.put(&put).await.required(key).is_ok()
         })
         .await

@@ -15,14 +15,24 @@ use futures::FutureExt;
 use std::{fs, time::Duration};
 
 pub const CASES: &[Case] = &[
-    ("nothing_acknowledged_is_lost_in_a_short_drill", |fleet| chaos(fleet).boxed_local()),
-    ("racers_have_exactly_one_winner_while_leaders_die", |fleet| racers(fleet).boxed_local()),
+    ("nothing_acknowledged_is_lost_in_a_short_drill", |fleet| {
+        loadtest(fleet, &["chaos", "--short", "--pause-max", "30"]).boxed_local()
+    }),
+    ("racers_have_exactly_one_winner_while_leaders_die", |fleet| {
+        loadtest(fleet, &["racers", "--kill-leader", "--rounds", "1"]).boxed_local()
+    }),
     ("acknowledged_objects_survive_power_cuts", |fleet| power_cuts(fleet).boxed_local()),
     ("router_and_control_plane_start_after_a_power_cut", |_| power_cut_outside_cells().boxed_local()),
-    ("acknowledged_objects_survive_crashes_at_named_points", |fleet| crashes(fleet).boxed_local()),
+    ("acknowledged_objects_survive_crashes_at_named_points", |fleet| {
+        loadtest(fleet, &["crash", "--private-cluster", "--rounds", "3"]).boxed_local()
+    }),
     ("acknowledged_objects_survive_partitions", |fleet| partitions(fleet).boxed_local()),
-    ("every_object_reads_back_whole_with_a_node_down_and_another_damaged", |fleet| corrupt(fleet).boxed_local()),
-    ("a_cell_takes_just_what_it_declares_and_goes_on_after_deletions", |fleet| fill(fleet).boxed_local()),
+    ("every_object_reads_back_whole_with_a_node_down_and_another_damaged", |fleet| {
+        loadtest(fleet, &["corrupt", "--private-cluster", "--short"]).boxed_local()
+    }),
+    ("a_cell_takes_just_what_it_declares_and_goes_on_after_deletions", |fleet| {
+        loadtest(fleet, &["fill", "--private-cluster", "--short"]).boxed_local()
+    }),
 ];
 
 /// For a control plane of three nodes, and S3 with TLS.
@@ -33,14 +43,6 @@ pub const CASES_OF_OPERATORS: &[Case] =
 async fn runbooks(fleet: &Fleet) -> anyhow::Result<Verdict> {
     const QUICK: &str = "node,cell,router,control-plane,clock,certificate,stamp";
     loadtest(fleet, &["runbooks", "--within", "100", "--only", QUICK]).await
-}
-
-async fn chaos(fleet: &Fleet) -> anyhow::Result<Verdict> {
-    loadtest(fleet, &["chaos", "--short", "--pause-max", "30"]).await
-}
-
-async fn racers(fleet: &Fleet) -> anyhow::Result<Verdict> {
-    loadtest(fleet, &["racers", "--kill-leader", "--rounds", "1"]).await
 }
 
 async fn power_cuts(fleet: &Fleet) -> anyhow::Result<Verdict> {
@@ -84,24 +86,10 @@ async fn cut(private: &mut PrivateCluster, names: &[&str]) -> anyhow::Result<()>
 /// Starts processes, and waits until the whole fleet is ready.
 async fn start(private: &PrivateCluster, names: &[&str]) -> anyhow::Result<()> {
     private.cluster().start_all(names).await?;
-    let missing = private.cluster().missing_after(Duration::from_secs(120)).await?;
-    ensure!(missing.is_empty(), "not ready: {missing:?}");
-    Ok(())
-}
-
-async fn crashes(fleet: &Fleet) -> anyhow::Result<Verdict> {
-    loadtest(fleet, &["crash", "--private-cluster", "--rounds", "3"]).await
+    private.cluster().expect_ready(Duration::from_secs(120), "not ready").await
 }
 
 /// Without root, the command itself prints that it is skipped.
 async fn partitions(fleet: &Fleet) -> anyhow::Result<Verdict> {
     loadtest(fleet, &["partition", "--private-cluster", "--rounds", "1"]).await
-}
-
-async fn corrupt(fleet: &Fleet) -> anyhow::Result<Verdict> {
-    loadtest(fleet, &["corrupt", "--private-cluster", "--short"]).await
-}
-
-async fn fill(fleet: &Fleet) -> anyhow::Result<Verdict> {
-    loadtest(fleet, &["fill", "--private-cluster", "--short"]).await
 }

@@ -6,19 +6,19 @@ use crate::support::{
 };
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::{
-    client::{Call, Condition, Credentials, Outcome, Payload, PayloadHash, Put, Session, Target},
+    client::{Call, Outcome, Payload, PayloadHash, Put, Session},
     clock,
     faults::{Cluster, Role},
     scenario::first_bucket,
+    settings::NewAccount,
     workload::Content,
 };
-use bulkhead_model::{AccountId, CellId};
+use bulkhead_model::CellId;
 use futures::{FutureExt, future::join_all};
 use http::Method;
 use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
@@ -37,26 +37,14 @@ const OFFERED: u64 = 500;
 const CLIENTS: u64 = 50;
 const SECONDS: u64 = 6;
 
-struct Tenant {
-    account: AccountId,
-    cell: CellId,
-    target: Arc<Target>,
-}
-
-async fn tenant(fleet: &Fleet, name: &str) -> anyhow::Result<Tenant> {
-    let created = fleet.cluster().create_account(&format!("{name}-{}", clock::stamp())).await?;
-    let credentials = Credentials {
-        access_key_id: created.access_key_id.to_string(),
-        secret_access_key: created.secret_access_key,
-        region: fleet.target().credentials().region.clone(),
-    };
-    let target = Arc::new(fleet.target().signed_by(credentials));
-    first_bucket(&target, &format!("{name}-{}", created.account_id)).await?;
-    Ok(Tenant { account: created.account_id, cell: created.cell, target })
+async fn tenant(fleet: &Fleet, name: &str) -> anyhow::Result<NewAccount> {
+    let account = fleet.site.account(name).await?;
+    first_bucket(&account.target, &format!("{name}-{}", account.id)).await?;
+    Ok(account)
 }
 
 /// Two accounts that share a cell.
-async fn neighbours(fleet: &Fleet, name: &str) -> anyhow::Result<(Tenant, Tenant)> {
+async fn neighbours(fleet: &Fleet, name: &str) -> anyhow::Result<(NewAccount, NewAccount)> {
     let first = tenant(fleet, name).await?;
     for n in 0..12 {
         let other = tenant(fleet, &format!("{name}-{n}")).await?;
@@ -97,7 +85,7 @@ impl Tally {
 }
 
 /// Sends `per_second` small writes at equal intervals for `seconds`. Skips those for which it is too late.
-async fn writes(tenant: &Tenant, bucket: &str, client: u64, per_second: f64, seconds: u64) -> Tally {
+async fn writes(tenant: &NewAccount, bucket: &str, client: u64, per_second: f64, seconds: u64) -> Tally {
     let mut session = Session::new(tenant.target.clone(), PayloadHash::Signed);
     let mut tally = Tally::default();
     let begun = tokio::time::Instant::from_std(clock::now());
@@ -106,14 +94,13 @@ async fn writes(tenant: &Tenant, bucket: &str, client: u64, per_second: f64, sec
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     while ticks.tick().await < end && tokio::time::Instant::from_std(clock::now()) < end {
         let key = format!("{client}");
-        let content = Content::of(&key, 1, 1_024);
-        let put = Put { bucket, key: &key, version: 1, content, condition: Condition::Always };
+        let put = Put::generated(bucket, &key, 1, 1_024);
         tally.count(session.put(&put).await);
     }
     tally
 }
 
-async fn offered(tenant: &Tenant, bucket: &str, seconds: u64) -> Tally {
+async fn offered(tenant: &NewAccount, bucket: &str, seconds: u64) -> Tally {
     let per_client = OFFERED as f64 / CLIENTS as f64;
     let mut all = Tally::default();
     for tally in join_all((0..CLIENTS).map(|client| writes(tenant, bucket, client, per_client, seconds))).await {
@@ -124,10 +111,10 @@ async fn offered(tenant: &Tenant, bucket: &str, seconds: u64) -> Tally {
 
 async fn over_the_limit(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let (noisy, quiet) = neighbours(fleet, "limited").await?;
-    let bucket = format!("limited-{}", noisy.account);
-    let quiet_bucket = format!("of-{}", quiet.account);
+    let bucket = format!("limited-{}", noisy.id);
+    let quiet_bucket = format!("of-{}", quiet.id);
     first_bucket(&quiet.target, &quiet_bucket).await?;
-    fleet.cluster().limit_account(noisy.account, &["--write-requests", &LIMIT.to_string()]).await?;
+    fleet.cluster().limit_account(noisy.id, &["--write-requests", &LIMIT.to_string()]).await?;
     // Waits until the new limit is in force, before anything is counted.
     writes(&noisy, &bucket, 0, 1.0, 2).await;
 
@@ -146,7 +133,7 @@ async fn over_the_limit(fleet: &Fleet) -> anyhow::Result<Verdict> {
     ensure!(noise.slowed > 0 && noise.without_retry_after == 0 && noise.other.is_empty(), "{noise:?}");
     ensure!(calm.slowed == 0 && calm.other.is_empty() && calm.accepted > 0, "the neighbour: {calm:?}");
 
-    fleet.cluster().limit_account(noisy.account, &["--write-requests", "default"]).await?;
+    fleet.cluster().limit_account(noisy.id, &["--write-requests", "default"]).await?;
     let changed = clock::now();
     let mut freed = Tally::default();
     let in_force = clock::wait_until(Duration::from_secs(20), async || {
@@ -169,7 +156,7 @@ const REFUSED_MAX: Duration = Duration::from_secs(30);
 
 async fn poison(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let (guilty, innocent) = neighbours(fleet, "poison").await?;
-    let (bucket, other) = (format!("poison-{}", guilty.account), format!("of-{}", innocent.account));
+    let (bucket, other) = (format!("poison-{}", guilty.id), format!("of-{}", innocent.id));
     first_bucket(&innocent.target, &other).await?;
     let cluster = fleet.cluster();
     for process in cluster.of(Role::ControlPlane, None).await? {
@@ -211,7 +198,7 @@ async fn poison(fleet: &Fleet) -> anyhow::Result<Verdict> {
 /// Sends the poison request [`TRIES`] times. Returns the number of each kind of answer, and of each node's crashes.
 async fn attack(
     cluster: &Cluster,
-    guilty: &Tenant,
+    guilty: &NewAccount,
     bucket: &str,
 ) -> anyhow::Result<(BTreeMap<String, usize>, BTreeMap<String, usize>)> {
     let mut crashes: BTreeMap<String, usize> = BTreeMap::new();
@@ -244,7 +231,7 @@ struct Served {
 ///
 /// # Errors
 /// When a write is refused as invalid, or for longer than [`REFUSED_MAX`].
-async fn patient(tenant: &Tenant, bucket: &str, client: u64, is_over: &Cell<bool>) -> anyhow::Result<Served> {
+async fn patient(tenant: &NewAccount, bucket: &str, client: u64, is_over: &Cell<bool>) -> anyhow::Result<Served> {
     let mut session = Session::new(tenant.target.clone(), PayloadHash::Signed);
     let mut ticks = tokio::time::interval(Duration::from_millis(50));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -252,8 +239,7 @@ async fn patient(tenant: &Tenant, bucket: &str, client: u64, is_over: &Cell<bool
     let mut begun = clock::now();
     while !is_over.get() {
         ticks.tick().await;
-        let content = Content::of(&key, 1, 1_024);
-        let put = Put { bucket, key: &key, version: 1, content, condition: Condition::Always };
+        let put = Put::generated(bucket, &key, 1, 1_024);
         served.tries += 1;
         let waited = match session.put(&put).await {
             Outcome::Ok(_) => {

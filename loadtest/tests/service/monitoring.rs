@@ -5,9 +5,9 @@ use crate::{
     support::{
         fleet::Fleet,
         suite::{Case, Verdict},
+        tool::TIMEOUT,
     },
 };
-use bulkhead_loadtest::faults::binaries;
 use futures::FutureExt;
 use tokio::process::Command;
 
@@ -30,6 +30,5 @@ async fn dashboards(fleet: &Fleet) -> anyhow::Result<Verdict> {
 }
 
 async fn run(fleet: &Fleet, case: &[&str]) -> anyhow::Result<Verdict> {
-    let (binaries, data) = (binaries()?, fleet.cluster().data().to_string_lossy());
-    boto3::run(fleet, &[&["tests/service/monitoring.py", &binaries.to_string_lossy(), &data], case].concat()).await
+    boto3::case_within(fleet, "monitoring", case, TIMEOUT).await
 }

@@ -8,7 +8,6 @@ use crate::{
         suite::{Case, Verdict},
     },
 };
-use bulkhead_loadtest::faults::binaries;
 use futures::FutureExt;
 
 pub const CASES: &[Case] = &[
@@ -25,8 +24,7 @@ pub const LOAD_CASES: &[Case] =
     &[("nothing_is_lost_in_moves_under_load_with_crashes_and_in_a_drain", |fleet| under_load(fleet).boxed_local())];
 
 async fn run(fleet: &Fleet, case: &str) -> anyhow::Result<Verdict> {
-    let (binaries, data) = (binaries()?, fleet.cluster().data().to_string_lossy());
-    boto3::run(fleet, &["tests/service/moves.py", &binaries.to_string_lossy(), &data, case]).await
+    boto3::case(fleet, "moves", case).await
 }
 
 /// The long run, which also judges pauses and latencies, is `make moves`.

@@ -40,7 +40,7 @@ async fn strangers(fleet: &Fleet) -> anyhow::Result<Verdict> {
         let content = Content::of(key, 1, bytes);
         let put = Put { bucket: "mutual", key, version: 1, content, condition: Condition::Always };
         session.put(&put).await.required("a write")?;
-        session.get("mutual", key).await.required("a read")?.verify(content, 0).await.required("a read")??;
+        session.get_verified("mutual", key, content).await.required("a read")??;
     }
     // Calls the admin API of each node, with the cell's token.
     CellUnderTest::local(&site.cluster, &cell).await.context("the admin API")?;

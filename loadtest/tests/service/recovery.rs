@@ -1,22 +1,24 @@
 //! A scenario: the control plane's data are lost, and made again from a copy that is older than an account, a bucket, a key and a cell, then from the cells
 //! alone. A tenant writes all the time and notices nothing.
 
-use crate::support::{
-    fleet::Fleet,
-    suite::{Case, Verdict},
+use crate::{
+    cells::writes,
+    support::{
+        fleet::Fleet,
+        suite::{Case, Verdict},
+    },
 };
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::{
-    client::{Condition, Credentials, Outcome, PayloadHash, Put, Session, Target},
+    client::{Credentials, Outcome, PayloadHash, Put, Session, Target},
     clock,
     faults::Cluster,
     scenario::first_bucket,
     settings::NewAccount,
-    workload::Content,
 };
 use bulkhead_model::api::control_plane::{Account, Cell, CellState, CreatedKey, Recovery};
 use futures::FutureExt;
-use std::{convert::Infallible, fs, path::Path, sync::Arc, time::Duration};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 
 pub const CASES: &[Case] =
     &[("a_lost_directory_is_made_again_and_no_tenant_notices", |fleet| lost(fleet).boxed_local())];
@@ -26,8 +28,6 @@ pub const CASES_OF_THREE: &[Case] =
     &[("a_control_plane_node_that_lost_its_data_is_replaced", |fleet| replaced(fleet).boxed_local())];
 
 const CONTROL_PLANE: &str = "control-plane-1";
-/// The pause between two writes of the tenant.
-const BETWEEN_WRITES: Duration = Duration::from_millis(50);
 /// How long a new key may take to reach the router.
 const SOON: Duration = Duration::from_secs(20);
 
@@ -35,26 +35,9 @@ async fn lost(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let steady = fleet.site.account("steady").await?;
     first_bucket(&steady.target, "steady").await?;
     tokio::select! {
-        broken = writes(&steady.target) => broken.map(|never| match never {}),
+        broken = writes(&steady.target, "steady", "a write while the control plane is lost") => broken.map(|never| match never {}),
         ended = scenario(fleet) => ended,
     }
-}
-
-/// Writes until cancelled. Fails with the first write that does.
-async fn writes(target: &Arc<Target>) -> anyhow::Result<Infallible> {
-    let mut session = Session::new(target.clone(), PayloadHash::Signed);
-    for version in 1.. {
-        let put = Put {
-            bucket: "steady",
-            key: "key",
-            version,
-            content: Content::of("key", version, 4_096),
-            condition: Condition::Always,
-        };
-        session.put(&put).await.required("a write while the control plane is lost")?;
-        tokio::time::sleep(BETWEEN_WRITES).await;
-    }
-    anyhow::bail!("there are more versions")
 }
 
 async fn scenario(fleet: &Fleet) -> anyhow::Result<Verdict> {
@@ -107,16 +90,12 @@ async fn scenario(fleet: &Fleet) -> anyhow::Result<Verdict> {
 
 /// Waits until the directory has what the cells hold.
 async fn whole(cluster: &Cluster) -> anyhow::Result<()> {
-    let mut last = String::new();
-    let is_whole = clock::wait_until(SOON, async || {
-        last = cluster
-            .command(&["control-plane", "recovery", "--json"])
-            .await
-            .unwrap_or_else(|error| format!("{error:#}"));
-        serde_json::from_str(&last).is_ok_and(|recovery: Recovery| recovery.whole)
-    });
-    ensure!(is_whole.await, "{last}");
-    Ok(())
+    clock::retry(SOON, async || {
+        let output = cluster.command(&["control-plane", "recovery", "--json"]).await?;
+        ensure!(serde_json::from_str(&output).is_ok_and(|recovery: Recovery| recovery.whole), "{output}");
+        Ok(())
+    })
+    .await
 }
 
 fn copy_directory(from: &Path, to: &Path) -> anyhow::Result<()> {
@@ -132,21 +111,13 @@ async fn replaced(fleet: &Fleet) -> anyhow::Result<Verdict> {
     fs::remove_dir_all(cluster.data().join("control-plane-2"))?;
     ensure!(cluster.start("control-plane-2").await.is_err(), "it started without data");
     cluster.command(&["control-plane", "replace-node", "2"]).await?;
-    let missing = cluster.missing_after(SOON).await?;
-    ensure!(missing.is_empty(), "not ready: {missing:?}");
+    cluster.expect_ready(SOON, "not ready").await?;
     // The new node counts: with another one down, it is needed for a majority.
     cluster.kill(&["control-plane-1"]).await?;
-    let mut last = String::new();
-    let goes_on =
-        clock::wait_until(SOON, async || match cluster.create_account(&format!("r-{}", clock::stamp())).await {
-            Ok(_) => true,
-            Err(error) => {
-                last = format!("{error:#}");
-                false
-            }
-        });
-    ensure!(goes_on.await, "no account with the new node: {last}");
+    let create = async || cluster.create_account(&format!("r-{}", clock::stamp())).await;
+    clock::retry(SOON, create).await.context("no account with the new node")?;
     cluster.kill(&["control-plane-3"]).await?;
+    let mut last = String::new();
     let says_so = clock::wait_until(SOON, async || {
         last = cluster.command(&["status"]).await.unwrap_or_default();
         last.contains("accounts         unknown")
@@ -212,14 +183,9 @@ async fn check(
         [(&first.target, "before-the-copy"), (newer, "after-the-copy"), (&second.target, "of-the-second")]
     {
         let name = format!("round-{round}");
-        let put =
-            Put { bucket, key: &name, version: 1, content: Content::of(&name, 1, 100), condition: Condition::Always };
-        let mut last = Ok(());
-        let works = clock::wait_until(SOON, async || {
-            last = Session::new(target.clone(), PayloadHash::Signed).put(&put).await.required("a write").map(drop);
-            last.is_ok()
-        });
-        ensure!(works.await, "{bucket}: {last:?}");
+        let put = Put::generated(bucket, &name, 1, 100);
+        let write = async || Session::new(target.clone(), PayloadHash::Signed).put(&put).await.required("a write");
+        clock::retry(SOON, write).await.context(bucket)?;
     }
     first_bucket(&second.target, &format!("new-in-round-{round}")).await?;
     Ok(())

@@ -7,7 +7,6 @@ use crate::{
         suite::{Case, Verdict},
     },
 };
-use bulkhead_loadtest::faults::binaries;
 use futures::FutureExt;
 use std::time::Duration;
 
@@ -23,6 +22,5 @@ pub const CASES: &[Case] = &[
 ];
 
 pub async fn run(fleet: &Fleet, case: &str) -> anyhow::Result<Verdict> {
-    let (binaries, data) = (binaries()?, fleet.cluster().data().to_string_lossy());
-    boto3::run_within(fleet, &["tests/service/rollouts.py", &binaries.to_string_lossy(), &data, case], TIMEOUT).await
+    boto3::case_within(fleet, "rollouts", &[case], TIMEOUT).await
 }

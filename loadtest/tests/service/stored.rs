@@ -4,7 +4,7 @@
 use crate::support::{
     fleet::Fleet,
     suite::{Case, Verdict},
-    tool::Tool,
+    tool::tool,
 };
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::faults::binaries;
@@ -48,15 +48,11 @@ const COMPARE: &str = include_str!("stored/compare.py");
 const STORED_IN: &str = "/srv/bulkhead";
 
 async fn opens(fleet: &Fleet, release: &Release) -> anyhow::Result<Verdict> {
-    let (target, scratch) = (fleet.target(), fleet.scratch());
-    let (tar, python) = match (Tool::find("tar", target, scratch), Tool::find("python3", target, scratch)) {
-        (Ok(tar), Ok(python)) => (tar, python),
-        (Err(skipped), _) | (_, Err(skipped)) => return Ok(skipped),
-    };
+    let (tar, python) = (tool!("tar", fleet), tool!("python3", fleet));
     if python.run(&["-c", "import boto3"]).await.is_err() {
         return Ok(Verdict::Skipped("boto3 is not installed".into()));
     }
-    let at = |name: &str| scratch.join(format!("{name}-{}", release.port));
+    let at = |name: &str| fleet.scratch().join(format!("{name}-{}", release.port));
     let (data, archive, content) = (at("stored"), at("archive"), at("content"));
     fs::create_dir(&data)?;
     fs::write(&archive, release.fleet)?;

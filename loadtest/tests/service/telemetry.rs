@@ -7,11 +7,10 @@ use crate::support::{
 };
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::{
-    client::{Condition, PayloadHash, Put, Session},
+    client::{PayloadHash, Put, Session},
     clock,
     faults::{ListedProcess, Role},
     scenario::first_bucket,
-    workload::Content,
 };
 use futures::FutureExt;
 use std::{collections::BTreeSet, fs, net::SocketAddr, path::Path, time::Duration};
@@ -26,8 +25,7 @@ async fn trace(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let (target, _) = fleet.site.new_account("traced").await?;
     first_bucket(&target, "traced").await?;
     // Large enough to be stored as chunks on all replicas.
-    let content = Content::of("traced", 1, 6 << 20);
-    let put = Put { bucket: "traced", key: "traced", version: 1, content, condition: Condition::Always };
+    let put = Put::generated("traced", "traced", 1, 6 << 20);
     Session::new(target, PayloadHash::Signed).put(&put).await.required("the traced write")?;
     counts_by_variant(fleet).await?;
     let mut best = BTreeSet::new();
@@ -74,9 +72,7 @@ async fn export_to(fleet: &Fleet, collector: SocketAddr) -> anyhow::Result<()> {
         fleet.cluster().kill(&[&row.name]).await?;
         fleet.cluster().start(&row.name).await?;
     }
-    let missing = fleet.cluster().missing_after(TIMEOUT).await?;
-    ensure!(missing.is_empty(), "not ready with telemetry: {}", missing.join(", "));
-    Ok(())
+    fleet.cluster().expect_ready(TIMEOUT, "not ready with telemetry").await
 }
 
 fn with_endpoint(config: &str, collector: SocketAddr) -> String {

@@ -86,9 +86,7 @@ async fn scene(site: &Site, machines: &Machines) -> anyhow::Result<()> {
 /// Starts the control plane, and waits until all processes are ready.
 async fn start(cluster: &Cluster, control_plane: &str) -> anyhow::Result<()> {
     cluster.start(control_plane).await?;
-    let missing = cluster.missing_after(TIMEOUT).await?;
-    ensure!(missing.is_empty(), "not ready: {missing:?}");
-    Ok(())
+    cluster.expect_ready(TIMEOUT, "not ready").await
 }
 
 /// Configures the stopped control plane to create further cells with Terraform.
@@ -156,7 +154,7 @@ async fn read(target: &Arc<Target>) -> anyhow::Result<()> {
     let mut session = Session::new(target.clone(), PayloadHash::Signed);
     for number in 0..OBJECTS {
         let key = format!("o{number}");
-        session.get(BUCKET, &key).await.required("a read")?.verify(content(&key), 0).await.required("a read")??;
+        session.get_verified(BUCKET, &key, content(&key)).await.required("a read")??;
     }
     Ok(())
 }

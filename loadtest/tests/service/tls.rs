@@ -5,7 +5,7 @@ use crate::{
     support::{
         fleet::Fleet,
         suite::{Case, Verdict},
-        tool::Tool,
+        tool::tool,
     },
 };
 use anyhow::Context;
@@ -20,12 +20,8 @@ pub const CASES: &[Case] = &[
 const PGBACKREST: &str = include_str!("clients/pgbackrest.sh");
 
 async fn pgbackrest(fleet: &Fleet) -> anyhow::Result<Verdict> {
-    let bash = match Tool::find("pgbackrest", fleet.target(), fleet.scratch())
-        .and_then(|_| Tool::find("bash", fleet.target(), fleet.scratch()))
-    {
-        Ok(bash) => bash,
-        Err(skipped) => return Ok(skipped),
-    };
+    tool!("pgbackrest", fleet);
+    let bash = tool!("bash", fleet);
     if !std::path::Path::new("/usr/lib/postgresql").exists() {
         return Ok(Verdict::Skipped("postgresql is not installed".into()));
     }

@@ -99,8 +99,7 @@ impl Field {
                 for row in self.cluster.of(Role::ControlPlane, None).await? {
                     self.cluster.start(&row.name).await?;
                 }
-                let missing = self.cluster.missing_after(RESTART_TIMEOUT).await?;
-                anyhow::ensure!(missing.is_empty(), "not ready: {}", missing.join(", "));
+                self.cluster.expect_ready(RESTART_TIMEOUT, "not ready").await?;
                 Ok(traffic.acks.longest_silence(clock::now()))
             }
         }
@@ -134,13 +133,7 @@ impl Field {
     }
 
     async fn leader(&self) -> anyhow::Result<ListedProcess> {
-        let mut found = None;
-        clock::wait_until(RESTART_TIMEOUT, async || {
-            found = self.cluster.leader(&self.cell).await.ok().flatten();
-            found.is_some()
-        })
-        .await;
-        found.with_context(|| format!("cell {} has no leader", self.cell))
+        self.cluster.wait_for_leader(&self.cell, RESTART_TIMEOUT).await
     }
 
     async fn follower(&self) -> anyhow::Result<ListedProcess> {

@@ -7,11 +7,11 @@
 mod blow;
 
 use super::traffic::{Sizes, Traffic, verify};
-use crate::{clock, limits::VERIFY_TIMEOUT, oracle::Summary, settings::Service};
+use crate::{limits::VERIFY_TIMEOUT, oracle::Summary, settings::Service};
 use anyhow::Context;
 use blow::ChaosFault;
 use clap::Args;
-use std::{fmt::Write as _, time::Duration};
+use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub struct Chaos {
@@ -52,8 +52,7 @@ pub async fn run(options: &Chaos) -> anyhow::Result<()> {
     let site = options.service.open().await?;
     let cluster = site.cluster.clone();
     let (target, cell) = site.new_account("drill").await?;
-    let bucket = format!("drill-{}", clock::stamp());
-    super::first_bucket(&target, &bucket).await?;
+    let bucket = super::new_bucket(&target, "drill").await?;
     println!("chaos test in cell {cell}, bucket {bucket}, seed {}", options.seed);
     let (rounds, hold) =
         if options.short { (1, Duration::from_secs(2)) } else { (options.rounds, Duration::from_secs(5)) };
@@ -78,38 +77,33 @@ pub async fn run(options: &Chaos) -> anyhow::Result<()> {
         tale.rounds = round;
     }
     let summary = traffic.stop().await?;
-    println!("{}", tale.tell(&summary));
+    tale.print(&summary);
     Ok(())
 }
 
 impl ChaosResult {
-    fn tell(&self, summary: &Summary) -> String {
-        let mut text = String::new();
+    fn print(&self, summary: &Summary) {
         let longest = |kind: fn(&ChaosFault) -> bool| {
             self.blows.iter().filter(|(blow, _)| kind(blow)).map(|(_, silence)| *silence).max().unwrap_or_default()
         };
-        let mut line = |args: std::fmt::Arguments<'_>| {
-            text.write_fmt(args).expect("writing to a String cannot fail");
-            text.push('\n');
-        };
-        line(format_args!("chaos test passed: {} rounds, {} faults", self.rounds, self.blows.len()));
-        line(format_args!(
+        println!("chaos test passed: {} rounds, {} faults", self.rounds, self.blows.len());
+        println!(
             "  acknowledged: {} puts, {} deletes; unknown: {}; refused or never sent: {}",
             summary.puts_acknowledged, summary.deletes_acknowledged, summary.writes_unknown, summary.writes_refused
-        ));
-        line(format_args!(
+        );
+        println!(
             "  checked under load: {} reads, {} listings; none stale, none lost",
             summary.reads_checked, summary.listings_checked
-        ));
-        line(format_args!(
+        );
+        println!(
             "  verified at rest: {} objects ({} bytes) equal byte for byte, {} keys correctly absent",
             self.objects_verified, self.bytes_verified, self.keys_without_object
-        ));
-        line(format_args!(
+        );
+        println!(
             "  longest pause of writes after a leader's death {:.2} s, after any one node's {:.2} s",
             longest(ChaosFault::hits_leader).as_secs_f64(),
             longest(ChaosFault::bounds_silence).as_secs_f64()
-        ));
-        text
+        );
+        println!();
     }
 }

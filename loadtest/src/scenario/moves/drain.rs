@@ -47,8 +47,10 @@ pub async fn run(tenant: &Tenant<'_>, accounts: usize) -> anyhow::Result<()> {
     let _quiet = tenant.traffic.silence().await;
     for (mut session, bucket) in sessions {
         for (key, len) in OBJECTS {
-            let download = session.get(&bucket, key).await.required("reading after the drain")?;
-            download.verify(Content::of(&bucket, 1, len), 0).await.required("reading after the drain")??;
+            session
+                .get_verified(&bucket, key, Content::of(&bucket, 1, len))
+                .await
+                .required("reading after the drain")??;
         }
     }
     println!(

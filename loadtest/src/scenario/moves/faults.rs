@@ -8,7 +8,6 @@ use crate::{
     limits::{FAIL_POINT_TIMEOUT, MOVE_TIMEOUT, RESTART_TIMEOUT, VERIFY_TIMEOUT},
 };
 use anyhow::{Context as _, ensure};
-use bulkhead_model::CellId;
 
 const FENCED: &str = "move-fenced";
 const STEP: &str = "move-step";
@@ -35,8 +34,8 @@ pub async fn round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<()> 
     let name = async |role| anyhow::Ok(cluster.of(role, None).await?.pop().context("it is not listed")?.name);
     let mover = name(Role::ControlPlane).await?;
     let all = [
-        leader(cluster, &tenant.cell).await?,
-        leader(cluster, &tenant.other().parse()?).await?,
+        cluster.wait_for_leader(&tenant.cell, RESTART_TIMEOUT).await?.name,
+        cluster.wait_for_leader(&tenant.other().parse()?, RESTART_TIMEOUT).await?.name,
         name(Role::Router).await?,
     ];
     let mut names: Vec<&str> =
@@ -49,14 +48,11 @@ pub async fn round(tenant: &mut Tenant<'_>, round: usize) -> anyhow::Result<()> 
     let is_dead =
         async || cluster.of(Role::ControlPlane, None).await.is_ok_and(|rows| rows.iter().all(|row| !row.alive));
     // A control plane that has just started takes no move before it has heard from the cells. And it may abort before it has answered.
-    let mut begun = Ok(());
-    let has_begun = clock::wait_until(FAIL_POINT_TIMEOUT, async || {
-        begun = tenant.begin().await;
-        begun.is_ok() || is_dead().await
+    let begun = clock::retry(FAIL_POINT_TIMEOUT, async || match tenant.begin().await {
+        Err(_) if is_dead().await => Ok(()),
+        begun => begun,
     });
-    if !has_begun.await {
-        return begun;
-    }
+    begun.await?;
     if let Some((point, _)) = abort {
         ensure!(clock::wait_until(MOVE_TIMEOUT, is_dead).await, "the control plane did not abort {when}");
         names.push(&mover);
@@ -84,18 +80,6 @@ async fn waits(tenant: &Tenant<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn leader(cluster: &Cluster, cell: &CellId) -> anyhow::Result<String> {
-    let mut found = None;
-    clock::wait_until(RESTART_TIMEOUT, async || {
-        found = cluster.leader(cell).await.ok().flatten();
-        found.is_some()
-    })
-    .await;
-    found.map(|row| row.name).with_context(|| format!("cell {cell} has no leader"))
-}
-
 async fn ready(cluster: &Cluster) -> anyhow::Result<()> {
-    let missing = cluster.missing_after(RESTART_TIMEOUT).await?;
-    ensure!(missing.is_empty(), "not ready again: {}", missing.join(", "));
-    Ok(())
+    cluster.expect_ready(RESTART_TIMEOUT, "not ready again").await
 }

@@ -182,13 +182,7 @@ impl Worker for Noise {
                 outcome
             }
         };
-        let error = match outcome {
-            Outcome::Ok(()) => None,
-            Outcome::Refused(refusal) => Some(format!("{} {}", refusal.status, refusal.code)),
-            Outcome::Unsent(why) => Some(why),
-            Outcome::Unknown(lost) => Some(lost.to_string()),
-        };
-        Done { bytes: 0, error }
+        Done { bytes: 0, error: outcome.into_result().err() }
     }
 }
 

@@ -44,13 +44,8 @@ impl One {
     /// The result of a request that has just ended.
     fn ended<T>(ask: Ask, due: Instant, outcome: Outcome<T>) -> Self {
         let took = clock::now() - due;
-        let (refused, failed) = match outcome {
-            Outcome::Ok(_) => (false, None),
-            Outcome::Refused(refusal) => (refusal.status == 503, Some(format!("{} {}", refusal.status, refusal.code))),
-            Outcome::Unsent(why) => (false, Some(why)),
-            Outcome::Unknown(lost) => (false, Some(lost.to_string())),
-        };
-        Self { ask, took, refused, failed }
+        let refused = matches!(&outcome, Outcome::Refused(refusal) if refusal.status == 503);
+        Self { ask, took, refused, failed: outcome.into_result().err() }
     }
 }
 

@@ -2,16 +2,13 @@
 
 use super::noise::Kind;
 use crate::{
-    client::{Condition, Lost, Outcome, PayloadHash, Put, Session, Target},
-    clock,
-    scenario::first_bucket,
+    client::{Lost, Outcome, PayloadHash, Put, Session, Target},
+    scenario::{new_bucket, objects::Place},
     settings::{NewAccount, Site},
     workload::Content,
 };
-use anyhow::Context as _;
 use bulkhead_model::{AccountId, CellId};
 use std::{net::SocketAddr, sync::Arc};
-use tokio::task::JoinSet;
 
 /// The object that quiet accounts read.
 pub const KEY: &str = "quiet/read";
@@ -32,8 +29,7 @@ pub struct Tenant {
 impl Tenant {
     pub async fn new(account: NewAccount, name: &str) -> anyhow::Result<Self> {
         let NewAccount { id, target, .. } = account;
-        let bucket = format!("{name}-{}", clock::stamp());
-        first_bucket(&target, &bucket).await?;
+        let bucket = new_bucket(&target, name).await?;
         Ok(Self { account: id, target, bucket: bucket.into() })
     }
 
@@ -47,21 +43,16 @@ impl Tenant {
     }
 
     pub async fn put(&self, session: &mut Session, key: &str, bytes: u64) -> Outcome<()> {
-        let content = Content::of(key, 1, bytes);
-        let put = Put { bucket: &self.bucket, key, version: 1, content, condition: Condition::Always };
+        let put = Put::generated(&self.bucket, key, 1, bytes);
         session.put(&put).await.map(drop)
     }
 
     pub async fn get(&self, session: &mut Session, key: &str) -> Outcome<()> {
         let expected = Content::of(key, 1, QUIET_BYTES);
-        let read = session.get(&self.bucket, key).await;
-        let verified = read.and_then(async |download| download.verify(expected, 0).await).await;
+        let verified = session.get_verified(&self.bucket, key, expected).await;
         match verified {
-            Outcome::Ok(Ok(_)) => Outcome::Ok(()),
             Outcome::Ok(Err(mismatch)) => Outcome::Unknown(Lost::Malformed(format!("wrong bytes: {mismatch}"))),
-            Outcome::Refused(refusal) => Outcome::Refused(refusal),
-            Outcome::Unsent(why) => Outcome::Unsent(why),
-            Outcome::Unknown(lost) => Outcome::Unknown(lost),
+            other => other.map(drop),
         }
     }
 }
@@ -104,23 +95,9 @@ pub async fn prepare(kind: Kind, noisy: &Tenant, doomed: u64) -> anyhow::Result<
         Kind::Listings => LISTED_KEYS,
         Kind::Deletes => doomed,
     };
-    let mut tasks = JoinSet::new();
-    for filler in 0..FILLERS {
-        let noisy = noisy.clone();
-        tasks.spawn(async move {
-            let mut session = noisy.session();
-            for at in (filler..keys).step_by(FILLERS as usize) {
-                let key = if kind == Kind::Deletes { deleted(at) } else { format!("listed/{at}") };
-                let content = Content::of(&key, 1, 16);
-                session.prepare(&noisy.bucket, &key, 1, content).await.required("a key to list or delete")?;
-            }
-            anyhow::Ok(())
-        });
-    }
-    while let Some(filled) = tasks.join_next().await {
-        filled.context("a client broke")??;
-    }
-    Ok(())
+    let key = move |at| if kind == Kind::Deletes { deleted(at) } else { format!("listed/{at}") };
+    let place = Place { target: &noisy.target, bucket: &noisy.bucket };
+    place.fill(0..keys, FILLERS, "a key to list or delete", move |at| (key(at), 16)).await
 }
 
 /// The name of a key that is deleted.

@@ -1,7 +1,7 @@
 //! Tests with two accounts: their placement, their isolation from each other, and what one may do in a bucket of the other.
 
 use super::{aws, boto3, files};
-use crate::support::{fleet::Fleet, suite::Verdict, tool::Tool};
+use crate::support::{fleet::Fleet, suite::Verdict, tool::tool};
 use anyhow::ensure;
 use bulkhead_loadtest::{
     client::{Condition, ListQuery, Outcome, PayloadHash, Put, Session},
@@ -32,11 +32,7 @@ pub async fn placed(fleet: &Fleet) -> anyhow::Result<Verdict> {
 /// An account uses a bucket that another cell serves. Its users need a policy of their own too.
 pub async fn guests(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let [owner, guest] = in_two_cells(fleet).await?;
-    let find = |name| Tool::find(name, fleet.target(), fleet.scratch());
-    let (aws, curl) = match (find("aws"), find("curl")) {
-        (Ok(aws), Ok(curl)) => (aws, curl),
-        (Err(skipped), _) | (_, Err(skipped)) => return Ok(skipped),
-    };
+    let (aws, curl) = (tool!("aws", fleet), tool!("curl", fleet));
     let (of_owner, of_guest) = (aws.signed_by(&owner.target), aws.signed_by(&guest.target));
     let (file, object) = (fleet.scratch().join("of-guests"), "s3://open-to-guests/some file");
     std::fs::write(&file, "shared")?;
@@ -120,13 +116,7 @@ pub async fn isolated(fleet: &Fleet) -> anyhow::Result<Verdict> {
     code("AccessDenied", stranger.delete_bucket(bucket).await)?;
     let mine = stranger.list_buckets().await.required("listing buckets")?;
     ensure!(mine == ["the-second-has-this"], "the stranger sees {mine:?}");
-    owner
-        .get(bucket, key)
-        .await
-        .required("the owner reads")?
-        .verify(content, 0)
-        .await
-        .required("the owner reads")??;
+    owner.get_verified(bucket, key, content).await.required("the owner reads")??;
     owner.delete(bucket, key).await.required("the owner deletes")?;
     owner.delete_bucket(bucket).await.required("the owner gives the name back")?;
     // A job of the cell releases the name a little later.

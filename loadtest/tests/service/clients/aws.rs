@@ -1,7 +1,11 @@
 //! aws-cli: copies, sync, listings, presigned URLs, users, and `Expect: 100-continue`.
 
 use super::files;
-use crate::support::{fleet::Fleet, suite::Verdict, tool::Tool};
+use crate::support::{
+    fleet::Fleet,
+    suite::Verdict,
+    tool::{Tool, tool},
+};
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::{
     client::{Credentials, Target},
@@ -10,16 +14,6 @@ use bulkhead_loadtest::{
 use std::time::Duration;
 
 const MIB: u64 = 1 << 20;
-
-/// Finds a tool, or returns from the test with a verdict that it is missing.
-macro_rules! tool {
-    ($name:literal, $fleet:expr) => {
-        match Tool::find($name, $fleet.target(), $fleet.scratch()) {
-            Ok(tool) => tool,
-            Err(skipped) => return Ok(skipped),
-        }
-    };
-}
 
 pub async fn copies(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let aws = tool!("aws", fleet);

@@ -1,7 +1,11 @@
 //! Libraries in Python and JavaScript, and Terraform: its state, and buckets, users and roles that it creates. `.ci/clients` installs the libraries.
 
 use super::aws;
-use crate::support::{fleet::Fleet, suite::Verdict, tool::Tool};
+use crate::support::{
+    fleet::Fleet,
+    suite::Verdict,
+    tool::{Tool, tool},
+};
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::client::Target;
 use std::{
@@ -48,10 +52,7 @@ pub async fn sdk(fleet: &Fleet, version: &str) -> anyhow::Result<Verdict> {
 
 /// Applies a configuration in one directory, and reads its state from another.
 pub async fn terraform(fleet: &Fleet) -> anyhow::Result<Verdict> {
-    let terraform = match Tool::find("terraform", fleet.target(), fleet.scratch()) {
-        Ok(terraform) => terraform,
-        Err(skipped) => return Ok(skipped),
-    };
+    let terraform = tool!("terraform", fleet);
     bulkhead_loadtest::scenario::first_bucket(fleet.target(), "terraform-states").await?;
     let run = async |directory: &str, arguments: &[&str]| {
         let directory = fleet.scratch().join(directory);
@@ -74,10 +75,7 @@ pub async fn terraform_buckets(fleet: &Fleet) -> anyhow::Result<Verdict> {
 
 /// Creates users, groups, roles and policies as a user who may do everything, changes each of their fields, and destroys them.
 pub async fn terraform_identities(fleet: &Fleet) -> anyhow::Result<Verdict> {
-    let aws = match Tool::find("aws", fleet.target(), fleet.scratch()) {
-        Ok(aws) => aws,
-        Err(skipped) => return Ok(skipped),
-    };
+    let aws = tool!("aws", fleet);
     let admin = aws::administrator(&aws, fleet, "terraform-admin").await?;
     let steps = ["-var=step=1", "-var=step=2", "-var=step=3", "-var=step=4"].map(|step| [step]);
     apply(fleet, &admin, "identities", IDENTITIES, &steps.each_ref().map(|step| &step[..])).await
@@ -96,10 +94,7 @@ async fn apply(
     configuration: &str,
     steps: &[&[&str]],
 ) -> anyhow::Result<Verdict> {
-    let terraform = match Tool::find("terraform", target, fleet.scratch()) {
-        Ok(terraform) => terraform.with("CHECKPOINT_DISABLE", Path::new("1")),
-        Err(skipped) => return Ok(skipped),
-    };
+    let terraform = tool!("terraform", fleet, target).with("CHECKPOINT_DISABLE", Path::new("1"));
     let Some(plugins) = plugins() else {
         let why = "the AWS provider of Terraform is not on this machine: name its directory in BULKHEAD_TF_PLUGINS";
         return Ok(Verdict::Skipped(why.into()));

@@ -1,6 +1,6 @@
 //! Commands for operators about the users of an account.
 
-use crate::support::{fleet::Fleet, suite::Verdict, tool::Tool};
+use crate::support::{fleet::Fleet, suite::Verdict, tool::tool};
 use anyhow::{Context, ensure};
 use bulkhead_loadtest::{client::Credentials, clock};
 use bulkhead_model::api::cell::CreatedUserKey;
@@ -13,10 +13,7 @@ const SOON: Duration = Duration::from_secs(60);
 /// An operator creates a user with a key. `bulkhead access explain` names the statement that decides, and real requests have the outcome that it tells.
 pub async fn access(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let account = fleet.site.account("explained").await?;
-    let aws = match Tool::find("aws", &account.target, fleet.scratch()) {
-        Ok(tool) => tool,
-        Err(skipped) => return Ok(skipped),
-    };
+    let aws = tool!("aws", fleet, &account.target);
     let (bucket, object, file) = ("s3://explained", "s3://explained/file", fleet.scratch().join("explained"));
     super::files::write(&file, 100)?;
     let file = file.to_string_lossy();

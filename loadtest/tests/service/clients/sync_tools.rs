@@ -1,17 +1,8 @@
 //! rclone, restic and s3cmd.
 
 use super::files;
-use crate::support::{fleet::Fleet, suite::Verdict, tool::Tool};
+use crate::support::{fleet::Fleet, suite::Verdict, tool::tool};
 use anyhow::ensure;
-
-macro_rules! tool {
-    ($name:literal, $fleet:expr) => {
-        match Tool::find($name, $fleet.target(), $fleet.scratch()) {
-            Ok(tool) => tool,
-            Err(skipped) => return Ok(skipped),
-        }
-    };
-}
 
 pub async fn rclone(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let rclone = tool!("rclone", fleet);

@@ -11,6 +11,20 @@ use std::{
 };
 use tokio::process::Command;
 
+/// Finds a tool, or returns from the test with a verdict that it is missing. Uses the fleet's first account by default.
+macro_rules! tool {
+    ($name:literal, $fleet:expr) => {
+        tool!($name, $fleet, $fleet.target())
+    };
+    ($name:literal, $fleet:expr, $target:expr) => {
+        match $crate::support::tool::Tool::find($name, $target, $fleet.scratch()) {
+            Ok(tool) => tool,
+            Err(skipped) => return Ok(skipped),
+        }
+    };
+}
+pub(crate) use tool;
+
 /// An installed program.
 pub struct Tool<'a> {
     program: PathBuf,
