@@ -2,7 +2,7 @@
 
 use crate::support::{
     Act, Babble, ControlPlane, FakeNode, Fleet, KEY, OTHER_KEY, RawNode, TIMEOUT, add_cell, connect, connect_from,
-    raw_head, router, send, send_as, table, text,
+    raw_head, router, send, send_as, table, text, until,
 };
 use bulkhead_model::headers;
 use bulkhead_router::{Started, limits};
@@ -57,9 +57,7 @@ async fn a_cell_that_hangs_costs_the_tenants_of_another_nothing() {
     let two = Two::start(Babble::Nothing).await;
     let mut hanging = stream::iter((0..HANGING).map(|_| two.ask(OTHER_KEY, Method::GET))).buffer_unordered(HANGING);
     let others = async {
-        while two.sick.iter().map(RawNode::requests).sum::<u64>() < 100 {
-            tokio::task::yield_now().await;
-        }
+        until(|| two.sick.iter().map(RawNode::requests).sum::<u64>() >= 100).await;
         let begun = Clock::system().now();
         for _ in 0..100 {
             assert_eq!(two.ask(KEY, Method::GET).await.0, StatusCode::OK);
@@ -216,9 +214,7 @@ async fn a_copy_that_takes_long_does_not_make_its_node_look_slow() {
     let permits = Arc::new(Semaphore::new(0));
     fleet.nodes.iter().for_each(|node| node.otherwise(Act::Wait(Arc::clone(&permits))));
     let all_wait = async {
-        while fleet.seen().len() <= WRITES {
-            tokio::task::yield_now().await;
-        }
+        until(|| fleet.seen().len() > WRITES).await;
         let written = fleet.nodes[copied].seen().len() - 1;
         permits.add_permits(WRITES * 4);
         written
@@ -259,11 +255,7 @@ async fn a_refusal_beside_a_node_that_is_at_work_is_not_the_last_word() {
         while waiting.is_none() {
             let refused = fleet.nodes[1].seen().len();
             let mut put = Box::pin(fleet.send(Method::PUT, "/bucket/k", "hello"));
-            let both_asked = async {
-                while fleet.nodes[0].seen().is_empty() || fleet.nodes[1].seen().len() == refused {
-                    tokio::task::yield_now().await;
-                }
-            };
+            let both_asked = until(|| !fleet.nodes[0].seen().is_empty() && fleet.nodes[1].seen().len() != refused);
             tokio::select! {
                 answer = put.as_mut() => assert!(fleet.nodes[0].seen().is_empty(), "{}", answer.status()),
                 () = both_asked => waiting = Some(put),

@@ -2,7 +2,7 @@
 
 use crate::support::{
     Act, ControlPlane, FakeNode, Fleet, KEY, OTHER_KEY, account, add_cell, connect, raw_head, router, send, send_as,
-    table, talk, text,
+    table, talk, text, until,
 };
 use bulkhead_model::{headers, routing::Change};
 use bulkhead_service::client::{Body, full};
@@ -266,9 +266,7 @@ async fn a_stopping_router_lets_the_upload_in_flight_end() {
     let address = router.s3();
     let upload = send(address, Method::PUT, "/bucket/k", full(vec![0; 200_000]));
     let stop = async {
-        while nodes[0].seen().is_empty() {
-            tokio::task::yield_now().await;
-        }
+        until(|| !nodes[0].seen().is_empty()).await;
         let stopped = router.stop();
         permits.add_permits(1);
         stopped.await

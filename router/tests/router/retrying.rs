@@ -1,6 +1,6 @@
 //! When a request is sent again, and when it must not be.
 
-use crate::support::{Act, FakeNode, Fleet, TIMEOUT, account, table, text};
+use crate::support::{Act, FakeNode, Fleet, TIMEOUT, account, table, text, until};
 use bulkhead_model::headers;
 use bulkhead_router::limits;
 use futures::{StreamExt as _, stream};
@@ -178,9 +178,7 @@ async fn small_writes_ride_through_an_election() {
     fleet.nodes.iter().for_each(|node| node.otherwise(Act::NotExecuted));
     let put = fleet.send(Method::PUT, "/bucket/k", SMALL);
     let election = async {
-        while fleet.seen().len() < 8 {
-            tokio::task::yield_now().await;
-        }
+        until(|| fleet.seen().len() >= 8).await;
         fleet.nodes.iter().for_each(|node| node.otherwise(Act::Store));
     };
     let (response, ()) = tokio::join!(put, election);
@@ -290,9 +288,7 @@ async fn a_write_that_the_old_cell_may_have_executed_is_not_sent_to_the_new_one_
     old_home.next(Act::MovedAfter(Arc::clone(&permits)));
     old_home.otherwise(Act::Moved);
     let switch = async {
-        while old_home.seen().len() < 2 {
-            tokio::task::yield_now().await;
-        }
+        until(|| old_home.seen().len() >= 2).await;
         fleet.control_plane.replace(table(2, ("c2", 2), &[("c1", &[old_home]), ("c2", &[&new_home])]));
         // Succeeds only once the router has the new table.
         assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);

@@ -54,12 +54,7 @@ pub fn table(version: u64, home: (&str, u64), cells: &[(&str, &[&FakeNode])]) ->
     table.keys.insert(KEY.parse().expect("a key id"), account());
     table.buckets.insert("bucket".into(), account());
     for (cell, nodes) in cells {
-        let routes = nodes.iter().zip(1..).map(|(node, id)| NodeRoute {
-            node: NodeId(id),
-            az: format!("az-{id}").parse().expect("a label"),
-            s3: node.address,
-        });
-        table.cells.insert(cell.parse().expect("a label"), routes.collect());
+        table.cells.insert(cell.parse().expect("a label"), routes(nodes.iter().map(|node| node.address)));
     }
     table
 }
@@ -70,12 +65,12 @@ pub fn add_cell(table: &mut RoutingTable, cell: &str, nodes: &[SocketAddr]) {
         (cell.parse::<CellId>().expect("a label"), AccountId::new(AccountId::FIRST + 1).expect("in range"));
     table.accounts.insert(account, Home { cell: id.clone(), epoch: Epoch(1) });
     table.keys.insert(OTHER_KEY.parse().expect("a key id"), account);
-    let routes = nodes.iter().zip(1..).map(|(address, id)| NodeRoute {
-        node: NodeId(id),
-        az: format!("az-{id}").parse().expect("a label"),
-        s3: *address,
-    });
-    table.cells.insert(id, routes.collect());
+    table.cells.insert(id, routes(nodes.iter().copied()));
+}
+
+fn routes(addresses: impl Iterator<Item = SocketAddr>) -> Vec<NodeRoute> {
+    let route = |(s3, id)| NodeRoute { node: NodeId(id), az: format!("az-{id}").parse().expect("a label"), s3 };
+    addresses.zip(1..).map(route).collect()
 }
 
 /// A router between clients and fakes.
@@ -199,4 +194,11 @@ pub async fn talk(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), bytes: &[u
 
 pub fn text(response: &Response<Bytes>) -> String {
     String::from_utf8_lossy(response.body()).into_owned()
+}
+
+/// Yields to other tasks until `condition` holds.
+pub async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
+        tokio::task::yield_now().await;
+    }
 }
