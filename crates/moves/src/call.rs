@@ -354,6 +354,8 @@ impl Chunk {
 /// Digests of all that an account has in a cell, from one state of its index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
+    /// Backups store this field by name.
+    #[serde(rename = "standing")]
     pub presence: Presence,
     /// The digest of everything but buckets.
     pub account: Digest,

@@ -2,7 +2,9 @@
 
 use super::{Setup, account, cell::content, chain_names};
 use crate::transfers::backups::archive::{
-    Archive, BackupError, Note, Summary, days,
+    Archive, BackupError, Note, Summary,
+    chain::Point,
+    days,
     reader::{Reader, Selection},
 };
 use bulkhead_model::{
@@ -186,4 +188,12 @@ fn a_summary_without_the_name_of_its_account_is_read() {
     let json = r#"{"cell":"c1","epoch":1,"regions":[],"position":"","packs":[],"pages":[9],"blobs":[],"point":null}"#;
     let summary: Summary = serde_json::from_str(json).expect("the first format");
     assert_eq!((summary.pages, summary.name), (vec![9], None));
+}
+
+#[test]
+fn a_point_has_the_json_that_it_was_released_with() {
+    let proof = r#"{"standing":{"Serving":{"epoch":1}},"account":{"rows":4,"sum":[5,6,7,8]},"buckets":{}}"#;
+    let json = format!(r#"{{"at":1,"objects":2,"bytes":3,"proof":{proof}}}"#);
+    let point: Point = serde_json::from_str(&json).expect("the first format");
+    assert_eq!(serde_json::to_string(&point).expect("plain data"), json);
 }
