@@ -1,13 +1,11 @@
 //! The one path by which versions are added to a bucket, changed and deleted.
 //!
-//! Tenants' requests, lifecycle rules, replication and rewinds all use [`batch`] and [`change_marks`]. The guards and side effects are private to this
+//! Tenants' requests, lifecycle rules, replication, rewinds, restores and imports all use [`batch`] and [`change_marks`]. The guards and side effects are private to this
 //! module, so no caller can leave one out: object lock, default retention, the account's key, quota and capacity, usage, references to blobs, the
 //! replication status, and the delay of a named key's deletion. Undo records and change feeds are derived later from the rows that a command wrote.
-//!
-//! [`super::import`] does not use this path. A copy must have exactly the rows of its source, which has applied the guards and side effects already.
-//! Applying them again would assign new version ids and dates. An import is refused unless the account is a copy, and digests prove the result.
 
 mod marks;
+mod mirror;
 mod named_keys;
 pub(super) mod unsent;
 mod versions;
@@ -31,6 +29,7 @@ use bulkhead_model::Timestamp;
 use bulkhead_replica::StoreError;
 use bytes::Bytes;
 pub(super) use marks::{Holds, change_marks, update_replica, with_row};
+pub(super) use mirror::unreadable;
 use versions::Place;
 pub(super) use versions::newest_marker;
 
