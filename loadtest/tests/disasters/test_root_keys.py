@@ -1,6 +1,7 @@
 """Root keys in Vault: rotations, and tokens that expire."""
 
 import json
+import os
 from pathlib import Path
 
 from fleet import DEADLINE_SECONDS, wait
@@ -18,10 +19,11 @@ def wait_until_wrapped(fleet, cell, version):
     wait(f"{done} in {cell}", lambda: [job.get("doing") for job in jobs(fleet, cell)] == [done] * 3)
 
 
-def unusable(fleet):
+def unusable(fleet, cell=""):
     """What `health` reports about root keys."""
     health = json.loads(fleet.run("health", "--json", check=False).stdout)
-    return " ".join(problem["what"] for problem in health["problems"] if problem["kind"] == "root-key-unusable")
+    found = [problem for problem in health["problems"] if problem["kind"] == "root-key-unusable"]
+    return " ".join(problem["what"] for problem in found if cell in problem["subject"])
 
 
 def write_token(fleet, cells, token):
@@ -69,3 +71,18 @@ def test_accounts_and_their_copies_survive_rotations_in_vault(fleet):
     assert fleet.run("health", check=False).returncode == 2
     write_token(fleet, cells, vault.token)
     wait("the new token to be used", lambda: not unusable(fleet))
+
+    # The cell changes to a key in a file while Vault, which still wraps the account's key, refuses it.
+    fleet.nodes("kill", second)
+    vault.token = "third-token"
+    key = Path(fleet.data, "cells", second, "root-1.key")
+    key.touch(mode=0o600)
+    key.write_text(os.urandom(32).hex())
+    key.with_name("root-keys.toml").write_text(f'[[key]]\nfile = "root-1.key"\n[[key]]\n{entry}\n')
+    write_token(fleet, [first], vault.token)
+    fleet.nodes("start", second)
+    wait("the change", lambda: [job.get("doing", "").startswith("changing to") for job in jobs(fleet, second)] == [True] * 3)
+    wait("the leader to find the key unusable", lambda: any("root_key_unusable" in job["progress"] for job in jobs(fleet, second)))
+    wait("health to report the earlier key", lambda: unusable(fleet, second))
+    write_token(fleet, [second], vault.token)
+    account.assert_holds("files", bodies)

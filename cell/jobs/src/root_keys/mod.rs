@@ -63,7 +63,7 @@ pub enum RootKeysError {
     Removed { file: PathBuf, why: KeyError },
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The cell's current root key has failed its probe.
+    /// The current root key has failed its probe, or an earlier one cannot unwrap a key that still depends on it.
     #[error(transparent)]
     Unusable(KeyError),
     #[error(
@@ -152,7 +152,7 @@ impl KeepRootKeys {
         };
         let mut wrapped = Vec::new();
         for (account, stored) in keys.into_iter().filter(|(_, stored)| stored.root != roots.current) {
-            let key = self.keyring.open(account, &stored).await?;
+            let key = self.keyring.open(account, &stored).await.map_err(RootKeysError::Unusable)?;
             wrapped.push((account, self.keyring.wrap(&self.env.rng, &roots.current, account, &key.secret).await?));
         }
         if !wrapped.is_empty() {
@@ -213,6 +213,7 @@ impl Job for KeepRootKeys {
             Ok(()) => self.change_root(roots).await,
             Err(error) => Err(error),
         };
+        self.is_unusable |= matches!(changed, Err(RootKeysError::Unusable(_)));
         probed?;
         let has_more = changed?;
         if let Some(failure) = self.keyring.take_failure().filter(|_| !has_more) {
