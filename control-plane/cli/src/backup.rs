@@ -21,7 +21,11 @@ use bulkhead_model::{
 };
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
-use std::{collections::{BTreeMap, BTreeSet}, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    time::Duration,
+};
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -267,7 +271,8 @@ async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Outp
     for account in asked.keys().filter(|account| !listed.contains(account)) {
         eprintln!("The backup of account {account} is not confirmed: its backups were stopped, or it was purged.");
     }
-    let has_failed = listed.len() < asked.len() || all.accounts.iter().any(|one| one.why.is_some() || wait.wait > 0 && is_running(one));
+    let has_failed = listed.len() < asked.len()
+        || all.accounts.iter().any(|one| one.why.is_some() || wait.wait > 0 && is_running(one));
     let output = Output::new(accounts_text(&all.accounts), &all.accounts).ending_with(has_failed.into());
     super::damage::check(api, &asked.into_keys().collect::<Vec<_>>(), output).await
 }

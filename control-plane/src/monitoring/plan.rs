@@ -128,7 +128,12 @@ fn of_protection(
         .filter_map(|((account, cell), copy)| protection::of_standby(*account, cell, copy, is_drained(cell), now));
     let late = backups.iter().filter_map(|(_, record)| protection::of_backup(&plan, record, now));
     let coverage = Coverage::new(&plan, backups.iter().map(|(_, record)| record), read::meta(view)?.accounts);
-    let drills = protection::of_drills(&plan, backed_up.is_some(), now);
+    let mut drills = Vec::from_iter(protection::of_drills(&plan, backed_up.is_some(), now));
+    for (account, last) in backups::read::all_restored(view)? {
+        if backups::read::backup(view, account)?.is_some_and(|record| !record.is_stopped) {
+            drills.extend(protection::of_failed_drill(&plan, &last.restore));
+        }
+    }
     Ok((standbys.chain(late).chain(drills).chain(coverage.problem()).collect(), coverage))
 }
 

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from fleet import DEADLINE_SECONDS, read, wait
@@ -29,6 +30,47 @@ def test_health_is_green_only_while_the_data_is_protected(fleet):
 
     fleet.control_plane("stop")
     assert fleet.run("health", check=False).returncode == 2
+
+
+def test_a_good_drill_of_another_account_hides_no_failed_drill(fleet):
+    account, other = fleet.account("a"), fleet.account("b")
+    account.bucket("files")
+    account.fill("files", 1)
+    fleet.backup_target()
+    fleet.run("backup", "start", "--all")
+    [pack] = Path(fleet.backups, account.id).glob("*/packs/*.pack")
+    pack.write_bytes(b"x" * 99 + pack.read_bytes()[99:])
+    fleet.fails("backup", "drill", account.id)
+    fleet.run("backup", "drill", other.id)
+    assert account.id in problems(fleet)["drill-old"]["help"]
+    fleet.run("backup", "start", account.id)
+    fleet.run("backup", "drill", account.id)
+    assert "drill-old" not in problems(fleet)
+
+
+def test_backups_that_are_missing_from_the_target_are_made_again(fleet):
+    account = fleet.account("a")
+    fleet.backup_target()
+    fleet.run("backup", "start", account.id)
+    shutil.rmtree(Path(fleet.backups, account.id))
+    assert "is missing from the target" in fleet.fails("backup", "drill", account.id)
+    wait("a new backup", lambda: list(Path(fleet.backups, account.id).glob("*/00000000.index")))
+
+
+def test_a_backup_that_is_stopped_is_not_reported_as_made(fleet):
+    account = fleet.account("a")
+    fleet.backup_target()
+    [first] = fleet.json("backup", "start", account.id)
+    # Opening a pipe blocks, so the next backup neither finishes nor fails.
+    [index] = Path(fleet.backups, account.id).glob("*/00000000.index")
+    index.unlink()
+    os.mkfifo(index)
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(fleet.fails, "backup", "start", account.id)
+        wait("the backup to be due", lambda: fleet.json("backup", "list")["accounts"][0]["due"] != first["due"])
+        fleet.run("backup", "stop", account.id)
+        assert "backups were stopped" in waiting.result()
+    fleet.control_plane("kill")
 
 
 def test_a_router_follows_a_failover_after_the_directory_was_restored(fleet):

@@ -14,7 +14,10 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
-    api::health::{Kind, Severity},
+    api::{
+        control_plane::{BackupRestore, Restored},
+        health::{Kind, Severity},
+    },
 };
 use std::time::Duration;
 
@@ -68,6 +71,8 @@ pub fn of_backup(
     let what = match &backup.why {
         Some(why) => format!("{last}, and the next has failed: {why}"),
         None if backup.due.plus(every) < now => format!("{last}, and the next has been due since {}", time(backup.due)),
+        // `backup start` resets both the failure and the due time.
+        None if backup.last.as_ref().is_some_and(|last| last.at.plus(2 * every) < now) => last,
         None => return None,
     };
     Some(warning(
@@ -140,4 +145,32 @@ pub fn of_drills(plan: &BackupPlan, has_backups: bool, now: Timestamp) -> Option
         Some((_, None)) | None => return None,
     };
     Some(warning(Kind::DrillOld, "drills".into(), what, "bulkhead backup drill ACCOUNT"))
+}
+
+/// An account whose last drill in the current target has failed. A good drill of another account says nothing about it.
+pub fn of_failed_drill(plan: &BackupPlan, last: &BackupRestore) -> Option<Found> {
+    let is_drill = matches!(last.what, Restored::Drill { .. }) && last.began >= plan.since;
+    let (why, account) = (last.outcome.failed.as_ref().filter(|_| is_drill)?, last.account_id);
+    let (what, help) = (format!("the last one failed: {why}"), format!("bulkhead backup drill {account}"));
+    Some(warning(Kind::DrillOld, format!("drills of account {account}"), what, &help))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_model::api::control_plane::{AccountBackup, BackupPoint};
+
+    #[test]
+    fn starting_a_backup_does_not_hide_that_the_last_one_is_old() {
+        let target = r#"{"to": "", "key_file": "", "signing_region": "", "compliance": false,
+            "every_hours": 24, "full_days": 30, "keep_days": 30, "drill_days": 0}"#;
+        let plan = BackupPlan { target: serde_json::from_str(target).expect("a target"), ..BackupPlan::default() };
+        let is_reported_after = |age| {
+            let (at, cell) = (Timestamp(1), "c1".parse().expect("a label"));
+            let last = Some(BackupPoint { at, chain: String::new(), index: 0, cell, objects: 0, bytes: 0, written: 0 });
+            let backup = AccountBackup { account_id: AccountId::PROBE, last, due: at.plus(age), why: None };
+            of_backup(&plan, &BackupRecord { backup, is_stopped: false }, at.plus(age)).is_some()
+        };
+        assert_eq!([1, 3].map(days).map(is_reported_after), [false, true]);
+    }
 }

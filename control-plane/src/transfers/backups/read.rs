@@ -20,3 +20,8 @@ pub fn all(view: &dyn Reader) -> Result<Vec<(AccountId, BackupRecord)>, StoreErr
 pub fn all_restoring(view: &dyn Reader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
     within(view, keys::RUNNING_RESTORES, |rest| text_id("a restore", rest))
 }
+
+/// The last finished restore or drill of each account.
+pub fn all_restored(view: &dyn Reader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
+    within(view, keys::ENDED_RESTORES, |rest| text_id("a restore", rest))
+}

@@ -21,7 +21,6 @@ use bulkhead_model::{
     },
 };
 use bulkhead_moves::Presence;
-use futures::{FutureExt as _, StreamExt as _};
 
 /// # Errors
 /// Says why the account cannot be restored in this way.
@@ -33,7 +32,7 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
     let last = last_backup(cx, id).await?;
     let (mut stored, damage) = archive.survey(id).await?;
     let newest = stored.points.iter().map(|point| point.at).max();
-    let missing = last.filter(|last| newest.is_some_and(|newest| newest < *last));
+    let missing = last.filter(|last| newest.is_none_or(|newest| newest < *last));
     let missing = missing.map(|last| format!("the backup of {} is missing from the target", cell::time(last)));
     // An older backup must not be taken in the place of one that cannot be read.
     if at.is_none()
