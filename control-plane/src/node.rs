@@ -69,7 +69,7 @@ pub enum StartError {
     #[error("cannot listen on {address}: {why}")]
     Listen { address: SocketAddr, why: std::io::Error },
     #[error(transparent)]
-    BootstrapMode(#[from] BootstrapError),
+    Bootstrap(#[from] BootstrapError),
 }
 
 /// A running node.
@@ -263,11 +263,11 @@ fn start_jobs(
     cx.control(headroom);
     cx.control(RollOutSettings(cx.clone()));
     cx.control(Roller::new(cx.clone()));
-    cx.control(Movers::new(cx.clone(), Arc::clone(&inspections)));
-    cx.control(Standbys::new(cx.clone(), inspections));
-    cx.control(Backups::new(cx.clone()));
+    cx.control_pool(Movers { inspections: Arc::clone(&inspections) });
+    cx.control_pool(Standbys { inspections });
+    cx.control_pool(Backups::default());
     cx.control(RepairObjects::new(cx.clone()));
-    cx.control(Replicators::new(cx.clone()));
+    cx.control_pool(Replicators);
     cx.control(TellCells::new(cx.clone()));
     cx.control(WriteOffCells(cx.clone()));
     if probe_seconds > 0 {

@@ -3,7 +3,6 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use crate::limits::{BACKUP_DAYS_MAX, BACKUP_SECONDS_MIN, KEEP_DAYS_MAX, MOVE_BYTES_PER_SECOND_MIN, MOVES_MAX};
-use futures::{FutureExt as _, StreamExt as _};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{path::PathBuf, time::Duration};

@@ -30,6 +30,8 @@ impl Context {
     }
 }
 
+const NOT_LEADER: &str = "idle: this node is not the leader";
+
 struct OnLeader<C> {
     cx: Context,
     controller: C,
@@ -52,6 +54,7 @@ impl<C: Controller> Job for OnLeader<C> {
             if let Some(outcome) = while_leading(&self.cx, Box::pin(self.controller.step())).await {
                 return outcome;
             }
+            self.idle = Some(NOT_LEADER);
         }
         self.controller.suspend();
         Ok(RECONCILE_INTERVAL)
@@ -69,7 +72,7 @@ impl<C: Controller> Job for OnLeader<C> {
 /// Why a controller may not run now.
 pub(crate) fn why_idle(cx: &Context, runs_on_hold: bool) -> Option<&'static str> {
     if !cx.directory.replica().is_leader() {
-        Some("idle: this node is not the leader")
+        Some(NOT_LEADER)
     } else if !matches!(cx.trust.doubt(&cx.directory), Ok(None)) {
         Some("idle: the directory is being compared with the cells")
     } else if !runs_on_hold && !matches!(cx.trust.why_on_hold(&cx.directory), Ok(None)) {

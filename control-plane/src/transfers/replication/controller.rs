@@ -1,10 +1,10 @@
 //! Carries the versions that wait in cells to their destination buckets. On the leader only.
 //!
-//! Nothing here is needed after a crash: a version stays in its queue until all its destinations have it, and a replica may be delivered twice.
+//! Keeps no state across a crash: a version stays in its queue until all its destinations have it, and a replica may be delivered twice.
 
 use crate::{
     cell_client::CellError,
-    context::{Context, controller::Controller, workers::Workers},
+    context::{Context, workers::Pool},
     directory::{DirectoryError, read, rules::cell},
     limits::standbys::{
         FAILED_PAUSE_MAX, PENDING_PAUSE_MAX, QUEUE_PAUSE_FIRST, QUEUES_AT_ONCE, QUEUES_LOOK, REPLICAS_AT_ONCE,
@@ -18,9 +18,8 @@ use bulkhead_moves::{
     call::{Call, Failure},
     replication::{self, Outcome, Queue, Queued, Settled},
 };
-use bulkhead_service::jobs::{Job, Progress};
 use bytes::Bytes;
-use futures::{FutureExt as _, StreamExt as _, stream, stream::FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,46 +28,25 @@ use std::{
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 /// The controller of replication. Each cell has a worker, so that no cell waits for another.
-pub struct Replicators {
-    cx: Context,
-    workers: Workers<CellId>,
-}
+pub struct Replicators;
 
-impl Replicators {
-    pub fn new(cx: Context) -> Self {
-        Self { cx, workers: Workers::default() }
-    }
-}
-
-impl Job for Replicators {
+impl Pool for Replicators {
     const NAME: &'static str = "replication";
-    const RETRY_MAX: Duration = Duration::ZERO;
-    type Error = String;
-
-    async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let cells = read::cells(&self.cx.directory.local_view());
-        for (id, _) in cells.iter().flatten().filter(|(_, record)| cell::is_routed(&record.state)) {
-            let cx = self.cx.clone();
-            self.workers.start(id.clone(), |id| async move {
-                one_cell(&cx, &id).boxed().await?;
-                tokio::time::sleep(QUEUES_LOOK).await;
-                Ok::<_, CellError>(())
-            });
-        }
-        self.workers.run(&self.cx.env.clock, &self.cx.wake, QUEUES_LOOK * 4).await?;
-        cells.map(|_| Duration::ZERO).map_err(|error| error.to_string())
-    }
-
-    fn progress(&self) -> Progress {
-        self.workers.progress()
-    }
-}
-
-impl Controller for Replicators {
     const RUNS_ON_HOLD: bool = true;
+    type Work = CellId;
+    type Error = CellError;
 
-    fn suspend(&mut self) {
-        self.workers = Workers::default();
+    fn due(&mut self, cx: &Context, _: &BTreeSet<CellId>) -> Result<Vec<CellId>, DirectoryError> {
+        let cells = read::cells(&cx.directory.local_view())?.into_iter();
+        Ok(cells.filter(|(_, record)| cell::is_routed(&record.state)).map(|(id, _)| id).collect())
+    }
+
+    fn worker(&self, cx: Context, work: CellId) -> BoxFuture<'static, Result<(), CellError>> {
+        Box::pin(async move {
+            one_cell(&cx, &work).boxed().await?;
+            tokio::time::sleep(QUEUES_LOOK).await;
+            Ok(())
+        })
     }
 }
 

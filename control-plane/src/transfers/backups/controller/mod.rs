@@ -1,6 +1,6 @@
 //! Makes the backups that are due, begins drills, and runs restores. On the leader only.
 //!
-//! Nothing here is needed after a crash: the target knows how far a backup is, and a cell how far a restore.
+//! Keeps no state across a crash: the target knows how far a backup is, and a cell how far a restore.
 
 pub mod damage;
 mod restores;
@@ -15,13 +15,10 @@ use super::{
     record::BackupRecord,
 };
 use crate::{
-    context::{Context, controller::Controller, workers::Workers},
+    context::{Context, workers::Pool},
     directory::{DirectoryError, read, record::backups::BackupPlan},
-    limits::{
-        RECONCILE_INTERVAL,
-        backups::{
-            BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, CLEANUPS_AT_ONCE, DRILL_RETRY_PAUSE, DUE_LOOK, RESTORES_AT_ONCE,
-        },
+    limits::backups::{
+        BACKUP_RETRY_PAUSE, BACKUPS_AT_ONCE, CLEANUPS_AT_ONCE, DRILL_RETRY_PAUSE, DUE_LOOK, RESTORES_AT_ONCE,
     },
     transfers::moves::{plan::pace, rules::cannot_move},
 };
@@ -30,8 +27,7 @@ use bulkhead_model::{
     api::control_plane::{BackupPoint, BackupScope, BackupTarget, BeginBackupRestore, RestoreOutcome, Restored},
 };
 use bulkhead_moves::{backup, call::Call};
-use bulkhead_service::jobs::{Job, Progress};
-use futures::{FutureExt as _, StreamExt as _};
+use futures::{FutureExt as _, future::BoxFuture};
 use std::{
     collections::{BTreeSet, VecDeque},
     sync::Arc,
@@ -41,7 +37,7 @@ use tokio::time::Instant;
 
 /// A piece of work, done by a future of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Work {
+pub enum Work {
     Backup(AccountId),
     Restore(AccountId),
     /// Finds new accounts, and begins a drill if one is due.
@@ -51,25 +47,24 @@ enum Work {
 }
 
 /// The controller of backups, drills and restores.
+#[derive(Default)]
 pub struct Backups {
-    cx: Context,
     purges: Arc<target::Purges>,
     due: VecDeque<AccountId>,
     /// The revision of the plan for which `due` was listed, and when.
     listed: Option<(u64, Instant)>,
-    workers: Workers<Work>,
 }
 
-impl Backups {
-    pub fn new(cx: Context) -> Self {
-        Self { cx, purges: Arc::default(), due: VecDeque::new(), listed: None, workers: Workers::default() }
-    }
+impl Pool for Backups {
+    const NAME: &'static str = "backups";
+    type Work = Work;
+    type Error = BackupError;
 
-    fn start_due(&mut self) -> Result<(), DirectoryError> {
-        let (cx, view) = (&self.cx, self.cx.directory.local_view());
+    fn due(&mut self, cx: &Context, running: &BTreeSet<Work>) -> Result<Vec<Work>, DirectoryError> {
+        let view = cx.directory.local_view();
         let (plan, now) = (read::backups::plan(&view)?, cx.env.clock.now());
         if plan.target.is_none() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let lists = self.listed.is_none_or(|(revision, at)| revision != plan.revision || now >= at + DUE_LOOK);
         if lists {
@@ -79,41 +74,23 @@ impl Backups {
             self.due = all.into_iter().map(|(account, _)| account).collect();
             self.listed = Some((plan.revision, now));
         }
-        for work in next(cx, self.workers.begun(), &mut self.due)?.into_iter().chain(lists.then_some(Work::Purges)) {
-            self.workers.start(work, |work| run(cx.clone(), work, Arc::clone(&self.purges)));
-        }
-        Ok(())
-    }
-}
-
-impl Job for Backups {
-    const NAME: &'static str = "backups";
-    const RETRY_MAX: Duration = Duration::ZERO;
-    type Error = String;
-
-    async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let started = self.start_due();
-        self.workers.run(&self.cx.env.clock, &self.cx.wake, RECONCILE_INTERVAL).await?;
-        started.map(|()| Duration::ZERO).map_err(|error| error.to_string())
+        Ok(next(cx, running, &mut self.due)?.into_iter().chain(lists.then_some(Work::Purges)).collect())
     }
 
-    fn progress(&self) -> Progress {
-        self.workers.progress()
+    fn worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), BackupError>> {
+        let purges = Arc::clone(&self.purges);
+        Box::pin(async move {
+            match work {
+                Work::Backup(account) => back_up(&cx, account).boxed().await,
+                Work::Restore(account) => restores::run(&cx, account).boxed().await,
+                Work::Upkeep => upkeep(&cx).boxed().await,
+                Work::Purges => purges.record(&cx).boxed().await,
+            }
+        })
     }
-}
 
-impl Controller for Backups {
-    fn suspend(&mut self) {
-        *self = Self::new(self.cx.clone());
-    }
-}
-
-async fn run(cx: Context, work: Work, purges: Arc<target::Purges>) -> Result<(), BackupError> {
-    match work {
-        Work::Backup(account) => back_up(&cx, account).boxed().await,
-        Work::Restore(account) => restores::run(&cx, account).boxed().await,
-        Work::Upkeep => upkeep(&cx).boxed().await,
-        Work::Purges => purges.record(&cx).boxed().await,
+    fn reset(&mut self) {
+        *self = Self::default();
     }
 }
 

@@ -5,12 +5,12 @@
 use super::discards::Prover;
 use crate::{
     cell_client::CellError,
-    context::Context,
+    context::{Context, workers::Failures},
     directory::{
         DirectoryError, read,
         record::moves::{CopyRecord, CopyState},
     },
-    limits::{COPY_FOLLOW_EVERY, COPY_RETRY_PAUSE, TROUBLE_AFTER},
+    limits::{COPY_FOLLOW_EVERY, COPY_RETRY_PAUSE},
     transfers::moves::{
         command::MoveCommand,
         plan::{pace, propose},
@@ -78,15 +78,13 @@ pub(super) async fn keep(
     inspections: &Semaphore,
 ) -> Result<(), CellError> {
     let mut keeper = Keeper { cx, account, cell, prover: Prover::new(cx, inspections) };
-    let mut failing = None;
+    let mut failures = Failures::default();
     while let Some(seen) = look(cx, account, cell)? {
         let began = seen.record.began;
         let note =
             |state, trouble| propose(cx, MoveCommand::NoteCopy { account, cell: cell.clone(), began, state, trouble });
         match keeper.step(&seen).await? {
-            Ok(()) if failing.take().is_some() && seen.record.trouble.is_some() => {
-                note(seen.record.state, None).await?
-            }
+            Ok(()) if failures.clear() && seen.record.trouble.is_some() => note(seen.record.state, None).await?,
             Ok(()) => {}
             // An account that has begun to move again refuses too, and only for a moment.
             Err(Failure::Permanent(why))
@@ -96,8 +94,7 @@ pub(super) async fn keep(
                 note(CopyState::Stale, Some(why)).await?;
             }
             Err(failure) => {
-                let since = *failing.get_or_insert(cx.env.clock.now());
-                if seen.record.trouble != Some(failure.to_string()) && cx.env.clock.now() >= since + TROUBLE_AFTER {
+                if failures.persist(&cx.env.clock) && seen.record.trouble != Some(failure.to_string()) {
                     tracing::warn!(%account, %cell, %failure, "a kept copy cannot be looked after");
                     note(seen.record.state, Some(failure.to_string())).await?;
                 }

@@ -1,6 +1,6 @@
 //! Runs a mover for every move that is under way, and looks after the copies that moves leave. On the leader only.
 //!
-//! Nothing here is needed to go on after a crash: the directory has each move's step, and the cells have the rest.
+//! Keeps no state across a crash: the directory has each move's step, and the cells have the rest.
 
 mod copies;
 pub mod discards;
@@ -12,24 +12,25 @@ use super::{
 };
 use crate::{
     cell_client::CellError,
-    context::{Context, controller::Controller, workers::Workers},
+    context::{
+        Context,
+        workers::{Failures, Pool},
+    },
     directory::{
         DirectoryError, read,
         record::moves::{MoveRecord, Purpose},
     },
-    limits::{MOVE_CHANGE_LOOK, MOVE_RETRY_PAUSE, RECONCILE_INTERVAL, TROUBLE_AFTER},
+    limits::{MOVE_CHANGE_LOOK, MOVE_RETRY_PAUSE},
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
 use bulkhead_moves::{Event, Move, Mover, Step, call::Failure};
-use bulkhead_replica::{Reader, StoreError};
-use bulkhead_service::jobs::{Job, Progress};
-use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
-use std::{sync::Arc, time::Duration};
+use futures::{FutureExt as _, future::BoxFuture};
+use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::Semaphore;
 
 /// A piece of work, done by a future of its own.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Work {
+pub enum Work {
     Move(AccountId),
     Copy(AccountId, CellId),
     Drain(CellId),
@@ -39,58 +40,36 @@ enum Work {
 
 /// The controller of moves, drains and kept copies.
 pub struct Movers {
-    cx: Context,
     /// Bounds how many accounts are read in full at a time.
-    inspections: Arc<Semaphore>,
-    workers: Workers<Work>,
+    pub inspections: Arc<Semaphore>,
 }
 
-impl Movers {
-    pub fn new(cx: Context, inspections: Arc<Semaphore>) -> Self {
-        Self { cx, inspections, workers: Workers::default() }
-    }
-}
-
-impl Job for Movers {
+impl Pool for Movers {
     const NAME: &'static str = "moves";
-    const RETRY_MAX: Duration = Duration::ZERO;
-    type Error = String;
+    type Work = Work;
+    type Error = CellError;
 
-    async fn step(&mut self) -> Result<Duration, Self::Error> {
-        let due = due(&self.cx.directory.local_view());
-        for work in due.iter().flatten() {
-            self.workers.start(work.clone(), |work| run(self.cx.clone(), work, Arc::clone(&self.inspections)));
-        }
-        self.workers.run(&self.cx.env.clock, &self.cx.wake, RECONCILE_INTERVAL).await?;
-        due.map(|_| Duration::ZERO).map_err(|error| error.to_string())
+    fn due(&mut self, cx: &Context, _: &BTreeSet<Work>) -> Result<Vec<Work>, DirectoryError> {
+        let view = &cx.directory.local_view();
+        let moves =
+            super::read::all_running(view)?.into_iter().filter(|(_, record)| record.purpose != Purpose::Failover);
+        let copies = read::moves::all_copies(view)?.into_iter().filter(|(_, copy)| copy.standby.is_none());
+        let moves = moves.map(|(account, _)| Work::Move(account));
+        let copies = copies.map(|((account, cell), _)| Work::Copy(account, cell));
+        let drains = read::moves::drains(view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
+        Ok(moves.chain(copies).chain(drains).chain([Work::Upkeep]).collect())
     }
 
-    fn progress(&self) -> Progress {
-        self.workers.progress()
-    }
-}
-
-impl Controller for Movers {
-    fn suspend(&mut self) {
-        self.workers = Workers::default();
-    }
-}
-
-fn due(view: &dyn Reader) -> Result<Vec<Work>, StoreError> {
-    let moves = super::read::all_running(view)?.into_iter().filter(|(_, record)| record.purpose != Purpose::Failover);
-    let copies = read::moves::all_copies(view)?.into_iter().filter(|(_, copy)| copy.standby.is_none());
-    let moves = moves.map(|(account, _)| Work::Move(account));
-    let copies = copies.map(|((account, cell), _)| Work::Copy(account, cell));
-    let drains = read::moves::drains(view)?.into_iter().map(|(cell, _)| Work::Drain(cell));
-    Ok(moves.chain(copies).chain(drains).chain([Work::Upkeep]).collect())
-}
-
-async fn run(cx: Context, work: Work, inspections: Arc<Semaphore>) -> Result<(), CellError> {
-    match &work {
-        Work::Move(account) => drive(&cx, *account).boxed().await,
-        Work::Copy(account, cell) => copies::keep(&cx, (*account, cell), &inspections).boxed().await,
-        Work::Drain(cell) => drains::drain(&cx, cell).boxed().await,
-        Work::Upkeep => drains::upkeep(&cx).boxed().await,
+    fn worker(&self, cx: Context, work: Work) -> BoxFuture<'static, Result<(), CellError>> {
+        let inspections = Arc::clone(&self.inspections);
+        Box::pin(async move {
+            match &work {
+                Work::Move(account) => drive(&cx, *account).boxed().await,
+                Work::Copy(account, cell) => copies::keep(&cx, (*account, cell), &inspections).boxed().await,
+                Work::Drain(cell) => drains::drain(&cx, cell).boxed().await,
+                Work::Upkeep => drains::upkeep(&cx).boxed().await,
+            }
+        })
     }
 }
 
@@ -104,7 +83,7 @@ async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
     let addresses = || Ok::<_, CellError>([cx.cells.addresses(&from)?, cx.cells.addresses(&to)?]);
     let first = addresses()?;
     let mut mover = Mover::new(cx.cells.link(&from, account).await?, cx.cells.link(&to, account).await?, pace(cx));
-    let (directory, mut failing) = (MoveDirectory { cx, account }, None);
+    let (directory, mut failures) = (MoveDirectory { cx, account }, Failures::default());
     while let Some(record) = stored()?.filter(|record| record.state.began == began)
         && addresses()? == first
     {
@@ -126,14 +105,13 @@ async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
                 continue;
             }
             Ok(_) => {
-                failing = None;
+                failures.clear();
                 None
             }
             Err(failure) => {
-                let since = *failing.get_or_insert(cx.env.clock.now());
                 tracing::debug!(%account, %failure, "a step of a move will be tried again");
                 tokio::time::sleep(MOVE_RETRY_PAUSE).await;
-                (cx.env.clock.now() >= since + TROUBLE_AFTER).then(|| failure.to_string())
+                failures.persist(&cx.env.clock).then(|| failure.to_string())
             }
         };
         let expected = mover.expected_pause().map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));

@@ -31,7 +31,7 @@ use bulkhead_moves::{
     call::{Call, Status},
 };
 use bulkhead_replica::{Reader, StoreError};
-use futures::{FutureExt as _, StreamExt as _, future::join_all};
+use futures::future::join_all;
 
 /// A move that can begin.
 pub struct Plan {

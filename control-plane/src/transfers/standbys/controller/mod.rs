@@ -7,7 +7,7 @@ pub mod workers;
 use super::command::StandbyCommand;
 use crate::{
     cell_client::CellError,
-    context::Context,
+    context::{Context, workers::Failures},
     directory::{
         DirectoryError, read,
         record::moves::{CopyRecord, CopyState, Phase},
@@ -73,19 +73,18 @@ pub async fn keep(
 ) -> Result<(), CellError> {
     let prover = Prover::new(cx, inspections);
     let mut keeper = Keeper { cx, account, cell, prover, prepared: None, compared: None, pause: FOLLOW_PAUSE_MIN };
-    let mut failing = None;
+    let mut failures = Failures::default();
     while let Some(seen) = look(cx, account, cell)? {
         let Err(failure) = keeper.step(&seen).await? else {
-            failing = None;
+            failures.clear();
             continue;
         };
-        let since = *failing.get_or_insert(cx.env.clock.now());
         // A standby that is to be copied again has the cause of that as its trouble.
         let is_news = match seen.record.phase() {
             Some(Phase::Clearing) | None => seen.record.trouble != Some(failure.to_string()),
             Some(Phase::Deposed | Phase::Copying | Phase::Following) => seen.record.trouble.is_none(),
         };
-        if is_news && cx.env.clock.now() >= since + TROUBLE_AFTER {
+        if failures.persist(&cx.env.clock) && is_news {
             tracing::warn!(%account, %cell, %failure, "a standby cannot be looked after");
             match seen.record.phase() {
                 Some(phase) => keeper.note(&seen, phase, in_sync(&seen), Some(failure.to_string())).await?,
