@@ -50,9 +50,6 @@ pub struct Bytes<R> {
 
 impl<R: Reader> Bytes<R> {
     /// Reads `view`. Released bytes are kept for `grace`, measured in the index's own time, which never goes back.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn new(view: IndexView<R>, grace: Duration) -> Result<Self, StoreError> {
         let cell = keys::meta::cell().get(view.reader())?.unwrap_or_default();
         let open = view.open_epochs()?.into_iter().map(|(epoch, _)| epoch).collect();
@@ -81,9 +78,6 @@ impl<R: Reader> Bytes<R> {
     }
 
     /// What may be done with a blob's bytes.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn verdict(&self, blob: BlobId) -> Result<Verdict, StoreError> {
         let kept_while = |kept| if kept { Verdict::Kept } else { Verdict::Free };
         Ok(match self.state(blob)? {
@@ -96,17 +90,11 @@ impl<R: Reader> Bytes<R> {
     }
 
     /// The recorded state of a blob.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn state(&self, blob: BlobId) -> Result<Option<BlobState>, StoreError> {
         keys::blobs::row(blob).get(self.view.reader())
     }
 
     /// Up to `max` rows of garbage from `from` on, the oldest release first.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn garbage(&self, from: GarbageKey, max: usize) -> Result<Vec<(Timestamp, Segment)>, StoreError> {
         let mut cursor = self.view.reader().cursor(keys::garbage::FAMILY);
         let first = BlobId { epoch: UploadEpoch(0), number: 0 };
@@ -124,9 +112,6 @@ impl<R: Reader> Bytes<R> {
 
     /// Blobs from `from` on that are referenced or were until recently, in the order of their ids. Stops at `rows_max` rows, or when the
     /// referenced ones have `chunks_max` chunks. Also returns whether the end was reached.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn blobs(
         &self,
         from: BlobId,

@@ -18,9 +18,6 @@ use bulkhead_replica::{Family, Reader, StoreError};
 use bytes::Bytes;
 
 /// Up to `max` of an account's rows of these kinds in the family `accounts`, after the key `after`.
-///
-/// # Errors
-/// When the store cannot be read. The same holds for all functions below.
 pub fn account(
     view: &dyn Reader,
     account: AccountId,

@@ -90,17 +90,11 @@ pub enum FeedPage {
 }
 
 /// The number of the first entry that a view does not have yet; `None` when nobody follows the account.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn next(view: &dyn Reader, account: AccountId) -> Result<Option<u64>, StoreError> {
     Ok(keys::feeds::feed(account).get(view)?.map(|feed| feed.next))
 }
 
 /// The entries of an account's feed from `next` on: as many as have `max_bytes`, but at least one.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn read(view: &dyn Reader, account: AccountId, next: u64, max_bytes: usize) -> Result<FeedPage, StoreError> {
     let feed = keys::feeds::feed(account).get(view)?;
     if feed.is_none_or(|feed| next < feed.first || next > feed.next) {
@@ -119,9 +113,6 @@ pub fn read(view: &dyn Reader, account: AccountId, next: u64, max_bytes: usize) 
 }
 
 /// Whether some feed has entries that no follower needs.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn has_leftovers(view: &dyn Reader) -> Result<bool, StoreError> {
     let mut cursor = view.cursor(keys::replays::FAMILY);
     cursor.seek(&keys::feeds::FEEDS)?;
@@ -135,9 +126,6 @@ pub fn has_leftovers(view: &dyn Reader) -> Result<bool, StoreError> {
 }
 
 /// The digest of a bucket, if its account is followed and the digest was asked for.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn digest(view: &dyn Reader, bucket: BucketId) -> Result<Option<BucketDigest>, StoreError> {
     keys::buckets::digest(bucket).get(view)
 }

@@ -32,9 +32,6 @@ pub enum Found {
 }
 
 /// The version that a client names.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn find(rows: &impl Rows, bucket: BucketId, key: &str, name: VersionName) -> Result<Option<Found>, StoreError> {
     if let Some(current) =
         rows.row(&objects::row(bucket, key))?.filter(|object: &Object| object.version().name() == name)
@@ -52,9 +49,6 @@ pub fn find(rows: &impl Rows, bucket: BucketId, key: &str, name: VersionName) ->
 }
 
 /// The version of this id, unless it is the current object.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn old(rows: &impl Rows, bucket: BucketId, key: &str, id: VersionId) -> Result<Option<Found>, StoreError> {
     if let Some(object) = rows.row(&versions::object(bucket, key, id))? {
         return Ok(Some(Found::Old(object)));

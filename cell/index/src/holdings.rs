@@ -22,9 +22,6 @@ use bulkhead_replica::{Cursor, Reader, StoreError};
 use std::{cmp::Reverse, collections::HashMap};
 
 /// Up to `max` accounts with an id above `after`, in the order of their ids. `default` is the quota that every new account gets.
-///
-/// # Errors
-/// When the store cannot be read. The same holds for all functions below.
 pub fn accounts(
     view: &dyn Reader,
     default: &Quota,

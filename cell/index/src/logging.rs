@@ -26,9 +26,6 @@ pub enum KeyFormat {
 }
 
 /// The names of all buckets that have a logging configuration.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn logged_buckets(view: &dyn Reader) -> Result<HashSet<String>, StoreError> {
     let mut names = HashSet::new();
     let mut cursor = view.cursor(keys::buckets::FAMILY);

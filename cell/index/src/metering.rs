@@ -107,9 +107,6 @@ struct Held {
 }
 
 /// What an account has used in the periods between these hours, bucket by bucket. Deleted buckets are included.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn usage(view: &dyn Reader, account: AccountId, bounds: &[Hour]) -> Result<Vec<UsedBucket>, StoreError> {
     let cell = keys::meta::cell().get(view)?.unwrap_or_default();
     let mut names: BTreeMap<BucketId, String> = BTreeMap::new();

@@ -53,9 +53,6 @@ impl<'w> Walk<'w> {
     }
 
     /// Goes on with the first key that is not before `from`.
-    ///
-    /// # Errors
-    /// When the store cannot be read. The same holds below.
     pub fn seek(&mut self, from: &[u8]) -> Result<(), StoreError> {
         if let Some(id) = self.bucket.id {
             self.present.seek(&objects::at(id, from))?;

@@ -27,9 +27,6 @@ pub struct FleetNotes(pub String);
 pub struct StoredTombstone(pub Tombstone);
 
 /// Up to `max` tombstones whose paths come after `after`, in the order of their paths.
-///
-/// # Errors
-/// When the store cannot be read. The same holds for all functions below.
 pub fn tombstones(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<Tombstone>, StoreError> {
     let (mut cursor, mut found) = (view.cursor(keys::meta::FAMILY), Vec::new());
     cursor.seek(&keys::meta::tombstone(&format!("{after}\0")).key)?;

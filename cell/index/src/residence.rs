@@ -60,8 +60,6 @@ impl Residence {
     }
 }
 
-/// # Errors
-/// When the store cannot be read. The same holds below.
 pub fn of(view: &dyn Reader, account: AccountId) -> Result<Residence, StoreError> {
     let epoch = keys::accounts::record(account).get(view)?.map(|record| record.epoch);
     Ok(Residence::of(keys::meta::residence(account).get(view)?, epoch))

@@ -29,9 +29,6 @@ pub fn bucket_name(account: AccountId, created: Timestamp, number: u64) -> Strin
 }
 
 /// The account's hidden bucket. It exists only while it has versions.
-///
-/// # Errors
-/// When the store cannot be read. The same holds below.
 pub fn bucket(view: &dyn Reader, account: AccountId) -> Result<Option<Bucket>, StoreError> {
     let mut cursor = view.cursor(buckets::FAMILY);
     cursor.seek(&buckets::by_owner(account, PREFIX).key)?;

@@ -59,65 +59,41 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// An account of this cell.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn account(&self, account: AccountId) -> Result<Option<Account>, StoreError> {
         keys::accounts::record(account).get(&self.reader)
     }
 
     /// The epoch under which this cell serves the account; `None` when it does not. To be compared with what the router sent.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn epoch(&self, account: AccountId) -> Result<Option<Epoch>, StoreError> {
         Ok(self.account(account)?.map(|record| record.epoch).filter(|epoch| *epoch != super::residence::NOT_SERVED))
     }
 
     /// Whether the cell has rows of the account that it must not serve: it is fenced, or a copy.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn is_withheld(&self, account: AccountId) -> Result<bool, StoreError> {
         super::residence::is_withheld(&self.reader, account)
     }
 
     /// The rate limits set for an account; none when there is no such account.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn account_limits(&self, account: AccountId) -> Result<LimitsRecord, StoreError> {
         Ok(keys::accounts::limits(account).get(&self.reader)?.unwrap_or_default())
     }
 
     /// An account's quota, suspension and disabled keys.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn account_settings(&self, account: AccountId) -> Result<Settings, StoreError> {
         Ok(keys::accounts::settings(account).get(&self.reader)?.unwrap_or_default())
     }
 
     /// An account's totals; zeros when there is no such account.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn account_totals(&self, account: AccountId) -> Result<AccountTotals, StoreError> {
         Ok(keys::accounts::totals(account).get(&self.reader)?.unwrap_or_default())
     }
 
     /// The credential of an access key, with the secret encrypted.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn credential(&self, key: &AccessKeyId) -> Result<Option<Credential>, StoreError> {
         keys::credentials::by_key(key).get(&self.reader)
     }
 
     /// The first `max` credentials of the cell.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn credentials(&self, max: usize) -> Result<Vec<(AccessKeyId, Credential)>, StoreError> {
         let (mut cursor, mut found) = (self.reader.cursor(keys::credentials::FAMILY), Vec::new());
         cursor.seek(&[keys::credentials::BY_KEY])?;
@@ -129,65 +105,41 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// The wrapped key that encrypts an account's objects.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn account_key(&self, account: AccountId) -> Result<Option<AccountKey>, StoreError> {
         keys::encryption::account_key(account).get(&self.reader)
     }
 
     /// The root keys that the keys of accounts need.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn root_keys(&self) -> Result<Option<RootKeys>, StoreError> {
         keys::meta::root_keys().get(&self.reader)
     }
 
     /// The last recorded use of an access key.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn key_use(&self, key: &AccessKeyId) -> Result<Option<KeyUse>, StoreError> {
         keys::identities::key_use(key).get(&self.reader)
     }
 
     /// The bucket of this name.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn bucket(&self, name: &str) -> Result<Option<Bucket>, StoreError> {
         Ok(keys::buckets::by_name(name).get(&self.reader)?.filter(|_| !super::unsent::is_hidden(name)))
     }
 
     /// Where the access logs of a bucket go.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn logging(&self, bucket: BucketId) -> Result<Option<Logging>, StoreError> {
         keys::buckets::logging(bucket).get(&self.reader)
     }
 
     /// A bucket's usage: objects, and the bytes of objects and of parts of uploads in progress.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn bucket_usage(&self, bucket: BucketId) -> Result<Option<Usage>, StoreError> {
         Ok(keys::buckets::state(bucket).get(&self.reader)?.map(|state| state.usage))
     }
 
     /// The current object of this key.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn object(&self, bucket: BucketId, key: &str) -> Result<Option<Object>, StoreError> {
         self.of_bucket(bucket, |reader| keys::objects::row(bucket, key).get(reader))
     }
 
     /// A version of this key; `None` is the newest one. `None` when it does not exist.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn version(&self, bucket: &Bucket, key: &str, name: Option<VersionName>) -> Result<Option<Found>, StoreError> {
         if let Some(name) = name {
             return history::find(&self.reader, bucket.id, key, name);
@@ -206,121 +158,76 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// A bucket's tags.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn bucket_tags(&self, bucket: BucketId) -> Result<Tags, StoreError> {
         Ok(keys::buckets::tags(bucket).get(&self.reader)?.unwrap_or_default().0)
     }
 
     /// A bucket's lifecycle rules.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn lifecycle(&self, bucket: BucketId) -> Result<Option<Lifecycle>, StoreError> {
         keys::buckets::lifecycle(bucket).get(&self.reader)
     }
 
     /// A bucket's policy and its public access block.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn bucket_access(&self, bucket: BucketId) -> Result<BucketAccess, StoreError> {
         Ok(keys::buckets::access(bucket).get(&self.reader)?.unwrap_or_default())
     }
 
     /// A bucket's CORS rules.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn cors(&self, bucket: BucketId) -> Result<CorsRules, StoreError> {
         Ok(keys::buckets::cors(bucket).get(&self.reader)?.unwrap_or_default().0)
     }
 
     /// A bucket's website configuration.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn website(&self, bucket: BucketId) -> Result<Option<Website>, StoreError> {
         keys::buckets::website(bucket).get(&self.reader)
     }
 
     /// The number of changes of an account's users, groups and policies.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn identities_revision(&self, account: AccountId) -> Result<Revision, StoreError> {
         Ok(keys::identities::revision(account).get(&self.reader)?.unwrap_or_default())
     }
 
     /// A user or a group.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn identity(&self, account: AccountId, kind: IdentityKind, name: &str) -> Result<Option<Identity>, StoreError> {
         keys::identities::identity(account, kind, name).get(&self.reader)
     }
 
     /// All users or groups of an account, in the order of their names.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn identities(&self, account: AccountId, kind: IdentityKind) -> Result<Vec<Identity>, StoreError> {
         self.all_within(&keys::identities::of_kind(account, kind))
     }
 
     /// A managed policy.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn managed_policy(&self, account: AccountId, name: &str) -> Result<Option<ManagedPolicy>, StoreError> {
         keys::identities::policy(account, name).get(&self.reader)
     }
 
     /// All managed policies of an account, in the order of their names.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn managed_policies(&self, account: AccountId) -> Result<Vec<ManagedPolicy>, StoreError> {
         self.all_within(&keys::identities::policies(account))
     }
 
     /// An identity provider of an account, by its URL without `https://`.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn identity_provider(&self, account: AccountId, name: &str) -> Result<Option<IdentityProvider>, StoreError> {
         keys::identities::provider(account, name).get(&self.reader)
     }
 
     /// All identity providers of an account.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn identity_providers(&self, account: AccountId) -> Result<Vec<IdentityProvider>, StoreError> {
         self.all_within(&keys::identities::providers(account))
     }
 
     /// A named key of an account.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn named_key(&self, account: AccountId, id: NamedKeyId) -> Result<Option<NamedKey>, StoreError> {
         keys::named_keys::key(account, id).get(&self.reader)
     }
 
     /// An alias of a named key.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn alias(&self, account: AccountId, name: &str) -> Result<Option<Alias>, StoreError> {
         keys::named_keys::alias(account, name).get(&self.reader)
     }
 
     /// All aliases of an account, in the order of their names.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn aliases(&self, account: AccountId) -> Result<Vec<Alias>, StoreError> {
         self.all_within(&keys::named_keys::aliases(account))
     }
@@ -338,17 +245,11 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// The user of an access key; `None` for a key of the root user.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn user_key(&self, key: &AccessKeyId) -> Result<Option<UserKey>, StoreError> {
         keys::identities::user_key(key).get(&self.reader)
     }
 
     /// The access keys of all users of an account.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn user_keys(&self, account: AccountId) -> Result<Vec<(AccessKeyId, UserKey)>, StoreError> {
         let prefix = keys::credentials::of_account(account);
         let mut cursor = self.reader.cursor(keys::credentials::FAMILY);
@@ -365,17 +266,11 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// The running or last pass of lifecycle rules.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn lifecycle_pass(&self) -> Result<LifecyclePass, StoreError> {
         Ok(keys::meta::lifecycle().get(&self.reader)?.unwrap_or_default())
     }
 
     /// The buckets that have lifecycle rules, from `from` on.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn buckets_with_lifecycle(&self, from: BucketId) -> Result<Vec<BucketId>, StoreError> {
         let mut cursor = self.reader.cursor(keys::buckets::FAMILY);
         cursor.seek(&keys::buckets::lifecycle(from).key)?;
@@ -388,17 +283,11 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// Report of the last lifecycle pass in a bucket.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn lifecycle_report(&self, bucket: BucketId) -> Result<Option<LifecycleReport>, StoreError> {
         keys::buckets::report(bucket).get(&self.reader)
     }
 
     /// The owner and name of a bucket.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn bucket_state(&self, bucket: BucketId) -> Result<Option<BucketState>, StoreError> {
         keys::buckets::state(bucket).get(&self.reader)
     }
@@ -415,33 +304,21 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// An upload in progress.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn upload(&self, bucket: BucketId, key: &str, upload: UploadId) -> Result<Option<Upload>, StoreError> {
         keys::uploads::row(bucket, key, upload).get(&self.reader)
     }
 
     /// A part of an upload in progress.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn part(&self, bucket: BucketId, key: &str, upload: UploadId, number: u16) -> Result<Option<Part>, StoreError> {
         keys::parts::row(bucket, key, upload, number).get(&self.reader)
     }
 
     /// Whether blobs of this epoch may still be referenced.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn epoch_is_open(&self, epoch: UploadEpoch) -> Result<bool, StoreError> {
         Ok(keys::meta::epoch(epoch).get(&self.reader)?.is_some())
     }
 
     /// All open upload epochs, oldest first: at most a few hundred per node.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn open_epochs(&self) -> Result<Vec<(UploadEpoch, OpenEpoch)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::meta::FAMILY);
         cursor.seek(&keys::meta::EPOCHS)?;
@@ -454,17 +331,11 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// The fleet that the cell belongs to; `None` until it has joined one.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn fleet(&self) -> Result<Option<FleetId>, StoreError> {
         Ok(keys::meta::fleet().get(&self.reader)?.map(|OwnFleet(fleet)| fleet))
     }
 
     /// The cell's usage.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn cell_usage(&self) -> Result<CellUsage, StoreError> {
         let cell = keys::meta::cell().get(&self.reader)?.unwrap_or_default();
         let Usage { bytes, objects } = cell.usage;
@@ -472,9 +343,6 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// Sum of what accounts have reserved and do not hold yet. `default` is the quota that every new account gets. Reads every account.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn reserved_unused(&self, default: &Quota) -> Result<StorageAmount, StoreError> {
         let mut cursor = self.reader.cursor(keys::accounts::FAMILY);
         cursor.seek(&keys::accounts::first_settings())?;
@@ -492,9 +360,6 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// Buckets of reserved accounts, which are used to test the cell before it takes tenants.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn reserved_buckets(&self) -> Result<Vec<(AccountId, String)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::buckets::FAMILY);
         cursor.seek(&keys::buckets::of_reserved())?;
@@ -518,25 +383,16 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// Time of the newest command; 0 when there was none.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn time(&self) -> Result<Timestamp, StoreError> {
         Ok(keys::meta::cell().get(&self.reader)?.unwrap_or_default().time)
     }
 
     /// The cell's ticks so far: see [`bulkhead_cell_jobs::ticks`].
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn ticks(&self) -> Result<u64, StoreError> {
         Ok(keys::meta::cell().get(&self.reader)?.unwrap_or_default().ticks)
     }
 
     /// The oldest outbox entries, at most `max`, each with its number.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn messages(&self, max: usize) -> Result<Vec<(u64, OutboxMessage)>, StoreError> {
         let mut cursor = self.reader.cursor(keys::outbox::FAMILY);
         cursor.seek(&[])?;
@@ -552,9 +408,6 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// A page of a bucket's objects: see [`list_objects`].
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn list_objects(&self, bucket: BucketId, query: &ListQuery<'_>) -> Result<ListPage, StoreError> {
         self.of_bucket(bucket, |reader| list_objects(reader, bucket, query))
     }
@@ -567,33 +420,21 @@ impl<R: Reader> IndexView<R> {
     }
 
     /// A page of a bucket's versions: see [`list_versions`].
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn list_versions(&self, bucket: BucketId, query: &VersionsQuery<'_>) -> Result<VersionsPage, StoreError> {
         list_versions(&self.reader, bucket, query)
     }
 
     /// A page of a bucket's uploads in progress: see [`list_uploads`].
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn list_uploads(&self, bucket: BucketId, query: &UploadsQuery<'_>) -> Result<UploadsPage, StoreError> {
         list_uploads(&self.reader, bucket, query)
     }
 
     /// A page of an upload's parts: see [`list_parts`].
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn list_parts(&self, bucket: BucketId, query: &PartsQuery<'_>) -> Result<PartsPage, StoreError> {
         list_parts(&self.reader, bucket, query)
     }
 
     /// A page of an account's buckets: see [`list_buckets`].
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn list_buckets(&self, owner: AccountId, query: &BucketsQuery<'_>) -> Result<BucketsPage, StoreError> {
         list_buckets(&self.reader, owner, query)
     }

@@ -20,8 +20,6 @@ const SECRET_PARAMETERS: [&str; 3] = ["signature", "security-token", "customer-k
 /// The operation of the line for each object of a DeleteObjects.
 const BATCH: &str = "BATCH.DELETE.OBJECT";
 
-/// # Errors
-/// When the index cannot be read.
 pub fn record(cx: &Context, logs: &AccessLogs) -> Result<(), StoreError> {
     let Some(name) = cx.head.address.bucket.as_deref().filter(|name| logs.is_logged(name)) else { return Ok(()) };
     // Refusing a flood must stay cheap.

@@ -51,9 +51,6 @@ impl Controller for SettleClaims {
 }
 
 /// Settles every pending claim made at or before `before`. Failures are left for the next pass, as are all further claims of a cell that does not answer.
-///
-/// # Errors
-/// When the directory cannot be read.
 pub async fn pass(directory: &Directory, cells: &Cells, before: Timestamp) -> Result<(), DirectoryError> {
     let (mut after, mut silent) = (Vec::new(), BTreeSet::new());
     loop {

@@ -76,17 +76,11 @@ impl Certifier {
     }
 
     /// Whether no other cell with this blueprint was certified with this build.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub fn is_first(&self, view: &dyn Reader, id: &CellId, cell: &Cell, build: &str) -> Result<bool, StoreError> {
         Ok(reference(view, id, &cell.blueprint_hash, build)?.is_none())
     }
 
     /// Checks a certificate document for a cell.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub fn judge(
         &self,
         view: &dyn Reader,
@@ -111,9 +105,6 @@ impl Certifier {
 
     /// Why an opened cell has no valid certificate now; `None` when it has one or needs none. `build` is what the cell's nodes run, if
     /// known.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub fn unvouched(
         &self,
         view: &dyn Reader,
@@ -150,9 +141,6 @@ impl Certifier {
 
     /// The command that extends a certificate that expires soon or has expired, if the cell has tenants and so cannot be certified again. The caller must check
     /// that the certificate is valid otherwise.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub fn renewal(&self, view: &dyn Reader, id: &CellId, cell: &Cell) -> Result<Option<Command>, StoreError> {
         let now = self.clock.wall();
         let Vouched::By(certified) = &cell.vouched else { return Ok(None) };

@@ -30,9 +30,6 @@ struct State {
 
 impl Trust {
     /// As [`Trust::doubt`], after waiting for the comparison that follows each start. It takes milliseconds if the cells answer.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub async fn settled_doubt(&self, directory: &Directory, clock: &Clock) -> Result<Option<String>, DirectoryError> {
         let deadline = clock.now() + DIRECTORY_DEADLINE;
         while !self.is_compared() && !is_recovering(directory)? && clock.now() < deadline {
@@ -42,9 +39,6 @@ impl Trust {
     }
 
     /// Why nothing may be published now; `None` when routers may rely on the directory. It may still be on hold: see [`Trust::why_on_hold`].
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub fn doubt(&self, directory: &Directory) -> Result<Option<String>, DirectoryError> {
         let is_recovering = is_recovering(directory)?;
         let state = self.state.lock();
@@ -60,9 +54,6 @@ impl Trust {
     }
 
     /// Why nothing may be deleted, given away or resumed now; `None` when the directory is not on hold.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub fn why_on_hold(&self, directory: &Directory) -> Result<Option<String>, DirectoryError> {
         if !read::is_on_hold(&directory.local_view())? {
             return Ok(None);

@@ -102,9 +102,6 @@ impl Watch {
     }
 
     /// Observes every cell once.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub async fn observe(&self, directory: &Directory, cells: &Cells) -> Result<(), StoreError> {
         let mut watched = read::cells(&directory.local_view())?;
         // Usage during certification says nothing about usage afterwards.

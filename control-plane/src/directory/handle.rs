@@ -104,9 +104,6 @@ impl Directory {
     }
 
     /// A cell's record in this node's own state, which may be stale.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn local_cell(&self, cell: &bulkhead_model::CellId) -> Result<Option<super::record::Cell>, DirectoryError> {
         Ok(super::read::cell(&self.replica.local_view(), cell)?)
     }

@@ -13,9 +13,6 @@ use bulkhead_replica::{Reader, StoreError};
 use std::collections::BTreeSet;
 
 /// All hosts as operators see them.
-///
-/// # Errors
-/// When the directory cannot be read.
 pub fn shown(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>, StoreError> {
     let (all, cells) = (hosts.seen(view)?, read::cells(view)?);
     let fleet = Fleet { hosts: &all, cells: &cells, voters: cx.directory.replica().status().members.len() };

@@ -33,9 +33,6 @@ use std::{collections::HashMap, time::Duration};
 
 /// The last result if it is recent, and otherwise a new one. The result is also new if the directory has a problem that the last result lacks, so
 /// that `bulkhead health` directly after a failed backup reports the failure.
-///
-/// # Errors
-/// When the directory cannot be read.
 pub async fn current(cx: &Context) -> Result<Health, DirectoryError> {
     let now = cx.env.clock.wall();
     if let Some(latest) = cx.health.latest().filter(|health| health.at.plus(HEALTH_INTERVAL * 2) > now) {
@@ -51,9 +48,6 @@ pub async fn current(cx: &Context) -> Result<Health, DirectoryError> {
 }
 
 /// Asks everything now.
-///
-/// # Errors
-/// When the directory cannot be read.
 pub async fn look(cx: &Context) -> Result<Health, DirectoryError> {
     let (view, now) = (cx.directory.local_view(), cx.env.clock.wall());
     let all = read::cells(&view)?;

@@ -75,9 +75,6 @@ pub fn at_any_time(view: &dyn Reader, account: AccountId, key: &CellKey) -> Resu
 }
 
 /// The account's buckets whose digests are not complete.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn without_digest(view: &dyn Reader, account: AccountId) -> Result<Vec<BucketId>, StoreError> {
     let mut lacking = Vec::new();
     for (_, bucket) in copy::buckets(view, account)? {

@@ -16,9 +16,6 @@ pub fn account_key(account: AccountId) -> Row<AccountKey> {
 }
 
 /// Up to `max` keys of the accounts whose ids are `first` or higher.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn account_keys(reader: &dyn Reader, first: u64, max: usize) -> Result<Vec<(AccountId, AccountKey)>, StoreError> {
     let (mut cursor, mut keys) = (reader.cursor(accounts::FAMILY), Vec::new());
     cursor.seek(&from(first))?;

@@ -38,9 +38,6 @@ pub fn aliases(account: AccountId) -> Vec<u8> {
 }
 
 /// The ids of an account's keys, in order.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn ids(reader: &dyn Reader, account: AccountId) -> Result<Vec<NamedKeyId>, StoreError> {
     let (mut cursor, prefix, mut ids) = (reader.cursor(accounts::FAMILY), keys(account), Vec::new());
     cursor.seek(&prefix)?;
@@ -52,9 +49,6 @@ pub fn ids(reader: &dyn Reader, account: AccountId) -> Result<Vec<NamedKeyId>, S
 }
 
 /// Up to `max` keys of all accounts that follow `after`.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn following(
     reader: &dyn Reader,
     after: Option<(AccountId, NamedKeyId)>,

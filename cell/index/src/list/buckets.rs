@@ -25,9 +25,6 @@ pub struct BucketsPage {
 }
 
 /// A page of the buckets of `owner`.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn list_buckets<R: Reader + ?Sized>(
     reader: &R,
     owner: AccountId,

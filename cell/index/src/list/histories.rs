@@ -53,9 +53,6 @@ pub enum From<'k> {
 
 impl<'r> Histories<'r> {
     /// A walk that begins at `from`.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn new<R: Reader + ?Sized>(reader: &'r R, bucket: BucketId, from: From<'_>) -> Result<Self, StoreError> {
         let mut walk = Self {
             bucket,
@@ -102,9 +99,6 @@ impl<'r> Histories<'r> {
     }
 
     /// Continues after all keys with this prefix.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn skip(&mut self, prefix: &str) -> Result<(), StoreError> {
         self.seek(From::AfterPrefix(prefix))
     }
@@ -145,9 +139,6 @@ impl<'r> Histories<'r> {
     }
 
     /// Passes it.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn advance(&mut self) -> Result<(), StoreError> {
         if self.is_at_object() {
             self.passed = self.next_object.take();

@@ -15,9 +15,6 @@ pub struct Place {
 
 /// Shows `see` the objects among the `max` versions that follow `after`. Returns where to go on, or `None` at the end. Object lock cannot be switched off,
 /// so buckets without it have no locked versions.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn walk<R: Reader>(
     view: &IndexView<R>,
     account: AccountId,

@@ -40,9 +40,6 @@ pub struct ListPage {
 }
 
 /// A page of the objects of `bucket`. Empty, and the last one, when `max_keys` is 0.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn list_objects<R: Reader + ?Sized>(
     reader: &R,
     bucket: BucketId,

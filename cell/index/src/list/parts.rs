@@ -26,9 +26,6 @@ pub struct PartsPage {
 }
 
 /// A page of the parts of an upload; empty when there is no such upload.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn list_parts<R: Reader + ?Sized>(
     reader: &R,
     bucket: BucketId,

@@ -50,9 +50,6 @@ pub struct UploadsPage {
 }
 
 /// A page of the uploads of `bucket`.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn list_uploads<R: Reader + ?Sized>(
     reader: &R,
     bucket: BucketId,

@@ -55,9 +55,6 @@ pub struct VersionsPage {
 }
 
 /// A page of the versions of `bucket`.
-///
-/// # Errors
-/// When the store cannot be read.
 pub fn list_versions<R: Reader>(
     reader: &R,
     bucket: BucketId,

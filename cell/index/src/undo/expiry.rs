@@ -15,9 +15,6 @@ use std::time::Duration;
 
 /// The commands that are due. If all logs together exceed `limit`, the largest one loses its oldest records, so a busy account shortens its own first.
 /// The logs of copies are shortened before all others, because the account's own cell has their records too.
-///
-/// # Errors
-/// When the store cannot be read. The same holds below.
 pub fn due(view: &dyn Reader, now: Timestamp, limit: Option<UndoSize>) -> Result<Vec<UndoCommand>, StoreError> {
     let size = keys::meta::cell().get(view)?.unwrap_or_default().undo.size;
     let excess = limit.map_or_else(UndoSize::default, |limit| size.above(limit));

@@ -166,9 +166,6 @@ pub enum UndoCommand {
 }
 
 /// The window of an account; `None` if it has no undo log.
-///
-/// # Errors
-/// When the store cannot be read. The same holds below.
 pub fn window(view: &dyn Reader, account: AccountId) -> Result<Option<Window>, StoreError> {
     let cell = keys::meta::cell().get(view)?.unwrap_or_default();
     Ok(cell.undo.window(keys::accounts::undo_days(account).get(view)?, keys::undo::log(account).get(view)?))

@@ -50,9 +50,6 @@ pub struct Part {
 }
 
 /// Compares the chunks after `after` with the index, as far as both pages reach. Pure.
-///
-/// # Errors
-/// When the index cannot be read.
 pub fn plan<R: Reader>(
     bytes: &Bytes<R>,
     after: Option<ChunkId>,

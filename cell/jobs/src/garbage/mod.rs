@@ -36,9 +36,6 @@ pub struct Page {
 }
 
 /// Sorts the garbage rows from `from` on that were released longer ago than the grace period and `more`. Pure.
-///
-/// # Errors
-/// When the index cannot be read.
 pub fn plan<R: Reader>(bytes: &Bytes<R>, from: GarbageKey, more: Duration) -> Result<Page, StoreError> {
     let rows = bytes.garbage(from, GARBAGE_PAGE_ROWS)?;
     let full = rows.len() == GARBAGE_PAGE_ROWS;

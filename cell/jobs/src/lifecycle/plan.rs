@@ -57,9 +57,6 @@ impl<P> Page<P> {
 }
 
 /// Applies the rules to the versions that follow `after`.
-///
-/// # Errors
-/// When the index cannot be read.
 pub fn versions<R: Reader>(
     reader: &R,
     bucket: BucketId,
@@ -136,9 +133,6 @@ fn noncurrent(
 }
 
 /// Applies the rules to the uploads that follow `after`.
-///
-/// # Errors
-/// When the index cannot be read.
 pub fn uploads<R: Reader>(
     reader: &R,
     bucket: BucketId,

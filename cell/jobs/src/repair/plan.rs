@@ -22,9 +22,6 @@ pub enum Need {
 }
 
 /// Whether the index needs a chunk.
-///
-/// # Errors
-/// When the index cannot be read.
 pub fn need<R: Reader>(bytes: &Bytes<R>, chunk: ChunkId) -> Result<Need, StoreError> {
     let blob = chunk.blob.into();
     // A released chunk is not copied any more. During the grace period the remaining copies serve the reads that have begun.

@@ -41,9 +41,6 @@ impl AccessLogs {
     }
 
     /// Learns which buckets are logged.
-    ///
-    /// # Errors
-    /// When the index cannot be read.
     pub fn refresh(&self, view: &IndexView) -> Result<(), StoreError> {
         self.logged.store(Arc::new(logged_buckets(view.reader())?));
         Ok(())

@@ -52,9 +52,6 @@ pub struct Expiry {
 
 impl Expiry {
     /// The expiry of a current object; `None` without rules for it.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn of(
         view: &IndexView,
         bucket: &Bucket,
@@ -73,9 +70,6 @@ impl Expiry {
 
 impl ObjectHead {
     /// Adds what depends on the bucket: the version's id, the ARN of its key, and when the current one expires.
-    ///
-    /// # Errors
-    /// When the store cannot be read.
     pub fn add_bucket(
         &mut self,
         cell: &NodeContext,

@@ -34,9 +34,6 @@ impl Controller for SettleAccounts {}
 
 /// Works on every unsettled account and key once. Failures are left for the next pass. If a cell does not answer, its other items are skipped: waiting for
 /// it again would delay those of other cells.
-///
-/// # Errors
-/// When the directory cannot be read.
 pub async fn pass(directory: &Directory, cells: &Cells, now: Timestamp) -> Result<(), DirectoryError> {
     let (mut after, mut silent) = (Vec::new(), BTreeSet::new());
     loop {

@@ -103,9 +103,6 @@ impl CellKeeper {
     }
 
     /// Takes one step for every cell.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub async fn pass(&self) -> Result<(), DirectoryError> {
         let cells = read::cells(&self.directory.view().await?)?;
         let mut taken = ports(&cells);

@@ -8,8 +8,6 @@ use crate::directory::{
 use bulkhead_model::{AccountId, CellId};
 use bulkhead_replica::{Reader, StoreError};
 
-/// # Errors
-/// When the store cannot be read. The same holds for all reads below.
 pub fn plan(view: &dyn Reader) -> Result<BackupPlan, StoreError> {
     Ok(get(view, keys::META, keys::BACKUP_PLAN_KEY)?.unwrap_or_default())
 }

@@ -8,8 +8,6 @@ use crate::directory::{
 use bulkhead_model::HostName;
 use bulkhead_replica::{Reader, StoreError};
 
-/// # Errors
-/// When the store cannot be read. The same holds for all reads below.
 pub fn host(view: &dyn Reader, name: &HostName) -> Result<Option<HostRecord>, StoreError> {
     get(view, keys::META, &keys::host(name))
 }

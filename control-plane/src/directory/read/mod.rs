@@ -88,9 +88,6 @@ pub fn account_key(key: &[u8]) -> Result<AccountId, StoreError> {
 }
 
 /// The directory's counters; all zero in an empty directory.
-///
-/// # Errors
-/// When the store cannot be read. The same holds for all reads below.
 pub fn meta(view: &dyn Reader) -> Result<Meta, StoreError> {
     Ok(get(view, keys::META, keys::META_KEY)?.unwrap_or_default())
 }

@@ -9,9 +9,6 @@ use bulkhead_model::{AccountId, CellId};
 use bulkhead_replica::{Reader, StoreError};
 
 /// The move of an account that is under way.
-///
-/// # Errors
-/// When the store cannot be read. The same holds for all reads below.
 pub fn running(view: &dyn Reader, account: AccountId) -> Result<Option<MoveRecord>, StoreError> {
     get(view, keys::META, &keys::running_move(account))
 }

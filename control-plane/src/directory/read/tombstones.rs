@@ -10,9 +10,6 @@ use bulkhead_replica::{Reader, StoreError};
 use std::collections::BTreeSet;
 
 /// The latest tombstone of an account, or of one of its keys or bucket names.
-///
-/// # Errors
-/// When the store cannot be read. The same holds for all reads below.
 pub fn of(view: &dyn Reader, account: AccountId, what: &Deleted) -> Result<Option<Tombstone>, StoreError> {
     Ok(stored(view, account, what)?.map(|stored| stored.tombstone))
 }

@@ -71,9 +71,6 @@ impl Headroom {
 
     /// Sets the gauges, on every node of the control plane: they would end with a leader's term otherwise. `known` has the regions and blueprints of the last
     /// call; one that is gone has no headroom any more, not even 0.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub fn measure(&self, known: &mut BTreeSet<(String, String)>) -> Result<(), StoreError> {
         let view = self.directory.local_view();
         let mut now = BTreeSet::new();
@@ -98,9 +95,6 @@ impl Headroom {
     }
 
     /// Checks every cell once, and stamps another if needed.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub async fn pass(&self) -> Result<(), DirectoryError> {
         let cells = read::cells(&self.directory.view().await?)?;
         self.keep_proofs(&cells).await?;

@@ -22,9 +22,6 @@ use bulkhead_model::{
 use bulkhead_replica::{Reader, StoreError};
 
 /// The regions, and the headroom of each region and blueprint with the next automatic step there.
-///
-/// # Errors
-/// When the directory cannot be read.
 pub fn headroom(
     cx: &Context,
     view: &dyn Reader,
@@ -57,9 +54,6 @@ pub fn headroom(
 }
 
 /// The regions of the fleet with the headroom of their cells. `own` is that of the configuration, and `blueprint` the configured one.
-///
-/// # Errors
-/// When the directory cannot be read.
 pub fn by_region(
     view: &dyn Reader,
     cells: &[(CellId, Cell)],

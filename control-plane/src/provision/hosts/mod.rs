@@ -71,9 +71,6 @@ impl Hosts {
     }
 
     /// All hosts with their reports.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub fn seen(&self, view: &dyn Reader) -> Result<Vec<Seen>, StoreError> {
         let seen = |(name, record)| Seen { report: self.reports.of(&name), name, record };
         Ok(read::hosts::hosts(view)?.into_iter().map(seen).collect())

@@ -82,9 +82,6 @@ impl Publisher {
     }
 
     /// Applies the directory's changes since the last call.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub fn refresh(&self, view: &dyn Reader) -> Result<(), StoreError> {
         let version = {
             let mut table = self.table.lock();

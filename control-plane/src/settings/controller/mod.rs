@@ -32,9 +32,6 @@ impl Job for RollOutSettings {
 impl Controller for RollOutSettings {}
 
 /// Takes the next step of every rollout.
-///
-/// # Errors
-/// When the directory cannot be read.
 pub async fn pass(directory: &Directory, watch: &Watch, now: Timestamp) -> Result<(), DirectoryError> {
     // The local view may be stale; the directory then refuses the step.
     let view = directory.local_view();

@@ -37,9 +37,6 @@ struct Reference {
 type ReferenceFilter<'w> = &'w dyn Fn(&Reference) -> bool;
 
 /// The owner of a chunk; `None` if nothing references the chunk.
-///
-/// # Errors
-/// When the store cannot be read. The same holds below.
 pub fn of(view: &dyn Reader, chunk: ChunkId) -> Result<Option<Owner>, StoreError> {
     let blob = BlobId::from(chunk.blob);
     let Some(BlobState::Named { bucket, key, len, chunk_bytes }) = keys::blobs::row(blob).get(view)? else {

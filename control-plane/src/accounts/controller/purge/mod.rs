@@ -69,9 +69,6 @@ impl Purger {
     }
 
     /// Begins the purges that are due, and advances every purge.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub async fn pass(&self) -> Result<(), DirectoryError> {
         self.begin_due().await?;
         let view = self.directory.view().await?;

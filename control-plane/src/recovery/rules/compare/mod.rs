@@ -67,9 +67,6 @@ impl Differences {
 }
 
 /// Counts and digest of what the directory has for each cell, to be compared with the cell's own.
-///
-/// # Errors
-/// When the directory cannot be read. The same holds for all functions below.
 pub fn sums(view: &dyn Reader) -> Result<BTreeMap<CellId, HoldingsSum>, StoreError> {
     let (mut adders, mut homes): (BTreeMap<CellId, Adder>, HashMap<AccountId, CellId>) = Default::default();
     read::each_account(view, |id, account| {

@@ -75,9 +75,6 @@ struct Planner<'a> {
 }
 
 /// `view` is the directory from before the cells were asked. A copy that a move has left, and that the directory lacks, is kept until `keep_until`.
-///
-/// # Errors
-/// When the directory cannot be read.
 pub fn plan(view: &dyn Reader, reports: &BTreeMap<CellId, Report>, keep_until: Timestamp) -> Result<Plan, StoreError> {
     let may_have_accounts = |state: &CellState| cell::may_be_written_off(state) || *state == CellState::Lost;
     let silent =

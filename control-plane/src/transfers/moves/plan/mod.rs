@@ -187,9 +187,6 @@ pub fn holds(status: &Status) -> Figures {
 }
 
 /// For each cell at most one account that takes more than its share and would have more room elsewhere. Cells that do not answer are left out.
-///
-/// # Errors
-/// When the directory cannot be read.
 pub async fn proposals(cx: &Context) -> Result<Vec<ProposedMove>, DirectoryError> {
     let known = read::cells(&cx.directory.local_view())?;
     let load = |(id, cell): &(CellId, Cell)| cell.load(cx.watch.figures(id, cell));

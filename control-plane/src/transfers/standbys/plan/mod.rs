@@ -19,9 +19,6 @@ pub struct LastFailover {
 
 impl LastFailover {
     /// `epoch` is the last one that the cell has served.
-    ///
-    /// # Errors
-    /// When the directory cannot be read.
     pub fn read(view: &dyn Reader, account: AccountId, cell: &CellId, epoch: Epoch) -> Result<Self, StoreError> {
         // A directory that was recovered from an older snapshot may have the record of an earlier failover.
         let record = super::read::failover(view, account, cell)?.filter(|record| record.epoch >= epoch);
