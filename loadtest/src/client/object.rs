@@ -146,6 +146,8 @@ impl Session {
 impl Download {
     /// Reads the body to its end and compares it with `expected` from `offset` on. Returns the number of bytes or the first mismatch.
     pub async fn verify(mut self, expected: Content, offset: u64) -> Outcome<Result<u64, Mismatch>> {
+        // A truncated object has a Content-Length that matches its body.
+        let length = if self.answer.header("content-range").is_some() { self.length } else { expected.len() };
         let mut received = 0;
         loop {
             match self.answer.next().await {
@@ -155,9 +157,9 @@ impl Download {
                     }
                     received += piece.len() as u64;
                 }
-                Outcome::Ok(None) if received == self.length => return Outcome::Ok(Ok(received)),
+                Outcome::Ok(None) if received == length => return Outcome::Ok(Ok(received)),
                 Outcome::Ok(None) => {
-                    return Outcome::Ok(Err(Mismatch::Length { expected: self.length, received }));
+                    return Outcome::Ok(Err(Mismatch::Length { expected: length, received }));
                 }
                 Outcome::Refused(refusal) => return Outcome::Refused(refusal),
                 Outcome::Unsent(why) => return Outcome::Unsent(why),

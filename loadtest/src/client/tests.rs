@@ -194,3 +194,10 @@ async fn a_body_that_ends_early_is_unknown_and_not_wrong() {
     let outcome = download.verify(Content::of("k", 1, 100), 0).await;
     assert!(matches!(outcome, Outcome::Unknown(Lost::Disconnected(_))), "{outcome:?}");
 }
+
+#[tokio::test]
+async fn a_truncated_object_is_wrong() {
+    let mut server = server(vec![Reply::Answer(answer("200 OK", "ETag: \"e\"\r\n", ""))]).await;
+    let outcome = server.session.get_verified("b", "k", Content::of("k", 1, 100)).await;
+    assert!(matches!(outcome, Outcome::Ok(Err(_))), "{outcome:?}");
+}
