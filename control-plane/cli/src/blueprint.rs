@@ -168,7 +168,7 @@ mod tests {
     }
 
     fn file(name: &str) -> PathBuf {
-        Path::new("../blueprints").join(name)
+        Path::new("../../blueprints").join(name)
     }
 
     #[tokio::test]

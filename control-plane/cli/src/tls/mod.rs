@@ -142,7 +142,7 @@ mod tests {
         let (ca, etc, clock) = (dir.path().join("ca"), dir.path().join("etc"), Clock::system());
         Command::Authority { out: ca.clone(), days: 2 }.run(&clock).expect("nothing is there");
         fs::create_dir(&etc).and_then(|()| fs::write(etc.join("config.toml"), "")).expect("writable");
-        let script = "../terraform/modules/machine/certificate.sh";
+        let script = "../../terraform/modules/machine/certificate.sh";
         // Stands in for Secrets Manager, which holds certificate and key in one secret, as the documentation says.
         let secret = "aws() { cat \"$CA/ca.crt\" \"$CA/ca.key\"; }; export -f aws; bash \"$0\" \"$@\"";
         for _ in 0..2 {

@@ -6,7 +6,6 @@ use crate::{
     cell_client::CellError,
     context::Context,
     directory::{DirectoryError, read, record::moves::CopyState},
-    recovery,
     transfers::moves::plan::pace,
 };
 use bulkhead_model::{AccountId, CellId, Epoch};
@@ -29,7 +28,7 @@ enum Elsewhere {
 }
 
 fn elsewhere(view: &dyn Reader, account: AccountId) -> Result<Elsewhere, StoreError> {
-    if recovery::is_on_hold(view)? {
+    if read::is_on_hold(view)? {
         return Ok(Elsewhere::OnHold);
     }
     if let Some(known) = read::account(view, account)? {
