@@ -102,6 +102,7 @@ pub struct Replica {
     parts: Arc<Parts>,
 }
 
+// Large futures are boxed, so that they are compiled here once and not in every crate that awaits them.
 impl Replica {
     /// Opens the state below `config.dir` (creating it when absent) and starts taking part in the group.
     ///
@@ -150,16 +151,16 @@ impl Replica {
     ///
     /// # Errors
     /// When the group exists with other members, or this node is not among them.
-    pub async fn form(&self, members: &[Member]) -> Result<(), FormError> {
-        self.membership().form(members).await
+    pub fn form<'a>(&'a self, members: &'a [Member]) -> BoxFuture<'a, Result<(), FormError>> {
+        Box::pin(async move { self.membership().form(members).await })
     }
 
     /// Whether this node has ever been a member of a group.
     ///
     /// # Errors
     /// When consensus has stopped.
-    pub async fn is_formed(&self) -> Result<bool, FormError> {
-        Ok(!self.membership().voters_now().await?.is_empty())
+    pub fn is_formed(&self) -> BoxFuture<'_, Result<bool, FormError>> {
+        Box::pin(async move { Ok(!self.membership().voters_now().await?.is_empty()) })
     }
 
     /// Proposes `command`, through the leader if this node does not lead, and returns the machine's outcome.
@@ -169,18 +170,20 @@ impl Replica {
     /// # Errors
     /// [`ProposeError`] says whether the command may have been executed.
     #[tracing::instrument(name = "raft.propose", skip_all, fields(bytes = command.len()))]
-    pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, ProposeError> {
-        metrics::counter!("bulkhead_replica_proposals_total").increment(1);
-        if self.parts.served.is_wiped() {
-            return Err(ProposeError::NotExecuted(WIPED.into()));
-        }
-        // `Proposals::propose` reports a command that is too large.
-        if command.len() <= RAFT_ENTRY_BYTES_MAX
-            && let Some(why) = self.parts.gate.refusal(&command)
-        {
-            return Err(ProposeError::NotExecuted(why));
-        }
-        self.parts.proposals.propose(command, deadline).await
+    pub fn propose(&self, command: Bytes, deadline: Instant) -> BoxFuture<'_, Result<Bytes, ProposeError>> {
+        Box::pin(async move {
+            metrics::counter!("bulkhead_replica_proposals_total").increment(1);
+            if self.parts.served.is_wiped() {
+                return Err(ProposeError::NotExecuted(WIPED.into()));
+            }
+            // `Proposals::propose` reports a command that is too large.
+            if command.len() <= RAFT_ENTRY_BYTES_MAX
+                && let Some(why) = self.parts.gate.refusal(&command)
+            {
+                return Err(ProposeError::NotExecuted(why));
+            }
+            self.parts.proposals.propose(command, deadline).await
+        })
     }
 
     /// A linearizable view: it includes every command acknowledged before this call, on any node (`ReadIndex`, batched).
@@ -188,12 +191,14 @@ impl Replica {
     /// # Errors
     /// When no leader confirms the index before `deadline`, or within two seconds if the quorum is lost.
     #[tracing::instrument(name = "raft.view", level = "debug", skip_all)]
-    pub async fn view(&self, deadline: Instant) -> Result<View, ReadError> {
-        tokio::select! {
-            biased;
-            view = self.confirmed_view(deadline) => view,
-            () = self.parts.proposals.quorum.lost() => Err(ReadError(NO_QUORUM.into())),
-        }
+    pub fn view(&self, deadline: Instant) -> BoxFuture<'_, Result<View, ReadError>> {
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                view = self.confirmed_view(deadline) => view,
+                () = self.parts.proposals.quorum.lost() => Err(ReadError(NO_QUORUM.into())),
+            }
+        })
     }
 
     async fn confirmed_view(&self, deadline: Instant) -> Result<View, ReadError> {
@@ -292,8 +297,8 @@ impl Replica {
     ///
     /// # Errors
     /// When this node does not lead, another change is under way, or the new node does not respond or cannot read the group's format.
-    pub async fn add_learner(&self, member: &Member) -> Result<(), MembershipError> {
-        self.membership().add_learner(member).await
+    pub fn add_learner<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Result<(), MembershipError>> {
+        Box::pin(async move { self.membership().add_learner(member).await })
     }
 
     /// Makes exactly these nodes the voters; each must be a member already. All others leave the group. If the leader is to leave, it hands over and returns
@@ -301,16 +306,16 @@ impl Replica {
     ///
     /// # Errors
     /// When this node does not lead, a node is not in the group, or another change is under way.
-    pub async fn set_voters(&self, voters: &[NodeId]) -> Result<(), MembershipError> {
-        self.membership().set_voters(voters).await
+    pub fn set_voters<'a>(&'a self, voters: &'a [NodeId]) -> BoxFuture<'a, Result<(), MembershipError>> {
+        Box::pin(async move { self.membership().set_voters(voters).await })
     }
 
     /// Hands leadership over to `to`, if this node leads. Returns at once; watch the status.
     ///
     /// # Errors
     /// When consensus has stopped.
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), MembershipError> {
-        self.membership().transfer_leader(to).await
+    pub fn transfer_leader(&self, to: NodeId) -> BoxFuture<'_, Result<(), MembershipError>> {
+        Box::pin(async move { self.membership().transfer_leader(to).await })
     }
 
     /// Hands leadership to a voter that has all committed entries, if this node leads, so that its stop costs no election. Returns when another node leads,

@@ -13,6 +13,7 @@ use crate::{
     tls::Tls,
 };
 use bulkhead_model::headers;
+use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode};
 use serde::{Deserialize, de::DeserializeOwned};
 use std::{
@@ -193,21 +194,23 @@ impl Session {
     }
 
     /// Sends one request. A status from 200 to 299 is a success; its body is still to be read.
-    pub async fn call(&mut self, call: Call<'_>) -> Outcome<Answer> {
-        let request = self.request(call);
-        // Taken out, and put back only after a successful exchange: the rest of an earlier exchange must never be read as the next answer.
-        let connection = self.connection.take();
-        let answer = match tokio::time::timeout(self.timeout, self.exchange(connection, request)).await {
-            Err(_) => return Outcome::Unknown(Lost::TimedOut),
-            Ok(Outcome::Ok((connection, answer))) => {
-                self.connection = Some(connection);
-                Answer::new(answer, self.timeout)
-            }
-            Ok(Outcome::Refused(refusal)) => return Outcome::Refused(refusal),
-            Ok(Outcome::Unsent(why)) => return Outcome::Unsent(why),
-            Ok(Outcome::Unknown(lost)) => return Outcome::Unknown(lost),
-        };
-        if answer.status.is_success() { Outcome::Ok(answer) } else { refusal(answer).await }
+    pub fn call<'a>(&'a mut self, call: Call<'a>) -> BoxFuture<'a, Outcome<Answer>> {
+        Box::pin(async move {
+            let request = self.request(call);
+            // Taken out, and put back only after a successful exchange: the rest of an earlier exchange must never be read as the next answer.
+            let connection = self.connection.take();
+            let answer = match tokio::time::timeout(self.timeout, self.exchange(connection, request)).await {
+                Err(_) => return Outcome::Unknown(Lost::TimedOut),
+                Ok(Outcome::Ok((connection, answer))) => {
+                    self.connection = Some(connection);
+                    Answer::new(answer, self.timeout)
+                }
+                Ok(Outcome::Refused(refusal)) => return Outcome::Refused(refusal),
+                Ok(Outcome::Unsent(why)) => return Outcome::Unsent(why),
+                Ok(Outcome::Unknown(lost)) => return Outcome::Unknown(lost),
+            };
+            if answer.status.is_success() { Outcome::Ok(answer) } else { refusal(answer).await }
+        })
     }
 
     /// Sends one request and parses the XML response, which may have up to `limit` bytes.

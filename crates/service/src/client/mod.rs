@@ -23,6 +23,7 @@ use bulkhead_model::{
     headers,
 };
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
 use serde::{Serialize, de::DeserializeOwned};
@@ -130,32 +131,40 @@ impl Client {
     ///
     /// # Errors
     /// When the answer is not complete in time.
-    pub async fn call(
+    pub fn call(
         &self,
         request: Request<Body>,
         patience: Duration,
         answer_max: usize,
-    ) -> Result<Response<Bytes>, ClientError> {
-        let answered = async {
-            let (head, body) = self.send(request, patience).await?.into_parts();
-            Ok(Response::from_parts(head, whole(body, answer_max).await?))
-        };
-        tokio::time::timeout(patience, answered).await.unwrap_or(Err(ClientError::TimedOut(patience)))
+    ) -> BoxFuture<'_, Result<Response<Bytes>, ClientError>> {
+        Box::pin(async move {
+            let answered = async {
+                let (head, body) = self.send(request, patience).await?.into_parts();
+                Ok(Response::from_parts(head, whole(body, answer_max).await?))
+            };
+            tokio::time::timeout(patience, answered).await.unwrap_or(Err(ClientError::TimedOut(patience)))
+        })
     }
 
     /// As [`Client::send`], but a refusal is an error.
     ///
     /// # Errors
     /// [`ClientError::Refused`] for any status but 2xx, with the peer's own reason.
-    pub async fn open(&self, request: Request<Body>, patience: Duration) -> Result<Response<Body>, ClientError> {
-        let answer = self.send(request, patience).await?;
-        if answer.status().is_success() {
-            return Ok(answer);
-        }
-        let (head, body) = answer.into_parts();
-        let reason = tokio::time::timeout(patience, whole(body, limits::REFUSAL_BYTES_MAX)).await;
-        let reason = reason.unwrap_or(Err(ClientError::TimedOut(patience)))?;
-        read_json::<()>(head.status, &reason).and(Err(ClientError::Malformed("the refusal has no error".into())))
+    pub fn open(
+        &self,
+        request: Request<Body>,
+        patience: Duration,
+    ) -> BoxFuture<'_, Result<Response<Body>, ClientError>> {
+        Box::pin(async move {
+            let answer = self.send(request, patience).await?;
+            if answer.status().is_success() {
+                return Ok(answer);
+            }
+            let (head, body) = answer.into_parts();
+            let reason = tokio::time::timeout(patience, whole(body, limits::REFUSAL_BYTES_MAX)).await;
+            let reason = reason.unwrap_or(Err(ClientError::TimedOut(patience)))?;
+            read_json::<()>(head.status, &reason).and(Err(ClientError::Malformed("the refusal has no error".into())))
+        })
     }
 
     /// Sends `question` as JSON (or nothing) and reads the answer as JSON. An answer without a body (`204`) is read as `null`, so
