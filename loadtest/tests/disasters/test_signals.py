@@ -45,7 +45,7 @@ def test_a_good_drill_of_another_account_hides_no_failed_drill(fleet):
     assert account.id in problems(fleet)["drill-old"]["help"]
     fleet.run("backup", "start", account.id)
     fleet.run("backup", "drill", account.id)
-    assert "drill-old" not in problems(fleet)
+    wait("the next check of health", lambda: "drill-old" not in problems(fleet))
 
 
 def test_backups_that_are_missing_from_the_target_are_made_again(fleet):
