@@ -55,7 +55,7 @@ pub struct Config {
     /// How cells are made.
     pub provision: Provision,
     pub certification: CertificationConfig,
-    /// Copies of the directory on a schedule. Without it none are made.
+    /// Snapshots of the directory on a schedule. Without it none are made.
     #[serde(default)]
     pub backup: Option<SnapshotConfig>,
     /// Off unless `floor_percent` is set.

@@ -137,7 +137,7 @@ pub const CONFLICTS_MAX: usize = 1_000;
 pub const COMPARE_PAUSE: Duration = Duration::from_secs(5);
 /// Node ids that are left out when a cell's record is made from its nodes: those of abandoned replacements may be among them.
 pub const NODE_IDS_SKIPPED: u64 = 1_000;
-/// Seconds between two scheduled copies of the directory, and days for which they are kept.
+/// Seconds between two scheduled snapshots of the directory, and days for which they are kept.
 pub const BACKUP_SECONDS_MIN: u64 = 60;
 pub const BACKUP_DAYS_MAX: u64 = 3_650;
 

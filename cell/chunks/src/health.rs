@@ -82,7 +82,7 @@ impl DiskHealth {
     }
 
     /// # Errors
-    /// [`CopyError::Disk`] when the disk takes no more writes.
+    /// [`NodeError::Disk`] when the disk takes no more writes.
     pub fn writable(&self) -> Result<(), NodeError> {
         match &*self.state.lock() {
             DiskState::Healthy | DiskState::Suspect { .. } => Ok(()),

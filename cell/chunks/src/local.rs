@@ -134,7 +134,7 @@ impl LocalStore {
     /// Stores a chunk. It is durable on return. Its payload must have been verified, see [`crate::payload`].
     ///
     /// # Errors
-    /// [`CopyError`]; the chunk may be durable all the same.
+    /// [`NodeError`]; the chunk may be durable all the same.
     pub async fn put(&self, chunk: Chunk, deadline: Instant) -> Result<(), NodeError> {
         if bulkhead_service::faults::injected().drops() {
             return Ok(());

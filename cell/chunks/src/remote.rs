@@ -19,7 +19,7 @@ pub trait Remote: Send + Sync {
     /// Stores a chunk on `peer`. It is durable there on return.
     ///
     /// # Errors
-    /// [`CopyError`]; the chunk may be durable there all the same.
+    /// [`NodeError`]; the chunk may be durable there all the same.
     async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError>;
 
     /// The verified blocks of a chunk of `peer` that cover bytes `range`.

@@ -284,7 +284,7 @@ impl<'a> ChangeSet<'a> {
         Ok(())
     }
 
-    /// Stores a row of a copy of the directory.
+    /// Stores a row of a snapshot of the directory.
     pub fn import(&mut self, family: Family, row: ImportedRow) -> Result<(), StoreError> {
         if family == keys::META && row.key == keys::META_KEY {
             let meta: Meta = format::decode(&row.value)?;

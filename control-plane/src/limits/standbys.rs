@@ -42,5 +42,5 @@ pub const SILENCES_MAX: usize = 2 * REPLICAS_AT_ONCE;
 pub const QUEUE_PAUSE_FIRST: Duration = Duration::from_secs(2);
 pub const PENDING_PAUSE_MAX: Duration = Duration::from_secs(30);
 pub const FAILED_PAUSE_MAX: Duration = Duration::from_secs(10 * 60);
-/// Epochs that a failover skips while a recovery waits for cells: more than an account can have used since the directory was copied.
+/// Epochs that a failover skips while a recovery waits for cells: more than an account can have used since the snapshot was taken.
 pub const EPOCHS_SKIPPED_ON_HOLD: u64 = 1_000_000;

@@ -1,4 +1,4 @@
-//! Copies of the directory: one file that any later build reads.
+//! Snapshots of the directory: one file that any later build reads.
 //!
 //! ```text
 //! one line of JSON ([`Header`]), then for each record:  family (1 byte), length of the key (4), key, length of the value (4), value

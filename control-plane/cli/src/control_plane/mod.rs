@@ -1,4 +1,4 @@
-//! `bulkhead control-plane`: copies of the directory, its recovery, and its nodes.
+//! `bulkhead control-plane`: snapshots of the directory, its recovery, and its nodes.
 
 mod recover;
 mod replace;

@@ -104,7 +104,7 @@ pub fn may_be_written_off(from: &CellState) -> bool {
     matches!(from, CellState::Active | CellState::Closed { .. } | CellState::Draining)
 }
 
-/// Whether a cell that has this state in an old copy of the directory may have been opened to accounts since.
+/// Whether a cell that has this state in an old snapshot of the directory may have been opened to accounts since.
 pub fn may_be_outdated(state: &CellState) -> bool {
     may_be_dismantled(state, true) || matches!(state, CellState::Dismantling { forget: true })
 }

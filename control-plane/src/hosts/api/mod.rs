@@ -140,7 +140,7 @@ async fn report(State(cx): State<Context>, Body(report): Body<Report>) -> Reply<
     };
     let is_due = report.certificate_expires_at.is_some_and(|at| at < cx.env.clock.machine().plus(CERTIFICATE_RENEWED));
     hosts.reports.hear(name.clone(), report);
-    // An old copy of the directory might order a living node to stop.
+    // An old snapshot of the directory might order a living node to stop.
     cx.relies_on_routing().await?;
     let view = cx.directory.view().await?;
     let record = read::hosts::host(&view, &name)?.ok_or_else(|| Refusal::NoSuchHost(name.clone()))?;

@@ -119,9 +119,9 @@ pub fn of_certificates(tls: &TlsStatus, now: Timestamp) -> Vec<Found> {
     tls.expiring.iter().map(one).collect()
 }
 
-/// Copies of the directory that are not made any more. `age` is that of the newest, `every` the time between two.
+/// Snapshots of the directory that are not made any more. `age` is that of the newest, `every` the time between two.
 pub fn of_backup(node: NodeId, age: Duration, every: Duration) -> Option<Found> {
-    let what = format!("its last copy of the directory is {} minutes old", age.as_secs() / 60);
+    let what = format!("its last snapshot of the directory is {} minutes old", age.as_secs() / 60);
     let help = "read its log: it says why copies fail";
     let subject = Process::ControlPlane { node }.to_string();
     (age > every * 2).then(|| warning(Kind::BackupOld, &subject, what, "nothing", help))

@@ -1,4 +1,4 @@
-//! `/v1/backup`, `/v1/recovery` and `/v1/nodes`: copies of the directory, how far it agrees with the cells, and the nodes that keep it.
+//! `/v1/backup`, `/v1/recovery` and `/v1/nodes`: snapshots of the directory, how far it agrees with the cells, and the nodes that keep it.
 
 pub mod write_off;
 
@@ -50,7 +50,7 @@ pub fn routes(routes: Routes) -> Routes {
 const PIECES: usize = 4;
 const PIECE_BYTES: usize = 256 << 10;
 
-/// A consistent copy of the directory, written while it is read. A client recognises one that was broken off by its missing end.
+/// A consistent snapshot of the directory, written while it is read. A client recognises one that was broken off by its missing end.
 pub async fn backup(State(cx): State<Context>) -> Result<Response, Failure> {
     let view = cx.directory.view().await?;
     read::fleet(&view)?.ok_or_else(|| Failure::unavailable(SnapshotError::NoFleet))?;
@@ -59,13 +59,13 @@ pub async fn backup(State(cx): State<Context>) -> Result<Response, Failure> {
     let write = move || {
         let mut to = io::BufWriter::with_capacity(PIECE_BYTES, Sending(sender.clone()));
         if let Err(error) = snapshot::write(&view, build::own(), now, &mut to) {
-            tracing::warn!(%error, "a copy of the directory was broken off");
+            tracing::warn!(%error, "a snapshot of the directory was broken off");
             // The receiver may be gone, which is why the copy was broken off.
             drop(sender.blocking_send(Err(io::Error::other(error.to_string()))));
         }
     };
     let tasks = cx.env.tasks.clone();
-    cx.env.tasks.spawn("send a copy of the directory", async move { drop(tasks.blocking(write).await) });
+    cx.env.tasks.spawn("send a snapshot of the directory", async move { drop(tasks.blocking(write).await) });
     let body = Body::from_stream(futures::stream::poll_fn(move |context| pieces.poll_recv(context)));
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], body).into_response())
 }

@@ -1,4 +1,4 @@
-//! Copies of the directory on a schedule, and which of them are kept.
+//! Snapshots of the directory on a schedule, and which of them are kept.
 
 use crate::{
     context::{
@@ -39,7 +39,7 @@ impl Job for TakeSnapshots {
         }
         // The first attempts fail until the group is formed and the fleet has its identity.
         let file = make(config, &cx.directory, &cx.env, now).await?;
-        tracing::info!(file = %file.display(), "the directory was copied");
+        tracing::info!(file = %file.display(), "took a snapshot of the directory");
         Ok(every.min(GAUGE_INTERVAL))
     }
 }

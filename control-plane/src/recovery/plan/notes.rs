@@ -72,7 +72,7 @@ pub fn cells(reports: &BTreeMap<CellId, Report>) -> Vec<CellId> {
     newest(reports).cells
 }
 
-/// The commands that end a recovery. They set the undo days and the backups again, and cancel restores that may have ended since the directory was copied.
+/// The commands that end a recovery. They set the undo days and the backups again, and cancel restores that may have ended since the snapshot was taken.
 pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<Proposal>, StoreError> {
     let (notes, plan, mut backups) = (newest(reports), read::backups::plan(view)?, Vec::new());
     let is_later = plan.target.is_none() || plan.since < notes.backup_target_since;

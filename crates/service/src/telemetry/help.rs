@@ -53,7 +53,7 @@ const HELP: &[(&str, &str)] = &[
     ("chunk_writes_abandoned_total", "Writes whose request had ended before they began."),
     ("clock_offset_seconds", "How far the machine's clock is ahead of the time of its cell."),
     ("control_plane_account_backup_age_seconds", "Age of the oldest among the accounts' newest backups."),
-    ("control_plane_backup_age_seconds", "Age of the newest copy of the directory."),
+    ("control_plane_backup_age_seconds", "Age of the newest snapshot of the directory."),
     ("control_plane_failed_operations", "Failed operations among the latest ones."),
     ("control_plane_headroom_percent", "Free capacity of a region's open cells, in percent of one cell."),
     ("control_plane_headroom_stuck_total", "Checks that found too little headroom and could not stamp a cell."),

@@ -134,7 +134,7 @@ impl Planner<'_> {
             return Ok(());
         }
         if matches!(known.state, AccountState::Creating | AccountState::Deleting) {
-            // The creation has succeeded since the directory was copied, so it must not be undone.
+            // The creation has succeeded since the snapshot was taken, so it must not be undone.
             let exists = known.state == AccountState::Creating && (is_served || traces.any_cell().is_some());
             let key = known.keys.first().filter(|_| exists);
             self.plan.commands.extend(key.map(|key| Command::ActivateAccount { account: id, key: key.clone() }.into()));
@@ -267,7 +267,7 @@ impl Planner<'_> {
         let known = read::moves::copy(self.view, id, cell)?.filter(|record| record.began >= began);
         let is_outdated = |record: &CopyRecord| match record.state {
             CopyState::Following => !held.is_complete,
-            // The copy that a move has left never catches up again, but a standby may have since the directory was copied.
+            // The copy that a move has left never catches up again, but a standby may have since the snapshot was taken.
             CopyState::Stale => is_needed && record.standby.is_some(),
             CopyState::Unwanted => is_needed,
         };
@@ -328,7 +328,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// A key that was being created when the directory was copied may be in use now, so its creation must not be undone. If its cell does not have the
+    /// A key that was being created when the snapshot was taken may be in use now, so its creation must not be undone. If its cell does not have the
     /// key, the next comparison removes it.
     fn activate_keys(&mut self) -> Result<(), StoreError> {
         let mut creating = Vec::new();

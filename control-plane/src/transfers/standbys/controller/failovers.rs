@@ -65,7 +65,7 @@ async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -> Result<()
     }
     if let Presence::Copy { began } = status.presence {
         if began > state.epoch {
-            // The record is from an old copy of the directory, and the recovery will end it.
+            // The record is from an old snapshot of the directory, and the recovery will end it.
             return Err(transient("its copy is newer than this failover").of(&target.cell));
         }
         let drop = names::deleted(cx, target.call(&Call::Holdings).await?, began).await.map_err(transient)?;
