@@ -387,7 +387,7 @@ impl<R: Reader> IndexView<R> {
         Ok(keys::meta::cell().get(&self.reader)?.unwrap_or_default().time)
     }
 
-    /// The cell's ticks so far: see [`bulkhead_cell_jobs::ticks`].
+    /// The cell's ticks so far: see `bulkhead_cell_jobs::ticks`.
     pub fn ticks(&self) -> Result<u64, StoreError> {
         Ok(keys::meta::cell().get(&self.reader)?.unwrap_or_default().ticks)
     }

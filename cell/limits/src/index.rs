@@ -15,7 +15,7 @@ pub const KEYS_PER_ACCOUNT_MAX: u64 = 100;
 pub const UPLOADS_PER_ACCOUNT_MAX: u64 = 100_000;
 /// Rows of a deleted bucket's uploads that one command deletes.
 pub const DROPPED_ROWS_PER_COMMAND: usize = 64;
-/// Least time between two ticks of the cell, by a monotonic clock: see [`bulkhead_cell_jobs::ticks`].
+/// Least time between two ticks of the cell, by a monotonic clock: see `bulkhead_cell_jobs::ticks`.
 pub const TICK: Duration = Duration::from_secs(60);
 /// Interval between checks whether a tick is due.
 pub const TICK_LOOK: Duration = Duration::from_secs(1);

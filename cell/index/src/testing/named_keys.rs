@@ -1,4 +1,4 @@
-//! KMS keys for a [`World`](super::World).
+//! KMS keys for a [`World`].
 
 use super::{World, account};
 use crate::{

@@ -1,4 +1,4 @@
-//! Drives the undo log and rewinds in a [`World`](super::World).
+//! Drives the undo log and rewinds in a [`World`].
 
 use super::{World, account};
 use crate::{

@@ -38,9 +38,6 @@ pub struct Notes {
 
 impl Notes {
     /// The notes about the directory, without a time.
-    ///
-    /// # Errors
-    /// When the directory cannot be read. The same holds for [`restore`].
     pub fn of(view: &dyn Reader) -> Result<Self, StoreError> {
         let in_service = read::cells(view)?.into_iter().filter(|(_, record)| cell::is_routed(&record.state));
         let plan = read::backups::plan(view)?;
