@@ -26,7 +26,7 @@ class Fleet:
     def __init__(self, system, package, work, machines):
         self.work, self.began = work, time.monotonic()
         base = work / "base"
-        sh(f"mkdir {base}; tar -C {base} -xf {system}; cp {package} {base}/srv/bulkhead.deb; cp {BLUEPRINT} {base}/srv/")
+        sh(f"mkdir {base}; mount -t tmpfs -o mode=755 tmpfs {base}; tar -C {base} -xf {system}; cp {package} {base}/srv/bulkhead.deb; cp {BLUEPRINT} {base}/srv/")
         sh(f"chroot {base} dpkg -i /srv/bulkhead.deb >/dev/null")
         make_switches()
         self.all = [Machine(number, base, work) for number in range(1, machines + 1)]
