@@ -106,6 +106,8 @@ pub const BACKUP_PLAN_KEY: &[u8] = b"backups";
 pub const BACKUPS: &str = "backup/";
 pub const RUNNING_RESTORES: &str = "restoring/";
 pub const ENDED_RESTORES: &str = "restored/";
+/// Prefix of the key of an account's last drill that was overwritten in [`ENDED_RESTORES`]. Since version 12.
+pub const KEPT_DRILLS: &str = "drilled/";
 /// Prefixes of the keys of [`host`], [`invitation`] and [`removed_host`].
 pub const HOSTS: &str = "host/";
 pub const INVITATIONS: &str = "invitation/";

@@ -123,8 +123,8 @@ fn of_protection(
     let late = backups.iter().filter_map(|(_, record)| protection::of_backup(&plan, record, now));
     let coverage = Coverage::new(&plan, backups.iter().map(|(_, record)| record), read::meta(view)?.accounts);
     let mut drills = Vec::from_iter(protection::of_drills(&plan, backed_up.is_some(), now));
-    for (account, last) in backups::read::all_restored(view)? {
-        if backups::read::backup(view, account)?.is_some_and(|record| !record.is_stopped) {
+    for (account, _) in backups.iter().filter(|(_, record)| !record.is_stopped) {
+        if let Some(last) = backups::read::last_drill(view, *account)? {
             drills.extend(protection::of_failed_drill(&plan, &last.restore));
         }
     }

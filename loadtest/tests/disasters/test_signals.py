@@ -14,6 +14,18 @@ def problems(fleet):
     return {problem["kind"]: problem for problem in json.loads(fleet.run("health", "--json", check=False).stdout)["problems"]}
 
 
+def fresh_health(fleet):
+    """The result of a check that began after this call. `health` repeats its last result for a few seconds, and the next check may have begun already."""
+    times = set()
+
+    def third():
+        health = json.loads(fleet.run("health", "--json", check=False).stdout)
+        times.add(health["at"])
+        return len(times) >= 3 and health
+
+    return wait("two more checks of health", third)
+
+
 def test_health_is_green_only_while_the_data_is_protected(fleet):
     account = fleet.account("a")
     fleet.backup_target()
@@ -46,6 +58,49 @@ def test_a_good_drill_of_another_account_hides_no_failed_drill(fleet):
     fleet.run("backup", "start", account.id)
     fleet.run("backup", "drill", account.id)
     wait("the next check of health", lambda: "drill-old" not in problems(fleet))
+
+
+def test_a_later_restore_hides_no_failed_drill(fleet):
+    account = fleet.account("a")
+    account.bucket("files")
+    account.bucket("restored")
+    account.fill("files", 1)
+    fleet.backup_target()
+    fleet.run("backup", "start", account.id)
+    [pack] = Path(fleet.backups, account.id).glob("*/packs/*.pack")
+    pack.write_bytes(b"x" * 99 + pack.read_bytes()[99:])
+    fleet.fails("backup", "drill", account.id)
+    fleet.run("backup", "start", account.id)
+    for _ in range(2):
+        fleet.run("backup", "restore", account.id, "--bucket", "files", "--into", "restored")
+    subjects = [problem["subject"] for problem in fresh_health(fleet)["problems"]]
+    assert f"drills of account {account.id}" in subjects, subjects
+    fleet.run("backup", "drill", account.id)
+    wait("the good drill to be reported", lambda: "drill-old" not in problems(fleet))
+
+
+def test_a_lost_backup_is_reported_until_it_is_replaced(fleet):
+    account = fleet.account("a")
+    fleet.backup_target()
+    fleet.run("backup", "start", account.id)
+    # Opening a pipe blocks this backup, and all later ones wait for it.
+    [index] = Path(fleet.backups, account.id).glob("*/00000000.index")
+    index.unlink()
+    os.mkfifo(index)
+    fleet.run("backup", "start", account.id, "--wait", 0)
+    assert fresh_health(fleet)["backups"].startswith("1 of")
+    pipe = index.rename(Path(fleet.dir, "pipe"))
+    try:
+        assert "is missing from the target" in fleet.fails("backup", "drill", account.id)
+        fleet.run("backup", "start", account.id, "--wait", 0)
+        health = fresh_health(fleet)
+    finally:
+        # This fails unless the backup is still blocked.
+        os.close(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK))
+    assert health["backups"].startswith("0 of"), health
+    assert f"backups of account {account.id}" in [problem["subject"] for problem in health["problems"]], health
+    fleet.run("backup", "start", account.id, "--wait", DEADLINE_SECONDS)
+    wait("the new backup to be reported", lambda: not {"account-backup-old", "account-backup-missing"} & set(problems(fleet)))
 
 
 def test_backups_that_are_missing_from_the_target_are_made_again(fleet):

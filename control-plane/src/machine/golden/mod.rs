@@ -222,6 +222,7 @@ mod lost_nodes;
 mod recovery;
 mod v10;
 mod v11;
+mod v12_backups;
 mod v12_copies;
 mod v2;
 mod v3;

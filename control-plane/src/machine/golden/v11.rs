@@ -117,7 +117,7 @@ fn add_backups(lines: &mut Lines, account: AccountId) {
         &BackupPlan { target: Some(target.clone()), since: AT, scopes, revision: 1, last_drill, last_good_drill },
     );
     let backup = AccountBackup { account_id: account, last: Some(point.clone()), due: AT, why: text("w") };
-    lines.add("BackupRecord", &BackupRecord { backup, is_stopped: true });
+    lines.add("BackupRecord", &BackupRecord { backup, is_stopped: true, is_unusable: false });
     lines.add(
         "RestoreRecord",
         &RestoreRecord { restore: restore(Restored::Account { to: Some(cell()) }), copy: Some((cell(), Epoch(2))) },

@@ -15,7 +15,7 @@ use crate::{
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
     api::{
-        control_plane::{BackupRestore, Restored},
+        control_plane::BackupRestore,
         health::{Kind, Severity},
     },
 };
@@ -57,10 +57,10 @@ pub fn of_standby(
     Some(warning(Kind::StandbyBehind, format!("standby of account {account} in {cell}"), what, help))
 }
 
-/// A backup that has failed, or is a whole interval late.
+/// A backup that has failed, is unusable, or is a whole interval late.
 pub fn of_backup(
     plan: &BackupPlan,
-    BackupRecord { backup, is_stopped }: &BackupRecord,
+    BackupRecord { backup, is_stopped, is_unusable }: &BackupRecord,
     now: Timestamp,
 ) -> Option<Found> {
     let every = Duration::from_secs(u64::from(plan.target.as_ref().filter(|_| !is_stopped)?.every_hours) * 3_600);
@@ -70,6 +70,7 @@ pub fn of_backup(
         .map_or_else(|| "it has none".into(), |last| format!("its last one is of {}", time(last.at)));
     let what = match &backup.why {
         Some(why) => format!("{last}, and the next has failed: {why}"),
+        None if *is_unusable => "a backup is missing or damaged, and its replacement has not finished".into(),
         None if backup.due.plus(every) < now => format!("{last}, and the next has been due since {}", time(backup.due)),
         // `backup start` resets both the failure and the due time.
         None if backup.last.as_ref().is_some_and(|last| last.at.plus(2 * every) < now) => last,
@@ -91,7 +92,7 @@ pub struct Coverage {
     accounts: u64,
     /// Those for which backups were started.
     selected: u64,
-    /// Those of them that have a backup in the target.
+    /// Those of them that have a usable backup in the target.
     backed_up: u64,
 }
 
@@ -100,7 +101,8 @@ impl Coverage {
         let mut coverage = Self { has_target: plan.target.is_some(), accounts, selected: 0, backed_up: 0 };
         for record in records.filter(|record| !record.is_stopped) {
             coverage.selected += 1;
-            coverage.backed_up += u64::from(record.backup.last.as_ref().is_some_and(|last| last.at >= plan.since));
+            coverage.backed_up +=
+                u64::from(!record.is_unusable && record.backup.last.as_ref().is_some_and(|last| last.at >= plan.since));
         }
         coverage
     }
@@ -149,8 +151,7 @@ pub fn of_drills(plan: &BackupPlan, has_backups: bool, now: Timestamp) -> Option
 
 /// An account whose last drill in the current target has failed. A good drill of another account says nothing about it.
 pub fn of_failed_drill(plan: &BackupPlan, last: &BackupRestore) -> Option<Found> {
-    let is_drill = matches!(last.what, Restored::Drill { .. }) && last.began >= plan.since;
-    let (why, account) = (last.outcome.failed.as_ref().filter(|_| is_drill)?, last.account_id);
+    let (why, account) = (last.outcome.failed.as_ref().filter(|_| last.began >= plan.since)?, last.account_id);
     let (what, help) = (format!("the last one failed: {why}"), format!("bulkhead backup drill {account}"));
     Some(warning(Kind::DrillOld, format!("drills of account {account}"), what, &help))
 }
@@ -169,7 +170,7 @@ mod tests {
             let (at, cell) = (Timestamp(1), "c1".parse().expect("a label"));
             let last = Some(BackupPoint { at, chain: String::new(), index: 0, cell, objects: 0, bytes: 0, written: 0 });
             let backup = AccountBackup { account_id: AccountId::PROBE, last, due: at.plus(age), why: None };
-            of_backup(&plan, &BackupRecord { backup, is_stopped: false }, at.plus(age)).is_some()
+            of_backup(&plan, &BackupRecord { backup, is_stopped: false, is_unusable: false }, at.plus(age)).is_some()
         };
         assert_eq!([1, 3].map(days).map(is_reported_after), [false, true]);
     }

@@ -54,6 +54,17 @@ pub fn run(set: &mut ChangeSet<'_>, command: BackupCommand) -> Decision {
             note_restore(set, &mut plan, (account, began), outcome, ends)?;
         }
         BackupCommand::RefuseDrill { why } => plan.last_drill = Some((now, Some(why))),
+        BackupCommand::ReplaceBackup { account } => {
+            if let Some(mut record) = super::read::backup(set.view, account)? {
+                (record.is_unusable, record.backup.due, record.backup.why) = (true, now, None);
+                put(set, account, Some(&record));
+                plan.revision += 1;
+            }
+        }
+        BackupCommand::KeepDrill { account } => {
+            let drill = super::read::last_drill(set.view, account)?;
+            set.put_or_delete(keys::of_account(keys::KEPT_DRILLS, account), drill.as_ref());
+        }
     }
     if plan != before {
         set.put_or_delete(keys::BACKUP_PLAN_KEY.into(), Some(&plan));
@@ -71,9 +82,10 @@ fn start(set: &mut ChangeSet<'_>, plan: &mut BackupPlan, accounts: Vec<AccountId
         if known.as_ref().is_none_or(|known| known.is_stopped) {
             set.note_change_of(format!("backups of account {account_id}"));
         }
+        let is_unusable = known.as_ref().is_some_and(|known| known.is_unusable);
         let backup =
             AccountBackup { account_id, last: known.and_then(|known| known.backup.last), due: set.time(), why: None };
-        put(set, account_id, Some(&BackupRecord { backup, is_stopped: false }));
+        put(set, account_id, Some(&BackupRecord { backup, is_stopped: false, is_unusable }));
     }
     plan.revision += 1;
     Ok(())
@@ -90,6 +102,8 @@ fn note(
     let backup = &mut record.backup;
     if backup.due == seen {
         (backup.due, backup.why) = (next, ended.as_ref().err().cloned());
+        // Setting the marker changes `due`, so this backup began afterwards.
+        record.is_unusable &= ended.is_err();
     }
     backup.last = ended.ok().or(backup.last.take());
     put(set, account, Some(&record));

@@ -1,6 +1,10 @@
 //! The commands of the backups of accounts. Formats are frozen.
 
-use crate::directory::{command::CommandSet, format::V11, record::backups::RestoreRecord};
+use crate::directory::{
+    command::CommandSet,
+    format::{V11, V12},
+    record::backups::RestoreRecord,
+};
 use bulkhead_model::{
     AccountId, Timestamp,
     api::control_plane::{BackupPoint, BackupScope, BackupTarget, RestoreOutcome},
@@ -46,12 +50,20 @@ pub enum BackupCommand {
     RefuseDrill {
         why: String,
     },
+    /// Marks the account's backup as unusable, and makes the next one due now.
+    ReplaceBackup {
+        account: AccountId,
+    },
+    /// Copies the account's last finished restore, if it is a drill, to a key that the next restore does not overwrite.
+    KeepDrill {
+        account: AccountId,
+    },
 }
 
 impl CommandSet for BackupCommand {
     const TAG: Option<u32> = Some(63);
 
     fn version(&self) -> u8 {
-        V11
+        if matches!(self, Self::ReplaceBackup { .. } | Self::KeepDrill { .. }) { V12 } else { V11 }
     }
 }

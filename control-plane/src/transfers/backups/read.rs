@@ -6,7 +6,7 @@ use crate::directory::{
     read::{get, text_id, within},
     record::backups::RestoreRecord,
 };
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, api::control_plane::Restored};
 use bulkhead_replica::{Reader, StoreError};
 
 pub fn backup(view: &dyn Reader, account: AccountId) -> Result<Option<BackupRecord>, StoreError> {
@@ -21,7 +21,11 @@ pub fn all_restoring(view: &dyn Reader) -> Result<Vec<(AccountId, RestoreRecord)
     within(view, keys::RUNNING_RESTORES, |rest| text_id("a restore", rest))
 }
 
-/// The last finished restore or drill of each account.
-pub fn all_restored(view: &dyn Reader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
-    within(view, keys::ENDED_RESTORES, |rest| text_id("a restore", rest))
+/// The last finished drill of an account.
+pub fn last_drill(view: &dyn Reader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
+    let under = |prefix| get::<RestoreRecord>(view, keys::META, &keys::of_account(prefix, account));
+    match under(keys::ENDED_RESTORES)? {
+        Some(last) if !matches!(last.restore.what, Restored::Drill { .. }) => under(keys::KEPT_DRILLS),
+        last => Ok(last),
+    }
 }

@@ -1,8 +1,8 @@
 //! The state of an account's backups.
 
-use crate::directory::format::V11;
+use crate::directory::format::{Record, V11, V12};
 use bulkhead_model::api::control_plane::AccountBackup;
-use bulkhead_replica::records;
+use bulkhead_replica::later_fields;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -10,6 +10,13 @@ pub struct BackupRecord {
     pub backup: AccountBackup,
     /// No more backups are made. The record goes once the account's cell keeps no feed for them.
     pub is_stopped: bool,
+    /// A restore or a drill found a backup missing or damaged, and no backup that began afterwards has succeeded.
+    pub is_unusable: bool,
 }
 
-records! { V11; BackupRecord => "backups of an account"; }
+impl Record for BackupRecord {
+    const WHAT: &'static str = "backups of an account";
+    const NEWEST: u8 = V12;
+
+    later_fields! { |_| V11; is_unusable: V12 }
+}

@@ -122,7 +122,7 @@ fn admitted(mut waiting: Vec<(AccountId, &RestoreOutcome)>, running: usize) -> V
     admitted
 }
 
-fn is_due(plan: &BackupPlan, BackupRecord { backup, is_stopped }: &BackupRecord, now: Timestamp) -> bool {
+fn is_due(plan: &BackupPlan, BackupRecord { backup, is_stopped, .. }: &BackupRecord, now: Timestamp) -> bool {
     let is_elsewhere = backup.why.is_none() && backup.last.as_ref().is_some_and(|last| last.at < plan.since);
     *is_stopped || is_elsewhere || backup.due <= now
 }

@@ -10,6 +10,7 @@ use crate::{
             Command, RecoveryStep,
             recovery::{AdoptedBucket, adopted},
         },
+        format::V12,
         read,
         record::backups::RestoreRecord,
         rules::account::unique_email,
@@ -69,6 +70,9 @@ pub(super) async fn run(cx: &Context, account: AccountId) -> Result<(), BackupEr
     match attempt(cx, &record, &mut outcome, &progress).await {
         Ok(()) => {
             tracing::info!(%account, what = ?record.restore.what, failed = outcome.failed, left_out = outcome.left_out, "a restore has ended");
+            if cx.directory.replica().version() >= V12 {
+                propose(cx, BackupCommand::KeepDrill { account }).await?;
+            }
             Ok(note(outcome, true).await?)
         }
         Err(BackupError::Unavailable(why)) => {

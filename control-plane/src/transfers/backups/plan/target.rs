@@ -3,7 +3,7 @@
 use super::propose;
 use crate::{
     context::Context,
-    directory::read,
+    directory::{format::V12, read},
     transfers::backups::{
         archive::{Archive, BackupError, Note},
         command::BackupCommand,
@@ -51,7 +51,7 @@ pub async fn end_chain(
     back_up_now(cx, account).await
 }
 
-/// Makes the next backup of an account due now, if the account is backed up.
+/// Marks the backup of an account as unusable and makes the next one due now, if the account is backed up.
 ///
 /// # Errors
 /// When the directory cannot be read or changed.
@@ -62,7 +62,12 @@ pub async fn back_up_now(cx: &Context, account: AccountId) -> Result<(), BackupE
         && read::account(&view, account)?.is_some();
     drop(view);
     if is_backed_up {
-        propose(cx, BackupCommand::StartBackups { accounts: vec![account] }).await?;
+        let command = if cx.directory.replica().version() >= V12 {
+            BackupCommand::ReplaceBackup { account }
+        } else {
+            BackupCommand::StartBackups { accounts: vec![account] }
+        };
+        propose(cx, command).await?;
     }
     Ok(())
 }
