@@ -2,12 +2,7 @@
 
 use crate::cluster::{Cluster, deadline, now, put, value};
 use bulkhead_model::NodeId;
-use bulkhead_replica::ProposeError;
 use std::time::Duration;
-use tokio::{
-    io::AsyncReadExt as _,
-    net::{TcpListener, TcpStream},
-};
 
 /// The most that a request may take if it does not need the hung member.
 const MUCH: Duration = Duration::from_millis(1_500);
@@ -48,61 +43,6 @@ async fn a_leader_that_hangs_costs_readers_an_election_and_no_more() {
         survivor.replica.propose(put("k", "w"), deadline()).await.expect("a leader is there");
         assert!(begun.elapsed() < MUCH, "{:?}", begun.elapsed());
     }
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_read_that_was_sent_to_a_leader_that_hangs_goes_to_the_next_at_once() {
-    let mut cluster = Cluster::formed(u64::MAX).await;
-    let leader = cluster.leader().await;
-    let (next, other) = (NodeId(leader.0 % 3 + 1), NodeId((leader.0 + 1) % 3 + 1));
-    let silent = cluster.deafen(leader).await;
-    silent.set_nonblocking(true).expect("set");
-    let silent = TcpListener::from_std(silent).expect("it listens");
-    let read = async {
-        cluster.node(other.0).replica.view(deadline()).await.expect("two nodes are up");
-        now()
-    };
-    let led = async {
-        let held = asked(&silent, "/raft/read-index").await;
-        cluster.node(leader.0).replica.transfer_leader(next).await.expect("asked");
-        cluster.until("the next one leads", |cluster| cluster.node(next.0).replica.is_leader()).await;
-        (now(), held)
-    };
-    let (read, (led, _held)) = tokio::join!(read, led);
-    let after = read.saturating_duration_since(led);
-    assert!(after < Duration::from_millis(500), "read {after:?} after the next leader was there");
-    cluster.stop().await;
-}
-
-/// Waits until a request for `path` arrives at a listener that never answers. The request hangs until the returned connections are dropped.
-async fn asked(silent: &TcpListener, path: &str) -> Vec<TcpStream> {
-    let mut held = Vec::new();
-    loop {
-        let (mut connection, _) = silent.accept().await.expect("it listens");
-        let mut head = [0; 256];
-        // The caller may have given up already.
-        let length = connection.read(&mut head).await.unwrap_or(0);
-        held.push(connection);
-        if String::from_utf8_lossy(&head[..length]).contains(path) {
-            return held;
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_was_sent_to_a_leader_that_hangs_ends_with_the_election() {
-    let mut cluster = Cluster::formed(u64::MAX).await;
-    let leader = cluster.leader().await;
-    let (_down, _silent) = cluster.hang(leader).await;
-    let (begun, survivor) = (now(), cluster.node(leader.0 % 3 + 1));
-    // If the next leader is known before the command is sent, it is executed there.
-    let outcome = survivor.replica.propose(put("k", "v"), deadline()).await;
-    assert!(matches!(outcome, Ok(_) | Err(ProposeError::Unknown(_))), "{outcome:?}");
-    assert!(begun.elapsed() < Duration::from_secs(6), "{:?}", begun.elapsed());
-    survivor.replica.propose(put("k", "w"), deadline()).await.expect("a leader is there");
-    let view = survivor.replica.view(deadline()).await.expect("a leader is there");
-    assert_eq!(value(&view, "k"), Some("w".into()));
     cluster.stop().await;
 }
 

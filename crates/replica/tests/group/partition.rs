@@ -1,9 +1,9 @@
 //! Groups in a simulated network, in which links are cut in one direction or both.
 
-use crate::cluster::{Keys, config, put, value};
+use crate::cluster::{Keys, config, deadline, now, put, value};
 use axum::Router;
 use bulkhead_model::{NodeId, api::cell::Member};
-use bulkhead_replica::{MemoryDisk, Replica};
+use bulkhead_replica::{MemoryDisk, ProposeError, Replica};
 use bulkhead_service::{
     Env,
     client::{Body, Client, ClientError, Transport},
@@ -24,6 +24,8 @@ use tower::ServiceExt as _;
 
 /// Simulated time: the clock moves only while nothing runs.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a request may still wait for a hung leader after the next one is elected.
+const AFTER_ELECTION_MAX: Duration = Duration::from_millis(500);
 
 /// The nodes by port, and the directions in which nothing passes.
 #[derive(Default)]
@@ -122,6 +124,17 @@ impl Group {
         until("there is a leader", || leader(&self.nodes, of)).await
     }
 
+    /// Three voters that know their leader and have applied `k = old`. Returns their places too, the leader's first.
+    async fn settled() -> (Self, [usize; 3]) {
+        let group = Self::formed(3).await;
+        let leader = group.leader(&[0, 1, 2]).await;
+        group.nodes[leader].propose(put("k", "old"), deadline()).await.expect("all follow");
+        for node in &group.nodes {
+            node.view(deadline()).await.expect("all follow");
+        }
+        (group, [leader, (leader + 1) % 3, (leader + 2) % 3])
+    }
+
     async fn stop(self) {
         for node in &self.nodes {
             node.shutdown().await;
@@ -171,6 +184,53 @@ async fn a_leader_that_was_replaced_unnoticed_shows_nothing_old() {
     group.network.lock().expect("no panic").unheard = None;
     group.cut([]);
     let shown = group.nodes[old].view(deadline).await.map(|view| value(&view, "k"));
+    assert_eq!(shown, Ok(Some("new".into())));
+    group.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_takes_writes_within_three_seconds() {
+    let (group, [old, one, other]) = Group::settled().await;
+    // Like a killed process, the leader refuses connections and sends nothing.
+    group.network.lock().expect("no panic").nodes.remove(&group.members[old].peer.port());
+    group.cut([(old, one), (old, other)]);
+    let killed = now();
+    group.nodes[one].propose(put("k", "new"), deadline()).await.expect("the write waits for the next leader");
+    assert!(killed.elapsed() < Duration::from_secs(3), "{:?}", killed.elapsed());
+    group.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_was_sent_to_a_leader_that_hangs_goes_to_the_next_at_once() {
+    let (group, [old, next, other]) = Group::settled().await;
+    group.cut([(next, old), (other, old)]);
+    let mut read = group.nodes[other].view(deadline());
+    // The clock moves only after the read has been sent.
+    assert!(timeout(Duration::from_millis(100), &mut read).await.is_err(), "the read waits for the hung leader");
+    // A hand-over, because an election takes about as long as the timeout of a read-index round.
+    group.nodes[old].transfer_leader(group.members[next].node).await.expect("asked");
+    group.leader(&[next, other]).await;
+    let view = timeout(AFTER_ELECTION_MAX, read).await.expect("the read stops waiting for the hung leader");
+    assert_eq!(view.map(|view| value(&view, "k")), Ok(Some("old".into())));
+    group.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_was_sent_to_a_leader_that_hangs_ends_with_the_election() {
+    let (group, [old, one, other]) = Group::settled().await;
+    group.cut(between(old, one).into_iter().chain(between(old, other)));
+    // No time passes before the write is sent, so it goes to the hung leader.
+    let (begun, survivor) = (now(), &group.nodes[one]);
+    let elected = async {
+        group.leader(&[one, other]).await;
+        now()
+    };
+    let (outcome, elected) = tokio::join!(survivor.propose(put("k", "lost"), deadline()), elected);
+    assert!(matches!(&outcome, Err(ProposeError::Unknown(why)) if why.contains("no longer leads")), "{outcome:?}");
+    assert!(elected.elapsed() < AFTER_ELECTION_MAX, "{:?} after the election", elected.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(6), "{:?}", begun.elapsed());
+    survivor.propose(put("k", "new"), deadline()).await.expect("a leader is there");
+    let shown = survivor.view(deadline()).await.map(|view| value(&view, "k"));
     assert_eq!(shown, Ok(Some("new".into())));
     group.stop().await;
 }
