@@ -20,12 +20,16 @@ use bulkhead_service::{
     telemetry::{Metrics, TelemetryConfig},
 };
 use std::{
-    net::{SocketAddr, TcpListener},
+    net::SocketAddr,
     path::Path,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 const ACCESS_KEY: &str = "AKIAIOSFODNN7EXAMPLE";
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
@@ -139,9 +143,15 @@ fn token() -> Token {
     Token::new(&"t".repeat(32)).expect("long enough")
 }
 
+/// An address for a node. It stays bound, without listening, until the process exits: the kernel may assign a released port again at once.
 fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("loopback");
-    listener.local_addr().expect("bound")
+    static RESERVED: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
+    let port = TcpSocket::new_v4().expect("a socket");
+    port.set_reuseaddr(true).expect("the node may listen on the same port");
+    port.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+    let address = port.local_addr().expect("an address");
+    RESERVED.lock().expect("no panic").push(port);
+    address
 }
 
 /// A node below `data` that listens on loopback.

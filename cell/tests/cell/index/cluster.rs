@@ -15,7 +15,7 @@ use bulkhead_service::{
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tempfile::TempDir;
-use tokio::time::Instant;
+use tokio::{net::TcpSocket, time::Instant};
 
 /// The timeout of every step.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,16 +51,20 @@ pub struct Cluster {
     pub nodes: BTreeMap<u64, Node>,
     capacity: Capacity,
     starts: u64,
+    /// Bound but not listening, so that the kernel gives a node's port to no other test while the node is down.
+    ports: Vec<TcpSocket>,
 }
 
 impl Cluster {
     /// A formed cell with one account.
     pub async fn formed(capacity: Capacity) -> Self {
-        let mut cluster = Self { nodes: BTreeMap::new(), capacity, starts: 0 };
+        let mut cluster = Self { nodes: BTreeMap::new(), capacity, starts: 0, ports: Vec::new() };
         for id in 1..=3 {
-            let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-            let peer = free.local_addr().expect("an address");
-            drop(free);
+            let port = TcpSocket::new_v4().expect("a socket");
+            port.set_reuseaddr(true).expect("the node may listen on the same port");
+            port.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+            let peer = port.local_addr().expect("an address");
+            cluster.ports.push(port);
             let az = format!("az-{id}").parse().expect("a label");
             let member = Member { node: NodeId(id), az, peer };
             cluster.start(Down { member, dir: TempDir::new().expect("a directory"), time: START }).await;

@@ -29,7 +29,7 @@ use std::{
     time::Duration,
 };
 use tempfile::TempDir;
-use tokio::{sync::watch, time::Instant};
+use tokio::{net::TcpSocket, sync::watch, time::Instant};
 
 /// The timeout of everything here.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -196,12 +196,15 @@ pub struct Cluster {
     held: Option<Held>,
     /// Processes started so far. Part of each one's random seed.
     starts: u64,
+    /// Bound but not listening, so that the kernel gives a node's port to no other test while the node is down.
+    ports: Vec<TcpSocket>,
 }
 
 impl Cluster {
     /// Three nodes that form a group and are ready.
     pub async fn formed(checkpoint_log_bytes: u64) -> Self {
-        let mut cluster = Self { nodes: BTreeMap::new(), checkpoint_log_bytes, held: None, starts: 0 };
+        let mut cluster =
+            Self { nodes: BTreeMap::new(), checkpoint_log_bytes, held: None, starts: 0, ports: Vec::new() };
         for id in 1..=3 {
             cluster.add(id).await;
         }
@@ -221,9 +224,11 @@ impl Cluster {
 
     /// A fresh node that belongs to no group.
     pub async fn add(&mut self, id: u64) -> u64 {
-        let free = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let peer = free.local_addr().expect("an address");
-        drop(free);
+        let port = TcpSocket::new_v4().expect("a socket");
+        port.set_reuseaddr(true).expect("the node may listen on the same port");
+        port.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        let peer = port.local_addr().expect("an address");
+        self.ports.push(port);
         let az = format!("az-{id}").parse().expect("an AZ");
         let member = Member { node: NodeId(id), az, peer };
         self.start(Down { member, dir: TempDir::new().expect("a directory"), newest: 1 }).await
@@ -314,8 +319,14 @@ impl Cluster {
     }
 
     pub async fn leader(&self) -> NodeId {
-        self.until("there is a leader", |cluster| cluster.nodes().any(|node| node.replica.is_leader())).await;
-        self.nodes().find(|node| node.replica.is_leader()).expect("just seen").member.node
+        let until = deadline();
+        loop {
+            if let Some(node) = self.nodes().find(|node| node.replica.is_leader()) {
+                return node.member.node;
+            }
+            assert!(now() < until, "no leader was elected");
+            tokio::time::sleep(LOOK).await;
+        }
     }
 
     /// Waits for a condition.

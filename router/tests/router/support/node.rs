@@ -16,7 +16,7 @@ use std::{
     net::SocketAddr,
     sync::Arc,
 };
-use tokio::sync::Semaphore;
+use tokio::{net::TcpSocket, sync::Semaphore};
 
 /// What a node does with a request.
 #[derive(Debug, Clone)]
@@ -72,6 +72,8 @@ pub struct FakeNode {
     pub address: SocketAddr,
     state: Arc<Mutex<State>>,
     running: Running,
+    /// Bound but not listening. Reserves the address after the node has stopped.
+    port: TcpSocket,
 }
 
 impl FakeNode {
@@ -80,11 +82,15 @@ impl FakeNode {
     }
 
     pub async fn start_at(address: SocketAddr) -> Self {
+        let port = TcpSocket::new_v4().expect("a socket");
+        port.set_reuseaddr(true).expect("the node may listen on the same port");
+        port.bind(address).expect("a free port");
+        let address = port.local_addr().expect("an address");
         let state = Arc::new(Mutex::new(State::default()));
         let shared = Arc::clone(&state);
         let handler = tower::service_fn(move |request| handle(Arc::clone(&shared), request));
         let running = serve(&Env::for_tests(2), address, Options::new("node"), handler).await.expect("a free port");
-        Self { address: running.address, state, running }
+        Self { address, state, running, port }
     }
 
     /// Adds a step to the script; each request uses one.
@@ -107,8 +113,10 @@ impl FakeNode {
         self.state.lock().seen.clone()
     }
 
-    /// Stops listening; its address refuses connections from then on.
+    /// Stops listening; its address refuses connections from then on, and the kernel gives it to no other test.
     pub async fn stop(self) {
+        static RESERVED: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
+        RESERVED.lock().push(self.port);
         self.running.stop().await;
     }
 }
