@@ -5,7 +5,7 @@ use bulkhead_model::headers;
 use bulkhead_router::limits;
 use futures::{StreamExt as _, stream};
 use http::{Method, StatusCode, header};
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 const SMALL: &str = "hello";
@@ -307,8 +307,11 @@ async fn a_client_that_leaves_frees_its_slot_at_the_cell() {
     let fleet = Fleet::start(1).await;
     let permits = Arc::new(Semaphore::new(0));
     fleet.nodes[0].next(Act::Wait(Arc::clone(&permits)));
-    let left = tokio::time::timeout(Duration::from_millis(200), fleet.send(Method::GET, "/bucket/k", "")).await;
-    assert!(left.is_err(), "the node waits");
+    // The client leaves once its request has reached the node.
+    tokio::select! {
+        answer = fleet.send(Method::GET, "/bucket/k", "") => panic!("the node did not wait: {}", answer.status()),
+        () = until(|| !fleet.seen().is_empty()) => {}
+    }
     assert_eq!(fleet.send(Method::GET, "/bucket/k", "").await.status(), StatusCode::OK);
     assert_eq!(fleet.seen().len(), 2, "the request of the client that left was not repeated");
 }
