@@ -15,7 +15,7 @@ use bulkhead_cell_admission::{
 };
 use bulkhead_cell_chunks::{
     ChunkStore, LocalConfig, Topology,
-    disk::SpreadDisk,
+    disk::{FaultyDisk, SpreadDisk},
     peer::{self, PeerClient},
 };
 use bulkhead_cell_index::{apply::Index, day::Days, encryption::stored_bytes, index::IndexHandle, seal::CellKey};
@@ -32,7 +32,7 @@ use bulkhead_model::{
     api::{cell::Member, control_plane::Process},
     blueprint::Sizes,
 };
-use bulkhead_replica::{Replica, ReplicaConfig};
+use bulkhead_replica::{MemoryDisk, Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
     auth::Token,
@@ -67,6 +67,13 @@ pub enum StartError {
     Listen { what: &'static str, address: SocketAddr, why: std::io::Error },
 }
 
+/// The disks of a node in a simulation.
+#[derive(Clone)]
+pub struct SimulatedDisks {
+    pub index: MemoryDisk,
+    pub chunks: FaultyDisk,
+}
+
 /// A running node.
 pub struct Node {
     env: Env,
@@ -84,14 +91,24 @@ impl Node {
     /// When stored state cannot be opened, or an address is taken.
     pub fn start(config: Config, env: Env, metrics: Metrics) -> BoxFuture<'static, Result<Self, StartError>> {
         // A boxed future is compiled here, and not again in every program that polls it.
-        Self::begin(config, env, metrics).boxed()
+        Self::begin(config, env, metrics, None).boxed()
     }
 
-    async fn begin(config: Config, env: Env, metrics: Metrics) -> Result<Self, StartError> {
+    /// As [`Node::start`], on a [simulated machine](bulkhead_service::simulated).
+    pub fn simulate(config: Config, env: Env, disks: SimulatedDisks) -> BoxFuture<'static, Result<Self, StartError>> {
+        Self::begin(config, env, Metrics::detached(), Some(disks)).boxed()
+    }
+
+    async fn begin(
+        config: Config,
+        env: Env,
+        metrics: Metrics,
+        disks: Option<SimulatedDisks>,
+    ) -> Result<Self, StartError> {
         let file = &config.file;
         let wire = Wire::open(file.tls.as_ref(), &[file.s3, file.admin, file.peer], &env)?;
         let sizes = config.blueprint.sizes.clone();
-        let (replica, chunks, start_room) = open_stores(&config, &sizes, &wire, &env).await?;
+        let (replica, chunks, start_room) = open_stores(&config, disks, &wire, &env).await?;
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
         let (key, keyring) = (CellKey::new(config.cell_key), start_keys::keyring(&config, &index.local(), &env.tasks)?);
         let control_plane = control_plane(&config, &wire);
@@ -113,7 +130,7 @@ impl Node {
         let cell = cell.with_settings(settings, days).with_key(&config.cell_key);
         let jobs = bulkhead_cell_jobs::runner(admission.clone(), env.clone());
         let cell = with_journals(cell, &config, &jobs)?;
-        jobs.start(start_room);
+        start_room.into_iter().for_each(|job| jobs.start(job));
         start_jobs_of_calls(&cell, &config, &jobs);
         let purges = Purges::default();
         maintenance(&config, &cell, &figures, &purges).start(&jobs);
@@ -211,20 +228,26 @@ pub fn chunk_store(node: NodeId, sizes: &Sizes) -> LocalConfig {
 /// Opens the index and the chunk store, even when the disk is full. Space for the next start is to be reserved once they are open.
 async fn open_stores(
     config: &Config,
-    sizes: &Sizes,
+    simulated: Option<SimulatedDisks>,
     wire: &Wire,
     env: &Env,
-) -> Result<(Replica, ChunkStore, StartRoom), StartError> {
-    let local = chunk_store(config.file.node, sizes);
+) -> Result<(Replica, ChunkStore, Option<StartRoom>), StartError> {
+    let sizes = &config.blueprint.sizes;
+    let (local, replica) = (chunk_store(config.file.node, sizes), replica_config(config, sizes, wire));
+    let machine = Arc::new(Index::new(config.blueprint.capacity.clone()));
+    let client = || Client::new(Some(&config.peer_token), wire.client());
+    let peers = Arc::new(PeerClient::new(client(), env.clock.clone()));
+    if let Some(disks) = simulated {
+        let replica = Replica::open_simulated(replica, machine, env.clone(), &disks.index, client()).await?;
+        return Ok((replica, ChunkStore::open(local, Arc::new(disks.chunks), peers, env.clone()).await?, None));
+    }
     let start_room = StartRoom::new(&config.file.data, local.reserve_bytes(), env.tasks.clone());
     start_room.use_if_full();
-    let machine = Arc::new(Index::new(config.blueprint.capacity.clone()));
-    let replica = Replica::open(replica_config(config, sizes, wire), machine, env.clone()).await?;
+    let replica = Replica::open(replica, machine, env.clone()).await?;
     let disk =
         SpreadDisk::open(&config.file.data.join("chunks"), &config.file.disks, local.reserve_bytes(), env.rng.clone())?;
-    let peers = PeerClient::new(Client::new(Some(&config.peer_token), wire.client()), env.clock.clone());
-    let chunks = ChunkStore::open(local, Arc::new(disk), Arc::new(peers), env.clone()).await?;
-    Ok((replica, chunks, start_room))
+    let chunks = ChunkStore::open(local, Arc::new(disk), peers, env.clone()).await?;
+    Ok((replica, chunks, Some(start_room)))
 }
 
 /// Adds the node's journals of requests, and starts their jobs.

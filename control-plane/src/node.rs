@@ -23,7 +23,7 @@ use crate::{
         controller::{CheckHealth, ObserveCells, probes::Probes},
     },
     placement::controller::{Headroom, MeasureHeadroom},
-    provision::{Provisioner, local::files::Surroundings},
+    provision::{Provisioner, local::files::Surroundings, nodes::Nodes},
     recovery::controller::{
         ConfirmDirectory, Keeper, members::TellCells, snapshots::TakeSnapshots, write_off::WriteOffCells,
     },
@@ -39,7 +39,7 @@ use crate::{
     },
 };
 use bulkhead_model::api::control_plane::Process;
-use bulkhead_replica::{FormError, OpenError, Replica, ReplicaConfig};
+use bulkhead_replica::{FormError, MemoryDisk, OpenError, Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
     client::{Client, Endpoints},
@@ -72,6 +72,12 @@ pub enum StartError {
     Bootstrap(#[from] BootstrapError),
 }
 
+/// The disk and the provisioner of a node in a simulation.
+pub struct Simulated {
+    pub disk: MemoryDisk,
+    pub nodes: Arc<dyn Nodes>,
+}
+
 /// A running node.
 pub struct Node {
     env: Env,
@@ -87,17 +93,27 @@ impl Node {
     /// [`StartError`].
     pub fn start(config: Config, env: Env, metrics: Metrics) -> BoxFuture<'static, Result<Self, StartError>> {
         // Boxed, so that the future is compiled only here and not in every program that polls it.
-        Self::begin(config, env, metrics).boxed()
+        Self::begin(config, env, metrics, None).boxed()
     }
 
-    async fn begin(config: Config, env: Env, metrics: Metrics) -> Result<Self, StartError> {
+    /// As [`Node::start`], on a [simulated machine](bulkhead_service::simulated).
+    pub fn simulate(config: Config, env: Env, parts: Simulated) -> BoxFuture<'static, Result<Self, StartError>> {
+        Self::begin(config, env, Metrics::detached(), Some(parts)).boxed()
+    }
+
+    async fn begin(
+        config: Config,
+        env: Env,
+        metrics: Metrics,
+        simulated: Option<Simulated>,
+    ) -> Result<Self, StartError> {
         let tokens = Tokens {
             admin: config::read_token(&config.token_file)?,
             machine: config::read_token(&config.machine_token_file)?,
         };
         let wire = Wire::open(config.tls.as_ref(), &[config.api, config.peer], &env)?;
         BootstrapMode::check(&config.data)?;
-        let replica = open(&config, &wire, &env).await?;
+        let replica = open(&config, simulated.as_ref(), &wire, &env).await?;
         // The directory of a process that died before its group was formed is empty too.
         if BootstrapMode::of(&config.data)?.is_none() && !replica.is_formed().await? {
             replica.shutdown().await;
@@ -115,14 +131,7 @@ impl Node {
         let jobs = Runner::new(env.clone());
         jobs.start(FormGroup::new(replica.clone(), voters, config.data.clone()));
         let directory = Directory::new(replica.clone(), env.clone());
-        let surroundings = Surroundings {
-            control_plane: config.apis(),
-            machine_token_file: config.machine_token_file.clone(),
-            tls: config.tls.clone(),
-            rng: env.rng.clone(),
-        };
-        let (key_file, blueprints) = (config.certification.key_file.clone(), config.blueprints.clone());
-        let provisioner = Provisioner::new(&config.provision, surroundings, blueprints, key_file, &directory, &env);
+        let provisioner = provisioner(&config, &directory, &env).simulated_by(simulated.map(|parts| parts.nodes));
         let (own, apis) = (Process::ControlPlane { node: config.node }, config.apis());
         let others: Vec<_> = apis.iter().copied().filter(|api| *api != config.api).collect();
         let others = Endpoints::new(Client::new(Some(&tokens.machine), wire.client()), &others);
@@ -205,6 +214,17 @@ async fn enrolment(cx: &Context, tls: Option<&TlsConfig>) -> Result<Option<Runni
     http::serve(&cx.env, address, options, cx.clone().enrolment()).await.map(Some).map_err(refused(address))
 }
 
+fn provisioner(config: &Config, directory: &Directory, env: &Env) -> Provisioner {
+    let surroundings = Surroundings {
+        control_plane: config.apis(),
+        machine_token_file: config.machine_token_file.clone(),
+        tls: config.tls.clone(),
+        rng: env.rng.clone(),
+    };
+    let (key_file, blueprints) = (config.certification.key_file.clone(), config.blueprints.clone());
+    Provisioner::new(&config.provision, surroundings, blueprints, key_file, directory, env)
+}
+
 fn warn_of_risks(config: &Config, provisioner: &Provisioner, certifier: &Certifier) {
     if config.is_spread() && provisioner.local().is_some() {
         tracing::warn!(
@@ -220,7 +240,7 @@ fn refused(address: SocketAddr) -> impl FnOnce(std::io::Error) -> StartError {
     move |why| StartError::Listen { address, why }
 }
 
-async fn open(config: &Config, wire: &Wire, env: &Env) -> Result<Replica, StartError> {
+async fn open(config: &Config, simulated: Option<&Simulated>, wire: &Wire, env: &Env) -> Result<Replica, StartError> {
     let peer_token = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
     let replica = ReplicaConfig {
         dir: config.data.join("directory"),
@@ -232,6 +252,10 @@ async fn open(config: &Config, wire: &Wire, env: &Env) -> Result<Replica, StartE
         peer_token,
         wire: wire.clone(),
     };
+    if let Some(Simulated { disk, .. }) = simulated {
+        let client = Client::new(replica.peer_token.as_ref(), wire.client());
+        return Ok(Replica::open_simulated(replica, Arc::new(DirectoryMachine), env.clone(), disk, client).await?);
+    }
     Ok(Replica::open(replica, Arc::new(DirectoryMachine), env.clone()).await?)
 }
 

@@ -51,6 +51,18 @@ impl Signer {
     /// When a value is no header.
     pub fn sign(
         &self,
+        request: (&Method, &str, &str),
+        headers: &[(&'static str, String)],
+        body: &[u8],
+        now: Timestamp,
+    ) -> Result<HeaderMap, ClientError> {
+        self.sign_for("s3", request, headers, body, now)
+    }
+
+    /// As [`Signer::sign`], for another service such as `kms`.
+    pub fn sign_for(
+        &self,
+        service: &str,
         (method, path, query): (&Method, &str, &str),
         headers: &[(&'static str, String)],
         body: &[u8],
@@ -64,10 +76,10 @@ impl Signer {
         let names = signed.keys().copied().collect::<Vec<_>>().join(";");
         let lines: String = signed.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
         let canonical = format!("{method}\n{path}\n{query}\n{lines}\n{names}\n{payload}");
-        let scope = format!("{day}/{}/s3/aws4_request", self.region);
+        let scope = format!("{day}/{}/{service}/aws4_request", self.region);
         let to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
         let secret = format!("AWS4{}", self.secret_access_key);
-        let parts = [day, self.region.as_str(), "s3", "aws4_request"];
+        let parts = [day, self.region.as_str(), service, "aws4_request"];
         let key = parts.iter().fold(secret.into_bytes(), |key, part| hmac(&key, part));
         let signature = hex::encode(hmac(&key, &to_sign));
         let id = &self.access_key_id;

@@ -158,6 +158,15 @@ impl Provisioner {
         Self { blueprints, certifications, nodes, tokens, cells, region, local, hosts, supervisors, programs }
     }
 
+    /// Has a simulation start and stop the nodes, if there is one.
+    #[must_use]
+    pub fn simulated_by(self, nodes: Option<Arc<dyn Nodes>>) -> Self {
+        match nodes {
+            Some(nodes) => Self { nodes, local: None, ..self },
+            None => self,
+        }
+    }
+
     /// The region of cells for which none is given.
     pub fn region(&self) -> &str {
         &self.region

@@ -66,12 +66,16 @@ pub struct Clock {
 impl Clock {
     /// The machine's clock.
     pub fn system() -> Self {
-        Self { manual: None, agreed: Arc::default(), doubted: Arc::default(), grid: Arc::default() }
+        crate::simulated::current().map_or_else(|| Self::new(None), |machine| machine.clock())
+    }
+
+    fn new(manual: Option<Arc<Mutex<Timestamp>>>) -> Self {
+        Self { manual, agreed: Arc::default(), doubted: Arc::default(), grid: Arc::default() }
     }
 
     /// A wall clock that shows `start` until [`Clock::set_wall`] moves it.
     pub fn manual(start: Timestamp) -> Self {
-        Self { manual: Some(Arc::new(Mutex::new(start))), ..Self::system() }
+        Self::new(Some(Arc::new(Mutex::new(start))))
     }
 
     /// For timeouts and durations. Never goes back.

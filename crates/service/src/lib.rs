@@ -20,6 +20,7 @@ pub mod limits;
 pub mod open_files;
 pub mod settings;
 pub mod shutdown;
+pub mod simulated;
 pub mod telemetry;
 pub mod tls;
 

@@ -147,7 +147,7 @@ impl Sync {
 
     async fn save_now(&self) {
         let (table, data) = (self.table.load(), self.data.clone());
-        match tokio::task::spawn_blocking(move || saved::save(&data, &table)).await {
+        match self.env.tasks.blocking(move || saved::save(&data, &table)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "the routing table was not saved"),
             Err(error) => tracing::error!(%error, "saving the routing table panicked or was cancelled"),

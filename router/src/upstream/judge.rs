@@ -20,6 +20,7 @@ impl Upstreams {
         let stopping = self.env.tasks.stopping();
         self.env.clone().tasks.spawn("judge nodes", async move {
             let mut ticks = tokio::time::interval(limits::JUDGE_EVERY);
+            ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
                 for cell in self.cells.load_full().values() {
                     self.judge(cell);

@@ -31,6 +31,7 @@ use bulkhead_model::{ClaimId, api::control_plane::Recovery};
 use bulkhead_replica::View;
 use bulkhead_service::build;
 use bytes::Bytes;
+use futures::executor::block_on;
 use http::header;
 use std::io::{self, Write};
 use tokio::sync::mpsc;
@@ -61,7 +62,7 @@ pub async fn backup(State(cx): State<Context>) -> Result<Response, Failure> {
         if let Err(error) = snapshot::write(&view, build::own(), now, &mut to) {
             tracing::warn!(%error, "a snapshot of the directory was broken off");
             // The receiver may be gone, which is why the copy was broken off.
-            drop(sender.blocking_send(Err(io::Error::other(error.to_string()))));
+            drop(block_on(sender.send(Err(io::Error::other(error.to_string())))));
         }
     };
     let tasks = cx.env.tasks.clone();
@@ -75,7 +76,8 @@ struct Sending(mpsc::Sender<io::Result<Bytes>>);
 
 impl Write for Sending {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
+        // `blocking_send` would panic in a simulation, where blocking work runs inside a task.
+        let sent = block_on(self.0.send(Ok(Bytes::copy_from_slice(bytes))));
         sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 

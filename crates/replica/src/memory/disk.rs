@@ -19,7 +19,7 @@ pub struct MemoryDisk {
     inner: Arc<Mutex<Inner>>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Inner {
     databases: BTreeMap<u64, Contents>,
     last: u64,
@@ -36,7 +36,7 @@ pub struct Counts {
     pub lost: u64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Contents {
     medium: MemoryStore,
     unsynced: Vec<Vec<Mutation>>,
@@ -62,7 +62,7 @@ pub(super) struct LogState {
     pub entries: BTreeMap<u64, Entry>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct LogContents {
     medium: LogState,
     /// Records that are only in the page cache: their sync failed, or they were synced after such records.
@@ -111,6 +111,12 @@ impl MemoryDisk {
         inner.log.keep(kept);
         inner.counts.lost += std::mem::take(&mut inner.log.unsynced).len() as u64;
         inner.counts.lost += std::mem::take(&mut inner.log.cached).len() as u64;
+    }
+
+    /// Another disk with the same contents, like a snapshot of a volume.
+    #[must_use]
+    pub fn snapshot(&self) -> Self {
+        Self { inner: Arc::new(Mutex::new(self.inner.lock().clone())) }
     }
 
     /// Makes the next sync of the log fail.

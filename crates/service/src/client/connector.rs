@@ -50,6 +50,9 @@ impl Connector {
     /// Over the network, with `tls` for `https`. `received_bytes_max` limits, roughly, the bytes of a connection that the kernel holds before they
     /// are read. By default the kernel decides, and holds megabytes.
     pub fn network(tls: Option<rustls::ClientConfig>, received_bytes_max: Option<usize>) -> Self {
+        if let Some(machine) = crate::simulated::current() {
+            return Self::Other(machine);
+        }
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));

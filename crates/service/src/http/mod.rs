@@ -19,7 +19,7 @@ pub use body::{BodyError, RequestBody};
 pub use http2::ALPN as HTTP2;
 pub use spelling::Spelling;
 
-use crate::{Env, buffers::Buffers, limits, tls::Wire};
+use crate::{Env, buffers::Buffers, limits, simulated, tls::Wire};
 use bulkhead_model::Network;
 use bytes::Bytes;
 use http::{Request, Response};
@@ -192,13 +192,15 @@ where
     S: Handler<B>,
     B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
 {
+    let stop = env.tasks.stopping().child_token();
+    let mut running = Running { name: options.name, address, stop, connections: TaskTracker::new() };
+    if let Some(machine) = simulated::current() {
+        machine.listen(address, acceptor(env.clone(), options, handler));
+        running.connections.close();
+        return Ok(running);
+    }
     let listener = listen(address).map_err(with_advice)?;
-    let running = Running {
-        name: options.name,
-        address: listener.local_addr()?,
-        stop: env.tasks.stopping().child_token(),
-        connections: TaskTracker::new(),
-    };
+    running.address = listener.local_addr()?;
     tracing::info!(server = running.name, address = %running.address, "listening");
     let accepting = Accepting {
         env: env.clone(),
@@ -210,6 +212,17 @@ where
     };
     env.tasks.spawn("accept", running.connections.track_future(accepting.run(listener, handler)));
     Ok(running)
+}
+
+fn acceptor<S, B>(env: Env, options: Options, handler: S) -> simulated::Acceptor
+where
+    S: Handler<B>,
+    B: Body<Data = Bytes, Error: Into<Boxed>> + Send + 'static,
+{
+    Arc::new(move |line, peer| {
+        let (env, options, handler) = (env.clone(), options.clone(), handler.clone());
+        Box::pin(async move { serve_connection(&env, line, peer, &options, handler).await })
+    })
 }
 
 /// Serves one connection that the caller accepted from `peer`, until it ends or all tasks of `env` are told to stop. Without TLS and without
