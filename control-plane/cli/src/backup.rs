@@ -251,16 +251,14 @@ impl Scope {
     }
 }
 
-/// Waits until each backup has ended: then its next one is due at another time.
+/// Waits until each backup has failed, or has the changes up to the start of the command.
 async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Output, CliError> {
     let (clock, mut all): (_, Backups) = (Clock::system(), api.send(backups::START, scope).await?);
     let deadline = clock.now() + Duration::from_secs(wait.wait);
     let asked: BTreeMap<_, _> = all.accounts.iter().map(|one| (one.account_id, one.due)).collect();
     let is_running = |one: &AccountBackup| {
         one.why.is_none()
-            && asked
-                .get(&one.account_id)
-                .is_some_and(|due| one.last.as_ref().is_none_or(|last| last.at < *due) && one.due == *due)
+            && asked.get(&one.account_id).is_some_and(|due| one.last.as_ref().is_none_or(|last| last.at < *due))
     };
     while all.accounts.iter().any(is_running) && clock.now() < deadline {
         tokio::time::sleep(RECONCILE_INTERVAL).await;
@@ -353,7 +351,14 @@ async fn watch(api: &Connection, all: &mut [BackupRestore], wait: Wait) -> Resul
                 told = clock.now();
             }
             tokio::time::sleep(RECONCILE_INTERVAL).await;
-            *one = api.call(backups::LAST_RESTORE.of(&one.account_id)).await?;
+            let last = api.call(backups::LAST_RESTORE.of(&one.account_id)).await?;
+            if last.began != one.began {
+                let account = one.account_id;
+                return Err(CliError::Refused(format!(
+                    "the result for account {account} is not known, because another restore or drill of it has started since; repeat the command"
+                )));
+            }
+            *one = last;
         }
     }
     Ok(())

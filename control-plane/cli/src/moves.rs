@@ -129,9 +129,24 @@ pub(super) async fn watch(api: &Connection, mut one: AccountMove, wait: Wait) ->
             told = Some(clock.now());
         }
         tokio::time::sleep(POLL_PAUSE).await;
-        one = api.call(moves::SHOW.of(&one.account_id)).await?;
+        let latest = api.call(moves::SHOW.of(&one.account_id)).await?;
+        one = updated(one, latest)?;
     }
     Ok(one)
+}
+
+/// The state of a watched move. The control plane shows only an account's latest move, which may be another one by now.
+fn updated(watched: AccountMove, latest: AccountMove) -> Result<AccountMove, CliError> {
+    if (&latest.from, &latest.to) == (&watched.from, &watched.to) && latest.began_at >= watched.began_at {
+        return Ok(AccountMove { is_failover: watched.is_failover || latest.is_failover, ..latest });
+    }
+    if watched.to.as_ref() == Some(&latest.from) && latest.began_at >= watched.began_at {
+        return Ok(AccountMove { state: MoveState::Done, progress: None, why: None, ..watched });
+    }
+    Err(CliError::Refused(format!(
+        "the result is not known, because another move or failover of account {} has taken the place of this one; `bulkhead account moves` shows it",
+        watched.account_id
+    )))
 }
 
 /// Begins to drain a cell, and waits until it is empty. Prints each account that leaves it, or cannot.
@@ -162,6 +177,9 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: Wait) -> Result<Cell, 
     }
     if one.state == CellState::Active {
         return Err(CliError::Refused(format!("cell {cell} was opened again, which has ended its drain")));
+    }
+    if wait.wait > 0 && (one.state == CellState::Lost || one.accounts > 0) {
+        return Err(CliError::Refused(format!("cell {cell} was written off before its drain had finished")));
     }
     Ok(one)
 }

@@ -89,8 +89,10 @@ impl RewindOptions {
                 return Ok(Some(report(api, account, &rewind).await.ending_with(is_incomplete.into())));
             }
             tokio::time::sleep(REWIND_WATCH_PAUSE).await;
-            log = api.call(rewind::UNDO_LOG.of(account)).await.inspect_err(|_| {
-                eprintln!("The rewind continues: `bulkhead account undo-log {account}` shows it.");
+            log = api.call(rewind::UNDO_LOG.of(account)).await.map_err(|error| {
+                CliError::Refused(format!(
+                    "the rewind has started, but its result is not known: {error}\n`bulkhead account undo-log {account}` shows it."
+                ))
             })?;
         }
     }

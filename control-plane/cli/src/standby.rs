@@ -19,7 +19,7 @@ use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use serde::Serialize;
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// One account, or all of a cell or a region.
 #[derive(Debug, Args)]
@@ -138,6 +138,17 @@ async fn add(api: &Connection, accounts: &[AccountId], wanted: &AddStandby, wait
         all.retain(|one| accounts.contains(&one.account_id));
         let is_copying = all.iter().any(|one| one.state == StandbyState::Copying);
         if !is_copying || clock.now() >= deadline {
+            let is_wanted = |one: &&Standby| {
+                one.state == StandbyState::Following
+                    && wanted
+                        .cell
+                        .as_ref()
+                        .map_or(wanted.region.as_ref() == Some(&one.region), |cell| *cell == one.cell)
+            };
+            let protected: BTreeSet<_> = all.iter().filter(is_wanted).map(|one| one.account_id).collect();
+            for account in accounts.iter().filter(|account| wait.wait > 0 && !protected.contains(account)) {
+                refusals.push_str(&format!("Account {account} has no complete standby there.\n"));
+            }
             let has_failed = !refusals.is_empty() || is_copying && wait.wait > 0;
             let output = Output::new(list_text(&all) + &refusals, &all).ending_with(has_failed.into());
             return super::damage::check(api, accounts, output).await;
