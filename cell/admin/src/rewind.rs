@@ -8,7 +8,7 @@ use axum::{
 use bulkhead_cell_index::{
     command::Command,
     format::{FORMAT_OF_UNDO, V14},
-    keys,
+    keys, residence,
     rewind::{self, Counts, Planned, Position, Rewind, RewindCommand, Target, Work},
     undo::{self, UndoCommand},
     view::IndexView,
@@ -21,6 +21,7 @@ use bulkhead_model::{
     },
     names::KEY_BYTES_MAX,
 };
+use bulkhead_moves::Presence;
 
 /// A view of an account that the cell serves.
 pub(super) async fn served(admin: &Admin, account: &str) -> Result<(AccountId, IndexView), AdminError> {
@@ -31,7 +32,12 @@ pub(super) async fn served(admin: &Admin, account: &str) -> Result<(AccountId, I
 }
 
 pub(super) async fn show(State(admin): State<Admin>, Path(account): Path<String>) -> Result<Json<UndoLog>, AdminError> {
-    let (account, view) = served(&admin, &account).await?;
+    admin.needs_format(FORMAT_OF_UNDO)?;
+    let (account, view) = (id(&account)?, admin.index.read(admin.deadline()).await?);
+    // A move may fence the account for a moment while a command waits for its rewind.
+    if !matches!(residence::of(view.reader(), account)?.presence, Presence::Serving { .. } | Presence::Fenced { .. }) {
+        return Err(AdminError::NotFound);
+    }
     let (reader, now) = (view.reader(), admin.env.clock.wall());
     let (window, log) = (undo::window(reader, account)?, keys::undo::log(account).get(reader)?.unwrap_or_default());
     Ok(Json(UndoLog {

@@ -2,11 +2,13 @@
 
 use super::{Moves, error::MoveError};
 use bulkhead_cell_index::{
+    command::Command,
     format::V14,
     keys,
     residence::{self, MoveCommand},
+    rewind::RewindCommand,
 };
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, Epoch};
 use bulkhead_moves::{
     Order, Presence,
     call::{Status, Terms},
@@ -20,12 +22,27 @@ impl Moves {
         (order, terms): (Order, Terms),
         proof: Option<DiscardProof>,
     ) -> Result<Status, MoveError> {
+        if let Order::Keep { epoch } = order {
+            self.cancel_rewind(account, epoch).await?;
+        }
         let may_discard = matches!(order, Order::Prepare { .. } | Order::Discard { .. });
         let command = match self.proof(proof)?.filter(|_| may_discard) {
             Some(proof) => MoveCommand::ProvenOrder { account, order, terms, proof },
             None => MoveCommand::Order { account, order, terms },
         };
         self.change(account, command).await
+    }
+
+    /// Ends a rewind that a forced failover has interrupted. A copy could neither finish it nor be compared with its account.
+    async fn cancel_rewind(&self, account: AccountId, epoch: Epoch) -> Result<(), MoveError> {
+        let view = self.cell.index.read(self.deadline()).await?;
+        let is_fenced = residence::of(view.reader(), account)?.presence == Presence::Fenced { epoch };
+        match keys::undo::rewind(account).get(view.reader())?.filter(|rewind| rewind.ended.is_none()) {
+            Some(rewind) if is_fenced && self.cell.index.replica().version() >= V14 => {
+                self.execute(Command::Rewind(RewindCommand::Cancel { account, id: rewind.id })).await
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     pub(super) async fn forget(

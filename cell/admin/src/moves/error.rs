@@ -27,7 +27,7 @@ pub enum MoveError {
     BadChunk(&'static str),
     #[error("too many accounts arrive at this node")]
     Crowded,
-    #[error("a restore of the account is running")]
+    #[error("a rewind of the account is running")]
     Rewinding,
     #[error(
         "it keeps undo logs for {here} days, but the source keeps them for {source_days}: raise its `cell.undo-days`, or run `bulkhead account undo-log {account} --days {source_days}`"

@@ -50,7 +50,11 @@ impl Moves {
         let from: Option<LogPosition> = call::decode(position)?;
         let read = || {
             let from = from.clone();
-            self.read(move |view| export::page(view.reader(), account, from))
+            self.read(move |view| match keys::undo::rewinding(account).get(view.reader())? {
+                // The move waits here. Otherwise it would fence the account in vain, and so hold up the rewind.
+                Some(()) => Err(MoveError::Rewinding),
+                None => export::page(view.reader(), account, from),
+            })
         };
         let mut found = read().await?.0;
         if found.must_advance {
