@@ -26,6 +26,8 @@ struct State {
     named: Vec<CellAt>,
     /// The cells whose tombstones the present recovery has read.
     read: BTreeSet<CellId>,
+    /// The cells that have not been compared yet, because they did not answer.
+    silent: BTreeSet<CellId>,
 }
 
 impl Trust {
@@ -115,6 +117,14 @@ impl Trust {
 
     pub fn note_tombstones_of(&self, cell: &CellId) {
         self.state.lock().read.insert(cell.clone());
+    }
+
+    pub fn is_silent(&self, cell: &CellId) -> bool {
+        self.state.lock().silent.contains(cell)
+    }
+
+    pub fn set_silent(&self, cells: BTreeSet<CellId>) {
+        self.state.lock().silent = cells;
     }
 
     /// Ends the first comparison of this process.

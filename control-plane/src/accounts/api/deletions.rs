@@ -35,6 +35,7 @@ pub async fn purge(
     Id(id): Id<AccountId>,
     Params(Purge { now }): Params<Purge>,
 ) -> Result<Accepted, Failure> {
+    cx.relies_on_directory().await?;
     let view = cx.directory.view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
     drop(view);

@@ -173,6 +173,8 @@ pub async fn resume(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<A
 
 /// Records a change, sends it to the account's cell, and returns the changed account.
 async fn change(cx: Context, id: AccountId, command: Command) -> Reply<Account> {
+    // The cell would ignore a change that is based on an old version of the account.
+    cx.relies_on_routing().await?;
     cx.directory.propose(command).await?;
     settle(&cx, id).await?;
     show(State(cx), Id(id)).await
@@ -192,6 +194,7 @@ pub async fn explain(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<
 }
 
 pub async fn delete(State(cx): State<Context>, Id(id): Id<AccountId>) -> Result<StatusCode, Failure> {
+    cx.relies_on_directory().await?;
     super::plan::unsent::check_none_kept(&cx, id).await?;
     cx.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
     match deliver::deliver(&cx.directory, &cx.cells, id, None).await {

@@ -3,7 +3,7 @@
 use super::RecoveryError;
 use crate::{
     cell_client::CellError,
-    directory::{command::RecoveryStep, read, record::Cell, rules::cell},
+    directory::{command::RecoveryStep, format, read, record::Cell, rules::cell},
     limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS},
     recovery::{
         Keeper,
@@ -83,7 +83,7 @@ impl Keeper {
         Ok(census)
     }
 
-    /// Lists the accounts and buckets of a cell that differs from the directory, and during a recovery everything else.
+    /// Lists the accounts and buckets of a cell that differs from the directory, and its copies and configuration.
     async fn list(&self, cell: &CellId, agrees: bool, is_on_hold: bool) -> Result<(Option<Held>, Report), CellError> {
         let (mut held, mut report) = (None, Report::default());
         if !agrees {
@@ -91,7 +91,7 @@ impl Keeper {
             report.accounts = Some(accounts.iter().map(|held| (held.account, held.epoch)).collect());
             held = Some(Held { accounts, buckets });
         }
-        if is_on_hold {
+        if is_on_hold || self.directory.replica().version() >= format::V12 {
             report.copies = if_supported(self.cells.held_copies(cell).await)?;
             report.configuration = if_supported(self.cells.held_configuration(cell).await)?.unwrap_or_default();
         }

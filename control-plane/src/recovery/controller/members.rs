@@ -3,7 +3,7 @@
 use crate::{
     cell_client::{CellError, Cells},
     context::{Context, controller::Controller},
-    directory::{Directory, DirectoryError, read},
+    directory::{DirectoryError, read},
     limits::RECONCILE_INTERVAL,
     recovery::plan::notes::Notes,
 };
@@ -39,7 +39,7 @@ impl Job for TellCells {
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let Self { cx, told } = self;
-        pass(&cx.directory, &cx.cells, cx.env.clock.wall(), told).await.map(|()| RECONCILE_INTERVAL)
+        pass(cx, told).await.map(|()| RECONCILE_INTERVAL)
     }
 }
 
@@ -50,18 +50,19 @@ impl Controller for TellCells {
     }
 }
 
-async fn pass(directory: &Directory, cells: &Cells, now: Timestamp, told: &mut Told) -> Result<(), DirectoryError> {
-    let view = directory.local_view();
+async fn pass(cx: &Context, told: &mut Told) -> Result<(), DirectoryError> {
+    let (view, cells) = (cx.directory.local_view(), &cx.cells);
     let Some(fleet) = read::fleet(&view)?.map(|fleet| fleet.id) else { return Ok(()) };
     let notes = Notes::of(&view)?;
     if notes != told.notes {
         told.notes = notes;
         told.have_notes.clear();
     }
-    let due = read::cells(&view)?.into_iter().filter(|(_, cell)| is_formed(&cell.state));
+    // A cell that has not been compared may have notes that are newer than the directory.
+    let due = read::cells(&view)?.into_iter().filter(|(id, cell)| is_formed(&cell.state) && !cx.trust.is_silent(id));
     let due: Vec<_> = due.map(|(id, cell)| (id, cell.created)).filter(|cell| !told.have_notes.contains(cell)).collect();
     drop(view);
-    let text = told.notes.text(now);
+    let text = told.notes.text(cx.env.clock.wall());
     let asked = due.iter().map(|cell| tell(cells, &cell.0, (!told.have_joined.contains(cell)).then_some(fleet), &text));
     let answers = join_all(asked).await;
     for ((has_joined, answer), cell) in answers.into_iter().zip(due) {

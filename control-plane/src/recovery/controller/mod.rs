@@ -12,7 +12,7 @@ mod write_off_tests;
 
 use super::{
     plan::{found, notes},
-    rules::residence,
+    rules::{behind, residence},
     snapshot::{DirectorySnapshot, SnapshotError},
 };
 use crate::{
@@ -156,8 +156,17 @@ impl Keeper {
         } else if self.is_on_hold()? {
             // Another node has begun a recovery meanwhile.
             return Ok(false);
+        } else if self.has_gone_back(&before, &census).await? {
+            return self.doubt().await.map(|()| false);
         }
         self.end(&before, census).await.map(|()| true)
+    }
+
+    async fn has_gone_back(&self, before: &View, Census { reports, .. }: &Census) -> Result<bool, RecoveryError> {
+        let after = self.directory.view().await?;
+        // The recovery that follows needs this format.
+        Ok(self.directory.replica().version() >= format::V12
+            && (behind::is_behind(before, &after, reports)? || notes::have_later_target(&after, reports)?))
     }
 
     /// Takes over the cells' tombstones and copies, and the cells that they know of. Returns whether anything was changed.
@@ -210,7 +219,7 @@ impl Keeper {
 
     /// Ends the comparison, and the recovery if `before` was on hold.
     async fn end(&self, before: &View, census: Census) -> Result<(), RecoveryError> {
-        let Census { last_claim, mut conflicts, .. } = census;
+        let Census { last_claim, mut conflicts, silent, .. } = census;
         if read::is_on_hold(before)? || last_claim > read::meta(before)?.last_claim {
             self.step(RecoveryStep::Trust { last_claim }).await?;
         }
@@ -221,6 +230,7 @@ impl Keeper {
         for conflict in &conflicts {
             tracing::error!(conflict, "the directory and a cell disagree, and an operator has to decide");
         }
+        self.trust.set_silent(silent.into_keys().collect());
         self.trust.end(conflicts);
         Ok(())
     }

@@ -69,6 +69,13 @@ pub fn cells(reports: &BTreeMap<CellId, Report>) -> Vec<CellId> {
     newest(reports).cells
 }
 
+/// Whether the backup target was set after the directory's data were written.
+pub fn have_later_target(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<bool, StoreError> {
+    let (notes, plan) = (newest(reports), read::backups::plan(view)?);
+    let is_other = |noted: BackupTarget| plan.target.is_none_or(|known| known.to != noted.to);
+    Ok(plan.since < notes.backup_target_since && notes.backup_target.is_some_and(is_other))
+}
+
 /// The commands that end a recovery. They set the undo days and the backups again, and cancel restores that may have ended since the snapshot was taken.
 pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<Vec<Proposal>, StoreError> {
     let (notes, plan, mut backups) = (newest(reports), read::backups::plan(view)?, Vec::new());

@@ -237,10 +237,11 @@ fn progress(cx: &Context, source: &Status, target: &Status) -> MoveProgress {
 
 /// A cell with accounts is closed until they have left it.
 pub async fn drain(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Cell> {
+    // A directory that is being recovered may count no accounts in a cell that has some.
+    cx.relies_on_directory().await?;
     if record(&cx, &id).await?.accounts == 0 {
         return advance(cx, id, CellState::Draining, "drained: it takes no accounts any more").await;
     }
-    cx.relies_on_directory().await?;
     cx.directory.propose(MoveCommand::BeginDrain { cell: id.clone() }).await?;
     cx.wake.notify_waiters();
     cells::api::show(State(cx), Id(id)).await

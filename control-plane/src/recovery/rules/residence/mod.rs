@@ -14,14 +14,14 @@ use crate::{
         },
         rules::{account::unique_email, cell},
     },
-    limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS},
+    limits::{ADOPTED_ACCOUNTS, ADOPTED_BUCKETS, backups::EPOCHS_SKIPPED},
     transfers::moves::command::MoveCommand,
 };
 use bulkhead_model::{
     AccountId, CellId, Epoch, Timestamp,
     api::{
         cell::{CopyKind, HeldConfiguration, HeldCopy},
-        control_plane::{AccountState, CellState},
+        control_plane::{AccountState, CellState, OperationState},
     },
 };
 use bulkhead_moves::{Move, Step};
@@ -129,7 +129,13 @@ impl Planner<'_> {
         let is_served = self.reports.get(&known.cell).is_some_and(|report| report.accounts.is_none())
             || traces.holders.contains_key(&known.cell);
         let deleted_at = read::tombstones::account(self.view, id)?.map(|tombstone| tombstone.epoch);
-        if deleted_at > Some(known.epoch) || deleted_at == Some(known.epoch) && is_heard && !is_served {
+        // An account that was restored after its purge is taken over by the next comparison.
+        let is_restored = matches!(known.state, AccountState::Purging | AccountState::Deleting)
+            && traces.holders.values().any(|epoch| epoch.0 > known.epoch.0 + EPOCHS_SKIPPED / 2);
+        if is_restored || deleted_at > Some(known.epoch) || deleted_at == Some(known.epoch) && is_heard && !is_served {
+            let running = known.operation.filter(|_| known.state == AccountState::Purging);
+            let ended = |operation| Command::NoteOperation { operation, step: None, state: OperationState::Succeeded };
+            self.plan.commands.extend(running.map(ended).map(Proposal::from));
             self.dropped.insert(id);
             return Ok(());
         }
@@ -356,7 +362,7 @@ mod tests;
 pub struct Report {
     /// The accounts that the cell serves or has fenced. `None` if they are exactly those that the directory has for the cell.
     pub accounts: Option<BTreeMap<AccountId, Epoch>>,
-    /// `None` if the cell runs a build that cannot list its copies. Asked only during a recovery, like `configuration`.
+    /// `None` if the cell runs a build that cannot list its copies.
     pub copies: Option<Vec<HeldCopy>>,
     pub configuration: HeldConfiguration,
 }
