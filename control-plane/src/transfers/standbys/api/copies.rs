@@ -4,7 +4,10 @@ use crate::{
     context::Context,
     directory::{command::Refusal, read, record::moves::CopyState, rules::cell},
     http::error::Failure,
-    transfers::{moves::plan::release::is_served, standbys::command::StandbyCommand},
+    transfers::{
+        moves::{plan::release::is_served, rules::cannot_move},
+        standbys::command::StandbyCommand,
+    },
 };
 use bulkhead_model::{
     AccountId, CellId,
@@ -96,6 +99,8 @@ pub fn at_stake(view: &dyn Reader, lost: &CellId) -> Result<Vec<CopyAtStake>, St
     let mut found = Vec::new();
     for ((account_id, cell), copy) in read::moves::all_copies(view)? {
         let home = match read::account(view, account_id)? {
+            // An account that is being deleted cannot fail over.
+            Some(known) if cannot_move(&known).is_some() => continue,
             Some(known) => Some(known.cell),
             None => read::written_off(view, account_id)?.map(|record| record.cell),
         };

@@ -329,12 +329,14 @@ async fn last_failover(
 
 /// Why a cell must not be written off yet: some of its accounts could be saved.
 pub fn could_fail_over(view: &dyn Reader, cell: &CellId) -> Result<Option<String>, StoreError> {
-    for ((account, _), copy) in read::moves::all_copies(view)? {
+    for ((account, other), copy) in read::moves::all_copies(view)? {
         if copy.phase() == Some(Phase::Following)
-            && read::account(view, account)?.is_some_and(|known| known.cell == *cell)
+            && read::account(view, account)?
+                .is_some_and(|known| known.cell == *cell && moves::rules::cannot_move(&known).is_none())
         {
             return Ok(Some(format!(
-                "account {account} of cell {cell} has a standby: `bulkhead account failover --cell {cell}` first"
+                "account {account} of cell {cell} has a standby: `bulkhead account failover --cell {cell}` first. If cell {other} is lost too, run \
+                 `bulkhead account standby remove {account} {other}`"
             )));
         }
     }

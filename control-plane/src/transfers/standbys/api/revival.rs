@@ -5,7 +5,7 @@
 use super::copies::{self, refused};
 use crate::{
     context::Context,
-    directory::{caller, read, rules::account::unique_email},
+    directory::{caller, read, record::moves::Phase, rules::account::unique_email},
     http::error::Failure,
     limits::backups::EPOCHS_SKIPPED,
     transfers::{
@@ -18,7 +18,7 @@ use bulkhead_model::{
     api::control_plane::{AccountMove, BeginFailover, CellState, MoveState},
 };
 use bulkhead_moves::{
-    Link, Presence,
+    Link, Order, Presence,
     call::{Call, Holdings, Status, Terms},
 };
 use bulkhead_replica::Reader;
@@ -26,16 +26,23 @@ use bulkhead_replica::Reader;
 /// Has a copy serve a written-off account. Returns `None` for any other account.
 pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> Result<Option<AccountMove>, Failure> {
     let view = cx.directory.view().await?;
-    let Some(from) = read::written_off(&view, id)?.map(|record| record.cell) else { return Ok(None) };
     let (home, copies) = (read::account(&view, id)?.map(|known| known.cell), read::moves::copies(&view, id)?);
+    // A deposed cell keeps a purged account that has locked versions there. The first attempt may have got as far as serving it.
+    let is_purged = read::tombstones::purged(&view, id)?.is_some();
+    let named =
+        copies.iter().find(|(cell, copy)| wanted.force && wanted.to.as_ref() == Some(cell) && copy.phase().is_some());
+    let has_locked = named
+        .is_some_and(|(cell, copy)| is_purged && copy.phase() == Some(Phase::Deposed) || home.as_ref() == Some(cell));
+    let from = read::written_off(&view, id)?.map(|record| record.cell);
+    let Some(from) = from.or(wanted.to.clone().filter(|_| has_locked)) else { return Ok(None) };
     if home.is_some_and(|home| copies.iter().all(|(cell, _)| *cell != home)) {
         return Ok(None);
     }
-    check(&view, id, &from)?;
+    check(&view, id, &from, is_purged && !has_locked)?;
     drop(view);
     cx.relies_on_directory().await?;
     let mut activated = None;
-    for (cell, _) in copies.iter().filter(|(cell, _)| *cell != from) {
+    for (cell, _) in &copies {
         if release::is_served(cx, cell, id).await {
             activated = cx.cells.link(cell, id).await?;
         }
@@ -59,7 +66,7 @@ pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> 
         from,
         to: Some(link.cell),
         state: MoveState::Done,
-        why: Some("its cell is written off, so changes that the copy lacks are lost".into()),
+        why: Some("no cell served it any more, so changes that the copy lacks are lost".into()),
         began_at: now,
         since: now,
         by: caller::name(),
@@ -70,8 +77,8 @@ pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> 
     }))
 }
 
-fn check(view: &dyn Reader, id: AccountId, from: &CellId) -> Result<(), Failure> {
-    let why = if read::tombstones::purged(view, id)?.is_some() {
+fn check(view: &dyn Reader, id: AccountId, from: &CellId, is_purged: bool) -> Result<(), Failure> {
+    let why = if is_purged {
         "it was purged".to_owned()
     } else if read::cell(view, from)?.is_some_and(|cell| cell.state == CellState::Lost) {
         format!("cell {from} is still being written off; try again in a moment")
@@ -87,7 +94,8 @@ fn check(view: &dyn Reader, id: AccountId, from: &CellId) -> Result<(), Failure>
 
 async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
     let (id, failed) = (link.account, |why| refused(link.account, why));
-    let Presence::Copy { began } = link.status().await.map_err(failed)?.presence else {
+    let (Presence::Copy { began } | Presence::Fenced { epoch: began }) = link.status().await.map_err(failed)?.presence
+    else {
         return Err(refused(id, "its copy has changed meanwhile; try again"));
     };
     let held: Holdings = link.call(&Call::Holdings).await.map_err(failed)?;
@@ -100,11 +108,17 @@ async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
         ));
     }
     let claims = read::meta(&view)?.last_claim;
+    let purged_at = read::tombstones::purged(&view, id)?.map(|tombstone| tombstone.epoch);
     drop(view);
-    let deleted = names::deleted(cx, held, began).await?;
-    link.call::<Status>(&deleted).await.map_err(failed)?;
+    // This makes a copy of an account that a deposed cell has fenced, and leaves any other copy as it is.
+    link.order(Order::Keep { epoch: began }, Terms::default()).await.map_err(failed)?;
+    // A purge has left a tombstone for every bucket.
+    if purged_at.is_none() {
+        let deleted = names::deleted(cx, held, began).await?;
+        link.call::<Status>(&deleted).await.map_err(failed)?;
+    }
     // The account may have moved on since this copy began.
-    let epoch = Epoch(began.0 + EPOCHS_SKIPPED + 1);
+    let epoch = Epoch(purged_at.map_or(began, |epoch| epoch.max(began)).0 + EPOCHS_SKIPPED + 1);
     link.activate_outdated(began, epoch, Terms { claims, ..Terms::default() }).await.map(drop).map_err(failed)
 }
 

@@ -13,12 +13,16 @@ use crate::{
         DirectoryError, read,
         record::moves::{FailoverRecord, Phase},
     },
-    limits::standbys::{RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
+    limits::{
+        backups::EPOCHS_SKIPPED,
+        standbys::{RESCUE_RETRY_PAUSE, UNSENT_PAGES_MAX},
+    },
     transfers::{
         moves::plan::pace,
         standbys::{command::StandbyCommand, plan::LastFailover},
     },
 };
+use bulkhead_model::api::cell::AccountLocks;
 use bulkhead_moves::{
     Link, Order, Presence,
     call::{Call, Failure, Terms, Unsent},
@@ -48,6 +52,9 @@ pub(super) async fn depose(
     let is_purged = read::tombstones::purged(&view, old.account)?.is_some_and(|tombstone| tombstone.epoch >= epoch);
     drop(view);
     let deposed = async {
+        if is_purged {
+            check_unlocked(cx, old).await?;
+        }
         let unsent = match &known.record {
             Some(FailoverRecord { unsent: Some(unsent), .. }) => Some(unsent.clone()),
             Some(record) => Some(list_unsent(cx, old, record).await?),
@@ -55,7 +62,12 @@ pub(super) async fn depose(
         };
         let has_sent_all = known.has_all_sent && unsent == Some((0, None));
         if is_fenced && !has_sent_all && !is_purged {
-            let lost = || transient("no cell serves the account, so its unsent versions stay here");
+            let lost = || {
+                let command = format!("bulkhead account failover {} --to {} --force", old.account, old.cell);
+                transient(format!(
+                    "no cell serves the account, so its unsent versions stay here; `{command}` serves it"
+                ))
+            };
             rescue(cx, known.rescue(old, home.ok_or_else(lost)?)).await?;
         }
         let home = home.filter(|home| known.record.as_ref().is_some_and(|record| record.to == home.cell));
@@ -74,13 +86,38 @@ pub(super) async fn depose(
     Ok(deposed.await)
 }
 
+/// A purge has seen only the locks of the cell that served the account.
+async fn check_unlocked(cx: &Context, old: &Link) -> Result<(), Failure> {
+    let (account, cell) = (old.account, &old.cell);
+    let is_absent = matches!(old.status().await?.presence, Presence::Absent { .. });
+    if is_absent || cx.cells.all_locks(cell, account).await.map_err(transient)? == AccountLocks::default() {
+        return Ok(());
+    }
+    tokio::time::sleep(RESCUE_RETRY_PAUSE).await;
+    Err(transient(format!(
+        "no cell serves the account since its purge, but this cell has locked versions and keeps it until their locks end; \
+         `bulkhead account failover {account} --to {cell} --force` serves it again"
+    )))
+}
+
 async fn fence(cx: &Context, old: &Link) -> Result<Presence, Failure> {
     let presence = old.status().await?.presence;
     let Presence::Serving { epoch } = presence else { return Ok(presence) };
     // Read after the status: another failover may have given the account back to this cell.
-    let known = read::account(&cx.directory.view().await.map_err(transient)?, old.account).map_err(transient)?;
-    if known.is_some_and(|known| known.cell == old.cell) {
-        return Ok(presence);
+    let view = cx.directory.view().await.map_err(transient)?;
+    let is_current = match read::account(&view, old.account).map_err(transient)? {
+        Some(known) => known.cell == old.cell,
+        // A failover serves an account that the directory lacks before it records it.
+        None => read::moves::copy(&view, old.account, &old.cell)
+            .map_err(transient)?
+            .is_none_or(|copy| copy.began.0 + EPOCHS_SKIPPED < epoch.0),
+    };
+    drop(view);
+    if is_current {
+        let (account, cell) = (old.account, &old.cell);
+        return Err(transient(format!(
+            "a failover to this cell has not finished; run `bulkhead account failover {account} --to {cell} --force` again"
+        )));
     }
     let fenced = old.order(Order::Fence { epoch }, Terms::default()).await?;
     FailPoint::MoveStep.pass();

@@ -79,8 +79,8 @@ pub async fn keep(
             failures.clear();
             continue;
         };
-        // A standby that is to be copied again has the cause of that as its trouble.
-        let is_news = match seen.record.phase() {
+        // The first reason stays while the standby only waits. Later ones tell the operator why it is kept, and what to do.
+        let is_news = match seen.record.phase().filter(|_| seen.home.is_some()) {
             Some(Phase::Clearing) | None => seen.record.trouble != Some(failure.to_string()),
             Some(Phase::Deposed | Phase::Copying | Phase::Following) => seen.record.trouble.is_none(),
         };
