@@ -25,6 +25,8 @@ pub struct Source {
     pub epoch: Epoch,
     pub regions: Vec<String>,
     pub pace: Pace,
+    /// The last backup is unusable, even if its chain could not be marked as damaged.
+    pub needs_full: bool,
     /// Says false once the backup is not wanted any more.
     pub is_wanted: Box<dyn Fn() -> bool + Send + Sync>,
 }
@@ -36,7 +38,8 @@ pub async fn back_up(archive: &Archive, source: &Source) -> Result<BackupPoint, 
     let newest = archive.chains(account).await?.pop();
     if let Some((name, began)) = newest.clone() {
         let chain = Chain::load(archive, account, name).await?;
-        let is_over = !chain.points().is_empty() && began.plus(days(archive.target.full_days)) <= now;
+        let is_over =
+            !chain.points().is_empty() && (source.needs_full || began.plus(days(archive.target.full_days)) <= now);
         let is_here = chain.summaries.last().is_some_and(|(last, _)| last.cell == source.link.cell);
         if chain.damage.is_some() || is_here && !is_over && !chain.has(Note::Purged) {
             match extend(archive, source, chain).await {

@@ -162,6 +162,7 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
         epoch: known.epoch,
         regions: known.regions,
         pace: pace(cx),
+        needs_full: record.is_unusable,
         is_wanted,
     };
     let ended = make(cx, target, &source).await.map_err(|error| error.to_string());

@@ -149,6 +149,8 @@ async fn attempt(
     }
     let terms = Terms { follower: FOLLOWER.into(), ..Terms::default() };
     let status = link.order(Order::Prepare { began, keeps: None }, terms).await?;
+    // The follower would expire during a long outage, and the copy could then be neither compared nor deleted.
+    link.call::<()>(&Call::Pin { follower: FOLLOWER.into() }).await?;
     let read = read_backup(cx, (restore, Some((began, &status))), &link, outcome, progress);
     let (chain, taken) = unless_cancelled(cx, account, read.boxed()).await?;
     if is_drill {

@@ -43,12 +43,12 @@ pub async fn end_chain(
     account: AccountId,
     chain: &str,
 ) -> Result<(), BackupError> {
-    match claim(cx, archive).await {
+    let marked = match claim(cx, archive).await {
         Err(BackupError::ReadOnly(_)) => return Ok(()),
-        claimed => claimed?,
-    }
-    archive.note(account, chain, Note::Damaged).await?;
-    back_up_now(cx, account).await
+        Err(error) => Err(error),
+        Ok(()) => archive.note(account, chain, Note::Damaged).await,
+    };
+    back_up_now(cx, account).await.and(marked)
 }
 
 /// Marks the backup of an account as unusable and makes the next one due now, if the account is backed up.

@@ -96,6 +96,15 @@ async fn a_restore_counts_only_stored_and_verified_objects_and_lists_the_others(
 }
 
 #[tokio::test]
+async fn an_unusable_backup_is_replaced_although_its_chain_is_not_marked() {
+    let mut setup = Setup::new().await;
+    let archive = setup.open().await;
+    let first = setup.back_up(&archive, "a").await.expect("backed up");
+    setup.source.needs_full = true;
+    assert_ne!(setup.back_up(&archive, "b").await.expect("backed up").chain, first.chain);
+}
+
+#[tokio::test]
 async fn a_damaged_index_or_an_incomplete_pack_starts_a_new_chain() {
     let indexes = [Damage::Truncate, Damage::FlipFirstRecord, Damage::FlipLastRecord, Damage::Delete];
     let packs = [Damage::Truncate, Damage::Delete];

@@ -70,6 +70,7 @@ impl Setup {
             epoch: Epoch(1),
             regions: Vec::new(),
             pace: Pace { clock: env.clock.clone(), bytes_per_second: u64::MAX },
+            needs_full: false,
             is_wanted: Box::new(|| true),
         };
         Self { env, dir, cell, source, target }
