@@ -22,7 +22,7 @@ LOADTEST := $(BIN)/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test unit test-clients test-package release-check verify terraform fix bench certify compare neighbours overload gray chaos drill runbooks sim crash partition corrupt wipe moves rewind restore downgrade fill reclaim table index fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test unit test-clients test-package release-check verify terraform fix bench certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves rewind restore downgrade fill reclaim table index fleet mutants fuzz package clean needs build
 
 help: ## list all commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 15
@@ -103,6 +103,9 @@ chaos: build ## kill nodes, the router and whole cells of a private cluster unde
 
 sim: needs ## simulate a cell, routers and clients for a range of seeds; stop at the first that fails (SEEDS=100 FIRST=1)
 	cargo test -p bulkhead-simulation --test sim -- seeds --first $(FIRST) --count $(SEEDS)
+
+sim-fleet: needs ## simulate a whole fleet with an operator; shrink the first seed that fails (SEEDS=100 FIRST=1, or RUN='SEED STEP...')
+	cargo test --workspace --test sim -- fleet $(if $(RUN),run $(RUN),seeds --first $(FIRST) --count $(SEEDS))
 
 runbooks: build ## make ten faults that operators meet on a private cluster; `bulkhead health` must name each within ten seconds, and its runbook must end it
 	@$(LOADTEST) runbooks --private-cluster

@@ -311,6 +311,10 @@ fn limiter(config: &Config, index: &IndexHandle, env: &Env) -> Limiter {
 
 /// The record of requests that were in flight when earlier processes of this node died. Tenants are served even when it cannot be opened.
 fn poison(config: &Config, env: &Env) -> Poison {
+    // The record depends on the counters of the real kernel.
+    if env.tasks.simulated().is_some() {
+        return Poison::forgetful(config.file.node, env.clock.clone());
+    }
     let dir = config.file.data.join("poison");
     Poison::open(&dir, config.file.node, env.clock.clone()).unwrap_or_else(|error| {
         tracing::error!(dir = %dir.display(), %error, "requests that crash this process will not be recognised: requests in flight are not recorded");

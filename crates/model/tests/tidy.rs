@@ -39,7 +39,7 @@ const CRATES: [(&str, &[&str]); 23] = [
     // Only chooses which of them to be.
     ("bulkhead", &["service router cell cell-index control-plane cli loadtest"]),
     // Tests only. The one place where a router, a cell and the load test's oracle meet.
-    ("testing/simulation", &[SHARED, CELL, "cell router loadtest"]),
+    ("testing/simulation", &[SHARED, CELL, "cell router control-plane cli loadtest"]),
 ];
 const CELL: &str = "cell-limits cell-index cell-chunks cell-admission cell-ops cell-s3 cell-jobs cell-admin";
 

@@ -44,7 +44,7 @@ use std::{
 };
 use tokio::{
     runtime::Runtime,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout_at},
 };
 use tower::ServiceExt as _;
 
@@ -53,9 +53,9 @@ const BLUEPRINT: &str = include_str!("../../../../blueprints/dev.toml");
 /// The cells' names, and the region in signatures. Most runs have only the first cell.
 pub const CELLS: [&str; 2] = ["c1", "c2"];
 pub const REGION: &str = "us-east-1";
-const TOKEN: &str = "a-token-that-only-the-simulation-knows";
+pub const TOKEN: &str = "a-token-that-only-the-simulation-knows";
 /// The wall clock at the start of a run.
-const EPOCH_MS: u64 = 1_750_000_000_000;
+pub const EPOCH_MS: u64 = 1_750_000_000_000;
 /// The most that a disk operation takes, unless a fault slows it.
 pub const DISK_PACE: Duration = Duration::from_millis(3);
 /// Size of the chunk store's disk, of which 1 GiB is the reserve.
@@ -145,6 +145,13 @@ impl Up {
         self.clock.set_wall(Timestamp((EPOCH_MS + until).saturating_add_signed(wall_skew_ms)));
         let to = self.began.1 + Duration::from_millis(until - self.began.0);
         self.runtime.block_on(async move { sleep_until(to).await });
+    }
+
+    /// As [`Up::run`], together with `work`. Returns whether `work` has finished.
+    pub fn drive(&self, until: u64, work: impl Future<Output = ()>) -> bool {
+        self.clock.set_wall(Timestamp(EPOCH_MS + until));
+        let to = self.began.1 + Duration::from_millis(until - self.began.0);
+        self.runtime.block_on(async move { timeout_at(to, work).await.is_ok() })
     }
 }
 

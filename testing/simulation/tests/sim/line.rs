@@ -64,6 +64,7 @@ impl End {
 pub struct Connection {
     pub number: u64,
     hosts: [HostId; 2],
+    port: u16,
     /// Bytes of it were lost: nothing more arrives.
     torn: AtomicBool,
     /// The state of each end.
@@ -128,6 +129,11 @@ impl Line {
     /// The host that opened the connection.
     pub fn caller(&self) -> HostId {
         self.connection.host(End::Caller)
+    }
+
+    /// The port that was called.
+    pub fn port(&self) -> u16 {
+        self.connection.port
     }
 
     fn send(&self, label: &str, change: impl FnOnce(&mut Side) + Send + 'static) {
@@ -218,8 +224,12 @@ fn undated(piece: &Bytes) -> Bytes {
         return piece.clone();
     }
     let mut text = piece.to_vec();
-    let found: Vec<usize> =
-        text.windows(DATE.len()).enumerate().filter(|(_, at)| *at == DATE).map(|(at, _)| at).collect();
+    let found: Vec<usize> = text
+        .windows(DATE.len())
+        .enumerate()
+        .filter(|(_, at)| at[0] == b'\r' && at.eq_ignore_ascii_case(DATE))
+        .map(|(at, _)| at)
+        .collect();
     for at in found {
         text[at + DATE.len()..].iter_mut().take_while(|byte| **byte != b'\r').for_each(|byte| *byte = b'-');
     }
@@ -230,7 +240,7 @@ fn undated(piece: &Bytes) -> Bytes {
 pub type Door = Arc<dyn Fn(Line) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Opens a connection.
-async fn connect(wires: Wires, from: HostId, to: HostId) -> io::Result<Line> {
+pub async fn connect(wires: Wires, from: HostId, to: HostId, port: u16) -> io::Result<Line> {
     let (answer, wait) = oneshot::channel();
     let number = wires.connection();
     let label = format!("#{number} connects");
@@ -239,8 +249,13 @@ async fn connect(wires: Wires, from: HostId, to: HostId) -> io::Result<Line> {
     let start = Box::new(move |up: &Up| {
         let Some(answer) = of.lock().take() else { return };
         let Some(door) = up.door.get() else { return drop(answer.send(Err(ErrorKind::ConnectionRefused))) };
-        let connection =
-            Arc::new(Connection { number, hosts: [from, to], torn: AtomicBool::new(false), sides: Mutex::default() });
+        let connection = Arc::new(Connection {
+            number,
+            hosts: [from, to],
+            port,
+            torn: AtomicBool::new(false),
+            sides: Mutex::default(),
+        });
         let [ours, theirs] = End::BOTH.map(|end| Line {
             wires: over.clone(),
             connection: Arc::clone(&connection),
@@ -274,7 +289,7 @@ pub struct Exchange {
 impl Exchange {
     fn open(&self, port: Option<u16>) -> impl Future<Output = io::Result<Line>> + Send + 'static {
         let to = HostId::from(port.unwrap_or(S3_PORT).saturating_sub(S3_PORT));
-        connect(self.wires.clone(), self.host, to)
+        connect(self.wires.clone(), self.host, to, S3_PORT)
     }
 }
 

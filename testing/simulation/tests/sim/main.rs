@@ -4,6 +4,7 @@
 //!  sim                                  runs the fixed seeds, as CI does
 //!  sim seeds --first 1 --count 100      runs a range of seeds; stops at the first that fails
 //!  sim run --seed 7 [--show]            runs one seed in this process
+//!  sim fleet ...                        simulates a whole fleet: see [`fleet`]
 //! ```
 //! Seeds from 1,000,000 on have two cells, between which the account moves.
 //!
@@ -14,6 +15,7 @@ mod book;
 mod client;
 mod entropy;
 mod faults;
+mod fleet;
 mod followed;
 mod furnish;
 mod host;
@@ -41,6 +43,9 @@ use std::{
     thread,
 };
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Seeds that the test runs, from 1 on: six of each entry of `faults::YEAR`.
 const FIXED: u64 = 96;
 /// Seeds with moves that the test runs.
@@ -54,6 +59,7 @@ fn main() -> ExitCode {
     let outcome = match words.as_slice() {
         ["run", rest @ ..] => run(number(rest, "--seed", 1), rest.contains(&"--show")),
         ["seeds", rest @ ..] => seeds(number(rest, "--first", 1), number(rest, "--count", 100)),
+        ["fleet", rest @ ..] if !rest.is_empty() => fleet::runner::main(rest),
         filters => cases(filters),
     };
     match outcome {
@@ -144,10 +150,16 @@ type Case = fn() -> Result<(), String>;
 
 /// Runs all cases, or those that match the filters.
 fn cases(filters: &[&str]) -> Result<(), String> {
-    let cases: [(&str, Case); 3] = [
+    let cases: [(&str, Case); 6] = [
         ("the_same_seed_gives_the_same_run", the_same_seed_gives_the_same_run),
         ("no_answer_is_lost_stale_or_corrupt_whatever_fails", no_answer_is_lost_stale_or_corrupt_whatever_fails),
         ("an_account_moves_whatever_fails", an_account_moves_whatever_fails),
+        ("the_same_seed_gives_the_same_fleet", fleet::runner::the_same_seed_gives_the_same_fleet),
+        ("fleet_runs_that_once_failed_pass", fleet::runner::fleet_runs_that_once_failed_pass),
+        (
+            "the_fleet_keeps_its_rules_whatever_the_operator_does",
+            fleet::runner::the_fleet_keeps_its_rules_whatever_the_operator_does,
+        ),
     ];
     let wanted = |name: &str| filters.iter().all(|filter| filter.starts_with('-') || name.contains(filter));
     let mut passed = 0;

@@ -1,0 +1,107 @@
+//! A chunk is damaged on every node of a cell. The object is repaired from a backup or another cell if one has it, and reported otherwise.
+
+use super::{Action, Actor, Fate, Feature, Rule, objects};
+use crate::fleet::{
+    history::{History, Write},
+    plan::Step,
+    programs::Program,
+    scenario::Fleet,
+    tenant::Request,
+};
+use async_trait::async_trait;
+use bulkhead_cell_chunks::{
+    disk::{Disk as _, FaultyDisk},
+    format::PAGE_BYTES,
+};
+use bulkhead_cell_index::encryption::stored_bytes;
+
+pub struct Damage;
+
+/// Flips a bit in every record whose payload has this length.
+fn flip(disk: &FaultyDisk, length: u32, byte: usize) {
+    for name in disk.names() {
+        let (file, mut bytes) = (disk.open(&name).expect("it was just listed"), Vec::new());
+        file.read_at(&mut bytes, file.len().expect("a length") as usize, 0).expect("a readable file");
+        for (page, head) in bytes.chunks(PAGE_BYTES as usize).enumerate() {
+            if head.starts_with(b"BHRC") && head[28..32] == length.to_le_bytes() {
+                disk.flip(&name, (page * PAGE_BYTES as usize + byte) * 8);
+            }
+        }
+    }
+}
+
+fn damaged_at(history: &History, write: &Write) -> Option<u64> {
+    history
+        .of(write.account, &["damage-chunk"])
+        .find(|event| event.subject.starts_with(&write.name()))
+        .map(|event| event.began)
+}
+
+/// Whether two cells had the version at time `at`, of which one is still intact.
+fn has_copy(history: &History, write: &Write, at: u64) -> bool {
+    let (account, written) = (write.account, history.events[write.event].ended);
+    let kinds = ["move", "undo", "drain", "failover", "release", "remove-standby", "jump"];
+    let is_kept = |made: u64| {
+        history
+            .of(account, &kinds)
+            .filter(|one| one.began <= at && one.until() >= made)
+            .all(|one| one.kind == "move" && one.began <= made && one.until() < at)
+    };
+    history.copied.iter().any(|(&(of, _), &made)| of == account && (written..at).contains(&made) && is_kept(made))
+        && history.of(account, &["damage-chunk"]).filter(|one| one.subject.starts_with(&write.name())).count() == 1
+        && history.lost.is_empty()
+        && history.setbacks(account).next().is_none()
+}
+
+#[async_trait(?Send)]
+impl Feature for Damage {
+    fn actions(&self) -> Vec<Action> {
+        vec![Actor::Fault.does("damage-chunk", 1)]
+    }
+
+    fn incidents(&self) -> &'static [&'static str] {
+        &["move 800 damage-chunk 100 release 1500", "damage-chunk 100 move backup"]
+    }
+
+    async fn act(&self, fleet: &Fleet, step: Step) {
+        let cell = fleet.target(step).await;
+        let mut large = fleet.history().acknowledged(step.account);
+        large.retain(|write| write.size > objects::INLINE_MAX && (write.version.is_some() || !step.is_aimed()));
+        let Some(write) = step.pick_any("object", &large) else { return };
+        fleet.happen("damage-chunk", Some(step.account), format!("{} in c{cell}", write.name()));
+        let (nodes, byte) = (fleet.shape.nodes(cell), 100 + fleet.history().events.len());
+        fleet.world.order(move |world| {
+            for host in nodes.iter().filter_map(|id| world.hosts.get(id)) {
+                if let Program::Node(_, disks) = &host.program {
+                    flip(&disks.chunks, stored_bytes(write.size as u32), byte);
+                }
+            }
+        });
+    }
+
+    fn fate(&self, history: &History, write: &Write, _: u64) -> Fate {
+        Fate::MayBeDestroyed.when(damaged_at(history, write).is_some())
+    }
+
+    async fn check(&self, fleet: &Fleet) {
+        let all = fleet.history().writes.clone();
+        for write in all.iter().filter(|write| write.version.is_some()) {
+            let Some(at) = damaged_at(&fleet.history(), write) else { continue };
+            let has_backup = {
+                let history = fleet.history();
+                let put = &history.events[write.event];
+                history.of(write.account, &["backup"]).any(|backup| backup.began > put.ended && backup.until() < at)
+                    && !history.since(0, write.account, &["damage-backup", "remove-backups"])
+                    && !history.may_be_undone(put)
+            };
+            let has_backup = has_backup || has_copy(&fleet.history(), write, at);
+            let handled = fleet.eventually(async || {
+                let reply = fleet.send(write.account, Request::of_version("GET", write, None)).await;
+                let is_reported = !has_backup && fleet.execute("health").await.text.contains(&write.path());
+                if is_reported || (200..500).contains(&reply.status) { Ok(()) } else { Err(reply.to_string()) }
+            });
+            let (handled, rule) = (handled.await, if has_backup { Rule::Readable } else { Rule::Health });
+            fleet.require(handled.is_ok(), rule, || format!("{} is damaged: {handled:?}", write.name()));
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The features that the simulation combines. Each file has the actions of one feature, and its part of the oracle.
+
+use super::{
+    history::{History, Write},
+    plan::Step,
+    scenario::Fleet,
+};
+use async_trait::async_trait;
+use std::fmt;
+
+mod accounts;
+mod backup_store;
+mod backups;
+mod cells;
+mod damage;
+mod health;
+mod kms;
+mod leaks;
+mod lifecycle;
+mod locks;
+mod moves;
+mod nodes;
+mod objects;
+mod outages;
+mod recovery;
+mod replication;
+mod rewind;
+mod root_keys;
+mod standbys;
+
+/// In the order in which they are set up, settled and checked.
+pub fn all() -> Vec<Box<dyn Feature>> {
+    vec![
+        Box::<root_keys::RootKeys>::default(),
+        Box::new(cells::Cells),
+        Box::new(accounts::Accounts),
+        Box::<recovery::Recoveries>::default(),
+        Box::new(objects::Objects),
+        Box::<locks::Locks>::default(),
+        Box::new(lifecycle::Lifecycle),
+        Box::<kms::Kms>::default(),
+        Box::new(replication::Replication),
+        Box::new(moves::Moves),
+        Box::new(standbys::Standbys),
+        Box::<backup_store::BackupStore>::default(),
+        Box::new(backups::Backups),
+        Box::<rewind::Rewinds>::default(),
+        Box::new(damage::Damage),
+        Box::new(outages::Outages),
+        Box::new(nodes::Nodes),
+        Box::new(health::Health),
+        Box::new(leaks::Leaks),
+    ]
+}
+
+pub fn actions() -> Vec<Action> {
+    all().iter().flat_map(|feature| feature.actions()).collect()
+}
+
+#[async_trait(?Send)]
+pub trait Feature {
+    fn actions(&self) -> Vec<Action> {
+        Vec::new()
+    }
+
+    /// Sequences that chance would seldom produce: actions of any feature, and pauses in milliseconds. Two of three runs start with one.
+    fn incidents(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    async fn set_up(&self, _: &Fleet) {}
+
+    /// Performs one of the feature's actions. Other actions run at the same time.
+    async fn act(&self, _: &Fleet, _: Step) {}
+
+    /// Follows the feature's runbook after the faults have ended. It is called until no feature returns unfinished work.
+    async fn settle(&self, _: &Fleet, _is_stuck: bool) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// What the feature may have done to an acknowledged version by the time `_now`.
+    fn fate(&self, _: &History, _: &Write, _now: u64) -> Fate {
+        Fate::Kept
+    }
+
+    /// Checks the feature's own rules in a fleet that has settled.
+    async fn check(&self, _: &Fleet) {}
+
+    /// Runs after the last check, and so may destroy data.
+    async fn tear_down(&self, _: &Fleet) {}
+}
+
+/// Of the fates that the features give a version, the last in this order applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fate {
+    Kept,
+    /// By a tenant, a lifecycle rule or a destructive command.
+    MayBeRemoved,
+    Locked,
+    /// By something that no lock prevents.
+    MayBeDestroyed,
+}
+
+impl Fate {
+    pub fn when(self, condition: bool) -> Self {
+        if condition { self } else { Self::Kept }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Actor {
+    Tenant,
+    Operator,
+    Fault,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Action {
+    pub name: &'static str,
+    pub actor: Actor,
+    /// How often it is chosen. An action with a weight of 10 or more is in every run.
+    pub weight: usize,
+    pub prepares: bool,
+    pub rewrites: bool,
+}
+
+impl Actor {
+    pub fn does(self, name: &'static str, weight: usize) -> Action {
+        Action { name, actor: self, weight, prepares: false, rewrites: false }
+    }
+}
+
+impl Action {
+    /// Other actions need it, so it is usually performed at the start of a run too.
+    pub fn early(self) -> Self {
+        Self { prepares: true, ..self }
+    }
+
+    /// It may change which version of a key is current.
+    pub fn rewriting(self) -> Self {
+        Self { rewrites: true, ..self }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rule {
+    Readable = 1,
+    Locked,
+    StaysDeleted,
+    Truthful,
+    OneWriter,
+    Settles,
+    Health,
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match self {
+            Self::Readable => "every acknowledged version can be read",
+            Self::Locked => "a locked version survives every command",
+            Self::StaysDeleted => "nothing that was deleted comes back",
+            Self::Truthful => "a command that succeeds did what it said",
+            Self::OneWriter => "one cell accepts an account's writes",
+            Self::Settles => "the fleet settles after the faults end",
+            Self::Health => "health reports every risk",
+        };
+        write!(f, "rule {} ({text})", *self as u8)
+    }
+}

@@ -1,0 +1,27 @@
+//! A cell of nine nodes loses an AZ, and has its nodes replaced one after the other.
+
+use super::{Feature, Rule, cells};
+use crate::fleet::{audit, operator::WAIT, programs::Shape, scenario::Fleet};
+use async_trait::async_trait;
+
+pub struct Nodes;
+
+#[async_trait(?Send)]
+impl Feature for Nodes {
+    async fn tear_down(&self, fleet: &Fleet) {
+        let Some(account) = fleet.survivor(16, 64) else { return };
+        let (cell, id) = (fleet.provisioner.next_cell(), fleet.id(account));
+        *fleet.provisioner.large.lock() = Some(cell);
+        assert!(cells::stamp(fleet, cell).await);
+        fleet.command("move", account, format!("account move {id} --to c{cell} {WAIT}")).await;
+        fleet.happen("lose-az", None, format!("nodes 3, 6 and 9 of c{cell}"));
+        let (hosts, lost) = (Shape::LARGE.nodes(cell), [3, 6, 9]);
+        fleet.world.order(move |world| lost.into_iter().for_each(|node| world.destroy(hosts[node - 1])));
+        for node in lost.into_iter().filter(|_| !fleet.is_broken.get()) {
+            let told =
+                fleet.command("replace", None, format!("node replace --cell c{cell} --node {node} --wait 90")).await;
+            fleet.require(told.is_done(), Rule::Settles, || format!("node {node} is not replaced: {}", told.text));
+        }
+        audit::run(fleet).await;
+    }
+}

@@ -1,0 +1,91 @@
+//! Tenants replicate their versioned bucket to the other account. No version stays pending, and a completed one is at its destination.
+
+use super::{Action, Actor, Fate, Feature, Rule, accounts, objects};
+use crate::fleet::{
+    audit,
+    history::Write,
+    plan::{ACCOUNTS, Step},
+    scenario::Fleet,
+    tenant::Request,
+};
+use async_trait::async_trait;
+
+const TRUST: &str = r#"{"Version": "2012-10-17", "Statement": [
+    {"Effect": "Allow", "Principal": {"Service": "s3.amazonaws.com"}, "Action": "sts:AssumeRole"}]}"#;
+
+pub struct Replication;
+
+fn iam(action: &str, parameter: &str, value: &str) -> Request {
+    let value: String = value.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let form = format!("Action={action}&Version=2010-05-08&RoleName=replication&{parameter}={value}");
+    let mut request = Request::new("POST", "").header("content-type", "application/x-www-form-urlencoded").body(form);
+    request.service = "iam";
+    request
+}
+
+/// The versions with this replication status.
+async fn versions(fleet: &Fleet, status: &str) -> Vec<Write> {
+    let mut found = Vec::new();
+    for account in 0..ACCOUNTS {
+        let Some(since) = fleet.history().of(account, &["replicate"]).map(|event| event.began).min() else { continue };
+        let mut all = fleet.history().acknowledged(account);
+        all.retain(|write| write.version.is_some() && fleet.history().events[write.event].ended >= since);
+        for write in all.into_iter().filter(|write| audit::fate(fleet, write) != Fate::MayBeDestroyed) {
+            let reply = fleet.send(account, Request::of_version("HEAD", &write, None)).await;
+            found.extend((reply.header("x-amz-replication-status") == Some(status)).then_some(write));
+        }
+    }
+    found
+}
+
+#[async_trait(?Send)]
+impl Feature for Replication {
+    fn actions(&self) -> Vec<Action> {
+        vec![Actor::Tenant.does("replicate", 1).early()]
+    }
+
+    async fn act(&self, fleet: &Fleet, step: Step) {
+        let (source, destination) = (step.account, 1 - step.account);
+        let (id, replicas) = (fleet.id(source), format!("replicas-{destination}"));
+        let policy = format!(
+            r#"{{"Version": "2012-10-17", "Statement": [{{"Effect": "Allow", "Principal": {{"AWS": "{id}"}},
+                "Action": "s3:Replicate*", "Resource": "arn:aws:s3:::{replicas}/*"}}]}}"#
+        );
+        let rule = format!(
+            "<ReplicationConfiguration><Role>arn:aws:iam::{id}:role/replication</Role><Rule><Status>Enabled</Status>\
+             <Priority>1</Priority><Filter></Filter><DeleteMarkerReplication><Status>Enabled</Status></DeleteMarkerReplication>\
+             <Destination><Bucket>arn:aws:s3:::{replicas}</Bucket></Destination></Rule></ReplicationConfiguration>"
+        );
+        fleet.send(destination, objects::create(&replicas)).await;
+        fleet.send(destination, Request::new("PUT", format!("{replicas}?policy=")).body(policy)).await;
+        fleet.send(source, iam("CreateRole", "AssumeRolePolicyDocument", TRUST)).await;
+        fleet.send(source, iam("AttachRolePolicy", "PolicyArn", "arn:aws:iam::aws:policy/AmazonS3FullAccess")).await;
+        let request = Request::new("PUT", format!("{}?replication=", objects::versioned(source))).body(rule);
+        fleet.change("replicate", source, format!("to {replicas}"), request).await;
+    }
+
+    async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
+        versions(fleet, "PENDING")
+            .await
+            .first()
+            .map_or(Ok(()), |write| Err(format!("{} is not replicated", write.name())))
+    }
+
+    async fn check(&self, fleet: &Fleet) {
+        for write in versions(fleet, "COMPLETED").await {
+            let destination = 1 - write.account;
+            let may_be_lost = {
+                let history = fleet.history();
+                history.missing.contains(&destination)
+                    || history.setbacks(destination).next().is_some()
+                    || accounts::may_be_purged(&history, destination, fleet.now())
+            };
+            if !may_be_lost {
+                let replica = Write { bucket: format!("replicas-{destination}"), ..write };
+                let reply = fleet.insist(destination, Request::of_version("GET", &replica, None)).await;
+                fleet.count("replicas".into());
+                fleet.require(reply.body == replica.body(), Rule::Readable, || format!("{}: {reply}", replica.name()));
+            }
+        }
+    }
+}

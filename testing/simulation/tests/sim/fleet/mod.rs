@@ -1,0 +1,15 @@
+//! Simulates a whole fleet from one seed: the real control plane, routers, cells and command line, under tenants, an operator and faults.
+//!
+//! `docs/simulation.md` describes the rules, and how to add a feature.
+
+mod audit;
+mod features;
+mod history;
+mod operator;
+mod plan;
+mod programs;
+mod provisioner;
+pub mod runner;
+mod scenario;
+mod tenant;
+mod world;

@@ -1,0 +1,166 @@
+//! The tenants, who send signed requests to routers and sometimes straight to a cell.
+
+use super::{
+    history::{Outcome, Write},
+    programs::{Cell, REGIONS, ROUTERS, number},
+    scenario::Fleet,
+};
+use crate::net::{HostId, S3_PORT, address};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bulkhead_control_plane::s3::Signer;
+use bulkhead_model::{AccountId, api::control_plane::CreatedAccount};
+use bulkhead_service::client::{Client, full};
+use bytes::Bytes;
+use http::{HeaderMap, Method};
+use md5::{Digest as _, Md5};
+use std::{fmt, time::Duration};
+
+const TIMEOUT: Duration = Duration::from_secs(6);
+
+pub struct Tenant {
+    pub id: AccountId,
+    pub signer: Signer,
+}
+
+impl From<CreatedAccount> for Tenant {
+    fn from(CreatedAccount { account_id, access_key_id, secret_access_key, .. }: CreatedAccount) -> Self {
+        let signer = Signer { region: REGIONS[0].into(), access_key_id: access_key_id.to_string(), secret_access_key };
+        Self { id: account_id, signer }
+    }
+}
+
+#[derive(Clone)]
+pub struct Request {
+    pub service: &'static str,
+    method: Method,
+    /// The path without its first slash, and the query in canonical form.
+    target: String,
+    headers: Vec<(&'static str, String)>,
+    body: Bytes,
+    host: HostId,
+}
+
+impl Request {
+    pub fn new(method: &str, target: impl Into<String>) -> Self {
+        let (method, target) = (method.parse().expect("a method"), target.into());
+        Self { service: "s3", method, target, headers: Vec::new(), body: Bytes::new(), host: ROUTERS[0] }
+    }
+
+    /// A request for one version, or for a subresource of it such as `tagging`.
+    pub fn of_version(method: &str, write: &Write, subresource: Option<&str>) -> Self {
+        let version = write.version.as_ref().map(|version| format!("versionId={version}"));
+        let query: Vec<_> = subresource.map(|name| format!("{name}=")).into_iter().chain(version).collect();
+        Self::new(method, format!("{}?{}", write.path(), query.join("&")))
+    }
+
+    pub fn header(mut self, name: &'static str, value: impl Into<String>) -> Self {
+        self.headers.push((name, value.into()));
+        self
+    }
+
+    pub fn body(self, body: impl Into<Bytes>) -> Self {
+        let body: Bytes = body.into();
+        let digest = STANDARD.encode(Md5::digest(&body));
+        Self { body, ..self }.header("content-md5", digest)
+    }
+
+    pub fn via(self, host: HostId) -> Self {
+        Self { host, ..self }
+    }
+}
+
+pub struct Reply {
+    /// 0 if there was no response.
+    pub status: u16,
+    pub outcome: Outcome,
+    pub body: Bytes,
+    headers: HeaderMap,
+}
+
+impl Reply {
+    pub fn is_done(&self) -> bool {
+        self.outcome == Outcome::Done
+    }
+
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    pub fn text(&self) -> &str {
+        str::from_utf8(&self.body).unwrap_or_default()
+    }
+
+    pub fn cell(&self) -> Option<Cell> {
+        Some(number(self.header("x-amz-id-2")?.split_once('/')?.0))
+    }
+}
+
+impl fmt::Display for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.status)?;
+        self.cell().map_or(Ok(()), |cell| write!(f, " from c{cell}"))?;
+        let message = elements(self.text(), "Message").next().unwrap_or(self.text());
+        if self.is_done() { Ok(()) } else { write!(f, ": {message:.160}") }
+    }
+}
+
+/// The contents of all XML elements with this name.
+pub fn elements<'a>(document: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+    let (open, close) = (format!("<{name}>"), format!("</{name}>"));
+    let all: Vec<_> = document.split(&open).skip(1).filter_map(|rest| Some(rest.split_once(&close)?.0)).collect();
+    all.into_iter()
+}
+
+impl Fleet {
+    pub fn tenant(&self, account: usize) -> &Tenant {
+        &self.tenants.get().expect("the accounts are set up")[account]
+    }
+
+    /// Sends a request without recording it.
+    pub async fn send(&self, account: usize, request: Request) -> Reply {
+        let Request { service, method, target, mut headers, body, host } = request;
+        let (to, target) = (address(S3_PORT, host), format!("/{}", target.trim_end_matches('?')));
+        let (path, query) = target.split_once('?').unwrap_or((&target, ""));
+        headers.extend([("host", to.to_string()), ("content-length", body.len().to_string())]);
+        let (signer, now) = (&self.tenant(account).signer, self.env.clock.wall());
+        let signed = signer.sign_for(service, (&method, path, query), &headers, &body, now).expect("valid headers");
+        let client = self.client.get_or_init(|| Client::new(None, None));
+        let mut request = client.request(method, to, &target, full(body)).expect("a valid path");
+        request.headers_mut().extend(signed);
+        match client.call(request, TIMEOUT, 1 << 20).await.map(http::Response::into_parts) {
+            Ok((head, body)) => {
+                let outcome = match head.status.as_u16() {
+                    200..300 if !String::from_utf8_lossy(&body).contains("<Error>") => Outcome::Done,
+                    300..500 | 503 => Outcome::Refused,
+                    _ => Outcome::Unknown,
+                };
+                Reply { status: head.status.as_u16(), outcome, body, headers: head.headers }
+            }
+            Err(error) => {
+                let outcome = if error.certainly_not_sent() { Outcome::Refused } else { Outcome::Unknown };
+                Reply { status: 0, outcome, body: error.to_string().into(), headers: HeaderMap::new() }
+            }
+        }
+    }
+
+    /// Sends a request, and retries it as an SDK does.
+    pub async fn insist(&self, account: usize, request: Request) -> Reply {
+        for pause in [100, 400, 1_000, 2_000, 4_000] {
+            match self.send(account, request.clone()).await {
+                Reply { status: 0 | 502 | 503, .. } => self.sleep(pause).await,
+                reply => return reply,
+            }
+        }
+        self.send(account, request).await
+    }
+
+    /// Sends a request, and records it as an event of this kind.
+    pub async fn change(&self, kind: &'static str, account: usize, subject: String, request: Request) -> Reply {
+        let event = self.begin(kind, Some(account), subject.clone());
+        let reply = self.send(account, request).await;
+        self.end(event, reply.outcome);
+        self.history_mut().events[event].cell = reply.cell();
+        self.log(format!("tenant {}: {kind} {subject}: {reply}", self.id(account)));
+        reply
+    }
+}
