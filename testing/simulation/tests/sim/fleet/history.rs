@@ -12,9 +12,9 @@ pub const SKEW: u64 = 100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Done,
-    /// It has had no effect.
+    /// The request or command had no effect.
     Refused,
-    /// It may have had any part of its effect, or may have it later.
+    /// The request or command may have taken effect, in whole or in part, or may do so later.
     Unknown,
 }
 

@@ -93,7 +93,7 @@ impl Feature for BackupStore {
                 let event = fleet.history().events.len();
                 let told = fleet.command(name, account, format!("backup remove {id} --yes")).await;
                 if !told.is_done() {
-                    // It may have removed some files.
+                    // The failed command may have removed some files.
                     return fleet.end(event, Outcome::Unknown);
                 }
                 let (left, is_restarted) =

@@ -136,7 +136,7 @@ impl Action {
         Self { prepares: true, ..self }
     }
 
-    /// It may change which version of a key is current.
+    /// Marks an action that may change which version of a key is current.
     pub fn rewriting(self) -> Self {
         Self { rewrites: true, ..self }
     }
