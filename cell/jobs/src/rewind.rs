@@ -114,7 +114,7 @@ impl Job for Rewinds {
             }
             Err(error) => return Err(error.into()),
         }
-        // Half of the time, since other accounts wait for the same log.
-        Ok(self.env.clock.now() - began)
+        // Pause for as long as the step took, because other accounts use the same log. A stalled step must not double the delay.
+        Ok(REWIND_LOOK.min(self.env.clock.now() - began))
     }
 }

@@ -8,3 +8,5 @@ pub const LOST_CHUNKS_LOOK: Duration = Duration::from_secs(2);
 pub const SEARCH_AGAIN: Duration = Duration::from_secs(6 * 60 * 60);
 /// Damaged objects of one cell that `health` lists.
 pub const DAMAGED_OBJECTS_SHOWN: usize = 20;
+/// The longest pause after a slow search.
+pub const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(10);

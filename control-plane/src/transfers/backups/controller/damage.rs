@@ -7,7 +7,7 @@ use crate::{
     directory::read,
     limits::{
         CELL_CALL_DEADLINE,
-        damage::{LOST_CHUNKS_LOOK, SEARCH_AGAIN},
+        damage::{LOST_CHUNKS_LOOK, SEARCH_AGAIN, SEARCH_PAUSE_MAX},
     },
     transfers::backups::archive::{Archive, BackupError, damage::Repair},
 };
@@ -45,7 +45,7 @@ impl Job for RepairObjects {
         let began = self.cx.env.clock.now();
         pass(&self.cx, &mut self.searched).boxed().await?;
         // A search that keeps failing must not read the backups without a break.
-        Ok(LOST_CHUNKS_LOOK.max(self.cx.env.clock.now() - began))
+        Ok((self.cx.env.clock.now() - began).clamp(LOST_CHUNKS_LOOK, SEARCH_PAUSE_MAX))
     }
 }
 
