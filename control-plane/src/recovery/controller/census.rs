@@ -32,7 +32,7 @@ pub struct Census {
     pub silent: BTreeMap<CellId, String>,
     pub conflicts: Vec<String>,
     pub last_claim: ClaimId,
-    /// The directory was changed, so the comparison must be repeated.
+    /// The directory or a cell has changed, so the comparison must be repeated.
     pub has_changed: bool,
 }
 
@@ -57,7 +57,13 @@ impl Keeper {
                 Ok(sum) => {
                     census.last_claim = census.last_claim.max(sum.last_claim);
                     let agrees = sum.agrees(own.get(&id).unwrap_or(&HoldingsSum::of_nothing()));
-                    self.list(&id, agrees, is_on_hold).await.map_err(|error| error.to_string())
+                    let listed = async {
+                        let listed = self.list(&id, agrees, is_on_hold).await?;
+                        // A copy that began to serve meanwhile is in neither list, and would seem to be gone.
+                        census.has_changed |= is_on_hold && !self.cells.holdings(&id).await?.agrees(&sum);
+                        Ok(listed)
+                    };
+                    listed.await.map_err(|error: CellError| error.to_string())
                 }
                 Err(error) if is_unknown_call(&error) && !is_on_hold => continue,
                 Err(error) if is_unknown_call(&error) => {

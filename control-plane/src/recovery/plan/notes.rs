@@ -96,7 +96,7 @@ pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
     );
     // The target comes last, so that an interrupted recovery repeats the rest.
     backups.extend(target.map(BackupCommand::SetBackupTarget));
-    for (account, RestoreRecord { restore, .. }) in backups::read::all_restoring(view)? {
+    for (account, RestoreRecord { restore, .. }) in read::backups::all_restoring(view)? {
         // Repeating it would overwrite newer objects, or bring back an account that was deleted afterwards.
         let is_harmful = matches!(restore.what, Restored::Objects { .. }) || read::account(view, account)?.is_none();
         if is_harmful && restore.outcome.failed.is_none() {
