@@ -90,6 +90,7 @@ fn disaster(set: &mut ChangeSet<'_>, command: DisasterCommand) -> Decision {
         DisasterCommand::BeginGeneration => generation::begin(set),
         DisasterCommand::ReplaceLostNode { cell, node } => replacements::begin_lost(set, cell, node),
         DisasterCommand::AddTombstones(all) => tombstones::add(set, all),
+        DisasterCommand::FailPurge { account, why } => accounts::apply::deletions::fail_purge(set, account, why),
         DisasterCommand::Hold(command) => hold::run(set, command),
         DisasterCommand::WriteOffAccounts { cell, accounts } => write_off::accounts_and_deletions(set, cell, accounts),
     }

@@ -168,6 +168,26 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_purge_waits_for_retention_but_fails_at_a_legal_hold() {
+        let (world, account) = world().await;
+        world.cell.lock().purge = Some(AccountPurge { deleted: 5, buckets: 1, locked: 1, last_bucket: None });
+        let (_, operation) = post(&world, account, "purge?now=true").await;
+        for _ in 0..2 {
+            purge_pass(&world).await;
+            assert_eq!(state(&world, account).await, "purging");
+        }
+        world.cell.lock().locks.legal_holds = 1;
+        purge_pass(&world).await;
+        assert_eq!(state(&world, account).await, "suspended");
+        let (_, ended) = world.call(Method::GET, &format!("/v1/operations/{}", operation["id"]), None).await;
+        assert!(ended.to_string().contains("legal hold"), "{ended}");
+
+        post(&world, account, "resume").await;
+        let PutSettings { suspended, purging, disabled_keys, .. } = told(&world, account);
+        assert_eq!((suspended, purging, disabled_keys.len()), (false, false, 0));
+    }
+
+    #[tokio::test]
     async fn an_operator_can_skip_the_days_and_an_older_cell_is_purged_as_before() {
         let (world, account) = world().await;
         world.cell.lock().is_old = true;

@@ -15,7 +15,7 @@ use crate::{
 };
 use bulkhead_model::{
     AccountId,
-    api::control_plane::{AccountState, OperationKind},
+    api::control_plane::{AccountState, OperationKind, OperationState},
 };
 use std::time::Duration;
 
@@ -61,6 +61,18 @@ pub fn undelete(set: &mut ChangeSet<'_>, id: AccountId) -> Decision {
 pub fn purge(set: &mut ChangeSet<'_>, id: AccountId) -> Decision {
     let is_due = crate::accounts::read::deletion(set.view, id)?.is_some_and(|deletion| deletion.until <= set.time());
     if is_due { settings::move_account(set, id, AccountState::Purging) } else { Ok(Done::Ok) }
+}
+
+/// Fails a running purge. The account keeps what is left of its data, and can be resumed.
+pub fn fail_purge(set: &mut ChangeSet<'_>, id: AccountId, why: String) -> Decision {
+    let mut record = set.require_account(id)?;
+    if record.state == AccountState::Purging {
+        set.note_operation(record.operation, None, OperationState::Failed { why })?;
+        set.settled(&keys::Unsettled::Account(id));
+        (record.state, record.since) = (AccountState::Suspended, set.time());
+        settings::changed(set, id, &mut record)?;
+    }
+    Ok(Done::Ok)
 }
 
 impl ChangeSet<'_> {

@@ -23,6 +23,11 @@ pub enum DisasterCommand {
         cell: CellId,
         accounts: BTreeSet<AccountId>,
     },
+    /// Fails a purge that cannot finish, and leaves the account suspended.
+    FailPurge {
+        account: AccountId,
+        why: String,
+    },
 }
 
 impl CommandSet for DisasterCommand {

@@ -7,7 +7,14 @@ use crate::{
     accounts::plan::deliver,
     cell_client::{CellError, Cells},
     context::controller::Controller,
-    directory::{Directory, DirectoryError, command::Command, keys::Unsettled, read, record::Account},
+    directory::{
+        Directory, DirectoryError,
+        command::{Command, DisasterCommand},
+        format,
+        keys::Unsettled,
+        read,
+        record::Account,
+    },
     limits::{PURGE_LOCKED_PAUSE, RECONCILE_BATCH, RECONCILE_INTERVAL},
     s3::Signer,
 };
@@ -103,6 +110,17 @@ impl Purger {
             PurgeError::Answer(StatusCode::FORBIDDEN, _) => {
                 self.signers.lock().remove(&id);
                 Ok(())
+            }
+            // Retention ends with time. Only the tenant can remove a legal hold, and a purge has locked the tenant out.
+            PurgeError::Locked(_)
+                if self.directory.replica().version() >= format::V12
+                    && self.cells.all_locks(&record.cell, id).await.is_ok_and(|locks| locks.legal_holds > 0) =>
+            {
+                let why = format!(
+                    "the remaining versions include some under a legal hold, so the account is suspended instead. Run `bulkhead account resume {id}`, \
+                     merge any versions that `bulkhead account unsent {id}` lists, have the tenant remove the holds, and delete the account again"
+                );
+                self.directory.propose(DisasterCommand::FailPurge { account: id, why }).await.map(drop)
             }
             PurgeError::Locked(_) => {
                 self.paused.lock().insert(id, self.env.clock.now() + PURGE_LOCKED_PAUSE);
