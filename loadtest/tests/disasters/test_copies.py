@@ -96,3 +96,32 @@ def test_a_copy_is_deleted_only_after_a_tombstone_or_a_read_of_the_surviving_cop
     assert "--to c3 --force" in fleet.fails("account", "failover", lost.id, "--yes")
     fleet.run("account", "failover", lost.id, "--to", "c3", "--force", "--yes")
     lost.assert_holds("lost", bodies["lost"])
+
+
+def test_a_standby_that_is_newer_than_the_restored_backup_is_kept(fleet):
+    account = fleet.account("team")
+    account.bucket("data")
+    fleet.backup_target()
+    fleet.run("backup", "start", account.id)
+    bodies = account.fill("data", 1)
+    fleet.standby(account)
+    fleet.caught_up()
+
+    # The standby misses a move, so it does not prevent the write-off.
+    first, lost = account.cell(), account.other_cell()
+    fleet.nodes("kill", "c3")
+    fleet.run("account", "move", account.id, "--to", lost)
+    fleet.run("account", "moves", "release", account.id)
+    fleet.nodes("kill", lost)
+    wait("the write-off", lambda: fleet.run("cell", "write-off", lost, "--yes"))
+    fleet.run("backup", "restore", account.id)
+    fleet.nodes("start", "c3")
+
+    def outcome():
+        [standby] = fleet.json("account", "standby")
+        return "copied again" if standby["state"] == "following" else "may have data" in str(standby) and "kept"
+
+    assert wait("a decision about the standby", outcome) == "kept"
+    fleet.nodes("kill", first)
+    wait("the failover", lambda: fleet.run("account", "failover", account.id, "--to", "c3", "--force", "--yes"))
+    account.assert_holds("data", bodies)

@@ -46,6 +46,14 @@ pub fn last_copy(account: AccountId, cell: &CellId) -> Failure {
     ))
 }
 
+/// The reason for keeping a standby of an account that was lost and has been restored to `home`.
+pub fn predates_loss(Link { account, cell, .. }: &Link, home: &CellId) -> Failure {
+    Failure::Transient(format!(
+        "the account was written off and restored, so this standby may have data that the account lacks. To use that data, stop cell {home} and run \
+         `bulkhead account failover {account} --to {cell} --force`. Otherwise run `bulkhead account standby remove {account} {cell}` and add the standby again"
+    ))
+}
+
 /// The cell that lost the account to `home` in a failover and has not returned, if the copy that began at `began` was following that cell.
 ///
 /// A standby that an operator has removed does not count. Any other unwanted copy does, because a failover marks the target of a running move as unwanted.

@@ -14,6 +14,7 @@ use crate::{
     },
     limits::{
         COPY_RETRY_PAUSE, TROUBLE_AFTER,
+        backups::EPOCHS_SKIPPED,
         standbys::{CANARY_BYTES, COMPARE_EVERY, FOLLOW_PAUSE_MAX, FOLLOW_PAUSE_MIN},
     },
     transfers::moves::{
@@ -49,6 +50,8 @@ struct Seen {
     /// The account's cell and epoch; `None` if the fleet does not have the account.
     home: Option<(CellId, Epoch)>,
     is_purged: bool,
+    /// The account was written off and brought back after this standby was added.
+    predates_loss: bool,
     is_moving: bool,
 }
 
@@ -57,9 +60,12 @@ fn look(cx: &Context, account: AccountId, cell: &CellId) -> Result<Option<Seen>,
     let Some(record) = read::moves::copy(&view, account, cell)?.filter(|copy| copy.standby.is_some()) else {
         return Ok(None);
     };
+    let home = read::account(&view, account)?.map(|known| (known.cell, known.epoch));
+    let has_skipped_epochs = home.as_ref().is_some_and(|(_, epoch)| epoch.0 > record.began.0 + EPOCHS_SKIPPED / 2);
     Ok(Some(Seen {
         record,
-        home: read::account(&view, account)?.map(|known| (known.cell, known.epoch)),
+        home,
+        predates_loss: has_skipped_epochs && read::written_off(&view, account)?.is_some(),
         is_purged: read::tombstones::purged(&view, account)?.is_some(),
         is_moving: read::moves::running(&view, account)?.is_some(),
     }))
@@ -149,6 +155,12 @@ impl Keeper<'_> {
             }
             None => return Ok(Err(discards::last_copy(account, self.cell))),
         };
+        if seen.predates_loss {
+            if phase != Phase::Clearing {
+                return Ok(Ok(self.note(seen, Phase::Clearing, None, None).await?));
+            }
+            return Ok(Err(discards::predates_loss(copy, &home.cell)));
+        }
         if phase == Phase::Clearing {
             self.compared = None;
             return match self.clear(seen, Some(&home), Some(copy)).await? {
