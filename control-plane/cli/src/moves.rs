@@ -118,7 +118,8 @@ pub(super) async fn watch(api: &Connection, mut one: AccountMove, wait: Wait) ->
     let (deadline, mut told) = (clock.now() + Duration::from_secs(wait.wait), None);
     while !matches!(one.state, MoveState::Possible | MoveState::Done | MoveState::Failed) && wait.wait > 0 {
         if clock.now() >= deadline {
-            let look = "it continues; `bulkhead account moves` shows its progress";
+            let look =
+                "it continues; `bulkhead account moves` shows its progress. It also waits for restores into the cell";
             return Err(CliError::Refused(format!(
                 "the move of account {} has not ended after {} s: {look}",
                 one.account_id, wait.wait

@@ -1,6 +1,6 @@
 //! Typed reads of backups and restores, on any [`Reader`].
 
-use super::get;
+use super::{get, text_id, within};
 use crate::directory::{
     keys,
     record::backups::{BackupPlan, RestoreRecord},
@@ -15,6 +15,15 @@ pub fn plan(view: &dyn Reader) -> Result<BackupPlan, StoreError> {
 /// The restore or drill of an account that is under way.
 pub fn restoring(view: &dyn Reader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
     get(view, keys::META, &keys::of_account(keys::RUNNING_RESTORES, account))
+}
+
+pub fn all_restoring(view: &dyn Reader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
+    within(view, keys::RUNNING_RESTORES, |rest| text_id("a restore", rest))
+}
+
+/// Whether a restore or a drill is filling this cell. Its copy is not counted among the cell's accounts.
+pub fn is_restoring_into(view: &dyn Reader, cell: &CellId) -> Result<bool, StoreError> {
+    Ok(all_restoring(view)?.iter().any(|(_, record)| record.copy.as_ref().is_some_and(|(to, _)| to == cell)))
 }
 
 /// The one that is under way, or else the last one.

@@ -112,7 +112,7 @@ fn note(
 
 fn begin(set: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Decision {
     let id = record.restore.account_id;
-    let (account, running) = (read::account(set.view, id)?, super::read::all_restoring(set.view)?);
+    let (account, running) = (read::account(set.view, id)?, read::backups::all_restoring(set.view)?);
     let has_account = |cell: &CellId| {
         let is_target = read::moves::running(set.view, id)?
             .is_some_and(|record| record.state.to == *cell || record.state.from == *cell);

@@ -17,10 +17,6 @@ pub fn all(view: &dyn Reader) -> Result<Vec<(AccountId, BackupRecord)>, StoreErr
     within(view, keys::BACKUPS, |rest| text_id("a backup", rest))
 }
 
-pub fn all_restoring(view: &dyn Reader) -> Result<Vec<(AccountId, RestoreRecord)>, StoreError> {
-    within(view, keys::RUNNING_RESTORES, |rest| text_id("a restore", rest))
-}
-
 /// The last finished drill of an account.
 pub fn last_drill(view: &dyn Reader, account: AccountId) -> Result<Option<RestoreRecord>, StoreError> {
     let under = |prefix| get::<RestoreRecord>(view, keys::META, &keys::of_account(prefix, account));

@@ -239,7 +239,8 @@ fn progress(cx: &Context, source: &Status, target: &Status) -> MoveProgress {
 pub async fn drain(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Cell> {
     // A directory that is being recovered may count no accounts in a cell that has some.
     cx.relies_on_directory().await?;
-    if record(&cx, &id).await?.accounts == 0 {
+    let is_restoring = read::backups::is_restoring_into(&cx.directory.view().await?, &id)?;
+    if !is_restoring && record(&cx, &id).await?.accounts == 0 {
         return advance(cx, id, CellState::Draining, "drained: it takes no accounts any more").await;
     }
     cx.directory.propose(MoveCommand::BeginDrain { cell: id.clone() }).await?;

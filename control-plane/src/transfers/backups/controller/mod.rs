@@ -102,7 +102,7 @@ fn next(cx: &Context, begun: &BTreeSet<Work>, due: &mut VecDeque<AccountId>) -> 
         let first = due.iter().position(|account| !begun.contains(&Work::Backup(*account)));
         next.extend(first.and_then(|first| due.remove(first)).map(Work::Backup));
     }
-    let mut waiting = super::read::all_restoring(&cx.directory.local_view())?;
+    let mut waiting = read::backups::all_restoring(&cx.directory.local_view())?;
     waiting.retain(|(account, _)| !begun.contains(&Work::Restore(*account)));
     let running = begun.iter().filter(|work| matches!(work, Work::Restore(_))).count();
     let waiting = waiting.iter().map(|(account, record)| (*account, &record.restore.outcome)).collect();
@@ -207,7 +207,7 @@ async fn upkeep(cx: &Context) -> Result<(), BackupError> {
             new.extend((is_wanted && !known.contains(&id) && cannot_move(&account).is_none()).then_some(id));
         })?;
     }
-    let is_drilling = super::read::all_restoring(&view)?
+    let is_drilling = read::backups::all_restoring(&view)?
         .iter()
         .any(|(_, record)| matches!(record.restore.what, Restored::Drill { .. }));
     drop(view);

@@ -13,7 +13,7 @@ use crate::{
         format::V12,
         read,
         record::backups::RestoreRecord,
-        rules::account::unique_email,
+        rules::{account::unique_email, cell},
     },
     limits::{
         RECONCILE_INTERVAL,
@@ -283,6 +283,10 @@ async fn inspect(cx: &Context, link: &Link) -> Result<(), BackupError> {
 async fn activate(cx: &Context, link: &Link, began: Epoch, taken: Vec<String>) -> Result<(), BackupError> {
     let held: Holdings = link.call(&Call::Holdings).await?;
     let (view, email) = (cx.directory.view().await?, &held.account.email);
+    // A drain waits for restores, but may have finished just before this one was recorded.
+    if !read::cell(&view, &link.cell)?.is_some_and(|record| cell::is_routed(&record.state)) {
+        return Err(BackupError::Refused(format!("cell {} is out of service; run the restore again", link.cell)));
+    }
     if let Some(other) = read::email(&view, &unique_email(email))? {
         return Err(BackupError::Refused(format!("account {other} has the email address {email} now")));
     }

@@ -124,7 +124,7 @@ async fn choose(
     // An account that names no regions stays in the one that it was in.
     let was_in = all.iter().find(|(cell, _)| *cell == point.cell).map(|(_, record)| record.region(own));
     let room = Figures { accounts: 1, bytes: point.bytes, objects: point.objects, requests: 0 };
-    let running = super::read::all_restoring(&view)?;
+    let running = read::backups::all_restoring(&view)?;
     let (mut open, mut left_out) = (Vec::new(), Vec::new());
     for (cell, record) in
         all.iter().filter(|(cell, record)| named.as_ref().map_or(cell::is_routed(&record.state), |named| named == cell))

@@ -27,7 +27,9 @@ pub(super) async fn drain(cx: &Context, cell: &CellId) -> Result<(), CellError> 
                 return Ok(());
             }
             let record = read::cell(&view, cell).map_err(DirectoryError::from)?;
-            let is_over = record.is_none_or(|record| record.accounts == 0 || !rules::is_drainable(&record.state));
+            let is_restoring = read::backups::is_restoring_into(&view, cell).map_err(DirectoryError::from)?;
+            let is_over = record
+                .is_none_or(|record| record.accounts == 0 && !is_restoring || !rules::is_drainable(&record.state));
             (is_over, read::accounts_after(&view, after, DRAIN_SCAN).map_err(DirectoryError::from)?)
         };
         if is_over {
