@@ -86,6 +86,13 @@ pub struct Arguments {
     command: Command,
 }
 
+impl Arguments {
+    /// The exit status if the command fails.
+    pub fn failure_status(&self) -> u8 {
+        if matches!(self.command, Command::Health) { health::CRITICAL } else { 1 }
+    }
+}
+
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Manage accounts: the tenants of the fleet.
@@ -174,7 +181,7 @@ enum Command {
 #[tokio::main]
 pub async fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    let (json, is_health) = (arguments.json, matches!(arguments.command, Command::Health));
+    let (json, failure_status) = (arguments.json, arguments.failure_status());
     let outcome = match run(arguments).await {
         Ok(output) => match output.print(json, &mut std::io::stdout()) {
             Ok(()) if output.status > 0 => return ExitCode::from(output.status),
@@ -182,9 +189,9 @@ pub async fn main() -> ExitCode {
         },
         Err(error) => Err(error.to_string()),
     };
-    let is_critical = is_health && outcome.is_err();
+    let has_failed = outcome.is_err();
     let status = shutdown::exit_code("bulkhead", outcome);
-    if is_critical { ExitCode::from(health::CRITICAL) } else { status }
+    if has_failed { ExitCode::from(failure_status) } else { status }
 }
 
 /// Runs one command.

@@ -11,5 +11,6 @@ mod programs;
 mod provisioner;
 pub mod runner;
 mod scenario;
+mod synced;
 mod tenant;
 mod world;

@@ -68,7 +68,10 @@ impl Fleet {
         let matches = self.parser.borrow_mut().try_get_matches_from_mut(line.split_whitespace());
         let arguments = matches.and_then(|mut matches| Arguments::from_arg_matches_mut(&mut matches));
         let began = self.now();
-        let result = bulkhead_cli::run(arguments.unwrap_or_else(|error| panic!("{line}: {error}"))).await;
+        let arguments = arguments.unwrap_or_else(|error| panic!("{line}: {error}"));
+        let is_mild = line.starts_with("bulkhead health") && arguments.failure_status() < 2;
+        let result = bulkhead_cli::run(arguments).await;
+        self.require(!is_mild || result.is_ok(), Rule::Health, || "health only warns when it gets no answer".into());
         let text = result.as_ref().map_or_else(ToString::to_string, |output| output.render(false));
         let outcome = match &result {
             Ok(output) if output.status == 0 => Outcome::Done,

@@ -65,7 +65,6 @@ impl Run {
 
     /// Simulates the run in this process, with its files in the current directory.
     fn simulate(&self) -> ! {
-        entropy::seed(self.seed);
         // A runtime would swallow the panic of a task.
         std::panic::set_hook(Box::new(|panic| {
             println!("BROKEN by a panic: {}", panic.to_string().replace('\n', " "));
@@ -75,8 +74,11 @@ impl Run {
         if let Some(filter) = &log {
             let stamp: fn(&mut Writer<'_>) -> fmt::Result =
                 |line| write!(line, "{:8.3}  host {}", elapsed() as f64 / 1e3, RUNNING.load(Ordering::Relaxed));
-            tracing_subscriber::fmt().with_env_filter(EnvFilter::new(filter)).with_ansi(false).with_timer(stamp).init();
+            let logger = || tracing_subscriber::fmt().with_env_filter(EnvFilter::new(filter)).with_ansi(false);
+            // In this thread, the filter's hash maps would change the keys of all later ones, and so the run.
+            thread::scope(|scope| drop(scope.spawn(|| logger().with_timer(stamp).init())));
         }
+        entropy::seed(self.seed);
         let mut world = World::new(self.seed, log.is_some_and(|filter| filter == "network"));
         let fleet = Fleet::new(self.seed, &mut world);
         world.run(fleet.live(&self.steps));

@@ -2,7 +2,7 @@
 
 use super::{Action, Actor, Fate, Feature, Rule};
 use crate::fleet::{
-    history::{DAY, History, SKEW, Write},
+    history::{DAY, History, Outcome, SKEW, Write},
     operator::WAIT,
     plan::{ACCOUNTS, Step},
     scenario::Fleet,
@@ -40,7 +40,12 @@ impl Feature for Accounts {
             "purge" => format!("account delete {id} --purge --now --yes {WAIT}"),
             _ => format!("account {name} {id}"),
         };
+        let event = fleet.history().events.len();
         let told = fleet.command(name, account, line).await;
+        if !told.is_done() && told.text.to_lowercase().contains("operation") {
+            // A purge that has begun and then failed may have deleted data.
+            fleet.end(event, Outcome::Unknown);
+        }
         if name == "undelete" || !told.is_done() {
             return;
         }

@@ -27,7 +27,7 @@ impl Feature for Backups {
     }
 
     fn incidents(&self) -> &'static [&'static str] {
-        &["backup 1500 purge 3000 lose-cell", "backup 1500 move 800 release 2500 lose-cell"]
+        &["backup 1500 purge 3000 lose-cell", "backup 1500 move 800 release 2500 lose-cell 100 write-off 2000"]
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {

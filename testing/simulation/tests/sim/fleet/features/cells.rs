@@ -34,7 +34,7 @@ impl Feature for Cells {
         let lost: Vec<Cell> = fleet.history().lost.keys().copied().collect();
         match (step.action.name, step.pick_any("lost", &lost)) {
             ("lose-cell", _) => lose(fleet, target),
-            (_, Some(cell)) if step.one_in("runbook", 2) => follow_runbook(fleet, cell).await,
+            (_, Some(cell)) if step.is_aimed() || step.one_in("runbook", 2) => follow_runbook(fleet, cell).await,
             (_, cell) => write_off(fleet, cell.unwrap_or(target)).await,
         }
     }

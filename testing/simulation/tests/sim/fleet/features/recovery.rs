@@ -7,6 +7,7 @@ use crate::{
         plan::Step,
         programs::{Program, ROUTERS, data},
         scenario::Fleet,
+        synced,
         world::World,
     },
     host::Down,
@@ -80,6 +81,7 @@ impl Recoveries {
         if !fleet.command("snapshot", None, format!("control-plane backup {file}")).await.is_done() {
             return;
         }
+        fleet.require(synced::has_name(&file), Rule::Truthful, || format!("a power cut would lose {file}"));
         let volumes = fleet.world.with(move |world| {
             let volume = |id| {
                 let files = PathBuf::from(format!("{name}/{id}"));
@@ -93,8 +95,20 @@ impl Recoveries {
     }
 }
 
+/// A recovery must wait for a lost cell until the operator writes it off. Disks that went back in time may go unnoticed.
+fn check_all_heard(fleet: &Fleet, event: usize, is_announced: bool) {
+    let history = fleet.history();
+    let is_excused = !is_announced
+        || history.since(0, 0, &["write-off", "retire", "drain"])
+        || history.of(0, &["recover"]).count() > 1;
+    for (cell, _) in history.lost.iter().filter(|(_, at)| **at <= history.events[event].began) {
+        fleet.require(is_excused, Rule::Truthful, || format!("the recovery has finished without cell c{cell}"));
+    }
+}
+
 async fn recover(fleet: &Fleet, source: Source, is_impatient: bool) {
     let (event, nodes) = (fleet.begin("recover", None, String::new()), fleet.shape.control_planes());
+    let is_announced = !matches!(source, Source::Volumes(_));
     let replaced = async {
         fleet.log(match &source {
             Source::Cells => "bulkhead control-plane recover --from-cells".into(),
@@ -106,12 +120,16 @@ async fn recover(fleet: &Fleet, source: Source, is_impatient: bool) {
         let nodes = nodes.clone();
         fleet.world.order(move |world| replace(world, &nodes, &source).expect("a writable directory"));
         fleet.sleep(1_000).await;
+        fleet.execute("health").await;
     };
     outage(fleet, "the control plane", nodes.clone(), Some(Down::Kill), replaced).await;
     for _ in 0..4 {
         fleet.sleep(1_000).await;
         match fleet.show::<Recovery>("control-plane recovery").await {
-            Ok(recovery) if recovery.whole => return fleet.end(event, Outcome::Done),
+            Ok(recovery) if recovery.whole => {
+                check_all_heard(fleet, event, is_announced);
+                return fleet.end(event, Outcome::Done);
+            }
             Ok(recovery) if !recovery.publishes && !recovery.unheard.is_empty() && is_impatient => {
                 fleet.command("finish", None, "control-plane recovery --finish".into()).await;
             }

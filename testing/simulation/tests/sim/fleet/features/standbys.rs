@@ -72,6 +72,8 @@ impl Feature for Standbys {
                 }
             } else if why.contains("cannot be copied") && is_stuck {
                 fleet.command("give-up", account, format!("account unsent {id} --abandon --yes")).await;
+            } else if why.contains("add the standby again") {
+                fleet.command("give-up", account, format!("account standby remove {id} {cell} --yes")).await;
             } else if why.contains("moves release") && is_stuck {
                 fleet.command("give-up", account, format!("account standby remove {id} {cell} --yes")).await;
                 fleet.command("give-up", account, format!("account moves release {id} --force --yes")).await;
@@ -100,9 +102,10 @@ impl Feature for Standbys {
                 let lost_at = history.lost.values().max().copied().unwrap_or(0);
                 let may_be_gone = history.lost.contains_key(&cell)
                     || lost_at > at + 6 * DAY
-                    || history
-                        .of(account, &kinds)
-                        .any(|one| one.began <= lost_at && (one.began > at || !one.is_done()))
+                    || history.of(account, &kinds).any(|one| {
+                        one.began <= lost_at
+                            && (one.began > at || !one.is_done() || one.kind == "drain" && one.ended > at)
+                    })
                     || accounts::may_be_purged(&history, account, fleet.now());
                 fleet.require(may_be_gone, Rule::Readable, || {
                     format!("{} is lost despite its copy in c{cell}", fleet.id(account))
