@@ -144,8 +144,8 @@ table: needs ## measure memory, load time, changes and lookups of routing tables
 index: needs ## measure CPU time of PUTs, GETs and listings in a cell's index by number of objects; needs 6 GiB of disk (OBJECTS=2000000)
 	@cargo run -p bulkhead-cell --example index_bench -- --objects $(OBJECTS)
 
-fleet: needs ## simulate a year of a fleet with a million accounts; writes plots to docs/placement/
-	@cargo run -p bulkhead-control-plane --example fleet -- --plots docs/placement
+fleet: needs ## simulate a year of a fleet with a million accounts; writes plots to docs/concepts/placement/
+	@cargo run -p bulkhead-control-plane --example fleet -- --plots docs/concepts/placement
 
 mutants: needs ## plant each bug of testing/mutants/list in a copy of the tree; the named test must catch it
 	@testing/mutants/run

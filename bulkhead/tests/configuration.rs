@@ -3,7 +3,7 @@
 use bulkhead_service::config::{Documented, example, keys, problems};
 use std::path::Path;
 
-const PAGE: &str = "../docs/configuration.md";
+const PAGE: &str = "../docs/reference/configuration.md";
 
 /// Checks the samples of a server, and returns its section of the page.
 fn section<T: Documented>(server: &str) -> String {

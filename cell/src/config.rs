@@ -49,7 +49,7 @@ pub struct File {
     /// File with 32 bytes in hex, the same on all nodes of the cell. It encrypts the secrets of access keys, and is the root key of objects unless
     /// `root_keys_file` lists another. Keep a copy apart from the data: without it nothing can be read.
     pub cell_key_file: PathBuf,
-    /// File that lists root keys, in files or in Vault (docs/encryption.md). It need not exist, and is read again while the node runs. By default
+    /// File that lists root keys, in files or in Vault (docs/tenants/encryption.md). It need not exist, and is read again while the node runs. By default
     /// `root-keys.toml` beside `cell_key_file`.
     pub root_keys_file: Option<PathBuf>,
     /// The control plane's addresses, where bucket names are claimed.

@@ -20,7 +20,7 @@ tests:
           - exp_labels: { kind: router-down, severity: page }
             exp_annotations:
               summary: "Requests of tenants fail: router-down"
-              runbook: docs/runbooks.md#router-down
+              runbook: docs/operators/runbooks.md#router-down
       - { eval_time: 12m, alertname: BulkheadOutage, exp_alerts: [] }
       - { eval_time: 5m, alertname: BulkheadProblem, exp_alerts: [] }
       - eval_time: 7m
@@ -29,7 +29,7 @@ tests:
           - exp_labels: { kind: node-down, severity: ticket }
             exp_annotations:
               summary: "Tenants notice nothing yet: node-down"
-              runbook: docs/runbooks.md#node-down
+              runbook: docs/operators/runbooks.md#node-down
       - { eval_time: 12m, alertname: BulkheadProblem, exp_alerts: [] }
       - { eval_time: 59m, alertname: BulkheadProblemLasts, exp_alerts: [] }
       - eval_time: 61m
@@ -38,7 +38,7 @@ tests:
           - exp_labels: { kind: copies-missing, severity: ticket }
             exp_annotations:
               summary: "It should have ended by itself: copies-missing"
-              runbook: docs/runbooks.md#copies-missing
+              runbook: docs/operators/runbooks.md#copies-missing
       - { eval_time: 61m, alertname: BulkheadUnwatched, exp_alerts: [] }
 
   - name: a control plane that is gone
@@ -54,7 +54,7 @@ tests:
           - exp_labels: { severity: page }
             exp_annotations:
               summary: "No node of the control plane can be scraped: nobody looks for problems"
-              runbook: docs/runbooks.md#unwatched
+              runbook: docs/operators/runbooks.md#unwatched
 
   - name: what cells count
     interval: 30s
@@ -77,21 +77,21 @@ tests:
           - exp_labels: { cell: c1, severity: page }
             exp_annotations:
               summary: Cell c1 answers requests with internal errors
-              runbook: docs/runbooks.md#internal-errors
+              runbook: docs/operators/runbooks.md#internal-errors
       - eval_time: 14m
         alertname: BulkheadRequestsQuarantined
         exp_alerts:
           - exp_labels: { cell: c1, severity: ticket }
             exp_annotations:
               summary: Cell c1 refuses requests that crashed its nodes
-              runbook: docs/runbooks.md#requests-quarantined
+              runbook: docs/operators/runbooks.md#requests-quarantined
       - eval_time: 14m
         alertname: BulkheadChunksDamaged
         exp_alerts:
           - exp_labels: { cell: c1, node: "2", severity: ticket }
             exp_annotations:
               summary: Node c1-2 read damaged chunks
-              runbook: docs/runbooks.md#chunks-damaged
+              runbook: docs/operators/runbooks.md#chunks-damaged
 
   - name: burn rates of 15, 7, 1.5 and 0.9 for two hours
     interval: 1m
@@ -115,7 +115,7 @@ tests:
           - exp_labels: { cell: c1, outcome: failed, severity: page }
             exp_annotations:
               summary: Cell c1 uses up its budget of failed requests within two days
-              runbook: docs/runbooks.md#budget-burns
+              runbook: docs/operators/runbooks.md#budget-burns
       - { eval_time: 126m, alertname: BulkheadBudgetBurnsFast, exp_alerts: [] }
       - eval_time: 2h
         alertname: BulkheadBudgetBurns
@@ -123,7 +123,7 @@ tests:
           - exp_labels: { cell: c2, outcome: failed, severity: page }
             exp_annotations:
               summary: Cell c2 uses up its budget of failed requests within five days
-              runbook: docs/runbooks.md#budget-burns
+              runbook: docs/operators/runbooks.md#budget-burns
       - { eval_time: 155m, alertname: BulkheadBudgetBurns, exp_alerts: [] }
       - eval_time: 2h
         alertname: BulkheadBudgetBurnsSlowly
@@ -131,5 +131,5 @@ tests:
           - exp_labels: { cell: c3, outcome: failed, severity: ticket }
             exp_annotations:
               summary: Cell c3 uses up its budget of failed requests within 28 days
-              runbook: docs/runbooks.md#budget-burns
+              runbook: docs/operators/runbooks.md#budget-burns
       - { eval_time: 30m, alertname: BulkheadBudgetBurnsSlowly, exp_alerts: [] }

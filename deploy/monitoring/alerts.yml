@@ -1,4 +1,4 @@
-# Alerts for Prometheus. Each names its section of docs/runbooks.md.
+# Alerts for Prometheus. Each names its section of docs/operators/runbooks.md.
 #
 # The control plane knows every process and finds the problems; `bulkhead health` shows them with the node, the time and the command that helps. So two
 # alerts tell of nearly everything, and the label `kind` says what it is.
@@ -12,7 +12,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "Requests of tenants fail: {{ $labels.kind }}"
-          runbook: "docs/runbooks.md#{{ $labels.kind }}"
+          runbook: "docs/operators/runbooks.md#{{ $labels.kind }}"
 
       - alert: BulkheadProblem
         expr: max by (kind) (bulkhead_health_problems{severity="warning", kind!~"copies-missing|disk-slow|node-waits"}) > 0
@@ -20,7 +20,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "Tenants notice nothing yet: {{ $labels.kind }}"
-          runbook: "docs/runbooks.md#{{ $labels.kind }}"
+          runbook: "docs/operators/runbooks.md#{{ $labels.kind }}"
 
       # These end by themselves, as a rule.
       - alert: BulkheadProblemLasts
@@ -29,7 +29,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "It should have ended by itself: {{ $labels.kind }}"
-          runbook: "docs/runbooks.md#{{ $labels.kind }}"
+          runbook: "docs/operators/runbooks.md#{{ $labels.kind }}"
 
       - alert: BulkheadUnwatched
         expr: absent(bulkhead_health_problems)
@@ -37,7 +37,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "No node of the control plane can be scraped: nobody looks for problems"
-          runbook: "docs/runbooks.md#unwatched"
+          runbook: "docs/operators/runbooks.md#unwatched"
 
       - alert: BulkheadInternalErrors
         expr: |
@@ -48,14 +48,14 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "Cell {{ $labels.cell }} answers requests with internal errors"
-          runbook: "docs/runbooks.md#internal-errors"
+          runbook: "docs/operators/runbooks.md#internal-errors"
 
       - alert: BulkheadRequestsQuarantined
         expr: max by (cell) (bulkhead_quarantine_shapes) > 0
         labels: { severity: ticket }
         annotations:
           summary: "Cell {{ $labels.cell }} refuses requests that crashed its nodes"
-          runbook: "docs/runbooks.md#requests-quarantined"
+          runbook: "docs/operators/runbooks.md#requests-quarantined"
 
       - alert: BulkheadChunksDamaged
         expr: |
@@ -66,7 +66,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "Node {{ $labels.cell }}-{{ $labels.node }} read damaged chunks"
-          runbook: "docs/runbooks.md#chunks-damaged"
+          runbook: "docs/operators/runbooks.md#chunks-damaged"
 
   # How fast a cell uses its error budgets, by its probes: at 1, a budget lasts exactly its 28 days. `outcome` is `failed` or `slow`.
   - name: bulkhead-budgets
@@ -104,7 +104,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "Cell {{ $labels.cell }} uses up its budget of {{ $labels.outcome }} requests within two days"
-          runbook: "docs/runbooks.md#budget-burns"
+          runbook: "docs/operators/runbooks.md#budget-burns"
 
       - alert: BulkheadBudgetBurns
         expr: bulkhead:burn_rate:6h > 6 and bulkhead:burn_rate:30m > 6 unless bulkhead:burn_rate:1h > 14.4
@@ -112,7 +112,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: "Cell {{ $labels.cell }} uses up its budget of {{ $labels.outcome }} requests within five days"
-          runbook: "docs/runbooks.md#budget-burns"
+          runbook: "docs/operators/runbooks.md#budget-burns"
 
       - alert: BulkheadBudgetBurnsSlowly
         expr: bulkhead:burn_rate:3d > 1 and bulkhead:burn_rate:6h > 1 unless bulkhead:burn_rate:6h > 6
@@ -120,4 +120,4 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "Cell {{ $labels.cell }} uses up its budget of {{ $labels.outcome }} requests within 28 days"
-          runbook: "docs/runbooks.md#budget-burns"
+          runbook: "docs/operators/runbooks.md#budget-burns"

@@ -42,7 +42,7 @@ pub async fn check(api: &Connection, accounts: &[AccountId], output: Output) -> 
     if damaged.is_empty() {
         return Ok(output);
     }
-    eprintln!("{}Their damaged data cannot be copied: see docs/runbooks.md#data-unreadable.", text(&damaged));
+    eprintln!("{}Their damaged data cannot be copied: see docs/operators/runbooks.md#data-unreadable.", text(&damaged));
     Ok(output.ending_with(1))
 }
 

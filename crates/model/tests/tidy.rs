@@ -336,9 +336,9 @@ fn the_documents_a_stranger_needs_are_there_and_short() {
         ("README.md", 100),
         ("ARCHITECTURE.md", 300),
         ("LICENSE", usize::MAX),
-        ("docs/invariants.md", usize::MAX),
-        ("docs/s3.md", usize::MAX),
-        ("docs/operations.md", usize::MAX),
+        ("docs/internals/invariants.md", usize::MAX),
+        ("docs/reference/s3.md", usize::MAX),
+        ("docs/operators/operations.md", usize::MAX),
     ] {
         let lines = read(file).lines().count();
         assert!((1..=lines_max).contains(&lines), "{file} has {lines} lines, allowed are 1 to {lines_max}");
@@ -347,7 +347,7 @@ fn the_documents_a_stranger_needs_are_there_and_short() {
 
 #[test]
 fn every_test_named_as_evidence_exists() {
-    let invariants = fs::read_to_string(root().join("docs/invariants.md")).expect("the document is there");
+    let invariants = fs::read_to_string(root().join("docs/internals/invariants.md")).expect("the document is there");
     let sources = sources();
     let scripts = fs::read_dir(root().join("loadtest/tests/disasters")).expect("the directory is there");
     let scripts = scripts.map(|entry| entry.expect("an entry is readable").path()).filter(|path| path.is_file());
@@ -362,5 +362,5 @@ fn every_test_named_as_evidence_exists() {
             || disasters.contains(&format!("def {name}("))
     };
     let missing: Vec<String> = names.into_iter().filter(|name| !is_there(name)).map(str::to_owned).collect();
-    assert_none("a test named in docs/invariants.md exists", &missing);
+    assert_none("a test named in docs/internals/invariants.md exists", &missing);
 }

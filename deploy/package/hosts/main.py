@@ -1,4 +1,4 @@
-"""A fleet on nine machines, or on three, made from the package by the commands of docs/servers.md: main.py SYSTEM.tar PACKAGE.deb DIRECTORY nine|three
+"""A fleet on nine machines, or on three, made from the package by the commands of docs/operators/servers.md: main.py SYSTEM.tar PACKAGE.deb DIRECTORY nine|three
 
 `deploy/package/test` starts it in namespaces of its own. On three machines, BLUEPRINT=fit certifies the cell as `bulkhead init` does by default, which needs an idle
 machine. VERBOSE=1 prints what the commands say.

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/disasters.md, step by step."""
+"""Runs the commands of docs/operators/disasters.md, step by step."""
 
 import re
 import shutil
@@ -6,7 +6,7 @@ from pathlib import Path
 
 from fleet import FAR, compliance, read, wait
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "disasters.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "operators" / "disasters.md"
 ASK_FOR_CONFIRMATION = ("account failover", "cell write-off", "backup take-over")
 
 

@@ -218,7 +218,7 @@ async fn faults(subject: &CellUnderTest) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Tests only the defect that does not depend on the machine's speed. docs/certification.md has the commands for the others.
+/// Tests only the defect that does not depend on the machine's speed. docs/concepts/certification.md has the commands for the others.
 async fn broken(fleet: &Fleet) -> anyhow::Result<Verdict> {
     for (broken, phase) in [("drops-chunks", "hold")] {
         let out = fleet.scratch().join(broken);

@@ -67,7 +67,7 @@ impl Command {
             Self::Jobs => crate::jobs::of_control_plane(&settings.connect()?).await,
             Self::Backup { file } => backup(&settings.connect()?, file).await,
             Self::Recover(recover) if Home::is_at(&settings.data) && recover.config.is_none() => Err(CliError::Refused(
-                "on a host, the agent starts the control plane: see \"The control plane is lost\" in docs/servers.md".into(),
+                "on a host, the agent starts the control plane: see \"The control plane is lost\" in docs/operators/servers.md".into(),
             )),
             Self::ReplaceNode(_) if Home::is_at(&settings.data) => Err(CliError::Refused(
                 "on hosts, a node goes with its host: `bulkhead host remove NAME`, then `bulkhead host invite --control-plane`".into(),

@@ -34,7 +34,7 @@ use serde::Deserialize;
 use std::{net::SocketAddr, path::PathBuf};
 use wire::Report;
 
-/// Instead of `[provision.local]`: the nodes of cells run on hosts (docs/servers.md). `bulkhead-host` writes this.
+/// Instead of `[provision.local]`: the nodes of cells run on hosts (docs/operators/servers.md). `bulkhead-host` writes this.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HostsConfig {

@@ -29,7 +29,7 @@ impl Health {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
     pub severity: Severity,
-    /// Names the section of docs/runbooks.md that helps.
+    /// Names the section of docs/operators/runbooks.md that helps.
     pub kind: Kind,
     /// What has the problem, such as `node c1-2`, `cell c1` and `router 10.0.0.7:9001`.
     pub subject: String,

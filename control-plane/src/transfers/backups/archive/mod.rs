@@ -1,4 +1,4 @@
-//! Backups of accounts in a directory or another S3 store. `docs/backup-format.md` describes the files.
+//! Backups of accounts in a directory or another S3 store. `docs/reference/backup-format.md` describes the files.
 //!
 //! ```text
 //!  cell ─► pages, chunks ─► writer ─► store ─► reader ─► pages, chunks ─► cell

@@ -1,6 +1,6 @@
 //! Simulates a whole fleet from one seed: the real control plane, routers, cells and command line, under tenants, an operator and faults.
 //!
-//! `docs/simulation.md` describes the rules, and how to add a feature.
+//! `docs/internals/simulation.md` describes the rules, and how to add a feature.
 
 mod audit;
 mod features;

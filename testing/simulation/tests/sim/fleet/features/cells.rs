@@ -102,7 +102,7 @@ async fn write_off(fleet: &Fleet, cell: Cell) {
     }
 }
 
-/// "A cell is lost" in `docs/disasters.md`.
+/// "A cell is lost" in `docs/operators/disasters.md`.
 async fn follow_runbook(fleet: &Fleet, cell: Cell) {
     if fleet.show::<Recovery>("control-plane recovery").await.is_ok_and(|recovery| !recovery.publishes) {
         fleet.command("finish", None, "control-plane recovery --finish".into()).await;
