@@ -35,7 +35,6 @@ pub mod s3;
 pub mod secrets;
 pub mod server;
 pub mod settings;
-pub mod text;
 pub mod transfers;
 
 #[cfg(test)]

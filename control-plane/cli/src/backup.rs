@@ -1,5 +1,6 @@
 //! `bulkhead backup`.
 
+use bulkhead_model::text::bytes;
 use super::{
     CliError, Connection, Output,
     backup_selection::{self, all_stored},
@@ -12,7 +13,7 @@ use crate::{
     endpoints::{accounts, backups},
     limits::MOVE_TOLD_EVERY,
 };
-use bulkhead_control_plane::{http::periods::past_moment, limits::RECONCILE_INTERVAL, text::bytes};
+use bulkhead_control_plane::{http::periods::past_moment, limits::RECONCILE_INTERVAL};
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{

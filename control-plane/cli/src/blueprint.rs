@@ -1,5 +1,6 @@
 //! `bulkhead blueprint`: checks a blueprint file, and prints its hash and the canonical form that Terraform reads. Only `fit` needs a control plane.
 
+use bulkhead_model::text::bytes;
 use super::{
     CliError, Output, Settings,
     output::{facts, table},
@@ -11,7 +12,6 @@ use bulkhead_control_plane::{
         blueprints::{BUILT_IN, built_in},
         local::files::to_toml,
     },
-    text::bytes,
 };
 use bulkhead_model::{Blueprint, CellId, blueprint::Redundancy, machine};
 use clap::Subcommand;

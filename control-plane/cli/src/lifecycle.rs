@@ -5,7 +5,7 @@ use super::{
     output::{table, time},
 };
 use crate::endpoints::cells;
-use bulkhead_control_plane::text::bytes;
+use bulkhead_model::text::bytes;
 use bulkhead_model::{
     CellId, Timestamp,
     api::cell::{BucketLifecycle, CellLifecycle, LifecyclePass, RuleOutcome},

@@ -1,5 +1,6 @@
 //! `bulkhead account move`, `bulkhead account moves`, and waiting for a drain.
 
+use bulkhead_model::text::bytes;
 use super::{
     CliError, Connection, Output,
     operation::Wait,
@@ -13,7 +14,6 @@ use crate::{
 };
 use bulkhead_control_plane::{
     limits::{POLL_PAUSE, RECONCILE_INTERVAL},
-    text::bytes,
 };
 use bulkhead_model::{
     CellId, Timestamp,

@@ -1,5 +1,6 @@
 //! `bulkhead account rewind --at` and `bulkhead account undo-log`.
 
+use bulkhead_model::text::bytes;
 use super::{
     CliError, Connection, Output,
     operation::Wait,
@@ -14,7 +15,6 @@ use crate::{
 };
 use bulkhead_control_plane::{
     http::periods::{exact, past_moment},
-    text::bytes,
 };
 use bulkhead_model::api::cell::{
     AskRewindPlan, BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindStatus,

@@ -1,7 +1,7 @@
 //! How `bulkhead cell show` prints a cell's storage: a row for each node, the extents with the most dead bytes, and the problems.
 
 use super::output::table;
-use bulkhead_control_plane::text::bytes;
+use bulkhead_model::text::bytes;
 use bulkhead_model::{
     Timestamp,
     api::{

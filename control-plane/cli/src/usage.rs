@@ -6,7 +6,7 @@ use super::{
     who::Who,
 };
 use crate::endpoints::{cells, monitoring};
-use bulkhead_control_plane::text::bytes;
+use bulkhead_model::text::bytes;
 use bulkhead_model::{
     CellId,
     api::usage::{By, UsageReport, UsedAccount, UsedPeriod},

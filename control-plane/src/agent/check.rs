@@ -1,5 +1,6 @@
 //! Checks whether a machine can be a host. Each line that is not met says what was found, why that matters, and what mends it.
 
+use bulkhead_model::text::bytes;
 use super::machine;
 use crate::{
     directory::record::hosts::{Machine, Roles},
@@ -12,7 +13,6 @@ use crate::{
         home::Home,
         wire::{Terms, ports},
     },
-    text::bytes,
 };
 use bulkhead_service::{build, env::Clock};
 use serde::Serialize;

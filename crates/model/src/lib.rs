@@ -23,6 +23,7 @@ pub mod refusal;
 pub mod router_shards;
 pub mod routing;
 pub mod settings;
+pub mod text;
 pub mod timestamp;
 pub mod tombstone;
 

@@ -4,6 +4,7 @@ pub mod init;
 mod join;
 pub(super) mod system;
 
+use bulkhead_model::text::bytes;
 use super::{
     CliError, Connection, Output, Settings,
     operation::Wait,
@@ -22,7 +23,6 @@ use bulkhead_control_plane::{
         home::Home,
         wire::{Host, HostState, Invite, Invited},
     },
-    text::bytes,
 };
 use bulkhead_model::{Az, HostName};
 use bulkhead_service::env::Clock;

@@ -1,9 +1,9 @@
 //! Which machine may become a host or leave, and which host takes a node. Pure.
 
+use bulkhead_model::text::bytes;
 use super::wire::{Report, ports};
 use crate::{
     directory::record::hosts::{DesiredState, HostRecord, Turn},
-    text::bytes,
 };
 use bulkhead_model::{Az, Blueprint, HostName, NodeId, api::control_plane::CellNode, machine};
 use std::net::SocketAddr;

@@ -4,6 +4,7 @@
 
 pub mod comparison;
 
+use bulkhead_model::text::bytes;
 use crate::{
     directory::{
         record::{
@@ -21,7 +22,6 @@ use crate::{
         programs::{Group, Process},
     },
     settings::rules::waves,
-    text::bytes,
 };
 use bulkhead_model::{CellId, Timestamp, api::control_plane::CellState};
 use std::{collections::BTreeSet, time::Duration};
