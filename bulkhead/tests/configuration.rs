@@ -29,8 +29,10 @@ fn section<T: Documented>(server: &str) -> String {
 #[test]
 fn the_page_about_configuration_has_every_key_as_the_code_documents_it() {
     let begin = "# Configuration\n\n\
-        Each server reads one file (TOML): `bulkhead-router --config FILE`. `--check` names everything that is wrong with it, and `--example` prints what\n\
-        follows. Keys right behind a `#` may be left out.\n";
+        Each server reads one TOML file, specified with `--config FILE`. Add `--check` to validate the file without starting\n\
+        the server, or use `--example` to print the server's section of this page.\n\n\
+        Keys and tables that are commented out are optional. Write addresses as `IP:PORT` or `localhost:PORT`, which means\n\
+        `127.0.0.1`. Other host names are not resolved.\n";
     let page = [
         begin.to_owned(),
         section::<bulkhead_router::config::Config>("bulkhead-router"),
@@ -42,8 +44,5 @@ fn the_page_about_configuration_has_every_key_as_the_code_documents_it() {
         std::fs::write(PAGE, &page).expect("writable");
     }
     let known = std::fs::read_to_string(Path::new(PAGE)).unwrap_or_default();
-    assert!(
-        known == page,
-        "{PAGE} is not what the code says: run UPDATE=1 cargo test -p bulkhead --test configuration"
-    );
+    assert!(known == page, "{PAGE} is out of date: run UPDATE=1 cargo test -p bulkhead --test configuration");
 }

@@ -12,9 +12,10 @@ use bulkhead_service::{
 use clap::Parser;
 use std::{path::Path, process::ExitCode};
 
-/// One node of a Bulkhead cell.
+/// Run one node of a Bulkhead cell.
 #[derive(Debug, Parser)]
-#[command(name = "bulkhead-cell", version, after_help = "Example: bulkhead-cell --config /etc/bulkhead/cell.toml")]
+#[command(name = "bulkhead-cell", version = bulkhead_service::build::own())]
+#[command(after_help = "Example: bulkhead-cell --config /etc/bulkhead/cell.toml")]
 pub struct Arguments {
     #[command(flatten)]
     config: config::Arguments,
@@ -45,13 +46,13 @@ async fn run(mut config: Config) -> anyhow::Result<()> {
     ];
     let telemetry = telemetry::init(&env, &config.file.telemetry, &Identity { service: "bulkhead-cell", labels })?;
     open_files::raise()?;
-    let node = Node::start(config, env.clone(), telemetry.metrics()).await.context("the node did not start")?;
+    let node = Node::start(config, env.clone(), telemetry.metrics()).await.context("the node failed to start")?;
     let end = tokio::select! {
         requested = shutdown::requested() => requested.map_err(Into::into),
-        why = node.ended() => Err(anyhow::anyhow!("consensus has ended: {why}")),
+        why = node.ended() => Err(anyhow::anyhow!("Raft consensus stopped: {why}")),
     };
     if let Err(error) = &end {
-        tracing::error!(%error, "the node ends");
+        tracing::error!(%error, "the node is stopping");
     }
     node.stop(bulkhead_cell_limits::SHUTDOWN_TIMEOUT).await;
     telemetry.shutdown().await;

@@ -18,58 +18,57 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The configuration of `bulkhead-cell`, one node of a cell. The control plane's provisioner writes it.
+/// Configuration of a cell node (`bulkhead-cell`). The control plane normally generates this file.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct File {
-    /// The cell's name.
+    /// Name of the cell.
     pub cell: CellId,
-    /// The node's number, which no other node of the cell ever had.
+    /// Node ID. Must be unique within the cell and must never be reused.
     pub node: NodeId,
-    /// The node's availability zone, one of the blueprint's.
+    /// Availability zone of the node. Must be listed in the blueprint.
     pub az: Az,
-    /// The directory of everything that the node stores.
+    /// Data directory.
     pub data: PathBuf,
-    /// A directory on each further disk. Chunks go to the disk with the most room; the index stays in `data`. A lost disk costs the chunks on it, which are
-    /// copied from the other nodes.
+    /// Additional directories for chunks, one per disk. New chunks go to the disk with the most free space; the index stays in `data`. If one of
+    /// these disks fails, its chunks are repaired from other nodes.
     #[serde(default)]
     pub disks: Vec<PathBuf>,
-    /// Listener for tenants' requests, which routers send.
+    /// Listen address for S3 requests from routers.
     pub s3: SocketAddr,
-    /// Listener for the control plane and operators.
+    /// Listen address for the admin API, health checks and metrics.
     pub admin: SocketAddr,
-    /// Listener for the other nodes of the cell.
+    /// Listen address for traffic from the other nodes in the cell.
     pub peer: SocketAddr,
-    /// A blueprint's file (TOML), or its canonical form when the name ends in `.json`.
+    /// Path to the blueprint: TOML, or canonical JSON if the name ends in `.json`.
     pub blueprint: PathBuf,
-    /// File with the token that callers of the admin listener present.
+    /// File containing the token required by the admin API.
     pub admin_token_file: PathBuf,
-    /// File with the token that the nodes of the cell present to each other. The same on all nodes of the cell.
+    /// File containing the token that nodes use to authenticate to each other. Must be the same on all nodes in the cell.
     pub peer_token_file: PathBuf,
-    /// File with 32 bytes in hex, the same on all nodes of the cell. It encrypts the secrets of access keys, and is the root key of objects unless
-    /// `root_keys_file` lists another. Keep a copy apart from the data: without it nothing can be read.
+    /// File containing the cell key (64 hex digits). Must be the same on all nodes in the cell. The key encrypts secret access keys, and is also
+    /// the root key unless `root_keys_file` lists another. Back it up separately from the data, which cannot be read without it.
     pub cell_key_file: PathBuf,
-    /// File that lists root keys, in files or in Vault (docs/tenants/encryption.md). It need not exist, and is read again while the node runs. By default
-    /// `root-keys.toml` beside `cell_key_file`.
+    /// File that lists root keys stored in files or in Vault (see docs/operators/root-keys.md). The file is optional, and changes take effect
+    /// without a restart. Defaults to `root-keys.toml` in the same directory as `cell_key_file`.
     pub root_keys_file: Option<PathBuf>,
-    /// The control plane's addresses, where bucket names are claimed.
+    /// API addresses of the control plane, which the node uses to reserve bucket names.
     pub control_plane: Vec<SocketAddr>,
-    /// File with the token that the control plane expects of routers and cells.
+    /// File containing the token used to authenticate to the control plane.
     pub control_plane_token_file: PathBuf,
-    /// The region that S3 clients are told.
+    /// Region reported to S3 clients.
     pub region: String,
-    /// Base domains of virtual-host style requests, for example `s3.example.org`.
+    /// Base domains for virtual-hosted-style requests (`bucket.<domain>`).
     #[serde(default)]
     pub domains: Vec<String>,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
-    /// Mutual TLS on all listeners and in all calls. Without it everything is plain HTTP, which is for a single machine only.
+    /// Mutual TLS for all incoming and outgoing connections. If omitted, the node uses plain HTTP, which is intended for a single machine.
     pub tls: Option<TlsConfig>,
-    /// Allows plain HTTP to other machines when there is no `[tls]`.
+    /// Allow plain HTTP on non-loopback addresses when `[tls]` is omitted.
     #[serde(default)]
     pub plain_http: bool,
-    /// Allows faults to be injected at any time, also while the node is in use. Otherwise that is possible only to certify an
-    /// empty cell.
+    /// Allow fault injection even while the node serves tenants. By default, faults can be injected only to certify an empty cell.
     #[serde(default)]
     pub drills: bool,
 }
@@ -118,15 +117,15 @@ impl File {
 impl Validate for File {
     fn validate(&self) -> Result<(), String> {
         if self.node == NodeId(0) {
-            return Err("node is 0, but must be at least 1: 0 names no node".into());
+            return Err("node is 0, but must be at least 1".into());
         }
         if self.control_plane.is_empty() {
-            return Err("control_plane is empty, but bucket names are claimed there: name at least one address".into());
+            return Err("control_plane is empty; specify at least one address".into());
         }
         let ports = [self.s3, self.admin, self.peer];
         for (at, address) in ports.iter().enumerate() {
             if address.port() != 0 && ports[..at].contains(address) {
-                return Err(format!("two of s3, admin and peer are {address}, but each needs an address of its own"));
+                return Err(format!("s3, admin and peer must be different addresses, but {address} is used twice"));
             }
         }
         let listeners = [("s3", self.s3), ("admin", self.admin), ("peer", self.peer)];
@@ -166,7 +165,7 @@ impl Config {
         let parsed = if is_canonical { Blueprint::parse_canonical(&text) } else { Blueprint::parse(&text) };
         let blueprint = parsed.map_err(|error| malformed(error.to_string()))?;
         if !blueprint.topology.azs.contains(&file.az) {
-            return Err(malformed(format!("it has no AZ {}, in which this node is said to be", file.az)));
+            return Err(malformed(format!("topology.azs does not include this node's AZ, {}", file.az)));
         }
         Ok(Self {
             blueprint,

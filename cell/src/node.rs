@@ -51,13 +51,13 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("the index did not open")]
+    #[error("cannot open the index")]
     Index(#[from] bulkhead_replica::OpenError),
     #[error("the index cannot be read")]
     Read(#[from] bulkhead_replica::StoreError),
-    #[error("the chunk store did not open")]
+    #[error("cannot open the chunk store")]
     Chunks(#[from] bulkhead_cell_chunks::OpenError),
-    #[error("the disk of the chunk store did not open")]
+    #[error("cannot open a disk of the chunk store")]
     Disk(#[from] std::io::Error),
     #[error(transparent)]
     Keys(#[from] start_keys::WrongKeys),
@@ -302,7 +302,7 @@ fn limiter(config: &Config, index: &IndexHandle, env: &Env) -> Limiter {
     let source = move |account| match index.local().account_limits(account) {
         Ok(known) => known.limits.over(&defaults),
         Err(error) => {
-            tracing::error!(%account, %error, "an account's limits cannot be read: the cell's defaults hold");
+            tracing::error!(%account, %error, "cannot read an account's limits; using the cell's defaults");
             defaults
         }
     };
@@ -387,17 +387,17 @@ fn waits_for(cell: &NodeContext, limiter: &Limiter) -> health::Waits {
         let status = replica.status();
         let mut waits = Vec::new();
         if status.wiped {
-            waits.push("its replacement under a new id: its data are gone (`bulkhead node replace`)".to_owned());
+            waits.push("an operator to run `bulkhead node replace`, because this node has lost its data".to_owned());
         } else if status.members.is_empty() {
-            waits.push("its group to be formed".to_owned());
+            waits.push("the Raft group to be formed".to_owned());
         } else if let Some(majority) = replica.waits_for_majority() {
             waits.push(majority);
         } else if status.leader.is_none() {
             waits.push("a leader".to_owned());
         } else if !status.ready {
-            waits.push("the index to catch up with what was committed when the node started".to_owned());
+            waits.push("the index to catch up".to_owned());
         } else if status.members.len() > 1 && !limiter.is_settled() {
-            waits.push("shares of accounts' limits that it may have lent before it started to be returned".to_owned());
+            waits.push("rate-limit leases to expire".to_owned());
         }
         // A node that began without data learns only from the others which keys the cell needs.
         if let Some(why) = start::lacks(&keyring, &index.local()) {

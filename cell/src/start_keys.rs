@@ -16,14 +16,14 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum WrongKeys {
     #[error(
-        "{} is not the key with which this node's data were encrypted. No key and no object was changed. Copy the file from another node of the cell, or from your \
-         copy of it",
+        "{} is not the key that this node's data was encrypted with. No keys or objects were changed. Copy \
+         the correct file from another node in the cell or from your backup",
         file.display()
     )]
     CellKey { file: PathBuf },
     #[error(
-        "{why}, which the cell's data need. It has {has}. No key and no object was changed. List the key in {}, as on the cell's \
-         other nodes",
+        "{why}, which is required to decrypt the cell's data. Available keys: {has}. No keys or objects were \
+         changed. Add the key to {}, as on the cell's other nodes",
         file.display()
     )]
     RootKey { why: KeyError, has: String, file: PathBuf },

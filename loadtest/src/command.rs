@@ -11,9 +11,9 @@ use crate::{
 use clap::{Parser, Subcommand};
 use futures::{FutureExt as _, future::LocalBoxFuture};
 
-/// Load tests, fault tests and benchmarks for Bulkhead, through its public interfaces only.
+/// Run load tests, fault tests and benchmarks against Bulkhead.
 #[derive(Debug, Parser)]
-#[command(name = "bulkhead-loadtest", version, about)]
+#[command(name = "bulkhead-loadtest", version)]
 pub struct Arguments {
     #[command(subcommand)]
     pub command: Command,
@@ -22,67 +22,103 @@ pub struct Arguments {
 /// All commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Measure throughput and latency of PUT and GET, through the router and straight to a node
+    /// Measure PUT and GET throughput and latency
+    ///
+    /// Sends requests both through the router and directly to a node.
     Bench(bench::Bench),
-    /// Kill nodes, router and control plane under load, and verify every object
+    /// Kill servers under load and verify every object
+    ///
+    /// Kills cell nodes, the router and the control plane.
     #[command(alias = "drill")]
     Chaos(chaos::Chaos),
-    /// Make the faults that operators meet; `bulkhead health` must name each soon, and its runbook must end it
+    /// Test health checks and runbooks against common faults
+    ///
+    /// Checks that `bulkhead health` reports each fault promptly and that its runbook fixes it.
     Runbooks(runbooks::Runbooks),
-    /// Kill nodes at random moments and at named points of their code, and verify every object
+    /// Crash nodes and verify every object
+    ///
+    /// Crashes happen both at random times and at predefined points in the code.
     Crash(rounds::Options),
-    /// Cut links between nodes, also in one direction, and verify every object (needs root)
+    /// Partition the network and verify every object (requires root)
+    ///
+    /// Includes links that fail in only one direction.
     Partition(rounds::Options),
-    /// Cut the power of nodes, so that unsynced data is lost or torn, and verify every object
+    /// Simulate power failures and verify every object
+    ///
+    /// Data that was not synced to disk is lost or partially written.
     Powercut(rounds::Options),
-    /// Flip bits in a node's files while another node is down; every object must read back, and the damage must be repaired
+    /// Corrupt a node's files and check that they are repaired
+    ///
+    /// Flips bits while another node is down. Every object must remain readable.
     Corrupt(corrupt::Corrupt),
-    /// Remove a node's data under load, replace the node, and measure what clients notice
+    /// Wipe and replace a node under load
+    ///
+    /// Measures the effect on clients.
     Wipe(wipe::Wipe),
-    /// Move an account between cells under load and with crashes, undo a move, drain a cell, and verify every object
+    /// Move accounts between cells under load
+    ///
+    /// Also crashes servers during moves, undoes a move, drains a cell, and verifies every object.
     Moves(moves::Options),
-    /// Fill a cell to its declared maxima and its disks to their reserve; refusals must be clear, and the cell must recover by itself
+    /// Fill a cell to its capacity and disk limits
+    ///
+    /// The cell must reject writes with clear errors and recover on its own.
     Fill(fill::Fill),
-    /// Delete most objects; the space must be freed and the remaining objects must be intact
+    /// Check that deleting objects frees disk space
+    ///
+    /// Deletes most objects and verifies the rest.
     Reclaim(reclaim::Reclaim),
-    /// Overwrite and delete three objects in ten, take the account back to the moment before, and verify every object
+    /// Damage an account, rewind it and verify every object
+    ///
+    /// Overwrites or deletes 30% of the objects before the rewind.
     #[command(alias = "restore")]
     Rewind(rewind::Rewind),
-    /// Let many clients write one key under a condition; exactly one may succeed
+    /// Check that exactly one concurrent conditional write succeeds
     Racers(racers::Racers),
-    /// Run a workload in an open loop; latency counts from when each request was due
+    /// Run a workload at a fixed request rate
+    ///
+    /// The load is open-loop: latency is measured from the time each request was scheduled.
     Load(load::Load),
-    /// Run a server that only answers, to find the load test's own limit
+    /// Run a no-op server to measure the load generator's own limit
     Null(null::Null),
-    /// Upload and download one large object, and measure the servers' memory
+    /// Measure server memory while transferring one large object
     Bigobject(bigobject::BigObject),
-    /// Let one account exceed its limit tenfold, and measure how its neighbours are affected
+    /// Measure how a noisy account affects other accounts
     Neighbours(neighbours::Neighbours),
-    /// Offer more load than a cell can serve, and measure goodput, latency and recovery
+    /// Overload a cell and measure goodput, latency and recovery
     Overload(overload::Overload),
-    /// Measure the CPU time of refusing a request and of serving it
+    /// Compare the CPU cost of rejecting and serving a request
     Refusal(refusal::Refusal),
-    /// Stop, hang and garble one cell, and measure how tenants of another cell are affected
+    /// Measure how a failing cell affects another cell
+    ///
+    /// The failing cell stops, hangs and returns invalid responses.
     Sickcell(sickcell::SickCell),
-    /// Pause one node, then slow it down, and measure what its clients see
+    /// Measure how a paused or slow node affects clients
     Graynode(graynode::GrayNode),
-    /// Connect thousands of clients that send or read too slowly, and measure how others are affected
+    /// Measure how thousands of slow clients affect other clients
     Slowclients(slowclients::SlowClients),
-    /// Run the same work on two S3 services alternately, and compare throughput, latency, CPU and flushes
+    /// Compare the performance of two S3 services
+    ///
+    /// Runs the same workload on each service alternately, and reports throughput, latency, CPU time and disk flushes.
     Compare(Box<compare::Compare>),
-    /// Run the closed loop of MinIO's `warp mixed`
+    /// Run a closed-loop workload equivalent to MinIO's `warp mixed`
     Warp(warp::Warp),
-    /// Test whether a cell does what its blueprint declares; writes a signed certificate and a report
+    /// Certify a cell against its blueprint
+    ///
+    /// Tests the declared capacity and objectives, then writes a signed certificate and a report.
     Certify(Box<certify::Certify>),
     /// Verify a certificate
     Verify(certificates::Verify),
-    /// Compare two certificates; fails if a figure lies outside the band
+    /// Compare two certificates
+    ///
+    /// Fails if any result differs by more than --band percent.
     Diff(certificates::Diff),
-    /// Make an HTML report from results
+    /// Create an HTML report from saved results
     Report(certificates::MakeReport),
-    /// List many keys with and without a delimiter, and count the index entries that the cell reads
+    /// Measure the cost of listing a large bucket
+    ///
+    /// Lists with and without a delimiter, and counts the index entries that the cell reads.
     Listing(listing::Listing),
-    /// Fill a bucket in steps, and measure PUT, GET, LIST and memory at each number of objects
+    /// Measure performance and memory use as a bucket grows
     Growth(growth::Growth),
 }
 

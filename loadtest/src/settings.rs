@@ -27,10 +27,10 @@ pub struct Service {
     secret_access_key: Option<String>,
     #[arg(long, env = "AWS_REGION")]
     region: Option<String>,
-    /// Data directory of the cluster on this machine
+    /// Data directory of the local fleet
     #[arg(long, env = "BULKHEAD_DATA", default_value = ".bulkhead")]
     data: PathBuf,
-    /// Start a cluster for this run and remove it afterwards; the other options are then ignored
+    /// Start a temporary fleet for this run, ignoring the other connection options
     #[arg(long)]
     private_cluster: bool,
 }

@@ -29,13 +29,13 @@ pub struct TlsFiles {
 /// The same files as command-line options. Either all are given or none.
 #[derive(Debug, Clone, Args)]
 pub struct TlsOptions {
-    /// CA of a fleet that uses mutual TLS
+    /// CA certificate file, for a fleet that uses mutual TLS
     #[arg(long, value_name = "FILE", requires_all = ["tls_cert", "tls_key"])]
     tls_ca: Option<PathBuf>,
-    /// Client certificate for that fleet
+    /// Client certificate file for mutual TLS
     #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
     tls_cert: Option<PathBuf>,
-    /// Key of the client certificate
+    /// Private key file for --tls-cert
     #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_cert"])]
     tls_key: Option<PathBuf>,
 }

@@ -9,7 +9,7 @@ use crate::limits::{ACME_ANSWER_BYTES_MAX, ACME_LOOK, ACME_RETRY, ACME_RETRY_MAX
 use anyhow::{Context as _, bail, ensure};
 use axum::{extract::Path as UrlPath, routing::get};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use bulkhead_model::Timestamp;
+use bulkhead_model::{Timestamp, text::bytes_without_bom};
 use bulkhead_service::{
     Env,
     client::{self, Connector, Pool},
@@ -36,20 +36,20 @@ use std::{
     time::Duration,
 };
 
-/// Gets a certificate from a CA, and renews it when half of its time is over. Using it accepts the CA's terms of service.
+/// Obtain a certificate with ACME and renew it halfway through its lifetime. By enabling this, you accept the CA's terms of service.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AcmeConfig {
-    /// The host names of the certificate. The CA must reach a router on port 80 of each. No wildcards.
+    /// Host names to include in the certificate. The CA must be able to reach a router on port 80 at each name. Wildcards are not supported.
     pub names: Vec<String>,
-    /// The URL of the CA's directory.
+    /// URL of the CA's ACME directory.
     pub directory: String,
-    /// The key of the account at the CA, the same on all routers: P-256 in PKCS #8, as `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256` makes
-    /// it.
+    /// File containing the ACME account key (P-256, PKCS #8). Must be the same on all routers. Create it with `openssl genpkey -algorithm EC
+    /// -pkeyopt ec_paramgen_curve:P-256`.
     pub account_key_file: PathBuf,
-    /// The address for the CA's challenges. Nothing else is served there.
+    /// Listen address used only for HTTP-01 challenges.
     pub listen: SocketAddr,
-    /// The CA of the directory's own certificate, if this machine does not trust it.
+    /// CA certificate used to verify the ACME server, if the system does not already trust it.
     pub ca_file: Option<PathBuf>,
 }
 
@@ -58,12 +58,13 @@ impl AcmeConfig {
     /// Names the wrong key.
     pub fn validate(&self) -> Result<(), String> {
         if self.names.is_empty() {
-            return Err("s3_tls.acme.names is empty: name at least one host, such as s3.example.org".into());
+            return Err("s3_tls.acme.names is empty; specify at least one host name, such as s3.example.org".into());
         }
         if let Some(name) = self.names.iter().find(|name| name.contains('*')) {
             return Err(format!(
-                "s3_tls.acme.names has {name}, but a wildcard needs a challenge in DNS, which routers cannot answer: get it with another ACME client, \
-                 and name its files in s3_tls.certificates"
+                "s3_tls.acme.names contains {name}, but a wildcard requires a DNS challenge, which routers do \
+                 not support; obtain the certificate with another ACME client and add it to \
+                 s3_tls.certificates"
             ));
         }
         if !self.directory.starts_with("https://") {
@@ -87,9 +88,10 @@ impl Acme {
     /// When the key cannot be used, or the file cannot be written.
     pub fn open(config: &AcmeConfig, data: &Path, now: Timestamp) -> anyhow::Result<Self> {
         let key_file = config.account_key_file.display();
-        let key = PrivatePkcs8KeyDer::from_pem_file(&config.account_key_file)
-            .with_context(|| format!("{key_file} holds no key in PKCS #8"))?;
-        Key::from_pkcs8_der(key.clone_key()).with_context(|| format!("{key_file} holds no P-256 key"))?;
+        let pem = fs::read(&config.account_key_file).with_context(|| format!("{key_file} cannot be read"))?;
+        let key = PrivatePkcs8KeyDer::from_pem_slice(bytes_without_bom(&pem))
+            .with_context(|| format!("{key_file} does not contain a PKCS #8 key"))?;
+        Key::from_pkcs8_der(key.clone_key()).with_context(|| format!("{key_file} does not contain a P-256 key"))?;
         let acme = Self { config: config.clone(), key, file: data.join("acme.pem") };
         if !acme.file.try_exists()? {
             directory::make(data)?;
@@ -134,13 +136,13 @@ impl Acme {
                     continue;
                 }
                 let ordered = tokio::time::timeout(ACME_TIMEOUT, self.order(&env)).await;
-                match ordered.context("the CA took too long").and_then(|ordered| ordered) {
+                match ordered.context("timed out waiting for the CA").and_then(|ordered| ordered) {
                     Ok(()) => {
                         tracing::info!(names = ?self.config.names, "the CA has issued a certificate");
                         retry = ACME_RETRY;
                     }
                     Err(error) => {
-                        tracing::error!(error = format!("{error:#}"), ?retry, "the CA has issued no certificate");
+                        tracing::error!(error = format!("{error:#}"), ?retry, "the CA did not issue a certificate");
                         retry = (retry * 2).min(ACME_RETRY_MAX);
                     }
                 }
@@ -180,12 +182,19 @@ impl Acme {
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
             if authorization.status == AuthorizationStatus::Pending {
-                authorization.challenge(ChallengeType::Http01).context("it offers no http-01")?.set_ready().await?;
+                authorization
+                    .challenge(ChallengeType::Http01)
+                    .context("the CA does not offer an http-01 challenge")?
+                    .set_ready()
+                    .await?;
             }
         }
         let polls = RetryPolicy::new().timeout(ACME_TIMEOUT);
         if order.poll_ready(&polls).await? != OrderStatus::Ready {
-            bail!("a challenge failed: port 80 of {} must lead to s3_tls.acme.listen", self.config.names.join(", "));
+            bail!(
+                "a challenge failed: port 80 of {} must be routed to s3_tls.acme.listen",
+                self.config.names.join(", ")
+            );
         }
         let (key, mut params) = (KeyPair::generate()?, CertificateParams::new(self.config.names.clone())?);
         params.distinguished_name = DistinguishedName::new();
@@ -193,7 +202,7 @@ impl Acme {
         let chain = order.poll_certificate(&polls).await?;
         let expires_at = x509::Certificate::parse(&CertificateDer::from_pem_slice(chain.as_bytes())?)?.expires_at;
         let now = env.clock.machine();
-        ensure!(now < expires_at, "its certificate has expired already: is this machine's clock right?");
+        ensure!(now < expires_at, "the new certificate has already expired; check this machine's clock");
         self.save(Timestamp(now.0.midpoint(expires_at.0)), &chain, &key)
     }
 }

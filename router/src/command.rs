@@ -11,9 +11,9 @@ use bulkhead_service::{
 use clap::Parser;
 use std::{path::Path, process::ExitCode};
 
-/// Routes S3 requests to the cells of the fleet.
+/// Run a router, which forwards each S3 request to the cell that serves its account.
 #[derive(Parser)]
-#[command(name = "bulkhead-router", version)]
+#[command(name = "bulkhead-router", version = bulkhead_service::build::own())]
 pub struct Arguments {
     #[command(flatten)]
     config: config::Arguments,

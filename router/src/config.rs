@@ -20,38 +20,38 @@ use std::{net::SocketAddr, path::PathBuf};
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Directory of the saved routing table and settings.
+    /// Directory where the router saves its routing table and settings.
     pub data: PathBuf,
-    /// Listens for S3 clients.
+    /// Listen address for S3 requests over plain HTTP.
     pub s3: SocketAddr,
-    /// Listens for health checks and metrics.
+    /// Listen address for health checks and metrics.
     pub admin: SocketAddr,
-    /// Nodes of the control plane; one that answers is enough.
+    /// API addresses of the control plane nodes. Only one needs to be reachable.
     pub control_plane: Vec<SocketAddr>,
-    /// File with the token that the control plane expects of routers and cells.
+    /// File containing the token used to authenticate to the control plane.
     pub control_plane_token_file: PathBuf,
-    /// Base domains of virtual-host style addresses: `bucket.<domain>`. Path style always works.
+    /// Base domains for virtual-hosted-style requests (`bucket.<domain>`). Path-style requests always work.
     #[serde(default)]
     pub domains: Vec<String>,
-    /// Base domains of the websites of buckets: `bucket.<domain>`. They may lie below one of `domains`.
+    /// Base domains for bucket websites (`bucket.<domain>`). These can be subdomains of `domains`.
     #[serde(default)]
     pub website_domains: Vec<String>,
-    /// The most connections from one source address, out of 8,192. Clients behind one NAT or HTTP
-    /// proxy share an address.
+    /// Maximum number of connections from one IP address, up to the listener's total of 8,192. Clients behind the same NAT or HTTP proxy share this
+    /// limit.
     #[serde(default = "connections_per_source_max")]
     pub connections_per_source_max: usize,
-    /// A second listener for S3 clients, with TLS.
+    /// HTTPS listener for S3 clients.
     pub s3_tls: Option<S3Tls>,
-    /// Applies to both listeners for S3 clients.
+    /// Proxies that are trusted to report the client's address. Applies to both S3 listeners.
     #[serde(default)]
     #[schemars(with = "Entries")]
     pub trusted_proxies: TrustedProxies,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
-    /// Mutual TLS to cells and control plane, and on the admin listener. Without it these speak plain HTTP, which is meant for
-    /// a single machine.
+    /// Mutual TLS for the admin listener and for connections to cells and the control plane. If omitted, these use plain HTTP, which is intended
+    /// for a single machine.
     pub tls: Option<TlsConfig>,
-    /// Allows plain HTTP to other machines if there is no `[tls]`.
+    /// Allow plain HTTP on non-loopback addresses when `[tls]` is omitted.
     #[serde(default)]
     pub plain_http: bool,
 }
@@ -60,17 +60,17 @@ pub struct Config {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct S3Tls {
-    /// The address for clients that speak TLS.
+    /// Listen address for S3 requests over HTTPS.
     pub listen: SocketAddr,
-    /// A client sees the first certificate that names the host it calls, or else the first of all. That of `acme` comes last.
+    /// Certificates and their keys. The router presents the first one that matches the requested host name, or the first in the list if none
+    /// matches. The ACME certificate is considered last.
     #[serde(default)]
     pub certificates: Vec<TlsFiles>,
     pub acme: Option<AcmeConfig>,
-    /// Answers every request on the plain port with a redirect to this listener, unless a trusted proxy says that its client
-    /// speaks TLS.
+    /// Redirect plain HTTP requests to HTTPS, unless a trusted proxy reports that the client used TLS.
     #[serde(default)]
     pub redirect: bool,
-    /// Offers HTTP/2 too, which many clients then choose.
+    /// Offer HTTP/2 as well as HTTP/1.1. Many clients prefer it when it is available.
     #[serde(default)]
     pub http2: bool,
 }
@@ -123,22 +123,22 @@ ca = "/etc/bulkhead/tls/ca.crt"
 impl Validate for Config {
     fn validate(&self) -> Result<(), String> {
         if self.control_plane.is_empty() {
-            return Err("control_plane is empty: name at least one address".into());
+            return Err("control_plane is empty; specify at least one address".into());
         }
         if self.s3 == self.admin && self.s3.port() != 0 {
-            return Err(format!("s3 ({}) and admin ({}) must differ: each is a listener", self.s3, self.admin));
+            return Err(format!("s3 ({}) and admin ({}) must differ", self.s3, self.admin));
         }
         if let Some(tls) = &self.s3_tls {
             if tls.certificates.is_empty() && tls.acme.is_none() {
                 return Err(
-                    "s3_tls.certificates is empty: name at least one certificate and its key, or add [s3_tls.acme]"
+                    "s3_tls.certificates is empty; specify at least one certificate and its key, or add [s3_tls.acme]"
                         .into(),
                 );
             }
             tls.acme.as_ref().map(AcmeConfig::validate).transpose()?;
             let taken = [("s3", self.s3), ("admin", self.admin)].into_iter().find(|(_, other)| *other == tls.listen);
             if let Some((name, address)) = taken.filter(|(_, address)| address.port() != 0) {
-                return Err(format!("s3_tls.listen and {name} ({address}) must differ: each is a listener"));
+                return Err(format!("s3_tls.listen and {name} ({address}) must differ"));
             }
         }
         let is_domain = |domain: &String| {
@@ -147,18 +147,18 @@ impl Validate for Config {
         };
         for (name, domains) in [("domains", &self.domains), ("website_domains", &self.website_domains)] {
             if let Some(domain) = domains.iter().find(|domain| !is_domain(domain)) {
-                return Err(format!("{name} holds {domain:?}: a domain is a-z, 0-9, '-' and '.', without a port"));
+                return Err(format!(
+                    "{name} contains {domain:?}, but a domain must consist of a-z, 0-9, '-' and '.', without a port"
+                ));
             }
         }
         if let Some(domain) = self.website_domains.iter().find(|domain| self.domains.contains(domain)) {
-            return Err(format!(
-                "{domain:?} is in domains and in website_domains: a host serves the S3 API or websites"
-            ));
+            return Err(format!("{domain:?} is in both domains and website_domains; remove it from one of them"));
         }
         let (most, per_source) = (limits::CONNECTIONS_MAX, self.connections_per_source_max);
         if !(1..=most).contains(&per_source) {
             return Err(format!(
-                "connections_per_source_max is {per_source}: it must be from 1 to {most}, the connections of the listener"
+                "connections_per_source_max is {per_source}, but must be from 1 to {most} (the listener's connection limit)"
             ));
         }
         check_plain(self.tls.as_ref(), self.plain_http, &[("admin", self.admin)])?;

@@ -49,7 +49,7 @@ pub enum Fault {
     #[error("The cell that serves your account is not known at the moment. Please try again.")]
     NoHome,
     /// The table may be outdated, so what is missing in it may exist.
-    #[error("The service does not know at the moment whether this exists. Please try again.")]
+    #[error("The service is temporarily unable to look up this bucket or access key. Please try again.")]
     Unsure,
     #[error("Please reduce your request rate.")]
     Overloaded,
@@ -71,10 +71,10 @@ pub enum Fault {
     /// The account is between two cells, and the request could not wait for it.
     #[error("Please reduce your request rate.")]
     Moving,
-    #[error("The cell that serves your account sent an invalid answer. Please try again.")]
+    #[error("The cell that serves your account sent an invalid response. Please try again.")]
     Garbled,
     /// The request may have been executed.
-    #[error("The outcome of the request is not known: it may have been carried out. Please try again.")]
+    #[error("The outcome of the request is not known: it may have succeeded. Please try again.")]
     OutcomeUnknown,
 }
 

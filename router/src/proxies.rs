@@ -21,9 +21,9 @@ const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto")
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Entries")]
 pub struct TrustedProxies {
-    /// These send `X-Forwarded-For`, and `X-Forwarded-Proto` to say whether the client speaks TLS.
+    /// Addresses or CIDR ranges of proxies that send `X-Forwarded-For` and `X-Forwarded-Proto`.
     pub x_forwarded_for: Arc<[Network]>,
-    /// These begin each connection with a PROXY protocol header, and are refused without one.
+    /// Addresses or CIDR ranges of proxies that use the PROXY protocol. Their connections are rejected if the header is missing.
     pub proxy_protocol: Arc<[Network]>,
 }
 
@@ -31,10 +31,10 @@ pub struct TrustedProxies {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Entries {
-    /// These send `X-Forwarded-For`, and `X-Forwarded-Proto` to say whether the client speaks TLS.
+    /// Addresses or CIDR ranges of proxies that send `X-Forwarded-For` and `X-Forwarded-Proto`.
     #[serde(default)]
     x_forwarded_for: Vec<String>,
-    /// These begin each connection with a PROXY protocol header, and are refused without one.
+    /// Addresses or CIDR ranges of proxies that use the PROXY protocol. Their connections are rejected if the header is missing.
     #[serde(default)]
     proxy_protocol: Vec<String>,
 }
@@ -55,8 +55,8 @@ fn networks(field: &str, entries: &[String]) -> Result<Arc<[Network]>, String> {
         // A wider range is hardly the operator's own, and everybody in it could claim any address.
         Network::parse(entry).filter(|network| !network.is_broad()).ok_or_else(|| {
             format!(
-                "trusted_proxies.{field} holds {entry:?}: a proxy is an IP address or a range such as 10.0.0.0/24, \
-                 of at least 8 bits (IPv6: 32)"
+                "trusted_proxies.{field} contains {entry:?}, but each entry must be an IP address or a range \
+                 such as 10.0.0.0/24, no wider than /8 (/32 for IPv6)"
             )
         })
     };
@@ -196,8 +196,9 @@ mod tests {
             ("proxy_protocol", "10.0.0.0/7"),
         ] {
             let error = check(&format!("{field} = [\n  {entry:?}\n]")).expect_err(entry);
-            let reason =
-                format!("trusted_proxies.{field} holds {entry:?}: a proxy is an IP address or a range such as");
+            let reason = format!(
+                "trusted_proxies.{field} contains {entry:?}, but each entry must be an IP address or a range such as"
+            );
             assert!(error.contains(&reason), "{error}");
         }
         assert!(check("forwarded = []").is_err_and(|error| error.contains("unknown field `forwarded`")));

@@ -158,7 +158,7 @@ pub(super) fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, AdminError> {
         let (line, column) = (error.line(), error.column());
         let why = match error.classify() {
             serde_json::error::Category::Syntax | serde_json::error::Category::Eof => "is not JSON",
-            serde_json::error::Category::Data | serde_json::error::Category::Io => "is not of the expected shape",
+            serde_json::error::Category::Data | serde_json::error::Category::Io => "does not match the expected schema",
         };
         AdminError::Invalid(format!("the body {why} at line {line}, column {column}"))
     })

@@ -20,7 +20,7 @@ pub(super) enum AdminError {
     /// Something that the call names does not exist.
     #[error("{0}")]
     Missing(String),
-    #[error("no request of this shape is refused here")]
+    #[error("this request shape is not quarantined on this node")]
     NoSuchShape,
     #[error(transparent)]
     Refused(#[from] Refusal),
@@ -42,7 +42,7 @@ pub(super) enum AdminError {
     Store(#[from] StoreError),
     #[error("the index returned an unexpected outcome")]
     Unexpected,
-    #[error("internal error; the log of the node has the cause")]
+    #[error("internal error; see the node's log for the cause")]
     Internal(OpError),
 }
 

@@ -123,7 +123,10 @@ impl Admin {
     /// Answers `404`, as an older node would, until all nodes of the cell read `format`.
     fn needs_format(&self, format: u8) -> Result<(), AdminError> {
         if self.index.replica().version() < format {
-            return Err(AdminError::Missing("a node of the cell runs a build without this call".into()));
+            return Err(AdminError::Missing(
+                "a node in the cell runs an older build that does not support this request; finish the upgrade first"
+                    .into(),
+            ));
         }
         Ok(())
     }
@@ -140,7 +143,7 @@ impl Admin {
         let view = self.index.read(self.deadline()).await?;
         match self.env.tasks.blocking(move || read(&view)).await {
             Ok(found) => Ok(found?),
-            Err(error) => Err(StoreError::Store(format!("reading it did not end: {error}")).into()),
+            Err(error) => Err(StoreError::Store(format!("the read did not finish: {error}")).into()),
         }
     }
 }

@@ -31,7 +31,7 @@ pub(super) async fn find(
 ) -> Result<Json<AccountLocks>, AdminError> {
     let account = id(&account)?;
     let FindLocks { after } = json(&body)?;
-    let unknown = |after: &String| AdminError::Invalid(format!("{after:?} is no place where a search continues"));
+    let unknown = |after: &String| AdminError::Invalid(format!("{after:?} is not a valid continuation token"));
     let after = after.map(|after| Place::parse(&after).ok_or_else(|| unknown(&after))).transpose()?;
     Ok(Json(admin.query(move |view| search(view, account, after.as_ref(), LIFECYCLE_ROWS_PER_PAGE)).await?))
 }

@@ -29,11 +29,12 @@ pub(super) async fn run(
     let can_purge = admin.index.replica().version() >= FORMAT_OF_VERSIONS;
     let served = view.account(account)?.filter(|_| can_purge).ok_or(AdminError::NotFound)?.epoch;
     if epoch.map(Epoch) != Some(served) {
-        let why = format!("account {account} is not purged: the call has no record of its deletion at epoch {served}");
+        let why =
+            format!("cannot purge account {account}: the request includes no record of its deletion at epoch {served}");
         return Err(AdminError::Invalid(why));
     }
     if !view.account_settings(account)?.suspended {
-        return Err(AdminError::Invalid(format!("account {account} is not suspended: only then its data are purged")));
+        return Err(AdminError::Invalid(format!("account {account} is not suspended, so its data cannot be purged")));
     }
     let buckets = view.account_totals(account)?.buckets;
     let purge = admin.purges.ask(account, admin.env.clock.now());

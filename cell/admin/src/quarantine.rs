@@ -17,7 +17,7 @@ pub(super) async fn list(State(admin): State<Admin>) -> Json<Vec<Quarantined>> {
 /// `DELETE /admin/v1/quarantine/{shape}`: takes effect here at once, and on the other nodes within seconds.
 pub(super) async fn lift(State(admin): State<Admin>, Path(shape): Path<String>) -> Result<StatusCode, AdminError> {
     let hash = u64::from_str_radix(&shape, 16)
-        .map_err(|_| AdminError::Invalid(format!("{shape:?} is no shape: it has 16 hex digits")))?;
+        .map_err(|_| AdminError::Invalid(format!("invalid request shape {shape:?}: expected 16 hex digits")))?;
     if admin.poison.lift(hash) { Ok(StatusCode::NO_CONTENT) } else { Err(AdminError::NoSuchShape) }
 }
 

@@ -38,7 +38,7 @@ impl Reserved {
                 None
             }
             Err(error) => {
-                tracing::error!(%error, "counting reserved capacity did not end");
+                tracing::error!(%error, "counting reserved capacity did not finish");
                 None
             }
         }

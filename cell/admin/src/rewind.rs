@@ -72,7 +72,7 @@ pub(super) async fn set_days(
     Json(SetUndoDays { days }): Json<SetUndoDays>,
 ) -> Result<Json<UndoLog>, AdminError> {
     if let Some(days) = days.filter(|days| *days > UNDO_DAYS_MAX) {
-        return Err(AdminError::Invalid(format!("an undo log reaches back 0 to {UNDO_DAYS_MAX} days, not {days}")));
+        return Err(AdminError::Invalid(format!("undo log retention must be 0 to {UNDO_DAYS_MAX} days, not {days}")));
     }
     let (account, _) = served(&admin, &given).await?;
     admin.execute(Command::Undo(UndoCommand::SetDays { account, days })).await?;
@@ -87,12 +87,14 @@ fn checked(view: &IndexView, account: AccountId, target: RewindTarget, now: Time
         return invalid(why);
     }
     if prefix.as_ref().is_some_and(|prefix| bucket.is_none() || prefix.len() > KEY_BYTES_MAX) {
-        return invalid(format!("a prefix needs a bucket, and has at most {KEY_BYTES_MAX} bytes"));
+        return invalid(format!("a prefix requires a bucket and must not exceed {KEY_BYTES_MAX} bytes"));
     }
     if let Some(name) = &bucket
         && (name.is_empty() || rewind::bucket(view.reader(), account, name, at)? == [None, None])
     {
-        return Err(AdminError::Missing(format!("account {account} has no bucket {name:?}, and had none then")));
+        return Err(AdminError::Missing(format!(
+            "account {account} has no bucket {name:?}, either now or at the requested time"
+        )));
     }
     Ok(Target { at, bucket, prefix })
 }
@@ -125,7 +127,7 @@ pub(super) async fn cancel(
     admin.needs_format(V14)?;
     admin.execute(Command::Rewind(RewindCommand::Cancel { account, id })).await?;
     let last = admin.query(move |view| keys::undo::rewind(account).get(view.reader())).await?;
-    let missing = || AdminError::Missing(format!("the last restore of account {account} does not have the id {id}"));
+    let missing = || AdminError::Missing(format!("{id} is not the most recent rewind of account {account}"));
     Ok(Json(status(last.filter(|last| last.id == id).ok_or_else(missing)?)))
 }
 
@@ -137,7 +139,7 @@ pub(super) async fn plan(
     let (account, view) = served(&admin, &account).await?;
     let target = checked(&view, account, target, admin.env.clock.wall())?;
     let from = from.map_or_else(|| Ok(target.start()), |from| serde_json::from_str(&from));
-    let from = from.map_err(|_| AdminError::Invalid("`from` is not the `next` of a page".into()))?;
+    let from = from.map_err(|_| AdminError::Invalid("`from` must be the `next` value of a previous page".into()))?;
     let read = move |view: &IndexView| {
         let planned = rewind::plan(view.reader(), account, &target, &from)?;
         let Work::Bucket { name, .. } = &planned.page.work else { return Ok((planned, Vec::new())) };

@@ -293,7 +293,7 @@ async fn faults_and_ballast_are_refused_on_a_node_that_is_not_marked_and_a_cell_
     node.admin.execute(command).await.expect("there is room");
     let (status, body) = certify().await;
     assert_eq!(status, StatusCode::CONFLICT);
-    assert!(String::from_utf8_lossy(&body).contains("the cell has 1 buckets"));
+    assert!(String::from_utf8_lossy(&body).contains("this cell has 1 bucket"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

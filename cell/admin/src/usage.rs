@@ -63,10 +63,10 @@ fn bounds(body: &[u8]) -> Result<Vec<Hour>, AdminError> {
     let AskUsage { bounds } = json(body)?;
     let periods = bounds.len().saturating_sub(1);
     if !(1..=PERIODS_MAX).contains(&periods) {
-        return Err(AdminError::Invalid(format!("{periods} periods are asked for; 1 to {PERIODS_MAX} are allowed")));
+        return Err(AdminError::Invalid(format!("the number of periods must be 1 to {PERIODS_MAX}, not {periods}")));
     }
     if bounds.iter().any(|bound| bound.0 % HOUR_MS != 0) || !bounds.is_sorted_by(|a, b| a < b) {
-        return Err(AdminError::Invalid("the bounds must be whole hours, each later than the one before".into()));
+        return Err(AdminError::Invalid("period boundaries must be whole hours in ascending order".into()));
     }
     Ok(bounds.into_iter().map(Hour::of).collect())
 }

@@ -145,7 +145,11 @@ impl LocalStore {
         }
         // A chunk found damaged meanwhile keeps the extent, which is skipped until the chunk is replaced or freed.
         let known = self.parts.index.extent(id).is_some_and(|held| held.usage.corrupt > 0);
-        Err(failure(if known { "it holds a damaged chunk" } else { "the index names chunks that its footer does not" }))
+        Err(failure(if known {
+            "it holds a damaged chunk"
+        } else {
+            "the index lists chunks that are missing from the extent's footer"
+        }))
     }
 
     /// The records of an extent that the chunk index points to.

@@ -9,7 +9,7 @@ use std::ops::Range;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PutError {
     /// Too few replicas stored it. A retry, with the same chunk id or another, may succeed.
-    #[error("{durable} of the {needed} copies needed are durable: {why}")]
+    #[error("only {durable} of {needed} required copies were stored: {why}")]
     NotEnoughReplicas { durable: usize, needed: usize, why: String },
     /// Every replica that refused has reached its disk reserve.
     #[error("the disks have reached their reserve")]
@@ -17,10 +17,10 @@ pub enum PutError {
     #[error("the chunk was not durable on enough replicas before its deadline")]
     Deadline,
     /// The caller's mistake: an empty chunk, or one larger than the cell's chunk size.
-    #[error("a chunk of {bytes} bytes, but 1 to {max} are allowed")]
+    #[error("the chunk size must be 1 to {max} bytes, not {bytes}")]
     Size { bytes: usize, max: u32 },
     /// The caller's mistake: the id already names other bytes.
-    #[error("the chunk id already names other bytes")]
+    #[error("a chunk with this id already exists with different content")]
     Conflict,
 }
 
@@ -36,7 +36,7 @@ pub enum GetError {
     #[error("the chunk was not read before the deadline")]
     Deadline,
     /// The caller's mistake: an empty range, or one that ends behind the chunk.
-    #[error("bytes {} to {} are asked of a chunk of {len} bytes", .range.start, .range.end)]
+    #[error("the range {} to {} is outside the chunk ({len} bytes)", .range.start, .range.end)]
     Range { range: Range<u32>, len: u32 },
 }
 
@@ -48,7 +48,7 @@ pub enum OpenError {
     #[error("the chunk directory belongs to node {found}, not to node {expected}")]
     OtherNode { expected: u64, found: u64 },
     /// The blueprint's sizes do not fit together.
-    #[error("an extent has {extent} bytes, but needs {needed} to hold one chunk of {chunk} bytes")]
+    #[error("the extent size is {extent} bytes, but must be at least {needed} to hold a chunk of {chunk} bytes")]
     ExtentTooSmall { extent: u64, needed: u64, chunk: u32 },
     #[error("extent {name} has format version {found}; this build reads up to {newest}")]
     Version { name: String, found: u16, newest: u16 },
@@ -61,9 +61,9 @@ pub enum NodeError {
     Full,
     #[error("the disk failed: {0}")]
     Disk(String),
-    #[error("the chunk id already names other bytes")]
+    #[error("a chunk with this id already exists with different content")]
     Conflict,
-    #[error("a chunk of {bytes} bytes, but 1 to {max} are allowed")]
+    #[error("the chunk size must be 1 to {max} bytes, not {bytes}")]
     Size { bytes: usize, max: u32 },
     #[error("the bytes were damaged in transit: {0}")]
     Damaged(#[from] BadBlock),
@@ -75,7 +75,7 @@ pub enum NodeError {
     #[error("the peer did not answer: {0}")]
     Unreachable(String),
     /// An invalid answer, or a refused token.
-    #[error("the peer answered {0}")]
+    #[error("the peer returned {0}")]
     Protocol(String),
 }
 
@@ -87,7 +87,7 @@ pub enum ReadError {
     /// The damaged copy no longer counts. Repair makes a new one.
     #[error("its copy is damaged: {0}")]
     Damaged(String),
-    #[error("bytes {} to {} are asked of a chunk of {len} bytes", .range.start, .range.end)]
+    #[error("the range {} to {} is outside the chunk ({len} bytes)", .range.start, .range.end)]
     Range { range: Range<u32>, len: u32 },
     #[error("the deadline passed")]
     Deadline,
@@ -96,6 +96,6 @@ pub enum ReadError {
     #[error("the peer did not answer: {0}")]
     Unreachable(String),
     /// An invalid answer, or a refused token.
-    #[error("the peer answered {0}")]
+    #[error("the peer returned {0}")]
     Protocol(String),
 }

@@ -115,7 +115,7 @@ fn check_header(file: &dyn DiskFile, header: &[u8]) -> io::Result<()> {
     file.forget_cached(0..PAGE_BYTES)?;
     let mut read = Vec::new();
     file.read_at(&mut read, header.len(), 0)?;
-    if read == header { Ok(()) } else { Err(io::Error::other("the header reads back with other bytes")) }
+    if read == header { Ok(()) } else { Err(io::Error::other("the header read back differs from what was written")) }
 }
 
 impl fmt::Debug for Extent {

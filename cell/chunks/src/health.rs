@@ -86,7 +86,7 @@ impl DiskHealth {
     pub fn writable(&self) -> Result<(), NodeError> {
         match &*self.state.lock() {
             DiskState::Healthy | DiskState::Suspect { .. } => Ok(()),
-            DiskState::Failed { last } => Err(NodeError::Disk(format!("it failed too often; at last: {last}"))),
+            DiskState::Failed { last } => Err(NodeError::Disk(format!("too many disk errors, most recently: {last}"))),
         }
     }
 }

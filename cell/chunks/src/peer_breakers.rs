@@ -39,7 +39,7 @@ impl PeerBreakers {
         let failures = peers.entry(peer).or_insert(Failures { in_a_row: 0, last: now });
         *failures = Failures { in_a_row: failures.in_a_row.saturating_add(1), last: now };
         if failures.in_a_row == PEER_FAILURES_MAX {
-            tracing::warn!(%peer, "a peer does not answer: it is asked last from now on");
+            tracing::warn!(%peer, "a peer is not responding; preferring other peers");
         }
     }
 }

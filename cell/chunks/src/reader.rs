@@ -94,11 +94,11 @@ fn read_record(extent: &Extent, id: ChunkId, location: &Location, range: &Range<
 
 /// Checks the head against the chunk index, and returns the CRCs of all blocks.
 fn check_head(front: &[u8], extent: &Extent, id: ChunkId, location: &Location) -> Result<Vec<u32>, String> {
-    let head =
-        RecordHead::decode(front, extent.nonce, location.offset()).map_err(|error| format!("its head: {error}"))?;
+    let head = RecordHead::decode(front, extent.nonce, location.offset())
+        .map_err(|error| format!("invalid chunk header: {error}"))?;
     if (head.id, head.len, head.table_crc) != (id, location.len, location.table_crc) {
-        return Err("its head is another chunk's".to_owned());
+        return Err("the header belongs to another chunk".to_owned());
     }
     let table = &front[RECORD_HEAD_BYTES..head_and_table_bytes(head.len)];
-    decode_table(table, head.table_crc).map_err(|error| format!("its CRC table: {error}"))
+    decode_table(table, head.table_crc).map_err(|error| format!("invalid CRC table: {error}"))
 }

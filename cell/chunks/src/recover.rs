@@ -64,7 +64,7 @@ pub(super) fn recover(
                     found.suspect = true;
                 }
             }
-            FileName::Foreign => tracing::warn!(name, "the chunk directory holds a foreign file"),
+            FileName::Foreign => tracing::warn!(name, "unexpected file in the chunk directory"),
         }
     }
     found.chunks = index.chunks();
@@ -176,7 +176,7 @@ fn add(index: &ChunkIndex, held: ExtentEntry, entries: &[FooterEntry], found: &m
         match index.get(chunk).map(|_| reader::verify_at(index, chunk, location)) {
             None | Some(Ok(())) => index.insert(chunk, location),
             Some(Err(why)) => {
-                tracing::error!(%chunk, extent = %id, %why, "the younger of two records of a chunk is damaged: the older is used");
+                tracing::error!(%chunk, extent = %id, %why, "the newer record of a chunk is damaged; using the older one");
                 found.damaged_records += 1;
             }
         }

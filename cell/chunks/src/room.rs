@@ -68,7 +68,7 @@ impl DiskSpaceWatch {
         let is_scarce = is_scarce(heard.len(), full, silent);
         drop(heard);
         if self.is_scarce.swap(is_scarce, Ordering::Relaxed) != is_scarce {
-            tracing::warn!(is_scarce, full, silent, "whether enough nodes have free disk space has changed");
+            tracing::warn!(is_scarce, full, silent, "the cell's disk-full status changed");
         }
     }
 

@@ -268,7 +268,7 @@ impl Writer {
         self.health.writable()?;
         let begun = self.try_begin(is_moved);
         if let Err(error) = &begun {
-            self.report("beginning an extent", error);
+            self.report("creating an extent", error);
         }
         begun.map_err(|error| copy_error(&error))
     }

@@ -112,7 +112,7 @@ impl fmt::Display for NamedKeyId {
 
 /// The text is not the id of a named key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the id of a key is a UUID in lower case")]
+#[error("a key id must be a lowercase UUID")]
 pub struct InvalidKeyId;
 
 impl FromStr for NamedKeyId {

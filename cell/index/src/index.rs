@@ -24,7 +24,7 @@ pub enum SubmitError {
     /// May have been executed, or may still be.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    #[error("a command of {bytes} bytes is larger than the {max} bytes an entry may have")]
+    #[error("the command is {bytes} bytes, which exceeds the log entry limit of {max} bytes")]
     TooLarge { bytes: usize, max: usize },
 }
 

@@ -32,7 +32,7 @@ pub enum SealError {
 
 /// The text is not a cell key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a cell key is 64 hex digits (32 bytes)")]
+#[error("a cell key must be 64 hex digits (32 bytes)")]
 pub struct InvalidCellKey;
 
 /// The cell's encryption key. All nodes of the cell have the same, and it never leaves them.

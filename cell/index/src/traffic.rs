@@ -130,7 +130,7 @@ impl Reports {
             }
         }
         while self.0.len() > TRAFFIC_REPORTS_MAX {
-            tracing::warn!("the usage of some requests is lost: the cell has confirmed no report for long");
+            tracing::warn!("dropping request usage data because recent usage reports were not confirmed");
             self.0.pop_front();
         }
         while let Some((request, command)) = self.0.front() {

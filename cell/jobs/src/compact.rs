@@ -92,7 +92,7 @@ impl Job for Compaction {
         let pace = settings.choice(&COMPACTION, None, None);
         let done = chunks.local().compact_once(budget(tenants.use_disk(), tenants.used_percent(), pace)).await;
         for chunk in &done.damaged {
-            tracing::error!(%chunk, "a chunk is damaged on this disk; it goes to repair");
+            tracing::error!(%chunk, "a chunk is damaged on this disk; queued for repair");
             chunks.lacks_here(*chunk);
         }
         let emptied = chunks.local().empty_trash(&self.inspector).await;

@@ -121,6 +121,6 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, StoreError> {
     match tasks.blocking(work).await {
         Ok(result) => result,
-        Err(error) => Err(StoreError::Store(format!("reading it did not end: {error}"))),
+        Err(error) => Err(StoreError::Store(format!("the read did not finish: {error}"))),
     }
 }

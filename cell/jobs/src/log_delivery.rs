@@ -41,7 +41,7 @@ pub struct LogDelivery {
 
 #[derive(Debug, thiserror::Error)]
 pub enum DeliveryError {
-    #[error("the journal of access logs: {0}")]
+    #[error("access log journal: {0}")]
     Journal(#[from] io::Error),
     #[error("a log object was not stored: {0}")]
     Put(#[from] OpError),
@@ -69,7 +69,7 @@ impl LogDelivery {
                 error @ (OpError::AccessDenied(_)
                 | OpError::Refused(Refusal::NoSuchBucket | Refusal::NoSuchAccount | Refusal::AccountFull { .. })),
             ) => {
-                tracing::warn!(%account, bucket, %error, "access logs are dropped: their target does not take them");
+                tracing::warn!(%account, bucket, %error, "dropping access logs because the target bucket rejects them");
                 self.refused += 1;
                 self.journals.access.journal.count_lost(bytes as u64);
             }

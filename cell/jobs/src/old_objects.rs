@@ -16,7 +16,7 @@ use bulkhead_cell_limits::encryption::{
     OLD_BYTES_PER_SECOND, OLD_OBJECT_TRIES, OLD_OBJECTS_LOOK, OLD_OBJECTS_LOOKED_AT_MAX, OLD_OBJECTS_PAUSE,
 };
 use bulkhead_cell_ops::{NodeContext, OpError, encrypt_object};
-use bulkhead_model::settings::ENCRYPT_OLD_OBJECTS;
+use bulkhead_model::{settings::ENCRYPT_OLD_OBJECTS, text::count};
 use bulkhead_replica::{Reader as _, StoreError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -148,13 +148,13 @@ impl Job for EncryptOldObjects {
     fn progress(&self) -> Progress {
         let doing = match self.ended {
             _ if !self.is_on() => {
-                format!("off; `bulkhead setting set {} true` switches it on", ENCRYPT_OLD_OBJECTS.name)
+                format!("off; enable with `bulkhead setting set {} true`", ENCRYPT_OLD_OBJECTS.name)
             }
             _ if !self.pass.bucket.is_empty() => {
                 format!("bucket {}", String::from_utf8_lossy(&self.pass.bucket).trim_end_matches('\0'))
             }
             Some((_, 0)) => "the last pass left no object unencrypted".to_owned(),
-            Some((_, failed)) => format!("the last pass could not encrypt {failed} versions"),
+            Some((_, failed)) => format!("the last pass could not encrypt {}", count(failed, "version")),
             None => String::new(),
         };
         Progress { doing, counts: vec![("encrypted", self.encrypted), ("bytes", self.bytes)] }

@@ -61,7 +61,8 @@ fn without_rule_changes(
         return Ok(planned);
     }
     let work = Work::Fail(format!(
-        "the settings of bucket {name}: its lifecycle or replication rules have changed; repeat the restore when all nodes of the cell are upgraded"
+        "the settings of bucket {name}: its lifecycle or replication rules have changed; retry the rewind \
+         after all nodes in the cell are upgraded"
     ));
     Ok(Planned { page: Page { work, ..planned.page }, effects: Vec::new() })
 }
@@ -76,7 +77,7 @@ impl Rewinds {
         let (Work::Bucket { name, .. }, [Effect::BringBack]) = (&page.work, &effects[..]) else { return Ok(page) };
         let why = match self.names.claim(name, account, self.env.clock.now() + COMMIT_TIMEOUT).await {
             Ok(claim) => return Ok(Page { work: Work::Bucket { name: name.clone(), claim: Some(claim) }, ..page }),
-            Err(ClaimError::Taken) => "another account has its name now, or this one is suspended".into(),
+            Err(ClaimError::Taken) => "the name now belongs to another account, or this account is suspended".into(),
             Err(ClaimError::Invalid(why)) => why,
             Err(error @ ClaimError::Unavailable(_)) => return Err(RewindError::Claim(error)),
         };
@@ -109,8 +110,12 @@ impl Job for Rewinds {
             // The bucket was deleted since the page was planned.
             Ok(_) | Err(IndexError::Refused(Refusal::NoSuchBucket)) => {}
             Err(IndexError::Refused(refusal)) if refusal.is_final() => {
-                run(Page { work: Work::Fail(format!("the rest: {refusal}")), compared: 0, next: Position::Done })
-                    .await?;
+                run(Page {
+                    work: Work::Fail(format!("all remaining changes: {refusal}")),
+                    compared: 0,
+                    next: Position::Done,
+                })
+                .await?;
             }
             Err(error) => return Err(error.into()),
         }

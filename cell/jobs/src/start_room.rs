@@ -45,7 +45,7 @@ impl StartRoom {
     pub fn use_if_full(&self) {
         match self.free().and_then(|free| if free < START_ROOM_BYTES { self.remove() } else { Ok(false) }) {
             Ok(true) => {
-                tracing::warn!(bytes = START_ROOM_BYTES, "the disk is full: the space reserved for a start is used")
+                tracing::warn!(bytes = START_ROOM_BYTES, "the disk is full; using the space reserved for startup")
             }
             Ok(false) => {}
             // A new node has no directory yet.

@@ -86,7 +86,7 @@ impl NodeContext {
                 Err(refusal) => return Err(refusal.into()),
             }
         }
-        Err(OpError::NotExecuted("the root key changed while the account's key was made".into()))
+        Err(OpError::NotExecuted("the root key changed while the account key was being created".into()))
     }
 
     /// Tenants learn only that the key cannot be used. The job for root keys tells operators why.
@@ -111,8 +111,9 @@ impl NodeContext {
             return Ok(key);
         }
         let stored = view.account_key(account)?.filter(|stored| stored.id == id);
-        let stored =
-            stored.ok_or_else(|| OpError::Internal(format!("account {account} lacks the key of an object")))?;
+        let stored = stored.ok_or_else(|| {
+            OpError::Internal(format!("the encryption key for an object is missing from account {account}"))
+        })?;
         slowly(caller, self.unwrap_key(account, &stored)).await
     }
 }

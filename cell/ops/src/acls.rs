@@ -75,7 +75,7 @@ pub(super) fn check(access: &BucketAccess, grants: &Grants) -> Result<(), OpErro
         return Err(OpError::AclsOff);
     }
     if access.block.is_some_and(|block| block.new_acls) && grants.iter().any(|grant| grant.to.is_public()) {
-        let why = "The bucket's public access block (BlockPublicAcls) allows no ACL that is open to everyone.";
+        let why = "Public ACLs are blocked by the bucket's BlockPublicAcls setting.";
         return Err(OpError::AccessDenied(Some(why.into())));
     }
     Ok(())

@@ -15,7 +15,7 @@ pub enum BodyError {
     /// The connection closed early, or the framing stopped short.
     #[error("the body ended early: {0}")]
     Incomplete(String),
-    #[error("a chunk of the body, or its trailer, has a wrong signature")]
+    #[error("a chunk or the trailer of the body has an invalid signature")]
     SignatureMismatch,
     #[error("the body's framing is malformed: {0}")]
     Malformed(String),
@@ -28,10 +28,10 @@ pub enum BodyError {
     #[error("the body has fewer than {min} bytes")]
     TooSmall { min: u64 },
     /// The body is that of a copy, whose source cannot be read.
-    #[error("the bytes to copy cannot be read: {0}")]
+    #[error("the copy source cannot be read: {0}")]
     Unreadable(String),
     /// The body is that of a copy, and admission refused to read more of its source.
-    #[error("the bytes to copy cannot be read now: {0}")]
+    #[error("the copy source is temporarily unavailable: {0}")]
     Refused(Reason),
 }
 

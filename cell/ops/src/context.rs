@@ -227,7 +227,7 @@ pub(super) fn replayed(view: &IndexView, caller: &Caller) -> Result<Option<Resul
 
 /// The error for a command that returned another command's result.
 pub(super) fn unexpected(done: &Done) -> OpError {
-    OpError::Unknown(format!("the index answered {done:?}"))
+    OpError::Unknown(format!("unexpected result from the index: {done:?}"))
 }
 
 /// Runs a possibly slow read of the index on the blocking pool.

@@ -50,7 +50,9 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     check_acl(&changes)?;
     let (owner, mut request) = (caller.account, caller.request);
     if cell.is_certifying() != owner.is_reserved() || owner == bulkhead_model::AccountId::PROBE {
-        return Err(OpError::NamesUnavailable("the cell is being certified, or the account is only for that".into()));
+        return Err(OpError::NamesUnavailable(
+            "the cell is being certified, or the account is reserved for certification".into(),
+        ));
     }
     if owner.is_reserved() {
         let command = Command::CreateBucket { name, owner, claim: UNCLAIMED, location, changes };

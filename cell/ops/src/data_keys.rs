@@ -237,8 +237,8 @@ pub fn successor(view: &IndexView, (theirs, own): (&OpenKey, &OpenKey), kind: &K
     })
 }
 
-const BLOCKED: &str = "This bucket has blocked upload requests that specify Server Side Encryption with Customer provided \
-                       keys (SSE-C). Use another type, or allow it: PutBucketEncryption with BlockedEncryptionTypes NONE.";
+const BLOCKED: &str = "This bucket has blocked upload requests that specify Server Side Encryption with Customer provided keys \
+ (SSE-C). Use another encryption type, or call PutBucketEncryption with BlockedEncryptionTypes set to NONE.";
 
 fn method(wanted: &RequestedEncryption, configured: &BucketEncryption) -> Method {
     wanted.method.clone().unwrap_or_else(|| match &configured.default.key {

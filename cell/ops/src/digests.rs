@@ -142,7 +142,7 @@ pub fn compare(stated: Stated, digested: &Digested) -> Result<(), OpError> {
         ChecksumValue::Unstated => return Ok(()),
         ChecksumValue::Header(value) => value,
         ChecksumValue::Trailer(read) => {
-            read().ok_or_else(|| BodyError::Malformed("the trailer lacks the checksum that was announced".into()))?
+            read().ok_or_else(|| BodyError::Malformed("the declared checksum is missing from the trailer".into()))?
         }
     };
     let computed = digested.checksum.as_ref();

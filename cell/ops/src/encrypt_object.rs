@@ -101,7 +101,7 @@ async fn store_segments(
 }
 
 fn check_same(is_same: bool) -> Result<(), OpError> {
-    if is_same { Ok(()) } else { Err(OpError::Internal("the encrypted bytes read back as others".into())) }
+    if is_same { Ok(()) } else { Err(OpError::Internal("the encrypted copy does not match the original".into())) }
 }
 
 fn caller(cell: &NodeContext, account: AccountId) -> Caller {

@@ -61,7 +61,7 @@ pub enum OpError {
     #[error("{name}: {why}")]
     InvalidArgument { name: &'static str, value: String, why: &'static str },
     /// `x-amz-website-redirect-location` is neither a path nor a URL.
-    #[error("the website redirect location {0:?} begins neither with / nor with http:// or https://")]
+    #[error("the website redirect location {0:?} must begin with /, http:// or https://")]
     InvalidRedirect(String),
     /// The bucket that is to take access logs cannot.
     #[error("{0}")]

@@ -37,11 +37,11 @@ pub(super) async fn check_target(
 ) -> Result<(), OpError> {
     let view = cell.view(caller).await?;
     let missing = OpError::InvalidLogTarget(
-        "The target bucket does not exist, or has another owner than the bucket to be logged.",
+        "The target bucket does not exist, or is not owned by the owner of the source bucket.",
     );
     let target = view.bucket(&logging.target)?.filter(|target| target.owner == owner).ok_or(missing)?;
     if target.mode.object_lock.is_some() {
-        return Err(OpError::InvalidLogTarget("A bucket with object lock cannot take access logs."));
+        return Err(OpError::InvalidLogTarget("A bucket with object lock cannot be the target for access logs."));
     }
     let (on, access) = ((&logging.target, &logging.prefix).into(), view.bucket_access(target.id)?);
     match judge(&view, &access, &delivery(cell, owner, source), Call::PutObject.permission(), &target, on)? {

@@ -39,7 +39,9 @@ pub fn resolve(
     }
     let view = view.with_past(PastBucket { account: found.owner, name: name.clone(), id: Some(found.id), at });
     match object {
-        Some((_, Some(_))) => return Err(OpError::InvalidRequest("A bucket at a moment has no versions.")),
+        Some((_, Some(_))) => {
+            return Err(OpError::InvalidRequest("Versions are not available in a point-in-time view of a bucket."));
+        }
         Some((key, None)) => {
             let on = Resource { key: Some(key), ..Resource::from(&*name) };
             authorise_action(&view, caller, Call::GetObject.permission_for_version(), &found, on)?;

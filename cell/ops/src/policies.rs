@@ -16,10 +16,10 @@ pub struct ParsedPolicies(Arc<Mutex<Kept>>);
 /// [`OpError::NotUpgraded`].
 pub fn check_readable(policy: &Policy, format: u8) -> Result<(), OpError> {
     if policy.names_kms() && format < bulkhead_cell_index::format::FORMAT_OF_ENCRYPTION {
-        return Err(OpError::NotUpgraded("A policy that names KMS"));
+        return Err(OpError::NotUpgraded("A policy that refers to KMS"));
     }
     if policy.names_replication() && format < bulkhead_cell_index::format::FORMAT_OF_REPLICAS {
-        return Err(OpError::NotUpgraded("A policy that names replication"));
+        return Err(OpError::NotUpgraded("A policy that refers to replication"));
     }
     Ok(())
 }

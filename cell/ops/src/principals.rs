@@ -44,7 +44,7 @@ pub fn malformed(why: InvalidPolicy) -> OpError {
 
 /// The unique id of a user, a role or a session of a role; `None` if another cell serves its account.
 fn id_of<R: Reader>(view: &IndexView<R>, arn: &str) -> Result<Option<String>, OpError> {
-    let missing = || malformed(InvalidPolicy(format!("its Principal names {arn}, which does not exist")));
+    let missing = || malformed(InvalidPolicy(format!("the principal {arn} does not exist")));
     // Federated users are nothing but a name.
     if arn.contains(":federated-user/") && !arn.contains(' ') {
         return Ok(None);

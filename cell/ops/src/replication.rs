@@ -170,7 +170,9 @@ pub fn admit(
 ) -> Result<Bucket, OpError> {
     let bucket = view.bucket(&to.bucket)?.filter(|bucket| bucket.owner == role.account).ok_or(Refusal::NoSuchBucket)?;
     if to.account.is_some_and(|expected| expected != bucket.owner) {
-        return Err(OpError::InvalidRequest("The destination bucket has another owner than the rule names."));
+        return Err(OpError::InvalidRequest(
+            "The destination bucket is not owned by the account specified in the rule.",
+        ));
     }
     let action = if object.is_some() { "s3:ReplicateObject" } else { "s3:ReplicateDelete" };
     let on = (&to.bucket, key, None::<VersionName>).into();
@@ -206,7 +208,7 @@ pub async fn key_of_replica(
                 .map(Some)
         }
         (KeyKind::Customer { .. } | KeyKind::Named(_), _) => Err(OpError::InvalidRequest(
-            "Objects with SSE-C are replicated only to buckets of their account that allow SSE-C.",
+            "SSE-C objects can be replicated only to a bucket in the same account that allows SSE-C.",
         )),
     }
 }

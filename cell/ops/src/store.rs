@@ -176,7 +176,7 @@ fn decrypt(key: &DataKey, piece: &Piece, stored: Bytes) -> Result<Bytes, OpError
     key.cipher(piece.blob).decrypt(piece.chunk, &piece.range, stored).map_err(|error: NotAuthentic| {
         let chunk = chunk_id(piece.blob, piece.chunk.index);
         metrics::counter!("bulkhead_decryption_failures_total").increment(1);
-        tracing::error!(%chunk, "stored bytes have right CRCs, but do not decrypt");
+        tracing::error!(%chunk, "stored data passed its CRC check but cannot be decrypted");
         OpError::Internal(format!("chunk {chunk}: {error}"))
     })
 }

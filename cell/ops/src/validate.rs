@@ -18,7 +18,7 @@ pub fn key(key: &str) -> Result<(), OpError> {
         return Err(OpError::InvalidArgument {
             name: "key",
             value: String::new(),
-            why: "A key has at least one byte.",
+            why: "The object key must not be empty.",
         });
     }
     Ok(())
@@ -34,7 +34,7 @@ pub fn headers(headers: &ContentHeaders) -> Result<(), OpError> {
         return Err(OpError::InvalidRedirect(to.clone()));
     }
     if headers.user.len() > USER_METADATA_ENTRIES_MAX {
-        return Err(OpError::InvalidRequest("An object has at most 64 entries of user metadata."));
+        return Err(OpError::InvalidRequest("An object can have at most 64 user metadata entries."));
     }
     let len = headers.user.iter().map(|(name, value)| name.len() + value.len()).sum();
     let max = USER_METADATA_BYTES_MAX;

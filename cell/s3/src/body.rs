@@ -125,7 +125,7 @@ pub async fn read_document(
     };
     let len = stated.len.ok_or(Code::MissingContentLength)?;
     let Some(len) = u32::try_from(len).ok().filter(|len| *len as usize <= DOCUMENT_BYTES_MAX) else {
-        let message = format!("Your request was too large: an XML body has at most {DOCUMENT_BYTES_MAX} bytes.");
+        let message = format!("Your request was too large: an XML body must not exceed {DOCUMENT_BYTES_MAX} bytes.");
         return Err(Error::new(Code::MaxMessageLengthExceeded, message));
     };
     let share = budget.take(len).await?;
@@ -163,10 +163,7 @@ pub fn object_bytes(
         (Framing::Unsigned, _) => Some(Decoder::unsigned()),
         (Framing::Signed { trailer }, Some((key, previous))) => Some(Decoder::signed(Chain { key, previous }, trailer)),
         (Framing::Signed { .. }, None) => {
-            return Err(Error::new(
-                Code::InvalidRequest,
-                "Signed chunks need a request that is signed with version 4.",
-            ));
+            return Err(Error::new(Code::InvalidRequest, "Signed chunks require Signature Version 4."));
         }
     };
     let stream: BodyStream = match (body, decoder) {
@@ -207,7 +204,7 @@ where
                     let trailers = state.decoder.finish()?;
                     if let Some((name, _)) = trailers.iter().find(|(name, _)| Some(name) != state.announced.as_ref()) {
                         return Err(BodyError::Malformed(format!(
-                            "x-amz-trailer does not announce the trailer {name}"
+                            "the trailer {name} is not declared in x-amz-trailer"
                         )));
                     }
                     *state.trailing.lock() = Some(trailers);

@@ -107,7 +107,7 @@ impl Decoder {
                 // Some clients send an extra line break.
                 State::Done => {
                     if !matches!(input[0], b'\r' | b'\n') {
-                        return Err(malformed("bytes after the end"));
+                        return Err(malformed("unexpected data after the last chunk"));
                     }
                     input.advance(1);
                 }
@@ -182,7 +182,7 @@ impl Decoder {
                 self.end_chunk()?;
                 self.state = State::Size;
             }
-            State::PayloadEnd => return Err(malformed("a chunk is longer than it says")),
+            State::PayloadEnd => return Err(malformed("a chunk is longer than its declared size")),
             // minio-go sends an empty line before the trailer's signature.
             State::Trailer if text.is_empty() && self.awaits_signature() => {}
             State::Trailer if text.is_empty() => self.state = State::Done,

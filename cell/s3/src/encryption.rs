@@ -133,7 +133,7 @@ pub fn key_name(text: &str) -> Result<String, Error> {
     if text.len() > KEY_NAME_BYTES_MAX || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
         let max = KEY_NAME_BYTES_MAX;
         return Err(invalid(format!(
-            "A key is named by its id, its alias or an ARN: at most {max} characters, no spaces."
+            "The KMS key must be a key ID, alias or ARN of at most {max} characters, without spaces."
         )));
     }
     Ok(text.to_owned())
@@ -151,7 +151,9 @@ pub fn read_context(text: &str) -> Result<EncryptionContext, Error> {
     })?;
     // Policies find the names of a context in any case, so none may pass for the one that S3 adds.
     if context.keys().any(|name| name.eq_ignore_ascii_case("aws:s3:arn")) {
-        return Err(invalid(format!("The header '{CONTEXT}' must not have aws:s3:arn, which is added to it.")));
+        return Err(invalid(format!(
+            "The header '{CONTEXT}' must not contain aws:s3:arn, which is added automatically."
+        )));
     }
     Ok(context)
 }

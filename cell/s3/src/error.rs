@@ -4,7 +4,7 @@
 
 use super::headers::{DELETE_MARKER, VERSION_ID};
 use bulkhead_cell_index::{
-    command::{ModeConflict, Refusal},
+    command::{CapacityDimension, ModeConflict, Refusal},
     date::http_date,
     version::Version,
 };
@@ -12,7 +12,7 @@ use bulkhead_cell_ops::{
     OpError, body::BodyError, checksum, error::Digest, etag, identities::IdentityError, issuers::TokenError,
     kms::KmsError, read::ObjectHead, version_id,
 };
-use bulkhead_model::{Timestamp, headers, refusal::Reason};
+use bulkhead_model::{Timestamp, headers, refusal::Reason, text};
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use std::borrow::Cow;
 
@@ -76,7 +76,7 @@ codes! {
     InvalidPart 400 "One or more of the specified parts could not be found. The part may not have been uploaded, or the specified entity tag may not match the part's entity tag.";
     InvalidPartNumber 416 "The requested partnumber is not satisfiable";
     InvalidPartOrder 400 "The list of parts was not in ascending order. Parts must be ordered by part number.";
-    InvalidPolicyDocument 400 "The policy of the form is not valid.";
+    InvalidPolicyDocument 400 "The POST policy is not valid.";
     InvalidRange 416 "The requested range is not satisfiable";
     InvalidRedirectLocation 400 "The website redirect location must begin with '/', 'http://' or 'https://'.";
     InvalidRequest 400 "Invalid Request";
@@ -91,7 +91,7 @@ codes! {
     KmsNotFound as "KMS.NotFoundException" 400 "The key does not exist.";
     IllegalVersioningConfigurationException 400 "The Versioning element must be specified";
     MalformedXML 400 "The XML you provided was not well-formed or did not validate against our published schema";
-    LimitExceeded 409 "A quota of the account is used up.";
+    LimitExceeded 409 "The account has reached a quota.";
     MalformedPolicyDocument 400 "The policy is not valid.";
     MalformedPolicy 400 "The policy is not valid.";
     MaxMessageLengthExceeded 400 "Your request was too large.";
@@ -99,7 +99,7 @@ codes! {
     MethodNotAllowed 405 "The specified method is not allowed against this resource.";
     MissingContentLength 411 "You must provide the Content-Length HTTP header.";
     MissingRequestBodyError 400 "Request Body is empty";
-    Moved 421 "The account is not served here under this epoch.";
+    Moved 421 "The request was routed using an outdated location for the account.";
     NoSuchBucket 404 "The specified bucket does not exist";
     NoSuchBucketPolicy 404 "The bucket policy does not exist";
     NoSuchCORSConfiguration 404 "The CORS configuration does not exist";
@@ -121,7 +121,7 @@ codes! {
     PreconditionFailed 412 "At least one of the pre-conditions you specified did not hold";
     QuotaExceeded 403 "The account has reached its storage quota.";
     ReplicationConfigurationNotFoundError 404 "The replication configuration was not found";
-    RequestQuarantined 403 "Requests like this one have crashed the servers that executed them.";
+    RequestQuarantined 403 "Similar requests have crashed servers and are temporarily quarantined.";
     RequestTimeout 400 "Your socket connection to the server was not read from or written to within the timeout period.";
     RequestTimeTooSkewed 403 "The difference between the request time and the current time is too large.";
     SerializationException 400 "The request is not valid JSON.";
@@ -259,11 +259,11 @@ impl From<OpError> for Error {
             OpError::InvalidRedirect(_) => Code::InvalidRedirectLocation.into(),
             OpError::InvalidRequest(why) => Self::new(Code::InvalidRequest, *why),
             OpError::NoSuchMoment(why) => {
-                Self::new(Code::InvalidRequest, format!("The bucket cannot be shown: {why}."))
+                Self::new(Code::InvalidRequest, format!("The bucket cannot be viewed at the requested time: {why}."))
             }
             OpError::MalformedXml(why) => super::xml::malformed(why),
             OpError::NamesUnavailable(_) => {
-                let message = "Bucket names cannot be claimed at the moment. Please try again.";
+                let message = "Buckets cannot be created at the moment. Please try again.";
                 Self::new(Code::ServiceUnavailable, message).retry_after(1)
             }
             OpError::SlowDown(reason) => Self::from(Code::SlowDown).because(*reason).retry_after(1).not_executed(),
@@ -272,15 +272,15 @@ impl From<OpError> for Error {
             // Without `not_executed`: the whole cell is full, so other nodes would refuse the request too.
             OpError::DiskFull => Self::new(
                 Code::SlowDown,
-                "The disks of the cell that holds this bucket are full: nothing can be written until space is freed. \
-                 Reading, listing and deleting work.",
+                "The disks of the cell that holds this bucket are full. Writes will fail until space is \
+                 freed. You can still read, list and delete objects.",
             )
             .because(Reason::DiskFull)
             .retry_after(30),
             OpError::NotExecuted(_) => Self::from(Code::ServiceUnavailable).retry_after(1).not_executed(),
             OpError::NoQuorum => no_quorum(),
             OpError::Unknown(_) => {
-                let message = "The outcome of the request is not known. It may have been carried out.";
+                let message = "The outcome of the request is not known. It may have succeeded.";
                 let unknown = HeaderName::from_static(headers::OUTCOME_UNKNOWN);
                 Self::new(Code::ServiceUnavailable, message).retry_after(1).with(unknown, "1")
             }
@@ -291,8 +291,8 @@ impl From<OpError> for Error {
 
 /// The error while this node cannot reach a majority of its cell.
 pub fn no_quorum() -> Error {
-    let message = "Most nodes of the cell that holds this account do not answer. Nothing was carried out, and nothing can be read \
-                   or written until they are back. Please try again.";
+    let message = "Most nodes of the cell that holds this account do not answer. The request was not executed. Reads and \
+     writes will fail until the nodes recover. Please try again.";
     let lacks = HeaderName::from_static(headers::NO_QUORUM);
     Error::new(Code::ServiceUnavailable, message)
         .because(Reason::NoQuorum)
@@ -303,7 +303,7 @@ pub fn no_quorum() -> Error {
 
 fn acls_off() -> Error {
     let code = Code::AccessControlListNotSupported;
-    let advice = "Use a bucket policy instead, or switch ACLs on with PutBucketOwnershipControls.";
+    let advice = "Use a bucket policy instead, or enable ACLs with PutBucketOwnershipControls.";
     Error::new(code, format!("{}. {advice}", code.message()))
 }
 
@@ -387,9 +387,9 @@ fn refused(refusal: &Refusal) -> Error {
             return Error::new(Code::BadDigest, "The checksum you specified does not match that of the whole object.");
         }
         // Clients do not retry this status, and a retry could not help.
-        Refusal::CellFull { .. } => return Error::new(Code::InsufficientStorage, refusal.to_string()),
+        Refusal::CellFull { what, used, max } => return cell_full(*what, *used, *max),
         // The code that other S3 stores with quotas use.
-        Refusal::AccountFull { .. } => return Error::new(Code::QuotaExceeded, refusal.to_string()),
+        Refusal::AccountFull { what, used, max } => return over_quota(*what, *used, *max),
         Refusal::TooManyBuckets { .. } => return explained(Code::TooManyBuckets, refusal),
         Refusal::TooManyDeletes { .. } => return explained(Code::MalformedXML, refusal),
         Refusal::Locked { until } => return locked(*until),
@@ -476,11 +476,36 @@ fn body_fault(fault: &BodyError) -> Error {
     }
 }
 
+fn cell_full(what: CapacityDimension, used: u64, max: u64) -> Error {
+    let usage = usage(what, used, max);
+    let message = format!("The request would exceed the cell's capacity ({usage}). Contact your operator.");
+    Error::new(Code::InsufficientStorage, message)
+}
+
+fn over_quota(what: CapacityDimension, used: u64, max: u64) -> Error {
+    let usage = usage(what, used, max);
+    let advice = "Delete objects or ask your operator to raise the quota.";
+    Error::new(Code::QuotaExceeded, format!("The request would exceed the account's quota ({usage}). {advice}"))
+}
+
+fn usage(what: CapacityDimension, used: u64, max: u64) -> String {
+    match what {
+        CapacityDimension::Bytes => format!("{} of {} used", text::bytes(used), text::bytes(max)),
+        CapacityDimension::Objects | CapacityDimension::Accounts => format!("{used} of {max} {what} used"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use bulkhead_cell_index::record::ChecksumAlgorithm;
     use bulkhead_model::Epoch;
+
+    #[test]
+    fn usage_is_shown_with_units() {
+        assert_eq!(usage(CapacityDimension::Bytes, 1_536, 1 << 30), "1.5 KiB of 1.0 GiB used");
+        assert_eq!(usage(CapacityDimension::Objects, 5, 5), "5 of 5 objects used");
+    }
 
     #[test]
     fn errors_say_what_a_client_or_its_router_may_do() {

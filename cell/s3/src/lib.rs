@@ -204,8 +204,10 @@ impl S3Api {
         }
         if let Some(claim) = &claim {
             if !call.is_of_service(claim.service()) {
-                let message =
-                    format!("The request is signed for the service {}, which has no such call.", claim.service());
+                let message = format!(
+                    "The request is signed for the service {}, which does not support this operation.",
+                    claim.service()
+                );
                 return Err(Error::new(Code::AuthorizationHeaderMalformed, message));
             }
             if claim.service() != "s3" {

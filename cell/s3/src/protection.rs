@@ -159,7 +159,7 @@ fn quarantined(refused: &poison::QuarantinedShape) -> Error {
         Scope::Cell => Error::new(
             Code::RequestQuarantined,
             format!(
-                "{} They are refused until {} (shape {:016x}).",
+                "{} The quarantine expires at {} (shape {:016x}).",
                 Code::RequestQuarantined.message(),
                 http_date(refused.until),
                 refused.hash

@@ -114,7 +114,7 @@ fn conditions(call: Call, head: &Head) -> Result<(), Error> {
     }
     match head.text("if-none-match")? {
         None | Some("*") => Ok(()),
-        Some(_) => implies("If-None-Match on a write takes * only.".into()),
+        Some(_) => implies("If-None-Match supports only the value * on writes.".into()),
     }
 }
 

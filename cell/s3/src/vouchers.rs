@@ -118,7 +118,7 @@ impl S3Api {
         if text.len() > headers::VOUCHER_CHARACTERS_MAX {
             let (who, max) = (voucher.holder.arn(), headers::VOUCHER_CHARACTERS_MAX * 3 / 4 / 1024);
             let message = format!(
-                "The policies of {who} are too long to use buckets of accounts in other cells. Together they may have about {max} KiB."
+                "The policies of {who} are too large for access to buckets in other cells. Reduce their total size to less than about {max} KiB."
             );
             return Err(Error::new(Code::AccessDenied, message));
         }
@@ -137,7 +137,7 @@ impl S3Api {
                 access_key = scope.access_key,
                 "the voucher of another cell is not valid: do both have the same token for the control plane?"
             );
-            let message = "This cell cannot check the signature of an account that another cell serves.";
+            let message = "This cell cannot verify the signature of an account in another cell.";
             return Err(Error::new(Code::AccessDenied, message));
         };
         let is_ours =

@@ -29,7 +29,7 @@ impl Element {
         let found = if forbidden.is_none() { Self::read(text, &mut forbidden) } else { None };
         match forbidden {
             Some(character) => Err(malformed(&format!(
-                "it has the character U+{:04X}, which XML 1.0 does not allow. A key with this character can only be named in a URL",
+                "it contains the character U+{:04X}, which XML 1.0 does not allow. A key with this character can be specified only in a URL",
                 u32::from(character)
             ))),
             None => found.filter(|found| found.name == root).ok_or_else(unexpected),
@@ -94,7 +94,7 @@ impl Element {
     pub fn has_only(&self, names: &[&str]) -> Result<(), Error> {
         match self.children.iter().find(|child| !names.contains(&child.name.as_str())) {
             None => Ok(()),
-            Some(unknown) => Err(malformed(&format!("{} has no element {}", self.name, unknown.name))),
+            Some(unknown) => Err(malformed(&format!("{} must not contain the element {}", self.name, unknown.name))),
         }
     }
 }

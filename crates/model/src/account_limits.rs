@@ -65,7 +65,7 @@ impl Limit {
         match self {
             Self::ReadRequests | Self::WriteRequests | Self::ListRequests | Self::DeleteRequests => "requests/s",
             Self::BytesIn | Self::BytesOut => "bytes/s",
-            Self::ConcurrentRequests => "requests at a time",
+            Self::ConcurrentRequests => "concurrent requests",
             Self::Weight => "shares",
         }
     }
@@ -74,12 +74,14 @@ impl Limit {
     fn bounds(self) -> (u64, u64, &'static str) {
         match self {
             Self::ReadRequests | Self::WriteRequests | Self::ListRequests | Self::DeleteRequests => {
-                (1, 1_000_000, "0 would lock the account out, and no cell serves more")
+                (1, 1_000_000, "0 would block the account, and no cell can serve more than the maximum")
             }
             Self::BytesIn | Self::BytesOut => {
-                (64 << 10, 1 << 40, "less than 64 KiB/s is unusable, and no cell moves more")
+                (64 << 10, 1 << 40, "less than 64 KiB/s is unusable, and no cell can transfer more than the maximum")
             }
-            Self::ConcurrentRequests => (1, 100_000, "0 would lock the account out, and no cell holds more"),
+            Self::ConcurrentRequests => {
+                (1, 100_000, "0 would block the account, and no cell can handle more than the maximum")
+            }
             Self::Weight => (1, 1_000, "one account must not crowd out the others"),
         }
     }
@@ -272,7 +274,7 @@ mod tests {
         let error = own.validate().expect_err("too little").to_string();
         assert_eq!(
             error,
-            "bytes_in is 1000, but must be 65536 to 1099511627776: less than 64 KiB/s is unusable, and no cell moves more"
+            "bytes_in is 1000, but must be 65536 to 1099511627776: less than 64 KiB/s is unusable, and no cell can transfer more than the maximum"
         );
         for limit in Limit::ALL {
             for wrong in [0, u64::MAX] {

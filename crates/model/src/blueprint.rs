@@ -5,8 +5,10 @@
 use crate::{
     Az, Limits,
     api::control_plane::Quota,
+    blueprint_sizes,
     certification::{Certification, Slo},
     machine::Machine,
+    text::without_bom,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -14,12 +16,14 @@ use sha2::{Digest, Sha256};
 /// Why a blueprint is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum BlueprintError {
-    #[error("the blueprint is not valid TOML of the expected shape: {0}")]
+    #[error("invalid blueprint: {0}")]
     Syntax(#[from] toml::de::Error),
-    #[error("the text is not the canonical form of a blueprint: {0}")]
+    #[error("invalid blueprint JSON (generate it with `bulkhead blueprint canonical`): {0}")]
     Canonical(#[from] serde_json::Error),
     #[error("blueprint {name:?}: {what} is {found}, but must be {allowed}: {why}")]
     Invalid { name: String, what: &'static str, found: String, allowed: String, why: &'static str },
+    #[error("invalid blueprint: {key} is {found:?}, which is {why}")]
+    Size { key: String, found: String, why: &'static str },
 }
 
 /// A cell's shape, sizes and declared capacity.
@@ -190,11 +194,16 @@ impl Default for Background {
 }
 
 impl Blueprint {
-    /// Parses and validates a blueprint file.
+    /// Parses and validates a blueprint file. Sizes are numbers of bytes, or strings such as `"40TiB"`.
     ///
     /// # Errors
     /// [`BlueprintError`] names the first field that is wrong and what it may be.
     pub fn parse(text: &str) -> Result<Self, BlueprintError> {
+        let mut table: toml::Table = text.parse()?;
+        if blueprint_sizes::to_numbers(&mut table, "")? {
+            return Self::checked(Self::deserialize(table)?);
+        }
+        // Deserializing the text itself gives errors with line numbers.
         Self::checked(toml::from_str(text)?)
     }
 
@@ -203,7 +212,7 @@ impl Blueprint {
     /// # Errors
     /// [`BlueprintError`], as for the file.
     pub fn parse_canonical(text: &str) -> Result<Self, BlueprintError> {
-        Self::checked(serde_json::from_str(text)?)
+        Self::checked(serde_json::from_str(without_bom(text))?)
     }
 
     fn checked(blueprint: Self) -> Result<Self, BlueprintError> {
@@ -251,18 +260,30 @@ impl Blueprint {
         const GIB: u64 = 1 << 30;
         let azs = &self.topology.azs;
         let distinct = azs.iter().collect::<std::collections::BTreeSet<_>>().len();
-        self.check("topology.azs", distinct as u64, 3, 3, "each copy is in another AZ, and one AZ may be lost")?;
-        self.check("topology.azs (with repeats)", azs.len() as u64, 3, 3, "each AZ is listed once")?;
+        self.check(
+            "topology.azs",
+            distinct as u64,
+            3,
+            3,
+            "a cell needs three distinct AZs to survive the loss of one",
+        )?;
+        self.check("the number of entries in topology.azs", azs.len() as u64, 3, 3, "list each AZ only once")?;
         self.check(
             "topology.nodes_per_az",
             self.topology.nodes_per_az.into(),
             1,
             16,
-            "one Raft group serves them all",
+            "all nodes share one Raft group",
         )?;
-        self.check("slo.failed_per_million", self.slo.failures_allowed(), 1, 50_000, "alerts need a budget to burn")?;
+        self.check(
+            "slo.failed_per_million",
+            self.slo.failures_allowed(),
+            1,
+            50_000,
+            "alerts are based on this error budget",
+        )?;
         let Redundancy::Replicate { copies } = self.redundancy;
-        self.check("redundancy.replicate.copies", copies.into(), 3, 3, "one copy in each AZ")?;
+        self.check("redundancy.replicate.copies", copies.into(), 3, 3, "each AZ stores one copy")?;
         let sizes = &self.sizes;
         let chunk = u64::from(sizes.chunk_bytes);
         self.check("sizes.chunk_bytes", chunk, 64 * KIB, 16 * MIB, "a few chunks are buffered per request")?;
@@ -280,7 +301,7 @@ impl Blueprint {
             sizes.body_budget_bytes,
             chunk * 8,
             64 * GIB,
-            "several requests stream at once",
+            "the budget must cover several concurrent requests",
         )?;
         self.check(
             "sizes.checkpoint_log_bytes",
@@ -289,46 +310,49 @@ impl Blueprint {
             16 * GIB,
             "a restart replays this much log",
         )?;
-        self.check("capacity.bytes", self.capacity.bytes, MIB, 1 << 50, "a cell stays small enough to be understood")?;
-        self.check("capacity.objects", self.capacity.objects, 1, 10_000_000_000, "one index holds them all")?;
-        self.check("capacity.accounts", self.capacity.accounts, 1, 1_000_000, "one index holds them all")
+        self.check(
+            "capacity.bytes",
+            self.capacity.bytes,
+            MIB,
+            1 << 50,
+            "cells have a limited size; add cells for more capacity",
+        )?;
+        self.check("capacity.objects", self.capacity.objects, 1, 10_000_000_000, "every node stores the whole index")?;
+        self.check("capacity.accounts", self.capacity.accounts, 1, 1_000_000, "every node stores the whole index")
     }
 
     fn validate_background(&self) -> Result<(), BlueprintError> {
-        let isolated = u64::from(self.isolation.enabled || self.name == "dev");
-        self.check(
-            "isolation.enabled",
-            isolated,
-            1,
-            1,
-            "only a cell for tests, of the blueprint dev, may be without it",
-        )?;
+        if !self.isolation.enabled && self.name != "dev" {
+            let why = "only the dev blueprint can disable isolation";
+            return Err(self.invalid("isolation.enabled", "false".into(), "true".into(), why));
+        }
         let background = &self.background;
         self.check(
             "background.grace_seconds",
             background.grace_seconds,
             10,
             30 * 24 * 60 * 60,
-            "copying and reading must have ended before bytes are freed",
+            "reads and copies in progress need time to finish before deleted data is freed",
         )?;
         self.check(
             "background.scrub_seconds",
             background.scrub_seconds,
             60,
             7 * 24 * 60 * 60,
-            "a second copy may be damaged before the first damage is found",
+            "damage must be found before a second copy fails",
         )?;
         self.check(
             "background.census_seconds",
             background.census_seconds,
             10,
             24 * 60 * 60,
-            "the census finds what all other jobs miss",
+            "the census must run regularly to find missing and orphaned chunks",
         )
     }
 
     fn validate_limits(&self) -> Result<(), BlueprintError> {
-        let (AccountQuota { bytes, objects }, whole) = (self.account_quota, "no account holds more than its cell");
+        let (AccountQuota { bytes, objects }, whole) =
+            (self.account_quota, "a quota must fit within the cell's capacity");
         self.check("account_quota.bytes", bytes.unwrap_or(1), 1, self.capacity.bytes, whole)?;
         self.check("account_quota.objects", objects.unwrap_or(1), 1, self.capacity.objects, whole)?;
         self.account_limits.validate().map_err(|error| BlueprintError::Invalid {
@@ -342,7 +366,7 @@ impl Blueprint {
 
     fn validate_certification(&self) -> Result<(), BlueprintError> {
         let (capacity, slo) = (&self.capacity, &self.slo);
-        let rate = "a cell stays small enough to be understood";
+        let rate = "cells have a limited size; add cells for more capacity";
         self.check("capacity.puts_per_second", capacity.puts_per_second, 0, 1_000_000, rate)?;
         self.check("capacity.gets_per_second", capacity.gets_per_second, 0, 10_000_000, rate)?;
         self.check("capacity.lists_per_second", capacity.lists_per_second, 0, 1_000_000, rate)?;
@@ -352,17 +376,15 @@ impl Blueprint {
             ("slo.get_p99_ms", slo.get_p99_ms),
             ("slo.list_p99_ms", slo.list_p99_ms),
         ] {
-            self.check(what, found, 0, 60_000, "clients give up before that")?;
+            self.check(what, found, 0, 60_000, "clients time out after about a minute")?;
         }
         let declared = [capacity.requests_per_second(), capacity.bytes_per_second, slo.put_p99_ms, slo.get_p99_ms];
         let declares = declared.into_iter().any(|figure| figure > 0);
-        self.check(
-            "declared rates and objectives (1: all or none)",
-            u64::from(self.is_certifiable() || !declares),
-            1,
-            1,
-            "a cell that declares only some cannot be certified",
-        )?;
+        if declares && !self.is_certifiable() {
+            let why = "a cell that declares only some cannot be certified";
+            let what = "the set of capacity.*_per_second and slo.*_p99_ms values";
+            return Err(self.invalid(what, "incomplete".into(), "complete or omitted".into(), why));
+        }
         let bounds = self.certification.bounds();
         bounds.into_iter().try_for_each(|bound| self.check(bound.what, bound.found, bound.min, bound.max, bound.why))
     }
@@ -378,8 +400,12 @@ impl Blueprint {
         if (min..=max).contains(&found) {
             return Ok(());
         }
-        let allowed = if min == max { min.to_string() } else { format!("{min} to {max}") };
-        Err(self.invalid(what, found.to_string(), allowed, why))
+        let show = |number: u64| match what.contains("bytes") && number >= 1024 {
+            true => format!("{number} ({})", crate::text::bytes(number)),
+            false => number.to_string(),
+        };
+        let allowed = if min == max { show(min) } else { format!("{} to {}", show(min), show(max)) };
+        Err(self.invalid(what, show(found), allowed, why))
     }
 
     pub(crate) fn invalid(
@@ -458,7 +484,7 @@ mod tests {
         let error = Blueprint::parse(&text).expect_err("too many nodes").to_string();
         assert_eq!(
             error,
-            "blueprint \"dev\": topology.nodes_per_az is 17, but must be 1 to 16: one Raft group serves them all"
+            "blueprint \"dev\": topology.nodes_per_az is 17, but must be 1 to 16: all nodes share one Raft group"
         );
     }
 
@@ -514,6 +540,13 @@ mod tests {
         other.certification.quick.hold_ms = 7;
         assert!(Blueprint::parse(&toml::to_string(&other).expect("plain values")).is_err());
         assert_ne!(dev.hash(), other.hash());
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_ignored() {
+        let dev = Blueprint::parse(DEV).expect("valid");
+        assert_eq!(Blueprint::parse(&format!("\u{feff}{DEV}")).expect("valid"), dev);
+        assert_eq!(Blueprint::parse_canonical(&format!("\u{feff}{}", dev.canonical())).expect("valid"), dev);
     }
 
     #[test]

@@ -118,13 +118,13 @@ pub struct SigningKey(Ed25519KeyPair);
 
 /// The text is not a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a key is 64 hex digits")]
+#[error("a key must be 64 hex digits")]
 pub struct KeyError;
 
 /// The bytes are not a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum ParseError {
-    #[error("a certificate has at most {CERTIFICATE_BYTES_MAX} bytes, not {0}")]
+    #[error("a certificate must not exceed {CERTIFICATE_BYTES_MAX} bytes, but this one has {0}")]
     Large(usize),
     #[error("this is not a certificate: {0}")]
     Syntax(#[from] serde_json::Error),
@@ -157,30 +157,31 @@ pub struct Reference<'a> {
 /// Why a certificate is not valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    #[error("it is version {found} of the document, and only {CERTIFICATE_VERSION} is understood")]
+    #[error("it has format version {found}, but only version {CERTIFICATE_VERSION} is supported")]
     Version { found: u32 },
     #[error("it is signed with the key {found}, but the trusted key is {expected}")]
     OtherKey { found: VerifyingKey, expected: VerifyingKey },
-    #[error("it was tampered with: the signature is not of this statement")]
+    #[error("it was tampered with: the signature does not match the contents")]
     Tampered,
-    #[error("it is from the future: issued {} s after now", ahead_ms / 1000)]
+    #[error("its issue time is {} in the future; check the clocks", crate::text::duration(Duration::from_millis(*ahead_ms)))]
     NotYetIssued { ahead_ms: u64 },
-    #[error("it expired {} s ago", ago_ms / 1000)]
+    #[error("it expired {} ago", crate::text::duration(Duration::from_millis(*ago_ms)))]
     Expired { ago_ms: u64 },
-    #[error("it is of another blueprint, {found_name} ({found}), and not of {expected}")]
+    #[error("it was issued for another blueprint, {found_name} ({found}); expected {expected}")]
     OtherBlueprint { found_name: String, found: String, expected: String },
-    #[error("it is of another build, {found}, and not of {expected}")]
+    #[error("it was issued for another build, {found}; expected {expected}")]
     OtherBuild { found: String, expected: String },
-    #[error("it is of another cell, {found}, and not of {expected}")]
+    #[error("it was issued for another cell, {found}; expected {expected}")]
     OtherCell { found: CellId, expected: CellId },
     #[error("its profile is {found}, but {expected} is required")]
     OtherProfile { found: Profile, expected: Profile },
-    #[error("nothing was tried in phase {phase}")]
+    #[error("no checks ran in phase {phase}")]
     Incomplete { phase: Phase },
-    #[error("it failed in phase {phase}: {what} is {found}, and must be {threshold}")]
+    #[error("it failed in phase {phase}: {what} is {found}, but must be {threshold}")]
     Failed { phase: Phase, what: String, found: u64, threshold: Threshold },
     #[error(
-        "it lies outside the band: {figure} of phase {phase} is {found}, and {band_percent}% around the reference are {least} to {most}"
+        "a result is outside the band: {figure} in phase {phase} is {found}, but must be {least} to {most} \
+         (within {band_percent}% of the reference)"
     )]
     OutsideBand { phase: Phase, figure: String, found: u64, band_percent: u64, least: u64, most: u64 },
 }

@@ -121,16 +121,16 @@ fn a_certificate_of_something_else_is_refused_by_name() {
     let text = |result: Result<(), Refusal>| result.expect_err("refused").to_string();
     assert_eq!(
         text(verified(&good, &key().verifying(), |expected| expected.blueprint_hash = "h2")),
-        "it is of another blueprint, dev (h1), and not of h2"
+        "it was issued for another blueprint, dev (h1); expected h2"
     );
     assert_eq!(
         text(verified(&good, &key().verifying(), |expected| expected.build = "0.2.0")),
-        "it is of another build, 0.1.0, and not of 0.2.0"
+        "it was issued for another build, 0.1.0; expected 0.2.0"
     );
     let c2 = "c2".parse().expect("a label");
     assert_eq!(
         text(verified(&good, &key().verifying(), |expected| expected.cell = Some(&c2))),
-        "it is of another cell, c1, and not of c2"
+        "it was issued for another cell, c1; expected c2"
     );
     assert_eq!(
         text(verified(&good, &key().verifying(), |expected| expected.profile = Profile::Full)),

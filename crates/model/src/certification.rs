@@ -277,21 +277,21 @@ impl Certification {
     pub(crate) fn bounds(&self) -> Vec<Bound> {
         let bound = |what, found, min, max, why| Bound { what, found, min, max, why };
         let mut bounds = vec![
-            bound("certification.valid_days", self.valid_days, 1, 3_660, "machines age, so certificates must expire"),
-            bound("certification.keys_min", self.keys_min, 10, 100_000_000, "a few keys do not exercise a cell"),
+            bound("certification.valid_days", self.valid_days, 1, 3_660, "hardware must be retested as it ages"),
+            bound("certification.keys_min", self.keys_min, 10, 100_000_000, "the test needs enough keys"),
             bound(
                 "certification.overload_percent",
                 self.overload_percent,
                 110,
                 1_000,
-                "an overload is more than capacity",
+                "the overload must exceed the declared capacity",
             ),
             bound(
                 "certification.goodput_percent",
                 self.goodput_percent,
                 50,
                 100,
-                "a cell that does less has collapsed",
+                "a cell must sustain most of its throughput under overload",
             ),
             bound("certification.recovery_percent", self.recovery_percent, 10, 100, "recovery needs spare capacity"),
             bound(
@@ -299,48 +299,43 @@ impl Certification {
                 self.recovery_seconds,
                 1,
                 600,
-                "a cell must recover soon and without help",
+                "a cell must recover quickly on its own",
             ),
             bound(
                 "certification.degraded_percent",
                 self.degraded_percent,
                 100,
                 1_000,
-                "a fault may raise latency, not lower it",
+                "the latency limit during a fault cannot be stricter than the normal limit",
             ),
             bound(
                 "certification.neighbour_percent",
                 self.neighbour_percent,
                 100,
                 1_000,
-                "a busy account may raise latency, not lower it",
+                "the latency limit with a noisy neighbour cannot be stricter than the normal limit",
             ),
             bound(
                 "certification.failover_gap_ms",
                 self.failover_gap_ms,
                 500,
                 60_000,
-                "an election takes a moment, but not longer",
+                "the limit must allow for a leader election, but not for an outage",
             ),
             bound(
                 "certification.band_percent",
                 self.band_percent,
                 1,
                 100,
-                "machines differ, but not by more than a factor of two",
+                "results may differ from the reference by at most a factor of two",
             ),
         ];
         for timetable in [&self.quick, &self.full] {
             bounds.push(bound("fill_permille", timetable.fill_permille, 0, 900, "later phases need free space"));
-            bounds.push(bound("failovers", timetable.failovers, 1, 1_000, "at least one leader is killed"));
+            bounds.push(bound("failovers", timetable.failovers, 1, 1_000, "leader loss must be tested"));
             for phase in Phase::ALL.into_iter().filter(|phase| *phase != Phase::Verify) {
-                bounds.push(bound(
-                    phase.name(),
-                    timetable.lasts_ms(phase),
-                    200,
-                    PHASE_MS_MAX,
-                    "a shorter phase shows nothing",
-                ));
+                let why = "a phase must be long enough to measure";
+                bounds.push(bound(phase.name(), timetable.lasts_ms(phase), 200, PHASE_MS_MAX, why));
             }
         }
         bounds

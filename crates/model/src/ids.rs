@@ -9,7 +9,7 @@ use std::{fmt, str::FromStr};
 
 /// A text that is not a valid identifier, with what is allowed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not {what}: {allowed}")]
+#[error("{text:?} is not {what}: expected {allowed}")]
 pub struct InvalidId {
     text: String,
     what: &'static str,
@@ -44,7 +44,7 @@ macro_rules! serde_as_text {
 pub struct AccountId(u64);
 
 impl AccountId {
-    const ALLOWED: &'static str = "exactly 12 decimal digits, the first not 0";
+    const ALLOWED: &'static str = "exactly 12 decimal digits with no leading zero";
     /// The smallest account id: ids never start with 0, so that tools which drop leading zeros do no harm.
     pub const FIRST: u64 = 100_000_000_000;
     /// One past the largest account id.
@@ -140,19 +140,19 @@ fn is_label(text: &str) -> bool {
 
 text_id!(
     /// A cell, for example `c1`.
-    CellId, "a cell id", "1 to 32 of a-z, 0-9 and '-', not at either end", is_label
+    CellId, "a cell id", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_label
 );
 text_id!(
     /// An availability zone, for example `az-a`. A failure domain that is lost as a whole.
-    Az, "an AZ", "1 to 32 of a-z, 0-9 and '-', not at either end", is_label
+    Az, "an AZ", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_label
 );
 text_id!(
     /// A machine of a fleet on servers of its own, for example `rack1-a`.
-    HostName, "a host's name", "1 to 32 of a-z, 0-9 and '-', not at either end", is_label
+    HostName, "a host name", "1 to 32 characters from a-z, 0-9 and '-', with no '-' at the start or end", is_label
 );
 text_id!(
     /// The public half of a credential: 20 characters, as AWS has them.
-    AccessKeyId, "an access key id", "exactly 20 of A-Z and 0-9",
+    AccessKeyId, "an access key id", "exactly 20 characters from A-Z and 0-9",
     |text| text.len() == 20 && text.bytes().all(|b| b.is_ascii_uppercase() || b.is_ascii_digit())
 );
 
@@ -259,7 +259,7 @@ impl fmt::Display for FleetId {
 impl FromStr for FleetId {
     type Err = InvalidId;
     fn from_str(text: &str) -> Result<Self, InvalidId> {
-        let invalid = || InvalidId::new(text, "a fleet id", "exactly 32 of 0-9 and a-f");
+        let invalid = || InvalidId::new(text, "a fleet id", "exactly 32 lowercase hex digits");
         if text.len() != 32 || !text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) {
             return Err(invalid());
         }
@@ -333,7 +333,10 @@ mod tests {
     #[test]
     fn a_refused_id_says_what_is_allowed() {
         let error = "AKIA".parse::<AccessKeyId>().expect_err("too short");
-        assert_eq!(error.to_string(), "\"AKIA\" is not an access key id: exactly 20 of A-Z and 0-9");
+        assert_eq!(
+            error.to_string(),
+            "\"AKIA\" is not an access key id: expected exactly 20 characters from A-Z and 0-9"
+        );
     }
 
     #[test]

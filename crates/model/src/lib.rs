@@ -5,6 +5,7 @@
 pub mod account_limits;
 pub mod api;
 pub mod blueprint;
+mod blueprint_sizes;
 pub mod certificate;
 pub mod certification;
 pub mod comparison;

@@ -60,8 +60,8 @@ impl Machine {
             return Err(blueprint.invalid(
                 "machine.instance_type",
                 format!("{:?}", self.instance_type),
-                "a family, a dot and a size, as m6in.2xlarge".into(),
-                "AWS names instance types so",
+                "FAMILY.SIZE, such as m6in.2xlarge".into(),
+                "this is the format of AWS instance types",
             ));
         }
         self.volume.validate(blueprint)
@@ -80,31 +80,44 @@ impl Volume {
             self.bytes,
             disk_bytes(blueprint),
             largest,
-            "a node's share of the declared bytes and the whole index, each object inlined, fill at most 70% of it",
+            "a node's share of the data plus the largest possible index must fit in 70% of the volume",
         )?;
-        blueprint.check("machine.volume.bytes (beyond whole GiB)", self.bytes % GIB, 0, 0, "volumes have whole GiB")?;
+        blueprint.check(
+            "machine.volume.bytes modulo 1 GiB",
+            self.bytes % GIB,
+            0,
+            0,
+            "volumes are sized in whole GiB",
+        )?;
         let most = iops_max.min(gib.saturating_mul(iops_per_gib));
-        blueprint.check("machine.volume.iops", self.iops, iops_min, most, "AWS's range for this kind and size")?;
+        blueprint.check(
+            "machine.volume.iops",
+            self.iops,
+            iops_min,
+            most,
+            "AWS supports only this range for the volume type and size",
+        )?;
         match (self.kind, self.throughput_bytes) {
             (VolumeKind::Io2, None) => Ok(()),
             (VolumeKind::Io2, Some(throughput)) => Err(blueprint.invalid(
                 "machine.volume.throughput_bytes",
                 throughput.to_string(),
                 "left out".into(),
-                "the throughput of io2 follows from its IOPS",
+                "the throughput of io2 is determined by its IOPS",
             )),
             (VolumeKind::Gp3, throughput) => {
                 let throughput = throughput.unwrap_or(0);
                 // 0.25 MiB/s for each of its IOPS.
                 let most = (1_000 * MIB).min(self.iops * MIB / 4);
-                let (what, why) = ("machine.volume.throughput_bytes", "AWS's range for gp3 with these IOPS");
+                let (what, why) =
+                    ("machine.volume.throughput_bytes", "AWS supports only this range for gp3 with these IOPS");
                 blueprint.check(what, throughput, 125 * MIB, most, why)?;
                 blueprint.check(
-                    "machine.volume.throughput_bytes (beyond whole MiB)",
+                    "machine.volume.throughput_bytes modulo 1 MiB",
                     throughput % MIB,
                     0,
                     0,
-                    "AWS takes whole MiB",
+                    "AWS provisions throughput in whole MiB/s",
                 )
             }
         }
@@ -146,7 +159,12 @@ mod tests {
         let error = refusal("bytes = 4398046511104", "bytes = 2199023255552");
         let needed = (6_597_069_766_656_u64 / 3 + 50_000_000 * (16_384 + 1_024)) * 10;
         let needed = needed.div_ceil(7);
-        assert!(error.contains(&format!("machine.volume.bytes is 2199023255552, but must be {needed} to")), "{error}");
+        assert!(
+            error.contains(&format!(
+                "machine.volume.bytes is 2199023255552 (2.0 TiB), but must be {needed} (4.0 TiB) to"
+            )),
+            "{error}"
+        );
     }
 
     #[test]
@@ -157,13 +175,13 @@ mod tests {
             (
                 "throughput_bytes = 524288000",
                 "throughput_bytes = 2097152000",
-                "throughput_bytes is 2097152000, but must be 131072000 to 1048576000",
+                "throughput_bytes is 2097152000 (2.0 GiB), but must be 131072000 (125.0 MiB) to 1048576000",
             ),
             ("throughput_bytes = 524288000", "throughput_bytes = 524288001", "whole MiB"),
             ("throughput_bytes = 524288000", "", "throughput_bytes is 0"),
             ("kind = \"gp3\"", "kind = \"io2\"", "must be left out"),
             ("kind = \"gp3\"", "kind = \"st1\"", "unknown variant"),
-            ("\"m6in.2xlarge\"", "\"large\"", "a family, a dot and a size"),
+            ("\"m6in.2xlarge\"", "\"large\"", "FAMILY.SIZE"),
         ] {
             let error = refusal(from, to);
             assert!(error.contains(reason), "{error}");

@@ -6,18 +6,18 @@ pub const KEY_BYTES_MAX: usize = 1024;
 /// Why a bucket name is refused. The text is shown to the client in `InvalidBucketName`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BucketNameError {
-    #[error("a bucket name has 3 to 63 characters")]
+    #[error("a bucket name must be 3 to 63 characters long")]
     Length,
-    #[error("a bucket name consists of a-z, 0-9, '.' and '-'")]
+    #[error("a bucket name can contain only a-z, 0-9, '.' and '-'")]
     Character,
-    #[error("a bucket name begins and ends with a letter or a digit")]
+    #[error("a bucket name must begin and end with a letter or a digit")]
     Edge,
-    #[error("a bucket name has no two periods in a row, and no '-' beside a period")]
+    #[error("a bucket name must not contain '..', '.-' or '-.'")]
     Periods,
-    #[error("a bucket name is not formatted as an IP address")]
+    #[error("a bucket name must not be formatted as an IP address")]
     IpAddress,
     #[error(
-        "a bucket name does not begin with xn--, sthree- or amzn-s3-demo-, nor end with -s3alias, --ol-s3, .mrap, --x-s3, --table-s3 or -an"
+        "a bucket name must not begin with xn--, sthree- or amzn-s3-demo-, or end with -s3alias, --ol-s3, .mrap, --x-s3, --table-s3 or -an"
     )]
     Reserved,
 }

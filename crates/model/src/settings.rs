@@ -69,11 +69,11 @@ pub struct Settings {
 pub enum Invalid {
     #[error("{setting} is {found}, but must be {allowed}")]
     Value { setting: &'static str, found: String, allowed: String },
-    #[error("{setting} has one value for all accounts of a cell: it takes no shares of accounts")]
+    #[error("{setting} applies to a whole cell and cannot be set for a percentage of accounts")]
     Shares { setting: &'static str },
     #[error("{setting} has {found} shares, but at most {SHARES_MAX} are allowed")]
     TooManyShares { setting: &'static str, found: usize },
-    #[error("a share of {setting} is {found}%, but each must be 1 to 100, and all together at most 100")]
+    #[error("a share of {setting} is {found}%, but each share must be 1% to 100% and the total must not exceed 100%")]
     Percent { setting: &'static str, found: u64 },
 }
 

@@ -1,4 +1,4 @@
-//! Formats sizes, durations and counts for people.
+//! Formats sizes, durations and counts for people, and cleans up text that they wrote.
 
 use bytesize::ByteSize;
 use std::{fmt::Display, time::Duration};
@@ -31,6 +31,16 @@ pub fn count(number: impl Display, noun: &str) -> String {
     }
 }
 
+/// The contents of a file without the UTF-8 byte order mark that some editors add.
+pub fn without_bom(text: &str) -> &str {
+    text.strip_prefix('\u{feff}').unwrap_or(text)
+}
+
+/// Like [`without_bom`], for files that need not be valid UTF-8, such as PEM files.
+pub fn bytes_without_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -40,6 +50,14 @@ mod tests {
         assert_eq!([0, 1_536, 20 << 30].map(bytes), ["0 B", "1.5 KiB", "20.0 GiB"]);
         let shown = [52, 1_900, 200_000, 7_205_000, 45 * 86_400_000].map(|ms| duration(Duration::from_millis(ms)));
         assert_eq!(shown, ["52ms", "1s", "3m 20s", "2h", "45 days"]);
+    }
+
+    #[test]
+    fn only_a_leading_byte_order_mark_is_removed() {
+        for (text, expected) in [("\u{feff}key", "key"), ("key\u{feff}", "key\u{feff}"), ("", "")] {
+            assert_eq!(without_bom(text), expected);
+            assert_eq!(bytes_without_bom(text.as_bytes()), expected.as_bytes());
+        }
     }
 
     #[test]

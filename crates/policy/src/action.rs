@@ -102,7 +102,7 @@ impl Actions {
                 }
             }
             if !matched {
-                return Err(format!("there is no action {name}"));
+                return Err(format!("unknown action {name}"));
             }
             names_kms |= is_of_kms;
             names_replication |= is_of_replication;

@@ -35,20 +35,20 @@ impl Condition {
     pub fn parse(operator: &str, key: &str, values: &[String], variables: bool) -> Result<Self, String> {
         let Some(read) = Operator::parse(operator) else {
             let known: Vec<_> = Operator::names().collect();
-            return Err(format!("there is no condition operator {operator}; there are {}", known.join(", ")));
+            return Err(format!("unknown condition operator {operator}; supported operators: {}", known.join(", ")));
         };
         let name = key;
         let Some(key) = Key::parse(name) else {
             let known: Vec<_> = Key::names().collect();
-            return Err(format!("there is no condition key {name}; there are {}", known.join(", ")));
+            return Err(format!("unknown condition key {name}; supported keys: {}", known.join(", ")));
         };
         if key.kind() == Kind::Texts && read.quantifier.is_none() && read.test != Test::Null {
             return Err(format!(
-                "{operator} needs ForAllValues: or ForAnyValue: before it, because {name} has several values"
+                "{operator} needs the prefix ForAllValues: or ForAnyValue: because {name} has multiple values"
             ));
         }
         if !fits(read.test, key.kind()) {
-            return Err(format!("{operator} does not fit the values of {name}"));
+            return Err(format!("{operator} does not match the type of {name}"));
         }
         let operands = values.iter().map(|value| operand(read.test, value, variables)).collect::<Result<_, _>>()?;
         Ok(Self { key, operator: read, operands })
@@ -147,10 +147,10 @@ fn operand(test: Test, value: &str, variables: bool) -> Result<Operand, String> 
             Pattern::parse(&value.to_lowercase(), Syntax { wildcards: false, variables }).map(Operand::Text)
         }
         Test::Like => text(true).map(Operand::Text),
-        Test::Number(_) => value.parse().map(Operand::Number).map_err(|_| format!("{value:?} is no number")),
-        Test::Date(_) => date(value).map(Operand::Date).ok_or_else(|| {
-            format!("{value:?} is no date such as 2026-01-31T00:00:00Z, and no number of seconds since 1970")
-        }),
+        Test::Number(_) => value.parse().map(Operand::Number).map_err(|_| format!("{value:?} is not a number")),
+        Test::Date(_) => date(value)
+            .map(Operand::Date)
+            .ok_or_else(|| format!("{value:?} is not a date such as 2026-01-31T00:00:00Z or a Unix timestamp")),
         Test::Bool | Test::Null => match value.to_ascii_lowercase().as_str() {
             "true" => Ok(Operand::Bool(true)),
             "false" => Ok(Operand::Bool(false)),
@@ -158,11 +158,11 @@ fn operand(test: Test, value: &str, variables: bool) -> Result<Operand, String> 
         },
         Test::Address => Network::parse(value)
             .map(Operand::Network)
-            .ok_or_else(|| format!("{value:?} is no IP address and no range such as 192.0.2.0/24")),
+            .ok_or_else(|| format!("{value:?} is not an IP address or a CIDR range such as 192.0.2.0/24")),
         Test::Arn => {
             let parts: Vec<_> = value.splitn(6, ':').collect();
             if value != "*" && parts.len() != 6 {
-                return Err(format!("{value:?} is no ARN, which has six parts separated by colons"));
+                return Err(format!("{value:?} is not an ARN (six parts separated by colons)"));
             }
             let syntax = Syntax { wildcards: true, variables };
             let patterns = parts.into_iter().map(|part| Pattern::parse(part, syntax)).collect::<Result<_, _>>()?;

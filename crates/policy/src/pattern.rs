@@ -114,7 +114,7 @@ fn variable_token(inner: &str) -> Result<Token, String> {
     match Key::parse(name) {
         Some(key) if key.kind() != Kind::Texts => Ok(Token::Variable { key, default }),
         Some(_) => Err(format!("{name} has several values and cannot be a variable")),
-        None => Err(format!("there is no policy variable {name}")),
+        None => Err(format!("unknown policy variable {name}")),
     }
 }
 

@@ -98,7 +98,7 @@ impl Policy {
             Some("2012-10-17") => true,
             Some("2008-10-17") | None => false,
             Some(other) => {
-                return Err(InvalidPolicy(format!("the Version must be 2012-10-17 or 2008-10-17, and not {other:?}")));
+                return Err(InvalidPolicy(format!("the Version must be 2012-10-17 or 2008-10-17, not {other:?}")));
             }
         };
         if read.statement.0.is_empty() {
@@ -131,7 +131,7 @@ impl Policy {
             return Ok(());
         };
         let name = statement.sid.clone().unwrap_or_else(|| (index + 1).to_string());
-        let why = "NotPrincipal is allowed only with the Effect Deny in the policy of a bucket or a key; name in Principal who is meant";
+        let why = "NotPrincipal is allowed only with the Effect Deny in a bucket or key policy; use Principal instead";
         Err(InvalidPolicy(format!("statement {name}: {why}")))
     }
 
@@ -176,16 +176,16 @@ impl Statement {
         let effect = match from.effect.as_str() {
             "Allow" => Effect::Allow,
             "Deny" => Effect::Deny,
-            other => return Err(format!("the Effect must be Allow or Deny, and not {other:?}")),
+            other => return Err(format!("the Effect must be Allow or Deny, not {other:?}")),
         };
         let (Texts(names), inverted) =
-            one_of("Action", from.action, from.not_action)?.ok_or("it needs an Action or a NotAction")?;
+            one_of("Action", from.action, from.not_action)?.ok_or("Action or NotAction is required")?;
         let listed = Actions::parse(&names)?;
         let actions = if inverted { listed.inverted() } else { listed };
         let principals = match (one_of("Principal", from.principal, from.not_principal)?, owner) {
             (None, Owner::Identity) => None,
-            (Some(_), Owner::Identity) => return Err("the policy of a user, a group or a role has no Principal".into()),
-            (None, _) => return Err("it needs a Principal".into()),
+            (Some(_), Owner::Identity) => return Err("Principal is not allowed in a user, group or role policy".into()),
+            (None, _) => return Err("Principal is required".into()),
             (Some((principals, inverted)), _) => {
                 let these = read_principals(principals, matches!(owner, Owner::Trust))?;
                 Some(Among { these, inverted })
@@ -193,13 +193,13 @@ impl Statement {
         };
         let resources = match (one_of("Resource", from.resource, from.not_resource)?, owner) {
             (None, Owner::Trust) => None,
-            (Some(_), Owner::Trust) => return Err("the policy that says who may assume a role has no Resource".into()),
-            (None, _) => return Err("it needs a Resource or a NotResource".into()),
+            (Some(_), Owner::Trust) => return Err("Resource is not allowed in a trust policy".into()),
+            (None, _) => return Err("Resource or NotResource is required".into()),
             (Some((Texts(names), inverted)), _) => {
                 let these: Vec<_> =
                     names.iter().map(|name| Resource::parse(name, variables)).collect::<Result<_, _>>()?;
                 if these.is_empty() {
-                    return Err("its Resource is empty".into());
+                    return Err("Resource is empty".into());
                 }
                 Some(Among { these, inverted })
             }
@@ -287,7 +287,7 @@ impl Among<Resource> {
 /// `X` or `NotX`, and whether it is the second. Both together are an error.
 fn one_of<T>(name: &str, these: Option<T>, others: Option<T>) -> Result<Option<(T, bool)>, String> {
     match (these, others) {
-        (Some(_), Some(_)) => Err(format!("it has both {name} and Not{name}")),
+        (Some(_), Some(_)) => Err(format!("cannot specify both {name} and Not{name}")),
         (Some(these), None) => Ok(Some((these, false))),
         (None, Some(others)) => Ok(Some((others, true))),
         (None, None) => Ok(None),
@@ -311,11 +311,15 @@ fn read_principals(principals: Principals, is_trust: bool) -> Result<Vec<Princip
             }
             "CanonicalUser" => all.extend(names.into_iter().map(Principal::Canonical)),
             "Service" if !is_trust => match names.iter().find(|name| *name != LOG_DELIVERY) {
-                Some(other) => return Err(format!("there is no service {other:?} here; there is {LOG_DELIVERY}")),
+                Some(other) => {
+                    return Err(format!("unsupported service {other:?}; this policy supports only {LOG_DELIVERY}"));
+                }
                 None => all.extend(names.first().map(|_| Principal::LogDelivery)),
             },
             "Service" => match names.iter().find(|name| *name != REPLICATION) {
-                Some(other) => return Err(format!("there is no service {other:?} here; there is {REPLICATION}")),
+                Some(other) => {
+                    return Err(format!("unsupported service {other:?}; this policy supports only {REPLICATION}"));
+                }
                 None => all.extend(names.first().map(|_| Principal::Replication)),
             },
             "Federated" if is_trust => {
@@ -323,31 +327,33 @@ fn read_principals(principals: Principals, is_trust: bool) -> Result<Vec<Princip
                     |name: &&String| name.starts_with("arn:aws:iam::") && name.contains(":oidc-provider/");
                 if let Some(other) = names.iter().find(|name| !is_provider(name)) {
                     return Err(format!(
-                        "{other:?} is no identity provider, such as arn:aws:iam::ACCOUNT:oidc-provider/HOST"
+                        "{other:?} is not an identity provider ARN, such as arn:aws:iam::ACCOUNT:oidc-provider/HOST"
                     ));
                 }
                 all.extend(names.into_iter().map(Principal::Provider));
             }
             other => {
                 return Err(format!(
-                    "there are no principals of the kind {other} here; there are AWS, CanonicalUser, Service and, for who may assume a role, Federated"
+                    "unsupported principal type {other}; use AWS, CanonicalUser, Service or, in a trust policy, Federated"
                 ));
             }
         }
     }
-    if all.is_empty() { Err("its Principal is empty".into()) } else { Ok(all) }
+    if all.is_empty() { Err("Principal is empty".into()) } else { Ok(all) }
 }
 
 /// The policy of a bucket is about that bucket only, and each action must fit one of the resources.
 fn check_for_bucket(bucket: &str, actions: &[String], resources: &Among<Resource>) -> Result<(), String> {
     if let Some(other) = resources.these.iter().find(|resource| !resource.is_in(bucket)) {
         let own = format!("arn:aws:s3:::{bucket}");
-        return Err(format!("its Resource must be {own} or begin with {own}/, and is {}", other.text));
+        return Err(format!("Resource must be {own} or begin with {own}/, but is {}", other.text));
     }
     let fits = |target| resources.inverted || resources.these.iter().any(|resource| resource.suits(target));
     for action in actions {
         if !Actions::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| fits(target)) {
-            return Err(format!("{action} applies to no Resource: calls on objects need arn:aws:s3:::{bucket}/*"));
+            return Err(format!(
+                "{action} does not apply to any Resource in the statement; object actions require arn:aws:s3:::{bucket}/*"
+            ));
         }
     }
     Ok(())
@@ -356,11 +362,11 @@ fn check_for_bucket(bucket: &str, actions: &[String], resources: &Among<Resource
 /// The policy of a key is about keys only.
 fn check_for_key(actions: &[String], resources: &Among<Resource>) -> Result<(), String> {
     if let Some(other) = resources.these.iter().find(|resource| !resource.suits(Target::Key)) {
-        return Err(format!("its Resource must be * or the ARN of the key, and is {}", other.text));
+        return Err(format!("Resource must be * or the ARN of the key, but is {}", other.text));
     }
     for action in actions {
         if !Actions::parse(std::slice::from_ref(action))?.iter().any(|(_, target)| target == Target::Key) {
-            return Err(format!("{action} is no action of KMS, such as kms:Decrypt"));
+            return Err(format!("{action} is not a KMS action, such as kms:Decrypt"));
         }
     }
     Ok(())

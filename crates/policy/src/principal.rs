@@ -167,13 +167,13 @@ impl Principal {
         }
         if text.starts_with("AIDA") || text.starts_with("AROA") {
             return Err(format!(
-                "{text:?} is a unique id: name the user or role by its ARN, or leave it out if it is gone"
+                "{text:?} is a unique id; specify the user or role by ARN, or remove the entry if it was deleted"
             ));
         }
         let wrong = || {
             format!(
-                "{text:?} is no principal; allowed are *, an account id, and ARNs such as arn:aws:iam::ACCOUNT:root, \
-                 arn:aws:iam::ACCOUNT:user/NAME and arn:aws:iam::ACCOUNT:role/NAME"
+                "{text:?} is not a valid principal; use *, an account id, or an ARN such as \
+                 arn:aws:iam::ACCOUNT:root, arn:aws:iam::ACCOUNT:user/NAME or arn:aws:iam::ACCOUNT:role/NAME"
             )
         };
         let (service, rest) = match text.strip_prefix("arn:aws:").and_then(|rest| rest.split_once("::")) {

@@ -39,7 +39,7 @@ impl Resource {
             Kind::Anything
         } else if let Some(path) = text.strip_prefix(S3) {
             match (path.is_empty(), path.contains('/'), path.contains('*')) {
-                (true, ..) => return Err(format!("{text} names no bucket")),
+                (true, ..) => return Err(format!("{text} does not specify a bucket")),
                 (_, true, _) => Kind::Object,
                 (_, false, true) => Kind::Both,
                 (_, false, false) => Kind::Bucket,
@@ -54,7 +54,9 @@ impl Resource {
             Kind::Key
         } else {
             let iam = IDENTITIES[0];
-            return Err(format!("{text} is neither *, nor {S3}BUCKET, {S3}BUCKET/KEY, {iam}ACCOUNT:… or {KMS}…"));
+            return Err(format!(
+                "{text} is not a valid resource; use *, {S3}BUCKET, {S3}BUCKET/KEY, {iam}ACCOUNT:… or {KMS}…"
+            ));
         };
         Ok(Self { text: text.to_owned(), pattern, kind })
     }

@@ -60,13 +60,13 @@ pub enum ProposeError {
     /// The command may have been executed, or may still be.
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    #[error("a command of {bytes} bytes is larger than the {max} bytes an entry may have")]
+    #[error("the command is {bytes} bytes, which exceeds the log entry limit of {max} bytes")]
     TooLarge { bytes: usize, max: usize },
 }
 
 /// Why a linearizable read was not possible in time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("no linearizable read: {0}")]
+#[error("a consistent read failed: {0}")]
 pub struct ReadError(pub String);
 
 /// Why the group was not formed.
@@ -94,7 +94,7 @@ pub struct Status {
 }
 
 /// The error of a node that must be replaced. Returned at once, because waiting for a leader would not help.
-const WIPED: &str = "the data of this node are gone";
+const WIPED: &str = "this node has lost its data";
 
 /// One member of a group.
 #[derive(Clone)]
@@ -268,7 +268,7 @@ impl Replica {
             return None;
         }
         let voters: Vec<_> = self.status().members.iter().map(|member| member.node.to_string()).collect();
-        Some(format!("a majority of its group, nodes {}: start those that are down", voters.join(", ")))
+        Some(format!("a majority of nodes {} to be reachable; start the nodes that are down", voters.join(", ")))
     }
 
     /// Whether this node takes itself for the leader. One that is cut off may be wrong: see [`Replica::holds_lead`].

@@ -54,7 +54,7 @@ pub(crate) async fn lock(dir: &Path, clock: &Clock) -> Result<File, OpenError> {
             Ok(()) => return Ok(file),
             Err(TryLockError::WouldBlock) if clock.now() < deadline => time::sleep(LOCK_PAUSE).await,
             Err(TryLockError::WouldBlock) => {
-                let why = "is used by another process: stop that one, or give this one a directory of its own";
+                let why = "is used by another process; stop that process or configure a different data directory";
                 return Err(OpenError(format!("{} {why}", dir.display())));
             }
             Err(TryLockError::Error(error)) => return Err(failed("the directory")(error)),

@@ -68,10 +68,10 @@ impl Membership<'_> {
         let wanted: BTreeMap<NodeId, &Member> = members.iter().map(|member| (member.node, member)).collect();
         let node = NodeId(self.identity.node);
         if wanted.len() != members.len() {
-            return Err(FormError("a node is named twice".into()));
+            return Err(FormError("a node is listed twice".into()));
         }
         if !wanted.contains_key(&node) {
-            return Err(FormError(format!("node {node}, which was asked, is not among the members")));
+            return Err(FormError(format!("node {node} received the request but is not in the member list")));
         }
         if !self.voters_now().await?.is_empty() {
             return self.is_formed(&wanted).await;
@@ -91,7 +91,7 @@ impl Membership<'_> {
             return Ok(());
         }
         let ids: Vec<_> = found.iter().map(|member| member.node.0).collect();
-        Err(FormError(format!("the group exists with other members: {ids:?}")))
+        Err(FormError(format!("the group already exists with other members: {ids:?}")))
     }
 
     /// The voters from openraft's own state, because its metrics may still be from before the group was formed.
@@ -111,13 +111,13 @@ impl Membership<'_> {
             match self.peers.meet(member.peer, deadline.saturating_duration_since(now)).await {
                 Ok(met) => break met,
                 Err(error) if now + LEADER_PAUSE >= deadline => {
-                    return Err(format!("node {} does not report its identity: {error}", member.node));
+                    return Err(format!("node {} did not report its identity: {error}", member.node));
                 }
                 Err(_) => time::sleep(LEADER_PAUSE).await,
             }
         };
         if met.node != member.node.0 {
-            return Err(format!("node {} answers at {}, not node {}", met.node, member.peer, member.node));
+            return Err(format!("found node {} at {}, but expected node {}", met.node, member.peer, member.node));
         }
         if met.newest_format < self.version {
             let (newest, version) = (met.newest_format, self.version);
@@ -133,7 +133,9 @@ impl Membership<'_> {
             self.raft.metrics().borrow_watched().membership_config.membership().get_node(&member.node.0).cloned();
         match known {
             Some(known) if known == peer => return Ok(()),
-            Some(_) => return Err(MembershipError(format!("another node {} is a member", member.node))),
+            Some(_) => {
+                return Err(MembershipError(format!("a different node with id {} is already a member", member.node)));
+            }
             None => {}
         }
         self.raft.add_learner(member.node.0, peer, false).await.map(drop).map_err(refused)
@@ -144,7 +146,7 @@ impl Membership<'_> {
     pub async fn set_voters(&self, voters: &[NodeId]) -> Result<(), MembershipError> {
         let ids: BTreeSet<u64> = voters.iter().map(|id| id.0).collect();
         if ids.is_empty() || ids.len() != voters.len() {
-            return Err(MembershipError("name at least one voter, and each only once".into()));
+            return Err(MembershipError("specify at least one voter, without duplicates".into()));
         }
         let (next, hands_over, unnamed) = {
             let metrics = self.raft.metrics();
@@ -165,10 +167,12 @@ impl Membership<'_> {
             let leader = self.identity.node;
             let Some(next) = next else {
                 let why = "no remaining voter has all committed entries yet";
-                return Err(MembershipError(format!("node {leader} leads and is to leave: {why}")));
+                return Err(MembershipError(format!(
+                    "node {leader} must transfer leadership before it is removed: {why}"
+                )));
             };
             self.transfer_leader(NodeId(next)).await?;
-            return Err(MembershipError(format!("node {leader} leads and is to leave: it hands over")));
+            return Err(MembershipError(format!("node {leader} is transferring leadership before it is removed")));
         }
         let change =
             ChangeMembers::Batch(vec![ChangeMembers::RemoveNodes(unnamed), ChangeMembers::ReplaceAllVoters(ids)]);

@@ -142,7 +142,7 @@ fn refuse_newer(version: u8, newest: u8, dir: &Path) -> Result<(), OpenError> {
     if version <= newest {
         return Ok(());
     }
-    let why = "was written by a newer build: run that one, or one that is newer still. It has format version";
+    let why = "was written by a newer build; run that build or a later one. The data has format version";
     Err(OpenError(format!("{} {why} {version}, and this build reads up to {newest}", dir.display())))
 }
 
@@ -267,7 +267,7 @@ async fn round(proposals: &Proposals) -> Confirmed {
                     answer = proposals.peers.ask(id, &peer, path::READ_INDEX, &this, READ_ROUND_MAX) => {
                         answer.map_err(|error| format!("node {id}: {error}"))
                     }
-                    () = proposals.deposed(id) => Err(format!("node {id} has not answered and no longer leads")),
+                    () = proposals.deposed(id) => Err(format!("node {id} did not answer and is no longer the leader")),
                 }
             }
             Leader::Unknown => Err("no leader is known".into()),

@@ -64,7 +64,7 @@ impl Leading {
         match time::timeout_at(deadline, write).await {
             Ok(Ok(done)) => Ok(done.data.0),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(to)))) => {
-                Err(ProposeError::NotExecuted(format!("this node does not lead: {to}")))
+                Err(ProposeError::NotExecuted(format!("this node is not the leader: {to}")))
             }
             Ok(Err(error)) => Err(ProposeError::Unknown(error.to_string())),
             Err(_) => Err(ProposeError::Unknown("not committed and applied within the deadline".into())),
@@ -179,7 +179,7 @@ impl Proposals {
             biased;
             answer = sent => answer,
             () = self.deposed(id) => {
-                return Err(ProposeError::Unknown(format!("node {id} has not answered and no longer leads")));
+                return Err(ProposeError::Unknown(format!("node {id} did not answer and is no longer the leader")));
             }
         };
         match answer {

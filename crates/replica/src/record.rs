@@ -20,7 +20,7 @@ pub enum FormatError {
     Version { what: &'static str, found: u8, known: u8 },
     #[error("{what} does not decode: {why}")]
     Body { what: &'static str, why: postcard::Error },
-    #[error("{what} is followed by {bytes} bytes that do not belong to it")]
+    #[error("{what} has {bytes} unexpected trailing bytes")]
     Trailing { what: &'static str, bytes: usize },
 }
 

@@ -116,7 +116,7 @@ impl LatencyProber {
                 Leader::Other(..) | Leader::Unknown => None,
             };
             if let Some(to) = judge.decide(successor, self.clock.now()) {
-                tracing::warn!(to, ?reports, "this leader is much slower than its peers and hands over");
+                tracing::warn!(to, ?reports, "transferring leadership because this node is much slower than its peers");
                 metrics::counter!("bulkhead_replica_slow_leader_handovers_total").increment(1);
                 if let Err(error) = self.raft.trigger().transfer_leader(to).await {
                     tracing::warn!(%error, "leadership was not handed over");

@@ -60,7 +60,7 @@ pub(crate) fn check(version: u8, newest: u8) -> Result<(), StoreError> {
     if version <= newest {
         return Ok(());
     }
-    let why = format!("the group has format version {version}, and this build reads up to {newest}: run a newer one");
+    let why = format!("the group has format version {version}, and this build reads up to {newest}; upgrade this node");
     Err(StoreError::Corrupt { what: "the group's version", why })
 }
 

@@ -12,7 +12,7 @@ pub struct Token(Arc<str>);
 
 /// Why a text is not a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a token is at least {} visible ASCII characters", limits::TOKEN_CHARACTERS_MIN)]
+#[error("a token must be at least {} visible ASCII characters", limits::TOKEN_CHARACTERS_MIN)]
 pub struct InvalidToken;
 
 impl Token {

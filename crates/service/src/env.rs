@@ -223,7 +223,7 @@ enum Blocking {
 
 /// Blocking work did not end: it panicked, or the process is stopping.
 #[derive(Debug, thiserror::Error)]
-#[error("the work did not end: {0}")]
+#[error("the task did not finish: {0}")]
 pub struct BlockingError(String);
 
 /// Background work: started here, told to stop by the token, joined at shutdown.

@@ -56,7 +56,7 @@ pub enum FailPoint {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FailPointError {
     #[error(
-        "{VARIABLE} is set, but only nodes of the dev blueprint, and a control plane on the loopback interface, may be made to fail; unset it"
+        "{VARIABLE} is allowed only on nodes of the dev blueprint and on a control plane that listens on loopback; unset it"
     )]
     NotHere,
     #[error("{VARIABLE} is {found:?}, but must be NAME:COUNT with a count of at least 1; names: {known}")]
@@ -118,7 +118,7 @@ impl FailPoint {
         if let Some(armed) = ARMED.get()
             && armed.is_due(self)
         {
-            eprintln!("aborting at {}, as {VARIABLE} says", self.name());
+            eprintln!("aborting at {}, as requested by {VARIABLE}", self.name());
             std::process::abort();
         }
     }

@@ -40,7 +40,8 @@ pub enum Strike {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{VARIABLE} is {0:?}, but only nodes of the dev blueprint may have it, as BUILD=fails, slow:MS, leaks, crashes, forgets, diverges or far:MS"
+    "{VARIABLE} is {0:?}, but is allowed only on nodes of the dev blueprint and must be BUILD=fails, slow:MS, \
+     leaks, crashes, forgets, diverges or far:MS"
 )]
 pub struct FlawError(String);
 

@@ -27,7 +27,7 @@ pub async fn tell_systemd(waits: Waits) {
     loop {
         let waits_for = waits();
         if said.as_ref() != Some(&waits_for) {
-            let status = format!("waits for {}", waits_for.join(" and for "));
+            let status = format!("waiting for {}", waits_for.join(" and for "));
             let told = match waits_for.is_empty() {
                 true => sd_notify::notify(&[NotifyState::Ready, NotifyState::Status("ready")]),
                 false => sd_notify::notify(&[NotifyState::Status(&status)]),

@@ -148,7 +148,7 @@ impl Runner {
         metrics::counter!("bulkhead_job_failures_total", "job" => job).increment(1);
         // A job that fails for hours must not fill the log.
         if failures == Some(1) {
-            tracing::warn!(job, why, "a background job failed; it tries again");
+            tracing::warn!(job, why, "a background job failed and will be retried");
         } else {
             tracing::debug!(job, why, ?failures, "a background job failed again");
         }
@@ -178,7 +178,7 @@ impl Drop for Ended<'_> {
         self.runner.note(self.job, |status| {
             (status.state, status.next_step) = (JobState::Ended, None);
             if std::thread::panicking() {
-                let why = "it panicked, as the node's log says: restart the node to run it again".to_owned();
+                let why = "the job panicked; check the node's log, then restart the node to resume the job".to_owned();
                 (status.failures, status.last_error) =
                     (status.failures.saturating_add(1), Some(JobFailure { at, why }));
             }

@@ -39,7 +39,7 @@ pub async fn drain(env: &Env, servers: Vec<Running>, patience: Duration) -> bool
     }
     let ended = env.tasks.shutdown(patience).await;
     if !ended {
-        tracing::warn!(patience_ms = patience.as_millis(), "background work did not end in time");
+        tracing::warn!(patience_ms = patience.as_millis(), "background work did not finish in time");
     }
     ended
 }

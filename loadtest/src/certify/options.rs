@@ -26,42 +26,42 @@ pub struct Certify {
     /// Data directory of the local fleet that the cell belongs to
     #[arg(long, env = "BULKHEAD_DATA", default_value = ".bulkhead")]
     data: PathBuf,
-    /// Start a fleet for this run only, and remove it afterwards
+    /// Start a temporary fleet for this run
     #[arg(long, conflicts_with = "nodes")]
     private_cluster: bool,
-    /// S3 and admin address of a node, once for each node, for a cell that is not in the local fleet of --data
+    /// S3 and admin addresses of a node, for a cell outside the local fleet; repeat for each node
     #[arg(long = "node", value_name = "S3,ADMIN", value_parser = places, requires_all = ["admin_token_file", "blueprint"])]
     nodes: Vec<(SocketAddr, SocketAddr)>,
-    /// File with the token for the nodes' admin API; required with --node
+    /// File containing the token for the nodes' admin API; required with --node
     #[arg(long)]
     admin_token_file: Option<PathBuf>,
-    /// File with the blueprint of the cell; required with --node
+    /// Blueprint file of the cell; required with --node
     #[arg(long)]
     blueprint: Option<PathBuf>,
     #[command(flatten)]
     tls: TlsOptions,
-    /// How thorough the run is: a quick one takes seconds for each phase, a full one minutes
+    /// Test length: each phase takes seconds with quick, and up to minutes with full
     #[arg(long, value_enum, default_value_t)]
     profile: ProfileName,
-    /// Fill the cell with real objects for at most so many seconds; 0 does not [default: 600 with --profile full, 0 with quick]
+    /// Time limit in seconds for filling the cell with objects; 0 skips this step [default: 600 with --profile full, 0 with quick]
     #[arg(long, value_name = "SECONDS")]
     fill_seconds: Option<u64>,
     /// Directory for certificate.json, report.html and trace.json
     #[arg(long, default_value = "certification")]
     pub(super) out: PathBuf,
-    /// File with the signing key, created if it does not exist [default: DATA/certify.key, or OUT/certify.key with --private-cluster]
+    /// File containing the signing key, created if missing [default: DATA/certify.key, or OUT/certify.key with --private-cluster]
     #[arg(long, env = "BULKHEAD_CERTIFY_KEY")]
     signing_key: Option<PathBuf>,
-    /// Certificate file to compare with: the figures may differ by at most the blueprint's band_percent
+    /// Reference certificate; results must be within the blueprint's band_percent of it
     #[arg(long)]
     reference: Option<PathBuf>,
-    /// Another empty cell of the same fleet, measured in turns with this one for comparison
+    /// Another empty cell in the same fleet to compare with; the two are measured alternately
     #[arg(long)]
     reference_cell: Option<CellId>,
-    /// How progress is shown on standard error
+    /// Progress format on standard error
     #[arg(long, value_enum, default_value_t)]
     pub(super) progress: Mode,
-    /// Inject a defect into the private cluster, to check that certification fails
+    /// Inject a defect into the temporary fleet to check that certification fails
     #[arg(long, value_enum, requires = "private_cluster")]
     broken: Option<Broken>,
 }

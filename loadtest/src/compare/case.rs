@@ -10,11 +10,11 @@ pub enum Operation {
     Put,
     Get,
     Head,
-    /// The mix of warp: 45% GET, 30% HEAD, 15% PUT, 10% DELETE.
+    /// The same mix as warp: 45% GET, 30% HEAD, 15% PUT, 10% DELETE.
     Mixed,
     /// Lists all pages repeatedly; measures keys per second.
     List,
-    /// The same with a delimiter; measures prefixes per second.
+    /// Lists with a delimiter; measures prefixes per second.
     Prefixes,
     Delete,
 }

@@ -46,40 +46,40 @@ pub struct Compare {
     b_secret_access_key: Option<String>,
     #[arg(long, env = "COMPARE_B_REGION")]
     b_region: Option<String>,
-    /// Pids of side A's servers on this machine, for their CPU time [default: those of the fleet]
+    /// Process IDs of side A's local servers, used to measure CPU time [default: the fleet's processes]
     #[arg(long, value_delimiter = ',')]
     a_pids: Vec<u32>,
-    /// Pids of side B's servers on this machine, for their CPU time [default: those of the fleet]
+    /// Process IDs of side B's local servers, used to measure CPU time [default: the fleet's processes]
     #[arg(long, value_delimiter = ',')]
     b_pids: Vec<u32>,
-    /// Data directory of side A; flushes of its device are counted
+    /// Data directory of side A, used to count disk flushes
     #[arg(long)]
     a_data: Option<PathBuf>,
-    /// Data directory of side B; flushes of its device are counted
+    /// Data directory of side B, used to count disk flushes
     #[arg(long)]
     b_data: Option<PathBuf>,
-    /// Kinds of operations to measure
+    /// Operations to measure
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put,get,head,mixed,list,prefixes,delete")]
     operations: Vec<Op>,
     /// Object sizes
     #[arg(long, value_delimiter = ',', value_parser = parse_size, default_value = "4KiB,64KiB,1MiB,16MiB")]
     sizes: Vec<u64>,
-    /// Numbers of clients
+    /// Client counts to test
     #[arg(long, value_delimiter = ',', default_value = "1,16,64")]
     clients: Vec<usize>,
     /// Number of keys in the listed buckets; each is filled once
     #[arg(long, value_delimiter = ',', default_value = "10000,100000")]
     list_keys: Vec<u64>,
-    /// Object size of the mix
+    /// Object size for the mixed workload
     #[arg(long, value_parser = parse_size, default_value = "64KiB")]
     mixed_size: u64,
     /// Keys deleted per window
     #[arg(long, default_value_t = 1_000)]
     delete_keys: u64,
-    /// Seconds per window, after a ramp-up of a quarter of it
+    /// Seconds per measurement window; ramp-up adds another 25%
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Repetitions of A B B A; each has two pairs
+    /// Number of rounds; each measures the sides in the order A, B, B, A
     #[arg(long, default_value_t = 2)]
     rounds: u32,
     /// Pause between windows in milliseconds, so that background work of one side does not slow the other

@@ -10,14 +10,14 @@ const PLAIN_EVERY: f64 = 5.0;
 /// How progress is shown.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum Mode {
-    /// One line that is rewritten if standard error is a terminal, else plain lines.
+    /// A live status line on a terminal, plain lines otherwise.
     #[default]
     Auto,
     /// One line every 5 seconds.
     Plain,
     /// One JSON object per line, every second.
     Json,
-    /// Nothing.
+    /// No progress output.
     Silent,
 }
 

@@ -25,13 +25,13 @@ pub struct Bench {
     /// Object sizes
     #[arg(long, value_delimiter = ',', value_parser = parse_size, default_value = "4KiB,1MiB,16MiB")]
     sizes: Vec<u64>,
-    /// Numbers of clients
+    /// Client counts to test
     #[arg(long, value_delimiter = ',', default_value = "1,16,64")]
     clients: Vec<usize>,
-    /// Measured seconds per point, after a ramp-up of a quarter of them
+    /// Seconds per measurement; ramp-up adds another 25%
     #[arg(long, default_value_t = 4)]
     seconds: u64,
-    /// Measure only straight to a node, without the router
+    /// Measure only direct requests to a node, bypassing the router
     #[arg(long, conflicts_with = "router_only")]
     direct: bool,
     /// Measure only through the router

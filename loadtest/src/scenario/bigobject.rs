@@ -24,7 +24,7 @@ pub struct BigObject {
     /// The object's size
     #[arg(long, value_parser = parse_size, default_value = "4GiB")]
     size: u64,
-    /// Parts uploaded at once
+    /// Number of parts to upload concurrently
     #[arg(long, default_value_t = 4)]
     parallel: u64,
     /// Keep the object and its bucket

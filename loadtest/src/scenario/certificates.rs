@@ -21,7 +21,7 @@ pub struct Verify {
     /// The blueprint that the certificate must belong to
     #[arg(long)]
     blueprint: PathBuf,
-    /// The trusted public key: 64 hex digits, or a file with them (certify.key.pub)
+    /// Trusted public key, as 64 hex digits or a file such as certify.key.pub
     #[arg(long)]
     key: String,
     /// The build that the certificate must belong to, such as 0.1.0+078f2ff431dd [default: any]
@@ -30,10 +30,10 @@ pub struct Verify {
     /// The cell that the certificate must belong to
     #[arg(long)]
     cell: Option<CellId>,
-    /// A reference certificate; the figures must lie within the blueprint's band around it
+    /// Reference certificate; results must be within the blueprint's band_percent of it
     #[arg(long)]
     reference: Option<PathBuf>,
-    /// Check validity at this time instead of now: milliseconds since 1970
+    /// Check validity at this Unix time in milliseconds [default: now]
     #[arg(long)]
     at: Option<u64>,
 }
@@ -51,7 +51,7 @@ pub struct Diff {
 
 #[derive(Debug, Args)]
 pub struct MakeReport {
-    /// trace.json of a certification, or the JSON that `load` wrote
+    /// Results file: trace.json from `certify`, or the JSON output of `load`
     results: PathBuf,
     /// The HTML file to write
     #[arg(long, default_value = "report.html")]

@@ -32,7 +32,7 @@ const LENGTHS: std::ops::RangeInclusive<u64> = 1..=16 << 20;
 pub struct Corrupt {
     #[command(flatten)]
     service: Service,
-    /// Bits to flip in each part
+    /// Number of bits to flip in each part of the test
     #[arg(long, default_value_t = 1_000)]
     bits: u64,
     /// Total size of the objects written first

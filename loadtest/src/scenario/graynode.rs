@@ -22,7 +22,7 @@ const RECOVERY_MAX: Duration = Duration::from_secs(5);
 pub struct GrayNode {
     #[command(flatten)]
     service: Service,
-    /// Clients; each sends fifty requests per second
+    /// Number of clients; each sends 50 requests per second
     #[arg(long, default_value_t = 8)]
     clients: u64,
     /// Seconds for which the node is paused
@@ -34,7 +34,7 @@ pub struct GrayNode {
     /// Percentage of the time that a slowed node is stopped
     #[arg(long, default_value_t = 90)]
     slow_percent: u64,
-    /// Fail only for failed requests, not for latency
+    /// Fail only on request errors, not on high latency
     #[arg(long)]
     lenient: bool,
 }

@@ -27,13 +27,13 @@ const FILL_CLIENTS: u64 = 128;
 pub struct Growth {
     #[command(flatten)]
     service: Service,
-    /// Numbers of objects at which to measure, in ascending order. The account's quota must allow the last one
+    /// Object counts at which to measure, in ascending order; the largest must fit the account's quota
     #[arg(long, value_delimiter = ',', default_value = "10000,100000", value_parser = value_parser!(u64).range(1..))]
     objects: Vec<u64>,
     /// The bucket to fill [default: a new one]
     #[arg(long)]
     bucket: Option<String>,
-    /// Objects of the same size that an earlier run has left in the bucket. They are read and compared, but not written first
+    /// Number of objects of the same size left in the bucket by an earlier run; these are verified instead of written
     #[arg(long, default_value_t = 0, requires = "bucket")]
     held: u64,
     /// The size of each object
@@ -42,7 +42,7 @@ pub struct Growth {
     /// Clients that send PUTs and GETs; one client lists
     #[arg(long, default_value_t = 16, value_parser = value_parser!(u64).range(1..=1024))]
     clients: u64,
-    /// Seconds per window, after a ramp-up of a quarter of it
+    /// Seconds per measurement window; ramp-up adds another 25%
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..=3600))]
     seconds: u64,
 }

@@ -28,7 +28,7 @@ pub struct Listing {
     /// Keys per page
     #[arg(long, default_value_t = 1000)]
     page: u32,
-    /// Clients that create them
+    /// Number of clients that create the keys
     #[arg(long, default_value_t = 64)]
     clients: u64,
     /// List this existing bucket instead of creating one

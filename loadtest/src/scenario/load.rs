@@ -19,10 +19,10 @@ pub struct Load {
     /// A built-in workload (mixed, small, writes, large, neighbours, aggressor, cold) or the path of a .toml file
     #[arg(long, default_value = "mixed")]
     workload: String,
-    /// Factor for all rates of the workload
+    /// Multiply all request rates in the workload by this factor
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
-    /// Measured seconds
+    /// Duration of the measurement in seconds
     #[arg(long, default_value_t = 20)]
     seconds: u64,
     /// Seconds of ramp-up before the measurement
@@ -31,13 +31,13 @@ pub struct Load {
     /// Seed for arrivals, keys and kinds of requests
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Use the given account for all accounts of the workload, with a bucket each: for services without Bulkhead's control plane
+    /// Use one account with a bucket per simulated tenant, for S3 services other than Bulkhead
     #[arg(long)]
     one_account: bool,
     /// Also write the report to this file, as JSON
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Format of the progress on standard error
+    /// Progress format on standard error
     #[arg(long, value_enum, default_value_t)]
     progress: Mode,
 }

@@ -33,20 +33,20 @@ pub struct Overload {
     /// Connections per source address
     #[arg(long, default_value_t = 500)]
     per_source: u32,
-    /// Cores reserved for load test, router and control plane; the nodes get the others. 0: no reservation
+    /// Cores reserved for the load test, router and control plane; nodes use the rest. 0 reserves none
     #[arg(long, default_value_t = 0)]
     own_cores: usize,
-    /// CPU limit of the nodes of all cells together, in percent of one core. A slow cell leaves the load test enough CPU to offer three
-    /// times its capacity. Needs root. 0: no limit
+    /// Total CPU limit for all nodes, in percent of one core; 0 means no limit. Use it to leave the load test enough CPU to overload the cell.
+    /// Requires root
     #[arg(long, default_value_t = 0)]
     nodes_cpu: u32,
     /// Seconds per load level
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// Requests per second at which the search for the highest load starts
+    /// Initial requests per second when searching for the maximum load
     #[arg(long, default_value_t = 300.0)]
     from: f64,
-    /// The p99 objective in milliseconds; under overload twice as much is allowed
+    /// p99 latency objective in milliseconds; doubled during overload
     #[arg(long, default_value_t = OVERLOAD_P99_MS)]
     slo_p99_ms: f64,
     /// Required goodput under overload, in percent of the highest load
@@ -55,7 +55,7 @@ pub struct Overload {
     /// Seconds after which the objective must be met again
     #[arg(long, default_value_t = 10)]
     recovery_seconds: u32,
-    /// Print the results without judging them
+    /// Report results without enforcing limits
     #[arg(long)]
     report_only: bool,
     /// Also write the results of overload and recovery to this file, as JSON; `report` plots them

@@ -68,10 +68,10 @@ pub struct Refusal {
     size: u64,
     #[arg(long, default_value_t = 16)]
     clients: usize,
-    /// Measured seconds per kind of result
+    /// Duration of each measurement in seconds
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Print the results without judging them
+    /// Report results without enforcing limits
     #[arg(long)]
     report_only: bool,
 }

@@ -29,10 +29,10 @@ const S3_CERTIFICATE: [&str; 2] = ["s3.key", "s3.crt"];
 pub struct Runbooks {
     #[command(flatten)]
     service: Service,
-    /// Only these faults, separated by commas
+    /// Inject only these faults (comma-separated)
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Incident>,
-    /// Seconds within which `bulkhead health` must name a fault
+    /// Seconds within which `bulkhead health` must report a fault
     #[arg(long, default_value_t = 10)]
     within: u64,
 }
@@ -50,13 +50,13 @@ pub enum Incident {
     ControlPlane,
     /// A clock is a minute fast
     Clock,
-    /// A certificate ends within days
+    /// A TLS certificate expires within days
     Certificate,
-    /// A cell cannot be made
+    /// Stamping a cell fails
     Stamp,
-    /// The flushes of a disk take long
+    /// Disk flushes are slow
     SlowDisk,
-    /// A disk is full (needs a private cluster, and root)
+    /// A disk is full (requires --private-cluster and root)
     FullDisk,
     /// A node has lost its data
     EmptyDisk,

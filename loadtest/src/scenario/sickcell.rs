@@ -40,10 +40,10 @@ pub struct SickCell {
     /// Seconds measured before and after the fault
     #[arg(long, default_value_t = 8)]
     seconds: u64,
-    /// Seconds of each fault
+    /// Duration of each fault in seconds
     #[arg(long, default_value_t = 15)]
     sick_seconds: u64,
-    /// Allowed growth of the healthy cell's p99 in percent; 20 ms are always allowed
+    /// Allowed increase in the healthy cell's p99 latency, in percent; an increase of 20 ms is always allowed
     #[arg(long, default_value_t = 50)]
     tolerance_percent: u32,
 }

@@ -51,16 +51,16 @@ const PER_SOURCE: usize = 500;
 pub struct SlowClients {
     #[command(flatten)]
     service: Service,
-    /// Well-behaved clients. Each sends fifteen requests per second, half of them PUTs; together as many PUTs as `dev` declares for a cell
+    /// Number of normal clients; each sends 15 requests per second, half of them PUTs
     #[arg(long, default_value_t = 8)]
     clients: u64,
-    /// Connections that send slowly: four of five send headers, the fifth a body
+    /// Number of connections that send slowly (80% headers, 20% bodies)
     #[arg(long, default_value_t = 2000)]
     loris: usize,
-    /// Clients that never read the answer
+    /// Number of clients that never read the response
     #[arg(long, default_value_t = 500)]
     deaf: usize,
-    /// Seconds measured before and after
+    /// Seconds to measure before and after the slow clients are connected
     #[arg(long, default_value_t = 8)]
     seconds: u64,
     /// Seconds over which the slow clients arrive
@@ -69,7 +69,7 @@ pub struct SlowClients {
     /// Seconds measured with slow clients
     #[arg(long, default_value_t = 40)]
     slow_seconds: u64,
-    /// Allowed growth of the other clients' p99 in percent; 20 ms are always allowed
+    /// Allowed increase in the normal clients' p99 latency, in percent; an increase of 20 ms is always allowed
     #[arg(long, default_value_t = 50)]
     tolerance_percent: u32,
 }

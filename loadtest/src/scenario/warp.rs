@@ -31,7 +31,7 @@ use tokio::task::JoinSet;
 pub struct Warp {
     #[command(flatten)]
     service: Service,
-    /// Clients
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 20)]
     concurrent: usize,
     /// Object size
@@ -40,7 +40,7 @@ pub struct Warp {
     /// Objects written before the run
     #[arg(long, default_value_t = 2_500)]
     objects: u64,
-    /// Seconds of the run
+    /// Duration of the run in seconds
     #[arg(long, default_value_t = 300)]
     duration: u64,
     #[arg(long, default_value_t = 45)]
@@ -54,7 +54,7 @@ pub struct Warp {
     /// Seed for the operations and keys
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Also write every request to this file, in the columns of warp's own data (uncompressed)
+    /// Also log every request to this file, in warp's benchmark data format (uncompressed)
     #[arg(long)]
     benchdata: Option<PathBuf>,
 }

@@ -37,7 +37,7 @@ pub struct Wipe {
     /// Clients that write, read, delete and list meanwhile
     #[arg(long, default_value_t = 4)]
     clients: u64,
-    /// Seconds of load before and after
+    /// Seconds of load before and after the replacement
     #[arg(long, default_value_t = 20)]
     seconds: u64,
     /// Seed for object lengths and the clients' choices

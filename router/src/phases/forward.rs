@@ -98,7 +98,8 @@ pub(super) fn prepare(mut headers: HeaderMap, cx: &RequestCx) -> Result<HeaderMa
     head::from_client(&mut headers);
     head::for_cell(&mut headers, cx.request, cx.sender(), cx.location.as_ref().ok_or(Fault::NoHome)?);
     if let Some(bucket) = cx.identity.bucket.as_ref().filter(|_| cx.identity.is_for_website) {
-        let bucket = HeaderValue::try_from(bucket).map_err(|_| Fault::Malformed("The host is no bucket's website."))?;
+        let bucket = HeaderValue::try_from(bucket)
+            .map_err(|_| Fault::Malformed("The host name does not match any bucket website."))?;
         headers.insert(headers::WEBSITE, bucket);
     }
     if let Some(voucher) = &cx.voucher {

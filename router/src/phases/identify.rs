@@ -70,14 +70,14 @@ pub fn identify(
 ) -> Result<Identity, Fault> {
     let host = host(version, headers)?;
     if uri.host().is_some_and(|named| !named.eq_ignore_ascii_case(host)) {
-        return Err(Fault::Malformed("The request line and the Host header name different hosts."));
+        return Err(Fault::Malformed("The request line and the Host header specify different hosts."));
     }
     if let Some(bucket) = bucket_in_host(host, &domains.websites) {
         let bucket = Some(bucket.to_ascii_lowercase());
         return Ok(Identity { bucket, call: Some(Call::GetObject), is_for_website: true, ..Identity::default() });
     }
     let address = Address::parse(bucket_in_host(host, &domains.s3), uri.path())
-        .map_err(|_| Fault::Malformed("The path is not UTF-8 once it is decoded."))?;
+        .map_err(|_| Fault::Malformed("The decoded path is not valid UTF-8."))?;
     let query = Query::parse(uri.query().unwrap_or_default());
     Ok(Identity {
         call: Call::find(method, On::of(&address), &query, |name| headers.contains_key(name)).ok(),
@@ -91,7 +91,9 @@ pub fn identify(
 fn host(version: Version, headers: &HeaderMap) -> Result<&str, Fault> {
     let mut hosts = headers.get_all(header::HOST).iter();
     let host = match (hosts.next(), hosts.next()) {
-        (Some(host), None) => host.to_str().map_err(|_| Fault::Malformed("The Host header is not text."))?,
+        (Some(host), None) => {
+            host.to_str().map_err(|_| Fault::Malformed("The Host header contains invalid characters."))?
+        }
         (None, _) if version < Version::HTTP_11 => "",
         (None, _) => return Err(Fault::Malformed("The Host header is missing.")),
         (Some(_), Some(_)) => return Err(Fault::Malformed("There is more than one Host header.")),

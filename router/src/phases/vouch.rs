@@ -117,7 +117,8 @@ pub(super) fn is_elsewhere(router: &Router, cx: &RequestCx) -> bool {
 /// Asks the signer's cell. This is a request of its own, with its own line in the log.
 async fn ask(router: &Router, (scope, token): &Credentials, of: &RequestCx) -> Result<Vouched, Fault> {
     let sensitive = |text: &str| {
-        let value = HeaderValue::try_from(text).map_err(|_| Fault::Malformed("The credentials are not plain text."));
+        let value =
+            HeaderValue::try_from(text).map_err(|_| Fault::Malformed("The credentials contain invalid characters."));
         value.map(|mut value| {
             value.set_sensitive(true);
             value

@@ -5,7 +5,7 @@
 
 use super::durable;
 use crate::limits::SYNC_BACKOFF_MAX;
-use bulkhead_model::{FleetId, headers};
+use bulkhead_model::{FleetId, headers, text::without_bom};
 use bulkhead_service::{Env, client::Client};
 use http::HeaderMap;
 use parking_lot::Mutex;
@@ -21,13 +21,14 @@ const NAME: &str = "fleet";
 #[derive(Debug, thiserror::Error)]
 pub enum FleetError {
     #[error(
-        "it belongs to fleet {theirs}, and this router to fleet {own}, which it goes on serving from its saved table. If the router is to change fleets, \
-         give it an empty data directory"
+        "it belongs to fleet {theirs}, but this router belongs to fleet {own} and continues to use its saved \
+         routing table. To move the router to another fleet, start it with an empty data directory"
     )]
     Other { own: FleetId, theirs: FleetId },
     #[error(
-        "{} is empty, so this router cannot tell its own fleet from another, and serves only from its saved table. Write the id that \
-         `bulkhead control-plane recovery --json` shows as `fleet` into the file, or delete the file to trust the control plane in the configuration",
+        "{} is empty, so this router cannot identify its fleet and uses only its saved routing table. Write \
+         the `fleet` value from `bulkhead control-plane recovery --json` to the file, or delete the file to \
+         trust the configured control plane",
         file.display()
     )]
     Lost { file: PathBuf },
@@ -61,7 +62,7 @@ impl OwnFleet {
         let own = Self { dir: dir.to_owned(), identity: Mutex::new(Identity::Lost), client };
         match own.may_follow() {
             Ok(()) => {}
-            Err(error @ FleetError::Lost { .. }) => tracing::error!(%error, "the control plane is not followed"),
+            Err(error @ FleetError::Lost { .. }) => tracing::error!(%error, "ignoring the control plane"),
             Err(error @ (FleetError::Other { .. } | FleetError::File { .. })) => return Err(error),
         }
         Ok(own)
@@ -122,7 +123,11 @@ fn read(file: &Path) -> Result<Identity, FleetError> {
     match fs::read_to_string(file) {
         // Older builds did not sync the file, so a power cut could leave it empty, or with zeros.
         Ok(text) if text.trim().bytes().all(|byte| byte == 0) => Ok(Identity::Lost),
-        Ok(text) => text.trim().parse().map(Identity::Known).map_err(|why| failed(io::Error::other(format!("{why}")))),
+        Ok(text) => without_bom(&text)
+            .trim()
+            .parse()
+            .map(Identity::Known)
+            .map_err(|why| failed(io::Error::other(format!("{why}")))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Identity::New),
         Err(why) => Err(failed(why)),
     }
@@ -153,7 +158,7 @@ mod tests {
         assert_eq!(*own.identity.lock(), Identity::Known(FleetId(1)));
         own.check(&answer(Some(1))).expect("the same");
         let error = own.check(&answer(Some(2))).expect_err("another").to_string();
-        assert!(error.contains("goes on serving from its saved table"), "{error}");
+        assert!(error.contains("continues to use its saved routing table"), "{error}");
         fs::write(below.join("fleet"), "nonsense").expect("writable");
         assert!(load(&below).is_err());
     }

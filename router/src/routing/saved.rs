@@ -34,7 +34,7 @@ pub enum SavedError {
     Io { file: PathBuf, why: io::Error },
     #[error("{} is not a routing table: {why}", file.display())]
     Malformed { file: PathBuf, why: String },
-    #[error("{} has format {found}; a file of this name has format 1", file.display())]
+    #[error("{} has format {found}; expected format 1", file.display())]
     Format { file: PathBuf, found: u32 },
 }
 

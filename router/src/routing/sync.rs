@@ -28,11 +28,11 @@ const FEED_TIMEOUT: Duration = Duration::from_secs(FEED_WAIT_SECONDS + 5);
 enum SyncError {
     #[error("the control plane did not answer: {0}")]
     Call(#[from] ClientError),
-    #[error("the control plane's routing table is refused: {0}")]
+    #[error("rejected the control plane's routing table: {0}")]
     Older(#[from] Older),
     #[error("the control plane's routing table cannot be read: {0}")]
     Malformed(#[from] Malformed),
-    #[error("the control plane is not followed: {0}")]
+    #[error("ignoring the control plane: {0}")]
     Fleet(#[from] FleetError),
 }
 

@@ -27,8 +27,8 @@ pub struct Location {
 /// A table that is older than the router's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "version {offered} is older than {have}, so this router keeps its own table. A control plane that was restored takes over what the cells hold, and \
-     goes on from there"
+    "version {offered} is older than {have}, so this router keeps its current table. Updates resume when a \
+     recovered control plane has caught up with the cells"
 )]
 pub struct Older {
     pub have: u64,

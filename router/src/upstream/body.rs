@@ -200,7 +200,7 @@ pub struct Streamed {
 
 /// The answer to the client has ended, so nobody needs the rest of the request.
 #[derive(Debug, thiserror::Error)]
-#[error("the try was given up")]
+#[error("the attempt was cancelled")]
 struct Abandoned;
 
 impl Streamed {

@@ -217,7 +217,7 @@ async fn a_write_that_began_before_the_majority_went_is_said_to_be_of_unknown_ou
     fleet.all_next(&Act::Unsettled);
     let response = fleet.send(Method::PUT, "/bucket/k", SMALL).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
-    assert!(text(&response).contains("may have been carried out"), "{}", text(&response));
+    assert!(text(&response).contains("may have succeeded"), "{}", text(&response));
     assert!(response.headers().contains_key(header::RETRY_AFTER));
 }
 

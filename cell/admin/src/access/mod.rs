@@ -124,7 +124,9 @@ fn requester<R: Reader>(
         cell::Requester::User(name) => name,
     };
     let missing = || {
-        AdminError::Missing(format!("account {account} has no user {name}; `bulkhead user list {account}` shows all"))
+        AdminError::Missing(format!(
+            "user {name} not found in account {account}; list users with `bulkhead user list {account}`"
+        ))
     };
     let user = view.identity(account, IdentityKind::User, name)?.ok_or_else(missing)?;
     let policies = policies_of(view, account, &user)?;

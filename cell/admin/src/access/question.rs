@@ -20,7 +20,7 @@ pub fn action_of(name: &str, version: Option<VersionName>) -> Result<(&'static s
     let is_of_s3 = |action: &str| action.starts_with("s3:");
     let Some((action, target)) = action(name).filter(|(action, _)| is_of_s3(action)) else {
         let known: Vec<_> = action_names().filter(|name| is_of_s3(name)).collect();
-        return Err(AdminError::Invalid(format!("there is no S3 action {name}; there are {}", known.join(", "))));
+        return Err(AdminError::Invalid(format!("unknown S3 action {name}; supported actions: {}", known.join(", "))));
     };
     let of_version =
         Call::ALL.iter().find(|call| call.permission() == action).map(|call| call.permission_for_version());
@@ -28,7 +28,7 @@ pub fn action_of(name: &str, version: Option<VersionName>) -> Result<(&'static s
         None => Ok((action, target)),
         Some(other) => {
             let why = format!(
-                "a request that names a version needs {other}, not {action}: ask for that, or leave out s3:VersionId"
+                "a request for a specific version requires {other}, not {action}; check that action instead, or omit s3:VersionId"
             );
             Err(AdminError::Invalid(why))
         }
@@ -60,24 +60,25 @@ impl<'q> On<'q> {
             None => (None, None),
         };
         let wrong = |allowed: &str| {
-            let found = resource.map_or_else(|| "none is given".to_owned(), |text| format!("it is {text:?}"));
-            Err(AdminError::Invalid(format!("the resource of {action} must be {allowed}, and {found}")))
+            let found =
+                resource.map_or_else(|| "none was specified".to_owned(), |text| format!("{text:?} was specified"));
+            Err(AdminError::Invalid(format!("the resource of {action} must be {allowed}, but {found}")))
         };
         let (name, key) = match (target, bucket, key) {
             (Target::Account | Target::Identity | Target::Key, None, None) if resource.is_none() => {
                 return Ok(Self::Account("arn:aws:s3:::*".into()));
             }
             (Target::Account | Target::Identity | Target::Key, _, _) => {
-                return wrong("left out, because it is the account");
+                return wrong("omitted (the action applies to the account)");
             }
             // The bucket need not exist yet.
             (Target::Bucket, Some(bucket), None) if action == Call::CreateBucket.permission() => {
                 return Ok(Self::Account(format!("arn:aws:s3:::{bucket}")));
             }
             (Target::Bucket, Some(bucket), None) => (bucket, None),
-            (Target::Bucket, _, _) => return wrong("a bucket, as in BUCKET"),
+            (Target::Bucket, _, _) => return wrong("a bucket (BUCKET)"),
             (Target::Object, Some(bucket), Some(key)) if !key.is_empty() => (bucket, Some(key)),
-            (Target::Object, _, _) => return wrong("an object, as in BUCKET/KEY"),
+            (Target::Object, _, _) => return wrong("an object (BUCKET/KEY)"),
         };
         let missing = || AdminError::Missing(format!("the account's cell has no bucket {name}"));
         Ok(Self::Bucket { record: view.bucket(name)?.ok_or_else(missing)?, name, key })
@@ -104,16 +105,18 @@ impl Given {
                 let keys = keys.collect::<Vec<_>>().join(", ");
                 let why = match Key::parse(name) {
                     Some(_) => {
-                        format!("{name} follows from the user and the resource and cannot be given; allowed are {keys}")
+                        format!(
+                            "{name} is derived from the user and the resource and cannot be set; supported keys: {keys}"
+                        )
                     }
-                    None => format!("there is no condition key {name}; there are {keys}"),
+                    None => format!("unknown condition key {name}; supported keys: {keys}"),
                 };
                 return Err(AdminError::Invalid(why));
             };
             texts.iter().try_for_each(|text| key.check(text)).map_err(AdminError::Invalid)?;
             let has_several = key.kind() == Kind::Texts;
             if values.insert(key, texts.clone()).is_some() || (texts.len() != 1 && !has_several) {
-                return Err(AdminError::Invalid(format!("{name} needs one value")));
+                return Err(AdminError::Invalid(format!("{name} requires exactly one value")));
             }
         }
         let version = match values.remove(&Key::VersionId).and_then(|texts| texts.into_iter().next()) {

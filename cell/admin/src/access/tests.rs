@@ -181,9 +181,9 @@ fn a_question_that_no_request_answers_is_refused_with_what_is_allowed() {
         ("s3:GetObjects", object, None, ["s3:GetObjects", "s3:GetObjectTagging"]),
         ("iam:GetUser", None, None, ["iam:GetUser", "s3:GetObjectTagging"]),
         (get, Some("b"), None, ["\"b\"", "BUCKET/KEY"]),
-        (get, None, None, ["none is given", "BUCKET/KEY"]),
-        ("s3:ListBucket", object, None, ["\"b/k\"", "as in BUCKET"]),
-        ("s3:ListAllMyBuckets", object, None, ["\"b/k\"", "left out"]),
+        (get, None, None, ["none was specified", "BUCKET/KEY"]),
+        ("s3:ListBucket", object, None, ["\"b/k\"", "a bucket (BUCKET)"]),
+        ("s3:ListAllMyBuckets", object, None, ["\"b/k\"", "omitted"]),
         (get, object, Some(("aws:SourceVpc", "a")), ["aws:SourceVpc", "aws:SourceIp"]),
         (get, object, Some(("aws:username", "a")), ["aws:username", "aws:SourceIp"]),
         (get, object, Some(("aws:SourceIp", "here")), ["\"here\"", "an IP address"]),
@@ -194,7 +194,7 @@ fn a_question_that_no_request_answers_is_refused_with_what_is_allowed() {
         let AdminError::Invalid(why) = refused else { panic!("{refused}") };
         assert!(says.iter().all(|part| why.contains(part)), "{why}");
     }
-    for (user, resource, says) in [("bob", "c/k", "no bucket c"), ("eve", "b/k", "no user eve")] {
+    for (user, resource, says) in [("bob", "c/k", "no bucket c"), ("eve", "b/k", "user eve not found")] {
         let refused = tenant.ask(1, User(user.into()), (get, Some(resource)), &[]).expect_err(says);
         assert!(matches!(&refused, AdminError::Missing(why) if why.contains(says)), "{refused}");
     }

@@ -38,9 +38,9 @@ use tokio::{
 pub enum AdmissionError {
     #[error("the account's queues are full")]
     QueueFull,
-    #[error("the request waited too long for its turn")]
+    #[error("the request waited too long in the queue")]
     TooOld,
-    #[error("the request's deadline passed before its turn came")]
+    #[error("the request's deadline passed while it was queued")]
     Deadline,
 }
 

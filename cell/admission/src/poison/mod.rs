@@ -235,7 +235,7 @@ impl Poison {
         for refused in self.0.refused.load().values().filter(|refused| !before.contains_key(&refused.hash)) {
             tracing::warn!(
                 account = %refused.account, operation = refused.operation, shape = format_args!("{:016x}", refused.hash),
-                crashes = refused.crashes, scope = ?refused.scope, "suspected of crashing nodes: refused or executed alone for a while"
+                crashes = refused.crashes, scope = ?refused.scope, "suspected of crashing nodes; temporarily rejected or run in isolation"
             );
         }
     }

@@ -52,9 +52,7 @@ impl Further {
         if self.dir.join(LOCK).try_exists()? {
             return Ok(());
         }
-        Err(io::Error::other(
-            "its files are gone. Restart the node, which then copies their chunks from the other nodes",
-        ))
+        Err(io::Error::other("its files are missing. Restart the node to copy the lost chunks from the other nodes"))
     }
 
     fn named<T>(&self, result: io::Result<T>) -> io::Result<T> {
@@ -88,7 +86,7 @@ impl SpreadDisk {
             // Made anew, the directory would lie on the disk below the mount point, and its files would count as deleted.
             let opened = match links.iter().any(|(_, file)| file.starts_with(&dir)) && !dir.is_dir() {
                 true => Err(io::Error::other(
-                    "its directory is gone. Mount it; or, if it is a new disk, make the directory",
+                    "its directory is missing. Mount the disk, or create the directory if the disk is new",
                 )),
                 false => RealDisk::open(&dir),
             };
@@ -139,7 +137,7 @@ impl SpreadDisk {
         self.further.iter().filter(|(further, _)| !further.has_failed.load(Relaxed)).filter_map(|(further, disk)| {
             let free = further.written(further.check().and_then(|()| disk.free_bytes()));
             Some((
-                free.inspect_err(|error| tracing::error!(%error, "a disk is not used any more")).ok()?,
+                free.inspect_err(|error| tracing::error!(%error, "a disk was taken out of service")).ok()?,
                 further,
                 disk,
             ))

@@ -98,7 +98,7 @@ async fn a_disk_that_is_emptied_while_the_node_runs_is_reported_and_acknowledges
         fs::remove_file(file.expect("listed").path()).expect("removed");
     }
     let state = store.figures().state;
-    assert!(matches!(&state, DiskState::Suspect { last, .. } if last.contains("its files are gone")), "{state:?}");
+    assert!(matches!(&state, DiskState::Suspect { last, .. } if last.contains("its files are missing")), "{state:?}");
     assert!(store.put(chunk(1, LEN), deadline()).await.is_err(), "the open extent is deleted");
     store.put(chunk(2, LEN), deadline()).await.expect("stored on the first disk");
     store.shutdown().await;

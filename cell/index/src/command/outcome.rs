@@ -171,11 +171,11 @@ pub enum Refusal {
     IdentitiesChanged,
     #[error("the cell belongs to fleet {fleet}")]
     OtherFleet { fleet: FleetId },
-    #[error("the cell has change feeds of {max} accounts, and cannot have more")]
+    #[error("the cell has reached its limit of {max} accounts with change feeds")]
     TooManyFeeds { max: u64 },
-    #[error("the account has {max} followers, and cannot have more")]
+    #[error("the account's change feed has reached its limit of {max} followers")]
     TooManyFollowers { max: u64 },
-    #[error("nobody follows the account")]
+    #[error("the account has no change feed")]
     NotFollowed,
     #[error("the next step of the import is {next}")]
     ImportSkips { next: u64 },
@@ -194,7 +194,7 @@ pub enum Refusal {
     #[error("the account's undo log does not have that moment")]
     OutsideUndoLog,
     #[error(
-        "it has a complete copy of the account, and no proof that the account was deleted or can be read elsewhere"
+        "this may be the last complete copy of the account: there is no proof that the account was deleted or is readable elsewhere"
     )]
     MayBeLastCopy,
 }

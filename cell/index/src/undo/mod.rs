@@ -182,7 +182,7 @@ pub fn refuses(
     let earliest = window.earliest(now);
     let [asked, from, to] = [at, earliest, now].map(date::document_date);
     Ok((!(earliest..=now).contains(&at))
-        .then(|| format!("the undo log of account {account} reaches from {from} to {to}, and does not have {asked}")))
+        .then(|| format!("{asked} is outside the undo log of account {account}, which covers {from} to {to}")))
 }
 
 /// The value that an item had at a moment, given its present one. `records` is a cursor of the log's family.

@@ -143,7 +143,8 @@ impl Job for Census {
 
     fn progress(&self) -> Progress {
         let Counts { chunks, freed, missing, .. } = self.cx.figures.snapshot().census;
-        let doing = if self.running.is_some() { "compares chunks with the index" } else { "waits for the next census" };
+        let doing =
+            if self.running.is_some() { "comparing chunks with the index" } else { "waiting for the next census" };
         Progress { doing: doing.to_owned(), counts: vec![("chunks", chunks), ("freed", freed), ("missing", missing)] }
     }
 }

@@ -81,7 +81,7 @@ impl Job for Passes {
         let (examined, expired) = (rules().map(|rule| rule.examined).sum(), rules().map(|rule| rule.expired).sum());
         let left = pass.buckets.len() as u64;
         let counts = vec![("examined", examined), ("expired", expired), ("buckets left", left)];
-        Progress { doing: "applies the rules of a bucket".to_owned(), counts }
+        Progress { doing: "applying lifecycle rules".to_owned(), counts }
     }
 }
 
@@ -194,7 +194,7 @@ impl Passes {
                 // The bucket is gone.
                 Ok(_) | Err(IndexError::Refused(_)) => vec![ExpiredItem::Changed; places.len()],
                 Err(IndexError::Submit(error)) => {
-                    tracing::warn!(%error, "due objects were not deleted; the next pass tries again");
+                    tracing::warn!(%error, "could not delete expired objects; the next pass will retry");
                     places.iter().for_each(|place| rules[*place].left += 1);
                     continue;
                 }

@@ -33,7 +33,7 @@ use tokio::time::{Instant, sleep};
 pub enum Error {
     #[error(transparent)]
     Index(#[from] IndexError),
-    #[error("a named key of account {0} cannot be rotated: {1}")]
+    #[error("cannot rotate a KMS key of account {0}: {1}")]
     Key(AccountId, KeyError),
 }
 
@@ -199,7 +199,9 @@ impl Job for KeepNamedKeys {
         let Left { kept, example, full } = self.left;
         let doing = example.map(|(account, id, until)| {
             let until = document_date(until);
-            format!("keeps key {id} of account {account} until {until}: a version under COMPLIANCE retention needs it")
+            format!(
+                "keeping key {id} of account {account} until {until}: a version under COMPLIANCE retention needs it"
+            )
         });
         let counts = [
             ("rotated", self.rotated),

@@ -31,7 +31,7 @@ use tokio::time::sleep_until;
 pub enum RepairError {
     #[error(transparent)]
     Index(#[from] IndexError),
-    #[error("{failed} missing copies could not be made, although their nodes answer")]
+    #[error("could not repair {failed} of the missing copies, although their nodes are reachable")]
     Stuck { failed: usize },
 }
 

@@ -57,9 +57,10 @@ pub struct KeepRootKeys {
 
 #[derive(Debug, thiserror::Error)]
 pub enum RootKeysError {
-    #[error("{0}. The node goes on with the keys that it has, but would not start again")]
+    #[error("{0}. The node keeps using the keys it has loaded, but cannot restart until this is fixed")]
     File(#[from] ConfigError),
-    #[error("{} lacks a key that the cell needs: {why}. The node goes on with the keys that it has, but would not start again", file.display())]
+    #[error("{} is missing a key that the cell needs: {why}. \
+         The node keeps using the keys it has loaded, but cannot restart until this is fixed", file.display())]
     Removed { file: PathBuf, why: KeyError },
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -67,15 +68,16 @@ pub enum RootKeysError {
     #[error(transparent)]
     Unusable(KeyError),
     #[error(
-        "the keys of {keys} accounts, such as {account}, are wrapped by an old version of the root key and cannot be rewrapped: {why}. If \
-         min_decryption_version was raised in Vault, lower it until this job reports that the newest version wraps all keys"
+        "some account keys ({keys}, including that of account {account}) are wrapped by an old version of the \
+         root key and cannot be rewrapped: {why}. If min_decryption_version was raised in Vault, lower it \
+         until this job reports that the newest version wraps all keys"
     )]
     Outdated { keys: u64, account: AccountId, why: KeyError },
     #[error(transparent)]
     Index(#[from] IndexError),
     #[error("the index cannot be read: {0}")]
     Store(#[from] StoreError),
-    #[error("the file of root keys was not read: {0}")]
+    #[error("cannot read the root keys file: {0}")]
     Aborted(String),
 }
 
@@ -180,7 +182,7 @@ impl KeepRootKeys {
         match (preferred.as_ref().map(shown), self.keyring.agreed()) {
             (Some(preferred), Err(nodes)) if !nodes.is_empty() => {
                 let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-                format!("{current} is in use; {preferred} waits to be listed first on the nodes {nodes}")
+                format!("{current} is in use; to switch to {preferred}, list it first on nodes {nodes}")
             }
             (Some(preferred), _) => format!("{current} is in use; {preferred} is next"),
             (None, _) if retiring.is_empty() => match self.versions.newest() {

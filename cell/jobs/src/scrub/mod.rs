@@ -93,7 +93,7 @@ impl Job for Scrub {
 
     fn progress(&self) -> Progress {
         let Counts { read, of, damaged, .. } = self.cx.figures.snapshot().scrub;
-        let doing = if self.pass.is_some() { "reads all chunks" } else { "waits for the next pass" };
+        let doing = if self.pass.is_some() { "verifying all chunks" } else { "waiting for the next pass" };
         Progress { doing: doing.to_owned(), counts: vec![("read", read), ("of", of), ("damaged", damaged)] }
     }
 }
@@ -148,7 +148,7 @@ impl Scrub {
             Health::Whole { bytes } => Ok(bytes),
             Health::Missing => Ok(0),
             Health::Damaged { why } => {
-                tracing::error!(%chunk, why, "a chunk is damaged on this disk; it goes to repair");
+                tracing::error!(%chunk, why, "a chunk is damaged on this disk; queued for repair");
                 chunks.lacks_here(chunk);
                 figures.scrub(|scrub| scrub.damaged += 1);
                 Ok(chunks.local().chunk_bytes())

@@ -17,7 +17,7 @@ use bulkhead_cell_index::encryption::RootKeyName;
 
 /// The bytes were not encrypted with this key for this place, or were changed since.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the bytes do not decrypt with their key")]
+#[error("the data cannot be decrypted with its key")]
 pub struct NotAuthentic;
 
 /// Why a root key cannot wrap or unwrap an account's key. The texts are for operators.

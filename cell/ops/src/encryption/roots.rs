@@ -38,7 +38,7 @@ enum Entry {
 impl Validate for File {
     fn validate(&self) -> Result<(), String> {
         if self.key.len() > ROOT_KEYS_MAX {
-            return Err(format!("it has {} keys, but at most {ROOT_KEYS_MAX} are allowed", self.key.len()));
+            return Err(format!("the file lists {} keys, but at most {ROOT_KEYS_MAX} are allowed", self.key.len()));
         }
         self.key.iter().try_for_each(|entry| match entry {
             Entry::File(_) => Ok(()),
@@ -151,7 +151,7 @@ impl RootKey {
             }
         };
         let key = key.filter(|key| id_of(key) == stored.id);
-        key.ok_or_else(|| self.unusable(format!("it does not unwrap the key of account {account}")))
+        key.ok_or_else(|| self.unusable(format!("it cannot unwrap the key of account {account}")))
     }
 
     /// Wraps a key, and proves that it can be unwrapped: a token may allow the one and not the other.
@@ -230,7 +230,7 @@ mod tests {
         let vault = |rest: &str| format!("[[key]]\nvault = {{ token_file = 't', {rest} }}");
         for (list, reason) in [
             ("[[key]]\nfile = 'lost.key'".to_owned(), "lost.key cannot be read"),
-            ("[[key]]\nfile = 'short.key'".to_owned(), "a key is 64 hex digits"),
+            ("[[key]]\nfile = 'short.key'".to_owned(), "a key must be 64 hex digits"),
             ("[[key]]\npath = 'a.key'".to_owned(), "expected `file` or `vault`"),
             ("[[keys]]\nfile = 'a.key'".to_owned(), "unknown field `keys`"),
             (vault("address = 'http://vault.example.org', key = 'k'"), "must begin with https://"),

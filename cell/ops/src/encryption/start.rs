@@ -7,7 +7,9 @@ use bulkhead_cell_index::view::IndexView;
 /// The reason why a running node is not ready, if it lacks a root key.
 pub fn lacks(keyring: &Keyring, view: &IndexView) -> Option<String> {
     match view.root_keys() {
-        Ok(needed) => keyring.check(needed.as_ref()).err().map(|why| format!("a key in its file of root keys: {why}")),
-        Err(error) => Some(format!("its index to be readable: {error}")),
+        Ok(needed) => {
+            keyring.check(needed.as_ref()).err().map(|why| format!("a key to be added to the root keys file: {why}"))
+        }
+        Err(error) => Some(format!("the index to become readable: {error}")),
     }
 }

@@ -24,15 +24,18 @@ use std::{
 /// Why a node was not marked, or a fault was not injected.
 #[derive(Debug, thiserror::Error)]
 pub enum FaultError {
-    #[error("this node is not marked, so no faults are injected into it (PUT /admin/v1/drill)")]
+    #[error("this node is not marked for fault injection; mark it with PUT /admin/v1/drill")]
     NotMarked,
     #[error("this node is not marked for certification")]
     NotCertifying,
-    #[error("the cell has {buckets} buckets: what serves tenants is not certified")]
+    #[error(
+        "only an empty cell can be certified, but this cell has {}",
+        bulkhead_model::text::count(buckets, "bucket")
+    )]
     HasBuckets { buckets: u64 },
-    #[error("neither this node's configuration (`drills = true`) nor its blueprint (`dev`) allows faults")]
+    #[error("fault injection requires `drills = true` in the node's configuration, or the `dev` blueprint")]
     NotAllowed,
-    #[error("a mark holds for 1 to {MARK_SECONDS_MAX} seconds, not for {0}")]
+    #[error("the duration of a mark must be 1 to {MARK_SECONDS_MAX} seconds, not {0}")]
     Seconds(u64),
     #[error("node {0} is not a member of this cell")]
     NoSuchNode(NodeId),

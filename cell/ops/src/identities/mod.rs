@@ -114,7 +114,7 @@ pub async fn change<T>(
             Err(error) => return Err(error),
         }
     }
-    Err(OpError::NotExecuted("other changes of the account's users, groups and policies came between".into()))
+    Err(OpError::NotExecuted("the account's users, groups or policies were modified concurrently".into()))
 }
 
 /// A policy that counts for a user.
@@ -203,8 +203,9 @@ pub fn check_name(what: &str, name: &str, max: usize) -> Result<(), OpError> {
     if (1..=max).contains(&name.len()) && name.chars().all(is_allowed) {
         return Ok(());
     }
-    let message =
-        format!("The specified value for {what} is invalid. It must have 1 to {max} of A-Z, a-z, 0-9 and +=,.@_-");
+    let message = format!(
+        "The specified value for {what} is invalid. It must be 1 to {max} characters from A-Z, a-z, 0-9 and +=,.@_-"
+    );
     Err(IdentityError::Invalid(message).into())
 }
 
@@ -234,8 +235,9 @@ pub fn check_tags(before: &Tags, tags: &Tags) -> Result<(), OpError> {
     match tags.iter().filter(|tag| !before.contains(tag)).find(is_long) {
         Some((key, _)) => {
             let (key_max, max) = (TAG_KEY_CHARACTERS_MAX, TAG_VALUE_CHARACTERS_MAX);
-            let message =
-                format!("The tag {key:?} is invalid. A key has 1 to {key_max} characters, and a value at most {max}.");
+            let message = format!(
+                "The tag {key:?} is invalid. Tag keys must be 1 to {key_max} characters long, and values at most {max}."
+            );
             Err(IdentityError::Invalid(message).into())
         }
         None => Ok(()),

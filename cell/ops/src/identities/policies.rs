@@ -28,7 +28,7 @@ pub(super) fn check_document(document: &str, format: u8) -> Result<(), OpError> 
 /// Refuses condition keys that have a value only in the policy of a bucket. Nodes of older builds could not read them either.
 pub(super) fn without_log_delivery(policy: Policy) -> Result<Policy, OpError> {
     if policy.names_log_delivery() {
-        let why = "The policy is not valid: aws:SourceArn and aws:SourceAccount are for policies of buckets only.";
+        let why = "The policy is not valid: aws:SourceArn and aws:SourceAccount can be used only in bucket policies.";
         return Err(IdentityError::MalformedPolicy(why.into()).into());
     }
     Ok(policy)
@@ -78,7 +78,11 @@ impl Edit<'_> {
             identity.policies.push(NamedPolicy { name: name.to_owned(), document: document.to_owned() });
             identity.policies.sort_unstable_by(|a, b| a.name.cmp(&b.name));
             let documents = identity.policies.iter_mut().map(|policy| &mut policy.document);
-            fit(documents, "the characters of all own policies of a user, group or role", OWN_POLICIES_CHARACTERS_MAX)
+            fit(
+                documents,
+                "total characters in the inline policies of a user, group or role",
+                OWN_POLICIES_CHARACTERS_MAX,
+            )
         });
         changed.map(drop)
     }

@@ -17,12 +17,12 @@ const CREATED: Timestamp = Timestamp(1_423_180_800_000);
 /// The name of each, what it allows in words, and the actions that it allows on everything.
 static POLICIES: [(&str, &str, &str); 5] = [
     ("AdministratorAccess", "Allows everything.", r#""*""#),
-    ("AmazonS3FullAccess", "Allows everything with all buckets.", r#""s3:*""#),
-    ("AmazonS3ReadOnlyAccess", "Allows reading all buckets.", r#"["s3:Get*", "s3:List*"]"#),
-    ("IAMFullAccess", "Allows everything with users, groups, roles and policies.", r#""iam:*""#),
+    ("AmazonS3FullAccess", "Allows full access to all buckets.", r#""s3:*""#),
+    ("AmazonS3ReadOnlyAccess", "Allows read-only access to all buckets.", r#"["s3:Get*", "s3:List*"]"#),
+    ("IAMFullAccess", "Allows full access to users, groups, roles and policies.", r#""iam:*""#),
     (
         "IAMReadOnlyAccess",
-        "Allows reading users, groups, roles and policies.",
+        "Allows read-only access to users, groups, roles and policies.",
         r#"["iam:GenerateCredentialReport", "iam:GenerateServiceLastAccessedDetails", "iam:Get*", "iam:List*", "iam:SimulateCustomPolicy", "iam:SimulatePrincipalPolicy"]"#,
     ),
 ];
@@ -82,7 +82,7 @@ pub fn managed_policy<R: Reader>(
 pub fn check_changeable(name: &str) -> Result<(), OpError> {
     if is_provided(name) {
         return Err(OpError::AccessDenied(Some(format!(
-            "{name} is a policy of AWS, which nobody can change or delete."
+            "{name} is an AWS managed policy and cannot be changed or deleted."
         ))));
     }
     Ok(())
@@ -92,7 +92,7 @@ pub fn check_changeable(name: &str) -> Result<(), OpError> {
 pub fn missing(name: &str) -> OpError {
     let what = if is_provided(name) {
         let names: Vec<_> = POLICIES.iter().map(|(name, ..)| *name).collect();
-        format!("policy {name} (of AWS's policies there are {})", names.join(", "))
+        format!("policy {name} (available AWS managed policies: {})", names.join(", "))
     } else {
         format!("policy with name {name}")
     };

@@ -98,7 +98,7 @@ fn check_url(issuer: &str) -> Result<(), OpError> {
         return Ok(());
     }
     let message = format!(
-        "Invalid Open ID Connect Provider URL. It must have at most {PROVIDER_TEXT_CHARACTERS_MAX} characters, and no query and no fragment."
+        "Invalid Open ID Connect Provider URL. It must not exceed {PROVIDER_TEXT_CHARACTERS_MAX} characters or contain a query or fragment."
     );
     Err(IdentityError::Invalid(message).into())
 }
@@ -118,12 +118,12 @@ fn check(provider: &IdentityProvider) -> Result<(), OpError> {
     }
     if let Some(client) = clients.iter().find(|client| !(1..=PROVIDER_TEXT_CHARACTERS_MAX).contains(&client.len())) {
         let (found, max) = (client.len(), PROVIDER_TEXT_CHARACTERS_MAX);
-        return Err(IdentityError::Invalid(format!("A client ID has {found} bytes, allowed are 1 to {max}.")).into());
+        return Err(IdentityError::Invalid(format!("A client ID must be 1 to {max} bytes long, not {found}.")).into());
     }
     let is_thumbprint = |text: &String| text.len() == 40 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     match thumbprints.iter().find(|text| !is_thumbprint(text)) {
         Some(other) => {
-            Err(IdentityError::Invalid(format!("{other} is no thumbprint, which has 40 hex digits.")).into())
+            Err(IdentityError::Invalid(format!("The thumbprint {other} is invalid. It must be 40 hex digits.")).into())
         }
         None => Ok(()),
     }

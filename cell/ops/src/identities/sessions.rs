@@ -130,8 +130,7 @@ impl Edit<'_> {
         let cell_key = if self.moves_accounts { &of_account } else { cell_key };
         let token = session.seal(cell_key, self.rng);
         if token.len() > SESSION_TOKEN_CHARACTERS_MAX {
-            let message =
-                "The policy of the session and the claims of the identity provider's token are too long together.";
+            let message = "The combined size of the session policy and the identity token's claims is too large.";
             return Err(IdentityError::Invalid(message.into()).into());
         }
         Ok(NewSession { secret: cell_key.secret_of(&session.key), session, token })
@@ -186,7 +185,7 @@ fn check_session_policy(policy: &str, format: u8) -> Result<(), OpError> {
     check_document(policy, format)?;
     if policy.len() > SESSION_POLICY_BYTES_MAX {
         let (found, max) = (policy.len(), SESSION_POLICY_BYTES_MAX);
-        return Err(IdentityError::Invalid(format!("Policy has {found} bytes, allowed are {max}.")).into());
+        return Err(IdentityError::Invalid(format!("Policy is {found} bytes long, but the maximum is {max}.")).into());
     }
     Ok(())
 }

@@ -30,16 +30,16 @@ pub async fn keys(env: &Env, hosts: &Hosts, issuer: &str) -> Result<IssuerKeys, 
     let tls = if issuer.starts_with("https://") {
         let roots = env.tasks.blocking(tls::with_system_roots).await;
         let roots = roots.map_err(|error| error.to_string()).and_then(|roots| roots.map_err(|error| error.to_string()));
-        Some(roots.map_err(|why| TokenError::Unreachable(format!("Certificates cannot be checked: {why}.")))?)
+        Some(roots.map_err(|why| TokenError::Unreachable(format!("TLS certificates cannot be verified: {why}.")))?)
     } else {
         None
     };
     let pool = Pool::new(Connector::network(tls, None), Some(Buffers::all_of(ISSUER_HEAD_BYTES_MAX)));
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
     let found: Discovery = serde_json::from_slice(&get(&pool, hosts, &url).await?)
-        .map_err(|error| unusable(&url, format_args!("is no discovery document: {error}")))?;
+        .map_err(|error| unusable(&url, format_args!("is not a valid discovery document: {error}")))?;
     if found.issuer != issuer {
-        return Err(unusable(&url, format_args!("is that of another issuer, {}", found.issuer)));
+        return Err(unusable(&url, format_args!("belongs to another issuer, {}", found.issuer)));
     }
     let document = get(&pool, hosts, &found.jwks_uri).await?;
     IssuerKeys::parse(&document).map_err(|why| unusable(&found.jwks_uri, format_args!("has no usable keys: {why}")))
@@ -47,7 +47,7 @@ pub async fn keys(env: &Env, hosts: &Hosts, issuer: &str) -> Result<IssuerKeys, 
 
 async fn get(pool: &Pool<client::Body>, hosts: &Hosts, url: &str) -> Result<Bytes, TokenError> {
     host_among(hosts, url)?;
-    let wrong = || unusable(url, format_args!("is no valid URL"));
+    let wrong = || unusable(url, format_args!("is not a valid URL"));
     let mut request = Request::new(client::full(Bytes::new()));
     *request.uri_mut() = url.parse::<Uri>().map_err(|_| wrong())?;
     request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static("application/json"));
@@ -55,9 +55,9 @@ async fn get(pool: &Pool<client::Body>, hosts: &Hosts, url: &str) -> Result<Byte
     let answer =
         answer.map_err(|error| unusable(url, format_args!("cannot be read: {}", ClientError::from_pool(&error))))?;
     if answer.status() != StatusCode::OK {
-        return Err(unusable(url, format_args!("has the status {}", answer.status())));
+        return Err(unusable(url, format_args!("returned status {}", answer.status())));
     }
-    let too_long = || unusable(url, format_args!("breaks off, or has more than {ISSUER_DOCUMENT_BYTES_MAX} bytes"));
+    let too_long = || unusable(url, format_args!("is truncated or larger than {ISSUER_DOCUMENT_BYTES_MAX} bytes"));
     whole(answer.into_body()).await.ok_or_else(too_long)
 }
 

@@ -57,7 +57,7 @@ impl IssuerKeys {
     pub fn parse(document: &[u8]) -> Result<Self, String> {
         let KeySet { keys } = serde_json::from_slice(document).map_err(|error| error.to_string())?;
         if keys.len() > ISSUER_KEYS_MAX {
-            return Err(format!("it has {} keys, allowed are {ISSUER_KEYS_MAX}", keys.len()));
+            return Err(format!("it lists {} keys, but the maximum is {ISSUER_KEYS_MAX}", keys.len()));
         }
         let read = |key| serde_json::from_value(key).ok().and_then(Key::read);
         Ok(Self(keys.into_iter().filter_map(read).collect()))

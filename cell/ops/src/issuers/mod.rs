@@ -47,14 +47,14 @@ pub enum TokenError {
 /// Names the host and the setting.
 pub fn host_among(hosts: &Hosts, url: &str) -> Result<(), TokenError> {
     let Some(host) = Host::of(url) else {
-        return Err(TokenError::Invalid(format!("{url} must begin with https:// and the name of a host.")));
+        return Err(TokenError::Invalid(format!("{url} must begin with https:// followed by a host name.")));
     };
     if hosts.contains(&host) {
         return Ok(());
     }
     let setting = IDENTITY_PROVIDERS.name;
     let message = format!(
-        "Keys of identity providers may not be fetched from {host}. An operator can allow it with `bulkhead setting set {setting}`."
+        "Fetching identity provider keys from {host} is not allowed. An operator can allow it with `bulkhead setting set {setting}`."
     );
     Err(TokenError::Invalid(message))
 }
@@ -105,7 +105,7 @@ impl Issuers {
             let fetch = match self.step((account, issuer.clone()), &hosts, token)? {
                 Step::Verify(keys) if keys.verify(token) => return Ok(()),
                 Step::Verify(_) => {
-                    return Err(TokenError::Invalid("The ID token provided has a wrong signature.".into()));
+                    return Err(TokenError::Invalid("The ID token provided has an invalid signature.".into()));
                 }
                 Step::Wait(fetch) => fetch,
             };
@@ -174,7 +174,7 @@ impl Issuer {
             (None, None) => {
                 let key = token.key.as_deref().unwrap_or("without a name");
                 Err(TokenError::Invalid(format!(
-                    "The identity provider has no key {key} that fits the ID token provided."
+                    "The identity provider has no key {key} that matches the ID token provided."
                 )))
             }
         }
@@ -214,11 +214,11 @@ fn has_room(kept: &mut HashMap<Named, Issuer>, named: &Named) -> bool {
 }
 
 fn late(issuer: &str) -> TokenError {
-    TokenError::Unreachable(format!("The identity provider {issuer} has not answered in time."))
+    TokenError::Unreachable(format!("The identity provider {issuer} did not answer in time."))
 }
 
 fn busy() -> TokenError {
-    TokenError::Unreachable("The keys of too many identity providers are being fetched. Please try again.".into())
+    TokenError::Unreachable("Too many requests for identity provider keys are in progress. Please try again.".into())
 }
 
 #[cfg(test)]

@@ -272,7 +272,7 @@ async fn an_issuer_that_answers_wrongly_is_refused_with_the_reason() {
     let signer = Signer::new("one");
     for (mood, part) in [
         (Mood::Redirects, "302"),
-        (Mood::Endless, "more than 65536 bytes"),
+        (Mood::Endless, "larger than 65536 bytes"),
         (Mood::NamesAnother, "another issuer, https://other.example.org"),
         (Mood::KeysElsewhere, "from other.example.org"),
     ] {

@@ -58,7 +58,10 @@ impl Token {
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let wrong = |why: &str| TokenError::Invalid(format!("The ID token provided is not a valid JWT: {why}."));
         if text.len() > IDENTITY_TOKEN_BYTES_MAX {
-            return Err(wrong(&format!("it has {} characters, allowed are {IDENTITY_TOKEN_BYTES_MAX}", text.len())));
+            return Err(wrong(&format!(
+                "it is {} characters long, but the maximum is {IDENTITY_TOKEN_BYTES_MAX}",
+                text.len()
+            )));
         }
         let mut parts = text.split('.');
         let (Some(header), Some(claims), Some(signature), None) =
@@ -70,10 +73,10 @@ impl Token {
         let Header { alg, kid, crit } = part(header).ok_or_else(|| wrong("its header cannot be read"))?;
         let Some(algorithm) = Algorithm::parse(&alg) else {
             let known = Algorithm::ALL.map(|(name, _)| name).join(", ");
-            return Err(wrong(&format!("it is signed with {alg:?}, allowed are {known}")));
+            return Err(wrong(&format!("it is signed with {alg:?}, but the supported algorithms are {known}")));
         };
         if crit.is_some() {
-            return Err(wrong("its header has crit, and no extensions are implemented"));
+            return Err(wrong("the crit header is not supported"));
         }
         let all = part(claims).ok_or_else(|| wrong("its claims cannot be read"))?;
         let signed = text[..header.len() + 1 + claims.len()].to_owned();
@@ -101,7 +104,7 @@ pub struct Claims {
 impl Claims {
     fn read(all: Map<String, Value>) -> Result<Self, TokenError> {
         let missing = |claim: &str| {
-            TokenError::Invalid(format!("The ID token provided lacks the claim {claim}, or has no valid one."))
+            TokenError::Invalid(format!("The claim {claim} is missing or invalid in the ID token provided."))
         };
         let text = |claim: &str| all.get(claim).and_then(Value::as_str).filter(|text| !text.is_empty());
         // Times are numbers of seconds, and may have a fraction.
@@ -139,8 +142,11 @@ impl Claims {
         }
         let begins = self.issued.max(self.not_before.unwrap_or_default());
         if begins > now + TOKEN_SKEW_SECONDS_MAX {
-            let message =
-                format!("The ID token provided is valid from {} on, and now it is {}.", shown(begins), shown(now));
+            let message = format!(
+                "The ID token provided is not valid until {}. The current time is {}.",
+                shown(begins),
+                shown(now)
+            );
             return Err(TokenError::Invalid(message));
         }
         Ok(())
@@ -155,7 +161,7 @@ impl Claims {
         let wrong = || {
             let found = self.audiences.join(", ");
             TokenError::Invalid(format!(
-                "Incorrect token audience: the token is for {found}, which is no client ID of the identity provider."
+                "Incorrect token audience: {found} is not a client ID of the identity provider."
             ))
         };
         found.map(String::as_str).ok_or_else(wrong)

@@ -49,7 +49,7 @@ impl Changes {
         if let Some(oldest) = oldest.filter(|_| wanted.from.max(found.more_before) < oldest)
             && self.journal.was_trimmed()?
         {
-            found.gaps.push(format!("a node has deleted its entries before {} to make room", document_date(oldest)));
+            found.gaps.push(format!("a node deleted entries older than {} to free space", document_date(oldest)));
         }
         Ok(found)
     }

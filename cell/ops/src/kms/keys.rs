@@ -145,7 +145,10 @@ fn uuid(bits: u128) -> NamedKeyId {
 fn checked_description(description: &str) -> Result<String, OpError> {
     let (found, max) = (description.chars().count(), DESCRIPTION_CHARACTERS_MAX);
     if found > max {
-        return Err(IdentityError::Invalid(format!("Description has {found} characters, allowed are {max}.")).into());
+        return Err(IdentityError::Invalid(format!(
+            "Description is {found} characters long, but the maximum is {max}."
+        ))
+        .into());
     }
     Ok(description.to_owned())
 }

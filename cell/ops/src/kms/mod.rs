@@ -40,7 +40,7 @@ pub enum KmsError {
     InvalidState(String),
     #[error("{0}")]
     InvalidAliasName(String),
-    #[error("The Marker is not one that an earlier page has returned.")]
+    #[error("The Marker is invalid. Use the NextMarker from the previous response.")]
     InvalidMarker,
     #[error("{0}")]
     InvalidTag(String),
@@ -84,7 +84,7 @@ pub async fn manage<T>(
     let in_edit = |edit: &mut Edit<'_>| {
         // The key was found in this node's own view, which may be old.
         if edit.view.account_key(edit.account)?.is_none_or(|stored| stored.id != account_key.id) {
-            return Err(OpError::NotExecuted("the account has another key by now".into()));
+            return Err(OpError::NotExecuted("the account key changed during the request".into()));
         }
         decide(&mut Keys { edit, caller, action, account_key, region, day: cell.days.day() })
     };

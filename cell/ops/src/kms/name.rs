@@ -23,7 +23,7 @@ impl<'n> KeyName<'n> {
     /// `NotFound`, with the reason why `owner` can have no such key.
     pub fn parse(text: &'n str, region: &str, owner: AccountId) -> Result<Self, KmsError> {
         let wrong = |why: String| KmsError::NotFound(format!("Invalid keyId '{text}': {why}."));
-        let malformed = || wrong("allowed are the id of a key, alias/NAME, and the ARN of either".into());
+        let malformed = || wrong("specify a key ID, a key ARN, alias/NAME or an alias ARN".into());
         let (path, id) =
             match text.strip_prefix("arn:aws:kms:").map(|rest| rest.splitn(3, ':').collect::<Vec<_>>()).as_deref() {
                 None => (text, Some(text)),
@@ -33,7 +33,7 @@ impl<'n> KeyName<'n> {
                     )));
                 }
                 Some(&[named, ..]) if named != region => {
-                    return Err(wrong(format!("the region of all keys is {region}")));
+                    return Err(wrong(format!("the key's region must be {region}")));
                 }
                 Some(&[_, _, path]) => (path, path.strip_prefix("key/")),
                 Some(_) => return Err(malformed()),
@@ -60,8 +60,8 @@ pub fn check_alias(name: &str) -> Result<(), KmsError> {
         return Ok(());
     }
     Err(KmsError::InvalidAliasName(format!(
-        "The alias '{name}' is not valid. It must begin with {ALIAS} but not with {RESERVED}, and have at most \
-         {ALIAS_BYTES_MAX} of A-Z, a-z, 0-9 and /_-"
+        "The alias '{name}' is not valid. It must begin with {ALIAS} but not with {RESERVED}, and contain at \
+         most {ALIAS_BYTES_MAX} characters from A-Z, a-z, 0-9 and /_-"
     )))
 }
 
@@ -83,10 +83,10 @@ mod tests {
         for (text, reason) in [
             (format!("arn:aws:kms:r:100000000001:key/{id}"), "another account"),
             (id.arn("other", owner), "region"),
-            (format!("arn:aws:kms:r:{owner}:{id}"), "allowed are"),
-            (format!("key/{id}"), "allowed are"),
-            ("arn:aws:kms:r".into(), "allowed are"),
-            (String::new(), "allowed are"),
+            (format!("arn:aws:kms:r:{owner}:{id}"), "specify a key ID"),
+            (format!("key/{id}"), "specify a key ID"),
+            ("arn:aws:kms:r".into(), "specify a key ID"),
+            (String::new(), "specify a key ID"),
         ] {
             let refused = KeyName::parse(&text, "r", owner).expect_err(&text);
             assert!(refused.to_string().contains(reason), "{refused}");

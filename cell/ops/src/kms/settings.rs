@@ -137,7 +137,7 @@ pub(super) fn merged_tags(before: &Tags, more: Tags) -> Result<Tags, OpError> {
     let mut seen = HashSet::new();
     let is_reserved = |key: &str| key.get(..4).is_some_and(|front| front.eq_ignore_ascii_case("aws:"));
     if let Some((key, _)) = more.iter().find(|(key, _)| is_reserved(key) || !seen.insert(key)) {
-        let message = format!("The tag {key:?} is invalid. A key may be there once, and must not begin with aws:.");
+        let message = format!("The tag {key:?} is invalid. Tag keys must be unique and must not begin with 'aws:'.");
         return Err(KmsError::InvalidTag(message).into());
     }
     let mut tags = before.clone();

@@ -16,18 +16,18 @@ use tokio::time::Instant;
 /// Why a name was not claimed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClaimError {
-    #[error("the name is another account's")]
+    #[error("the name belongs to another account")]
     Taken,
-    #[error("the control plane refuses the claim: {0}")]
+    #[error("the control plane rejected the claim: {0}")]
     Invalid(String),
     /// The name may have been claimed. Claiming it again is harmless, and a claim that is left behind gets settled.
-    #[error("the control plane does not answer: {0}")]
+    #[error("the control plane did not answer: {0}")]
     Unavailable(String),
 }
 
 /// Why a name may not have been released. Releasing it again is harmless.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the control plane does not confirm the release: {0}")]
+#[error("the control plane did not confirm the release: {0}")]
 pub struct ReleaseError(pub String);
 
 /// A client of the control plane's bucket names. Cheap to clone.

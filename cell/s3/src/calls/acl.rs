@@ -104,7 +104,7 @@ fn canned(name: &str) -> Result<Grants, Error> {
         "aws-exec-read" | "log-delivery-write" => {
             return Err(Error::new(Code::NotImplemented, format!("The canned ACL {name} is not implemented.")));
         }
-        _ => return Err(Error::new(Code::InvalidArgument, format!("There is no canned ACL {name}."))),
+        _ => return Err(Error::new(Code::InvalidArgument, format!("{name} is not a valid canned ACL."))),
     })
 }
 
@@ -124,9 +124,11 @@ fn grantee(kind: &str, value: &str) -> Result<Grantee, Error> {
         ("id", _) => Err(Error::new(Code::InvalidArgument, "Invalid id")),
         ("emailaddress", _) => Err(Error::new(
             Code::NotImplemented,
-            "Grantees are named by canonical id or group, and not by e-mail address.",
+            "Grants by email address are not supported. Specify a canonical user ID or a group.",
         )),
-        _ => Err(Error::new(Code::InvalidArgument, format!("A grantee has an id or a uri, and no {kind}."))),
+        _ => {
+            Err(Error::new(Code::InvalidArgument, format!("A grantee must be specified by id or uri, not by {kind}.")))
+        }
     }
 }
 
@@ -145,7 +147,7 @@ pub fn stated(cx: &Context, owner: AccountId) -> Result<Grants, Error> {
 pub(super) fn in_document(document: &[u8], owner: AccountId) -> Result<Grants, Error> {
     let policy = Element::parse(document, "AccessControlPolicy")?;
     policy.has_only(&["Owner", "AccessControlList"])?;
-    let list = policy.all("AccessControlList").next().ok_or_else(|| malformed("there is no AccessControlList"))?;
+    let list = policy.all("AccessControlList").next().ok_or_else(|| malformed("AccessControlList is missing"))?;
     let mut grants = Grants::new();
     for grant in list.all("Grant") {
         let to = grant.all("Grantee").next().ok_or_else(|| malformed("a Grant has no Grantee"))?;
@@ -154,7 +156,7 @@ pub(super) fn in_document(document: &[u8], owner: AccountId) -> Result<Grants, E
         let (kind, value) = named.ok_or_else(|| malformed("a Grantee has neither ID nor URI"))?;
         let said = grant.get("Permission")?.map(str::trim);
         let permission = PERMISSIONS.iter().find(|(_, name, _)| Some(*name) == said);
-        let (permission, ..) = permission.ok_or_else(|| malformed("a Grant has no known Permission"))?;
+        let (permission, ..) = permission.ok_or_else(|| malformed("a Grant has a missing or invalid Permission"))?;
         grants.push(Grant { to: grantee(kind, value)?, permission: *permission });
     }
     to_others(grants, owner)
@@ -166,7 +168,7 @@ pub(super) fn in_document(document: &[u8], owner: AccountId) -> Result<Grants, E
 /// `InvalidArgument` for more grants than an ACL can have.
 fn to_others(mut grants: Grants, owner: AccountId) -> Result<Grants, Error> {
     if grants.len() > ACL_GRANTS_MAX {
-        let message = format!("The ACL has {} grants, allowed are {ACL_GRANTS_MAX}.", grants.len());
+        let message = format!("The ACL has {} grants, but the maximum is {ACL_GRANTS_MAX}.", grants.len());
         return Err(Error::new(Code::InvalidArgument, message));
     }
     let own = Grantee::Account(owner.canonical_id());
@@ -220,11 +222,11 @@ pub fn ownership(name: &str) -> Result<Ownership, Error> {
         "BucketOwnerEnforced" => Ok(Ownership::Enforced),
         "BucketOwnerPreferred" => Ok(Ownership::Preferred),
         "ObjectWriter" => {
-            let message = "The object ownership ObjectWriter is not implemented, as a bucket's owner owns all objects in it. ACLs count with \
-                           BucketOwnerPreferred too.";
+            let message = "The object ownership ObjectWriter is not implemented: the bucket owner always owns all objects. \
+             To enable ACLs, use BucketOwnerPreferred.";
             Err(Error::new(Code::NotImplemented, message))
         }
-        other => Err(Error::new(Code::InvalidArgument, format!("There is no object ownership {other}."))),
+        other => Err(Error::new(Code::InvalidArgument, format!("{other} is not a valid ObjectOwnership value."))),
     }
 }
 

@@ -81,7 +81,9 @@ pub(super) fn object(named: &Element) -> Result<(String, Result<DeleteObject, Er
         tag => EtagMatch::OneOf(etag::parse(tag).into_iter().collect()),
     });
     let date = |text: &str| {
-        parse_http(text).or_else(|| parse_document(text)).ok_or_else(|| malformed("LastModifiedTime is no date"))
+        parse_http(text)
+            .or_else(|| parse_document(text))
+            .ok_or_else(|| malformed("LastModifiedTime is not a valid date"))
     };
     let modified = named.get("LastModifiedTime")?.map(date).transpose()?;
     let len = named.get("Size")?.map(|text| text.trim().parse().map_err(|_| malformed("Size must be a number")));

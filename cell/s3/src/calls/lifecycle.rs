@@ -89,7 +89,7 @@ fn wrong(message: &'static str) -> Error {
 
 fn rule(rule: &Element, number: usize) -> Result<Rule, Error> {
     if let Some(transition) = rule.children.iter().find(|child| child.name.ends_with("Transition")) {
-        let message = format!("{} cannot be carried out: there is only the storage class STANDARD.", transition.name);
+        let message = format!("{} is not supported: STANDARD is the only storage class.", transition.name);
         return Err(Error::new(Code::NotImplemented, message));
     }
     rule.has_only(&[
@@ -157,7 +157,8 @@ fn expiration(expiration: &Element) -> Result<Expiration, Error> {
     match (days(expiration, "Days")?, expiration.get("Date")?, markers) {
         (Some(days), None, None | Some(false)) => Ok(Expiration::Days(days)),
         (None, Some(date), None | Some(false)) => {
-            let date = parse_document(date).ok_or_else(|| malformed("the Date of an Expiration is no date"))?;
+            let date =
+                parse_document(date).ok_or_else(|| malformed("the Date of an Expiration is not a valid date"))?;
             if !date.0.is_multiple_of(DAY_MS) {
                 return Err(wrong("'Date' must be at midnight GMT"));
             }
@@ -191,8 +192,10 @@ pub(super) fn filter(rule: &Element) -> Result<Filter, Error> {
         }
         (None, Some(filter)) => match filter.all("And").next() {
             Some(and) if filter.children.len() == 1 => (and, FilterForm::And),
-            Some(_) => return Err(malformed("a Filter with And has no other elements")),
-            None if filter.children.len() > 1 => return Err(malformed("a Filter with several conditions needs And")),
+            Some(_) => return Err(malformed("a Filter that contains And must not contain other elements")),
+            None if filter.children.len() > 1 => {
+                return Err(malformed("multiple conditions in a Filter must be wrapped in And"));
+            }
             None => (filter, FilterForm::Single),
         },
         (_, _) => return Err(malformed("a Rule needs either Filter or Prefix")),

@@ -108,7 +108,7 @@ pub fn retention(document: &[u8]) -> Result<Option<Retention>, Error> {
         (None, None) => Ok(None),
         (Some(text), Some(until)) => {
             let mode = mode(text.trim()).ok_or_else(|| malformed("Mode must be GOVERNANCE or COMPLIANCE"))?;
-            let until = parse_document(until).ok_or_else(|| malformed("RetainUntilDate is no date"))?;
+            let until = parse_document(until).ok_or_else(|| malformed("RetainUntilDate is not a valid date"))?;
             Ok(Some(Retention::new(mode, until)))
         }
         (_, _) => Err(malformed("a Retention needs Mode and RetainUntilDate")),

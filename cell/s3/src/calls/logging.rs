@@ -32,7 +32,7 @@ pub(super) fn read(document: &[u8]) -> Result<Option<Logging>, Error> {
     if enabled.all("TargetGrants").any(|grants| grants.has_only(&[]).is_err()) {
         return Err(Error::new(
             Code::NotImplemented,
-            "TargetGrants is not implemented. Use a policy of the target bucket.",
+            "TargetGrants is not implemented. Use a bucket policy on the target bucket instead.",
         ));
     }
     let target = enabled.get("TargetBucket")?.ok_or_else(|| malformed("LoggingEnabled needs a TargetBucket"))?;

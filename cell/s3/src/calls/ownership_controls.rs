@@ -28,7 +28,7 @@ pub async fn get(cx: &mut Context) -> Result<Answer, Error> {
 pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
     let controls = Element::parse(&cx.document, "OwnershipControls")?;
     controls.has_only(&["Rule"])?;
-    let rule = controls.all("Rule").next().ok_or_else(|| malformed("there is no Rule"))?;
+    let rule = controls.all("Rule").next().ok_or_else(|| malformed("Rule is missing"))?;
     let name = rule.get("ObjectOwnership")?.ok_or_else(|| malformed("a Rule needs an ObjectOwnership"))?;
     let ownership = acl::ownership(name)?;
     if ownership == Ownership::Enforced {

@@ -40,13 +40,12 @@ pub async fn put(cx: &mut Context) -> Result<Answer, Error> {
     })?;
     // A node that cannot read the policy would refuse every request to the bucket.
     if policy.names_log_delivery() && cx.cell().index.replica().version() < FORMAT_OF_LOGGING {
-        let message = "Policies can name the delivery of access logs once the running upgrade has ended.";
+        let message = "Policies cannot refer to the log delivery service until the current upgrade has finished.";
         return Err(Error::new(Code::ServiceUnavailable, message));
     }
     policies::check_readable(&policy, cx.cell().index.replica().version())?;
     if policy.is_public() && access.block.is_some_and(|block| block.new_policies) {
-        let message = "The policy allows access to everyone, which the BlockPublicPolicy setting of the bucket's public access block \
-                       prevents. PutPublicAccessBlock changes it.";
+        let message = "Public policies are blocked by the bucket's BlockPublicPolicy setting. Use PutPublicAccessBlock to change the setting.";
         return Err(Error::new(Code::AccessDenied, message));
     }
     no_content(change_bucket(cx, Call::PutBucketPolicy, BucketChange::Policy(Some(stored))).await)
@@ -89,7 +88,7 @@ mod tests {
             ("{}".into(), Code::MalformedPolicy, "Statement"),
             (policy("s3:GetObjects", "b/*"), Code::MalformedPolicy, "s3:GetObjects"),
             (policy("s3:GetObject", "other/*"), Code::MalformedPolicy, "other"),
-            (policy("s3:GetObject", "b"), Code::MalformedPolicy, "applies to no Resource"),
+            (policy("s3:GetObject", "b"), Code::MalformedPolicy, "does not apply to any Resource"),
         ] {
             let error = read(document.as_bytes(), "b").expect_err(said);
             assert!(error.code == code && error.message.contains(said), "{error:?}");

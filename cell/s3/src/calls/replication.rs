@@ -52,7 +52,7 @@ pub(super) fn read(document: &[u8]) -> Result<Replication, Error> {
     }
     let destinations: BTreeSet<_> = rules.iter().map(|rule| &rule.destination.bucket).collect();
     if destinations.len() > DESTINATIONS_MAX {
-        return Err(refused(&format!("The rules may name at most {DESTINATIONS_MAX} destination buckets.")));
+        return Err(refused(&format!("The rules can specify at most {DESTINATIONS_MAX} destination buckets.")));
     }
     for (at, rule) in rules.iter().enumerate() {
         rules[..at].iter().try_for_each(|other| check_pair(rule, other))?;
@@ -72,7 +72,7 @@ fn check_pair(rule: &Rule, other: &Rule) -> Result<(), Error> {
     let [own, others] = [rule, other].map(|rule| rule.filter.prefix.as_deref().unwrap_or_default());
     match (is_first_version(rule), is_first_version(other)) {
         _ if rule.id == other.id => Err(Error::new(Code::InvalidArgument, "Rule Id must be unique")),
-        (true, false) | (false, true) => Err(refused("Either all rules have a Filter, or none.")),
+        (true, false) | (false, true) => Err(refused("If any rule has a Filter, all rules must have one.")),
         (true, true) if rule.destination.bucket != other.destination.bucket => {
             Err(refused("Rules without a Filter must all have the same destination bucket."))
         }
@@ -117,7 +117,7 @@ fn rule(rule: &Element, number: usize) -> Result<Rule, Error> {
         Some(true) => Err(unbuilt(name)),
         stated => Ok(stated.is_some()),
     };
-    let priority = |text: &str| text.trim().parse().map_err(|_| malformed("a Priority must be a number from 0 on"));
+    let priority = |text: &str| text.trim().parse().map_err(|_| malformed("Priority must be a non-negative integer"));
     let read = Rule {
         id,
         priority: rule.get("Priority")?.map(priority).transpose()?,
@@ -136,7 +136,9 @@ fn rule(rule: &Element, number: usize) -> Result<Rule, Error> {
     };
     let (is_first, has_key) = (is_first_version(&read), read.destination.key.is_some());
     Err(match read.markers {
-        _ if read.filter.larger_than.or(read.filter.smaller_than).is_some() => malformed("a Filter has no sizes here"),
+        _ if read.filter.larger_than.or(read.filter.smaller_than).is_some() => {
+            malformed("a replication Filter cannot specify object sizes")
+        }
         Some(_) if is_first => refused("DeleteMarkerReplication cannot be used in a rule without a Filter."),
         None if !is_first => refused("DeleteMarkerReplication must be specified in a rule with a Filter."),
         Some(true) if !read.filter.tags.is_empty() => {
@@ -162,7 +164,7 @@ fn destination(destination: &Element) -> Result<Destination, Error> {
     let account = |text: &str| text.parse().map_err(|_| wrong("The Account of a Destination must have twelve digits."));
     let class = destination.get("StorageClass")?;
     if class.is_some_and(|class| class != "STANDARD") {
-        return Err(Error::new(Code::InvalidStorageClass, "There is only the storage class STANDARD."));
+        return Err(Error::new(Code::InvalidStorageClass, "Only the STANDARD storage class is supported."));
     }
     let child = |name, field| destination.all(name).next().map_or(Ok(None), |child| child.get(field));
     let owner = child(OWNER, "Owner")?;

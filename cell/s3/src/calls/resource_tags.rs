@@ -29,7 +29,7 @@ pub async fn list(cx: &mut Context) -> Result<Answer, Error> {
 
 /// The bucket in the ARN of the path.
 pub fn tagged(cx: &Context) -> Result<String, Error> {
-    let message = "S3 Control is implemented for the tags of buckets only.";
+    let message = "S3 Control is supported only for bucket tags.";
     bucket_of(cx.head.uri.path()).ok_or_else(|| Error::new(Code::NotImplemented, message))
 }
 

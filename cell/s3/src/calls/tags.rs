@@ -98,8 +98,11 @@ pub fn in_header(head: &Head) -> Result<Tags, Error> {
     let names = || tags.iter().map(|(key, _)| key);
     if let Some((_, key)) = names().enumerate().find(|(at, key)| key.is_empty() || names().take(*at).any(|k| k == *key))
     {
-        let why =
-            if key.is_empty() { "A tag has no name.".to_owned() } else { format!("The tag {key:?} is repeated.") };
+        let why = if key.is_empty() {
+            "A tag key must not be empty.".to_owned()
+        } else {
+            format!("The tag {key:?} is repeated.")
+        };
         return Err(Error::new(Code::InvalidArgument, format!("The header x-amz-tagging is invalid. {why}")));
     }
     check(tags.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(), Tagged::Object)

@@ -72,7 +72,7 @@ fn header_of<'f>(name: &'f str, value: &str) -> Result<Option<(&'f str, String)>
         "tagging" => Ok(Some(("x-amz-tagging", tags_of(value)?))),
         name if is_header(name) => Ok(Some((name, value.to_owned()))),
         name if name.starts_with("x-amz-") && !OF_FORM.contains(&name) => {
-            Err(Error::new(Code::NotImplemented, format!("The field {name} of the form is not implemented.")))
+            Err(Error::new(Code::NotImplemented, format!("The form field {name} is not implemented.")))
         }
         _ => Ok(None),
     }
@@ -100,7 +100,7 @@ pub async fn read(cx: &mut Context) -> Result<Option<RequestSignature>, Error> {
     let form = Form { fields };
     let names = form.fields.iter().map(|(name, _)| name).enumerate();
     if let Some((_, name)) = names.clone().find(|(at, name)| names.clone().take(*at).any(|(_, other)| other == *name)) {
-        return Err(Error::new(Code::InvalidArgument, format!("The field {name} of the form is repeated.")));
+        return Err(Error::new(Code::InvalidArgument, format!("The form field {name} is repeated.")));
     }
     let key = form.get("key").map(str::to_owned).ok_or_else(|| {
         Error::new(
@@ -116,8 +116,7 @@ pub async fn read(cx: &mut Context) -> Result<Option<RequestSignature>, Error> {
     of_request.iter().for_each(|name| drop(head.headers.remove(name)));
     for (name, value) in &form.fields {
         let Some((name, value)) = header_of(name, value)? else { continue };
-        let wrong =
-            || Error::new(Code::InvalidArgument, format!("The field {name} of the form is not a valid header."));
+        let wrong = || Error::new(Code::InvalidArgument, format!("The form field {name} is not a valid header."));
         let value = HeaderValue::try_from(value).map_err(|_| wrong())?;
         head.headers.insert(HeaderName::try_from(name).map_err(|_| wrong())?, value);
     }
@@ -134,7 +133,8 @@ fn name_file(fields: &mut [(String, String)], file_name: &str) -> Result<(), Err
     const NAME: &str = "${filename}";
     let times: usize = fields.iter().map(|(_, value)| value.matches(NAME).count()).sum();
     if times.saturating_mul(file_name.len()) > FORM_BYTES_MAX {
-        let message = format!("With the file's name in its fields, the form is longer than {FORM_BYTES_MAX} bytes.");
+        let message =
+            format!("The form exceeds {FORM_BYTES_MAX} bytes after the file name is substituted into its fields.");
         return Err(Error::new(Code::InvalidArgument, message));
     }
     fields.iter_mut().for_each(|(_, value)| *value = value.replace(NAME, file_name));

@@ -48,7 +48,10 @@ pub fn read(body: Incoming, boundary: String) -> BoxFuture<'static, Result<Parts
                 return Ok(Parts { fields, file_name: name, file: file(field) });
             }
             if fields.len() == FORM_FIELDS_MAX {
-                return Err(Error::new(Code::InvalidArgument, format!("A form has at most {FORM_FIELDS_MAX} fields.")));
+                return Err(Error::new(
+                    Code::InvalidArgument,
+                    format!("A form can have at most {FORM_FIELDS_MAX} fields."),
+                ));
             }
             fields.push((name, field.text().await.map_err(|error| malformed(&error))?));
         }
@@ -62,7 +65,7 @@ fn malformed(error: &multer::Error) -> Error {
         multer::Error::StreamReadFailed(why) => why.to_string(),
         other => other.to_string(),
     };
-    Error::new(Code::InvalidRequest, format!("The body is not a form with a file: {why}."))
+    Error::new(Code::InvalidRequest, format!("The body is not a valid file upload form: {why}."))
 }
 
 fn file(field: Field<'static>) -> Incoming {

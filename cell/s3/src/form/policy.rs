@@ -44,7 +44,8 @@ impl Form {
             BASE64.decode(policy.split_ascii_whitespace().collect::<String>()).map_err(|_| invalid("not base64."))?;
         let document: Document = serde_json::from_slice(&json).map_err(|error| invalid(&error.to_string()))?;
         let denied = |why: String| Error::new(Code::AccessDenied, format!("Invalid according to Policy: {why}"));
-        let expiration = parse_document(&document.expiration).ok_or_else(|| invalid("the expiration is no date."))?;
+        let expiration =
+            parse_document(&document.expiration).ok_or_else(|| invalid("the expiration is not a valid date."))?;
         if now > expiration {
             return Err(denied("Policy expired.".into()));
         }
@@ -59,7 +60,8 @@ impl Form {
                 bytes = least..=most.min(PART_BYTES_MAX);
                 continue;
             }
-            let (name, test) = read(condition).ok_or_else(|| invalid(&format!("{condition} is no condition.")))?;
+            let (name, test) =
+                read(condition).ok_or_else(|| invalid(&format!("{condition} is not a valid condition.")))?;
             let name = name.to_ascii_lowercase();
             let value = if name == "bucket" { bucket } else { self.get(&name).unwrap_or_default() };
             let holds = match test {
@@ -129,7 +131,7 @@ mod tests {
             (KEY.to_owned(), "other/a", "Condition failed"),
             (r#"{"bucket": "other"}, ["eq", "$key", "a"]"#.to_owned(), "a", "Condition failed"),
             (r#"{"bucket": "photos"}"#.to_owned(), "a", "Extra input fields: key"),
-            (r#"["like", "$key", "a"]"#.to_owned(), "a", "is no condition"),
+            (r#"["like", "$key", "a"]"#.to_owned(), "a", "is not a valid condition"),
             (r#"["eq", "$key", "a"]"#.to_owned(), "a", "Extra input fields: bucket"),
         ] {
             let error = check(&conditions, &[("key", key)]).expect_err(part);

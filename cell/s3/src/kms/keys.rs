@@ -22,7 +22,7 @@ pub fn create(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
         ("MultiRegion", (request.multi_region == Some(true)).then_some("true"), "false"),
     ] {
         if let Some(value) = value.filter(|value| *value != allowed) {
-            return Err(KmsError::Unsupported(format!("{name} {value} is not implemented, only {allowed}.")).into());
+            return Err(KmsError::Unsupported(format!("{name} {value} is not implemented. Use {allowed}.")).into());
         }
     }
     let key = keys.create(NewKey {

@@ -87,11 +87,11 @@ impl Action {
         Err(if kms::ACTIONS.iter().any(|action| action.name() == name) {
             Error::new(
                 Code::UnsupportedOperationException,
-                format!("The action {name} is not implemented. There are {built}."),
+                format!("The action {name} is not implemented. Supported actions: {built}."),
             )
         } else {
             let message =
-                format!("There is no action {target:?}. X-Amz-Target must be {TARGET_PREFIX} and one of {built}.");
+                format!("Unknown action {target:?}. X-Amz-Target must be {TARGET_PREFIX} followed by one of {built}.");
             Error::new(Code::UnknownOperationException, message)
         })
     }

@@ -67,8 +67,8 @@ pub fn list_tags(request: &Request, keys: &mut Keys<'_, '_>) -> Outcome {
 fn check_policy_name(request: &Request) -> Result<(), KmsError> {
     match request.policy_name.as_deref() {
         None | Some(POLICY_NAME) => Ok(()),
-        Some(other) => {
-            Err(KmsError::NotFound(format!("There is no policy {other:?}: that of a key is named {POLICY_NAME}.")))
-        }
+        Some(other) => Err(KmsError::NotFound(format!(
+            "The policy {other:?} does not exist. A key policy is always named {POLICY_NAME}."
+        ))),
     }
 }

@@ -87,13 +87,14 @@ impl Action {
     /// [`OpError::AccessDenied`].
     pub fn authorise(&self, caller: &Caller, form: &Form, edit: &Edit<'_>) -> Result<(), OpError> {
         if matches!(form.caller(), bulkhead_policy::Caller::Known(Signer::Federated { .. })) && self.on != On::Caller {
-            let message = "Credentials of GetFederationToken can call nothing of IAM and STS but GetCallerIdentity.";
+            let message =
+                "Credentials from GetFederationToken cannot call any IAM or STS action except GetCallerIdentity.";
             return Err(OpError::AccessDenied(Some(message.into())));
         }
         let is_for_role = matches!(form.caller(), bulkhead_policy::Caller::Known(Signer::Session { .. }));
         if self.service() == "iam" && form.key().is_none() && !is_for_role {
             // Otherwise whoever finds temporary credentials could make lasting ones.
-            let message = "Credentials of GetSessionToken cannot call IAM.";
+            let message = "Credentials from GetSessionToken cannot call IAM.";
             return Err(OpError::AccessDenied(Some(message.into())));
         }
         let arns = match self.on {

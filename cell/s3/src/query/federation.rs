@@ -43,7 +43,7 @@ pub fn token(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
 
 pub fn assume(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
     let Caller::Web(web) = form.caller() else {
-        let message = "AssumeRoleWithWebIdentity takes a token in place of a signature.";
+        let message = "AssumeRoleWithWebIdentity requests must not be signed. They are authenticated by the token.";
         return Err(OpError::AccessDenied(Some(message.into())));
     };
     let (name, session) = (form.role_in_arn()?, form.need("RoleSessionName")?);

@@ -87,9 +87,7 @@ impl Form {
         let wrong = |message: String| Err(Error::new(Code::ValidationError, message));
         for (name, value) in self.fields.iter().filter(|(_, value)| !value.is_empty()) {
             if service == "sts" && name.starts_with("Tags.member.") {
-                return wrong(
-                    "Session tags are not implemented, and policies could rely on them: leave out Tags.".into(),
-                );
+                return wrong("Session tags are not implemented. Remove the Tags parameter.".into());
             }
             if !KNOWN.contains(&name) && !LISTS.iter().any(|list| name.starts_with(list)) {
                 return wrong(format!("The parameter {name} is not implemented."));
@@ -188,7 +186,7 @@ impl Form {
     /// `Invalid`
     pub fn version(&self) -> Result<u32, OpError> {
         let text = self.need("VersionId")?;
-        let wrong = || IdentityError::Invalid(format!("{text} is not the version of a policy, such as v1."));
+        let wrong = || IdentityError::Invalid(format!("{text} is not a valid policy version ID, such as v1."));
         Ok(text.strip_prefix('v').and_then(|number| number.parse().ok()).ok_or_else(wrong)?)
     }
 

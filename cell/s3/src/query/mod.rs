@@ -103,7 +103,7 @@ pub fn fuzz(input: &[u8]) {
 /// Reads the form before its signature is verified: clients state no digest of it, so the signature covers the one that is computed here. Whoever has all
 /// parameters in the URL sends no form. The bytes stay in the request too.
 pub async fn take_form(cx: &mut Context) -> Result<Bytes, Error> {
-    const TOO_LARGE: &str = "The request has too many bytes.";
+    const TOO_LARGE: &str = "The request is too large.";
     let reading = Arc::clone(&cx.front.queries).try_acquire_owned();
     let Ok(_reading) = reading else { return Err(Error::from(Code::SlowDown).retry_after(1)) };
     let bytes = match cx.body.take() {

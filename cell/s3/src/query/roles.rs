@@ -115,7 +115,7 @@ pub fn assume(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
     let is_chained = matches!(form.caller(), bulkhead_policy::Caller::Known(Signer::Session { .. }));
     if is_chained && seconds > CHAINED_SESSION_SECONDS_MAX {
         let message = format!(
-            "DurationSeconds is {seconds} and must be at most {CHAINED_SESSION_SECONDS_MAX}, because a session of a role asks for it."
+            "DurationSeconds is {seconds} and must be at most {CHAINED_SESSION_SECONDS_MAX} when roles are chained."
         );
         return Err(IdentityError::Invalid(message).into());
     }
@@ -137,7 +137,7 @@ pub fn session(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome 
         return Err(OpError::AccessDenied(Some(message.into())));
     };
     if form.get("Policy").is_some() {
-        return Err(IdentityError::Invalid("GetSessionToken has no parameter Policy.".into()).into());
+        return Err(IdentityError::Invalid("GetSessionToken does not accept the Policy parameter.".into()).into());
     }
     let seconds = session_seconds(form)?;
     let made =

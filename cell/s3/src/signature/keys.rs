@@ -266,8 +266,8 @@ impl Keys {
 }
 
 /// Other signatures come without a voucher.
-const OF_ANOTHER_CELL: &str = "The account of this access key is served by another cell than the bucket. Its requests need a signature of version 4 in a \
-                               header or in the URL.";
+const OF_ANOTHER_CELL: &str = "The access key and the bucket are in different cells. Such requests require Signature Version 4, in the \
+ Authorization header or a presigned URL.";
 
 /// Whether the control plane deletes the data of the account with this key. It does so while the account is suspended.
 fn purges(key: &AccessKeyId, account: AccountId) -> bool {

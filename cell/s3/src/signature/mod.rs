@@ -191,7 +191,8 @@ impl RequestSignature {
         let scope = Scope::parse(need("x-amz-credential")?).filter(|scope| scope.service == "s3");
         let date = parse_basic(need("x-amz-date")?);
         let signed = scope.zip(date).filter(|(scope, date)| scope.date == basic_date(*date)[..8]);
-        let (scope, date) = signed.ok_or_else(|| bad("x-amz-credential and x-amz-date do not fit together.".into()))?;
+        let (scope, date) =
+            signed.ok_or_else(|| bad("The date in x-amz-credential does not match x-amz-date.".into()))?;
         let (access_key, signature) = (scope.access_key.clone(), need("x-amz-signature")?.to_owned());
         Ok(Self {
             access_key,

@@ -208,7 +208,7 @@ async fn malformed_requests(root: &Client) {
         ("CreateKey", json!({ "Description": "d".repeat(8_193) }).to_string(), "Validation", "8192"),
         ("CreateKey", json!({ "Policy": "{}" }).to_string(), "MalformedPolicyDocument", "Statement"),
         ("CreateKey", json!({ "Policy": " ".repeat(32_769) }).to_string(), "LimitExceeded", "32768"),
-        ("CreateKey", " ".repeat(70_000), "Validation", "too many bytes"),
+        ("CreateKey", " ".repeat(70_000), "Validation", "request is too large"),
     ] {
         refused(send(root, ask(action, body)).await, name, part);
     }

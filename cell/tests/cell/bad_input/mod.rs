@@ -58,7 +58,7 @@ async fn every_kind_of_bad_input_has_its_s3_error() {
 
     // Not bad input, but saves forming another cell.
     let waits = cluster.leave_one().await;
-    assert!(waits.contains("a majority of its group, nodes 1, 2, 3: start those that are down"), "{waits}");
+    assert!(waits.contains("a majority of nodes 1, 2, 3 to be reachable; start the nodes that are down"), "{waits}");
 }
 
 #[track_caller]

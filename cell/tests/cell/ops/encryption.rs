@@ -119,7 +119,7 @@ async fn the_chunk_of_another_object_is_not_served_although_its_crcs_are_right()
     let (store, deadline) = (&cell.node(0).chunks, cell.caller(1).deadline);
     let other = store.get(chunks[1], 0..BLOCK as u32 + 16, deadline).await.expect("stored");
     store.put(chunks[0], account(1), other, deadline).await.expect("stored");
-    assert!(matches!(cell.get(0, "one").await, Err(OpError::Internal(why)) if why.contains("do not decrypt")));
+    assert!(matches!(cell.get(0, "one").await, Err(OpError::Internal(why)) if why.contains("cannot be decrypted")));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -160,7 +160,7 @@ impl Decoder {
         if self.ended && self.rest.is_empty() {
             Ok(self.table)
         } else {
-            Err(Malformed("it is cut off, or bytes follow its end"))
+            Err(Malformed("it is truncated or has trailing data"))
         }
     }
 
@@ -205,11 +205,7 @@ impl Decoder {
             END if shard == 0 => {
                 let digest = std::mem::take(&mut self.digest).finalize();
                 self.ended = self.has_cells && digest[..] == *payload;
-                if self.ended {
-                    Ok(())
-                } else {
-                    Err(Malformed("it is damaged: the SHA-256 at its end does not match its bytes"))
-                }
+                if self.ended { Ok(()) } else { Err(Malformed("it is damaged: the SHA-256 checksum does not match")) }
             }
             _ => Err(Malformed("it has a section of an unknown kind")),
         }

@@ -216,7 +216,7 @@ pub fn check<K: PackedKey, V: PackedValue>(bytes: &[u8], shard: usize) -> Result
     if u32::try_from(bytes.len()).is_err() {
         return Err(Malformed("a shard has more than 4 GiB"));
     }
-    let cut_off = Malformed("an entry is cut off");
+    let cut_off = Malformed("an entry is truncated");
     let (mut rest, mut last): (_, Option<&[u8]>) = (bytes, None);
     while !rest.is_empty() {
         let (key, after) = part(rest).ok_or(cut_off)?;

@@ -51,7 +51,7 @@ pub static SECOND_TRIES: Setting = Setting {
     critical: false,
     reader: Reader::Routers,
     per_account: true,
-    about: "Hedged requests: which requests are also sent to a second node while the first has not answered.",
+    about: "Which requests a router also sends to a second node when the first is slow (hedged requests).",
 };
 
 pub static THROTTLE: Setting = Setting {
@@ -60,7 +60,7 @@ pub static THROTTLE: Setting = Setting {
     critical: false,
     reader: Reader::Routers,
     per_account: true,
-    about: "Whether a router itself refuses requests far above the rate that a cell recently accepted from an account.",
+    about: "Whether routers reject an account's requests when they far exceed the rate that its cell recently accepted.",
 };
 
 /// A rollout switches this on for its first cell, and off again.
@@ -70,7 +70,7 @@ pub static COMPARE_NODES: Setting = Setting {
     critical: false,
     reader: Reader::Routers,
     per_account: false,
-    about: "Whether routers spread a cell's requests evenly over its nodes, and count the errors and latencies of each. Rollouts set it.",
+    about: "Whether routers spread requests evenly over a cell's nodes and track errors and latency per node. Set automatically during rollouts.",
 };
 
 /// The maximum keeps a promise: retries never add more than a tenth to a cell's requests.
@@ -80,7 +80,7 @@ pub static RETRY_PERCENT: Setting = Setting {
     critical: true,
     reader: Reader::Routers,
     per_account: false,
-    about: "Retry budget: retries and hedged requests that a router may send to a cell for every 100 requests.",
+    about: "Maximum number of retries and hedged requests that a router sends to a cell per 100 requests.",
 };
 
 /// The minimum is the floor of repair, which runs under any tenant load.
@@ -90,7 +90,7 @@ pub static REPAIR_RATE: Setting = Setting {
     critical: true,
     reader: Reader::Cells,
     per_account: false,
-    about: "Maximum rate at which a node restores missing chunk copies.",
+    about: "Maximum rate at which a node repairs missing chunk copies.",
 };
 
 pub static COMPACTION: Setting = Setting {
@@ -99,7 +99,8 @@ pub static COMPACTION: Setting = Setting {
     critical: false,
     reader: Reader::Cells,
     per_account: false,
-    about: "Rate of compaction, which frees disk space. gentle: minimum rate. normal: spare capacity. eager: spare capacity, even on a busy disk.",
+    about: "How fast compaction frees disk space: gentle uses the minimum rate, normal uses spare capacity, and \
+     eager does so even when the disk is busy.",
 };
 
 /// Only cells of the blueprint `dev` follow it: a short day deletes a tenant's objects too early.
@@ -109,7 +110,7 @@ pub static LIFECYCLE_DAY: Setting = Setting {
     critical: true,
     reader: Reader::Cells,
     per_account: false,
-    about: "For tests: the length of a day for lifecycle rules. Only cells of the blueprint dev follow it.",
+    about: "Length of a day for lifecycle rules, for testing. Applies only to cells with the dev blueprint.",
 };
 
 pub static BUCKETS_WITH_ACLS: Setting = Setting {
@@ -118,7 +119,8 @@ pub static BUCKETS_WITH_ACLS: Setting = Setting {
     critical: false,
     reader: Reader::Cells,
     per_account: false,
-    about: "For clients that send ACLs: new buckets have ACLs switched on, and do not block public access, as in S3 before April 2023.",
+    about: "Whether new buckets have ACLs enabled and Block Public Access disabled, as in S3 before April 2023. Use \
+     this for clients that send ACLs.",
 };
 
 /// Tenants name the issuers whose keys the nodes fetch, so only an operator can say which hosts the nodes may call.
@@ -128,7 +130,7 @@ pub static IDENTITY_PROVIDERS: Setting = Setting {
     critical: false,
     reader: Reader::Cells,
     per_account: false,
-    about: "Hosts from which nodes may fetch the keys of identity providers that accounts name, for AssumeRoleWithWebIdentity.",
+    about: "Hosts from which nodes may fetch identity provider keys for AssumeRoleWithWebIdentity.",
 };
 
 pub static AUDIT_OBJECT_KEYS: Setting = Setting {
@@ -137,7 +139,7 @@ pub static AUDIT_OBJECT_KEYS: Setting = Setting {
     critical: false,
     reader: Reader::Cells,
     per_account: false,
-    about: "Whether the journal of changes shows operators the keys of objects. Without it, an object is found only by its exact key.",
+    about: "Whether operators can see object keys in the change journal. If false, they can search only by exact key.",
 };
 
 pub static AUDIT_BYTES: Setting = Setting {
@@ -146,7 +148,7 @@ pub static AUDIT_BYTES: Setting = Setting {
     critical: true,
     reader: Reader::Cells,
     per_account: false,
-    about: "Disk space of the journal of changes. Beyond it the oldest entries are deleted.",
+    about: "Maximum disk space for the change journal. When it is full, the oldest entries are deleted.",
 };
 
 pub static ACCESS_LOG_SECONDS: Setting = Setting {
@@ -164,7 +166,7 @@ pub static ENCRYPT_OLD_OBJECTS: Setting = Setting {
     critical: false,
     reader: Reader::Cells,
     per_account: false,
-    about: "Whether objects from before encryption are written again, encrypted. Their ETags, dates, versions and locks stay.",
+    about: "Whether to encrypt existing unencrypted objects in the background. ETags, dates, versions and locks are preserved.",
 };
 
 /// A new fleet sets it to 7. An upgrade must not begin to keep what tenants have deleted, so the default is 0.
@@ -174,7 +176,8 @@ pub static UNDO_DAYS: Setting = Setting {
     critical: true,
     reader: Reader::Cells,
     per_account: false,
-    about: "How far accounts can go back in time. Overwritten and deleted objects take disk space for so long. A lower value deletes older records for good.",
+    about: "How far back accounts can be rewound. Overwritten and deleted objects use disk space for this long. \
+     Lowering the value permanently deletes older records.",
 };
 
 /// All settings.
@@ -230,8 +233,8 @@ impl fmt::Display for Kind {
             Self::Choice { of, .. } => write!(f, "one of {}", of.join(", ")),
             Self::Hosts => write!(
                 f,
-                "{} or up to {HOSTS_MAX} hosts separated by commas, such as token.example.org,k8s.example.org:6443 (http:// for \
-                 addresses of the machine itself only)",
+                "{} or up to {HOSTS_MAX} hosts separated by commas, such as \
+                 token.example.org,k8s.example.org:6443 (http:// is allowed only for loopback addresses)",
                 Hosts::NONE
             ),
         }

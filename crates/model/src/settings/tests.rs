@@ -34,10 +34,13 @@ fn what_a_setting_may_not_be_is_refused_with_what_is_allowed() {
         (of(&RETRY_PERCENT, SettingValue::everyone("off".into())), "is off, but must be 0 to 10"),
         (of(&THROTTLE, SettingValue::everyone(Value::Number(1))), "is 1, but must be true or false"),
         (of(&SECOND_TRIES, shares(&[(10, "some")])), "is some, but must be one of off, reads, all"),
-        (of(&SECOND_TRIES, shares(&[(60, "all"), (41, "reads")])), "is 41%, but each must be 1 to 100"),
+        (of(&SECOND_TRIES, shares(&[(60, "all"), (41, "reads")])), "is 41%, but each share must be 1% to 100%"),
         (of(&SECOND_TRIES, shares(&[(0, "all")])), "is 0%"),
         (of(&SECOND_TRIES, shares(&[(1, "all"); 9])), "has 9 shares, but at most 8"),
-        (of(&COMPACTION, SettingValue { value: "eager".into(), ..shares(&[]) }.with(10, "gentle")), "takes no shares"),
+        (
+            of(&COMPACTION, SettingValue { value: "eager".into(), ..shares(&[]) }.with(10, "gentle")),
+            "applies to a whole cell",
+        ),
     ];
     for (error, part) in table {
         assert!(error.contains(part), "{error}");

@@ -186,5 +186,5 @@ fn run(files: &Files, writes: Receiver<Write>) {
 }
 
 fn ended() -> io::Error {
-    io::Error::other("the log takes no more writes, because one has failed")
+    io::Error::other("the Raft log is read-only because an earlier write failed")
 }

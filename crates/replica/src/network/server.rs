@@ -109,7 +109,7 @@ async fn meant_for_this_node(State(node): Node, request: Request, next: Next) ->
     }
     let same_node = meant.split_once('/').is_some_and(|(id, _)| id == node.node.to_string());
     if same_node && !node.called_for_earlier_life.swap(true, Ordering::Relaxed) {
-        tracing::error!(meant, this, "the data of this node are gone: it takes no part and must be replaced");
+        tracing::error!(meant, this, "this node has lost its data and must be replaced");
     }
     Refused(StatusCode::MISDIRECTED_REQUEST, format!("this is node {this}")).into_response()
 }
@@ -130,7 +130,7 @@ async fn report_part(State(node): Node, request: Request) -> Result<Vec<u8>, Ref
     let part = node.reports.part(request.uri().path());
     let question = body(request).await?;
     let answer = part.and_then(|part| part.answer(&question));
-    answer.ok_or_else(|| Refused(StatusCode::BAD_REQUEST, "the question is malformed".to_owned()))
+    answer.ok_or_else(|| Refused(StatusCode::BAD_REQUEST, "the request is malformed".to_owned()))
 }
 
 async fn append(State(node): Node, request: Request) -> Result<Bytes, Refused> {

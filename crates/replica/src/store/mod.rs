@@ -217,11 +217,13 @@ fn current_name(dir: &Path) -> Result<String, StoreError> {
     let path = dir.join(CURRENT);
     match fs::read_to_string(&path) {
         Ok(name) if number(&name).is_some() => Ok(name),
-        Ok(name) => Err(StoreError::Corrupt { what: "the state's CURRENT", why: format!("{name:?} is no generation") }),
+        Ok(name) => {
+            Err(StoreError::Corrupt { what: "the state's CURRENT", why: format!("{name:?} is not a generation name") })
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let found = files::children(dir).map_err(|error| failed("list", dir, &error))?;
             if found.iter().any(|path| path.is_dir()) {
-                let why = format!("{} is gone, but generations are there", path.display());
+                let why = format!("{} is missing, although state directories exist", path.display());
                 return Err(StoreError::Corrupt { what: "the state's CURRENT", why });
             }
             let name = generation(1);
@@ -241,7 +243,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 fn next_name(name: &str) -> Result<String, StoreError> {
-    let number = number(name).ok_or_else(|| StoreError::Store(format!("{name:?} is no generation")))?;
+    let number = number(name).ok_or_else(|| StoreError::Store(format!("{name:?} is not a generation name")))?;
     Ok(generation(number + 1))
 }
 

@@ -226,7 +226,7 @@ async fn a_write_that_was_sent_to_a_leader_that_hangs_ends_with_the_election() {
         now()
     };
     let (outcome, elected) = tokio::join!(survivor.propose(put("k", "lost"), deadline()), elected);
-    assert!(matches!(&outcome, Err(ProposeError::Unknown(why)) if why.contains("no longer leads")), "{outcome:?}");
+    assert!(matches!(&outcome, Err(ProposeError::Unknown(why)) if why.contains("no longer the leader")), "{outcome:?}");
     assert!(elected.elapsed() < AFTER_ELECTION_MAX, "{:?} after the election", elected.elapsed());
     assert!(begun.elapsed() < Duration::from_secs(6), "{:?}", begun.elapsed());
     survivor.propose(put("k", "new"), deadline()).await.expect("a leader is there");

@@ -27,7 +27,7 @@ pub enum ClientError {
     #[error("{error} [{status}]")]
     Refused { status: StatusCode, error: ApiError },
     /// The call was executed, but its answer cannot be read.
-    #[error("the answer cannot be read: {0}")]
+    #[error("the response cannot be read: {0}")]
     Malformed(String),
 }
 

@@ -163,7 +163,8 @@ impl Client {
             let (head, body) = answer.into_parts();
             let reason = tokio::time::timeout(patience, whole(body, limits::REFUSAL_BYTES_MAX)).await;
             let reason = reason.unwrap_or(Err(ClientError::TimedOut(patience)))?;
-            read_json::<()>(head.status, &reason).and(Err(ClientError::Malformed("the refusal has no error".into())))
+            read_json::<()>(head.status, &reason)
+                .and(Err(ClientError::Malformed("the error response has no details".into())))
         })
     }
 
@@ -208,7 +209,7 @@ pub async fn whole(mut body: Body, max: usize) -> Result<Bytes, ClientError> {
         // Trailers are ignored.
         let Ok(data) = frame.into_data() else { continue };
         if whole.len() + data.len() > max {
-            return Err(ClientError::Lost(format!("the answer has more than {max} bytes")));
+            return Err(ClientError::Lost(format!("the response has more than {max} bytes")));
         }
         whole.extend_from_slice(&data);
     }

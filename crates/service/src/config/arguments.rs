@@ -8,13 +8,13 @@ use std::{
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// The configuration file (TOML).
+    /// Path to the configuration file (TOML).
     #[arg(long, value_name = "FILE", required_unless_present = "example")]
     config: Option<PathBuf>,
-    /// Only check the configuration file and the files that it names, and print everything that is wrong.
+    /// Check the configuration and the files it refers to, report all problems, and exit.
     #[arg(long)]
     check: bool,
-    /// Only print a configuration file with every key and its meaning.
+    /// Print an example configuration that documents every key, and exit.
     #[arg(long, conflicts_with = "config")]
     example: bool,
 }

@@ -3,7 +3,7 @@
 //! Each key of the file is tried by itself in a sample that is valid, and each key of the sample is left out once. So this needs to know nothing of the
 //! type that it checks.
 
-use super::Documented;
+use super::{Documented, localhost};
 use std::{fs, path::Path};
 use toml::{Table, Value};
 
@@ -12,11 +12,12 @@ const FILES: [&str; 4] = ["certificate", "key", "ca", "blueprint"];
 
 /// What is wrong with the file, a line each. Empty if a server of `T` can use it.
 pub fn problems<T: Documented>(file: &Path) -> Vec<String> {
-    let read = fs::read_to_string(file).map_err(|why| format!("it cannot be read: {why}"));
-    let table = match read.and_then(|text| text.parse::<Table>().map_err(|why| why.to_string())) {
+    let read = fs::read_to_string(file).map_err(|why| format!("the file cannot be read: {why}"));
+    let mut table = match read.and_then(|text| text.parse::<Table>().map_err(|why| why.to_string())) {
         Ok(table) => table,
         Err(why) => return vec![why],
     };
+    localhost::resolve(&mut table);
     let of_sample = |sample: &&str| {
         let sample: Table = sample.parse().expect("samples are valid");
         let mut problems = Vec::new();
@@ -134,6 +135,14 @@ mod tests {
         let own = file.path().display().to_string();
         fs::write(file.path(), text.replace("OWN", &own)).expect("writable");
         problems::<Sample>(file.path()).into_iter().map(|problem| problem.replace(&own, "OWN")).collect()
+    }
+
+    #[test]
+    fn localhost_and_a_byte_order_mark_pass_the_check_and_load() {
+        let text = "\u{feff}listen = 'localhost:9000'\nadmin = '0.0.0.0:2'\ntoken_file = 'OWN'\n";
+        assert_eq!(found(text), Vec::<String>::new());
+        let loaded: Sample = crate::config::deserialize(text).expect("valid");
+        assert_eq!(loaded.listen.to_string(), "127.0.0.1:9000");
     }
 
     #[test]

@@ -5,12 +5,14 @@
 mod arguments;
 mod check;
 mod example;
+mod localhost;
 
 pub use arguments::Arguments;
 pub use check::problems;
 pub use example::{example, keys};
 
 use crate::auth::Token;
+use bulkhead_model::text::without_bom;
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
@@ -44,9 +46,19 @@ pub enum ConfigError {
 pub fn load<T: DeserializeOwned + Validate>(file: &Path) -> Result<T, ConfigError> {
     let text = read(file)?;
     let malformed = |why| ConfigError::Malformed { file: file.to_owned(), why };
-    let config: T = toml::from_str(&text).map_err(|error| malformed(error.to_string()))?;
+    let config: T = deserialize(&text).map_err(|error| malformed(error.to_string()))?;
     config.validate().map_err(malformed)?;
     Ok(config)
+}
+
+fn deserialize<T: DeserializeOwned>(text: &str) -> Result<T, toml::de::Error> {
+    if let Ok(mut table) = text.parse::<toml::Table>()
+        && localhost::resolve(&mut table)
+    {
+        return T::deserialize(table);
+    }
+    // Deserializing the text itself gives errors with line numbers.
+    toml::from_str(text)
 }
 
 /// Reads a bearer token: one line.
@@ -67,13 +79,14 @@ pub fn read_key(file: &Path) -> Result<[u8; 32], ConfigError> {
     let mut key = [0; 32];
     hex::decode_to_slice(digits, &mut key).map_err(|_| ConfigError::Malformed {
         file: file.to_owned(),
-        why: format!("a key is 64 hex digits, this has {} characters", digits.len()),
+        why: format!("a key must be 64 hex digits (0-9, a-f); the file has {} characters", digits.len()),
     })?;
     Ok(key)
 }
 
 fn read(file: &Path) -> Result<String, ConfigError> {
-    std::fs::read_to_string(file).map_err(|why| ConfigError::Unreadable { file: file.to_owned(), why })
+    let text = std::fs::read_to_string(file).map_err(|why| ConfigError::Unreadable { file: file.to_owned(), why })?;
+    Ok(without_bom(&text).to_owned())
 }
 
 #[cfg(test)]
@@ -114,6 +127,15 @@ mod tests {
             let error = load::<Sample>(&path).expect_err("not valid").to_string();
             assert!(error.contains("sample.toml") && error.contains(reason), "{error}");
         }
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_ignored() {
+        let (_dir, path) = file(&format!("\u{feff}{}\r\n", "ab".repeat(32)));
+        assert_eq!(read_key(&path).expect("a key"), [0xab; 32]);
+        assert!(read_token(&path).is_ok());
+        let (_dir, path) = file("\u{feff}low = 1\r\nhigh = 2\r\n");
+        assert_eq!(load::<Sample>(&path).expect("valid").low, 1);
     }
 
     #[test]

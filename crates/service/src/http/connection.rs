@@ -49,7 +49,7 @@ pub(super) async fn client(
     let why = match stop.run_until_cancelled(timeout(options.head_patience, proxy_protocol::read(stream))).await? {
         Ok(Ok(named)) => return Some(Client { peer: named.address.map_or(peer, Peer), tls: named.tls }),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "its header of the PROXY protocol did not arrive in time".to_owned(),
+        Err(_) => "timed out waiting for the PROXY protocol header".to_owned(),
     };
     metrics::counter!("bulkhead_http_proxy_headers_refused_total", "server" => options.name).increment(1);
     tracing::debug!(server = options.name, proxy = %peer.0, why, "a connection of a proxy was refused");
@@ -176,7 +176,7 @@ pub(super) async fn serve<IO, S, B>(
             tokio::select! {
                 ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => ended,
                 () = &mut expired => {
-                    tracing::warn!(server = options.name, peer = %peer.0, "a request was cut off: it did not end in time");
+                    tracing::warn!(server = options.name, peer = %peer.0, "aborted a request that did not finish in time");
                     return;
                 }
             }

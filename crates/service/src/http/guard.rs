@@ -87,7 +87,7 @@ impl<IO: AsyncRead + Unpin> AsyncRead for Guard<IO> {
                 Poll::Ready(Ok(()))
             }
             Poll::Pending if this.framing.is_in_head() => {
-                this.head.poll(cx, "the head of the request did not arrive in time")
+                this.head.poll(cx, "timed out waiting for the request headers")
             }
             Poll::Pending => Poll::Pending,
         }
@@ -178,7 +178,7 @@ impl IdleTimeout {
                 self.reset();
                 Poll::Ready(result)
             }
-            Poll::Pending => self.poll(cx, "the client did not read its answer in time"),
+            Poll::Pending => self.poll(cx, "the client did not read the response in time"),
         }
     }
 }

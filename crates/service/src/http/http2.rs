@@ -173,7 +173,7 @@ where
     if let Some(length) = body.size_hint().exact().filter(|_| !asks_for_head && may_have_length(head.status)) {
         head.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
     }
-    let mut respond = respond.lock().take().ok_or("the answer had begun before")?;
+    let mut respond = respond.lock().take().ok_or("the response has already started")?;
     let stream = respond.send_response(Response::from_parts(head, ()), ends)?;
     let mut answer = Answer { stream, patience: IdleTimeout::new(options.stall_patience), pace };
     if !ends {
@@ -298,12 +298,12 @@ impl Answer {
         while self.stream.capacity() == 0 {
             match self.stream.poll_capacity(cx) {
                 Poll::Ready(Some(room)) => drop(room?),
-                Poll::Ready(None) => return Poll::Ready(Err("the client gave the request up".into())),
+                Poll::Ready(None) => return Poll::Ready(Err("the client cancelled the request".into())),
                 Poll::Pending => {
                     self.pace.waits();
                     ready!(self.patience.poll_expired(cx));
                     self.stream.send_reset(Reason::CANCEL);
-                    return Poll::Ready(Err("the client did not read its answer in time".into()));
+                    return Poll::Ready(Err("the client did not read the response in time".into()));
                 }
             }
         }

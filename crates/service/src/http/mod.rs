@@ -176,7 +176,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 fn with_advice(error: io::Error) -> io::Error {
     let advice = match error.kind() {
         io::ErrorKind::AddrInUse => "another program uses this port: stop it, or configure another port",
-        io::ErrorKind::AddrNotAvailable => "this machine does not have this address: configure one that it has",
+        io::ErrorKind::AddrNotAvailable => "the address is not assigned to this machine; configure a local address",
         io::ErrorKind::PermissionDenied => "a port below 1024 needs root or the capability CAP_NET_BIND_SERVICE",
         _ => return error,
     };

@@ -31,11 +31,11 @@ pub(super) struct Named {
 /// Why a connection has no usable header.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HeaderError {
-    #[error("it does not begin with a header of the PROXY protocol")]
+    #[error("the connection did not start with a PROXY protocol header")]
     Missing,
-    #[error("its header of the PROXY protocol is malformed")]
+    #[error("the PROXY protocol header is malformed")]
     Malformed,
-    #[error("its header of the PROXY protocol has {0} bytes after the first 16, allowed are {PROXY_HEADER_BYTES_MAX}")]
+    #[error("the PROXY protocol header declares {0} bytes, but the maximum is {PROXY_HEADER_BYTES_MAX}")]
     TooLong(usize),
     #[error(transparent)]
     Broken(#[from] io::Error),
@@ -184,7 +184,7 @@ mod tests {
     fn a_header_that_is_missing_malformed_or_too_long_is_refused_with_the_reason() {
         let endless = format!("PROXY UNKNOWN {}\r\n", "x".repeat(LINE_BYTES_MAX));
         for (bytes, reason) in [
-            (&b"GET / HTTP/1.1\r\n\r\n"[..], "does not begin with"),
+            (&b"GET / HTTP/1.1\r\n\r\n"[..], "did not start with"),
             (b"PROXY TCP4 192.0.2.1 198.51.100.1 56324\r\n", "malformed"),
             (b"PROXY TCP4 192.0.2.1 198.51.100.1 56324 65536\r\n", "malformed"),
             (b"PROXY TCP4 ::1 ::1 1 2\r\n", "malformed"),
@@ -193,7 +193,7 @@ mod tests {
             (&second(0x31, 0x11, &IPV4), "malformed"),
             (&second(0x21, 0x11, &IPV4[1..]), "malformed"),
             (&second(0x21, 0x21, &IPV4), "malformed"),
-            (&second(0x21, 0x11, &[0; PROXY_HEADER_BYTES_MAX + 1]), "allowed are"),
+            (&second(0x21, 0x11, &[0; PROXY_HEADER_BYTES_MAX + 1]), "the maximum is"),
             (b"PROXY TCP4 192.0.2.1", "end of file"),
         ] {
             let error = parse(bytes).0.expect_err(reason).to_string();

@@ -86,7 +86,7 @@ impl Live {
             if let Err(error) = &step {
                 metrics::counter!("bulkhead_setting_poll_failures_total").increment(1);
                 if was_well {
-                    tracing::warn!(%error, version = self.version(), "polling settings failed: the current ones stay");
+                    tracing::warn!(%error, version = self.version(), "polling settings failed; keeping the current values");
                 }
             }
             was_well = step.is_ok();

@@ -23,15 +23,15 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, layer::SubscriberExt as _, 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct TelemetryConfig {
-    /// Where spans go, for example `http://127.0.0.1:4318`; nowhere when absent.
+    /// OTLP/HTTP endpoint that receives traces. If omitted, traces are not exported.
     pub otlp_endpoint: Option<String>,
-    /// A filter in the syntax of `tracing-subscriber`, for example `info,bulkhead_router=debug`.
+    /// Log filter in `tracing-subscriber` syntax, for example `info,bulkhead_router=debug`.
     pub log: String,
-    /// How a log line looks: `json` or `text`.
+    /// Log format: `json` or `text`.
     pub format: Format,
 }
 
-/// How a log line looks.
+/// Log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Format {
@@ -55,7 +55,7 @@ impl TelemetryConfig {
 
 impl Validate for TelemetryConfig {
     fn validate(&self) -> Result<(), String> {
-        EnvFilter::try_new(&self.log).map_err(|error| format!("telemetry.log is not a filter: {error}"))?;
+        EnvFilter::try_new(&self.log).map_err(|error| format!("telemetry.log is not a valid filter: {error}"))?;
         match &self.otlp_endpoint {
             Some(endpoint) if !endpoint.starts_with("http://") => {
                 Err(format!("telemetry.otlp_endpoint ({endpoint}) must begin with http://"))

@@ -15,7 +15,7 @@ pub fn help(purpose: TlsPurpose) -> &'static str {
     match purpose {
         TlsPurpose::Process => "renew it with `bulkhead tls renew`",
         TlsPurpose::Authority => {
-            "create another with `bulkhead tls authority`, and replace it as under \"Another CA\" in docs/operators/operations.md"
+            "create a new CA with `bulkhead tls authority`, then follow docs/operators/tls.md to switch to it"
         }
         TlsPurpose::Clients => "get a new one from its CA, and replace the file",
     }

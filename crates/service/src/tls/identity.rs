@@ -5,6 +5,7 @@ use crate::env::Clock;
 use bulkhead_model::{
     Timestamp,
     api::control_plane::{TlsCertificate, TlsPurpose},
+    text::bytes_without_bom,
 };
 use rustls::{
     CertificateError, RootCertStore,
@@ -93,7 +94,7 @@ impl Authority {
         let verified = self.verifier.verify_client_cert(&CertificateDer::from(certificate), &[], at);
         verified.map(|_| ()).map_err(|why| match why {
             rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-                "another CA has issued it".to_owned()
+                "it was issued by another CA".to_owned()
             }
             why => why.to_string(),
         })
@@ -160,13 +161,13 @@ pub(super) fn parse_chain(
     file: &Path,
     what: &'static str,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes_without_bom(pem)).collect();
     let chain = chain.map_err(|error| unusable(file, what, error))?;
     if chain.is_empty() { Err(unusable(file, what, "no CERTIFICATE section")) } else { Ok(chain) }
 }
 
 pub(super) fn parse_key(pem: &[u8], file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(pem).map_err(|error| unusable(file, KEY, error))
+    PrivateKeyDer::from_pem_slice(bytes_without_bom(pem)).map_err(|error| unusable(file, KEY, error))
 }
 
 pub(super) fn read(file: &Path, what: &'static str) -> Result<Vec<u8>, TlsError> {
@@ -175,4 +176,20 @@ pub(super) fn read(file: &Path, what: &'static str) -> Result<Vec<u8>, TlsError>
 
 fn unusable(file: &Path, what: &'static str, why: impl ToString) -> TlsError {
     TlsError::Pem { file: file.to_owned(), what, why: why.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_byte_order_mark_does_not_hide_the_first_pem_section() {
+        let pem = |label: &str, sections: usize| {
+            let section = format!("-----BEGIN {label}-----\nAQID\n-----END {label}-----\n");
+            format!("\u{feff}{}", section.repeat(sections)).into_bytes()
+        };
+        let file = Path::new("own.pem");
+        assert_eq!(parse_chain(&pem("CERTIFICATE", 2), file, CERTIFICATE).expect("a chain").len(), 2);
+        assert_eq!(parse_key(&pem("PRIVATE KEY", 1), file).expect("a key").secret_der(), [1_u8, 2, 3]);
+    }
 }

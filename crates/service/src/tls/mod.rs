@@ -41,11 +41,11 @@ use std::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
-    /// The certificate chain, leaf first. It names every address at which the process is called.
+    /// PEM file containing the certificate chain, leaf first. The certificate must be valid for every address that peers use to reach this process.
     pub certificate: PathBuf,
-    /// The certificate's private key.
+    /// PEM file containing the private key.
     pub key: PathBuf,
-    /// Peers must present a certificate signed by this CA, as servers and as clients.
+    /// PEM file containing the CA certificate used to verify both servers and clients.
     pub ca: PathBuf,
 }
 
@@ -56,8 +56,8 @@ pub struct TlsConfig {
 pub fn check_plain(tls: Option<&TlsConfig>, plain_http: bool, listeners: &[(&str, SocketAddr)]) -> Result<(), String> {
     match listeners.iter().find(|(_, address)| !address.ip().is_loopback()) {
         Some((name, address)) if tls.is_none() && !plain_http => Err(format!(
-            "{name} is {address}, which other machines may reach, and there is no [tls]: add that, or set plain_http = true if nobody \
-             else is on the network"
+            "{name} is {address}, which other machines may reach, but TLS is not configured; add a [tls] \
+             section, or set plain_http = true on a trusted network"
         )),
         Some(_) | None => Ok(()),
     }
@@ -66,7 +66,7 @@ pub fn check_plain(tls: Option<&TlsConfig>, plain_http: bool, listeners: &[(&str
 /// Why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("{} holds no usable {what}: {why}", file.display())]
+    #[error("{} contains no usable {what}: {why}", file.display())]
     Pem { file: PathBuf, what: &'static str, why: String },
     #[error("{} is not the key of the certificate in {}: {why}", key.display(), certificate.display())]
     Mismatch { certificate: PathBuf, key: PathBuf, why: rustls::Error },
@@ -75,11 +75,11 @@ pub enum TlsError {
     #[error("the certificate in {} would be refused as {role} by peers that trust {}: {why}", certificate.display(), ca.display())]
     Refused { certificate: PathBuf, ca: PathBuf, role: &'static str, why: String },
     #[error(
-        "the certificate in {} does not name {address}, where this process is called: its subject alternative names must have that address",
+        "the certificate in {} is not valid for {address}; add that address to its subject alternative names",
         certificate.display()
     )]
     Nameless { certificate: PathBuf, address: IpAddr },
-    #[error("this machine trusts no CAs: {0}")]
+    #[error("no trusted CAs were found on this machine: {0}")]
     NoRoots(String),
     #[error("TLS cannot be set up: {0}")]
     Setup(#[from] rustls::Error),

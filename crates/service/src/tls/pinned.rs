@@ -3,6 +3,7 @@
 //! The server sends the CA's certificate along with its own. Everything else is checked as for any other call.
 
 use super::{TlsError, provider};
+use bulkhead_model::text::without_bom;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
@@ -17,7 +18,7 @@ use std::sync::Arc;
 
 /// The SHA-256 of the first certificate in a PEM text, in hex; `None` if there is none.
 pub fn fingerprint(pem: &str) -> Option<String> {
-    CertificateDer::from_pem_slice(pem.as_bytes()).ok().map(|certificate| of_der(&certificate))
+    CertificateDer::from_pem_slice(without_bom(pem).as_bytes()).ok().map(|certificate| of_der(&certificate))
 }
 
 fn of_der(certificate: &CertificateDer<'_>) -> String {

@@ -232,7 +232,7 @@ fn files_that_cannot_work_are_refused_at_the_start_with_file_and_reason() {
         (with(&|files| files.key = other.key.clone()), "other.key.pem", "is not the key of"),
         (expired(), "expired.crt.pem", "expired on 2020-01-01; renew it with `bulkhead tls renew`"),
         (clients_only(), "clients.crt.pem", "would be refused as a server"),
-        (good(), "node.crt.pem", "does not name 10.0.0.1"),
+        (good(), "node.crt.pem", "is not valid for 10.0.0.1"),
     ] {
         let error = refusal(&files, &["127.0.0.1:1", "10.0.0.1:2"]);
         assert!(error.contains(file) && error.contains(reason), "{error}");

@@ -17,13 +17,13 @@ use std::time::Duration;
 pub struct Chaos {
     #[command(flatten)]
     pub service: Service,
-    /// Rounds; each applies every fault once
+    /// Number of rounds; each injects every fault once
     #[arg(long, default_value_t = 3)]
     pub rounds: u32,
     /// One round, with short pauses
     #[arg(long)]
     pub short: bool,
-    /// Longest allowed pause of writes after the death of one node, in seconds
+    /// Maximum time in seconds that writes may stall after a node is killed
     #[arg(long, default_value_t = 3)]
     pub pause_max: u64,
     /// Clients that write, read, delete and list

@@ -31,10 +31,10 @@ pub struct Fill {
     /// Run only this part
     #[arg(long, value_enum)]
     only: Option<Part>,
-    /// Objects that the cell declares as its maximum
+    /// Capacity of the cell in objects
     #[arg(long, default_value_t = 300)]
     objects: u64,
-    /// Bytes that the cell declares as its maximum
+    /// Capacity of the cell in bytes
     #[arg(long, value_parser = parse_size, default_value = "48MiB")]
     bytes: u64,
     /// Size of each node's disk, including the reserve of 1 GiB and an extent of 64 MiB
@@ -43,7 +43,7 @@ pub struct Fill {
     /// Seed for object lengths and the choice of deleted objects
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Run only the maxima, with small values
+    /// Test only the capacity limits, with small values
     #[arg(long)]
     short: bool,
 }

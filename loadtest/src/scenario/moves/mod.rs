@@ -35,13 +35,13 @@ const NEIGHBOUR_EVERY: Duration = Duration::from_millis(20);
 pub struct Options {
     #[command(flatten)]
     pub service: Service,
-    /// Clients of the account that moves. One of them writes under conditions and in parts
+    /// Number of clients using the moved account; one sends conditional writes and multipart uploads
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(2..=256))]
     pub clients: u64,
-    /// Moves without faults. Every second one copies everything, and the others go on from the kept copy
+    /// Number of moves without faults; these alternate between copying everything and reusing the kept copy
     #[arg(long, default_value_t = 50)]
     pub moves: usize,
-    /// Moves with crashes; 45 combine every step with every set of processes
+    /// Number of moves with crashes; 45 covers every combination of step and crashed processes
     #[arg(long, default_value_t = 45)]
     pub faults: usize,
     /// Seconds of writes at the target before a move is undone
@@ -50,7 +50,7 @@ pub struct Options {
     /// Accounts in the cell that is drained and retired at the end
     #[arg(long, default_value_t = 50)]
     pub drain: usize,
-    /// Print pauses and latencies without judging them
+    /// Report pauses and latencies without enforcing limits
     #[arg(long)]
     pub any_speed: bool,
     #[arg(long, default_value_t = 1)]

@@ -31,13 +31,13 @@ pub struct Neighbours {
     /// Number of quiet accounts
     #[arg(long, default_value_t = 20)]
     quiet: usize,
-    /// Requests per second of each quiet account, half PUTs and half GETs of 4 KiB. All together request half of the declared capacity
+    /// Requests per second per quiet account (4 KiB, half PUT and half GET). The defaults add up to half of the declared capacity
     #[arg(long, default_value_t = 3)]
     rate: u32,
     /// Concurrent clients of the noisy account
     #[arg(long, default_value_t = 200)]
     clients: usize,
-    /// Measured seconds per window. Windows with and without noise alternate; short ones see less drift of the machine
+    /// Seconds per measurement window. Windows with and without noise alternate; shorter ones are less sensitive to changes in machine speed
     #[arg(long, default_value_t = 6)]
     seconds: u64,
     /// Number of windows with each kind of noise
@@ -49,16 +49,16 @@ pub struct Neighbours {
     /// Kinds of requests that the noisy account sends
     #[arg(long, value_delimiter = ',', value_enum, default_value = "small-puts,large-puts,listings,deletes")]
     kinds: Vec<Kind>,
-    /// Switch isolation off in the private cluster, to see its effect
+    /// Disable tenant isolation in the temporary fleet
     #[arg(long)]
     without_isolation: bool,
-    /// Run with isolation, which must pass, and without it, which must fail
+    /// Run twice: with isolation (must pass) and without it (must fail)
     #[arg(long, conflicts_with = "without_isolation")]
     both: bool,
-    /// Highest allowed ratio of the quiet accounts' p99 with noise to that without
+    /// Maximum factor by which noise may increase the quiet accounts' p99 latency
     #[arg(long, default_value_t = 1.25)]
     p99_factor: f64,
-    /// Print the results without judging them
+    /// Report results without enforcing limits
     #[arg(long)]
     report_only: bool,
 }

@@ -5,6 +5,7 @@ use bulkhead_cell_limits::encryption::{
     VAULT_ANSWER_BYTES_MAX, VAULT_CALLS_MAX, VAULT_NAME_BYTES_MAX, VAULT_PAUSES_MAX, VAULT_RETRY_PAUSE, VAULT_TIMEOUT,
     VAULT_TRIES,
 };
+use bulkhead_model::text::without_bom;
 use bulkhead_service::{
     buffers::Buffers,
     client::{self, ClientError, Connector, Pool},
@@ -62,7 +63,7 @@ impl VaultKey {
         let address = &self.address;
         if !is_confidential(&address.parse().unwrap_or_default()) {
             return Err(format!(
-                "address is {address:?}, but must begin with https://, or with http:// for this machine"
+                "address is {address:?}, but must begin with https:// (http:// is allowed only for loopback addresses)"
             ));
         }
         let names = [("mount", Some(&self.mount)), ("key", Some(&self.key)), ("namespace", self.namespace.as_ref())];
@@ -70,7 +71,9 @@ impl VaultKey {
             let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
             if !(1..=VAULT_NAME_BYTES_MAX).contains(&name.len()) || !name.chars().all(is_allowed) {
                 let max = VAULT_NAME_BYTES_MAX;
-                return Err(format!("{what} is {name:?}, but must have 1 to {max} of A-Z, a-z, 0-9 and -_./"));
+                return Err(format!(
+                    "{what} is {name:?}, but must be 1 to {max} characters from A-Z, a-z, 0-9 and -_./"
+                ));
             }
         }
         Ok(())
@@ -150,7 +153,7 @@ impl Vault {
     pub async fn decrypt(&self, wrapped: &[u8]) -> Result<Vec<u8>, String> {
         let question = Value::from_iter([("ciphertext", String::from_utf8_lossy(wrapped))]);
         let plain = self.transit("decrypt", &question, "plaintext").await?;
-        BASE64.decode(plain).map_err(|_| format!("{} answers with something that is not base64", self.key.address))
+        BASE64.decode(plain).map_err(|_| format!("{} returned invalid base64", self.key.address))
     }
 
     /// Extends the lease of the token, and returns its new length.
@@ -160,9 +163,7 @@ impl Vault {
     pub async fn renew_token(&self) -> Result<Duration, String> {
         let answer = self.call("auth/token/renew-self", "renew-self", "{}").await?;
         let seconds = answer["auth"]["lease_duration"].as_u64();
-        seconds
-            .map(Duration::from_secs)
-            .ok_or_else(|| format!("{} answers renew-self without a lease", self.key.address))
+        seconds.map(Duration::from_secs).ok_or_else(|| format!("{} returned no lease for renew-self", self.key.address))
     }
 
     /// Calls the Transit engine, and returns one field of the answer.
@@ -170,14 +171,15 @@ impl Vault {
         let VaultKey { address, mount, key, .. } = &self.key;
         let answer = self.call(&format!("{mount}/{action}/{key}"), action, &question.to_string()).await?;
         let text = answer["data"][field].as_str();
-        text.map(str::to_owned).ok_or_else(|| format!("{address} answers {action} without a {field}"))
+        text.map(str::to_owned).ok_or_else(|| format!("{address} returned no {field} for {action}"))
     }
 
     /// Sends a request, follows redirects, and retries while Vault is unavailable. All our calls are safe to repeat.
     async fn call(&self, path: &str, action: &str, body: &str) -> Result<Value, String> {
         let address = self.key.address.trim_end_matches('/');
-        let first: Uri =
-            format!("{address}/v1/{path}").parse().map_err(|error| format!("{address} is no address: {error}"))?;
+        let first: Uri = format!("{address}/v1/{path}")
+            .parse()
+            .map_err(|error| format!("{address} is not a valid address: {error}"))?;
         let attempts = async {
             let (mut uri, mut paused) = (first.clone(), Duration::ZERO);
             for attempt in 1..=VAULT_TRIES {
@@ -199,7 +201,7 @@ impl Vault {
             }
             Err(format!("{address} still redirects {action} after {VAULT_TRIES} requests"))
         };
-        let late = |_| format!("{address} does not answer within {} s", VAULT_TIMEOUT.as_secs());
+        let late = |_| format!("{address} did not answer within {} s", VAULT_TIMEOUT.as_secs());
         timeout(VAULT_TIMEOUT, attempts).await.map_err(late)?
     }
 
@@ -219,14 +221,14 @@ impl Vault {
         };
         let answer: Value = serde_json::from_slice(&whole(body).await.unwrap_or_default()).unwrap_or_default();
         // Only `errors` is quoted: other fields may have secrets.
-        let why = format!("{address} answers {action} with {} and the errors {}", head.status, answer["errors"]);
+        let why = format!("{address} rejected {action} with status {}: {}", head.status, answer["errors"]);
         match head.status {
             status if status.is_success() => Attempt::Answered(answer),
             StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => match redirect(uri, &head.headers) {
                 Some(to) => Attempt::Redirected(to),
                 None => Attempt::Refused(format!(
-                    "{address} redirects {action} to an address with another scheme, or to http:// on another machine. The token is not sent \
-                     there; correct Vault's api_addr"
+                    "{address} redirected {action} to a different scheme, or to http:// on another machine. \
+                     The token was not sent there; correct Vault's api_addr"
                 )),
             },
             // 412 comes from a server that has not caught up with the active one.
@@ -239,7 +241,7 @@ impl Vault {
                 Attempt::Unavailable { why, after: Duration::from_secs(seconds.unwrap_or(0)) }
             }
             StatusCode::FORBIDDEN => Attempt::Refused(format!(
-                "{why}. The token in {} has expired, or lacks the permission",
+                "{why}. The token in {} has expired or lacks the required permission",
                 self.key.token_file.display()
             )),
             _ => Attempt::Refused(why),
@@ -251,8 +253,8 @@ impl Vault {
         let file = token_file.clone();
         let token = self.tasks.blocking(move || std::fs::read_to_string(file)).await.map_err(std::io::Error::other);
         let token = token.flatten().map_err(|why| format!("{} cannot be read: {why}", token_file.display()))?;
-        let no_token = |_| format!("{} must have the token on one line", token_file.display());
-        let mut token = HeaderValue::try_from(token.trim()).map_err(no_token)?;
+        let no_token = |_| format!("{} must contain the token on a single line", token_file.display());
+        let mut token = HeaderValue::try_from(without_bom(&token).trim()).map_err(no_token)?;
         token.set_sensitive(true);
         let mut request = Request::post(uri)
             .header("x-vault-token", token)
@@ -261,7 +263,9 @@ impl Vault {
         if let Some(namespace) = namespace {
             request = request.header("x-vault-namespace", namespace);
         }
-        request.body(client::full(body.to_owned())).map_err(|error| format!("{address} is no address: {error}"))
+        request
+            .body(client::full(body.to_owned()))
+            .map_err(|error| format!("{address} is not a valid address: {error}"))
     }
 }
 

@@ -48,7 +48,8 @@ impl Server {
 
     async fn encrypt(&self) -> Result<Vec<u8>, String> {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        std::fs::write(dir.path().join("token"), "secret\n").expect("writable");
+        // The byte order mark must not be sent as part of the token.
+        std::fs::write(dir.path().join("token"), "\u{feff}secret\n").expect("writable");
         let key = format!("address = '{}'\nkey = 'root'\ntoken_file = 'token'", self.address);
         let key: VaultKey = toml::from_str(&key).expect("valid");
         Vault::new(&key, dir.path(), self.env.tasks.clone()).expect("no TLS").encrypt(b"key").await

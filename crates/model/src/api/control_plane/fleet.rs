@@ -115,7 +115,7 @@ const REQUESTS_MAX: u64 = 1_000_000;
 /// Checks that no field of `of` is above its maximum.
 fn within(of: &str, mut fields: impl Iterator<Item = ((&'static str, u64), Option<u64>)>) -> Result<(), String> {
     fields.try_for_each(|((name, most), set)| match set {
-        Some(set) if set > most => Err(format!("{of}.{name} is {set}, but must be at most {most}, which no cell has")),
+        Some(set) if set > most => Err(format!("{of}.{name} is {set}, but must be at most {most}")),
         Some(_) | None => Ok(()),
     })
 }
@@ -148,7 +148,7 @@ impl Reservation {
         let stored = [("bytes", self.bytes, quota.bytes), ("objects", self.objects, quota.objects)];
         stored.into_iter().try_for_each(|(name, reserved, quota)| match (reserved, quota) {
             (Some(reserved), Some(quota)) if reserved > quota => {
-                Err(format!("reserve.{name} is {reserved}, but the account's quota is {quota}: raise that first"))
+                Err(format!("reserve.{name} is {reserved}, but the account's quota is {quota}; raise the quota first"))
             }
             (_, _) => Ok(()),
         })

@@ -75,7 +75,7 @@ impl std::str::FromStr for Role {
     fn from_str(text: &str) -> Result<Self, String> {
         let all = [Self::ReadOnly, Self::Operator, Self::Admin];
         let found = all.into_iter().find(|role| role.to_string() == text);
-        found.ok_or_else(|| format!("{text:?} is not a role: read-only, operator or admin"))
+        found.ok_or_else(|| format!("{text:?} is not a role; use read-only, operator or admin"))
     }
 }
 
