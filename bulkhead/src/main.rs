@@ -1,7 +1,7 @@
-//! All programs of Bulkhead in one file. The name under which it is started decides which of them it is: the command line, a node of a cell, a router, a
-//! node of the control plane, the agent of a host, or the load test.
+//! The single executable behind all Bulkhead programs. The name that it is started with selects the command line, a cell node, a
+//! router, a control plane node, the host agent or the load test.
 //!
-//! They share most of their code, so one file is smaller than six, is linked once, and cannot be installed in parts.
+//! The programs share most of their code, so one executable is smaller than six, links faster and cannot be partially installed.
 
 mod pages;
 
@@ -25,19 +25,19 @@ fn main() -> ExitCode {
             Some("bulkhead-loadtest") => (c"bulkhead-loadtest", bulkhead_loadtest::program::main),
             Some(_) | None => (c"bulkhead", command_line),
         };
-    // For `ps` and `pgrep`: the kernel knows the name of the file. If it refuses, only that name is wrong.
+    // Set the name that `ps` and `pgrep` show. A failure is harmless.
     let _ = rustix::thread::set_name(name);
     program()
 }
 
 fn command_line() -> ExitCode {
-    // Only packages and rollouts use these two, so the help does not name them.
+    // Only packaging and rollouts use these two commands, so the help omits them.
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match arguments.as_slice() {
         [command, share] if command == "pages" => match pages::write(Path::new(share)) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
-                eprintln!("bulkhead: the pages cannot be written: {error}");
+                eprintln!("bulkhead: cannot write the manual pages and shell completions: {error}");
                 ExitCode::FAILURE
             }
         },

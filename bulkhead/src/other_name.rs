@@ -1,11 +1,11 @@
-//! Starts the program `bulkhead` under another name, by which it knows what to be.
+//! Runs the `bulkhead` executable under another name, which selects the program.
 
 use std::{
     os::unix::process::CommandExt as _,
     process::{Command, ExitCode},
 };
 
-/// Becomes the program `bulkhead` in the directory of this one, with the same arguments, environment and process id. Returns only if that fails.
+/// Replaces this process with `bulkhead` from the same directory, keeping its arguments and environment. Returns only on failure.
 pub fn start() -> ExitCode {
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
@@ -15,6 +15,6 @@ pub fn start() -> ExitCode {
         Err(error) => error.to_string(),
     };
     let program = program.unwrap_or_else(|_| "bulkhead".into());
-    eprintln!("{}: it needs {}, which cannot be started: {error}", name.display(), program.display());
+    eprintln!("{}: cannot start {}: {error}", name.display(), program.display());
     ExitCode::FAILURE
 }

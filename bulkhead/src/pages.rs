@@ -1,4 +1,4 @@
-//! The manual pages and the shell completion that packages have, made from the programs' own arguments.
+//! Generates the manual pages and shell completions for packages.
 
 use clap::{Command, CommandFactory as _};
 use clap_complete::{Shell, generate_to};
@@ -15,7 +15,7 @@ fn programs() -> [Command; 6] {
     ]
 }
 
-/// Writes them below `share`, where a system looks for them.
+/// Writes the files to their standard locations under `share`.
 ///
 /// # Errors
 /// When a file cannot be written.

@@ -1,4 +1,4 @@
-//! `bulkhead access`.
+//! `bulkhead access`: explains authorization decisions.
 
 use super::{CliError, Connection, Output, who::Who};
 use crate::endpoints::accounts;
@@ -10,31 +10,33 @@ use std::str::FromStr;
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Say whether a request would be allowed, and which statement of which policy decides. Executes nothing.
+    /// Check whether a request would be allowed, and why.
+    ///
+    /// Reports the policy statement that allows or denies the request. The request is not executed.
     #[command(
-        after_help = "Example: bulkhead access explain --account 123456789012 --user backup --action s3:GetObject --resource backups/db/1"
+        after_help = "Example: bulkhead access explain --account team-a --user backup --action s3:GetObject --resource backups/db/1"
     )]
     Explain(Explain),
 }
 
 #[derive(Debug, Args)]
 pub struct Explain {
-    /// The account in whose name the request is made. With --anonymous, the account that owns the bucket.
+    /// Account that makes the request. With --anonymous, the account that owns the bucket.
     #[arg(long)]
     account: Who,
     /// The user who makes the request. Default: the account's root user.
     #[arg(long, conflicts_with = "anonymous")]
     user: Option<String>,
-    /// The request has no signature.
+    /// Check an unsigned request.
     #[arg(long)]
     anonymous: bool,
-    /// The IAM action that the request needs, such as s3:GetObject.
+    /// IAM action to check, such as s3:GetObject.
     #[arg(long)]
     action: String,
-    /// The object or bucket. Left out for actions on the whole account.
+    /// Object or bucket to access. Omit for account-level actions.
     #[arg(long, value_name = "BUCKET/KEY|BUCKET")]
     resource: Option<String>,
-    /// A value of the request that conditions of policies compare, such as aws:SourceIp=192.0.2.1; repeat the option for others.
+    /// Value of a policy condition key, such as aws:SourceIp=192.0.2.1. May be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     with: Vec<Value>,
 }
@@ -48,7 +50,7 @@ impl FromStr for Value {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parts = text.split_once('=').filter(|(key, _)| !key.is_empty());
-        let (key, value) = parts.ok_or("it must be KEY=VALUE, such as aws:SourceIp=192.0.2.1")?;
+        let (key, value) = parts.ok_or("expected KEY=VALUE, such as aws:SourceIp=192.0.2.1")?;
         Ok(Self(key.to_owned(), value.to_owned()))
     }
 }
@@ -57,7 +59,7 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let Self::Explain(asked) = self;
         let explained = api.send(accounts::EXPLAIN_ACCESS.of(&asked.account), &asked.question()).await?;
-        Ok(Output::of(text, &explained))
+        Ok(Output::new(api.with_names(&text(&explained)).await, &explained))
     }
 }
 
@@ -84,18 +86,21 @@ fn text(explained: &AccessExplained) -> String {
         format!("{answer}: {reason}\n")
     } else {
         let blocks: Vec<_> = blocked_by.iter().map(block).collect();
-        format!("{answer}: {}\nWithout that, the policies decide: {reason}\n", blocks.join(", and "))
+        format!("{answer}: {}\nBased on the policies alone: {reason}\n", blocks.join(", and "))
     };
     if !not_given.is_empty() {
         let options: Vec<_> = not_given.iter().map(|key| format!("--with {key}=VALUE")).collect();
-        text.push_str(&format!("The policies also compare what is not given here; add {}.\n", options.join(" ")));
+        text.push_str(&format!(
+            "The policies use condition keys that you did not specify; add {}.\n",
+            options.join(" ")
+        ));
     }
     text
 }
 
 fn reason(reason: &AccessReason) -> String {
     match reason {
-        AccessReason::RootUser => "the root user may".into(),
+        AccessReason::RootUser => "the root user is allowed by default".into(),
         AccessReason::Statement(DecidingStatement { allows, holder: of, policy, managed, number, sid }) => {
             let statement = sid.clone().unwrap_or_else(|| number.to_string());
             let policy = match policy {
@@ -106,12 +111,12 @@ fn reason(reason: &AccessReason) -> String {
             let verb = if *allows { "allows" } else { "denies" };
             format!("statement {statement} of {policy} of {} {verb} it", holder(of))
         }
-        AccessReason::NoStatement { missing_in: None } => "no statement allows it, and none can".into(),
+        AccessReason::NoStatement { missing_in: None } => "no policy can grant this access".into(),
         AccessReason::NoStatement { missing_in: Some(of @ PolicyHolder::Bucket(_)) } => {
-            format!("no statement allows it; one in the policy of {} could", holder(of))
+            format!("no statement allows it; add one to the policy of {}", holder(of))
         }
         AccessReason::NoStatement { missing_in: Some(of) } => {
-            format!("no statement allows it; one in a policy of {} could", holder(of))
+            format!("no statement allows it; add one to a policy of {}", holder(of))
         }
         AccessReason::OwnersPolicy => "only the account that owns the bucket may read and change its policy".into(),
         AccessReason::Acl => "an ACL allows it".into(),
@@ -131,7 +136,7 @@ fn block(block: &AccessBlock) -> String {
     match block {
         AccessBlock::SuspendedAccount(account) => format!("account {account} is suspended"),
         AccessBlock::RestrictPublicBuckets(bucket) => {
-            format!("the public access block of bucket {bucket} (RestrictPublicBuckets) closes it to all but its owner")
+            format!("the public access block of bucket {bucket} (RestrictPublicBuckets) allows only the bucket owner")
         }
     }
 }
@@ -149,7 +154,7 @@ mod tests {
     fn an_answer_names_the_statement_and_its_policy() {
         let bucket = || PolicyHolder::Bucket("site".into());
         for (allowed, decided_by, expected) in [
-            (true, AccessReason::RootUser, "yes: the root user may\n"),
+            (true, AccessReason::RootUser, "yes: the root user is allowed by default\n"),
             (
                 true,
                 statement(true, PolicyHolder::Group("dev".into()), Some("own"), None),
@@ -163,7 +168,7 @@ mod tests {
             (
                 false,
                 AccessReason::NoStatement { missing_in: Some(bucket()) },
-                "no: no statement allows it; one in the policy of bucket site could\n",
+                "no: no statement allows it; add one to the policy of bucket site\n",
             ),
         ] {
             let explained = AccessExplained { allowed, decided_by, blocked_by: Vec::new(), not_given: Vec::new() };
@@ -183,8 +188,8 @@ mod tests {
         assert_eq!(
             text(&explained),
             "no: account 123456789012 is suspended\n\
-             Without that, the policies decide: the root user may\n\
-             The policies also compare what is not given here; add --with aws:SourceIp=VALUE.\n"
+             Based on the policies alone: the root user is allowed by default\n\
+             The policies use condition keys that you did not specify; add --with aws:SourceIp=VALUE.\n"
         );
     }
 

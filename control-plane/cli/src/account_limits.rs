@@ -1,38 +1,46 @@
-//! Options for the limits and quotas of an account, and how both are printed.
+//! Options for an account's limits, quotas and reservations, and their text output.
 
-use super::amount;
+use crate::{
+    Connection, amount,
+    endpoints::{cells, monitoring},
+};
 use bulkhead_model::{
-    AccountLimits, Limit,
+    AccountId, AccountLimits, CellId, Limit,
     api::control_plane::{Account, Dimension, Quota, Reservation},
+    text::{bytes, count},
 };
 use clap::Args;
-use std::str::FromStr;
+use std::{str::FromStr, time::Duration};
+use tokio::time::timeout;
+
+/// How long a command waits for details that it can do without.
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The limits to set. An option that is not given changes nothing.
 #[derive(Debug, Clone, Default, Args)]
 pub struct LimitOptions {
-    /// Reads of objects and settings per second; `default` for the cell's default.
+    /// Maximum read requests per second.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
     read_requests: Option<Setting>,
-    /// Writes of objects, parts and buckets per second; `default` for the cell's default.
+    /// Maximum write requests per second.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
     write_requests: Option<Setting>,
-    /// Listings per second; `default` for the cell's default.
+    /// Maximum list requests per second.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
     list_requests: Option<Setting>,
-    /// Deletions per second; `default` for the cell's default.
+    /// Maximum delete requests per second.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
     delete_requests: Option<Setting>,
-    /// Upload bandwidth in bytes per second; `default` for the cell's default.
+    /// Maximum upload bandwidth per second, such as 100MiB.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
     bytes_in: Option<Setting>,
-    /// Download bandwidth in bytes per second; `default` for the cell's default.
+    /// Maximum download bandwidth per second, such as 100MiB.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
     bytes_out: Option<Setting>,
-    /// Concurrent requests; `default` for the cell's default.
+    /// Maximum number of concurrent requests.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
     concurrent_requests: Option<Setting>,
-    /// Share of a busy cell, relative to the weights of other accounts; `default` for the cell's default.
+    /// The account's share of a busy cell, relative to the weights of other accounts.
     #[arg(long, value_name = "N|default", allow_negative_numbers = true)]
     weight: Option<Setting>,
 }
@@ -48,7 +56,7 @@ impl FromStr for Setting {
         if text == "default" {
             return Ok(Self(None));
         }
-        amount::parse(text).map(|figure| Self(Some(figure))).map_err(|allowed| format!("{allowed}; or `default`"))
+        amount::parse(text).map(|figure| Self(Some(figure))).map_err(|allowed| format!("{allowed}, or `default`"))
     }
 }
 
@@ -80,13 +88,13 @@ impl LimitOptions {
 /// The quotas to set. An option that is not given changes nothing.
 #[derive(Debug, Clone, Default, Args)]
 pub struct WantedQuota {
-    /// Bytes the account may store; `none` for no limit but the cell's capacity.
+    /// Storage quota, such as 500GiB, or `none` for no quota.
     #[arg(long, value_name = "N|none", allow_negative_numbers = true)]
     bytes: Option<Bound>,
-    /// Objects the account may store; `none` for no limit but the cell's capacity.
+    /// Maximum number of objects, or `none` for no quota.
     #[arg(long, value_name = "N|none", allow_negative_numbers = true)]
     objects: Option<Bound>,
-    /// Buckets the account may have; `none` for no limit but the cell's.
+    /// Maximum number of buckets, or `none` to apply only the cell's limit.
     #[arg(long, value_name = "N|none", allow_negative_numbers = true)]
     buckets: Option<Bound>,
 }
@@ -102,7 +110,7 @@ impl FromStr for Bound {
         if text == "none" {
             return Ok(Self(None));
         }
-        amount::parse(text).map(|figure| Self(Some(figure))).map_err(|allowed| format!("{allowed}; or `none`"))
+        amount::parse(text).map(|figure| Self(Some(figure))).map_err(|allowed| format!("{allowed}, or `none`"))
     }
 }
 
@@ -124,16 +132,16 @@ impl WantedQuota {
     }
 }
 
-/// What the cell of a new account keeps for it.
+/// The capacity to reserve for a new account.
 #[derive(Debug, Clone, Default, Args)]
 pub struct WantedReservation {
     /// Requests per second to reserve in the cell. Default: none.
     #[arg(long, value_name = "N", value_parser = amount::parse, allow_negative_numbers = true)]
     reserve_requests: Option<u64>,
-    /// Bytes to reserve in the cell. Default: as many as --bytes.
+    /// Storage to reserve in the cell. Default: the value of --bytes.
     #[arg(long, value_name = "N", value_parser = amount::parse, allow_negative_numbers = true)]
     reserve_bytes: Option<u64>,
-    /// Objects to reserve in the cell. Default: as many as --objects.
+    /// Number of objects to reserve in the cell. Default: the value of --objects.
     #[arg(long, value_name = "N", value_parser = amount::parse, allow_negative_numbers = true)]
     reserve_objects: Option<u64>,
 }
@@ -145,31 +153,100 @@ impl From<WantedReservation> for Reservation {
     }
 }
 
-/// `requests 100/s; bytes 1024`
-pub fn reserved_text(reserved: &Reservation) -> String {
-    let all = [("requests", reserved.requests, "/s"), ("bytes", reserved.bytes, ""), ("objects", reserved.objects, "")];
-    let some = all.into_iter().filter_map(|(name, to, unit)| Some((name, to.filter(|to| *to > 0)?, unit)));
-    let said: Vec<String> = some.map(|(name, to, unit)| format!("{name} {to}{unit}")).collect();
-    if said.is_empty() { "nothing".into() } else { said.join("; ") }
+/// How much an account currently stores.
+#[derive(Debug, Clone, Copy)]
+pub enum Stored {
+    NotRequested,
+    Unavailable,
+    Known { size: u64, objects: u64 },
 }
 
-/// `bytes 1024; buckets 2; the rest as its cell has it`
-pub fn quota_text(quota: &Quota) -> String {
-    let all = [("bytes", quota.bytes), ("objects", quota.objects), ("buckets", quota.buckets)];
-    let mut said: Vec<String> = all.iter().filter_map(|(name, to)| to.map(|to| format!("{name} {to}"))).collect();
-    said.push(if said.is_empty() { "none but its cell's" } else { "the rest as its cell has it" }.to_owned());
-    said.join("; ")
-}
-
-/// `write_requests 50 requests/s; the rest as its cell has it`
-pub fn text(account: &Account) -> String {
-    let set = |limit: Limit| account.limits.get(limit).map(|to| format!("{limit} {to} {}", limit.unit()));
-    let mut said: Vec<String> = Limit::ALL.into_iter().filter_map(set).collect();
-    said.push(if said.is_empty() { "all as its cell has them" } else { "the rest as its cell has them" }.to_owned());
-    if !account.limits_in_force {
-        said.push("the cell has not confirmed them yet".to_owned());
+impl Stored {
+    /// Never fails, so that an account can still be shown while its cell is down.
+    pub async fn fetch(api: &Connection, account: AccountId) -> Self {
+        let Ok(Ok(report)) = timeout(DETAILS_TIMEOUT, api.call(monitoring::ACCOUNT_USAGE.of(&account))).await else {
+            return Self::Unavailable;
+        };
+        let latest = report.accounts.first().and_then(|used| used.sum().pop());
+        let (size, objects) = latest.map_or((0, 0), |period| (period.bytes, period.objects));
+        Self::Known { size, objects }
     }
-    said.join("; ")
+
+    /// Storage, objects and buckets, each in the form `1.0 GiB used, quota 5.0 GiB`.
+    pub fn beside_quota(self, account: &Account) -> [String; 3] {
+        let [size, objects] = match self {
+            Self::NotRequested => [String::new(), String::new()],
+            Self::Unavailable => ["usage unavailable, "; 2].map(str::to_owned),
+            Self::Known { size, objects } => [format!("{} used, ", bytes(size)), format!("{objects} used, ")],
+        };
+        [
+            (size, account.quota.bytes.map(bytes)),
+            (objects, account.quota.objects.map(|quota| quota.to_string())),
+            (format!("{} used, ", account.buckets), account.quota.buckets.map(|quota| quota.to_string())),
+        ]
+        .map(|(used, quota)| quota.map_or_else(|| format!("{used}no quota"), |quota| format!("{used}quota {quota}")))
+    }
+}
+
+/// Warns if `quota` exceeds the capacity of `cell`. Never fails, because the quota has already been set.
+pub async fn quota_warning(api: &Connection, cell: &CellId, quota: &Quota) -> String {
+    if quota.bytes.or(quota.objects).is_none() {
+        return String::new();
+    }
+    let Ok(Ok(found)) = timeout(DETAILS_TIMEOUT, api.call(cells::SHOW.of(cell))).await else { return String::new() };
+    let warning = |quota: Option<u64>, capacity: u64, show: fn(u64) -> String| {
+        // A capacity of 0 means that the blueprint declares none.
+        let Some(quota) = quota.filter(|quota| capacity > 0 && *quota > capacity) else { return String::new() };
+        let (quota, capacity) = (show(quota), show(capacity));
+        format!(
+            "Warning: the quota of {quota} exceeds the capacity of cell {cell} ({capacity}). An account cannot span cells.\n"
+        )
+    };
+    warning(quota.bytes, found.capacity.bytes, bytes)
+        + &warning(quota.objects, found.capacity.objects, |objects| count(objects, "object"))
+}
+
+/// `100 requests/s, 1.0 GiB`
+pub fn reserved_text(reserved: &Reservation) -> String {
+    let [requests, size, objects] =
+        [reserved.requests, reserved.bytes, reserved.objects].map(|amount| amount.filter(|amount| *amount > 0));
+    list_or_none([
+        requests.map(|rate| count(rate, "request") + "/s"),
+        size.map(bytes),
+        objects.map(|objects| count(objects, "object")),
+    ])
+}
+
+/// `1.0 GiB, 2 buckets`
+pub fn quota_text(quota: &Quota) -> String {
+    list_or_none([
+        quota.bytes.map(bytes),
+        quota.objects.map(|objects| count(objects, "object")),
+        quota.buckets.map(|buckets| count(buckets, "bucket")),
+    ])
+}
+
+fn list_or_none(parts: [Option<String>; 3]) -> String {
+    let parts: Vec<String> = parts.into_iter().flatten().collect();
+    if parts.is_empty() { "none".into() } else { parts.join(", ") }
+}
+
+/// `write-requests 50/s, otherwise cell defaults`
+pub fn text(account: &Account) -> String {
+    let set = |limit: Limit| {
+        let value = account.limits.get(limit)?;
+        let value = match limit {
+            Limit::ReadRequests | Limit::WriteRequests | Limit::ListRequests | Limit::DeleteRequests => {
+                format!("{value}/s")
+            }
+            Limit::BytesIn | Limit::BytesOut => format!("{}/s", bytes(value)),
+            Limit::ConcurrentRequests | Limit::Weight => value.to_string(),
+        };
+        Some(format!("{} {value}", limit.to_string().replace('_', "-")))
+    };
+    let mut parts: Vec<String> = Limit::ALL.into_iter().filter_map(set).collect();
+    parts.push(if parts.is_empty() { "cell defaults" } else { "otherwise cell defaults" }.to_owned());
+    parts.join(", ") + if account.limits_in_force { "" } else { " (the cell has not confirmed them yet)" }
 }
 
 #[cfg(test)]
@@ -187,8 +264,8 @@ mod tests {
     #[test]
     fn a_reservation_names_what_is_kept_for_the_account() {
         let reserved = Reservation { requests: Some(100), bytes: Some(0), objects: Some(7) };
-        assert_eq!(reserved_text(&reserved), "requests 100/s; objects 7");
-        assert_eq!(reserved_text(&Reservation::default()), "nothing");
+        assert_eq!(reserved_text(&reserved), "100 requests/s, 7 objects");
+        assert_eq!(reserved_text(&Reservation::default()), "none");
     }
 
     #[test]

@@ -1,37 +1,30 @@
-//! Amounts as people write them: `500GiB`, `10k`, `1000000`.
+//! Parses sizes and counts such as `500GiB`, `1.5TB`, `10k` and `1000000`.
 
-/// Factors by their names. Case counts for none of them.
-const UNITS: [(&str, u64); 13] = [
-    ("", 1),
-    ("k", 1_000),
-    ("m", 1_000_000),
-    ("g", 1_000_000_000),
-    ("t", 1_000_000_000_000),
-    ("kb", 1_000),
-    ("mb", 1_000_000),
-    ("gb", 1_000_000_000),
-    ("tb", 1_000_000_000_000),
-    ("kib", 1 << 10),
-    ("mib", 1 << 20),
-    ("gib", 1 << 30),
-    ("tib", 1 << 40),
-];
+use bytesize::ByteSize;
 
-/// Reads a whole number with a unit, or without one.
+/// Parses a number with an optional decimal or binary unit, in any letter case.
 ///
 /// # Errors
-/// What is allowed.
+/// When the number is malformed, negative or too large.
 pub fn parse(text: &str) -> Result<u64, String> {
-    let end = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(end);
-    let factor = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim()));
-    let amount = digits.parse::<u64>().ok().zip(factor).and_then(|(number, (_, factor))| number.checked_mul(*factor));
-    amount.ok_or_else(|| "a whole number from 0 on, such as 500GiB, 10k or 1000000".to_owned())
+    let text = text.trim().replace(char::is_whitespace, " ");
+    // `ByteSize` would round `0.5` down to 0, and saturates on overflow.
+    let has_multiplier = text.trim_end_matches(['b', 'B']).ends_with(char::is_alphabetic);
+    let is_valid = |amount: &u64| *amount < u64::MAX && (has_multiplier || !text.contains('.'));
+    let scaled = text.parse::<ByteSize>().ok().map(|size| size.0).filter(is_valid);
+    text.parse::<u64>().ok().or(scaled).ok_or_else(|| "expected an amount such as 500GiB, 10k or 1000000".to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fractions_and_large_amounts_are_exact() {
+        assert_eq!(parse("1.5GiB"), Ok(3 << 29));
+        assert_eq!(parse("9007199254740993k"), Ok(9_007_199_254_740_993_000));
+        assert_eq!(parse("18446744073709551615"), Ok(u64::MAX));
+    }
 
     #[test]
     fn numbers_have_the_units_that_people_write() {
@@ -40,7 +33,7 @@ mod tests {
         {
             assert_eq!(parse(text), Ok(amount), "{text}");
         }
-        for text in ["", "-5", "1.5G", "many", "5 apples", "99999999999999999999", "18446744073709551615k"] {
+        for text in ["", "-5", "1.5", "0.5B", "many", "5 apples", "99999999999999999999", "18446744073709551615k"] {
             assert!(parse(text).is_err_and(|error| error.contains("500GiB")), "{text}");
         }
     }

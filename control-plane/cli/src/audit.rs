@@ -1,54 +1,58 @@
-//! `bulkhead audit`: the log of all changes to the fleet, and the requests of tenants that changed something.
+//! `bulkhead audit`: searches the changes made by operators and by tenants.
 
 use super::{
     CliError, Connection, Output,
     output::{table, time},
     who::Who,
 };
-use crate::endpoints::access;
+use crate::{endpoints::access, names::mentioned};
+use bulkhead_control_plane::{directory::caller::ITSELF, limits::AUDIT_PER_ANSWER};
 use bulkhead_model::api::{
     audit::{Change, FoundChanges},
     control_plane::AuditEntry,
 };
+use bulkhead_model::text::{bytes, count};
 use clap::Args;
 use serde_json::Value;
 
 #[derive(Debug, Args)]
 pub struct Audit {
-    /// Show what tenants changed through S3 and IAM, instead of what operators changed: objects, buckets, users, policies.
-    #[arg(long, conflicts_with_all = ["after", "full"])]
+    /// Show changes that tenants made to objects, buckets, users and policies.
+    #[arg(long, conflicts_with_all = ["after", "full", "all"])]
     requests: bool,
     /// Show the requests that changed this bucket or its objects.
-    #[arg(long, conflicts_with_all = ["after", "full"])]
+    #[arg(long, conflicts_with_all = ["after", "full", "all"])]
     bucket: Option<String>,
     /// Show the requests that changed the object with exactly this key.
-    #[arg(long, value_name = "KEY", conflicts_with_all = ["after", "full"])]
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["after", "full", "all"])]
     object: Option<String>,
-    /// Show entries after this sequence number, up to 500 at a time.
-    #[arg(long, default_value_t = 0)]
+    /// Show the entries after this entry number.
+    #[arg(long, value_name = "ENTRY", default_value_t = 0)]
     after: u64,
-    /// Show only what was changed with this token, or by `control-plane` itself. For requests: a user or role, an access key id, or an address.
+    /// Filter by token name, or `control-plane` for automatic changes.
+    ///
+    /// For tenant requests, specify a user, a role, an access key id or an IP address.
     #[arg(long, value_name = "AUTHOR")]
     who: Option<String>,
-    /// Show only changes with this in their name, such as `limits` or `key`.
+    /// Show only actions whose name contains this text, such as `limits` or `key`.
     #[arg(long, value_name = "TEXT")]
     what: Option<String>,
-    /// Show only changes of this account and its keys.
+    /// Show only changes to this account and its keys.
     #[arg(long)]
     account: Option<Who>,
-    /// Begin with this date or time (UTC).
+    /// Start date or time in UTC, such as 2026-12-01 or 2026-12-01T14:05Z.
     #[arg(long, value_name = "TIME")]
     from: Option<String>,
-    /// End with this date or time (UTC), which is not included.
+    /// End date or time in UTC (exclusive).
     #[arg(long, value_name = "TIME")]
     to: Option<String>,
     /// Also show each changed record in full, before and after the change.
     #[arg(long)]
     full: bool,
+    /// Include the control plane's internal steps. JSON output always includes them.
+    #[arg(long)]
+    all: bool,
 }
-
-/// Entries in one answer.
-const ENTRIES_MAX: usize = 500;
 
 impl Audit {
     fn query(&self) -> [(&'static str, Option<String>); 7] {
@@ -66,23 +70,60 @@ impl Audit {
         .map(|(name, value)| (name, value.clone()))
     }
 
-    pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
+    /// Reads pages until there is a full page of entries to show, or the log ends. Also returns the number of hidden entries.
+    async fn entries(&self, api: &Connection, show_internal: bool) -> Result<(Vec<AuditEntry>, usize), CliError> {
+        let (mut entries, mut hidden, mut after) = (Vec::new(), 0, self.after);
+        loop {
+            let page = api.call(access::AUDIT.target().with("after", Some(after)).with_all(&self.query())).await?;
+            let is_last = page.len() < AUDIT_PER_ANSWER;
+            for entry in page {
+                after = entry.sequence;
+                if show_internal || !is_internal(&entry) {
+                    entries.push(entry);
+                } else {
+                    hidden += 1;
+                }
+                if entries.len() == AUDIT_PER_ANSWER {
+                    return Ok((entries, hidden));
+                }
+            }
+            if is_last {
+                return Ok((entries, hidden));
+            }
+        }
+    }
+
+    pub async fn run(self, api: &Connection, json: bool) -> Result<Output, CliError> {
         if self.requests || self.bucket.is_some() || self.object.is_some() {
             let found = api.call(access::REQUESTS.target().with_all(&self.query())).await?;
             return Ok(Output::of(requests_text, &found).ending_with((!found.gaps.is_empty()).into()));
         }
-        let entries = api.call(access::AUDIT.target().with("after", Some(self.after)).with_all(&self.query())).await?;
+        let (entries, hidden) = self.entries(api, json || self.all || self.who.as_deref() == Some(ITSELF)).await?;
+        if json {
+            return Ok(Output::new(String::new(), &entries));
+        }
+        let accounts: Vec<_> = entries.iter().flat_map(|entry| mentioned(&entry.target)).collect();
+        let names = api.names(accounts).await;
         let row = |one: &AuditEntry| {
-            let (what, who) = (if one.command.is_empty() { &one.what } else { &one.command }.clone(), one.who.clone());
-            [one.sequence.to_string(), time(one.at), who, what, one.target.clone(), changed(one)]
+            [
+                one.sequence.to_string(),
+                time(one.at),
+                one.who.clone(),
+                action(one),
+                names.insert_into(&one.target),
+                changed(one),
+            ]
         };
         let mut text = table(
             ["entry", "time", "who", "what", "target", "changed"],
             entries.iter().map(row),
-            "No entry of the audit log is like that. What tenants changed is shown with --requests.",
+            "No matching entries. To see changes made by tenants, add --requests.",
         );
-        if let Some(last) = entries.get(ENTRIES_MAX - 1) {
-            text.push_str(&format!("There may be more: add --after {}\n", last.sequence));
+        if hidden > 0 {
+            text.push_str(&format!("{} hidden. To show everything, add --all.\n", count(hidden, "internal step")));
+        }
+        if let Some(last) = entries.get(AUDIT_PER_ANSWER - 1) {
+            text.push_str(&format!("For later entries, add --after {}\n", last.sequence));
         }
         if self.full {
             for one in &entries {
@@ -98,6 +139,32 @@ impl Audit {
         }
         Ok(Output::new(text, &entries))
     }
+}
+
+/// Whether an entry is automatic, or only completes a change that has its own entry.
+fn is_internal(entry: &AuditEntry) -> bool {
+    let is_follow_up = match entry.what.as_str() {
+        "ActivateAccount" | "ActivateKey" | "LimitsInForce" | "SettingsInForce" => true,
+        // These also roll back a failed creation, which must stay visible.
+        "ForgetAccount" | "ForgetKey" => {
+            entry.before.as_ref().is_some_and(|record| record.contains(r#""state":"deleting""#))
+        }
+        _ => false,
+    };
+    is_follow_up || entry.who == ITSELF
+}
+
+/// The command that made a change. An action without a command is spelled out: `InviteHost` becomes `invite host`.
+fn action(entry: &AuditEntry) -> String {
+    let name = if entry.command.is_empty() { &entry.what } else { &entry.command };
+    let mut words = String::new();
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && !words.is_empty() {
+            words.push(' ');
+        }
+        words.push(letter.to_ascii_lowercase());
+    }
+    words
 }
 
 fn requests_text(found: &FoundChanges) -> String {
@@ -118,17 +185,17 @@ fn requests_text(found: &FoundChanges) -> String {
         ]
     };
     let rows = found.changes.iter().map(row);
-    let none = "No request in the nodes' journals is like that.";
+    let none = "No matching requests.";
     let mut text = table(["time", "who", "access key id", "address", "what", "target"], rows, none);
     if let Some(before) = found.more_before {
         let exact = time(before).replace('Z', &format!(".{:03}Z", before.0 % 1_000));
-        text.push_str(&format!("There may be earlier ones: add --to {exact}\n"));
+        text.push_str(&format!("For earlier requests, add --to {exact}\n"));
     }
     text.extend(found.gaps.iter().map(|gap| format!("INCOMPLETE  {gap}\n")));
     text
 }
 
-/// A changed field in the words of the CLI: limits and quotas as flags with their new values. Counters of versions are left out.
+/// Describes a changed field. Limits and quotas appear as flags with their new values. Bookkeeping fields are omitted.
 fn field(name: &str, before: Option<&Value>, after: &Value) -> Vec<String> {
     let unset = match name {
         "limits" => "default",
@@ -138,8 +205,12 @@ fn field(name: &str, before: Option<&Value>, after: &Value) -> Vec<String> {
     };
     let before = before.unwrap_or(&Value::Null);
     let changed = after.as_object().into_iter().flatten().filter(|(flag, value)| before[flag] != **value);
-    let shown = |value: &Value| if value.is_null() { unset.to_owned() } else { value.to_string() };
-    changed.map(|(flag, value)| format!("--{} {}", flag.replace('_', "-"), shown(value))).collect()
+    let shown = |flag: &str, value: &Value| match value.as_u64() {
+        Some(size) if flag.starts_with("bytes") => bytes(size),
+        None if value.is_null() => unset.to_owned(),
+        Some(_) | None => value.to_string(),
+    };
+    changed.map(|(flag, value)| format!("--{} {}", flag.replace('_', "-"), shown(flag, value))).collect()
 }
 
 /// The names of the fields that changed.

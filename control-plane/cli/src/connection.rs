@@ -1,6 +1,6 @@
 //! Finds the control plane (from options, the environment or the data directory) and calls its API.
 
-use super::CliError;
+use super::{CliError, GLOBAL_OPTIONS};
 use crate::{
     endpoints::accounts,
     limits::{API_ANSWER_BYTES_MAX, DEFAULT_API_PORT},
@@ -40,7 +40,7 @@ use http_body_util::BodyExt as _;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     io::Write as _,
-    net::SocketAddr,
+    net::{SocketAddr, ToSocketAddrs as _},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -53,32 +53,39 @@ const DATA: &str = ".bulkhead";
 /// Options that every command takes.
 #[derive(Debug, Clone, Args)]
 pub struct Settings {
-    /// Data directory of the fleet on this machine. If the default one is missing on a host, the host's is used: /var/lib/bulkhead/host.
-    #[arg(long, global = true, env = "BULKHEAD_DATA", default_value = DATA)]
+    /// Data directory of the fleet on this machine.
+    ///
+    /// On a host, /var/lib/bulkhead/host is used if the default directory does not exist.
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_DATA", value_name = "DIR", default_value = DATA)]
     pub data: PathBuf,
-    /// Address of the control plane's API, such as http://127.0.0.1:9002. Separate several with commas: they are tried in turn.
-    /// Default: the control plane of the data directory.
-    #[arg(long, global = true, env = "BULKHEAD_ENDPOINT", value_name = "URL[,URL...]")]
+    /// Address of the control plane API, such as localhost:9002.
+    ///
+    /// Separate multiple addresses with commas; they are tried in order. Default: the addresses recorded in the data directory.
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_ENDPOINT", value_name = "URL[,URL...]")]
     pub endpoint: Option<String>,
-    /// File with the API token. Default: `<data>/admin.token`.
-    #[arg(long, global = true, env = "BULKHEAD_TOKEN_FILE")]
+    /// File containing the API token. Default: `<data>/admin.token`.
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// CA certificate, for a fleet with mutual TLS. Default for all three --tls options: the files in `<data>/tls`, if they exist.
-    #[arg(long, global = true, env = "BULKHEAD_TLS_CA", value_name = "FILE")]
+    /// CA certificate for mutual TLS.
+    ///
+    /// The three TLS options default to the files in `<data>/tls`, if they exist.
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
-    /// Client certificate, for a fleet with mutual TLS.
-    #[arg(long, global = true, env = "BULKHEAD_TLS_CERT", value_name = "FILE")]
+    /// Client certificate for mutual TLS.
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_TLS_CERT", value_name = "FILE")]
     pub tls_cert: Option<PathBuf>,
     /// Private key of the client certificate.
-    #[arg(long, global = true, env = "BULKHEAD_TLS_KEY", value_name = "FILE")]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_TLS_KEY", value_name = "FILE")]
     pub tls_key: Option<PathBuf>,
-    /// Idempotency key: a change that is repeated with the same key is made only once. Default: a new random key for each change.
-    #[arg(long, global = true, env = "BULKHEAD_IDEMPOTENCY_KEY")]
+    /// Unique string that makes a change safe to retry.
+    ///
+    /// A change that is retried with the same key is applied only once. Default: a random key.
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_IDEMPOTENCY_KEY", value_name = "KEY")]
     pub idempotency_key: Option<String>,
 }
 
 impl Settings {
-    /// With the directory of a host as the default, if this machine is one or `becomes` one.
+    /// Defaults to the host data directory if this machine is a host or `becomes` one.
     pub fn on_host(self, becomes: bool) -> Self {
         let is_host = || !self.data.exists() && Home::is_at(Path::new(home::DEFAULT));
         if self.data == Path::new(DATA) && (becomes || is_host()) {
@@ -156,10 +163,22 @@ impl Settings {
     }
 }
 
-/// Parses a comma-separated list of addresses, all with the same scheme or all without. `None` if it is malformed.
+/// Resolves a comma-separated list of `HOST:PORT` addresses that share one scheme, or have none. Returns `None` if any is invalid.
 fn addresses(given: &str) -> Option<Vec<SocketAddr>> {
     let scheme = ["http://", "https://"].into_iter().find(|scheme| given.starts_with(scheme)).unwrap_or("");
-    given.split(',').map(|one| one.trim().strip_prefix(scheme)?.trim_end_matches('/').parse().ok()).collect()
+    let mut all = Vec::new();
+    for one in given.split(',') {
+        let address = one.trim().strip_prefix(scheme)?.trim_end_matches('/');
+        if address.contains('/') {
+            return None;
+        }
+        let mut resolved: Vec<SocketAddr> = address.to_socket_addrs().ok()?.collect();
+        // `localhost` often resolves to `::1` first, but a local fleet listens on IPv4.
+        resolved.sort_by_key(SocketAddr::is_ipv6);
+        resolved.dedup();
+        all.extend(resolved);
+    }
+    Some(all)
 }
 
 /// The control plane's API as the CLI calls it.
@@ -252,7 +271,7 @@ impl Connection {
     /// Writes the body of an answer to a file as it arrives, however long it is.
     pub async fn download(&self, target: Target<(), ()>, file: &Path) -> Result<(), CliError> {
         let failed = |why: std::io::Error| CliError::Refused(format!("{}: {why}", file.display()));
-        let mut last = ClientError::Unusable("no address is known".into());
+        let mut last = ClientError::Unusable("no address is configured".into());
         for address in &self.addresses {
             let request = self.client.request(target.method.clone(), *address, &target.path, full(""));
             match self.client.open(request.map_err(|error| self.failure(error))?, API_TIMEOUT).await {
@@ -283,7 +302,7 @@ impl Connection {
         let key = self.idempotency_key.clone().unwrap_or_else(|| format!("{:032x}", Rng::from_os().u128()));
         let key = HeaderValue::try_from(key).map_err(|error| ClientError::Unusable(error.to_string()))?;
         let first = self.preferred.load(Ordering::Relaxed);
-        let mut last = ClientError::Unreachable("it has no address".into());
+        let mut last = ClientError::Unreachable("no address is configured".into());
         for step in 0..self.addresses.len() {
             let index = (first + step) % self.addresses.len();
             match self.send_to(self.addresses[index], &method, path, body.clone(), &key).await {
@@ -367,6 +386,13 @@ mod tests {
         }
     }
 
+    #[test]
+    fn an_endpoint_may_have_a_host_name() {
+        for given in ["localhost:9000", "http://localhost:9000/"] {
+            assert_eq!(addresses(given).expect(given)[0], loopback(9000));
+        }
+    }
+
     #[tokio::test]
     async fn a_change_goes_to_another_node_only_when_the_first_has_certainly_not_made_it() {
         let env = Env::for_tests(1);
@@ -408,8 +434,8 @@ mod tests {
         assert_eq!(said("", [None; 3]), Ok(None));
         assert_eq!(said("", all), Ok(Some("ca".into())));
         for (endpoint, files, reason) in [
-            ("https://127.0.0.1:1", [None; 3], "needs a certificate"),
-            ("http://127.0.0.1:1", all, "does not speak TLS"),
+            ("https://127.0.0.1:1", [None; 3], "requires a client certificate"),
+            ("http://127.0.0.1:1", all, "does not use TLS"),
             ("", [None, Some("cert"), Some("key")], "--tls-ca is missing"),
             ("", [Some("ca"), None, Some("key")], "--tls-cert is missing"),
             ("", [Some("ca"), Some("cert"), None], "--tls-key is missing"),

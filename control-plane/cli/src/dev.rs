@@ -7,11 +7,13 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start a control plane, a router and two cells, create an account, and print its endpoint and keys. Repeat the command to start
-    /// what is not running.
+    /// Start a development fleet on this machine.
+    ///
+    /// Starts a control plane, a router and two cells, creates an account, and prints the S3 endpoint and credentials. Run the
+    /// command again to restart stopped processes, or to upgrade the fleet after installing a new build.
     #[command(after_help = "Example: bulkhead dev up --data .bulkhead --port 9000")]
     Up(local_fleet::UpOptions),
-    /// Stop everything that `dev up` started. The data is kept.
+    /// Stop the development fleet and keep its data.
     #[command(after_help = "Example: bulkhead dev down --data .bulkhead")]
     Down,
 }
@@ -21,7 +23,7 @@ impl Command {
         match self {
             Self::Up(wanted) if !wanted.foreground => local_fleet::up(&settings.data, wanted).await,
             Self::Up(wanted) => {
-                // Interrupted during the start, it stops what runs by then.
+                // An interrupt during startup stops the processes that have already started.
                 let (data, requested) = (&settings.data, shutdown::requested());
                 let up = async {
                     println!("{}", local_fleet::up(data, wanted).await?.render(false));

@@ -1,4 +1,4 @@
-//! The endpoints of each subject, under the name of the subject.
+//! Short names for the control plane's endpoint modules.
 
 pub use bulkhead_control_plane::{
     access::endpoints as access, accounts::endpoints as accounts, cells::endpoints as cells, hosts::endpoints as hosts,

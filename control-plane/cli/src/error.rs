@@ -8,49 +8,44 @@ use bulkhead_control_plane::{
     recovery::snapshot::SnapshotError,
 };
 use bulkhead_service::{client::ClientError, config::ConfigError, tls::TlsError};
+use serde_json::Value;
 use std::{net::SocketAddr, path::PathBuf};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
     #[error(
-        "no control plane answers at {addresses} ({why}).\nStart one with `bulkhead dev up`, or name another with --endpoint."
+        "the control plane at {addresses} cannot be reached ({why}).\nStart a local fleet with `bulkhead dev up`, or specify --endpoint."
     )]
     Unreachable { addresses: String, why: String },
-    #[error("the control plane at {addresses} cannot be called: {why}")]
+    #[error("cannot establish a trusted connection to the control plane at {addresses}: {why}")]
     Untrusted { addresses: String, why: String },
     #[error(
-        "the control plane at {addresses} did not answer ({why}).\nThe change may have been made: check before you repeat the command."
+        "the control plane at {addresses} did not answer ({why}).\nThe change may have been made. Check before you retry."
     )]
     Unknown { addresses: String, why: String },
-    #[error(
-        "the control plane at {addresses} does not accept the token in {file}.\nName the right file with --token-file."
-    )]
+    #[error("the control plane at {addresses} rejected the token in {file}.\nSpecify a valid token with --token-file.")]
     Unauthorized { addresses: String, file: String },
     #[error("{0}")]
     Refused(String),
-    #[error(
-        "there is no admin token: {0}.\nStart a fleet with `bulkhead dev up`, or name the token's file with --token-file."
-    )]
+    #[error("cannot load the API token: {0}.\nStart a local fleet with `bulkhead dev up`, or specify --token-file.")]
     NoToken(ConfigError),
     #[error(
-        "--endpoint {given:?} is not an address such as http://127.0.0.1:9002, or https:// for a fleet with mutual TLS; separate several \
-         addresses with commas, and give all of them the same scheme"
+        "--endpoint {given:?} is invalid, or its host name could not be resolved.\nSpecify a host and port, such as localhost:9002 or \
+         https://192.0.2.1:9002. Separate multiple addresses with commas, and use the same scheme for all of them."
     )]
     Endpoint { given: String },
     #[error("--tls-ca, --tls-cert and --tls-key must be given together: {missing} is missing")]
     TlsIncomplete { missing: &'static str },
-    #[error(
-        "--endpoint {given} speaks TLS, which needs a certificate: name its files with --tls-ca, --tls-cert and --tls-key"
-    )]
+    #[error("--endpoint {given} requires a client certificate; specify --tls-ca, --tls-cert and --tls-key")]
     TlsMissing { given: String },
-    #[error("--endpoint {given} does not speak TLS, but --tls-cert is given: leave it out, or use https://")]
+    #[error("--endpoint {given} does not use TLS, but --tls-cert is set; use https:// or remove the TLS options")]
     TlsUnused { given: String },
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
     Renewal(#[from] RenewalError),
-    #[error("certificates cannot be made: {0}")]
+    #[error("cannot create TLS certificates: {0}")]
     Certificates(#[from] rcgen::Error),
     #[error("{}: {why}", file.display())]
     Blueprint { file: PathBuf, why: String },
@@ -68,7 +63,34 @@ pub enum CliError {
     Bootstrap(#[from] BootstrapError),
 }
 
+/// An error as one line of JSON.
+pub fn json(code: &str, message: &str) -> String {
+    let error = Value::from_iter([("code", code), ("message", message)]);
+    Value::from_iter([("error", error)]).to_string()
+}
+
 impl CliError {
+    /// The `error.code` that `--json` prints. Scripts depend on these values.
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Unreachable { .. } => "unreachable",
+            Self::Unknown { .. } => "no_response",
+            Self::Unauthorized { .. } | Self::NoToken(_) => "unauthorized",
+            Self::Endpoint { .. } | Self::TlsIncomplete { .. } | Self::TlsMissing { .. } | Self::TlsUnused { .. } => {
+                "usage"
+            }
+            Self::Untrusted { .. } | Self::Tls(_) | Self::Renewal(_) | Self::Certificates(_) => "tls",
+            Self::Refused(_)
+            | Self::Blueprint { .. }
+            | Self::Process(_)
+            | Self::Provision(_)
+            | Self::Host(_)
+            | Self::Dev(_)
+            | Self::Copy(_)
+            | Self::Bootstrap(_) => "failed",
+        }
+    }
+
     /// Converts the error of an API call to `addresses` that was made with the token in `file`.
     pub fn from_call(addresses: &[SocketAddr], file: &std::path::Path, error: ClientError) -> Self {
         let addresses = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
@@ -86,7 +108,7 @@ impl CliError {
     }
 }
 
-/// A refusal that begins with a field of the API, with the flag that sets this field in its place.
+/// If `message` starts with an API field, replaces the field with the flag that sets it.
 fn with_flag(message: String) -> String {
     let Some((field, rest)) = message.split_once(" is ").filter(|(field, _)| !field.contains(' ')) else {
         return message;

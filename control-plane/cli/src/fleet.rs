@@ -7,8 +7,9 @@ use super::{
 use crate::endpoints::placement;
 use bulkhead_control_plane::directory::rules::cell;
 use bulkhead_model::api::control_plane::{
-    BlueprintHeadroom, CellCertificate, CellState, Fleet, FleetCell, FleetDimension,
+    BlueprintHeadroom, CellCertificate, CellState, Dimension, Fleet, FleetCell, FleetDimension,
 };
+use bulkhead_model::text::bytes;
 
 /// Width of a usage bar, in characters.
 const BAR: u64 = 20;
@@ -23,45 +24,56 @@ fn text(fleet: &Fleet) -> String {
         [
             one.cell.to_string(),
             state(&one.state, one.down.as_ref()),
-            format!("{} {}", one.blueprint, one.region),
+            one.blueprint.clone(),
+            one.region.clone(),
             certificate(&one.certificate),
-            one.build.clone().unwrap_or_else(|| "?".into()),
-            format!("{} of {}", one.ready, one.nodes),
+            if has_no_nodes(one) { "-".into() } else { one.build.clone().unwrap_or_else(|| "?".into()) },
+            if has_no_nodes(one) { "-".into() } else { format!("{} of {}", one.ready, one.nodes) },
             one.next.clone(),
         ]
     };
     let rows: Vec<_> = fleet.cells.iter().map(row).collect();
-    let hint = "There are no cells yet; stamp one with `bulkhead cell stamp --blueprint dev --name c1`.";
-    let mut text = table(["cell", "state", "blueprint", "certificate", "build", "ready", "next"], rows, hint);
+    let hint = "There are no cells yet; create one with `bulkhead cell stamp --blueprint dev --name c1`.";
+    let mut text =
+        table(["cell", "state", "blueprint", "region", "certificate", "build", "nodes ready", "next step"], rows, hint);
     let bars = fleet.cells.iter().flat_map(|one| one.dimensions.iter().map(move |of| (one, of)));
-    let bars = bars.filter(|(one, of)| of.capacity > 0 && one.nodes > 0);
+    let bars = bars.filter(|(one, of)| of.capacity > 0 && !has_no_nodes(one));
     let rows: Vec<_> = bars
-        .map(|(one, of)| {
-            [
-                one.cell.to_string(),
-                of.dimension.to_string(),
-                bar(of),
-                percent(of),
-                format!("{} of {}", of.used, of.capacity),
-            ]
-        })
+        .map(|(one, of)| [one.cell.to_string(), of.dimension.to_string(), bar(of), percent(of), amounts(of)])
         .collect();
     if !rows.is_empty() {
         text.push('\n');
-        text.push_str(&table(["cell", "dimension", "used ('|' closes it to new accounts)", "", "figures"], rows, ""));
+        text.push_str(&table(["cell", "resource", "usage", "", "amount"], rows, ""));
+        text.push_str("A cell stops accepting new accounts when its usage reaches the | mark.\n");
     }
-    // With one region and blueprint, the last line says it all.
+    // With one region and one blueprint, this table would repeat the summary line.
     if fleet.headroom.len() > 1 {
         let row = |one: &BlueprintHeadroom| {
             [one.region.clone(), one.blueprint.clone(), format!("{}% of a cell", one.percent), one.next.clone()]
         };
         let rows: Vec<_> = fleet.headroom.iter().map(row).collect();
         text.push('\n');
-        text.push_str(&table(["region", "blueprint", "headroom", "next"], rows, ""));
+        text.push_str(&table(["region", "blueprint", "headroom", "next step"], rows, ""));
     }
     let floor = fleet.floor_percent.map_or_else(|| "none".to_owned(), |floor| format!("{floor}%"));
-    text.push_str(&format!("\nheadroom {}% of a cell, floor {floor}; next: {}\n", fleet.headroom_percent, fleet.next));
+    text.push_str(&format!(
+        "\nHeadroom: {}% of one cell (floor: {floor})\nNext step: {}\n",
+        fleet.headroom_percent, fleet.next
+    ));
     text
+}
+
+/// The API may still report the last known build and ready count of a cell whose nodes are gone.
+fn has_no_nodes(cell: &FleetCell) -> bool {
+    cell.nodes == 0 || matches!(cell.state, CellState::Retired | CellState::Lost)
+}
+
+fn amounts(of: &FleetDimension) -> String {
+    match of.dimension {
+        Dimension::Bytes => format!("{} of {}", bytes(of.used), bytes(of.capacity)),
+        Dimension::Requests => format!("{}/s of {}/s", of.used, of.capacity),
+        Dimension::Accounts | Dimension::Objects => format!("{} of {}", of.used, of.capacity),
+    }
 }
 
 /// The cell's state in one word; `DOWN` if it cannot serve requests, whatever its recorded state.
@@ -104,7 +116,6 @@ pub fn certificate(certificate: &CellCertificate) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_model::api::control_plane::Dimension;
 
     #[test]
     fn a_bar_shows_what_is_used_and_where_the_cell_closes() {
@@ -145,11 +156,11 @@ mod tests {
             headroom: vec![headroom("eu-west", 90)],
         };
         let shown = text(&fleet);
-        for part in ["WAIVED", "3 of 3", "take accounts", "accounts", "1 of 10", "floor none; next: nothing"] {
+        for part in ["WAIVED", "3 of 3", "take accounts", "accounts", "1 of 10", "(floor: none)\nNext step: nothing"] {
             assert!(shown.contains(part), "{part} is not in\n{shown}");
         }
         assert!(!shown.contains("requests") && !shown.contains("DOWN"), "{shown}");
-        assert!(!shown.contains("REGION"), "{shown}");
+        assert!(!shown.contains("HEADROOM"), "{shown}");
         fleet.headroom.push(headroom("us-east", 114));
         assert!(text(&fleet).contains("us-east  dev        114% of a cell  wait"), "{}", text(&fleet));
         let mut down = fleet;

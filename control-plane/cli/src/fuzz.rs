@@ -1,4 +1,4 @@
-//! The fuzz targets of this crate. Each is beside the parsers it is for.
+//! The fuzz targets of this crate. Each is defined next to the parser that it tests.
 
 pub const TARGETS: [bulkhead_fuzzing::Target; 1] = [("certificates", crate::tls::fuzz)];
 

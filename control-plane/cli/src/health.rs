@@ -1,8 +1,11 @@
-//! `bulkhead health`: can I go home?
+//! `bulkhead health`: lists the fleet's problems and reports their severity in the exit status.
 
 use super::{CliError, Connection, Output, output::time};
 use crate::endpoints::monitoring;
-use bulkhead_model::api::health::{Health, Problem, Severity};
+use bulkhead_model::{
+    api::health::{Health, Problem, Severity},
+    text::count,
+};
 
 /// The exit status during an outage, and when the health cannot be determined. Monitoring systems read it as "critical".
 pub const CRITICAL: u8 = 2;
@@ -14,21 +17,21 @@ pub async fn show(api: &Connection) -> Result<Output, CliError> {
         Some(Severity::Warning) => 1,
         Some(Severity::Outage) => CRITICAL,
     };
-    Ok(Output::of(text, &health).ending_with(status))
+    Ok(Output::new(api.with_names(&text(&health)).await, &health).ending_with(status))
 }
 
 fn text(health: &Health) -> String {
-    let mut summary = format!("Asked at {}: {}.\n", time(health.at), health.asked);
+    let mut summary = format!("Checked at {}: {}.\n", time(health.at), health.asked);
     if !health.backups.is_empty() {
         summary = format!("{summary}Backups: {}.\n", health.backups);
     }
     if health.problems.is_empty() {
-        return format!("Nothing is wrong. {summary}");
+        return format!("No problems found. {summary}");
     }
     let one = |Problem { severity, subject, what, tenants, since, help, kind }: &Problem| {
         let severity = severity.name().to_uppercase();
         format!(
-            "{severity}  {subject}: {what}\n  since    {}\n  tenants  {tenants}\n  do       {help}\n  runbook  docs/operators/runbooks.md#{}\n\n",
+            "{severity}  {subject}: {what}\n  since    {}\n  impact   {tenants}\n  action   {help}\n  runbook  docs/runbooks.md#{}\n\n",
             time(*since),
             kind.name()
         )
@@ -37,19 +40,20 @@ fn text(health: &Health) -> String {
     shown + &summary
 }
 
-/// The worst problems in a line each, for other commands.
+/// One line for each of the most severe problems, to append to the output of other commands.
 pub async fn worst(api: &Connection) -> String {
     const SHOWN: usize = 3;
     let health: Health = match api.call(monitoring::HEALTH).await {
         Ok(health) => health,
-        Err(error) => return format!("\nThe health of the fleet is unknown: {error}\n"),
+        Err(error) => return format!("\nCould not check the fleet's health: {error}\n"),
     };
     let one = |problem: &Problem| {
         format!("{}  {}: {}\n", problem.severity.name().to_uppercase(), problem.subject, problem.what)
     };
     let mut text: String = health.problems.iter().take(SHOWN).map(one).collect();
     if !text.is_empty() {
-        text = format!("\n{text}`bulkhead health` shows {} in all, and what helps.\n", health.problems.len());
+        text =
+            format!("\n{text}{} found. Run `bulkhead health` for details.\n", count(health.problems.len(), "problem"));
     }
-    text
+    api.with_names(&text).await
 }

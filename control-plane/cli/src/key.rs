@@ -1,4 +1,4 @@
-//! `bulkhead key`.
+//! `bulkhead key`: manages the access keys of an account's root user.
 
 use super::{
     CliError, Connection, Output,
@@ -6,7 +6,7 @@ use super::{
     question::Yes,
     who::Who,
 };
-use crate::endpoints::accounts;
+use crate::{endpoints::accounts, names::label};
 use bulkhead_model::{
     AccessKeyId,
     api::control_plane::{CreatedKey, Key, KeyOwner},
@@ -15,33 +15,69 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create another key for an account, and print the secret: it is never shown again.
-    #[command(after_help = "Example: bulkhead key create 123456789012")]
-    Create { account: Who },
-    /// List an account's keys, without secrets.
-    #[command(after_help = "Example: bulkhead key list 123456789012")]
-    List { account: Who },
-    /// Show whose a key is, for example one that was found in public, and stop it.
+    /// Create an access key for an account.
+    ///
+    /// The secret access key is shown only once.
+    #[command(after_help = "Example: bulkhead key create team-a")]
+    Create {
+        /// Account name, email address or id.
+        account: Who,
+    },
+    /// List an account's access keys.
+    #[command(after_help = "Example: bulkhead key list team-a")]
+    List {
+        /// Account name, email address or id.
+        account: Who,
+    },
+    /// Find the owner of an access key.
+    ///
+    /// Use this command when a key has leaked. Add --stop to block the key.
     #[command(after_help = "Example: bulkhead key find BKAAAAAAAAAAAAAAAAAA")]
     Find {
+        /// Access key id.
         key: AccessKeyId,
-        /// Refuse its requests from now on. The key of an account is disabled, that of a user deleted.
+        /// Block the key. An account's key is disabled; a user's key is deleted.
         #[arg(long)]
         stop: bool,
+        #[command(flatten)]
+        yes: Yes,
     },
-    /// Refuse requests signed with a key. It can be enabled again.
-    #[command(after_help = "Example: bulkhead key disable 123456789012 BKAAAAAAAAAAAAAAAAAA")]
-    Disable { account: Who, key: AccessKeyId },
-    /// Accept requests signed with a disabled key again.
-    #[command(after_help = "Example: bulkhead key enable 123456789012 BKAAAAAAAAAAAAAAAAAA")]
-    Enable { account: Who, key: AccessKeyId },
-    /// Create a new key and disable the old one. Prints the new secret, which is never shown again.
-    #[command(after_help = "Example: bulkhead key rotate 123456789012 BKAAAAAAAAAAAAAAAAAA")]
-    Rotate { account: Who, key: AccessKeyId },
-    /// Delete a key. Requests signed with it are refused at once.
-    #[command(after_help = "Example: bulkhead key delete 123456789012 BKAAAAAAAAAAAAAAAAAA")]
-    Delete {
+    /// Disable an access key.
+    ///
+    /// Requests signed with the key are rejected until you enable it again.
+    #[command(after_help = "Example: bulkhead key disable team-a BKAAAAAAAAAAAAAAAAAA")]
+    Disable {
+        /// Account name, email address or id.
         account: Who,
+        /// Access key id.
+        key: AccessKeyId,
+    },
+    /// Enable a disabled access key.
+    #[command(after_help = "Example: bulkhead key enable team-a BKAAAAAAAAAAAAAAAAAA")]
+    Enable {
+        /// Account name, email address or id.
+        account: Who,
+        /// Access key id.
+        key: AccessKeyId,
+    },
+    /// Create a new access key and disable the old one.
+    ///
+    /// The new secret access key is shown only once.
+    #[command(after_help = "Example: bulkhead key rotate team-a BKAAAAAAAAAAAAAAAAAA")]
+    Rotate {
+        /// Account name, email address or id.
+        account: Who,
+        /// Access key id.
+        key: AccessKeyId,
+    },
+    /// Permanently delete an access key.
+    ///
+    /// Requests signed with the key are rejected immediately.
+    #[command(after_help = "Example: bulkhead key delete team-a BKAAAAAAAAAAAAAAAAAA")]
+    Delete {
+        /// Account name, email address or id.
+        account: Who,
+        /// Access key id.
         key: AccessKeyId,
         #[command(flatten)]
         yes: Yes,
@@ -52,13 +88,17 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::Create { account } => {
-                Ok(Output::of(created_text, &api.call(accounts::CREATE_KEY.of(&account)).await?))
+                let created = api.call(accounts::CREATE_KEY.of(&account)).await?;
+                Ok(Output::new(created_text(api, &created).await, &created))
             }
-            Self::Find { key, stop } => {
+            Self::Find { key, stop, yes } => {
                 let mut owner = api.call(accounts::FIND_KEY.of(&key)).await?;
                 if stop {
                     match &owner.user {
-                        Some(user) => api.call(accounts::DELETE_USER_KEY.of(&owner.account_id, user, &key)).await?,
+                        Some(user) => {
+                            yes.ask(&format!("This permanently deletes key {key} of user {user}."))?;
+                            api.call(accounts::DELETE_USER_KEY.of(&owner.account_id, user, &key)).await?;
+                        }
                         None => drop(api.call(accounts::DISABLE_KEY.of(&owner.account_id, &key)).await?),
                     }
                     owner.disabled = true;
@@ -67,9 +107,10 @@ impl Command {
             }
             Self::Rotate { account, key } => {
                 let created = api.call(accounts::ROTATE_KEY.of(&account, &key)).await?;
-                let disabled = format!("{key} is disabled; `bulkhead key enable {account} {key}` enables it again");
+                let disabled =
+                    format!("Disabled the old key. To enable it again, run `bulkhead key enable {account} {key}`");
                 let of_the_other = created.not_disabled.clone().unwrap_or(disabled);
-                let text = format!("{}\n{of_the_other}.\n", created_text(&created));
+                let text = created_text(api, &created).await + &format!("\n{of_the_other}.\n");
                 Ok(Output::new(text, &created))
             }
             Self::Disable { account, key } => {
@@ -85,18 +126,9 @@ impl Command {
                 Ok(Output::new(list_text(&account, &keys), &keys))
             }
             Self::Delete { account, key, yes } => {
-                if yes.asks() {
-                    let keys = api.call(accounts::LIST_KEYS.of(&account)).await?;
-                    // Nobody misses a disabled key.
-                    if keys.iter().any(|one| one.access_key_id == key && !one.disabled) {
-                        let disable = format!("`bulkhead key disable {account} {key}` can be undone");
-                        yes.ask(&format!(
-                            "Key {key} of account {account} may be in use. Deleting it cannot be undone; {disable}."
-                        ))?;
-                    }
-                }
+                yes.ask(&format!("This permanently deletes key {key} of account {account}. To block it temporarily, use `bulkhead key disable`."))?;
                 api.call(accounts::DELETE_KEY.of(&account, &key)).await?;
-                Ok(Output::done(format!("Key {key} is deleted.")))
+                Ok(Output::done(format!("Deleted key {key}.")))
             }
         }
     }
@@ -105,27 +137,29 @@ impl Command {
 fn owner_text(owner: &KeyOwner) -> String {
     let KeyOwner { access_key_id: key, account_id: account, display_name, email, user, disabled } = owner;
     let state =
-        if *disabled { "stopped".to_owned() } else { format!("it works; `bulkhead key find {key} --stop` stops it") };
+        if *disabled { "stopped".to_owned() } else { format!("active; stop it with `bulkhead key find {key} --stop`") };
     facts(&[
         ("access key id", key.to_string()),
-        ("account", format!("{account} {display_name} <{email}>")),
-        ("user", user.clone().unwrap_or_else(|| "none: it is a key of the account itself".to_owned())),
+        ("account", label(display_name, *account)),
+        ("email", email.clone()),
+        ("user", user.clone().unwrap_or_else(|| "the account's root user".to_owned())),
         ("state", state),
-        ("what it changed", format!("bulkhead audit --requests --who {key}")),
+        ("audit with", format!("bulkhead audit --requests --who {key}")),
     ])
 }
 
-fn created_text(created: &CreatedKey) -> String {
+async fn created_text(api: &Connection, created: &CreatedKey) -> String {
+    let names = api.names([created.account_id]).await;
     let shown = facts(&[
-        ("account", created.account_id.to_string()),
+        ("account", names.of(created.account_id)),
         ("access key id", created.access_key_id.to_string()),
         ("secret access key", created.secret_access_key.clone()),
     ]);
-    format!("{shown}\nKeep the secret: it is stored in the cell only and is never shown again.\n")
+    format!("{shown}\nSave the secret access key now. It cannot be shown again.\n")
 }
 
 fn list_text(account: &Who, keys: &[Key]) -> String {
-    let state = |key: &Key| if key.disabled { "disabled" } else { "good" }.to_owned();
+    let state = |key: &Key| if key.disabled { "disabled" } else { "active" }.to_owned();
     let rows = keys.iter().map(|key| [key.access_key_id.to_string(), state(key), time(key.created_at)]);
     let hint = format!("Account {account} has no keys; create one with `bulkhead key create {account}`.");
     table(["access key id", "state", "created"], rows, &hint)

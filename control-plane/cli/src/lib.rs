@@ -1,6 +1,6 @@
 //! The commands of `bulkhead`. Each calls the control plane's API, or works on this machine's run files, and returns an [`Output`].
 //!
-//! Commands never read the directory (the control plane's database) themselves: they show what the API answers.
+//! Commands never read the directory (the control plane's database) directly. They only use the API.
 
 mod access;
 mod account;
@@ -30,9 +30,11 @@ mod limits;
 mod load;
 pub mod local_fleet;
 mod moves;
+mod names;
 mod node;
 mod operation;
 mod output;
+mod progress;
 mod quarantine;
 mod question;
 mod replace;
@@ -61,26 +63,33 @@ pub use fleet::certificate;
 pub use operation::{Wait, watch};
 pub use output::Output;
 
-use bulkhead_service::{env::Clock, shutdown};
-use clap::{Parser, Subcommand};
+use bulkhead_service::{build, env::Clock};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::{FutureExt as _, future::BoxFuture};
-use std::process::ExitCode;
+use std::{ffi::OsString, process::ExitCode};
+
+/// The help heading of the options that every command accepts.
+const GLOBAL_OPTIONS: &str = "Global options";
+/// The exit status for invalid arguments, as in clap.
+const USAGE_STATUS: u8 = 2;
 
 /// Manage Bulkhead, an S3-compatible object store made of independent cells.
 ///
 /// Examples:
-///   bulkhead dev up                     start a fleet on this machine
-///   bulkhead init                       begin a fleet on servers of your own
-///   bulkhead fleet                      show its cells and how full they are
-///   bulkhead account create --name Ada --email ada@example.com
-///   bulkhead node list                  list the fleet's processes on this machine
+///   bulkhead dev up    Start a fleet on this machine
+///   bulkhead init      Set up a fleet on your own servers
+///   bulkhead fleet     Show the cells and how full they are
+///   bulkhead health    Check for problems
+///   bulkhead account create --name team-a --email team-a@example.org
 #[derive(Debug, Parser)]
 #[command(name = "bulkhead", version, verbatim_doc_comment, max_term_width = 120)]
 pub struct Arguments {
     #[command(flatten)]
     settings: Settings,
     /// Print JSON instead of text.
-    #[arg(long, global = true)]
+    ///
+    /// If the command fails, the last line on standard error is a JSON object with the fields `error.code` and `error.message`.
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS)]
     pub json: bool,
     #[command(subcommand)]
     command: Command,
@@ -95,103 +104,170 @@ impl Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Manage accounts: the tenants of the fleet.
+    /// Manage tenant accounts.
     #[command(subcommand, after_help = "Example: bulkhead account list")]
     Account(Box<account::Command>),
     /// Manage the access keys of an account.
-    #[command(subcommand, after_help = "Example: bulkhead key list 123456789012")]
+    #[command(subcommand, after_help = "Example: bulkhead key list team-a")]
     Key(key::Command),
     /// Manage the users of an account and their access keys.
-    #[command(subcommand, after_help = "Example: bulkhead user list 123456789012")]
+    #[command(subcommand, after_help = "Example: bulkhead user list team-a")]
     User(user::Command),
-    /// Explain what the users of an account may do.
+    /// Troubleshoot access policies.
     #[command(
         subcommand,
-        after_help = "Example: bulkhead access explain --account 123456789012 --action s3:ListBucket --resource backups"
+        after_help = "Example: bulkhead access explain --account team-a --action s3:ListBucket --resource backups"
     )]
     Access(access::Command),
     /// Create, inspect, close and remove cells.
     #[command(subcommand, after_help = "Example: bulkhead cell list")]
     Cell(cell::Command),
-    /// Begin a fleet on servers of your own, with this machine as the first: control plane, routers and a certified cell. Shows what it will do, and may be
-    /// repeated.
+    /// Set up a fleet on your own servers.
+    ///
+    /// Run this command on the first host. It shows a plan, then sets up the control plane, the routers and a certified cell. If it
+    /// is interrupted, run it again to continue.
     #[command(after_help = "Example: bulkhead init --hosts 3 --domain s3.example.org")]
     Init(Box<host::init::Init>),
-    /// Add, check, drain and remove the machines of such a fleet.
+    /// Add, check, drain and remove hosts.
     #[command(subcommand, after_help = "Example: bulkhead host list")]
     Host(Box<host::Command>),
-    /// Upgrade the fleet in waves, and go back.
+    /// Upgrade the fleet, or roll back an upgrade.
     #[command(subcommand, after_help = "Example: bulkhead rollout status")]
     Rollout(rollout::Command),
-    /// Back up accounts to a directory or another S3 store, and restore them.
+    /// Back up and restore accounts.
+    ///
+    /// Backups are stored in a file system or in another S3 store.
     #[command(subcommand, after_help = "Example: bulkhead backup start --all")]
     Backup(Box<backup::Command>),
-    /// Back up the control plane's directory, recover it, list its jobs, and replace its nodes.
+    /// Back up, recover and maintain the control plane.
     #[command(subcommand, after_help = "Example: bulkhead control-plane backup directory.copy")]
     ControlPlane(control_plane::Command),
-    /// Show every problem of the fleet, the worst first: what tenants notice, since when, and the command that helps. The exit status is 0 without problems, 1
-    /// with warnings, and 2 if requests of tenants fail or the control plane cannot be asked.
+    /// Check the fleet for problems.
+    ///
+    /// Lists the most severe problems first, each with its start time, its impact on tenants and a suggested action.
+    ///
+    /// The exit status is 0 if there are no problems, 1 if there are warnings, and 2 if tenant requests are failing or the control
+    /// plane cannot be reached.
     #[command(after_help = "Example: bulkhead health --json")]
     Health,
-    /// Show each cell's state, certificate, build, ready nodes and usage, and what the control plane does next.
+    /// Show the state and usage of every cell.
+    ///
+    /// Also shows the next automatic step for each cell, and the headroom: the free capacity, as a percentage of one cell. The
+    /// control plane creates another cell when the headroom falls below the configured floor.
     #[command(after_help = "Example: bulkhead fleet")]
     Fleet,
-    /// Print a DNS zone file with each account's name and the addresses of its routers.
+    /// Print a DNS zone file that maps each account to its routers.
     #[command(after_help = "Example: bulkhead dns")]
     Dns,
-    /// Follow long-running operations: cells created or removed, nodes replaced, accounts purged.
+    /// Monitor long-running operations.
+    ///
+    /// Operations include creating or removing a cell, replacing a node and purging an account.
     #[command(subcommand, after_help = "Example: bulkhead operation list")]
     Operation(operation::Command),
-    /// Show the audit log: who changed what, and when.
+    /// Show who changed what, and when.
+    ///
+    /// By default, shows the changes made by operators, oldest first, up to 500 at a time.
+    ///
+    /// With --requests, --bucket or --object, shows the most recent changes made by tenants instead. The exit status is 1 if some
+    /// nodes or cells could not be searched.
     #[command(after_help = "Example: bulkhead audit --bucket photos --object 2026/a.jpg --what delete")]
     Audit(audit::Audit),
-    /// Show what accounts have used: bytes over time, requests and traffic, by the hour, day or month.
+    /// Report storage, requests and traffic by account.
+    ///
+    /// Byte-hours measure storage over time: 1 GiB stored for 2 hours counts as 2 GiB. Stored bytes, objects, old versions and
+    /// unfinished uploads are counted at the end of each period.
     #[command(after_help = "Example: bulkhead usage --from 2026-12-01 --top bytes-out")]
     Usage(usage::Usage),
-    /// Show how much of their error budgets cells have left over 28 days, and each breach with its time and cause.
-    #[command(after_help = "Example: bulkhead slo ada@example.com")]
+    /// Show service level objectives and error budgets.
+    ///
+    /// The report covers the last 28 days and lists each breach with its time and cause.
+    #[command(after_help = "Example: bulkhead slo team-a@example.org")]
     Slo {
-        /// Show this account's own requests, and its cell.
+        /// Report on this account and its cell (name, email address or id).
         account: Option<who::Who>,
     },
     /// Show and change settings of running routers and cells.
     #[command(subcommand, after_help = "Example: bulkhead setting list")]
     Setting(setting::Command),
-    /// Manage the tokens of the control plane's API.
+    /// Manage API tokens for the control plane.
     #[command(subcommand, after_help = "Example: bulkhead token list")]
     Token(token::Command),
-    /// List, start, stop and kill the fleet's processes on this machine, and replace nodes. Only `replace` needs the control plane.
+    /// Manage the processes on this machine, and replace nodes.
+    ///
+    /// Only `replace` requires a running control plane.
     #[command(subcommand, after_help = "Example: bulkhead node list --json")]
     Node(node::Command),
-    /// Check the blueprint of a cell, or make one for your hosts. Only `fit` needs the control plane.
+    /// Inspect and generate cell blueprints.
+    ///
+    /// A blueprint defines the nodes, capacity and objectives of a cell. Only `fit` requires a running control plane.
     #[command(subcommand, after_help = "Example: bulkhead blueprint show blueprints/dev.toml")]
     Blueprint(blueprint::Command),
-    /// Issue certificates for mutual TLS. Works without a control plane.
+    /// Issue and renew certificates for mutual TLS.
+    ///
+    /// These commands do not require a running control plane.
     #[command(subcommand, after_help = "Example: bulkhead tls authority --out fleet-ca")]
     Tls(tls::Command),
-    /// Show the control plane's build, its leader, how many cells, accounts and buckets there are, and TLS certificates that expire soon.
+    /// Show the status of the control plane.
+    ///
+    /// Shows the build, the leader, the number of cells, accounts and buckets, and any TLS certificates that expire soon.
     #[command(after_help = "Example: bulkhead status")]
     Status,
-    /// Start or stop a whole fleet on this machine.
+    /// Start or stop a development fleet on this machine.
     #[command(subcommand, after_help = "Example: bulkhead dev up --port 9000")]
     Dev(dev::Command),
 }
 
-/// Runs the command that the arguments of this process name.
+/// Parses the process's arguments, runs the command and prints the result.
 #[tokio::main]
 pub async fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let (json, failure_status) = (arguments.json, arguments.failure_status());
-    let outcome = match run(arguments).await {
-        Ok(output) => match output.print(json, &mut std::io::stdout()) {
-            Ok(()) if output.status > 0 => return ExitCode::from(output.status),
-            printed => printed.map_err(|error| format!("the result cannot be printed: {error}")),
-        },
-        Err(error) => Err(error.to_string()),
+    let words: Vec<OsString> = std::env::args_os().collect();
+    let version: &'static str = version(build::own()).leak();
+    let matches = Arguments::command().version(version).try_get_matches_from(&words);
+    let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
+        Ok(arguments) => arguments,
+        Err(error) => {
+            let Some(json) = usage_error_json(&words, &error) else { error.exit() };
+            eprintln!("{json}");
+            return ExitCode::from(USAGE_STATUS);
+        }
     };
-    let has_failed = outcome.is_err();
-    let status = shutdown::exit_code("bulkhead", outcome);
-    if has_failed { ExitCode::from(failure_status) } else { status }
+    let (json, failure_status, settings) = (arguments.json, arguments.failure_status(), arguments.settings.clone());
+    let error = match run(arguments).await {
+        Ok(output) => match output.print(json, &mut std::io::stdout()) {
+            Ok(()) => return ExitCode::from(output.status),
+            Err(error) => CliError::Refused(format!("cannot print the result: {error}")),
+        },
+        Err(error) => error,
+    };
+    eprintln!("{}", error_report(&error, settings, json).await);
+    ExitCode::from(failure_status)
+}
+
+/// `0.1.0 (build 078f2ff431dd)`. Packaging scripts rely on the version being a separate word.
+fn version(build: &str) -> String {
+    build.split_once('+').map_or_else(|| build.to_owned(), |(version, id)| format!("{version} (build {id})"))
+}
+
+/// An argument error as JSON, if `words` contain `--json`. Requested help is always text.
+fn usage_error_json(words: &[OsString], error: &clap::Error) -> Option<String> {
+    let wants_json = words.iter().take_while(|word| *word != "--").any(|word| word == "--json");
+    let message = error.to_string();
+    (wants_json && error.use_stderr()).then(|| error::json("usage", message.trim_start_matches("error: ").trim_end()))
+}
+
+/// The text that a failed command prints on standard error.
+async fn error_report(error: &CliError, settings: Settings, json: bool) -> String {
+    let mut message = error.to_string();
+    if json {
+        return error::json(error.code(), &message);
+    }
+    if matches!(error, CliError::Refused(_))
+        && !names::mentioned(&message).is_empty()
+        && let Ok(api) = settings.on_host(false).connect()
+    {
+        message = api.with_names(&message).await;
+    }
+    format!("bulkhead: {message}")
 }
 
 /// Runs one command.
@@ -212,7 +288,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
     match arguments.command {
         Command::Init(init) => init.run(settings).await,
         Command::Host(command) => command.run(settings).await,
-        Command::Account(command) => command.run(&settings.connect()?).await,
+        Command::Account(command) => command.run(&settings.connect()?, arguments.json).await,
         Command::Key(command) => command.run(&settings.connect()?).await,
         Command::User(command) => command.run(&settings.connect()?).await,
         Command::Access(command) => command.run(&settings.connect()?).await,
@@ -227,7 +303,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Fleet => fleet::show(&settings.connect()?).await,
         Command::Dns => dns::zone(&settings.connect()?).await,
         Command::Operation(command) => command.run(&settings.connect()?).await,
-        Command::Audit(audit) => audit.run(&settings.connect()?).await,
+        Command::Audit(audit) => audit.run(&settings.connect()?, arguments.json).await,
         Command::Health => health::show(&settings.connect()?).await,
         Command::Slo { account } => slo::show(&settings.connect()?, account).await,
         Command::Usage(usage) => usage.run(&settings.connect()?).await,

@@ -1,9 +1,10 @@
-//! What a command prints: text for people or, with `--json`, the API's answer.
+//! Command output: text by default, or the API response with `--json`.
 
 use bulkhead_model::Timestamp;
 use serde::Serialize;
-use std::{fmt::Write as _, io};
+use std::io;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use unicode_width::UnicodeWidthStr as _;
 
 /// A command's result, as text and as JSON.
 #[derive(Debug, Clone)]
@@ -32,13 +33,13 @@ impl Output {
         Self { people: format!("{}\n", sentence.into()), programs, status: 0 }
     }
 
-    /// Ends the command with this exit status.
+    /// Sets the exit status.
     #[must_use]
     pub fn ending_with(self, status: u8) -> Self {
         Self { status, ..self }
     }
 
-    /// Adds text for people.
+    /// Appends to the text. The JSON is unchanged.
     #[must_use]
     pub fn and(mut self, text: &str) -> Self {
         self.people.push_str(text);
@@ -50,7 +51,7 @@ impl Output {
         if json { format!("{:#}\n", self.programs) } else { self.people.clone() }
     }
 
-    /// Writes the text or the JSON. A closed pipe, as after `| head`, is no error.
+    /// Writes the text or the JSON. A closed pipe, as after `| head`, is not an error.
     ///
     /// # Errors
     /// Any other failure to write.
@@ -75,7 +76,7 @@ pub fn table<const N: usize>(
     let mut widths = headings.map(str::len);
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
+            *width = (*width).max(cell.width());
         }
     }
     let mut text = String::new();
@@ -83,8 +84,7 @@ pub fn table<const N: usize>(
     for row in std::iter::once(&head).chain(&rows) {
         let mut line = String::new();
         for (width, cell) in widths.iter().zip(row) {
-            // Writing to a string cannot fail.
-            let _ = write!(line, "{cell:width$}  ");
+            line.push_str(&column(cell, *width));
         }
         text.push_str(line.trim_end());
         text.push('\n');
@@ -94,8 +94,13 @@ pub fn table<const N: usize>(
 
 /// One `name  value` pair on each line, the values aligned.
 pub fn facts(facts: &[(&str, String)]) -> String {
-    let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    facts.iter().map(|(name, fact)| format!("{name:width$}  {fact}\n")).collect()
+    let width = facts.iter().map(|(name, _)| name.width()).max().unwrap_or(0);
+    facts.iter().map(|(name, fact)| format!("{}{fact}\n", column(name, width))).collect()
+}
+
+/// Pads `text` to `width` terminal columns and adds the gap before the next column.
+fn column(text: &str, width: usize) -> String {
+    text.to_owned() + &" ".repeat(width.saturating_sub(text.width()) + 2)
 }
 
 /// A time in RFC 3339, UTC.
@@ -119,6 +124,12 @@ mod tests {
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn wide_and_combining_characters_stay_aligned() {
+        let rows = ["研究部", "cafe\u{301}"].map(|name| [name.to_owned(), "c1".to_owned()]);
+        assert_eq!(table(["name", "cell"], rows, ""), "NAME    CELL\n研究部  c1\ncafe\u{301}    c1\n");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Questions before something is made or destroyed. Only a person at a terminal is asked, so scripts need no change.
+//! Confirmation prompts. They appear only on a terminal, so unattended scripts never wait for input.
 
 use super::CliError;
 use clap::Args;
@@ -11,13 +11,13 @@ use std::{
 /// The `--yes` option of commands that destroy something.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Yes {
-    /// Do not ask. Without a terminal nothing is asked anyway.
+    /// Skip the confirmation prompt, which appears only on a terminal.
     #[arg(long)]
     yes: bool,
 }
 
 impl Yes {
-    /// Whether a person has to be asked.
+    /// Whether a prompt will be shown.
     pub fn asks(self) -> bool {
         !self.yes && is_terminal()
     }
@@ -30,34 +30,34 @@ impl Yes {
         if !self.asks() {
             return Ok(());
         }
-        let answer = answer(&format!("{what}\nGo on? [y/N] "), &mut io::stdin().lock(), &mut io::stderr())?;
+        let answer = answer(&format!("{what}\nContinue? [y/N] "), &mut io::stdin().lock(), &mut io::stderr())?;
         if matches!(answer.to_lowercase().as_str(), "y" | "yes") { Ok(()) } else { Err(nothing_done()) }
     }
 }
 
-/// The `--yes` option of a command that cannot be undone and must not happen by accident: without it, `name` has to be typed at a terminal.
+/// The `--yes` option of the most destructive commands. Without it, the user must type a name to confirm.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct TypedName {
-    /// Do not ask for the name. Required without a terminal.
+    /// Skip the confirmation prompt. Required when not running on a terminal.
     #[arg(long)]
     yes: bool,
 }
 
 impl TypedName {
-    /// Shows what goes, and demands that `name` is typed.
+    /// Shows `what` and requires the user to type `name`.
     ///
     /// # Errors
-    /// When something else is typed, or nobody can be asked.
+    /// When something else is typed, or there is no terminal.
     pub fn demand(self, what: &str, name: &str) -> Result<(), CliError> {
         if self.yes {
             return Ok(());
         }
         if !is_terminal() {
             return Err(CliError::Refused(format!(
-                "{what}\nNothing was done: say --yes, or run the command at a terminal."
+                "{what}\nNothing was changed. To confirm, add --yes or run the command on a terminal."
             )));
         }
-        let question = format!("{what}\nType {name} to go on: ");
+        let question = format!("{what}\nType {name} to confirm: ");
         let answer = answer(&question, &mut io::stdin().lock(), &mut io::stderr())?;
         if answer == name { Ok(()) } else { Err(nothing_done()) }
     }
@@ -70,7 +70,9 @@ impl TypedName {
 pub fn value<T: FromStr<Err: Display> + Display>(question: &str, default: T) -> Result<T, CliError> {
     match answer(&format!("{question} [{default}] "), &mut io::stdin().lock(), &mut io::stderr())?.as_str() {
         "" => Ok(default),
-        typed => typed.parse().map_err(|why| CliError::Refused(format!("Nothing was done: {typed:?}: {why}."))),
+        typed => typed
+            .parse()
+            .map_err(|why| CliError::Refused(format!("invalid value {typed:?}: {why}. Nothing was changed."))),
     }
 }
 
@@ -79,14 +81,14 @@ fn is_terminal() -> bool {
 }
 
 fn nothing_done() -> CliError {
-    CliError::Refused("Nothing was done.".into())
+    CliError::Refused("cancelled; nothing was changed".into())
 }
 
-/// The line that is typed after a question. Nothing if the input ends.
+/// Prints `question` and reads one line. Returns an empty string at the end of input.
 fn answer(question: &str, input: &mut impl BufRead, output: &mut impl Write) -> Result<String, CliError> {
     let mut line = String::new();
     let read = write!(output, "{question}").and_then(|()| output.flush()).and_then(|()| input.read_line(&mut line));
-    read.map_err(|error| CliError::Refused(format!("Nothing was done: the terminal cannot be read: {error}.")))?;
+    read.map_err(|error| CliError::Refused(format!("cannot read from the terminal: {error}. Nothing was changed.")))?;
     Ok(line.trim().to_owned())
 }
 
@@ -97,10 +99,10 @@ mod tests {
     #[test]
     fn a_question_is_written_and_its_answer_is_one_line_without_its_end() {
         let mut shown = Vec::new();
-        let answered = |typed: &str, shown: &mut Vec<u8>| answer("Go on? ", &mut typed.as_bytes(), shown).ok();
+        let answered = |typed: &str, shown: &mut Vec<u8>| answer("Continue? ", &mut typed.as_bytes(), shown).ok();
         assert_eq!(answered("c3 \r\nc4\n", &mut shown).as_deref(), Some("c3"));
         assert_eq!(answered("", &mut shown).as_deref(), Some(""));
-        assert_eq!(shown, b"Go on? Go on? ");
+        assert_eq!(shown, b"Continue? Continue? ");
     }
 
     #[test]

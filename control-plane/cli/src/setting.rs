@@ -1,4 +1,4 @@
-//! `bulkhead setting`: settings that running routers and cells take up without a restart.
+//! `bulkhead setting`: changes the settings of routers and cells without a restart.
 
 use super::{
     CliError, Connection, Output,
@@ -14,6 +14,7 @@ use bulkhead_model::{
     CellId,
     api::control_plane::{RollBackSetting, SetSetting, Setting, Target},
     settings::{SettingValue, Share, Value},
+    text::{count, duration},
 };
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
@@ -21,22 +22,31 @@ use std::{str::FromStr, time::Duration};
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// List all settings with their values and the next step of a change.
+    /// List all settings and their values.
     #[command(after_help = "Example: bulkhead setting list")]
     List,
-    /// Show a setting: allowed values, current values by cell, the progress of a change, and earlier values.
+    /// Show a setting's allowed values, current values and history.
     #[command(after_help = "Example: bulkhead setting show router.second-tries")]
-    Show { setting: String },
-    /// Change a setting, in waves of cells. The change continues in the background, and is rolled back if a cell gets worse.
+    Show {
+        /// Name of the setting, as shown by `bulkhead setting list`.
+        setting: String,
+    },
+    /// Change a setting.
+    ///
+    /// The change is applied to the cells in waves and continues in the background. It is rolled back automatically if a cell's
+    /// service degrades.
     #[command(
         after_help = "Example: bulkhead setting set router.second-tries off --share 10=reads --share 10=all --wave c1,c2"
     )]
     Set(Box<Set>),
-    /// Undo the change in progress, or else the last change, on all cells at once.
+    /// Roll back the most recent change to a setting.
+    ///
+    /// The rollback applies to all cells at once. It also works on a change that is still in progress.
     #[command(after_help = "Example: bulkhead setting rollback router.second-tries")]
     Rollback {
+        /// Name of the setting, as shown by `bulkhead setting list`.
         setting: String,
-        /// Refuse if the setting's version, shown by `show`, is not this one.
+        /// Fail unless the setting is at this version, as shown by `bulkhead setting show`.
         #[arg(long, value_name = "VERSION")]
         expected_version: Option<u64>,
     },
@@ -44,22 +54,25 @@ pub enum Command {
 
 #[derive(Debug, Args)]
 pub struct Set {
+    /// Name of the setting, as shown by `bulkhead setting list`.
     setting: String,
     /// New value, or `default` to remove the value set for the fleet, --cell or --wave.
     value: String,
-    /// Give this percentage of the accounts another value, such as 10=reads. May be repeated.
+    /// Use a different value for a percentage of accounts, such as 10=reads. May be repeated.
     #[arg(long = "share", value_name = "PERCENT=VALUE")]
     shares: Vec<GivenShare>,
-    /// Set the value for this cell only. It overrides a value set with --wave, which overrides the fleet's.
+    /// Set the value for this cell only.
+    ///
+    /// A value set with --cell overrides one set with --wave. Both override the fleet-wide value.
     #[arg(long, conflicts_with = "wave")]
     cell: Option<CellId>,
     /// Set the value for these cells only, and change them in this order.
     #[arg(long, value_delimiter = ',', value_name = "CELL,...")]
     wave: Vec<CellId>,
-    /// Refuse if the setting's version, shown by `show`, is not this one. Required for a critical setting.
+    /// Fail unless the setting is at this version. Required for critical settings.
     #[arg(long, value_name = "VERSION")]
     expected_version: Option<u64>,
-    /// Seconds to watch each cell before the next one is changed, 10 to 86400; 0 changes all cells at once.
+    /// Seconds to monitor each wave before starting the next (10 to 86400). Use 0 to change all cells at once.
     #[arg(long, default_value_t = BAKE_SECONDS)]
     bake_seconds: u64,
     #[command(flatten)]
@@ -75,7 +88,8 @@ impl FromStr for GivenShare {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parsed = text.split_once('=').and_then(|(percent, value)| Some((percent.parse().ok()?, value)));
-        let (percent, value) = parsed.ok_or_else(|| format!("{text:?} is not PERCENT=VALUE"))?;
+        let (percent, value) =
+            parsed.ok_or_else(|| format!("expected PERCENT=VALUE, such as 10=reads, but got {text:?}"))?;
         Ok(Self(Share { percent, value: value.into() }))
     }
 }
@@ -85,7 +99,7 @@ impl Command {
         match self {
             Self::List => {
                 let all = api.call(settings::LIST).await?;
-                let headings = ["setting", "fleet", "elsewhere", "version", "critical", "next"];
+                let headings = ["setting", "value", "overrides", "version", "critical", "next step"];
                 Ok(Output::new(table(headings, all.iter().map(row), "There are no settings."), &all))
             }
             Self::Show { setting } => Ok(Output::of(text, &api.call(settings::SHOW.of(&setting)).await?)),
@@ -136,12 +150,15 @@ async fn watch(api: &Connection, begun: Setting, wait: Wait) -> Result<Setting, 
             return if is_said {
                 Ok(now)
             } else {
-                Err(CliError::Refused(format!("{name} is not changed: {}", now.note)))
+                Err(CliError::Refused(format!("{name} was not changed: {}", now.note)))
             };
         }
         if clock.now() >= deadline {
-            let look = format!("it continues; `bulkhead setting show {name}` shows its progress");
-            return Err(CliError::Refused(format!("not every cell has {name} after {} s: {look}", wait.wait)));
+            let waited = duration(Duration::from_secs(wait.wait));
+            let advice = format!("Check its progress with `bulkhead setting show {name}`.");
+            return Err(CliError::Refused(format!(
+                "the change to {name} is still in progress after {waited}. {advice}"
+            )));
         }
         tokio::time::sleep(POLL_PAUSE).await;
         now = api.call(settings::SHOW.of(&name)).await?;
@@ -153,7 +170,7 @@ fn row(one: &Setting) -> [String; 6] {
     [
         one.name.clone(),
         held(one.said.fleet.as_ref(), &one.default),
-        if elsewhere == 0 { "-".into() } else { format!("{elsewhere} cells") },
+        if elsewhere == 0 { "-".into() } else { count(elsewhere, "cell") },
         one.version.to_string(),
         if one.critical { "yes" } else { "-" }.into(),
         one.next.clone(),
@@ -171,25 +188,28 @@ fn text(one: &Setting) -> String {
     let shown = |of: Option<&SettingValue>| held(of, &one.default);
     let mut all = vec![
         ("setting", one.name.clone()),
-        ("about", one.about.clone()),
+        ("description", one.about.clone()),
         ("allowed", one.allowed.clone()),
-        ("critical", if one.critical { "yes: a change says --expected-version" } else { "no" }.into()),
+        ("critical", if one.critical { "yes; changes require --expected-version" } else { "no" }.into()),
         ("version", one.version.to_string()),
-        ("fleet", shown(one.said.fleet.as_ref())),
+        ("value", shown(one.said.fleet.as_ref())),
     ];
-    all.extend(one.said.waves.iter().map(|(cell, held)| ("in a wave", format!("{cell}: {}", shown(Some(held))))));
-    all.extend(one.said.cells.iter().map(|(cell, held)| ("cell", format!("{cell}: {}", shown(Some(held))))));
+    all.extend(one.said.waves.iter().map(|(cell, held)| ("wave override", format!("{cell}: {}", shown(Some(held))))));
+    all.extend(one.said.cells.iter().map(|(cell, held)| ("cell override", format!("{cell}: {}", shown(Some(held))))));
     if let Some(rollout) = &one.rollout {
         let to = shown(rollout.to.as_ref());
         let (reached, cells) = (rollout.reached.len(), rollout.reached.len() + rollout.left.len());
-        all.push(("on its way", format!("{to}, {reached} of {cells} cells, by {}", rollout.by)));
+        all.push((
+            "changing to",
+            format!("{to} (applied to {reached} of {}, started by {})", count(cells, "cell"), rollout.by),
+        ));
     }
-    all.push(("next", one.next.clone()));
+    all.push(("next step", one.next.clone()));
     if !one.note.is_empty() {
         all.push(("note", one.note.clone()));
     }
     let was = one.history.iter().rev();
-    all.extend(was.map(|was| ("before", format!("{}, until {}", shown(was.said.fleet.as_ref()), time(was.until)))));
+    all.extend(was.map(|was| ("previously", format!("{}, until {}", shown(was.said.fleet.as_ref()), time(was.until)))));
     facts(&all)
 }
 

@@ -1,4 +1,4 @@
-//! `bulkhead status`.
+//! `bulkhead status`: shows the state of the control plane and warns about expiring TLS certificates.
 
 use super::{
     CliError, Connection, Output, health,
@@ -8,6 +8,7 @@ use crate::endpoints::membership;
 use bulkhead_model::{
     Timestamp,
     api::control_plane::{TlsCertificate, TlsStatus},
+    text::count,
 };
 use bulkhead_service::{
     env::Clock,
@@ -15,39 +16,40 @@ use bulkhead_service::{
     tls::expiry::{date, describe, is_near},
 };
 
-/// Processes named in the text. `--json` has all.
+/// The most processes that the text lists. `--json` lists all of them.
 const NAMED_MAX: usize = 10;
 
 pub async fn show(api: &Connection, clock: &Clock) -> Result<Output, CliError> {
     let status = api.call(membership::STATUS).await?;
-    let leader = status.leader.map_or("none; changes must wait".into(), |node| format!("node {node}"));
+    let leader = status
+        .leader
+        .map_or("none; no changes are possible until a leader is elected".into(), |node| format!("node {node}"));
     let nodes: Vec<_> = status.nodes.iter().map(ToString::to_string).collect();
-    // Never 0 for what the node does not know.
     let count = |count: Option<u64>| count.map_or_else(|| "unknown".to_owned(), |count| count.to_string());
     let mut rows = vec![
         ("build", status.build.clone()),
-        ("node", format!("{} of {}", status.node, nodes.join(", "))),
+        ("node", format!("{} (members: {})", status.node, nodes.join(", "))),
         ("leader", leader),
         ("cells", count(status.cells)),
         ("accounts", count(status.accounts)),
         ("buckets", count(status.buckets)),
         ("routing version", count(status.routing_version)),
         (
-            "certificates",
-            if status.uncertified { "WAIVED for cells of blueprint dev: for tests" } else { "demanded" }.into(),
+            "certification",
+            if status.uncertified { "WAIVED for the dev blueprint (for tests)" } else { "required" }.into(),
         ),
     ];
-    rows.extend(status.unknown.clone().map(|why| ("unknown because", why)));
+    rows.extend(status.unknown.clone().map(|why| ("problem", why)));
     rows.extend(status.tls.as_ref().map(|tls| ("tls", summary(tls))));
     let warnings = warnings(status.tls.as_ref(), &api.in_use, clock.machine());
     Ok(Output::new(facts(&rows) + &warnings, &status).and(&health::worst(api).await))
 }
 
-/// How many processes are known to have certificates, when the first expires, and of which processes nothing is known.
+/// How many processes have reported their certificates, the earliest expiry, and the processes that have not reported.
 fn summary(tls: &TlsStatus) -> String {
     let first = tls.first_expires_at.map(|first| format!("; the first expires on {}", date(first)));
-    let known = format!("certificates of {} processes known{}", tls.processes, first.unwrap_or_default());
-    if tls.unknown.is_empty() { known } else { format!("{known}; not known: {}", names(&tls.unknown)) }
+    let known = format!("certificates reported by {}{}", count(tls.processes, "process"), first.unwrap_or_default());
+    if tls.unknown.is_empty() { known } else { format!("{known}; no report from {}", names(&tls.unknown)) }
 }
 
 /// The first names of a list, and how many others there are.
@@ -56,7 +58,8 @@ fn names(all: &[String]) -> String {
     if all.len() > NAMED_MAX { format!("{named} and {} more", all.len() - NAMED_MAX) } else { named }
 }
 
-/// The certificates of the fleet's processes and of this command that have expired or are about to. Processes whose certificates were issued on one day
+/// The certificates of the fleet's processes and of this command that have expired or are about to. Processes whose certificates
+/// were issued on one day
 /// share a line.
 fn warnings(tls: Option<&TlsStatus>, own: &[TlsCertificate], now: Timestamp) -> String {
     let of_fleet = tls.iter().flat_map(|tls| &tls.expiring).map(|one| {
@@ -106,7 +109,7 @@ mod tests {
             unknown: (4..16).map(|node| format!("c1-{node}")).collect(),
         };
         let own =
-            TlsCertificate { purpose: TlsPurpose::Process, file: "ada.crt".into(), expires_at: now.plus(day * 2) };
+            TlsCertificate { purpose: TlsPurpose::Process, file: "operator.crt".into(), expires_at: now.plus(day * 2) };
         let renew = "renew it with `bulkhead tls renew`";
         assert_eq!(
             warnings(Some(&tls), &[own], now).lines().collect::<Vec<_>>(),
@@ -115,11 +118,11 @@ mod tests {
                     "WARNING c1-3: the certificate in /tls/node.crt expired on 2026-03-01; {renew} (last reported at 2026-02-28T00:00:00Z)"
                 ),
                 format!("WARNING c1-2, c2-1: the certificate in /tls/node.crt expires on 2026-03-02; {renew}"),
-                format!("WARNING this command: the certificate in ada.crt expires on 2026-03-03; {renew}"),
+                format!("WARNING this command: the certificate in operator.crt expires on 2026-03-03; {renew}"),
             ]
         );
         let said = summary(&tls);
-        assert!(said.contains("the first expires on 2026-03-01; not known: c1-4, "), "{said}");
+        assert!(said.contains("the first expires on 2026-03-01; no report from c1-4, "), "{said}");
         assert!(said.ends_with("c1-13 and 2 more"), "{said}");
     }
 }

@@ -1,5 +1,8 @@
 //! Tests of parsing, help and output.
 
+mod documented;
+mod outputs;
+
 use super::{
     Arguments,
     output::{Output, facts, table, time},
@@ -12,6 +15,82 @@ fn leaves(command: &Command, path: &str, found: &mut Vec<(String, Command)>) {
         let path = format!("{path} {}", child.get_name());
         found.push((path.clone(), child.clone()));
         leaves(child, &path, found);
+    }
+}
+
+/// Compares `actual` with a file in `snapshots/`. Run the tests with `UPDATE_EXPECT=1` to accept a change.
+fn assert_snapshot(name: &str, actual: &str) {
+    let file = std::env::current_dir().expect("the package directory").join("snapshots").join(name);
+    expect_test::expect_file![file].assert_eq(actual);
+}
+
+/// Every command with its path, starting with `bulkhead` itself.
+fn all_commands() -> Vec<(String, Command)> {
+    let mut root = Arguments::command().mut_args(|arg| {
+        let reads_environment = arg.get_env().is_some();
+        arg.hide_env_values(reads_environment)
+    });
+    root.build();
+    let mut found = vec![("bulkhead".to_owned(), root.clone())];
+    leaves(&root, "bulkhead", &mut found);
+    found
+}
+
+#[test]
+fn help_matches_its_snapshot() {
+    let mut text = String::new();
+    for (path, command) in all_commands() {
+        // The global options are recorded once, not for each command.
+        let command =
+            command.mut_args(|arg| if arg.is_global_set() && path != "bulkhead" { arg.hide(true) } else { arg });
+        let help = command.term_width(120).render_long_help();
+        for line in format!("$ {path} --help\n{help}\n").lines() {
+            text.push_str(line.trim_end());
+            text.push('\n');
+        }
+    }
+    assert_snapshot("help.txt", &text);
+}
+
+#[test]
+fn every_summary_is_one_short_line_and_every_argument_is_documented() {
+    let mut problems = Vec::new();
+    for (path, command) in all_commands() {
+        let summary = command.get_about().map(ToString::to_string).unwrap_or_default();
+        if !(1..=80).contains(&summary.len()) || summary.contains('\n') || summary.contains(". ") {
+            problems.push(format!("{path}: the summary must be one sentence of up to 80 characters: {summary}"));
+        }
+        for arg in command.get_arguments().filter(|arg| arg.get_help().is_none() && !arg.is_hide_set()) {
+            problems.push(format!("{path}: {} has no help", arg.get_id()));
+        }
+    }
+    assert!(problems.is_empty(), "{problems:#?}");
+}
+
+#[test]
+fn destructive_commands_accept_yes() {
+    let verbs = ["delete", "revoke", "remove", "teardown", "retire", "write-off"];
+    for (path, command) in all_commands().iter().filter(|(_, command)| verbs.contains(&command.get_name())) {
+        assert!(command.get_arguments().any(|arg| arg.get_long() == Some("yes")), "{path}");
+    }
+}
+
+#[test]
+fn the_version_includes_the_build_id() {
+    assert_eq!(crate::version("0.1.0+078f2ff431dd"), "0.1.0 (build 078f2ff431dd)");
+    assert_eq!(crate::version("0.1.0"), "0.1.0");
+}
+
+#[test]
+fn usage_errors_are_json_only_on_request() {
+    let json = |line: &str| {
+        let words: Vec<std::ffi::OsString> = line.split(' ').map(Into::into).collect();
+        crate::usage_error_json(&words, &Arguments::try_parse_from(&words).expect_err(line))
+    };
+    let report = json("bulkhead fleet --wrong --json").expect("JSON was requested");
+    assert!(report.starts_with(r#"{"error":{"code":"usage","message":"unexpected argument '--wrong'"#), "{report}");
+    for line in ["bulkhead fleet --wrong", "bulkhead --json --help", "bulkhead fleet -- --json"] {
+        assert_eq!(json(line), None, "{line}");
     }
 }
 
@@ -48,7 +127,7 @@ fn tables_are_aligned_and_empty_ones_say_what_to_do() {
     let rows = [["c1".to_owned(), "active".to_owned()], ["cell-two".to_owned(), "failed".to_owned()]];
     assert_eq!(table(["cell", "state"], rows, "none"), "CELL      STATE\nc1        active\ncell-two  failed\n");
     assert_eq!(table(["cell"], [], "There are none."), "There are none.\n");
-    assert_eq!(facts(&[("name", "Ada".into()), ("id", "1".into())]), "name  Ada\nid    1\n");
+    assert_eq!(facts(&[("name", "team-a".into()), ("id", "1".into())]), "name  team-a\nid    1\n");
     assert_eq!(time(Timestamp(1_800_000_000_123)), "2027-01-15T08:00:00Z");
 }
 

@@ -3,6 +3,7 @@
 use super::{
     CliError, Connection, Output,
     output::{facts, table, time},
+    question::Yes,
 };
 use crate::endpoints::access;
 use bulkhead_model::api::control_plane::{CreateToken, Role, Token};
@@ -10,22 +11,33 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create a token and print it: it is never shown again.
+    /// Create an API token.
+    ///
+    /// The token is shown only once.
     #[command(after_help = "Example: bulkhead token create --name ci --role read-only")]
     Create {
-        /// Name of the token in the audit log: 1 to 32 of a-z, 0-9 and '-'.
+        /// Name shown in the audit log: 1 to 32 lowercase letters, digits or hyphens.
         #[arg(long)]
         name: String,
-        /// Rights of the token: read-only, operator (also change accounts, keys and cells) or admin (also manage tokens and purge).
+        /// Role of the token: read-only, operator or admin.
+        ///
+        /// An operator can change accounts, keys and cells. An admin can also manage tokens and purge data.
         #[arg(long)]
         role: Role,
     },
     /// List the names and roles of all tokens.
     #[command(after_help = "Example: bulkhead token list")]
     List,
-    /// Revoke a token, also the first one, `admin`. Calls made with it are refused at once.
+    /// Revoke an API token.
+    ///
+    /// The token stops working immediately. To revoke the initial token, `admin`, use another token with the admin role.
     #[command(after_help = "Example: bulkhead token revoke ci")]
-    Revoke { name: String },
+    Revoke {
+        /// Name of the token.
+        name: String,
+        #[command(flatten)]
+        yes: Yes,
+    },
 }
 
 impl Command {
@@ -39,7 +51,7 @@ impl Command {
                     ("token", created.token.clone()),
                 ]);
                 let text = format!(
-                    "{shown}\nKeep the token in a file and name it with --token-file: it is never shown again.\n"
+                    "{shown}\nSave the token in a file and pass it with --token-file. It cannot be shown again.\n"
                 );
                 Ok(Output::new(text, &created))
             }
@@ -47,12 +59,13 @@ impl Command {
                 let tokens = api.call(access::LIST_TOKENS).await?;
                 let row = |one: &Token| [one.name.clone(), one.role.to_string(), time(one.created_at)];
                 let hint =
-                    "There is only the first token; make another with `bulkhead token create --name NAME --role ROLE`.";
+                    "No tokens have been created; create one with `bulkhead token create --name NAME --role ROLE`.";
                 Ok(Output::new(table(["name", "role", "created"], tokens.iter().map(row), hint), &tokens))
             }
-            Self::Revoke { name } => {
+            Self::Revoke { name, yes } => {
+                yes.ask(&format!("This permanently revokes token {name}."))?;
                 api.call(access::REVOKE_TOKEN.of(&name)).await?;
-                Ok(Output::done(format!("Token {name} is revoked.")))
+                Ok(Output::done(format!("Revoked token {name}.")))
             }
         }
     }

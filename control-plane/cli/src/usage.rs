@@ -1,12 +1,15 @@
-//! `bulkhead usage`: what accounts have used.
+//! `bulkhead usage`: reports storage, requests and traffic as a table or as CSV.
 
 use super::{
     CliError, Connection, Output,
     output::{table, time},
     who::Who,
 };
-use crate::endpoints::{cells, monitoring};
-use bulkhead_model::text::bytes;
+use crate::{
+    endpoints::{cells, monitoring},
+    names::label,
+};
+use bulkhead_control_plane::text::bytes;
 use bulkhead_model::{
     CellId,
     api::usage::{By, UsageReport, UsedAccount, UsedPeriod},
@@ -16,27 +19,29 @@ use std::cmp::Reverse;
 
 #[derive(Debug, Args)]
 pub struct Usage {
-    /// Show one account only, period by period.
+    /// Account name, email address or id. Default: all accounts.
     account: Option<Who>,
-    /// Begin with this date or hour (UTC). Default: the first of this month.
+    /// Start date or hour in UTC, such as 2026-12-01 or 2026-12-01T14:00Z. Default: the start of this month.
     #[arg(long, value_name = "TIME")]
     from: Option<String>,
-    /// End with this date or hour (UTC), which is not included. Default: now.
+    /// End date or hour in UTC (exclusive). Default: now.
     #[arg(long, value_name = "TIME")]
     to: Option<String>,
-    /// Length of a period. Default: all in one.
+    /// Split the report into periods of this length. Default: one total.
     #[arg(long, value_enum)]
     by: Option<Period>,
     /// Show each bucket of the account.
     #[arg(long, requires = "account")]
     buckets: bool,
-    /// Show the accounts of this cell only.
+    /// Show only the accounts in this cell.
     #[arg(long, conflicts_with = "account")]
     cell: Option<CellId>,
-    /// Show the accounts with the most of this first.
+    /// Sort accounts by this value, largest first.
     #[arg(long, value_enum, default_value_t = Column::ByteHours, conflicts_with = "account")]
     top: Column,
-    /// Print comma-separated values, with exact numbers.
+    /// Print CSV with exact numbers.
+    ///
+    /// Names that start with =, +, - or @ are prefixed with an apostrophe so that spreadsheets treat them as text.
     #[arg(long, conflicts_with = "json")]
     csv: bool,
 }
@@ -85,8 +90,12 @@ impl Column {
     }
 }
 
-/// A row: what it is about, and the period.
-type Row = (String, UsedPeriod);
+/// The usage of one account, or one of its buckets, in one period.
+struct Row<'a> {
+    account: &'a UsedAccount,
+    bucket: Option<&'a str>,
+    used: UsedPeriod,
+}
 
 impl Usage {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
@@ -102,25 +111,25 @@ impl Usage {
             None => of_all(api, self.cell.as_ref(), &query).await?,
         };
         let mut rows = self.rows(&report);
-        rows.retain(|(_, used)| !used.is_empty());
-        let text = if self.csv { csv(&rows) } else { people(&rows, &report) };
+        rows.retain(|row| !row.used.is_empty());
+        let text = if self.csv { csv(&rows) } else { people(&rows, &report, self.buckets) };
         Ok(Output::new(text, &report))
     }
 
-    fn rows(&self, report: &UsageReport) -> Vec<Row> {
-        let named = |used: &UsedAccount| format!("{} {}", used.account_id, used.display_name);
-        if self.buckets {
-            let buckets = report.accounts.iter().flat_map(|used| &used.buckets);
-            let name = |bucket: &Option<String>| bucket.clone().unwrap_or_else(|| "(no bucket)".to_owned());
-            return buckets.flat_map(|one| one.periods.iter().map(|period| (name(&one.bucket), *period))).collect();
+    fn rows<'a>(&self, report: &'a UsageReport) -> Vec<Row<'a>> {
+        let mut rows: Vec<Row<'a>> = Vec::new();
+        for account in &report.accounts {
+            if self.buckets {
+                for one in &account.buckets {
+                    let bucket = Some(one.bucket.as_deref().unwrap_or("(no bucket)"));
+                    rows.extend(one.periods.iter().map(|&used| Row { account, bucket, used }));
+                }
+            } else {
+                rows.extend(account.sum().into_iter().map(|used| Row { account, bucket: None, used }));
+            }
         }
-        let of_account = |used: &UsedAccount| {
-            let name = named(used);
-            used.sum().into_iter().map(move |period| (name.clone(), period)).collect::<Vec<_>>()
-        };
-        let mut rows: Vec<Row> = report.accounts.iter().flat_map(of_account).collect();
         if self.account.is_none() {
-            rows.sort_by_key(|(_, used)| (used.from, Reverse(self.top.of(used))));
+            rows.sort_by_key(|row| (row.used.from, Reverse(self.top.of(&row.used))));
         }
         rows
     }
@@ -158,12 +167,12 @@ async fn of_all(
     Ok(whole.unwrap_or_default())
 }
 
-fn people(rows: &[Row], report: &UsageReport) -> String {
-    let row = |(name, used): &Row| {
+fn people(rows: &[Row<'_>], report: &UsageReport, by_bucket: bool) -> String {
+    let row = |Row { account, bucket, used }: &Row<'_>| {
         let traffic = &used.traffic;
         [
             time(used.from),
-            name.clone(),
+            bucket.map_or_else(|| label(&account.display_name, account.account_id), str::to_owned),
             bytes(used.byte_hours),
             bytes(used.bytes),
             used.objects.to_string(),
@@ -177,9 +186,9 @@ fn people(rows: &[Row], report: &UsageReport) -> String {
     };
     let head = [
         "from",
-        "account or bucket",
+        if by_bucket { "bucket" } else { "account" },
         "byte-hours",
-        "bytes",
+        "stored",
         "objects",
         "versions",
         "uploads",
@@ -188,18 +197,24 @@ fn people(rows: &[Row], report: &UsageReport) -> String {
         "in",
         "out",
     ];
-    let text = table(head, rows.iter().map(row), "Nothing was used in this time.");
-    let may_grow = "requests after that may still be reported";
-    format!("{text}\nFinal until {}; {may_grow}.\n", time(report.final_until))
+    let text = table(head, rows.iter().map(row), "No usage in this period.");
+    // The report has no time if no cell has any accounts.
+    if report.accounts.is_empty() {
+        return text;
+    }
+    format!("{text}\nUsage up to {} is final. Later figures may still increase.\n", time(report.final_until))
 }
 
-fn csv(rows: &[Row]) -> String {
-    let mut text =
-        "from,to,name,byte_hours,bytes,objects,versions,uploads,reads,writes,lists,deletes,errors,bytes_in,bytes_out\n"
-            .to_owned();
-    for (name, used) in rows {
+/// Scripts may read columns by position, so new columns go at the end.
+const CSV_HEADER: &str = "from,to,name,byte_hours,bytes,objects,versions,uploads,reads,writes,lists,deletes,errors,bytes_in,bytes_out,\
+    account_id,account_name\n";
+
+fn csv(rows: &[Row<'_>]) -> String {
+    let mut text = CSV_HEADER.to_owned();
+    for Row { account, bucket, used } in rows {
         let UsedPeriod { from, to, byte_hours, bytes, objects, versions, uploads, traffic: t } = used;
-        let name = name.replace('"', "\"\"");
+        let (id, account_name) = (account.account_id, csv_text(&account.display_name));
+        let name = csv_text(&bucket.map_or_else(|| format!("{id} {}", account.display_name), str::to_owned));
         let numbers = [
             *byte_hours,
             *bytes,
@@ -215,7 +230,26 @@ fn csv(rows: &[Row]) -> String {
             t.bytes_out,
         ];
         let numbers = numbers.map(|number| number.to_string()).join(",");
-        text.push_str(&format!("{},{},\"{name}\",{numbers}\n", time(*from), time(*to)));
+        text.push_str(&format!("{},{},{name},{numbers},{id},{account_name}\n", time(*from), time(*to)));
     }
     text
+}
+
+/// Quotes a CSV field and prevents spreadsheets from evaluating it as a formula.
+fn csv_text(text: &str) -> String {
+    let prefix = if text.trim_start().starts_with(['=', '+', '-', '@']) { "'" } else { "" };
+    format!("\"{prefix}{}\"", text.replace('"', "\"\""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_stay_text_in_a_spreadsheet() {
+        for formula in ["=1+1", "+1", "-1", "@A1", "\t=1"] {
+            assert_eq!(csv_text(formula), format!("\"'{formula}\""));
+        }
+        assert_eq!(csv_text(r#"team-a, "b""#), r#""team-a, ""b""""#);
+    }
 }

@@ -1,8 +1,9 @@
-//! `bulkhead user`.
+//! `bulkhead user`: manages an account's IAM users and their access keys.
 
 use super::{
     CliError, Connection, Output,
     output::{facts, table, time},
+    question::Yes,
     who::Who,
 };
 use crate::endpoints::accounts;
@@ -17,37 +18,76 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create a user, who may do nothing until it has a policy or is in a group.
-    #[command(after_help = "Example: bulkhead user create 123456789012 backup")]
-    Create { account: Who, user: String },
+    /// Create a user in an account.
+    ///
+    /// A new user has no permissions. Attach a policy or add the user to a group through the IAM API.
+    #[command(after_help = "Example: bulkhead user create team-a backup")]
+    Create {
+        /// Account name, email address or id.
+        account: Who,
+        /// Name of the user.
+        user: String,
+    },
     /// List an account's users with their groups and keys.
-    #[command(after_help = "Example: bulkhead user list 123456789012")]
-    List { account: Who },
-    /// Delete a user without keys, policies and groups.
-    #[command(after_help = "Example: bulkhead user delete 123456789012 backup")]
-    Delete { account: Who, user: String },
+    #[command(after_help = "Example: bulkhead user list team-a")]
+    List {
+        /// Account name, email address or id.
+        account: Who,
+    },
+    /// Delete a user.
+    ///
+    /// The user must have no access keys, policies or group memberships.
+    #[command(after_help = "Example: bulkhead user delete team-a backup")]
+    Delete {
+        /// Account name, email address or id.
+        account: Who,
+        /// Name of the user.
+        user: String,
+        #[command(flatten)]
+        yes: Yes,
+    },
     /// Manage the access keys of a user.
-    #[command(subcommand, after_help = "Example: bulkhead user key list 123456789012 backup")]
+    #[command(subcommand, after_help = "Example: bulkhead user key list team-a backup")]
     Key(Key),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Key {
-    /// Create a key for a user, and print the secret: it is never shown again.
-    #[command(after_help = "Example: bulkhead user key create 123456789012 backup --days 90")]
+    /// Create an access key for a user.
+    ///
+    /// The secret access key is shown only once.
+    #[command(after_help = "Example: bulkhead user key create team-a backup --days 90")]
     Create {
+        /// Account name, email address or id.
         account: Who,
+        /// Name of the user.
         user: String,
-        /// How many days the key can be used; for ever if not given.
+        /// Days until the key expires, from 1 to 3650. By default, the key never expires.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: Option<u32>,
     },
-    /// List a user's keys, without secrets.
-    #[command(after_help = "Example: bulkhead user key list 123456789012 backup")]
-    List { account: Who, user: String },
-    /// Delete a key. Requests signed with it are refused within a second.
-    #[command(after_help = "Example: bulkhead user key delete 123456789012 backup BUAAAAAAAAAAAAAAAAAA")]
-    Delete { account: Who, user: String, key: String },
+    /// List a user's access keys.
+    #[command(after_help = "Example: bulkhead user key list team-a backup")]
+    List {
+        /// Account name, email address or id.
+        account: Who,
+        /// Name of the user.
+        user: String,
+    },
+    /// Permanently delete a user's access key.
+    ///
+    /// Requests signed with the key are rejected within a second.
+    #[command(after_help = "Example: bulkhead user key delete team-a backup BUAAAAAAAAAAAAAAAAAA")]
+    Delete {
+        /// Account name, email address or id.
+        account: Who,
+        /// Name of the user.
+        user: String,
+        /// Access key id.
+        key: String,
+        #[command(flatten)]
+        yes: Yes,
+    },
 }
 
 impl Command {
@@ -61,9 +101,10 @@ impl Command {
                 let all = api.call(accounts::LIST_USERS.of(&account)).await?;
                 Ok(Output::new(list_text(&account, &all), &all))
             }
-            Self::Delete { account, user } => {
+            Self::Delete { account, user, yes } => {
+                yes.ask(&format!("This deletes user {user} of account {account}."))?;
                 api.call(accounts::DELETE_USER.of(&account, &user)).await?;
-                Ok(Output::done(format!("User {user} is deleted.")))
+                Ok(Output::done(format!("Deleted user {user}.")))
             }
             Self::Key(key) => key.run(api).await,
         }
@@ -82,9 +123,10 @@ impl Key {
                 let keys = api.call(accounts::LIST_USER_KEYS.of(&account, &user)).await?;
                 Ok(Output::new(keys_text(&account, &user, &keys), &keys))
             }
-            Self::Delete { account, user, key } => {
+            Self::Delete { account, user, key, yes } => {
+                yes.ask(&format!("This permanently deletes key {key} of user {user}."))?;
                 api.call(accounts::DELETE_USER_KEY.of(&account, &user, &key)).await?;
-                Ok(Output::done(format!("Key {key} is deleted.")))
+                Ok(Output::done(format!("Deleted key {key}.")))
             }
         }
     }
@@ -94,7 +136,8 @@ fn created_text(account: &Who, created: &User) -> String {
     let name = &created.name;
     let shown = facts(&[("user", name.clone()), ("arn", created.arn.clone())]);
     format!(
-        "{shown}\nIt may do nothing until the account gives it a policy through the IAM API. `bulkhead user key create {account} {name}` makes a key.\n"
+        "{shown}\nThe user has no permissions until you attach a policy through the IAM API.\n\
+         Create an access key with `bulkhead user key create {account} {name}`.\n"
     )
 }
 
@@ -105,7 +148,7 @@ fn created_key_text(created: &CreatedUserKey) -> String {
         ("secret access key", created.secret_access_key.clone()),
         ("expires", or_never(created.expires_at)),
     ]);
-    format!("{shown}\nKeep the secret: it is stored in the cell only and is never shown again.\n")
+    format!("{shown}\nSave the secret access key now. It cannot be shown again.\n")
 }
 
 fn list_text(account: &Who, users: &[User]) -> String {
@@ -118,7 +161,7 @@ fn list_text(account: &Who, users: &[User]) -> String {
 }
 
 fn keys_text(account: &Who, user: &str, keys: &[UserKey]) -> String {
-    let state = |key: &UserKey| if key.disabled { "disabled" } else { "good" }.to_owned();
+    let state = |key: &UserKey| if key.disabled { "disabled" } else { "active" }.to_owned();
     let rows: Vec<_> = keys
         .iter()
         .map(|key| {

@@ -1,4 +1,4 @@
-//! An account as people name it: by its id, its email address or its name. The control plane finds it.
+//! An account argument: a name, email address or id. The control plane resolves it.
 
 use std::{fmt, str::FromStr};
 
@@ -10,7 +10,7 @@ impl FromStr for Who {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let is_name = !text.trim().is_empty() && !text.contains(['/', '?', '#', '%']);
-        is_name.then(|| Self(text.to_owned())).ok_or("the id of an account, its email address or its name")
+        is_name.then(|| Self(text.to_owned())).ok_or("expected an account name, email address or id")
     }
 }
 

@@ -1,4 +1,4 @@
-//! The calls of this subject, as the server and the command line share them.
+//! Token and audit endpoints, shared by the server and the command line.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::{
@@ -7,25 +7,26 @@ use bulkhead_model::api::{
 };
 
 pub const REQUESTS: Endpoint<(), FoundChanges> =
-    Endpoint::get("/v1/audit/requests", "The newest requests of tenants that changed something.").query(&[
+    Endpoint::get("/v1/audit/requests", "List the most recent changes made by tenants.").query(&[
         ("who", "a part of the caller's ARN, its access key id, or its address"),
-        ("what", "only actions with this in their name"),
+        ("what", "only actions whose name contains this text"),
         ("account", "only changes in this account"),
-        ("bucket", "only changes of this bucket and its objects"),
-        ("object", "only changes of the object with exactly this key"),
-        ("from", "date or time in UTC"),
-        ("to", "date or time in UTC, not included"),
+        ("bucket", "only changes to this bucket and its objects"),
+        ("object", "only changes to the object with exactly this key"),
+        ("from", "start date or time in UTC"),
+        ("to", "end date or time in UTC (exclusive)"),
     ]);
 pub const AUDIT: Endpoint<(), Vec<AuditEntry>> = Endpoint::get("/v1/audit", "The audit log, oldest entry first.")
     .query(&[
         ("after", "only entries after this sequence number"),
         ("who", "only changes by this token, or by `control-plane`"),
-        ("what", "only changes with this in their name"),
-        ("account", "only changes of this account and what it has"),
-        ("from", "date or time in UTC"),
-        ("to", "date or time in UTC, not included"),
+        ("what", "only changes whose name contains this text"),
+        ("account", "only changes to this account and its resources"),
+        ("from", "start date or time in UTC"),
+        ("to", "end date or time in UTC (exclusive)"),
     ]);
 pub const CREATE_TOKEN: Endpoint<CreateToken, CreatedToken> =
     Endpoint::post("/v1/tokens", "Create a token. It is shown only once.").admin().status(201);
-pub const LIST_TOKENS: Endpoint<(), Vec<Token>> = Endpoint::get("/v1/tokens", "All tokens by name and role.").admin();
+pub const LIST_TOKENS: Endpoint<(), Vec<Token>> =
+    Endpoint::get("/v1/tokens", "List the names and roles of all tokens.").admin();
 pub const REVOKE_TOKEN: Endpoint<(), (), 1> = Endpoint::delete("/v1/tokens/{token}", "Revoke a token.").admin();

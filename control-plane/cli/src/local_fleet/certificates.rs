@@ -1,4 +1,4 @@
-//! Certificates of a fleet on this machine: its own CA, and one certificate that all its processes share. The same for its S3 clients.
+//! TLS certificates for a local fleet: one that its processes share for mutual TLS, and one for the S3 endpoint. Each has its own CA.
 //!
 //! The key of a CA is never written to disk, so nobody can issue another certificate.
 

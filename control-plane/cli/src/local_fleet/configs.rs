@@ -120,8 +120,7 @@ struct S3Tls {
     certificates: [TlsFiles; 1],
 }
 
-/// The absolute path of the directory of blueprints, after checking that it has `dev`. `None` if those of the program are to be used: no directory is
-/// `wanted`, and there is none in the working directory, as a source tree has.
+/// The absolute path of the blueprint directory: `wanted`, or else `./blueprints`. `None` selects the built-in blueprints.
 ///
 /// # Errors
 /// When the blueprint is missing.
@@ -182,8 +181,14 @@ pub fn write(layout: &Layout, blueprints: Option<&Path>, choice: Choice, rng: &R
     replace(&layout.file("router.toml"), &to_toml(&router))
 }
 
-/// The days for which deleted accounts can be undeleted. An existing fleet keeps what its configuration says, also if that is nothing: its scripts may rely
-/// on it.
+/// Whether the previous `dev up` waived certification.
+pub fn is_uncertified(layout: &Layout) -> bool {
+    let config =
+        fs::read_to_string(layout.file("control-plane.toml")).ok().and_then(|text| text.parse::<toml::Table>().ok());
+    config.and_then(|config| config.get("certification")?.get("waived")?.as_bool()).unwrap_or(false)
+}
+
+/// How many days a deleted account can be undeleted. An existing fleet keeps its value, even if unset, because scripts may rely on it.
 fn restore_days(layout: &Layout) -> Option<i64> {
     let new = i64::try_from(RESTORE_DAYS).ok();
     let Ok(text) = fs::read_to_string(layout.file("control-plane.toml")) else { return new };
@@ -292,6 +297,18 @@ mod tests {
             assert_eq!((config.voters(), config.apis()), (all[0].voters(), layout.apis()));
             assert_eq!((config.forms_group(), config.api), (at == 0, layout.apis()[at]));
             assert_eq!(config.provision, all[0].provision);
+        }
+    }
+
+    #[test]
+    fn a_fleet_remembers_whether_it_is_uncertified() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let layout = Layout::resolve(dir.path(), Some(9500)).expect("a new directory");
+        assert!(!is_uncertified(&layout));
+        for uncertified in [true, false] {
+            write(&layout, None, Choice { uncertified, floor_percent: 0, public: false }, &Rng::from_os())
+                .expect("writable");
+            assert_eq!(is_uncertified(&layout), uncertified);
         }
     }
 

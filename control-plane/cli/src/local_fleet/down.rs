@@ -5,6 +5,7 @@ use bulkhead_control_plane::provision::{
     certifications,
     local::process::{End, Processes},
 };
+use bulkhead_model::text::count;
 use bulkhead_service::env::Clock;
 use std::path::Path;
 
@@ -25,7 +26,7 @@ pub async fn down(data: &Path) -> Result<Output, CliError> {
     let certifications = certifications::end_all(&data.join("cells"), &clock).await?;
     let stopped = stopped + certifications;
     Ok(Output::done(match stopped {
-        0 => format!("Nothing of {} was running.", data.display()),
-        count => format!("Stopped {count} processes. The data is kept in {}.", data.display()),
+        0 => format!("The fleet in {} is not running.", data.display()),
+        _ => format!("Stopped {}. The data is kept in {}.", count(stopped, "process"), data.display()),
     }))
 }

@@ -1,5 +1,6 @@
 //! `<data>/dev.env`: environment variables with the fleet's endpoint and credentials, for S3 tools.
 
+use bulkhead_model::text::without_bom;
 use std::{collections::HashMap, net::SocketAddr};
 
 /// Credentials of the `dev` account.
@@ -24,6 +25,7 @@ pub fn render(endpoint: SocketAddr, region: &str, credentials: &Credentials) -> 
 
 /// Reads the credentials from the file's text; `None` if one is missing.
 pub fn parse(text: &str) -> Option<Credentials> {
+    let text = without_bom(text);
     let assignments: HashMap<&str, &str> =
         text.lines().filter_map(|line| line.strip_prefix("export ")?.split_once('=')).collect();
     Some(Credentials {
@@ -51,5 +53,6 @@ mod tests {
         }
         assert!(parse(&text) == Some(credentials));
         assert!(parse("export AWS_ACCESS_KEY_ID=x\n").is_none());
+        assert!(parse("\u{feff}export AWS_ACCESS_KEY_ID=x\r\nexport AWS_SECRET_ACCESS_KEY=y\r\n").is_some());
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{DevError, certificates};
 use bulkhead_control_plane::provision::local::{addresses, process::Spec, run_file::Role};
-use bulkhead_model::{Az, NodeId};
+use bulkhead_model::{Az, NodeId, text::without_bom};
 use bulkhead_service::tls::TlsConfig;
 use std::{
     fs, io,
@@ -199,7 +199,7 @@ fn configured_node(file: &Path) -> Option<NodeId> {
 
 fn read_number<N: FromStr>(file: &Path) -> Result<Option<N>, DevError> {
     match fs::read_to_string(file) {
-        Ok(text) => text.trim().parse().map(Some).map_err(|_| DevError::File {
+        Ok(text) => without_bom(&text).trim().parse().map(Some).map_err(|_| DevError::File {
             file: file.into(),
             why: io::Error::new(io::ErrorKind::InvalidData, format!("{text:?} is not a valid number")),
         }),
@@ -220,7 +220,7 @@ mod tests {
         fs::write(dir.path().join("port"), "9500\n").expect("writable");
         assert_eq!(Layout::resolve(dir.path(), None).expect("known").port, 9500);
         let error = Layout::resolve(dir.path(), Some(9000)).expect_err("another port").to_string();
-        assert!(error.contains("was set up with port 9500, but --port says 9000"), "{error}");
+        assert!(error.contains("was set up with port 9500, but --port is 9000"), "{error}");
         assert!(matches!(Layout::resolve(&dir.path().join("x"), Some(65_500)), Err(DevError::PortTooHigh { .. })));
     }
 
@@ -233,7 +233,7 @@ mod tests {
         assert_eq!(three.apis().iter().map(SocketAddr::port).collect::<Vec<_>>(), [9002, 9004, 9006]);
         fs::write(dir.path().join("port"), "9000\n").expect("writable");
         let error = layout().of(Some(3)).expect_err("it was set up with one").to_string();
-        assert!(error.contains("was set up with 1") && error.contains("--control-planes says 3"), "{error}");
+        assert!(error.contains("was set up with 1") && error.contains("--control-planes is 3"), "{error}");
         fs::write(dir.path().join("control-planes"), "3\n").expect("writable");
         assert_eq!(layout().of(None).expect("as it was").apis().len(), 3);
     }

@@ -21,23 +21,24 @@ use bulkhead_control_plane::{
     bootstrap::BootstrapError,
     provision::{ProvisionError, local::process::ProcessError},
 };
-use std::path::PathBuf;
+use bulkhead_model::text::{count, duration};
+use std::{path::PathBuf, time::Duration};
 
 /// Why the fleet could not be started, and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
     #[error(
-        "{} was set up with port {was}, but --port says {asked}. Use port {was} or another data directory: a fleet's ports cannot be changed.",
+        "{} was set up with port {was}, but --port is {asked}. Use port {was} or another data directory: a fleet's ports cannot be changed.",
         data.display()
     )]
     OtherPort { data: PathBuf, was: u16, asked: u16 },
     #[error(
-        "{} was set up with {was} control plane nodes, but --control-planes says {asked}. Leave out the option or use another data directory: the number cannot be changed.",
-        data.display()
+        "{} was set up with {}, but --control-planes is {asked}. The number cannot be changed; omit the option or use another data directory.",
+        data.display(), count(was, "control plane node")
     )]
     OtherControlPlanes { data: PathBuf, was: u64, asked: u64 },
     #[error(
-        "port {port}, which the fleet needs, is in use by another program. Choose others with --port (make up PORT=...)."
+        "port {port} is in use by another program. Choose a different port range with --port (or make up PORT=...)."
     )]
     PortInUse { port: u16 },
     #[error(
@@ -46,28 +47,28 @@ pub enum DevError {
     )]
     Plain { data: PathBuf },
     #[error(
-        "the fleet in {} runs without TLS for S3 clients. Stop it first (make down), then start it with TLS (make up TLS=1).",
+        "the fleet in {} is already running without TLS. Stop it with `bulkhead dev down`, then start it with --tls.",
         data.display()
     )]
     RunsWithoutTls { data: PathBuf },
     #[error("--port {port} leaves no room for the fleet's other ports above it; choose one below {max}")]
     PortTooHigh { port: u16, max: u16 },
-    #[error("there is no {}; name the directory of the blueprints with --blueprints DIR", file.display())]
+    #[error("blueprint {} not found; specify its directory with --blueprints DIR", file.display())]
     NoBlueprint { file: PathBuf },
-    #[error("there is no {}: this program was installed without the others that a fleet needs. Copy them beside it, or run `cargo build -p bulkhead`", file.display())]
+    #[error("{} not found. Install all Bulkhead programs in the same directory, or run `cargo build -p bulkhead`.", file.display())]
     NoBinary { file: PathBuf },
-    #[error("{} cannot hold a fleet: {why}", data.display())]
+    #[error("cannot use data directory {}: {why}", data.display())]
     Unusable { data: PathBuf, why: String },
-    #[error("{name} does not start. It says:\n{why}")]
+    #[error("{name} failed to start. Its log ends with:\n{why}")]
     Ended { name: String, why: String },
-    #[error("{name} is not ready after {seconds} s ({why}); its log is {}", log.display())]
+    #[error("{name} is not ready after {} ({why}); check {}", duration(Duration::from_secs(*seconds)), log.display())]
     NotReady { name: String, seconds: u64, why: String, log: PathBuf },
-    #[error("a signed request through the router still fails after {seconds} s: {why}")]
+    #[error("the router is still not serving S3 requests after {}: {why}", duration(Duration::from_secs(*seconds)))]
     NotServing { seconds: u64, why: String },
     #[error("{}: {why}", file.display())]
     File { file: PathBuf, why: std::io::Error },
     #[error(
-        "this fleet was moved from {} to {} while it ran. Stop it first: bulkhead --data {} dev down",
+        "this fleet was moved from {} to {} while it was running. Stop it first: bulkhead --data {} dev down",
         old.display(), data.display(), data.display()
     )]
     MovedWhileRunning { old: PathBuf, data: PathBuf },

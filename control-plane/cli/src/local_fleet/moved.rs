@@ -1,12 +1,11 @@
-//! Lets a data directory be moved or restored elsewhere. The configurations of cells and the run files name their own place; after a move they still name
-//! the old one.
+//! Updates the absolute paths in cell configurations and run files after the data directory has been moved.
 
 use super::{DevError, layout::Layout};
 use bulkhead_control_plane::provision::local::{files, process::Processes};
 use std::{fs, io, path::PathBuf};
 
-/// Makes the files of a moved fleet name their new place. Does nothing if it was not moved. May be repeated: the router's configuration, which tells of the
-/// old place, is written anew only afterwards.
+/// Rewrites the paths if the fleet was moved. Safe to retry: the old location is read from the router's configuration, which is
+/// rewritten later.
 ///
 /// # Errors
 /// When processes still run from the old place, or a file cannot be read or written.
@@ -19,7 +18,7 @@ pub fn adopt(layout: &Layout) -> Result<(), DevError> {
     }
     for file in files_with_paths(layout)? {
         let text = fs::read_to_string(&file).map_err(|why| DevError::File { file: file.clone(), why })?;
-        // Only whole names: a path ends with a quote, or goes on below the directory.
+        // Match whole path components only.
         let moved = text
             .replace(&format!("\"{was}/"), &format!("\"{is}/"))
             .replace(&format!("\"{was}\""), &format!("\"{is}\""));

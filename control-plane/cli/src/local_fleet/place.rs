@@ -3,6 +3,7 @@
 use super::{DevError, layout::Layout};
 use crate::limits::{ELSEWHERE_WAIT, NEW_FLEET_FREE_BYTES_MIN, OTHER_START_WAIT};
 use bulkhead_control_plane::{limits::POLL_PAUSE, provision::local::process::Processes};
+use bulkhead_model::text::bytes;
 use bulkhead_service::env::Clock;
 use rustix::{fs::statvfs, process::geteuid};
 use std::{
@@ -13,12 +14,12 @@ use std::{
     time::Duration,
 };
 
-const ELSE: &str = "Choose another directory with --data";
+const ELSE: &str = "choose another directory with --data";
 
-/// Makes the directory if it is new, and tries to write there.
+/// Creates the directory if necessary, and checks that it is writable and has enough space.
 ///
 /// # Errors
-/// Says why no fleet can be there, and what helps.
+/// When the directory is unusable.
 pub fn check(data: &Path) -> Result<(), DevError> {
     let is_known = data.join("port").is_file();
     let unusable = |why: String| DevError::Unusable { data: data.into(), why };
@@ -34,30 +35,30 @@ pub fn check(data: &Path) -> Result<(), DevError> {
     if let Some((file, owner)) = other.map_err(|error| unusable(advice(data, &error)))? {
         let (file, data) = (file.display(), data.display());
         return Err(unusable(format!(
-            "{file} belongs to user id {owner}, and this is user id {own}. Run this as that user, or first: sudo chown -R {own} {data}"
+            "{file} belongs to user id {owner}, but you are user id {own}. Switch to that user, or run `sudo chown -R {own} {data}`"
         )));
     }
     let room = statvfs(data).map_err(|error| unusable(error.to_string()))?;
     let free = room.f_bavail.saturating_mul(room.f_frsize);
     if free < NEW_FLEET_FREE_BYTES_MIN && !is_known {
-        let (free, least) = (free >> 20, NEW_FLEET_FREE_BYTES_MIN >> 20);
-        return Err(unusable(format!("{free} MiB are free there, and a new fleet needs {least} MiB. {ELSE}")));
+        let (free, least) = (bytes(free), bytes(NEW_FLEET_FREE_BYTES_MIN));
+        return Err(unusable(format!("only {free} is free, but a new fleet needs {least}; {ELSE}")));
     }
     Ok(())
 }
 
 fn advice(data: &Path, error: &Error) -> String {
     match error.kind() {
-        ErrorKind::ReadOnlyFilesystem => format!("it is on a file system that is mounted read-only. {ELSE}"),
-        ErrorKind::StorageFull => format!("its disk is full. Free some space there. For a new fleet: {ELSE}"),
+        ErrorKind::ReadOnlyFilesystem => format!("the file system is mounted read-only; {ELSE}"),
+        ErrorKind::StorageFull => format!("the disk is full. Free some space, or {ELSE}"),
         ErrorKind::PermissionDenied => {
             // The nearest directory that exists decides.
             let there = data.ancestors().find_map(|dir| Some((dir, fs::metadata(dir).ok()?)));
             let owner = there.map(|(dir, found)| format!("{} belongs to user id {}", dir.display(), found.uid()));
             let own = geteuid().as_raw();
-            format!("{}, and this is user id {own}. {ELSE}", owner.unwrap_or_else(|| error.to_string()))
+            format!("{}, but you are user id {own}; {ELSE}", owner.unwrap_or_else(|| error.to_string()))
         }
-        _ => format!("{error}. {ELSE}"),
+        _ => format!("{error}; {ELSE}"),
     }
 }
 
@@ -79,18 +80,17 @@ fn of_somebody_else(data: &Path, own: u32) -> io::Result<Option<(PathBuf, u32)>>
     Ok(None)
 }
 
-/// Keeps other starts out of the directory until the file is dropped. Waits for one that is at work.
+/// Locks the directory against other `dev up` commands until the file is dropped. Waits if it is already locked.
 ///
 /// # Errors
-/// When the other one does not end.
+/// When the lock is not released in time.
 pub async fn alone(data: &Path, clock: &Clock) -> Result<File, DevError> {
-    let why =
-        || format!("another `bulkhead dev up` is at work there. Wait for it, or stop it. For another fleet: {ELSE}");
+    let why = || format!("another `bulkhead dev up` is using it. Wait for that command to finish, or {ELSE}");
     lock(data, OTHER_START_WAIT, clock).await?.ok_or_else(|| DevError::Unusable { data: data.into(), why: why() })
 }
 
-/// Refuses a fleet that runs where its processes cannot be seen, such as in another container: the run files that are written at a start would hide
-/// them from those who started them.
+/// Fails if the fleet is running where its processes are not visible, such as in another container. Starting it here would
+/// overwrite the run files of those processes.
 ///
 /// # Errors
 /// When the directory of a control plane is in use, although its process does not run here.
@@ -101,7 +101,7 @@ pub async fn not_elsewhere(layout: &Layout, clock: &Clock) -> Result<(), DevErro
         let runs = processes.find(&layout.control_plane(&one).name)?.is_some_and(|run| run.is_alive());
         if !runs && directory.is_dir() && lock(&directory, ELSEWHERE_WAIT, clock).await?.is_none() {
             let why = format!(
-                "the fleet in it runs elsewhere, perhaps in another container, as {} is in use. Stop it there. For another fleet: {ELSE}",
+                "the fleet is running elsewhere, perhaps in another container ({} is locked). Stop it there, or {ELSE}",
                 directory.display()
             );
             return Err(DevError::Unusable { data: layout.data.clone(), why });
@@ -137,7 +137,7 @@ mod tests {
         let file = dir.path().join("file");
         fs::write(&file, "").expect("writable");
         let error = check(&file).expect_err("it is a file").to_string();
-        assert!(error.contains("cannot hold a fleet") && error.contains("--data"), "{error}");
+        assert!(error.contains("cannot use data directory") && error.contains("--data"), "{error}");
         let refused = |kind: ErrorKind| advice(dir.path(), &kind.into());
         assert!(refused(ErrorKind::ReadOnlyFilesystem).contains("read-only"));
         assert!(refused(ErrorKind::StorageFull).contains("Free some space"));
@@ -172,6 +172,6 @@ mod tests {
         not_elsewhere(&layout, &clock).await.expect("it does not run");
         let _running = lock(&directory, Duration::ZERO, &clock).await.expect("readable").expect("nobody else");
         let error = not_elsewhere(&layout, &clock).await.expect_err("it runs, but not here").to_string();
-        assert!(error.contains("runs elsewhere"), "{error}");
+        assert!(error.contains("is running elsewhere"), "{error}");
     }
 }

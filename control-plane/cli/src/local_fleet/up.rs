@@ -65,7 +65,8 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     let _alone = place::alone(data, &env.clock).await?;
     let layout = Layout::resolve(data, wanted.port)?.on(&wanted.hosts).of(wanted.control_planes)?;
     let blueprints = configs::blueprints(wanted.blueprints.as_deref())?;
-    let certifies = (!wanted.uncertified).then_some("bulkhead-loadtest");
+    let uncertified = wanted.uncertified || (!wanted.certified && configs::is_uncertified(&layout));
+    let certifies = (!uncertified).then_some("bulkhead-loadtest");
     for binary in ["bulkhead-control-plane", "bulkhead-router", "bulkhead-cell"].into_iter().chain(certifies) {
         let file = layout.binaries.join(binary);
         if !file.is_file() {
@@ -73,7 +74,7 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
         }
     }
     // No further cells by default for tests: their fleets have little room, and they count the cells.
-    let floor_percent = wanted.floor.unwrap_or(if wanted.uncertified { 0 } else { FLOOR_PERCENT });
+    let floor_percent = wanted.floor.unwrap_or(if uncertified { 0 } else { FLOOR_PERCENT });
     if wanted.mutual_tls {
         certificates::make(&layout, &env.clock)?;
     }
@@ -86,7 +87,7 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     }
     place::not_elsewhere(&layout, &env.clock).await?;
     moved::adopt(&layout)?;
-    let choice = Choice { uncertified: wanted.uncertified, floor_percent, public: wanted.public };
+    let choice = Choice { uncertified, floor_percent, public: wanted.public };
     configs::write(&layout, blueprints.as_deref(), choice, &env.rng)?;
     for one in layout.control_planes() {
         BootstrapMode::check(&layout.file(&one.files)).map_err(DevError::from)?;
@@ -97,7 +98,7 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     let control_planes = fleet.layout.control_planes();
     let mut specs: Vec<Spec> = control_planes.iter().map(|one| fleet.layout.control_plane(one)).collect();
     specs.push(fleet.layout.router());
-    // All before the first start, so that nothing runs if one cannot.
+    // Check all ports first, so that a conflict does not leave only some of these processes running.
     specs.iter().try_for_each(|spec| fleet.has_ports(spec))?;
     for spec in specs {
         fleet.processes.start(&upgrade::with_its_build(&fleet.layout, &fleet.processes, spec).await?, Hold::Lift)?;
@@ -124,34 +125,49 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
 /// The options of `dev up`.
 #[derive(Debug, Args)]
 pub struct UpOptions {
-    /// S3 port of the router; the fleet's other ports are the ones above it. Default: the port of the data directory, or 9000.
+    /// Port for S3 requests. Default: the port used before, or 9000.
+    ///
+    /// The fleet's other processes use the ports directly above this one.
     #[arg(long)]
     pub port: Option<u16>,
-    /// IP addresses to listen on: the first for router and control plane, the others for the nodes of each cell. Default: loopback.
-    /// For tests that put every node into its own network.
+    /// IP addresses to listen on, separated by commas. Default: loopback.
+    ///
+    /// The router and the control plane use the first address, and the nodes of each cell use the others. Intended for tests that
+    /// put each node in its own network.
     #[arg(long, value_delimiter = ',')]
     pub hosts: Vec<IpAddr>,
-    /// Directory with the blueprint files. Default: `blueprints` in the working directory, or else the program's own.
+    /// Directory containing blueprint files. Default: `./blueprints` if present, otherwise the built-in blueprints.
     #[arg(long)]
     pub blueprints: Option<PathBuf>,
-    /// Do not require certificates of cells. Only for tests that start many clusters; such cells are shown as WAIVED.
+    /// Skip the load test that certifies new cells. For testing only.
+    ///
+    /// The certificates of these cells are shown as WAIVED. The fleet remembers this option until you specify --certified.
     #[arg(long)]
     pub uncertified: bool,
-    /// Create another cell when the fleet's headroom is below this percentage of one cell; 0 never does. Default: 50, or 0 with
-    /// --uncertified.
+    /// Require certification again after --uncertified.
+    ///
+    /// If the fleet is running, stop it with `bulkhead dev down` first. Cells without a certificate stop accepting new accounts.
+    #[arg(long, overrides_with = "uncertified")]
+    pub certified: bool,
+    /// Create another cell when free capacity falls below this percentage of one cell.
+    ///
+    /// Use 0 to never create cells automatically. Default: 50, or 0 for an uncertified fleet.
     #[arg(long, value_name = "PERCENT")]
     pub floor: Option<u64>,
-    /// Use mutual TLS on every connection but those to the router's S3 port, with a CA made for this fleet. Cannot be added to an
-    /// existing fleet.
+    /// Use mutual TLS for all internal connections.
+    ///
+    /// Creates a CA for the fleet. This option cannot be added to an existing fleet.
     #[arg(long)]
     pub mutual_tls: bool,
-    /// Serve S3 with TLS too, on the eighth port above --port, with a CA made for this fleet. Once added, TLS stays.
+    /// Also serve S3 over HTTPS, on the S3 port plus 8.
+    ///
+    /// Creates a CA that clients must trust. The fleet remembers this option.
     #[arg(long)]
     pub tls: bool,
-    /// Serve S3 clients of other machines too. Everything else stays on the loopback interface.
+    /// Accept S3 requests from other machines. All other ports stay on the loopback interface.
     #[arg(long, conflicts_with = "hosts")]
     pub public: bool,
-    /// Stay until interrupted, then stop the fleet. For containers and supervisors.
+    /// Run until interrupted, then stop the fleet. Useful in containers.
     #[arg(long)]
     pub foreground: bool,
     /// Number of control plane nodes: 1, or 3 to survive the loss of any one. Cannot be changed later. Default: 1.
@@ -187,7 +203,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Brings this build to the fleet. Returns the cells as they are afterwards.
+    /// Upgrades the fleet to this build and returns the updated cells.
     async fn upgrade(&self, api: &Connection, cells: Vec<Cell>) -> Result<Vec<Cell>, CliError> {
         // A control plane from before rollouts cannot lead one, so it is upgraded first.
         if !api.offers(&rollouts::STATUS.call).await? {
@@ -316,7 +332,8 @@ async fn stamp_cells(api: &Connection) -> Result<Vec<Cell>, CliError> {
         let label = name.parse().expect("the names of the dev cells are labels");
         let wanted = StampCell { name: label, blueprint: BLUEPRINT.into(), region: None, blueprint_text: None };
         let begun = api.send(cells::STAMP, &wanted).await?;
-        let hint = format!("\nRepeat `make up` to continue, or look at the cell with `bulkhead cell show {name}`.");
+        let hint =
+            format!("\nRun the same command again to continue, or inspect the cell with `bulkhead cell show {name}`.");
         crate::watch(api, begun, Wait { wait: DEV_STAMP_WAIT.as_secs() }, &hint).await?;
         api.call(cells::SHOW.of(&name)).await
     };
@@ -353,7 +370,7 @@ fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell]) -> Output 
     });
     let over_tls = tls.as_ref().map_or_else(String::new, |tls| {
         format!(
-            "With TLS, for clients that trust {ca}:\n  AWS_CA_BUNDLE={ca} aws --endpoint-url {} s3 ls\n\n",
+            "To connect over HTTPS:\n  AWS_CA_BUNDLE={ca} aws --endpoint-url {} s3 ls\n\n",
             tls.endpoint,
             ca = tls.ca.display()
         )
@@ -362,7 +379,7 @@ fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell]) -> Output 
         "Bulkhead is up: {}, one router, cells {}.\n{}\n  \
          endpoint           {endpoint}\n  access key id      {}\n  secret access key  {}\n  region             {REGION}\n\n\
          Try:\n  . {}\n  aws s3 mb s3://first-bucket\n  aws s3 cp README.md s3://first-bucket/\n\n\
-         {over_tls}Processes: bulkhead --data {} node list\n",
+         {over_tls}To list the fleet's processes:\n  bulkhead --data {} node list\n",
         if layout.control_planes == 1 { "one control plane" } else { "a control plane of three nodes" },
         CELLS.join(" and "),
         certified(cells),
@@ -385,11 +402,13 @@ fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell]) -> Output 
 
 fn certified(cells: &[Cell]) -> String {
     let line = |cell: &Cell| {
-        format!("  {} {}: certificate {}\n", cell.cell, state(cell), crate::certificate(&cell.certificate))
+        format!("  {}: {}; certificate {}\n", cell.cell, state(cell), crate::certificate(&cell.certificate))
     };
     cells.iter().map(line).collect()
 }
 
 fn state(cell: &Cell) -> String {
-    cell.refuses.clone().map_or_else(|| "takes accounts".to_owned(), |why| format!("takes no accounts, {why}"))
+    cell.refuses
+        .clone()
+        .map_or_else(|| "open to new accounts".to_owned(), |why| format!("closed to new accounts ({why})"))
 }

@@ -1,4 +1,4 @@
-//! `dev up` after a rebuild: brings the new build to the fleet that is there, with a short rollout.
+//! Upgrades an existing local fleet with a short rollout when `dev up` runs from a new build.
 
 use super::{DevError, layout::Layout};
 use crate::{
@@ -20,7 +20,7 @@ use bulkhead_service::build;
 use std::{fs, io, path::Path, process::Stdio};
 use tokio::time::timeout;
 
-/// Has the build of the last `dev up`. If that is unchanged, the fleet keeps what `bulkhead rollout` has given it since.
+/// The file that records the build of the last `dev up`. Running the same build again does not undo a later `bulkhead rollout`.
 const LAST_BUILD: &str = "build";
 
 /// A process starts with the build that a rollout has given it, and otherwise with the programs beside this one.
@@ -39,7 +39,7 @@ pub async fn with_its_build(layout: &Layout, processes: &Processes, spec: Spec) 
     if matches!(timeout(CONFIG_CHECK_TIMEOUT, check.output()).await, Ok(Ok(said)) if said.status.success()) {
         return Ok(Spec { argv, ..spec });
     }
-    eprintln!("{} starts with this build at once: its own does not accept the new configuration.", spec.name);
+    eprintln!("Upgrading {} immediately, because its previous build cannot read the new configuration.", spec.name);
     Ok(spec)
 }
 
@@ -62,12 +62,12 @@ pub async fn upgrade(layout: &Layout, api: &Connection) -> Result<bool, CliError
     let status = api.call(rollouts::STATUS).await?;
     let is_needed = status.builds.keys().any(|build| build != build::own()) || !status.unproven.is_empty();
     if is_needed {
-        eprintln!("The fleet is upgraded to build {}.", build::own());
+        eprintln!("Upgrading the fleet to build {}.", build::own());
         let pace = Pace { bake_seconds: DEV_WAVE_SECONDS, requests: DEV_WAVE_REQUESTS, finishes: true };
         let status =
             rollout::start(api, &layout.binaries, pace, false, Wait { wait: DEV_STAMP_WAIT.as_secs() }).await?;
         if let Some(rollout) = status.rollout.filter(|rollout| rollout.is_under_way()) {
-            let why = format!("the upgrade has not ended ({}): `bulkhead rollout status`", rollout.progress);
+            let why = format!("the upgrade has not finished ({}); check `bulkhead rollout status`", rollout.progress);
             return Err(CliError::Refused(why));
         }
     }

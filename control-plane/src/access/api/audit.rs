@@ -1,4 +1,4 @@
-//! `/v1/audit`: all changes with caller, and the record before and after.
+//! `/v1/audit`: lists changes to the directory, each with its caller and the record before and after.
 
 use crate::{
     access::read,
@@ -28,10 +28,10 @@ pub struct AuditQuery {
     to: Option<String>,
 }
 
-/// Which entries are wanted. Nothing stands for all.
+/// Selects entries. A field that is `None` matches every entry.
 struct Filter {
     who: Option<String>,
-    /// In small letters.
+    /// Lowercase.
     what: Option<String>,
     account: Option<AccountId>,
     from: Timestamp,
@@ -64,7 +64,8 @@ impl Filter {
         };
         self.who.as_ref().is_none_or(|who| *who == record.who)
             && self.what.as_ref().is_none_or(|what| {
-                [name(record).to_lowercase(), in_words(record)].iter().any(|name| name.contains(what))
+                // The command line shows `InviteHost` as `invite host`.
+                name(record).to_lowercase().contains(&what.replace(' ', "")) || in_words(record).contains(what)
             })
             && self.account.is_none_or(is_about)
             && (self.from..self.to).contains(&record.at)
@@ -95,8 +96,8 @@ pub async fn list(State(cx): State<Context>, Params(wanted): Params<AuditQuery>)
     Ok(Json(shown.collect()))
 }
 
-/// The name of a change. The name in an entry is that of its command, and `MoveAccount` stands for three changes, which the account's new state tells
-/// apart. They are renamed when read, so that older entries are renamed too.
+/// The name of a change, normally that of its directory command. `MoveAccount` covers three changes, so it is named after the
+/// account's new state. Doing this on read also covers existing entries.
 fn name(entry: &AuditRecord) -> String {
     if entry.what != "MoveAccount" {
         return entry.what.clone();

@@ -1,4 +1,4 @@
-//! `/v1/audit/requests`: requests of tenants that changed something. The nodes that served them have them.
+//! `/v1/audit/requests`: searches the journals of cell nodes for changes made by tenants.
 
 use crate::{
     context::Context,
@@ -58,7 +58,8 @@ pub async fn find(
     Ok(Json(all))
 }
 
-/// The cells that may have served the requests. Entries stay in the cell that wrote them, so only an account that has never changed its cell narrows the
+/// The cells that may have served the requests. Entries stay in the cell that wrote them, so only an account that has never
+/// changed its cell narrows the
 /// search. A bucket does not: its name may have had an owner in another cell.
 fn cells(view: &dyn Reader, account: Option<AccountId>) -> Result<Vec<(CellId, Cell)>, StoreError> {
     let record = account.map(|account| read::account(view, account)).transpose()?.flatten();

@@ -1,4 +1,4 @@
-//! `/v1/tokens`: the admin token of the configuration, and further ones. Only their digests are stored.
+//! `/v1/tokens`: creates, lists and revokes API tokens. Only their digests are stored.
 
 use crate::{
     context::Context,
@@ -26,11 +26,14 @@ pub async fn create(
 ) -> Result<(StatusCode, Json<CreatedToken>), Failure> {
     // A token's name is a label, like a cell's.
     let accepted = || {
-        Failure::invalid(format!("{:?} is not a valid token name: 1 to 32 characters of a-z, 0-9 and '-'", wanted.name))
+        Failure::invalid(format!(
+            "{:?} is not a valid token name; use 1 to 32 characters of a-z, 0-9 and '-'",
+            wanted.name
+        ))
     };
     let name: CellId = wanted.name.parse().map_err(|_| accepted())?;
     if [FIRST_TOKEN, "machine", crate::directory::caller::ITSELF].contains(&name.as_str()) {
-        return Err(Failure::invalid(format!("{name} has another meaning in the audit log; choose another name")));
+        return Err(Failure::invalid(format!("the token name {name} is reserved; choose another name")));
     }
     let token = secrets::token(&cx.env.rng);
     let digest = digest(token.as_bytes());
@@ -64,7 +67,8 @@ pub async fn revoke(
     let command = match name.as_str() {
         FIRST_TOKEN if crate::directory::caller::name() == FIRST_TOKEN => {
             return Err(Failure::conflict(
-                "the first token cannot revoke itself, or nobody might get in: make another with `bulkhead token create --name NAME --role admin`, and revoke it with that",
+                "the initial token cannot revoke itself, because that could lock you out. Create another token with \
+                 `bulkhead token create --name NAME --role admin`, then use it to revoke this one",
             ));
         }
         FIRST_TOKEN => Command::RevokeFirstToken { digest: first.digest },

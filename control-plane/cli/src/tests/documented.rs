@@ -1,0 +1,102 @@
+//! Checks that the commands in the documentation use only subcommands and flags that exist.
+
+use crate::Arguments;
+use clap::{Arg, Command, CommandFactory as _};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// Commands that the executable handles before it parses its arguments.
+const INTERNAL: [&str; 2] = ["about", "pages"];
+
+fn pages(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("readable").path());
+    let files = entries.flat_map(|path| if path.is_dir() { pages(&path) } else { vec![path] });
+    files.filter(|file| file.extension().is_some_and(|extension| extension == "md")).collect()
+}
+
+/// The inline code spans of a page, and the lines of its code blocks.
+fn code(page: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for (index, part) in page.split("```").enumerate() {
+        if index % 2 == 0 {
+            found.extend(part.split('`').skip(1).step_by(2).map(str::to_owned));
+        } else if !part.starts_with("mermaid") {
+            found.extend(part.replace("\\\n", " ").lines().map(str::to_owned));
+        }
+    }
+    found
+}
+
+/// The arguments of each `bulkhead` command in a line of shell code.
+fn invocations(line: &str) -> Vec<Vec<&str>> {
+    let mut found = Vec::new();
+    for command in line.split('#').next().unwrap_or_default().split(['|', ';', '&', '(', ')']) {
+        let command = command.trim_start().trim_start_matches("sudo -u bulkhead ");
+        let is_prefix =
+            |word: &&str| word.contains('=') || ["$", "!", "sudo", "if", "until", "while", "do", "then"].contains(word);
+        let mut words = command.split_whitespace().skip_while(is_prefix);
+        if words.next().is_some_and(|program| program == "bulkhead" || program.ends_with("/bulkhead")) {
+            found.push(words.collect());
+        }
+    }
+    found
+}
+
+/// The first unknown subcommand or flag. Values and placeholders are not checked.
+fn unknown_word<'a>(mut command: &Command, words: &[&'a str]) -> Option<&'a str> {
+    let mut is_value = false;
+    for &word in words {
+        let word = word.trim_matches(['[', ']']);
+        if let Some(flag) = word.strip_prefix("--") {
+            let name = flag.split('=').next().unwrap_or_default();
+            let has_name =
+                |arg: &&Arg| arg.get_long() == Some(name) || arg.get_all_aliases().unwrap_or_default().contains(&name);
+            let Some(arg) = command.get_arguments().find(has_name) else { return Some(word) };
+            is_value = arg.get_action().takes_values() && !flag.contains('=');
+        } else if !std::mem::take(&mut is_value) && command.has_subcommands() {
+            let Some(subcommand) = command.find_subcommand(word) else {
+                let is_literal = word.starts_with(|letter: char| letter.is_ascii_lowercase());
+                return (is_literal && !INTERNAL.contains(&word)).then_some(word);
+            };
+            command = subcommand;
+        }
+    }
+    None
+}
+
+fn mistakes(root: &Command, page: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for line in code(page) {
+        for words in invocations(&line) {
+            found.extend(unknown_word(root, &words).map(|word| format!("{word} in `bulkhead {}`", words.join(" "))));
+        }
+    }
+    found
+}
+
+fn parser() -> Command {
+    let mut root = Arguments::command();
+    root.build();
+    root
+}
+
+#[test]
+fn documented_commands_and_flags_exist() {
+    let (root, mut files, mut unknown) = (parser(), pages(Path::new("../../docs")), Vec::new());
+    assert!(files.len() > 20, "only {} pages", files.len());
+    files.push("../../README.md".into());
+    for file in files {
+        let page = fs::read_to_string(&file).expect("readable");
+        unknown.extend(mistakes(&root, &page).iter().map(|mistake| format!("{}: {mistake}", file.display())));
+    }
+    assert!(unknown.is_empty(), "unknown subcommands or flags: {unknown:#?}");
+}
+
+#[test]
+fn mistakes_are_found_in_spans_and_blocks() {
+    let page =
+        "`bulkhead key lost`, `bulkhead --data dir fleet | jq --tab`\n```sh\nx=$(bulkhead fleet \\\n --wide)\n```";
+    assert_eq!(mistakes(&parser(), page), ["lost in `bulkhead key lost`", "--wide in `bulkhead fleet --wide`"]);
+}

@@ -1,0 +1,154 @@
+//! Runs commands against a control plane that serves the fixed responses in `responses.json`.
+
+use super::assert_snapshot;
+use crate::{Arguments, Settings, error_report, run};
+use axum::{Json, Router, extract::Query, routing::get};
+use bulkhead_control_plane::provision::local::plan::loopback;
+use bulkhead_model::{AccountId, Timestamp, api::control_plane::AuditEntry};
+use bulkhead_service::{
+    Env,
+    http::{self as serving, Options},
+};
+use clap::Parser as _;
+use http::{StatusCode, Uri};
+use serde_json::Value;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+use tempfile::TempDir;
+
+struct Fixture {
+    settings: Settings,
+    _env: Env,
+    _data: TempDir,
+}
+
+impl Fixture {
+    async fn serving(routes: Router) -> Self {
+        let (env, data) = (Env::for_tests(1), tempfile::tempdir().expect("a temporary directory"));
+        std::fs::write(data.path().join("admin.token"), "t".repeat(64)).expect("writable");
+        let address =
+            serving::serve(&env, loopback(0), Options::new("api"), routes).await.expect("a free port").address;
+        let settings = Settings {
+            data: data.path().to_owned(),
+            endpoint: Some(format!("http://{address}")),
+            token_file: None,
+            tls_ca: None,
+            tls_cert: None,
+            tls_key: None,
+            idempotency_key: None,
+        };
+        Self { settings, _env: env, _data: data }
+    }
+
+    /// The exit status and output of a command. Ignores `BULKHEAD_*` environment variables.
+    async fn run(&self, line: &str) -> (u8, String) {
+        let mut arguments = Arguments::try_parse_from(["bulkhead"].into_iter().chain(line.split(' '))).expect(line);
+        arguments.settings = self.settings.clone();
+        let (json, failure_status) = (arguments.json, arguments.failure_status());
+        match run(arguments).await {
+            Ok(output) => (output.status, output.render(json)),
+            Err(error) => (failure_status, error_report(&error, self.settings.clone(), json).await + "\n"),
+        }
+    }
+}
+
+async fn respond(uri: Uri, Query(query): Query<BTreeMap<String, String>>) -> (StatusCode, Json<Value>) {
+    let all: Value = serde_json::from_str(include_str!("responses.json")).expect("valid JSON");
+    let path = uri.path().trim_start_matches("/v1/").replace("team-a", "123456789012");
+    let body = match path.as_str() {
+        _ if query.get("after").is_some_and(|after| after != "0") => &all["last page"][path.as_str()],
+        "accounts/123456789012" | "accounts/123456789012/quota" => &all["accounts"][0],
+        "accounts/210987654321" => &all["accounts"][1],
+        "accounts/123456789012/usage" => &all["cells/c1/usage"],
+        "cells/c1" => &all["cells"][0],
+        path => &all[path],
+    };
+    let is_error = body.is_null() || body.get("code").is_some();
+    (if is_error { StatusCode::BAD_REQUEST } else { StatusCode::OK }, Json(body.clone()))
+}
+
+#[tokio::test]
+async fn outputs_match_their_snapshot() {
+    let fixture = Fixture::serving(Router::new().fallback(respond)).await;
+    let (mut text, mut wrong_status) = (String::new(), Vec::new());
+    for (line, expected) in [
+        ("fleet", 0),
+        ("status", 0),
+        ("health", 1),
+        ("account list", 0),
+        ("account show team-a", 0),
+        ("account show 210987654321", 0),
+        ("account quota team-a --bytes 1TiB", 0),
+        ("account moves", 0),
+        ("account standby", 0),
+        ("cell list", 0),
+        ("cell show c1", 0),
+        ("backup list", 0),
+        ("audit", 0),
+        ("audit --all", 0),
+        ("usage", 0),
+        ("usage --csv", 0),
+        ("account reserve team-a --bytes 2TiB", 1),
+        ("account suspend team-a", 1),
+        ("account suspend team-a --json", 1),
+    ] {
+        let (status, output) = fixture.run(line).await;
+        text.push_str(&format!("$ bulkhead {line}\n{output}\n"));
+        if status != expected {
+            wrong_status.push((line, status, output));
+        }
+    }
+    assert!(wrong_status.is_empty(), "{wrong_status:#?}");
+    assert_snapshot("outputs.txt", &text);
+}
+
+/// A log of 1,200 entries, of which the first 600 are internal.
+async fn long_audit_log(Query(query): Query<BTreeMap<String, String>>) -> Json<Vec<AuditEntry>> {
+    let after: u64 = query["after"].parse().expect("a number");
+    let entry = |sequence: u64| AuditEntry {
+        sequence,
+        at: Timestamp(0),
+        who: if sequence <= 600 { "control-plane" } else { "admin" }.into(),
+        what: "AdvanceCell".into(),
+        command: String::new(),
+        target: "cell c1".into(),
+        before: None,
+        after: None,
+    };
+    Json((after + 1..=1_200).take(500).map(entry).collect())
+}
+
+#[tokio::test]
+async fn hidden_audit_entries_do_not_shorten_a_page() {
+    let fixture = Fixture::serving(Router::new().route("/v1/audit", get(long_audit_log))).await;
+    let (_, first) = fixture.run("audit").await;
+    assert_eq!(first.matches("admin").count(), 500);
+    assert!(first.contains("600 internal steps hidden") && first.ends_with("--after 1100\n"), "{first}");
+    assert_eq!(fixture.run("audit --after 1100").await.1.matches("admin").count(), 100);
+    for line in ["audit --json", "audit --all", "audit --who control-plane"] {
+        assert_eq!(fixture.run(line).await.1.matches("control-plane").count(), 500, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn name_lookups_are_bounded_and_fall_back_to_the_id() {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&requests);
+    let counting = move |uri: Uri, query: Query<BTreeMap<String, String>>| {
+        counter.fetch_add(1, Ordering::Relaxed);
+        respond(uri, query)
+    };
+    let fixture = Fixture::serving(Router::new().fallback(counting)).await;
+    let api = fixture.settings.connect().expect("a token");
+    assert_eq!(api.with_names("cell c1 is down").await, "cell c1 is down");
+    assert_eq!(requests.load(Ordering::Relaxed), 0);
+    let id = |offset: u64| AccountId::new(123_456_789_012 + offset).expect("twelve digits");
+    let names = api.names((0..10_000).map(id)).await;
+    assert_eq!([names.of(id(0)), names.of(id(1))], ["team-a (123456789012)", "123456789013"]);
+    assert_eq!(requests.load(Ordering::Relaxed), 2);
+}
