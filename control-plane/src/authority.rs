@@ -1,6 +1,4 @@
-//! TLS certificates for the processes of a fleet: creates a CA, and issues certificates for a process's addresses.
-//!
-//! Decides the contents of the certificates.
+//! Creates the fleet's CA and issues TLS certificates for its processes.
 
 use bulkhead_model::{Timestamp, api::control_plane::TlsPurpose};
 use bulkhead_service::{
@@ -91,11 +89,11 @@ fn sign(
 /// Why certificates cannot be renewed.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
-    #[error("{} cannot be read ({why}); `bulkhead tls authority` makes it", file.display())]
+    #[error("cannot read {} ({why}); create it with `bulkhead tls authority`", file.display())]
     Key { file: PathBuf, why: io::Error },
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("certificates cannot be signed: {0}")]
+    #[error("cannot sign certificates: {0}")]
     Signature(#[from] Error),
     /// The CA has expired, or expires too soon.
     #[error("{0}")]
@@ -121,7 +119,7 @@ impl Signer {
         let key = fs::read_to_string(&file).map_err(|why| RenewalError::Key { file, why })?;
         let signer = Self {
             authority: Authority::open(&dir.join("ca.crt"))?,
-            key: KeyPair::from_pem(&key)?,
+            key: KeyPair::from_pem(key.trim_start_matches('\u{feff}'))?,
             dir: dir.to_owned(),
         };
         if signer.authority.expires_at <= clock.machine() { Err(signer.expires(clock)) } else { Ok(signer) }

@@ -1,5 +1,5 @@
-//! What a control plane without data may do. Without such a statement it refuses to start: an empty directory is more often an unmounted volume than a new
-//! fleet, and would give away the names of the old one.
+//! Decides how a control plane without data starts. It refuses to start unless the operator has chosen a mode: missing data usually means an
+//! unmounted volume, and an empty directory would reassign the existing fleet's names.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -41,7 +41,7 @@ pub enum BootstrapError {
     #[error("{}", no_data(data))]
     NoData { data: PathBuf },
     #[error(
-        "{} has a directory already, so no other one begins there. Start the control plane as it is, or move the data away first",
+        "{} already contains control plane data. Start the control plane with that data, or move the data away first",
         data.display()
     )]
     HasData { data: PathBuf },
@@ -51,11 +51,13 @@ pub enum BootstrapError {
 
 fn no_data(data: &Path) -> String {
     format!(
-        "there is no directory of accounts, buckets and cells in {data}, and an empty one would give the names of a living fleet away.\n\
-         - Is a volume not mounted?\n\
-         - The data are lost: `bulkhead control-plane recover FILE`, or `… recover --from-cells` without a copy\n\
-         - Other control-plane nodes still run: `bulkhead control-plane replace-node`\n\
-         - This is a new fleet: start once with --new-fleet",
+        "no control plane data found in {data}. Starting with an empty directory could reassign the bucket names of \
+         an existing fleet.\n\
+         - Check that the data volume is mounted.\n\
+         - If the data is lost, run `bulkhead control-plane recover FILE`, or `bulkhead control-plane recover \
+         --from-cells` if you have no snapshot.\n\
+         - If other control plane nodes are still running, run `bulkhead control-plane replace-node`.\n\
+         - To create a new fleet, start once with --new-fleet.",
         data = data.display()
     )
 }
@@ -139,7 +141,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let data = dir.path().join("control-plane");
         let refused = BootstrapMode::check(&data).expect_err("nothing is there").to_string();
-        for help in ["not mounted", "recover FILE", "--from-cells", "replace-node", "--new-fleet"] {
+        for help in ["volume is mounted", "recover FILE", "--from-cells", "replace-node", "--new-fleet"] {
             assert!(refused.contains(help), "{refused}");
         }
         assert!(!data.exists(), "a check writes nothing");
@@ -152,6 +154,6 @@ mod tests {
         }
         BootstrapMode::check(&data).expect("it has a directory");
         let error = BootstrapMode::NewFleet.state(&data).expect_err("nothing is overwritten").to_string();
-        assert!(error.contains("has a directory already"), "{error}");
+        assert!(error.contains("already contains control plane data"), "{error}");
     }
 }

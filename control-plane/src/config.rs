@@ -11,7 +11,7 @@ use crate::{
     limits::{PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS_MAX},
     provision::Provision,
 };
-use bulkhead_model::{Az, NodeId, api::cell::Member};
+use bulkhead_model::{Az, NodeId, api::cell::Member, text};
 use bulkhead_service::{
     config::{Documented, Validate},
     telemetry::TelemetryConfig,
@@ -25,60 +25,60 @@ use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The node's number, which no other node of the control plane ever had.
+    /// The node's id. Never reuse the id of a current or former control plane node.
     pub node: NodeId,
     /// The node's availability zone.
     #[serde(default = "default_az")]
     pub az: Az,
-    /// The directory of everything that the control plane stores.
+    /// Directory in which the control plane stores its data.
     pub data: PathBuf,
-    /// Address of the API.
+    /// Listen address of the API.
     pub api: SocketAddr,
-    /// Address for the other nodes of the control plane.
+    /// Listen address for traffic between control plane nodes.
     pub peer: SocketAddr,
-    /// File with the admin token.
+    /// File containing the admin token.
     pub token_file: PathBuf,
-    /// File with the token of routers and cells.
+    /// File containing the token that routers and cells authenticate with.
     pub machine_token_file: PathBuf,
-    /// File with the token of the control-plane nodes among themselves. May be left out for a single node.
+    /// File containing the token that control plane nodes use to authenticate each other. Optional for a single node.
     #[serde(default)]
     pub peer_token_file: Option<PathBuf>,
-    /// Directory of the blueprints that new cells are made from, each in `NAME.toml`. Without it there are those that come with the program.
+    /// Directory containing blueprints for new cells, each in a file `NAME.toml`. Defaults to the built-in blueprints.
     #[serde(default)]
     pub blueprints: Option<PathBuf>,
-    /// All nodes of the control plane, this one included. Empty for a single node.
+    /// All control plane nodes, including this one. Leave empty for a single node.
     #[serde(default)]
     pub members: Vec<Member>,
-    /// API addresses of all nodes, for the configuration of cells stamped by this node. Empty for only this node's.
+    /// API addresses of all control plane nodes, written to the configuration of new cells. Defaults to this node's address.
     #[serde(default)]
     pub apis: Vec<SocketAddr>,
-    /// How cells are made.
+    /// How cells are provisioned.
     pub provision: Provision,
     pub certification: CertificationConfig,
-    /// Snapshots of the directory on a schedule. Without it none are made.
+    /// Scheduled snapshots of the directory. Disabled if omitted.
     #[serde(default)]
     pub backup: Option<SnapshotConfig>,
-    /// Off unless `floor_percent` is set.
+    /// Automatic stamping of cells. Disabled unless `floor_percent` is set.
     #[serde(default)]
     pub headroom: HeadroomConfig,
     #[serde(default)]
     pub moves: MovesConfig,
-    /// Days for which an account that is deleted with its data can be undeleted. With 0 the data is deleted at once. The same on all nodes.
+    /// Number of days during which a deleted account can be undeleted. With 0, its data is purged immediately. Use the same value on all nodes.
     #[serde(default)]
     pub restore_days: u64,
-    /// Seconds between two probes of each cell through the `s3` port of each router, at most 30. With 0 nothing is probed.
+    /// Seconds between probes of each cell through each router's `s3` port. The maximum is 30, and 0 disables probes.
     #[serde(default = "probe_seconds")]
     pub probe_seconds: u64,
-    /// DNS names under which tenants find their routers. Without it none are published.
+    /// Per-account DNS names that resolve to routers. Disabled if omitted.
     #[serde(default)]
     pub dns: Option<DnsConfig>,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
-    /// Mutual TLS for both listeners, for all calls, and for nodes provisioned on this machine. Without it they use plain HTTP, which is for a single machine
-    /// only.
+    /// Mutual TLS for both listeners, outgoing requests and locally provisioned nodes. If omitted, they use plain HTTP, which is only suitable for a
+    /// single machine.
     #[serde(default)]
     pub tls: Option<TlsConfig>,
-    /// Allows plain HTTP beyond this machine when there is no `[tls]`.
+    /// Allows plain HTTP between machines when `[tls]` is omitted.
     #[serde(default)]
     pub plain_http: bool,
 }
@@ -115,18 +115,22 @@ impl Config {
         let members = &self.members;
         let nodes: BTreeSet<_> = members.iter().map(|member| member.node).collect();
         if nodes.len() != members.len() {
-            return Err(format!("members names {} nodes but only {} different ones", members.len(), nodes.len()));
+            return Err(format!(
+                "members contains duplicates: {} entries, but only {}",
+                members.len(),
+                text::count(nodes.len(), "distinct node")
+            ));
         }
         if !matches!(members.len(), 0 | 1 | 3) {
-            let reason = "one node needs none, and two could not lose any";
-            return Err(format!("members names {} nodes, but must name 0, 1 or 3: {reason}", members.len()));
+            let reason = "a single node needs no list, and two nodes cannot tolerate a failure";
+            return Err(format!("members lists {} nodes, but must list 0, 1 or 3: {reason}", members.len()));
         }
         if !members.is_empty() && !members.iter().any(|member| member.node == self.node && member.peer == self.peer) {
             return Err(format!("node {} with peer address {} is not among the members", self.node, self.peer));
         }
         if members.len() > 1 && self.peer_token_file.is_none() {
             return Err(format!(
-                "peer_token_file is needed with {} members, so that only they may vote",
+                "peer_token_file is required with {} members, so that they can authenticate each other",
                 members.len()
             ));
         }
@@ -135,7 +139,7 @@ impl Config {
         let nodes = if matches!(self.provision, Provision::Hosts(_)) { apis.len() } else { nodes };
         if apis.len() != nodes || !(self.api.ip().is_unspecified() || apis.contains(&self.api)) {
             return Err(format!(
-                "apis names {apis:?}, but must name one address for each of {nodes} members, {} among them: cells go from one to the next",
+                "apis is {apis:?}, but must list one address per member ({nodes} in total), including {}, so that cells can reach every member",
                 self.api
             ));
         }
@@ -276,13 +280,15 @@ impl Validate for Config {
                 self.api.ip().is_loopback()
             }
             Provision::Hosts(_) if self.tls.is_none() => {
-                return Err("[provision.hosts] needs [tls]: hosts get their secrets over it".into());
+                return Err(
+                    "[provision.hosts] requires [tls], because secrets are sent to hosts over the network".into()
+                );
             }
             Provision::Hosts(_) => false,
         };
         if self.certification.waived && !is_one_machine {
             return Err(format!(
-                "certification.waived is true with the API at {}, but must be false outside of one machine: it is for tests",
+                "certification.waived is for tests on a single machine, and must be false when the API listens on {}",
                 self.api
             ));
         }
@@ -297,7 +303,7 @@ impl Validate for Config {
             return Err(format!("probe_seconds is {}, but must be at most {PROBE_SECONDS_MAX}", self.probe_seconds));
         }
         if self.api == self.peer {
-            return Err(format!("api and peer are both {}, but need a port each", self.api));
+            return Err(format!("api and peer are both {}, but must use different ports", self.api));
         }
         if let Some(dns) = &self.dns {
             dns.validate()?;
@@ -348,11 +354,11 @@ mod tests {
     fn what_cannot_work_is_refused_with_the_reason() {
         let member = |node, port| format!("[[members]]\nnode = {node}\naz = \"az-a\"\npeer = \"127.0.0.1:{port}\"\n");
         let cases = [
-            (format!("{ALONE}\n{}{}", member(1, 9003), member(2, 9004)), "members names 2 nodes"),
+            (format!("{ALONE}\n{}{}", member(1, 9003), member(2, 9004)), "members lists 2 nodes"),
             (format!("{ALONE}\n{}", member(2, 9003)), "node 1 with peer address"),
             (
                 format!("{ALONE}\n{}{}{}", member(1, 9003), member(2, 9004), member(3, 9005)),
-                "peer_token_file is needed",
+                "peer_token_file is required",
             ),
             (
                 format!(
@@ -361,13 +367,13 @@ mod tests {
                     member(2, 9004),
                     member(3, 9005)
                 ),
-                "one address for each of 3 members",
+                "one address per member (3 in total)",
             ),
-            (format!("apis = [\"127.0.0.1:9004\"]\n{ALONE}"), "127.0.0.1:9002 among them"),
-            (ALONE.replace("9003", "9002"), "need a port each"),
+            (format!("apis = [\"127.0.0.1:9004\"]\n{ALONE}"), "including 127.0.0.1:9002"),
+            (ALONE.replace("9003", "9002"), "must use different ports"),
             (format!("restore_days = 4000\n{ALONE}"), "restore_days is 4000, but must be at most 3650"),
             (ALONE.replace("127.0.0.1:9003", "10.0.0.1:9003"), "peer is 10.0.0.1:9003, which other machines may reach"),
-            (format!("{ALONE}\nwaived = true\n").replace("127.0.0.1:9002", "10.0.0.1:9002"), "must be false outside"),
+            (format!("{ALONE}\nwaived = true\n").replace("127.0.0.1:9002", "10.0.0.1:9002"), "must be false when"),
             (format!("{ALONE}\n[headroom]\ncells_max = 0\n"), "at least 1"),
             (ALONE.replace("provision.local", "provision.cloud"), "expected one of `local`, `terraform`, `hosts`"),
             (format!("colour = 1\n{ALONE}"), "unknown field `colour`"),

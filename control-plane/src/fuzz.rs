@@ -1,4 +1,4 @@
-//! The fuzz targets of this crate. Each is beside the parsers it is for.
+//! This crate's fuzz targets. Each is defined next to the parsers that it tests.
 
 use crate::{machine::fuzz, recovery::snapshot};
 use bulkhead_fuzzing::Target;

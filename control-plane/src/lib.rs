@@ -1,6 +1,7 @@
-//! The control plane, and the agent of hosts. Each subject is one folder; `ARCHITECTURE.md` describes the files in it.
+//! The control plane and the host agent. Each subject, such as accounts or cells, has one folder; `ARCHITECTURE.md` describes the layout.
 //!
-//! Tenants read and write without the control plane. For moves, replication and backups it carries pages and chunks without opening objects, and never stores a secret.
+//! Tenants' reads and writes do not depend on the control plane. For moves, replication and backups it relays pages and chunks without decrypting
+//! objects, and never stores a secret.
 
 pub mod access;
 pub mod accounts;

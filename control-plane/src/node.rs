@@ -178,10 +178,10 @@ impl Node {
         async move {
             let end = tokio::select! {
                 requested = shutdown::requested() => requested,
-                why = self.replica.ended() => Err(std::io::Error::other(format!("consensus has ended: {why}"))),
+                why = self.replica.ended() => Err(std::io::Error::other(format!("Raft has stopped: {why}"))),
             };
             if let Err(error) = &end {
-                tracing::error!(%error, "the node stops");
+                tracing::error!(%error, "the node is stopping");
             }
             self.stop().await;
             end
@@ -228,11 +228,12 @@ fn provisioner(config: &Config, directory: &Directory, env: &Env) -> Provisioner
 fn warn_of_risks(config: &Config, provisioner: &Provisioner, certifier: &Certifier) {
     if config.is_spread() && provisioner.local().is_some() {
         tracing::warn!(
-            "cells run as processes of the leader's machine, and other leaders cannot find them: use [provision.hosts] or [provision.terraform]"
+            "local cells run on the current leader's machine, where other control plane nodes cannot manage them; \
+             use [provision.hosts] or [provision.terraform]"
         );
     }
     if certifier.waives_any() {
-        tracing::warn!("cells of the blueprint dev take accounts without a certificate: this is for tests");
+        tracing::warn!("cells with the dev blueprint accept accounts without a certificate; use this only for tests");
     }
 }
 
@@ -307,9 +308,9 @@ fn waits(replica: Replica) -> health::Waits {
     Arc::new(move || {
         let status = replica.status();
         if status.members.is_empty() {
-            return vec!["the directory's group to be formed".into()];
+            return vec!["the control plane's Raft group to form".into()];
         }
-        let catches_up = || (!status.ready).then(|| "the directory to catch up with its group".to_owned());
+        let catches_up = || (!status.ready).then(|| "the directory to catch up with the other nodes".to_owned());
         replica.waits_for_majority().or_else(catches_up).into_iter().collect()
     })
 }

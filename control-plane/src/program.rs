@@ -9,7 +9,7 @@ use bulkhead_service::{
 use clap::Parser;
 use std::{path::Path, process::ExitCode};
 
-/// One node of the Bulkhead control plane.
+/// Runs one node of the Bulkhead control plane.
 ///
 /// Example: bulkhead-control-plane --config .bulkhead/control-plane.toml
 #[derive(Parser)]
@@ -17,11 +17,11 @@ use std::{path::Path, process::ExitCode};
 pub struct Arguments {
     #[command(flatten)]
     config: config::Arguments,
-    /// Begin a new fleet. For the first start only: without it, a control plane without data refuses to start, because an empty directory is more often
-    /// an unmounted volume. Give it to every node of the control plane.
+    /// Create a new fleet. Pass this to every control plane node on its first start only. Without it, a node that has no data refuses to start, in
+    /// case its volume is not mounted.
     #[arg(long)]
     new_fleet: bool,
-    /// Take the place of a lost node: get the directory from the others. For the first start only; see `bulkhead control-plane replace-node`.
+    /// Replace a lost node by copying the directory from the other nodes. For the first start only; see `bulkhead control-plane replace-node`.
     #[arg(long, conflicts_with = "new_fleet")]
     join: bool,
 }
@@ -52,7 +52,7 @@ async fn run(file: &Path, arguments: &Arguments) -> anyhow::Result<()> {
     open_files::raise()?;
     fail_point::arm(config.api.ip().is_loopback())?;
     let node = Node::start(config, env, telemetry.metrics()).await.inspect_err(|error| {
-        tracing::error!(%error, "the node does not start");
+        tracing::error!(%error, "the node failed to start");
     })?;
     node.run().await?;
     telemetry.shutdown().await;

@@ -1,4 +1,4 @@
-//! The records that only this subject has. Accounts themselves are in [`crate::directory::record`].
+//! Records used only by the `accounts` module. The account record itself is in [`crate::directory::record`].
 
 use crate::directory::format::V7;
 use bulkhead_model::{Timestamp, api::control_plane::AccountState};

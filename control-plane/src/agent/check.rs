@@ -1,6 +1,5 @@
-//! Checks whether a machine can be a host. Each line that is not met says what was found, why that matters, and what mends it.
+//! Checks whether a machine can be a host. Each failed check reports the finding, why it matters and how to fix it.
 
-use bulkhead_model::text::bytes;
 use super::machine;
 use crate::{
     directory::record::hosts::{Machine, Roles},
@@ -14,6 +13,7 @@ use crate::{
         wire::{Terms, ports},
     },
 };
+use bulkhead_model::text::{self, bytes};
 use bulkhead_service::{build, env::Clock};
 use serde::Serialize;
 use std::{
@@ -134,22 +134,26 @@ pub fn run(home: &Home, place: Place<'_>, clock: &Clock) -> Result<Checked, Host
 
 fn memory(machine: &Machine) -> Line {
     let has = machine.memory_bytes;
-    Line::ok("memory", format!("{}, {} cores", bytes(has), machine.cores))
-        .fails(has < MEMORY_BYTES_MIN, "the kernel would kill nodes", format!("give it {}", bytes(MEMORY_BYTES_MIN)))
+    Line::ok("memory", format!("{}, {}", bytes(has), text::count(machine.cores, "core")))
+        .fails(
+            has < MEMORY_BYTES_MIN,
+            "nodes would run out of memory",
+            format!("provide at least {} of memory", bytes(MEMORY_BYTES_MIN)),
+        )
         .warns(
             has < MEMORY_BYTES_ADVISED,
-            "the blueprint `small` needs more",
-            "give it 16 GiB, or make a blueprint for it: bulkhead blueprint fit",
+            "the `small` blueprint requires more memory",
+            "provide 16 GiB, or create a smaller blueprint: bulkhead blueprint fit",
         )
 }
 
 fn address((address, given): (IpAddr, &str)) -> Line {
     let found = if given == address.to_string() { given.to_owned() } else { format!("{given} is {address}") };
-    let name = "name one that `ip -brief address` shows, with --address";
+    let name = "use --address with an address that `ip -brief address` lists";
     Line::ok("address", found)
         .fails(
             address.is_loopback() || address.is_unspecified(),
-            "other machines would call themselves at this address; Debian gives a machine's own name 127.0.1.1 in /etc/hosts",
+            "other machines cannot reach this machine at that address; Debian maps the host name to 127.0.1.1 in /etc/hosts",
             name,
         )
         .fails(TcpListener::bind((address, 0)).is_err(), "this machine does not have that address", name)
@@ -171,7 +175,7 @@ fn free_ports(roles: Roles) -> Line {
         taken @ [first, ..] => Line::ok("ports", format!("another program uses {}", listed(taken))).fails(
             true,
             "Bulkhead's processes listen on the same ports on every host",
-            format!("stop that program; sudo ss -tlnp 'sport = :{first}' names it"),
+            format!("stop that program; find it with sudo ss -tlnp 'sport = :{first}'"),
         ),
     }
 }
@@ -183,25 +187,25 @@ fn disk(dir: &Path, mounts: &str, machine: &mut Machine, clock: &Clock) -> Vec<L
     let mut lines = vec![
         Line::ok("mount", format!("{shown} is on {point}")).warns(
             point == "/",
-            "the system's logs and updates share the space, and a full disk stops both",
+            "the operating system shares this disk, so filling it stops both the system and Bulkhead",
             format!("{mount} on {shown}"),
         ),
         Line::ok("file system", format!("{shown} has {kind}"))
             .fails(
                 matches!(kind, "tmpfs" | "ramfs"),
-                "it forgets everything when the power fails",
+                "this file system loses all data when the power fails",
                 format!("{mount} on {shown}"),
             )
             .warns(
                 !matches!(kind, "ext4" | "xfs"),
-                "durability rests on fdatasync, fallocate and locks as ext4 and XFS have them",
+                "durability depends on how ext4 and XFS implement fdatasync, fallocate and locks",
                 format!("{mount} on {shown}"),
             ),
     ];
     let free = machine::free_bytes(dir).unwrap_or(0);
     lines.push(Line::ok("disk", format!("{shown} has {} free", bytes(free))).fails(
         free < DISK_BYTES_MIN,
-        "a node needs 8 GiB for its extents, its log and its reserve before it stores much",
+        "a node needs 8 GiB for its data files, log and reserve, even when it is nearly empty",
         format!("free some space, or {mount} on {shown}"),
     ));
     if free < DISK_BYTES_MIN {
@@ -211,14 +215,14 @@ fn disk(dir: &Path, mounts: &str, machine: &mut Machine, clock: &Clock) -> Vec<L
         Ok((syncs, written)) => {
             machine.syncs_per_second = machine.syncs_per_second.min(syncs);
             machine.write_bytes_per_second = machine.write_bytes_per_second.min(written);
-            let why = "every write of a client waits for two of them";
-            Line::ok("fdatasync", format!("{shown} does {syncs} a second, and writes {}/s", bytes(written)))
+            let why = "every client write waits for two disk syncs";
+            Line::ok("fdatasync", format!("{shown} sustains {syncs} syncs/s and writes {}/s", bytes(written)))
                 .fails(syncs < SYNCS_MIN, why, "stop other users of the disk (sudo iotop), or use an SSD")
                 .warns(syncs < SYNCS_ADVISED, why, "use an SSD with power-loss protection")
         }
         Err(error) => Line::ok("owner", error.to_string()).fails(
             true,
-            "the agent and its nodes write there as the owner of the host's directory",
+            "the agent and its nodes need write access, and run as the owner of the host's data directory",
             format!("run this with sudo; if you did: sudo chown bulkhead: {shown}"),
         ),
     });
@@ -227,7 +231,14 @@ fn disk(dir: &Path, mounts: &str, machine: &mut Machine, clock: &Clock) -> Vec<L
 
 fn clocks(ahead_ms: i64) -> Line {
     let side = if ahead_ms > 0 { "behind" } else { "ahead of" };
-    Line::ok("clock", format!("{} ms {side} the control plane's", ahead_ms.unsigned_abs())).fails(
+    Line::ok(
+        "clock",
+        format!(
+            "{} {side} the control plane's clock",
+            text::duration(std::time::Duration::from_millis(ahead_ms.unsigned_abs()))
+        ),
+    )
+    .fails(
         u128::from(ahead_ms.unsigned_abs()) > CLOCK_APART.as_millis(),
         "signatures, certificates and object locks depend on the time",
         "sudo timedatectl set-ntp true, on the machine whose clock is wrong",
@@ -239,7 +250,7 @@ fn same_build(fleet: &str) -> Line {
     if own == fleet {
         return Line::ok("build", own);
     }
-    Line::ok("build", format!("this is {own}, and the control plane runs {fleet}")).fails(
+    Line::ok("build", format!("this machine has {own}, but the control plane runs {fleet}")).fails(
         true,
         "a cell is certified for one build",
         "install the package that the control plane runs: sudo apt install --allow-downgrades ./bulkhead_*.deb",
@@ -252,10 +263,10 @@ fn reach(az: &str, other: IpAddr) -> Line {
         Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => {
             Line::ok("network", format!("{other} in {az} cannot be reached: {error}")).fails(
                 true,
-                "every write goes to the other AZs",
-                format!("ip route get {other}; let TCP ports 9000 to 9015 through between all hosts"),
+                "every write is replicated to the other AZs",
+                format!("check `ip route get {other}`, and allow TCP ports 9000 to 9015 between all hosts"),
             )
         }
-        Ok(_) | Err(_) => Line::ok("network", format!("{other} in {az} answers")),
+        Ok(_) | Err(_) => Line::ok("network", format!("{other} in {az} is reachable")),
     }
 }

@@ -1,4 +1,4 @@
-//! The configuration of each process of a host, made from its orders. An operator's files in the directory of overrides are laid over it.
+//! Generates the configuration of each process from the host's orders, then applies the operator's override files.
 
 use crate::{
     directory::record::hosts::NodeRef,

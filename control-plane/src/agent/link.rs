@@ -1,4 +1,4 @@
-//! A host's calls to the control plane: it reports to every node, takes the orders of any, and fetches builds.
+//! The host's client of the control plane. Reports to every node, accepts orders from any of them, and downloads builds.
 
 use crate::{
     limits::hosts::{BUILD_BYTES_MAX, BUILD_TIMEOUT, CALL_TIMEOUT},
@@ -13,7 +13,7 @@ use crate::{
         programs::is_ready,
     },
 };
-use bulkhead_model::Timestamp;
+use bulkhead_model::{Timestamp, text};
 use bulkhead_service::{
     client::{Client, ClientError, full},
     tls::x509,
@@ -52,8 +52,10 @@ impl Link {
                     result = Ok(());
                 }
                 Err(ClientError::Refused { status: StatusCode::UNAUTHORIZED, .. }) => {
-                    result =
-                        Err("it does not know this host. If it has lost its directory, invite the host again".into());
+                    result = Err(
+                        "the control plane does not know this host; if its directory was lost, invite the host again"
+                            .into(),
+                    );
                 }
                 Err(error) => result = Err(error.to_string()),
             }
@@ -68,7 +70,7 @@ impl Link {
     pub fn save(&self, answer: &Answer, known: Option<&Orders>) -> Result<(), HostError> {
         if let Some(certificate) = &answer.certificate {
             replace(&self.home.tls().certificate, certificate)?;
-            tracing::info!("the host's certificate is renewed");
+            tracing::info!("renewed the host's TLS certificate");
         }
         if known == Some(&answer.orders) { Ok(()) } else { self.home.save_orders(&answer.orders) }
     }
@@ -107,13 +109,13 @@ impl Link {
             let mut fetched = Ok(());
             for from in from {
                 let Some(arrival) = Arrival::begin(&self.home, build)? else { break };
-                let late = |_| HostError::Build { build: (*build).into(), why: "it took too long".into() };
+                let late = |_| HostError::Build { build: (*build).into(), why: "the download timed out".into() };
                 fetched = tokio::time::timeout(BUILD_TIMEOUT, self.fetch(*from, path, build, arrival))
                     .await
                     .map_err(late)
                     .flatten();
                 if fetched.is_ok() {
-                    tracing::info!(build, "a build is installed");
+                    tracing::info!(build, "installed a build");
                     let runs = self.home.processes().list()?;
                     let running: Vec<_> = runs.iter().filter_map(|run| Some(run.running()?.build)).collect();
                     let kept = running.iter().map(String::as_str).chain(needed.iter().copied());
@@ -134,8 +136,9 @@ impl Link {
             (opened.await.map_err(|error| failed(error.to_string()))?.into_body(), BUILD_BYTES_MAX);
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame.map_err(|error| failed(error.to_string()))?.into_data() else { continue };
-            left =
-                left.checked_sub(data.len()).ok_or_else(|| failed(format!("it has over {BUILD_BYTES_MAX} bytes")))?;
+            left = left
+                .checked_sub(data.len())
+                .ok_or_else(|| failed(format!("the program is larger than {}", text::bytes(BUILD_BYTES_MAX as u64))))?;
             arrival.program.write_all(&data).map_err(at(&self.home.file("builds")))?;
         }
         arrival.finish()

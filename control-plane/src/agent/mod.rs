@@ -1,4 +1,4 @@
-//! Hosts: servers of one's own, each with the agent `bulkhead-host`, which runs the processes that the control plane orders.
+//! The host agent, `bulkhead-host`. It runs the processes listed in its orders, the desired state that the control plane sends.
 //!
 //! ```text
 //!  bulkhead host join ─► check ─► enrolment ─► identity
@@ -6,8 +6,8 @@
 //!  control plane ◄── report ── link ── orders ─► agent ─► configs, builds ─► processes
 //! ```
 //!
-//! The agent listens nowhere. Orders are data: it makes every path and command line itself. It keeps the last orders, so a fleet starts without its control
-//! plane, and it stops or deletes a node only when an order names it.
+//! The agent opens no ports and builds every path and command line itself. It saves the last orders, so a fleet can start without its control
+//! plane. It stops or deletes a node only when explicitly ordered to.
 
 pub mod check;
 pub mod configs;

@@ -1,4 +1,4 @@
-//! `bulkhead-host`: the agent of a host. Three loops run side by side, so that a slow stop or download does not silence the host.
+//! `bulkhead-host`, the host agent. Three loops run concurrently, so that a slow shutdown or download does not delay status reports.
 
 use super::{link::Link, runner::Agent, supervisor};
 use crate::{
@@ -24,19 +24,20 @@ use parking_lot::Mutex;
 use std::{fs::File, net::IpAddr, path::PathBuf, process::ExitCode, sync::Arc};
 use tokio::time::sleep;
 
-/// Runs the processes that the control plane orders for this machine. `bulkhead init` and `bulkhead host join` start it.
+/// Runs the Bulkhead processes that the control plane assigns to this machine.
 ///
-/// The processes go on when it stops.
+/// `bulkhead init` and `bulkhead host join` start this agent. The processes keep running if the agent stops.
 #[derive(Parser)]
 #[command(name = "bulkhead-host", version)]
 pub struct Arguments {
-    /// The host's directory.
+    /// The host's data directory.
     #[arg(long, default_value = home::DEFAULT)]
     data: PathBuf,
-    /// Directory with `router.toml`, `cell.toml` and `control-plane.toml`, whose keys are laid over the configurations of those processes.
+    /// Directory containing configuration overrides: `router.toml`, `cell.toml` and `control-plane.toml`.
     #[arg(long, default_value = "/etc/bulkhead/host.d")]
     overrides: PathBuf,
-    /// Instead: run the one server that this file configures, with the build that rollouts give it, as on machines of Terraform. Builds are kept in --data.
+    /// Supervise only the server that this file configures, and upgrade it during rollouts. Used on machines created by Terraform. Builds are stored
+    /// in --data.
     #[arg(long, value_name = "CONFIG", conflicts_with = "overrides", requires = "data")]
     supervise: Option<PathBuf>,
 }
@@ -47,7 +48,7 @@ pub async fn main() -> ExitCode {
     shutdown::exit_code("bulkhead-host", run(Arguments::parse()).await)
 }
 
-/// What the loops tell each other.
+/// State shared between the loops.
 #[derive(Default)]
 struct Shared {
     orders: Option<Orders>,
@@ -66,7 +67,8 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
     let identity = home.identity()?.with_context(|| {
         format!(
-            "{} is not the directory of a host. Is its disk mounted? A new machine runs `bulkhead init`, or what `bulkhead host invite` prints",
+            "{} is not a host's data directory. Check that its disk is mounted. To set up a new machine, run \
+             `bulkhead init` or the command that `bulkhead host invite` prints",
             home.dir.display()
         )
     })?;
@@ -90,8 +92,8 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
 
 fn lock(home: &Home) -> anyhow::Result<File> {
     let dir = home.dir.display();
-    let lock = File::create(home.file("agent.lock")).with_context(|| format!("{dir} cannot be written"))?;
-    lock.try_lock().with_context(|| format!("another agent works in {dir}"))?;
+    let lock = File::create(home.file("agent.lock")).with_context(|| format!("cannot write to {dir}"))?;
+    lock.try_lock().with_context(|| format!("another agent is already running in {dir}"))?;
     Ok(lock)
 }
 
@@ -125,15 +127,18 @@ async fn report(link: &Link, first: &[IpAddr], shared: &Mutex<Shared>) {
         report.certificate_expires_at = link.certificate_expires_at();
         let take = |answer: Answer| match link.save(&answer, known.as_ref()) {
             Ok(()) => shared.lock().orders = Some(answer.orders),
-            Err(error) => tracing::error!(%error, "new orders cannot be kept, and so are not carried out"),
+            Err(error) => tracing::error!(%error, "cannot save the new desired state, so it was not applied"),
         };
         let to = known.as_ref().map_or(first, |orders| &orders.control_plane);
         match (link.report(to, &report, take).await, failure.take()) {
-            (Ok(()), Some(_)) => tracing::info!("the control plane answers again"),
+            (Ok(()), Some(_)) => tracing::info!("the control plane is reachable again"),
             (Ok(()), None) => {}
             (Err(why), before) => {
                 if before.as_ref() != Some(&why) {
-                    tracing::warn!(why, "no orders from the control plane: the last ones hold");
+                    tracing::warn!(
+                        why,
+                        "cannot get the desired state from the control plane; using the last known state"
+                    );
                 }
                 failure = Some(why);
             }

@@ -1,7 +1,8 @@
-//! Carries out a host's orders, and reports what runs. Each pass starts from what is on the machine, so it continues after a crash at any point.
+//! Applies a host's orders (its desired state) and reports which processes are running. Each pass inspects the machine, so it can resume after a
+//! crash.
 //!
-//! A process that runs is restarted only in the host's turn ([`Duty::Restart`]), or in its own turn of a rollout. A node that the orders do not name is kept running: the directory may have
-//! been restored from an older copy.
+//! A running process is restarted only during the host's turn ([`Duty::Restart`]) or when a rollout reaches it. A node that is missing from the
+//! orders keeps running, because the directory may have been recovered from an older snapshot.
 
 use super::{
     configs::{Configs, Service},
@@ -163,7 +164,10 @@ impl Agent {
         let (name, now) = (&service.spec.name, self.env.clock.now());
         let program = Path::new(&service.spec.argv[0]);
         if !program.exists() {
-            return Err(HostError::Invalid { file: program.into(), why: "its build has not arrived yet".into() });
+            return Err(HostError::Invalid {
+                file: program.into(),
+                why: "its build has not been downloaded yet".into(),
+            });
         }
         self.check(service).await?;
         pass.admins.insert(name.clone(), service.admin);
@@ -182,18 +186,18 @@ impl Agent {
                     });
                     return Ok(());
                 }
-                tracing::info!(name, "the process is restarted with its new build or configuration");
+                tracing::info!(name, "restarting the process with a new build or configuration");
                 self.stop(name).await?;
             }
             Some(run) if run.held => {
                 pass.report
                     .troubles
-                    .push(format!("{name} was stopped by hand: `bulkhead node start {name}` on the host"));
+                    .push(format!("{name} was stopped manually; run `bulkhead node start {name}` on the host"));
                 return Ok(());
             }
             Some(run) if run.argv == service.spec.argv && !self.restarts.may_start(name, now) => {
                 if self.restarts.is_looping(name) {
-                    pass.report.troubles.push(format!("{name} ends again and again, and says: {}", log_tail(&run.log)));
+                    pass.report.troubles.push(format!("{name} keeps exiting; last output: {}", log_tail(&run.log)));
                 }
                 return Ok(());
             }
@@ -201,7 +205,7 @@ impl Agent {
         }
         replace(&service.config_file, &service.config)?;
         self.processes.start(&service.spec, Hold::Respect)?;
-        tracing::info!(name, "the process is started");
+        tracing::info!(name, "started the process");
         Ok(())
     }
 
@@ -267,7 +271,7 @@ impl Agent {
         match home::read::<NodeRef>(&file)? {
             Some(known) if known.requested != node.requested => Err(HostError::Invalid {
                 file,
-                why: "it belongs to another cell of this name, and is left alone".into(),
+                why: "the data belongs to another cell with the same name and was not changed".into(),
             }),
             known => Ok(known.is_some()),
         }
@@ -305,7 +309,7 @@ impl Agent {
                 dirs.iter().try_for_each(|dir| home::absent_is_none(fs::remove_dir_all(dir)).map(drop).map_err(at(dir)))
             };
             self.env.tasks.blocking(remove).await.map_err(std::io::Error::other).map_err(at(&own))??;
-            tracing::info!(name = node.name(), "the node and its data are removed");
+            tracing::info!(name = node.name(), "removed the node and its data");
         }
         Ok(())
     }

@@ -133,7 +133,7 @@ async fn a_rollout_restarts_only_the_process_that_it_names_and_marks_its_build()
     let lacking = Builds { restarts: Some("c1-1".into()), ..Builds::default() };
     let builds = std::mem::replace(&mut host.builds, lacking);
     let lacking = host.order(Duty::Serve, "3", &[run()]).await;
-    assert!(host.pid() == Some(pid) && lacking.troubles[0].contains("not arrived"), "{lacking:?}");
+    assert!(host.pid() == Some(pid) && lacking.troubles[0].contains("not been downloaded"), "{lacking:?}");
     host.builds = Builds { restarts: Some("c1-1".into()), ..builds };
     host.order(Duty::Serve, "1", &[run()]).await;
     assert_ne!(host.pid(), Some(pid));

@@ -1,6 +1,6 @@
-//! The supervisor of a machine that has its own configuration, as Terraform makes them: runs one server, with the build that rollouts give it.
+//! Supervises the single server on a machine created by Terraform, and switches its build during rollouts.
 //!
-//! Unlike the agent of a host, it takes no configuration from the control plane, and its server ends with it.
+//! Unlike the host agent, the supervisor gets no configuration from the control plane, and the server stops when the supervisor does.
 
 use super::link::Link;
 use crate::{
@@ -69,7 +69,9 @@ impl Configured {
 
 impl Validate for Configured {
     fn validate(&self) -> Result<(), String> {
-        self.server().map(drop).ok_or_else(|| "it is not of a node, a router or the control plane".into())
+        self.server()
+            .map(drop)
+            .ok_or_else(|| "the file does not configure a node, a router or the control plane".into())
     }
 }
 
@@ -90,7 +92,7 @@ struct Supervisor {
 /// When the configuration, the token or the directory cannot be used.
 pub async fn run(home: Home, config: PathBuf, env: Env) -> anyhow::Result<()> {
     let configured: Configured = config::load(&config)?;
-    let server = configured.server().context("the configuration names no server")?;
+    let server = configured.server().context("the configuration does not specify a server")?;
     let (token, wire) =
         (config::read_token(&configured.control_plane_token_file)?, Wire::open(configured.tls.as_ref(), &[], &env)?);
     let control_plane =
@@ -152,7 +154,7 @@ impl Supervisor {
         let build = orders.build.as_deref().unwrap_or(build::own());
         let dir = builds::dir(home, build)?;
         if !dir.is_dir() {
-            return Err(HostError::Build { build: build.into(), why: "it has not arrived yet".into() });
+            return Err(HostError::Build { build: build.into(), why: "the build has not been downloaded yet".into() });
         }
         builds::set_on_trial(home, orders.on_trial.as_deref())?;
         match self.processes.find(SERVER)? {
@@ -161,7 +163,7 @@ impl Supervisor {
                 if !orders.restarts || run.started_with() == Some(build) {
                     return Ok(());
                 }
-                tracing::info!(build, "the server is restarted with another build");
+                tracing::info!(build, "restarting the server with a different build");
                 run.end(End::Stop, &self.env.clock).await?;
             }
             Some(run) if run.started_with() == Some(build) && !run.held && !restarts.may_start(SERVER, now) => {
@@ -195,7 +197,10 @@ impl Supervisor {
         let mut trouble = None;
         loop {
             let failed = self.report().await.err();
-            warn_once(&mut trouble, failed.map(|why| format!("no orders from the control plane: {why:#}")));
+            warn_once(
+                &mut trouble,
+                failed.map(|why| format!("cannot get the desired state from the control plane: {why:#}")),
+            );
             sleep(REPORT_INTERVAL).await;
         }
     }
@@ -215,7 +220,7 @@ impl Supervisor {
         let answers: Vec<Result<ServerOrders, ClientError>> = join_all(self.control_plane.iter().map(call)).await;
         let (known, is_control_plane) =
             (self.orders.lock().clone(), matches!(self.server, Server::ControlPlane { .. }));
-        let orders = match answers.into_iter().reduce(Result::or).context("the configuration names none")? {
+        let orders = match answers.into_iter().reduce(Result::or).context("no control plane address is configured")? {
             Ok(orders) => with_known_build(orders, known.as_ref()),
             // An older control plane has no orders, and the first one has nobody to ask.
             Err(error) if known.is_none() && (is_control_plane || error.status() == Some(StatusCode::NOT_FOUND)) => {

@@ -47,13 +47,13 @@ pub async fn claim(State(cx): State<Context>, Body(wanted): Body<ClaimBucket>) -
         | Done::Operation { .. }
         | Done::Setting { .. }
         | Done::First
-        | Done::Again { .. } => Err(Failure::failed("the directory gave an unexpected answer")),
+        | Done::Again { .. } => Err(Failure::failed("the directory returned an unexpected result")),
     }
 }
 
 pub async fn show(State(cx): State<Context>, Path(bucket): Path<String>) -> Reply<Bucket> {
     let record = read::bucket(&cx.directory.view().await?, &bucket)?;
-    let record = record.ok_or_else(|| Failure::not_found("the bucket name is free"))?;
+    let record = record.ok_or_else(|| Failure::not_found("no account owns this bucket name"))?;
     Ok(Json(Bucket { bucket, account: record.account, claim: record.claim, committed: record.committed }))
 }
 
@@ -71,7 +71,7 @@ pub async fn release(
     let claim: ClaimId = extract::id(&claim)?;
     // A directory that is behind may take a deposed cell for the account's cell. The caller's outbox retries.
     if read::is_on_hold(&cx.directory.view().await?)? {
-        return Err(Failure::unavailable("the directory is being recovered, and no bucket name is released meanwhile"));
+        return Err(Failure::unavailable("bucket names cannot be released while the directory is being recovered"));
     }
     if let Some((account, home, has_copies)) = copied_owner(&cx, &bucket, claim).await? {
         // After a failover, the previous cell may report a deletion that it never sent to the standby.

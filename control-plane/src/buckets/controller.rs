@@ -70,7 +70,7 @@ pub async fn pass(directory: &Directory, cells: &Cells, before: Timestamp) -> Re
             // The owner exists: an account is forgotten only when it holds no name. A view without it is stale, and the next pass will have it.
             let Some(owner) = owner.filter(|owner| !silent.contains(&owner.cell)) else { continue };
             if let Err(error) = settle(directory, cells, &owner, name.clone(), bucket).await {
-                tracing::warn!(bucket = name, %error, "the bucket's claim could not be settled, will be retried");
+                tracing::warn!(bucket = name, %error, "failed to resolve a pending bucket name claim; will retry");
                 silent.extend(error.silent_cell().cloned());
             }
         }

@@ -1,4 +1,4 @@
-//! The calls of this subject, as the server and the command line share them.
+//! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::control_plane::{Bucket, ClaimBucket, Claimed};
@@ -7,8 +7,8 @@ use bulkhead_model::api::control_plane::{Bucket, ClaimBucket, Claimed};
 pub const CLAIM: Endpoint<ClaimBucket, Claimed> =
     Endpoint::post("/v1/buckets", "Claim a bucket name for an account.").admin().machines();
 pub const SHOW: Endpoint<(), Bucket, 1> =
-    Endpoint::get("/v1/buckets/{bucket}", "The owner of a bucket name.").machines();
-pub const RELEASE: Endpoint<(), (), 1> = Endpoint::delete("/v1/buckets/{bucket}", "Release a claim.")
+    Endpoint::get("/v1/buckets/{bucket}", "Get the owner of a bucket name.").machines();
+pub const RELEASE: Endpoint<(), (), 1> = Endpoint::delete("/v1/buckets/{bucket}", "Release a bucket name.")
     .admin()
     .machines()
     .query(&[("claim", "the claim's id")]);

@@ -1,4 +1,4 @@
-//! The calls that bring accounts and their keys to a cell.
+//! Calls that send accounts and their keys to a cell.
 
 use super::{CellError, Cells};
 use bulkhead_model::{

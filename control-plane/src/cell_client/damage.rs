@@ -1,4 +1,4 @@
-//! The calls that concern chunks which are damaged on all nodes of a cell.
+//! Calls for repairing chunks that are damaged on all nodes of a cell.
 
 use super::{CellError, Cells};
 use crate::directory::{DirectoryError, read, rules::cell};

@@ -1,6 +1,6 @@
-//! Client of the cells' admin APIs. Every call is idempotent, so it may be repeated on another node.
+//! Client for the cells' admin APIs. Every call is idempotent, so it can be retried on another node.
 //!
-//! Secrets pass through on their way into a cell, and are neither stored nor logged.
+//! Secrets pass through this client but are never stored or logged.
 
 mod accounts;
 pub mod damage;
@@ -68,7 +68,7 @@ pub enum CellError {
     },
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    #[error("no admin token for the cell: {0}")]
+    #[error("cannot get the cell's admin token: {0}")]
     Token(#[from] TokenError),
 }
 

@@ -1,4 +1,4 @@
-//! The calls that concern moves of accounts.
+//! Calls for moving accounts.
 
 use super::{CellError, Cells};
 use crate::directory::rules::cell;

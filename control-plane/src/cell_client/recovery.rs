@@ -1,4 +1,4 @@
-//! The calls with which a lost directory is rebuilt, beyond the lists of accounts and buckets.
+//! Calls used only to recover a lost directory.
 
 use super::{CellError, Cells};
 use bulkhead_model::{

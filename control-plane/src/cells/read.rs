@@ -1,4 +1,4 @@
-//! Reads the records that only this subject has.
+//! Reads the records used only by the `cells` module.
 
 use crate::directory::{keys, read::get};
 use bulkhead_model::CellId;

@@ -1,4 +1,4 @@
-//! The records that only this subject has. Cells themselves are in [`crate::directory::record`].
+//! Records used only by the `cells` module. The cell record itself is in [`crate::directory::record`].
 
 use crate::directory::format::V12;
 use bulkhead_model::Timestamp;

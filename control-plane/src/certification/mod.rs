@@ -30,9 +30,9 @@ pub const WAIVABLE: &str = "dev";
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CertificationConfig {
-    /// File with the seed of the key that certificates are signed with: 64 hex digits.
+    /// File containing the seed of the certificate signing key, as 64 hex digits.
     pub key_file: PathBuf,
-    /// Cells of the blueprint `dev` take accounts without a certificate. For tests that start many clusters. The API and the CLI show it for every such cell.
+    /// Lets cells with the `dev` blueprint accept accounts without a certificate. For tests only. The API and the CLI mark these cells.
     #[serde(default)]
     pub waived: bool,
 }

@@ -1,4 +1,4 @@
-//! The parts of the configuration that subjects read.
+//! The configuration sections that API handlers and controllers read.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -11,11 +11,11 @@ use std::{path::PathBuf, time::Duration};
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HeadroomConfig {
-    /// Headroom below which a region gets its next cell, in percent of one cell; 0 stamps none.
+    /// Stamps a new cell when a region's free capacity falls below this percentage of one cell. 0 disables automatic stamping.
     pub floor_percent: u64,
     /// Maximum number of cells in all regions, failed ones included.
     pub cells_max: u64,
-    /// Blueprint of the next cell.
+    /// Blueprint for automatically stamped cells.
     pub blueprint: String,
 }
 
@@ -29,13 +29,13 @@ impl Default for HeadroomConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MovesConfig {
-    /// Days for which a cell keeps its copy of an account that has left it, so that the move can be undone. A cell that is drained keeps none.
+    /// Number of days that the source cell keeps its copy after a move, so that the move can be undone. A drained cell keeps no copies.
     pub keep_days: u64,
-    /// Accounts that leave a drained cell at the same time.
+    /// Number of concurrent moves while a cell is drained.
     pub at_once: usize,
-    /// The most that one move copies in a second. The bytes pass through the control plane's leader.
+    /// Maximum transfer rate of one move. The data passes through the control plane's leader.
     pub bytes_per_second: u64,
-    /// Begins the moves that `bulkhead fleet` proposes, one at a time.
+    /// Automatically starts the moves that `bulkhead fleet` proposes, one at a time.
     pub automatic: bool,
 }
 
@@ -73,12 +73,12 @@ impl MovesConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SnapshotConfig {
-    /// Gets a file for each copy. Best on another disk than the directory.
+    /// Where snapshots are stored. Use a different disk from `data` if possible.
     pub dir: PathBuf,
-    /// The time between two copies.
+    /// Seconds between snapshots.
     #[serde(default = "every_hour")]
     pub every_seconds: u64,
-    /// Copies are kept for this many days: all of the last day, then one for each day.
+    /// Number of days to keep snapshots. All snapshots from the last day are kept, and one per day before that.
     #[serde(default = "four_weeks")]
     pub keep_days: u64,
 }

@@ -91,7 +91,7 @@ async fn while_leading<T>(cx: &Context, step: impl Future<Output = T>) -> Option
             look.set(clock.pause(LEAD_LOOK));
         }
         if !replica.holds_lead() {
-            tracing::warn!("leadership lost: the next leader finishes this pass");
+            tracing::warn!("lost leadership; the next leader will finish this work");
             return Poll::Ready(None);
         }
         step.as_mut().poll(context).map(Some)

@@ -5,7 +5,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
-use bulkhead_model::{AccountId, router_shards};
+use bulkhead_model::{AccountId, router_shards, text};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeSet, net::IpAddr};
@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DnsConfig {
-    /// DNS zone of the names. It must not lie below one of the routers' `domains`, where names are buckets.
+    /// DNS zone for account names. It must not be under one of the routers' `domains`, whose subdomains are bucket names.
     pub zone: String,
     /// Number of routers for each account.
     #[serde(default = "hand")]
@@ -30,7 +30,7 @@ pub struct DnsConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PublishedRouter {
-    /// Shuffle shards are computed from the names, so a router keeps its name when its address changes.
+    /// The router's name. Accounts are assigned to routers by name, so keep it when the address changes.
     pub name: String,
     pub address: IpAddr,
 }
@@ -64,7 +64,9 @@ impl DnsConfig {
         // An account's id and a dot, 13 characters, precede the zone.
         if self.zone.len() > 240 || !self.zone.split('.').all(label) {
             let zone = &self.zone;
-            return Err(format!("dns.zone is {zone:?}, but must be labels of a-z, 0-9 and '-' with dots between them"));
+            return Err(format!(
+                "dns.zone is {zone:?}, but must be a domain name that contains only a-z, 0-9, '-' and dots"
+            ));
         }
         let (routers, hand) = (self.routers.len(), self.hand);
         if !(1..=routers).contains(&hand) {
@@ -72,12 +74,15 @@ impl DnsConfig {
         }
         let names: BTreeSet<&str> = self.routers.iter().map(AsRef::as_ref).collect();
         if names.len() != routers {
-            return Err(format!("dns.routers names {routers} routers but only {} different ones", names.len()));
+            return Err(format!(
+                "dns.routers contains duplicates: {routers} entries, but only {}",
+                text::count(names.len(), "distinct name")
+            ));
         }
         let families: BTreeSet<bool> = self.routers.iter().map(|router| router.address.is_ipv4()).collect();
         if families.len() != 1 {
             return Err(
-                "dns.routers mixes IPv4 and IPv6, but a hand must be reachable as a whole: use one of them".into()
+                "dns.routers mixes IPv4 and IPv6; use one address family, so that a client can reach all of its routers".into()
             );
         }
         Ok(())
@@ -131,7 +136,7 @@ mod tests {
             (format!("zone = \"\"\n{two}"), "dns.zone is \"\""),
             (format!("zone = \"a.example\"\nhand = 3\n{two}"), "dns.hand is 3, but must be from 1 to 2"),
             (format!("zone = \"a.example\"\nhand = 0\n{two}"), "dns.hand is 0"),
-            (format!("zone = \"a.example\"\n{}", two.replace("router-2", "router-1")), "only 1 different"),
+            (format!("zone = \"a.example\"\n{}", two.replace("router-2", "router-1")), "only 1 distinct"),
             (format!("zone = \"a.example\"\n{}", two.replace("192.0.2.2", "2001:db8::2")), "mixes IPv4 and IPv6"),
         ] {
             let refused = parse(&text).expect_err("refused");

@@ -1,5 +1,4 @@
-//! When the TLS certificates of the fleet's processes expire, as each process reports it. In memory only: every node of the control plane is told, once a
-//! minute.
+//! Tracks when each process's TLS certificates expire. Kept in memory only, because processes report to every control plane node once a minute.
 
 use crate::limits::{CERTIFICATES_REPORTED_MAX, PRESENCE_LOST, REPORT_KEPT, REPORTS_MAX};
 use bulkhead_model::{

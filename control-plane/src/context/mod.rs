@@ -1,4 +1,4 @@
-//! What every subject may use: the directory, the client of cells, the provisioner, and what this node has observed.
+//! Shared state for API handlers and controllers: the directory, the cell client, the provisioner and this node's observations.
 
 pub mod config;
 pub mod controller;

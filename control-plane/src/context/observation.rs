@@ -1,7 +1,7 @@
-//! What the nodes of a cell report, in the form that rules need. Pure.
+//! Converts the status reports of a cell's nodes into input for rules. Pure.
 
 use crate::limits::{FAILING_ONE_IN, FAILING_REQUESTS};
-use bulkhead_model::CellId;
+use bulkhead_model::{CellId, text};
 
 /// The answer of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,9 +52,10 @@ impl CellHealth {
     /// Why a change is to be taken back from a cell that has it. The cell must keep `needed` nodes ready.
     pub fn harm(self, cell: &CellId, needed: u64) -> Option<String> {
         match self {
-            Self::Ready(ready) if ready < needed => {
-                Some(format!("cell {cell} has {ready} nodes ready, and had {needed} before it"))
-            }
+            Self::Ready(ready) if ready < needed => Some(format!(
+                "cell {cell} has {} ready, down from {needed} before the change",
+                text::count(ready, "node")
+            )),
             Self::Failing { failed, of } => Some(format!("{failed} of {of} requests to cell {cell} failed")),
             Self::Silent => Some(format!("no node of cell {cell} answers")),
             Self::Ready(_) | Self::Unknown | Self::Gone => None,

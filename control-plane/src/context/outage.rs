@@ -1,8 +1,8 @@
-//! Whether any node of a cell serves requests, by the nodes' own answers. Pure.
+//! Decides from the nodes' reports whether a cell is serving requests. Pure.
 //!
-//! A node serves only while a majority of the group is reachable, so a cell can be down although some of its processes run.
+//! A node serves requests only while it can reach a majority, so a cell can be down even though some of its processes are running.
 
-use bulkhead_model::NodeId;
+use bulkhead_model::{CellId, NodeId};
 
 /// A node's answer about its own state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,19 +15,19 @@ pub enum NodeReport {
 }
 
 /// Why the cell serves no requests; `None` while any node serves.
-pub fn why(nodes: &[(NodeId, NodeReport)]) -> Option<String> {
+pub fn why(cell: &CellId, nodes: &[(NodeId, NodeReport)]) -> Option<String> {
     if nodes.iter().any(|(_, said)| *said == NodeReport::Serves) {
         return None;
     }
-    let silent: Vec<_> = silent(nodes).map(|node| node.to_string()).collect();
+    let silent: Vec<_> = silent(nodes).map(|node| format!("{cell}-{node}")).collect();
     let silent = match &silent[..] {
         [] => None,
         [one] => Some(format!("node {one} does not answer")),
         several => Some(format!("nodes {} do not answer", several.join(", "))),
     };
     let waiting = nodes.iter().filter_map(|(node, said)| match said {
-        NodeReport::WaitsFor(what) => Some(format!("node {node} waits for {}", what.join(", "))),
-        NodeReport::Untrusted(why) => Some(format!("node {node} cannot be asked: {why}")),
+        NodeReport::WaitsFor(what) => Some(format!("node {cell}-{node} is waiting for {}", what.join(", "))),
+        NodeReport::Untrusted(why) => Some(format!("cannot query node {cell}-{node}: {why}")),
         NodeReport::Serves | NodeReport::Nothing => None,
     });
     Some(silent.into_iter().chain(waiting).collect::<Vec<_>>().join("; "))
@@ -44,16 +44,21 @@ mod tests {
 
     #[test]
     fn a_cell_is_down_when_none_of_its_nodes_serves_and_says_what_each_lacks() {
+        let cell: CellId = "c1".parse().expect("a label");
         let nodes = |said: [NodeReport; 3]| (1..).map(NodeId).zip(said).collect::<Vec<_>>();
         let waits = || NodeReport::WaitsFor(vec!["a majority".into()]);
-        assert_eq!(why(&nodes([NodeReport::Nothing, NodeReport::Serves, waits()])), None);
-        let one_left = why(&nodes([waits(), NodeReport::Nothing, NodeReport::Nothing]));
-        assert_eq!(one_left.as_deref(), Some("nodes 2, 3 do not answer; node 1 waits for a majority"));
-        let starting = why(&nodes([waits(), waits(), NodeReport::Nothing]));
-        let expected = "node 3 does not answer; node 1 waits for a majority; node 2 waits for a majority";
+        assert_eq!(why(&cell, &nodes([NodeReport::Nothing, NodeReport::Serves, waits()])), None);
+        let one_left = why(&cell, &nodes([waits(), NodeReport::Nothing, NodeReport::Nothing]));
+        assert_eq!(one_left.as_deref(), Some("nodes c1-2, c1-3 do not answer; node c1-1 is waiting for a majority"));
+        let starting = why(&cell, &nodes([waits(), waits(), NodeReport::Nothing]));
+        let expected =
+            "node c1-3 does not answer; node c1-1 is waiting for a majority; node c1-2 is waiting for a majority";
         assert_eq!(starting.as_deref(), Some(expected));
         let untrusted = nodes([NodeReport::Untrusted("it expired".into()), NodeReport::Nothing, NodeReport::Nothing]);
-        assert_eq!(why(&untrusted).as_deref(), Some("nodes 2, 3 do not answer; node 1 cannot be asked: it expired"));
+        assert_eq!(
+            why(&cell, &untrusted).as_deref(),
+            Some("nodes c1-2, c1-3 do not answer; cannot query node c1-1: it expired")
+        );
         assert_eq!(silent(&untrusted).count(), 2, "starting node 1 again would not help");
     }
 }

@@ -1,4 +1,4 @@
-//! Whether this node may rely on the directory: it may lack what cells hold, if older data was put back.
+//! Tracks whether this node can rely on the directory, which may be behind the cells if older data was restored.
 
 use crate::{
     bootstrap::CellAt,
@@ -48,11 +48,11 @@ impl Trust {
             return Ok(None);
         }
         let waits = match state.waits.as_slice() {
-            [] => "this takes a moment".to_owned(),
+            [] => "try again in a few seconds".to_owned(),
             waits => waits.join("; "),
         };
         let why = if is_recovering { "recovered" } else { "compared with the cells" };
-        Ok(Some(format!("the directory is being {why}, and nothing is given away meanwhile: {waits}")))
+        Ok(Some(format!("the directory is being {why}, so this request cannot be served yet: {waits}")))
     }
 
     /// Why nothing may be deleted, given away or resumed now; `None` when the directory is not on hold.
@@ -62,7 +62,7 @@ impl Trust {
         }
         let waits = self.waits().join("; ");
         Ok(Some(format!(
-            "the directory is being recovered, and nothing is created, moved or deleted meanwhile. {waits}"
+            "the directory is being recovered; nothing can be created, moved or deleted until the recovery finishes. {waits}"
         )))
     }
 

@@ -166,15 +166,15 @@ impl Watch {
 
     fn note_outage(&self, id: &CellId, nodes: &[(NodeId, NodeReport)]) {
         let mut outages = self.outages.lock();
-        let Some(why) = outage::why(nodes) else {
+        let Some(why) = outage::why(id, nodes) else {
             if outages.remove(id).is_some() {
-                tracing::info!(cell = %id, "the cell serves requests again");
+                tracing::info!(cell = %id, "the cell is serving requests again");
             }
             return;
         };
         let since = outages.get(id).map(|known| known.since);
         if since.is_none() {
-            tracing::warn!(cell = %id, why, "the cell serves no requests");
+            tracing::warn!(cell = %id, why, "the cell is not serving requests");
         }
         let (since, silent) = (since.unwrap_or_else(|| self.clock.now()), outage::silent(nodes).next());
         outages.insert(id.clone(), Outage { since, why, silent, lasting: false });

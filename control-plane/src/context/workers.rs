@@ -120,7 +120,7 @@ impl<W: Ord + Clone + Debug + Send + 'static> Workers<W> {
         self.running.push(Box::pin(async move {
             let ended = running.await;
             if let Err(error) = &ended {
-                tracing::warn!(?work, error, "will be retried");
+                tracing::warn!(?work, error, "background work failed; will retry");
                 sleep(RECONCILE_INTERVAL).await;
             }
             (work, ended)

@@ -1,4 +1,4 @@
-//! Gives hosts their turns, and makes the hosts that run the control plane its members.
+//! Schedules host restarts and drains, and keeps the control plane's Raft membership consistent with its hosts.
 
 use crate::{
     context::controller::Controller,
@@ -45,7 +45,7 @@ async fn pass(directory: &Directory, hosts: &Hosts) -> Result<(), ProvisionError
     let restarts = read::rollout(&view)?.is_some_and(|rollout| rollout.restart.is_some());
     drop(view);
     if let Err(error) = follow_hosts(directory.replica(), &all).await {
-        tracing::info!(%error, "the control plane does not have its hosts as members yet");
+        tracing::info!(%error, "could not update the control plane's members to match its hosts yet");
     }
     let fleet = Fleet { hosts: &all, cells: &cells, voters: directory.replica().status().members.len() };
     // One a pass: the next decision must see it.
@@ -54,7 +54,7 @@ async fn pass(directory: &Directory, hosts: &Hosts) -> Result<(), ProvisionError
         Next::Nothing | Next::Waits(_) => None,
     });
     if let Some((host, to)) = turn.filter(|(host, to)| !restarts || host.record.turn.is_out() || !to.is_out()) {
-        tracing::info!(host = %host.name, ?to, "a host's turn changes");
+        tracing::info!(host = %host.name, ?to, "a host's maintenance state is changing");
         let command = HostCommand::TurnHost { name: host.name.clone(), from: host.record.turn.clone(), to };
         directory.propose(command).await?;
     }
@@ -85,7 +85,7 @@ async fn follow_hosts(replica: &Replica, all: &[Seen]) -> Result<(), MembershipE
         }
     }
     if is_complete && staying != ids && wanted.iter().all(|(host, _)| is_ready(host, CONTROL_PLANE)) {
-        tracing::info!(?ids, "the control plane gets other voters");
+        tracing::info!(?ids, "changing the control plane's voters");
         replica.set_voters(&ids).await?;
     }
     Ok(())

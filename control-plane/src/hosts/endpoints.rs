@@ -1,4 +1,4 @@
-//! The calls of this subject, as the server and the command line share them.
+//! Endpoint definitions shared by the server and the CLI.
 
 use crate::{
     http::endpoint::Endpoint,
@@ -11,22 +11,25 @@ pub const INVITE: Endpoint<Invite, Invited> =
     Endpoint::post("/v1/invitations", "Invite a machine to become a host. The token is shown only once.")
         .admin()
         .status(201);
-pub const LIST: Endpoint<(), Vec<Host>> = Endpoint::get("/v1/hosts", "All hosts.");
-pub const SHOW: Endpoint<(), Host, 1> = Endpoint::get("/v1/hosts/{host}", "One host.");
+pub const LIST: Endpoint<(), Vec<Host>> = Endpoint::get("/v1/hosts", "List hosts.");
+pub const SHOW: Endpoint<(), Host, 1> = Endpoint::get("/v1/hosts/{host}", "Get a host.");
 pub const REMOVE: Endpoint<(), (), 1> =
-    Endpoint::delete("/v1/hosts/{host}", "Remove a host that has no node of a cell.").admin();
-pub const DRAIN: Endpoint<(), Host, 1> =
-    Endpoint::post("/v1/hosts/{host}/drain", "Stop its processes in its turn, until it has booted again.");
-pub const RESUME: Endpoint<(), Host, 1> = Endpoint::post("/v1/hosts/{host}/resume", "End a drain without a reboot.");
+    Endpoint::delete("/v1/hosts/{host}", "Remove a host that runs no cell nodes.").admin();
+pub const DRAIN: Endpoint<(), Host, 1> = Endpoint::post(
+    "/v1/hosts/{host}/drain",
+    "Stop the host's processes as soon as it is safe. They start again after a reboot.",
+);
+pub const RESUME: Endpoint<(), Host, 1> =
+    Endpoint::post("/v1/hosts/{host}/resume", "Return a drained host to service without a reboot.");
 pub const REPORT: Endpoint<Report, Answer> =
-    Endpoint::ask("/v1/host/report", "Report as a host, and get its orders.").hosts();
+    Endpoint::ask("/v1/host/report", "Report a host's status and get its desired state.").hosts();
 pub const BUILD: Endpoint<(), (), 1> =
-    Endpoint::get("/v1/host/builds/{build}", "The program of a build, if this node has it.").hosts();
+    Endpoint::get("/v1/host/builds/{build}", "Download a build, if this node has it.").hosts();
 pub const SERVER_REPORT: Endpoint<ServerReport, ServerOrders> =
-    Endpoint::ask("/v1/servers/report", "Report as the supervisor of a server, and get its build.").admin().machines();
+    Endpoint::ask("/v1/servers/report", "Report a supervisor's status and get the build to run.").admin().machines();
 pub const SERVER_BUILD: Endpoint<(), (), 1> =
-    Endpoint::get("/v1/servers/builds/{build}", "The program of a build, if this node has it.").admin().machines();
+    Endpoint::get("/v1/servers/builds/{build}", "Download a build, if this node has it.").admin().machines();
 
 // The enrolment listener serves these two. It checks the invitation in the body instead of a token.
-pub const TERMS: Endpoint<AskTerms, Terms> = Endpoint::ask("/v1/terms", "The requirements for joining as a host.");
+pub const TERMS: Endpoint<AskTerms, Terms> = Endpoint::ask("/v1/terms", "Get the requirements for joining as a host.");
 pub const ENROL: Endpoint<Enrol, Enrolled> = Endpoint::post("/v1/enrol", "Join as a host.");

@@ -19,7 +19,7 @@ pub fn shown(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>
     let shown = all.iter().map(|host| {
         let (record, report) = (host.record.clone(), host.report.clone());
         let waits = match fleet.next(host) {
-            Next::Waits(what) => Some(format!("waits for {what}")),
+            Next::Waits(what) => Some(format!("waiting for {what}")),
             Next::Nothing | Next::Turn(_) => None,
         };
         let processes = report.iter().flat_map(|report| &report.processes);

@@ -92,7 +92,8 @@ impl Gatekeeper {
         if admin {
             if read::is_revoked(&self.directory.local_view(), &digest(self.tokens.admin.as_bytes()))? {
                 return Err(Failure::forbidden(
-                    "the first admin token is revoked: name another with --token-file, or write a new one into the control plane's token_file and restart it",
+                    "the first admin token is revoked; specify another with --token-file, or write a new token to \
+                     the control plane's token_file and restart the control plane",
                 ));
             }
             return Ok(caller(FIRST_TOKEN, Role::Admin));
@@ -110,7 +111,10 @@ impl Gatekeeper {
         let found = found.ok_or_else(Failure::unauthorized)?;
         if found.role < access.role {
             let Caller { name, role } = found;
-            return Err(Failure::forbidden(format!("this needs role {}, and token {name} has {role}", access.role)));
+            return Err(Failure::forbidden(format!(
+                "this request requires role {}, but token {name} has role {role}",
+                access.role
+            )));
         }
         Ok(found)
     }

@@ -54,7 +54,11 @@ impl Failure {
     }
 
     pub fn method_not_allowed() -> Self {
-        Self::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", "the resource has no such method; see Allow")
+        Self::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "method_not_allowed",
+            "method not allowed; the Allow header lists the supported methods",
+        )
     }
 
     pub fn conflict(message: impl ToString) -> Self {
@@ -63,7 +67,7 @@ impl Failure {
 
     /// The caller belongs to another fleet.
     pub fn other_fleet(own: FleetId) -> Self {
-        let message = format!("this control plane belongs to fleet {own}, and the caller to another");
+        let message = format!("this control plane belongs to fleet {own}, but the caller belongs to another fleet");
         Self::new(StatusCode::CONFLICT, OTHER_FLEET, message)
     }
 
@@ -89,7 +93,11 @@ impl Failure {
 
     fn internal(message: impl std::fmt::Display) -> Self {
         tracing::error!(error = %message, "internal error in a request");
-        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", "internal error; the log of this node has the cause")
+        Self::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "internal",
+            "internal error; see the log of this control plane node for the cause",
+        )
     }
 }
 

@@ -22,7 +22,9 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Failure> {
         let body = Bytes::from_request(request, state).await.map_err(Failure::invalid)?;
-        serde_json::from_slice(&body).map(Self).map_err(|error| Failure::invalid(format!("the body: {error}")))
+        serde_json::from_slice(&body)
+            .map(Self)
+            .map_err(|error| Failure::invalid(format!("invalid request body: {error}")))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Refuses calls while the directory may lack what the cells hold.
+//! Refuses requests while the directory may be behind the cells.
 
 use super::error::Failure;
 use crate::context::Context;

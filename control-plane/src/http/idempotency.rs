@@ -1,7 +1,7 @@
-//! Idempotency keys: a write with a key is executed once, and repetitions get the same response.
+//! Idempotency keys: a write with a key is executed once, and retries get the same response.
 //!
-//! Responses are stored without secrets: a caller that lost the response to a new access key must create another. Responses that say that nothing was
-//! done, or that the outcome is unknown, are not stored: without a key, every call may be repeated.
+//! Responses are stored without secrets, so a caller that loses a new access key's secret must create another key. Responses that report no change or
+//! an unknown outcome are not stored, because every call is also safe to retry without a key.
 
 use super::error::Failure;
 use crate::{
@@ -45,7 +45,7 @@ async fn under_key(
     next: Next,
 ) -> Result<Response, Failure> {
     let key = key.to_str().ok().filter(|key| (1..=IDEMPOTENCY_KEY_CHARS_MAX).contains(&key.len()));
-    let accepted = format!("{IDEMPOTENCY_KEY} is 1 to {IDEMPOTENCY_KEY_CHARS_MAX} visible ASCII characters");
+    let accepted = format!("{IDEMPOTENCY_KEY} must be 1 to {IDEMPOTENCY_KEY_CHARS_MAX} visible ASCII characters");
     let key = format!("{}/{}", caller.name, key.ok_or_else(|| Failure::invalid(accepted))?);
     let (parts, content) = request.into_parts();
     let content = body::to_bytes(content, BODY_BYTES_MAX).await.map_err(Failure::invalid)?;

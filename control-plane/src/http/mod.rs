@@ -1,4 +1,4 @@
-//! What all routes share: access control, errors, idempotency keys, and the OpenAPI document.
+//! Code shared by all routes: access control, errors, idempotency keys and the OpenAPI document.
 
 pub mod access;
 pub mod endpoint;

@@ -1,4 +1,4 @@
-//! Accounts in addresses may be named by their email address or their name. Both are replaced by the id before a call is routed.
+//! Resolves an account's name or email address in a URL to its id before the request is routed.
 
 use super::{access::Gatekeeper, error::Failure};
 use crate::directory::{Directory, read, rules::account::unique_email};
@@ -38,8 +38,9 @@ pub async fn explain(request: Request, next: Next) -> Response {
 }
 
 pub fn unknown(name: &str) -> Failure {
-    let names = "the id, the email address or, as the only one, the name";
-    Failure::not_found(format!("no account has {names} {name:?}; `bulkhead account list` shows all"))
+    Failure::not_found(format!(
+        "account {name:?} not found; list accounts with `bulkhead account list`, and use the id if several share a name"
+    ))
 }
 
 fn renamed(uri: &Uri, find: impl Fn(&str) -> Option<AccountId>) -> Option<Uri> {

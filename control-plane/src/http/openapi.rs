@@ -15,7 +15,7 @@ use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
 /// Needs no token: it describes the API and reveals nothing about the fleet.
-pub const DOCUMENT: Endpoint<(), Value> = Endpoint::get("/v1/openapi.json", "This document.");
+pub const DOCUMENT: Endpoint<(), Value> = Endpoint::get("/v1/openapi.json", "Get this OpenAPI document.");
 
 /// Generates the document.
 pub fn document(calls: &[Described]) -> Value {
@@ -36,13 +36,13 @@ pub fn document(calls: &[Described]) -> Value {
         });
         let mut success = json!({ "description": "success" });
         if call.status == 202 {
-            success = json!({ "description": "in progress: get the returned resource again to see its progress" });
+            success = json!({ "description": "In progress. Poll the returned resource to follow it." });
         }
         if let Some(answer) = answer {
             success["content"] = json!({ "application/json": { "schema": answer(&mut generator) } });
         }
         let failure = json!({
-            "description": "nothing was done, or the outcome is unknown (`outcome_unknown`); see the code and the message",
+            "description": "The request failed and changed nothing, unless the code is `outcome_unknown`.",
             "content": { "application/json": { "schema": error } },
         });
         operation["responses"] = json!({ call.status.to_string(): success, "default": failure });
@@ -60,7 +60,7 @@ pub fn document(calls: &[Described]) -> Value {
             "title": "Bulkhead control plane",
             "version": env!("CARGO_PKG_VERSION"),
             "description": format!(
-                "Accounts, keys, bucket names, cells. Roles: {}, {}, {}; each includes the ones before it.",
+                "Manages accounts, access keys, bucket names and cells. The roles are {}, {} and {}; each includes the ones before it.",
                 Role::ReadOnly, Role::Operator, Role::Admin
             ),
         },

@@ -34,11 +34,11 @@ pub async fn show(State(cx): State<Context>) -> Reply<Status> {
     let group = replica.status();
     // A node without data or without a majority would count 0, or too few.
     let unknown = if group.wiped {
-        Some(format!("node {} has lost its data: `bulkhead control-plane replace-node {}`", cx.node, cx.node))
+        Some(format!("node {} has lost its data; run `bulkhead control-plane replace-node {}`", cx.node, cx.node))
     } else if group.members.is_empty() {
         Some("this node has no directory yet".to_owned())
     } else {
-        replica.waits_for_majority().map(|waits| format!("this node waits for {waits}"))
+        replica.waits_for_majority().map(|waits| format!("this node is waiting for {waits}"))
     };
     let known = |count: u64| unknown.is_none().then_some(count);
     let cells = read::cells(&view)?;
@@ -70,10 +70,12 @@ pub async fn replace_node(
 ) -> Reply<Status> {
     let (replica, old) = (cx.directory.replica(), NodeId(old));
     if !replica.is_leader() {
-        return Err(Failure::unavailable("this node does not lead the control plane: ask the others"));
+        return Err(Failure::unavailable(
+            "this node is not the control plane's leader; send the request to another node",
+        ));
     }
     if old == cx.node {
-        return Err(Failure::conflict(format!("node {old} leads the control plane, so it is not lost")));
+        return Err(Failure::conflict(format!("node {old} is the control plane's leader, so it is not lost")));
     }
     let refused = |error: bulkhead_replica::MembershipError| Failure::unavailable(error);
     let voters: Vec<NodeId> = replica.status().members.iter().map(|member| member.node).collect();

@@ -1,4 +1,4 @@
-//! The calls of this subject, as the server and the command line share them.
+//! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::{
@@ -8,5 +8,7 @@ use bulkhead_model::api::{
 
 pub const REPLACE_NODE: Endpoint<Member, Status, 1> =
     Endpoint::post("/v1/nodes/{node}/replace", "Replace a node of the control plane that has lost its data.").admin();
-pub const STATUS: Endpoint<(), Status> = Endpoint::get("/v1/status", "Status of this control-plane node.").machines();
-pub const JOBS: Endpoint<(), NodeJobs> = Endpoint::get("/v1/jobs", "The background jobs of this control-plane node.");
+pub const STATUS: Endpoint<(), Status> =
+    Endpoint::get("/v1/status", "Get the status of this control plane node.").machines();
+pub const JOBS: Endpoint<(), NodeJobs> =
+    Endpoint::get("/v1/jobs", "List the background jobs of this control plane node.");

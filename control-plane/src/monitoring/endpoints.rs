@@ -1,4 +1,4 @@
-//! The calls of this subject, as the server and the command line share them.
+//! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::{
@@ -9,24 +9,26 @@ use bulkhead_model::api::{
 };
 
 pub const ACCOUNT_USAGE: Endpoint<(), UsageReport, 1> =
-    Endpoint::get("/v1/accounts/{account}/usage", "Bytes over time, requests and traffic.").query(&[
-        ("from", "date or whole hour in UTC; the first of this month by default"),
-        ("to", "date or whole hour in UTC; now by default"),
-        ("by", "`hour`, `day`, `month` or `total`"),
-    ]);
+    Endpoint::get("/v1/accounts/{account}/usage", "Get an account's storage, requests and traffic over time.").query(
+        &[
+            ("from", "date or whole hour in UTC; the first of this month by default"),
+            ("to", "date or whole hour in UTC; now by default"),
+            ("by", "`hour`, `day`, `month` or `total`"),
+        ],
+    );
 pub const CELL_USAGE: Endpoint<(), UsageReport, 1> =
-    Endpoint::get("/v1/cells/{cell}/usage", "What the cell's accounts have used, some at a time.").query(&[
+    Endpoint::get("/v1/cells/{cell}/usage", "List the usage of the cell's accounts, one page at a time.").query(&[
         ("from", "date or whole hour in UTC; the first of this month by default"),
         ("to", "date or whole hour in UTC; now by default"),
         ("by", "`hour`, `day`, `month` or `total`"),
-        ("after", "only accounts after this one"),
+        ("after", "start the list after this account id"),
     ]);
-pub const HEALTH: Endpoint<(), Health> = Endpoint::get("/v1/health", "Every problem of the fleet, the worst first.");
+pub const HEALTH: Endpoint<(), Health> = Endpoint::get("/v1/health", "List the fleet's problems, most severe first.");
 pub const SLO: Endpoint<(), SloReport> =
-    Endpoint::get("/v1/slo", "Error budgets and breaches of all cells over 28 days.");
+    Endpoint::get("/v1/slo", "Get the error budgets and breaches of all cells over 28 days.");
 pub const ACCOUNT_SLO: Endpoint<(), SloReport, 1> =
-    Endpoint::get("/v1/accounts/{account}/slo", "The same for an account and its cell.");
+    Endpoint::get("/v1/accounts/{account}/slo", "Get the error budgets and breaches of an account and its cell.");
 pub const TARGETS: Endpoint<(), Vec<MetricsTarget>> =
-    Endpoint::get("/v1/targets", "Where every process has its metrics, for Prometheus' HTTP service discovery.");
+    Endpoint::get("/v1/targets", "List all metrics endpoints for Prometheus HTTP service discovery.");
 pub const REPORT_CERTIFICATES: Endpoint<ReportTlsCertificates, ()> =
     Endpoint::put("/v1/certificates", "Report which TLS certificates a process uses.").machines();

@@ -1,4 +1,4 @@
-//! Asks every process of the fleet how it is, and lists the problems.
+//! Collects the status of every process and lists the problems.
 
 use super::rules::{
     self, Found, NodeAnswers, Spare,
@@ -26,6 +26,7 @@ use bulkhead_model::{
         control_plane::Process,
         health::{Health, Kind, Problem, Severity},
     },
+    text,
 };
 use bulkhead_replica::{Reader, StoreError};
 use futures::future::join_all;
@@ -97,7 +98,12 @@ pub async fn look(cx: &Context) -> Result<Health, DirectoryError> {
     rules::suggest_failover(&mut found, &spares);
     let nodes: usize = running.iter().map(|(_, record)| record.nodes.len()).sum();
     let routers = cx.expiries.heard().iter().filter(|(process, _)| matches!(process, Process::Router { .. })).count();
-    let asked = format!("{nodes} nodes of {} cells, {routers} routers", running.len());
+    let asked = format!(
+        "{} in {}, {}",
+        text::count(nodes, "node"),
+        text::count(running.len(), "cell"),
+        text::count(routers, "router")
+    );
     let mut latest = cx.health.latest.lock();
     let health = Health { at: now, asked, problems: lasting(found, latest.as_ref(), now), backups: coverage.summary() };
     *latest = Some(health.clone());
@@ -171,8 +177,8 @@ fn of_control_plane(
             severity: Severity::Outage,
             kind: Kind::ControlPlaneDown,
             subject: "control plane".into(),
-            what: format!("it waits for {waits}"),
-            tenants: "buckets cannot be made; all else works".into(),
+            what: format!("waiting for {waits}"),
+            tenants: "buckets cannot be created; other requests work".into(),
             help: "start the other nodes of the control plane".into(),
         });
     }

@@ -39,7 +39,7 @@ pub async fn show(State(cx): State<Context>, Id(id): Id<u64>) -> Reply<Operation
 /// The response to a request that started an operation.
 pub async fn accepted(cx: &Context, done: Done) -> Result<Accepted, Failure> {
     let Done::Operation { operation } = done else {
-        return Err(Failure::failed("the directory gave an unexpected answer"));
+        return Err(Failure::failed("the directory returned an unexpected result"));
     };
     cx.wake.notify_waiters();
     let record = read::operation(&cx.directory.view().await?, operation)?;

@@ -1,7 +1,7 @@
-//! The calls of this subject, as the server and the command line share them.
+//! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::control_plane::Operation;
 
-pub const LIST: Endpoint<(), Vec<Operation>> = Endpoint::get("/v1/operations", "The latest operations.");
-pub const SHOW: Endpoint<(), Operation, 1> = Endpoint::get("/v1/operations/{operation}", "One operation.");
+pub const LIST: Endpoint<(), Vec<Operation>> = Endpoint::get("/v1/operations", "List recent operations.");
+pub const SHOW: Endpoint<(), Operation, 1> = Endpoint::get("/v1/operations/{operation}", "Get an operation.");

@@ -1,4 +1,4 @@
-//! Long-running operations, which other subjects begin and operators watch.
+//! Long-running operations, which other modules start and operators follow.
 
 pub mod api;
 pub mod endpoints;

@@ -81,11 +81,13 @@ fn look(
 ) -> Result<Looked, StoreError> {
     let id = &candidate.cell;
     let Some(cell) = read::cell(set.view, id)? else {
-        return Err(StoreError::Corrupt { what: "candidate", why: format!("there is no cell {id}") });
+        return Err(StoreError::Corrupt { what: "candidate", why: format!("cell {id} not found") });
     };
     let load = cell.load(candidate.seen);
     let apart = match &place.apart {
-        Some(group) => read::is_apart(set.view, group, id)?.then(|| format!("it has an account of group {group}")),
+        Some(group) => {
+            read::is_apart(set.view, group, id)?.then(|| format!("it already has an account of group {group}"))
+        }
         None => None,
     };
     let elsewhere = !regions.is_empty() && !regions.contains(&cell.region);
@@ -103,7 +105,7 @@ fn why_none(looked_at: &[Looked], left_out: &[(CellId, String)]) -> String {
     let considered = considered.filter_map(|one| one.refused.as_ref().map(|why| format!("{}: {why}", one.cell)));
     let all: Vec<_> = considered.chain(left_out.iter().map(|(cell, why)| format!("{cell}: {why}"))).collect();
     if all.is_empty() {
-        return "there is no cell; stamp one with `bulkhead cell stamp`".into();
+        return "the fleet has no cells; stamp one with `bulkhead cell stamp`".into();
     }
     format!("{}; stamp another with `bulkhead cell stamp`", all.join("; "))
 }

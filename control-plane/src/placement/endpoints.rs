@@ -1,7 +1,7 @@
-//! The calls of this subject, as the server and the command line share them.
+//! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::control_plane::Fleet;
 
 pub const FLEET: Endpoint<(), Fleet> =
-    Endpoint::get("/v1/fleet", "Usage and capacity of every cell, and the next step.");
+    Endpoint::get("/v1/fleet", "Get the usage, capacity and next automatic step of every cell.");

@@ -1,5 +1,4 @@
-//! The blueprints of cells: those that come with the program, or the files of a directory. A cell keeps the blueprint it was requested with, whatever
-//! becomes of the file of that name.
+//! Loads blueprints, either built in or from files. A cell keeps its original blueprint even if the file changes later.
 
 use super::{
     ProvisionError,

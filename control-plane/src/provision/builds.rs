@@ -1,4 +1,4 @@
-//! The builds of a host: a directory for each, with the program under all its names. The agent and the package may change without touching them.
+//! The builds installed on a host. Each has its own directory, which upgrades of the agent or the package do not change.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -51,7 +51,7 @@ impl Formats {
             _ if writes < oldest => "first roll out and finish a build that reads both",
             _ => return Ok(newest > writes),
         };
-        Err(format!("writes format {writes}, and the build reads {oldest} to {newest}: {help}"))
+        Err(format!("writes format {writes}, but the build reads {oldest} to {newest}; {help}"))
     }
 }
 
@@ -71,7 +71,7 @@ impl About {
         command.arg0("bulkhead").arg("about").stdin(std::process::Stdio::null()).kill_on_drop(true);
         let said = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
         let said = said.map_err(io::Error::other).flatten().map_err(at(program))?;
-        let why = "it does not say which formats it reads: it is not the program `bulkhead`, or older than rollouts";
+        let why = "the program does not report which formats it reads; it is not `bulkhead`, or is too old to support rollouts";
         serde_json::from_slice(&said.stdout).map_err(|_| HostError::Invalid { file: program.into(), why: why.into() })
     }
 }
@@ -143,7 +143,7 @@ impl Arrival {
         let found = build::of(&temporary.join("bulkhead")).map_err(at(&temporary))?;
         // Only the linker's id is read from the file.
         if id(&found) != id(&build) {
-            return Err(HostError::Build { build, why: format!("the program that arrived is {found}") });
+            return Err(HostError::Build { build, why: format!("the received program is build {found}") });
         }
         let named = || -> io::Result<()> {
             NAMES.iter().try_for_each(|name| symlink("bulkhead", temporary.join(name)))?;

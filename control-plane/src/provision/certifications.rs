@@ -15,7 +15,7 @@ use super::{
     tokens::Tokens,
 };
 use crate::{directory::record::Cell, limits::CERTIFICATE_BYTES_MAX};
-use bulkhead_model::{CellId, NodeId, Timestamp, certification::Profile};
+use bulkhead_model::{CellId, NodeId, Timestamp, certification::Profile, text};
 use bulkhead_service::{env::Clock, tls::TlsConfig};
 use std::{
     fs, io,
@@ -78,9 +78,10 @@ impl Certifications {
         let file = dir.join("certificate.json");
         match fs::metadata(&file) {
             Ok(found) if found.len() > CERTIFICATE_BYTES_MAX as u64 => Ok(Attempt::Failed(format!(
-                "{} has {} bytes, allowed are {CERTIFICATE_BYTES_MAX}",
+                "{} is too large: {}, but the limit is {}",
                 file.display(),
-                found.len()
+                text::bytes(found.len() as u64),
+                text::bytes(CERTIFICATE_BYTES_MAX as u64)
             ))),
             Ok(_) => {
                 Ok(Attempt::Document(fs::read_to_string(&file).map_err(|why| ProvisionError::File { file, why })?))
@@ -236,5 +237,5 @@ fn last_words(log: &Path) -> String {
     let text = fs::read_to_string(log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     let last = lines[lines.len().saturating_sub(LOG_LINES)..].join(" / ");
-    if last.is_empty() { format!("it printed nothing; its log is {}", log.display()) } else { last }
+    if last.is_empty() { format!("no output; see the log at {}", log.display()) } else { last }
 }

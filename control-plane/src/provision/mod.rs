@@ -51,21 +51,21 @@ pub enum ProvisionError {
     File { file: PathBuf, why: io::Error },
     #[error(transparent)]
     Blueprint(#[from] BlueprintError),
-    #[error("there is no blueprint {name}; there are: {}", known.join(", "))]
+    #[error("blueprint {name} not found; available blueprints: {}", known.join(", "))]
     NoBlueprint { name: String, known: Vec<String> },
-    #[error("the blueprint in {file}.toml has the name {named:?}, but must have that of its file")]
+    #[error("the blueprint in {file}.toml is named {named:?}, but its name must match the file name")]
     OtherName { named: String, file: String },
     #[error(
         "blueprint {blueprint} has changed since cell {cell} was requested: its hash is {found}, but was {expected}"
     )]
     BlueprintChanged { cell: CellId, blueprint: String, found: String, expected: String },
-    #[error("no {wanted} free ports among the {tried} from {base} upward")]
+    #[error("cannot find {wanted} free ports among the {tried} starting at {base}")]
     NoPorts { wanted: usize, tried: u16, base: u16 },
     #[error(transparent)]
     Process(#[from] ProcessError),
     #[error(transparent)]
     Terraform(#[from] TerraformError),
-    #[error("no admin token for the cell: {0}")]
+    #[error("cannot get the cell's admin token: {0}")]
     Token(#[from] TokenError),
     #[error("the directory cannot be read: {0}")]
     Store(#[from] StoreError),
@@ -79,12 +79,12 @@ pub enum ProvisionError {
     #[error("a certificate cannot be issued: {0}")]
     Certificate(#[from] rcgen::Error),
     #[error(
-        "{} belongs to another cell of this name, so nothing is written or removed there. If that cell has tenants, the control plane has forgotten it: \
-         `bulkhead control-plane recover --from-cells`. If it is left over, remove the directory",
+        "{} belongs to another cell with the same name and was not changed. If that cell has tenants, add it back \
+         with `bulkhead control-plane recover --from-cells`. If the files are no longer needed, remove them",
         home.display()
     )]
     OtherCell { home: PathBuf },
-    #[error("{} is lost, and a new key would not open the cell's data: put your copy of the file there", file.display())]
+    #[error("{} is missing, and a new key could not decrypt the cell's data; restore it from your copy", file.display())]
     KeyLost { file: PathBuf },
 }
 

@@ -1,6 +1,7 @@
-//! The trait of all provisioners. `tests/stamp/conformance.rs` tries each of them.
+//! The trait that all provisioners implement. `tests/stamp/conformance.rs` tests each implementation.
 //!
-//! Every call may be repeated, also by another node of the control plane after a crash. None waits for a machine: it says what it waits for, and is made again.
+//! Every call is safe to retry, even from another control plane node. Calls never block on a machine: they report what is pending, and the caller
+//! polls.
 
 use super::ProvisionError;
 use crate::directory::record::Cell;

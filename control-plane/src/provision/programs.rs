@@ -1,4 +1,4 @@
-//! A provisioner's part in rollouts. The rollout's record says which build each process is to run, and which one may be restarted for it.
+//! The provisioner's interface for rollouts. The rollout record specifies each process's build and which process may be restarted.
 
 use super::{ProvisionError, hosts::wire::Running};
 use crate::{
@@ -94,7 +94,7 @@ impl Process {
         // A process whose host has its turn may answer for a moment longer.
         let serves = self.is_ready && !self.is_excused;
         let what = if serves { "have all its copies" } else { "be ready" };
-        (!serves || !self.is_whole).then(|| format!("waits for {} to {what}", self.name))
+        (!serves || !self.is_whole).then(|| format!("waiting for {} to {what}", self.name))
     }
 }
 

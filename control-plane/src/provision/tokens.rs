@@ -2,7 +2,7 @@
 
 use super::local::files::{private_dir, replace};
 use crate::limits::TOKEN_TIMEOUT;
-use bulkhead_model::CellId;
+use bulkhead_model::{CellId, text};
 use bulkhead_service::{
     auth::Token,
     config::{self, ConfigError},
@@ -20,9 +20,9 @@ use tokio::{process::Command, time::timeout};
 pub enum TokenError {
     #[error(transparent)]
     File(#[from] ConfigError),
-    #[error("the command that prints it ({program}) failed: {why}")]
+    #[error("the token command ({program}) failed: {why}")]
     Command { program: String, why: String },
-    #[error("it cannot be written for the load test: {0}")]
+    #[error("cannot write the token file for the load test: {0}")]
     Unwritten(String),
 }
 
@@ -88,11 +88,11 @@ fn file(cells: &Path, cell: &CellId) -> PathBuf {
 async fn fetch(argv: &[String], cell: &CellId) -> Result<String, TokenError> {
     let argv: Vec<String> = argv.iter().map(|word| word.replace("{cell}", cell.as_str())).collect();
     let failed = |why: String| TokenError::Command { program: argv.join(" "), why };
-    let (program, arguments) = argv.split_first().ok_or_else(|| failed("it is empty".into()))?;
+    let (program, arguments) = argv.split_first().ok_or_else(|| failed("the command is empty".into()))?;
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
     let ended = timeout(TOKEN_TIMEOUT, command.output()).await;
-    let output = ended.map_err(|_| failed(format!("it took more than {} s", TOKEN_TIMEOUT.as_secs())))?;
+    let output = ended.map_err(|_| failed(format!("timed out after {}", text::duration(TOKEN_TIMEOUT))))?;
     let output = output.map_err(|why| failed(why.to_string()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());

@@ -1,4 +1,4 @@
-//! The calls of this subject, as the server and the command line share them.
+//! Endpoint definitions shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::{
@@ -7,10 +7,10 @@ use bulkhead_model::{
 };
 
 pub const DNS: Endpoint<(), DnsPage> =
-    Endpoint::get("/v1/dns", "DNS names of accounts and their router addresses, up to 1,000 at a time.")
-        .query(&[("after", "only names after this account's")]);
-pub const TABLE: Endpoint<(), RoutingTable> = Endpoint::get("/v1/routing", "The whole routing table.").machines();
+    Endpoint::get("/v1/dns", "List the DNS names of accounts and their router addresses, up to 1,000 at a time.")
+        .query(&[("after", "start the list after this account id")]);
+pub const TABLE: Endpoint<(), RoutingTable> = Endpoint::get("/v1/routing", "Get the whole routing table.").machines();
 pub const CHANGES: Endpoint<(), Changes> =
-    Endpoint::get("/v1/routing/changes", "The next changes of the routing table; waits until there is one.")
+    Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.")
         .machines()
-        .query(&[("after", "the known version")]);
+        .query(&[("after", "the version that the caller already has")]);

@@ -1,4 +1,4 @@
-//! Reads what the routing table is made of.
+//! Reads the records from which the routing table is built.
 
 use crate::directory::{
     format, keys,

@@ -1,4 +1,4 @@
-//! Tests of what holds for every call (roles, audit log, idempotency keys, the OpenAPI document), and of the certificate gate and placement.
+//! Tests of behaviour common to all endpoints (roles, audit log, idempotency keys, OpenAPI), the certificate gate and placement.
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
@@ -57,7 +57,7 @@ async fn a_role_lets_its_holder_do_what_it_says_and_a_revoked_token_nothing() {
         let (status, answer) = world.call_as(Some(token.as_str()), method.clone(), path, body).await;
         assert_eq!(status, expected, "{method} {path}: {answer}");
         if status == StatusCode::FORBIDDEN {
-            assert!(message(&answer).starts_with("this needs role "), "{answer}");
+            assert!(message(&answer).starts_with("this request requires role "), "{answer}");
         }
     }
     assert_eq!(world.call(Method::DELETE, "/v1/tokens/operator", None).await.0, StatusCode::NO_CONTENT);
@@ -168,7 +168,7 @@ async fn the_document_describes_every_route_with_its_role_and_its_types() {
     assert!(calls >= 45, "only {calls} calls are described");
     for (path, method) in [("/v1/cells", "post"), ("/v1/settings/{setting}", "put")] {
         let under_way = &paths[path][method]["responses"]["202"]["description"];
-        assert!(under_way.as_str().is_some_and(|under_way| under_way.starts_with("in progress")), "{path}");
+        assert!(under_way.as_str().is_some_and(|under_way| under_way.starts_with("In progress")), "{path}");
     }
     let schemas = document["components"]["schemas"].as_object().expect("schemas");
     let text = document.to_string();
@@ -258,12 +258,12 @@ async fn an_account_goes_where_it_may_and_why_is_on_record() {
     assert_eq!(explained["placed"]["left_out"], json!([["c1", "it is in us-east-1"]]));
     let (status, refused) = create(&world, "eu2", json!({ "regions": ["eu-west"], "apart": "bank" })).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(message(&refused).contains("c2: it has an account of group bank"), "{refused}");
+    assert!(message(&refused).contains("c2: it already has an account of group bank"), "{refused}");
     let (_, apart) = create(&world, "us", json!({ "apart": "bank" })).await;
     assert_eq!(apart["cell"], "c1", "{apart}");
     let (status, refused) = create(&world, "big", json!({ "quota": { "bytes": 1_u64 << 40 } })).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(message(&refused).contains("bytes are wanted"), "{refused}");
+    assert!(message(&refused).contains("1.0 TiB requested"), "{refused}");
     // A deleted account makes room for another of the group.
     let path = format!("/v1/accounts/{}", eu["account_id"].as_str().expect("an id"));
     assert_eq!(world.call(Method::DELETE, &path, None).await.0, StatusCode::NO_CONTENT);
@@ -367,7 +367,7 @@ async fn a_cell_with_accounts_is_not_retired_and_one_without_goes_for_good() {
     for path in ["retire", "teardown"] {
         let (status, refused) = call(path).await;
         assert_eq!(status, StatusCode::CONFLICT, "{path}: {refused}");
-        assert!(message(&refused).contains("has 1 accounts"), "{path}: {refused}");
+        assert!(message(&refused).contains("has 1 account;"), "{path}: {refused}");
     }
     assert_eq!(call("open").await.1["state"], "active");
     let path = format!("/v1/accounts/{}", created["account_id"].as_str().expect("an id"));
@@ -436,7 +436,7 @@ async fn what_an_account_s_cell_has_not_got_is_refused_with_what_would_be_accept
     let world = World::start().await;
     let (status, greedy) = create(&world, "eve", json!({ "quota": { "bytes": 11 * GIB } })).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{greedy}");
-    assert!(message(&greedy).contains("one account gets at most 10737418240"), "{greedy}");
+    assert!(message(&greedy).contains("one account can reserve at most 10.0 GiB"), "{greedy}");
     let (_, ada) = create(&world, "ada", json!({ "quota": { "bytes": 10 * GIB } })).await;
     let (_, bob) = create(&world, "bob", json!({ "unlimited": ["bytes"] })).await;
     let set = async |whose: &Value, what: &str, to: Value| {
@@ -450,7 +450,7 @@ async fn what_an_account_s_cell_has_not_got_is_refused_with_what_would_be_accept
     assert_eq!(set(&ada, "quota", json!({ "bytes": 100 * GIB })).await.0, StatusCode::OK, "a cap promises nothing");
     let (status, refused) = reserve(&ada, 11 * GIB).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{refused}");
-    assert!(message(&refused).contains("one account gets at most 10737418240"), "{refused}");
+    assert!(message(&refused).contains("one account can reserve at most 10.0 GiB"), "{refused}");
     assert_eq!(reserve(&bob, 10 * GIB).await.0, StatusCode::OK);
     assert_eq!(reserve(&ada, 9 * GIB).await.0, StatusCode::OK, "less is always good");
     assert_eq!(world.record("c1").reserved.bytes, 19 * GIB);

@@ -163,7 +163,13 @@ async fn what_is_refused_says_what_is_accepted() {
     let email = |email: &str| Some(json(&format!(r#"{{ "name": "x", "email": "{email}" }}"#)));
     let cases = [
         (Method::POST, "/v1/accounts", email("nobody"), StatusCode::BAD_REQUEST, "exactly one '@'"),
-        (Method::POST, "/v1/accounts", email("ADA@example.com"), StatusCode::CONFLICT, "use another address"),
+        (
+            Method::POST,
+            "/v1/accounts",
+            email("ADA@example.com"),
+            StatusCode::CONFLICT,
+            "use that account or another address",
+        ),
         (
             Method::POST,
             "/v1/accounts",
@@ -172,14 +178,14 @@ async fn what_is_refused_says_what_is_accepted() {
             "expected one of `name`, `email`",
         ),
         (Method::GET, "/v1/accounts/12", None, StatusCode::BAD_REQUEST, "exactly 12 decimal digits"),
-        (Method::GET, "/v1/accounts/999999999999", None, StatusCode::NOT_FOUND, "there is no account"),
-        (Method::GET, "/v1/accounts/Bob%20M", None, StatusCode::NOT_FOUND, "the name \"Bob M\""),
+        (Method::GET, "/v1/accounts/999999999999", None, StatusCode::NOT_FOUND, "account 999999999999 not found"),
+        (Method::GET, "/v1/accounts/Bob%20M", None, StatusCode::NOT_FOUND, "account \"Bob M\" not found"),
         (
             Method::POST,
             "/v1/cells",
             Some(json(r#"{ "name": "c2", "blueprint": "../x" }"#)),
             StatusCode::BAD_REQUEST,
-            "blueprint's name",
+            "invalid blueprint name",
         ),
         (
             Method::POST,
@@ -190,7 +196,7 @@ async fn what_is_refused_says_what_is_accepted() {
         ),
         (Method::DELETE, "/v1/buckets/photos", None, StatusCode::BAD_REQUEST, "claim"),
         (Method::GET, "/v2", None, StatusCode::NOT_FOUND, "openapi.json"),
-        (Method::PATCH, "/v1/accounts", None, StatusCode::METHOD_NOT_ALLOWED, "no such method"),
+        (Method::PATCH, "/v1/accounts", None, StatusCode::METHOD_NOT_ALLOWED, "method not allowed"),
     ];
     for (method, path, body, expected, reason) in cases {
         let (status, answer) = world.call(method.clone(), path, body).await;

@@ -66,7 +66,11 @@ pub async fn set(
     let to = match value {
         Some(value) => Some(SettingValue { value, shares }),
         None if shares.is_empty() => None,
-        None => return Err(Failure::invalid(format!("shares of {name} also need a value for all other accounts"))),
+        None => {
+            return Err(Failure::invalid(format!(
+                "setting {name} for a share of accounts also requires a value for all other accounts"
+            )));
+        }
     };
     if let Some(held) = &to {
         setting.check(held).map_err(Failure::invalid)?;
@@ -83,7 +87,7 @@ pub async fn set(
     if setting.critical && expected_version.is_none() {
         let version = super::read::setting(&cx.directory.view().await?, &name)?.unwrap_or_default().version;
         return Err(Failure::refused(format!(
-            "{name} is critical: state the version that you read, with --expected-version or expected_version; it is at version {version}"
+            "{name} is critical, so the change requires --expected-version (expected_version in the API); it is at version {version}"
         )));
     }
     let change = command::SetSetting { setting: name, target, to, expected: expected_version, bake_seconds };
@@ -113,7 +117,7 @@ async fn done(cx: &Context, setting: &settings::Setting) -> Reply<Setting> {
 fn known(name: &str) -> Result<&'static settings::Setting, Failure> {
     settings::known(name).ok_or_else(|| {
         let names: Vec<&str> = KNOWN.into_iter().map(|setting| setting.name).collect();
-        Failure::not_found(format!("there is no setting {name:?}; there are {}", names.join(", ")))
+        Failure::not_found(format!("setting {name:?} not found; available settings: {}", names.join(", ")))
     })
 }
 

@@ -1,6 +1,6 @@
-//! One life of a cell's nodes, which every provisioner must go through in the same way: planned, started, one replaced, all removed.
+//! Conformance test for provisioners: plans a cell's nodes, starts them, replaces one and removes them all.
 //!
-//! Each call is made again until it has its effect, as the reconciler does.
+//! Like the controller, the test retries each call until it takes effect.
 
 use super::fleet::{Fleet, Provisioned, TIMEOUT};
 use anyhow::{Context as _, ensure};

@@ -1,4 +1,4 @@
-//! A control plane whose nodes are started and killed, and what is left on this machine.
+//! Test harness that starts and kills control plane nodes, and inspects the processes and files they leave behind.
 
 use super::load_test::REFUSES;
 use anyhow::Context as _;

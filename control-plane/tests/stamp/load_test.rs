@@ -1,4 +1,4 @@
-//! A load test that finds every cell good, or says nothing.
+//! A fake load test that either passes every cell or produces no result.
 
 use anyhow::Context as _;
 use bulkhead_model::{

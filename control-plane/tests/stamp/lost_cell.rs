@@ -1,4 +1,4 @@
-//! A cell whose processes and files are gone is written off by a control plane that dies after each of its steps.
+//! Writes off a lost cell while the control plane crashes after each step.
 
 use super::fleet::{End, Fleet, Provisioned};
 use anyhow::Context as _;

@@ -1,4 +1,4 @@
-//! `kill -9` of the node that leads a control plane of three, while accounts and bucket names are made and a cell is stamped.
+//! Kills the leader of a three-node control plane while it creates accounts, claims bucket names and stamps a cell.
 
 use super::fleet::{Fleet, Provisioned, TIMEOUT};
 use anyhow::Context as _;

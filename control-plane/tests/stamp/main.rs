@@ -1,8 +1,8 @@
-//! `kill -9` of the control plane at every journalled step of a stamp: each resumes to the same end, with no orphan and no duplicate;
-//! and of the node that leads a control plane of three.
+//! Crashes the control plane at every recorded step of a stamp, and checks that the stamp finishes without orphans or duplicates. Also tests losing
+//! the leader.
 //!
-//! The control plane is the real program, and really dies: a fail point aborts it before and after each step is written down. Nodes and
-//! load test are this program under other names, so that a stamp takes seconds and a certificate none.
+//! The control plane is the real program, aborted by a fail point before and after each step. This test binary stands in for the nodes and the load
+//! test, so a stamp takes only seconds.
 
 mod conformance;
 mod fleet;

@@ -1,4 +1,4 @@
-//! A node that only says that it is one.
+//! A fake cell node that reports its status and stores no objects.
 
 use anyhow::Context as _;
 use axum::{

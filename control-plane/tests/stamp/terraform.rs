@@ -1,7 +1,6 @@
-//! The `terraform` provisioner with the real terraform, and a module that makes nothing but a line for each node it made.
+//! Tests the `terraform` provisioner with real Terraform and a module that only writes one line per node.
 //!
-//! The nodes are served by this process, so that the module can say where they are. Killed while terraform is at work, the control plane
-//! comes to the same end, and nothing is made twice.
+//! This process serves the nodes. Killing the control plane during a Terraform run must not change the result or create anything twice.
 
 use super::{
     conformance::{self, Kind},
@@ -53,7 +52,7 @@ pub async fn run() -> anyhow::Result<Option<String>> {
     fleet.start(None).await?;
     fleet.wait("t1", |state| *state == CellState::Active).await?;
     let (_, steps) = fleet.operation("t1").await?;
-    anyhow::ensure!(steps.iter().filter(|step| step.contains("terraform makes")).count() == 1, "{steps:?}");
+    anyhow::ensure!(steps.iter().filter(|step| step.contains("terraform is creating")).count() == 1, "{steps:?}");
     let mut made: Vec<String> = lines().lines().map(str::to_owned).collect();
     made.sort();
     anyhow::ensure!(made == ["made 1", "made 2", "made 3"], "made were {made:?}");

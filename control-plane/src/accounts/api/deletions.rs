@@ -164,7 +164,7 @@ mod tests {
         assert!(!world.cell.lock().keys.contains_key(&AccessKeyId::of_purge(account)));
         let path = format!("/v1/operations/{}", operation["id"]);
         let (_, ended) = world.call(Method::GET, &path, None).await;
-        assert!(ended.to_string().contains("5 objects and versions are deleted; buckets left: 1"), "{ended}");
+        assert!(ended.to_string().contains("deleted 5 object versions; 1 bucket remaining"), "{ended}");
     }
 
     #[tokio::test]

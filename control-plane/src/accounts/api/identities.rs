@@ -1,6 +1,6 @@
-//! `/v1/accounts/{account}/users` and `/access`: the users of an account, and what they may do.
+//! `/v1/accounts/{account}/users` and `/access`: an account's users and their permissions.
 //!
-//! The account's cell has the users and the policies. It decides, by the rules of the IAM API, and its refusals are passed on.
+//! Users and policies are stored in the account's cell. The cell applies the rules of the IAM API, and this module forwards its errors.
 
 use crate::{
     cell_client::CellError,
@@ -65,7 +65,9 @@ pub async fn list_keys(state: State<Context>, Path((account, name)): Path<(Strin
     let Json(users) = list_users(state, Path(account.clone())).await?;
     let user = users.into_iter().find(|user| user.name.eq_ignore_ascii_case(&name));
     let missing = || {
-        Failure::not_found(format!("account {account} has no user {name}; `bulkhead user list {account}` shows all"))
+        Failure::not_found(format!(
+            "account {account} has no user {name}; list its users with `bulkhead user list {account}`"
+        ))
     };
     Ok(Json(user.ok_or_else(missing)?.keys))
 }
@@ -109,12 +111,12 @@ pub async fn audit(cx: &Context, what: &str, target: String) {
         && let Err(error) =
             cx.directory.propose(Command::NoteChange { what: what.into(), target: target.clone() }).await
     {
-        tracing::error!(what, target, %error, "the audit log may lack this change");
+        tracing::error!(what, target, %error, "this change may be missing from the audit log");
     }
 }
 
 fn unexpected() -> Failure {
-    Failure::failed("the cell answered another question: look at what there is before you try again")
+    Failure::failed("the cell sent an unexpected response; check whether the change was applied before you retry")
 }
 
 /// The account with this id, and its cell.
@@ -128,9 +130,9 @@ pub async fn home(cx: &Context, account: &str) -> Result<(AccountId, CellId), Fa
 pub fn refused(error: CellError) -> Failure {
     match error {
         // A node that does not know the call answers without a code.
-        CellError::Refused { cell, status: StatusCode::NOT_FOUND, code, .. } if code == UNKNOWN => {
-            Failure::conflict(format!("cell {cell} runs a build without this call: upgrade its nodes"))
-        }
+        CellError::Refused { cell, status: StatusCode::NOT_FOUND, code, .. } if code == UNKNOWN => Failure::conflict(
+            format!("cell {cell} runs a build that does not support this request; upgrade the cell first"),
+        ),
         CellError::Refused { status: StatusCode::NOT_FOUND, why, .. } => Failure::not_found(why),
         CellError::Refused { status: StatusCode::BAD_REQUEST, why, .. } => Failure::invalid(why),
         CellError::Refused { status: StatusCode::CONFLICT, why, .. } => Failure::conflict(why),
@@ -259,7 +261,7 @@ mod tests {
         for (refusal, expected, says) in [
             (Some((StatusCode::NOT_FOUND, "no user bob")), StatusCode::NOT_FOUND, "no user bob"),
             (Some((StatusCode::BAD_REQUEST, "no such key")), StatusCode::BAD_REQUEST, "no such key"),
-            (None, StatusCode::CONFLICT, "upgrade its nodes"),
+            (None, StatusCode::CONFLICT, "upgrade the cell"),
         ] {
             world.cell.lock().access = refusal.map(|(status, why)| Err((status, ApiError::new("refused", why))));
             let (status, body) = ask().await;

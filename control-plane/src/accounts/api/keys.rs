@@ -51,14 +51,14 @@ pub async fn rotate(
         created.not_disabled =
             Some(format!("{key} may still be enabled: {error}. Run `bulkhead key disable {account} {key}`"));
     } else if super::settle(&cx, account).await.is_err() {
-        created.not_disabled = Some(format!("{key} works until its cell answers and disables it"));
+        created.not_disabled = Some(format!("{key} remains valid until its cell is reachable and disables it"));
     }
     Ok((StatusCode::CREATED, Json(created)))
 }
 
 /// Finds the owner of a key: by the directory, or by the account in the id of a user's key.
 pub async fn find(State(cx): State<Context>, Id(id): Id<AccessKeyId>) -> Reply<KeyOwner> {
-    let unknown = || Failure::not_found(format!("no account and no user of this fleet has the access key {id}"));
+    let unknown = || Failure::not_found(format!("access key {id} not found"));
     let view = cx.directory.view().await?;
     let known = read::key(&view, &id)?;
     let account_id = known.as_ref().map(|known| known.account).or_else(|| id.account()).ok_or_else(unknown)?;
@@ -97,7 +97,7 @@ async fn another(cx: &Context, account: AccountId) -> Result<CreatedKey, Failure
     cx.directory.propose(Command::CreateKey { account, key: key.clone() }).await?;
     let new = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
     if let Err(error) = deliver::deliver(&cx.directory, &cx.cells, account, Some(new)).await {
-        let message = format!("{error}; the incomplete key is removed within two minutes, create another");
+        let message = format!("{error}; the incomplete key will be removed within two minutes, so create another key");
         return Err(Failure::unknown(message));
     }
     cx.directory.propose(Command::ActivateKey { key: key.clone() }).await?;

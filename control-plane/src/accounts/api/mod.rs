@@ -88,9 +88,12 @@ pub async fn create(
         return Err(give_up(&cx, account, error).await);
     }
     if let Err(error) = cx.directory.propose(Command::ActivateAccount { account, key: key.clone() }).await {
-        let look =
-            format!("if `bulkhead account show {account}` says active, get a key with `bulkhead key create {account}`");
-        return Err(Failure::unknown(format!("{error}; {look}; otherwise the creation is undone within two minutes")));
+        let look = format!(
+            "if `bulkhead account show {account}` reports the account as active, create a key with `bulkhead key create {account}`"
+        );
+        return Err(Failure::unknown(format!(
+            "{error}; {look}; otherwise the account will be removed within two minutes"
+        )));
     }
     tracing::info!(%account, %cell, "account created");
     let created = CreatedAccount {
@@ -111,8 +114,8 @@ async fn give_up(cx: &Context, account: AccountId, error: CellError) -> Failure 
     match &error {
         CellError::Unknown { .. } | CellError::Directory(_) => {
             let message = format!(
-                "{error}; the creation is undone within two minutes, or once its cell answers again: try again then, or now with \
-                 another email address"
+                "{error}; the incomplete account will be removed within two minutes, or when its cell is reachable \
+                 again. Retry then, or use another email address"
             );
             return Failure::unknown(message);
         }
@@ -122,11 +125,11 @@ async fn give_up(cx: &Context, account: AccountId, error: CellError) -> Failure 
         | CellError::Token(_) => {}
     }
     if let Err(error) = cx.directory.propose(Command::BeginDeleteAccount { account }).await {
-        tracing::warn!(%account, %error, "the reconciler will undo the incomplete account");
+        tracing::warn!(%account, %error, "the incomplete account will be removed in the background");
     }
     cx.wake.notify_waiters();
     // Not `unavailable`: a client would repeat that at another control-plane node, which would find the email address taken.
-    Failure::failed(format!("{error}; the creation is being undone, try again later"))
+    Failure::failed(format!("{error}; the incomplete account is being removed, so try again later"))
 }
 
 pub async fn list(State(cx): State<Context>, Params(After { after }): Params<After>) -> Reply<Vec<Account>> {
@@ -183,7 +186,7 @@ async fn change(cx: Context, id: AccountId, command: Command) -> Reply<Account> 
 /// Sends the recorded account to its cell now. When that fails, the error says that the controller will send it.
 pub async fn settle(cx: &Context, account: AccountId) -> Result<(), Failure> {
     deliver::deliver(&cx.directory, &cx.cells, account, None).await.map_err(|error| {
-        Failure::unknown(format!("{error}; the change is recorded and will be sent to the cell once it answers"))
+        Failure::unknown(format!("{error}; the change is recorded and will be applied when the cell is reachable"))
     })
 }
 

@@ -1,4 +1,4 @@
-//! `/v1/accounts/{account}/reservation`: capacity that a cell keeps for one account.
+//! `/v1/accounts/{account}/reservation`: capacity that a cell reserves for one account.
 
 use crate::{
     context::Context,

@@ -1,7 +1,7 @@
-//! Deleting accounts together with their data: for some days they can be undeleted.
+//! Soft deletion of accounts with their data. An account can be undeleted for a configured number of days.
 //!
-//! A deleted account keeps everything the directory has of it, so nobody else gets its names, and it counts towards its cell's capacity. Its cell refuses its
-//! requests like those of a suspended account.
+//! A deleted account keeps all its records, so its names stay reserved and it counts towards its cell's capacity. The cell refuses its requests as it
+//! does for a suspended account.
 
 use super::settings;
 use crate::{
@@ -34,7 +34,7 @@ pub fn begin(set: &mut ChangeSet<'_>, id: AccountId, keep_seconds: u64) -> Decis
     let until = set.time().plus(Duration::from_secs(keep_seconds));
     let deletion = known.unwrap_or(Deletion { until, was: record.state });
     let until = cell::time(deletion.until);
-    let step = format!("deleted; `bulkhead account restore {id}` brings it back until {until}");
+    let step = format!("deleted; can be undone with `bulkhead account undelete {id}` until {until}");
     let operation = set.finished_operation(OperationKind::PurgeAccount, id.to_string(), &step)?;
     if is_new {
         set.put_deletion(id, &deletion);

@@ -1,4 +1,4 @@
-//! Tests of deleting accounts with their data, and of restoring them.
+//! Tests of deleting and undeleting accounts with their data.
 
 use crate::{
     directory::{

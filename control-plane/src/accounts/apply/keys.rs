@@ -1,4 +1,4 @@
-//! Access keys beyond the first of an account, without their secrets.
+//! Records an account's additional access keys, without their secrets.
 
 use crate::{
     directory::{

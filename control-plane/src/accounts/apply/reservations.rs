@@ -1,4 +1,4 @@
-//! Caps and reservations of accounts since version 7: a limit or a quota bounds what an account takes, a reservation is what its cell keeps for it.
+//! Limits, quotas and reservations, since format 7. Limits and quotas cap an account's usage; a reservation sets capacity aside for the account.
 
 use super::settings::{changed, check_settled};
 use crate::{

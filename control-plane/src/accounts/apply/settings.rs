@@ -48,7 +48,7 @@ pub fn move_account(set: &mut ChangeSet<'_>, id: AccountId, to: AccountState) ->
     let mut done = Done::Ok;
     if purges {
         let operation =
-            set.begin_operation(OperationKind::PurgeAccount, id.to_string(), "its own keys are locked out")?;
+            set.begin_operation(OperationKind::PurgeAccount, id.to_string(), "blocked the account's access keys")?;
         record.operation = Some(operation);
         set.unsettled(&Unsettled::Account(id));
         done = Done::Operation { operation };

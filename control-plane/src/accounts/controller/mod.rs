@@ -1,6 +1,6 @@
-//! Finishes creations and deletions of accounts and keys that were interrupted, and brings changed accounts to their cells.
+//! Cleans up after interrupted creations and deletions of accounts and keys, and sends account changes to cells.
 //!
-//! An interrupted creation is undone: its secret was only in the memory of a process that has ended, so nobody has it.
+//! An interrupted creation is rolled back, because its secret was lost before the caller received it.
 
 pub mod purge;
 #[cfg(test)]
@@ -53,7 +53,7 @@ pub async fn pass(directory: &Directory, cells: &Cells, now: Timestamp) -> Resul
                 Unsettled::Bucket(_) => Ok(()),
             };
             if let Err(error) = settled {
-                tracing::warn!(?thing, %error, "could not be settled, will be retried");
+                tracing::warn!(?thing, %error, "failed to finish a pending change; will retry");
                 silent.extend(error.silent_cell().cloned());
             }
         }

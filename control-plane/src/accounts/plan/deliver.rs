@@ -50,7 +50,7 @@ pub async fn deliver(
     for command in confirmations {
         directory.propose(command).await?;
     }
-    tracing::info!(%account, cell = %record.cell, state = ?record.state, version = ?document.version, "the cell has confirmed a change of the account");
+    tracing::info!(%account, cell = %record.cell, state = ?record.state, version = ?document.version, "the cell confirmed an account change");
     Ok(())
 }
 

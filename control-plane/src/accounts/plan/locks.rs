@@ -1,7 +1,7 @@
 //! Refuses to delete an account with its data while object lock protects any of it.
 
 use crate::{cell_client::CellError, context::Context, directory::rules::cell::time, http::error::Failure};
-use bulkhead_model::{AccountId, CellId, api::cell::AccountLocks};
+use bulkhead_model::{AccountId, CellId, api::cell::AccountLocks, text};
 
 /// Searches all versions of an account for locks.
 ///
@@ -11,7 +11,7 @@ pub async fn check(cx: &Context, cell: &CellId, account: AccountId) -> Result<()
     let found = match cx.cells.all_locks(cell, account).await {
         Ok(found) => found,
         Err(error @ CellError::Unknown { .. }) => {
-            return Err(Failure::unavailable(format!("{error}; the deletion has not begun")));
+            return Err(Failure::unavailable(format!("{error}; nothing was deleted")));
         }
         Err(error) => return Err(error.into()),
     };
@@ -25,19 +25,19 @@ fn refusal(account: AccountId, found: &AccountLocks) -> Option<String> {
     let until = if is_complete { "until" } else { "at least until" };
     let compliance = compliance_until.map(|at| format!("compliance retention {until} {}", time(at)));
     let governance = governance_until.map(|at| format!("governance retention {until} {}", time(at)));
-    let holds = (*legal_holds > 0).then(|| format!("legal holds on {legal_holds} versions"));
+    let holds = (*legal_holds > 0).then(|| format!("legal holds on {}", text::count(legal_holds, "version")));
     let locks: Vec<_> = [compliance, governance, holds].into_iter().flatten().collect();
     if !locks.is_empty() {
         let locks = locks.join(", ");
         return Some(format!(
-            "object lock protects data of account {account}: {locks}. Nothing was deleted. Compliance retention only ends by time; the \
-             account's own keys can remove the other locks"
+            "object lock protects data of account {account}: {locks}. Nothing was deleted. Compliance retention must \
+             expire first; the tenant can remove the other locks"
         ));
     }
     (!is_complete).then(|| {
         format!(
-            "account {account} has too many versions in buckets with object lock to search them all for locks: delete some of them \
-             through S3 first"
+            "cannot check account {account} for object locks because it has too many versions in buckets with object \
+             lock; delete some of them through S3 first"
         )
     })
 }

@@ -28,7 +28,8 @@ pub fn missing(view: &dyn Reader, account: AccountId) -> Failure {
 
 fn written_off(account: AccountId, cell: &CellId) -> Failure {
     Failure::not_found(format!(
-        "account {account} was written off with its cell {cell}, so it can come back only from a backup; `bulkhead backup list {account}` shows \
-         its backups, and `bulkhead cell written-off {cell}` what it had"
+        "account {account} was written off with its cell {cell} and can only be restored from a backup. List its \
+         backups with `bulkhead backup list {account}`, and see what was lost with `bulkhead cell written-off \
+         {cell}`"
     ))
 }

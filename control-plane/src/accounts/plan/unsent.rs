@@ -1,4 +1,4 @@
-//! Reads the versions that a failover left behind in an account.
+//! Reads an account's unsent writes after a failover.
 
 use crate::{
     context::Context,
@@ -14,7 +14,8 @@ pub async fn check_none_kept(cx: &Context, account: AccountId) -> Result<(), Fai
     // If the cell does not answer now, its own refusal protects the versions.
     if has_failed_over && page(cx, account, String::new()).await.is_ok_and(|(kept, _)| !kept.is_empty()) {
         return Err(Failure::conflict(format!(
-            "account {account} has writes that a failover left behind; `bulkhead account unsent {account}` lists them, and --purge deletes them"
+            "account {account} has unsent writes from a failover; list them with `bulkhead account unsent \
+             {account}`, or add --purge to delete them with the account"
         )));
     }
     Ok(())

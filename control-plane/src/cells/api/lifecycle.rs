@@ -1,4 +1,4 @@
-//! `/v1/cells/{cell}/lifecycle`: what lifecycle rules did in a cell's buckets.
+//! `/v1/cells/{cell}/lifecycle`: the results of lifecycle rules in a cell.
 
 use crate::{
     cell_client::CellError,
@@ -16,9 +16,9 @@ pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellLi
     super::record(&cx, &id).await?;
     match cx.cells.lifecycle(&id).await {
         Ok(shown) => Ok(Json(shown)),
-        Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
-            Err(Failure::conflict(format!("cell {id} runs a build without lifecycle rules: upgrade its nodes")))
-        }
+        Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => Err(Failure::conflict(format!(
+            "cell {id} runs a build that does not support lifecycle rules; upgrade the cell first"
+        ))),
         Err(error) => Err(error.into()),
     }
 }

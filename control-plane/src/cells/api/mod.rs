@@ -34,6 +34,7 @@ use axum::{
 use bulkhead_model::{
     Blueprint, CellId, NodeId,
     api::control_plane::{Cell, CellLoad, CellNodeJobs, CellState, CellStorage, ClosedBy, ReplaceStep, StampCell},
+    text,
 };
 use bytes::Bytes;
 use http::{StatusCode, header};
@@ -65,14 +66,14 @@ pub async fn stamp(State(cx): State<Context>, Body(wanted): Body<StampCell>) -> 
     cx.relies_on_directory().await?;
     let region = region(&cx, &wanted.name, wanted.region).await?;
     if region.is_empty() || region.len() > LABEL_CHARS_MAX || !region.bytes().all(|b| b.is_ascii_graphic()) {
-        let accepted = format!("a region has 1 to {LABEL_CHARS_MAX} visible ASCII characters, such as eu-west");
+        let accepted =
+            format!("a region name must have 1 to {LABEL_CHARS_MAX} visible ASCII characters, such as eu-west");
         return Err(Failure::invalid(accepted));
     }
     let blueprint = blueprint(&cx, &wanted.name, &wanted.blueprint, wanted.blueprint_text.as_deref()).await?;
     if !cx.certifier.waives(&blueprint.name) && !blueprint.is_certifiable() {
         return Err(Failure::invalid(format!(
-            "blueprint {} declares no rates or objectives, and a cell of it could never be certified: see [capacity] and [slo] of \
-             blueprints/dev.toml",
+            "blueprint {} declares no rates or objectives, so its cells cannot be certified; add [capacity] and [slo] as in blueprints/dev.toml",
             blueprint.name
         )));
     }
@@ -94,7 +95,7 @@ async fn region(cx: &Context, cell: &CellId, wanted: Option<String>) -> Result<S
     let known = known.filter(|region| !region.is_empty());
     match (known, wanted) {
         (Some(known), Some(wanted)) if known != wanted => Err(Failure::conflict(format!(
-            "cell {cell} is in {known} and cannot move to {wanted}: choose another name, or region {known}"
+            "cell {cell} is in {known} and cannot move to {wanted}; choose another name, or specify region {known}"
         ))),
         (Some(known), _) => Ok(known),
         (None, Some(wanted)) => Ok(wanted),
@@ -146,7 +147,7 @@ pub async fn certificate(State(cx): State<Context>, Id(id): Id<CellId>) -> Resul
     record(&cx, &id).await?;
     let found = read::certificate(&cx.directory.view().await?, &id)?;
     let found = found.ok_or_else(|| Failure::not_found(format!(
-            "cell {id} has no certificate: stamping makes one, or `bulkhead cell certify {id} --certificate FILE` adds one"
+            "cell {id} has no certificate; one is issued during stamping, or you can add one with `bulkhead cell certify {id} --certificate FILE`"
         )))?;
     Ok(([(header::CONTENT_TYPE, "application/json")], found.document).into_response())
 }
@@ -155,14 +156,17 @@ pub async fn certificate(State(cx): State<Context>, Id(id): Id<CellId>) -> Resul
 pub async fn put_certificate(State(cx): State<Context>, Id(id): Id<CellId>, document: Bytes) -> Reply<Cell> {
     if document.len() > CERTIFICATE_BYTES_MAX {
         return Err(Failure::invalid(format!(
-            "a certificate has at most {CERTIFICATE_BYTES_MAX} bytes here, not {}",
-            document.len()
+            "the certificate is too large: {}, but the limit is {}",
+            text::bytes(document.len() as u64),
+            text::bytes(CERTIFICATE_BYTES_MAX as u64)
         )));
     }
     let record = record(&cx, &id).await?;
     if cell::is_being_stamped(&record.state) {
         let state = cell::name(&record.state);
-        return Err(Failure::conflict(format!("cell {id} is {state}: stamping makes its certificate and opens it")));
+        return Err(Failure::conflict(format!(
+            "cell {id} is {state}; it will be certified and opened automatically as part of stamping"
+        )));
     }
     let blueprint = cx.provisioner.blueprint(&id, &record).map_err(Failure::failed)?;
     let build = build(&cx, &id, &record).await?;
@@ -182,7 +186,9 @@ async fn build(cx: &Context, id: &CellId, record: &record::Cell) -> Result<Strin
     match cx.watch.of(id).filter(|seen| seen.at >= asked && seen.whole).map(|seen| seen.build) {
         Some(Ok(build)) => Ok(build),
         Some(Err(builds)) => Err(Failure::conflict(format!("the nodes of cell {id} run different builds: {builds}"))),
-        None => Err(Failure::unavailable(format!("not every node of cell {id} reports its build"))),
+        None => Err(Failure::unavailable(format!(
+            "some nodes of cell {id} did not report their build; check that all nodes are running"
+        ))),
     }
 }
 
@@ -194,8 +200,9 @@ pub async fn record(cx: &Context, id: &CellId) -> Result<record::Cell, Failure> 
 /// The blueprint of a new cell: that of other cells with this name, else the `text` that was sent, else a file.
 async fn blueprint(cx: &Context, cell: &CellId, name: &str, text: Option<&str>) -> Result<Blueprint, Failure> {
     // A blueprint's name is a label, so it cannot be a path to another directory.
-    let label: CellId =
-        name.parse().map_err(|_| Failure::invalid(format!("{name:?} is not a blueprint's name, such as dev")))?;
+    let label: CellId = name
+        .parse()
+        .map_err(|_| Failure::invalid(format!("invalid blueprint name {name:?}; use a name such as dev")))?;
     let view = cx.directory.view().await?;
     let known = cx.provisioner.blueprints.in_use(name, &view, &read::cells(&view)?);
     // A cell that has failed goes on with its own, which may have been sent.
@@ -207,12 +214,12 @@ async fn blueprint(cx: &Context, cell: &CellId, name: &str, text: Option<&str>) 
     match (known.map_err(Failure::conflict)?, sent) {
         (Some(known), Some(sent)) if text.is_some() && known != sent => {
             return Err(Failure::conflict(format!(
-                "cells use another blueprint {name}: give the changed one a new name"
+                "existing cells use a different blueprint named {name}; give the changed blueprint a new name"
             )));
         }
         (Some(known), _) => return Ok(known),
         (None, Some(sent)) if sent.name != name => {
-            return Err(Failure::invalid(format!("the blueprint has the name {}, not {name}", sent.name)));
+            return Err(Failure::invalid(format!("the blueprint is named {}, not {name}", sent.name)));
         }
         (None, Some(sent)) => {
             cx.directory.propose(Command::KeepBlueprint { hash: sent.hash(), text: to_toml(&sent) }).await?;
@@ -258,7 +265,7 @@ pub async fn replace_lost(
     };
     if status(node).await.is_some() {
         return Err(Failure::conflict(format!(
-            "node {node} of cell {id} is not lost: it answers and has its data. Replace it without --lost"
+            "node {id}-{node} is not lost: it is running and has its data. Replace it without --lost"
         )));
     }
     if let Some(other) = record.replacement.as_ref().filter(|one| one.old != node && one.step == ReplaceStep::Swapping)
@@ -269,8 +276,8 @@ pub async fn replace_lost(
             .is_some_and(|old| old.ready && old.learners.iter().any(|learner| learner.node == other.new));
         if !is_unchanged {
             return Err(Failure::conflict(format!(
-                "node {} of cell {id} is leaving the cell, which cannot be interrupted. Wait for that, or if its data is gone too, \
-                 replace it with --lost first",
+                "node {id}-{} is leaving the cell, and this step cannot be interrupted. Wait for it to finish. If \
+                 that node has also lost its data, replace it with --lost first",
                 other.old
             )));
         }
@@ -289,7 +296,8 @@ async fn is_dead(cx: &Context, id: &CellId, node: NodeId) -> Result<(), Failure>
         return Ok(());
     }
     Err(Failure::conflict(format!(
-        "node {node} of cell {id} is replacing another, and answers: wait until that is done (`bulkhead cell show {id}`), or stop it first to give it up"
+        "node {id}-{node} is running and is replacing another node. Wait for it to finish (see `bulkhead cell show \
+         {id}`), or stop the node first to abandon it"
     )))
 }
 

@@ -27,7 +27,7 @@ pub async fn lift(
 ) -> Result<StatusCode, Failure> {
     let id: CellId = extract::id(&cell)?;
     if shape.len() != 16 || !shape.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return Err(Failure::invalid(format!("{shape:?} is not a request shape: one has 16 hex digits")));
+        return Err(Failure::invalid(format!("{shape:?} is not a request shape; expected 16 hex digits")));
     }
     let nodes = super::record(&cx, &id).await?.nodes;
     let lifted = nodes.iter().map(|node| cx.cells.lift(&id, node.admin, &shape));
@@ -54,11 +54,13 @@ fn not_lifted(cell: &CellId, shape: &str, errors: Vec<CellError>) -> Failure {
     let why: Vec<String> = errors.iter().map(ToString::to_string).collect();
     let why = why.join("; ");
     match (is_open, is_absent) {
-        (true, _) => Failure::unknown(format!("it is unknown whether cell {cell} accepts {shape} again: {why}")),
-        (false, true) => Failure::not_found(format!("no node of cell {cell} refuses {shape}: {why}")),
-        (false, false) => {
-            Failure::unavailable(format!("not every node of cell {cell} could be asked about {shape}: {why}"))
+        (true, _) => {
+            Failure::unknown(format!("it is unknown whether cell {cell} lifted the quarantine of {shape}: {why}"))
         }
+        (false, true) => Failure::not_found(format!("{shape} is not quarantined on any node of cell {cell}: {why}")),
+        (false, false) => Failure::unavailable(format!(
+            "could not check the quarantine of {shape} on every node of cell {cell}: {why}"
+        )),
     }
 }
 

@@ -130,7 +130,7 @@ pub fn waive(set: &mut ChangeSet<'_>, id: CellId, seen: Timestamp) -> Decision {
         return Err(Refusal::CellMoved { cell: id, state: cell::name(&record.state).into() }.into());
     }
     record.vouched = Vouched::Waived;
-    open(set, &id, record, "not certified: the configuration asks for no certificate".into())
+    open(set, &id, record, "not certified: certification is disabled in the configuration".into())
 }
 
 fn open(set: &mut ChangeSet<'_>, id: &CellId, record: Cell, note: String) -> Decision {
@@ -179,7 +179,7 @@ pub fn forget(set: &mut ChangeSet<'_>, id: CellId) -> Decision {
     if record.state != (CellState::Dismantling { forget: true }) {
         return wrong_state(id, &record, "dismantling");
     }
-    let done = Some("nothing of it is left".to_owned());
+    let done = Some("removed the cell".to_owned());
     set.note_operation(record.operation, done, OperationState::Succeeded)?;
     set.delete_cell(&id)?;
     set.meta.cells = set.meta.cells.saturating_sub(1);

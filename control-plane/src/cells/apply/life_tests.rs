@@ -66,7 +66,7 @@ fn a_cell_takes_accounts_by_a_certificate_and_by_nothing_else() {
     let mut fleet = certifying();
     assert!(why(place(&mut fleet, 1)).contains("c1: it is certifying"));
     assert!(matches!(fleet.advance_cell("c1", CellState::Active), Err(Refusal::IllegalCellMove { .. })));
-    assert!(why(certify(&mut fleet, "h2", Timestamp(2 * DAY))).contains("of blueprint h2"));
+    assert!(why(certify(&mut fleet, "h2", Timestamp(2 * DAY))).contains("for blueprint h2"));
     assert!(why(certify(&mut fleet, "h1", Timestamp(DAY))).contains("expired"));
     assert_eq!(fleet.cell("c1").state, CellState::Certifying, "a refusal changes nothing");
     let published = fleet.store.len(keys::CHANGES);
@@ -165,7 +165,7 @@ fn what_accounts_reserve_is_counted_to_the_byte_and_given_back() {
     fleet.ok(Command::ActivateAccount { account: account(1), key: key(1) });
     fleet.ok(Command::SetQuota { account: account(1), quota: quota(700) });
     assert_eq!(fleet.cell("c1").reserved.bytes, 700);
-    assert!(why(place(&mut fleet, 2)).contains("uses 700 bytes"));
+    assert!(why(place(&mut fleet, 2)).contains("(700 B used"));
     fleet.ok(Command::SetQuota { account: account(1), quota: quota(300) });
     place(&mut fleet, 2).expect("there is room again");
     fleet.ok(Command::BeginDeleteAccount { account: account(1) });

@@ -1,6 +1,6 @@
-//! Cells as version 1 records them: before anything is provisioned, and published to routers once active.
+//! Cell commands of format 1. A cell is recorded before it is provisioned, and published to routers when it becomes active.
 //!
-//! `stamp` and `change_state` are commands of version 1, and must keep their behaviour. Version 2 uses [`life`].
+//! `stamp` and `change_state` belong to format 1, so their behaviour must not change. Format 2 uses [`life`].
 
 pub mod life;
 #[cfg(test)]
@@ -67,8 +67,8 @@ pub fn plan(set: &mut ChangeSet<'_>, id: CellId, nodes: Vec<CellNode>) -> Decisi
     cell.nodes = nodes;
     set.put_cell(&id, &cell)?;
     let planned =
-        cell.nodes.iter().map(|node| format!("node {} in {}", node.node, node.az)).collect::<Vec<_>>().join(", ");
-    set.note_operation(cell.operation, Some(format!("addresses planned: {planned}")), OperationState::Running)?;
+        cell.nodes.iter().map(|node| format!("node {id}-{} in {}", node.node, node.az)).collect::<Vec<_>>().join(", ");
+    set.note_operation(cell.operation, Some(format!("assigned addresses: {planned}")), OperationState::Running)?;
     Ok(Done::Ok)
 }
 

@@ -40,7 +40,7 @@ pub fn begin_lost(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision
     let lost = LostNode { cell_created: cell.created, node };
     let done = match &cell.replacement {
         Some(other) if other.old != node && cell.nodes.iter().any(|known| known.node == node) => {
-            let why = format!("node {node} is lost, and is replaced first");
+            let why = format!("node {id}-{node} is lost and must be replaced first");
             set.note_operation(cell.operation, None, OperationState::Failed { why })?;
             start(set, id.clone(), cell, node)?
         }
@@ -61,7 +61,7 @@ pub fn restart(set: &mut ChangeSet<'_>, id: CellId, node: NodeId) -> Decision {
         ReplaceStep::Joining | ReplaceStep::Swapping => given_up.old,
         ReplaceStep::Repairing => node,
     };
-    let why = format!("node {node} was given up");
+    let why = format!("node {id}-{node} was abandoned");
     set.note_operation(cell.operation, None, OperationState::Failed { why })?;
     start(set, id, cell, old)
 }
@@ -72,7 +72,7 @@ fn start(set: &mut ChangeSet<'_>, id: CellId, mut cell: Cell, node: NodeId) -> D
     cell.replacement = Some(Replacement { old: node, new, planned: None, step, since });
     // Version 1 has no operations.
     if set.names_somebody() {
-        let what = format!("node {node} is to be replaced by node {new}");
+        let what = format!("replacing node {id}-{node} with node {id}-{new}");
         cell.operation = Some(set.begin_operation(OperationKind::ReplaceNode, id.to_string(), &what)?);
     }
     set.put_cell(&id, &cell)?;
@@ -139,14 +139,16 @@ fn with(
         return Err(Refusal::NoSuchReplacement { cell: id, node }.into());
     }
     let (what, state) = match cell.replacement.as_ref().map(|replacement| replacement.step) {
-        Some(ReplaceStep::Joining) => (format!("node {node} is started and catches up"), OperationState::Running),
+        Some(ReplaceStep::Joining) => {
+            (format!("node {id}-{node} is starting and catching up"), OperationState::Running)
+        }
         Some(ReplaceStep::Swapping) => {
-            (format!("node {node} has caught up and takes the place"), OperationState::Running)
+            (format!("node {id}-{node} has caught up and is taking over"), OperationState::Running)
         }
         Some(ReplaceStep::Repairing) => {
-            (format!("node {node} has the place; chunks are copied to it"), OperationState::Running)
+            (format!("node {id}-{node} has taken over; copying chunks to it"), OperationState::Running)
         }
-        None => ("the cell is whole again".to_owned(), OperationState::Succeeded),
+        None => ("replacement finished".to_owned(), OperationState::Succeeded),
     };
     set.note_operation(cell.operation, Some(what), state)?;
     set.put_cell(&id, &cell)?;

@@ -81,7 +81,7 @@ impl Job for CellKeeper {
     async fn step(&mut self) -> Result<Duration, Self::Error> {
         let passed = self.pass().await;
         if let Some(Err(error)) = self.provisioner.local().map(Local::keep_routers_running) {
-            tracing::warn!(%error, "a router of this machine could not be started again");
+            tracing::warn!(%error, "failed to restart a local router");
         }
         passed.map(|()| RECONCILE_INTERVAL)
     }
@@ -165,7 +165,7 @@ impl CellKeeper {
     }
 
     async fn move_on(&self, id: &CellId, cell: &Cell, to: CellState, note: String) -> Result<(), DirectoryError> {
-        tracing::info!(cell = %id, ?to, note, "cell changes state");
+        tracing::info!(cell = %id, ?to, note, "cell state changed");
         self.record(Command::AdvanceCell { cell: id.clone(), seen: cell.since, to, note }).await
     }
 
@@ -173,7 +173,7 @@ impl CellKeeper {
     async fn report(&self, id: &CellId, cell: &Cell, result: Result<(), StepError>) {
         let mut failure = result.err();
         if let Some(error) = &failure {
-            tracing::warn!(cell = %id, %error, "a step of the cell's lifecycle failed");
+            tracing::warn!(cell = %id, %error, "a cell lifecycle step failed");
         }
         if let Some(StepError::Provision(error)) = &failure
             && !matches!(error, ProvisionError::Directory(_))
@@ -185,7 +185,7 @@ impl CellKeeper {
         let told = self.troubles.lock().count(id, failure.as_deref());
         let Some(step) = told else { return };
         if let Err(error) = self.note_once(cell, &step).await {
-            tracing::warn!(cell = %id, %error, step, "the operation on the cell does not say this");
+            tracing::warn!(cell = %id, %error, step, "failed to record a step in the cell's operation");
         }
     }
 
@@ -219,6 +219,7 @@ impl CellKeeper {
         let age = Duration::from_millis(now.0.saturating_sub(cell.since.max(self.started).0));
         let trial = self.trial(id, cell, busy)?;
         let step = stamping::decide(&Facts {
+            cell: id,
             state: &cell.state,
             seen: &seen,
             trial,
@@ -238,9 +239,9 @@ impl CellKeeper {
             Step::Move(CellState::Failed { why }) => self.fail(id, cell, why).await?,
             Step::Move(to) => {
                 let note = match &to {
-                    CellState::Provisioning => "provisioning: starting its processes",
-                    CellState::Forming => "every node answers: forming its group",
-                    CellState::Certifying => "its group is formed and every node is ready",
+                    CellState::Provisioning => "provisioning: starting the nodes",
+                    CellState::Forming => "all nodes are running; forming the Raft group",
+                    CellState::Certifying => "all nodes are ready",
                     _ => cell::name(&to),
                 };
                 self.move_on(id, cell, to.clone(), note.into()).await?;
@@ -257,7 +258,7 @@ impl CellKeeper {
         let is_first = self.certifier.is_first(&view, id, cell, build).map_err(DirectoryError::from)?;
         drop(view);
         self.provisioner.certifications.begin(id, cell, profile, is_first, &self.env.clock).await?;
-        let note = format!("certification began, profile {profile}");
+        let note = format!("certification started with profile {profile}");
         tracing::info!(cell = %id, is_first, note);
         FailPoint::CellStepTaken.pass();
         self.note(cell, note).await?;
@@ -282,7 +283,7 @@ impl CellKeeper {
         drop(view);
         match judged.map_err(DirectoryError::from)? {
             Ok(gate::Admitted { certified, remarks }) => {
-                remarks.iter().for_each(|remark| tracing::warn!(cell = %id, remark, "outside the reference band"));
+                remarks.iter().for_each(|remark| tracing::warn!(cell = %id, remark, "a result differs too much from the reference certificate"));
                 tracing::info!(cell = %id, digest = certified.digest, "the certificate is valid");
                 self.record(Command::CertifyCell { cell: id.clone(), certified, document }).await?;
                 Ok(())
@@ -303,7 +304,7 @@ impl CellKeeper {
             tracing::info!(cell = %id, "cell removed");
             self.record(Command::ForgetCell { cell: id.clone() }).await?;
         } else {
-            self.move_on(id, cell, CellState::Retired, "its processes and data are removed".into()).await?;
+            self.move_on(id, cell, CellState::Retired, "removed the cell's processes and data".into()).await?;
         }
         Ok(())
     }
@@ -327,12 +328,12 @@ impl CellKeeper {
                 Ok(held) => {
                     let (node, account, count) = (node.node, held[0].account, held.len());
                     Some(format!(
-                        "node {node} holds accounts that the directory does not know ({count} or more, such as {account}): `bulkhead \
-                         control-plane recover --from-cells` takes them over"
+                        "node {id}-{node} holds accounts that are missing from the directory (at least {count}, \
+                         including {account}); add them with `bulkhead control-plane recover --from-cells`"
                     ))
                 }
                 Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => None,
-                Err(error) => Some(format!("node {} does not say which accounts it holds: {error}", node.node)),
+                Err(error) => Some(format!("cannot list the accounts on node {id}-{}: {error}", node.node)),
             }
         }));
         Ok(answers.await.into_iter().flatten().next())
@@ -412,7 +413,7 @@ impl CellKeeper {
             Ok(status) if status.cell != *id || status.node != node.node => {
                 let (cell, number) = (&status.cell, status.node);
                 NodesSeen::Stranger(format!(
-                    "node {number} of cell {cell} answers at {}, not node {}",
+                    "found node {cell}-{number} at {}, but expected node {id}-{}",
                     node.admin, node.node
                 ))
             }
@@ -446,7 +447,7 @@ impl Job for LeaveCertifications {
         if replica.status().leader.is_some() && !replica.is_leader() {
             let ended = cx.provisioner.certifications.end_all(&cx.env.clock).await?;
             if ended > 0 {
-                tracing::info!(ended, "stopped certifications because another node leads");
+                tracing::info!(ended, "stopped certifications because another node is now the leader");
             }
         }
         Ok(RECONCILE_INTERVAL)

@@ -83,9 +83,10 @@ impl CellKeeper {
         match action {
             Action::WaitFor(down) if replacement.since.plus(TROUBLE_AFTER) <= self.env.clock.wall() => {
                 let what = format!(
-                    "{CANNOT_GO_ON} without {}, which may be needed for a majority or hold the last copy of a chunk. Start each, or if its \
-                     data is gone: bulkhead node replace --cell {id} --node {} --lost",
-                    listed(&down),
+                    "{CANNOT_GO_ON} without {}, which may be needed for a majority or hold the last copy of a chunk. \
+                     Start each node, or if its data is lost, run: bulkhead node replace --cell {id} --node {} \
+                     --lost",
+                    listed(id, &down),
                     down[0]
                 );
                 self.note_once(cell, &what).await?;
@@ -109,7 +110,8 @@ impl CellKeeper {
                 let down = seen.down();
                 if let Some(operation) = cell.operation.filter(|_| !down.is_empty()) {
                     // Otherwise the last step would say that the cell is whole.
-                    let step = Some(format!("node {} has all its chunks; still down: {}", new.node, listed(&down)));
+                    let step =
+                        Some(format!("node {id}-{} has all its chunks; still down: {}", new.node, listed(id, &down)));
                     let state = OperationState::Succeeded;
                     self.directory.propose(Command::NoteOperation { operation, step, state }).await?;
                 }
@@ -126,6 +128,6 @@ impl CellKeeper {
     }
 }
 
-fn listed(nodes: &[NodeId]) -> String {
-    nodes.iter().map(|node| format!("node {node}")).collect::<Vec<_>>().join(", ")
+fn listed(cell: &CellId, nodes: &[NodeId]) -> String {
+    nodes.iter().map(|node| format!("node {cell}-{node}")).collect::<Vec<_>>().join(", ")
 }

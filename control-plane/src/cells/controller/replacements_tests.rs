@@ -200,7 +200,7 @@ async fn a_new_node_that_dies_does_not_block_the_next_replacement() {
     // This node dies once it is a member, before the copies are complete.
     let path = "/v1/cells/c2/nodes/5/replace";
     let (status, refused) = world.call(Method::POST, path, None).await;
-    assert!(status == StatusCode::CONFLICT && refused["message"].to_string().contains("answers"), "{refused}");
+    assert!(status == StatusCode::CONFLICT && refused["message"].to_string().contains("is running"), "{refused}");
     group.lock().dead.push(5);
     assert_eq!(replace(5).await, Some(6));
     one_life(&world, &local).await;

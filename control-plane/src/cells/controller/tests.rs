@@ -208,7 +208,7 @@ async fn a_stamp_that_dies_after_every_step_comes_to_the_same_end_with_the_same_
     assert_eq!(pids(), started, "a later life adopts what an earlier one started");
     assert_eq!(formed.load(Ordering::SeqCst), 1);
     let steps = steps(&world);
-    for part in ["requested", "addresses planned", "starting", "forming", "certification began", "certified"] {
+    for part in ["requested", "assigned addresses", "starting", "forming", "certification started", "certified"] {
         assert!(steps.iter().any(|step| step.contains(part)), "{part} is not in {steps:?}");
     }
     assert_eq!(record(&world).unvouched(world.cx.env.clock.wall()), None);
@@ -250,7 +250,7 @@ async fn what_keeps_a_cell_from_being_stamped_is_said_in_its_operation_until_it_
     assert!(last.starts_with(CANNOT_GO_ON) && last.contains("cells/c2"), "{last}");
     fs::remove_file(in_the_way).expect("ours");
     keeper.pass().await.expect("readable");
-    assert!(steps(&world).iter().any(|step| step == "goes on"), "{:?}", steps(&world));
+    assert!(steps(&world).iter().any(|step| step == "resumed"), "{:?}", steps(&world));
     end_all(&Processes::new(dir.path().join("run")), &world).await;
 }
 
@@ -321,7 +321,7 @@ async fn a_cell_with_accounts_that_the_directory_has_forgotten_is_not_removed() 
     let operation = world.record("c1").operation.expect("an operation");
     let known = read::operation(&world.cx.directory.local_view(), operation).expect("readable").expect("kept");
     let last = known.steps.last().map(|step| step.what.clone()).unwrap_or_default();
-    assert!(last.contains("holds accounts that the directory does not know"), "{last}");
+    assert!(last.contains("holds accounts that are missing from the directory"), "{last}");
     // They are deleted after all.
     world.cell.lock().held = Some(Held::default());
     one_life(&world, &world.cx.provisioner).await;

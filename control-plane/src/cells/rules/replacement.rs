@@ -3,7 +3,7 @@
 //! ```text
 //!  Joining ─► Swapping ─► Repairing ─► (done)
 //!     ▲          │            │
-//!     └──────────┴────────────┘  the new node is given up: another replaces it
+//!     └──────────┴────────────┘  the new node is abandoned: another replaces it
 //! ```
 //! A node id is never reused, because a node may have voted under it. The old node is stopped only when the new one has caught up, and before it leaves
 //! the group: a node that was removed without knowing it would still count itself as a copy.
@@ -17,6 +17,7 @@ use bulkhead_model::{
         cell::{Member, NodeStatus},
         control_plane::{CellNode, ReplaceStep},
     },
+    text,
 };
 use std::collections::BTreeSet;
 
@@ -85,7 +86,7 @@ impl Seen<'_> {
         }
         let behind = leader.applied.saturating_sub(new.applied);
         if behind > CAUGHT_UP_ENTRIES {
-            return Action::Wait(format!("the new node is {behind} entries behind"));
+            return Action::Wait(format!("the new node is {} behind", text::count(behind, "entry")));
         }
         Action::Move(ReplaceStep::Swapping)
     }
@@ -165,7 +166,12 @@ impl Seen<'_> {
     /// Waits for the first node that is up and not ready, if there is one.
     fn not_ready(&self) -> Option<Action> {
         let status = self.up().find(|status| !status.ready)?;
-        Some(Action::Wait(format!("node {} waits for {}", status.node, status.waits_for.join(", "))))
+        Some(Action::Wait(format!(
+            "node {}-{} is waiting for {}",
+            status.cell,
+            status.node,
+            status.waits_for.join(", ")
+        )))
     }
 
     fn says(&self, node: NodeId) -> Option<&NodeStatus> {
@@ -182,9 +188,9 @@ impl Seen<'_> {
 /// Waits while copies are missing. An unknown number counts as missing: stopping another node could remove the last copy.
 fn lacking<'s>(mut nodes: impl Iterator<Item = &'s NodeStatus>) -> Option<Action> {
     match nodes.try_fold(0_u64, |sum, status| Some(sum + status.missing_copies?)) {
-        None => Some(wait("the cell does not say yet whether copies are missing")),
+        None => Some(wait("the cell has not reported yet whether copies are missing")),
         Some(0) => None,
-        Some(missing) => Some(Action::Wait(format!("{missing} copies are missing"))),
+        Some(missing) => Some(Action::Wait(format!("{} missing", text::count(missing, "chunk copy")))),
     }
 }
 

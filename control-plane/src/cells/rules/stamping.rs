@@ -5,7 +5,7 @@ use crate::{
     directory::rules::cell,
     limits::CERTIFICATION_DEADLINE,
 };
-use bulkhead_model::{CellId, api::control_plane::CellState};
+use bulkhead_model::{CellId, api::control_plane::CellState, text};
 use std::time::Duration;
 
 /// State of a cell's certification.
@@ -46,6 +46,7 @@ pub enum Step {
 /// Known state of a cell.
 #[derive(Debug, Clone)]
 pub struct Facts<'a> {
+    pub cell: &'a CellId,
     pub state: &'a CellState,
     /// The answers of its nodes, in order.
     pub seen: &'a [NodesSeen],
@@ -72,10 +73,10 @@ pub fn decide(facts: &Facts<'_>) -> Step {
         CellState::Provisioning if answers => Step::Move(CellState::Forming),
         CellState::Forming if ready => Step::Move(CellState::Certifying),
         CellState::Provisioning | CellState::Forming if late => {
-            fail(format!("not done after {} s: {}", patience.as_secs(), summary(seen)))
+            fail(format!("timed out after {}: {}", text::duration(*patience), summary(facts.cell, seen)))
         }
         CellState::Forming if answers => Step::Form,
-        CellState::Provisioning | CellState::Forming => Step::Wait(summary(seen)),
+        CellState::Provisioning | CellState::Forming => Step::Wait(summary(facts.cell, seen)),
         CellState::Certifying => certifying(facts, ready),
         CellState::Dismantling { .. } => Step::Remove,
         CellState::Active
@@ -93,26 +94,28 @@ fn certifying(facts: &Facts<'_>, ready: bool) -> Step {
         Trial::Waived => Step::Waive,
         Trial::Failed(why) => fail(format!("certification failed: {why}")),
         Trial::Running if *age > CERTIFICATION_DEADLINE => {
-            fail(format!("certification was not done after {} s", CERTIFICATION_DEADLINE.as_secs()))
+            fail(format!("certification timed out after {}", text::duration(CERTIFICATION_DEADLINE)))
         }
         Trial::Running => Step::Wait("its certification".into()),
-        Trial::OfAnother(cell) => Step::Wait(format!("the certification of {cell}, which uses the machine alone")),
+        Trial::OfAnother(cell) => {
+            Step::Wait(format!("the certification of {cell}, which needs exclusive use of the machine"))
+        }
         // All nodes must be ready, and run the same build, when certification begins and when its document is checked.
         Trial::NotBegun if ready => with_build(seen, |build| Step::BeginTrial { build }),
         Trial::Document(document) if ready => {
             with_build(seen, |build| Step::Judge { document: document.clone(), build })
         }
         Trial::NotBegun | Trial::Document(_) if *age > CERTIFICATION_DEADLINE => {
-            fail(format!("not ready after {} s: {}", CERTIFICATION_DEADLINE.as_secs(), summary(seen)))
+            fail(format!("not ready after {}: {}", text::duration(CERTIFICATION_DEADLINE), summary(facts.cell, seen)))
         }
-        Trial::NotBegun | Trial::Document(_) => Step::Wait(summary(seen)),
+        Trial::NotBegun | Trial::Document(_) => Step::Wait(summary(facts.cell, seen)),
     }
 }
 
 fn with_build(seen: &[NodesSeen], step: impl FnOnce(String) -> Step) -> Step {
     match one_build(seen) {
         Ok(build) => step(build),
-        Err(builds) => fail(format!("its nodes are of different builds: {builds}")),
+        Err(builds) => fail(format!("its nodes run different builds: {builds}")),
     }
 }
 
@@ -121,11 +124,11 @@ fn fail(why: String) -> Step {
 }
 
 /// The reason of each node that is not ready.
-pub fn summary(seen: &[NodesSeen]) -> String {
+pub fn summary(cell: &CellId, seen: &[NodesSeen]) -> String {
     let one = |(index, seen): (usize, &NodesSeen)| match seen {
-        NodesSeen::Silent(why) => Some(format!("node {} does not answer ({why})", index + 1)),
+        NodesSeen::Silent(why) => Some(format!("node {cell}-{} does not answer ({why})", index + 1)),
         NodesSeen::Stranger(who) => Some(who.clone()),
-        NodesSeen::WaitsFor(what) => Some(format!("node {} waits for {}", index + 1, what.join(", "))),
+        NodesSeen::WaitsFor(what) => Some(format!("node {cell}-{} is waiting for {}", index + 1, what.join(", "))),
         NodesSeen::Ready { .. } => None,
     };
     seen.iter().enumerate().filter_map(one).collect::<Vec<_>>().join("; ")
@@ -137,6 +140,10 @@ mod tests {
     use crate::limits::CELL_STEP_DEADLINE;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    fn c1() -> CellId {
+        "c1".parse().expect("a label")
+    }
 
     fn silent() -> NodesSeen {
         NodesSeen::Silent("refused".into())
@@ -151,13 +158,13 @@ mod tests {
     }
 
     fn step(state: &CellState, seen: &[NodesSeen], trial: Trial, age: Duration) -> Step {
-        decide(&Facts { state, seen, trial, age, patience: CELL_STEP_DEADLINE })
+        decide(&Facts { cell: &c1(), state, seen, trial, age, patience: CELL_STEP_DEADLINE })
     }
 
     #[test]
     fn a_cell_moves_on_only_when_all_its_nodes_do() {
         let (young, old) = (SECOND, CELL_STEP_DEADLINE + SECOND);
-        let wait = |seen: &[NodesSeen]| Step::Wait(summary(seen));
+        let wait = |seen: &[NodesSeen]| Step::Wait(summary(&c1(), seen));
         let table = [
             (CellState::Requested, vec![], young, Step::Move(CellState::Provisioning)),
             (CellState::Provisioning, vec![ready(), silent()], young, wait(&[ready(), silent()])),
@@ -178,7 +185,7 @@ mod tests {
     #[test]
     fn a_cell_that_takes_too_long_fails_with_the_cause() {
         let seen = [ready(), NodesSeen::Silent("connection refused".into())];
-        let why = "not done after 90 s: node 2 does not answer (connection refused)".into();
+        let why = "timed out after 1m 30s: node c1-2 does not answer (connection refused)".into();
         let late = step(&CellState::Provisioning, &seen, Trial::NotBegun, CELL_STEP_DEADLINE + SECOND);
         assert_eq!(late, Step::Move(CellState::Failed { why }));
     }
@@ -200,12 +207,12 @@ mod tests {
         let judge = Step::Judge { document: "d".into(), build: "1".into() };
         let table = [
             (vec![ready(), ready()], Trial::NotBegun, Step::BeginTrial { build: "1".into() }),
-            (vec![ready(), silent()], Trial::NotBegun, Step::Wait(summary(&[ready(), silent()]))),
+            (vec![ready(), silent()], Trial::NotBegun, Step::Wait(summary(&c1(), &[ready(), silent()]))),
             // The certification stops nodes itself.
             (vec![ready(), silent()], Trial::Running, Step::Wait("its certification".into())),
-            (vec![ready(), silent()], document(), Step::Wait(summary(&[ready(), silent()]))),
+            (vec![ready(), silent()], document(), Step::Wait(summary(&c1(), &[ready(), silent()]))),
             (vec![ready(), ready()], document(), judge),
-            (vec![ready(), other], document(), failed("its nodes are of different builds: 1, 2")),
+            (vec![ready(), other], document(), failed("its nodes run different builds: 1, 2")),
             (vec![ready()], Trial::Failed("w".into()), failed("certification failed: w")),
             (vec![ready()], Trial::Waived, Step::Waive),
         ];

@@ -1,4 +1,4 @@
-//! What keeps a cell from its next step. It is said in the cell's operation, once it has lasted for some passes.
+//! Records an error in a cell's operation after several consecutive passes have failed.
 
 use crate::limits::FAILED_PASSES_TOLD;
 use bulkhead_model::CellId;
@@ -16,11 +16,11 @@ impl Troubles {
     pub fn count(&mut self, cell: &CellId, failure: Option<&str>) -> Option<String> {
         let Some(why) = failure else {
             let last = self.0.remove(cell)?;
-            return (last >= FAILED_PASSES_TOLD).then(|| "goes on".into());
+            return (last >= FAILED_PASSES_TOLD).then(|| "resumed".into());
         };
         let count = self.0.entry(cell.clone()).or_default();
         *count = count.saturating_add(1);
-        (*count == FAILED_PASSES_TOLD).then(|| format!("{CANNOT_GO_ON}, and tries again: {why}"))
+        (*count == FAILED_PASSES_TOLD).then(|| format!("{CANNOT_GO_ON} (will retry): {why}"))
     }
 }
 
@@ -38,7 +38,7 @@ mod tests {
         assert_eq!(troubles.count(&cell, None), None, "nobody was told");
         let told = failures(&mut troubles, FAILED_PASSES_TOLD * 3);
         assert!(matches!(&told[..], [one] if one.ends_with("no disk")), "{told:?}");
-        assert_eq!(troubles.count(&cell, None).as_deref(), Some("goes on"));
+        assert_eq!(troubles.count(&cell, None).as_deref(), Some("resumed"));
         assert_eq!(troubles.count(&cell, None), None);
     }
 }

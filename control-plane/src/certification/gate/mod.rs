@@ -1,11 +1,11 @@
-//! The certificate gate: no cell takes an account without a certificate that is valid for its blueprint and its build. Pure.
+//! The certificate gate: a cell accepts accounts only with a certificate that is valid for its blueprint and build. Pure.
 //!
-//! [`certificate::verify`] checks the certificate: signature first, then time, blueprint, build, cell, profile, and every figure against its threshold.
-//! Full certifications must also lie within a band around the blueprint's reference. For quick ones, made on a machine that does other work too, figures
-//! outside the band are reported but do not decide.
+//! [`certificate::verify`] checks the signature, validity period, blueprint, build, cell and profile, then each result against its threshold. A full
+//! certification must also be within a band around the blueprint's reference. Quick certifications run on shared machines, so their deviations are
+//! only reported.
 //!
-//! A cell with tenants cannot be certified again. Its own certificate stays valid for its machines, however old it is. If its nodes now run another
-//! build, that build must be proven for the blueprint, in any cell ([`vouched`]).
+//! A cell with tenants cannot be certified again, so its certificate stays valid for its machines regardless of age. After an upgrade, the new build
+//! must have been proven in some cell with the same blueprint ([`vouched`]).
 
 use crate::directory::record::Certified;
 use bulkhead_model::{
@@ -39,8 +39,8 @@ pub enum GateError {
     #[error("the certificate is not valid: {0}")]
     Refused(#[from] certificate::Refusal),
     #[error(
-        "its certificate is for another build, {found}, than its nodes run, and its blueprint has no proof of {running} yet: \
-         `bulkhead rollout start --build {running}` or `bulkhead cell stamp` makes one"
+        "its certificate is for build {found}, but its nodes run {running}, which is not yet certified for this \
+         blueprint; run `bulkhead rollout start --build {running}` or `bulkhead cell stamp`"
     )]
     UntriedBuild { found: String, running: String },
 }

@@ -1,4 +1,4 @@
-//! How a command travels through the log: with its time, its caller, and the tag of its subject.
+//! The envelope of a command in the log: its time, its caller and the tag of its command set.
 
 use super::Command;
 use crate::directory::format::{self, NEWEST, Record, V2};

@@ -1,11 +1,11 @@
-//! What a command did, or why it was refused. Formats are frozen.
+//! The results of commands and the reasons for refusing them. Formats are frozen.
 
 use crate::directory::{
     record::Answered,
     rules::{account, cell},
 };
 use bulkhead_model::{
-    AccessKeyId, AccountId, CellId, ClaimId, Epoch, FleetId, HostName, NodeId, api::control_plane::AccountState,
+    AccessKeyId, AccountId, CellId, ClaimId, Epoch, FleetId, HostName, NodeId, api::control_plane::AccountState, text,
 };
 use serde::{Deserialize, Serialize};
 
@@ -43,105 +43,111 @@ pub enum Done {
 /// Why a command was refused and changed nothing. The text is shown to the caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    #[error("the id {0} is taken")]
+    #[error("account id {0} is already in use")]
     AccountIdTaken(AccountId),
-    #[error("the access key id is taken")]
+    #[error("the access key id is already in use")]
     KeyIdTaken,
     #[error("the email address belongs to account {account}; {}", account::holds_email(*.state))]
     EmailTaken { account: AccountId, state: AccountState },
     #[error("no active cell has room for another account; stamp one with `bulkhead cell stamp`")]
     NoRoom,
-    #[error("there is no account {0}; `bulkhead account list` shows all")]
+    #[error("account {0} not found; list accounts with `bulkhead account list`")]
     NoSuchAccount(AccountId),
-    #[error("account {account} is {state:?}; only an active account can do this{}", account::way_back(*.state))]
+    #[error("account {account} is {state:?}, but this operation requires an active account{}", account::way_back(*.state))]
     AccountNotActive { account: AccountId, state: AccountState },
-    #[error("account {account} is {state:?}; deletion has not begun")]
+    #[error("account {account} is {state:?} and is not being deleted")]
     AccountNotDeleting { account: AccountId, state: AccountState },
-    #[error("account {account} still has {buckets} buckets; delete them first")]
+    #[error("account {account} still has {}; delete all buckets first", text::count(.buckets, "bucket"))]
     AccountNotEmpty { account: AccountId, buckets: u64 },
-    #[error("account {account} has {keys} of at most {max} access keys; delete one first")]
+    #[error("account {account} has reached the limit on access keys ({keys} of {max}); delete one first")]
     TooManyKeys { account: AccountId, keys: u64, max: u64 },
-    #[error("account {account} has no access key {key}; `bulkhead key list {account}` shows those it has")]
+    #[error("account {account} has no access key {key}; list its keys with `bulkhead key list {account}`")]
     NoSuchKey { account: AccountId, key: AccessKeyId },
-    #[error("access key {0} is gone or being deleted; `bulkhead key create` makes another")]
+    #[error("access key {0} was deleted or is being deleted; create another with `bulkhead key create`")]
     KeyGone(AccessKeyId),
-    #[error("access key {0} is in use; deletion has not begun")]
+    #[error("access key {0} is in use and is not being deleted")]
     KeyNotDeleting(AccessKeyId),
-    #[error("there is no cell {0}; `bulkhead cell list` shows all")]
+    #[error("cell {0} not found; list cells with `bulkhead cell list`")]
     NoSuchCell(CellId),
     #[error(
-        "cell {cell} exists with blueprint {blueprint} ({blueprint_hash}); a cell never changes its blueprint: choose another name"
+        "cell {cell} already exists with blueprint {blueprint} ({blueprint_hash}), which cannot be changed; choose another name"
     )]
     CellExists { cell: CellId, blueprint: String, blueprint_hash: String },
-    #[error("the fleet has {cells} of at most {max} cells; retire one first")]
+    #[error("the fleet has reached the limit on cells ({cells} of {max}); retire one first")]
     TooManyCells { cells: u64, max: u64 },
-    #[error("cell {cell} is {from}; only one that is {} can become {to}", cell::before(.to))]
+    #[error("cell {cell} is {from}, but must be {} to become {to}", cell::before(.to))]
     IllegalCellMove { cell: CellId, from: String, to: String },
-    #[error("cell {0} has its addresses already")]
+    #[error("cell {0} already has addresses assigned")]
     CellPlanned(CellId),
-    #[error("cell {cell} is {state}; only an active cell's nodes are replaced: stamp it again")]
+    #[error("cell {cell} is {state}, and nodes can only be replaced in an active cell; stamp the cell again")]
     CellNotActive { cell: CellId, state: String },
-    #[error("cell {cell} has no node {node}; `bulkhead cell show {cell}` shows those it has")]
+    #[error("node {cell}-{node} not found; list the cell's nodes with `bulkhead cell show {cell}`")]
     NoSuchNode { cell: CellId, node: NodeId },
     #[error(
-        "node {old} of cell {cell} is being replaced by node {new}; the cell cannot spare another until that is done. If node {new} is dead, \
-         replace that one. If the replacement waits for a node whose data is gone, replace that node with --lost"
+        "node {cell}-{old} is being replaced by node {cell}-{new}, and a cell can replace only one node at a time. \
+         If node {cell}-{new} has failed, replace it. If the replacement is waiting for a node that has lost its \
+         data, replace that node with --lost"
     )]
     ReplacementUnderWay { cell: CellId, old: NodeId, new: NodeId },
-    #[error("cell {cell} has no replacement by node {node} in a step that allows this")]
+    #[error("node {cell}-{node} is not at a replacement step that allows this change")]
     NoSuchReplacement { cell: CellId, node: NodeId },
     #[error("the bucket name belongs to another account; choose another name")]
     BucketTaken,
-    #[error("account {account} holds {buckets} of at most {max} bucket names; delete a bucket first")]
+    #[error("account {account} has reached the limit on buckets ({buckets} of {max}); delete a bucket first")]
     TooManyBuckets { account: AccountId, buckets: u64, max: u64 },
     // From here on: version 2.
     #[error("cell {cell} has changed to {state} in the meantime")]
     CellMoved { cell: CellId, state: String },
-    #[error("cell {cell} has {accounts} accounts; `bulkhead cell drain {cell}` moves them away")]
+    #[error("cell {cell} still has {}; empty it with `bulkhead cell drain {cell}`", text::count(.accounts, "account"))]
     CellHasAccounts { cell: CellId, accounts: u64 },
     #[error("cell {cell} is {state}; it must be {accepted}")]
     CellCannot { cell: CellId, state: String, accepted: String },
     #[error(
-        "cell {cell} cannot be opened: {why}; `bulkhead cell certify {cell} --certificate FILE` gives it a valid certificate"
+        "cell {cell} cannot be opened: {why}; add a valid certificate with `bulkhead cell certify {cell} --certificate FILE`"
     )]
     CellUnvouched { cell: CellId, why: String },
-    #[error("no cell takes this account: {why}")]
+    #[error("no cell can accept this account: {why}")]
     NoCellFits { why: String },
-    #[error("there is no operation {0}; `bulkhead operation list` shows the last ones")]
+    #[error("operation {0} not found; list recent operations with `bulkhead operation list`")]
     NoSuchOperation(u64),
-    #[error("token {0} exists already; revoke it first, or choose another name")]
+    #[error("token {0} already exists; revoke it first, or choose another name")]
     TokenExists(String),
-    #[error("there is no token {0}; `bulkhead token list` shows all")]
+    #[error("token {0} not found; list tokens with `bulkhead token list`")]
     NoSuchToken(String),
-    #[error("the fleet has {tokens} of at most {max} tokens; revoke one first")]
+    #[error("the fleet has reached the limit on tokens ({tokens} of {max}); revoke one first")]
     TooManyTokens { tokens: u64, max: u64 },
-    #[error("idempotency key {0} was used for another request; a new request needs a new key")]
+    #[error("idempotency key {0} was already used for a different request; use a new key")]
     IdempotencyMismatch(String),
     #[error(
-        "account {account} is {state:?}; only one that is {} can become {to:?}{}", account::before(*.to), account::way_back(*.state)
+        "account {account} is {state:?}, but must be {} to become {to:?}{}", account::before(*.to), account::way_back(*.state)
     )]
     IllegalAccountMove { account: AccountId, state: AccountState, to: AccountState },
     // From here on: version 3.
     #[error(
-        "{setting} is at version {version}, but the change expects version {expected}: read the setting again, then decide"
+        "{setting} is at version {version}, but the change expects version {expected}; review the current value and retry"
     )]
     SettingStale { setting: String, expected: u64, version: u64 },
     #[error(
-        "a change of {setting} is under way and has reached {reached} of {cells} cells; wait, or take it back with `bulkhead setting rollback {setting}`"
+        "a change to {setting} is in progress and has reached {reached} of {}; wait, or undo it with `bulkhead setting rollback {setting}`",
+        text::count(.cells, "cell")
     )]
     SettingUnderWay { setting: String, reached: u64, cells: u64 },
-    #[error("{0} has no rollout for which this step is possible")]
+    #[error("{0} has no rollout in a state that allows this step")]
     NoRollout(String),
-    #[error("{0} has no earlier state to go back to; change it with `bulkhead setting set {0}`")]
+    #[error("{0} has no earlier value to roll back to; change it with `bulkhead setting set {0}`")]
     NothingToRollBack(String),
-    #[error("the setting would have values for {targets} cells, at most {max} are allowed; set it for the fleet")]
+    #[error(
+        "the setting would have separate values for {targets} cells, but the limit is {max}; set it for the whole fleet instead"
+    )]
     TooManyTargets { targets: u64, max: u64 },
     // From here on: version 7.
-    #[error("the directory belongs to fleet {0} already, and only an empty one is filled from a copy or from cells")]
+    #[error(
+        "the directory already belongs to fleet {0}; recovery from a snapshot or from cells requires an empty directory"
+    )]
     FleetKnown(FleetId),
     #[error("the directory is not being recovered")]
     NotRecovering,
-    #[error("cell {cell} cannot reserve this for account {account}: {why}")]
+    #[error("cell {cell} cannot reserve this capacity for account {account}: {why}")]
     CannotReserve { account: AccountId, cell: CellId, why: String },
     #[error("account {account} is {state:?}; only a deleted account can be undeleted")]
     AccountNotDeleted { account: AccountId, state: AccountState },
@@ -149,7 +155,7 @@ pub enum Refusal {
     #[error("account {account} cannot move: {why}")]
     CannotMove { account: AccountId, why: String },
     // From here on: version 10.
-    #[error("there is no host {0}; `bulkhead host list` shows all")]
+    #[error("host {0} not found; list hosts with `bulkhead host list`")]
     NoSuchHost(HostName),
     #[error("{why}")]
     Host { why: String },

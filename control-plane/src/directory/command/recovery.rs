@@ -1,4 +1,4 @@
-//! Commands that give the fleet its identity, and fill a directory from copies and cells. Formats are frozen.
+//! Commands that set the fleet's identity and rebuild the directory from snapshots and cells. Formats are frozen.
 
 use bulkhead_model::{
     AccessKeyId, AccountId, AccountLimits, CellId, ClaimId, Epoch, FleetId, NodeId, Timestamp,

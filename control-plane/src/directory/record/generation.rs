@@ -1,7 +1,7 @@
-//! The generation of the version numbers that routers and cells see, since version 12.
+//! Generations of the version numbers that routers and cells see, since format 12.
 //!
-//! A directory that went back in time would count through versions that it has used before. A generation therefore starts at a number that is
-//! derived from the clock, which is above every version of the history that was lost.
+//! A directory restored to an earlier state would reuse version numbers. Each generation therefore starts at a number derived from the clock, which
+//! is higher than any version in the lost history.
 
 use super::setting::SettingsVersion;
 use serde::{Deserialize, Serialize};

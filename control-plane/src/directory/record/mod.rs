@@ -274,7 +274,7 @@ impl Cell {
             Vouched::Nothing => Some("it has no certificate".into()),
             Vouched::By(certified) if certified.blueprint_hash != self.blueprint_hash => {
                 let (theirs, ours) = (&certified.blueprint_hash, &self.blueprint_hash);
-                Some(format!("its certificate is of blueprint {theirs}, but it is of {ours}"))
+                Some(format!("its certificate is for blueprint {theirs}, but the cell uses {ours}"))
             }
             Vouched::By(certified) if certified.expires <= now => {
                 Some(format!("its certificate expired at {}", super::rules::cell::time(certified.expires)))

@@ -8,11 +8,11 @@ use bulkhead_service::env::Rng;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAccount {
     #[error(
-        "a name has 1 to {NAME_CHARS_MAX} characters, none of them a control character, and does not begin or end with a space"
+        "a name must have 1 to {NAME_CHARS_MAX} characters, with no control characters and no leading or trailing spaces"
     )]
     Name,
     #[error(
-        "an email address has exactly one '@' with something on both sides, no spaces, and at most {EMAIL_BYTES_MAX} bytes"
+        "an email address must have the form name@domain, with exactly one '@', no spaces, and at most {EMAIL_BYTES_MAX} bytes"
     )]
     Email,
 }
@@ -85,16 +85,17 @@ pub fn may_become(from: AccountState, to: AccountState) -> bool {
 /// Why the email address of an account in this state cannot be reused now, and what to do instead.
 pub fn holds_email(state: AccountState) -> &'static str {
     match state {
-        AccountState::Active | AccountState::Suspended => "use another address, or that account",
+        AccountState::Active | AccountState::Suspended => "use that account or another address",
         AccountState::Creating => {
-            "it is being created, or its creation failed and is undone after two minutes, once its cell answers: use another address, or try again later"
+            "that account is still being created. If its creation failed, it will be removed after two minutes, \
+             provided that its cell is reachable. Use another address, or try again later"
         }
         AccountState::Purging | AccountState::Deleting => {
-            "it is being deleted, which needs its cell: use another address, or try again later"
+            "that account is being deleted, which requires its cell to be reachable. Use another address, or try again later"
         }
         AccountState::Deleted => {
-            "it is deleted and can be undeleted (`bulkhead account undelete`): use another address, or delete its data now with `bulkhead account \
-             delete --purge --now`"
+            "that account is deleted, but `bulkhead account undelete` can still bring it back. Use another address, \
+             or purge the account with `bulkhead account delete --purge --now`"
         }
     }
 }
@@ -102,7 +103,7 @@ pub fn holds_email(state: AccountState) -> &'static str {
 /// The end of a message that refuses something because of this state: how to bring the account back.
 pub fn way_back(state: AccountState) -> &'static str {
     match state {
-        AccountState::Deleted => "; `bulkhead account undelete` brings it back",
+        AccountState::Deleted => "; run `bulkhead account undelete` first",
         AccountState::Creating
         | AccountState::Active
         | AccountState::Suspended

@@ -11,7 +11,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// A name that a new cell may not have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a cell cannot be named router or control-plane: its processes have its name, and would be mistaken for those")]
+#[error("a cell cannot be named router or control-plane, because those names are reserved for other processes")]
 pub struct ReservedName;
 
 /// Checks the name of a new cell.

@@ -1,7 +1,10 @@
 //! How much of its capacity a cell uses, and whether it can take more. Pure.
 
 use crate::limits::{ACCOUNT_SHARE_PERCENT, REOPEN_PERCENT, SOFT_LIMIT_PERCENT, SOFT_LIMIT_THROUGHPUT_PERCENT};
-use bulkhead_model::api::control_plane::{Dimension, Figures};
+use bulkhead_model::{
+    api::control_plane::{Dimension, Figures},
+    text,
+};
 
 /// The percentage of a capacity up to which a cell takes new accounts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,9 +59,15 @@ impl Load {
             // A used-up dimension refuses every account, even one that wants nothing of it.
             if left.free == 0 {
                 let used = self.used.get(dimension);
-                return Some(format!("it uses {used} {dimension} of the {} up to which it takes accounts", left.of));
+                return Some(format!(
+                    "it has reached its soft limit ({} used, limit {})",
+                    amount(dimension, used),
+                    amount(dimension, left.of)
+                ));
             }
-            (want > left.free).then(|| format!("{want} {dimension} are wanted and {} are left", left.free))
+            (want > left.free).then(|| {
+                format!("{} requested, but only {} available", amount(dimension, want), amount(dimension, left.free))
+            })
         })
     }
 
@@ -67,10 +76,13 @@ impl Load {
         let Left { dimension, of, .. } = self.scarcest();
         let (used, most) = (self.used.get(dimension), of - percent_of(of, 100 - REOPEN_PERCENT));
         if used <= most {
-            return "it has room again, and opens once every node of it is seen".into();
+            return "it has room again and will reopen when all of its nodes have reported".into();
         }
         format!(
-            "it uses {used} {dimension} of the {of} up to which it takes accounts, and takes them again from {most} down"
+            "it uses {} (soft limit {}) and will reopen at {} or less",
+            amount(dimension, used),
+            amount(dimension, of),
+            amount(dimension, most)
         )
     }
 
@@ -86,7 +98,11 @@ impl Load {
         let mut exceeded = Dimension::ALL.into_iter().filter(of_one).filter(|one| wanted.get(*one) > self.share(*one));
         exceeded.next().map(|one| {
             let (want, most) = (wanted.get(one), self.share(one));
-            format!("{want} {one} are wanted, and one account gets at most {most}, {ACCOUNT_SHARE_PERCENT}% of a cell")
+            format!(
+                "{} requested, but one account can reserve at most {} ({ACCOUNT_SHARE_PERCENT}% of a cell)",
+                amount(one, want),
+                amount(one, most)
+            )
         })
     }
 
@@ -100,7 +116,10 @@ impl Load {
                 let (want, most) = (raised.get(one), self.capacity.get(one).saturating_sub(others));
                 (want > most).then(|| {
                     format!(
-                        "{want} {one} are wanted, and at most {most} can be had: others hold or have reserved {others}"
+                        "{} requested, but only {} available; other accounts use or reserve {}",
+                        amount(one, want),
+                        amount(one, most),
+                        amount(one, others)
                     )
                 })
             })
@@ -131,6 +150,16 @@ impl Left {
     /// Whether a larger share is left than in `other`. Exact: compares fractions without dividing.
     fn is_more_than(self, other: Self) -> bool {
         u128::from(self.free) * u128::from(other.of) > u128::from(other.free) * u128::from(self.of)
+    }
+}
+
+/// A figure with the unit of its dimension, such as `1.5 GiB` or `3 objects`.
+pub fn amount(dimension: Dimension, figure: u64) -> String {
+    match dimension {
+        Dimension::Accounts => text::count(figure, "account"),
+        Dimension::Bytes => text::bytes(figure),
+        Dimension::Objects => text::count(figure, "object"),
+        Dimension::Requests => format!("{}/s", text::count(figure, "request")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The listener for machines that join. They have no certificate yet, so an invitation is all that lets them in.
+//! The listener for joining machines. They have no TLS certificate yet, so they authenticate with an invitation.
 
 use super::hosts;
 use crate::{
@@ -101,7 +101,7 @@ fn check(enrol: &Enrol) -> Result<(), String> {
     let Enrol { name, address, token, public_key, build, machine, .. } = enrol;
     let secret = token.0.strip_prefix(&format!("{name}."));
     if secret.is_none_or(|secret| Token::new(secret).is_err()) {
-        return Err(format!("token must be `{name}.` and a secret"));
+        return Err(format!("token must be `{name}.` followed by a secret"));
     }
     if hex::decode(public_key).map_or(true, |key| key.len() != PUBLIC_KEY_BYTES) {
         return Err(format!("public_key must be a P-256 point of {PUBLIC_KEY_BYTES} bytes in hex"));
@@ -110,11 +110,11 @@ fn check(enrol: &Enrol) -> Result<(), String> {
         return Err("machine.id must have at most 64 characters".into());
     }
     if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
-        return Err(format!("other machines cannot call {address}: name another with --address"));
+        return Err(format!("other machines cannot connect to {address}; specify another address with --address"));
     }
     if build != build::own() {
         return Err(format!(
-            "the machine has build {build}, and the control plane {}: install the same package",
+            "the machine has build {build}, but the control plane runs {}; install the same package",
             build::own()
         ));
     }

@@ -50,7 +50,11 @@ pub fn routes(routes: Routes) -> Routes {
 
 pub(super) fn hosts(cx: &Context) -> Result<&Hosts, Failure> {
     let hosts = cx.provisioner.hosts().map(|hosts| &**hosts);
-    hosts.ok_or_else(|| Failure::conflict("this fleet does not run on hosts: `bulkhead init` begins one that does"))
+    hosts.ok_or_else(|| {
+        Failure::conflict(
+            "this fleet does not run on hosts; host commands require a fleet created with `bulkhead init`",
+        )
+    })
 }
 
 async fn propose(cx: &Context, command: HostCommand) -> Result<(), Failure> {
@@ -66,7 +70,7 @@ async fn invite(
     let (hosts, blueprints) = (hosts(&cx)?, &cx.provisioner.blueprints);
     if !(1..=INVITATION_SECONDS_MAX).contains(&seconds) {
         return Err(Failure::invalid(format!(
-            "an invitation is valid for 1 to {INVITATION_SECONDS_MAX} seconds, not {seconds}"
+            "an invitation must be valid for 1 to {INVITATION_SECONDS_MAX} seconds, not {seconds}"
         )));
     }
     let known = blueprints.names().into_iter().filter_map(|name| blueprints.fresh(&name).ok());
@@ -74,11 +78,11 @@ async fn invite(
     if !azs.contains(&az) {
         let azs = azs.iter().map(Az::as_str).collect::<Vec<_>>().join(", ");
         return Err(Failure::invalid(format!(
-            "no blueprint has an AZ {az}, so no cell could use the host: choose one of {azs}"
+            "AZ {az} is not in any blueprint, so no cell could use the host; choose one of {azs}"
         )));
     }
     let fingerprint =
-        tls::fingerprint(&hosts.ca()?).ok_or_else(|| Failure::failed("the CA's file holds no certificate"))?;
+        tls::fingerprint(&hosts.ca()?).ok_or_else(|| Failure::failed("the CA file contains no certificate"))?;
     let (token, expires_at) = (secrets::secret(&cx.env.rng), cx.env.clock.wall().plus(Duration::from_secs(seconds)));
     propose(&cx, HostCommand::InviteHost { digest: digest(token.as_bytes()), az, roles, seconds }).await?;
     let invited = Invited { token: Secret(token), fingerprint, control_plane: hosts.control_plane(), expires_at };

@@ -1,4 +1,4 @@
-//! `/v1/servers`: for the supervisors of machines that Terraform has made.
+//! `/v1/servers`: called by the supervisors on machines created by Terraform.
 
 use crate::{
     context::Context,
@@ -19,7 +19,9 @@ use axum::{
 };
 
 fn supervisors(cx: &Context) -> Result<&Supervisors, Failure> {
-    cx.provisioner.supervisors().ok_or_else(|| Failure::not_found("only a fleet that Terraform makes has supervisors"))
+    cx.provisioner
+        .supervisors()
+        .ok_or_else(|| Failure::not_found("supervisors exist only in fleets provisioned with Terraform"))
 }
 
 pub async fn report(State(cx): State<Context>, Body(report): Body<ServerReport>) -> Reply<ServerOrders> {

@@ -1,4 +1,4 @@
-//! Hosts: who joins, which node is where, and whose turn it is.
+//! Applies host commands: enrolment, node assignment and maintenance turns.
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -52,14 +52,16 @@ pub fn run(set: &mut ChangeSet<'_>, command: HostCommand) -> Decision {
         }
         HostCommand::TurnHost { name, from, to } => change(set, &name, |record| {
             if record.turn != from || !from.may_become(&to) {
-                return Err(format!("host {name} has changed in the meantime: `bulkhead host list`"));
+                return Err(format!(
+                    "host {name} was changed by another operation; check `bulkhead host list` and retry"
+                ));
             }
             let other = all.iter().find(|(_, other)| other.turn.is_out() && other.az != record.az);
             if let Some((other, _)) = other.filter(|_| to.is_out()) {
-                return Err(format!("host {other} of another AZ is not back yet"));
+                return Err(format!("host {other} in another AZ is still out of service"));
             }
             if let Some(restart) = restart.filter(|_| to.is_out() && !from.is_out()) {
-                return Err(format!("a rollout restarts {} at the moment", restart.process));
+                return Err(format!("a rollout is currently restarting {}", restart.process));
             }
             record.turn = to;
             Ok(())
@@ -75,7 +77,9 @@ fn invite(set: &mut ChangeSet<'_>, digest: &str, invitation: &Invitation) -> Dec
     let is_old = |(_, known): &(String, Invitation)| known.expires.plus(INVITATION_KEPT) < set.time();
     let (old, kept): (Vec<_>, Vec<_>) = super::read::invitations(set.view)?.into_iter().partition(is_old);
     if kept.len() >= INVITATIONS_MAX {
-        return Err(refused(format!("{INVITATIONS_MAX} hosts were invited within a day: try again tomorrow")));
+        return Err(refused(format!(
+            "the limit of {INVITATIONS_MAX} invitations per day has been reached; try again tomorrow"
+        )));
     }
     old.iter().for_each(|(digest, _)| set.put_invitation(digest, None));
     set.put_invitation(digest, Some(invitation));
@@ -101,7 +105,7 @@ fn enrol(
         return if all.iter().any(is_same) { Ok(Done::Ok) } else { Err(refused(hosts::rules::USED.into())) };
     }
     if all.len() >= HOSTS_MAX {
-        return Err(refused(format!("the fleet has {HOSTS_MAX} hosts, and takes no more: remove one first")));
+        return Err(refused(format!("the fleet has reached the limit of {HOSTS_MAX} hosts; remove one first")));
     }
     if read::hosts::removed(set.view, &record.token_digest)?.is_some() {
         return Err(refused(hosts::rules::REMOVED.into()));
@@ -126,14 +130,14 @@ fn place(name: &HostName, record: &mut HostRecord, node: NodeRef, desired: Optio
             // Beside its own predecessor, which has stopped, or alone.
             let is_in_the_way = |placed: &&Placed| placed.node.cell != node.cell || placed.desired == DesiredState::Run;
             if let Some(other) = record.nodes.iter().find(is_in_the_way) {
-                return Err(format!("host {name} has node {} already", other.node.name()));
+                return Err(format!("host {name} already has node {}", other.node.name()));
             }
             record.nodes.push(Placed { node, desired });
         }
         (Some(_) | None, None) => {}
     }
     if record.running().count() > 1 {
-        return Err(format!("host {name} runs another node already"));
+        return Err(format!("host {name} already runs another node"));
     }
     Ok(())
 }

@@ -102,15 +102,18 @@ pub fn says(result: Result<(), String>, words: &str) {
 fn an_invitation_admits_one_machine_once_and_in_time() {
     let mut fleet = Fleet::with_hosts(1);
     assert_eq!(fleet.enrol("1", 1, record(1)), Ok(()), "its answer was lost");
-    says(fleet.enrol("1", 2, record(2)), "used already");
-    says(fleet.enrol("1", 2, HostRecord { token_digest: "t1".into(), ..record(2) }), "used already");
-    says(fleet.enrol("none", 2, record(2)), "knows no such token");
+    says(fleet.enrol("1", 2, record(2)), "already been used");
+    says(fleet.enrol("1", 2, HostRecord { token_digest: "t1".into(), ..record(2) }), "already been used");
+    says(fleet.enrol("none", 2, record(2)), "unknown invitation token");
     fleet.invite("2");
     says(fleet.enrol("2", 1, record(2)), "choose another --name");
-    says(fleet.enrol("2", 2, HostRecord { address: record(1).address, ..record(2) }), "host h1 has the address");
+    says(
+        fleet.enrol("2", 2, HostRecord { address: record(1).address, ..record(2) }),
+        "host h1 already has the address",
+    );
     says(fleet.enrol("2", 2, HostRecord { machine: record(1).machine, ..record(2) }), "If it is a clone");
     fleet.time = Timestamp(60_001);
-    says(fleet.enrol("2", 2, record(2)), "was valid until");
+    says(fleet.enrol("2", 2, record(2)), "token expired at");
     fleet.host(HostCommand::RemoveHost { name: name(1) }).expect("it has no node");
     fleet.invite("3");
     says(fleet.enrol("3", 1, record(1)), "--wipe");
@@ -122,10 +125,10 @@ fn a_host_never_runs_two_nodes_and_is_not_removed_with_one() {
     let place =
         |cell, n, desired| HostCommand::PlaceNode { name: name(1), node: node(cell, n), desired: Some(desired) };
     fleet.host(place("c1", 1, DesiredState::Run)).expect("it is free");
-    says(fleet.host(place("c1", 4, DesiredState::Run)), "has node c1-1 already");
+    says(fleet.host(place("c1", 4, DesiredState::Run)), "already has node c1-1");
     says(fleet.host(HostCommand::RemoveHost { name: name(1) }), "node replace --cell c1 --node 1");
     fleet.host(place("c1", 1, DesiredState::Stop)).expect("placed");
-    says(fleet.host(place("c2", 1, DesiredState::Run)), "has node c1-1 already");
+    says(fleet.host(place("c2", 1, DesiredState::Run)), "already has node c1-1");
     fleet.host(place("c1", 4, DesiredState::Run)).expect("in the place of the stopped one");
     says(fleet.host(place("c1", 1, DesiredState::Run)), "runs another node");
 }
@@ -134,7 +137,7 @@ fn a_host_never_runs_two_nodes_and_is_not_removed_with_one() {
 fn hosts_of_two_azs_are_never_out_together() {
     let mut fleet = Fleet::with_hosts(4);
     fleet.turn(1, Turn::None, Turn::Restarting).expect("nobody is out");
-    says(fleet.turn(2, Turn::None, Turn::Restarting), "host h1 of another AZ");
+    says(fleet.turn(2, Turn::None, Turn::Restarting), "host h1 in another AZ");
     fleet.turn(4, Turn::None, Turn::AwaitsDrain).expect("it only asks");
     fleet.turn(4, Turn::AwaitsDrain, Turn::Drained { boot: "b".into() }).expect("the same AZ");
 }
@@ -169,11 +172,11 @@ fn a_host_has_its_turn_only_while_its_cell_can_spare_it_and_until_its_node_is_re
     assert_eq!(next(|_, _| ()), Next::Turn(Turn::Restarting));
     assert_eq!(next(|hosts, _| not_ready(&mut hosts[1])), waits("node c1-2 to be ready"));
     assert_eq!(next(|hosts, _| hosts[2].report = None), waits("node c1-3 to be ready"));
-    assert_eq!(next(|hosts, _| hosts[2].record.turn = Turn::Restarting), waits("host h3 to be back"));
+    assert_eq!(next(|hosts, _| hosts[2].record.turn = Turn::Restarting), waits("host h3 to return to service"));
     assert_eq!(next(|_, cell| cell.state = CellState::Certifying), waits("cell c1 to be certified"));
     assert_eq!(next(|hosts, _| hosts[0].record.turn = Turn::Restarting), Next::Turn(Turn::None));
     let old_report = next(|hosts, _| (hosts[0].record.turn, hosts[0].record.version) = (Turn::Restarting, 2));
-    assert_eq!(old_report, waits("the host to take its orders"));
+    assert_eq!(old_report, waits("the host to apply its new configuration"));
     let starting = next(|hosts, _| {
         hosts[0].record.turn = Turn::Restarting;
         not_ready(&mut hosts[0]);

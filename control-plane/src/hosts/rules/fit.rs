@@ -1,6 +1,6 @@
-//! Proposes a blueprint for the machines that a fleet has: `small`, scaled to the weakest of them. Pure.
+//! Proposes a blueprint by scaling `small` to the fleet's weakest host. Pure.
 //!
-//! The figures are a cautious guess. A certification tries them.
+//! The figures are conservative estimates that certification then verifies.
 
 use crate::provision::{blueprints::built_in, hosts::wire::Host};
 use bulkhead_model::{
@@ -37,9 +37,7 @@ pub fn propose(name: &str, hosts: &[Host]) -> Result<Blueprint, String> {
             .filter_map(|host| Some((host.report.as_ref()?.free_bytes, &host.machine)))
             .max_by_key(|(free, _)| *free);
         chosen.push(
-            best.ok_or_else(|| {
-                format!("{az} has no free host that reports: `bulkhead host invite --az {az}` adds one")
-            })?,
+            best.ok_or_else(|| format!("{az} has no free host online; add one with `bulkhead host invite --az {az}`"))?,
         );
     }
     let least =

@@ -15,12 +15,12 @@ pub fn usable(
     token_digest: Option<&str>,
     now: Timestamp,
 ) -> Result<Invitation, String> {
-    let another = "`bulkhead host invite` makes another";
+    let another = "create a new token with `bulkhead host invite`";
     match invitation {
-        None => Err(format!("this fleet knows no such token. Was the whole line copied? {another}")),
+        None => Err(format!("unknown invitation token; check that you copied the whole line, or {another}")),
         Some(known) if known.used_by.as_deref().is_some_and(|by| Some(by) != token_digest) => Err(USED.into()),
         Some(known) if known.expires < now => {
-            Err(format!("this token was valid until {}: {another}", crate::directory::rules::cell::time(known.expires)))
+            Err(format!("this token expired at {}; {another}", crate::directory::rules::cell::time(known.expires)))
         }
         Some(known) => Ok(known),
     }

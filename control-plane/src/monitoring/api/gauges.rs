@@ -14,7 +14,7 @@ use metrics::gauge;
 pub fn with_gauges(metrics: Metrics, cx: Context) -> Metrics {
     metrics.sampling(move || {
         if let Err(error) = sample(&cx) {
-            tracing::error!(%error, "the gauges of the fleet cannot be read");
+            tracing::error!(%error, "cannot read the fleet's gauges");
         }
     })
 }

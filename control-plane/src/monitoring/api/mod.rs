@@ -1,4 +1,4 @@
-//! `/v1/health`: everything that is wrong with the fleet.
+//! `/v1/health`: the fleet's current problems.
 
 pub mod certificates;
 pub mod gauges;

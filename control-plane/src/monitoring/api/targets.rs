@@ -1,4 +1,4 @@
-//! `/v1/targets`: where every process of the fleet has its metrics, in the form of Prometheus' HTTP service discovery.
+//! `/v1/targets`: the metrics endpoints of all processes, for Prometheus HTTP service discovery.
 
 use crate::{
     context::Context,

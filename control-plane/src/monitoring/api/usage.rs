@@ -1,4 +1,4 @@
-//! What accounts have used, by hours, days and months.
+//! Account usage by hour, day and month.
 
 use crate::{
     context::Context,

@@ -1,5 +1,5 @@
-//! Asks every process of the fleet how it is, every few seconds, and remembers since when each problem lasts. In memory only: each node of the control plane does
-//! this for itself.
+//! Checks the health of every process every few seconds, and tracks when each problem started. Each control plane node keeps its own results in
+//! memory.
 
 pub mod probes;
 

@@ -193,7 +193,7 @@ impl Prober {
             Ok(_) => (self.unnoted, self.noted_well) = (ProbeNote::default(), is_well.then_some(now)),
             // They may be counted twice, which is better than a breach that is never recorded.
             Err(error) => {
-                tracing::warn!(cell = %self.cell, %error, "results of probes will be recorded with the next round")
+                tracing::warn!(cell = %self.cell, %error, "failed to record probe results; will retry in the next round")
             }
         }
     }
@@ -204,7 +204,11 @@ fn check(answer: &Response<Bytes>, object: &TestObject, kind: comparison::Kind) 
     if !answer.status().is_success() {
         return Err(format!("{} {}", answer.status().as_u16(), element(answer.body(), "Code").next().unwrap_or("")));
     }
-    if object.is_right(kind, answer.body()) { Ok(()) } else { Err("the answer lacks what was just written".into()) }
+    if object.is_right(kind, answer.body()) {
+        Ok(())
+    } else {
+        Err("the response does not contain the data that was just written".into())
+    }
 }
 
 /// The worst problem that can explain failed or slow probes of a cell.

@@ -1,4 +1,4 @@
-//! Problems of a cell as a whole, and of the room in its region.
+//! Detects problems that affect a whole cell, and low capacity in a region.
 
 use super::{Found, outage, warning};
 use crate::{directory::record::Cell, limits::HEADROOM_LOW_PERCENT, monitoring::record::Probed};
@@ -15,11 +15,11 @@ pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str
     let subject = format!("cell {id}");
     let mut found = Vec::new();
     if let Some(why) = down {
-        let help = format!("bulkhead cell show {id}: start nodes until most of them run");
+        let help = format!("find the stopped nodes with `bulkhead cell show {id}`, and start them");
         found.push(outage(
             Kind::CellDown,
             &subject,
-            format!("it serves no requests: {why}"),
+            format!("not serving requests: {why}"),
             "all requests to the cell fail",
             help,
         ));
@@ -28,15 +28,15 @@ pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str
         CellState::Failed { why } => found.push(warning(
             Kind::CellFailed,
             &subject,
-            format!("it could not be made: {why}"),
-            "nothing: it has no accounts",
-            format!("bulkhead cell resume {id}, or bulkhead cell teardown {id}"),
+            format!("stamping failed: {why}"),
+            "none; the cell has no accounts",
+            format!("retry with `bulkhead cell resume {id}`, or remove the cell with `bulkhead cell teardown {id}`"),
         )),
         CellState::Closed { by: ClosedBy::Certificate { why } } => found.push(warning(
             Kind::CellClosed,
             &subject,
-            format!("it takes no new accounts: {why}"),
-            "nothing",
+            format!("closed to new accounts: {why}"),
+            "none",
             format!("bulkhead cell certify {id} --certificate FILE"),
         )),
         CellState::Requested
@@ -51,12 +51,12 @@ pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str
         | CellState::Lost => {}
     }
     if let Some(builds) = builds {
-        let help = "bulkhead rollout status; if none is under way: bulkhead rollout start";
+        let help = "check `bulkhead rollout status`; if no rollout is running, run `bulkhead rollout start`";
         found.push(warning(
             Kind::BuildsDiffer,
             &subject,
             format!("its nodes run different builds: {builds}"),
-            "nothing",
+            "none",
             help,
         ));
     }
@@ -69,18 +69,18 @@ pub fn of_probes(cell: &CellId, probed: &Probed, found: &[Found], now: Timestamp
     let explains =
         |one: &Found| one.severity == Severity::Outage && (one.subject == subject || one.kind == Kind::RouterDown);
     let breach = probed.outage(now).filter(|_| !found.iter().any(explains))?;
-    let (what, help) = (format!("its probes fail: {}", breach.symptom), "bulkhead slo; read the log of that router");
+    let (what, help) = (format!("probes are failing: {}", breach.symptom), "check `bulkhead slo` and the router's log");
     if probed.days.values().all(|day| day.failed == day.requests) {
-        let help = "let the control plane reach the routers' s3 port, or set probe_seconds = 0";
-        return Some(warning(Kind::ProbesFail, &subject, what, "not known: no probe has ever got through", help));
+        let help = "allow the control plane to reach the routers' s3 port, or set probe_seconds = 0";
+        return Some(warning(Kind::ProbesFail, &subject, what, "not known; no probe has ever succeeded", help));
     }
-    Some(outage(Kind::ProbesFail, &subject, what, "their requests fail in the same way", help))
+    Some(outage(Kind::ProbesFail, &subject, what, "requests fail in the same way as the probes", help))
 }
 
 /// A region that will soon have no room for new accounts. `floor` is where its next cell is stamped; 0 stamps none.
 pub fn of_headroom(region: &str, percent: u64, floor: u64, next: &str) -> Option<Found> {
-    let what = format!("the headroom is {percent}% of a cell");
-    let tenants = if percent == 0 { "new accounts are refused" } else { "nothing yet" };
+    let what = format!("free capacity is down to {percent}% of one cell");
+    let tenants = if percent == 0 { "new accounts are refused" } else { "none yet" };
     let help = if floor == 0 { "bulkhead cell stamp --name NAME" } else { next };
     (percent < floor.max(HEADROOM_LOW_PERCENT))
         .then(|| warning(Kind::HeadroomLow, &format!("region {region}"), what, tenants, help))
@@ -115,7 +115,7 @@ mod tests {
     fn headroom_is_a_problem_before_it_is_gone() {
         assert_eq!(of_headroom("eu", HEADROOM_LOW_PERCENT, 0, ""), None);
         let low = of_headroom("eu", 40, 50, "stamp another cell now").expect("it is below the floor");
-        assert_eq!((low.tenants.as_str(), low.help.as_str()), ("nothing yet", "stamp another cell now"));
+        assert_eq!((low.tenants.as_str(), low.help.as_str()), ("none yet", "stamp another cell now"));
         assert_eq!(of_headroom("eu", 0, 0, "").expect("there is none").tenants, "new accounts are refused");
     }
 }

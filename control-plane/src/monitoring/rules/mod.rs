@@ -1,6 +1,6 @@
-//! What is wrong with the fleet: rules over what its processes said. Pure.
+//! Derives the fleet's problems from the status reports of its processes. Pure.
 //!
-//! What does not answer counts as a problem, never as healthy.
+//! A process that does not respond is never considered healthy.
 
 mod cells;
 mod damage;
@@ -18,7 +18,10 @@ pub use nodes::{NodeAnswers, of_node};
 pub use operations::{of_copy, of_move, of_operation, of_rollout};
 pub use processes::{of_backup, of_certificates, of_host, of_processes};
 
-use bulkhead_model::api::health::{Kind, Severity};
+use bulkhead_model::{
+    api::health::{Kind, Severity},
+    text,
+};
 
 /// A problem that somebody can fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +35,7 @@ pub struct Found {
 }
 
 /// What tenants notice while the other copies do their work.
-const NOTHING_YET: &str = "nothing, as long as the other nodes run";
+const NOTHING_YET: &str = "none while the other nodes are running";
 
 fn warning(kind: Kind, subject: &str, what: impl Into<String>, tenants: &str, help: impl Into<String>) -> Found {
     let (subject, what, tenants) = (subject.to_owned(), what.into(), tenants.to_owned());
@@ -46,11 +49,12 @@ fn outage(kind: Kind, subject: &str, what: impl Into<String>, tenants: &str, hel
 /// A recovery of the directory that has not ended, or that has left conflicts.
 pub fn of_recovery(is_on_hold: bool, conflicts: usize) -> Option<Found> {
     let (what, tenants) = match (is_on_hold, conflicts) {
-        (true, _) => ("it is being recovered, and no backups are made".to_owned(), "buckets cannot be created"),
+        (true, _) => ("being recovered; backups are paused".to_owned(), "buckets cannot be created"),
         (false, 0) => return None,
-        (false, _) => {
-            (format!("it has {conflicts} conflicts with the cells"), "some buckets or accounts may be unreachable")
-        }
+        (false, _) => (
+            format!("{} with the cells", text::count(conflicts, "conflict")),
+            "some buckets or accounts may be unreachable",
+        ),
     };
     Some(warning(Kind::ControlPlaneDown, "directory", what, tenants, "bulkhead control-plane recovery"))
 }
@@ -62,6 +66,6 @@ pub fn unknown(subject: &str, what: impl Into<String>) -> Found {
         subject,
         what,
         "not known",
-        "wait a few seconds; if it lasts, read the log of that process",
+        "wait a few seconds; if this persists, check the log of that process",
     )
 }

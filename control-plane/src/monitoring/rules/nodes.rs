@@ -8,6 +8,7 @@ use bulkhead_model::{
         cell::{DiskCondition, JobState, JobStatus, NodeJobs, NodeStatus, NodeStorage, ROOT_KEY_UNUSABLE},
         health::Kind,
     },
+    text,
 };
 
 /// What a node said about itself.
@@ -29,36 +30,50 @@ pub fn of_node(cell: &CellId, said: &NodeAnswers, replaced: bool, now: Timestamp
         Ok(status) => status,
         Err(why) => {
             let help = format!("bulkhead node start {name}; if its machine or disk is lost: {replace}");
-            return vec![warning(Kind::NodeDown, &subject, format!("it does not answer: {why}"), NOTHING_YET, help)];
+            return vec![warning(Kind::NodeDown, &subject, format!("does not answer: {why}"), NOTHING_YET, help)];
         }
     };
     let mut found = Vec::new();
     if status.wiped {
-        let what = "it has lost its data, and takes no part in the cell";
-        let help =
-            if replaced { format!("wait: another node takes the place of node {node}") } else { replace.clone() };
+        let what = "has lost its data and cannot rejoin the cell";
+        let help = if replaced { format!("wait; node {name} is already being replaced") } else { replace.clone() };
         found.push(warning(Kind::NodeWiped, &subject, what, NOTHING_YET, help));
     } else if !status.ready {
-        let what = format!("it is not ready: it waits for {}", status.waits_for.join(", "));
-        found.push(warning(Kind::NodeWaits, &subject, what, NOTHING_YET, "wait; if it lasts, read the node's log"));
+        let what = format!("not ready: waiting for {}", status.waits_for.join(", "));
+        found.push(warning(
+            Kind::NodeWaits,
+            &subject,
+            what,
+            NOTHING_YET,
+            "wait; if this persists, check the node's log",
+        ));
     }
     let Some(storage) = &said.storage else {
         // Not known is not healthy.
         if found.is_empty() {
-            let what = "it answers, but does not say how its disk is";
-            found.push(warning(Kind::NodeWaits, &subject, what, NOTHING_YET, "wait; if it lasts, read the node's log"));
+            let what = "running, but not reporting its disk status";
+            found.push(warning(
+                Kind::NodeWaits,
+                &subject,
+                what,
+                NOTHING_YET,
+                "wait; if this persists, check the node's log",
+            ));
         }
         return found;
     };
     found.extend(of_disk(&subject, storage, &said.slow, &replace));
     let apart_ms = storage.machine_clock.unwrap_or(storage.now).0.abs_diff(now.0);
     if u128::from(apart_ms) > CLOCK_APART.as_millis() {
-        let what = format!("its clock is {} s apart from that of the control plane", apart_ms / 1_000);
+        let what = format!(
+            "its clock differs from the control plane's by {}",
+            text::duration(std::time::Duration::from_millis(apart_ms))
+        );
         found.push(warning(
             Kind::ClockApart,
             &subject,
             what,
-            "nothing, as long as the clocks of most nodes are right",
+            "none while most nodes have the correct time",
             "synchronise the machine's clock (NTP)",
         ));
     }
@@ -79,11 +94,11 @@ fn of_job(cell: &CellId, subject: &str, job: &JobStatus) -> Option<Found> {
     let why = job.last_error.as_ref().map_or("", |error| error.why.as_str());
     if job.progress.contains_key(ROOT_KEY_UNUSABLE) {
         let tenants = "objects cannot be read or written, unless the node has the account's key in memory";
-        let help = format!("restore access to the key in Vault, and restart no node of cell {cell} until then");
+        let help = format!("restore access to the key in Vault; do not restart any node of cell {cell} until then");
         return Some(outage(Kind::RootKeyUnusable, subject, why, tenants, help));
     }
-    let what = format!("its job {} fails: {why}", job.job);
-    Some(warning(Kind::JobFails, subject, what, "nothing yet", format!("bulkhead cell jobs {cell}")))
+    let what = format!("job {} is failing: {why}", job.job);
+    Some(warning(Kind::JobFails, subject, what, "none yet", format!("bulkhead cell jobs {cell}")))
 }
 
 fn of_disk(subject: &str, storage: &NodeStorage, slow: &[String], replace: &str) -> Vec<Found> {
@@ -103,7 +118,7 @@ fn of_disk(subject: &str, storage: &NodeStorage, slow: &[String], replace: &str)
             found.push(warning(
                 Kind::DiskFailed,
                 subject,
-                format!("its disk takes no more writes: {why}"),
+                format!("its disk no longer accepts writes: {why}"),
                 NOTHING_YET,
                 replace,
             ));
@@ -114,15 +129,15 @@ fn of_disk(subject: &str, storage: &NodeStorage, slow: &[String], replace: &str)
         found.push(warning(Kind::DiskFull, subject, "its disk is full", tenants, "free disk space, or delete objects"));
     }
     for what in slow {
-        let help = format!("look for other users of the disk; else {replace}");
+        let help = format!("stop other programs that use the disk; if there are none: {replace}");
         found.push(warning(Kind::DiskSlow, subject, format!("its disk is slow ({what})"), "slower requests", help));
     }
     if storage.without_source > 0 {
-        let what = format!("no node has a copy of {} chunks", storage.without_source);
+        let what = format!("no node has a copy of {}", text::count(storage.without_source, "chunk"));
         found.push(outage(Kind::DataUnreadable, subject, what, "objects cannot be read", "bulkhead cell damaged"));
     } else if storage.missing > 0 {
-        let what = format!("{} copies of chunks are missing, and are being made", storage.missing);
-        found.push(warning(Kind::CopiesMissing, subject, what, "nothing", "wait"));
+        let what = format!("rebuilding {}", text::count(storage.missing, "missing chunk copy"));
+        found.push(warning(Kind::CopiesMissing, subject, what, "none", "wait for the repair to finish"));
     }
     found
 }
@@ -149,7 +164,7 @@ mod tests {
         let status = crate::cells::rules::replacement::tests::status(2, 1, &[1, 2, 3], &[]);
         let said = NodeAnswers { node: NodeId(2), status: Ok(status), storage: None, slow: Vec::new(), jobs: None };
         let found = of_node(&cell, &said, false, NOW);
-        assert!(matches!(&found[..], [one] if one.what.contains("how its disk is")), "{found:?}");
+        assert!(matches!(&found[..], [one] if one.what.contains("its disk status")), "{found:?}");
     }
 
     #[test]

@@ -16,6 +16,7 @@ use bulkhead_model::{
         control_plane::{OperationKind, OperationState},
         health::Kind,
     },
+    text,
 };
 use bulkhead_moves::{Move, Step};
 use std::time::Duration;
@@ -31,15 +32,15 @@ pub fn of_operation(id: u64, operation: &OperationRecord, now: Timestamp) -> Opt
     (operation.state == OperationState::Running && (has_failed || has_stopped)).then(|| {
         let minutes = now.0.saturating_sub(last.0) / 60_000;
         let what = if has_failed {
-            format!("it {at}")
+            format!("the operation {at}")
         } else {
-            format!("it has not moved for {minutes} minutes; its last step: {at}")
+            format!("no progress for {}; last step: {at}", text::count(minutes, "minute"))
         };
         warning(
             Kind::OperationStuck,
             &format!("operation {id} on {}", operation.target),
             what,
-            "nothing",
+            "none",
             format!("bulkhead operation show {id}"),
         )
     })
@@ -48,9 +49,11 @@ pub fn of_operation(id: u64, operation: &OperationRecord, now: Timestamp) -> Opt
 /// A build that was taken back, for a day or until the next rollout.
 pub fn of_rollout(rollout: &BuildRollout, operation: Option<&OperationRecord>, now: Timestamp) -> Option<Found> {
     let (what, tenants) = match &rollout.state {
-        RolloutState::RollingBack { why } => (format!("it is being taken back: {why}"), "the faults of that build"),
+        RolloutState::RollingBack { why } => {
+            (format!("being rolled back: {why}"), "requests may be affected until the rollback finishes")
+        }
         RolloutState::RolledBack { why } if now < operation?.steps.last()?.at.plus(ROLLBACK_SHOWN) => {
-            (format!("it was taken back: {why}"), "nothing")
+            (format!("rolled back: {why}"), "none")
         }
         RolloutState::RolledBack { .. }
         | RolloutState::Running
@@ -65,9 +68,9 @@ pub fn of_rollout(rollout: &BuildRollout, operation: Option<&OperationRecord>, n
 pub fn of_move(account: AccountId, record: &MoveRecord, now: Timestamp) -> Option<Found> {
     let (Move { from, to, step, .. }, trouble) = (&record.state, record.trouble.as_deref());
     let (subject, help) = (format!("move of account {account} from {from} to {to}"), "bulkhead account moves");
-    let what = format!("it cannot go on: {}", trouble.unwrap_or("no mover works on it"));
+    let what = format!("the move cannot go on: {}", trouble.unwrap_or("no worker is running it"));
     match step {
-        Step::Copying => trouble.map(|_| warning(Kind::OperationStuck, &subject, what, "nothing", help)),
+        Step::Copying => trouble.map(|_| warning(Kind::OperationStuck, &subject, what, "none", help)),
         Step::Fencing | Step::Switched { .. } | Step::Resuming { .. } => {
             (record.since.plus(TROUBLE_AFTER) < now).then(|| {
                 outage(
@@ -87,12 +90,13 @@ pub fn of_move(account: AccountId, record: &MoveRecord, now: Timestamp) -> Optio
 pub fn of_copy(account: AccountId, cell: &CellId, record: &CopyRecord, now: Timestamp) -> Option<Found> {
     let trouble =
         record.trouble.as_ref().filter(|_| record.standby.is_none() && record.until.plus(OPERATION_STUCK) < now)?;
-    let (subject, what) = (format!("copy of account {account} in {cell}"), format!("it is not deleted yet: {trouble}"));
+    let (subject, what) =
+        (format!("copy of account {account} in {cell}"), format!("expired, but not deleted yet: {trouble}"));
     Some(warning(
         Kind::OperationStuck,
         &subject,
         what,
-        "nothing, unless an object cannot be read",
+        "none, unless an object is unreadable",
         "bulkhead account moves",
     ))
 }

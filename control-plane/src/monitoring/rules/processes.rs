@@ -11,6 +11,7 @@ use bulkhead_model::{
         control_plane::{Process, TlsStatus},
         health::Kind,
     },
+    text,
 };
 use std::time::Duration;
 
@@ -26,24 +27,20 @@ pub fn of_processes(
     let routers: Vec<_> = heard.iter().filter(|(process, _)| matches!(process, Process::Router { .. })).collect();
     let lost: Vec<_> = routers.iter().filter(|(_, at)| is_lost(at)).collect();
     let is_last = lost.len() == routers.len();
-    let start = "start it; on this machine: bulkhead node start router-1";
+    let start = "start the router; in a local fleet: bulkhead node start router-1";
     let mut found: Vec<_> = lost
         .into_iter()
         .map(|(process, _)| match is_last {
             true => outage(
                 Kind::RouterDown,
                 &process.to_string(),
-                "it does not run, and there is no other",
+                "not running, and no other router is available",
                 "S3 is down",
                 start,
             ),
-            false => warning(
-                Kind::RouterDown,
-                &process.to_string(),
-                "it does not run",
-                "clients that use its address fail",
-                start,
-            ),
+            false => {
+                warning(Kind::RouterDown, &process.to_string(), "not running", "requests to this router fail", start)
+            }
         })
         .collect();
     if listening < PRESENCE_LOST {
@@ -56,15 +53,22 @@ pub fn of_processes(
         return found;
     }
     if routers.is_empty() {
-        let what = "none has reported since this node of the control plane began; those of older builds do not report";
-        found.push(warning(Kind::RouterDown, "routers", what, "S3 is down, unless older routers run", start));
+        let what =
+            "no router has reported since this control plane node started (routers with older builds never report)";
+        found.push(warning(
+            Kind::RouterDown,
+            "routers",
+            what,
+            "S3 is down, unless routers with older builds are running",
+            start,
+        ));
     }
     for node in control_plane.iter().filter(|node| **node != own) {
         let process = Process::ControlPlane { node: *node };
         if heard.iter().all(|(other, at)| *other != process || is_lost(at)) {
-            let tenants = "nothing; with too few nodes no accounts and buckets can be made";
-            let help = format!("start it; if its data is lost: bulkhead control-plane replace-node {node}");
-            found.push(warning(Kind::ControlPlaneDown, &process.to_string(), "it does not answer", tenants, help));
+            let tenants = "none while a majority is running; otherwise accounts and buckets cannot be created";
+            let help = format!("start the node; if its data is lost: bulkhead control-plane replace-node {node}");
+            found.push(warning(Kind::ControlPlaneDown, &process.to_string(), "does not answer", tenants, help));
         }
     }
     found
@@ -77,17 +81,23 @@ pub fn of_host(host: &Host) -> Option<Found> {
     let (kind, what, help) = match host.state {
         HostState::Silent => (
             Kind::HostDown,
-            "it does not report".into(),
-            format!("systemctl status bulkhead-host on it; if it is lost: bulkhead host remove {name}"),
+            "its agent is not reporting".into(),
+            format!(
+                "run `systemctl status bulkhead-host` on the host; if the host is lost: bulkhead host remove {name}"
+            ),
         ),
-        HostState::Drained | HostState::Stopping => {
-            (Kind::HostWaits, "it is drained".into(), format!("reboot it, or: bulkhead host resume {name}"))
-        }
-        HostState::Starting => {
-            (Kind::HostWaits, format!("it is starting: {details}"), "wait; if it lasts: bulkhead host list".into())
-        }
+        HostState::Drained | HostState::Stopping => (
+            Kind::HostWaits,
+            "drained for maintenance".into(),
+            format!("reboot the host, or run: bulkhead host resume {name}"),
+        ),
+        HostState::Starting => (
+            Kind::HostWaits,
+            format!("starting: {details}"),
+            "wait; if this persists, check `bulkhead host list`".into(),
+        ),
         HostState::Serving | HostState::Waiting if troubles => {
-            (Kind::HostWaits, details, "journalctl -u bulkhead-host on it".into())
+            (Kind::HostWaits, details, "run `journalctl -u bulkhead-host` on the host".into())
         }
         HostState::Serving | HostState::Waiting => return None,
     };
@@ -111,7 +121,7 @@ pub fn of_certificates(tls: &TlsStatus, now: Timestamp) -> Vec<Found> {
                 Kind::CertificateExpires,
                 &one.process,
                 format!("{} expires at {date}", one.file),
-                "nothing yet",
+                "none yet",
                 help,
             ),
         }
@@ -121,10 +131,10 @@ pub fn of_certificates(tls: &TlsStatus, now: Timestamp) -> Vec<Found> {
 
 /// Snapshots of the directory that are not made any more. `age` is that of the newest, `every` the time between two.
 pub fn of_backup(node: NodeId, age: Duration, every: Duration) -> Option<Found> {
-    let what = format!("its last snapshot of the directory is {} minutes old", age.as_secs() / 60);
-    let help = "read its log: it says why copies fail";
+    let what = format!("its last snapshot of the directory is {} old", text::count(age.as_secs() / 60, "minute"));
+    let help = "check the node's log to see why snapshots are failing";
     let subject = Process::ControlPlane { node }.to_string();
-    (age > every * 2).then(|| warning(Kind::BackupOld, &subject, what, "nothing", help))
+    (age > every * 2).then(|| warning(Kind::BackupOld, &subject, what, "none", help))
 }
 
 #[cfg(test)]

@@ -18,11 +18,12 @@ use bulkhead_model::{
         control_plane::BackupRestore,
         health::{Kind, Severity},
     },
+    text,
 };
 use std::time::Duration;
 
 fn warning(kind: Kind, subject: String, what: String, help: &str) -> Found {
-    let tenants = "nothing, unless their cell is lost".into();
+    let tenants = "none, unless their cell is lost".into();
     Found { severity: Severity::Warning, kind, subject, what, tenants, help: help.into() }
 }
 
@@ -37,21 +38,24 @@ pub fn of_standby(
     let in_sync = copy.standby?.in_sync.map(|in_sync| in_sync.at);
     let (what, help) = match (copy.phase()?, &copy.trouble) {
         (Phase::Deposed, Some(trouble)) => (
-            format!("its cell has not handed over its unsent writes since the failover: {trouble}"),
-            "start that cell, or write it off and add another standby; bulkhead account unsent",
+            format!("unsent writes have not been collected from this cell since the failover: {trouble}"),
+            "start that cell, or write it off and add another standby; see `bulkhead account unsent`",
         ),
         (Phase::Deposed, None) => (
             "its cell has not answered since the failover".into(),
             "start that cell, or write it off and add another standby",
         ),
-        (_, Some(trouble)) => (format!("it does not follow: {trouble}"), "bulkhead account standby"),
-        (Phase::Clearing | Phase::Copying, None) => ("it is being copied, and cannot take over yet".into(), "wait"),
-        (Phase::Following, None) if is_drained => {
-            ("its cell is being drained".into(), "bulkhead account standby add, and then remove this one")
+        (_, Some(trouble)) => (format!("not replicating: {trouble}"), "bulkhead account standby"),
+        (Phase::Clearing | Phase::Copying, None) => {
+            ("the initial copy is still running, so failover is not possible yet".into(), "wait")
         }
+        (Phase::Following, None) if is_drained => (
+            "its cell is being drained".into(),
+            "add another standby with `bulkhead account standby add`, then remove this one",
+        ),
         (Phase::Following, None) => {
             let last = in_sync.filter(|at| at.plus(IN_SYNC_OLD) < now)?;
-            (format!("it was last in sync at {}", time(last)), "bulkhead account standby")
+            (format!("last in sync at {}", time(last)), "bulkhead account standby")
         }
     };
     Some(warning(Kind::StandbyBehind, format!("standby of account {account} in {cell}"), what, help))
@@ -67,9 +71,9 @@ pub fn of_backup(
     let last = backup
         .last
         .as_ref()
-        .map_or_else(|| "it has none".into(), |last| format!("its last one is of {}", time(last.at)));
+        .map_or_else(|| "no backup exists yet".into(), |last| format!("the last backup was at {}", time(last.at)));
     let what = match &backup.why {
-        Some(why) => format!("{last}, and the next has failed: {why}"),
+        Some(why) => format!("{last}; the latest attempt failed: {why}"),
         None if *is_unusable => "a backup is missing or damaged, and its replacement has not finished".into(),
         None if backup.due.plus(every) < now => format!("{last}, and the next has been due since {}", time(backup.due)),
         // `backup start` resets both the failure and the due time.
@@ -116,7 +120,7 @@ impl Coverage {
         } else if self.backed_up < self.selected {
             let (missing, selected) = (self.selected - self.backed_up, self.selected);
             (
-                format!("{missing} of {selected} selected accounts have no backup in the target yet"),
+                format!("no backup in the target yet for {missing} of {}", text::count(selected, "selected account")),
                 "bulkhead backup list",
             )
         } else {
@@ -128,7 +132,7 @@ impl Coverage {
     pub fn summary(self) -> String {
         if self.has_target {
             // The record of a purged account stays until its next backup is due.
-            format!("{} of {} accounts are backed up", self.backed_up.min(self.accounts), self.accounts)
+            format!("{} of {} backed up", self.backed_up.min(self.accounts), text::count(self.accounts, "account"))
         } else {
             "no account is backed up, because no target is set".into()
         }
@@ -139,10 +143,10 @@ impl Coverage {
 pub fn of_drills(plan: &BackupPlan, has_backups: bool, now: Timestamp) -> Option<Found> {
     let every = plan.target.as_ref().map(|target| target.drill_days).filter(|every| *every > 0 && has_backups)?;
     let good = plan.last_good_drill.as_ref().and_then(|drill| drill.ended);
-    let last =
-        good.map_or_else(|| "no drill has succeeded".into(), |at| format!("the last good drill was at {}", time(at)));
+    let last = good
+        .map_or_else(|| "no drill has succeeded".into(), |at| format!("the last successful drill was at {}", time(at)));
     let what = match &plan.last_drill {
-        Some((_, Some(why))) => format!("{last}; the last one failed: {why}"),
+        Some((_, Some(why))) => format!("{last}; the latest drill failed: {why}"),
         Some((_, None)) | None if good.unwrap_or(plan.since).plus(days(every + 1)) < now => last,
         Some((_, None)) | None => return None,
     };
@@ -152,7 +156,7 @@ pub fn of_drills(plan: &BackupPlan, has_backups: bool, now: Timestamp) -> Option
 /// An account whose last drill in the current target has failed. A good drill of another account says nothing about it.
 pub fn of_failed_drill(plan: &BackupPlan, last: &BackupRestore) -> Option<Found> {
     let (why, account) = (last.outcome.failed.as_ref().filter(|_| last.began >= plan.since)?, last.account_id);
-    let (what, help) = (format!("the last one failed: {why}"), format!("bulkhead backup drill {account}"));
+    let (what, help) = (format!("the latest drill failed: {why}"), format!("bulkhead backup drill {account}"));
     Some(warning(Kind::DrillOld, format!("drills of account {account}"), what, &help))
 }
 

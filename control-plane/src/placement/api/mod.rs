@@ -54,8 +54,8 @@ fn one(cx: &Context, is_drained: bool, id: CellId, record: record::Cell) -> Flee
     let build = seen.as_ref().map(|seen| seen.build.clone().unwrap_or_else(|builds| builds));
     FleetCell {
         next: match &down {
-            Some(why) => format!("serve again once a majority of its nodes runs: {why}"),
-            None if is_drained => format!("be drained: {} accounts or copies are left", record.accounts),
+            Some(why) => format!("resume service when a majority of its nodes is running: {why}"),
+            None if is_drained => format!("finish draining (accounts and copies left: {})", record.accounts),
             None => next(&record, cells::refuses(cx, &id, &record)),
         },
         certificate: cells::vouched(&record.vouched),
@@ -75,18 +75,18 @@ fn one(cx: &Context, is_drained: bool, id: CellId, record: record::Cell) -> Flee
 fn next(record: &record::Cell, refuses: Option<String>) -> String {
     match (&record.state, refuses) {
         (CellState::Failed { why }, _) => format!("nothing until it is resumed or torn down: {why}"),
-        (CellState::Active, None) => "take accounts".into(),
+        (CellState::Active, None) => "accept new accounts".into(),
         (CellState::Active, Some(why)) => format!("close to new accounts: {why}"),
         (CellState::Closed { by: ClosedBy::Operator }, _) => "nothing: an operator closed it".into(),
         (CellState::Closed { by: ClosedBy::SoftLimit { .. } }, Some(why)) => {
-            format!("open again when it has room: {why}")
+            format!("reopen when it has room: {why}")
         }
         (CellState::Closed { by: by @ ClosedBy::Certificate { .. } }, _) => {
-            format!("open again with a valid certificate: {by}")
+            format!("reopen when it has a valid certificate: {by}")
         }
         (CellState::Draining, _) => "nothing: it is drained, and can be retired".into(),
         (CellState::Retired, _) => "nothing: it is retired".into(),
-        (CellState::Lost, _) => "free the names that its accounts held, then remove its machines and files".into(),
+        (CellState::Lost, _) => "release its accounts' names, then remove its machines and files".into(),
         (state, _) if record.replacement.is_some() => format!("{}; a node is being replaced", cell::name(state)),
         (state, _) => format!("continue: it is {}", cell::name(state)),
     }

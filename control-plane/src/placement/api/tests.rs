@@ -1,4 +1,4 @@
-//! Tests of what an account may use, what its cell keeps for it, and the region it goes to.
+//! Tests of quotas, reservations and region selection.
 
 #![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 
@@ -99,8 +99,8 @@ async fn nobody_is_promised_bytes_that_others_hold() {
     world.cx.watch.look(&world.cx.cells, &"c1".parse().expect("a label"), &world.record("c1")).await;
     let (status, refused) = set(&world, ada, "reservation", json!({ "bytes": 8 * GIB })).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{refused}");
-    let why = format!("at most {} can be had: others hold or have reserved {}", 7 * GIB, 13 * GIB);
-    assert!(refused["message"].as_str().is_some_and(|message| message.contains(&why)), "{refused}");
+    let why = "only 7.0 GiB available; other accounts use or reserve 13.0 GiB";
+    assert!(refused["message"].as_str().is_some_and(|message| message.contains(why)), "{refused}");
     assert_eq!(set(&world, ada, "reservation", json!({ "bytes": 7 * GIB })).await.0, StatusCode::OK);
 }
 
@@ -115,7 +115,7 @@ async fn an_account_without_a_region_stays_in_the_fleets_own() {
     world.advance("c1", CellState::Closed { by: ClosedBy::Operator }).await;
     let (status, refused) = create(&world, "eve", json!({})).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE, "{refused}");
-    let why = "c2: it is in eu-west, which `--region eu-west` allows";
+    let why = "c2: it is in eu-west (allow it with `--region eu-west`)";
     assert!(refused["message"].as_str().is_some_and(|message| message.contains(why)), "{refused}");
     assert_eq!(create(&world, "eve", json!({ "regions": ["eu-west"] })).await.1["cell"], "c2");
 }
@@ -129,7 +129,7 @@ async fn a_region_is_not_guessed_when_there_are_several() {
     world.add_cell("c3", "ap-south", 100).await;
     let (status, refused) = create(&world, "bob", json!({})).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{refused}");
-    let why = "cells in ap-south, eu-west and none in its own region, us-east-1";
+    let why = "cells in ap-south, eu-west but none in its default region, us-east-1";
     assert!(refused["message"].as_str().is_some_and(|message| message.contains(why)), "{refused}");
 }
 

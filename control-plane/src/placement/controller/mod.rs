@@ -105,16 +105,16 @@ impl Headroom {
             if !matches!(next, CellState::Closed { by: ClosedBy::Certificate { .. } })
                 && let Some(command) = self.renewal(id, cell)?
             {
-                tracing::info!(cell = %id, "extending the cell's certificate: a cell with tenants is not certified again");
+                tracing::info!(cell = %id, "extending the certificate, because a cell with tenants cannot be certified again");
                 if let Err(error) = self.directory.propose(command).await {
-                    tracing::warn!(cell = %id, %error, "the extension was not recorded");
+                    tracing::warn!(cell = %id, %error, "failed to record the certificate extension");
                 }
             }
             if let Some((to, note)) = step {
-                tracing::warn!(cell = %id, ?to, note, "cell opens or closes to new accounts");
+                tracing::warn!(cell = %id, ?to, note, "opening or closing the cell to new accounts");
                 let command = Command::AdvanceCell { cell: id.clone(), seen: cell.since, to, note };
                 if let Err(error) = self.directory.propose(command).await {
-                    tracing::warn!(cell = %id, %error, "the change was not recorded");
+                    tracing::warn!(cell = %id, %error, "failed to record the cell's new state");
                 }
             }
         }
@@ -194,7 +194,7 @@ impl Headroom {
                 Need::Nothing | Need::Wait => {}
                 Need::Retry => match self.retry(&view, &cells, &region.name)? {
                     Some(cell) => {
-                        tracing::info!(%cell, region = region.name, "headroom is short: retrying the failed cell");
+                        tracing::info!(%cell, region = region.name, "headroom is low; retrying the failed cell");
                         self.directory.propose(Command::ResumeCell { cell }).await?;
                     }
                     None => is_stuck(region),
@@ -230,12 +230,12 @@ impl Headroom {
         let blueprint = match found {
             Ok(blueprint) => blueprint,
             Err(error) => {
-                tracing::error!(%error, "headroom is short, but the next cell cannot be stamped");
+                tracing::error!(%error, "headroom is low, but the next cell cannot be stamped");
                 return None;
             }
         };
         let ((_, percent), floor, region) = (region.decisive(wanted), self.config.floor_percent, region.name.clone());
-        tracing::info!(cell = %name, region, percent, floor, "headroom is short: stamping the next cell");
+        tracing::info!(cell = %name, region, percent, floor, "headroom is low; stamping the next cell");
         Some(Command::RequestCell {
             cell: name,
             blueprint_hash: blueprint.hash(),

@@ -55,12 +55,12 @@ async fn a_cell_that_is_seen_to_be_full_takes_nobody_and_opens_when_it_is_seen_t
     follow.pass().await.expect("readable");
     let closed = world.record("c1").state;
     assert!(
-        matches!(&closed, CellState::Closed { by: ClosedBy::SoftLimit { why } } if why.contains("bytes")),
+        matches!(&closed, CellState::Closed { by: ClosedBy::SoftLimit { why } } if why.contains("GiB used")),
         "{closed:?}"
     );
     let (_, fleet) = world.call(Method::GET, "/v1/fleet", None).await;
     assert!(
-        fleet["cells"][0]["next"].as_str().is_some_and(|next| next.starts_with("open again when it has room")),
+        fleet["cells"][0]["next"].as_str().is_some_and(|next| next.starts_with("reopen when it has room")),
         "{fleet}"
     );
     holds(&world, 13 * GIB).await;
@@ -68,7 +68,7 @@ async fn a_cell_that_is_seen_to_be_full_takes_nobody_and_opens_when_it_is_seen_t
     assert_eq!(world.record("c1").state, closed, "it would open and close with every object");
     let (_, fleet) = world.call(Method::GET, "/v1/fleet", None).await;
     let next = fleet["cells"][0]["next"].as_str().unwrap_or_default();
-    assert!(next.contains(&format!("it uses {} bytes", 13 * GIB)), "what it uses now: {next}");
+    assert!(next.contains("it uses 13.0 GiB"), "what it uses now: {next}");
     holds(&world, 12 * GIB).await;
     follow.pass().await.expect("readable");
     assert_eq!(world.record("c1").state, CellState::Active);
@@ -93,11 +93,11 @@ async fn a_cell_that_serves_nobody_is_down_gets_no_account_and_counts_for_nothin
         }
         let (status, refused) = create(&world, 1).await;
         assert_eq!((status, &refused["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{refused}");
-        let why = "c1: it is down: node 1 waits for a majority";
+        let why = "c1: it is down: node c1-1 is waiting for a majority";
         assert!(refused["message"].as_str().is_some_and(|message| message.contains(why)), "{refused}");
         let fleet = shown().await;
         assert_eq!((&fleet["headroom_percent"], &fleet["cells"][0]["ready"]), (&json!(0), &json!(0)), "{fleet}");
-        assert_eq!(fleet["cells"][0]["down"], "node 1 waits for a majority");
+        assert_eq!(fleet["cells"][0]["down"], "node c1-1 is waiting for a majority");
         follow.pass().await.expect("readable");
         assert_eq!((cells(), world.record("c1").state), (1, CellState::Active), "it may be back in a moment");
         world.cell.lock().unready = false;
@@ -115,7 +115,7 @@ async fn a_cell_that_has_just_lost_its_majority_gets_no_account_and_keeps_no_add
     let (status, refused) = create(&world, 1).await;
     assert_eq!((status, &refused["code"]), (StatusCode::SERVICE_UNAVAILABLE, &json!("no_room")), "{refused}");
     assert!(
-        refused["message"].as_str().is_some_and(|message| message.contains("c1: it serves no requests now")),
+        refused["message"].as_str().is_some_and(|message| message.contains("c1: it is not serving requests")),
         "{refused}"
     );
     world.cell.lock().cut_off = false;
@@ -147,7 +147,7 @@ async fn a_cell_that_runs_another_build_is_closed_until_a_cell_is_certified_with
     holds(&world, 0).await;
     follow.pass().await.expect("readable");
     let closed = world.record("c1").state;
-    let is_why = |why: &str| why.contains("another build, 0.1.0,") && why.contains("0.2.0 yet");
+    let is_why = |why: &str| why.contains("is for build 0.1.0,") && why.contains("0.2.0, which is not yet certified");
     assert!(matches!(&closed, CellState::Closed { by: ClosedBy::Certificate { why } } if is_why(why)), "{closed:?}");
     let (status, refused) = create(&world, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
@@ -173,7 +173,7 @@ async fn a_cell_that_was_not_looked_at_yet_is_before_an_account_goes_there() {
     world.cell.lock().build = Some("0.2.0".into());
     let (status, refused) = create(&world, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(refused["message"].as_str().is_some_and(|why| why.contains("another build, 0.1.0,")), "{refused}");
+    assert!(refused["message"].as_str().is_some_and(|why| why.contains("is for build 0.1.0,")), "{refused}");
 }
 
 #[tokio::test]

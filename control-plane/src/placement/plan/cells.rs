@@ -1,4 +1,4 @@
-//! Why a cell takes no accounts.
+//! Explains why a cell does not accept new accounts.
 
 use crate::{
     context::Context,

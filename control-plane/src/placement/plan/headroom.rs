@@ -35,8 +35,10 @@ pub fn headroom(
         for (blueprint, percent) in region.blueprints() {
             let next = match need {
                 _ if *floor == 0 => "nothing: automatic stamping is off".to_owned(),
-                _ if blueprint != decisive => format!("nothing: {decisive} decides when the region gets its next cell"),
-                Need::Nothing => format!("stamp another cell when headroom falls below {floor}% of one"),
+                _ if blueprint != decisive => {
+                    format!("nothing: automatic stamping in this region is based on {decisive}")
+                }
+                Need::Nothing => format!("stamp another cell when headroom falls below {floor}% of one cell"),
                 Need::Wait => "wait for the cell that is being stamped".to_owned(),
                 Need::Return => {
                     let minutes = OUTAGE_LASTING.as_secs() / 60;
@@ -45,7 +47,7 @@ pub fn headroom(
                 Need::Stamp => "stamp another cell now".to_owned(),
                 Need::Retry => "retry the failed cell after a pause".to_owned(),
                 Need::Blocked => "nothing until a failed cell is resumed or torn down".to_owned(),
-                Need::AtMost => format!("nothing: there are {cells} cells of at most {cells_max}"),
+                Need::AtMost => format!("nothing: the limit on cells has been reached ({cells} of {cells_max})"),
             };
             rows.push(BlueprintHeadroom { region: region.name.clone(), blueprint: blueprint.into(), percent, next });
         }

@@ -24,7 +24,7 @@ use bulkhead_replica::View;
 use futures::future::join_all;
 use std::collections::BTreeSet;
 
-const RESERVE_LESS: &str = ": `--reserve-bytes` and `--reserve-objects` can be less than the quota";
+const RESERVE_LESS: &str = "; use `--reserve-bytes` and `--reserve-objects` to reserve less than the quota";
 
 /// A reserved place in a cell.
 pub struct Reserved {
@@ -37,7 +37,7 @@ pub struct Reserved {
 
 /// Reserves ids and a place. Retries a few times, because a random id may be taken and candidates may fill up.
 pub async fn reserve(cx: &Context, wanted: &CreateAccount) -> Result<Reserved, Failure> {
-    let mut last = Refusal::NoCellFits { why: "there is no cell; stamp one with `bulkhead cell stamp`".into() };
+    let mut last = Refusal::NoCellFits { why: "the fleet has no cells; stamp one with `bulkhead cell stamp`".into() };
     for _ in 0..PLACEMENT_ATTEMPTS {
         let (account, key) = (account::random_id(&cx.env.rng), secrets::access_key_id(&cx.env.rng));
         let Candidates { near, defaults, left_out, regions } = candidates(cx, account, wanted).await?;
@@ -68,7 +68,7 @@ pub async fn reserve(cx: &Context, wanted: &CreateAccount) -> Result<Reserved, F
                 | Done::Again { .. },
                 _,
             )) => {
-                return Err(Failure::failed("the directory gave an unexpected answer"));
+                return Err(Failure::failed("the directory returned an unexpected result"));
             }
             // No candidates at all: another attempt would find the same.
             Err(error @ DirectoryError::Refused(Refusal::NoCellFits { .. })) if near.is_empty() => {
@@ -105,7 +105,7 @@ async fn propose(
         return Ok((cx.directory.propose(command).await?, true));
     }
     if !cx.directory.reads(format::V5).await {
-        tracing::warn!(account = %place.account, "the account gets no default quota: a control-plane node runs an older build");
+        tracing::warn!(account = %place.account, "no default quota was set, because a control plane node runs an older build");
         return Ok((cx.directory.propose(Command::PlaceAccount(place)).await?, false));
     }
     Ok((cx.directory.propose(Command::PlaceAccountWithin { place, defaults }).await?, true))
@@ -136,7 +136,9 @@ async fn candidates(cx: &Context, account: AccountId, wanted: &CreateAccount) ->
     let mut hint = Some(RESERVE_LESS);
     for (id, cell) in &known {
         let apart = match &wanted.apart {
-            Some(group) if read::is_apart(&view, group, id)? => Some(format!("it has an account of group {group}")),
+            Some(group) if read::is_apart(&view, group, id)? => {
+                Some(format!("it already has an account of group {group}"))
+            }
             Some(_) | None => None,
         };
         let why = cells::closed(cx, id, cell)
@@ -178,7 +180,9 @@ fn refuse_if_too_large(known: &[(CellId, record::Cell)], wants: Figures) -> Resu
     let serving = known.iter().filter(|(_, cell)| cell::is_in_service(&cell.state));
     let all: Option<Vec<_>> = serving.map(|(_, cell)| cell.load(Figures::default()).exceeds_share(wants)).collect();
     let Some(why) = all.and_then(|mut all| all.pop()) else { return Ok(()) };
-    Err(Refusal::NoCellFits { why: format!("{why}{RESERVE_LESS}; more needs a cell of a larger blueprint") })
+    Err(Refusal::NoCellFits {
+        why: format!("{why}{RESERVE_LESS}; a larger reservation requires a cell with a larger blueprint"),
+    })
 }
 
 /// The regions in which an account may be: those that it names, or else one of the fleet's.
@@ -196,7 +200,7 @@ fn regions_of(cx: &Context, wanted: &CreateAccount, known: &[(CellId, record::Ce
 /// Why a cell's region rules it out; `None` when it does not.
 fn elsewhere(region: &str, regions: &[String], wanted: &CreateAccount) -> Option<String> {
     let is_named = !wanted.regions.is_empty();
-    let hint = || if is_named { String::new() } else { format!(", which `--region {region}` allows") };
+    let hint = || if is_named { String::new() } else { format!(" (allow it with `--region {region}`)") };
     (!regions.iter().any(|one| one == region)).then(|| format!("it is in {region}{}", hint()))
 }
 
@@ -254,7 +258,7 @@ pub async fn unfit(
     // A cell that has just lost its majority could not finish creating the account.
     let served = join_all(fit.iter().map(|id| cx.cells.serves(id))).await;
     for (id, served) in fit.into_iter().zip(served) {
-        unfit.extend(served.err().map(|error| (id.clone(), format!("it serves no requests now: {error}"))));
+        unfit.extend(served.err().map(|error| (id.clone(), format!("it is not serving requests: {error}"))));
     }
     Ok(unfit)
 }
@@ -271,7 +275,7 @@ pub fn check(wanted: &CreateAccount) -> Result<(), Failure> {
         };
         if let Some(said) = said {
             return Err(Failure::invalid(format!(
-                "quota.{dimension} is {said}, but unlimited has {dimension} too: leave out one"
+                "quota.{dimension} is {said}, but {dimension} is also listed as unlimited; specify only one of the two"
             )));
         }
     }
@@ -279,12 +283,12 @@ pub fn check(wanted: &CreateAccount) -> Result<(), Failure> {
         |text: &str| !text.is_empty() && text.len() <= LABEL_CHARS_MAX && text.bytes().all(|b| b.is_ascii_graphic());
     if wanted.regions.len() > REGIONS_MAX || !wanted.regions.iter().all(|region| is_label(region)) {
         return Err(Failure::invalid(format!(
-            "an account names at most {REGIONS_MAX} regions, each of 1 to {LABEL_CHARS_MAX} visible ASCII characters"
+            "an account can have at most {REGIONS_MAX} regions, each with 1 to {LABEL_CHARS_MAX} visible ASCII characters"
         )));
     }
     match &wanted.apart {
         Some(group) if !is_label(group) => Err(Failure::invalid(format!(
-            "the name of a group in apart has 1 to {LABEL_CHARS_MAX} visible ASCII characters"
+            "the group name in apart must have 1 to {LABEL_CHARS_MAX} visible ASCII characters"
         ))),
         Some(_) | None => Ok(()),
     }

@@ -4,7 +4,7 @@
 //! and accounts leaves room for existing accounts to grow. The used capacity is the larger of what was measured and what is reserved.
 
 use crate::{
-    directory::rules::load::Load,
+    directory::rules::load::{Load, amount},
     limits::{CELLS_GIVEN_UP_MAX, REOPEN_PERCENT, STAMP_ATTEMPTS, STAMP_PAUSE},
 };
 use bulkhead_model::api::control_plane::{CellState, ClosedBy, Figures};
@@ -28,7 +28,11 @@ pub fn follow(state: &CellState, load: &Load) -> Option<CellState> {
     match state {
         CellState::Active if scarcest.free == 0 => {
             let (used, of) = (load.used.get(scarcest.dimension), scarcest.of);
-            let why = format!("it uses {used} {} of the {of} up to which it takes accounts", scarcest.dimension);
+            let why = format!(
+                "it has reached its soft limit ({} used, limit {})",
+                amount(scarcest.dimension, used),
+                amount(scarcest.dimension, of)
+            );
             Some(CellState::Closed { by: ClosedBy::SoftLimit { why } })
         }
         CellState::Closed { by: ClosedBy::SoftLimit { .. } } if scarcest.permille() >= (100 - REOPEN_PERCENT) * 10 => {
@@ -153,9 +157,9 @@ mod tests {
     fn what_is_wanted_must_fit_and_the_refusal_says_both_figures() {
         let wants = Figures { bytes: 200, ..ONE };
         assert_eq!(choose(&[load(0, 501), load(60, 400)], wants), Some(1));
-        assert_eq!(load(0, 501).refuses(wants).as_deref(), Some("200 bytes are wanted and 199 are left"));
+        assert_eq!(load(0, 501).refuses(wants).as_deref(), Some("200 B requested, but only 199 B available"));
         let full = load(70, 0).refuses(ONE);
-        assert_eq!(full.as_deref(), Some("it uses 70 accounts of the 70 up to which it takes accounts"));
+        assert_eq!(full.as_deref(), Some("it has reached its soft limit (70 accounts used, limit 70 accounts)"));
     }
 
     #[test]
@@ -166,11 +170,14 @@ mod tests {
         let full = instead(900, 300, 401);
         assert_eq!(
             full.as_deref(),
-            Some("401 bytes are wanted, and at most 400 can be had: others hold or have reserved 600")
+            Some("401 B requested, but only 400 B available; other accounts use or reserve 600 B")
         );
         assert_eq!(instead(0, 0, 500), None);
         let greedy = instead(0, 0, 501);
-        assert_eq!(greedy.as_deref(), Some("501 bytes are wanted, and one account gets at most 500, 50% of a cell"));
+        assert_eq!(
+            greedy.as_deref(),
+            Some("501 B requested, but one account can reserve at most 500 B (50% of a cell)")
+        );
         // Lowering is allowed even above the share, or in a cell that is over-full.
         assert_eq!(instead(2_000, 800, 799), None);
     }
@@ -188,12 +195,12 @@ mod tests {
     #[test]
     fn a_cell_closes_at_its_soft_limit_and_opens_only_well_below() {
         let closed = follow(&CellState::Active, &load(0, 700)).expect("it is full");
-        assert!(matches!(&closed, CellState::Closed { by: ClosedBy::SoftLimit { why } } if why.contains("700 bytes")));
+        assert!(matches!(&closed, CellState::Closed { by: ClosedBy::SoftLimit { why } } if why.contains("700 B used")));
         assert_eq!(follow(&CellState::Active, &load(0, 699)), None);
         for (bytes, expected) in [(699, None), (631, None), (630, Some(CellState::Active))] {
             assert_eq!(follow(&closed, &load(0, bytes)), expected);
             let waits = load(0, bytes).waits_for_room();
-            assert_eq!(waits.contains(&format!("uses {bytes} bytes")), expected.is_none(), "{waits}");
+            assert_eq!(waits.contains(&format!("uses {bytes} B")), expected.is_none(), "{waits}");
         }
         assert_eq!(follow(&CellState::Closed { by: ClosedBy::Operator }, &load(0, 0)), None);
     }

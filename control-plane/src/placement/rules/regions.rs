@@ -1,6 +1,6 @@
-//! The regions of a fleet: where an account goes that names none, and which region needs another cell. Pure.
+//! Chooses the default region for an account, and decides which region needs another cell. Pure.
 //!
-//! An account stays in its region, so room in another one is no use to it. Cells of different blueprints differ in size, so their headroom is not added up.
+//! Headroom is calculated per region, because an account stays in its region, and per blueprint, because blueprints differ in size.
 
 use super::headroom::{self, CellHeadroom, Need};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,8 @@ pub fn home<'a>(own: &'a str, has_cells: &BTreeSet<&'a str>) -> Result<&'a str, 
         (Some(only), None) => Ok(only),
         (Some(_), Some(_)) if has_cells.contains(own) => Ok(own),
         (Some(first), Some(_)) => Err(format!(
-            "the fleet has cells in {} and none in its own region, {own}: say where the account's data may be, for example with `--region {first}`",
+            "the fleet has cells in {} but none in its default region, {own}; specify a region for the account, for \
+             example with `--region {first}`",
             has_cells.iter().copied().collect::<Vec<_>>().join(", ")
         )),
     }
@@ -141,7 +142,7 @@ mod tests {
         assert_eq!(home("us", &["eu"]), Ok("eu"));
         assert_eq!(home("us", &["eu", "us"]), Ok("us"));
         let refused = home("us", &["ap", "eu"]).expect_err("either could be wrong");
-        assert!(refused.contains("cells in ap, eu and none") && refused.contains("`--region ap`"), "{refused}");
+        assert!(refused.contains("cells in ap, eu but none") && refused.contains("`--region ap`"), "{refused}");
     }
 
     #[test]

@@ -14,7 +14,7 @@ pub enum HostError {
     Process(#[from] ProcessError),
     #[error("{} is not valid: {why}", file.display())]
     Invalid { file: PathBuf, why: String },
-    #[error("{0:?} is not the name of a build, such as 0.1.0+078f2ff431dd")]
+    #[error("invalid build id {0:?}; expected an id such as 0.1.0+078f2ff431dd")]
     BuildName(String),
     #[error("build {build} cannot be installed: {why}")]
     Build { build: String, why: String },

@@ -1,10 +1,10 @@
 //! The directory of a host. It is laid out like that of `dev up`, so the commands that take `--data` work on it.
 //!
 //! ```text
-//! host.json  host.token  orders.json      who the host is, and what it was last told
+//! host.json  host.token  orders.json      the host's identity and its last orders
 //! tls/  *.token  *.key                    its certificate, and the secrets that its roles need
 //! builds/BUILD/  run/                     programs, and the run files of processes
-//! control-plane/  router/  nodes/c1-2/    data; configurations and logs lie beside them
+//! control-plane/  router/  nodes/c1-2/    data; configurations and logs are next to them
 //! disks/NAME/                             mount points of further disks
 //! ```
 
@@ -150,9 +150,10 @@ pub fn absent_is_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// The text of a file; `None` if there is none.
+/// Reads a text file without its byte order mark. Returns `None` if the file does not exist.
 pub fn text(file: &Path) -> Result<Option<String>, HostError> {
-    absent_is_none(fs::read_to_string(file)).map_err(at(file))
+    absent_is_none(fs::read_to_string(file).map(|text| text.trim_start_matches('\u{feff}').to_owned()))
+        .map_err(at(file))
 }
 
 pub fn read<T: DeserializeOwned>(file: &Path) -> Result<Option<T>, HostError> {
@@ -168,4 +169,17 @@ pub fn write<T: Serialize>(file: &Path, value: &T) -> Result<(), HostError> {
 pub fn tls_files(data: &Path) -> TlsConfig {
     let file = |name: &str| data.join("tls").join(name);
     TlsConfig { certificate: file("fleet.crt"), key: file("fleet.key"), ca: file("ca.crt") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_file_may_start_with_a_byte_order_mark() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("host.token");
+        files::replace(&file, "\u{feff}h1.secret").expect("writable");
+        assert_eq!(text(&file).expect("readable").as_deref(), Some("h1.secret"));
+    }
 }

@@ -38,15 +38,15 @@ use wire::Report;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HostsConfig {
-    /// The directory of this machine as a host. It has the fleet's secrets and the builds.
+    /// This host's data directory, which contains the fleet's secrets and the builds.
     pub dir: PathBuf,
-    /// The directory with `bulkhead-loadtest`, which certifies cells.
+    /// Directory containing `bulkhead-loadtest`, which certifies cells.
     pub binaries: PathBuf,
-    /// The address for machines that join. It speaks TLS, and takes invitations instead of certificates.
+    /// TLS listen address for joining machines, which authenticate with an invitation instead of a certificate.
     pub enrolment: SocketAddr,
-    /// The region of cells for which none is given.
+    /// Default region for new cells.
     pub region: String,
-    /// Base domains for virtual-host style requests, which a host is told when it joins.
+    /// Base domains for virtual-host style requests. Hosts receive them when they join.
     #[serde(default)]
     pub domains: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! Turns the steps of a cell's life into desired states for its hosts.
+//! Translates cell lifecycle steps into desired states for hosts.
 
 use super::{
     Hosts,
@@ -190,9 +190,9 @@ impl Nodes for Hosts {
         let left: Vec<_> = self.all()?.into_iter().filter(has_node).collect();
         Ok(match left.iter().find(|host| host.report.is_none() && self.reports.has_listened()) {
             Some(Seen { name, .. }) => {
-                Progress::Waits(format!("host {name} is silent: start it, or `bulkhead host remove {name}`"))
+                Progress::Waits(format!("host {name} is not reporting; start it, or run `bulkhead host remove {name}`"))
             }
-            None => Progress::of(left.is_empty().then_some(()), "its hosts remove its nodes"),
+            None => Progress::of(left.is_empty().then_some(()), "the hosts are removing the cell's nodes"),
         })
     }
 

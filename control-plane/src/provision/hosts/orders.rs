@@ -1,4 +1,4 @@
-//! Makes a host's orders from its record, and its certificate.
+//! Builds a host's orders from its record, and issues its TLS certificate.
 
 use super::{
     Hosts, programs,
@@ -18,7 +18,8 @@ use bulkhead_replica::Reader;
 use std::{fs, net::IpAddr, path::Path};
 
 fn text(file: &Path) -> Result<String, ProvisionError> {
-    fs::read_to_string(file).map_err(|why| ProvisionError::File { file: file.to_owned(), why })
+    let text = fs::read_to_string(file).map_err(|why| ProvisionError::File { file: file.to_owned(), why })?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 impl Hosts {

@@ -1,4 +1,4 @@
-//! Rollouts on hosts. Their orders name the build of each process, so their agents do the work.
+//! Rollouts on hosts. The orders specify a build for each process, and the agents install it.
 
 use super::{
     Hosts,

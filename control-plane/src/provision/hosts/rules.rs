@@ -1,19 +1,17 @@
-//! Which machine may become a host or leave, and which host takes a node. Pure.
+//! Decides whether a host can join or leave, and which host runs a node. Pure.
 
-use bulkhead_model::text::bytes;
 use super::wire::{Report, ports};
-use crate::{
-    directory::record::hosts::{DesiredState, HostRecord, Turn},
-};
+use crate::directory::record::hosts::{DesiredState, HostRecord, Turn};
+use bulkhead_model::text::{self, bytes};
 use bulkhead_model::{Az, Blueprint, HostName, NodeId, api::control_plane::CellNode, machine};
 use std::net::SocketAddr;
 
 /// Nodes of a control plane that survives the loss of one.
 pub const CONTROL_PLANE_NODES: usize = 3;
 
-pub const USED: &str = "this token was used already, and each is for one machine: `bulkhead host invite` makes another";
+pub const USED: &str = "this token has already been used; create one for each machine with `bulkhead host invite`";
 pub const REMOVED: &str =
-    "this machine was removed from its fleet, and still has its data: join with --wipe, which deletes them";
+    "this machine was removed from its fleet but still has its old data; join with --wipe to delete that data";
 
 /// A host with its last report; `None` while it is silent.
 #[derive(Debug, Clone)]
@@ -35,7 +33,8 @@ pub fn refuses_control_plane(all: &[(HostName, HostRecord)], az: &Az) -> Option<
     let runs: Vec<_> = all.iter().filter(|(_, record)| record.control_plane.is_some()).collect();
     let (name, _) = runs.iter().find(|(_, record)| record.az == *az).or(runs.get(CONTROL_PLANE_NODES - 1))?;
     Some(format!(
-        "the control plane has one node in each of three AZs, and host {name} runs one: choose another AZ, or `bulkhead host remove {name}` first"
+        "host {name} already runs a control plane node, and the limit is one in each of three AZs; choose another \
+         AZ, or run `bulkhead host remove {name}` first"
     ))
 }
 
@@ -44,22 +43,22 @@ pub fn refuses_host(all: &[(HostName, HostRecord)], name: &HostName, new: &HostR
     let of_one = |(known, record): &(HostName, HostRecord)| {
         let remove = format!("`bulkhead host remove {known}`");
         if record.token_digest == new.token_digest {
-            Some(format!("this machine is host {known} already, and needs no second invitation"))
+            Some(format!("this machine has already joined as host {known}"))
         } else if record.address == new.address {
             Some(format!(
-                "host {known} has the address {}. If this machine takes its place: {remove} first",
+                "host {known} already has the address {}. If this machine replaces it, run {remove} first",
                 new.address
             ))
         } else if record.machine.id.is_some() && record.machine.id == new.machine.id {
             Some(format!(
-                "this machine has the /etc/machine-id of host {known}. If it is that machine: {remove} first. If it is a clone: sudo rm /etc/machine-id && \
-                 sudo systemd-machine-id-setup"
+                "this machine has the same /etc/machine-id as host {known}. If it is the same machine, run {remove} \
+                 first. If it is a clone, run: sudo rm /etc/machine-id && sudo systemd-machine-id-setup"
             ))
         } else if known == name {
-            Some(format!("there is a host {name} already, at {}: choose another --name, or {remove}", record.address))
+            Some(format!("host {name} already exists at {}; choose another --name, or run {remove}", record.address))
         } else {
             let is_taken = new.control_plane.is_some() && record.control_plane == new.control_plane;
-            is_taken.then(|| format!("host {known} has just got the same id in the control plane: try again"))
+            is_taken.then(|| format!("host {known} was just assigned the same control plane node id; try again"))
         }
     };
     all.iter().find_map(of_one).or_else(|| new.control_plane.and_then(|_| refuses_control_plane(all, &new.az)))
@@ -70,28 +69,33 @@ pub fn refuses_removal(all: &[(HostName, HostRecord)], name: &HostName, record: 
     if let Some(node) = record.running().next() {
         let (cell, number) = (&node.cell, node.node.node);
         return Some(format!(
-            "host {name} has node {cell}-{number}: `bulkhead node replace --cell {cell} --node {number}` first"
+            "host {name} still has node {cell}-{number}; run `bulkhead node replace --cell {cell} --node {number}` first"
         ));
     }
     let control_planes = all.iter().filter(|(_, record)| record.control_plane.is_some()).count();
     (record.control_plane.is_some() && control_planes < CONTROL_PLANE_NODES).then(|| {
-        format!("the control plane cannot spare host {name}: give it three hosts first, with `bulkhead host invite --control-plane`")
+        format!("cannot remove host {name} until the control plane runs on three hosts; add hosts with `bulkhead host invite --control-plane`")
     })
 }
 
 /// Why a host cannot take a node of this blueprint; `None` if it can.
 fn unfit(host: &Seen, blueprint: &Blueprint) -> Option<String> {
-    let Some(report) = &host.report else { return Some("does not report".into()) };
+    let Some(report) = &host.report else { return Some("is not reporting".into()) };
     let (disk, memory) = (machine::disk_bytes(blueprint), machine::memory_bytes(blueprint));
     if let Some(node) = host.record.nodes.iter().map(|placed| &placed.node).chain(&report.nodes).next() {
         Some(format!("has node {}", node.name()))
     } else if host.record.turn != Turn::None {
         Some("is being drained or restarted".into())
     } else if report.free_bytes < disk {
-        Some(format!("has {} free, and a node of {} needs {}", bytes(report.free_bytes), blueprint.name, bytes(disk)))
+        Some(format!(
+            "has {} free, but a node of blueprint {} needs {}",
+            bytes(report.free_bytes),
+            blueprint.name,
+            bytes(disk)
+        ))
     } else if host.record.machine.memory_bytes < memory {
         let has = bytes(host.record.machine.memory_bytes);
-        Some(format!("has {has} of memory, and a node of {} needs {}", blueprint.name, bytes(memory)))
+        Some(format!("has {has} of memory, but a node of blueprint {} needs {}", blueprint.name, bytes(memory)))
     } else {
         None
     }
@@ -113,9 +117,9 @@ pub fn choose<'h>(hosts: &'h [Seen], az: &Az, blueprint: &Blueprint, count: usiz
         others.truncate(crate::limits::LEFT_OUT_MAX);
         let others = if others.is_empty() { String::new() } else { format!(" ({})", others.join("; ")) };
         return Err(format!(
-            "{az} has {} of the {count} free hosts that it needs{others}: `bulkhead host invite --az {az}` adds one, and `bulkhead blueprint fit` makes a \
-             blueprint for smaller ones",
-            free.len()
+            "{az} has {} but needs {count}{others}; add a host with `bulkhead host invite --az {az}`, or create a \
+             blueprint for smaller hosts with `bulkhead blueprint fit`",
+            text::count(free.len(), "free host")
         ));
     }
     free.sort_by_key(|host| (host.record.control_plane.is_some(), host.record.router, &host.name));

@@ -1,7 +1,7 @@
-//! When a host may be restarted or drained, and when it is back. Pure.
+//! Decides when a host can be restarted or drained, and when it is back in service. Pure.
 //!
-//! A host gets its turn only while everything that it shares work with in the other AZs is ready. So a cell, the control plane and the routers each lose
-//! one AZ at most, and a configuration that does not work stays on one host.
+//! A host gets its turn only while its peers in the other AZs are ready. A cell, the control plane and the routers therefore lose at most one AZ, and
+//! a bad configuration does not spread beyond one host.
 
 use super::{
     rules::{CONTROL_PLANE_NODES, Seen},
@@ -67,11 +67,11 @@ impl Fleet<'_> {
 
     /// The thing that a host in its turn still waits for.
     fn is_starting(&self, host: &Seen) -> Option<String> {
-        let Some(report) = host.current() else { return Some("the host to take its orders".into()) };
+        let Some(report) = host.current() else { return Some("the host to apply its new configuration".into()) };
         // With a trouble, a process may still have its old configuration.
         let late = self.processes(host).into_iter().find(|name| !is_ready(host, name));
         late.map(|name| format!("{name} to be ready"))
-            .or_else(|| report.troubles.first().map(|_| "its trouble to end".into()))
+            .or_else(|| report.troubles.first().map(|_| "the host's reported problem to be fixed".into()))
     }
 
     /// Why a host cannot be spared now. Restarts happen by themselves, so they take one host at a time.
@@ -80,7 +80,7 @@ impl Fleet<'_> {
         if let Some(out) =
             others().find(|other| other.record.turn.is_out() && (is_alone || other.record.az != host.record.az))
         {
-            return Some(format!("host {} to be back", out.name));
+            return Some(format!("host {} to return to service", out.name));
         }
         if host.record.control_plane.is_some() {
             if let Some((id, _)) = self.cells.iter().find(|(_, cell)| cell::is_being_stamped(&cell.state)) {
@@ -105,7 +105,7 @@ impl Fleet<'_> {
             return Some(format!("cell {id} to be certified"));
         }
         if cell.replacement.is_some() {
-            return Some(format!("the replacement of a node of cell {id} to end"));
+            return Some(format!("a node replacement in cell {id} to finish"));
         }
         let names =
             cell.nodes.iter().filter(|node| node.az != host.record.az).map(|node| format!("{id}-{}", node.node));

@@ -1,4 +1,4 @@
-//! What hosts, the CLI and the control plane say to each other about hosts (JSON). Builds of different ages read it, so new fields need defaults.
+//! JSON messages between hosts, the CLI and the control plane. Different builds exchange them, so new fields need defaults.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 

@@ -39,15 +39,15 @@ use std::{
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LocalConfig {
-    /// Has a directory for each cell.
+    /// Directory containing one subdirectory per cell.
     pub dir: PathBuf,
-    /// Has a run file for each process.
+    /// Directory containing one run file per process.
     pub run: PathBuf,
-    /// The directory with the `bulkhead-cell` binary.
+    /// Directory containing the `bulkhead-cell` binary.
     pub binaries: PathBuf,
-    /// The first port for nodes; free ones are taken from here upward.
+    /// Lowest port to assign to nodes. Ports that are in use are skipped.
     pub port_base: u16,
-    /// Addresses of this machine that the nodes of each cell listen on, in turn. For tests that put every node into its own network; by
+    /// Local addresses, assigned round-robin to each cell's nodes. For tests that put every node into its own network; by
     /// default all listen on the loopback interface.
     #[serde(default)]
     pub hosts: Vec<IpAddr>,
@@ -91,7 +91,7 @@ impl Local {
                 && self.restarts.lock().may_start(&name, now)
                 && self.processes.revive(run)? == Started::Now
             {
-                tracing::warn!(name, "the router had ended, and was started again");
+                tracing::warn!(name, "restarted the router after it exited");
             }
         }
         Ok(())

@@ -103,6 +103,6 @@ mod tests {
     #[test]
     fn too_few_ports_are_refused() {
         let error = nodes(&dev(), 65_530, &[], |_| true).expect_err("six ports are not nine").to_string();
-        assert_eq!(error, "no 9 free ports among the 10000 from 65530 upward");
+        assert_eq!(error, "cannot find 9 free ports among the 10000 starting at 65530");
     }
 }

@@ -1,7 +1,7 @@
-//! Starts, finds and ends the processes of this machine through their run files.
+//! Starts, finds and stops local processes through their run files.
 //!
-//! Starting or ending a process takes the lock of the run directory, so no process is started twice. A new child inherits the lock until
-//! it executes its program: after a starter was killed, the next one that gets the lock finds the child by its command line.
+//! Starting or stopping a process locks the run directory, so no process is started twice. A child inherits the lock until it executes its program.
+//! If the parent is killed, the next holder of the lock finds the child by its command line.
 
 use super::run_file::{Instance, Role, RunFile};
 use crate::limits::{POLL_PAUSE, STOP_TIMEOUT};
@@ -30,7 +30,7 @@ pub enum ProcessError {
     Signal { name: String, why: io::Error },
     #[error("{name} is still running")]
     Immortal { name: String },
-    #[error("there is no process {name:?}; `bulkhead node list` shows these: {known}")]
+    #[error("process {name:?} not found; `bulkhead node list` shows: {known}")]
     NoSuch { name: String, known: String },
     #[error("{}: {why}", file.display())]
     File { file: PathBuf, why: io::Error },

@@ -1,4 +1,4 @@
-//! Rollouts on one machine. Builds lie in `builds/` beside the run files, as on a host.
+//! Rollouts on a single machine. As on a host, builds are stored in `builds/` next to the run files.
 
 use super::{
     Local, addresses,

@@ -6,6 +6,7 @@
 use crate::limits::{
     COMPLAINT_CHARS_MAX, COMPLAINT_LINES_MAX, TERRAFORM_GRACE, TERRAFORM_INIT_TIMEOUT, TERRAFORM_TIMEOUT,
 };
+use bulkhead_model::text;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs::{self, File},
@@ -22,13 +23,13 @@ use tokio::{
 /// Why Terraform failed. The text becomes the cause of the cell's failure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TerraformError {
-    #[error("terraform cannot be started ({}: {why}): install it beside the control plane, or name it with provision.terraform.program", program.display())]
+    #[error("terraform cannot be started ({}: {why}); install it on the control plane's machine, or set provision.terraform.program", program.display())]
     Missing { program: PathBuf, why: String },
     #[error("terraform {step} failed: {why}")]
     Failed { step: &'static str, why: String },
-    #[error("terraform {step} took more than {} s and was interrupted: {why}", patience.as_secs())]
+    #[error("terraform {step} timed out after {} and was interrupted: {why}", text::duration(*.patience))]
     Late { step: &'static str, patience: Duration, why: String },
-    #[error("the output of terraform for cell {cell} is wrong: {why}")]
+    #[error("terraform returned invalid output for cell {cell}: {why}")]
     Answer { cell: String, why: String },
     #[error("{}: {why}", file.display())]
     File { file: PathBuf, why: String },
@@ -135,11 +136,7 @@ fn complaint(errors: &str, answers: &str) -> String {
         None if errors.is_empty() => &answers[answers.len().saturating_sub(COMPLAINT_LINES_MAX)..],
         None => &errors[errors.len().saturating_sub(COMPLAINT_LINES_MAX)..],
     };
-    if lines.is_empty() {
-        "it printed nothing".into()
-    } else {
-        lines.join(" / ").chars().take(COMPLAINT_CHARS_MAX).collect()
-    }
+    if lines.is_empty() { "no output".into() } else { lines.join(" / ").chars().take(COMPLAINT_CHARS_MAX).collect() }
 }
 
 #[cfg(test)]
@@ -152,7 +149,7 @@ mod tests {
             "╷\n│ Warning: old\n╵\n╷\n│ Error: Invalid value\n│ \n│   on main.tf line 3:\n│ \n│ No such image.\n╵\n";
         assert_eq!(complaint(errors, "Planning…"), "Error: Invalid value / on main.tf line 3: / No such image.");
         assert_eq!(complaint("", "one\ntwo\n"), "one / two");
-        assert_eq!(complaint("", ""), "it printed nothing");
+        assert_eq!(complaint("", ""), "no output");
     }
 
     #[tokio::test]

@@ -1,8 +1,7 @@
-//! The Terraform provisioner: creates a machine for each node of a cell with a Terraform module. Each cell has its own state.
+//! The Terraform provisioner: creates a machine for each node of a cell. Each cell has its own Terraform state.
 //!
-//! Provisioning is level-triggered: the wanted machines follow from the cell's record, Terraform compares them with the existing ones, and
-//! repeating a run changes nothing. Runs under way are known in memory only. After a crash they are started again, and wait for the lock
-//! of a Terraform process that is still at work.
+//! The desired machines are derived from the cell's record, so runs are idempotent. Active runs are tracked in memory only. After a crash they start
+//! again, and wait for any surviving Terraform process to release its lock.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -32,13 +31,13 @@ use work::DesiredMachines;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TerraformConfig {
-    /// Has a directory for each cell.
+    /// Directory containing one subdirectory per cell.
     pub dir: PathBuf,
-    /// The directory with `bulkhead-loadtest`, which certifies cells.
+    /// Directory containing `bulkhead-loadtest`, which certifies cells.
     pub binaries: PathBuf,
-    /// The region of cells for which none is given.
+    /// Default region for new cells.
     pub region: String,
-    /// The directory with the Terraform modules. Each cell gets a copy, so that later changes do not affect it.
+    /// Directory containing the Terraform modules. Each cell gets a copy, so that later changes do not affect it.
     pub modules: PathBuf,
     /// The path of a cell's root module below `modules`.
     #[serde(default)]
@@ -52,7 +51,7 @@ pub struct TerraformConfig {
     pub backend: BTreeMap<String, String>,
     /// A command that prints a cell's admin token; `{cell}` is replaced by the cell's name. Keeps the token out of configuration and state.
     pub admin_token: Vec<String>,
-    /// The program `terraform`.
+    /// Path to the `terraform` executable.
     #[serde(default = "program")]
     pub program: PathBuf,
     /// A directory with Terraform's providers, to use instead of the registry.
@@ -164,12 +163,12 @@ impl Terraform {
         }
         runs.insert(id.clone(), Run { wanted, ended: Ended::NotYet });
         drop(runs);
-        tracing::info!(cell = %id, "terraform begins");
+        tracing::info!(cell = %id, "terraform started");
         let (runs, id, env) = (Arc::clone(&self.runs), id.clone(), self.env.clone());
         self.env.tasks.spawn("terraform", async move {
             // When this process stops, Terraform is left to finish by itself.
             let Some(ended) = env.tasks.stopping().run_until_cancelled(work).await else { return };
-            tracing::info!(cell = %id, ok = ended.is_ok(), "terraform has ended");
+            tracing::info!(cell = %id, ok = ended.is_ok(), "terraform finished");
             if let Some(run) = runs.lock().get_mut(&id) {
                 run.ended = match ended {
                     Ok(nodes) => Ended::Well(nodes),

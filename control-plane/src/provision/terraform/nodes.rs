@@ -34,7 +34,7 @@ impl Nodes for Terraform {
         _: &BTreeSet<u16>,
     ) -> Result<Progress<Vec<CellNode>>, ProvisionError> {
         let nodes = self.bring(of.id, DesiredMachines::of(of.id, of.cell, blueprint))?;
-        Ok(Progress::of(nodes, "terraform makes its machines"))
+        Ok(Progress::of(nodes, "terraform is creating the cell's machines"))
     }
 
     async fn plan_one(
@@ -51,7 +51,7 @@ impl Nodes for Terraform {
             wanted = wanted.without(&blueprint, old.node);
         }
         let node = self.bring(of.id, wanted)?.and_then(|nodes| nodes.into_iter().find(|node| node.node == new));
-        Ok(Progress::of(node, "terraform makes a machine"))
+        Ok(Progress::of(node, "terraform is creating a machine"))
     }
 
     fn prepare(&self, _: Of<'_>, _: &[CellNode]) -> Result<(), ProvisionError> {
@@ -101,7 +101,7 @@ impl Nodes for Terraform {
             // The name may be used for another cell.
             self.runs.lock().remove(of.id);
         }
-        Ok(Progress::of(done.map(drop), "terraform destroys its machines"))
+        Ok(Progress::of(done.map(drop), "terraform is destroying the cell's machines"))
     }
 
     fn known_nodes(&self) -> Result<Vec<(CellId, CellNode)>, ProvisionError> {

@@ -1,4 +1,4 @@
-//! Rollouts on machines that Terraform has made. Each has a [supervisor](crate::agent::supervisor), which reports and fetches its orders.
+//! Rollouts on machines created by Terraform. Each runs a [supervisor](crate::agent::supervisor) that reports its status and fetches its orders.
 
 use crate::{
     directory::{

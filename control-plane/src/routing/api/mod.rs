@@ -54,7 +54,7 @@ pub async fn table(
     if table.len() > JSON_TABLE_ENTRIES_MAX {
         let (entries, accept) = (table.len(), binary::CONTENT_TYPE);
         return Err(Failure::invalid(format!(
-            "the table has {entries} entries, but JSON is limited to {JSON_TABLE_ENTRIES_MAX}: accept {accept}"
+            "the table has {entries} entries, but JSON is limited to {JSON_TABLE_ENTRIES_MAX}; send `Accept: {accept}`"
         )));
     }
     Ok(Json(table).into_response())
@@ -88,9 +88,11 @@ async fn catch_up(cx: &Context, router: u64) -> Result<(), Failure> {
         return Ok(());
     }
     if router - own > ROUTING_JUMP_MAX {
-        return Err(Failure::invalid(format!("version {router} is no version of this fleet's table, which has {own}")));
+        return Err(Failure::invalid(format!(
+            "version {router} does not belong to this fleet's routing table, which is at version {own}"
+        )));
     }
-    tracing::warn!(router, own, "a router knows a later routing table: the version goes on from there");
+    tracing::warn!(router, own, "a router has a newer routing table version; continuing from that version");
     let step = RecoveryStep::SkipVersions { to: router + 1 };
     cx.directory.propose(Command::Recover(step)).await?;
     Ok(())

@@ -1,5 +1,5 @@
-//! Tests that a version keeps one meaning when the directory goes back in time. Two directories with the same first commands stand for the lost
-//! history and the restored one.
+//! Tests that routing table versions are not reused after the directory is restored to an earlier state. Two directories with the same initial
+//! commands represent the lost history and the restored one.
 
 use crate::{
     directory::command::{Command, DisasterCommand, RecoveryStep},

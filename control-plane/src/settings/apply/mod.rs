@@ -19,6 +19,7 @@ use bulkhead_model::{
     CellId,
     api::control_plane::{PastValues, Rollout, Target, UpdatedCell},
     settings::SettingValue,
+    text,
 };
 use bulkhead_replica::StoreError;
 
@@ -38,10 +39,10 @@ pub fn set(set: &mut ChangeSet<'_>, change: SetSetting) -> Decision {
     let left = cells_of(set, &target, to.is_some())?;
     let (since, by) = (set.time(), set.who());
     if bake_seconds == 0 {
-        record.note = format!("changed at once by {by}");
+        record.note = format!("changed immediately by {by}");
         settle(set, &mut record, &target, to.as_ref(), by);
     } else {
-        record.note = format!("begun by {by}");
+        record.note = format!("started by {by}");
         record.rollout = Some(Rollout { target, to, reached: Vec::new(), left, bake_seconds, since, by });
     }
     put(set, &setting, record)
@@ -78,7 +79,7 @@ pub fn step(set: &mut ChangeSet<'_>, setting: String, seen: u64, ready: Option<u
     };
     let cell = rollout.left.remove(0);
     if let Some(ready) = ready {
-        record.note = format!("cell {cell} has it");
+        record.note = format!("applied to cell {cell}");
         rollout.reached.push(UpdatedCell { cell, ready });
         rollout.since = set.time();
     }
@@ -92,7 +93,7 @@ pub fn finish(set: &mut ChangeSet<'_>, setting: String, seen: u64) -> Decision {
     else {
         return Err(Refusal::NoRollout(setting).into());
     };
-    record.note = format!("changed by {by}, {} cells one by one", reached.len());
+    record.note = format!("changed by {by}, rolled out to {}", text::count(reached.len(), "cell"));
     settle(set, &mut record, &target, to.as_ref(), by);
     put(set, &setting, record)
 }
@@ -104,7 +105,7 @@ pub fn roll_back(set: &mut ChangeSet<'_>, setting: String, expected: Option<u64>
         let Some(was) = record.history.pop() else { return Err(Refusal::NothingToRollBack(setting).into()) };
         record.said = was.said;
     }
-    let why = why.map_or_else(|| format!("by {}", set.who()), |why| format!("by itself: {why}"));
+    let why = why.map_or_else(|| format!("by {}", set.who()), |why| format!("automatically: {why}"));
     record.note = format!("rolled back {why}");
     put(set, &setting, record)
 }

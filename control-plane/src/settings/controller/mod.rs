@@ -1,4 +1,4 @@
-//! Rollouts of settings: the next cell gets a change while those that have it are healthy. Otherwise the change is rolled back.
+//! Rolls out a setting to further cells while the updated cells stay healthy, and rolls it back otherwise.
 
 #[cfg(test)]
 mod tests;
@@ -47,7 +47,7 @@ pub async fn pass(directory: &Directory, watch: &Watch, now: Timestamp) -> Resul
         let Some(command) = command(&setting, seen, next) else { continue };
         tracing::info!(?command, "next step of a setting's rollout");
         if let Err(error) = directory.propose(command).await {
-            tracing::warn!(setting, %error, "the step was not recorded");
+            tracing::warn!(setting, %error, "failed to record a step of a setting's rollout");
         }
     }
     Ok(())

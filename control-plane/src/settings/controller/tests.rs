@@ -68,7 +68,7 @@ async fn a_setting_is_given_to_the_next_cell_only_after_the_bake_and_holds_every
     world.pass(Duration::from_secs(59));
     go_on(&world).await;
     assert_eq!(compaction(&world, "c2").await, "default", "c1 is being watched");
-    assert_eq!(show(&world, COMPACTION).await["next"], "watch the cells that have it");
+    assert_eq!(show(&world, COMPACTION).await["next"], "monitor the cells that have the new value");
     world.pass(Duration::from_secs(1));
     go_on(&world).await;
     assert_eq!(compaction(&world, "c2").await, "eager");
@@ -92,7 +92,7 @@ async fn a_cell_that_is_less_well_takes_the_change_back_by_itself_and_says_why()
     go_on(&world).await;
     let shown = show(&world, COMPACTION).await;
     assert_eq!((&shown["rollout"], &shown["fleet"]), (&Value::Null, &Value::Null), "{shown}");
-    assert_eq!(shown["note"], "rolled back by itself: cell c1 has 0 nodes ready, and had 1 before it");
+    assert_eq!(shown["note"], "rolled back automatically: cell c1 has 0 nodes ready, down from 1 before the change");
     assert_eq!(compaction(&world, "c1").await, "default");
     let (_, log) = world.call(Method::GET, "/v1/audit", None).await;
     let last = log.as_array().and_then(|entries| entries.last()).cloned().unwrap_or_default();
@@ -109,7 +109,7 @@ async fn a_cell_that_is_less_well_takes_the_change_back_by_itself_and_says_why()
     put(&world, COMPACTION, json!({ "value": "gentle" })).await;
     go_on(&world).await;
     let next = &show(&world, COMPACTION).await["next"];
-    assert_eq!(next, "wait until cell c1 is seen to be ready", "it is not begun with a cell that is not well");
+    assert_eq!(next, "wait for cell c1 to be ready", "it is not begun with a cell that is not well");
 }
 
 #[tokio::test]
@@ -139,7 +139,11 @@ async fn what_a_setting_may_not_be_is_refused_when_it_is_proposed() {
         (RETRIES, json!({ "value": 11, "expected_version": 0 }), "must be 0 to 10"),
         (SECOND_TRIES, json!({ "value": "some" }), "must be one of off, reads, all"),
         (SECOND_TRIES, json!({ "value": "off", "shares": [{ "percent": 101, "value": "all" }] }), "must be 1 to 100"),
-        (SECOND_TRIES, json!({ "shares": [{ "percent": 10, "value": "all" }] }), "need a value for all other accounts"),
+        (
+            SECOND_TRIES,
+            json!({ "shares": [{ "percent": 10, "value": "all" }] }),
+            "requires a value for all other accounts",
+        ),
         (COMPACTION, json!({ "value": "eager", "shares": [{ "percent": 1, "value": "gentle" }] }), "takes no shares"),
         (COMPACTION, json!({ "value": "eager", "bake_seconds": 9 }), "must be 10 to 86400, or 0"),
         (COMPACTION, json!({ "value": "eager", "target": { "wave": [] } }), "needs at least one cell"),

@@ -71,10 +71,10 @@ pub fn next(rollout: &Rollout, now: Timestamp, look: impl Fn(&CellId) -> CellHea
 impl std::fmt::Display for Next {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Bake => f.write_str("watch the cells that have it"),
-            Self::Unseen { cell } => write!(f, "wait until cell {cell} is seen to be ready"),
-            Self::Step { cell, .. } => write!(f, "give it to cell {cell}"),
-            Self::Skip { cell } => write!(f, "pass over cell {cell}, which is gone"),
+            Self::Bake => f.write_str("monitor the cells that have the new value"),
+            Self::Unseen { cell } => write!(f, "wait for cell {cell} to be ready"),
+            Self::Step { cell, .. } => write!(f, "apply to cell {cell}"),
+            Self::Skip { cell } => write!(f, "skip cell {cell}, which no longer exists"),
             Self::Finish => f.write_str("finish"),
             Self::Back { why } => write!(f, "roll back: {why}"),
         }
@@ -149,7 +149,7 @@ mod tests {
         let back = |why: &str| Next::Back { why: why.into() };
         let (step, unseen) =
             (|name| Next::Step { cell: cell(name), ready: 3 }, |name| Next::Unseen { cell: cell(name) });
-        let fewer = || back("cell c1 has 2 nodes ready, and had 3 before it");
+        let fewer = || back("cell c1 has 2 nodes ready, down from 3 before the change");
         let silent = || back("no node of cell c1 answers");
         let failing = Failing { failed: 12, of: 900 };
         type Row<'a> = (&'a [(&'a str, u64)], &'a [&'a str], u64, [CellHealth; 2], Next);

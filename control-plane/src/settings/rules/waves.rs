@@ -1,4 +1,4 @@
-//! The waves in which a change reaches cells, and the signs that it harms one. Builds and settings share both. Pure.
+//! Divides cells into rollout waves, for both builds and settings. Pure.
 
 use crate::limits::rollouts::WAVE_PERCENTS;
 

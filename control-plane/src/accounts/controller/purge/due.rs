@@ -1,4 +1,4 @@
-//! Begins the purges of deleted accounts that nobody undeleted in time.
+//! Starts purging deleted accounts whose undelete period has expired.
 
 use super::Purger;
 use crate::{
@@ -22,11 +22,11 @@ impl Purger {
             }
             match self.is_locked(account).await {
                 Ok(false) => {
-                    tracing::info!(%account, "a deleted account was not undeleted in time: its purge begins");
+                    tracing::info!(%account, "the undelete period has expired; purging the account");
                     self.directory.propose(Command::PurgeDeletedAccount { account }).await?;
                 }
                 locked => {
-                    tracing::warn!(%account, ?locked, "the purge of a deleted account cannot begin yet");
+                    tracing::warn!(%account, ?locked, "cannot start purging a deleted account yet");
                     self.paused.lock().insert(account, now + PURGE_LOCKED_PAUSE);
                 }
             }

@@ -1,4 +1,4 @@
-//! Purges accounts: has the cell delete everything an account holds, then deletes the account. After a crash, a purge continues with what is left.
+//! Purges accounts: asks the cell to delete an account's data, then deletes the account. A purge resumes after a crash.
 
 mod due;
 mod through_s3;
@@ -24,6 +24,7 @@ use bulkhead_model::{
         cell::AccountPurge,
         control_plane::{AccountState, OperationState},
     },
+    text,
 };
 use bulkhead_service::{Env, client::Client, jobs::Job};
 use http::StatusCode;
@@ -38,9 +39,9 @@ enum PurgeError {
     Cell(#[from] CellError),
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    #[error("the cell answered {0} to {1}")]
+    #[error("the cell returned {0} for {1}")]
     Answer(StatusCode, String),
-    #[error("the purge waits for a version under object lock: {0}")]
+    #[error("the purge is blocked by a version under object lock: {0}")]
     Locked(String),
     #[error("{0}")]
     Client(#[from] bulkhead_service::client::ClientError),
@@ -142,7 +143,7 @@ impl Purger {
             Err(error) => return Err(error.into()),
         };
         if is_empty && record.buckets == 0 {
-            self.note(record, "everything it held is deleted".into()).await?;
+            self.note(record, "deleted all of the account's data".into()).await?;
             self.directory.propose(Command::BeginDeleteAccount { account: id }).await?;
             self.signers.lock().remove(&id);
             deliver::deliver(&self.directory, &self.cells, id, None).await?;
@@ -154,13 +155,21 @@ impl Purger {
     async fn purged(&self, record: &Account, purge: &AccountPurge) -> Result<bool, PurgeError> {
         let AccountPurge { deleted, last_bucket, buckets, locked } = purge;
         if *locked > 0 {
-            return Err(PurgeError::Locked(format!("{locked} versions are left")));
+            return Err(PurgeError::Locked(format!("{} remaining", text::count(locked, "version"))));
         }
         if let Some(bucket) = last_bucket {
-            self.note(record, format!("bucket {bucket} is deleted")).await?;
+            self.note(record, format!("deleted bucket {bucket}")).await?;
         }
         if *deleted > 0 && *buckets > 0 {
-            self.note(record, format!("{deleted} objects and versions are deleted; buckets left: {buckets}")).await?;
+            self.note(
+                record,
+                format!(
+                    "deleted {}; {} remaining",
+                    text::count(deleted, "object version"),
+                    text::count(buckets, "bucket")
+                ),
+            )
+            .await?;
         }
         Ok(*buckets == 0)
     }

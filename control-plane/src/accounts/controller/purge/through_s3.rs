@@ -10,7 +10,7 @@ use crate::{
     s3::Signer,
     secrets,
 };
-use bulkhead_model::{AccessKeyId, AccountId, api::cell::PutKey};
+use bulkhead_model::{AccessKeyId, AccountId, api::cell::PutKey, text};
 use futures::stream::{self, StreamExt as _};
 use http::{Method, StatusCode};
 
@@ -65,7 +65,7 @@ impl Purger {
             if found.is_empty() {
                 self.ask(signer, home, Method::DELETE, &path, "").await?;
                 tracing::info!(account = %id, bucket, "purged");
-                return Ok(self.note(record, format!("bucket {bucket} is deleted")).await?);
+                return Ok(self.note(record, format!("deleted bucket {bucket}")).await?);
             }
             let count = found.len();
             let deleted = stream::iter(found).map(|(key, version)| {
@@ -74,7 +74,8 @@ impl Purger {
             });
             let outcomes: Vec<_> = deleted.buffer_unordered(PURGE_AT_ONCE).collect().await;
             outcomes.into_iter().collect::<Result<Vec<()>, _>>()?;
-            self.note(record, format!("{count} more objects and versions of bucket {bucket} are deleted")).await?;
+            self.note(record, format!("deleted {} from bucket {bucket}", text::count(count, "more object version")))
+                .await?;
         }
         Ok(())
     }

@@ -94,7 +94,7 @@ async fn a_program_that_is_not_there_is_named_and_an_unknown_process_gets_the_li
     assert!(error.contains("c1-1 cannot be started (/nowhere/bulkhead-cell)"), "{error}");
     processes.start(&spec, Hold::Respect).expect("started");
     let error = processes.get("c9-9").expect_err("unknown").to_string();
-    assert!(error.contains("no process \"c9-9\"") && error.contains("c1-1"), "{error}");
+    assert!(error.contains("process \"c9-9\" not found") && error.contains("c1-1"), "{error}");
     processes.end("c1-1", End::Kill, &Clock::system()).await.expect("killed");
     assert!(fs::metadata(&spec.log).is_ok(), "its output has a log");
 }
