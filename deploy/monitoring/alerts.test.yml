@@ -1,4 +1,4 @@
-# Run by `promtool test rules`: every alert fires when it should, and is silent before.
+# Run by `promtool test rules`: every alert fires when it should, and not earlier.
 rule_files: [alerts.yml]
 evaluation_interval: 30s
 
@@ -19,7 +19,7 @@ tests:
         exp_alerts:
           - exp_labels: { kind: router-down, severity: page }
             exp_annotations:
-              summary: "Requests of tenants fail: router-down"
+              summary: "Tenant requests are failing: router-down"
               runbook: docs/operators/runbooks.md#router-down
       - { eval_time: 12m, alertname: BulkheadOutage, exp_alerts: [] }
       - { eval_time: 5m, alertname: BulkheadProblem, exp_alerts: [] }
@@ -28,7 +28,7 @@ tests:
         exp_alerts:
           - exp_labels: { kind: node-down, severity: ticket }
             exp_annotations:
-              summary: "Tenants notice nothing yet: node-down"
+              summary: "A problem needs attention: node-down"
               runbook: docs/operators/runbooks.md#node-down
       - { eval_time: 12m, alertname: BulkheadProblem, exp_alerts: [] }
       - { eval_time: 59m, alertname: BulkheadProblemLasts, exp_alerts: [] }
@@ -37,7 +37,7 @@ tests:
         exp_alerts:
           - exp_labels: { kind: copies-missing, severity: ticket }
             exp_annotations:
-              summary: "It should have ended by itself: copies-missing"
+              summary: "A normally temporary problem has lasted over an hour: copies-missing"
               runbook: docs/operators/runbooks.md#copies-missing
       - { eval_time: 61m, alertname: BulkheadUnwatched, exp_alerts: [] }
 
@@ -53,7 +53,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page }
             exp_annotations:
-              summary: "No node of the control plane can be scraped: nobody looks for problems"
+              summary: "Prometheus cannot scrape the control plane, so health alerts cannot fire"
               runbook: docs/operators/runbooks.md#unwatched
 
   - name: what cells count
@@ -76,14 +76,14 @@ tests:
         exp_alerts:
           - exp_labels: { cell: c1, severity: page }
             exp_annotations:
-              summary: Cell c1 answers requests with internal errors
+              summary: Cell c1 is returning internal errors
               runbook: docs/operators/runbooks.md#internal-errors
       - eval_time: 14m
         alertname: BulkheadRequestsQuarantined
         exp_alerts:
           - exp_labels: { cell: c1, severity: ticket }
             exp_annotations:
-              summary: Cell c1 refuses requests that crashed its nodes
+              summary: Cell c1 has quarantined requests that crashed its nodes
               runbook: docs/operators/runbooks.md#requests-quarantined
       - eval_time: 14m
         alertname: BulkheadChunksDamaged
@@ -114,7 +114,7 @@ tests:
         exp_alerts:
           - exp_labels: { cell: c1, outcome: failed, severity: page }
             exp_annotations:
-              summary: Cell c1 uses up its budget of failed requests within two days
+              summary: Cell c1 will exhaust its error budget for failed requests within two days
               runbook: docs/operators/runbooks.md#budget-burns
       - { eval_time: 126m, alertname: BulkheadBudgetBurnsFast, exp_alerts: [] }
       - eval_time: 2h
@@ -122,7 +122,7 @@ tests:
         exp_alerts:
           - exp_labels: { cell: c2, outcome: failed, severity: page }
             exp_annotations:
-              summary: Cell c2 uses up its budget of failed requests within five days
+              summary: Cell c2 will exhaust its error budget for failed requests within five days
               runbook: docs/operators/runbooks.md#budget-burns
       - { eval_time: 155m, alertname: BulkheadBudgetBurns, exp_alerts: [] }
       - eval_time: 2h
@@ -130,6 +130,6 @@ tests:
         exp_alerts:
           - exp_labels: { cell: c3, outcome: failed, severity: ticket }
             exp_annotations:
-              summary: Cell c3 uses up its budget of failed requests within 28 days
+              summary: Cell c3 will exhaust its error budget for failed requests within 28 days
               runbook: docs/operators/runbooks.md#budget-burns
       - { eval_time: 30m, alertname: BulkheadBudgetBurnsSlowly, exp_alerts: [] }

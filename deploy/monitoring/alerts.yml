@@ -1,9 +1,9 @@
-# Alerts for Prometheus. Each names its section of docs/operators/runbooks.md.
+# Alerts for Prometheus. Each links to its section of docs/operators/runbooks.md.
 #
-# The control plane knows every process and finds the problems; `bulkhead health` shows them with the node, the time and the command that helps. So two
-# alerts tell of nearly everything, and the label `kind` says what it is.
+# The control plane detects most problems itself, so a few alerts cover nearly everything. The `kind` label
+# identifies the problem. Run `bulkhead health` to see the affected component and the suggested fix.
 #
-# A counter appears with its first event, which `increase` does not see: hence `unless … offset`.
+# A counter does not exist before its first event, so `increase` misses that event. `unless … offset` catches it.
 groups:
   - name: bulkhead
     rules:
@@ -11,7 +11,7 @@ groups:
         expr: max by (kind) (bulkhead_health_problems{severity="outage"}) > 0
         labels: { severity: page }
         annotations:
-          summary: "Requests of tenants fail: {{ $labels.kind }}"
+          summary: "Tenant requests are failing: {{ $labels.kind }}"
           runbook: "docs/operators/runbooks.md#{{ $labels.kind }}"
 
       - alert: BulkheadProblem
@@ -19,16 +19,16 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: "Tenants notice nothing yet: {{ $labels.kind }}"
+          summary: "A problem needs attention: {{ $labels.kind }}"
           runbook: "docs/operators/runbooks.md#{{ $labels.kind }}"
 
-      # These end by themselves, as a rule.
+      # These problems usually resolve without intervention.
       - alert: BulkheadProblemLasts
         expr: max by (kind) (bulkhead_health_problems{severity="warning", kind=~"copies-missing|disk-slow|node-waits"}) > 0
         for: 1h
         labels: { severity: ticket }
         annotations:
-          summary: "It should have ended by itself: {{ $labels.kind }}"
+          summary: "A normally temporary problem has lasted over an hour: {{ $labels.kind }}"
           runbook: "docs/operators/runbooks.md#{{ $labels.kind }}"
 
       - alert: BulkheadUnwatched
@@ -36,7 +36,7 @@ groups:
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "No node of the control plane can be scraped: nobody looks for problems"
+          summary: "Prometheus cannot scrape the control plane, so health alerts cannot fire"
           runbook: "docs/operators/runbooks.md#unwatched"
 
       - alert: BulkheadInternalErrors
@@ -47,14 +47,14 @@ groups:
           ) > 10
         labels: { severity: page }
         annotations:
-          summary: "Cell {{ $labels.cell }} answers requests with internal errors"
+          summary: "Cell {{ $labels.cell }} is returning internal errors"
           runbook: "docs/operators/runbooks.md#internal-errors"
 
       - alert: BulkheadRequestsQuarantined
         expr: max by (cell) (bulkhead_quarantine_shapes) > 0
         labels: { severity: ticket }
         annotations:
-          summary: "Cell {{ $labels.cell }} refuses requests that crashed its nodes"
+          summary: "Cell {{ $labels.cell }} has quarantined requests that crashed its nodes"
           runbook: "docs/operators/runbooks.md#requests-quarantined"
 
       - alert: BulkheadChunksDamaged
@@ -68,7 +68,7 @@ groups:
           summary: "Node {{ $labels.cell }}-{{ $labels.node }} read damaged chunks"
           runbook: "docs/operators/runbooks.md#chunks-damaged"
 
-  # How fast a cell uses its error budgets, by its probes: at 1, a budget lasts exactly its 28 days. `outcome` is `failed` or `slow`.
+  # Error budget burn rates, measured by probes. At a rate of 1, a budget lasts exactly 28 days. `outcome` is `failed` or `slow`.
   - name: bulkhead-budgets
     rules:
       - record: bulkhead:burn_rate:5m
@@ -97,13 +97,13 @@ groups:
           / on (cell) group_left sum by (cell) (rate(bulkhead_probe_requests_total[3d]))
           / max by (cell, outcome) (bulkhead_slo_allowed_ratio)
 
-      # The short window ends an alert soon after the fault. A faster alert silences the slower ones.
+      # The short window resolves an alert soon after the fault is fixed. A faster alert silences the slower ones.
       - alert: BulkheadBudgetBurnsFast
         expr: bulkhead:burn_rate:1h > 14.4 and bulkhead:burn_rate:5m > 14.4
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "Cell {{ $labels.cell }} uses up its budget of {{ $labels.outcome }} requests within two days"
+          summary: "Cell {{ $labels.cell }} will exhaust its error budget for {{ $labels.outcome }} requests within two days"
           runbook: "docs/operators/runbooks.md#budget-burns"
 
       - alert: BulkheadBudgetBurns
@@ -111,7 +111,7 @@ groups:
         for: 15m
         labels: { severity: page }
         annotations:
-          summary: "Cell {{ $labels.cell }} uses up its budget of {{ $labels.outcome }} requests within five days"
+          summary: "Cell {{ $labels.cell }} will exhaust its error budget for {{ $labels.outcome }} requests within five days"
           runbook: "docs/operators/runbooks.md#budget-burns"
 
       - alert: BulkheadBudgetBurnsSlowly
@@ -119,5 +119,5 @@ groups:
         for: 1h
         labels: { severity: ticket }
         annotations:
-          summary: "Cell {{ $labels.cell }} uses up its budget of {{ $labels.outcome }} requests within 28 days"
+          summary: "Cell {{ $labels.cell }} will exhaust its error budget for {{ $labels.outcome }} requests within 28 days"
           runbook: "docs/operators/runbooks.md#budget-burns"
