@@ -1,6 +1,5 @@
-//! `bulkhead backup`.
+//! `bulkhead backup`: configures, starts, lists and restores backups of accounts.
 
-use bulkhead_model::text::bytes;
 use super::{
     CliError, Connection, Output,
     backup_selection::{self, all_stored},
@@ -11,7 +10,8 @@ use super::{
 };
 use crate::{
     endpoints::{accounts, backups},
-    limits::MOVE_TOLD_EVERY,
+    names::Names,
+    progress::{Amount, Progress},
 };
 use bulkhead_control_plane::{http::periods::past_moment, limits::RECONCILE_INTERVAL};
 use bulkhead_model::{
@@ -19,6 +19,7 @@ use bulkhead_model::{
     api::control_plane::{
         AccountBackup, BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, Restored, StoredBackups,
     },
+    text::{bytes, count, duration},
 };
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
@@ -30,18 +31,26 @@ use std::{
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Set where backups go, and how often. All options are set anew. The files must be on every machine of the control plane. Needs a token with role admin.
+    /// Set the backup target and schedule.
+    ///
+    /// This replaces the whole configuration: options that you omit return to their defaults. The files must exist on
+    /// every control plane machine. Requires an admin token.
     #[command(
         after_help = "Example: bulkhead backup target https://s3.example.org/backups --key-file backup.key --credentials-file backup.credentials"
     )]
     Target(Target),
-    /// Make this fleet the owner of its target. The former owner stops writing to it. Needs a token with role admin.
+    /// Make this fleet the owner of the backup target.
+    ///
+    /// The fleet that owned the target stops writing to it. Requires an admin token.
     #[command(after_help = "Example: bulkhead backup take-over --yes")]
     TakeOver {
         #[command(flatten)]
         yes: TypedName,
     },
-    /// Back up accounts now, and regularly from now on: in full once, and then what has changed.
+    /// Back up accounts now and schedule regular backups.
+    ///
+    /// The first backup of an account is a full backup. Later backups are incremental until the next full backup is
+    /// due.
     #[command(after_help = "Example: bulkhead backup start --cell c1")]
     Start {
         #[command(flatten)]
@@ -49,43 +58,61 @@ pub enum Command {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Make no more backups of accounts. Those that exist stay. Needs a token with role admin.
-    #[command(after_help = "Example: bulkhead backup stop 123456789012")]
+    /// Stop backing up accounts.
+    ///
+    /// Existing backups are kept. Requires an admin token.
+    #[command(after_help = "Example: bulkhead backup stop team-a")]
     Stop {
         #[command(flatten)]
         scope: Scope,
     },
-    /// Show the target, each account's last backup and the last drill. With an account or --stored: every backup that the target has.
-    #[command(after_help = "Example: bulkhead backup list 123456789012")]
+    /// Show the backup schedule and each account's latest backup.
+    ///
+    /// With an account or --stored, lists every backup in the target instead.
+    #[command(after_help = "Example: bulkhead backup list team-a")]
     List {
+        /// Account name, email address or id.
         account: Option<Who>,
-        /// Read the target for all accounts, also those that the fleet does not have.
+        /// List the backups of all accounts, including accounts that are not in this fleet.
         #[arg(long, conflicts_with = "account")]
         stored: bool,
     },
-    /// Restore a lost account, the accounts of a lost cell or fleet, or objects into an existing account. Needs a token with role admin.
-    #[command(after_help = "Example: bulkhead backup restore 123456789012 --bucket photos --key 2026/a.jpg")]
+    /// Restore accounts or objects from a backup.
+    ///
+    /// Restores one lost account, or all accounts of a lost cell or fleet. With --bucket, restores objects into an
+    /// existing account. Requires an admin token.
+    #[command(after_help = "Example: bulkhead backup restore team-a --bucket photos --key 2026/a.jpg")]
     Restore(Restore),
-    /// Restore an account's last backup into another cell, compare its digests, read it, and delete it again. Needs a token with role admin.
-    #[command(after_help = "Example: bulkhead backup drill 123456789012")]
+    /// Test that an account's latest backup can be restored.
+    ///
+    /// Restores the backup into another cell, verifies its checksums, reads it and then deletes the test copy. Requires
+    /// an admin token.
+    #[command(after_help = "Example: bulkhead backup drill team-a")]
     Drill {
+        /// Account name, email address or id.
         account: Who,
-        /// Default: the target's --drill-cell, or else the cell with the most room.
+        /// Cell for the test copy. Default: the target's --drill-cell, or the cell with the most free capacity.
         #[arg(long)]
         to: Option<CellId>,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Cancel an account's restore or drill. Objects that were already restored into an existing account stay.
-    #[command(after_help = "Example: bulkhead backup cancel 123456789012")]
+    /// Cancel a running restore or drill.
+    ///
+    /// Objects that were already restored into an existing account are kept.
+    #[command(after_help = "Example: bulkhead backup cancel team-a")]
     Cancel {
+        /// Account name, email address or id.
         account: Who,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Remove all backups of an account from the target. Needs a token with role admin.
+    /// Permanently delete all backups of an account.
+    ///
+    /// Requires an admin token.
     #[command(after_help = "Example: bulkhead backup remove 123456789012")]
     Remove {
+        /// Account id, as shown by `bulkhead backup list --stored`.
         account: AccountId,
         #[command(flatten)]
         yes: TypedName,
@@ -94,39 +121,42 @@ pub enum Command {
 
 #[derive(Debug, Args)]
 pub struct Target {
-    /// A directory, or a bucket with a prefix or without: `https://HOST/BUCKET/PREFIX`.
+    /// Where to store backups: a directory, or a bucket URL such as `https://HOST/BUCKET/PREFIX`.
     to: String,
-    /// Has the key that encrypts all backups: 64 hex digits, such as `openssl rand -hex 32` makes. Keep a copy elsewhere.
+    /// File containing the backup encryption key.
+    ///
+    /// The key is 64 hex digits; create one with `openssl rand -hex 32`. Keep a copy elsewhere, because backups cannot
+    /// be restored without it.
     #[arg(long)]
     key_file: String,
-    /// For a bucket: has the access key id and the secret, on two lines.
+    /// File containing the bucket's access key id and secret key, on two lines.
     #[arg(long)]
     credentials_file: Option<String>,
-    /// For a bucket: the CA of the store's certificate, if the system does not trust it.
+    /// CA certificate of the S3 server, if the system does not already trust it.
     #[arg(long)]
     ca_file: Option<String>,
-    /// For a bucket: the region in signatures.
+    /// Region used to sign requests to the bucket.
     #[arg(long, default_value = "us-east-1")]
     signing_region: String,
-    /// For a bucket with object lock: lock in compliance mode instead of governance mode.
+    /// Use compliance mode instead of governance mode if the bucket has object lock.
     #[arg(long)]
     compliance: bool,
-    /// The region that the target lies in: only accounts whose data may be there are backed up. Without it, the target takes the data of every region.
+    /// Region of the target. Only accounts that allow this region are backed up. Default: no restriction.
     #[arg(long)]
     region: Option<String>,
-    /// Hours between two backups of an account.
+    /// Hours between backups of an account.
     #[arg(long, default_value_t = 24)]
     every_hours: u32,
-    /// Days between two full backups.
+    /// Days between full backups.
     #[arg(long, default_value_t = 30)]
     full_days: u32,
-    /// Days for which each backup is kept at least.
+    /// Minimum number of days to keep each backup.
     #[arg(long, default_value_t = 30)]
     keep_days: u32,
-    /// Days between two drills; 0 makes none.
+    /// Days between automatic drills; 0 disables them.
     #[arg(long, default_value_t = 7)]
     drill_days: u32,
-    /// The cell for drills. It may be closed to accounts.
+    /// Cell to run drills in. It can be a closed cell.
     #[arg(long)]
     drill_cell: Option<CellId>,
 }
@@ -134,45 +164,50 @@ pub struct Target {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct Scope {
+    /// Account name, email address or id.
     account: Option<Who>,
-    /// The accounts of this cell, also those that come later.
+    /// Select all current and future accounts of this cell.
     #[arg(long)]
     cell: Option<CellId>,
-    /// All accounts, also those that come later.
+    /// Select all current and future accounts.
     #[arg(long)]
     all: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct Restore {
-    /// The id of the account; for a living one also its name.
+    /// Account id. An account that still exists can also be specified by name or email address.
     #[arg(required_unless_present_any = ["cell", "all"])]
     account: Option<Who>,
-    /// The accounts that were written off with this cell. In a new fleet: those whose last backup was made in a cell of this name.
+    /// Restore the accounts that were written off with this cell.
+    ///
+    /// In a new fleet, restores the accounts whose latest backup was taken in a cell of this name.
     #[arg(long, conflicts_with_all = ["account", "bucket"])]
     cell: Option<CellId>,
-    /// All accounts that have backups or were written off, except those that the fleet has or that were purged.
+    /// Restore all accounts that are missing from the fleet, except purged accounts.
     #[arg(long, conflicts_with_all = ["account", "cell", "bucket"])]
     all: bool,
-    /// The last backup up to this time, such as 2026-12-01T14:05Z. Default: the last of all.
+    /// Use the latest backup at or before this time, such as "2026-12-27 08:47" (UTC). Default: the latest backup.
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// The cell that gets the account; its region is added to the account's. Default: the one with the most room in the account's regions.
+    /// Cell to restore into. Default: the cell with the most free capacity in the account's regions.
+    ///
+    /// The cell's region is added to the account's allowed regions.
     #[arg(long, conflicts_with = "bucket")]
     to: Option<CellId>,
-    /// Restore the rest of an account even if packs are damaged or missing.
+    /// Skip damaged or missing backup data and restore the rest.
     #[arg(long, conflicts_with = "bucket")]
     skip_damaged: bool,
-    /// Only the current objects of this bucket. They become new versions; other objects stay.
+    /// Restore only the current objects of this bucket, as new versions. Other objects are not changed.
     #[arg(long)]
     bucket: Option<String>,
-    /// Only objects whose keys begin with this.
+    /// Restore only objects whose keys start with this prefix.
     #[arg(long, requires = "bucket")]
     prefix: Option<String>,
-    /// Only this object.
+    /// Restore only the object with this key.
     #[arg(long, requires = "bucket", conflicts_with = "prefix")]
     key: Option<String>,
-    /// Another bucket of the account to put them into.
+    /// Write the objects to this bucket of the same account instead of the original bucket.
     #[arg(long, requires = "bucket")]
     into: Option<String>,
     #[command(flatten)]
@@ -183,19 +218,19 @@ pub struct Restore {
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let shown = |all: Backups| Output::of(list_text, &all);
         match self {
-            Self::Target(target) => Ok(shown(api.send(backups::SET_TARGET, &target.wanted()?).await?)),
+            Self::Target(target) => Ok(shown(api, api.send(backups::SET_TARGET, &target.wanted()?).await?).await),
             Self::TakeOver { yes } => {
-                let what = "This makes this fleet the owner of the backup target. The fleet that has used it so far can make no more backups there.";
+                let what =
+                    "This fleet will own the backup target. The previous owner will no longer be able to write to it.";
                 yes.demand(what, "take-over")?;
                 let all = api.call(backups::TAKE_OVER).await?;
-                let done = "This fleet now owns the target. `bulkhead backup start --all` backs up its accounts.\n";
+                let done = "This fleet now owns the target. Start backups with `bulkhead backup start --all`.\n";
                 Ok(Output::new(done.into(), &all))
             }
             Self::Start { scope, wait } => start(api, &scope.find(api).await?, wait).await,
-            Self::Stop { scope } => Ok(shown(api.send(backups::STOP, &scope.find(api).await?).await?)),
-            Self::List { account: None, stored: false } => Ok(shown(api.call(backups::LIST).await?)),
+            Self::Stop { scope } => Ok(shown(api, api.send(backups::STOP, &scope.find(api).await?).await?).await),
+            Self::List { account: None, stored: false } => Ok(shown(api, api.call(backups::LIST).await?).await),
             Self::List { account, .. } => {
                 let all = match account {
                     Some(account) => vec![api.call(backups::STORED.of(&account)).await?],
@@ -211,22 +246,38 @@ impl Command {
             }
             Self::Cancel { account, wait } => cancel(api, &account, wait).await,
             Self::Remove { account, yes } => {
-                yes.demand(&format!("This removes all backups of account {account} for good."), &account.to_string())?;
+                let name = api.names([account]).await.of(account);
+                yes.demand(&format!("This permanently deletes all backups of account {name}."), &account.to_string())?;
                 api.call(backups::FORGET.of(&account)).await?;
-                Ok(Output::done(format!("The backups of account {account} are removed.")))
+                Ok(Output::done(format!("Deleted all backups of account {name}.")))
             }
         }
     }
+}
+
+async fn shown(api: &Connection, all: Backups) -> Output {
+    let mut ids: Vec<_> = all.accounts.iter().map(|one| one.account_id).collect();
+    ids.extend(all.last_good_drill.as_ref().map(|drill| drill.account_id));
+    let names = api.names(ids).await;
+    Output::new(list_text(&all, &names), &all)
+}
+
+/// The URL of a target, or `None` for a directory. A server on this machine needs no scheme.
+fn url(to: &str) -> Option<String> {
+    if to.starts_with("localhost:") || to.starts_with("127.0.0.1:") {
+        return Some(format!("http://{to}"));
+    }
+    to.contains("://").then(|| to.to_owned())
 }
 
 impl Target {
     fn wanted(self) -> Result<BackupTarget, CliError> {
         let absolute = |file: String| match std::path::absolute(Path::new(&file)) {
             Ok(path) => Ok(path.to_string_lossy().into_owned()),
-            Err(why) => Err(CliError::Refused(format!("{file:?} is no path: {why}"))),
+            Err(why) => Err(CliError::Refused(format!("invalid path {file:?}: {why}"))),
         };
         Ok(BackupTarget {
-            to: if self.to.contains("://") { self.to } else { absolute(self.to)? },
+            to: url(&self.to).map_or_else(|| absolute(self.to), Ok)?,
             key_file: absolute(self.key_file)?,
             credentials_file: self.credentials_file.map(absolute).transpose()?,
             ca_file: self.ca_file.map(absolute).transpose()?,
@@ -252,7 +303,7 @@ impl Scope {
     }
 }
 
-/// Waits until each backup has failed, or has the changes up to the start of the command.
+/// Starts backups and waits until each one has failed or includes all changes made before the command.
 async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Output, CliError> {
     let (clock, mut all): (_, Backups) = (Clock::system(), api.send(backups::START, scope).await?);
     let deadline = clock.now() + Duration::from_secs(wait.wait);
@@ -261,32 +312,39 @@ async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Outp
         one.why.is_none()
             && asked.get(&one.account_id).is_some_and(|due| one.last.as_ref().is_none_or(|last| last.at < *due))
     };
+    let (mut progress, total) = (Progress::start(), asked.len() as u64);
     while all.accounts.iter().any(is_running) && clock.now() < deadline {
+        let running = all.accounts.iter().map(|one| u64::from(is_running(one))).sum::<u64>();
+        progress.update("Backing up", Amount::Accounts { done: total.saturating_sub(running), total });
         tokio::time::sleep(RECONCILE_INTERVAL).await;
         all = api.call(backups::LIST).await?;
         all.accounts.retain(|one| asked.contains_key(&one.account_id));
     }
+    drop(progress);
+    let ids: Vec<_> = asked.keys().copied().collect();
+    let names = api.names(ids.clone()).await;
     let listed: BTreeSet<_> = all.accounts.iter().map(|one| one.account_id).collect();
     for account in asked.keys().filter(|account| !listed.contains(account)) {
-        eprintln!("The backup of account {account} is not confirmed: its backups were stopped, or it was purged.");
+        let name = names.of(*account);
+        eprintln!("Could not confirm the backup of account {name}: its backups were stopped, or it was purged.");
     }
     let has_failed = listed.len() < asked.len()
         || all.accounts.iter().any(|one| one.why.is_some() || wait.wait > 0 && is_running(one));
-    let output = Output::new(accounts_text(&all.accounts), &all.accounts).ending_with(has_failed.into());
-    super::damage::check(api, &asked.into_keys().collect::<Vec<_>>(), output).await
+    let output = Output::new(accounts_text(&all.accounts, &names), &all.accounts).ending_with(has_failed.into());
+    super::damage::check(api, &ids, output).await
 }
 
-/// Succeeds only if the restore has ended without being completed.
+/// Cancels a restore. Fails if the restore completed first.
 async fn cancel(api: &Connection, account: &Who, wait: Wait) -> Result<Output, CliError> {
     let mut all = [api.call(backups::CANCEL_RESTORE.of(account)).await?];
-    watch(api, &mut all, wait).await?;
+    let names = watch(api, &mut all, wait).await?;
     let [one] = &all;
     let (more, has_failed) = match (one.ended, &one.outcome.failed) {
         (Some(_), Some(_)) => ("", false),
         (Some(_), None) => ("It was too late to cancel.\n", true),
-        (None, _) => ("It ends when its cell answers or is written off.\n", wait.wait > 0),
+        (None, _) => ("The cancellation will finish when the cell responds or is written off.\n", wait.wait > 0),
     };
-    Ok(Output::new(sentence(one) + more, &all).ending_with(has_failed.into()))
+    Ok(Output::new(sentence(one, &names) + more, &all).ending_with(has_failed.into()))
 }
 
 impl Restore {
@@ -300,8 +358,9 @@ impl Restore {
             None => Restored::Account { to: self.to },
             Some(bucket) => {
                 let (into, is_one_key) = (self.into.unwrap_or_else(|| bucket.clone()), self.key.is_some());
-                self.yes
-                    .ask(&format!("Objects in bucket {into} that have the keys of restored ones are overwritten."))?;
+                self.yes.ask(&format!(
+                    "This overwrites objects in bucket {into} that have the same keys as restored objects."
+                ))?;
                 Restored::Objects { bucket, prefix: self.key.or(self.prefix).unwrap_or_default(), is_one_key, into }
             }
         };
@@ -315,20 +374,21 @@ impl Restore {
         for account in selected.accounts {
             match begin(api, account, &wanted).await {
                 Ok(one) => begun.push(one),
-                Err(error) => refusals.push_str(&format!("Account {account} is not restored: {error}\n")),
+                Err(error) => refusals.push_str(&format!("Could not restore account {account}: {error}\n")),
             }
         }
         if begun.is_empty() && refusals.is_empty() {
             return Err(CliError::Refused(format!(
-                "there is no account to restore; `bulkhead backup list --stored` shows what the target has\n{}",
+                "there is no account to restore; list the available backups with `bulkhead backup list --stored`\n{}",
                 selected.notes
             )));
         }
+        let refusals = api.with_names(&refusals).await;
         Ok(ended(api, begun, refusals, self.wait).await?.and(&selected.notes))
     }
 }
 
-/// Begins the restore of an account, or joins the one that an interrupted command has begun.
+/// Starts a restore, or returns the matching restore that an interrupted command started.
 async fn begin(api: &Connection, account: AccountId, wanted: &BeginBackupRestore) -> Result<BackupRestore, CliError> {
     let refusal = match api.send(backups::BEGIN_RESTORE.of(&account), wanted).await {
         Ok(begun) => return Ok(begun),
@@ -341,28 +401,40 @@ async fn begin(api: &Connection, account: AccountId, wanted: &BeginBackupRestore
     api.call(backups::LAST_RESTORE.of(&account)).await.ok().filter(is_same).ok_or(refusal)
 }
 
-/// Waits for restores to end, and prints their progress on standard error.
-async fn watch(api: &Connection, all: &mut [BackupRestore], wait: Wait) -> Result<(), CliError> {
+/// Waits for restores to finish and shows their progress. Returns the names of their accounts.
+async fn watch(api: &Connection, all: &mut [BackupRestore], wait: Wait) -> Result<Names, CliError> {
     let clock = Clock::system();
-    let (deadline, mut told) = (clock.now() + Duration::from_secs(wait.wait), clock.now());
+    let deadline = clock.now() + Duration::from_secs(wait.wait);
+    let ids: Vec<_> = all.iter().map(|one| one.account_id).collect();
+    let names = api.names(ids).await;
     for one in all {
+        let mut progress = Progress::start();
         while one.ended.is_none() && clock.now() < deadline {
-            if clock.now() >= told + MOVE_TOLD_EVERY {
-                eprint!("{}  {}", time(clock.wall()), sentence(one));
-                told = clock.now();
-            }
+            show_progress(&mut progress, one, &names);
             tokio::time::sleep(RECONCILE_INTERVAL).await;
             let last = api.call(backups::LAST_RESTORE.of(&one.account_id)).await?;
             if last.began != one.began {
                 let account = one.account_id;
                 return Err(CliError::Refused(format!(
-                    "the result for account {account} is not known, because another restore or drill of it has started since; repeat the command"
+                    "the result for account {account} is not known because another restore or drill has started; run the command again"
                 )));
             }
             *one = last;
         }
     }
-    Ok(())
+    Ok(names)
+}
+
+fn show_progress(progress: &mut Progress, one: &BackupRestore, names: &Names) {
+    let account = names.of(one.account_id);
+    let message = match (&one.outcome.trouble, &one.outcome.failed) {
+        (Some(why), _) => format!("Retrying the restore of {account}: {why}"),
+        (None, Some(why)) => format!("Stopping the restore of {account}: {why}"),
+        (None, None) => format!("Restoring {account}"),
+    };
+    // A backup records the size of the whole account, but not the size of a bucket or prefix.
+    let total = (!matches!(one.what, Restored::Objects { .. })).then_some(one.point.bytes);
+    progress.update(&message, Amount::Bytes { done: one.outcome.bytes, total });
 }
 
 /// Waits for restores, and reports them. Fails if anything was not restored.
@@ -372,7 +444,7 @@ async fn ended(
     refusals: String,
     wait: Wait,
 ) -> Result<Output, CliError> {
-    watch(api, &mut all, wait).await?;
+    let names = watch(api, &mut all, wait).await?;
     let is_bad = |one: &BackupRestore| {
         one.outcome.failed.is_some() || one.outcome.left_out > 0 || one.ended.is_none() && wait.wait > 0
     };
@@ -381,96 +453,114 @@ async fn ended(
         matches!(one.what, Restored::Account { .. }) && one.ended.is_some() && one.outcome.failed.is_none()
     };
     let timers = super::timers::notice(api, all.iter().filter(is_served).map(|one| one.account_id).collect()).await;
-    let output =
-        Output::new(all.iter().map(sentence).chain([refusals, timers]).collect(), &all).ending_with(has_failed.into());
+    let text = all.iter().map(|one| sentence(one, &names)).chain([refusals, timers]).collect();
+    let output = Output::new(text, &all).ending_with(has_failed.into());
     let whole = all.iter().filter(|one| matches!(one.what, Restored::Account { .. }));
     super::damage::check(api, &whole.map(|one| one.account_id).collect::<Vec<_>>(), output).await
 }
 
-fn sentence(BackupRestore { account_id, point, what, began, ended, outcome, .. }: &BackupRestore) -> String {
-    let cell = |to: &Option<CellId>| to.as_ref().map(|to| format!(" in cell {to}")).unwrap_or_default();
-    let what = match what {
-        Restored::Account { to } => format!("The restore of account {account_id}{}", cell(to)),
-        Restored::Objects { into, .. } => format!("The restore into bucket {into}"),
-        Restored::Drill { to } => format!("The drill with account {account_id}{}", cell(to)),
+fn sentence(restore: &BackupRestore, names: &Names) -> String {
+    let BackupRestore { account_id, point, what, began, ended, outcome, .. } = restore;
+    let account = names.of(*account_id);
+    let cell = |to: &Option<CellId>| to.as_ref().map(|to| format!(" into cell {to}")).unwrap_or_default();
+    let (kind, success, place) = match what {
+        Restored::Account { to } => ("restore", "Restored", cell(to)),
+        Restored::Objects { into, .. } => ("restore", "Restored", format!(" into bucket {into}")),
+        Restored::Drill { to } => ("restore drill", "Drill passed: restored", cell(to)),
     };
-    let (amount, from) = (format!("{} objects, {}", outcome.objects, bytes(outcome.bytes)), time(point.at));
+    let what = format!("The {kind} of account {account}{place}");
+    let amount = format!("{} ({})", count(outcome.objects, "object"), bytes(outcome.bytes));
     let mut text = match (ended, &outcome.failed, &outcome.trouble) {
         (Some(_), Some(why), _) => format!("{what} has failed: {why}\n"),
-        (Some(ended), None, _) => format!(
-            "{what} has ended after {} s: {amount}, as of {from}.\n",
-            ended.0.saturating_sub(began.0).div_ceil(1_000)
-        ),
-        (None, _, Some(why)) => format!("{what} cannot go on at the moment: {why}\n"),
+        (Some(ended), None, _) => {
+            let (took, from) = (duration(Duration::from_millis(ended.0.saturating_sub(began.0))), time(point.at));
+            let verb = if outcome.left_out == 0 { success } else { "Restored only" };
+            format!("{verb} {amount} of account {account}{place} in {took}, from the backup of {from}.\n")
+        }
+        (None, _, Some(why)) => format!("{what} is being retried, so its result is not known yet: {why}\n"),
         (None, Some(why), None) => format!("{what} is being stopped: {why}\n"),
         (None, None, None) => format!("{what} is under way: {amount} so far.\n"),
     };
     if ended.is_some() && outcome.left_out > 0 {
-        text.push_str(&format!("Left out ({}):\n", outcome.left_out));
+        text.push_str(&format!("Not restored ({}):\n", outcome.left_out));
         outcome.named.iter().for_each(|one| text.push_str(&format!("  {one}\n")));
         if let more @ 1.. = outcome.left_out.saturating_sub(outcome.named.len() as u64) {
-            text.push_str(&format!("  and {more} more; restore by --prefix to list them\n"));
+            text.push_str(&format!("  and {more} more; restore one --prefix at a time to list them\n"));
         }
     }
     text
 }
 
-fn list_text(all: &Backups) -> String {
+fn list_text(all: &Backups, names: &Names) -> String {
     let Some(target) = &all.target else {
-        return "Backups have no target; `bulkhead backup target --help` says how to set one.\n".into();
+        return "No backup target is set. Set one with `bulkhead backup target`.\n".into();
     };
     let BackupTarget { to, every_hours, full_days, keep_days, .. } = target;
     let scope = |scope: &BackupScope| {
-        if let BackupScope::Cell(cell) = scope { format!("of cell {cell}") } else { "all".into() }
+        if let BackupScope::Cell(cell) = scope { format!("in cell {cell}") } else { "all".into() }
     };
     let scopes: Vec<_> = all.scopes.iter().map(scope).collect();
-    let drill =
-        all.last_good_drill.as_ref().map(|drill| format!("{}  {}", time(drill.began), sentence(drill).trim_end()));
+    let drill = all
+        .last_good_drill
+        .as_ref()
+        .map(|drill| format!("{}  {}", time(drill.began), sentence(drill, names).trim_end()));
+    let (every, full, keep) = (count(every_hours, "hour"), count(full_days, "day"), count(keep_days, "day"));
     let head = facts(&[
         ("target", to.clone()),
-        ("schedule", format!("every {every_hours} h, in full every {full_days} days, kept for {keep_days} days")),
-        ("new accounts", if scopes.is_empty() { "none".into() } else { scopes.join(", ") }),
-        ("last good drill", drill.unwrap_or_else(|| "none".into())),
+        ("schedule", format!("every {every}, full backup every {full}, kept for {keep}")),
+        ("new accounts included", if scopes.is_empty() { "none".into() } else { scopes.join(", ") }),
+        ("last successful drill", drill.unwrap_or_else(|| "none".into())),
     ]);
     match &all.read_only {
         Some(why) => format!("{head}\nThe target is read-only: {why}.\n"),
-        None => format!("{head}\n{}", accounts_text(&all.accounts)),
+        None => format!("{head}\n{}", accounts_text(&all.accounts, names)),
     }
 }
 
-fn accounts_text(accounts: &[AccountBackup]) -> String {
+fn accounts_text(accounts: &[AccountBackup], names: &Names) -> String {
     let row = |one: &AccountBackup| {
         let [at, objects, size, written] = one.last.as_ref().map_or_else(
             || ["none", "", "", ""].map(str::to_owned),
             |last| [time(last.at), last.objects.to_string(), bytes(last.bytes), bytes(last.written)],
         );
-        [one.account_id.to_string(), at, objects, size, written, time(one.due), one.why.clone().unwrap_or_default()]
+        [names.of(one.account_id), at, objects, size, written, time(one.due), one.why.clone().unwrap_or_default()]
     };
     let (rows, hint): (Vec<_>, _) =
-        (accounts.iter().map(row).collect(), "No account is backed up; `bulkhead backup start --all` begins.");
-    table(["account", "last backup", "objects", "size", "written", "next", "failure"], rows, hint)
+        (accounts.iter().map(row).collect(), "No accounts are backed up. Run `bulkhead backup start --all`.");
+    table(["account", "last backup", "objects", "size", "written", "next", "error"], rows, hint)
 }
 
 fn stored_text(all: &[StoredBackups]) -> String {
     let points = all.iter().flat_map(|one| one.points.iter().map(move |point| (one, point)));
     let rows = points.map(|(one, of)| {
         [
-            one.account_id.to_string(),
+            backup_selection::label(one) + if one.purged { " (purged)" } else { "" },
             time(of.at),
             of.cell.to_string(),
             of.objects.to_string(),
             bytes(of.bytes),
             bytes(of.written),
             of.chain.clone(),
-            one.display_name.as_deref().unwrap_or("-").to_owned() + if one.purged { " (purged)" } else { "" },
         ]
     });
     let text = table(
-        ["account", "backup", "cell", "objects", "size", "written", "chain", "name"],
+        ["account", "backup", "cell", "objects", "size", "written", "chain"],
         rows,
-        "The target has no such backups.",
+        "No backups found in the target.",
     );
     all.iter()
         .flat_map(|one| &one.damaged)
-        .fold(text, |text, damage| format!("{text}{damage}: later backups of its chain cannot be restored.\n"))
+        .fold(text, |text, damage| format!("{text}{damage}; later backups in the same chain cannot be restored.\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_on_this_machine_needs_no_scheme() {
+        assert_eq!(url("localhost:9000/backups").as_deref(), Some("http://localhost:9000/backups"));
+        assert_eq!(url("https://s3.example.org/b").as_deref(), Some("https://s3.example.org/b"));
+        assert_eq!(url("localhost/backups"), None);
+    }
 }

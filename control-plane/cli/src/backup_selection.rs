@@ -17,7 +17,12 @@ pub struct Selected {
     pub notes: String,
 }
 
-/// What the target has, of all accounts.
+/// The account's name and id. The name comes with the backup, because the account may no longer be in the fleet.
+pub fn label(StoredBackups { account_id, display_name, .. }: &StoredBackups) -> String {
+    display_name.as_ref().map_or_else(|| account_id.to_string(), |name| crate::names::label(name, *account_id))
+}
+
+/// Lists the backups of all accounts in the target.
 pub async fn all_stored(api: &Connection) -> Result<Vec<StoredBackups>, CliError> {
     api.all_pages(|| backups::LIST_STORED.target(), |stored| stored.account_id).await
 }
@@ -47,9 +52,9 @@ pub async fn select(api: &Connection, only: Option<&CellId>) -> Result<Selected,
         if !has_list || one.purged {
             candidates.push(one);
         } else if one.cell.is_none() {
-            let id = one.account_id;
+            let (id, name) = (one.account_id, label(&one));
             unlisted += &format!(
-                "Account {id} was not written off with this cell. If it is lost, run `bulkhead backup restore {id}`.\n"
+                "Account {name} was not written off with this cell. If it is lost, run `bulkhead backup restore {id}`.\n"
             );
         }
     }
@@ -65,17 +70,17 @@ fn may_have_been_in(stored: &StoredBackups, cell: &CellId) -> bool {
 
 fn sort<'s>(candidates: impl Iterator<Item = &'s StoredBackups>) -> Selected {
     let mut selected = Selected::default();
-    for StoredBackups { account_id, points, damaged, display_name, purged, cell } in candidates {
-        let name = display_name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default();
-        let account = format!("Account {account_id}{name}");
+    for stored in candidates {
+        let StoredBackups { account_id, points, damaged, purged, cell, .. } = stored;
+        let account = format!("Account {}", label(stored));
         if let Some(cell) = cell {
             selected.notes += &format!("{account} exists in cell {cell}. If that cell is lost, write it off first.\n");
         } else if *purged {
             selected.notes +=
-                &format!("{account} was deleted. Only `bulkhead backup restore {account_id}` restores it.\n");
+                &format!("{account} was deleted. To restore it anyway, run `bulkhead backup restore {account_id}`.\n");
         } else if points.is_empty() {
             let why = damaged.first().map_or("it has no complete backup", String::as_str);
-            selected.failures += &format!("{account} is not restored: {why}\n");
+            selected.failures += &format!("{account} was not restored: {why}\n");
         } else {
             selected.accounts.push(*account_id);
         }
@@ -109,10 +114,11 @@ mod tests {
         ];
         let Selected { accounts, failures, notes } = sort(all.iter());
         assert_eq!(accounts, [all[0].account_id]);
-        assert!(notes.contains("(erased) was deleted") && notes.contains("(alive) exists in cell c1"), "{notes}");
+        assert!(notes.contains(&format!("erased ({}) was deleted", all[1].account_id)), "{notes}");
+        assert!(notes.contains(&format!("alive ({}) exists in cell c1", all[2].account_id)), "{notes}");
         assert_eq!(
             failures,
-            format!("Account {} (unprotected) is not restored: it has no complete backup\n", all[3].account_id)
+            format!("Account unprotected ({}) was not restored: it has no complete backup\n", all[3].account_id)
         );
     }
 }

@@ -1,6 +1,5 @@
-//! `bulkhead blueprint`: checks a blueprint file, and prints its hash and the canonical form that Terraform reads. Only `fit` needs a control plane.
+//! `bulkhead blueprint`: validates, prints and generates blueprints. Only `fit` needs the control plane.
 
-use bulkhead_model::text::bytes;
 use super::{
     CliError, Output, Settings,
     output::{facts, table},
@@ -13,38 +12,48 @@ use bulkhead_control_plane::{
         local::files::to_toml,
     },
 };
-use bulkhead_model::{Blueprint, CellId, blueprint::Redundancy, machine};
+use bulkhead_model::{
+    Blueprint, CellId,
+    blueprint::Redundancy,
+    machine,
+    text::{bytes, count},
+};
 use clap::Subcommand;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// List the blueprints that come with the program.
+    /// List the built-in blueprints.
     #[command(after_help = "Example: bulkhead blueprint list")]
     List,
-    /// Check a blueprint, and show its hash and the size of its cells.
+    /// Validate a blueprint and show its capacity and hash.
     #[command(after_help = "Example: bulkhead blueprint show aws-small")]
     Show {
-        /// The blueprint's file, or the name of one that comes with the program: aws-small, dev, small.
+        /// Path to a blueprint file, or a built-in blueprint: aws-small, dev or small.
         file: PathBuf,
     },
-    /// Print a blueprint in canonical form (JSON for Terraform). The blueprint's hash is the SHA-256 of this form.
+    /// Print a blueprint as canonical JSON, for Terraform.
+    ///
+    /// The blueprint's hash is the SHA-256 of this JSON.
     #[command(after_help = "Example: bulkhead blueprint canonical aws-small")]
     Canonical {
-        /// The blueprint's file, or the name of one that comes with the program: aws-small, dev, small.
+        /// Path to a blueprint file, or a built-in blueprint: aws-small, dev or small.
         file: PathBuf,
     },
-    /// Print a blueprint as it is written, with its comments, to make one of your own.
+    /// Print a blueprint's TOML source, to use as a template.
     #[command(after_help = "Example: bulkhead blueprint print aws-small")]
     Print {
-        /// The blueprint's file, or the name of one that comes with the program: aws-small, dev, small.
+        /// Path to a blueprint file, or a built-in blueprint: aws-small, dev or small.
         file: PathBuf,
     },
-    /// Print a blueprint for the free hosts of the fleet, from what was measured when they joined. Its rates are cautious; a certification tries them.
+    /// Generate a blueprint for the fleet's unused hosts.
+    ///
+    /// Uses the measurements taken when the hosts joined. The request rates are conservative estimates, which
+    /// certification tests when you stamp a cell.
     #[command(after_help = "Example: bulkhead blueprint fit --name rack-2")]
     Fit {
-        /// The name of the new blueprint.
+        /// Name of the new blueprint.
         #[arg(long, default_value = "fit")]
         name: CellId,
     },
@@ -72,10 +81,9 @@ impl Command {
                 let all: Vec<_> = BUILT_IN.iter().map(|(name, _)| read(Path::new(name))).collect::<Result<_, _>>()?;
                 let row = |one: &Blueprint| {
                     let capacity = &one.capacity;
-                    let nodes = format!("{} in {} AZs", one.nodes(), one.topology.azs.len());
-                    [one.name.clone(), nodes, bytes(capacity.bytes), capacity.accounts.to_string()]
+                    [one.name.clone(), nodes(one), bytes(capacity.bytes), capacity.accounts.to_string()]
                 };
-                Ok(Output::new(table(["name", "nodes", "bytes", "accounts"], all.iter().map(row), ""), &all))
+                Ok(Output::new(table(["name", "nodes", "storage", "accounts"], all.iter().map(row), ""), &all))
             }
             Self::Show { file } => {
                 let blueprint = read(&file)?;
@@ -94,7 +102,7 @@ impl Command {
     }
 }
 
-/// The name of a blueprint that is given by its name or as a file, and the text of the file.
+/// Resolves a name or path to the blueprint's name and, for a path, the contents of the file.
 pub fn named(given: &str) -> Result<(String, Option<String>), CliError> {
     let file = Path::new(given);
     if file.extension().is_none_or(|extension| extension != "toml") {
@@ -111,16 +119,16 @@ pub fn read(file: &Path) -> Result<Blueprint, CliError> {
     if name.trim().is_empty() || name.len() > 250 || name.contains(|letter: char| letter == '/' || letter.is_control())
     {
         return Err(refused(format!(
-            "name is {name:?}, but must be the name of its file without .toml, such as \"small\""
+            "invalid name {name:?}: a blueprint must have the name of its file without .toml, such as \"small\""
         )));
     }
     Ok(blueprint)
 }
 
-/// The file's text, or that of the program's own blueprint of this name if there is no such file.
+/// Reads a blueprint file, falling back to the built-in blueprint of that name.
 fn text_of(file: &Path) -> Result<String, CliError> {
     match std::fs::read_to_string(file) {
-        Ok(text) => Ok(text),
+        Ok(text) => Ok(text.trim_start_matches('\u{feff}').to_owned()),
         Err(why) => match file.to_str().and_then(built_in) {
             Some(text) => Ok(text.into()),
             None => Err(CliError::Blueprint { file: file.to_owned(), why: why.to_string() }),
@@ -128,21 +136,25 @@ fn text_of(file: &Path) -> Result<String, CliError> {
     }
 }
 
+fn nodes(blueprint: &Blueprint) -> String {
+    format!("{} in {}", blueprint.nodes(), count(blueprint.topology.azs.len(), "AZ"))
+}
+
 pub fn text(blueprint: &Blueprint) -> String {
     let Redundancy::Replicate { copies } = blueprint.redundancy;
     let capacity = &blueprint.capacity;
     let (disk, memory) = (bytes(machine::disk_bytes(blueprint)), bytes(machine::memory_bytes(blueprint)));
-    let needs = || format!("processes of one machine, or hosts with {disk} free and {memory} of memory");
+    let needs = || format!("local processes, or hosts with {disk} of free disk space and {memory} of memory");
     let machine = blueprint.machine.as_ref().map_or_else(needs, |machine| {
         let volume = &machine.volume;
-        format!("{} with {} bytes, {} IOPS", machine.instance_type, volume.bytes, volume.iops)
+        format!("{} with {}, {} IOPS", machine.instance_type, bytes(volume.bytes), volume.iops)
     });
     facts(&[
         ("name", blueprint.name.clone()),
         ("hash", blueprint.hash()),
-        ("nodes", format!("{} in {} AZs", blueprint.nodes(), blueprint.topology.azs.len())),
+        ("nodes", nodes(blueprint)),
         ("copies", copies.to_string()),
-        ("bytes", capacity.bytes.to_string()),
+        ("storage", bytes(capacity.bytes)),
         ("objects", capacity.objects.to_string()),
         ("accounts", capacity.accounts.to_string()),
         (
@@ -185,6 +197,14 @@ mod tests {
             .expect("it comes with the program")
             .render(false);
         assert_eq!(Blueprint::parse(&own).expect("valid").hash(), blueprint.hash());
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_ignored() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        let text = built_in("dev").expect("built in");
+        std::fs::write(file.path(), format!("\u{feff}{text}")).expect("writable");
+        assert_eq!(text_of(file.path()).expect("readable"), text);
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! `bulkhead cell`.
+//! `bulkhead cell`: creates, inspects and removes cells.
 
 use super::{
     CliError, Connection, Output, damage, fleet, jobs, lifecycle, load, moves,
@@ -9,7 +9,7 @@ use super::{
     replace, storage, write_off,
 };
 use crate::endpoints::cells;
-use bulkhead_control_plane::http::endpoint::Endpoint;
+use bulkhead_control_plane::{directory::record::hosts::node_name, http::endpoint::Endpoint};
 use bulkhead_model::{
     CellId,
     api::control_plane::{Cell, CellState, CellStorage, Operation, StampCell},
@@ -20,14 +20,16 @@ use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create a cell from a blueprint: start its nodes, form their Raft group, certify the cell and open it to accounts. Prints each step
-    /// and waits until the cell is open. Repeat the command to keep waiting, or to resume a cell that failed.
+    /// Create a cell from a blueprint.
+    ///
+    /// Starts the nodes, certifies the cell with a load test and opens it to accounts. Run the command again to keep
+    /// waiting, or to retry after a failure.
     #[command(after_help = "Example: bulkhead cell stamp --blueprint dev --region eu-west --name c3")]
     Stamp {
-        /// Name of the new cell: 1 to 32 of a-z, 0-9 and '-'.
+        /// Name of the new cell: up to 32 lowercase letters, digits and hyphens.
         #[arg(long)]
         name: CellId,
-        /// Name of a blueprint that the control plane has, or a file that ends in .toml.
+        /// Name of a blueprint, or path to a .toml file.
         #[arg(long, default_value = "dev")]
         blueprint: String,
         /// Region of the cell. Default: the control plane's region.
@@ -36,16 +38,20 @@ pub enum Command {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Resume the creation of a cell that failed.
+    /// Retry stamping a cell after a failure.
     #[command(after_help = "Example: bulkhead cell resume c3")]
     Resume {
+        /// Name of the cell.
         cell: CellId,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Remove a cell that failed or is still being created, with its processes, directories and ports. Its name may be used again.
+    /// Remove a cell that failed or is still being stamped.
+    ///
+    /// Stops the cell's processes and deletes their files. The name can be reused.
     #[command(after_help = "Example: bulkhead cell teardown c3")]
     Teardown {
+        /// Name of the cell.
         cell: CellId,
         #[command(flatten)]
         yes: Yes,
@@ -55,79 +61,132 @@ pub enum Command {
     /// List all cells.
     #[command(after_help = "Example: bulkhead cell list")]
     List,
-    /// Show a cell and its nodes: disk space, missing and damaged chunks, scrub and repair.
+    /// Show a cell's state, nodes and storage.
+    ///
+    /// Includes each node's disk space, missing and damaged chunks, and scrub and repair progress.
     #[command(after_help = "Example: bulkhead cell show c1")]
-    Show { cell: CellId },
-    /// List the objects that are damaged on all nodes of a cell. Without a cell, those of all cells.
+    Show {
+        /// Name of the cell.
+        cell: CellId,
+    },
+    /// List objects that are damaged on every node of a cell.
     #[command(after_help = "Example: bulkhead cell damaged c1")]
-    Damaged { cell: Option<CellId> },
-    /// Print a cell's signed certificate. `bulkhead-loadtest verify` checks it.
+    Damaged {
+        /// Name of the cell. Default: all cells.
+        cell: Option<CellId>,
+    },
+    /// Print a cell's signed load test certificate.
+    ///
+    /// Verify the certificate with `bulkhead-loadtest verify`.
     #[command(after_help = "Example: bulkhead cell certificate c1")]
-    Certificate { cell: CellId },
-    /// Upload a certificate that you made with `bulkhead-loadtest certify`. An invalid certificate is refused.
+    Certificate {
+        /// Name of the cell.
+        cell: CellId,
+    },
+    /// Upload a load test certificate for a cell.
     #[command(after_help = "Example: bulkhead cell certify c1 --certificate certificate.json")]
     Certify {
+        /// Name of the cell.
         cell: CellId,
-        /// Certificate file that `bulkhead-loadtest certify` wrote.
+        /// Certificate file created by `bulkhead-loadtest certify`.
         #[arg(long)]
         certificate: PathBuf,
     },
-    /// Place no new accounts in a cell. The accounts it has are not affected.
+    /// Stop placing new accounts in a cell.
+    ///
+    /// Accounts that are already in the cell are not affected.
     #[command(after_help = "Example: bulkhead cell close c1")]
-    Close { cell: CellId },
-    /// Place new accounts in a closed cell again.
+    Close {
+        /// Name of the cell.
+        cell: CellId,
+    },
+    /// Reopen a closed cell to new accounts.
     #[command(after_help = "Example: bulkhead cell open c1")]
-    Open { cell: CellId },
-    /// Move all accounts of a cell to other cells, a few at a time, then close it permanently so that it can be retired. Until then `cell open` stops the
-    /// drain. Repeat the command to keep waiting.
+    Open {
+        /// Name of the cell.
+        cell: CellId,
+    },
+    /// Move all accounts out of a cell so that it can be retired.
+    ///
+    /// Accounts move a few at a time. Once the cell is empty, it is closed permanently; until then, `bulkhead cell
+    /// open` cancels the drain. Run the command again to keep waiting.
     #[command(after_help = "Example: bulkhead cell drain c1")]
     Drain {
-        cell: CellId,
-        #[command(flatten)]
-        wait: Wait,
-    },
-    /// Remove a drained cell. Its name is never used again.
-    #[command(after_help = "Example: bulkhead cell retire c1")]
-    Retire {
+        /// Name of the cell.
         cell: CellId,
         #[command(flatten)]
         yes: Yes,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Give up a cell whose data is lost, with its accounts. Frees their bucket names, keys and email addresses, and removes the cell's machines
-    /// and files. Cannot be undone. Refused while any node of the cell answers and has data.
+    /// Remove a drained cell.
+    ///
+    /// The cell's name cannot be reused.
+    #[command(after_help = "Example: bulkhead cell retire c1")]
+    Retire {
+        /// Name of the cell.
+        cell: CellId,
+        #[command(flatten)]
+        yes: Yes,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Permanently remove a lost cell and its accounts.
+    ///
+    /// Frees the accounts' bucket names, access keys and email addresses, and removes the cell's machines and files.
+    /// This cannot be undone. The command fails if any node of the cell still responds and has data.
     #[command(after_help = "Example: bulkhead cell write-off c1")]
     WriteOff {
+        /// Name of the cell.
         cell: CellId,
         #[command(flatten)]
         name: TypedName,
         #[command(flatten)]
         wait: Wait,
     },
-    /// List the accounts that were written off with a cell, and the bucket names that they had.
+    /// List the accounts and buckets that were written off with a cell.
     #[command(after_help = "Example: bulkhead cell written-off c1")]
-    WrittenOff { cell: CellId },
-    /// Replace a node: the same as `bulkhead node replace`.
-    #[command(after_help = "Example: bulkhead cell replace-node --cell c1 --node 1")]
+    WrittenOff {
+        /// Name of the cell.
+        cell: CellId,
+    },
+    /// Replace a node (same as `bulkhead node replace`).
+    #[command(after_help = "Example: bulkhead cell replace-node c1-2")]
     ReplaceNode(replace::Replace),
-    /// Show the load on each node of a cell, and the accounts whose requests wait or are refused most.
+    /// Show the load on each node and the most throttled accounts.
     #[command(after_help = "Example: bulkhead cell load c1")]
-    Load { cell: CellId },
-    /// List the background jobs of each node: what they are doing, how far they are, and what failed last.
+    Load {
+        /// Name of the cell.
+        cell: CellId,
+    },
+    /// List each node's background jobs, progress and errors.
     #[command(after_help = "Example: bulkhead cell jobs c1")]
-    Jobs { cell: CellId },
-    /// Show what lifecycle rules deleted in each bucket of a cell in the last daily pass, and what object lock kept.
+    Jobs {
+        /// Name of the cell.
+        cell: CellId,
+    },
+    /// Show the results of the latest daily lifecycle pass.
+    ///
+    /// For each lifecycle rule, shows how many objects expired and how many were protected by object lock.
     #[command(after_help = "Example: bulkhead cell lifecycle c1")]
-    Lifecycle { cell: CellId },
-    /// List the requests that a cell refuses for a while because its processes crashed while executing them.
+    Lifecycle {
+        /// Name of the cell.
+        cell: CellId,
+    },
+    /// List requests that are blocked because they crashed a node.
     #[command(after_help = "Example: bulkhead cell quarantine c1")]
-    Quarantine { cell: CellId },
-    /// Take a request out of quarantine. If processes crash on it again, it is quarantined again.
+    Quarantine {
+        /// Name of the cell.
+        cell: CellId,
+    },
+    /// Release a request from quarantine.
+    ///
+    /// The request is quarantined again if it causes more crashes.
     #[command(after_help = "Example: bulkhead cell lift c1 00c0ffee00c0ffee")]
     Lift {
+        /// Name of the cell.
         cell: CellId,
-        /// Shape of the request: 16 hex digits, shown by `bulkhead cell quarantine`.
+        /// Fingerprint of the request, from the SHAPE column of `bulkhead cell quarantine`.
         shape: String,
     },
 }
@@ -168,16 +227,21 @@ impl Command {
             Self::Certify { cell, certificate } => {
                 let document = std::fs::read_to_string(&certificate)
                     .map_err(|why| CliError::Refused(format!("{} cannot be read: {why}", certificate.display())))?;
+                let document = document.trim_start_matches('\u{feff}').to_owned();
                 one(api.send_text(cells::SET_CERTIFICATE.of(&cell), document).await?)
             }
             Self::Close { cell } => one(api.call(cells::CLOSE.of(&cell)).await?),
             Self::Open { cell } => one(api.call(cells::OPEN.of(&cell)).await?),
-            Self::Drain { cell, wait } => {
+            Self::Drain { cell, yes, wait } => {
+                yes.ask(&format!("This moves all accounts out of cell {cell} and closes it permanently."))?;
                 damage::check_drain(api, &cell, one(moves::drain(api, &cell, wait).await?)?).await
             }
             Self::ReplaceNode(replace) => replace.run(api).await,
-            Self::Load { cell } => Ok(Output::of(load::text, &api.call(cells::LOAD.of(&cell)).await?)),
-            Self::Jobs { cell } => Ok(Output::of(jobs::text, &api.call(cells::JOBS.of(&cell)).await?)),
+            Self::Load { cell } => load::show(api, &cell).await,
+            Self::Jobs { cell } => {
+                let nodes = api.call(cells::JOBS.of(&cell)).await?;
+                Ok(Output::new(jobs::text(cell.as_str(), &nodes), &nodes))
+            }
             Self::Lifecycle { cell } => lifecycle::show(api, &cell).await,
             Self::Quarantine { cell } => quarantine::list(api, &cell).await,
             Self::Lift { cell, shape } => quarantine::lift(api, &cell, &shape).await,
@@ -193,7 +257,7 @@ fn one(cell: Cell) -> Result<Output, CliError> {
 async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
     let one = api.call(cells::SHOW.of(&cell)).await?;
     let storage = api.call(cells::STORAGE.of(&cell)).await?;
-    let text = format!("{}\n{}", show_text(&one), storage::text(&storage));
+    let text = format!("{}\n{}", show_text(&one), storage::text(cell, &storage));
     Ok(Output::new(text, &Shown { cell: one, storage }))
 }
 
@@ -215,7 +279,7 @@ async fn removed(
 ) -> Result<Output, CliError> {
     if yes.asks() {
         let one = api.call(cells::SHOW.of(&cell)).await?;
-        yes.ask(&format!("{}\nThis removes the cell with its machines and files.", show_text(&one)))?;
+        yes.ask(&format!("{}\nThis removes the cell, including its machines and files.", show_text(&one)))?;
     }
     let begun = api.call(how.of(cell)).await?;
     let ended = operation::watch(api, begun, wait, "").await?;
@@ -249,20 +313,18 @@ pub fn show_text(one: &Cell) -> String {
         ("region", one.region.clone()),
         ("certificate", fleet::certificate(&one.certificate)),
         ("accounts", one.accounts.to_string()),
-        ("takes accounts", one.refuses.clone().map_or_else(|| "yes".into(), |why| format!("no: {why}"))),
+        ("accepts accounts", one.refuses.clone().map_or_else(|| "yes".into(), |why| format!("no: {why}"))),
         ("created", time(one.created_at)),
     ];
     if let CellState::Failed { why } = &one.state {
         shown.push(("cause", why.clone()));
     }
     if let Some(replacement) = &one.replacement {
-        shown.push(("replacement", replace::progress(replacement).trim_end().into()));
+        shown.push(("replacement", replace::progress(&one.cell, replacement).trim_end().into()));
     }
-    let rows = one
-        .nodes
-        .iter()
-        .map(|n| [n.node.to_string(), n.az.to_string(), n.s3.to_string(), n.admin.to_string(), n.peer.to_string()]);
-    let nodes =
-        table(["node", "az", "s3", "admin", "peer"], rows, "It has no nodes: they are not planned yet, or removed.");
+    let rows = one.nodes.iter().map(|n| {
+        [node_name(&one.cell, n.node), n.az.to_string(), n.s3.to_string(), n.admin.to_string(), n.peer.to_string()]
+    });
+    let nodes = table(["node", "az", "s3", "admin", "peer"], rows, "The cell has no nodes.");
     format!("{}\n{nodes}", facts(&shown))
 }

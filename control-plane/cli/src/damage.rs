@@ -10,7 +10,8 @@ use bulkhead_model::{
 pub async fn list(api: &Connection, cell: Option<CellId>) -> Result<Output, CliError> {
     let mut all = api.call(backups::DAMAGED_OBJECTS).await?;
     all.retain(|object| cell.as_ref().is_none_or(|cell| object.cell == *cell));
-    let text = if all.is_empty() { "No node reports a damaged object.\n".to_owned() } else { text(&all) };
+    let text = if all.is_empty() { "No damaged objects reported.\n".to_owned() } else { text(&all) };
+    let text = api.with_names(&text).await;
     Ok(Output::new(text, &all))
 }
 
@@ -26,13 +27,13 @@ pub async fn objects(
     }
 }
 
-/// Empty without objects.
+/// Lists the objects. Returns an empty string if there are none.
 pub fn text(objects: &[DamagedObject]) -> String {
     let line = |object: &DamagedObject| {
         let state = if object.is_unrecoverable { "no intact copy exists" } else { "searching for an intact copy" };
         format!("  {object}, in cell {}: {state}\n", object.cell)
     };
-    let head = if objects.is_empty() { "" } else { "These objects are damaged on all nodes, and cannot be read:\n" };
+    let head = if objects.is_empty() { "" } else { "These objects are damaged on all nodes and cannot be read:\n" };
     objects.iter().map(line).fold(head.to_owned(), |text, line| text + &line)
 }
 
@@ -42,11 +43,12 @@ pub async fn check(api: &Connection, accounts: &[AccountId], output: Output) -> 
     if damaged.is_empty() {
         return Ok(output);
     }
-    eprintln!("{}Their damaged data cannot be copied: see docs/operators/runbooks.md#data-unreadable.", text(&damaged));
+    let listed = api.with_names(&text(&damaged)).await;
+    eprintln!("{listed}The damaged data cannot be copied; see docs/operators/runbooks.md#data-unreadable.");
     Ok(output.ending_with(1))
 }
 
-/// The same for the accounts that have left a drained cell.
+/// Runs [`check`] for the accounts that moved out of a drained cell.
 pub async fn check_drain(api: &Connection, cell: &CellId, output: Output) -> Result<Output, CliError> {
     let all = api.call(moves::LIST).await?;
     let moved = all.moves.iter().filter(|one| one.from == *cell && one.state == MoveState::Done);

@@ -1,4 +1,4 @@
-//! `bulkhead cell jobs` and `bulkhead control-plane jobs`: a row for each job of each node, then what failed.
+//! `bulkhead cell jobs` and `bulkhead control-plane jobs`: a row for each job of each node, followed by recent errors.
 
 use super::{output::table, storage::age};
 use crate::{CliError, Connection, Output, endpoints::membership};
@@ -8,12 +8,13 @@ use bulkhead_model::{
         cell::{JobFailure, JobState, JobStatus, NodeJobs},
         control_plane::CellNodeJobs,
     },
+    text::duration,
 };
 use futures::future::join_all;
 use serde::Serialize;
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
-/// What one address of the control plane has answered.
+/// The response from one control plane address.
 #[derive(Serialize)]
 struct ControlPlaneJobs {
     address: SocketAddr,
@@ -21,7 +22,7 @@ struct ControlPlaneJobs {
     unreachable: Option<String>,
 }
 
-/// Asks every address of the connection. Controllers work only on the leader.
+/// Queries every control plane address. Controllers run only on the leader.
 pub async fn of_control_plane(api: &Connection) -> Result<Output, CliError> {
     let ask = async |(address, node): (SocketAddr, Connection)| (address, node.call(membership::JOBS).await);
     let mut nodes = Vec::new();
@@ -34,20 +35,24 @@ pub async fn of_control_plane(api: &Connection) -> Result<Output, CliError> {
     if known.is_empty() {
         return Err(CliError::Refused(silent.collect::<Vec<_>>().join("\n")));
     }
-    Ok(Output::new(listing(&known, silent), &nodes))
+    Ok(Output::new(listing("control-plane", &known, silent), &nodes))
 }
 
 /// The text of `cell jobs`.
-pub fn text(nodes: &[CellNodeJobs]) -> String {
+pub fn text(cell: &str, nodes: &[CellNodeJobs]) -> String {
     let known: Vec<_> = nodes.iter().filter_map(|node| node.jobs.as_ref()).collect();
-    listing(&known, nodes.iter().filter_map(|node| Some(format!("node {}: {}", node.node, node.unreachable.as_ref()?))))
+    listing(
+        cell,
+        &known,
+        nodes.iter().filter_map(|node| Some(format!("{cell}-{}: {}", node.node, node.unreachable.as_ref()?))),
+    )
 }
 
-fn listing(nodes: &[&NodeJobs], silent: impl Iterator<Item = String>) -> String {
-    let rows = nodes.iter().flat_map(|node| node.jobs.iter().map(|job| row(node, job)));
-    let mut text =
-        table(["node", "job", "state", "last step", "took", "next", "progress"], rows, "No node has answered.");
-    let failures = nodes.iter().flat_map(|node| node.jobs.iter().filter_map(|job| failure(node, job)));
+/// `group` is the first part of each node's name: the cell, or `control-plane`.
+fn listing(group: &str, nodes: &[&NodeJobs], silent: impl Iterator<Item = String>) -> String {
+    let rows = nodes.iter().flat_map(|node| node.jobs.iter().map(|job| row(group, node, job)));
+    let mut text = table(["node", "job", "state", "last step", "took", "next", "progress"], rows, "No node responded.");
+    let failures = nodes.iter().flat_map(|node| node.jobs.iter().filter_map(|job| failure(group, node, job)));
     let notes: Vec<_> = failures.chain(silent).collect();
     if !notes.is_empty() {
         text.push_str(&format!("\n{}\n", notes.join("\n")));
@@ -55,23 +60,30 @@ fn listing(nodes: &[&NodeJobs], silent: impl Iterator<Item = String>) -> String 
     text
 }
 
-fn row(node: &NodeJobs, job: &JobStatus) -> [String; 7] {
+fn row(group: &str, node: &NodeJobs, job: &JobStatus) -> [String; 7] {
     let state = match job.state {
-        _ if job.failures > 0 => "FAILS",
-        JobState::Working => "works",
-        JobState::Waiting => "waits",
-        JobState::Ended => "ended",
+        _ if job.failures > 0 => "FAILING",
+        JobState::Working => "running",
+        JobState::Waiting => "waiting",
+        JobState::Ended => "finished",
     };
     let next = job.next_step.map_or_else(|| "-".to_owned(), |next| until(node.now, next));
-    let took = job.last_step_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
-    [node.node.to_string(), job.job.clone(), state.to_owned(), age(node.now, job.last_step), took, next, progress(job)]
+    let took = job.last_step_ms.map_or_else(|| "-".to_owned(), |ms| duration(Duration::from_millis(ms)));
+    [
+        format!("{group}-{}", node.node),
+        job.job.clone(),
+        state.to_owned(),
+        age(node.now, job.last_step),
+        took,
+        next,
+        progress(job),
+    ]
 }
 
 fn until(now: Timestamp, next: Timestamp) -> String {
     match next.0.saturating_sub(now.0) / 1_000 {
         0 => "now".to_owned(),
-        seconds @ 1..120 => format!("in {seconds} s"),
-        seconds => format!("in {} min", seconds / 60),
+        seconds => format!("in {}", duration(Duration::from_secs(seconds))),
     }
 }
 
@@ -82,13 +94,14 @@ fn progress(job: &JobStatus) -> String {
 }
 
 /// The last error of a job, with whether it still fails.
-fn failure(node: &NodeJobs, job: &JobStatus) -> Option<String> {
+fn failure(group: &str, node: &NodeJobs, job: &JobStatus) -> Option<String> {
     let JobFailure { at, why } = job.last_error.as_ref()?;
     let since = match job.failures {
-        0 => "failed once, and has worked since".to_owned(),
+        0 => "has recovered".to_owned(),
+        1 => "has failed".to_owned(),
         failures => format!("has failed {failures} times in a row"),
     };
-    Some(format!("node {}: {} {since}; last {}: {why}", node.node, job.job, age(node.now, Some(*at))))
+    Some(format!("{group}-{}: {} {since}; last error {}: {why}", node.node, job.job, age(node.now, Some(*at))))
 }
 
 #[cfg(test)]
@@ -116,14 +129,14 @@ mod tests {
         let known =
             CellNodeJobs { node: NodeId(1), jobs: Some(NodeJobs { node: NodeId(1), now, jobs }), unreachable: None };
         let silent = CellNodeJobs { node: NodeId(2), jobs: None, unreachable: Some("refused".into()) };
-        let shown = text(&[known, silent]);
+        let shown = text("c1", &[known, silent]);
         let lines: Vec<_> = shown.lines().collect();
         assert_eq!(
             lines[1].split_whitespace().collect::<Vec<_>>().join(" "),
-            "1 census waits 5 s ago 12 ms in 3 s copies 7"
+            "c1-1 census waiting 5s ago 12ms in 3s copies 7"
         );
-        assert!(lines[2].contains("repair") && lines[2].contains("FAILS"), "{shown}");
-        assert_eq!(lines[4], "node 1: repair has failed 3 times in a row; last 5 s ago: the disk is full");
-        assert_eq!(lines[5], "node 2: refused");
+        assert!(lines[2].contains("repair") && lines[2].contains("FAILING"), "{shown}");
+        assert_eq!(lines[4], "c1-1: repair has failed 3 times in a row; last error 5s ago: the disk is full");
+        assert_eq!(lines[5], "c1-2: refused");
     }
 }

@@ -1,31 +1,39 @@
-//! How `bulkhead cell load` prints the load of a cell: a row for each node, then the accounts that wait or are refused most.
+//! `bulkhead cell load`: the load on each node, followed by the most throttled accounts.
 
-use super::output::table;
+use super::{CliError, Connection, Output, output::table};
+use crate::{endpoints::cells, names::Names};
 use bulkhead_model::{
-    AccountId,
+    AccountId, CellId,
     api::{
         cell::AccountLoad,
         control_plane::{CellLoad, CellNodeLoad},
     },
+    text::duration,
 };
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 /// Accounts in the text output. The JSON has all that the nodes report.
 const ACCOUNTS_SHOWN: usize = 20;
 
-/// The text of `cell load`.
-pub fn text(load: &CellLoad) -> String {
-    let nodes: Vec<_> = load.nodes.iter().map(node_row).collect();
+pub async fn show(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
+    let load = api.call(cells::LOAD.of(&cell)).await?;
+    let ids: Vec<_> = top(&load).iter().take(ACCOUNTS_SHOWN).map(|one| one.account).collect();
+    let names = api.names(ids).await;
+    Ok(Output::new(text(cell.as_str(), &load, &names), &load))
+}
+
+fn text(cell: &str, load: &CellLoad, names: &Names) -> String {
+    let nodes: Vec<_> = load.nodes.iter().map(|node| node_row(cell, node)).collect();
     let head = ["node", "isolation", "limit", "executing", "waiting", "admitted", "refused"];
-    let nodes = table(head, nodes, "No node was asked.");
-    let accounts: Vec<_> = top(load).iter().take(ACCOUNTS_SHOWN).map(account_row).collect();
-    let head = ["account", "units", "waited ms", "refused"];
-    let accounts = table(head, accounts, "No account has sent a request in the last minutes.");
+    let nodes = table(head, nodes, "The cell has no nodes.");
+    let accounts: Vec<_> = top(load).iter().take(ACCOUNTS_SHOWN).map(|one| account_row(one, names)).collect();
+    let head = ["account", "units", "time queued", "refused"];
+    let accounts = table(head, accounts, "No account has sent a request in the last few minutes.");
     format!("{nodes}\n{accounts}")
 }
 
-fn node_row(node: &CellNodeLoad) -> [String; 7] {
-    let id = node.node.to_string();
+fn node_row(cell: &str, node: &CellNodeLoad) -> [String; 7] {
+    let id = format!("{cell}-{}", node.node);
     let Some(one) = &node.load else { return [id.as_str(), "unreachable", "?", "?", "?", "?", "?"].map(str::to_owned) };
     [
         id,
@@ -59,8 +67,9 @@ fn top(load: &CellLoad) -> Vec<AccountLoad> {
     top
 }
 
-fn account_row(one: &AccountLoad) -> [String; 4] {
-    [one.account.to_string(), one.units.to_string(), one.waited_ms.to_string(), one.refused.to_string()]
+fn account_row(one: &AccountLoad, names: &Names) -> [String; 4] {
+    let waited = duration(Duration::from_millis(one.waited_ms));
+    [names.of(one.account), one.units.to_string(), waited, one.refused.to_string()]
 }
 
 #[cfg(test)]
@@ -90,7 +99,7 @@ mod tests {
         let silent = CellNodeLoad { node: NodeId(3), load: None, unreachable: Some("refused".into()) };
         let load = CellLoad { nodes: vec![node(1, 10), node(2, 20), silent] };
         assert_eq!(top(&load), [AccountLoad { account, units: 10, waited_ms: 30, refused: 2 }]);
-        let shown = text(&load);
+        let shown = text("c1", &load, &Names::default());
         assert!(shown.contains("OFF") && shown.contains("too_old 3") && shown.contains("unreachable"), "{shown}");
         assert!(!shown.contains("deadline"), "{shown}");
     }

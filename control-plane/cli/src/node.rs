@@ -1,4 +1,5 @@
-//! `bulkhead node`: the fleet's processes on this machine, from their run files. Only `replace` needs the control plane.
+//! `bulkhead node`: manages the processes on this machine through their run files. Only `replace` needs the control
+//! plane.
 
 use super::{CliError, Output, Settings, control_plane, output::table};
 use crate::local_fleet::DevError;
@@ -23,37 +24,57 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration}
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// List the fleet's processes on this machine: control plane, routers and the nodes of cells.
+    /// List the cell, router and control plane processes on this machine.
     #[command(after_help = "Example: bulkhead node list --json")]
     List,
-    /// Start stopped processes with the command line they had before.
+    /// Start stopped processes.
+    ///
+    /// Each process starts with the same command line as before.
     #[command(after_help = "Example: bulkhead node start c1-2")]
     Start {
+        /// Process names as shown by `bulkhead node list`, such as c1-2.
         #[arg(required = true)]
         names: Vec<String>,
-        /// Seconds for which to watch that they keep running.
+        /// Seconds to check that the processes stay running.
         #[arg(long, value_name = "SECONDS", default_value_t = 2)]
         wait: u16,
     },
-    /// Stop processes with SIGTERM: they finish their requests first. They stay stopped until `node start`.
+    /// Stop processes gracefully (SIGTERM).
+    ///
+    /// The processes finish their current requests, and stay stopped until you run `bulkhead node start`.
     #[command(after_help = "Example: bulkhead node stop router-1")]
     Stop {
+        /// Process names as shown by `bulkhead node list`, such as c1-2.
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Kill processes with SIGKILL, as a crash would. They stay stopped until `node start`.
+    /// Kill processes to simulate a crash (SIGKILL).
+    ///
+    /// The processes stay stopped until you run `bulkhead node start`.
     #[command(after_help = "Example: bulkhead node kill c1-1 c1-2 c1-3")]
     Kill {
+        /// Process names as shown by `bulkhead node list`, such as c1-2.
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Replace a node by a new one in the same AZ, under a new id, for example after its machine or disk is lost. Waits until the new node
-    /// holds all its chunks; repeat the command to keep waiting. Needs the control plane.
-    #[command(after_help = "Example: bulkhead node replace --cell c1 --node 1")]
+    /// Replace a node of a cell, for example after a disk failure.
+    ///
+    /// Creates a node with a new number in the same availability zone and waits until its data has been copied. Run the
+    /// command again to keep waiting. Requires a running control plane.
+    #[command(after_help = "Example: bulkhead node replace c1-2")]
     Replace(super::replace::Replace),
-    /// Restart a process with the programs in another directory. A control plane has this done for itself in a rollout.
+    /// Restart a process with another build.
+    ///
+    /// The control plane uses this command to restart itself during a rollout.
     #[command(hide = true, after_help = "Example: bulkhead node switch run control-plane-1 builds/0.1.0+3f2a8c91d0be")]
-    Switch { run: PathBuf, name: String, to: PathBuf },
+    Switch {
+        /// Directory containing the run files.
+        run: PathBuf,
+        /// Name of the process.
+        name: String,
+        /// Directory containing the build.
+        to: PathBuf,
+    },
 }
 
 /// The JSON of a process.
@@ -66,7 +87,7 @@ pub struct Shown {
     node: NodeId,
     pid: Option<u32>,
     alive: bool,
-    /// Stopped by an operator, and only started again by one.
+    /// An operator stopped the process, so it is not restarted automatically.
     held: bool,
     addresses: BTreeMap<String, SocketAddr>,
     argv: Vec<String>,
@@ -92,26 +113,34 @@ impl Command {
             // As children of the agent they have its user and limits.
             Self::Start { names, .. } if Home::is_at(&settings.data) => {
                 names.iter().try_for_each(|name| processes.release(name))?;
-                Ok(Output::done(format!("The host's agent starts {}.", names.join(", "))))
+                Ok(Output::done(format!("Asked the host's agent to start {}.", names.join(", "))))
             }
             Self::Start { names, wait } => start(processes, names, Duration::from_secs(wait.into())).await,
             Self::Stop { names } => end(processes, names, End::Stop).await,
             Self::Kill { names } => end(processes, names, End::Kill).await,
             Self::Switch { run, name, to } => match programs::switch_watched(&run, &name, &to, &Clock::system()).await?
             {
-                true => Ok(Output::done(format!("{name} runs {}.", to.display()))),
+                true => Ok(Output::done(format!("Restarted {name} with {}.", to.display()))),
                 false => Err(CliError::Refused(format!(
-                    "{name} has ended with {}, and has its old build again",
+                    "{name} exited after starting with {} and was rolled back to its previous build",
                     to.display()
                 ))),
             },
-            // Unreachable: `cli/mod.rs` runs this command, with a connection to the control plane.
-            Self::Replace(_) => Ok(Output::done("Nothing is replaced without a control plane.")),
+            // Unreachable: `lib.rs` runs this command, with a connection to the control plane.
+            Self::Replace(_) => Ok(Output::done("Replacing a node requires the control plane.")),
         }
     }
 }
 
-/// Starts processes. Fails with the last words of one that ends within `wait`.
+/// Parses an IP address or a socket address. Accepts `localhost` for 127.0.0.1.
+pub fn address<T: std::str::FromStr>(text: &str) -> Result<T, T::Err> {
+    match text.strip_prefix("localhost").filter(|port| port.is_empty() || port.starts_with(':')) {
+        Some(port) => format!("127.0.0.1{port}").parse(),
+        None => text.parse(),
+    }
+}
+
+/// Starts processes. If one exits within `wait`, the error includes the end of its log.
 async fn start(processes: &Processes, names: Vec<String>, wait: Duration) -> Result<Output, CliError> {
     let (mut lines, mut started) = (Vec::new(), Vec::new());
     for name in names {
@@ -119,7 +148,7 @@ async fn start(processes: &Processes, names: Vec<String>, wait: Duration) -> Res
         has_data(&run)?;
         let is_new = processes.start_again(run)? == Started::Now;
         started.extend(is_new.then(|| processes.get(&name)).transpose()?);
-        lines.push(format!("{name} is {}.", if is_new { "started" } else { "running already" }));
+        lines.push(if is_new { format!("Started {name}.") } else { format!("{name} is already running.") });
     }
     let clock = Clock::system();
     let deadline = clock.now() + wait;
@@ -142,17 +171,17 @@ fn has_data(run: &RunFile) -> Result<(), CliError> {
     }
 }
 
-/// Ends the processes at the same time, as a fault that hits several nodes does.
+/// Signals all processes at once, to simulate a fault that affects several nodes.
 async fn end(processes: &Processes, names: Vec<String>, end: End) -> Result<Output, CliError> {
     let clock = Clock::system();
     let all = names.iter().map(|name| processes.end(name, end, &clock));
     futures::future::try_join_all(all).await?;
     let verb = match end {
-        End::Stop => "stopped",
-        End::Kill => "killed",
+        End::Stop => "Stopped",
+        End::Kill => "Killed",
     };
     let lines: Vec<_> =
-        names.iter().map(|name| format!("{name} is {verb}; `bulkhead node start {name}` starts it.")).collect();
+        names.iter().map(|name| format!("{verb} {name}. Restart it with `bulkhead node start {name}`.")).collect();
     Ok(Output::done(lines.join("\n")))
 }
 
@@ -176,6 +205,19 @@ fn list_text(shown: &[Shown]) -> String {
     table(
         ["name", "state", "pid", "az", "addresses"],
         shown.iter().map(row),
-        "No process was started here; `bulkhead dev up` starts a fleet.",
+        "No processes found on this machine. Start a fleet with `bulkhead dev up`.",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::IpAddr;
+
+    #[test]
+    fn localhost_is_an_address() {
+        assert_eq!(address::<SocketAddr>("localhost:9000"), Ok(SocketAddr::from(([127, 0, 0, 1], 9000))));
+        assert_eq!(address::<IpAddr>("localhost"), Ok(IpAddr::from([127, 0, 0, 1])));
+        assert!(address::<IpAddr>("localhost1").is_err());
+    }
 }

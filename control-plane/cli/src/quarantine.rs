@@ -4,34 +4,37 @@ use super::{
     CliError, Connection, Output,
     output::{table, time},
 };
-use crate::endpoints::cells;
+use crate::{endpoints::cells, names::Names};
 use bulkhead_model::{
     CellId,
     api::{cell::QuarantineScope, control_plane::NodeQuarantine},
 };
 
 pub async fn list(api: &Connection, cell: &CellId) -> Result<Output, CliError> {
-    Ok(Output::of(text, &api.call(cells::QUARANTINE.of(&cell)).await?))
+    let nodes = api.call(cells::QUARANTINE.of(&cell)).await?;
+    let ids: Vec<_> = nodes.iter().flat_map(|node| &node.refused).map(|refused| refused.account).collect();
+    let names = api.names(ids).await;
+    Ok(Output::new(text(cell.as_str(), &nodes, &names), &nodes))
 }
 
 pub async fn lift(api: &Connection, cell: &CellId, shape: &str) -> Result<Output, CliError> {
     api.call(cells::LIFT_QUARANTINE.of(&cell, &shape)).await?;
-    Ok(Output::done(format!("{shape} is lifted; within seconds every node of {cell} executes it again.")))
+    Ok(Output::done(format!("Released {shape} from quarantine. Cell {cell} will accept it within seconds.")))
 }
 
-fn text(nodes: &[NodeQuarantine]) -> String {
+fn text(cell: &str, nodes: &[NodeQuarantine], names: &Names) -> String {
     let mut rows = Vec::new();
     for node in nodes {
         rows.extend(node.refused.iter().map(|refused| {
             [
-                node.node.to_string(),
+                format!("{cell}-{}", node.node),
                 refused.shape.clone(),
-                refused.account.to_string(),
+                names.of(refused.account),
                 refused.operation.clone(),
                 refused.crashes.to_string(),
                 match refused.scope {
                     QuarantineScope::Node => "this node",
-                    QuarantineScope::Alone => "none, one at a time",
+                    QuarantineScope::Alone => "none (runs one at a time)",
                     QuarantineScope::Cell => "the cell",
                 }
                 .to_owned(),
@@ -42,11 +45,11 @@ fn text(nodes: &[NodeQuarantine]) -> String {
     let mut text = table(
         ["node", "shape", "account", "operation", "crashes", "refused by", "until"],
         rows,
-        "No request is in quarantine: none has crashed a process lately.",
+        "No requests are in quarantine.",
     );
     for node in nodes {
         if let Some(why) = &node.unreachable {
-            text.push_str(&format!("node {} does not say: {why}\n", node.node));
+            text.push_str(&format!("{cell}-{} is unreachable: {why}\n", node.node));
         }
     }
     text
@@ -71,11 +74,11 @@ mod tests {
             NodeQuarantine { node: NodeId(1), refused: vec![refused], unreachable: None },
             NodeQuarantine { node: NodeId(2), refused: Vec::new(), unreachable: Some("no answer".into()) },
         ];
-        let text = text(&nodes);
+        let text = text("c1", &nodes, &Names::default());
         assert!(
-            text.contains("1     00c0ffee00c0ffee  123456789012  PutObject  2        the cell    2027-01-15T08:00:00Z"),
+            text.contains("c1-1  00c0ffee00c0ffee  123456789012  PutObject  2        the cell    2027-01-15T08:00:00Z"),
             "{text}"
         );
-        assert!(text.ends_with("node 2 does not say: no answer\n"), "{text}");
+        assert!(text.ends_with("c1-2 is unreachable: no answer\n"), "{text}");
     }
 }

@@ -1,14 +1,16 @@
-//! `bulkhead node replace`: begins a replacement and waits until the new node holds all its chunks.
+//! `bulkhead node replace`: starts a replacement and waits until the new node holds all its chunks.
 
-use super::{CliError, Connection, Output, damage};
+use super::{CliError, Connection, Output, damage, question::Yes};
 use crate::{
     endpoints::{cells, operations},
     limits::REPLACE_WAIT_SECONDS,
+    progress::{Amount, Progress},
 };
 use bulkhead_control_plane::{cells::rules::troubles::CANNOT_GO_ON, limits::POLL_PAUSE};
 use bulkhead_model::{
     CellId, NodeId,
     api::control_plane::{ReplaceStep, Replacement},
+    text::duration,
 };
 use bulkhead_service::env::Clock;
 use clap::Args;
@@ -16,85 +18,141 @@ use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub struct Replace {
-    /// Cell of the node.
+    /// Node to replace, such as c1-2.
+    #[arg(value_name = "NODE", value_parser = node, required_unless_present = "node", conflicts_with = "node")]
+    name: Option<Node>,
+    /// Cell of the node, if you specify the node by number.
     #[arg(long)]
-    pub cell: CellId,
-    /// Number of the node to replace, as `bulkhead cell show` lists it.
-    #[arg(long, value_parser = number)]
-    pub node: NodeId,
-    /// The node's data is gone for good: do not wait for the node, even if it held the last copy of some objects. Also interrupts the replacement of
-    /// another node. Needs a token with role admin.
+    cell: Option<CellId>,
+    /// Name or number of the node, as an alternative to the NODE argument.
+    #[arg(long, value_parser = node)]
+    node: Option<Node>,
+    /// Treat the node's data as permanently lost.
+    ///
+    /// The replacement does not wait for the node, even if it held the last copy of some objects, and interrupts any
+    /// other replacement in the cell. Requires an admin token.
     #[arg(long)]
-    pub lost: bool,
-    /// Seconds to wait for the replacement; 0 returns at once. The replacement continues either way.
-    #[arg(long, default_value_t = REPLACE_WAIT_SECONDS)]
-    pub wait: u64,
+    lost: bool,
+    #[command(flatten)]
+    yes: Yes,
+    /// Seconds to wait for completion; 0 returns immediately. The replacement continues in the background.
+    #[arg(long, value_name = "SECONDS", default_value_t = REPLACE_WAIT_SECONDS)]
+    wait: u64,
 }
 
-fn number(text: &str) -> Result<NodeId, &'static str> {
-    text.parse().map(NodeId).map_err(|_| "expected the number of a node, as `bulkhead cell show CELL` lists them")
+/// A node as written on the command line: `c1-2` or `2`.
+#[derive(Debug, Clone)]
+struct Node {
+    cell: Option<CellId>,
+    id: NodeId,
+}
+
+const EXPECTED: &str = "expected a node name such as c1-2, or a node number together with --cell";
+
+fn node(text: &str) -> Result<Node, &'static str> {
+    let (cell, number) = match text.rsplit_once('-') {
+        Some((cell, number)) => (Some(cell.parse::<CellId>().map_err(|_| EXPECTED)?), number),
+        None => (None, text),
+    };
+    Ok(Node { cell, id: number.parse().map(NodeId).map_err(|_| EXPECTED)? })
 }
 
 impl Replace {
+    fn target(&self) -> Result<(CellId, NodeId), String> {
+        let Node { cell, id } = self.name.as_ref().or(self.node.as_ref()).ok_or(EXPECTED)?;
+        match (cell, &self.cell) {
+            (Some(own), Some(given)) if own != given => Err(format!("node {own}-{id} is not in cell {given}")),
+            (Some(cell), _) | (None, Some(cell)) => Ok((cell.clone(), *id)),
+            (None, None) => Err(EXPECTED.into()),
+        }
+    }
+
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
-        let clock = Clock::system();
-        let deadline = clock.now() + Duration::from_secs(self.wait);
-        let call = if self.lost { cells::REPLACE_LOST_NODE } else { cells::REPLACE_NODE };
-        let mut cell = api.call(call.of(&self.cell, &self.node)).await?;
-        let (begun, mut told, mut trouble) = (cell.replacement.clone(), None, None);
-        while let Some(replacement) = &cell.replacement
-            && clock.now() < deadline
-        {
-            if told.replace(replacement.step) != Some(replacement.step) {
-                eprint!("{}", progress(replacement));
-            }
-            if let Some(number) = cell.operation {
-                let operation = api.call(operations::SHOW.of(&number)).await?;
-                let last = operation
-                    .steps
-                    .into_iter()
-                    .last()
-                    .map(|step| step.what)
-                    .filter(|what| what.starts_with(CANNOT_GO_ON));
-                if let Some(what) = last.filter(|what| trouble.replace(what.clone()).as_ref() != Some(what)) {
-                    eprintln!("It {what}");
-                }
-            }
-            tokio::time::sleep(POLL_PAUSE).await;
-            cell = api.call(cells::SHOW.of(&self.cell)).await?;
-        }
-        // Another replacement may have taken the place of this one.
-        if cell.replacement.is_none() && cell.nodes.iter().any(|known| known.node == self.node) {
-            return Err(CliError::Refused(format!(
-                "node {} was not replaced, because a lost node was replaced first. Repeat the command.",
-                self.node
-            )));
-        }
-        let new = begun.map(|begun| begun.new.to_string()).unwrap_or_default();
-        let text = match &cell.replacement {
-            None => format!("Node {} of cell {} is replaced by node {new}.\n", self.node, self.cell),
-            Some(replacement) if self.wait == 0 => progress(replacement),
-            Some(replacement) => {
-                let (seconds, progress) = (self.wait, progress(replacement));
-                return Err(CliError::Refused(format!(
-                    "the replacement is not complete after {seconds} s. {progress}Keep waiting with `bulkhead node replace --cell {0} --node {1}`.",
-                    self.cell, replacement.old
-                )));
-            }
-        };
-        // The new node has every chunk that exists, so damaged objects are no failure of the replacement.
-        let damaged = damage::objects(api, |object| object.cell == self.cell).await?;
-        Ok(Output::new(text + &damage::text(&damaged), &cell))
+        let (cell, node) = self.target().map_err(CliError::Refused)?;
+        let loss = if self.lost { " Data that exists only on this node will be lost." } else { "" };
+        self.yes.ask(&format!("This permanently replaces node {cell}-{node} with a new node.{loss}"))?;
+        run(api, &cell, node, self.lost, self.wait).await
     }
 }
 
+/// Replaces a node without asking for confirmation, and waits up to `wait` seconds.
+pub async fn run(api: &Connection, id: &CellId, node: NodeId, lost: bool, wait: u64) -> Result<Output, CliError> {
+    let (clock, mut display) = (Clock::system(), Progress::start());
+    let deadline = clock.now() + Duration::from_secs(wait);
+    let call = if lost { cells::REPLACE_LOST_NODE } else { cells::REPLACE_NODE };
+    let mut cell = api.call(call.of(id, &node)).await?;
+    let (begun, mut told, mut trouble) = (cell.replacement.clone(), None, None);
+    while let Some(replacement) = &cell.replacement
+        && clock.now() < deadline
+    {
+        if told.replace(replacement.step) != Some(replacement.step) {
+            display.log(replacement.since, &progress(id, replacement));
+        }
+        display.draw(&format!("Replacing node {id}-{}", replacement.old), Amount::Unknown);
+        if let Some(number) = cell.operation {
+            let operation = api.call(operations::SHOW.of(&number)).await?;
+            let last =
+                operation.steps.into_iter().last().map(|step| step.what).filter(|what| what.starts_with(CANNOT_GO_ON));
+            if let Some(what) = last.filter(|what| trouble.replace(what.clone()).as_ref() != Some(what)) {
+                display.log(clock.wall(), &format!("The replacement {what}"));
+            }
+        }
+        tokio::time::sleep(POLL_PAUSE).await;
+        cell = api.call(cells::SHOW.of(id)).await?;
+    }
+    // Another replacement may have taken the place of this one.
+    if cell.replacement.is_none() && cell.nodes.iter().any(|known| known.node == node) {
+        return Err(CliError::Refused(format!(
+            "node {id}-{node} was not replaced because a lost node took priority; run the command again"
+        )));
+    }
+    let new = begun.map(|begun| format!(" with {id}-{}", begun.new)).unwrap_or_default();
+    let text = match &cell.replacement {
+        None => format!("Replaced node {id}-{node}{new}.\n"),
+        Some(replacement) if wait == 0 => progress(id, replacement),
+        Some(replacement) => {
+            let (waited, state) = (duration(Duration::from_secs(wait)), progress(id, replacement));
+            let hint = format!("Keep waiting with `bulkhead node replace {id}-{}`.", replacement.old);
+            return Err(CliError::Refused(format!("the replacement is not complete after {waited}. {state}{hint}")));
+        }
+    };
+    // The new node has every chunk that exists, so damaged objects do not fail the replacement.
+    let damaged = damage::objects(api, |object| object.cell == *id).await?;
+    let damaged = api.with_names(&damage::text(&damaged)).await;
+    Ok(Output::new(text + &damaged, &cell))
+}
+
 /// The progress of a replacement, in a sentence.
-pub fn progress(replacement: &Replacement) -> String {
+pub fn progress(cell: &CellId, replacement: &Replacement) -> String {
     let Replacement { old, new, step, .. } = replacement;
     let step = match step {
         ReplaceStep::Joining => "is catching up",
-        ReplaceStep::Swapping => "is taking its place",
-        ReplaceStep::Repairing => "has taken its place, and its chunks are being copied to it",
+        ReplaceStep::Swapping => "is taking over",
+        ReplaceStep::Repairing => "is serving requests while its data is copied",
     };
-    format!("Node {new} replaces node {old}: it {step}. This continues in the background.\n")
+    format!("Replacing {cell}-{old} with {cell}-{new}: the new node {step}.\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        replace: Replace,
+    }
+
+    #[test]
+    fn a_node_is_specified_by_name_or_by_cell_and_number() {
+        let target =
+            |line: &str| Line::try_parse_from(format!("replace {line}").split_whitespace()).ok()?.replace.target().ok();
+        for line in ["eu-1-2", "--node eu-1-2", "--cell eu-1 --node 2", "--cell eu-1 --node eu-1-2 --yes"] {
+            assert_eq!(target(line), Some(("eu-1".parse().expect("a label"), NodeId(2))), "{line}");
+        }
+        for line in ["", "2", "c1", "c1-", "c1-2 --cell c2", "c1-2 --node 3"] {
+            assert_eq!(target(line), None, "{line}");
+        }
+    }
 }

@@ -1,6 +1,5 @@
 //! `bulkhead account rewind --at` and `bulkhead account undo-log`.
 
-use bulkhead_model::text::bytes;
 use super::{
     CliError, Connection, Output,
     operation::Wait,
@@ -12,13 +11,15 @@ use super::{
 use crate::{
     endpoints::{accounts, rewind},
     limits::{CHANGES_SHOWN, REWIND_WATCH_PAUSE},
+    progress::{Amount, Progress},
 };
-use bulkhead_control_plane::{
-    http::periods::{exact, past_moment},
-};
-use bulkhead_model::api::cell::{
-    AskRewindPlan, BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindStatus,
-    RewindTarget, SetUndoDays, UndoLog,
+use bulkhead_control_plane::http::periods::{exact, past_moment};
+use bulkhead_model::{
+    api::cell::{
+        AskRewindPlan, BeginRewind, CancelRewind, Effect, PlannedChange, RewindCounts, RewindPlan, RewindStatus,
+        RewindTarget, SetUndoDays, UndoLog,
+    },
+    text::{bytes, count, duration},
 };
 use bulkhead_service::Env;
 use clap::Args;
@@ -27,19 +28,22 @@ use std::{collections::BTreeMap, time::Duration};
 
 #[derive(Debug, Args)]
 pub struct RewindOptions {
-    /// Take the account back to this moment: 2026-12-01T14:05Z, 2026-12-01T15:05+01:00, or 14:05 for the last time that it was so late in UTC.
+    /// Time to rewind to, such as "2026-12-27 08:47" (UTC).
+    ///
+    /// For another time zone, add an offset: 2026-12-27T09:47+01:00. A time of day such as 14:05 means the most recent
+    /// 14:05 UTC.
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// Only this bucket, and no users or policies.
+    /// Rewind only this bucket. Users and their policies are not changed.
     #[arg(long, requires = "at")]
     bucket: Option<String>,
-    /// Only objects whose keys begin with this, and no settings.
+    /// Rewind only objects whose keys start with this prefix. Bucket settings are not changed.
     #[arg(long, requires = "bucket")]
     prefix: Option<String>,
-    /// Show what would change, and change nothing.
+    /// Preview the changes without making them.
     #[arg(long, requires = "at")]
     show: bool,
-    /// Stop the running rewind, and report what it has changed. Those changes stay.
+    /// Stop the running rewind. Changes that it has already made are kept.
     #[arg(long, conflicts_with = "at")]
     cancel: bool,
     #[command(flatten)]
@@ -59,7 +63,7 @@ struct Preview {
 }
 
 impl RewindOptions {
-    /// `None` if no moment is given.
+    /// Returns `None` if neither `--at` nor `--cancel` is specified.
     pub async fn run(self, api: &Connection, account: &Who) -> Result<Option<Output>, CliError> {
         if self.cancel {
             return cancel(api, account).await.map(Some);
@@ -79,19 +83,22 @@ impl RewindOptions {
         let id = u32::try_from(env.rng.u64() >> 32).unwrap_or_default();
         let mut log = api.send(rewind::BEGIN.of(account), &BeginRewind { target, id }).await?;
         let deadline = env.clock.now() + Duration::from_secs(wait.wait);
+        let mut progress = Progress::start();
         loop {
             let Some(rewind) = log.rewind.filter(|rewind| rewind.id == id) else {
-                let why = "has moved or is being rewound again, so the end of this rewind is not known";
-                return Err(CliError::Refused(format!("account {account} {why}: repeat the command with --show")));
+                let why = "has moved or is being rewound again, so the result of this rewind is not known";
+                return Err(CliError::Refused(format!("account {account} {why}; check it with --show")));
             };
             if rewind.ended.is_some() || env.clock.now() >= deadline {
                 let is_incomplete = rewind.counts.failed > 0 || rewind.ended.is_none() && wait.wait > 0;
                 return Ok(Some(report(api, account, &rewind).await.ending_with(is_incomplete.into())));
             }
+            let compared = count(rewind.counts.compared, "key");
+            progress.update(&format!("Rewinding {account}: {compared} compared"), Amount::Unknown);
             tokio::time::sleep(REWIND_WATCH_PAUSE).await;
             log = api.call(rewind::UNDO_LOG.of(account)).await.map_err(|error| {
                 CliError::Refused(format!(
-                    "the rewind has started, but its result is not known: {error}\n`bulkhead account undo-log {account}` shows it."
+                    "the rewind has started, but its result is not known: {error}\nCheck it with `bulkhead account undo-log {account}`."
                 ))
             })?;
         }
@@ -108,7 +115,7 @@ async fn cancel(api: &Connection, account: &Who) -> Result<Output, CliError> {
     if rewind.cancelled {
         return Ok(output);
     }
-    Ok(output.and("Nothing was cancelled, because the rewind had already ended.\n").ending_with(1))
+    Ok(output.and("Nothing was cancelled because the rewind had already finished.\n").ending_with(1))
 }
 
 /// What a rewind has done, and the timers that it has paused or restarted.
@@ -116,7 +123,7 @@ async fn report(api: &Connection, account: &Who, rewind: &RewindStatus) -> Outpu
     let timers = match api.call(accounts::SHOW.of(&account)).await {
         Ok(known) => timers::notice(api, vec![known.account_id]).await,
         Err(error) => {
-            format!("Paused lifecycle rules are not known ({error}). Run `bulkhead account timers {account}`.\n")
+            format!("Could not list paused lifecycle rules: {error}. Run `bulkhead account timers {account}`.\n")
         }
     };
     Output::new(facts(&rewind_facts(rewind, account)) + &timers, rewind)
@@ -144,19 +151,19 @@ fn preview_text(preview: &Preview, target: &RewindTarget) -> String {
     for (kind, effects) in &preview.counts {
         for (effect, count) in effects {
             let verb = match effect {
-                Effect::BringBack => "bring back",
+                Effect::BringBack => "restore",
                 Effect::Revert => "revert",
                 Effect::Delete => "delete",
             };
             let examples = preview.examples.iter().filter(|one| (&one.kind, one.effect) == (kind, *effect));
-            // Tenants choose these names, and a terminal must not obey them.
+            // Tenants choose these names, so control characters are escaped.
             let names: Vec<_> = examples.map(|one| one.name.escape_debug().to_string()).collect();
             let more = if *count > CHANGES_SHOWN { ", …" } else { "" };
             rows.push([verb.to_owned(), kind.clone(), count.to_string(), names.join(", ") + more]);
         }
     }
-    let changes = table(["would", "kind", "count", "names"], rows, "Nothing would change.");
-    format!("Back to {}; {} keys compared.\n{changes}", time(target.at), preview.compared)
+    let changes = table(["action", "kind", "count", "names"], rows, "Nothing would change.");
+    format!("Rewind to {} ({} compared):\n{changes}", time(target.at), count(preview.compared, "key"))
 }
 
 fn rewind_facts(rewind: &RewindStatus, account: &Who) -> Vec<(&'static str, String)> {
@@ -167,17 +174,18 @@ fn rewind_facts(rewind: &RewindStatus, account: &Who) -> Vec<(&'static str, Stri
     let part = option("bucket", bucket) + &option("prefix", prefix);
     let state = match ended {
         Some(ended) => {
-            let how = if rewind.cancelled { "cancelled" } else { "ended" };
-            format!("{how} after {:.1} s", Duration::from_millis(ended.0.saturating_sub(began.0)).as_secs_f64())
+            let how = if rewind.cancelled { "cancelled" } else { "finished" };
+            format!("{how} after {}", duration(Duration::from_millis(ended.0.saturating_sub(began.0))))
         }
         None => format!(
-            "running; `bulkhead account undo-log {account}` shows how far it is, and `bulkhead account rewind {account} --cancel` stops it"
+            "running; check it with `bulkhead account undo-log {account}`, or stop it with `bulkhead account rewind {account} --cancel`"
         ),
     };
     let mut lines = vec![
         ("rewind", format!("to {}{part}, {state}", time(*at))),
-        ("objects", format!("{restored} brought back and {deleted} deleted, of {compared} keys")),
-        ("settings", format!("{buckets} buckets; {identities} users, groups, roles and policies")),
+        ("objects", format!("{restored} restored, {deleted} deleted ({} compared)", count(compared, "key"))),
+        ("bucket settings", format!("{} changed", count(buckets, "bucket"))),
+        ("identities", format!("{identities} changed (users, groups, roles and policies)")),
     ];
     lines.extend(failures.iter().map(|why| ("not rewound", why.clone())));
     let untold = failed.saturating_sub(failures.len() as u64);
@@ -186,7 +194,7 @@ fn rewind_facts(rewind: &RewindStatus, account: &Who) -> Vec<(&'static str, Stri
     lines
 }
 
-/// Shows an account's undo log, after setting its days if they are given.
+/// Shows an account's undo log, after setting its retention if `days` is specified.
 pub async fn undo_log(
     api: &Connection,
     account: &Who,
@@ -197,7 +205,7 @@ pub async fn undo_log(
     if let Some(wanted) = days {
         if log.records > 0 && wanted.days.is_none_or(|days| days < log.days) {
             yes.ask(&format!(
-                "{}\nRecords that are older than the new days are deleted for good.",
+                "{}\nThis permanently deletes records that are older than the new retention period.",
                 log_text(&log, account)
             ))?;
         }
@@ -213,13 +221,16 @@ pub fn days(text: &str) -> Result<SetUndoDays, &'static str> {
 }
 
 fn log_text(log: &UndoLog, account: &Who) -> String {
-    let whose = if log.is_default { ", from the setting cell.undo-days" } else { "" };
+    let whose = if log.is_default { " (default from the setting cell.undo-days)" } else { "" };
     let mut lines = vec![
-        ("days", format!("{}{whose}", log.days)),
-        ("reaches back to", log.earliest.map_or_else(|| "nothing: it is switched off".into(), exact)),
-        ("keeps", format!("{} of overwritten and deleted objects, in {} records", bytes(log.bytes), log.records)),
+        ("retention", format!("{}{whose}", count(log.days, "day"))),
+        ("earliest rewind", log.earliest.map_or_else(|| "none (the undo log is disabled)".into(), exact)),
+        (
+            "size",
+            format!("{} of overwritten and deleted objects in {}", bytes(log.bytes), count(log.records, "record")),
+        ),
     ];
-    lines.extend(log.shortened_at.map(|at| ("shortened", format!("last at {}, because the cell was full", time(at)))));
+    lines.extend(log.shortened_at.map(|at| ("last shortened", format!("{}, because the cell was full", time(at)))));
     lines.extend(log.rewind.iter().flat_map(|rewind| rewind_facts(rewind, account)));
     facts(&lines)
 }

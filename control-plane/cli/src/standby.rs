@@ -7,13 +7,18 @@ use super::{
     question::Yes,
     who::Who,
 };
-use crate::endpoints::{accounts, cells, recovery, standbys};
+use crate::{
+    endpoints::{accounts, cells, recovery, standbys},
+    names::Names,
+    progress::{Amount, Progress},
+};
 use bulkhead_control_plane::limits::{RECONCILE_INTERVAL, standbys::ACCOUNTS_AT_ONCE};
 use bulkhead_model::{
     AccountId, CellId,
     api::control_plane::{
         AccountMove, AddStandby, BeginFailover, Cell, CellState, MoveState, SetRegions, Standby, StandbyState,
     },
+    text::{count, duration},
 };
 use bulkhead_service::env::Clock;
 use clap::{Args, Subcommand};
@@ -25,11 +30,12 @@ use std::{collections::BTreeSet, time::Duration};
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct Accounts {
+    /// Account name, email address or id.
     account: Option<Who>,
-    /// All accounts that this cell serves.
+    /// Select all accounts in this cell.
     #[arg(long)]
     cell: Option<CellId>,
-    /// All accounts that are served in this region.
+    /// Select all accounts in this region.
     #[arg(long)]
     region: Option<String>,
 }
@@ -66,7 +72,7 @@ impl Accounts {
         let mut cells = api.call(cells::LIST).await?;
         cells.retain(|cell| self.includes(cell));
         if cells.is_empty() {
-            return Err(CliError::Refused("there is no such cell or region; `bulkhead fleet` shows all".into()));
+            return Err(CliError::Refused("no such cell or region; list them with `bulkhead fleet`".into()));
         }
         let all = api.accounts().await?.into_iter();
         Ok(all
@@ -78,24 +84,30 @@ impl Accounts {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Keep a copy in another region, which follows the account. Waits until their digests are equal.
+    /// Keep a continuously updated copy of an account in another region.
+    ///
+    /// Waits until the initial copy is complete and its checksum matches the account's.
     #[command(after_help = "Example: bulkhead account standby add --cell c1 --in eu-north")]
     Add {
         #[command(flatten)]
         accounts: Accounts,
-        /// The region of the standby. Its cell with the most room is taken.
+        /// Region for the standby. The cell with the most free capacity is used.
         #[arg(long = "in", value_name = "REGION", required_unless_present = "to")]
         in_region: Option<String>,
-        /// The cell of the standby.
+        /// Cell for the standby.
         #[arg(long)]
         to: Option<CellId>,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Delete an account's standby, once the account's cell has read all of its bytes. Needs a token with role admin.
-    #[command(after_help = "Example: bulkhead account standby remove 123456789012 c3")]
+    /// Delete an account's standby.
+    ///
+    /// The standby is deleted once the account's own cell has verified all of its data. Requires an admin token.
+    #[command(after_help = "Example: bulkhead account standby remove team-a c3")]
     Remove {
+        /// Account name, email address or id.
         account: Who,
+        /// Cell that holds the standby.
         cell: CellId,
         #[command(flatten)]
         yes: Yes,
@@ -104,12 +116,17 @@ pub enum Command {
 
 pub async fn regions(api: &Connection, account: &Who, regions: Vec<String>) -> Result<Output, CliError> {
     let set = api.send(standbys::SET_REGIONS.of(&account), &SetRegions { regions }).await?;
-    Ok(Output::new(format!("The data of account {account} may be in {}.\n", set.regions.join(", ")), &set))
+    Ok(Output::new(format!("Allowed regions for account {account}: {}.\n", set.regions.join(", ")), &set))
 }
 
 pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, CliError> {
     match command {
-        None => Ok(Output::of(list_text, &api.call(standbys::LIST).await?)),
+        None => {
+            let all = api.call(standbys::LIST).await?;
+            let ids: Vec<_> = all.iter().map(|one| one.account_id).collect();
+            let names = api.names(ids).await;
+            Ok(Output::new(list_text(&all, &names), &all))
+        }
         Some(Command::Add { accounts, in_region, to, wait }) => {
             add(api, &accounts.find(api).await?, &AddStandby { region: in_region, cell: to }, wait).await
         }
@@ -117,7 +134,8 @@ pub async fn run(api: &Connection, command: Option<Command>) -> Result<Output, C
             yes.ask(&format!("This deletes the standby of account {account} in cell {cell}."))?;
             api.call(standbys::REMOVE.of(&account, &cell)).await?;
             Ok(Output::done(format!(
-                "The standby of account {account} in cell {cell} is being deleted, once the account has been read in its own cell; `bulkhead account standby` shows the progress."
+                "The standby of account {account} in cell {cell} will be deleted once the account's data is \
+                 verified. Check the progress with `bulkhead account standby`."
             )))
         }
     }
@@ -133,11 +151,14 @@ async fn add(api: &Connection, accounts: &[AccountId], wanted: &AddStandby, wait
             Ok(_) => {}
         }
     }
+    let names = api.names(accounts.to_vec()).await;
+    let (mut progress, total) = (Progress::start(), accounts.len() as u64);
     loop {
         let mut all = api.call(standbys::LIST).await?;
         all.retain(|one| accounts.contains(&one.account_id));
         let is_copying = all.iter().any(|one| one.state == StandbyState::Copying);
         if !is_copying || clock.now() >= deadline {
+            drop(progress);
             let is_wanted = |one: &&Standby| {
                 one.state == StandbyState::Following
                     && wanted
@@ -147,23 +168,28 @@ async fn add(api: &Connection, accounts: &[AccountId], wanted: &AddStandby, wait
             };
             let protected: BTreeSet<_> = all.iter().filter(is_wanted).map(|one| one.account_id).collect();
             for account in accounts.iter().filter(|account| wait.wait > 0 && !protected.contains(account)) {
-                refusals.push_str(&format!("Account {account} has no complete standby there.\n"));
+                refusals.push_str(&format!("Account {account} has no complete standby in the requested location.\n"));
             }
             let has_failed = !refusals.is_empty() || is_copying && wait.wait > 0;
-            let output = Output::new(list_text(&all) + &refusals, &all).ending_with(has_failed.into());
+            let output = Output::new(list_text(&all, &names) + &names.insert_into(&refusals), &all)
+                .ending_with(has_failed.into());
             return super::damage::check(api, accounts, output).await;
         }
+        let copying = all.iter().filter(|one| one.state == StandbyState::Copying).count() as u64;
+        progress.update("Copying to standbys", Amount::Accounts { done: total.saturating_sub(copying), total });
         tokio::time::sleep(RECONCILE_INTERVAL).await;
     }
 }
 
-fn list_text(all: &[Standby]) -> String {
+fn list_text(all: &[Standby], names: &Names) -> String {
     let row = |one: &Standby| {
-        let lag =
-            one.lag_changes.zip(one.lag_ms).map(|(changes, ms)| format!("{changes} changes, {:.1} s", ms as f64 / 1e3));
+        let lag = one
+            .lag_changes
+            .zip(one.lag_ms)
+            .map(|(changes, ms)| format!("{}, {}", count(changes, "change"), duration(Duration::from_millis(ms))));
         let in_sync = one.in_sync.map(|in_sync| format!("{} at position {}", time(in_sync.at), in_sync.position));
         [
-            one.account_id.to_string(),
+            names.of(one.account_id),
             one.home.as_ref().map_or_else(|| "none".into(), ToString::to_string),
             format!("{} in {}", one.cell, one.region),
             format!("{:?}", one.state).to_lowercase(),
@@ -172,7 +198,7 @@ fn list_text(all: &[Standby]) -> String {
             one.why.clone().unwrap_or_default(),
         ]
     };
-    let hint = "No account has a standby; `bulkhead account standby add ACCOUNT --in REGION` makes one.";
+    let hint = "No account has a standby. Add one with `bulkhead account standby add ACCOUNT --in REGION`.";
     table(["account", "cell", "standby", "state", "lag", "last in sync", "details"], all.iter().map(row), hint)
 }
 
@@ -180,10 +206,12 @@ fn list_text(all: &[Standby]) -> String {
 pub struct FailOver {
     #[command(flatten)]
     accounts: Accounts,
-    /// The cell of the standby or copy. Default: the standby that is furthest, or else the copy that the last move has left.
+    /// Cell to fail over to. Default: the most up-to-date standby, or else the copy kept after the last move.
     #[arg(long)]
     to: Option<CellId>,
-    /// Do not wait for a cell that answers, or that is silent but not known to be down. What it has not sent yet is missing until `account unsent --merge`.
+    /// Fail over immediately, even if the account's cell may still be running.
+    ///
+    /// Writes that have not reached the standby are missing until you run `bulkhead account unsent --merge`.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -194,13 +222,13 @@ pub struct FailOver {
 
 const UNDER_WAY: &str = "under way";
 
-/// What has become of one account.
+/// The result of one account's failover.
 #[derive(Serialize)]
 struct Switched {
     account_id: AccountId,
     /// The cell that serves it now, or is about to.
     to: Option<CellId>,
-    /// Whether its first cell may have changes that were not sent.
+    /// Whether the previous cell may have unsent writes.
     is_forced: bool,
     why: Option<String>,
 }
@@ -208,10 +236,14 @@ struct Switched {
 impl FailOver {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         let accounts = self.accounts.find_with_lost(api).await?;
-        let count = accounts.len();
-        self.yes.ask(&format!("This has standbys serve {count} accounts. Of a cell that does not answer, the changes that were not sent are missing afterwards."))?;
+        let selected = count(accounts.len(), "account");
+        self.yes.ask(&format!(
+            "This fails over {selected}. If the current cell is down or you use --force, writes \
+         that have not reached the standby will be missing."
+        ))?;
+        let names = api.names(accounts.clone()).await;
         let all: Vec<_> = stream::iter(accounts)
-            .map(|account| self.one(api, account).boxed())
+            .map(|account| self.one(api, account, &names).boxed())
             .buffered(ACCOUNTS_AT_ONCE)
             .collect()
             .await;
@@ -220,25 +252,25 @@ impl FailOver {
             let details = match (&one.why, one.is_forced) {
                 (Some(why), _) => why.clone(),
                 (None, true) => {
-                    format!("`bulkhead account unsent {id}` lists what was not sent, once its first cell is back")
+                    format!("when the previous cell is back, list unsent writes with `bulkhead account unsent {id}`")
                 }
                 (None, false) => "nothing was lost".into(),
             };
-            [id.to_string(), one.to.as_ref().map_or_else(|| "not switched".into(), ToString::to_string), details]
+            [names.of(id), one.to.as_ref().map_or_else(|| "not switched".into(), ToString::to_string), details]
         };
-        let text = table(["account", "served by", "details"], all.iter().map(row), "No account is served there.");
+        let text = table(["account", "served by", "details"], all.iter().map(row), "No accounts found.");
         let is_served = |one: &&Switched| one.is_forced && one.why.as_deref() != Some(UNDER_WAY);
         let forced = all.iter().filter(is_served).map(|one| one.account_id).collect();
         let text = text + &super::timers::notice(api, forced).await;
         Ok(Output::new(text, &all).ending_with(all.iter().any(|one| one.to.is_none()).into()))
     }
 
-    async fn one(&self, api: &Connection, account_id: AccountId) -> Switched {
+    async fn one(&self, api: &Connection, account_id: AccountId, names: &Names) -> Switched {
         let ended = async {
             let begun = api
                 .send(standbys::FAIL_OVER.of(&account_id), &BeginFailover { to: self.to.clone(), force: self.force })
                 .await?;
-            moves::watch(api, begun, self.wait).await
+            moves::watch(api, begun, self.wait, names, Progress::plain()).await
         };
         match ended.await {
             Ok(AccountMove { state: MoveState::Failed, why, .. }) => {

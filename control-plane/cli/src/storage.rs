@@ -1,32 +1,35 @@
-//! How `bulkhead cell show` prints a cell's storage: a row for each node, the extents with the most dead bytes, and the problems.
+//! The storage section of `bulkhead cell show`: nodes, the extents with the most dead bytes, and problems.
 
 use super::output::table;
-use bulkhead_model::text::bytes;
 use bulkhead_model::{
-    Timestamp,
+    CellId, Timestamp,
     api::{
         cell::{DiskCondition, ExtentStorage, NodeStorage},
         control_plane::{CellNodeStorage, CellStorage},
     },
+    text::{bytes, count, duration},
 };
-use std::fmt::Write as _;
+use std::{fmt::Write as _, time::Duration};
 
 /// Extents in the text output. The JSON has all of them.
 const EXTENTS_SHOWN: usize = 10;
 
 /// The storage section of `cell show`.
-pub fn text(storage: &CellStorage) -> String {
-    let nodes: Vec<_> = storage.nodes.iter().map(copies_row).collect();
-    let head = ["node", "chunks", "missing", "corrupt", "backlog", "repaired", "scrubbed", "damaged", "compared"];
-    let copies = table(head, nodes, "No node was asked.");
-    let nodes: Vec<_> = storage.nodes.iter().map(space_row).collect();
-    let head = ["node", "disk", "free", "reserve", "extents", "live", "dead", "ratio", "trash", "freed", "removed"];
-    let space = table(head, nodes, "No node was asked.");
-    format!("{copies}\n{space}{}{}", extents(storage), notes(storage))
+pub fn text(cell: &CellId, storage: &CellStorage) -> String {
+    if storage.nodes.is_empty() {
+        return String::new();
+    }
+    let nodes: Vec<_> = storage.nodes.iter().map(|node| copies_row(cell, node)).collect();
+    let head = ["node", "chunks", "missing", "corrupt", "backlog", "repaired", "last scrub", "damaged", "last census"];
+    let copies = table(head, nodes, "");
+    let nodes: Vec<_> = storage.nodes.iter().map(|node| space_row(cell, node)).collect();
+    let head = ["node", "disk", "free", "reserve", "extents", "live", "dead", "live %", "trash", "freed", "removed"];
+    let space = table(head, nodes, "");
+    format!("{copies}\n{space}{}{}", extents(cell, storage), notes(cell, storage))
 }
 
-fn copies_row(node: &CellNodeStorage) -> [String; 9] {
-    let id = node.node.to_string();
+fn copies_row(cell: &CellId, node: &CellNodeStorage) -> [String; 9] {
+    let id = format!("{cell}-{}", node.node);
     let Some(one) = &node.storage else {
         return [id.as_str(), "?", "?", "?", "?", "?", "?", "?", "?"].map(str::to_owned);
     };
@@ -43,8 +46,8 @@ fn copies_row(node: &CellNodeStorage) -> [String; 9] {
     ]
 }
 
-fn space_row(node: &CellNodeStorage) -> [String; 11] {
-    let id = node.node.to_string();
+fn space_row(cell: &CellId, node: &CellNodeStorage) -> [String; 11] {
+    let id = format!("{cell}-{}", node.node);
     let unknown = [id.as_str(), "unreachable", "?", "?", "?", "?", "?", "?", "?", "?", "?"];
     let Some(one) = &node.storage else { return unknown.map(str::to_owned) };
     let (live, dead) = one.live_and_dead();
@@ -83,7 +86,7 @@ fn scrubbed(one: &NodeStorage) -> String {
 }
 
 /// The extents with the most dead bytes: those that compaction frees most from.
-fn extents(storage: &CellStorage) -> String {
+fn extents(cell: &CellId, storage: &CellStorage) -> String {
     let of_node = |node: &CellNodeStorage| {
         let id = node.node;
         let extents = node.storage.iter().flat_map(|one| one.extents.clone()).collect::<Vec<_>>();
@@ -97,36 +100,36 @@ fn extents(storage: &CellStorage) -> String {
     }
     let row = |(node, extent): &(bulkhead_model::NodeId, ExtentStorage)| {
         let ExtentStorage { extent, state, live, dead, corrupt } = extent.clone();
-        [node.to_string(), extent, state, bytes(live), bytes(dead), ratio(live, dead), corrupt.to_string()]
+        [format!("{cell}-{node}"), extent, state, bytes(live), bytes(dead), ratio(live, dead), corrupt.to_string()]
     };
-    format!("\n{}", table(["node", "extent", "state", "live", "dead", "ratio", "corrupt"], all.iter().map(row), ""))
+    format!("\n{}", table(["node", "extent", "state", "live", "dead", "live %", "corrupt"], all.iter().map(row), ""))
 }
 
 /// A line for each problem that an operator should look at.
-fn notes(storage: &CellStorage) -> String {
+fn notes(cell: &CellId, storage: &CellStorage) -> String {
     let mut notes = String::new();
     let mut note = |node: &CellNodeStorage, what: String| {
         // Writing to a string cannot fail.
-        let _ = writeln!(notes, "node {}: {what}", node.node);
+        let _ = writeln!(notes, "{cell}-{}: {what}", node.node);
     };
     for node in &storage.nodes {
         if let Some(why) = &node.unreachable {
-            note(node, format!("does not answer: {why}"));
+            note(node, format!("unreachable: {why}"));
         }
         for slow in &node.slow {
-            note(node, format!("its disk is slow: {slow}"));
+            note(node, format!("disk is slow: {slow}"));
         }
         let Some(one) = &node.storage else { continue };
         match &one.disk.condition {
             DiskCondition::Healthy => {}
-            DiskCondition::Suspect { why } => note(node, format!("its disk is suspect: {why}")),
-            DiskCondition::Failed { why } => note(node, format!("its disk takes no more writes: {why}")),
+            DiskCondition::Suspect { why } => note(node, format!("disk is suspect: {why}")),
+            DiskCondition::Failed { why } => note(node, format!("disk has failed and accepts no writes: {why}")),
         }
         if one.trash.rescued > 0 {
-            note(node, format!("{} records in trash are still needed: report this as a bug", one.trash.rescued));
+            note(node, format!("found {} in the trash; report this as a bug", count(one.trash.rescued, "live record")));
         }
         if one.without_source > 0 {
-            note(node, format!("{} needed chunks have no copy on any node", one.without_source));
+            note(node, format!("{} cannot be repaired: no node has a copy", count(one.without_source, "chunk")));
         }
     }
     if notes.is_empty() { notes } else { format!("\n{notes}") }
@@ -141,12 +144,7 @@ fn ratio(live: u64, dead: u64) -> String {
 pub fn age(now: Timestamp, then: Option<Timestamp>) -> String {
     let Some(then) = then else { return "never".to_owned() };
     let seconds = now.0.saturating_sub(then.0) / 1_000;
-    match seconds {
-        0..120 => format!("{seconds} s ago"),
-        120..7_200 => format!("{} min ago", seconds / 60),
-        7_200..172_800 => format!("{} h ago", seconds / 3_600),
-        _ => format!("{} d ago", seconds / 86_400),
-    }
+    format!("{} ago", duration(Duration::from_secs(seconds)))
 }
 
 #[cfg(test)]
@@ -159,7 +157,7 @@ mod tests {
         assert_eq!([ratio(0, 0), ratio(1, 2), ratio(5, 0)], ["-", "33%", "100%"].map(str::to_owned));
         let now = Timestamp(10_000_000_000);
         let ages = [0, 119, 120, 7_200, 172_800].map(|ago| age(now, Some(Timestamp(now.0 - ago * 1_000))));
-        assert_eq!(ages, ["0 s ago", "119 s ago", "2 min ago", "2 h ago", "2 d ago"].map(str::to_owned));
+        assert_eq!(ages, ["0s ago", "1m 59s ago", "2m ago", "2h ago", "2 days ago"].map(str::to_owned));
         assert_eq!(age(now, None), "never");
     }
 
@@ -171,7 +169,7 @@ mod tests {
             unreachable: Some("refused".into()),
             slow: vec![],
         };
-        let shown = text(&CellStorage { nodes: vec![silent] });
-        assert!(shown.contains("unreachable") && shown.contains("node 3: does not answer: refused"), "{shown}");
+        let shown = text(&"c1".parse().expect("a label"), &CellStorage { nodes: vec![silent] });
+        assert!(shown.contains("c1-3  unreachable") && shown.contains("c1-3: unreachable: refused"), "{shown}");
     }
 }

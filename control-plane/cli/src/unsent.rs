@@ -11,9 +11,12 @@ use crate::{
     limits::{FILE_KEY_CHARS_MAX, MERGES_AT_ONCE},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use bulkhead_model::api::control_plane::{
-    AwaitedCell, Failover, KeptBytes, KeptMerged, KeptVersion, KeptVersions, ListKept, MergeKept, ReadKept,
-    UnsentChange,
+use bulkhead_model::{
+    api::control_plane::{
+        AwaitedCell, Failover, KeptBytes, KeptMerged, KeptVersion, KeptVersions, ListKept, MergeKept, ReadKept,
+        UnsentChange,
+    },
+    text::{bytes, count},
 };
 use bulkhead_service::durable;
 use clap::Args;
@@ -29,20 +32,25 @@ use std::{
 
 #[derive(Debug, Args)]
 pub struct Unsent {
+    /// Account name, email address or id.
     account: Who,
-    /// Only the kept versions of this bucket.
+    /// Include only the unsent versions in this bucket.
     #[arg(long, conflicts_with = "abandon")]
     bucket: Option<String>,
-    /// Write the kept versions to files in this directory, decrypted.
+    /// Download the unsent versions to this directory, decrypted.
     #[arg(long, value_name = "DIRECTORY", group = "action")]
     download: Option<PathBuf>,
-    /// Put the kept versions back into their buckets. A newer write is never replaced. Exits with 1 if a version is skipped.
+    /// Write the unsent versions back to their buckets.
+    ///
+    /// Newer writes are never overwritten. Exits with status 1 if a version is skipped.
     #[arg(long, group = "action")]
     merge: bool,
-    /// Also merge versions whose KMS key the account does not have. They get SSE-S3 instead.
+    /// Use SSE-S3 for versions whose KMS key is missing, instead of skipping them.
     #[arg(long, requires = "merge")]
     allow_sse_s3: bool,
-    /// Delete the versions that cannot be copied from the first cell, so that it becomes a standby again. Refused if one is locked.
+    /// Delete the versions that cannot be copied from the previous cell.
+    ///
+    /// That cell can then become a standby. Fails if any of the versions is locked.
     #[arg(long, group = "action")]
     abandon: bool,
     #[command(flatten)]
@@ -122,7 +130,10 @@ impl Unsent {
         // A directory that was recovered from an older snapshot may lack the failover, although versions are kept.
         let has_versions = kept.as_ref().is_ok_and(|(kept, awaited)| !kept.is_empty() || !awaited.is_empty());
         let (mut text, last) = match last {
-            Ok(last) => (changes_text(&last), Some(last)),
+            Ok(last) => {
+                let text = api.with_names(&changes_text(&last)).await;
+                (text, Some(last))
+            }
             Err(error) if has_versions => (format!("The changes cannot be listed: {error}\n"), None),
             Err(error) => return Err(error),
         };
@@ -133,7 +144,7 @@ impl Unsent {
                 Ok(Output::new(text, &Listed { last, kept: Some(kept), awaited }))
             }
             Err(error) => {
-                text.push_str(&format!("The kept versions cannot be listed: {error}\n"));
+                text.push_str(&format!("The unsent versions cannot be listed: {error}\n"));
                 Ok(Output::new(text, &Listed { last, ..Listed::default() }).ending_with(1))
             }
         }
@@ -160,7 +171,7 @@ impl Unsent {
                 let wanted = ReadKept { id: version.id.clone(), offset };
                 let KeptBytes { base64 } = api.send(standbys::READ_UNSENT.of(&self.account), &wanted).await?;
                 let bytes = STANDARD.decode(base64).ok().filter(|bytes| !bytes.is_empty());
-                let bytes = bytes.ok_or_else(|| CliError::Refused("the control plane sent no bytes".into()))?;
+                let bytes = bytes.ok_or_else(|| CliError::Refused("the control plane returned no data".into()))?;
                 to.write_all(&bytes).map_err(failed)?;
                 offset += bytes.len() as u64;
             }
@@ -168,17 +179,17 @@ impl Unsent {
         };
         let written = written.await;
         if written.is_err() {
-            // The reason of the first failure is the one to report.
+            // Report the download error, even if the cleanup fails too.
             drop(fs::remove_file(&partial));
         }
         written
     }
 
     async fn give_up(&self, api: &Connection) -> Result<Output, CliError> {
-        let what = "This deletes the only copy of the versions that could not be copied from the account's first cell.";
+        let what = "This permanently deletes the unsent versions that could not be copied from the previous cell.";
         self.confirmed.demand(what, &self.account.to_string())?;
         let abandoned = api.call(standbys::ABANDON_UNSENT.of(&self.account)).await?;
-        let mut text = format!("{} versions were given up.\n", abandoned.versions.len());
+        let mut text = format!("Abandoned {}.\n", count(abandoned.versions.len(), "version"));
         abandoned.versions.iter().for_each(|name| text.push_str(&format!("  {name}\n")));
         Ok(Output::new(text, &abandoned))
     }
@@ -204,7 +215,7 @@ fn report(verb: &str, report: &Report) -> Output {
         text = table(["bucket", "key", "version", "result"], rows, "");
     }
     let skipped = versions.iter().filter(|one| one.skipped.is_some()).count();
-    text.push_str(&format!("{verb} {} versions and skipped {skipped}.\n", versions.len() - skipped));
+    text.push_str(&format!("{verb} {} and skipped {skipped}.\n", count(versions.len() - skipped, "version")));
     text.push_str(&awaited_text(awaited));
     Output::new(text, report).ending_with((skipped > 0 || !awaited.is_empty()).into())
 }
@@ -212,34 +223,34 @@ fn report(verb: &str, report: &Report) -> Output {
 fn awaited_text(awaited: &[AwaitedCell]) -> String {
     let line = |AwaitedCell { cell, why }: &AwaitedCell| {
         let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-        format!("Cell {cell} may have further versions, which have not been copied yet{why}\n")
+        format!("Cell {cell} may have further versions that have not been copied yet{why}\n")
     };
     awaited.iter().map(line).collect()
 }
 
 fn kept_text(account: &Who, kept: &[KeptVersion]) -> String {
     if kept.is_empty() {
-        return "No versions are kept.\n".into();
+        return "No unsent versions are available.\n".into();
     }
     let row = |one: &KeptVersion| {
         let (key, until) =
             (one.key.escape_debug().to_string(), one.kept_until.map_or_else(|| "legal hold".into(), time));
-        [time(one.written), one.bucket.clone(), key, one.version.clone(), one.size.to_string(), until]
+        [time(one.written), one.bucket.clone(), key, one.version.clone(), bytes(one.size), until]
     };
     format!(
-        "{} versions are kept. `bulkhead account unsent {account} --merge` puts them back, and --download saves them.\n{}",
-        kept.len(),
-        table(["written", "bucket", "key", "version", "bytes", "kept until"], kept.iter().map(row), "")
+        "Found {}. Merge with `bulkhead account unsent {account} --merge`, or save with --download.\n{}",
+        count(kept.len(), "unsent version"),
+        table(["written", "bucket", "key", "version", "size", "kept until"], kept.iter().map(row), "")
     )
 }
 
 fn changes_text(last: &Failover) -> String {
     let Failover { account_id, from, to, at, .. } = last;
     let mut text = format!("Account {account_id} failed over from {from} to {to} at {}.\n", time(*at));
-    let Some(count) = last.unsent else {
-        text.push_str(&format!("What was not sent is known once cell {from} is back.\n"));
+    let Some(unsent) = last.unsent.map(|unsent| count(unsent, "change")) else {
+        text.push_str(&format!("Unsent writes can be listed once cell {from} is back.\n"));
         if let Some(in_sync) = last.in_sync {
-            text.push_str(&format!("Nothing from before {} is lost.\n", time(in_sync.at)));
+            text.push_str(&format!("All writes before {} reached the standby.\n", time(in_sync.at)));
         }
         return text;
     };
@@ -250,8 +261,8 @@ fn changes_text(last: &Failover) -> String {
     };
     let rows: Vec<_> = last.changes.iter().map(row).collect();
     text.push_str(&match &last.why {
-        Some(why) => format!("At least {count} changes were not sent. The list is not complete: {why}\n"),
-        None => format!("{count} changes were not sent.\n"),
+        Some(why) => format!("At least {unsent} did not reach the standby. The list is not complete: {why}\n"),
+        None => format!("{unsent} did not reach the standby.\n"),
     });
     if !rows.is_empty() {
         text.push_str(&table(["time", "change", "bucket", "name", "version"], rows, ""));

@@ -10,6 +10,7 @@ use crate::endpoints::recovery;
 use bulkhead_model::{
     CellId,
     api::control_plane::{AtStake, CopyAtStake, Recovery, WrittenOffAccount},
+    text::{bytes, count},
 };
 
 /// Shows what is lost, and writes the cell off if that is confirmed.
@@ -18,28 +19,30 @@ pub async fn begin(api: &Connection, cell: &CellId, name: TypedName, wait: Wait)
     if let Some(why) = at_stake.not_lost {
         return Err(CliError::Refused(why));
     }
-    name.demand(&at_stake_text(&at_stake), cell.as_str())?;
+    let warning = api.with_names(&at_stake_text(&at_stake)).await;
+    name.demand(&warning, cell.as_str())?;
+    let copies = api.with_names(&copies_text(&at_stake.copies)).await;
     let begun = api.call(recovery::WRITE_OFF.of(&cell)).await?;
     let Recovery { unheard, .. } = api.call(recovery::SHOW).await?;
     let others: Vec<String> = unheard.iter().filter(|other| *other != cell).map(ToString::to_string).collect();
     if !others.is_empty() {
         let text = format!(
-            "Cell {cell} is written off. Its names are freed when the recovery ends, which still waits for these cells: {}.\n",
+            "Wrote off cell {cell}. Its bucket names will be freed when the recovery finishes. The recovery is waiting for: {}.\n",
             others.join(", ")
         );
-        return Ok(Output::new(text + &copies_text(&at_stake.copies), &begun));
+        return Ok(Output::new(text + &copies, &begun));
     }
     let ended = operation::watch(api, begun, wait, "").await?;
-    let hint = format!("`bulkhead cell written-off {cell}` lists its accounts for their owners.\n");
-    Ok(Output::new(operation::watched_text(&ended) + &hint + &copies_text(&at_stake.copies), &ended))
+    let hint = format!("List the affected accounts with `bulkhead cell written-off {cell}`.\n");
+    Ok(Output::new(operation::watched_text(&ended) + &hint + &copies, &ended))
 }
 
 fn copies_text(copies: &[CopyAtStake]) -> String {
     let line = |CopyAtStake { account_id, cell, follows }: &CopyAtStake| {
         let (kind, force) = if *follows { ("a", "") } else { ("an old or incomplete", " --force") };
         format!(
-            "Cell {cell} keeps {kind} copy of account {account_id}, and its bucket names stay reserved. \
-             `bulkhead account failover {account_id} --to {cell}{force}` serves a complete copy.\n"
+            "Cell {cell} has {kind} copy of account {account_id}, so the account's bucket names stay reserved. \
+             If the copy is complete, `bulkhead account failover {account_id} --to {cell}{force}` puts it in service.\n"
         )
     };
     copies.iter().map(line).collect()
@@ -64,18 +67,20 @@ fn at_stake_text(at_stake: &AtStake) -> String {
     let AtStake { cell, not_lost: _, accounts, buckets, held, largest, copies } = at_stake;
     let copies = copies_text(copies);
     let held = held.map_or_else(
-        || "What it held is not known: the control plane has started since.".to_owned(),
-        |held| format!("It last held {} bytes in {} objects.", held.bytes, held.objects),
+        || "Its size is not known because it has not reported since the control plane started.".to_owned(),
+        |held| format!("It last held {} in {}.", bytes(held.bytes), count(held.objects, "object")),
     );
     let row = |one: &bulkhead_model::api::control_plane::AccountAtStake| {
         [one.account_id.to_string(), one.display_name.clone(), one.email.clone(), one.buckets.to_string()]
     };
     let more = accounts.saturating_sub(largest.len() as u64);
-    let more = if more > 0 { format!("and {more} more accounts\n") } else { String::new() };
+    let more = if more > 0 { format!("and {}\n", count(more, "more account")) } else { String::new() };
     let accounts_text = table(["account", "name", "email", "buckets"], largest.iter().map(row), "It has no accounts.");
+    let (accounts, buckets) = (count(accounts, "account"), count(buckets, "bucket"));
     format!(
-        "This gives up cell {cell} for ever, with {accounts} accounts and {buckets} buckets. {held}\n{accounts_text}{more}{copies}\
-         Their bucket names, keys and email addresses are free again, and the cell's machines and files are removed."
+        "This permanently writes off cell {cell} with {accounts} and {buckets}. {held}\n{accounts_text}{more}{copies}\
+         The accounts' bucket names, access keys and email addresses will be freed, and the cell's machines and files \
+         will be removed."
     )
 }
 
@@ -90,7 +95,7 @@ mod tests {
     #[test]
     fn what_is_lost_is_named_before_it_is_given_up() {
         let account_id = AccountId::new(AccountId::FIRST).expect("in range");
-        let (display_name, email) = ("Ada".into(), "ada@example.com".into());
+        let (display_name, email) = ("team-a".into(), "team-a@example.org".into());
         let at_stake = AtStake {
             cell: "c3".parse().expect("a label"),
             not_lost: None,
@@ -101,7 +106,7 @@ mod tests {
             copies: Vec::new(),
         };
         let text = at_stake_text(&at_stake);
-        for part in ["cell c3", "3 accounts and 9 buckets", "4096 bytes", "ada@example.com", "and 2 more accounts"] {
+        for part in ["cell c3", "3 accounts and 9 buckets", "4.0 KiB", "team-a@example.org", "and 2 more accounts"] {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
         let text = at_stake_text(&AtStake { held: None, ..at_stake });

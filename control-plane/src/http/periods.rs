@@ -1,59 +1,65 @@
-//! Periods in which usage is shown: hours, days and months in UTC.
+//! Parses the times that users specify, and splits usage reports into hours, days or months. UTC is the default zone.
 
 use bulkhead_model::{Timestamp, api::usage::By};
 use time::{Date, Duration, Month, OffsetDateTime, Time, format_description::well_known::Iso8601};
 
-/// Periods of one question: the hours of a month.
+/// Maximum number of periods in one query: the hours in a month.
 pub const PERIODS_MAX: usize = 744;
 
-/// Reads a time: a date, or a date with an hour, such as `2026-12-01` and `2026-12-01T14:00Z`.
+/// Parses a date or a whole hour, such as `2026-12-01` or `2026-12-01 14:00`.
 ///
 /// # Errors
-/// What is allowed.
+/// The message lists the accepted formats.
 pub fn parse(name: &str, text: &str) -> Result<OffsetDateTime, String> {
     date_or_time(text).filter(|time| is_hour(*time)).ok_or_else(|| {
-        format!("{name} is {text}; allowed are a date and a whole hour, such as 2026-12-01 and 2026-12-01T14:00Z")
+        format!(
+            "{name} is {text}, but must be a date or a whole hour, such as 2026-12-01 or \"2026-12-01 14:00\" (UTC)"
+        )
     })
 }
 
-/// Reads a date, or any time of it.
+/// Parses a date with an optional time.
 ///
 /// # Errors
-/// What is allowed.
+/// The message lists the accepted formats.
 pub fn moment(name: &str, text: &str) -> Result<Timestamp, String> {
     let ms = date_or_time(text).map(|time| (time.unix_timestamp_nanos() + 500_000) / 1_000_000);
     ms.map(|ms| Timestamp(u64::try_from(ms).unwrap_or_default())).ok_or_else(|| {
-        format!("{name} is {text}; allowed are a date and a time, such as 2026-12-01 and 2026-12-01T14:05Z")
+        format!("{name} is {text}, but must be a date or time, such as 2026-12-01 or \"2026-12-01 14:05\" (UTC)")
     })
 }
 
-/// The same, or the last moment up to `now` at which it was a time of day in UTC.
+/// Like [`moment`], but also accepts a time of day: `14:05` is the most recent 14:05 UTC.
 ///
 /// # Errors
-/// Names the forms that are allowed.
+/// The message lists the accepted formats.
 pub fn past_moment(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, String> {
     const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
     match moment(name, &format!("1970-01-01T{text}Z")) {
         Ok(Timestamp(of_day)) if text.contains(':') => {
             Ok(Timestamp(now.0.saturating_sub((now.0 + DAY_MS - of_day) % DAY_MS)))
         }
-        Ok(_) | Err(_) => moment(name, text).map_err(|why| format!("{why}, and a time of day in UTC, such as 14:05")),
+        Ok(_) | Err(_) => moment(name, text).map_err(|why| format!("{why}, or 14:05 for the most recent 14:05 UTC")),
     }
 }
 
-/// A moment to the millisecond, as [`moment`] reads it.
+/// Formats a time with milliseconds, in a form that [`moment`] accepts.
 pub fn exact(at: Timestamp) -> String {
     crate::directory::rules::cell::time(at).replace('Z', &format!(".{:03}Z", at.0 % 1_000))
 }
 
 fn date_or_time(text: &str) -> Option<OffsetDateTime> {
-    match text.contains('T') {
-        true => OffsetDateTime::parse(text, &Iso8601::DEFAULT).ok(),
-        false => Date::parse(text, &Iso8601::DATE).ok().map(|date| date.midnight().assume_utc()),
-    }
+    let text = text.trim();
+    let Some((date, time)) = text.split_once(['T', ' ']) else {
+        return Date::parse(text, &Iso8601::DATE).ok().map(|date| date.midnight().assume_utc());
+    };
+    let time = time.trim_start().replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
+    let zone = if time.contains(['Z', '+', '-']) { "" } else { "Z" };
+    OffsetDateTime::parse(&format!("{date}T{time}{zone}"), &Iso8601::DEFAULT).ok()
 }
 
-/// The bounds of all periods from `from` to `to`. Without `from` they begin with the month, without `to` they end with the running hour.
+/// The boundaries of the periods between `from` (default: the start of this month) and `to` (default: the end of this
+/// hour).
 ///
 /// # Errors
 /// When there are none, or too many.
@@ -64,23 +70,25 @@ pub fn bounds(
     now: Timestamp,
 ) -> Result<Vec<Timestamp>, String> {
     let now = i64::try_from(now.0 / 1_000).ok().and_then(|now| OffsetDateTime::from_unix_timestamp(now).ok());
-    let now = now.ok_or("the clock shows no date")?;
+    let now = now.ok_or("the system clock is out of range")?;
     let month = now.date().replace_day(1).unwrap_or(now.date()).midnight().assume_utc();
     let running = now.replace_time(Time::from_hms(now.hour(), 0, 0).unwrap_or(Time::MIDNIGHT)) + Duration::HOUR;
     let (from, to) = (from.unwrap_or(month), to.unwrap_or(running));
     if from >= to {
-        return Err(format!("from {from} to {to} is no time: the end must be later"));
+        return Err(format!("invalid time range {from} to {to}: the end must be later than the start"));
     }
     let mut bounds = vec![from];
     while let Some(next) = bounds.last().map(|last| after(*last, by, to)).filter(|next| *next < to) {
         if bounds.len() >= PERIODS_MAX {
-            return Err(format!("more than {PERIODS_MAX} periods; ask for less time or longer periods"));
+            return Err(format!(
+                "the range has more than {PERIODS_MAX} periods; use a shorter range or longer periods"
+            ));
         }
         bounds.push(next);
     }
     bounds.push(to);
     let ms = |bound: OffsetDateTime| u64::try_from(bound.unix_timestamp()).map(|seconds| Timestamp(seconds * 1_000));
-    bounds.into_iter().map(ms).collect::<Result<_, _>>().map_err(|_| "times before 1970 have no usage".to_owned())
+    bounds.into_iter().map(ms).collect::<Result<_, _>>().map_err(|_| "the range must not start before 1970".to_owned())
 }
 
 fn is_hour(time: OffsetDateTime) -> bool {
@@ -112,6 +120,10 @@ mod tests {
         for (text, expected) in [
             ("09:30", "2026-12-02T09:30:00.000Z"),
             ("14:05:07", "2026-12-01T14:05:07.000Z"),
+            ("2026-11-30 08:47", "2026-11-30T08:47:00.000Z"),
+            ("2026-11-30T08:47", "2026-11-30T08:47:00.000Z"),
+            ("2026-11-30 08:47:05 UTC", "2026-11-30T08:47:05.000Z"),
+            ("2026-11-30 08:47 -01:00", "2026-11-30T09:47:00.000Z"),
             ("2026-11-30T15:05+01:00", "2026-11-30T14:05:00.000Z"),
             ("2026-11-30T23:59:59.999Z", "2026-11-30T23:59:59.999Z"),
         ] {

@@ -1,4 +1,4 @@
-//! `/v1/rollout`: starts, shows and steers the rollout of a build.
+//! `/v1/rollout`: starts, reports and controls rollouts.
 
 use super::{
     command::RolloutCommand,
@@ -52,8 +52,8 @@ pub fn routes(routes: Routes) -> Routes {
 pub async fn program(cx: &Context, build: &str) -> Result<axum::body::Body, Failure> {
     let dir = builds::dir(&Home { dir: cx.provisioner.programs.home() }, build).map_err(Failure::invalid)?;
     let program = tokio::fs::File::open(dir.join("bulkhead")).await;
-    let program =
-        program.map_err(|why| Failure::not_found(format!("node {} of the control plane lacks it: {why}", cx.node)))?;
+    let program = program
+        .map_err(|why| Failure::not_found(format!("build {build} not found on control-plane-{}: {why}", cx.node)))?;
     Ok(axum::body::Body::from_stream(ReaderStream::with_capacity(program, 256 << 10)))
 }
 
@@ -95,7 +95,7 @@ async fn start(
     builds::check_name(&about.build).map_err(Failure::invalid)?;
     if pace.bake_seconds > BAKE_SECONDS_MAX || !(1..=WAVE_REQUESTS_MAX).contains(&pace.requests) {
         return Err(Failure::invalid(format!(
-            "a wave lasts up to {BAKE_SECONDS_MAX} seconds and needs 1 to {WAVE_REQUESTS_MAX} requests, not {} seconds and {} requests",
+            "a wave must last at most {BAKE_SECONDS_MAX} seconds and require 1 to {WAVE_REQUESTS_MAX} requests; got {} and {}",
             pace.bake_seconds, pace.requests
         )));
     }
@@ -111,7 +111,7 @@ async fn start(
     let processes = with_build(&cx, &cells, &about.build).await?;
     if processes.len() > PROCESSES_MAX {
         return Err(Failure::refused(format!(
-            "a rollout takes up to {PROCESSES_MAX} processes, not {}",
+            "a rollout supports up to {PROCESSES_MAX} processes, but the fleet has {}",
             processes.len()
         )));
     }
@@ -133,7 +133,7 @@ async fn start(
         reached: Vec::new(),
         restart: None,
         restart_seconds: Vec::new(),
-        progress: "begun".into(),
+        progress: "started".into(),
         operation: 0,
         version: 0,
         build: about.build,
@@ -150,7 +150,7 @@ async fn with_build(cx: &Context, cells: &[(CellId, Cell)], build: &str) -> Resu
             return Ok(all);
         }
         if has_listened && cx.env.clock.now() >= deadline {
-            let why = "is not on a machine of the control plane: run `bulkhead rollout start --build PATH` on one";
+            let why = "is not installed; run `bulkhead rollout start --build PATH` on a control plane machine";
             return Err(Failure::not_found(format!("build {build} {why}")));
         }
         tokio::time::sleep(POLL_PAUSE).await;
@@ -177,8 +177,8 @@ async fn has_new_format(cx: &Context, about: &About, cells: &[(CellId, Cell)]) -
     let formats = join_all(cells.iter().map(|(id, cell)| cx.cells.index_format(id, &cell.nodes))).await;
     for ((id, _), format) in cells.iter().zip(formats) {
         let format = format.map_err(|error| {
-            let why = "so it is not known whether the build reads its format: start its nodes, or write it off";
-            Failure::refused(format!("no node of cell {id} answers ({error}), {why}"))
+            let why = "so it is not known whether the build can read its data; start its nodes, or write it off";
+            Failure::refused(format!("cell {id} is unreachable ({error}), {why}"))
         })?;
         is_newer |= format.map_or(Ok(true), |format| check(&format!("cell {id}"), about.index, format))?;
     }

@@ -1,4 +1,4 @@
-//! Commands about rollouts of builds.
+//! Directory commands for rollouts.
 
 use crate::directory::{
     command::CommandSet,

@@ -1,4 +1,4 @@
-//! The calls of this subject, as the server and the command line share them.
+//! The rollout endpoints, shared by the server and the CLI.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -13,20 +13,20 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, path::PathBuf};
 
 pub const STATUS: Endpoint<(), RolloutStatus> =
-    Endpoint::get("/v1/rollout", "The last rollout, and the builds that run.");
+    Endpoint::get("/v1/rollout", "Get the latest rollout and the running builds.");
 pub const START: Endpoint<StartRollout, RolloutStatus> =
-    Endpoint::post("/v1/rollout", "Bring a build to all processes, in waves.").admin().status(202);
-pub const PAUSE: Endpoint<(), RolloutStatus> = Endpoint::post("/v1/rollout/pause", "Restart no further process.");
-pub const RESUME: Endpoint<(), RolloutStatus> = Endpoint::post("/v1/rollout/resume", "Go on after a pause.");
+    Endpoint::post("/v1/rollout", "Upgrade all processes to a build, in waves.").admin().status(202);
+pub const PAUSE: Endpoint<(), RolloutStatus> = Endpoint::post("/v1/rollout/pause", "Pause the rollout.");
+pub const RESUME: Endpoint<(), RolloutStatus> = Endpoint::post("/v1/rollout/resume", "Resume a paused rollout.");
 pub const ROLL_BACK: Endpoint<(), RolloutStatus> =
-    Endpoint::post("/v1/rollout/rollback", "Give every process the build that it had before.");
+    Endpoint::post("/v1/rollout/rollback", "Roll every process back to its previous build.");
 pub const FINISH: Endpoint<(), RolloutStatus> =
-    Endpoint::post("/v1/rollout/finish", "Let the build write its new formats. There is no rollback then.").admin();
+    Endpoint::post("/v1/rollout/finish", "Enable the build's new data formats, which prevents a rollback.").admin();
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StartRollout {
-    /// The output of the build's `bulkhead about`. Its program must be in `builds/` of a machine of the control plane.
+    /// The output of the build's `bulkhead about`. The executable must be in `builds/` on a control plane machine.
     pub about: About,
     pub pace: Pace,
     /// Certify the build in a new cell first, unless it is certified for the blueprint.
@@ -37,11 +37,11 @@ pub struct StartRollout {
 pub struct RolloutStatus {
     /// The last rollout.
     pub rollout: Option<BuildRollout>,
-    /// The processes that run, by their build.
+    /// The running processes, grouped by build.
     pub builds: BTreeMap<String, Vec<String>>,
     pub proofs: Vec<Proof>,
-    /// The cells that run a build which is not proven for their blueprint.
+    /// The cells whose build has not been tested with their blueprint.
     pub unproven: Vec<CellId>,
-    /// The directory with `builds/` on the machine that answers.
+    /// The directory that contains `builds/` on the responding machine.
     pub home: PathBuf,
 }

@@ -1,4 +1,6 @@
-//! Requests whose answers are known, in the bucket of a cell's probes. Probes make one round of them, and a rollout as many at each node or router as at any other.
+//! Synthetic requests with known results, sent to a cell's probe bucket.
+//!
+//! A probe sends one round. A rollout sends the same number of rounds to every node or router.
 
 use crate::{
     cell_client::CellError,
@@ -90,7 +92,7 @@ impl Load {
     /// Makes the requests of one pass, and returns a tally for each process.
     ///
     /// # Errors
-    /// The first answer that is a success, and wrong.
+    /// Describes the first successful response with incorrect content.
     pub async fn run(&self, processes: &[&Process]) -> Result<Vec<Tally>, String> {
         let (until, mut tallies) = (self.env.clock.now() + LOAD_TIME, vec![Tally::default(); processes.len()]);
         for bytes in LOAD_OBJECT_BYTES.into_iter().cycle().take(LOAD_ROUNDS_MAX) {
@@ -133,7 +135,7 @@ impl Load {
             let answer = match answer.await {
                 Ok(answer) if answer.status().is_success() => answer.into_body(),
                 Ok(answer) if answer.status() == StatusCode::NOT_FOUND && kind == Kind::Read => {
-                    return Err(format!("{} does not find an object that it has just written", process.name));
+                    return Err(format!("{} could not find an object that it had just written", process.name));
                 }
                 Ok(answer) if element(answer.body(), "Code").next() == Some("SlowDown") => continue,
                 Ok(_) | Err(_) => {
@@ -144,11 +146,7 @@ impl Load {
             tally.count(kind, clock.now() - began);
             is_written |= kind == Kind::Write;
             if !object.is_right(kind, &answer) {
-                return Err(format!(
-                    "{} answers {} with something else than was just written",
-                    process.name,
-                    kind.plural()
-                ));
+                return Err(format!("{} returned incorrect data for {}", process.name, kind.plural()));
             }
         }
         Ok(())

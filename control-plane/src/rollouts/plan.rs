@@ -10,7 +10,7 @@ use crate::{
 };
 use bulkhead_model::CellId;
 
-/// The processes that take part in rollouts, without what only they know.
+/// Lists the processes in a rollout. The caller fills in their readiness and leadership.
 ///
 /// # Errors
 /// When the provisioner cannot list them.

@@ -1,4 +1,5 @@
-//! `bulkhead control-plane recover`. Checks everything first, then states for each node how its directory begins, and starts the nodes of this machine.
+//! `bulkhead control-plane recover`: checks the preconditions, sets each node's bootstrap mode and starts the local
+//! nodes.
 
 use super::{Settings, taken, text};
 use crate::{CliError, Output, endpoints::recovery, limits::RECOVER_WAIT_SECONDS};
@@ -15,6 +16,7 @@ use bulkhead_control_plane::{
 use bulkhead_model::{
     FleetId,
     api::{cell::NodeStatus, control_plane::Recovery},
+    text::{count, duration},
 };
 use bulkhead_service::{client::Client, config, env::Clock, tls::Mutual};
 use clap::Args;
@@ -25,26 +27,31 @@ const ASK: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub struct Recover {
-    /// A snapshot that `control-plane backup` or the schedule has made.
+    /// Snapshot file, created automatically or by `bulkhead control-plane backup`.
     #[arg(required_unless_present = "from_cells", conflicts_with = "from_cells")]
     file: Option<PathBuf>,
-    /// Use no snapshot. Tokens of the API, the audit log, the regions of accounts, and all settings except `cell.undo-days` are lost then.
+    /// Rebuild the directory from the cells, without a snapshot.
+    ///
+    /// API tokens, the audit log, the accounts' allowed regions and all settings except `cell.undo-days` are lost.
     #[arg(long)]
     from_cells: bool,
-    /// A node of a cell, for cells that do not run on this machine: its name and admin address, such as c1=10.64.0.11:9001. Repeat it for every node.
-    #[arg(long, value_parser = cell_at, requires = "from_cells")]
+    /// Admin address of a cell node on another machine, such as c1=10.64.0.11:9001. Specify it once per node.
+    #[arg(long, value_name = "CELL=ADDRESS", value_parser = cell_at, requires = "from_cells")]
     node: Vec<CellAt>,
-    /// Configuration of the control plane, on a machine where a service manager starts it. Run the command on each of its machines, then start the services.
-    /// Default: the control plane of the data directory.
+    /// Configuration file of a control plane that is started by a service manager.
+    ///
+    /// Run the command on every control plane machine, then start the services. By default, the command recovers and
+    /// starts the control plane in the data directory.
     #[arg(long)]
     pub config: Option<PathBuf>,
-    /// Seconds to wait for the end. The recovery continues either way.
+    /// Seconds to wait for completion. The recovery continues in the background.
     #[arg(long, default_value_t = RECOVER_WAIT_SECONDS)]
     wait: u64,
 }
 
 pub(super) fn cell_at(text: &str) -> Result<CellAt, String> {
-    let parsed = text.split_once('=').and_then(|(cell, admin)| Some((cell.parse().ok()?, admin.parse().ok()?)));
+    let parsed =
+        text.split_once('=').and_then(|(cell, admin)| Some((cell.parse().ok()?, crate::node::address(admin).ok()?)));
     let (cell, admin) = parsed.ok_or("expected a cell and an admin address, such as c1=10.64.0.11:9001")?;
     Ok(CellAt { cell, admin })
 }
@@ -60,7 +67,7 @@ impl Recover {
         if files.is_empty() {
             let data = settings.data.display();
             return Err(CliError::Refused(format!(
-                "{data} has no control plane: name its data directory with --data, or its configuration with --config"
+                "no control plane found in {data}; specify its data directory with --data, or its configuration file with --config"
             )));
         }
         let configs = files.iter().map(|file| config::load(file)).collect::<Result<Vec<Config>, _>>();
@@ -74,23 +81,23 @@ impl Recover {
             self.begin(config)?;
         }
         let from = match &copy {
-            Some(copy) => format!("a copy of {} with {} records", taken(copy), copy.rows),
-            None => "what the cells hold".into(),
+            Some(copy) => format!("the snapshot of {} ({})", taken(copy), count(copy.rows, "record")),
+            None => "the cells".into(),
         };
         if self.config.is_some() {
             return Ok(Output::done(format!(
-                "The directory will be made from {from} when the control plane starts. Do the same on its other machines, start it on all of them, and \
-                 look at `bulkhead control-plane recovery`."
+                "The directory will be recovered from {from} when the control plane starts. Run this command on the \
+                 other control plane machines, start all of them, and check `bulkhead control-plane recovery`."
             )));
         }
         for run in runs {
             settings.processes().start_again(run)?;
         }
-        eprintln!("the control plane starts with {from}, and compares it with the cells");
+        eprintln!("Started the control plane. Recovering the directory from {from}.");
         self.watch(settings).await
     }
 
-    /// States how the directory of a node begins: the one that forms the group fills it, the others get it from there.
+    /// Sets a node's bootstrap mode. The node that forms the Raft group loads the directory, and the others join it.
     fn begin(&self, config: &Config) -> Result<(), CliError> {
         let beginning = match (&self.file, config.forms_group()) {
             (_, false) => BootstrapMode::Join,
@@ -108,7 +115,7 @@ impl Recover {
         Ok(beginning.state(&config.data)?)
     }
 
-    /// Prints what the recovery waits for, until it has ended.
+    /// Waits for the recovery to finish and prints what is blocking it.
     async fn watch(&self, settings: &Settings) -> Result<Output, CliError> {
         let clock = Clock::system();
         let (api, deadline) = (settings.connect()?, clock.now() + Duration::from_secs(self.wait));
@@ -118,13 +125,17 @@ impl Recover {
             match known {
                 Ok(known) if known.whole => return Ok(Output::of(text, &known)),
                 Ok(known) if known.waits_for != told && clock.now() < deadline => {
-                    known.waits_for.iter().for_each(|waits| eprintln!("waits: {waits}"));
+                    known.waits_for.iter().for_each(|waits| eprintln!("Waiting: {waits}"));
                     told = known.waits_for;
                 }
                 Ok(_) | Err(_) if clock.now() < deadline => {}
                 Err(error) => return Err(error),
                 Ok(known) => {
-                    let why = format!("the recovery has not ended after {} s. {}", self.wait, text(&known));
+                    let waited = duration(Duration::from_secs(self.wait));
+                    let why = format!(
+                        "the recovery is still running after {waited}, so its result is not known yet. {}",
+                        text(&known)
+                    );
                     return Err(CliError::Refused(why));
                 }
             }
@@ -140,22 +151,22 @@ pub fn config_of(run: &RunFile) -> Option<PathBuf> {
     run.argv.get(at + 1).map(PathBuf::from)
 }
 
-/// Refuses before anything is written: beside a control plane that runs, or has its directory.
+/// Fails if the control plane is running or still has its directory. Called before anything is written.
 fn check(configs: &[Config], runs: &[RunFile]) -> Result<(), CliError> {
     let running = runs.iter().find(|run| run.is_alive()).map(|run| run.name.clone());
     let answers = |config: &&Config| TcpStream::connect_timeout(&config.api, ASK).is_ok();
-    let running = running.or_else(|| configs.iter().find(answers).map(|config| format!("one at {}", config.api)));
+    let running = running.or_else(|| configs.iter().find(answers).map(|config| format!("at {}", config.api)));
     if let Some(name) = running {
         return Err(CliError::Refused(format!(
-            "the control plane runs ({name}), and its directory is newer than any copy. If only one of its nodes has lost its data, use `bulkhead \
-             control-plane replace-node`"
+            "cannot recover because the control plane is running ({name}) and its directory is newer than any \
+             snapshot. If only one node has lost its data, use `bulkhead control-plane replace-node`"
         )));
     }
     let has_data = configs.iter().find(|config| bootstrap::directory(&config.data).exists());
     has_data.map_or(Ok(()), |config| Err(BootstrapError::HasData { data: config.data.clone() }.into()))
 }
 
-/// Refuses the copy of another fleet, as far as cells run on this machine.
+/// Rejects a snapshot of another fleet. Only cells on this machine can be checked.
 async fn same_fleet(copy: FleetId, settings: &Settings) -> Result<(), CliError> {
     let mut tokens = BTreeMap::new();
     for run in settings.processes().list()?.into_iter().filter(|run| run.role == Role::Cell && run.is_alive()) {
@@ -166,7 +177,7 @@ async fn same_fleet(copy: FleetId, settings: &Settings) -> Result<(), CliError> 
         let asked = client.json::<(), NodeStatus>(Method::GET, *admin, "/admin/v1/status", None, ASK).await;
         if let Some(fleet) = asked.ok().and_then(|status| status.fleet).filter(|fleet| *fleet != copy) {
             return Err(CliError::Refused(format!(
-                "the copy is of fleet {copy}, but cell {cell} belongs to fleet {fleet}: use a copy of that one. Nothing was changed"
+                "the snapshot is of fleet {copy}, but cell {cell} belongs to fleet {fleet}; use a snapshot of that fleet. Nothing was changed"
             )));
         }
     }

@@ -1,7 +1,7 @@
-//! `bulkhead control-plane replace-node`. The new node gets a new id, and the addresses of the old one unless others are given.
+//! `bulkhead control-plane replace-node`. The new node gets a new id and, by default, the old node's addresses.
 
 use super::Settings;
-use crate::{CliError, Output, endpoints::membership, limits::RECOVER_WAIT_SECONDS};
+use crate::{CliError, Output, endpoints::membership, limits::RECOVER_WAIT_SECONDS, question::Yes};
 use bulkhead_control_plane::{
     bootstrap::{self, BootstrapMode},
     config::Config,
@@ -27,30 +27,41 @@ use std::{
 
 #[derive(Debug, Args)]
 pub struct ReplaceNode {
-    /// The id of the lost node, as `bulkhead status` shows it.
+    /// Name or number of the lost node, such as control-plane-2 or 2.
+    #[arg(value_parser = number)]
     node: u64,
-    /// The id of the new node, which was never used. For a control plane on several machines: start the new node with this id in its configuration and
-    /// with --join, then run this command.
-    #[arg(long, requires_all = ["az", "peer"])]
+    /// Name or number of the new node, which must not have been used before.
+    ///
+    /// Required if the control plane runs on several machines. First start the new node with --join and with this
+    /// number in its configuration.
+    #[arg(long, value_parser = number, requires_all = ["az", "peer"])]
     new: Option<u64>,
-    /// The AZ of the new node.
+    /// Availability zone of the new node.
     #[arg(long, requires = "new")]
     az: Option<Az>,
-    /// The peer address of the new node.
-    #[arg(long, requires = "new")]
+    /// Peer address of the new node, such as 10.64.0.12:9003.
+    #[arg(long, value_parser = crate::node::address::<SocketAddr>, requires = "new")]
     peer: Option<SocketAddr>,
+    #[command(flatten)]
+    yes: Yes,
+}
+
+fn number(text: &str) -> Result<u64, &'static str> {
+    let number = text.strip_prefix("control-plane-").unwrap_or(text);
+    number.parse().map_err(|_| "expected a node name or number, such as control-plane-2 or 2")
 }
 
 impl ReplaceNode {
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         let old = NodeId(self.node);
+        self.yes.ask(&format!("This permanently replaces control-plane-{old} with a new node."))?;
         let new = match (self.new, self.az, self.peer) {
             (Some(node), Some(az), Some(peer)) => Member { node: NodeId(node), az, peer },
             (_, _, _) => begin_here(settings, old).await?,
         };
         let (api, clock) = (settings.connect()?, Clock::system());
         let deadline = clock.now() + Duration::from_secs(RECOVER_WAIT_SECONDS);
-        // The leader changes the members one after the other; another node says that it does not lead.
+        // Retry, because only the leader can change the membership, and it makes one change at a time.
         let status: Status = loop {
             match api.send(membership::REPLACE_NODE.of(&old), &new).await {
                 Ok(status) => break status,
@@ -59,7 +70,7 @@ impl ReplaceNode {
             }
         };
         let text =
-            format!("Node {} has taken the place of node {old}, and gets the directory from the others.\n", new.node);
+            format!("Replaced control-plane-{old} with control-plane-{}, which is copying the directory.\n", new.node);
         Ok(Output::new(text, &status))
     }
 }
@@ -73,14 +84,14 @@ async fn begin_here(settings: &Settings, old: NodeId) -> Result<Member, CliError
     let known = runs.iter().zip(&files).find(|(run, _)| run.node == old);
     let Some((run, file)) = known.filter(|_| runs.len() == files.len()) else {
         return Err(CliError::Refused(format!(
-            "node {old} of the control plane does not run on this machine: name its successor with --new, --az and --peer"
+            "control-plane-{old} does not run on this machine; specify the new node with --new, --az and --peer"
         )));
     };
     let config: Config = config::load(file).map_err(|error| CliError::Refused(error.to_string()))?;
     if bootstrap::directory(&config.data).exists() {
         let data = config.data.display();
         return Err(CliError::Refused(format!(
-            "node {old} has its data in {data}: start it with `bulkhead node start {}`, or move the data away if they are damaged",
+            "control-plane-{old} still has its data in {data}; start it with `bulkhead node start {}`, or move the data away if it is damaged",
             run.name
         )));
     }
@@ -109,7 +120,7 @@ fn members_of(files: &[PathBuf]) -> Result<Vec<Member>, CliError> {
     Ok(all)
 }
 
-/// Gives a node another id in a configuration file: in `node` if it is its own, and among the members.
+/// Changes a node's id in a configuration file, both in `node` and in `members`.
 fn rename(file: &Path, old: NodeId, new: NodeId) -> Result<(), CliError> {
     let failed = |why: String| CliError::Refused(format!("{}: {why}", file.display()));
     let text = fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
@@ -125,4 +136,14 @@ fn rename(file: &Path, old: NodeId, new: NodeId) -> Result<(), CliError> {
         config.insert("node".into(), new);
     }
     Ok(replace(file, &toml::to_string(&config).map_err(|error| failed(error.to_string()))?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_specified_by_name_or_number() {
+        assert_eq!(["control-plane-2", "2", "c1-2"].map(|text| number(text).ok()), [Some(2), Some(2), None]);
+    }
 }

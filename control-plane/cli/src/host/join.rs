@@ -1,7 +1,7 @@
-//! `bulkhead host check` and `bulkhead host join`, on the machine that is to become a host.
+//! `bulkhead host check` and `bulkhead host join`, which run on the new machine.
 
 use super::system::{self, as_owner};
-use crate::{CliError, Output, endpoints::hosts, limits::ENROLMENT_PATIENCE};
+use crate::{CliError, Output, endpoints::hosts, limits::ENROLMENT_PATIENCE, node, question::Yes};
 use bulkhead_control_plane::{
     agent::{
         check::{self, Checked, Place},
@@ -39,50 +39,53 @@ use std::{
 
 #[derive(Debug, Args)]
 pub struct Join {
-    /// Addresses of the control plane.
-    #[arg(long, required = true, value_delimiter = ',', value_name = "ADDRESS")]
+    /// IP addresses of the control plane, separated by commas.
+    #[arg(long, required = true, value_delimiter = ',', value_name = "ADDRESS", value_parser = node::address::<IpAddr>)]
     control_plane: Vec<IpAddr>,
-    /// The token of the invitation.
+    /// Invitation token from `bulkhead host invite`.
     #[arg(long)]
     token: String,
-    /// SHA-256 of the fleet's CA: the token is sent only to a control plane of that CA.
+    /// SHA-256 fingerprint of the fleet's CA, used to verify the control plane before sending the token.
     #[arg(long)]
     fingerprint: String,
-    /// The host's name. Default: the machine's.
+    /// Name of the new host. Default: this machine's hostname.
     #[arg(long)]
     name: Option<HostName>,
-    /// The address at which other hosts call this one; it must never change. Default: the one that leads to the control plane.
+    /// Permanent address at which other hosts reach this machine. Default: the address used to reach the control plane.
     #[arg(long)]
     address: Option<String>,
-    /// Delete what this machine holds of a fleet that it was removed from.
+    /// Delete the data left on this machine by a fleet that it was removed from.
     #[arg(long)]
     wipe: bool,
+    #[command(flatten)]
+    yes: Yes,
 }
 
 #[derive(Debug, Args)]
 pub struct Check {
-    /// Addresses of the control plane.
+    /// IP addresses of the control plane, separated by commas.
     #[arg(long, value_delimiter = ',', value_name = "ADDRESS", requires_all = ["token", "fingerprint"])]
+    #[arg(value_parser = node::address::<IpAddr>)]
     control_plane: Vec<IpAddr>,
-    /// The token of an invitation. It is not used up.
+    /// Invitation token from `bulkhead host invite`. The token remains valid.
     #[arg(long, requires = "control_plane")]
     token: Option<String>,
-    /// SHA-256 of the fleet's CA.
+    /// SHA-256 fingerprint of the fleet's CA.
     #[arg(long, requires = "control_plane")]
     fingerprint: Option<String>,
-    /// The address at which other hosts would call this one.
+    /// Address at which other hosts would reach this machine.
     #[arg(long)]
     address: Option<String>,
 }
 
-/// The control plane, as a machine with an invitation calls it.
-pub struct Door {
+/// A client for the control plane's enrolment API, authenticated by an invitation.
+pub struct EnrolmentClient {
     addresses: Vec<IpAddr>,
     endpoints: Endpoints,
     invitation: Secret,
 }
 
-impl Door {
+impl EnrolmentClient {
     pub fn new(addresses: &[IpAddr], invitation: String, fingerprint: &str) -> Result<Self, CliError> {
         let all: Vec<_> = addresses.iter().map(|address| SocketAddr::new(*address, ports::ENROLMENT)).collect();
         let endpoints = Endpoints::new(Client::new(None, Some(tls::with_pinned_root(fingerprint)?)), &all);
@@ -107,11 +110,11 @@ impl Door {
         Err(CliError::Refused(match error {
             ClientError::Refused { error, .. } => error.message,
             error if is_untrusted(&error) => format!(
-                "the control plane at {at} is not trusted, and got no token ({error}). Either the fingerprint is not its CA's: copy the whole line again. \
-                 Or this machine's clock is days off: sudo timedatectl set-ntp true"
+                "could not verify the control plane at {at} ({error}), so the token was not sent. Check that you \
+                 copied the whole fingerprint, and that this machine's clock is correct (sudo timedatectl set-ntp true)"
             ),
             error => format!(
-                "no control plane answers at {at} ({error}): does it run, and does a firewall let port {port} through?"
+                "cannot reach the control plane at {at} ({error}); check that it is running and that the firewall allows port {port}"
             ),
         }))
     }
@@ -124,7 +127,7 @@ impl Door {
         Ok((terms, ahead))
     }
 
-    /// Enrols the machine, and stores what it gets. Its identity comes last: with that the agent starts.
+    /// Enrols the machine and stores its credentials. The identity is written last, because it lets the agent start.
     pub async fn enrol(
         &self,
         home: &Home,
@@ -176,10 +179,10 @@ pub fn credentials(home: &Home, name: &HostName) -> Result<(Secret, KeyPair), Cl
     Ok((Secret(token), KeyPair::from_pem(&fs::read_to_string(&file).map_err(at(&file))?)?))
 }
 
-/// The address that is given as such or by a name, or else the one that leads to `other`. With the text that it was found by.
+/// Resolves `given`, or finds the local address that routes to `other`. Also returns the address as it was written.
 pub fn address(given: Option<&str>, other: Option<IpAddr>) -> Result<Option<(IpAddr, String)>, CliError> {
     let refused = |why: String| {
-        CliError::Refused(format!("{why}: name this machine's address with --address; `ip -brief address` shows them"))
+        CliError::Refused(format!("{why}; specify this machine's address with --address (see `ip -brief address`)"))
     };
     match (given, other) {
         (Some(given), _) => {
@@ -198,21 +201,23 @@ pub fn address(given: Option<&str>, other: Option<IpAddr>) -> Result<Option<(IpA
     }
 }
 
-/// The name that is given, or else the machine's.
+/// The specified name, or the machine's hostname.
 pub fn name(given: Option<HostName>) -> Result<HostName, CliError> {
-    let own = || machine::name().parse().map_err(|why| CliError::Refused(format!("{why}: choose one with --name")));
+    let own = || machine::name().parse().map_err(|why| CliError::Refused(format!("{why}; specify a name with --name")));
     given.map_or_else(own, Ok)
 }
 
 /// Checks the machine and prints the result.
 ///
 /// # Errors
-/// When a line has failed.
+/// Fails if any check fails.
 pub fn demand(home: &Home, place: Place<'_>) -> Result<Machine, CliError> {
     let checked = examine(home, place)?;
     eprint!("{}", checked.text());
     match checked.has_failed() {
-        true => Err(CliError::Refused("nothing was changed. Mend what has FAILED, and repeat the command".into())),
+        true => {
+            Err(CliError::Refused("nothing was changed. Fix the checks marked FAILED and run the command again".into()))
+        }
         false => Ok(checked.machine),
     }
 }
@@ -224,7 +229,9 @@ fn examine(home: &Home, place: Place<'_>) -> Result<Checked, CliError> {
 impl Check {
     pub async fn run(self, home: &Home) -> Result<Output, CliError> {
         let terms = match self.token.zip(self.fingerprint) {
-            Some((token, fingerprint)) => Some(Door::new(&self.control_plane, token, &fingerprint)?.terms(home).await?),
+            Some((token, fingerprint)) => {
+                Some(EnrolmentClient::new(&self.control_plane, token, &fingerprint)?.terms(home).await?)
+            }
             None => None,
         };
         let address = address(self.address.as_deref(), self.control_plane.first().copied())?;
@@ -237,7 +244,7 @@ impl Check {
         let unchecked = if terms.is_some() {
             ""
         } else {
-            "Clock, build and network are checked with the options of an invitation.\n"
+            "To check the clock, build and network too, add the options printed by `bulkhead host invite`.\n"
         };
         Ok(Output::new(checked.text(), &checked).and(unchecked).ending_with(checked.has_failed().into()))
     }
@@ -249,31 +256,33 @@ impl Join {
         if let Some(known) = &known {
             self.may_join_again(home, known)?;
         }
-        let door = Door::new(&self.control_plane, self.token, &self.fingerprint)?;
-        let (terms, ahead) = door.terms(home).await?;
+        let client = EnrolmentClient::new(&self.control_plane, self.token, &self.fingerprint)?;
+        let (terms, ahead) = client.terms(home).await?;
         let name = name(self.name.or(known.as_ref().map(|known| known.name.clone())))?;
         let given = self.address.or(known.as_ref().map(|known| known.address.to_string()));
         let found = address(given.as_deref(), self.control_plane.first().copied())?;
-        let (address, given) = found.ok_or_else(|| CliError::Refused("--address names no address".into()))?;
+        let (address, given) =
+            found.ok_or_else(|| CliError::Refused("--address does not resolve to an IP address".into()))?;
         if let Some(known) =
             known.filter(|known| (&known.name, &known.az, known.address) != (&name, &terms.az, address))
         {
             return Err(CliError::Refused(format!(
-                "this machine is host {0} in {1} at {2} already. To change that: `bulkhead host remove {0}`, and join with --wipe",
+                "this machine is host {0} in {1} at {2} already. To change that, run `bulkhead host remove {0}` and join again with --wipe",
                 known.name, known.az, known.address
             )));
         }
         let machine =
             demand(home, Place { address: Some((address, &given)), roles: terms.roles, terms: Some((&terms, ahead)) })?;
         if self.wipe {
+            self.yes.ask("This permanently deletes the previous fleet's data on this machine.")?;
             wipe(home)?;
         }
-        let identity = door.enrol(home, &name, address, machine).await?;
+        let identity = client.enrol(home, &name, address, machine).await?;
         system::start_agent(home)?;
         Ok(Output::new(format!("This machine is host {name} in {}, at {address}.\n", identity.az), &identity))
     }
 
-    /// A host joins again when it lost the answer, or the control plane its directory.
+    /// A host may join again after a lost response, or after the control plane has lost its directory.
     fn may_join_again(&self, home: &Home, known: &Identity) -> Result<(), CliError> {
         let ca = home::text(&home.tls().ca)?.as_deref().and_then(tls::fingerprint);
         if ca.is_some_and(|ca| !ca.eq_ignore_ascii_case(&self.fingerprint)) {
@@ -289,13 +298,14 @@ impl Join {
     }
 }
 
-/// Deletes everything of an earlier fleet, unless some of it runs.
+/// Deletes all data of a previous fleet. Fails if any of its processes is running.
 fn wipe(home: &Home) -> Result<(), CliError> {
     let running: Vec<_> =
         home.processes().list()?.into_iter().filter(|run| run.is_alive()).map(|run| run.name).collect();
     if !running.is_empty() {
         return Err(CliError::Refused(format!(
-            "nothing is deleted while processes run here. Remove this host from its fleet; if that is gone: sudo bulkhead node stop {}",
+            "cannot wipe this machine while its processes are running. Remove the host from its fleet or, if that \
+             fleet no longer exists, run: sudo bulkhead node stop {}",
             running.join(" ")
         )));
     }
@@ -306,7 +316,7 @@ fn wipe(home: &Home) -> Result<(), CliError> {
     as_owner(home, || {
         let (nodes, disks) = (home.nodes()?, home.disks()?);
         let on_disks = disks.iter().flat_map(|disk| nodes.iter().map(|node| disk.join(node.name())));
-        // The identity goes last, so that a wipe that was broken off is repeated.
+        // The identity is deleted last, so that an interrupted wipe can be retried.
         let last = home.file("host.json");
         let stays = [home.file("disks"), home.file("lost+found"), last.clone()];
         let own = home::entries(&home.dir)?.into_iter().filter(|entry| !stays.contains(entry));

@@ -1,20 +1,20 @@
-//! `bulkhead host`: the machines of a fleet on servers of its own.
+//! `bulkhead host`: adds, drains and removes the servers of a self-hosted fleet.
 
 pub mod init;
 mod join;
 pub(super) mod system;
 
-use bulkhead_model::text::bytes;
 use super::{
     CliError, Connection, Output, Settings,
     operation::Wait,
     output::{table, time},
     question::Yes,
-    replace::Replace,
+    replace,
 };
 use crate::{
     endpoints::{cells, hosts},
     limits::INVITATION_SECONDS,
+    progress::{Amount, Progress},
 };
 use bulkhead_control_plane::{
     directory::record::hosts::Roles,
@@ -24,59 +24,77 @@ use bulkhead_control_plane::{
         wire::{Host, HostState, Invite, Invited},
     },
 };
-use bulkhead_model::{Az, HostName};
+use bulkhead_model::{
+    Az, HostName,
+    text::{bytes, duration},
+};
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
 use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Print the command that makes a machine a host of this fleet. Its token is for one machine, within minutes.
+    /// Print the command that adds a machine to the fleet.
+    ///
+    /// The command contains a short-lived token that is valid for one machine.
     #[command(after_help = "Example: bulkhead host invite --az a")]
     Invite {
-        /// The machine's availability zone: a, b or c. Machines of one zone may fail together.
+        /// Availability zone of the machine: a, b or c. Put machines that can fail together in the same zone.
         #[arg(long, value_parser = az)]
         az: Az,
-        /// The host also runs a node of the control plane, and gets the fleet's keys.
+        /// Also run a control plane node on the host. The host receives the fleet's keys.
         #[arg(long)]
         control_plane: bool,
-        /// The host also runs a router, on port 9000.
+        /// Also run a router on the host, on port 9000.
         #[arg(long)]
         router: bool,
-        /// Seconds for which the token is valid.
+        /// Seconds until the token expires.
         #[arg(long, default_value_t = INVITATION_SECONDS)]
         seconds: u64,
     },
-    /// Make this machine a host: check it, enrol it, and start its agent. May be repeated.
+    /// Add this machine to a fleet.
+    ///
+    /// Checks the machine, registers it as a host and starts its agent. `bulkhead host invite` prints the complete
+    /// command. It is safe to run it again.
     #[command(after_help = "Example: bulkhead host join --control-plane 10.0.0.1 --token T --fingerprint F")]
     Join(join::Join),
-    /// Check whether this machine can be a host. With the options of an invitation, clock, build and network are checked too. Changes nothing.
+    /// Check whether this machine meets the requirements for a host.
+    ///
+    /// With the options printed by `bulkhead host invite`, also checks the clock, build and network. Makes no changes.
     #[command(after_help = "Example: bulkhead host check")]
     Check(join::Check),
-    /// List all hosts: what each runs, and what it waits for.
+    /// List the hosts with their state and processes.
     #[command(after_help = "Example: bulkhead host list")]
     List,
-    /// Stop a host's processes for an update of its system. Waits until no other AZ is down, and hands leadership over. They start again when the machine has
-    /// booted.
+    /// Stop a host's processes for maintenance.
+    ///
+    /// First waits until all other availability zones are healthy and transfers leadership to other hosts. The
+    /// processes start again after a reboot or `bulkhead host resume`.
     #[command(after_help = "Example: bulkhead host drain a1")]
     Drain {
+        /// Name of the host, as shown by `bulkhead host list`.
         host: HostName,
-        /// Go on waiting until the machine has booted and all its processes are ready.
+        /// Keep waiting until the host has rebooted and all its processes are ready.
         #[arg(long)]
         until_back: bool,
         #[command(flatten)]
         wait: Wait,
     },
-    /// End a drain without a reboot.
+    /// Return a drained host to service without rebooting it.
     #[command(after_help = "Example: bulkhead host resume a1")]
     Resume {
+        /// Name of the host, as shown by `bulkhead host list`.
         host: HostName,
         #[command(flatten)]
         wait: Wait,
     },
-    /// Take a host out of the fleet, dead or alive. Its node is replaced first, on a free host of its AZ.
+    /// Remove a host from the fleet.
+    ///
+    /// The host does not need to be reachable. Its cell node is first replaced on an unused host in the same
+    /// availability zone.
     #[command(after_help = "Example: bulkhead host remove a1")]
     Remove {
+        /// Name of the host, as shown by `bulkhead host list`.
         host: HostName,
         #[command(flatten)]
         yes: Yes,
@@ -85,7 +103,7 @@ pub enum Command {
     },
 }
 
-/// One letter is short for the AZs of the blueprints that come with the program.
+/// Expands `a` to `az-a`, the form that the built-in blueprints use.
 fn az(text: &str) -> Result<Az, String> {
     let name = if text.len() == 1 { format!("az-{text}") } else { text.to_owned() };
     name.parse().map_err(|error: bulkhead_model::ids::InvalidId| error.to_string())
@@ -106,7 +124,9 @@ impl Command {
                 let invited = settings.connect()?.send(hosts::INVITE, &invite).await?;
                 let (line, until) = (join_line(&invited), time(invited.expires_at));
                 Ok(Output::new(
-                    format!("On the new machine, with the package installed, until {until}:\n\n  {line}\n"),
+                    format!(
+                        "Install the package on the new machine, then run this there before {until}:\n\n  {line}\n"
+                    ),
                     &invited,
                 ))
             }
@@ -156,7 +176,7 @@ fn listed(all: &[Host]) -> Output {
         ]
     };
     let headings = ["host", "az", "address", "state", "runs", "free", "build", "details"];
-    Output::new(table(headings, all.iter().map(row), "There are no hosts; `bulkhead host invite` adds one."), &all)
+    Output::new(table(headings, all.iter().map(row), "There are no hosts. Add one with `bulkhead host invite`."), &all)
 }
 
 /// A host and what it waits for, in a line.
@@ -170,7 +190,7 @@ fn is_not(all: &[Host], name: &HostName, states: &[HostState]) -> Option<String>
     all.iter().find(|host| host.name == *name && !states.contains(&host.state)).map(progress)
 }
 
-/// Looks at the hosts until `waits_for` says nothing, and prints what it says meanwhile. The control plane may restart on the way.
+/// Polls the hosts until `waits_for` returns `None`, printing each new status. Tolerates control plane restarts.
 async fn until(
     api: &Connection,
     wait: Wait,
@@ -178,6 +198,7 @@ async fn until(
 ) -> Result<Vec<Host>, CliError> {
     let (clock, mut told) = (Clock::system(), String::new());
     let deadline = clock.now() + Duration::from_secs(wait.wait);
+    let mut display = Progress::start();
     loop {
         let what = match api.call(hosts::LIST).await {
             Ok(all) => match waits_for(&all) {
@@ -185,17 +206,18 @@ async fn until(
                 Some(_) | None => return Ok(all),
             },
             Err(error @ CliError::Unauthorized { .. }) => return Err(error),
-            Err(CliError::Unreachable { .. } | CliError::Unknown { .. }) => "the control plane does not answer".into(),
+            Err(CliError::Unreachable { .. } | CliError::Unknown { .. }) => "the control plane is unreachable".into(),
             Err(error) => error.to_string(),
         };
         if clock.now() >= deadline {
             return Err(CliError::Refused(format!(
-                "after {} s: {what}. Repeat the command to keep waiting",
-                wait.wait
+                "timed out after {}: {what}. Run the command again to keep waiting",
+                duration(Duration::from_secs(wait.wait))
             )));
         }
+        display.draw(&what, Amount::Unknown);
         if what != told {
-            eprintln!("{}  {what}", time(clock.machine()));
+            display.log(clock.machine(), &what);
             told = what;
         }
         tokio::time::sleep(REPORT_INTERVAL).await;
@@ -208,7 +230,7 @@ async fn drain(api: &Connection, name: &HostName, until_back: bool, wait: Wait) 
     if let Some(progress) = is_not(&all, name, &[HostState::Drained]) {
         return Ok(Output::done(progress));
     }
-    let drained = format!("{name} is drained: update and reboot it. Without a reboot: bulkhead host resume {name}");
+    let drained = format!("{name} is drained. Reboot it or run `bulkhead host resume {name}` to return it to service.");
     if !until_back {
         return Ok(Output::done(drained));
     }
@@ -219,17 +241,18 @@ async fn drain(api: &Connection, name: &HostName, until_back: bool, wait: Wait) 
 
 async fn remove(api: &Connection, name: &HostName, yes: Yes, wait: Wait) -> Result<Output, CliError> {
     let host = api.call(hosts::SHOW.of(name)).await?;
-    yes.ask(listed(std::slice::from_ref(&host)).render(false).trim_end())?;
+    let shown = listed(std::slice::from_ref(&host)).render(false);
+    yes.ask(&format!("{shown}This removes host {name} from the fleet."))?;
     for node in &host.nodes {
         let cell = api.call(cells::SHOW.of(&node.cell)).await?;
         if bulkhead_control_plane::directory::rules::cell::is_routed(&cell.state) && cell.nodes.contains(&node.node) {
-            let replace = Replace { cell: node.cell.clone(), node: node.node.node, lost: false, wait: wait.wait };
-            eprint!("{}", replace.run(api).await?.render(false));
+            let replaced = replace::run(api, &node.cell, node.node.node, false, wait.wait).await?;
+            eprint!("{}", replaced.render(false));
         }
     }
     api.call(hosts::REMOVE.of(name)).await?;
     let control_plane =
-        format!(" The control plane lacks a node now: bulkhead host invite --az {} --control-plane", host.az);
+        format!(" Replace its control plane node with `bulkhead host invite --az {} --control-plane`.", host.az);
     let control_plane = if host.roles.control_plane { &control_plane } else { "" };
-    Ok(Output::done(format!("{name} is removed. If it runs, it stops its processes.{control_plane}")))
+    Ok(Output::done(format!("Removed {name}. If it is running, it will stop its processes.{control_plane}")))
 }

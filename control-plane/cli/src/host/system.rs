@@ -1,4 +1,4 @@
-//! Lets commands that run as root write as the user of a host's agent, and start that agent.
+//! Starts and stops the host agent, and lets commands that run as root write files as the agent's user.
 
 use crate::CliError;
 use bulkhead_control_plane::provision::hosts::home::{self, Home};
@@ -24,14 +24,14 @@ fn owner(home: &Home) -> Option<(u32, u32)> {
 /// Does `work` as the user of the agent, so that the agent can use its files. On Linux each thread has its own user.
 ///
 /// # Errors
-/// That of `work`.
+/// Returns the error of `work`, or fails if the user cannot be changed.
 pub fn as_owner<T: Send>(home: &Home, work: impl FnOnce() -> Result<T, CliError> + Send) -> Result<T, CliError> {
     let Some((user, group)) = owner(home).filter(|(user, _)| geteuid().is_root() && *user != 0) else { return work() };
     let work = move || {
         let changed = thread::set_thread_groups(&[])
             .and_then(|()| thread::set_thread_gid(Gid::from_raw(group)))
             .and_then(|()| thread::set_thread_uid(Uid::from_raw(user)));
-        changed.map_err(|why| CliError::Refused(format!("this command cannot act as user {user}: {why}")))?;
+        changed.map_err(|why| CliError::Refused(format!("cannot switch to user {user}: {why}")))?;
         work()
     };
     std::thread::scope(|scope| scope.spawn(work).join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
@@ -48,17 +48,17 @@ fn systemctl(verb: &str) -> Result<(), CliError> {
         Err(error) => error.to_string(),
     };
     Err(CliError::Refused(format!(
-        "`systemctl {verb} {UNIT}` failed: {why}\n`journalctl -u {UNIT}` says more. Then repeat this command"
+        "`systemctl {verb} {UNIT}` failed: {why}\nCheck `journalctl -u {UNIT}`, then run this command again"
     )))
 }
 
-/// Starts the agent anew, and at every boot. Without the package's service, says how.
+/// Enables and restarts the agent's service. Prints instructions if systemd does not manage the agent.
 ///
 /// # Errors
 /// When systemd refuses.
 pub fn start_agent(home: &Home) -> Result<(), CliError> {
     if !is_of_systemd(home) {
-        eprintln!("Start the agent now, and at every boot: {UNIT} --data {}", home.dir.display());
+        eprintln!("Start the agent and configure it to run at boot: {UNIT} --data {}", home.dir.display());
         return Ok(());
     }
     systemctl("enable").and_then(|()| systemctl("restart"))

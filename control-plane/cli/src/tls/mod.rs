@@ -11,6 +11,7 @@ use bulkhead_control_plane::{
     authority,
     provision::local::files::{private_dir, replace},
 };
+use bulkhead_model::text::count;
 use bulkhead_service::env::Clock;
 use clap::Subcommand;
 use std::{
@@ -21,83 +22,92 @@ use std::{
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create the CA of a fleet: ca.crt, to copy to every process, and ca.key, to keep secret. Anyone with ca.key can join the fleet.
+    /// Create a certificate authority (CA) for a fleet.
+    ///
+    /// Writes ca.crt, which every process needs, and ca.key. Keep ca.key secret: anyone who has it can join the fleet.
     #[command(after_help = "Example: bulkhead tls authority --out fleet-ca")]
     Authority {
-        /// Directory for the two files. Refused if it already has a CA.
+        /// Directory to write ca.crt and ca.key to. It must not already contain a CA.
         #[arg(long)]
         out: PathBuf,
         /// Days until the CA expires.
         #[arg(long, default_value_t = AUTHORITY_DAYS)]
         days: u32,
     },
-    /// Issue a certificate for a process or an operator. Issuing it again under the same name replaces the old one; running processes
-    /// load the new one without a restart.
+    /// Issue a TLS certificate for a process or an operator.
+    ///
+    /// An existing certificate with the same name is replaced. Running processes load the new certificate without a
+    /// restart.
     #[command(
         after_help = "Example: bulkhead tls issue --authority fleet-ca --name c1-1 --address 10.64.0.11 --out tls"
     )]
     Issue {
-        /// Directory of the CA.
+        /// Directory containing ca.crt and ca.key.
         #[arg(long)]
         authority: PathBuf,
-        /// Name in the certificate and of its files, NAME.crt and NAME.key.
+        /// Subject of the certificate, also used for the file names NAME.crt and NAME.key.
         #[arg(long)]
         name: String,
-        /// IP addresses that other processes connect to, separated by commas; none for an operator.
-        #[arg(long, value_delimiter = ',')]
+        /// IP addresses of the process, separated by commas. Omit for an operator's certificate.
+        #[arg(long, value_delimiter = ',', value_parser = crate::node::address::<IpAddr>)]
         address: Vec<IpAddr>,
-        /// Directory for the two files.
+        /// Directory to write the certificate and key to.
         #[arg(long)]
         out: PathBuf,
         /// Days until the certificate expires.
         #[arg(long, default_value_t = CERTIFICATE_DAYS)]
         days: u32,
     },
-    /// Renew certificates of the fleet's CA that expire soon, in place. Keys, names and addresses stay the same; running processes load the
-    /// new certificates within 30 s. Fails if a certificate that is due cannot be renewed.
+    /// Renew TLS certificates that expire soon.
+    ///
+    /// The files are updated in place with the same keys, names and addresses. Running processes load them within 30
+    /// seconds. The command fails if a certificate that is due cannot be renewed.
     #[command(after_help = "Example: bulkhead tls renew --authority fleet-ca tls")]
     Renew(renew::Renew),
 }
 
 impl Command {
     /// # Errors
-    /// When there is a CA already, or none, or a file cannot be written.
+    /// Fails if the CA is missing or would be overwritten, or if a file cannot be written.
     pub fn run(self, clock: &Clock) -> Result<Output, CliError> {
         match self {
             Self::Renew(renew) => renew.run(clock),
             Self::Authority { out, days } => {
                 let key = out.join("ca.key");
                 if key.exists() {
-                    let why = "a new CA would make every certificate of the fleet invalid: choose another directory";
-                    return Err(CliError::Refused(format!("{} is there already, and {why}", key.display())));
+                    let why = "replacing it would invalidate all of the fleet's certificates; choose another directory";
+                    return Err(CliError::Refused(format!("{} already exists, and {why}", key.display())));
                 }
                 write(&out, "ca", &authority::found(days, clock)?)?;
                 Ok(Output::done(format!(
-                    "The CA is in {}. Copy ca.crt to every process, and keep ca.key secret.",
+                    "Created a CA in {}. Give every process a copy of ca.crt, and keep ca.key secret.",
                     out.display()
                 )))
             }
             Self::Issue { authority: of, name, address, out, days } => {
                 let is_name = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
                 if name.is_empty() || name.starts_with('.') || !name.chars().all(is_name) || name == "ca" {
-                    let accepted = "letters, digits, '-', '_' and '.'; not begin with '.'; not be ca";
-                    return Err(CliError::Refused(format!(
-                        "--name {name:?} cannot name a file; it may have {accepted}"
-                    )));
+                    let accepted =
+                        "use only letters, digits, '-', '_' and '.', and do not start with '.' or use \"ca\"";
+                    return Err(CliError::Refused(format!("invalid --name {name:?}: {accepted}")));
                 }
                 let key = of.join("ca.key");
                 let unreadable = |why| {
                     CliError::Refused(format!(
-                        "{} cannot be read ({why}); `bulkhead tls authority` makes it",
+                        "{} cannot be read ({why}); create a CA with `bulkhead tls authority`",
                         key.display()
                     ))
                 };
                 let hosts: Vec<String> = address.iter().map(ToString::to_string).collect();
-                let pair =
-                    authority::issue(&fs::read_to_string(&key).map_err(unreadable)?, &name, &hosts, days, clock)?;
+                let pem = fs::read_to_string(&key).map_err(unreadable)?;
+                let pair = authority::issue(pem.trim_start_matches('\u{feff}'), &name, &hosts, days, clock)?;
                 write(&out, &name, &pair)?;
                 let out = out.join(&name);
-                Ok(Output::done(format!("{0}.crt and {0}.key are valid for {days} days.", out.display())))
+                Ok(Output::done(format!(
+                    "Created {0}.crt and {0}.key, valid for {1}.",
+                    out.display(),
+                    count(days, "day")
+                )))
             }
         }
     }
@@ -121,13 +131,13 @@ mod tests {
         let (ca, out, clock) = (dir.path().join("ca"), dir.path().join("tls"), Clock::system());
         let found = || Command::Authority { out: ca.clone(), days: 2 }.run(&clock);
         found().expect("nothing is there");
-        assert!(found().expect_err("it would replace a CA").to_string().contains("is there already"));
+        assert!(found().expect_err("it would replace a CA").to_string().contains("already exists"));
         let issue = |name: &str| {
             let address = vec!["10.1.1.1".parse().expect("an address")];
             Command::Issue { authority: ca.clone(), name: name.into(), address, out: out.clone(), days: 1 }.run(&clock)
         };
         issue("c1-1").expect("issued");
-        assert!(issue("../c1").expect_err("a path").to_string().contains("cannot name a file"));
+        assert!(issue("../c1").expect_err("a path").to_string().contains("invalid --name"));
         let files = TlsConfig { certificate: out.join("c1-1.crt"), key: out.join("c1-1.key"), ca: ca.join("ca.crt") };
         let open = |address: &str| Mutual::open(&files, &[address.parse().expect("an address")], &clock);
         open("10.1.1.1:9000").expect("it is its own");

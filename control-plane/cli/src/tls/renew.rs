@@ -1,4 +1,4 @@
-//! `bulkhead tls renew`: issues certificates again, for the same keys, names and uses. Needs no private key but the CA's.
+//! `bulkhead tls renew`: reissues certificates with the same keys, names and uses. Only the CA's private key is needed.
 
 use super::{CliError, Output};
 use crate::limits::CERTIFICATE_DAYS;
@@ -23,24 +23,24 @@ use std::{
 
 #[derive(Debug, Args)]
 pub struct Renew {
-    /// Directory of the CA.
+    /// Directory containing ca.crt and ca.key.
     #[arg(long)]
     authority: PathBuf,
-    /// Files with certificates, or directories, whose .crt and .pem files are taken.
+    /// Certificate files, or directories to search for .crt and .pem files.
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Renew certificates that expire within this many days.
     #[arg(long, value_name = "DAYS", default_value_t = 30)]
     within: u32,
-    /// Renew all certificates, whenever they expire.
+    /// Renew all certificates, regardless of when they expire.
     #[arg(long, conflicts_with = "within")]
     all: bool,
-    /// Days until the new certificates expire, but at most until the CA does.
+    /// Days until the new certificates expire. They never outlast the CA.
     #[arg(long, default_value_t = CERTIFICATE_DAYS)]
     days: u32,
 }
 
-/// What became of one file.
+/// The result for one file.
 #[derive(Debug, Serialize)]
 struct Outcome {
     file: PathBuf,
@@ -83,14 +83,14 @@ impl Renew {
         let failed = count(Verdict::Failed);
         if failed > 0 {
             return Err(CliError::Refused(format!(
-                "{text}{failed} of {} certificates are not renewed",
-                outcomes.len()
+                "{text}could not renew {failed} of {}",
+                bulkhead_model::text::count(outcomes.len(), "certificate")
             )));
         }
         if count(Verdict::Foreign) == outcomes.len() {
             let ca = self.authority.display();
             return Err(CliError::Refused(format!(
-                "{text}there is no certificate of the CA in {ca}: nothing is renewed"
+                "{text}nothing was renewed: found no certificate issued by the CA in {ca}"
             )));
         }
         Ok(Output::new(text, &outcomes))
@@ -103,8 +103,8 @@ impl Renew {
             Ok(text) => text,
             Err(why) => return failed(why.to_string()),
         };
-        let Some((place, der)) = section(&text) else { return failed("it has no certificate".into()) };
-        let Ok(old) = Certificate::parse(&der) else { return failed("its certificate cannot be read".into()) };
+        let Some((place, der)) = section(&text) else { return failed("no certificate found".into()) };
+        let Ok(old) = Certificate::parse(&der) else { return failed("invalid certificate".into()) };
         if let Err(why) = signer.has_issued(&der, &old) {
             return outcome(Verdict::Foreign, Some(old.expires_at), Some(why));
         }
@@ -131,8 +131,8 @@ impl Outcome {
         let why = self.why.as_deref().unwrap_or_default();
         let said = match self.verdict {
             Verdict::Renewed => format!("renewed, {until}"),
-            Verdict::Valid => format!("left alone, {until}"),
-            Verdict::Foreign => format!("left alone, not issued to a process by this CA ({why})"),
+            Verdict::Valid => format!("skipped, {until}"),
+            Verdict::Foreign => format!("skipped, not issued to a process by this CA ({why})"),
             Verdict::Failed if until.is_empty() => format!("FAILED: {why}"),
             Verdict::Failed => format!("FAILED, {until}: {why}"),
         };
@@ -264,16 +264,15 @@ mod tests {
         let (key, foreign) = (rig.read("tls/c1-1.key"), rig.read("tls/s3.crt"));
         rig.pass(59);
         assert!(
-            rig.renew("ca", "tls/c1-1.crt", false)
-                .is_ok_and(|said| said.contains("left alone, valid until 2026-05-30"))
+            rig.renew("ca", "tls/c1-1.crt", false).is_ok_and(|said| said.contains("skipped, valid until 2026-05-30"))
         );
         rig.pass(1);
         rig.issue("ca", "c1-2");
         let said = rig.renew("ca", "tls", false).expect("renewed");
         let lines: Vec<&str> = said.lines().collect();
         assert_eq!(lines[0], "tls/c1-1.crt: renewed, valid until 2026-07-29");
-        assert_eq!(lines[1], "tls/c1-2.crt: left alone, valid until 2026-07-29");
-        let foreign_to = "left alone, not issued to a process by this CA";
+        assert_eq!(lines[1], "tls/c1-2.crt: skipped, valid until 2026-07-29");
+        let foreign_to = "skipped, not issued to a process by this CA";
         assert_eq!(lines[2], format!("tls/ca.crt: {foreign_to} (it is self-signed)"));
         assert_eq!(lines[3..], [format!("tls/s3.crt: {foreign_to} (another CA has issued it)")]);
         assert!(rig.read("tls/c1-1.key") == key && rig.read("tls/s3.crt") == foreign);
@@ -313,9 +312,9 @@ mod tests {
         rig.found("other", 3650);
         rig.issue("ca", "c1-1");
         let said = rig.renew("other", "tls", true).expect_err("a wrong directory");
-        assert!(said.contains("there is no certificate of the CA in other"), "{said}");
+        assert!(said.contains("found no certificate issued by the CA in other"), "{said}");
         let said = rig.renew("ca", "tls/c1-1.key", true).expect_err("no certificate");
-        assert!(said.contains("tls/c1-1.key: FAILED: it has no certificate"), "{said}");
+        assert!(said.contains("tls/c1-1.key: FAILED: no certificate found"), "{said}");
         assert!(rig.renew("ca", "nothing", true).is_err_and(|said| said.contains("nothing cannot be read")));
         // The certificate and the key are those of different CAs.
         fs::copy(rig.path("other/ca.key"), rig.path("ca/ca.key")).expect("writable");

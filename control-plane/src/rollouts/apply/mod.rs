@@ -1,4 +1,7 @@
-//! Rollouts of builds, and proofs. The leader decides each step ([`crate::settings::rules::waves`]); here is checked what may have changed since.
+//! Applies rollout commands to the directory. The leader chooses each step, and this module checks that it is still
+//! valid.
+//!
+//! Every replica stores the step texts written here, so they must be identical in all builds.
 
 #[cfg(test)]
 mod tests;
@@ -27,7 +30,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: RolloutCommand) -> Decision {
             return Ok(Done::Ok);
         }
         (RolloutCommand::StartRollout(new), known) => return start(set, *new, known),
-        (_, None) => return refused("no rollout was ever started: `bulkhead rollout start`"),
+        (_, None) => return refused("no rollout has been started; start one with `bulkhead rollout start`"),
         (RolloutCommand::StepRollout { next, step }, Some(known)) => return take_step(set, &known, *next, step),
         (RolloutCommand::PauseRollout, Some(known)) => (known, State::Paused, format!("paused by {who}")),
         (RolloutCommand::ResumeRollout, Some(known)) => (known, State::Running, format!("resumed by {who}")),
@@ -42,13 +45,17 @@ pub fn run(set: &mut ChangeSet<'_>, command: RolloutCommand) -> Decision {
         (from, to) if from == to => return Ok(Done::Ok),
         (State::Finished, State::RollingBack { .. }) if known.has_new_format => {
             return refused(format!(
-                "build {build} is finished and writes formats that the build before does not read: roll out one that reads them"
+                "cannot roll back: build {build} writes formats that the previous build cannot read; roll out a build that supports them"
             ));
         }
         (State::Running, State::Paused) | (State::Paused, State::Running) => {}
         (State::Done, State::Finished) | (_, State::RollingBack { .. }) => {}
-        (_, State::Finished) => return refused(format!("build {build} has not reached every process")),
-        (_, _) => return refused(format!("the rollout of {build} has ended or turns back: `bulkhead rollout status`")),
+        (_, State::Finished) => return refused(format!("cannot finish: build {build} has not reached every process")),
+        (_, _) => {
+            return refused(format!(
+                "the rollout of {build} is over or is rolling back; see `bulkhead rollout status`"
+            ));
+        }
     }
     set.note_change_of(format!("rollout of {build}"));
     let mut next = BuildRollout { state, progress: step.clone(), ..known.clone() };
@@ -70,10 +77,14 @@ fn start(set: &mut ChangeSet<'_>, new: BuildRollout, known: Option<BuildRollout>
             return Ok(Done::Operation { operation: known.operation });
         }
         if known.is_under_way() {
-            return refused(format!("the rollout of {build} is under way: `bulkhead rollout status`, or `rollback`"));
+            return refused(format!(
+                "the rollout of {build} is under way: wait for it, or run `bulkhead rollout rollback`"
+            ));
         }
         if *state == State::Done {
-            return refused(format!("build {build} is still on trial: first `bulkhead rollout finish`, or `rollback`"));
+            return refused(format!(
+                "build {build} is still on trial; first run `bulkhead rollout finish` or `bulkhead rollout rollback`"
+            ));
         }
     }
     let operation = set.begin_operation(OperationKind::RollOut, new.build.clone(), "begun")?;

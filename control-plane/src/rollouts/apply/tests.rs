@@ -59,7 +59,7 @@ fn a_build_is_on_trial_until_it_is_finished_and_then_its_format_cannot_be_taken_
     assert!(fleet.rollout().is_under_way() && fleet.rollout().pace.finishes, "new processes get the build first");
     fleet.step(BuildRollout { state: RolloutState::Finished, ..fleet.rollout() }).expect("the current version");
     assert_eq!(fleet.rollout().on_trial(), None);
-    says(fleet.roll(RolloutCommand::RollBackRollout), "writes formats that the build before does not read");
+    says(fleet.roll(RolloutCommand::RollBackRollout), "writes formats that the previous build cannot read");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Watches the processes of one wave: collects what routers have counted, adds requests with known answers where tenants send too few, and compares the
-//! replicas.
+//! Monitors one wave: collects request counts from the routers, sends synthetic requests if tenant traffic is too low,
+//! and compares the replicas.
 
 use crate::{
     cell_client::CellError,
@@ -16,6 +16,7 @@ use bulkhead_model::{
     CellId, NodeId,
     api::{cell::DiskCondition, control_plane::CellNode},
     comparison::Tally,
+    text::duration,
 };
 use bulkhead_service::env::Clock;
 use futures::future::join_all;
@@ -89,14 +90,14 @@ impl Bake {
         }
         let verdict = match cell {
             Some(cell) => self.try_out(cx, rollout, &members, cell).await?,
-            None => Verdict::Good("it is ready".into()),
+            None => Verdict::Good("all nodes are ready".into()),
         };
         let left = self.until.saturating_duration_since(cx.env.clock.now());
         let unready = members.iter().find(|process| !process.is_ready);
         Ok(match (verdict, unready.map(|process| format!("{} is not ready", process.name)).or(unchecked)) {
             (Verdict::Good(_), Some(why)) => Verdict::Undecided(why),
             (Verdict::Good(found), None) if !left.is_zero() => {
-                Verdict::Undecided(format!("{} s are left; {found}", left.as_secs() + 1))
+                Verdict::Undecided(format!("{} left in this wave; {found}", duration(left + Duration::from_secs(1))))
             }
             (verdict, _) => verdict,
         })
@@ -130,11 +131,11 @@ impl Bake {
         Ok(self.comparison.verdict(rollout.pace.requests))
     }
 
-    /// A cell gets its probes with a format, and so not while a build is on trial. Without them it has only its tenants' requests, however few.
+    /// Judges by tenant traffic alone, for a cell whose format does not support probes until the rollout is finished.
     fn without_load(&self) -> Verdict {
         match self.comparison.verdict(0) {
             Verdict::Good(found) => {
-                Verdict::Good(format!("{found}; the cell's format is too old for the control plane's own requests"))
+                Verdict::Good(format!("{found}; the cell's format is too old for synthetic requests"))
             }
             verdict => verdict,
         }
@@ -197,7 +198,8 @@ impl Bake {
                     Entry::Occupied(entry) => {
                         let other = entry.get().0;
                         return Ok(Verdict::Worse(format!(
-                            "nodes {cell}-{other} and {cell}-{node} have applied the log differently before entry {index}. Replace the one with the new build"
+                            "nodes {cell}-{other} and {cell}-{node} have applied the log differently before entry \
+                             {index}. Replace the node that runs the new build"
                         )));
                     }
                 }
@@ -211,7 +213,7 @@ impl Bake {
         });
         let damaged = found.find(|(node, damaged)| damaged > self.damaged.entry(*node).or_insert(*damaged));
         if let Some((node, _)) = damaged {
-            let why = format!("node {cell}-{node} has found a wrong checksum, or another fault of its disk");
+            let why = format!("node {cell}-{node} reported a checksum mismatch or a disk fault");
             return Ok(Verdict::Worse(why));
         }
         Ok(unchecked.map_or_else(|| Verdict::Good("no damage".into()), Verdict::Undecided))

@@ -1,4 +1,5 @@
-//! Rollouts of builds: looks at all processes, decides one step ([`super::rules::next`]) and records it. The provisioner then carries out what the record says.
+//! Drives a rollout: observes all processes, decides the next step ([`super::rules::next`]) and records it in the
+//! directory. The provisioner then carries out the step.
 
 mod bake;
 
@@ -43,7 +44,7 @@ use tokio::time::Instant;
 pub struct Roller {
     cx: Context,
     leading_since: Timestamp,
-    /// In memory only: the next leader begins the wave's bake anew.
+    /// Kept in memory only, so a new leader monitors the wave from the start.
     bake: Option<Bake>,
     progress_due: Instant,
 }
@@ -78,7 +79,7 @@ impl Roller {
         let Some(rollout) = read::rollout(&view)? else { return Ok(()) };
         let (cells, hosts) = (read::cells(&view)?, read::hosts::hosts(&view)?);
         drop(view);
-        // A build that cannot be started must still be taken back.
+        // A build that cannot be started must still be rolled back.
         let programs = &*self.cx.provisioner.programs;
         let trouble = programs.follow(&rollout).await.err();
         if !rollout.is_under_way() || !programs.has_listened() {
@@ -102,14 +103,14 @@ impl Roller {
         };
         match (next, trouble) {
             (Next::Wait(_) | Next::Nothing, Some(error)) => {
-                self.take(&rollout, &cells, Next::Wait(format!("cannot go on: {error}"))).await?;
+                self.take(&rollout, &cells, Next::Wait(format!("retrying after an error: {error}"))).await?;
                 Err(error)
             }
             (next, _) => Ok(self.take(&rollout, &cells, next).await?),
         }
     }
 
-    /// Adds what a process says about itself.
+    /// Fills in the status that the process reports.
     async fn ask(&self, process: &mut Process) {
         if let Group::Cell(cell) = &process.group {
             if let Ok(status) = self.cx.cells.status(cell, process.admin).await {
@@ -122,7 +123,7 @@ impl Roller {
         }
     }
 
-    /// Has routers spread and count the requests of the cell whose first node is compared, or no longer.
+    /// Enables or disables the routers' per-node request counts for the cell whose first node is being compared.
     async fn compare_nodes(&self, rollout: &BuildRollout, is_on: bool) -> Result<(), DirectoryError> {
         let Some(Wave::FirstNode { cell, .. }) = rollout.waves.first() else { return Ok(()) };
         let said =
@@ -157,7 +158,7 @@ impl Roller {
         }
         Ok(match verdict {
             Verdict::Worse(why) => rules::turn_back(rollout, why),
-            Verdict::Undecided(what) => Next::Wait(format!("undecided: {what}")),
+            Verdict::Undecided(what) => Next::Wait(format!("monitoring: {what}")),
             Verdict::Good(found) => {
                 let is_of_nodes = !matches!(rollout.waves.first(), Some(Wave::Routers));
                 if let Some((id, cell)) = facts.cells.iter().find(|(id, _)| is_of_nodes && Some(id) == cell.as_ref()) {
@@ -185,9 +186,9 @@ impl Roller {
             Next::Change(next, what) => {
                 match (&next.state, &what) {
                     (RolloutState::RollingBack { .. }, Some(what)) => {
-                        tracing::warn!(build = next.build, "rollout {what}")
+                        tracing::warn!(build = next.build, "rollout: {what}")
                     }
-                    (_, Some(what)) => tracing::info!(build = next.build, what, "a step of the rollout"),
+                    (_, Some(what)) => tracing::info!(build = next.build, what, "rollout step"),
                     (_, None) => {}
                 }
                 step(next, what)
@@ -239,7 +240,7 @@ fn busy(id: &CellId, cell: &Cell) -> Option<String> {
     cell.replacement
         .as_ref()
         .filter(|_| rules::takes_part(cell))
-        .map(|_| format!("the replacement of a node of cell {id} to end"))
+        .map(|_| format!("a node replacement in cell {id} to finish"))
 }
 
 #[cfg(test)]

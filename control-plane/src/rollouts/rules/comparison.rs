@@ -1,7 +1,7 @@
-//! Decides whether nodes with a new build are worse than the others of their cell. Pure.
+//! Decides whether nodes with a new build have more errors or higher latency than the other nodes of their cell.
 //!
-//! Both tests are anytime-valid: they may be looked at after every request, and a harmless build is still stopped only with the stated chance. Each
-//! computes evidence (an e-value), which is 1 without data, and stops the build when it reaches 1 / that chance.
+//! Both tests are anytime-valid: evaluating them after every request does not raise the false alarm rate. Each computes
+//! an e-value, which starts at 1, and rejects the build when that value reaches the inverse of the false alarm rate.
 
 use crate::{
     context::observation::failing,
@@ -65,7 +65,7 @@ impl Comparison {
         if self.slower >= -FALSE_ALARMS_BY_LATENCY.ln() {
             let (new, old) = (median_ms(new), median_ms(old));
             return Verdict::Worse(format!(
-                "the new build is slower: about {new:.0} ms at the median, against {old:.0} ms"
+                "the new build is slower: its median latency is about {new:.0} ms, compared with {old:.0} ms"
             ));
         }
         let is_suspicious = errors >= SUSPICIOUS_EVIDENCE.ln() || self.slower > 0.0;

@@ -1,10 +1,10 @@
-//! The waves of a build's rollout, and its next step. Pure.
+//! Plans the waves of a rollout and decides its next step, without I/O.
 //!
-//! One process restarts at a time, and only while the others of its group are ready and have all their copies. So no group loses two AZs.
+//! Processes restart one at a time, and only while their peers are ready and fully replicated, so no group loses two
+//! AZs.
 
 pub mod comparison;
 
-use bulkhead_model::text::bytes;
 use crate::{
     directory::{
         record::{
@@ -23,7 +23,11 @@ use crate::{
     },
     settings::rules::waves,
 };
-use bulkhead_model::{CellId, Timestamp, api::control_plane::CellState};
+use bulkhead_model::{
+    CellId, Timestamp,
+    api::control_plane::CellState,
+    text::{bytes, duration},
+};
 use std::{collections::BTreeSet, time::Duration};
 
 #[derive(Debug, Clone, Copy)]
@@ -48,7 +52,7 @@ pub enum Next {
         like: CellId,
     },
     Remove(CellId),
-    /// All processes of the wave have the build: watch them, and try them with this cell's requests.
+    /// Every process in the wave is upgraded. Monitor them, using this cell for synthetic requests.
     Bake(Option<CellId>),
 }
 
@@ -93,7 +97,7 @@ pub fn next(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
             match observe(rollout, facts).or_else(|| follow_restart(rollout, facts)) {
                 Some(next) => next,
                 None if rollout.state == RolloutState::Paused => {
-                    Next::Wait("waits for `bulkhead rollout resume`".into())
+                    Next::Wait("waiting for `bulkhead rollout resume`".into())
                 }
                 None => forward(rollout, facts),
             }
@@ -102,14 +106,14 @@ pub fn next(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
 }
 
 pub fn turn_back(rollout: &BuildRollout, why: String) -> Next {
-    let step = format!("turns back: {why}");
+    let step = format!("rolling back: {why}");
     change(BuildRollout { state: RolloutState::RollingBack { why }, ..rollout.clone() }, step)
 }
 
 /// Ends the current wave, which has passed.
 pub fn end_wave(rollout: &BuildRollout, found: &str) -> Next {
     let Some((wave, left)) = rollout.waves.split_first() else { return Next::Nothing };
-    change(BuildRollout { waves: left.into(), ..rollout.clone() }, format!("passed in {wave}: {found}"))
+    change(BuildRollout { waves: left.into(), ..rollout.clone() }, format!("checks passed for {wave}: {found}"))
 }
 
 fn change(rollout: BuildRollout, step: String) -> Next {
@@ -129,10 +133,10 @@ impl Facts<'_> {
         self.processes.iter().filter(move |other| other.group == of.group && other.name != of.name)
     }
 
-    /// Why a process cannot be spared now.
+    /// Why a process cannot be restarted now.
     fn needs(&self, process: &Process) -> Option<String> {
         if process.is_excused {
-            return Some(format!("waits for {}, which is stopped or whose machine does not report", process.name));
+            return Some(format!("waiting for {}, which is stopped or on an unreachable machine", process.name));
         }
         self.peers(process).find_map(Process::lacks)
     }
@@ -157,7 +161,7 @@ fn harm(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<String> {
         // Only nodes of a cell have the same work and the same caches.
         let leaks = matches!(process.group, Group::Cell(_)) && now.memory_bytes > largest * LEAK_TIMES + LEAK_BYTES;
         let (new, old) = (bytes(now.memory_bytes), bytes(largest));
-        leaks.then(|| format!("{name} takes {new} of memory, and no node with the old build more than {old}"))
+        leaks.then(|| format!("{name} uses {new} of memory, while nodes with the old build use at most {old}"))
     })
 }
 
@@ -175,28 +179,28 @@ fn observe(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<Next> {
 fn follow_restart(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<Next> {
     let Restart { process: name, of, since } = rollout.restart.as_ref()?;
     let mut next = BuildRollout { restart: None, ..rollout.clone() };
-    let Some(process) = facts.process(name) else { return Some(change(next, format!("{name} is gone"))) };
+    let Some(process) = facts.process(name) else { return Some(change(next, format!("{name} was removed"))) };
     let took = Duration::from_millis(facts.now.0.saturating_sub(since.max(&facts.leading_since).0));
     if process.runs(&rollout.build) && process.is_ready {
         next.restart_seconds.insert(0, took.as_secs());
         next.restart_seconds.truncate(RESTARTS_KEPT);
-        return Some(change(next, format!("{name} runs the build")));
+        return Some(change(next, format!("upgraded {name}")));
     }
     let usual = rollout.restart_seconds.iter().max().map(|seconds| Duration::from_secs(*seconds) * RESTART_TIMES);
     let patience = usual.unwrap_or(RESTART_PATIENCE_MAX).clamp(RESTART_PATIENCE_MIN, RESTART_PATIENCE_MAX);
     let is_another = |running: &Running| of.as_ref().is_some_and(|of| *of != running.instance);
     Some(match &process.running {
-        // A control plane of one node cannot turn back, so whoever has restarted it does.
+        // A single-node control plane cannot roll itself back, so the process that restarted it does.
         Some(running)
             if process.group == Group::ControlPlane && running.build != rollout.build && is_another(running) =>
         {
-            turn_back(rollout, format!("{name} has come back with its old build; its log says why"))
+            turn_back(rollout, format!("{name} reverted to its old build; check its log"))
         }
         None if process.started_with.as_ref() == Some(&rollout.build) && !process.is_excused => {
-            turn_back(rollout, format!("{name} has ended right after its start; its log says why"))
+            turn_back(rollout, format!("{name} exited right after starting; check its log"))
         }
-        _ if took > patience => turn_back(rollout, format!("{name} is not ready after {} s", patience.as_secs())),
-        _ => Next::Wait(format!("waits for {name} to be ready")),
+        _ if took > patience => turn_back(rollout, format!("{name} is not ready after {}", duration(patience))),
+        _ => Next::Wait(format!("waiting for {name} to be ready")),
     })
 }
 
@@ -217,7 +221,7 @@ fn forward(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
         return new_cell(rollout, facts, cell, like);
     }
     if let Some(busy) = facts.busy {
-        return Next::Wait(format!("waits for {busy}"));
+        return Next::Wait(format!("waiting for {busy}"));
     }
     // After the last wave come those that have joined the fleet meanwhile.
     let members = || facts.processes.iter().filter(|process| wave.is_none_or(|wave| is_in(wave, process)));
@@ -226,19 +230,19 @@ fn forward(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
     let group = left.clone().next().map(|process| &process.group);
     let left = left.filter(|process| Some(&process.group) == group);
     if let Some(process) = left.min_by_key(|process| (process.is_ready, process.is_leader)) {
-        let arrival = (!process.has_build).then(|| format!("waits for the build to arrive at {}", process.name));
+        let arrival = (!process.has_build).then(|| format!("waiting for the build to arrive at {}", process.name));
         if let Some(what) = facts.needs(process).or(arrival) {
             return Next::Wait(what);
         }
         let mut next = BuildRollout { restart: facts.restart(process), ..rollout.clone() };
         next.reached.push(Reached { process: process.name.clone(), instance: None });
-        return change(next, format!("restarts {}", process.name));
+        return change(next, format!("restarting {}", process.name));
     }
     match wave {
         Some(wave) => bake(rollout, facts, wave),
         None if rollout.has_new_format && !rollout.pace.finishes => change(
             BuildRollout { state: RolloutState::Done, ..rollout.clone() },
-            "every process runs the build, and writes the old formats until `bulkhead rollout finish`".into(),
+            "every process runs the build; run `bulkhead rollout finish` to enable its new data formats".into(),
         ),
         None => change(
             BuildRollout { state: RolloutState::Finished, ..rollout.clone() },
@@ -249,9 +253,9 @@ fn forward(rollout: &BuildRollout, facts: &Facts<'_>) -> Next {
 
 fn new_cell(rollout: &BuildRollout, facts: &Facts<'_>, id: &CellId, like: &CellId) -> Next {
     match facts.cell(id).map(|cell| &cell.state) {
-        None if facts.cell(like).is_none() => turn_back(rollout, format!("cell {like} is gone")),
+        None if facts.cell(like).is_none() => turn_back(rollout, format!("cell {like} no longer exists")),
         None => match facts.processes.iter().find(|process| !process.has_build && !process.is_excused) {
-            Some(process) => Next::Wait(format!("waits for the build to arrive at {}", process.name)),
+            Some(process) => Next::Wait(format!("waiting for the build to arrive at {}", process.name)),
             None => Next::Stamp { cell: id.clone(), like: like.clone() },
         },
         Some(state) if cell::is_being_stamped(state) => {
@@ -259,7 +263,9 @@ fn new_cell(rollout: &BuildRollout, facts: &Facts<'_>, id: &CellId, like: &CellI
         }
         Some(CellState::Failed { why }) => turn_back(
             rollout,
-            format!("the new cell {id} has failed: {why}. A fleet without room for another cell needs --no-new-cell"),
+            format!(
+                "the new cell {id} has failed: {why}. If the fleet has no room for another cell, use --no-new-cell"
+            ),
         ),
         Some(state) => turn_back(rollout, format!("the new cell {id} is {}", cell::name(state))),
     }
@@ -289,7 +295,7 @@ fn bake(rollout: &BuildRollout, facts: &Facts<'_>, wave: &Wave) -> Next {
     })
 }
 
-/// Takes the build back, from the processes that are down first, and then from the last one reached.
+/// Rolls back processes that are down first, and then the others in reverse order of their upgrade.
 fn back(rollout: &BuildRollout, facts: &Facts<'_>, why: &str) -> Next {
     if let Some(Wave::NewCell { cell: id, .. }) = rollout.waves.first()
         && facts.cell(id).is_some_and(|cell| cell::may_be_dismantled(&cell.state, true))
@@ -310,7 +316,7 @@ fn back(rollout: &BuildRollout, facts: &Facts<'_>, why: &str) -> Next {
         // Without another one that is down, this one may have no majority.
         let may_go_on = process.is_ready || next.is_some_and(|next| !next.is_ready);
         if !(process.is_excused || is_back && may_go_on) {
-            return Next::Wait(format!("waits for {} to be ready with its old build", process.name));
+            return Next::Wait(format!("waiting for {} to be ready with its old build", process.name));
         }
     }
     let mut changed = BuildRollout { restart: None, ..rollout.clone() };
@@ -319,9 +325,9 @@ fn back(rollout: &BuildRollout, facts: &Facts<'_>, why: &str) -> Next {
         changed.state = RolloutState::RolledBack { why: why.into() };
         let step = match facts.processes.iter().find(|process| process.is_excused) {
             Some(away) => {
-                format!("all that answer have their old build. Repeat the rollback when {} is back", away.name)
+                format!("rolled back all reachable processes; run the rollback again when {} is back", away.name)
             }
-            None => "every process has its old build".into(),
+            None => "rolled back every process".into(),
         };
         return change(changed, step);
     };
@@ -332,7 +338,7 @@ fn back(rollout: &BuildRollout, facts: &Facts<'_>, why: &str) -> Next {
     }
     changed.reached.retain(|reached| reached.process != process.name);
     changed.restart = facts.restart(process);
-    change(changed, format!("restarts {} with its old build", process.name))
+    change(changed, format!("restarting {} with its old build", process.name))
 }
 
 #[cfg(test)]

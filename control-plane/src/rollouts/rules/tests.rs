@@ -185,12 +185,12 @@ fn a_process_that_is_not_ready_in_three_times_the_usual_time_turns_back() {
     world.until(|world| world.rollout.restart.is_some());
     world.process("c2-3").running = None;
     world.process("c2-3").started_with = Some("2".into());
-    assert!(world.why_back().contains("has ended right after its start"));
+    assert!(world.why_back().contains("exited right after starting"));
     world.process("c2-3").started_with = Some("1".into());
     world.now = Timestamp(89_000);
-    assert_eq!(world.next(), Next::Wait("waits for c2-3 to be ready".into()));
+    assert_eq!(world.next(), Next::Wait("waiting for c2-3 to be ready".into()));
     world.now = Timestamp(91_000);
-    assert_eq!(world.why_back(), "c2-3 is not ready after 90 s");
+    assert_eq!(world.why_back(), "c2-3 is not ready after 1m 30s");
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn a_control_plane_that_comes_back_with_its_old_build_turns_back() {
     let mut world = World::new();
     world.until(|world| world.rollout.restarts("p-1"));
     world.process("p-1").running = running("1", 77);
-    assert!(world.why_back().contains("has come back with its old build"));
+    assert!(world.why_back().contains("reverted to its old build"));
 }
 
 #[test]

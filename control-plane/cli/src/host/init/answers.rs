@@ -1,4 +1,4 @@
-//! The answers that `bulkhead init` needs, from options, a file or questions, and the plan that follows from them.
+//! Collects the settings for `bulkhead init` from options, a file or prompts, and turns them into a plan.
 
 use crate::{CliError, blueprint, host::join, question};
 use bulkhead_control_plane::{
@@ -28,28 +28,28 @@ const ANYWHERE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 #[derive(Debug, Clone, Default, Args, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Answers {
-    /// The address at which other hosts call this one; it must never change. Default: that of the default route.
+    /// Permanent address at which other hosts reach this machine. Default: its address on the default route.
     #[arg(long)]
     address: Option<String>,
-    /// This host's name. Default: the machine's.
+    /// Name of this host. Default: this machine's hostname.
     #[arg(long)]
     name: Option<HostName>,
-    /// Machines in all, this one included. They take the three AZs in turn. Default: 3.
+    /// Number of machines, including this one. They are spread over three availability zones. Default: 3.
     #[arg(long)]
     hosts: Option<usize>,
-    /// Nodes of the control plane: 1 or 3. Default: 3.
+    /// Number of control plane nodes: 1 or 3. Default: 3.
     #[arg(long)]
     control_planes: Option<usize>,
-    /// Routers. Default: 3.
+    /// Number of routers. Default: 3.
     #[arg(long)]
     routers: Option<usize>,
-    /// The region that S3 clients are told. Default: us-east-1.
+    /// Region name reported to S3 clients. Default: us-east-1.
     #[arg(long)]
     region: Option<String>,
     /// Base domain for requests to BUCKET.DOMAIN, such as s3.example.org.
     #[arg(long)]
     domain: Option<String>,
-    /// The blueprint of the first cell: a name, a file, or `fit` for one that fits the machines. Default: fit.
+    /// Blueprint for the first cell: a name, a file, or `fit` to size the cell for your machines. Default: fit.
     #[arg(long)]
     blueprint: Option<String>,
 }
@@ -74,15 +74,15 @@ fn refused<T>(why: String) -> Result<T, CliError> {
 
 impl Answers {
     pub fn read(file: &Path) -> Result<Option<Self>, CliError> {
-        let parsed = home::text(file)?.map(|text| toml::from_str(&text)).transpose();
+        let parsed = home::text(file)?.map(|text| toml::from_str(text.trim_start_matches('\u{feff}'))).transpose();
         parsed.or_else(|why| refused(format!("{} is not valid: {why}", file.display())))
     }
 
     pub fn of_file(file: &Path) -> Result<Self, CliError> {
-        Self::read(file)?.map_or_else(|| refused(format!("there is no file {}", file.display())), Ok)
+        Self::read(file)?.map_or_else(|| refused(format!("file {} not found", file.display())), Ok)
     }
 
-    /// These answers, and those of `other` where they lack one.
+    /// Fills in missing answers from `other`.
     pub fn or(self, other: Self) -> Self {
         Self {
             address: self.address.or(other.address),
@@ -96,7 +96,7 @@ impl Answers {
         }
     }
 
-    /// Asks at the terminal for what cannot be guessed well.
+    /// Prompts for the answers that have no reliable default.
     pub fn asked(mut self) -> Result<Self, CliError> {
         if self.address.is_none() {
             let own = machine::address_towards(ANYWHERE.into()).map(|own| own.to_string()).unwrap_or_default();
@@ -106,16 +106,18 @@ impl Answers {
             self.hosts = Some(question::value("How many machines are there, this one included?", AZS.len())?);
         }
         if self.domain.is_none() {
-            let domain = question::value("Under which domain do clients find S3, if any?", String::new())?;
+            let domain = question::value("Which domain will S3 clients use (optional)?", String::new())?;
             self.domain = Some(domain).filter(|domain| !domain.is_empty());
         }
         Ok(self)
     }
 
-    /// `known` is this host, if an earlier run has made it.
+    /// `known` is this host's identity, if an earlier run created it.
     pub fn plan(self, known: Option<&Identity>) -> Result<Plan, CliError> {
         let found = join::address(self.address.as_deref().filter(|given| !given.is_empty()), Some(ANYWHERE.into()))?;
-        let Some((address, address_given)) = found else { return refused("--address names no address".into()) };
+        let Some((address, address_given)) = found else {
+            return refused("--address does not resolve to an IP address".into());
+        };
         let plan = Plan {
             address,
             address_given,
@@ -137,7 +139,8 @@ impl Answers {
                 if (name, *address, region, domains) != (&plan.name, plan.address, &plan.region, &plan.domains) =>
             {
                 refused(format!(
-                    "the fleet was begun on {name} at {address}, in {region} with the domains {domains:?}, and keeps these: leave the options out"
+                    "the fleet was created on {name} at {address}, with region {region} and domains {domains:?}. \
+                     These cannot be changed; omit the options"
                 ))
             }
             Some(_) | None => Ok(plan),
@@ -153,19 +156,20 @@ impl Plan {
         };
         if !(AZS.len()..=HOSTS_MAX).contains(&hosts) {
             return refused(format!(
-                "--hosts is {hosts}, but must be 3 to {HOSTS_MAX}: a cell has a node in each of three AZs. For one machine: bulkhead dev up"
+                "--hosts is {hosts}, but must be 3 to {HOSTS_MAX} because a cell spans three availability zones. On \
+                 a single machine, use `bulkhead dev up`"
             ));
         }
         if ![1, CONTROL_PLANE_NODES].contains(&control_planes) {
             return refused(format!(
-                "--control-planes is {control_planes}, but must be 1 or 3: two could not lose any"
+                "--control-planes is {control_planes}, but must be 1 or 3; use 3 to tolerate a node failure"
             ));
         }
         if !(1..=hosts).contains(&routers) {
-            return refused(format!("--routers is {routers}, but must be 1 to {hosts}: a host runs one at most"));
+            return refused(format!("--routers is {routers}, but must be 1 to {hosts} (at most one per host)"));
         }
         if let Some(wrong) = self.domains.iter().chain([&self.region]).find(|text| !is_name(text)) {
-            return refused(format!("{wrong:?} is no region or domain: those are a-z, 0-9, '-' and '.'"));
+            return refused(format!("invalid region or domain {wrong:?}: use only a-z, 0-9, '-' and '.'"));
         }
         Ok(())
     }
@@ -218,9 +222,11 @@ impl Plan {
             format!("the blueprint {}", self.blueprint)
         };
         format!(
-            "This makes a fleet in region {}:\n  1. Check this machine, and make it host {} at {}. It is machine 1.\n  2. Make the fleet's keys, and start \
-             the control plane.\n  3. Print a command for each other machine, and wait until all have joined.\n{}  4. Stamp cell c1 from {blueprint}, and \
-             certify it.\n",
+            "This creates a fleet in region {}:\n  \
+             1. Check this machine (machine 1) and register it as host {} at {}.\n  \
+             2. Create the fleet's keys and start the control plane.\n  \
+             3. Print a join command for each of the other machines and wait for them to join.\n{}  \
+             4. Stamp cell c1 from {blueprint} and certify it.\n",
             self.region,
             self.name,
             self.address,

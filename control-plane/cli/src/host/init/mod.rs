@@ -1,9 +1,11 @@
-//! `bulkhead init`: from machines with the package to a fleet with a certified cell. Each step looks first whether it is done, so the command may be repeated.
+//! `bulkhead init`: creates a self-hosted fleet with one certified cell.
+//!
+//! Completed steps are skipped, so the command is safe to run again.
 
 mod answers;
 
 use super::{
-    join::{self, Door},
+    join::{self, EnrolmentClient},
     join_line, progress,
     system::{self, as_owner},
     until,
@@ -37,6 +39,7 @@ use bulkhead_control_plane::{
 use bulkhead_model::{
     CellId, NodeId,
     api::control_plane::{CellState, StampCell},
+    text::count,
 };
 use bulkhead_service::{
     build,
@@ -54,10 +57,10 @@ const CELL: &str = "c1";
 pub struct Init {
     #[command(flatten)]
     given: Answers,
-    /// A file with answers (TOML), named as the options are, such as `control_planes = 3`. Options come first.
+    /// TOML file with values for these options, such as `control_planes = 3`. Command-line options take precedence.
     #[arg(long, value_name = "FILE")]
     answers: Option<PathBuf>,
-    /// Only show what would be done.
+    /// Show the plan without making changes.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -72,7 +75,7 @@ impl Init {
         let (known, saved) = (home.identity()?, Answers::read(&home.file(SAVED))?);
         if let (Some(known), None) = (&known, &saved) {
             return Err(CliError::Refused(format!(
-                "this machine is host {} of a fleet that was begun elsewhere",
+                "this machine is host {} of an existing fleet; run `bulkhead init` only on the fleet's first host",
                 known.name
             )));
         }
@@ -115,7 +118,7 @@ impl Init {
     }
 }
 
-/// Makes the fleet's secrets, and the orders with which this host starts the control plane.
+/// Creates the fleet's secrets and the orders that make this host start the control plane.
 fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliError> {
     let (clock, rng, tls) = (Clock::system(), Rng::from_os(), home.tls());
     let (_, key) = join::credentials(home, &plan.name)?;
@@ -149,12 +152,12 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
     Ok(home.save_identity(&Identity { name, az, address, control_plane, region, domains })?)
 }
 
-/// The first host joins as every other does.
+/// Enrols the first host through the same API as every other host.
 async fn enrol_first(api: &Connection, home: &Home, plan: &Plan, machine: Machine) -> Result<(), CliError> {
     let (az, roles) = plan.machines().swap_remove(0);
     let invited = api.send(hosts::INVITE, &Invite { az, roles, seconds: INVITATION_SECONDS }).await?;
-    let door = Door::new(&[plan.address], invited.token.0, &invited.fingerprint)?;
-    door.enrol(home, &plan.name, plan.address, machine).await.map(drop)
+    let client = EnrolmentClient::new(&[plan.address], invited.token.0, &invited.fingerprint)?;
+    client.enrol(home, &plan.name, plan.address, machine).await.map(drop)
 }
 
 /// Invites the machines that are missing, and waits until all serve.
@@ -164,7 +167,7 @@ async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<
         let invite = Invite { az: az.clone(), roles: *roles, seconds: INVITATION_SECONDS };
         let invited = api.send(hosts::INVITE, &invite).await?;
         eprintln!(
-            "On machine {number} ({}), until {}:\n  {}\n",
+            "On machine {number} ({}), run this before {}:\n  {}\n",
             answers::describe(az, *roles),
             time(invited.expires_at),
             join_line(&invited)
@@ -173,7 +176,8 @@ async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<
     let waits_for = |all: &[Host]| {
         let missing: Vec<_> = plan.missing(all).iter().map(|(number, ..)| number.to_string()).collect();
         if !missing.is_empty() {
-            return Some(format!("waiting for machines {}; for new tokens, repeat this command", missing.join(", ")));
+            let (machines, numbers) = (count(missing.len(), "machine"), missing.join(", "));
+            return Some(format!("waiting for {machines} to join ({numbers}); rerun this command for new tokens"));
         }
         // The hosts restart their processes once they know all nodes of the control plane.
         let is_settled = |host: &Host| {
@@ -184,7 +188,7 @@ async fn invite(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<
         let has_trouble = |host: &&Host| host.report.as_ref().is_none_or(|report| !report.troubles.is_empty());
         let named = all.iter().find(has_trouble).or(all.iter().find(|host| host.state == HostState::Starting));
         (!all.iter().all(is_settled))
-            .then(|| named.map_or_else(|| "the control plane takes its nodes in".into(), progress))
+            .then(|| named.map_or_else(|| "waiting for the control plane nodes to join".into(), progress))
     };
     until(api, wait, waits_for).await.map(drop)
 }
@@ -207,7 +211,7 @@ async fn stamp(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(
         Some(_) | None => blueprint::named(&plan.blueprint)?,
     };
     let begun = api.send(cells::STAMP, &StampCell { name, blueprint, region: None, blueprint_text }).await?;
-    let hint = "\nRepeat this command to try again. For another blueprint, `bulkhead cell teardown c1` first.";
+    let hint = "\nRun this command again to retry. To use another blueprint, first run `bulkhead cell teardown c1`.";
     operation::watch(api, begun, wait, hint).await.map(drop)
 }
 
@@ -223,8 +227,8 @@ fn next_steps(home: &Home, all: &[Host]) -> String {
         format!("bulkhead --data {}", home.dir.display())
     };
     format!(
-        "\nS3 is at {}.\nKeep a copy of {} and {} elsewhere: without the first, no object can be read.\nNext: {sudo} account create --name NAME --email \
-         ADDRESS\n",
+        "\nS3 is available at {}.\nBack up {} and {} to another machine. Without the first file, no object can be \
+         decrypted.\nNext: {sudo} account create --name NAME --email ADDRESS\n",
         routers.collect::<Vec<_>>().join(", "),
         fleet_key.display(),
         ca_key.display()
