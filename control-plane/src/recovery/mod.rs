@@ -1,8 +1,10 @@
-//! Keeps the directory consistent with the cells: its identity, copies of it, and the comparison with the cells.
+//! Keeps the directory consistent with the cells, takes snapshots of it, and rebuilds it after data loss.
 //!
-//! Cells are the authority for what they hold. A lost directory is rebuilt from a copy and from the cells, or from the cells alone, and the highest epoch
-//! of an account wins. Invariant: until every known cell has answered or is written off, the directory is [on hold](crate::directory::read::is_on_hold). The control plane then
-//! deletes nothing, gives away no name, and resumes no operation.
+//! Cells are authoritative for the data that they store. A lost directory is rebuilt from the cells, optionally starting from a snapshot. If cells
+//! disagree about an account, the highest epoch wins.
+//!
+//! Invariant: the directory stays [on hold](crate::directory::read::is_on_hold) until every known cell has responded or been written off. During the
+//! hold, the control plane does not delete data, assign names or resume operations.
 
 pub mod api;
 pub mod apply;

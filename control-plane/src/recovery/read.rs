@@ -1,4 +1,4 @@
-//! Reads what a recovery compares, and finds the snapshots of the directory.
+//! Reads the directory records that a recovery compares with the cells, and lists snapshot files.
 
 use crate::directory::{
     format, keys,
@@ -9,13 +9,13 @@ use bulkhead_model::{AccessKeyId, AccountId, CellId, Timestamp};
 use bulkhead_replica::{Reader, StoreError};
 use std::{fs, path::Path, time::Duration};
 
-/// The age of the newest copy in a directory; `None` without one.
+/// The age of the newest snapshot in `dir`, if any.
 pub fn age(dir: &Path, now: Timestamp) -> Option<Duration> {
     let newest = times(dir).into_iter().max()?;
     Some(Duration::from_millis(now.0.saturating_sub(newest.0)))
 }
 
-/// When the copies in a directory were taken.
+/// The times of the snapshots in `dir`.
 pub fn times(dir: &Path) -> Vec<Timestamp> {
     let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
     let time = |name: std::ffi::OsString| {
@@ -46,8 +46,8 @@ pub fn owners_after(view: &dyn Reader, after: &str, max: usize) -> Result<Vec<(S
     })
 }
 
-/// Accounts that were written off with a cell, in the order of their ids after `after`, each with the bucket names that it held. Ends after `accounts_max`
-/// accounts, or with the account whose names make it `names_max` names.
+/// Lists a cell's written-off accounts and their bucket names, by id, starting after `after`. Stops once it has `accounts_max` accounts or at least
+/// `names_max` names.
 pub fn written_off_with(
     view: &dyn Reader,
     cell: &CellId,

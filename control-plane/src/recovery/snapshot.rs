@@ -1,11 +1,11 @@
-//! Snapshots of the directory: one file that any later build reads.
+//! The file format of directory snapshots. Every later build can read it.
 //!
 //! ```text
 //! one line of JSON ([`Header`]), then for each record:  family (1 byte), length of the key (4), key, length of the value (4), value
 //! at the end:  ff, number of records (8), SHA-256 of everything before (32)
 //! ```
-//! Numbers are big-endian. Keys and values are as the directory stores them, each value with its format version in front. A copy holds no secret. It lacks
-//! what routers and the API keep for a short time, and the identity, which is in the header.
+//! Numbers are big-endian. Keys and values are encoded as in the directory, and each value starts with its format version. The fleet id is in the
+//! header. A snapshot contains no secrets, and omits the short-lived records kept for routers and the API.
 
 use crate::directory::{
     command::recovery::ImportedRow,
@@ -28,12 +28,12 @@ const KIND: &str = "bulkhead directory";
 /// The format of the file, apart from that of its records.
 const FORMAT: u32 = 1;
 const END: u8 = 0xFF;
-/// Bytes of a header. A file without an early line break is no copy.
+/// The maximum header size. A file with a longer first line is not a snapshot.
 const HEADER_BYTES_MAX: u64 = 4 << 10;
 /// Bytes of a key or value: more than one command of the directory can hold.
 const FIELD_BYTES_MAX: u32 = 1 << 20;
 
-/// The first line of a copy.
+/// The first line of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     pub kind: String,
@@ -45,34 +45,34 @@ pub struct Header {
     pub taken: Timestamp,
 }
 
-/// Why a copy cannot be written or used.
+/// An error in writing or reading a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error("{}: {why}", file.display())]
     File { file: PathBuf, why: io::Error },
-    #[error("{} is no copy of a control plane's directory", file.display())]
+    #[error("{} is not a snapshot of the directory", file.display())]
     Foreign { file: PathBuf },
-    #[error("{} was written by build {build} in a newer format: use that build, or a later one", file.display())]
+    #[error("{} was written by build {build} in a newer format; use that build or a later one", file.display())]
     Newer { file: PathBuf, build: String },
-    #[error("{} is cut off or damaged: {why}. Use another snapshot", file.display())]
+    #[error("{} is truncated or damaged: {why}. Use another snapshot", file.display())]
     Damaged { file: PathBuf, why: String },
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("the directory has no identity yet: try again in a moment")]
+    #[error("the fleet id has not been created yet; try again in a moment")]
     NoFleet,
 }
 
 /// Writes a snapshot of one consistent state.
 ///
 /// # Errors
-/// When the state cannot be read, or the copy cannot be written.
+/// When the state cannot be read, or the snapshot cannot be written.
 pub fn write(view: &dyn Reader, build: &str, taken: Timestamp, to: &mut dyn Write) -> Result<(), SnapshotError> {
     let fleet = read::fleet(view)?.ok_or(SnapshotError::NoFleet)?.id;
-    // The build before can recover from a snapshot that has nothing of version 8.
+    // Older builds can read a snapshot that contains no records of version 8.
     let (kind, records) = (KIND.to_owned(), if has_version_8(view)? { format::V8 } else { format::V7 });
     let header = Header { kind, format: FORMAT, fleet, records, build: build.into(), taken };
     let mut sink = Hashing { to, hash: Sha256::new() };
-    let failed = |why| SnapshotError::File { file: "the copy".into(), why };
+    let failed = |why| SnapshotError::File { file: "the snapshot".into(), why };
     let line = serde_json::to_string(&header).expect("plain data with string keys");
     sink.write_all(format!("{line}\n").as_bytes()).map_err(failed)?;
     let mut count = 0_u64;
@@ -129,7 +129,7 @@ impl Write for Hashing<'_> {
     }
 }
 
-/// A copy whose every byte was checked.
+/// A snapshot whose checksum has been verified.
 #[derive(Debug)]
 pub struct DirectorySnapshot {
     file: PathBuf,
@@ -140,10 +140,10 @@ pub struct DirectorySnapshot {
 }
 
 impl DirectorySnapshot {
-    /// Reads a copy from beginning to end and checks it.
+    /// Reads and verifies a whole snapshot.
     ///
     /// # Errors
-    /// When it is something else, was written by a newer build, or is not whole.
+    /// When the file is not a snapshot, was written by a newer build, or is damaged.
     pub fn open(file: &Path) -> Result<Self, SnapshotError> {
         let (header, mut source) = begin(file, content(file)?)?;
         while source.row()?.is_some() {}
@@ -165,7 +165,7 @@ fn content(file: &Path) -> Result<BufReader<File>, SnapshotError> {
     File::open(file).map(BufReader::new).map_err(|why| SnapshotError::File { file: file.into(), why })
 }
 
-/// Reads the header of a copy. `file` is for errors.
+/// Reads the snapshot header. `file` is used in error messages.
 fn begin<R: BufRead>(file: &Path, mut from: R) -> Result<(Header, Source<R>), SnapshotError> {
     let failed = |why| SnapshotError::File { file: file.into(), why };
     let mut line = Vec::new();
@@ -204,14 +204,14 @@ impl<R: BufRead> Source<R> {
             return Ok(None);
         }
         if usize::from(family) >= FAMILIES.len() {
-            return Err(self.damaged("a record belongs to nothing that this build knows"));
+            return Err(self.damaged("a record has an unknown type"));
         }
         let (key, value) = (self.field()?, self.field()?);
         self.rows += 1;
         Ok(Some(ImportedRow { family, key, value }))
     }
 
-    /// Checks what comes behind the last record. Returns the checksum.
+    /// Verifies the trailer and returns the checksum.
     fn check_end(&mut self) -> Result<[u8; 32], SnapshotError> {
         let (count, computed) = (self.count.map(u64::from_be_bytes), self.hash.clone().finalize());
         let hash: [u8; 32] = self.plain()?;
@@ -219,7 +219,7 @@ impl<R: BufRead> Source<R> {
             return Err(self.damaged("its checksum does not match"));
         }
         let rest = self.from.fill_buf().map_err(|why| SnapshotError::File { file: self.file.clone(), why })?;
-        if rest.is_empty() { Ok(hash) } else { Err(self.damaged("there is more behind its end")) }
+        if rest.is_empty() { Ok(hash) } else { Err(self.damaged("there is extra data after the checksum")) }
     }
 
     fn field(&mut self) -> Result<Vec<u8>, SnapshotError> {
@@ -279,7 +279,7 @@ impl Iterator for Batches {
     }
 }
 
-/// Fuzz target: a copy without its end, which is put right, since no mutation would get behind the checksum.
+/// Fuzz target. Appends a valid trailer to the input, because mutations would otherwise never pass the checksum.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(input: &[u8]) {
     let file = Path::new("copy");
@@ -288,7 +288,7 @@ pub fn fuzz(input: &[u8]) {
     while let Ok(Some(ImportedRow { family, key, value })) = source.row() {
         write_row(&mut copy, family, [&key, &value]).expect("a vector takes everything");
     }
-    assert!(input.starts_with(&copy), "what was read is not what was there");
+    assert!(input.starts_with(&copy), "the parsed records differ from the input");
     copy.push(END);
     copy.extend_from_slice(&source.rows.to_be_bytes());
     copy.extend_from_slice(&Sha256::digest(&copy));
@@ -341,14 +341,14 @@ mod tests {
             DirectorySnapshot::open(&file).expect_err("not usable").to_string()
         };
         for length in [bytes.len() - 1, bytes.len() / 2, bytes.len() - 42] {
-            assert!(refused(&bytes[..length]).contains("cut off or damaged"), "{length}");
+            assert!(refused(&bytes[..length]).contains("truncated or damaged"), "{length}");
         }
         let mut flipped = bytes.clone();
         flipped[bytes.len() - 60] ^= 1;
         assert!(refused(&flipped).contains("damaged"));
-        assert!(refused(&[&bytes[..], b"x"].concat()).contains("behind its end"));
+        assert!(refused(&[&bytes[..], b"x"].concat()).contains("extra data"));
         for foreign in [&b""[..], b"{}\n", b"PNG", &bytes[1..]] {
-            assert!(refused(foreign).contains("is no copy"));
+            assert!(refused(foreign).contains("is not a snapshot"));
         }
         let records = |format: u8| format!("\"records\":{format}");
         let newer = String::from_utf8_lossy(&bytes).replacen(&records(format::V7), &records(format::NEWEST + 1), 1);

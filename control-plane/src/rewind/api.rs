@@ -1,4 +1,5 @@
-//! `/v1/accounts/{account}/undo-log`, `/restores` and `/timers`: takes an account back to a moment. Its cell has the undo log, decides, and does the work.
+//! `/v1/accounts/{account}/undo-log`, `/restores` and `/timers`: forwards rewind requests to the account's cell, which stores the undo log and
+//! performs the rewind.
 
 use super::endpoints;
 use crate::{

@@ -1,4 +1,4 @@
-//! Everything that carries an account's data out of its cell.
+//! Operations that copy an account's data out of its cell: moves, standbys, backups and bucket replication.
 
 pub mod backups;
 pub mod moves;

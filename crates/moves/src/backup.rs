@@ -1,11 +1,12 @@
-//! The pages that a cell gives to a backup: those of a copy, with a description of their objects that needs no knowledge of the index.
+//! The pages that a cell exports to a backup. Each is an ordinary page of a move, plus a catalogue of objects that can be read without knowing the
+//! index format.
 
 use crate::call::{Blob, Exported, Proof, Receipt};
 use bulkhead_model::{ClaimId, Timestamp};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// The beginning of the names under which backups follow an account.
+/// The prefix of the follower names that backups use.
 pub const FOLLOWER: &str = "backup ";
 
 /// The name under which a chain of backups follows an account's change feed.
@@ -46,7 +47,7 @@ pub struct Catalogue {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
     pub name: String,
-    /// Tells the bucket from earlier ones of its name. `None` if it is deleted.
+    /// Distinguishes the bucket from earlier buckets with the same name. `None` if it is deleted.
     pub claim: Option<ClaimId>,
     /// By key. `None` if the key has no current object.
     pub objects: Vec<(String, Option<Described>)>,
@@ -71,7 +72,7 @@ pub struct Described {
 pub enum ObjectKey {
     /// The object is older than encryption at rest.
     None,
-    /// The key from which those of its blobs are derived, wrapped by the [`BackupKey`].
+    /// The object's secret, from which its blob keys are derived, wrapped by the [`BackupKey`].
     Wrapped(String),
     /// Only its client has the key, or it was destroyed.
     Unknown,

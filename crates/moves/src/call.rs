@@ -1,6 +1,6 @@
-//! The calls of a mover to a cell, and their answers: postcard, sent to `POST /admin/v1/accounts/{account}/move`.
+//! Requests from a mover to a cell, and their responses. They are encoded with postcard and sent to `POST /admin/v1/accounts/{account}/move`.
 //!
-//! Every call may be repeated. Cells of another build read these, so variants are only added at the end.
+//! Every call is safe to retry. Add new variants only at the end, because cells running other builds decode these types.
 
 use crate::{
     Order, Presence,
@@ -30,9 +30,9 @@ pub fn cell_of(follower: &str) -> Option<CellId> {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
-    /// Answers [`Status`].
+    /// Returns [`Status`].
     Status,
-    /// Changes the account's presence. Answers [`Status`].
+    /// Changes the account's presence. Returns [`Status`].
     Order(Order, Terms),
     /// Keeps the account's change feed for a follower from now on, unless it is kept already.
     Follow {
@@ -41,20 +41,20 @@ pub enum Call {
     Unfollow {
         follower: String,
     },
-    /// Adds more rows to the digests of the account's buckets. Answers whether all are complete.
+    /// Adds more rows to the digests of the account's buckets. Returns whether all are complete.
     Sum,
-    /// Answers [`Exported`]: what a copy at this position needs next.
+    /// Returns [`Exported`]: what a copy at this position needs next.
     Export {
         follower: String,
         position: Bytes,
     },
-    /// Answers [`Receipt`].
+    /// Returns [`Receipt`].
     Import {
         began: Epoch,
         step: u64,
         page: Bytes,
     },
-    /// Answers [`Chunk`].
+    /// Returns [`Chunk`].
     ReadChunk {
         blob: u128,
         index: u32,
@@ -67,11 +67,11 @@ pub enum Call {
         index: u32,
         chunk: Chunk,
     },
-    /// Imports the page whose chunks this node has been given. Answers [`Status`].
+    /// Imports the page whose chunks this node has been given. Returns [`Status`].
     Commit {
         import: u64,
     },
-    /// Answers a page with the account's record and its keys, to try the way back.
+    /// Returns a page with the account's record and keys, to check that the account could be moved back.
     Sample,
     /// Opens such a page and compares it with the account, without storing anything.
     Try {
@@ -81,18 +81,18 @@ pub enum Call {
     AwaitUploads {
         epoch: Epoch,
     },
-    /// Answers [`Proof`].
+    /// Returns [`Proof`].
     Prove,
-    /// Reads the bytes of some more objects and parts. Answers where to go on, or nothing at the end, and how many bytes it has read.
+    /// Reads the next batch of objects and parts. Returns the next position (`None` at the end) and the number of bytes read.
     Inspect {
         from: Option<Bytes>,
     },
-    // From here on: cells of format 13.
+    // The following calls require index format 13.
     /// Like `Follow`, but the follower is never forgotten. A follower of [`crate::backup::follower`] replaces earlier ones.
     Pin {
         follower: String,
     },
-    /// Deletes a copy that has this step, without using up its epoch. Answers [`Status`].
+    /// Deletes a copy that has this step, without using up its epoch. Returns [`Status`].
     Forget {
         step: u64,
     },
@@ -101,24 +101,24 @@ pub enum Call {
         follower: String,
         position: Bytes,
     },
-    /// Answers [`Lag`].
+    /// Returns [`Lag`].
     Lag {
         position: Bytes,
     },
-    /// Stores a chunk that nothing references, and reads it back. Answers [`Chunk`].
+    /// Stores a chunk that nothing references, and reads it back. Returns [`Chunk`].
     Canary(Chunk),
-    /// Answers [`Holdings`].
+    /// Returns [`Holdings`].
     Holdings,
-    /// Deletes buckets and access keys from a copy. Answers [`Status`].
+    /// Deletes buckets and access keys from a copy. Returns [`Status`].
     Drop {
         buckets: Vec<String>,
         keys: Vec<AccessKeyId>,
     },
-    /// Answers [`Unsent`]: changes that a copy at this position lacks.
+    /// Returns [`Unsent`]: changes that a copy at this position lacks.
     Unsent {
         position: Bytes,
     },
-    /// Answers [`crate::backup::BackupPage`]. The feed keeps what comes after `stored`.
+    /// Returns [`crate::backup::BackupPage`]. The feed keeps what comes after `stored`.
     Back {
         follower: String,
         position: Bytes,
@@ -134,7 +134,7 @@ pub enum Call {
         lost: Vec<u128>,
         key: BackupKey,
     },
-    /// Makes an object of a backup the current one, unless its key was written at `began` or later. Answers [`Receipt`].
+    /// Makes an object of a backup the current one, unless its key was written at `began` or later. Returns [`Receipt`].
     PutBack {
         bucket: String,
         key: String,
@@ -142,16 +142,16 @@ pub enum Call {
         body: Option<Bytes>,
         began: Timestamp,
     },
-    /// Has the ARNs of the account's named keys keep their region, wherever it goes. `Pin` does this too.
+    /// Fixes the region in the ARNs of the account's KMS keys, so that it survives a move. `Pin` does this too.
     KeepRegion,
-    /// Answers the buckets, of any account, that have versions to replicate: [`crate::replication::Queue`]s.
+    /// Returns the buckets, of any account, that have versions to replicate: [`crate::replication::Queue`]s.
     Queues,
-    /// Answers the next versions of a queue: [`crate::replication::Queued`].
+    /// Returns the next versions of a queue: [`crate::replication::Queued`].
     Queued {
         queue: crate::replication::Queue,
         after: Bytes,
     },
-    /// Stores a replica. Answers [`Receipt`].
+    /// Stores a replica. Returns [`Receipt`].
     Deliver {
         replica: Bytes,
     },
@@ -163,13 +163,13 @@ pub enum Call {
     /// Moves the account's undo log.
     Undo(crate::undo::UndoCall),
     Damage(crate::damage::DamageCall),
-    /// The order `Activate` for a copy that may lack changes: see [`crate::Link::activate_outdated`]. Answers [`Status`].
+    /// The order `Activate` for a copy that may lack changes: see [`crate::Link::activate_outdated`]. Returns [`Status`].
     ActivateOutdated {
         began: Epoch,
         epoch: Epoch,
         terms: Terms,
     },
-    /// Replaces `PutBack`. Answers [`crate::backup::ObjectRestore`].
+    /// Replaces `PutBack`. Returns [`crate::backup::ObjectRestore`].
     RestoreObject(Box<crate::backup::RestoreObject>),
     /// Like `Order`, with the proof for deleting a copy. From format 14 on, `Order` and `Forget` delete only provisional copies.
     ProvenOrder {
@@ -182,14 +182,14 @@ pub enum Call {
         step: u64,
         proof: DiscardProof,
     },
-    /// Answers false if the cell has a copy that [`DiscardProof::Provisional`] does not cover.
+    /// Returns false if the cell has a copy that [`DiscardProof::Provisional`] does not cover.
     IsProvisional,
     /// Keeps, lists, merges or reads versions that a failover left behind.
     Rescue(crate::rescue::Call),
 }
 
 impl Call {
-    /// Whether cells know the call since they can move accounts. The others came with standbys and backups.
+    /// Whether every build that supports moves knows this call. The other calls were added with standbys and backups.
     pub fn is_of_moves(&self) -> bool {
         match self {
             Self::Status
@@ -245,7 +245,7 @@ pub struct Lag {
     pub oldest: Option<Timestamp>,
 }
 
-/// What the directory also knows of an account or its copy.
+/// The records of an account or copy that also exist in the directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holdings {
     pub account: HeldAccount,
@@ -255,18 +255,18 @@ pub struct Holdings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unsent {
     pub changes: Vec<bulkhead_model::api::control_plane::UnsentChange>,
-    /// Where to go on; `None` at the end.
+    /// Where to continue; `None` at the end.
     pub next: Option<Bytes>,
 }
 
 /// The details of an [`Order`]. Sent through the logs of cells: the format is frozen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
-    /// With `Prepare`: the source's name as a follower, for the way back.
+    /// For `Prepare`: the follower name with which the source keeps its copy up to date after the move.
     pub follower: String,
-    /// With `Activate`: claims on bucket names up to this one create no more buckets. The source may have released them.
+    /// For `Activate`: bucket name claims up to this one are invalid, because the source may have released them.
     pub claims: ClaimId,
-    /// With `Keep`: the entry of the target's feed from which on the kept copy follows.
+    /// For `Keep`: the first entry of the target's feed that the kept copy needs.
     pub served_from: u64,
 }
 
@@ -276,7 +276,7 @@ pub struct Status {
     pub presence: Presence,
     /// Pages that the copy has imported.
     pub step: u64,
-    /// How far the copy is. Only cells read this.
+    /// The copy's position. Opaque outside cells.
     pub position: Bytes,
     /// The entry of the source's feed that the copy needs next; `None` before its first page.
     pub read_to: Option<u64>,
@@ -303,7 +303,7 @@ pub struct Exported {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Receipt {
-    /// The page or object is stored, or another page was in its place.
+    /// The page or object was stored, or another page was already imported for this step.
     Imported(Status),
     /// The node waits for the chunks of these blobs, and then for [`Call::Commit`].
     Needs { import: u64, blobs: Vec<Blob> },
@@ -318,7 +318,7 @@ pub struct Blob {
 }
 
 impl Blob {
-    /// How many chunks of these blobs may be on their way at once.
+    /// How many chunks of these blobs may be in transit at once.
     pub fn at_once(blobs: &[Self]) -> usize {
         let largest = blobs.iter().map(|blob| blob.len.min(blob.chunk_bytes.into())).max().unwrap_or(0);
         let fitting = usize::try_from(CHUNK_BYTES_AT_ONCE / largest.max(1)).unwrap_or(usize::MAX);
@@ -337,7 +337,7 @@ impl Blob {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chunk {
     pub bytes: Bytes,
-    /// Guards the bytes on their way.
+    /// Detects corruption in transit.
     pub checksum: u64,
 }
 
@@ -380,7 +380,8 @@ impl Proof {
         let rows = |digest: Option<&Digest>| digest.map_or(0, |digest| digest.rows);
         let differs = |what: &str, own, other| {
             let (here, there) = (rows(own), rows(other));
-            (own != other).then(|| format!("the digests of {what} differ, with {here} rows and {there} in the copy"))
+            (own != other)
+                .then(|| format!("the checksums of {what} differ (rows: {here} in the original, {there} in the copy)"))
         };
         differs("the account's settings, users and keys", Some(&self.account), Some(&copy.account)).or_else(|| {
             let mut names = self.buckets.keys().chain(copy.buckets.keys());
@@ -392,10 +393,10 @@ impl Proof {
 /// Why a call or a step of a move failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Failure {
-    /// Another try may succeed.
+    /// A retry may succeed.
     #[error("{0}")]
     Transient(String),
-    /// The move cannot go on.
+    /// Retrying will not help.
     #[error("{0}")]
     Permanent(String),
 }

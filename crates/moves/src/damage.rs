@@ -40,9 +40,9 @@ pub struct ChunkName {
 /// Variants are only added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DamageCall {
-    /// Answers the chunk, or `None` if the cell certainly has no intact copy.
+    /// Returns the chunk, or `None` if the cell certainly has no intact copy.
     Read(ChunkName),
-    /// Answers for each name the id of its blob in this page of a backup, or `None`.
+    /// Returns for each name the id of its blob in this page of a backup, or `None`.
     FindInPage { page: Bytes, names: Vec<ChunkName> },
     /// Stores a lost chunk again under its old id.
     Write { id: (u128, u32), name: ChunkName, chunk: Chunk },

@@ -1,6 +1,6 @@
-//! Deleting a copy of an account. A cell does that only for a [`DiscardProof`], and this module obtains one.
+//! Obtains the [`DiscardProof`] that a cell requires before it deletes a copy of an account.
 //!
-//! Equal digests show that two cells have the same rows, not that either can read its chunks. So the cell that serves the account reads all of them
+//! Equal digests show that two cells have the same index rows, but not that their chunks are readable. The serving cell therefore reads all chunks
 //! before a complete copy is deleted.
 
 use crate::{
@@ -20,7 +20,7 @@ pub const RESTORE_FOLLOWER: &str = "restore";
 pub enum DiscardProof {
     /// The copy never became complete, or was made from a backup. The cell checks this itself.
     Provisional,
-    /// The account was deleted for good at this epoch. Does not cover a copy that began later.
+    /// The account was deleted permanently at this epoch. Does not cover a copy that began later.
     Tombstone { epoch: Epoch },
     /// This cell serves the account at this epoch, and has read all of its bytes. Does not cover a copy that began later.
     Verified { cell: CellId, epoch: Epoch },
@@ -46,7 +46,7 @@ impl Verification {
         step.map_err(|why| {
             let (copy, home) = (&copy.cell, &home.cell);
             Failure::Transient(format!(
-                "the copy in cell {copy} stays until cell {home} has read the whole account: {why}"
+                "the copy in cell {copy} is kept until cell {home} has verified all of the account's data: {why}"
             ))
         })
     }
@@ -91,7 +91,7 @@ pub async fn served_epoch(home: &Link) -> Result<Epoch, Failure> {
 /// Deletes the copy `began`, or an earlier one. No copy can begin at that epoch afterwards.
 ///
 /// # Errors
-/// When the cell refuses the proof, or does not confirm. The same holds below.
+/// When the cell refuses the proof, or does not confirm. The same applies to the functions below.
 pub async fn up_to(copy: &Link, began: Epoch, proof: DiscardProof) -> Result<(), Failure> {
     let order = Order::Discard { began };
     let proven = Call::ProvenOrder { order, terms: Terms::default(), proof };

@@ -1,4 +1,5 @@
-//! The copy that a source keeps after a move: it follows the account, so that the move can be undone, and is deleted after an inspection.
+//! The copy that stays in the source cell after a move. It receives changes so that the move can be undone, and is deleted only after the new cell's
+//! data is verified.
 
 use crate::{
     Link, Pace,
@@ -8,7 +9,7 @@ use crate::{
 use bulkhead_model::Epoch;
 use bytes::Bytes;
 
-/// Carries one page from the account's `home` to the copy `began`. Returns whether that has caught up.
+/// Transfers one page from the account's `home` to the copy `began`. Returns whether that has caught up.
 ///
 /// # Errors
 /// [`Failure::Permanent`] when the copy cannot follow any more.
@@ -21,7 +22,7 @@ pub async fn follow(home: &Link, copy: &Link, began: Epoch, pace: &Pace) -> Resu
     Ok(moved.has_caught_up)
 }
 
-/// Has the account's `home` read some more of its bytes. Returns where to go on; `None` when it has found everything.
+/// Has the account's `home` read some more of its bytes. Returns where to continue; `None` when it has found everything.
 ///
 /// # Errors
 /// When something cannot be read.

@@ -1,9 +1,10 @@
-//! The protocol by which an account moves from one cell to another while it works. Standbys, backups and replicas travel in the same way.
+//! The protocol for moving a live account between cells. Standbys, backups and bucket replication use it too.
 //!
-//! Cells have no connections to each other, so a [`Mover`] carries everything between them. It keeps nothing that matters: the directory has the [`Move`],
-//! each cell has the account's [`Presence`], and the target knows how far its copy is. So a mover may die at any point, and two may run at once.
+//! Cells never connect to each other, so a [`Mover`] relays all data. The mover has no durable state: the directory stores the [`Move`], each cell
+//! stores the account's [`Presence`], and the target stores the copy's progress. A mover can therefore crash at any point, and two can safely run at
+//! once.
 //!
-//! Invariants: at most one cell serves an account. No clock takes part in a decision. Must not know what the pages that it carries contain.
+//! Invariants: at most one cell serves an account, and this never depends on a clock. This crate must treat pages as opaque.
 
 pub mod backup;
 pub mod call;

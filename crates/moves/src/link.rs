@@ -115,7 +115,7 @@ impl Link {
     async fn send<A: DeserializeOwned>(&self, node: usize, call: &Call, patience: Duration) -> Result<A, Failure> {
         let sent = async {
             let address = node.checked_rem(self.nodes.len()).map(|at| self.nodes[at]);
-            let address = address.ok_or_else(|| Failure::Permanent("it has no nodes".into()))?;
+            let address = address.ok_or_else(|| Failure::Permanent("the cell has no nodes".into()))?;
             let request =
                 self.client.request(Method::POST, address, &call::path(self.account), full(call::encode(call)));
             let request = request.map_err(|error| Failure::Permanent(error.to_string()))?;
@@ -124,7 +124,7 @@ impl Link {
             match answer.status() {
                 StatusCode::OK => call::decode::<Result<A, Failure>>(answer.body())?,
                 StatusCode::NOT_FOUND => {
-                    Err(Failure::Permanent("its build cannot move accounts: upgrade its nodes".into()))
+                    Err(Failure::Permanent("the cell's build does not support moves; upgrade its nodes".into()))
                 }
                 status => Err(Failure::Transient(format!("{status}: {}", String::from_utf8_lossy(answer.body())))),
             }

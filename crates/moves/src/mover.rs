@@ -1,4 +1,4 @@
-//! Does what the step of a move asks for, and tells the directory.
+//! Performs the current step of a move and records the result in the directory.
 
 use crate::{
     Event, Link, Move, Order, Pace, Presence, Step,
@@ -31,17 +31,17 @@ pub struct Mover {
     /// The copy as it was last seen. `None` until this mover has prepared both cells, and after a failure.
     copy: Option<Status>,
     undo: UndoCopier,
-    /// Whether the copy has had all of the account's rows once.
+    /// Whether the initial copy of the rows is complete.
     has_rows: bool,
     /// Whether tenants kept one of the cells busy during the last page.
     is_busy: bool,
-    /// Whether the digests are complete and the way back was tried.
+    /// Whether the digests are complete and the check that the account could be moved back has passed.
     is_rehearsed: bool,
     /// The longest round of catching up after which the source is fenced.
     last_round: Duration,
     /// When this mover began to hold up the account's requests.
     held_since: Option<Instant>,
-    /// How long that took, once the target serves.
+    /// How long requests were paused. Set once the target serves the account.
     pause: Option<Duration>,
     /// How long the last round of catching up took.
     round: Option<Duration>,
@@ -78,7 +78,7 @@ impl Mover {
     /// Does the next piece of work, and returns the move as it is then. Called until the move has ended.
     ///
     /// # Errors
-    /// When the work is to be tried again. A move that cannot go on is given up in the directory, which is no error.
+    /// When the step should be retried. A permanent failure is recorded in the directory instead of being returned.
     pub async fn advance(&mut self, now: &Move, directory: &dyn Directory) -> Result<Move, Failure> {
         let retreat = |gives_up| directory.record(now.epoch, Event::Retreat { gives_up });
         let next = match &now.step {
@@ -96,11 +96,10 @@ impl Mover {
                     Ok(()) => directory.record(now.epoch, Event::Switch).await,
                     Err(Failure::Permanent(why)) => retreat(Some(why)).await,
                     Err(Failure::Transient(why)) => {
-                        tracing::warn!(from = %now.from, to = %now.to, why, "the source of a move serves again, and is fenced anew later");
+                        tracing::warn!(from = %now.from, to = %now.to, why, "cutover failed and will be retried; the source cell resumes serving the account");
                         let is_last = now.retreats() + 1 >= FENCES_MAX;
                         retreat(
-                            is_last
-                                .then(|| format!("{FENCES_MAX} tries to switch have failed, the last because {why}")),
+                            is_last.then(|| format!("cutover failed after {FENCES_MAX} attempts; last error: {why}")),
                         )
                         .await
                     }
@@ -127,7 +126,7 @@ impl Mover {
 
     fn cells(&self, now: &Move) -> Result<(Link, Link), Failure> {
         let link = |link: &Option<Link>, cell| {
-            link.clone().ok_or_else(|| Failure::Permanent("it is written off".into()).of(cell))
+            link.clone().ok_or_else(|| Failure::Permanent("the cell has been written off".into()).of(cell))
         };
         Ok((link(&self.source, &now.from)?, link(&self.target, &now.to)?))
     }
@@ -143,7 +142,7 @@ impl Mover {
         Ok(true)
     }
 
-    /// Carries one page. Returns whether the source can be fenced.
+    /// Transfers one page. Returns whether the source can be fenced.
     async fn copy(&mut self, now: &Move) -> Result<bool, Failure> {
         let (source, target) = self.cells(now)?;
         let status = match self.copy.take() {
@@ -157,15 +156,15 @@ impl Mover {
                 status
             }
         };
-        // Once it has caught up, a copy that paused would never do so again.
+        // Stop throttling after the initial copy, or the copy might never catch up again.
         let feed_end = if self.is_busy && !self.has_rows { Some(source.status().await?.feed_end) } else { None };
         let began = self.pace.clock.now();
-        // Records share the bytes of the copy's objects. So they come after the first copy, and before the page that replaces those objects.
+        // Undo records share blobs with the copy's objects, so they are sent after the initial copy and before the page that replaces those objects.
         let has_records =
             if self.has_rows { self.undo.pages((&source, &target), now.began, &self.pace).await } else { Ok(false) };
         let moved = transfer::page((&source, &target), now.began, status, Some(&self.pace)).await?;
         let took = self.pace.clock.now() - began;
-        // A copy that paused while it is behind the account's writes could fall behind for good.
+        // A copy that paused while it is behind the account's writes could fall behind permanently.
         let has_all_changes = feed_end.is_some() && moved.status.read_to >= feed_end;
         (self.copy, self.is_busy) = (Some(moved.status), moved.is_busy);
         self.has_rows |= moved.has_caught_up;
@@ -199,7 +198,7 @@ impl Mover {
         for failure in source.call_all(&Call::AwaitUploads { epoch: now.epoch }, UPLOADS_AWAITED * 2).await {
             // The fence ends the uploads on that node, and their clients repeat them.
             if let Err(error) = failure {
-                tracing::info!(%error, "a node did not wait for its uploads");
+                tracing::info!(%error, "a node did not wait for uploads in progress before the cutover");
             }
         }
         source.order(Order::Fence { epoch: now.epoch }, Terms::default()).await?;
@@ -216,7 +215,7 @@ impl Mover {
         if (own.presence, copy.presence) != (Presence::Fenced { epoch: now.epoch }, Presence::Copy { began: now.began })
         {
             return Err(Failure::Transient(format!(
-                "at the source {}, and at the target {}",
+                "unexpected state during cutover (source: {}; target: {})",
                 own.presence, copy.presence
             )));
         }
@@ -243,11 +242,11 @@ impl Mover {
     }
 }
 
-/// Has the target begin its copy, and the source keep its feed before the first page is read.
+/// Creates the copy in the target, and enables the source's change feed before the first page is read.
 async fn prepare(source: &Link, target: &Link, now: &Move) -> Result<Status, Failure> {
     let order = Order::Prepare { began: now.began, keeps: now.keeps };
     let status = target.order(order, Terms { follower: source.follower(), ..Terms::default() }).await?;
-    // A copy that has read the feed must not follow anew: if its follower has expired, entries are missing.
+    // Do not register the follower again once it has read the feed. If it has expired, that would hide missing entries.
     if status.read_to.is_none() {
         source.call::<()>(&Call::Follow { follower: target.follower() }).await?;
     }
@@ -255,7 +254,7 @@ async fn prepare(source: &Link, target: &Link, now: &Move) -> Result<Status, Fai
     Ok(status)
 }
 
-/// Works on the digests of both cells. Once they are complete, tries the way back and returns true.
+/// Advances the digest computation in both cells. When it is complete, checks that the account could be moved back and returns true.
 async fn rehearse(source: &Link, target: &Link) -> Result<bool, Failure> {
     if try_join(source.call(&Call::Sum), target.call(&Call::Sum)).await? != (true, true) {
         return Ok(false);

@@ -1,4 +1,4 @@
-//! The presence of an account in one cell, and the orders that change it. Pure.
+//! The state of an account in one cell (its *presence*), and the orders that change it. Pure.
 //!
 //! ```text
 //!            Prepare          Activate             Fence
@@ -7,7 +7,7 @@
 //!     └─── Discard ────┘  └────────────── Keep ───────────────┘
 //! ```
 //!
-//! Each order names an epoch of the account, and every move ends with a higher one. So an order that comes twice or late changes nothing.
+//! Each order specifies an epoch of the account, and every move increases the epoch. Duplicate or delayed orders therefore have no effect.
 
 use bulkhead_model::Epoch;
 use serde::{Deserialize, Serialize};
@@ -24,14 +24,14 @@ pub enum Presence {
     #[error("the account is fenced at epoch {epoch}")]
     Fenced { epoch: Epoch },
     /// Only imports change the account. `began` is the account's epoch when the copy began, and tells it from earlier copies.
-    #[error("the cell has a copy of the account, begun at epoch {began}")]
+    #[error("the cell has a copy of the account, created at epoch {began}")]
     Copy { began: Epoch },
 }
 
 /// Sent through the logs of cells: the format is frozen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Order {
-    /// The target begins a copy. It goes on from the copy `keeps` if it has that one, and else from nothing.
+    /// The target starts a copy. It reuses the copy `keeps` if that exists, and otherwise starts empty.
     Prepare { began: Epoch, keeps: Option<Epoch> },
     /// The source stops serving this epoch.
     Fence { epoch: Epoch },

@@ -1,4 +1,4 @@
-//! Replication by bucket: the versions that wait in a cell, and their way to another bucket.
+//! Bucket replication: queues of pending versions, and their delivery to destination buckets.
 
 use crate::{
     Link, Pace,
@@ -43,7 +43,7 @@ pub enum Outcome {
     Dropped,
 }
 
-/// Carries one replica, with its chunks. May be repeated.
+/// Transfers one replica, with its chunks. Safe to retry.
 ///
 /// # Errors
 /// [`Failure::Permanent`] when the destination refuses it.

@@ -1,6 +1,6 @@
-//! Rescues the versions that a failover left behind: copies them from the deposed cell into a hidden bucket of the account in the cell that serves it.
+//! Preserves unsent writes after a failover, by copying them from the previous cell to a hidden bucket in the account's new cell.
 //!
-//! Every call may be repeated. Cells of another build read these types, so variants are only added at the end.
+//! Every call is safe to retry. Add new variants only at the end, because cells running other builds decode these types.
 
 use crate::{
     Link, Pace,
@@ -15,19 +15,19 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
-    /// To the deposed cell. Answers [`Candidates`].
+    /// To the deposed cell. Returns [`Candidates`].
     Candidates { from: Search, failed_over: Option<Timestamp> },
-    /// To the serving cell. Answers the [`Candidate`]s that it lacks, or has with weaker locks.
+    /// To the serving cell. Returns the [`Candidate`]s that it lacks, or has with weaker locks.
     Lacking(Vec<Candidate>),
-    /// To the deposed cell. Answers what [`Call::Store`] needs for the candidate with this summary.
+    /// To the deposed cell. Returns what [`Call::Store`] needs for the candidate with this summary.
     Read { summary: Bytes },
-    /// To the serving cell. Answers [`call::Receipt`].
+    /// To the serving cell. Returns [`call::Receipt`].
     Store { version: Bytes },
-    /// Answers the next kept versions as `(Vec<KeptVersion>, has_more)`, in the order of their ids.
+    /// Returns the next kept versions as `(Vec<KeptVersion>, has_more)`, in the order of their ids.
     List { after: String },
     /// Moves a kept version into its bucket. Fails permanently if that is not possible.
     Merge { id: String, allow_sse_s3: bool },
-    /// Answers a [`call::Chunk`] with the decrypted bytes of a kept version that begin at `offset`.
+    /// Returns a [`call::Chunk`] with the decrypted bytes of a kept version that begin at `offset`.
     Download { id: String, offset: u64 },
 }
 

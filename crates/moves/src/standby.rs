@@ -1,4 +1,4 @@
-//! A standby: a copy in another region that follows an account for good, and is compared with it.
+//! Updates and verifies a standby, which is a permanent copy of an account in another region.
 
 use crate::{
     Link, Order, Pace, Presence,
@@ -8,10 +8,10 @@ use crate::{
 };
 use bulkhead_model::Epoch;
 
-/// Has the cell begin the copy `began`, or go on with the one that it has. Both cells then keep their feeds for good.
+/// Creates or resumes the copy `began`. Both cells then keep their change feeds indefinitely.
 ///
 /// # Errors
-/// When a cell does not confirm. The same holds below.
+/// When a cell does not confirm. The same applies to the functions below.
 pub async fn prepare(home: &Link, copy: &Link, began: Epoch) -> Result<Status, Failure> {
     let keeps = match copy.status().await?.presence {
         Presence::Copy { began } => Some(began),
@@ -19,9 +19,9 @@ pub async fn prepare(home: &Link, copy: &Link, began: Epoch) -> Result<Status, F
     };
     let terms = Terms { follower: home.follower(), ..Terms::default() };
     let status = copy.order(Order::Prepare { began, keeps }, terms).await?;
-    // The copy's own feed keeps its digests, and is the way back.
+    // The copy needs its own change feed to maintain digests and to allow a failback.
     copy.call::<()>(&Call::Pin { follower: home.follower() }).await?;
-    // A copy that has read the feed must not follow anew: if its follower is gone, entries are missing.
+    // Do not register the follower again once it has read the feed. If it has expired, that would hide missing entries.
     if status.read_to.is_none() {
         home.call::<()>(&Call::Pin { follower: copy.follower() }).await?;
     }
@@ -44,7 +44,7 @@ pub struct Followed {
     pub is_proven: bool,
 }
 
-/// Carries one page. With `proves`, compares the digests if the copy has everything then.
+/// Transfers one page. With `proves`, compares the digests if the copy has everything then.
 ///
 /// # Errors
 /// [`Failure::Permanent`] when the feed no longer has what the copy needs, or the copy differs.
@@ -81,10 +81,10 @@ pub async fn follow(
     Ok(followed)
 }
 
-/// Has the cell store bytes and read them back. So an idle account's standby shows that it could take a write.
+/// Writes a test chunk and reads it back, to check that even an idle standby can accept writes.
 pub async fn canary(copy: &Link, sent: Chunk) -> Result<(), Failure> {
     if copy.call::<Chunk>(&Call::Canary(sent.clone())).await? == sent {
         return Ok(());
     }
-    Err(Failure::Transient("the canary came back with other bytes".into()).of(&copy.cell))
+    Err(Failure::Transient("a test write to the standby was read back with different contents".into()).of(&copy.cell))
 }

@@ -1,4 +1,4 @@
-//! A move as the directory has it, and the events that advance it. Pure.
+//! The state machine of a move, as stored in the directory. Pure.
 //!
 //! ```text
 //!          Fence           Switch             Finish
@@ -20,7 +20,7 @@ pub struct Move {
     pub began: Epoch,
     /// The epoch at which the source serves, or is to serve again. The target gets the next one.
     pub epoch: Epoch,
-    /// The copy that the target has kept from an earlier move, and from which this one goes on.
+    /// The copy that the target has kept from an earlier move, and from which this one continues.
     pub keeps: Option<Epoch>,
     pub step: Step,
 }
@@ -35,11 +35,11 @@ pub enum Step {
     Switched {
         claims: ClaimId,
     },
-    /// The account stays with the source, which may not know that yet. The move goes on, unless there is a reason to give it up.
+    /// The account stays in the source, which may still be fenced. The move is retried unless `gives_up` is set.
     Resuming {
         gives_up: Option<String>,
     },
-    /// `pause_ms` is unknown if another mover has finished than the one that fenced.
+    /// `pause_ms` is unknown if the mover changed during the cutover.
     Done {
         pause_ms: Option<u64>,
     },
@@ -53,9 +53,9 @@ pub enum Step {
 pub enum Event {
     /// The source is about to be fenced.
     Fence,
-    /// The source is fenced, and the target equals it. This is the decision.
+    /// Commits the cutover: the source is fenced and the target matches it.
     Switch,
-    /// The opposite decision.
+    /// Aborts the cutover, or the whole move if `gives_up` is set.
     Retreat { gives_up: Option<String> },
     /// The source serves again.
     Resumed,
@@ -69,7 +69,8 @@ impl Move {
         Self { from, to, began: epoch, epoch, keeps, step: Step::Copying }
     }
 
-    /// The move after an event of somebody who saw it at epoch `seen`; `None` if the event is late or illegal. `claims` is the directory's last claim.
+    /// Applies an event from a caller that observed epoch `seen`. Returns `None` if the event is stale or invalid. `claims` is the latest bucket name
+    /// claim.
     pub fn after(&self, seen: Epoch, event: Event, claims: ClaimId) -> Option<Self> {
         if seen != self.epoch {
             return None;
@@ -100,8 +101,8 @@ impl Move {
         }
     }
 
-    /// The home that routers are told; `None` while they keep the last one. A source that was never fenced serves on until it hears of its new epoch, so that
-    /// epoch is published only afterwards.
+    /// The cell and epoch to publish to routers, or `None` to keep the current route. An unfenced source serves its old epoch until it receives the
+    /// new one, so the new epoch is published only after that.
     pub fn published(&self) -> Option<(&CellId, Epoch)> {
         (!matches!(self.step, Step::Resuming { .. })).then(|| self.home())
     }
@@ -110,7 +111,7 @@ impl Move {
         matches!(self.step, Step::Done { .. } | Step::Failed { .. })
     }
 
-    /// How often the source had to serve again.
+    /// The number of aborted cutovers.
     pub fn retreats(&self) -> u64 {
         self.epoch.0.saturating_sub(self.began.0) / 2
     }

@@ -1,4 +1,4 @@
-//! Carries one page, with the chunks that it needs, from the cell that has an account to the cell that has a copy.
+//! Transfers one page and its chunks from an account's cell to a copy.
 
 use crate::{
     Link, Presence,
@@ -10,7 +10,7 @@ use bulkhead_service::env::Clock;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::time::Duration;
 
-/// How fast a mover may work.
+/// The rate limit of a mover.
 #[derive(Debug, Clone)]
 pub struct Pace {
     pub clock: Clock,
@@ -18,12 +18,12 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// The least time that so many bytes may take.
+    /// The minimum time for transferring `bytes`.
     pub fn of(&self, bytes: u64) -> Duration {
         Duration::from_micros(bytes.saturating_mul(1_000_000) / self.bytes_per_second.max(1))
     }
 
-    /// Gives way to tenants after work that took so long.
+    /// Pauses in proportion to `took`, to leave capacity for tenants.
     pub async fn give_way(&self, took: Duration) {
         tokio::time::sleep((took * BUSY_PAUSE_FACTOR).min(BUSY_PAUSE_MAX)).await;
     }
@@ -38,7 +38,7 @@ pub struct Transferred {
     pub is_busy: bool,
 }
 
-/// Brings the copy `began` one page further than `status` says. Without a `pace` it goes as fast as it can.
+/// Transfers the page after `status` to the copy `began`. Without a `pace` there is no rate limit.
 ///
 /// # Errors
 /// When a cell fails or refuses. The copy is then as before, or one page further.

@@ -1,6 +1,6 @@
-//! Carries an account's undo log to the target of a move.
+//! Copies an account's undo log to the target of a move.
 //!
-//! The log only grows at its end, so it is copied in the order of time while the account is served. The fence carries the last records.
+//! The log is append-only, so it is copied in time order while the account stays online. The last records are copied during the cutover.
 
 use crate::{
     Link, Pace,
@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 /// Cells of other builds read these, so variants are only added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UndoCall {
-    /// Answers [`UndoStatus`].
+    /// Returns [`UndoStatus`].
     Status,
-    /// Answers [`UndoExported`]: the records that a copy at this position needs next.
+    /// Returns [`UndoExported`]: the records that a copy at this position needs next.
     Export { position: Bytes },
-    /// Answers [`crate::call::Receipt`]. A page that does not continue the copy's log is ignored.
+    /// Returns [`crate::call::Receipt`]. A page that does not continue the copy's log is ignored.
     Import { began: Epoch, page: Bytes },
     /// Tells the fenced source that the target serves with the log at this position. The source then keeps its records for a move back.
     Keep { position: Bytes },
@@ -32,7 +32,7 @@ pub struct UndoStatus {
     pub is_supported: bool,
     /// Whether the account's log is switched on and has records.
     pub has_records: bool,
-    /// How far a copy's log is. Only cells read this.
+    /// The copy's position. Opaque outside cells.
     pub position: Bytes,
 }
 
@@ -70,11 +70,11 @@ impl UndoCopier {
         if !has_records {
             return Ok(());
         }
-        let why = format!("cell {} has nodes of a build that cannot move undo logs: upgrade them", older.cell);
+        let why = format!("some nodes of cell {} run a build that cannot move undo logs; upgrade them", older.cell);
         Err(explained(source, Failure::Permanent(why)))
     }
 
-    /// Carries pages until the copy has caught up, or the rows must have their turn. Returns whether it has caught up.
+    /// Transfers pages until the copy has caught up, or the rows must have their turn. Returns whether it has caught up.
     pub async fn pages(&mut self, cells: (&Link, &Link), began: Epoch, pace: &Pace) -> Result<bool, Failure> {
         for _ in 0..UNDO_PAGES_PER_ROUND {
             if self.page(cells, began, Some(pace)).await? {
@@ -84,7 +84,7 @@ impl UndoCopier {
         Ok(false)
     }
 
-    /// Carries one page. Returns whether the copy has all records that the source had when it was asked.
+    /// Transfers one page. Returns whether the copy has all records that the source had when it was asked.
     pub async fn page(&mut self, cells: (&Link, &Link), began: Epoch, pace: Option<&Pace>) -> Result<bool, Failure> {
         let (source, target) = cells;
         if self.position.is_none() {

@@ -1,8 +1,8 @@
-//! A model of one move, checked in every order of its steps: one account with two keys, two clients, two routers with old tables, two cells, the directory,
-//! and two movers that crash. The cells' presences and the directory's steps are the product's own code.
+//! Model-checks every interleaving of one move. The model has one account with two keys, two clients, two routers with stale tables, two cells, the
+//! directory, and two movers that can crash. It uses the production state machines of the cells and the directory.
 //!
-//! A call may arrive at any time or never, and those around the decision again and again. An operation takes effect at one instant between its request and its
-//! answer, so histories are linearizable if every read returns the last write that any cell has applied.
+//! Calls may be delayed or lost, and calls around the cutover may be duplicated. Each operation takes effect atomically between its request and
+//! response, so a history is linearizable if every read returns the latest write applied by any cell.
 
 use bulkhead_model::{ClaimId, Epoch};
 use bulkhead_moves::{Event, Move, Order, Presence, Step};

@@ -1,4 +1,6 @@
-//! Pages and objects for whose chunks this node waits. In memory only: if they are lost, they are sent again and their chunks are garbage.
+//! Tracks imports of pages and objects that are waiting for their chunks.
+//!
+//! This state is kept only in memory. After a restart the control plane resends the import, and the orphaned chunks are garbage-collected.
 
 use super::{error::MoveError, objects::Recipher};
 use bulkhead_cell_index::{bytes::chunk_count, command::Command, epochs::BlobLease, record::BlobId};
@@ -12,7 +14,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// By account, and by a random number.
+/// Pending imports, keyed by account and a random import number.
 #[derive(Default)]
 pub struct Arrivals(Mutex<BTreeMap<(AccountId, u64), Arrival>>);
 
@@ -20,7 +22,7 @@ pub struct Arrival {
     pub command: Command,
     /// Keep the chunks from being freed until the command has its outcome.
     pub leases: Vec<BlobLease>,
-    /// Set if the chunks get another key here.
+    /// Set if the chunks must be re-encrypted.
     pub recipher: Option<Arc<Recipher>>,
     blobs: Vec<Expected>,
     touched: Instant,
@@ -31,7 +33,7 @@ struct Expected {
     own: BlobId,
     /// All chunks before this one are stored.
     stored_to: u32,
-    /// The stored ones behind it. Chunks come almost in order, so these are few.
+    /// Chunks stored out of order, after `stored_to`. There are usually few.
     ahead: BTreeSet<u32>,
 }
 
@@ -60,10 +62,10 @@ impl Arrivals {
         Ok(())
     }
 
-    /// The blob that a chunk of `len` bytes belongs to, and how the chunk gets another key.
+    /// Returns the blob that a chunk of `len` bytes belongs to, and its re-encryption keys if any.
     ///
     /// # Errors
-    /// When no such chunk is expected. The same holds below.
+    /// When no such chunk is expected. The same applies to the functions below.
     pub fn blob(
         &self,
         account: AccountId,
@@ -78,7 +80,7 @@ impl Arrivals {
             if fits {
                 Ok((*own, arrival.recipher.clone()))
             } else {
-                Err(MoveError::BadChunk("a chunk has another length than its blob says"))
+                Err(MoveError::BadChunk("the length of a chunk does not match its blob"))
             }
         })
     }
@@ -114,14 +116,14 @@ impl Arrivals {
         self.stored(account, number, place, now).map(|()| blob)
     }
 
-    /// Takes a page all of whose chunks are durable or skipped.
+    /// Removes and returns a page once all of its chunks are durable or skipped.
     pub fn take(&self, account: AccountId, number: u64) -> Result<Arrival, MoveError> {
         let mut all = self.0.lock();
         let arrival = all.get(&(account, number)).ok_or(MoveError::NoArrival)?;
         let is_whole =
             |blob: &Expected| u64::from(blob.stored_to) == chunk_count(blob.source.len, blob.source.chunk_bytes);
         if !arrival.blobs.iter().all(is_whole) {
-            return Err(MoveError::BadChunk("chunks of the page are missing"));
+            return Err(MoveError::BadChunk("some chunks of the page have not been received"));
         }
         all.remove(&(account, number)).ok_or(MoveError::NoArrival)
     }

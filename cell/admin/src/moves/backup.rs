@@ -1,4 +1,4 @@
-//! Gives pages to a backup and takes them back. Their secrets are sealed with the backup's own key, so that another fleet can open them.
+//! Exports pages to a backup and imports them during a restore. Secrets are encrypted with the backup's key, so that another fleet can restore them.
 
 use super::{Moves, error::MoveError, export::Parcel, secrets::TransferKey};
 use bulkhead_cell_index::{

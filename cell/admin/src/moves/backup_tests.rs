@@ -1,4 +1,4 @@
-//! The cell's part in a backup and in the restore of objects, on an index of one node and three chunk stores in memory.
+//! Tests of backups and object restores, using a single-node index and three in-memory chunk stores.
 
 use super::Moves;
 use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form, get, open_node, until};

@@ -1,4 +1,4 @@
-//! Why a call of a mover fails, and whether the move can go on.
+//! Errors of transfer calls, classified as transient or permanent.
 
 use bulkhead_cell_chunks::{GetError, PutError};
 use bulkhead_cell_index::{command::Refusal, format::FormatError, index::SubmitError};
@@ -9,41 +9,42 @@ use bulkhead_service::env::BlockingError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum MoveError {
-    #[error("not all of its nodes are known to run a build that can do this: `bulkhead rollout status`")]
+    #[error("some nodes may be running a build that does not support this operation; check `bulkhead rollout status`")]
     OlderNodes,
     #[error(
-        "the change feed no longer has what the copy needs: the account changes faster than it is copied, or nothing was copied for a day"
+        "the copy is too far behind the change feed: the account changes faster than it can be copied, or copying stopped for a day"
     )]
     Behind,
-    #[error("its clock is {0} ms behind that of the other cell: synchronise the clocks (NTP)")]
+    #[error("the clock is {0} ms behind the source cell's clock; synchronise the clocks with NTP")]
     ClockBehind(u64),
-    #[error("the account's secrets cannot be opened: do both cells have the same token for the control plane?")]
+    #[error("cannot decrypt the account's secrets; check that both cells use the same control plane token")]
     Secrets,
-    #[error("the digest of bucket {0} is not complete")]
+    #[error("the checksum of bucket {0} is still being computed")]
     NoDigest(String),
-    #[error("this node does not wait for the chunks of that page any more")]
+    #[error("this node is no longer expecting chunks for this page")]
     NoArrival,
     #[error("{0}")]
     BadChunk(&'static str),
-    #[error("too many accounts arrive at this node")]
+    #[error("this node has too many imports in progress")]
     Crowded,
     #[error("a rewind of the account is running")]
     Rewinding,
     #[error(
-        "it keeps undo logs for {here} days, but the source keeps them for {source_days}: raise its `cell.undo-days`, or run `bulkhead account undo-log {account} --days {source_days}`"
+        "this cell's {here}-day undo log retention is shorter than the source's {source_days}-day retention; raise its \
+         `cell.undo-days`, or run `bulkhead account undo-log {account} --days {source_days}`"
     )]
     FewerUndoDays { account: bulkhead_model::AccountId, here: u16, source_days: u16 },
-    #[error("its disks are nearly full")]
+    #[error("the disks are nearly full")]
     DiskFull,
-    #[error("reading the index did not end: {0}")]
+    #[error("an index read was aborted: {0}")]
     Aborted(#[from] BlockingError),
-    #[error("its chunks do not decrypt")]
+    #[error("cannot decrypt the object's chunks")]
     NotAuthentic,
     #[error(transparent)]
     Op(#[from] OpError),
     #[error(transparent)]
     Message(#[from] Failure),
-    #[error("a page cannot be read: {0}")]
+    #[error("cannot decode a page: {0}")]
     Format(#[from] FormatError),
     #[error(transparent)]
     Refused(#[from] Refusal),
@@ -55,9 +56,9 @@ pub enum MoveError {
     Store(#[from] StoreError),
     #[error(transparent)]
     Key(#[from] KeyError),
-    #[error("a chunk cannot be read: {0}")]
+    #[error("cannot read a chunk: {0}")]
     Get(#[from] GetError),
-    #[error("a chunk cannot be stored: {0}")]
+    #[error("cannot store a chunk: {0}")]
     Put(#[from] PutError),
 }
 

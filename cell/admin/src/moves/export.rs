@@ -1,9 +1,10 @@
-//! Reads the next page of an account for its copy, from one state of the index. Pure.
+//! Exports the next page (a batch of index rows) of an account from one consistent view of the index. Pure.
 //!
-//! The feed only says which rows have changed; their values are read as they are now. So a key that changed ten times is sent once, and no page names bytes
-//! that are gone. What is left of a page is filled from a scan of the whole account. A copy equals the account once both are at their end.
+//! The change feed identifies the changed rows, and the page contains their current values. A key that changed ten times is therefore sent once, and a
+//! page never refers to deleted data. Any remaining space is filled from a scan of the whole account. The copy is up to date once it reaches the end
+//! of both the feed and the scan.
 //!
-//! A standby may be activated after any page. So each version lies where the feed has it at the end of the page: see [`super::placed`].
+//! A standby may be activated after any page, so every page must leave version histories consistent. See [`super::placed`].
 
 use super::{error::MoveError, placed};
 use bulkhead_cell_index::{
@@ -32,7 +33,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A page on its way. Its rows name each blob by its origin: the id under which it was encrypted, which is the same in all cells.
+/// A page in transit. Rows identify each blob by its *origin*: the id under which it was encrypted, which is the same in all cells.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parcel {
     pub page: Page,
@@ -57,10 +58,10 @@ impl Parcel {
 
 pub struct Found {
     pub parcel: Parcel,
-    /// With this page the copy has everything.
+    /// The copy is up to date after this page.
     pub is_last: bool,
     pub follower: Follower,
-    /// The blobs that the page names, as they lie in the chunk store.
+    /// The blobs that the page references, with their stored sizes.
     pub blobs: Vec<Blob>,
 }
 
@@ -76,7 +77,7 @@ pub fn page(view: &dyn Reader, account: AccountId, follower: &str, from: Positio
     let kept = keys::feeds::feed(account).get(view)?.ok_or(MoveError::Behind)?;
     let follower = kept.followers.iter().find(|known| known.name == follower).cloned().ok_or(MoveError::Behind)?;
     let cell = keys::meta::cell().get(view)?.unwrap_or_default();
-    // A cell that does not count yet has counted nothing until now.
+    // If metering has not started in this cell, treat it as starting now.
     let metering = Some(cell.metering).filter(|began| *began != Timestamp::default()).unwrap_or(cell.time);
     let mut builder = Builder {
         view,
@@ -89,7 +90,7 @@ pub fn page(view: &dyn Reader, account: AccountId, follower: &str, from: Positio
         sources: BTreeMap::new(),
         blobs: BTreeMap::new(),
     };
-    // The scan sees what has changed before its first page.
+    // Changes made before the first page are covered by the scan.
     let feed = builder.changes(from.feed.unwrap_or((kept.next, 0)))?;
     let scan = builder.scan(from.scan)?;
     let is_last = feed == (kept.next, 0) && scan == Scan::Done;
@@ -135,13 +136,13 @@ struct Builder<'v> {
 }
 
 impl Builder<'_> {
-    /// Adds the rows that the feed names from this entry and row on. Returns where it has stopped.
+    /// Adds changed rows, starting at this feed entry and row. Returns the next position.
     fn changes(&mut self, (mut next, mut done): (u64, u32)) -> Result<(u64, u32), MoveError> {
         let FeedPage::Entries(entries) = feed::read(self.view, self.account, next, PAGE_FEED_BYTES)? else {
             return Err(MoveError::Behind);
         };
         for (number, entry) in entries {
-            // Blobs pass from one row to another within an entry. In one page the target needs them only once.
+            // A blob can move between rows within one entry. Keeping the entry in one page avoids sending the blob twice.
             if self.size.blob_bytes >= PAGE_BLOB_BYTES {
                 break;
             }
@@ -156,7 +157,7 @@ impl Builder<'_> {
         Ok((next, done))
     }
 
-    /// Adds a row of an entry. A current object comes in one page with the versions that have changed places with it, unless no page holds them all.
+    /// Adds a changed row. A current version and the versions that it swapped rows with go into the same page, if they fit.
     fn add_change(&mut self, entry: &[RowChange], row: &RowChange) -> Result<bool, StoreError> {
         let others = placed::with(entry, row)?;
         let all = others.iter().copied().chain([row]);
@@ -176,7 +177,7 @@ impl Builder<'_> {
 
     /// Adds rows of the whole account until the page is full. Returns where it has stopped.
     fn scan(&mut self, mut scan: Scan) -> Result<Scan, StoreError> {
-        // Each round adds a row, or goes on to the next part.
+        // Each round adds a row, or continues to the next part.
         loop {
             let (rows, then) = self.following(&scan)?;
             for (family, key, reached) in rows {
@@ -193,7 +194,8 @@ impl Builder<'_> {
         }
     }
 
-    /// The next rows of the scan, each with the position after it if that changes. Then the next part, if this one ends with them.
+    /// Returns the next rows of the scan, each with the new scan position if it changes. Also returns the next section of the scan if these rows
+    /// finish the current one.
     #[expect(clippy::type_complexity, reason = "used in one place")]
     fn following(&self, scan: &Scan) -> Result<(Vec<(Family, Bytes, Option<Scan>)>, Option<Scan>), StoreError> {
         let (view, account, max) = (self.view, self.account, PAGE_ROWS_MAX);
@@ -228,7 +230,7 @@ impl Builder<'_> {
                     );
                 }
                 let contents = copy::contents(view, bucket.id, after.map(|(family, key)| (*family, &key[..])), max)?;
-                // No name contains a zero byte, so this is before the next one.
+                // Bucket names contain no zero byte, so this sorts just before the next bucket.
                 let then = (contents.len() < max).then(|| Scan::Bucket { name: format!("{name}\0"), after: None });
                 for RowChange { family, key, .. } in contents {
                     let reached = Scan::Bucket { name: name.clone(), after: Some((family, key.clone())) };
@@ -245,14 +247,14 @@ impl Builder<'_> {
         self.add_as(family, key, None)
     }
 
-    /// The same, but a row of a bucket with versions gets the version that it had after the change `then`.
+    /// Like `add`, but in a versioned bucket the row gets the version that it held after the change `then`.
     fn add_as(&mut self, family: Family, key: &Bytes, then: Option<&RowChange>) -> Result<bool, StoreError> {
         let mut has_versions = false;
         let bucket = match subject(family, key)? {
             Subject::Cell => return Ok(true),
             Subject::Account(_) | Subject::AccessKey(_) => None,
             Subject::BucketNamed(name) => return self.add_bucket(&name),
-            // The rows of a deleted bucket go with it, once the feed names the bucket.
+            // A deleted bucket's rows are removed when the feed reaches the bucket's deletion.
             Subject::Bucket(id) => match buckets::state(id).get(self.view)? {
                 Some(state) => {
                     has_versions = state.mode.versioning != Versioning::Never;
@@ -276,12 +278,12 @@ impl Builder<'_> {
             self.rows.extend(fits.then_some((place, value)));
             return Ok(fits);
         };
-        // The target learns from its upload how a part is encrypted.
+        // The target needs the upload record to know how a part is encrypted.
         let upload = (family == parts::FAMILY).then(|| Bytes::copy_from_slice(parts::upload(key)));
         if !self.add_bucket(&name)? || !upload.map_or(Ok(true), |upload| self.add(uploads::FAMILY, &upload))? {
             return Ok(false);
         }
-        // A bucket's settings are small together, and the scan has no position between them.
+        // A bucket's settings are small, and the scan cannot resume in the middle of them.
         if !self.take_room(key.len() + value.as_ref().map_or(0, Bytes::len)) && family != buckets::FAMILY {
             return Ok(false);
         }
@@ -300,7 +302,7 @@ impl Builder<'_> {
         fits
     }
 
-    /// Adds the account's bucket of this name, or that it has none. Returns false if the page has no room for that.
+    /// Adds the bucket, or its deletion if it does not exist. Returns false if the page is full.
     fn add_bucket(&mut self, name: &str) -> Result<bool, StoreError> {
         if self.buckets.contains_key(name) {
             return Ok(true);
@@ -315,7 +317,7 @@ impl Builder<'_> {
         Ok(true)
     }
 
-    /// The value with its blobs named by their origins. Adds where the target gets their bytes.
+    /// Replaces the blob ids in a value with their origins, and records where the target can read each blob.
     fn by_origins(&mut self, bucket: BucketId, family: Family, key: &[u8], value: Bytes) -> Result<Bytes, StoreError> {
         let encoded = if family == uploads::FAMILY {
             let mut upload: Upload = format::decode(&value)?;
@@ -332,8 +334,10 @@ impl Builder<'_> {
             let encryption = object.encryption.as_ref();
             match &mut object.layout {
                 Layout::Inline(blob) => {
-                    let absent =
-                        || StoreError::Corrupt { what: "an inline body", why: format!("{blob:?} is named but absent") };
+                    let absent = || StoreError::Corrupt {
+                        what: "an inline body",
+                        why: format!("{blob:?} is referenced but missing"),
+                    };
                     let body =
                         format::decode_body(&self.view.get(inline::FAMILY, &inline::key(*blob))?.ok_or_else(absent)?)?;
                     *blob = origin(*blob, encryption);
@@ -380,7 +384,7 @@ pub(super) fn bucket_from(
 }
 
 fn head(bucket: Bucket, state: BucketState, metering: Timestamp) -> BucketHead {
-    // Without `..`, so that a new field must say here whether it moves. Those that are left out follow from the bucket and its rows.
+    // No `..` here, so that adding a field forces a decision on whether it moves. Ignored fields are derived from the bucket's rows.
     let BucketState {
         owner: _,
         name: _,

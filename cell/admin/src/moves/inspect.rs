@@ -1,4 +1,5 @@
-//! Reads every chunk of an account and of its undo log, before another copy is deleted or at the end of a drill. Digests cover the rows, but not the bytes.
+//! Reads every chunk of an account and its undo log, before another copy is deleted or at the end of a drill. This is necessary because digests cover
+//! only index rows, not object data.
 
 use super::{Moves, error::MoveError, export::bucket_from};
 use bulkhead_cell_index::{
@@ -29,7 +30,7 @@ type RowKey = (u8, Bytes);
 /// Rows, each with the layout of its object if it has one.
 type Rows = Vec<(RowKey, Option<Layout>)>;
 
-/// How far an inspection is.
+/// The progress of an inspection.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct Place {
     /// The bucket of this name, or else the next one.
@@ -96,7 +97,7 @@ fn plan(view: &IndexView, account: AccountId, from: Place) -> Result<Work, MoveE
     if is_end && name == UNDO_LOG {
         return Ok((chunks, None));
     }
-    // No name contains a zero byte, so this is before the next one.
+    // Bucket names contain no zero byte, so this sorts just before the next bucket.
     let (bucket, after) = if is_end { (format!("{name}\0"), None) } else { (name, after) };
     Ok((chunks, Some(Place { bucket, after, begun: None })))
 }
@@ -126,7 +127,7 @@ fn undo_rows(view: &IndexView, account: AccountId, after: Option<&RowKey>) -> Re
     Ok(found)
 }
 
-/// The blobs of a layout as they lie in the chunk store. An inline body is checked at once.
+/// Returns the stored blobs of a layout. An inline body is verified immediately.
 fn stored(view: &IndexView, layout: Option<Layout>) -> Result<Vec<Blob>, StoreError> {
     let segments = match layout {
         Some(Layout::Segments(segments)) => segments,
@@ -136,7 +137,7 @@ fn stored(view: &IndexView, layout: Option<Layout>) -> Result<Vec<Blob>, StoreEr
     let blob = |id: BlobId| match blobs::row(id).get(view.reader())? {
         Some(BlobState::Named { len, chunk_bytes, .. }) => Ok(Blob { id: id.into(), len, chunk_bytes }),
         Some(BlobState::Released { .. }) | None => {
-            Err(StoreError::Corrupt { what: "a blob", why: format!("{id:?} is referenced but not kept") })
+            Err(StoreError::Corrupt { what: "a blob", why: format!("{id:?} is referenced but missing") })
         }
     };
     segments.iter().map(|segment| blob(segment.blob)).collect()

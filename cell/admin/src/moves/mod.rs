@@ -1,11 +1,12 @@
-//! The cell's part in moves, standbys, backups and replication: it answers the calls of the control plane ([`bulkhead_moves::call`]).
+//! Handles the control plane's calls for moves, standbys, backups and replication ([`bulkhead_moves::call`]).
 //!
 //! ```text
 //!  source:  export ─► secrets ─► page ══► secrets ─► translate ─► arrivals ─► Import  :target
 //!                               chunks ═══════════════════════════════┘
 //! ```
 //!
-//! Nothing here decides a move. Every change is a command, which `apply` checks against the account's presence. Must not know other cells.
+//! The control plane makes all decisions. Every change here is an index command, which `apply` validates against the account's presence. This module
+//! must not know about other cells.
 
 mod arrivals;
 mod backup;
@@ -77,14 +78,14 @@ pub struct Moves {
 /// The next page for a follower, and the state that it was read from.
 struct Next {
     found: export::Found,
-    /// The follower lacks something.
+    /// The page has changes that the follower has not seen.
     is_new: bool,
     proof: Option<Proof>,
     view: IndexView,
 }
 
 impl Moves {
-    /// All cells of a fleet present `fleet_token` to the control plane. The key for secrets on their way is derived from it.
+    /// The key that protects secrets in transit is derived from `fleet_token`, which all cells use to authenticate to the control plane.
     pub fn new(cell: NodeContext, fleet_token: &Token) -> Self {
         Self { cell, key: TransferKey::new(fleet_token), arrivals: Arc::default() }
     }
@@ -250,7 +251,7 @@ impl Moves {
         Ok((self.exported(&next), next.proof))
     }
 
-    /// The page after `position`, with its secrets sealed for the way. The follower has stored all before `stored`, so the feed may forget that.
+    /// Exports the page after `position`, with secrets encrypted for transit. Feed entries before `stored` may be discarded.
     async fn next_page(
         &self,
         account: AccountId,

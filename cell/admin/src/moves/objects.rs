@@ -1,4 +1,4 @@
-//! Takes one object into a bucket that the cell serves: gives its blobs new ids, and another key if need be, and waits for its chunks.
+//! Imports one object into a live bucket: assigns new blob ids, re-encrypts the object if necessary, and waits for its chunks.
 
 use super::{Moves, arrivals::Arrival, error::MoveError};
 use bulkhead_cell_index::{
@@ -22,7 +22,7 @@ use bulkhead_moves::call::{Blob, Receipt};
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// An object from elsewhere. It names its blobs by their origins.
+/// An incoming object. Its blobs are identified by their origins.
 pub struct Incoming {
     pub bucket: BucketId,
     pub key: String,
@@ -36,7 +36,7 @@ pub struct Incoming {
 pub struct Recipher {
     from: Secret,
     to: Secret,
-    /// Each segment as it comes, with its id here.
+    /// Each incoming segment with its local blob id.
     blobs: Vec<(Segment, BlobId)>,
 }
 

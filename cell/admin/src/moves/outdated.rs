@@ -26,7 +26,7 @@ impl Moves {
                 day_ms: self.cell.days.day().millis(),
             })
         } else {
-            tracing::warn!(%account, "lifecycle rules and key deletions keep running: a node of the cell has an older build");
+            tracing::warn!(%account, "cannot pause lifecycle rules and key deletions, because a node of the cell runs an older build");
             Command::Move(MoveCommand::Order { account, order: Order::Activate { began, epoch }, terms })
         };
         self.execute(command).await?;

@@ -1,8 +1,11 @@
-//! Keeps the versions of a key whole in a copy that is behind. Pure.
+//! Keeps version histories consistent in a copy that is behind. Pure.
 //!
-//! A version changes its row when it stops being current, or becomes so again. If a page had each row as it is now, a copy could get a newer current object
-//! long before the row that keeps the one before: a failover would lose a version that was copied long ago. So a row has the version that it had in the feed,
-//! with what that version is now. One that is deleted by now is left out.
+//! A version moves to a different row when it becomes current or noncurrent. If pages simply contained the latest value of each row, a copy could
+//! receive a new current version long before the row that preserves its predecessor. A failover in between would lose a version that had already been
+//! copied.
+//!
+//! Each exported row therefore holds the version that the feed entry put there, with that version's latest metadata. Versions that have since been
+//! deleted are omitted.
 
 use bulkhead_cell_index::{
     feed::RowChange,
@@ -29,12 +32,13 @@ pub fn value(view: &dyn Reader, then: &RowChange) -> Result<Option<Bytes>, Store
         return Ok(current);
     }
     let old = view.get(versions::FAMILY, &versions::object(bucket, &key, version.id).key)?;
-    // A `null` version that was overwritten has its successor in its place.
+    // An overwritten `null` version is replaced by its successor.
     let is_overwritten = kind.is_none() && version.is_null && now.is_some_and(|now| now.is_null);
     Ok(old.or(current.filter(|_| is_overwritten)))
 }
 
-/// The rows of an entry that must come with a row of `objects`: the version that it replaces, the place that its new one leaves, and the marker that hides it.
+/// The rows that must be exported together with a row of `objects`: the replaced version, the new version's previous row, and any delete marker that
+/// hides it.
 pub fn with<'e>(entry: &'e [RowChange], row: &RowChange) -> Result<Vec<&'e RowChange>, StoreError> {
     if row.family != objects::FAMILY.index || entry.len() == 1 {
         return Ok(Vec::new());

@@ -1,6 +1,6 @@
-//! Digests of everything that an account has in this cell. Two cells with the same digests have the same account. Pure.
+//! Computes an account's digests. Two cells with equal digests have the same metadata for the account. Pure.
 //!
-//! The digests of buckets are kept by `apply`, so a proof takes no time, however many objects there are. Secrets count as they are when opened.
+//! `apply` maintains bucket digests incrementally, so the cost does not depend on the number of objects. Secrets are hashed after decryption.
 
 use super::error::MoveError;
 use bulkhead_cell_index::{
@@ -32,7 +32,7 @@ pub fn of(view: &dyn Reader, account: AccountId, key: &CellKey) -> Result<Proof,
     at_any_time(view, account, key)
 }
 
-/// The same for an account that stays in its cell.
+/// Like [`of`], but also allowed during a rewind. For accounts that are not moving.
 ///
 /// # Errors
 /// As [`of`].

@@ -1,4 +1,4 @@
-//! Takes a page at the target: its chunks first, and then the command that references them.
+//! Imports a page in the target cell: stores its chunks, then commits the command that references them.
 
 use super::{
     Moves,
@@ -29,7 +29,7 @@ impl Moves {
         (began, step): (Epoch, u64),
         parcel: Parcel,
     ) -> Result<Receipt, MoveError> {
-        // The index and the log need the reserve, and so do the cell's own tenants.
+        // The remaining disk space is reserved for the index, the log and the cell's existing tenants.
         if self.cell.chunks.is_room_scarce() {
             return Err(MoveError::DiskFull);
         }
@@ -44,7 +44,7 @@ impl Moves {
                 if known.presence != (Presence::Copy { began }) {
                     return Err(Refusal::Presence(known.presence).into());
                 }
-                // The translation holds for the copy as it is after the step before, and for no other.
+                // A translation is valid only if the copy is exactly at the preceding step.
                 Ok((known.step + 1 == step).then(|| translate::page(view.reader(), parcel, fresh)).transpose()?)
             })
             .await?;
@@ -73,7 +73,7 @@ impl Moves {
         Ok(Receipt::Needs { import, blobs: wanted.into_iter().map(|(blob, _)| blob).collect() })
     }
 
-    /// Waits until the next command has at least the time of the source.
+    /// Waits until this cell's command timestamps have caught up with the source's clock.
     pub(super) async fn await_time(&self, source: Timestamp, index: Timestamp) -> Result<(), MoveError> {
         let behind = source.0.saturating_sub(self.cell.env.clock.wall().max(index).0);
         if Duration::from_millis(behind) > CLOCK_AWAITED {
@@ -99,7 +99,7 @@ impl Moves {
         }
         let (blob, recipher) = self.arrivals.blob(account, import, place, chunk.bytes.len())?;
         if !chunk.is_whole() {
-            return Err(MoveError::BadChunk("a chunk was damaged on its way"));
+            return Err(MoveError::BadChunk("a chunk was corrupted in transit"));
         }
         let bytes = match recipher {
             Some(recipher) => self.cell.env.tasks.blocking(move || recipher.chunk(place, chunk.bytes)).await??,

@@ -1,4 +1,4 @@
-//! Replication by bucket: reads the versions that wait, and stores those that other buckets send. [`bulkhead_cell_ops::replication`] decides who may.
+//! Bucket replication: exports pending versions and stores incoming replicas. [`bulkhead_cell_ops::replication`] checks permissions.
 
 use super::{Moves, error::MoveError, objects::Incoming};
 use bulkhead_cell_index::{
@@ -35,11 +35,11 @@ struct ReplicatedVersion {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Sent {
-    /// Names its blobs by their origins.
+    /// The object record, with blobs identified by their origins.
     pub record: Bytes,
     pub sources: Vec<BlobId>,
     pub body: Option<Bytes>,
-    /// Its secret, wrapped for the way.
+    /// The object's secret, encrypted for transit.
     pub secret: Option<Vec<u8>>,
 }
 
@@ -89,7 +89,7 @@ fn places(view: &dyn Reader, queue: Queue, after: &[u8]) -> Result<Vec<Bytes>, S
 }
 
 impl Moves {
-    /// From this node's own state: the control plane asks every cell all the time, and what is missed is found the next time.
+    /// Uses a local, possibly stale view. The control plane polls continuously, so the next poll finds anything missed.
     pub(super) async fn queues(&self) -> Result<Vec<Queue>, MoveError> {
         let view = self.cell.index.local();
         if !keys::meta::cell().get(view.reader())?.is_some_and(|cell| cell.replicates) {
@@ -169,7 +169,7 @@ impl Moves {
         };
         let received = match object.zip(sent) {
             None => Received::Marker(version),
-            // Only its tags and locks count.
+            // Only the tags and locks need updating.
             Some((mut object, _)) if known.is_some() => {
                 // Format 13 does not record who has placed a legal hold, so every hold stays.
                 object.marks.legal_hold |=
@@ -206,7 +206,7 @@ impl Moves {
     }
 }
 
-/// An object for another bucket. Its ACL stays here: it names who may read this bucket's objects.
+/// Prepares an object for replication. The ACL is dropped because it applies only to the source bucket.
 pub(super) fn by_origins(view: &IndexView, mut object: Object, secret: Option<Vec<u8>>) -> Result<Sent, StoreError> {
     let origins =
         object.encryption.as_mut().map(|encryption| std::mem::take(&mut encryption.origins)).unwrap_or_default();

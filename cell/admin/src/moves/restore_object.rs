@@ -29,7 +29,7 @@ impl Moves {
         wanted: RestoreObject,
     ) -> Result<ObjectRestore, MoveError> {
         let RestoreObject { bucket, key, object: described, body, began, verified } = wanted;
-        let unreadable = || Failure::Permanent("the description of an object cannot be read".into());
+        let unreadable = || Failure::Permanent("cannot decode an object's metadata in the backup".into());
         let object: Object = format::decode(&hex::decode(&described.record).map_err(|_| unreadable())?)?;
         let sources = described.blobs.iter().map(|blob| parse_id(&blob.id).map(BlobId::from).ok_or_else(unreadable));
         let sources = sources.collect::<Result<_, _>>()?;

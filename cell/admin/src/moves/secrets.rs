@@ -1,6 +1,7 @@
-//! Seals the secrets in a page for their way, and again for the cell that imports them: access keys, the account's secret, and its key.
+//! Re-encrypts the secrets in a page, first for transit and then for the importing cell. These are the access keys, the account secret and the account
+//! key.
 //!
-//! No key of a cell leaves it. Objects are not opened, since the account's key stays the same.
+//! A cell's own keys never leave it. Objects need no re-encryption, because the account key does not change.
 
 use super::{Moves, error::MoveError, export::Parcel};
 use bulkhead_cell_index::{
@@ -20,7 +21,7 @@ use bytes::Bytes;
 
 const OBJECT: &[u8] = b"object";
 
-/// The key of secrets between two cells.
+/// The key that encrypts secrets in transit between cells.
 #[derive(Clone)]
 pub struct TransferKey {
     wraps: Secret,
@@ -108,7 +109,7 @@ impl Moves {
         Ok(parcel.encode())
     }
 
-    /// Does with a sample all that an import would, but for storing it. The account's secret must come back as it is here.
+    /// Performs a dry-run import of a sample page, and checks that its account secret matches the local one.
     pub(super) async fn try_sample(&self, account: AccountId, page: &[u8]) -> Result<(), MoveError> {
         let (view, mut parcel): (_, Parcel) = (self.cell.index.read(self.deadline()).await?, format::decode(page)?);
         self.unseal(&view, account, &mut parcel.page).await?;

@@ -1,4 +1,4 @@
-//! What standbys and failovers ask of a cell, beyond the calls of a move.
+//! Handles the additional calls that standbys and failovers need.
 
 use super::{Moves, error::MoveError};
 use bulkhead_cell_index::{
@@ -42,7 +42,7 @@ impl Moves {
             let names = feed.into_iter().flat_map(|feed| feed.followers).map(|known| known.name);
             let earlier: Vec<_> =
                 names.filter(|name| name.starts_with(backup::FOLLOWER) && *name != follower).collect();
-            // The new one first, so that the digests are kept all the time.
+            // Add the new follower first, so that digests are maintained without a gap.
             self.execute(Command::Move(MoveCommand::Pin { account, follower })).await?;
             for follower in earlier {
                 self.execute(Command::Feed(FeedCommand::Unfollow { account, follower })).await?;
@@ -127,7 +127,7 @@ pub fn unsent(view: &dyn Reader, account: AccountId, from: Position) -> Result<U
     Ok(Unsent { changes, next })
 }
 
-/// What a changed row means to a tenant; `None` if it means nothing of its own.
+/// Describes a changed row in a tenant's terms. Returns `None` for rows that need no separate entry.
 fn describe(view: &dyn Reader, entry: &FeedEntry, row: &RowChange) -> Result<Option<UnsentChange>, StoreError> {
     let (family, happened) = (keys::family(row.family)?, if row.value.is_some() { "written" } else { "deleted" });
     let (mut bucket, mut version) = (None, None);
@@ -186,7 +186,7 @@ fn in_bucket(entry: &FeedEntry, row: &RowChange) -> Result<Option<InBucket>, Sto
             return Ok(Some(("bucket setting".into(), setting, None)));
         }
     };
-    // The change of the current object says it all.
+    // The change to the current version already describes this write.
     let current = (objects::FAMILY.index, objects::row(bucket, &key).key);
     let is_told =
         entry.rows.binary_search_by(|other| (other.family, &other.key[..]).cmp(&(current.0, &current.1))).is_ok();

@@ -1,7 +1,7 @@
-//! Gives the blobs of a page this cell's ids, and finds those whose bytes it has already. Pure.
+//! Assigns local ids to the blobs of an incoming page, and finds the blobs that this cell already stores. Pure.
 //!
-//! Invariant: an import adds no reference to a blob that the copy has. So a row takes over a blob only from a row that the same page replaces or deletes, as when an object becomes an
-//! old version or gets other tags. All other blobs are new, and their bytes must be brought.
+//! Invariant: an import never increases the reference count of an existing blob. A row can reuse a blob only if the same page replaces or deletes the
+//! row that held it, for example when a version becomes noncurrent or its tags change. All other blobs must be transferred.
 
 use super::export::Parcel;
 use bulkhead_cell_index::{
@@ -69,7 +69,7 @@ struct Translator<'v> {
 /// The copy's blobs in the rows that a page replaces.
 #[derive(Default)]
 struct Replaced {
-    /// Encrypted blobs, by origin. Others have no id that holds in all cells.
+    /// Encrypted blobs, by origin. Unencrypted blobs have no id that is stable across cells.
     blobs: BTreeMap<BlobId, BlobId>,
     /// The origins of the parts that stay, by the key of their upload in the page.
     uploads: BTreeMap<Bytes, Origins>,
@@ -92,8 +92,9 @@ impl Translator<'_> {
                 in_page.insert(key.clone(), upload);
             } else if family == parts::FAMILY {
                 let mut part: Part = format::decode(value)?;
-                let upload =
-                    in_page.get_mut(parts::upload(key)).ok_or_else(|| malformed("a part comes without its upload"))?;
+                let upload = in_page
+                    .get_mut(parts::upload(key))
+                    .ok_or_else(|| malformed("a part was sent without its upload"))?;
                 self.segments(&mut part.segments, upload.encryption.as_mut(), &mut replaced)?;
                 *value = format::encode(&part).into();
             } else if copy::is_object(family, key)? {
@@ -149,7 +150,7 @@ impl Translator<'_> {
     }
 
     fn fresh(&mut self) -> Result<BlobId, StoreError> {
-        self.fresh.pop().ok_or_else(|| malformed("it has more blobs than it lists"))
+        self.fresh.pop().ok_or_else(|| malformed("the page contains more blobs than it lists"))
     }
 }
 

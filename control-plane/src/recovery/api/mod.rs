@@ -1,4 +1,4 @@
-//! `/v1/backup`, `/v1/recovery` and `/v1/nodes`: snapshots of the directory, how far it agrees with the cells, and the nodes that keep it.
+//! `/v1/backup`, `/v1/recovery` and `/v1/nodes`: directory snapshots, recovery status and control plane membership.
 
 pub mod write_off;
 
@@ -47,11 +47,11 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::ADD_NODE, add_node)
 }
 
-/// Pieces of a copy that wait for a slow client.
+/// How many pieces of a snapshot are buffered for a slow client.
 const PIECES: usize = 4;
 const PIECE_BYTES: usize = 256 << 10;
 
-/// A consistent snapshot of the directory, written while it is read. A client recognises one that was broken off by its missing end.
+/// Streams a consistent snapshot of the directory. Clients detect an interrupted download by its missing trailer.
 pub async fn backup(State(cx): State<Context>) -> Result<Response, Failure> {
     let view = cx.directory.view().await?;
     read::fleet(&view)?.ok_or_else(|| Failure::unavailable(SnapshotError::NoFleet))?;
@@ -60,8 +60,8 @@ pub async fn backup(State(cx): State<Context>) -> Result<Response, Failure> {
     let write = move || {
         let mut to = io::BufWriter::with_capacity(PIECE_BYTES, Sending(sender.clone()));
         if let Err(error) = snapshot::write(&view, build::own(), now, &mut to) {
-            tracing::warn!(%error, "a snapshot of the directory was broken off");
-            // The receiver may be gone, which is why the copy was broken off.
+            tracing::warn!(%error, "the download of a directory snapshot was interrupted");
+            // This fails if the client has disconnected.
             drop(block_on(sender.send(Err(io::Error::other(error.to_string())))));
         }
     };
@@ -86,14 +86,14 @@ impl Write for Sending {
     }
 }
 
-/// How far the directory agrees with the cells.
+/// Reports the status of the recovery.
 pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
     let view = cx.directory.view().await?;
     let (fleet, is_on_hold) = (read::fleet(&view)?, read::is_on_hold(&view)?);
     let publishes = fleet.as_ref().is_none_or(|fleet| fleet.recovery == Stage::Done) && cx.trust.is_compared();
     let (hold, mut waits_for) = (read::hold(&view)?, cx.trust.waits());
     if hold.is_some() && !publishes {
-        waits_for.push("`bulkhead control-plane recovery --finish` publishes the routing table without them, so that accounts can fail over".into());
+        waits_for.push("to allow failovers without waiting, publish the routing table with `bulkhead control-plane recovery --finish`".into());
     }
     Ok(Json(Recovery {
         fleet: fleet.map(|fleet| fleet.id),
@@ -108,13 +108,13 @@ pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
 /// Publishes the routing table although some cells did not answer. The directory stays on hold until they do, or are written off.
 pub async fn finish(State(cx): State<Context>) -> Reply<Recovery> {
     let deadline = cx.env.clock.now() + FINISH_WAIT;
-    // The hold is recorded once the directory has everything of the cells that do answer.
+    // The hold is recorded after all reachable cells have been imported.
     let is_comparing = |view: View| Ok::<_, Failure>(read::is_on_hold(&view)? && read::hold(&view)?.is_none());
     while is_comparing(cx.directory.view().await?)? {
         if cx.env.clock.now() >= deadline {
             let waits = cx.trust.waits().join("; ");
             return Err(Failure::unavailable(format!(
-                "the cells that answer are still being compared: try again. {waits}"
+                "the directory is still being compared with the reachable cells; try again shortly. {waits}"
             )));
         }
         tokio::time::sleep(POLL_PAUSE).await;
@@ -129,11 +129,11 @@ pub async fn finish(State(cx): State<Context>) -> Reply<Recovery> {
 pub async fn add_node(State(cx): State<Context>, extract::Body(node): extract::Body<CellAt>) -> Reply<Recovery> {
     let view = cx.directory.view().await?;
     if read::fleet(&view)?.is_some() && !read::is_on_hold(&view)? {
-        return Err(Failure::conflict("no recovery is running, so no address is needed"));
+        return Err(Failure::conflict("cannot add a node address, because no recovery is running"));
     }
     drop(view);
     if !cx.trust.name(node) {
-        return Err(Failure::invalid(format!("a recovery takes the addresses of at most {NAMED_NODES_MAX} nodes")));
+        return Err(Failure::invalid(format!("a recovery accepts at most {NAMED_NODES_MAX} node addresses")));
     }
     show(State(cx)).await
 }

@@ -1,4 +1,4 @@
-//! `/v1/cells/{cell}/write-off`: gives up a cell whose data is lost. [`crate::recovery::controller::write_off`] does the work.
+//! `/v1/cells/{cell}/write-off`: starts the write-off of a cell whose data is lost. [`crate::recovery::controller::write_off`] completes it.
 
 use crate::{
     cell_client::CellError,
@@ -23,13 +23,14 @@ use bulkhead_model::{
         cell::StorageAmount,
         control_plane::{AccountAtStake, AtStake, CellNode, WrittenOffAccount},
     },
+    text,
 };
 use bulkhead_service::client::ClientError;
 use futures::future::join_all;
 use http::Method;
 use std::cmp::Reverse;
 
-/// What would be given up.
+/// Reports what a write-off would lose.
 pub async fn at_stake(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<AtStake> {
     let record = known(&cx, &id).await?;
     look(&cx, id, &record).await.map(Json)
@@ -43,8 +44,9 @@ pub async fn begin(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Acce
     if let Some(why) = not_lost {
         return Err(Failure::conflict(why));
     }
-    let held = held.map_or_else(String::new, |held| format!("; it last held {} bytes", held.bytes));
-    let note = format!("written off with {accounts} accounts and {buckets} buckets{held}");
+    let held = held.map_or_else(String::new, |held| format!("; last known size: {}", text::bytes(held.bytes)));
+    let note =
+        format!("written off with {} and {}{held}", text::count(accounts, "account"), text::count(buckets, "bucket"));
     let done = cx.directory.propose(Command::WriteOffCell { cell: id, note }).await?;
     operations::api::accepted(&cx, done).await
 }
@@ -108,20 +110,21 @@ async fn look(cx: &Context, cell: CellId, record: &record::Cell) -> Result<AtSta
     Ok(AtStake { cell, not_lost, accounts, buckets, held, largest, copies })
 }
 
-/// Why a node speaks against writing off its cell; `None` if it does not answer, or restarted with an empty disk.
+/// Returns why this node blocks the write-off, or `None` if it is unreachable or restarted with an empty disk.
 async fn why_alive(cx: &Context, id: &CellId, node: &CellNode) -> Option<String> {
     let number = node.node;
     let stop = cx.provisioner.local().map(|_| format!(" (`bulkhead node stop {}`)", Local::process_name(id, number)));
-    let stop = format!("stop it to give its data up{}", stop.unwrap_or_default());
+    let stop = format!("stop this node if you accept losing its data{}", stop.unwrap_or_default());
     match cx.cells.status(id, node.admin).await {
         Ok(status) if status.cell != *id || status.node != number || status.wiped || status.applied == 0 => None,
-        Ok(_) => Some(format!("node {number} answers and has data; start the others, or {stop}")),
+        Ok(_) => Some(format!("node {number} is running and still has data; start the other nodes, or {stop}")),
         Err(CellError::Unreachable { .. } | CellError::Unknown { silent: true, .. }) => None,
         // The token may be lost with the cell's files.
         Err(CellError::Token(_)) if is_silent(cx, node).await => None,
-        Err(error) => {
-            Some(format!("something answers at {}, the address of node {number}: {error}; {stop}", node.admin))
-        }
+        Err(error) => Some(format!(
+            "a process is still listening at {}, the address of node {number}: {error}; {stop}",
+            node.admin
+        )),
     }
 }
 
@@ -174,14 +177,14 @@ mod tests {
         let write_off = async || world.call(Method::POST, "/v1/cells/c1/write-off", None).await;
         let (status, refused) = write_off().await;
         assert_eq!(status, StatusCode::CONFLICT);
-        assert!(message(&refused).contains("node 1 answers and has data"), "{refused}");
+        assert!(message(&refused).contains("node 1 is running and still has data"), "{refused}");
 
         world.cell.lock().is_empty = true;
         assert_eq!(world.call(Method::POST, &format!("/v1/accounts/{eve}/purge"), None).await.0, StatusCode::ACCEPTED);
         let (status, begun) = write_off().await;
         assert_eq!((status, &begun["state"]), (StatusCode::ACCEPTED, &json!("running")), "{begun}");
         let restore = async || world.call(Method::POST, &format!("/v1/accounts/{eve}/restore"), None).await;
-        assert!(message(&restore().await.1).contains("only from a backup"), "{:?}", restore().await);
+        assert!(message(&restore().await.1).contains("only be restored from a backup"), "{:?}", restore().await);
         write_off::pass(&world.cx.directory).await.expect("readable");
         let (status, gone) = restore().await;
         assert_eq!(status, StatusCode::NOT_FOUND);

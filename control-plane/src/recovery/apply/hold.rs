@@ -1,4 +1,4 @@
-//! The hold of a recovery, and what a recovery records about silent cells and about copies of accounts.
+//! Applies the commands that put the directory on hold, and that record unreachable cells and account copies during a recovery.
 
 use crate::{
     directory::{

@@ -1,7 +1,7 @@
-//! The identity of the fleet, and what a directory takes over from a copy and from cells.
+//! Applies the commands that set the fleet id and import records from a snapshot or from the cells.
 //!
-//! Cells are the authority for the accounts, keys and bucket names that they hold. Nothing here takes a name, key or address away from somebody: what two
-//! claim is left out, and the comparison lists it.
+//! Cells are authoritative for the accounts, keys and bucket names that they store. An import never reassigns a bucket name, access key or email
+//! address. If two accounts claim one, the second claim is skipped and reported as a conflict.
 
 pub mod hold;
 #[cfg(test)]
@@ -51,7 +51,7 @@ pub fn step(set: &mut ChangeSet<'_>, step: RecoveryStep) -> Decision {
         RecoveryStep::DropAccounts { keys, accounts } => drop_accounts(set, keys, accounts),
         RecoveryStep::Trust { last_claim } => trust(set, last_claim),
         RecoveryStep::SkipVersions { to } => {
-            // No change leads from an earlier version to this one, so routers fetch the whole table.
+            // Leave a gap in the routing versions, which forces routers to fetch the whole table.
             set.meta.routing_version = set.meta.routing_version.max(to);
             Ok(Done::Ok)
         }
@@ -65,7 +65,7 @@ fn found(set: &mut ChangeSet<'_>, id: FleetId) -> Decision {
     Ok(Done::Ok)
 }
 
-/// Begins to fill an empty directory. May be repeated with the same copy.
+/// Starts importing into an empty directory. Safe to retry with the same snapshot.
 fn begin(set: &mut ChangeSet<'_>, id: FleetId, copy: Option<String>) -> Decision {
     let recovery = copy.map_or(Recovery::Comparing, |copy| Recovery::Importing { copy });
     match read::fleet(set.view)? {
@@ -86,7 +86,7 @@ fn import(set: &mut ChangeSet<'_>, rows: Vec<ImportedRow>) -> Decision {
     for row in rows.into_iter().filter(|row| (row.family, row.key.as_slice()) != (keys::META.index, keys::HOLD_KEY)) {
         let family = keys::FAMILIES.iter().find(|family| family.index == row.family);
         let unknown =
-            || StoreError::Corrupt { what: "imported row", why: format!("there is no family {}", row.family) };
+            || StoreError::Corrupt { what: "imported row", why: format!("unknown key family {}", row.family) };
         set.import(*family.ok_or_else(unknown)?, row)?;
     }
     Ok(Done::Ok)
@@ -122,7 +122,7 @@ fn trust(set: &mut ChangeSet<'_>, last_claim: ClaimId) -> Decision {
     Ok(Done::Ok)
 }
 
-/// Records a cell with the addresses that its nodes have now. One that was being stamped when the copy was made has been finished since.
+/// Records a cell with its current node addresses. A cell that the snapshot shows as being stamped is treated as finished.
 fn adopt_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
     let known = read::cell(set.view, &adopted.cell)?;
     if known.is_some_and(|known| cell::is_routed(&known.state) && known.nodes == adopted.nodes) {
@@ -169,11 +169,11 @@ fn put_cell(set: &mut ChangeSet<'_>, adopted: AdoptedCell) -> Decision {
     Ok(Done::Ok)
 }
 
-/// Adds accounts that the directory lacks, and brings the others up to what their cell has.
+/// Adds missing accounts, and updates existing ones from their cell.
 fn adopt_accounts(set: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<AdoptedAccount>) -> Decision {
     let known = set.require_cell(cell)?;
     let mut home = known.clone();
-    // Places that accounts and their moves do not take any more, by cell.
+    // Reservations to release, by cell.
     let mut freed: Vec<(CellId, Figures)> = Vec::new();
     for adopted in accounts {
         let (id, reserved) = (adopted.account, adopted.reserved);
@@ -185,7 +185,7 @@ fn adopt_accounts(set: &mut ChangeSet<'_>, cell: &CellId, accounts: Vec<AdoptedA
         }
         let (was, is) = match known {
             Some(known) if known.cell == *cell => (known.reserved, update_account(set, known, adopted)?),
-            // The account has moved here since the directory's copy was made.
+            // The account moved here after the snapshot was taken.
             Some(known) if is_later => {
                 freed.push((known.cell.clone(), known.reserved));
                 if let Some(group) = &known.apart {
@@ -273,7 +273,7 @@ fn update_account(set: &mut ChangeSet<'_>, mut known: Account, adopted: AdoptedA
         (known.settings_version, known.settings_in_cell) = (adopted.settings_version, adopted.settings_version);
         let state = if adopted.suspended { AccountState::Suspended } else { AccountState::Active };
         if known.state == AccountState::Deleted {
-            // The account may have been restored after the copy was made. A suspended account is closed too, but never purged.
+            // The account may have been undeleted after the snapshot. Suspension also blocks access, but never leads to a purge.
             set.delete_deletion(id);
         }
         if known.state != state {

@@ -1,4 +1,4 @@
-//! Tests of the commands that fill a directory from copies and cells.
+//! Tests of the commands that rebuild the directory from snapshots and cells.
 
 use crate::{
     directory::{

@@ -1,7 +1,7 @@
-//! Writing off a cell whose data is lost. What its accounts held is free again, and a list remembers them for their owners.
+//! Applies the write-off of a lost cell: releases its accounts and bucket names, and keeps a list so that their owners can be notified.
 //!
-//! Routers forget the cell with the first command. Then its accounts go, so that no more bucket names can be claimed for them, and then the names. Each
-//! command is bounded, and may be repeated.
+//! The first command removes the cell from the routing table. Accounts are removed next, so that they cannot claim more bucket names, and the names
+//! are released last. Each command is bounded and idempotent.
 
 use crate::{
     accounts::apply::{leave, remove, unpublish},
@@ -21,7 +21,7 @@ use bulkhead_model::{
 };
 use std::collections::BTreeSet;
 
-/// Writes off a cell. May be repeated.
+/// Writes off a cell. Safe to retry.
 pub fn cell(set: &mut ChangeSet<'_>, id: CellId, note: &str) -> Decision {
     let mut record = set.require_cell(&id)?;
     if let (CellState::Lost, Some(operation)) = (&record.state, record.operation) {

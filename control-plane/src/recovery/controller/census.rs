@@ -1,4 +1,4 @@
-//! Asks the cells what they hold, and takes over the accounts, keys, bucket names and tombstones that the directory lacks.
+//! Queries the cells and imports the accounts, keys, bucket names and tombstones that are missing from the directory.
 
 use super::RecoveryError;
 use crate::{
@@ -37,7 +37,7 @@ pub struct Census {
 }
 
 impl Keeper {
-    /// Compares the directory with its cells, and takes over what it lacks. After the first comparison of an ordinary start, only the cells in `only` are asked.
+    /// Compares the directory with its cells and imports missing records. After the first pass of a normal start, queries only the cells in `only`.
     pub(super) async fn census(
         &self,
         before: &bulkhead_replica::View,
@@ -50,7 +50,7 @@ impl Keeper {
         let cells = read::cells(before)?.into_iter().filter(|(id, cell)| is_due(id, cell)).map(|(id, _)| id);
         let asked = join_all(cells.map(|id| async { (self.cells.holdings(&id).await, id) })).await;
         let own = compare::sums(&self.directory.view().await?)?;
-        // All cells first: an account that one lacks may have moved to another.
+        // Query all cells first, because an account missing from one may have moved to another.
         let (mut census, mut differing) = (Census::default(), BTreeMap::new());
         for (answer, id) in asked {
             let listed = match answer {
@@ -67,7 +67,7 @@ impl Keeper {
                 }
                 Err(error) if is_unknown_call(&error) && !is_on_hold => continue,
                 Err(error) if is_unknown_call(&error) => {
-                    Err("it runs a build that cannot list what it holds: upgrade its nodes".into())
+                    Err("the cell's build cannot list its accounts and buckets; upgrade its nodes".into())
                 }
                 Err(error) => Err(error.to_string()),
             };
@@ -104,7 +104,7 @@ impl Keeper {
         Ok((held, report))
     }
 
-    /// Takes over what one cell holds. Returns whether anything was to be done.
+    /// Imports one cell's records into the directory. Returns whether anything changed.
     async fn settle(
         &self,
         cell: &CellId,
@@ -119,8 +119,8 @@ impl Keeper {
         }
         self.doubt().await?;
         let counts = (accounts.len(), buckets.len(), gone.keys.len(), gone.buckets.len());
-        tracing::warn!(%cell, ?counts, "the directory takes over accounts and buckets, and drops keys and bucket names");
-        // First what is gone: its names may belong to others now.
+        tracing::warn!(%cell, ?counts, "updating the directory from the cell: adding accounts and buckets, removing deleted keys and bucket names");
+        // Apply deletions first, because their names may have been reused.
         for buckets in gone.buckets.chunks(ADOPTED_BUCKETS) {
             self.step(RecoveryStep::DropBuckets { buckets: buckets.to_vec() }).await?;
         }

@@ -1,4 +1,4 @@
-//! Tells every cell which fleet it belongs to, and keeps the [notes](crate::recovery::plan::notes) in it up to date. A cell refuses the control plane of another fleet.
+//! Sends the fleet id and the current [recovery notes](crate::recovery::plan::notes) to every cell. Cells reject requests from other fleets.
 
 use crate::{
     cell_client::{CellError, Cells},
@@ -13,7 +13,7 @@ use futures::future::join_all;
 use http::StatusCode;
 use std::{collections::BTreeSet, time::Duration};
 
-/// What this process has told the cells. A cell goes by its name and the time of its creation.
+/// What this process has sent to each cell, keyed by cell name and creation time.
 #[derive(Default)]
 struct Told {
     have_joined: BTreeSet<(CellId, Timestamp)>,
@@ -70,17 +70,19 @@ async fn pass(cx: &Context, told: &mut Told) -> Result<(), DirectoryError> {
         match answer {
             Ok(()) => drop(told.have_notes.insert(cell)),
             Err(error @ CellError::Refused { status: StatusCode::CONFLICT, .. }) => {
-                tracing::error!(cell = %cell.0, %error, "the cell is left alone");
+                tracing::error!(cell = %cell.0, %error, "skipping this cell");
                 told.have_notes.insert(cell);
             }
             // A cell that is down, or of an older build, is told later.
-            Err(error) => tracing::debug!(cell = %cell.0, %error, "the cell does not have its fleet or the notes yet"),
+            Err(error) => {
+                tracing::debug!(cell = %cell.0, %error, "could not send the fleet id or recovery notes to the cell")
+            }
         }
     }
     Ok(())
 }
 
-/// A cell of an older build refuses the notes until it is upgraded. It is not told its fleet again each time, which would be a write.
+/// An older build rejects the notes until it is upgraded. Retries skip the fleet id, because sending it causes a write.
 async fn tell(cells: &Cells, cell: &CellId, fleet: Option<FleetId>, notes: &str) -> (bool, Result<(), CellError>) {
     if let Some(fleet) = fleet
         && let Err(error) = cells.join_fleet(cell, fleet).await

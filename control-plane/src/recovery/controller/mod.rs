@@ -1,6 +1,6 @@
-//! Gives the fleet its identity, fills an empty directory, and compares it with the cells when a node starts.
+//! Creates the fleet id, rebuilds an empty directory, and compares the directory with the cells at startup.
 //!
-//! Every node does this for itself and begins to serve changes once it has ended. All steps may be repeated, on several nodes at once.
+//! Every control plane node runs these steps before it accepts changes. All steps are idempotent and may run on several nodes concurrently.
 
 pub mod census;
 pub mod members;
@@ -46,7 +46,7 @@ use std::{
     time::Duration,
 };
 
-/// Why a step failed. It is repeated.
+/// The reason that a step failed. Failed steps are retried.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     #[error(transparent)]
@@ -59,12 +59,12 @@ pub enum RecoveryError {
     BootstrapMode(#[from] BootstrapError),
     #[error(transparent)]
     Cell(#[from] CellError),
-    /// What has to happen first.
+    /// The recovery is waiting for this condition.
     #[error("{0}")]
     Waits(String),
 }
 
-/// See the module.
+/// Initialises the directory and compares it with the cells.
 #[derive(Clone)]
 pub struct Keeper {
     pub directory: Directory,
@@ -124,12 +124,12 @@ impl Keeper {
     /// What has to happen first.
     pub async fn pass(&self, silent: &mut BTreeSet<CellId>) -> Result<bool, RecoveryError> {
         let Some(fleet) = self.fleet().await? else {
-            // Another node of the control plane runs a build that knows no identity.
+            // Another control plane node runs a build without fleet ids.
             self.trust.end(Vec::new());
             return Ok(true);
         };
         if let Recovery::Importing { copy } = &fleet.recovery {
-            return Err(RecoveryError::Waits(format!("the copy {copy} is being read")));
+            return Err(RecoveryError::Waits(format!("importing snapshot {copy}")));
         }
         let hosts = self.silent_hosts()?;
         let roster = self.roster(fleet.id).await?;
@@ -192,9 +192,9 @@ impl Keeper {
         }
         for (cell, account, epoch) in &plan.fenced {
             let Some(link) = self.cells.link(cell, *account).await? else { continue };
-            // As when a move is given up: the epoch in between was the target's.
+            // Skip the epoch that was reserved for the target, as a cancelled move does.
             let resumed = link.order(Order::Resume { epoch: Epoch(epoch.0 + 2) }, Terms::default()).await;
-            resumed.map_err(|why| RecoveryError::Waits(format!("account {account} cannot be unfenced: {why}")))?;
+            resumed.map_err(|why| RecoveryError::Waits(format!("cannot resume serving account {account}: {why}")))?;
             has_changed = true;
         }
         Ok(has_changed)
@@ -228,7 +228,7 @@ impl Keeper {
         }
         conflicts.truncate(CONFLICTS_MAX);
         for conflict in &conflicts {
-            tracing::error!(conflict, "the directory and a cell disagree, and an operator has to decide");
+            tracing::error!(conflict, "the directory conflicts with a cell; see `bulkhead control-plane recovery`");
         }
         self.trust.set_silent(silent.into_keys().collect());
         self.trust.end(conflicts);
@@ -239,7 +239,7 @@ impl Keeper {
     fn silent_hosts(&self) -> Result<Vec<String>, RecoveryError> {
         let hosts = self.provisioner.hosts().map(|hosts| hosts.seen(&self.directory.local_view())).transpose()?;
         let silent = hosts.into_iter().flatten().filter(|host| host.report.is_none());
-        Ok(silent.map(|host| format!("host {} does not report: start its agent", host.name)).collect())
+        Ok(silent.map(|host| format!("host {} is not reporting; start its agent", host.name)).collect())
     }
 
     pub(super) async fn step(&self, step: RecoveryStep) -> Result<(), DirectoryError> {
@@ -249,8 +249,7 @@ impl Keeper {
     pub(super) async fn propose(&self, command: impl Into<Proposal>) -> Result<(), RecoveryError> {
         let command = command.into();
         if !self.directory.reads(command.version).await {
-            let why =
-                "a node of the control plane runs an older build, and the recovery needs the newer one: upgrade it";
+            let why = "a control plane node runs a build that is too old for this recovery; upgrade it";
             return Err(RecoveryError::Waits(why.into()));
         }
         Ok(self.directory.propose(command).await.map(drop)?)
@@ -278,7 +277,9 @@ impl Keeper {
                 self.step(RecoveryStep::Found { fleet: FleetId(self.env.rng.u128()) }).await?;
             }
             (None, Some(BootstrapMode::Join)) => {
-                return Err(RecoveryError::Waits("the first node of the control plane begins the directory".into()));
+                return Err(RecoveryError::Waits(
+                    "waiting for the first control plane node to initialise the directory".into(),
+                ));
             }
             (None, Some(BootstrapMode::Copy)) => self.import().await?,
             (None, Some(BootstrapMode::Cells { nodes })) => {
@@ -289,7 +290,7 @@ impl Keeper {
         Ok(read::fleet(&self.directory.view().await?)?)
     }
 
-    /// Switches undo logs on, unless the fleet has cells already: it is then from before identities.
+    /// Enables undo logs in a new fleet. A fleet that already has cells predates fleet ids, and is left unchanged.
     async fn keep_undo_logs(&self) -> Result<(), RecoveryError> {
         let view = self.directory.view().await?;
         if read::cells(&view)?.is_empty() && settings::read::setting(&view, UNDO_DAYS.name)?.is_none() {
@@ -300,7 +301,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Reads the copy into the directory.
+    /// Imports the snapshot into the directory.
     async fn import(&self) -> Result<(), RecoveryError> {
         let file = bootstrap::copy(&self.data);
         let copy = DirectorySnapshot::open(&file)?;
@@ -310,7 +311,7 @@ impl Keeper {
             self.step(RecoveryStep::Import { rows: rows? }).await?;
         }
         self.step(RecoveryStep::FinishImport).await?;
-        tracing::info!(%fleet, rows = copy.rows, "the copy was read into the directory");
+        tracing::info!(%fleet, rows = copy.rows, "imported the snapshot into the directory");
         Ok(())
     }
 
@@ -320,12 +321,13 @@ impl Keeper {
         let found = found::find(&started, &self.cells, &[named.to_vec(), self.trust.named()].concat()).await;
         if found.is_empty() {
             return Err(RecoveryError::Waits(
-                "no node of any cell answers: start them, or name their addresses with `--node CELL=ADDRESS`".into(),
+                "no cell is reachable; start the cells' nodes, or specify their addresses with `--node CELL=ADDRESS`"
+                    .into(),
             ));
         }
         let fleets: BTreeSet<FleetId> = found.iter().filter_map(|cell| cell.status.fleet).collect();
         match fleets.into_iter().collect::<Vec<_>>().as_slice() {
-            // The cells are older than fleets' identities.
+            // The cells predate fleet ids.
             [] => Ok(FleetId(self.env.rng.u128())),
             [one] => Ok(*one),
             several => {
@@ -339,10 +341,12 @@ impl Keeper {
         Ok(read::is_on_hold(&self.directory.local_view())?)
     }
 
-    /// Records that the directory lacks something that cells hold: older data was put back. From now on no node relies on it.
+    /// Records that the directory is behind the cells, so that no node relies on it until it has been recovered.
     pub(super) async fn doubt(&self) -> Result<(), RecoveryError> {
         if !self.is_on_hold()? {
-            tracing::warn!("the directory lacks what cells hold: nothing is given away until it has taken that over");
+            tracing::warn!(
+                "the directory is behind the cells; starting a recovery, during which no accounts or buckets can be created"
+            );
             self.step(RecoveryStep::Doubt).await?;
         }
         Ok(())
@@ -359,11 +363,13 @@ fn unheard(view: &View, census: &Census, roster: Roster) -> Result<BTreeMap<Cell
             None => continue,
         };
         let remedy = match cell.nodes.as_slice() {
-            [] => format!("give the address of each node with `bulkhead control-plane recovery --node {id}=ADDRESS`"),
+            [] => {
+                format!("specify the address of each node with `bulkhead control-plane recovery --node {id}=ADDRESS`")
+            }
             [_, ..] => "start its nodes".into(),
         };
         let text = format!(
-            "cell {id} does not answer ({why}): {remedy}, or, if it is lost, run `bulkhead cell write-off {id}`"
+            "cell {id} does not answer ({why}): {remedy}. If the cell is lost, run `bulkhead cell write-off {id}`"
         );
         unheard.insert(id, text);
     }

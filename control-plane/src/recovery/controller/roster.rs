@@ -1,4 +1,4 @@
-//! Records the cells that the directory lacks. A cell that does not answer gets a placeholder, which reserves its name and can be written off.
+//! Adds missing cells to the directory. An unreachable cell gets a placeholder record, which reserves its name and allows it to be written off.
 
 use super::RecoveryError;
 use crate::{
@@ -36,9 +36,11 @@ impl Keeper {
         if let Some(BootstrapMode::Cells { nodes }) = BootstrapMode::of(&self.data)? {
             named.extend(nodes);
         }
-        let started = self.provisioner.nodes.known_nodes().map_err(|error| {
-            RecoveryError::Waits(format!("the nodes that the provisioner knows cannot be listed: {error}"))
-        })?;
+        let started = self
+            .provisioner
+            .nodes
+            .known_nodes()
+            .map_err(|error| RecoveryError::Waits(format!("cannot list the provisioner's nodes: {error}")))?;
         let mut expected: BTreeMap<CellId, Vec<CellNode>> =
             named.iter().map(|at| (at.cell.clone(), Vec::new())).collect();
         for (cell, node) in &started {
@@ -101,7 +103,7 @@ impl Keeper {
             waived: false,
         };
         self.propose(DisasterCommand::Hold(HoldCommand::RecordCell(placeholder))).await?;
-        tracing::warn!(cell = %id, "the directory lacked this cell, which has not answered yet");
+        tracing::warn!(cell = %id, "added a placeholder for an unreachable cell that was missing from the directory");
         Ok(true)
     }
 
@@ -112,7 +114,7 @@ impl Keeper {
             Some(_) | None => Command::Recover(RecoveryStep::AdoptCell(record)).into(),
         };
         self.propose(command).await?;
-        tracing::warn!(cell = %id, "the directory lacked this cell, and has it now");
+        tracing::warn!(cell = %id, "added a cell that was missing from the directory");
         let view = self.directory.view().await?;
         let Some(cell) = read::cell(&view, id)?.filter(|cell| cell.unvouched(self.env.clock.wall()).is_some()) else {
             return Ok(());
@@ -128,7 +130,9 @@ impl Keeper {
                 let certified = admitted.certified;
                 self.directory.propose(Command::CertifyCell { cell: id.clone(), certified, document }).await?;
             }
-            Err(error) => tracing::warn!(cell = %id, %error, "the cell's certificate does not open it to new accounts"),
+            Err(error) => {
+                tracing::warn!(cell = %id, %error, "the cell's certificate was not accepted, so the cell stays closed to new accounts")
+            }
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Snapshots of the directory on a schedule, and which of them are kept.
+//! Takes scheduled snapshots of the directory and deletes expired ones.
 
 use crate::{
     context::{
@@ -79,14 +79,14 @@ pub fn save(
 ) -> Result<(), SnapshotError> {
     let failed = |why: io::Error| SnapshotError::File { file: file.into(), why };
     private_dir(dir).map_err(|error| failed(io::Error::other(error.to_string())))?;
-    // One name for all, so that an interrupted copy is replaced by the next.
+    // Always use the same name, so that the next snapshot overwrites an interrupted one.
     let temporary = dir.join("unfinished");
     let mut to = io::BufWriter::new(fs::File::create(&temporary).map_err(failed)?);
     write(&mut to)?;
     io::Write::flush(&mut to).and_then(|()| durable::publish(&temporary, file)).map_err(failed)
 }
 
-/// The copies to delete: those that are too old, and after a day all but the last of each day. The newest is always kept.
+/// Selects the snapshots to delete: expired ones, and all but the last of each day once they are a day old. The newest is always kept.
 fn surplus(mut times: Vec<Timestamp>, now: Timestamp, keep_days: u64) -> Vec<Timestamp> {
     times.sort_unstable();
     let newest = times.last().copied();

@@ -1,6 +1,6 @@
-//! Finishes writing off cells: removes their accounts, then frees the bucket names, then hands the cells over to be removed like retired ones.
+//! Completes write-offs: removes the cell's accounts, releases their bucket names, then has the cell dismantled like a retired one.
 //!
-//! Each pass begins anew with what the directory still has, so a new leader continues where the last one stopped.
+//! Each pass starts from the current state of the directory, so a new leader continues where the previous one stopped.
 
 use crate::{
     context::{Context, controller::Controller},
@@ -41,7 +41,8 @@ pub async fn pass(directory: &Directory) -> Result<(), DirectoryError> {
         // No account is left that could claim another name, so one walk through all names finds every one.
         free_buckets(directory, &id).await?;
         let (seen, to) = (cell.since, CellState::Dismantling { forget: false });
-        let note = "its accounts and all names are free; removing what is left of its machines and files".to_owned();
+        let note =
+            "released the cell's accounts and bucket names; removing its remaining machines and files".to_owned();
         match directory.propose(Command::AdvanceCell { cell: id.clone(), seen, to, note }).await {
             Ok(_) => {
                 FailPoint::CellStepRecorded.pass();

@@ -1,4 +1,4 @@
-//! Tests that a cell is written off completely, whenever the leader changes.
+//! Tests that a write-off completes even if the leader changes at any step.
 
 use super::write_off;
 use crate::{

@@ -1,4 +1,4 @@
-//! Finds cells that the directory lacks: by the processes of this machine, by what hosts report, or by addresses that an operator names.
+//! Discovers cells that are missing from the directory, using local processes, host reports and addresses supplied by the operator.
 
 use crate::{
     bootstrap::CellAt, cell_client::Cells, certification::Certifier, directory::command::recovery::AdoptedCell,
@@ -83,11 +83,15 @@ impl FoundCell {
         if !self.missing().is_empty() {
             let nodes = self.missing().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
             return Err(format!(
-                "cell {cell} is not in the directory, and its nodes {nodes} do not answer: start them"
+                "cannot add cell {cell} to the directory, because some nodes do not answer ({nodes}); start them"
             ));
         }
         let blueprint = provisioner.blueprints.with_hash(cell, hash);
-        let missing = || format!("cell {cell}: put the file of its blueprint, with hash {hash}, among the blueprints");
+        let missing = || {
+            format!(
+                "the blueprint of cell {cell} (hash {hash}) was not found; add its file to the blueprints directory"
+            )
+        };
         let blueprint = blueprint.ok_or_else(missing)?;
         let mut nodes = self.nodes.clone();
         nodes.sort_by_key(|node| node.node);

@@ -1,6 +1,6 @@
-//! The notes that the control plane stores in every cell, and the configuration that a recovery takes back from the cells.
+//! Recovery notes: fleet configuration that the control plane stores in every cell, so that a recovery can read it back.
 //!
-//! The notes contain no secrets: a backup target only names the files of its key and credentials.
+//! The notes contain no secrets. For the backup target they hold only the paths of the key and credentials files.
 
 use crate::{
     directory::{
@@ -59,7 +59,7 @@ impl Notes {
 fn newest(reports: &BTreeMap<CellId, Report>) -> Notes {
     let parse = |(cell, report): (&CellId, &Report)| {
         let parsed = serde_json::from_str::<Notes>(report.configuration.notes.as_ref()?);
-        parsed.inspect_err(|error| tracing::warn!(%cell, %error, "the notes in this cell cannot be read")).ok()
+        parsed.inspect_err(|error| tracing::warn!(%cell, %error, "cannot parse the cell's recovery notes")).ok()
     };
     reports.iter().filter_map(parse).max_by_key(|notes| notes.at).unwrap_or_default()
 }
@@ -100,7 +100,8 @@ pub fn reapply(view: &dyn Reader, reports: &BTreeMap<CellId, Report>) -> Result<
         // Repeating it would overwrite newer objects, or bring back an account that was deleted afterwards.
         let is_harmful = matches!(restore.what, Restored::Objects { .. }) || read::account(view, account)?.is_none();
         if is_harmful && restore.outcome.failed.is_none() {
-            let failed = Some("the directory was recovered while it ran: start it again if it is still needed".into());
+            let failed =
+                Some("cancelled by a recovery of the directory; start the restore again if you still need it".into());
             let outcome = RestoreOutcome { failed, ..restore.outcome };
             backups.push(BackupCommand::NoteRestore { account, began: restore.began, outcome, ends: false });
         }
@@ -132,7 +133,7 @@ fn undo_days(record: &SettingRecord, reports: &BTreeMap<CellId, Report>) -> Vec<
         })
     };
     // No other change is accepted during a rollout.
-    let why = Some("the directory was recovered, and cells have more undo days".into());
+    let why = Some("raised during a directory recovery to match the cells' undo log retention".into());
     let stop = Command::RollBackSetting { setting: UNDO_DAYS.name.into(), expected: None, why };
     let stop = (record.rollout.is_some() && !raised.is_empty()).then_some(stop);
     stop.into_iter().chain(raised.into_iter().map(change)).collect()

@@ -1,6 +1,6 @@
-//! Detects a directory whose disks have gone back in time although it has every account and bucket that the answering cells serve. Pure.
+//! Detects that the directory was rolled back, even if it still has every account and bucket that the reachable cells serve. Pure.
 //!
-//! The fleet goes on working meanwhile, so a difference counts only if the directory had it both before and after the cells were asked.
+//! The fleet keeps running during the check, so a difference counts only if it exists both before and after the cells are queried.
 
 use super::residence::Report;
 use crate::directory::{read, rules::account::is_settled};

@@ -1,4 +1,4 @@
-//! Which accounts are backed up, when that last succeeded, and the restores that are under way. The backups themselves are in their target.
+//! Applies the commands that track backup schedules, backup results and running restores. The backup data itself is in the target.
 
 use super::{command::BackupCommand, record::BackupRecord};
 use crate::{
@@ -121,11 +121,15 @@ fn begin(set: &mut ChangeSet<'_>, mut record: RestoreRecord) -> Decision {
     };
     let why = match (&record.restore.what, &record.copy) {
         _ if running.iter().any(|(of, _)| *of == id) => {
-            format!("a restore or a drill of account {id} is under way; `bulkhead backup cancel {id}` ends it")
+            format!(
+                "a restore or drill of account {id} is under way; wait for it, or run `bulkhead backup cancel {id}`"
+            )
         }
-        _ if running.len() >= RESTORES_MAX => format!("{RESTORES_MAX} restores are under way already"),
-        (Restored::Account { .. }, _) if account.is_some() => format!("the fleet has account {id}"),
-        (_, Some((cell, _))) if has_account(cell)? => format!("cell {cell} has account {id}, or a copy of it"),
+        _ if running.len() >= RESTORES_MAX => {
+            format!("the limit of {RESTORES_MAX} pending restores has been reached; try again later")
+        }
+        (Restored::Account { .. }, _) if account.is_some() => format!("account {id} already exists"),
+        (_, Some((cell, _))) if has_account(cell)? => format!("cell {cell} already has account {id} or a copy of it"),
         _ => {
             record.restore.began = set.time();
             set.audit(format!("restore of account {id}"), None, Some(&(&record.restore.what, record.restore.point.at)));

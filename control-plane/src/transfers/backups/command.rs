@@ -1,4 +1,4 @@
-//! The commands of the backups of accounts. Formats are frozen.
+//! Directory commands for backups and restores. Formats are frozen.
 
 use crate::directory::{
     command::CommandSet,
@@ -19,7 +19,7 @@ pub enum BackupCommand {
         scope: BackupScope,
         is_wanted: bool,
     },
-    /// Makes a backup of each due now.
+    /// Schedules an immediate backup of each account.
     StartBackups {
         accounts: Vec<AccountId>,
     },
@@ -37,9 +37,9 @@ pub enum BackupCommand {
     ForgetBackups {
         account: AccountId,
     },
-    /// Its time is that of the command.
+    /// The restore's start time is set to the command's timestamp.
     BeginRestore(RestoreRecord),
-    /// Records the progress of the restore that began then. A failure that is recorded stays, unless the restore `ends`.
+    /// Records the progress of a restore, identified by its start time. A recorded failure is kept unless `ends` is set.
     NoteRestore {
         account: AccountId,
         began: Timestamp,

@@ -1,4 +1,4 @@
-//! The calls of this subject, as the server and the command line share them.
+//! API endpoints for backups and restores, shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::control_plane::{
@@ -6,32 +6,36 @@ use bulkhead_model::api::control_plane::{
 };
 
 pub const LIST: Endpoint<(), Backups> =
-    Endpoint::get("/v1/backups", "The target, and the last backup of each account.");
+    Endpoint::get("/v1/backups", "Show the backup target and each account's latest backup.");
 pub const SET_TARGET: Endpoint<BackupTarget, Backups> =
-    Endpoint::put("/v1/backups/target", "Set where backups of accounts go, and how often.").admin();
+    Endpoint::put("/v1/backups/target", "Set the backup target and schedule.").admin();
 pub const TAKE_OVER: Endpoint<(), Backups> =
-    Endpoint::post("/v1/backups/take-over", "Make this fleet the only one that writes to the target.").admin();
+    Endpoint::post("/v1/backups/take-over", "Make this fleet the owner of the backup target.").admin();
 pub const START: Endpoint<BackupScope, Backups> =
-    Endpoint::post("/v1/backups/start", "Back up these accounts now, and regularly from now on.");
+    Endpoint::post("/v1/backups/start", "Back up accounts now and enable their scheduled backups.");
 pub const STOP: Endpoint<BackupScope, Backups> =
-    Endpoint::post("/v1/backups/stop", "Make no more backups of these accounts.").admin();
+    Endpoint::post("/v1/backups/stop", "Disable scheduled backups of accounts.").admin();
 pub const LIST_STORED: Endpoint<(), Vec<StoredBackups>> =
-    Endpoint::get("/v1/backups/stored", "What the target has, of some accounts at a time.")
-        .query(&[("after", "only accounts after this one")]);
+    Endpoint::get("/v1/backups/stored", "List the backups in the target, one page of accounts at a time.")
+        .query(&[("after", "start listing after this account id")]);
 pub const STORED: Endpoint<(), StoredBackups, 1> =
-    Endpoint::get("/v1/accounts/{account}/backups", "The moments to which the account can be restored.");
+    Endpoint::get("/v1/accounts/{account}/backups", "List the account's backups.");
 pub const FORGET: Endpoint<(), (), 1> = Endpoint::delete(
     "/v1/accounts/{account}/backups",
-    "Remove all backups of an account that is not backed up any more.",
+    "Delete all backups of an account. Its scheduled backups must be disabled first.",
 )
 .admin();
 /// The state of a restore includes the keys of tenants' objects.
-pub const BEGIN_RESTORE: Endpoint<BeginBackupRestore, BackupRestore, 1> =
-    Endpoint::post("/v1/accounts/{account}/backups/restore", "Restore the account or some objects, or make a drill.")
-        .admin();
+pub const BEGIN_RESTORE: Endpoint<BeginBackupRestore, BackupRestore, 1> = Endpoint::post(
+    "/v1/accounts/{account}/backups/restore",
+    "Restore the account or selected objects, or start a drill.",
+)
+.admin();
 pub const LAST_RESTORE: Endpoint<(), BackupRestore, 1> =
-    Endpoint::get("/v1/accounts/{account}/backups/restore", "The account's latest restore or drill.").admin();
+    Endpoint::get("/v1/accounts/{account}/backups/restore", "Show the account's latest restore or drill.").admin();
 pub const CANCEL_RESTORE: Endpoint<(), BackupRestore, 1> =
-    Endpoint::post("/v1/accounts/{account}/backups/restore/cancel", "Give up a restore or a drill.").admin();
-pub const DAMAGED_OBJECTS: Endpoint<(), Vec<DamagedObject>> =
-    Endpoint::get("/v1/damaged-objects", "Objects that are damaged on all nodes, in the cells that answer.");
+    Endpoint::post("/v1/accounts/{account}/backups/restore/cancel", "Cancel a restore or drill.").admin();
+pub const DAMAGED_OBJECTS: Endpoint<(), Vec<DamagedObject>> = Endpoint::get(
+    "/v1/damaged-objects",
+    "List objects that are damaged on all nodes of a cell. Skips unreachable cells.",
+);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupRecord {
     pub backup: AccountBackup,
-    /// No more backups are made. The record goes once the account's cell keeps no feed for them.
+    /// Backups are disabled. The record is deleted once the cell has released their change feed.
     pub is_stopped: bool,
     /// A restore or a drill found a backup missing or damaged, and no backup that began afterwards has succeeded.
     pub is_unusable: bool,

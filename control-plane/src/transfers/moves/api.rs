@@ -81,7 +81,9 @@ async fn latest(cx: &Context, id: AccountId) -> Result<MoveRecord, Failure> {
         read::account(&view, id)?.ok_or(Refusal::NoSuchAccount(id))?;
     }
     found.ok_or_else(|| {
-        Failure::not_found(format!("account {id} has not moved lately; `bulkhead account move {id}` moves it"))
+        Failure::not_found(format!(
+            "account {id} is not known to have moved recently; start a move with `bulkhead account move {id}`"
+        ))
     })
 }
 
@@ -94,11 +96,11 @@ async fn cancel(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Accou
     match record.state.step {
         Step::Resuming { gives_up: Some(_) } | Step::Failed { .. } => Ok(Json(shown(&cx, id, record).await)),
         Step::Switched { .. } | Step::Done { .. } => Err(Failure::conflict(format!(
-            "account {id} is in cell {} already; `bulkhead account moves undo {id}` moves it back",
+            "account {id} has already moved to cell {}; to move it back, run `bulkhead account moves undo {id}`",
             record.state.to
         ))),
         Step::Copying | Step::Fencing | Step::Resuming { gives_up: None } => {
-            Err(Failure::conflict("the move has gone on meanwhile: cancel it again"))
+            Err(Failure::conflict("the move changed state before it could be cancelled; try again"))
         }
     }
 }
@@ -115,7 +117,7 @@ async fn undo(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account
         return Err(Failure::conflict(match record.state.step {
             Step::Done { .. } | Step::Failed { .. } => {
                 format!(
-                    "no cell has a copy that follows account {id}; `bulkhead account move {id} --to CELL` copies it anew"
+                    "no cell has an up-to-date copy of account {id}; start a new move with `bulkhead account move {id} --to CELL`"
                 )
             }
             _ => super::rules::is_moving(id, &record.state).replacen("it", &format!("account {id}"), 1),
@@ -142,9 +144,7 @@ async fn release(
     let is_given_up = |copy: &CopyRecord| copy.phase().is_none_or(|phase| !exists && phase != Phase::Deposed);
     copies.retain(|(_, copy)| copy.standby.is_none() || force && is_given_up(copy));
     if copies.is_empty() {
-        return Err(Failure::not_found(format!(
-            "no cell keeps a copy of account {account}; `bulkhead account moves` lists all copies"
-        )));
+        return Err(Failure::not_found(format!("account {account} has no kept copy; see `bulkhead account moves`")));
     }
     super::plan::release::release(&cx, account, &copies, force).await?;
     let released = |(cell, copy)| kept(account, cell, CopyRecord { state: CopyState::Unwanted, trouble: None, ..copy });
@@ -241,7 +241,7 @@ pub async fn drain(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Cell>
     cx.relies_on_directory().await?;
     let is_restoring = read::backups::is_restoring_into(&cx.directory.view().await?, &id)?;
     if !is_restoring && record(&cx, &id).await?.accounts == 0 {
-        return advance(cx, id, CellState::Draining, "drained: it takes no accounts any more").await;
+        return advance(cx, id, CellState::Draining, "drained and permanently closed to new accounts").await;
     }
     cx.directory.propose(MoveCommand::BeginDrain { cell: id.clone() }).await?;
     cx.wake.notify_waiters();

@@ -1,4 +1,4 @@
-//! The commands of moves and drains. Formats are frozen.
+//! Directory commands for moves and drains. Formats are frozen.
 
 use crate::directory::{command::CommandSet, format::V9, record::moves::CopyState};
 use bulkhead_model::{AccountId, CellId, Epoch, api::control_plane::Figures};
@@ -35,7 +35,7 @@ pub enum MoveCommand {
     ForgetMoves {
         accounts: Vec<AccountId>,
     },
-    /// Does nothing if the cell has another copy by now. No copy follows again, and none that is unwanted is wanted again.
+    /// Ignored if the copy has since been replaced. A stale copy never resumes following, and an unwanted copy stays unwanted.
     NoteCopy {
         account: AccountId,
         cell: CellId,

@@ -1,25 +1,27 @@
-//! The calls of this subject, as the server and the command line share them.
+//! API endpoints for moves and drains, shared by the server and the CLI.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::control_plane::{AccountMove, BeginMove, Cell, KeptCopy, Moves, ProposedMove};
 
 pub const DRAIN: Endpoint<(), Cell, 1> =
-    Endpoint::post("/v1/cells/{cell}/drain", "Move the cell's accounts away, then close it for good.");
+    Endpoint::post("/v1/cells/{cell}/drain", "Move all accounts out of the cell, then close it permanently.");
 pub const BEGIN: Endpoint<BeginMove, AccountMove, 1> =
-    Endpoint::post("/v1/accounts/{account}/move", "Move the account to another cell. May be repeated.");
+    Endpoint::post("/v1/accounts/{account}/move", "Move the account to another cell. Safe to retry.");
 pub const SHOW: Endpoint<(), AccountMove, 1> =
-    Endpoint::get("/v1/accounts/{account}/move", "The account's latest move.");
+    Endpoint::get("/v1/accounts/{account}/move", "Show the account's latest move.");
 pub const CANCEL: Endpoint<(), AccountMove, 1> =
-    Endpoint::post("/v1/accounts/{account}/move/cancel", "Give up a move that is not decided yet.");
+    Endpoint::post("/v1/accounts/{account}/move/cancel", "Cancel a move before its cutover completes.");
 pub const UNDO: Endpoint<(), AccountMove, 1> =
-    Endpoint::post("/v1/accounts/{account}/move/undo", "Move the account back to the cell that keeps its copy.");
+    Endpoint::post("/v1/accounts/{account}/move/undo", "Move the account back to the cell that has its kept copy.");
 pub const RELEASE: Endpoint<(), Vec<KeptCopy>, 1> = Endpoint::post(
     "/v1/accounts/{account}/move/release",
-    "Delete the account's kept copies as soon as its cell has read all of its bytes.",
+    "Delete the account's kept copies after verifying the data in its current cell.",
 )
 .admin()
-.query(&[("force", "true deletes them now, and removed standbys too, even if they are the last copies")]);
-pub const LIST: Endpoint<(), Moves> =
-    Endpoint::get("/v1/moves", "Moves of accounts, and the copies that they have left.");
+.query(&[(
+    "force",
+    "if true, delete kept copies and removed standbys without verification, even if no other copy exists",
+)]);
+pub const LIST: Endpoint<(), Moves> = Endpoint::get("/v1/moves", "List moves and kept copies.");
 pub const PROPOSALS: Endpoint<(), Vec<ProposedMove>> =
-    Endpoint::get("/v1/moves/proposals", "Moves of accounts that take more than their share.");
+    Endpoint::get("/v1/moves/proposals", "List proposed moves for accounts that exceed their share of a cell.");

@@ -1,4 +1,4 @@
-//! Which account may move to which cell, and which moves are worth proposing. Pure.
+//! Decides whether an account may move to a cell, and which moves to propose. Pure.
 
 use crate::directory::{
     record::{Account, Cell},
@@ -7,6 +7,7 @@ use crate::directory::{
 use bulkhead_model::{
     AccountId, CellId, Timestamp,
     api::control_plane::{AccountState, CellState, ClosedBy, Dimension, Figures},
+    text,
 };
 use bulkhead_moves::Move;
 
@@ -21,7 +22,10 @@ pub fn cannot_move(account: &Account) -> Option<String> {
 
 /// The refusal of a second move.
 pub fn is_moving(account: AccountId, running: &Move) -> String {
-    format!("it is moving to cell {} already; `bulkhead account moves cancel {account}` stops that", running.to)
+    format!(
+        "it is already moving to cell {}; to cancel that move, run `bulkhead account moves cancel {account}`",
+        running.to
+    )
 }
 
 /// The room that an account needs in the target: its size, or its reservation if that is more.
@@ -59,12 +63,15 @@ impl Target<'_> {
             return Some("it is being drained".into());
         }
         if self.is_taken {
-            return Some("it has not given up the account since a failover, or holds it for a drill".into());
+            return Some("it still holds the account's data from a failover or a drill".into());
         }
         if self.is_apart {
-            return account.apart.as_ref().map(|group| format!("it has an account of group {group}"));
+            return account
+                .apart
+                .as_ref()
+                .map(|group| format!("it already has an account in anti-affinity group {group}"));
         }
-        // The way back is open whatever has closed the cell: it holds the account's data already.
+        // Moving back is allowed even if the cell is closed, because it already stores the account's data.
         if self.has_copy && cell::is_routed(&self.cell.state) {
             return None;
         }
@@ -72,17 +79,20 @@ impl Target<'_> {
     }
 }
 
-/// Why an account that holds so much should leave its cell for `target`; `None` if it should not. It must take more than its share, and the target must have
-/// more room with it than its cell has now. So no account is proposed back and forth.
+/// Returns the reason to propose a move to `target`, if any. The account must exceed its share, and the target must have more headroom after the move
+/// than the source has now. This prevents moves back and forth.
 pub fn relieves(holds: Figures, source: &Load, target: &Load) -> Option<String> {
     let is_over =
         |dimension: &Dimension| source.capacity.get(*dimension) > 0 && holds.get(*dimension) > source.share(*dimension);
     let dimension = [Dimension::Bytes, Dimension::Objects].into_iter().find(is_over)?;
     let with_it = Load { used: target.used.zip(holds, u64::saturating_add), ..*target };
-    let (held, share) = (holds.get(dimension), source.share(dimension));
+    let show = |amount: u64| {
+        if matches!(dimension, Dimension::Bytes) { text::bytes(amount) } else { text::count(amount, "object") }
+    };
+    let (held, share) = (show(holds.get(dimension)), show(source.share(dimension)));
     with_it
         .has_more_headroom_than(source)
-        .then(|| format!("it holds {held} {dimension}, and the share of one account is {share}"))
+        .then(|| format!("it stores {held}, which exceeds the per-account share of {share}"))
 }
 
 #[cfg(test)]

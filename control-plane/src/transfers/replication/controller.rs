@@ -1,6 +1,6 @@
-//! Carries the versions that wait in cells to their destination buckets. On the leader only.
+//! Replicates pending versions to their destination buckets. Runs only on the leader.
 //!
-//! Keeps no state across a crash: a version stays in its queue until all its destinations have it, and a replica may be delivered twice.
+//! Keeps no durable state. A version stays in its cell's queue until every destination has it, so it may be delivered twice.
 
 use crate::{
     cell_client::CellError,
@@ -58,11 +58,11 @@ struct Pass {
     /// The pause after this pass, if it leaves versions in the queue.
     pause: Duration,
     has_left_some: bool,
-    /// How often in a row each destination has not answered. From [`SILENCES_MAX`] on it is not asked again in this pass.
+    /// Consecutive timeouts per destination. After [`SILENCES_MAX`], the destination is skipped for the rest of the pass.
     silent: BTreeMap<String, usize>,
 }
 
-/// Works on the queues of a cell, a page at a time and the longest due first, until the cell has other nodes.
+/// Processes a cell's queues one page at a time, most overdue first, until the cell's membership changes.
 async fn one_cell(cx: &Context, id: &CellId) -> Result<(), CellError> {
     let nodes = cx.cells.addresses(id)?;
     let Some(cell) = cx.cells.link(id, AccountId::PROBE).await? else { return Ok(()) };
@@ -106,10 +106,10 @@ impl Pass {
     }
 }
 
-/// Works on the next page of a queue. Returns how to go on; `None` if the queue is empty.
+/// Works on the next page of a queue. Returns how to continue; `None` if the queue is empty.
 async fn advance(cx: &Context, cell: &Link, queue: Queue, mut pass: Pass) -> Option<Pass> {
     let has_more = page(cx, cell, queue, &mut pass).await.unwrap_or_else(|failure| {
-        tracing::warn!(account = %queue.account, %failure, "replication will be tried again");
+        tracing::warn!(account = %queue.account, %failure, "replication failed and will be retried");
         pass.has_left_some = true;
         false
     });
@@ -142,7 +142,7 @@ async fn page(cx: &Context, cell: &Link, queue: Queue, pass: &mut Pass) -> Resul
         last_failure = failure.or(last_failure);
     }
     if let Some(failure) = last_failure {
-        tracing::warn!(account = %queue.account, %failure, "versions were not replicated, and are tried again");
+        tracing::warn!(account = %queue.account, %failure, "some versions failed to replicate and will be retried");
     }
     (pass.after, pass.silent, pass.has_left_some) =
         (last, silent.into_inner(), pass.has_left_some || settled.len() < count);
@@ -152,7 +152,7 @@ async fn page(cx: &Context, cell: &Link, queue: Queue, pass: &mut Pass) -> Resul
     Ok(true)
 }
 
-/// Delivers a version to all its destinations, whatever one of them does. A refusal counts more than silence.
+/// Delivers a version to every destination, even if some fail. A permanent failure takes precedence over a transient one.
 async fn replicate(
     cx: &Context,
     (cell, owner): (&Link, AccountId),
@@ -164,7 +164,7 @@ async fn replicate(
     for (bucket, replica) in replicas.unwrap_or_default() {
         let delivered = async {
             if silent.lock().get(&bucket) >= Some(&SILENCES_MAX) {
-                return Err(Failure::Transient(format!("bucket {bucket} takes no replicas at the moment")));
+                return Err(Failure::Transient(format!("bucket {bucket} is temporarily not accepting replicas")));
             }
             replication::deliver(cell, &destination(cx, owner, &bucket).await?, replica, &pace(cx)).await
         };
@@ -185,23 +185,23 @@ async fn destination(cx: &Context, source: AccountId, bucket: &str) -> Result<Li
     let find = || {
         let view = cx.directory.local_view();
         let Some(owner) = read::bucket(&view, bucket)?.map(|known| known.account) else {
-            return Ok(Err("there is none".into()));
+            return Ok(Err("the bucket does not exist".into()));
         };
         let Some(home) = read::account(&view, owner)?.map(|known| known.cell) else {
-            return Ok(Err("it has no owner".into()));
+            return Ok(Err("the bucket's owner was not found".into()));
         };
         let region = read::cell(&view, &home)?
             .map(|record| record.region(cx.provisioner.region()).to_owned())
             .unwrap_or_default();
         let Some(allowed) = read::account(&view, source)?.map(|known| known.regions) else {
-            return Ok(Err("the directory does not know in which regions the source's data may be".into()));
+            return Ok(Err("the source account's allowed regions are missing from the directory".into()));
         };
         if !allowed.is_empty() && !allowed.contains(&region) {
-            return Ok(Err(format!("it is in {region}, where the account's data may not be")));
+            return Ok(Err(format!("it is in {region}, which is not an allowed region for the account")));
         }
         Ok::<_, DirectoryError>(Ok((owner, home)))
     };
     let (owner, home) = find().map_err(|error| Failure::Transient(error.to_string()))?.map_err(Failure::Permanent)?;
     let link = cx.cells.link(&home, owner).await.map_err(|error| Failure::Transient(error.to_string()))?;
-    link.ok_or_else(|| Failure::Permanent("it is written off".into()).of(&home))
+    link.ok_or_else(|| Failure::Permanent("the cell has been written off".into()).of(&home))
 }

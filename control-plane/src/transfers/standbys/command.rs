@@ -1,4 +1,4 @@
-//! The commands of standbys and failovers. Formats are frozen.
+//! Directory commands for standbys and failovers. Formats are frozen.
 
 use crate::directory::{
     command::CommandSet,
@@ -18,7 +18,7 @@ pub enum StandbyCommand {
         account: AccountId,
         regions: Vec<String>,
     },
-    /// `seen` is what was measured in the cell, and `holds` what the account stores. May be repeated.
+    /// `seen` is what was measured in the cell, and `holds` what the account stores. Safe to retry.
     AddStandby {
         account: AccountId,
         cell: CellId,
@@ -38,7 +38,7 @@ pub enum StandbyCommand {
         in_sync: Option<InSync>,
         trouble: Option<String>,
     },
-    /// Gives the account to its standby, whatever its cell does. May be repeated.
+    /// Assigns the account to its standby without involving its current cell. Idempotent.
     FailOver {
         account: AccountId,
         to: CellId,
@@ -57,7 +57,7 @@ pub enum StandbyCommand {
         page: u32,
         changes: Vec<UnsentChange>,
     },
-    /// The list is done. `why` says what it lacks.
+    /// Finishes the list of unsent changes. `why` is set if the list is incomplete.
     EndUnsent {
         account: AccountId,
         from: CellId,

@@ -1,4 +1,4 @@
-//! The records that only this subject has. Copies and failovers are in [`crate::directory::record::moves`].
+//! The directory record for unsent changes. Records of copies and failovers are in [`crate::directory::record::moves`].
 
 use crate::directory::format::V11;
 use bulkhead_model::api::control_plane::UnsentChange;

@@ -1,4 +1,4 @@
-//! The cell's part in repairing chunks that are damaged on all of its nodes, and in transfers that meet one: see [`bulkhead_moves::damage`].
+//! Handles chunks that are damaged on all nodes of the cell, during repairs and transfers. See [`bulkhead_moves::damage`].
 
 pub mod names;
 
@@ -14,7 +14,7 @@ use bulkhead_moves::{
 use bytes::Bytes;
 
 impl Moves {
-    /// Reads a chunk for a transfer or an inspection. Answers [`Chunk::skipped`] if it is unrecoverable.
+    /// Reads a chunk for a transfer or an inspection. Returns [`Chunk::skipped`] if it is unrecoverable.
     pub(super) async fn read_chunk(&self, blob: u128, index: u32, len: u32) -> Result<Chunk, MoveError> {
         let (id, until) = (ChunkId { blob, index }, self.cell.env.clock.now() + LOST_CHUNK_AWAITED);
         loop {
@@ -72,11 +72,11 @@ impl Moves {
         chunk: Chunk,
     ) -> Result<(), MoveError> {
         if !chunk.is_whole() || chunk.bytes.len() != name.len as usize {
-            return Err(MoveError::BadChunk("a chunk was damaged on its way"));
+            return Err(MoveError::BadChunk("a chunk was corrupted in transit"));
         }
         let (found, _) = self.read(move |view| Ok(names::of(view.reader(), id)?)).await?;
         if found.is_none_or(|found| found.account != account || found.name != Some(name)) {
-            return Err(MoveError::BadChunk("the object of the chunk was deleted or replaced"));
+            return Err(MoveError::BadChunk("the object that the chunk belongs to was deleted or replaced"));
         }
         Ok(self.cell.chunks.put(id, account, chunk.bytes, self.cell.chunk_deadline()).await?)
     }

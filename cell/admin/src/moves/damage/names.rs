@@ -1,4 +1,4 @@
-//! Finds the object of a chunk, and the same chunk in another cell or in a page of a backup, where its blob has another id. Pure.
+//! Maps a chunk to its object, and locates the same chunk in another cell or a backup, where its blob has a different id. Pure.
 
 use crate::moves::export::Parcel;
 use bulkhead_cell_chunks::ChunkId;
@@ -109,7 +109,7 @@ fn of_object(object: &Object) -> Vec<Reference> {
     let reference = |(number, segment): (usize, &Segment)| {
         let identity = match &object.encryption {
             Some(encryption) => encrypted(segment, encryption.origin(segment.blob)).identity,
-            // A blob from before encryption has no id that holds in all cells.
+            // An unencrypted blob has no id that is stable across cells.
             None => {
                 let (written, etag) = (object.modified.0, hex::encode(object.etag.md5));
                 format!("written {written} {etag} {number} {} {}", segment.len, segment.chunk_bytes)

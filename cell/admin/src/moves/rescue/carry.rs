@@ -1,6 +1,6 @@
-//! Carries one version from a deposed cell into the hidden bucket of the serving cell.
+//! Copies one unsent version from the cell that lost an account in a failover to a hidden bucket in the account's new cell.
 //!
-//! The version keeps its encryption if the serving cell has the same keys. Keys that were made or rotated shortly before the failover may be missing there.
+//! The version keeps its encryption if the new cell has the same keys. Keys created or rotated shortly before the failover may be missing there.
 
 use super::{permanent, search::Summary};
 use crate::moves::{
@@ -31,14 +31,14 @@ use serde::{Deserialize, Serialize};
 struct Carried {
     kept: Kept,
     sent: Sent,
-    /// The account's key in the deposed cell, wrapped for the way.
+    /// The account key from the deposed cell, encrypted for transit.
     account_key: Option<Vec<u8>>,
 }
 
 /// What becomes of the encryption of a version.
 enum Keys {
     Same,
-    /// Its secret, and its new key.
+    /// Re-encrypt the version: its current secret and its new key.
     Other(Secret, DataKey),
     /// Its KMS key was destroyed before the failover, so nobody can read it.
     Destroyed,
@@ -101,12 +101,12 @@ impl Moves {
             return match encryption.kind {
                 _ if has_account_key => Ok(Keys::Same),
                 KeyKind::Customer { .. } => Err(permanent(
-                    "it has SSE-C and cannot be encrypted again, but both cells made their own key for the account",
+                    "the two cells created different account keys, and an SSE-C object cannot be re-encrypted",
                 )),
                 KeyKind::Account | KeyKind::Named(_) => Ok(Keys::Destroyed),
             };
         };
-        // After a rotation in both cells, one version of a KMS key stands for two secrets.
+        // If both cells rotated a KMS key, the same key version has different secrets.
         let print = |secret: &Secret| secret.derive_bytes::<16>("comparison of secrets", &[]);
         if has_account_key
             && for_backup(&view, &own, &encryption.kind)?.is_some_and(|own| print(&own) == print(&secret))

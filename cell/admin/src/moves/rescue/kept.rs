@@ -43,11 +43,13 @@ impl Moves {
 
     /// Succeeds if the version is not kept any more, so that a merge can be repeated.
     pub(super) async fn merge_kept(&self, account: AccountId, id: String, allow_sse_s3: bool) -> Result<(), MoveError> {
-        let kept = Kept::parse(&id).ok_or_else(|| permanent("this is not the id of a kept version"))?;
+        let kept = Kept::parse(&id).ok_or_else(|| permanent("invalid id of a kept version"))?;
         let view = self.serving(account).await?;
         let Some((bucket, object)) = find(&view, account, &id)? else { return Ok(()) };
         if kept.origin.has_lost_key && !allow_sse_s3 {
-            return Err(permanent("the account does not have its KMS key; --allow-sse-s3 merges it with SSE-S3"));
+            return Err(permanent(
+                "the version's KMS key is missing; use --allow-sse-s3 to merge it with SSE-S3 instead",
+            ));
         }
         if object.encryption.as_ref().is_some_and(|encryption| matches!(encryption.kind, KeyKind::Named(_))) {
             self.secret_of(&view, account, &object).await?;
@@ -60,10 +62,11 @@ impl Moves {
 
     pub(super) async fn download_kept(&self, account: AccountId, id: &str, offset: u64) -> Result<Chunk, MoveError> {
         let view = self.serving(account).await?;
-        let (_, object) = find(&view, account, id)?.ok_or_else(|| permanent("it has been merged or has expired"))?;
+        let (_, object) =
+            find(&view, account, id)?.ok_or_else(|| permanent("the version has already been merged or has expired"))?;
         let secret = self.secret_of(&view, account, &object).await?;
-        let (segment, place) =
-            chunk_at(&object, offset).ok_or_else(|| permanent(format!("no chunk of it begins at byte {offset}")))?;
+        let (segment, place) = chunk_at(&object, offset)
+            .ok_or_else(|| permanent(format!("byte {offset} is not the start of a chunk of this version")))?;
         let stored = match &object.layout {
             Layout::Inline(blob) => view.inline_body(*blob)?,
             Layout::Segments(_) => {
@@ -87,7 +90,9 @@ impl Moves {
         let Some(encryption) = &object.encryption else { return Ok(None) };
         let own = self.open_account_key(view, account).await?.ok_or(Refusal::KeysChanged)?;
         let why = match encryption.kind {
-            KeyKind::Customer { .. } => "it has SSE-C, so only the tenant can read it, after a merge",
+            KeyKind::Customer { .. } => {
+                "SSE-C versions cannot be downloaded; merge the version so that the tenant can read it"
+            }
             KeyKind::Account | KeyKind::Named(_) => KEY_DESTROYED,
         };
         for_backup(view, &own, &encryption.kind)?.map(Some).ok_or_else(|| permanent(why))
@@ -131,17 +136,17 @@ fn list(view: &IndexView, account: AccountId, after: &str) -> Result<(Vec<KeptVe
 /// What the refusal of a merge means to the operator.
 fn explain(refusal: &Refusal) -> Option<&'static str> {
     let reasons = [
-        (Refusal::NoSuchBucket, "the account does not have the bucket; create it, or download the version"),
-        (Refusal::NoObjectLock, "it is locked, but the bucket has no object lock; enable object lock"),
+        (Refusal::NoSuchBucket, "the bucket does not exist in this account; create it, or download the version"),
+        (Refusal::NoObjectLock, "the version is locked; enable object lock on the bucket first"),
         (
             Refusal::PreconditionFailed,
-            "it would replace an object that may be newer; enable versioning, or download the version",
+            "merging would replace an object that may be newer; enable versioning, or download the version",
         ),
-        (Refusal::NoSuchVersion, "it has a version id, but the bucket has no versioning; enable versioning"),
-        (Refusal::NotImported, "another object has its version id; download the version"),
+        (Refusal::NoSuchVersion, "the object has a version id; enable versioning on the bucket first"),
+        (Refusal::NotImported, "another object has the same version id; download the version instead"),
     ];
     let locked = matches!(refusal, Refusal::Locked { .. })
-        .then_some("the bucket has this version with a retention of another mode; change that retention first");
+        .then_some("this version already exists with a different retention mode; change its retention first");
     reasons.into_iter().find(|(known, _)| known == refusal).map(|(_, why)| why).or(locked)
 }
 

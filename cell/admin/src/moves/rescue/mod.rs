@@ -1,4 +1,4 @@
-//! The cell's part in keeping the versions that a failover left behind ([`bulkhead_moves::rescue`], [`bulkhead_cell_index::unsent`]).
+//! Handles the calls that preserve unsent writes after a failover ([`bulkhead_moves::rescue`], [`bulkhead_cell_index::unsent`]).
 
 mod carry;
 mod kept;
@@ -56,7 +56,8 @@ pub(super) fn check_evictions(view: &IndexView, account: AccountId, page: &Page)
         if let Some(other) = buckets::by_name(name).get(view.reader())?.filter(|known| known.owner != account)
             && let Presence::Fenced { .. } = residence::of(view.reader(), other.owner)?.presence
         {
-            let why = format!("account {} is fenced here and still has an earlier bucket {name}", other.owner);
+            let why =
+                format!("account {} is fenced in this cell and still has an older bucket named {name}", other.owner);
             return Err(Failure::Transient(why).into());
         }
     }

@@ -1,4 +1,4 @@
-//! Finds the versions that only a deposed cell has. Pure.
+//! Finds the versions that exist only in the cell that served an account before a failover. Pure.
 
 use super::permanent;
 use crate::moves::{error::MoveError, export::bucket_from};
@@ -102,7 +102,7 @@ fn in_feed(view: &dyn Reader, account: AccountId, from: Position) -> Result<Foun
     Ok((places, (!entries.is_empty()).then(|| Search::Feed(call::encode(&position)))))
 }
 
-/// Whether the row only keeps a former current object among the old versions, which is no new write of that object.
+/// Whether the row only records that a version became noncurrent, which is not a new write.
 fn is_displaced(entry: &FeedEntry, row: &RowChange, (bucket, key, _): &Place) -> bool {
     let current = objects::row(*bucket, key).key;
     let current = (objects::FAMILY.index, &current[..]);
@@ -125,7 +125,7 @@ fn in_buckets(
     }
     let next = match rows.last().filter(|_| rows.len() >= UNSENT_PER_CALL) {
         Some(last) => Search::All { bucket: name, after: Some((last.family, last.key.clone())) },
-        // No name contains a zero byte, so this is before the next one.
+        // Bucket names contain no zero byte, so this sorts just before the next bucket.
         None => Search::All { bucket: format!("{name}\0"), after: None },
     };
     Ok((places, Some(next)))
@@ -157,7 +157,7 @@ pub fn lacking<R: Reader>(
     let mut lacking = Vec::new();
     for candidate in candidates {
         let Summary { kept, etag, locks, .. } = call::decode(&candidate.summary)?;
-        // The deposed cell has decided which of its retentions have ended, so this cell's time does not count.
+        // The deposed cell has already decided which retention periods have expired, so the local clock is not used.
         let is_it = |own: &Object| own.etag == etag && Locks::of(&own.marks, Timestamp::default()).covers(locks);
         if !unsent::instances(view.reader(), account, &kept)?.iter().any(is_it) {
             lacking.push(candidate);

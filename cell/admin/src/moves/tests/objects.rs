@@ -1,4 +1,4 @@
-//! Single objects that arrive in a bucket which the cell serves.
+//! Tests of importing single objects into a live bucket.
 
 use super::{BUCKET, Cell, LARGE, account, body};
 use crate::moves::{error::MoveError, objects::Incoming};

@@ -1,4 +1,4 @@
-//! Pages and their chunks: in order, damaged, repeated and stale.
+//! Tests of importing pages and chunks, including corrupted, duplicate and stale ones.
 
 use super::{BUCKET, Cell, FOLLOWER, LARGE, body};
 use bulkhead_model::Epoch;

@@ -1,6 +1,7 @@
-//! Reads the next page of an account's undo log for its copy, from one state of the index. Pure.
+//! Exports the next page of an account's undo log from one consistent view of the index. Pure.
 //!
-//! Records are read in the order of time and item. The current millisecond can still get records before the last one read, so it is left for a later page.
+//! Records are ordered by time, then by item. Records of the current millisecond are left for a later page, because new ones could still sort before
+//! the last one read.
 
 use crate::moves::error::MoveError;
 use bulkhead_cell_index::{
@@ -46,7 +47,7 @@ impl Record for LogParcel {
 pub struct Found {
     /// `None` if the copy's position stays the same.
     pub parcel: Option<LogParcel>,
-    /// With this page the copy has all records; of an account that is served, all before the current millisecond.
+    /// The copy has all records after this page, except for those of the current millisecond if the account is still being served.
     pub is_last: bool,
     /// The page should have the records of the current millisecond. The caller advances the time, and reads again.
     pub must_advance: bool,
@@ -69,7 +70,7 @@ pub fn page(view: &dyn Reader, account: AccountId, from: Option<LogPosition>) ->
     let (since, times) = (window.earliest(time), keys::undo::times(account));
     let mut after = from.as_ref().map(|from| from.after.clone()).unwrap_or_default();
     let mut cursor = view.cursor(keys::replays::FAMILY);
-    // No moment that is offered needs the records up to `since`.
+    // No available rewind needs the records up to `since`.
     let first = [&after[..], &[0]].concat().max((since.0 + 1).to_be_bytes().to_vec());
     cursor.seek(&[&times[..], &first].concat())?;
     let (mut records, mut bytes, mut blob_bytes) = (Vec::new(), 0, 0);

@@ -1,4 +1,4 @@
-//! Answers the calls that move an account's undo log ([`bulkhead_moves::undo`]).
+//! Handles the calls that move an account's undo log ([`bulkhead_moves::undo`]).
 
 pub mod export;
 pub mod translate;
@@ -51,7 +51,7 @@ impl Moves {
         let read = || {
             let from = from.clone();
             self.read(move |view| match keys::undo::rewinding(account).get(view.reader())? {
-                // The move waits here. Otherwise it would fence the account in vain, and so hold up the rewind.
+                // Make the move wait. A cutover attempt would fail and delay the rewind.
                 Some(()) => Err(MoveError::Rewinding),
                 None => export::page(view.reader(), account, from),
             })

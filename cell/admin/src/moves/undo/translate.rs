@@ -1,7 +1,7 @@
-//! Gives the objects in a page of an undo log this cell's ids of blobs. Pure.
+//! Assigns local blob ids to the objects in a page of an undo log. Pure.
 //!
-//! A record shares the blobs of a version or an earlier record of the same key that has the same bytes. So a change of tags, or an overwrite in a bucket with
-//! versions, copies no bytes.
+//! A record reuses the blobs of any version or earlier record with the same key and content. Tag changes and overwrites in versioned buckets therefore
+//! transfer no object data.
 
 use super::export::LogParcel;
 use crate::moves::error::MoveError;
@@ -21,7 +21,7 @@ use bulkhead_moves::{Presence, call::Blob};
 use bulkhead_replica::{Reader, StoreError};
 use std::collections::BTreeMap;
 
-/// The command that the copy `began` needs before it can import a page: it has leftover records, or has deleted records that the source still offers.
+/// Returns the command that clears the copy's log before an import, if the log has leftover records or lacks records that the source still keeps.
 ///
 /// # Errors
 /// When the copy cannot take the log, as when this cell would keep it for fewer days than the source.
@@ -51,7 +51,7 @@ pub fn clearing(
 /// How many new ids [`page`] takes at most.
 ///
 /// # Errors
-/// When the page or the store cannot be read. The same holds below.
+/// When the page or the store cannot be read. The same applies to the functions below.
 pub fn blobs(page: &LogPage) -> Result<usize, StoreError> {
     let objects = page.records.iter().filter_map(|record| record.object());
     objects.map(|object| Ok(format::decode::<Object>(object)?.layout.blobs())).sum()
@@ -103,7 +103,7 @@ fn stored(view: &dyn Reader, account: AccountId, item: Item<'_>, object: &Object
     }
     let (mut records, of_item) = (view.cursor(keys::replays::FAMILY), keys::undo::of_item(account, item));
     records.seek(&keys::undo::before(account, item, object.modified).key)?;
-    // The first record may be that of the write itself, which has the object before.
+    // The first record may belong to the write itself, and then holds the previous object.
     for _ in 0..2 {
         let Some((_, record)) = within(&*records, &of_item) else { break };
         found.extend(format::decode::<Before>(record)?.0.map(|object| format::decode::<Object>(&object)).transpose()?);
@@ -117,7 +117,7 @@ fn has_same_bytes(own: &Object, other: &Object) -> bool {
     let sizes = |object| chunked(object).into_iter().map(|blob| (blob.len, blob.chunk_bytes)).collect::<Vec<_>>();
     let is_same_write = match (&own.encryption, &other.encryption) {
         (Some(_), Some(_)) => origins(own) == origins(other),
-        // Unencrypted blobs have no id that holds in all cells.
+        // An unencrypted blob has no id that is stable across cells.
         (None, None) => {
             (own.modified, own.version, own.layout.blobs()) == (other.modified, other.version, other.layout.blobs())
         }

@@ -1,6 +1,7 @@
-//! Compares the directory with what cells hold. Pure.
+//! Compares the directory with the contents of a cell. Pure.
 //!
-//! The fleet goes on working meanwhile, so the directory is read before and after the cell: what it lacked only once was created or deleted in between.
+//! The fleet keeps running during the comparison, so the directory is read both before and after the cell. A record that is missing from only one of
+//! the two reads was created or deleted in between, and is ignored.
 
 use crate::{
     directory::{
@@ -37,10 +38,10 @@ pub struct Held {
 /// How the directory differs from one cell.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Differences {
-    /// The cell has them, or newer settings of them.
+    /// Accounts that are missing or out of date in the directory.
     pub accounts: Vec<AdoptedAccount>,
     pub buckets: Vec<AdoptedBucket>,
-    /// The cell does not have them any more.
+    /// Keys and buckets that the cell no longer has.
     pub gone: Gone,
     /// What two accounts or two cells claim.
     pub conflicts: Vec<String>,
@@ -87,7 +88,8 @@ pub fn sums(view: &dyn Reader) -> Result<BTreeMap<CellId, HoldingsSum>, StoreErr
     Ok(adders.into_iter().map(|(cell, adder)| (cell, adder.sum())).collect())
 }
 
-/// The directory's records about the cells that hold this. Leaves out accounts that are moving or that another cell holds: those are not gone.
+/// Reads the directory's records for the cells in `held`. Omits accounts that are moving or are in another cell, so that they are not mistaken for
+/// deleted.
 pub fn recorded(view: &dyn Reader, held: &BTreeMap<CellId, Held>) -> Result<BTreeMap<CellId, Recorded>, StoreError> {
     let mut all: BTreeMap<CellId, Recorded> = held.keys().map(|cell| (cell.clone(), Recorded::default())).collect();
     let mut moved: BTreeSet<AccountId> =
@@ -187,9 +189,9 @@ fn compare_account(
         match read::key(after, key)? {
             Some(known) if known.account != id => {
                 let other = known.account;
-                found
-                    .conflicts
-                    .push(format!("access key {key}: account {other} has it, and account {id} in cell {cell}"));
+                found.conflicts.push(format!(
+                    "access key {key} is claimed by both account {other} and account {id} in cell {cell}"
+                ));
             }
             Some(_) => {}
             None if read::key(before, key)?.is_none() => keys.push(key.clone()),
@@ -202,7 +204,7 @@ fn compare_account(
         }
         match read::email(after, &unique_email(&held.email))?.filter(|holder| *holder != id) {
             Some(other) => found.conflicts.push(format!(
-                "e-mail address {}: account {other} has it, and account {id} in cell {cell}, which is left out",
+                "e-mail address {} is claimed by both account {other} and account {id} in cell {cell}; the second account was not recovered",
                 held.email
             )),
             None => found.accounts.push(adopted(held, keys)),
@@ -213,7 +215,7 @@ fn compare_account(
     if known.cell != *cell && !is_later {
         found
             .conflicts
-            .push(format!("account {id}: the directory has it in cell {}, and cell {cell} holds it too", known.cell));
+            .push(format!("account {id} is assigned to cell {}, but also exists in cell {cell}", known.cell));
         return Ok(());
     }
     let is_newer =
@@ -244,9 +246,9 @@ fn compare_bucket(
     match read::bucket(after, bucket)? {
         Some(known) if known.account != *account => {
             let other = known.account;
-            found
-                .conflicts
-                .push(format!("bucket {bucket}: account {other} has the name, and account {account} in cell {cell}"));
+            found.conflicts.push(format!(
+                "bucket {bucket} is claimed by both account {other} and account {account} in cell {cell}"
+            ));
         }
         Some(known) if known.claim >= *claim => {}
         // The name was released and claimed again, which the directory has forgotten.

@@ -1,7 +1,8 @@
-//! Decides where each account lives, from what the cells report about accounts and copies. Pure.
+//! Decides which cell owns each account, based on the accounts and copies that the cells report. The highest epoch wins. Pure.
 //!
-//! The highest epoch wins. It runs once the directory has every account that a cell serves, so what is left are accounts that no cell has reported, cells
-//! with an older epoch, and copies. An account leaves the directory only if it has a tombstone, or if all cells have answered that they have nothing of it.
+//! This runs after all served accounts have been imported. It handles the remaining cases: accounts that no cell reported, cells with an outdated
+//! epoch, and copies. An account is removed from the directory only if it has a tombstone, or if every cell confirms that it has no data for the
+//! account.
 
 use super::compare::without_home;
 use crate::{
@@ -28,7 +29,7 @@ use bulkhead_moves::{Move, Step};
 use bulkhead_replica::{Reader, StoreError};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What brings the directory closer to the cells. It is made again until it has no commands.
+/// The next commands that reconcile the directory with the cells. Planning repeats until there are none.
 #[derive(Debug, Default)]
 pub struct Plan {
     /// Cells that copies follow, and that the directory lacks.
@@ -250,7 +251,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Has a cell that holds an account at an older epoch fenced, as after a failover.
+    /// Arranges to fence a cell that has an account at an outdated epoch, as after a failover.
     fn depose(&mut self, id: AccountId, seen: Option<Epoch>, cell: &CellId, epoch: Epoch) -> Result<(), StoreError> {
         if read::moves::copy(self.view, id, cell)?.is_none_or(|record| record.phase() != Some(Phase::Deposed)) {
             let copy = CopyRecord::of_standby(epoch, Phase::Deposed, None);

@@ -1,4 +1,4 @@
-//! `/v1/backups`: backups of accounts and restores from them. Recorded here, and carried out by [`super::controller`].
+//! `/v1/backups`: records backup and restore requests, which [`super::controller`] carries out.
 
 pub mod damage;
 
@@ -70,7 +70,7 @@ async fn set_target(State(cx): State<Context>, Body(target): Body<BackupTarget>)
     let read_only = match target::claim(&cx, &mut archive).await {
         Ok(()) => None,
         Err(BackupError::ReadOnly(why)) => Some(why),
-        Err(error) => return Err(Failure::refused(format!("the target is set, but cannot be written to: {error}"))),
+        Err(error) => return Err(Failure::refused(format!("the backup target was set, but is not writable: {error}"))),
     };
     Ok(Json(Backups { read_only, ..show(State(cx)).await?.0 }))
 }
@@ -132,7 +132,7 @@ async fn stop(State(cx): State<Context>, Body(scope): Body<BackupScope>) -> Repl
     if let Some(wider) = wider.iter().find(|wider| scopes.contains(wider)) {
         let flag = if let BackupScope::Cell(cell) = wider { format!("--cell {cell}") } else { "--all".into() };
         return Err(Failure::conflict(format!(
-            "`bulkhead backup start {flag}` has asked for these too; stop that first"
+            "these backups were enabled by `bulkhead backup start {flag}`; run `bulkhead backup stop {flag}` first"
         )));
     }
     for scope in scopes.into_iter().filter(|known| *known == scope || scope == BackupScope::All) {
@@ -177,7 +177,7 @@ async fn forget(State(cx): State<Context>, Id(id): Id<AccountId>) -> Result<Stat
         super::read::backup(&view, id)?.is_some_and(|record| !record.is_stopped) && read::account(&view, id)?.is_some();
     if is_backed_up || read::backups::restoring(&view, id)?.is_some() {
         return Err(Failure::conflict(format!(
-            "account {id} is backed up or being restored; `bulkhead backup stop {id}` or `cancel` first"
+            "account {id} has backups enabled or is being restored; run `bulkhead backup stop {id}` or `bulkhead backup cancel {id}` first"
         )));
     }
     drop(view);
@@ -207,7 +207,7 @@ async fn latest_restore(State(cx): State<Context>, Id(id): Id<AccountId>) -> Rep
 async fn cancel(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<BackupRestore> {
     let record = read::backups::restoring(&cx.directory.view().await?, id)?;
     let BackupRestore { began, outcome, .. } =
-        record.ok_or_else(|| Failure::conflict(format!("no restore of account {id} is under way")))?.restore;
+        record.ok_or_else(|| Failure::conflict(format!("no restore of account {id} is running")))?.restore;
     let outcome = RestoreOutcome { failed: Some(format!("{} cancelled it", caller::name())), ..outcome };
     propose(&cx, BackupCommand::NoteRestore { account: id, began, outcome, ends: false }).await?;
     latest_restore(State(cx), Id(id)).await

@@ -1,6 +1,6 @@
-//! A target in a bucket of another S3 store: conditional writes, and object lock if the bucket has it.
+//! A backup target in an S3 bucket. Uses conditional writes, and object lock if it is enabled.
 //!
-//! Only a response that says so means that a file or a setting is absent. Every other error means that it is unknown.
+//! A file or setting is treated as absent only if the store explicitly says so. After any other error, its state is unknown.
 
 use super::{
     BackupError,
@@ -57,13 +57,17 @@ impl Bucket {
         let scheme = uri.scheme_str().filter(|scheme| *scheme == "https" || *scheme == "http" && is_local);
         let is_plain = !bucket.is_empty() && !to.contains(['@', '?', '%']);
         let Some((scheme, host)) = scheme.zip(uri.authority()).filter(|_| is_plain) else {
-            return Err(refused("the target must be https://HOST/BUCKET[/PREFIX], or http:// for this machine".into()));
+            return Err(refused("the backup target must have the form https://HOST/BUCKET[/PREFIX]; http:// is allowed only for localhost".into()));
         };
-        let file =
-            target.credentials_file.as_ref().ok_or_else(|| refused("a bucket needs --credentials-file".into()))?;
+        let file = target
+            .credentials_file
+            .as_ref()
+            .ok_or_else(|| refused("an S3 backup target requires --credentials-file".into()))?;
         let text = read_text(file, env).await?;
         let [id, secret] = text.split_whitespace().collect::<Vec<_>>()[..] else {
-            return Err(refused(format!("{file} must have the access key id and the secret, on two lines")));
+            return Err(refused(format!(
+                "{file} must contain the access key id on the first line and the secret key on the second"
+            )));
         };
         let roots =
             || target.ca_file.as_ref().map_or_else(tls::with_system_roots, |file| tls::with_roots_in(Path::new(file)));
@@ -86,7 +90,7 @@ impl Bucket {
         if lock.is_some_and(|lock| lock.contains(">Enabled<")) {
             opened.lock = Some(if target.compliance { "COMPLIANCE" } else { "GOVERNANCE" });
         } else if target.compliance {
-            return Err(refused(format!("--compliance needs object lock, which {to} does not have")));
+            return Err(refused(format!("--compliance requires object lock, which is not enabled on {to}")));
         }
         Ok(opened)
     }
@@ -139,7 +143,10 @@ impl Bucket {
                     self.pool.request(request).await.map_err(|why| ClientError::from_pool(&why).to_string())?;
                 Ok::<_, String>((answer.status(), whole(answer.into_body()).await?))
             };
-            match tokio::time::timeout(STORE_TIMEOUT, sent).await.unwrap_or_else(|_| Err("it does not answer".into())) {
+            match tokio::time::timeout(STORE_TIMEOUT, sent)
+                .await
+                .unwrap_or_else(|_| Err("the server did not answer in time".into()))
+            {
                 Ok(answer) if !is_retryable(answer.0, &answer.1) || tries >= STORE_TRIES => return Ok(answer),
                 Err(why) if tries >= STORE_TRIES => {
                     return Err(BackupError::Unavailable(format!("{}: {why}", self.origin)));
@@ -153,7 +160,7 @@ impl Bucket {
     fn failed(&self, what: &str, (status, body): (StatusCode, Bytes)) -> BackupError {
         let S3Error { code, message } = error(&body);
         BackupError::Unavailable(format!(
-            "{}/{} answers {what} with {} {code}: {message}",
+            "{}/{}: {what} failed with {} {code}: {message}",
             self.origin,
             self.bucket,
             status.as_u16()
@@ -165,7 +172,10 @@ impl Bucket {
         if self.put_if_absent(name, bytes.clone(), until).await? || self.holds(name, &bytes).await? {
             return Ok(());
         }
-        Err(BackupError::Unavailable(format!("{}/{} already has a different {name}", self.origin, self.bucket)))
+        Err(BackupError::Unavailable(format!(
+            "{}/{}: {name} already exists with different contents",
+            self.origin, self.bucket
+        )))
     }
 
     /// Fails unless the store refuses to overwrite a file. Otherwise two writers could replace each other's indexes.
@@ -208,7 +218,7 @@ impl Bucket {
         match self.send(Method::PUT, Some(name), &[], &headers, bytes).await? {
             (StatusCode::OK, _) => Ok(true),
             (StatusCode::PRECONDITION_FAILED, _) => Ok(false),
-            refusal => Err(self.failed(&format!("the PUT of {name}"), refusal)),
+            refusal => Err(self.failed(&format!("PUT {name}"), refusal)),
         }
     }
 
@@ -225,15 +235,15 @@ impl Bucket {
             }
             (StatusCode::RANGE_NOT_SATISFIABLE, _) => Ok(Some(Bytes::new())),
             (StatusCode::NOT_FOUND, body) if error(&body).code == "NoSuchKey" => Ok(None),
-            refusal => Err(self.failed(&format!("the GET of {name}"), refusal)),
+            refusal => Err(self.failed(&format!("GET {name}"), refusal)),
         }
     }
 
     async fn listing(&self, query: &[(&str, &str)]) -> Result<Listing, BackupError> {
         match self.send(Method::GET, None, query, &[], Bytes::new()).await? {
             (StatusCode::OK, body) => Listing::parse(&body)
-                .ok_or_else(|| BackupError::Unavailable(format!("{} lists in a form that is not S3's", self.origin))),
-            refusal => Err(self.failed("a listing", refusal)),
+                .ok_or_else(|| BackupError::Unavailable(format!("{} returned an invalid S3 listing", self.origin))),
+            refusal => Err(self.failed("a list request", refusal)),
         }
     }
 
@@ -254,7 +264,7 @@ impl Bucket {
                 return Ok(names);
             }
         }
-        Err(BackupError::Unavailable(format!("the listing of {} does not end", self.origin)))
+        Err(BackupError::Unavailable(format!("the listing of {} has too many pages", self.origin)))
     }
 
     /// Deletes by version if the bucket has versioning: a delete marker would free nothing.
@@ -279,15 +289,15 @@ impl Bucket {
                 );
                 match self.send(Method::DELETE, Some(name), version.as_slice(), &[], Bytes::new()).await? {
                     (status, _) if status.is_success() => {}
-                    refusal => return Err(self.failed(&format!("the DELETE of {name}"), refusal)),
+                    refusal => return Err(self.failed(&format!("DELETE {name}"), refusal)),
                 }
             }
         }
-        Err(BackupError::Unavailable(format!("{} still has files below {prefix}", self.origin)))
+        Err(BackupError::Unavailable(format!("{} still has files under {prefix} after they were deleted", self.origin)))
     }
 }
 
-/// Boxed, because the compiler cannot see otherwise that the future may change threads.
+/// Boxed, because the compiler cannot otherwise prove that the future is `Send`.
 fn whole(body: client::ResponseBody<client::Body>) -> BoxFuture<'static, Result<Bytes, String>> {
     let read = Limited::new(body, READ_BYTES_MAX).collect();
     read.map(|read| read.map(http_body_util::Collected::to_bytes).map_err(|error| error.to_string())).boxed()

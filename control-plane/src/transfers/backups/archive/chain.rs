@@ -1,4 +1,4 @@
-//! A chain: a full backup of an account and those after it, as numbered indexes and the packs that they name.
+//! A chain is a full backup of an account and its incremental backups. It is stored as numbered index files and the packs that they reference.
 
 use super::{
     Archive, BackupError,
@@ -15,20 +15,20 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// The front of an index. The format is frozen, as are those below.
+/// The header of an index file. This format and the ones below are frozen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
     pub cell: CellId,
     pub epoch: Epoch,
     pub regions: Vec<String>,
-    /// How far the account is read after the last page, in hex.
+    /// The export position after the last page, in hex.
     pub position: String,
     pub packs: Vec<Pack>,
     /// The size of each page's record.
     pub pages: Vec<u64>,
-    /// Large blobs in these packs, each with its offset. Later pages name them again instead of storing them.
+    /// Large blobs in these packs, with their offsets. Later pages reference them instead of storing them again.
     pub blobs: Vec<(u128, u64)>,
-    /// Set if the account is complete with this index.
+    /// Set if this index completes a backup.
     pub point: Option<Point>,
     /// The account's name. Earlier builds did not write it.
     #[serde(default)]
@@ -72,7 +72,7 @@ pub struct Point {
     pub proof: Proof,
 }
 
-/// The front of a page's record. The bodies and the cell's own page follow.
+/// The header of a page record. It is followed by the inline bodies and the cell's page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageHead {
     pub catalogue: Catalogue,
@@ -114,7 +114,7 @@ fn length(bytes: &[u8]) -> Option<usize> {
     Some(u32::from_be_bytes(bytes.try_into().ok()?) as usize).filter(|len| *len <= READ_BYTES_MAX)
 }
 
-/// When the chain of this name began; `None` if it is no such name.
+/// Parses the start time from a chain's name.
 pub fn began(name: &str) -> Option<Timestamp> {
     name.split_once('-')?.0.parse().ok().map(Timestamp)
 }
@@ -125,7 +125,7 @@ pub struct Chain {
     pub(super) path: String,
     pub(super) cipher: Cipher,
     pub(super) secrets: BackupKey,
-    /// Those of the indexes from 0 on, each with the offset of its first page.
+    /// The summary of each index in order, with the offset of its first page.
     pub summaries: Vec<(Summary, u64)>,
     /// Why later indexes cannot be used.
     pub(super) damage: Option<BackupError>,
@@ -215,7 +215,7 @@ impl Chain {
         pages
     }
 
-    /// The `step`th page of the chain, counted from 1, which lies there.
+    /// Reads page number `step` (starting at 1) from the given location.
     pub(super) async fn page(
         &self,
         archive: &Archive,

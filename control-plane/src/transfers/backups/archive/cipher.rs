@@ -1,4 +1,4 @@
-//! The keys of backups, and the encryption of their records (AES-256-GCM). Pure.
+//! Derives backup keys and encrypts backup records with AES-256-GCM. Pure.
 
 use bulkhead_moves::backup::BackupKey;
 use bulkhead_service::env::Rng;
@@ -11,7 +11,7 @@ use ring::{
 /// What encryption adds to a record: the nonce in front, and the tag behind.
 pub const OVERHEAD: u64 = 12 + 16;
 
-/// The operator's key. Those of each account's chains are derived from it.
+/// The key from the operator's key file. The keys of each chain are derived from it.
 pub struct MasterKey(Prk);
 
 impl MasterKey {
@@ -27,7 +27,7 @@ impl MasterKey {
         bytes
     }
 
-    /// Tells this key from others, and nothing else.
+    /// A fingerprint that identifies the key without revealing it.
     pub fn check(&self) -> String {
         hex::encode(&self.derive("check", "")[..8])
     }
@@ -39,7 +39,7 @@ impl MasterKey {
     }
 }
 
-/// A record opens only at the `place` for which it was sealed.
+/// Encrypts records. Each record's `place` is authenticated, so records cannot be swapped.
 pub struct Cipher(LessSafeKey);
 
 impl Cipher {

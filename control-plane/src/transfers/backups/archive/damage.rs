@@ -1,4 +1,4 @@
-//! Finds intact copies of chunks that a cell has lost, in other cells and in backups, and gives them back to the cell.
+//! Repairs a cell's lost chunks from intact copies in other cells or in backups.
 
 use super::{Archive, BackupError, Chain, chain::Page};
 use bulkhead_moves::{

@@ -1,11 +1,13 @@
-//! Backups of accounts in a directory or another S3 store. `docs/reference/backup-format.md` describes the files.
+//! Stores account backups in a file system or an S3 bucket. `docs/reference/backup-format.md` describes the files.
 //!
 //! ```text
 //!  cell ─► pages, chunks ─► writer ─► store ─► reader ─► pages, chunks ─► cell
 //! ```
 //!
-//! A backup is the pages that a copy of the account would have got. Invariant: no file is ever changed, and an index is written after its packs. So whatever
-//! an index names is there, and a crash leaves only packs that nothing names. Must not know the directory.
+//! A backup consists of the same pages that a move would send to another cell. This module must not use the control plane's directory.
+//!
+//! Invariant: files are immutable, and an index is written after its packs. A crash can therefore leave unreferenced packs, but never an index with
+//! missing packs.
 
 mod bucket;
 mod chain;
@@ -35,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use store::Store;
 
-/// The file that marks a target, and tells a wrong key from damage.
+/// The file that identifies a backup target. Its key fingerprint distinguishes a wrong key from damaged data.
 const MARK: &str = "bulkhead-backups.json";
 const FORMAT: u32 = 1;
 
@@ -47,7 +49,7 @@ struct Mark {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// Another try may succeed.
+    /// A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
     /// A file is missing, or has other bytes than were written.
@@ -105,7 +107,7 @@ impl Archive {
     /// Opens a target, and marks it if it is new.
     ///
     /// # Errors
-    /// Names the setting that is wrong, or why the target cannot be used. The same holds below.
+    /// Names the setting that is wrong, or why the target cannot be used. The same applies to the functions below.
     pub async fn create(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
         for (flag, value, allowed) in [
             ("--every-hours", target.every_hours, 1..=EVERY_HOURS_MAX),
@@ -115,7 +117,7 @@ impl Archive {
         ] {
             if !allowed.contains(&value) {
                 let (least, most) = allowed.into_inner();
-                return Err(BackupError::Refused(format!("{flag} is {value}, but must be from {least} to {most}")));
+                return Err(BackupError::Refused(format!("{flag} is {value}, but must be between {least} and {most}")));
             }
         }
         let archive = Self::reach(target, env).await?;
@@ -127,7 +129,7 @@ impl Archive {
         Ok(archive)
     }
 
-    /// Opens a target that is marked. So a volume that is not mounted is not taken for a new target.
+    /// Opens an existing target. Requires the marker file, so that an unmounted volume is not mistaken for a new target.
     pub async fn open(target: BackupTarget, env: &Env) -> Result<Self, BackupError> {
         let archive = Self::reach(target, env).await?;
         if archive.is_marked().await? {
@@ -135,7 +137,7 @@ impl Archive {
         }
         let to = &archive.target.to;
         Err(BackupError::Unavailable(format!(
-            "{to} has no {MARK}: is it mounted on every machine of the control plane?"
+            "{MARK} was not found in {to}; check that the target is mounted on every control plane machine"
         )))
     }
 
@@ -143,7 +145,7 @@ impl Archive {
         let key = MasterKey::parse(&store::read_text(&target.key_file, env).await?);
         let key = key.ok_or_else(|| {
             BackupError::Refused(format!(
-                "{} must have 64 hex digits: `openssl rand -hex 32` makes them",
+                "{} must contain 64 hex digits; generate a key with `openssl rand -hex 32`",
                 target.key_file
             ))
         })?;
@@ -154,13 +156,11 @@ impl Archive {
         let Some(bytes) = self.store.read(MARK, None).await? else { return Ok(false) };
         let (to, file) = (&self.target.to, &self.target.key_file);
         match serde_json::from_slice::<Mark>(&bytes) {
-            Ok(mark) if mark.format > FORMAT => {
-                Err(BackupError::Refused(format!("the backups in {to} are of a newer build")))
-            }
+            Ok(mark) if mark.format > FORMAT => Err(BackupError::Refused(format!(
+                "the backups in {to} were written by a newer build; upgrade Bulkhead to read them"
+            ))),
             Ok(mark) if mark.key == self.key.check() => Ok(true),
-            Ok(_) => {
-                Err(BackupError::Refused(format!("the backups in {to} were made with another key than that in {file}")))
-            }
+            Ok(_) => Err(BackupError::Refused(format!("the key in {file} does not match the backups in {to}"))),
             Err(_) => Err(BackupError::Damaged { file: MARK.into(), why: "damaged" }),
         }
     }
@@ -203,7 +203,7 @@ impl Archive {
         Ok((stored, hiding))
     }
 
-    /// The chain of a point, as far as the point needs it.
+    /// Loads the part of a chain that is needed to restore `point`.
     pub async fn chain(&self, account: AccountId, point: &BackupPoint) -> Result<Chain, BackupError> {
         let mut chain = Chain::load(self, account, point.chain.clone()).await?;
         if chain.summaries.len() <= point.index as usize {
@@ -233,7 +233,7 @@ impl Archive {
         }
     }
 
-    /// Every file of a chain is needed until its last backup is not kept any more. `None` if that time is over already.
+    /// The retention date for a chain's files, which is when its last backup expires. `None` if that has passed.
     fn locked_until(&self, chain: &str) -> Option<Timestamp> {
         let now = self.env.clock.wall();
         let ends = chain::began(chain).unwrap_or(now).plus(days(self.target.full_days)).max(now);

@@ -1,7 +1,7 @@
-//! The fleet that owns a target. Only the owner writes and removes files; every fleet with the key may read them.
+//! Tracks which fleet owns a backup target. Only the owner may write or delete files, but any fleet with the key may read them.
 //!
-//! Owners are numbered files, and the highest number counts. A file is created only if it does not exist, so of two fleets that claim a target at the
-//! same time, one fails. The owner is read again before every change, so a former owner stops in the middle of a backup.
+//! Ownership is recorded in numbered files, and the highest number identifies the current owner. The files are created conditionally, so only one of
+//! two concurrent claims succeeds. Ownership is checked before every change, so a former owner stops even in the middle of a backup.
 
 use super::{Archive, BackupError, chain::damaged};
 use bulkhead_model::{FleetId, Timestamp};
@@ -9,8 +9,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 const OWNERS: &str = "owners/";
-const ADVICE: &str = "This fleet can restore from it. To make backups, set another target, or run `bulkhead backup take-over` \
-                      if no other fleet needs this one any more";
+const ADVICE: &str = "This fleet can only restore from it. To create backups, set another target, or run `bulkhead backup take-over` \
+ if no other fleet still uses this one";
 
 #[derive(Serialize, Deserialize)]
 struct Owner {
@@ -73,9 +73,7 @@ impl Archive {
     async fn check_owner(&self) -> Result<(), BackupError> {
         let to = &self.target.to;
         let Some(file) = self.last_owner().await?.map(file) else {
-            return Err(BackupError::ReadOnly(format!(
-                "{to} has backups that this fleet is not known to have made. {ADVICE}"
-            )));
+            return Err(BackupError::ReadOnly(format!("{to} contains backups whose owner is not known. {ADVICE}")));
         };
         let bytes = self.store.read(&file, None).await?.ok_or_else(|| damaged(&file))?;
         let Owner { fleet, .. } = serde_json::from_slice(&bytes).map_err(|_| damaged(&file))?;

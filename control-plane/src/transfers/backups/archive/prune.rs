@@ -4,7 +4,7 @@ use super::{Archive, BackupError, Chain, Note, days};
 use bulkhead_model::AccountId;
 
 impl Archive {
-    /// Removes the chains before `current` whose backups are all older than they are kept. A chain ends where the next begins.
+    /// Removes the chains before `current` whose backups have all expired. A chain ends when the next one starts.
     ///
     /// # Errors
     /// [`BackupError::Damaged`] if `current` cannot be restored. It is then marked, and nothing is removed.

@@ -1,4 +1,4 @@
-//! Brings a backup into a cell: all of it as a copy of its account, or some objects into a bucket.
+//! Restores a backup into a cell, either as a copy of the whole account or as selected objects in a bucket.
 
 use super::{
     Archive, BackupError, Chain,
@@ -22,7 +22,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-/// Records how far a restore is. Fails if the restore is to end.
+/// Records the progress of a restore. Fails if the restore must stop.
 pub type Progress<'p> = &'p (dyn Fn(RestoreOutcome) -> BoxFuture<'p, Result<(), BackupError>> + Sync);
 
 pub struct Reader<'r> {
@@ -34,7 +34,7 @@ pub struct Reader<'r> {
     has_found_damage: AtomicBool,
 }
 
-/// Counts something that is left out, unless it is named already.
+/// Records a skipped item, unless it is already listed.
 pub fn leave_out(outcome: &mut RestoreOutcome, what: String) {
     if !outcome.named.contains(&what) {
         outcome.left_out += 1;
@@ -79,7 +79,8 @@ impl<'r> Reader<'r> {
         let read = |blob: Blob, chunk| {
             let (failed, stored) = (&failed, page.head.blobs.iter().find(|(known, _)| known.id == blob.id).copied());
             async move {
-                let stored = stored.ok_or_else(|| Failure::Permanent("a page of the backup lacks a blob".into()))?;
+                let stored =
+                    stored.ok_or_else(|| Failure::Permanent("a blob is missing from a page of the backup".into()))?;
                 let mut bytes = self.chain.chunk(self.archive, &self.packs, stored, chunk).await;
                 self.has_found_damage.fetch_or(matches!(bytes, Err(BackupError::Damaged { .. })), Ordering::Relaxed);
                 if must_be_whole && bytes.as_ref().is_ok_and(Bytes::is_empty) {
@@ -94,7 +95,7 @@ impl<'r> Reader<'r> {
         sent.map_err(|failure| failed.lock().take().unwrap_or(failure.into()))
     }
 
-    /// Imports the pages that the copy `began` lacks. Whatever has a damaged chunk is left out, and named.
+    /// Imports the pages that the copy `began` lacks. Skips and reports objects with damaged chunks.
     ///
     /// # Errors
     /// When an index is damaged, or the cell or the target fails.
@@ -145,7 +146,7 @@ impl<'r> Reader<'r> {
         Ok(lost)
     }
 
-    /// Stores the selected objects, each whole or not at all. Goes from the last page to the first, so the first word about a key is the one that counts.
+    /// Restores each selected object atomically. Reads pages from newest to oldest, so the first entry found for a key is its latest state.
     ///
     /// # Errors
     /// As [`Reader::import`].
@@ -177,7 +178,7 @@ impl<'r> Reader<'r> {
                 .collect();
             if seen.len() > KEYS_MAX {
                 return Err(BackupError::Refused(format!(
-                    "more than {KEYS_MAX} keys are selected: restore one prefix after the other"
+                    "cannot restore more than {KEYS_MAX} keys at once; use --prefix to restore the bucket in parts"
                 )));
             }
             let mut puts = stream::iter(puts).buffer_unordered(OBJECTS_AT_ONCE);
@@ -243,5 +244,5 @@ fn holder(page: &Page, id: u128) -> String {
     let found = page.head.catalogue.buckets.iter().find_map(|bucket| {
         bucket.objects.iter().find(|(_, object)| has(object)).map(|(key, _)| format!("{}/{key}", bucket.name))
     });
-    found.unwrap_or_else(|| format!("an old version or a part (blob {id:x})"))
+    found.unwrap_or_else(|| format!("a noncurrent version or an upload part (blob {id:x})"))
 }

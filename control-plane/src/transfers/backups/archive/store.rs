@@ -1,4 +1,4 @@
-//! The files of a target, in a directory or in a bucket. A file appears whole and durable, or not at all, and is never replaced.
+//! Reads and writes the files of a backup target, in a file system or a bucket. Files are created atomically and durably, and are never overwritten.
 
 use super::{BackupError, bucket::Bucket};
 use crate::limits::backups::{NAMES_MAX, READ_BYTES_MAX};
@@ -28,12 +28,13 @@ async fn on_disk<T: Send + 'static>(
     done.map_err(|why| BackupError::Unavailable(format!("{shown}: {why}")))
 }
 
-/// A small file of this machine that the target's settings name.
+/// Reads the key file or the credentials file, ignoring a UTF-8 byte order mark.
 pub async fn read_text(file: &str, env: &Env) -> Result<String, BackupError> {
     if !Path::new(file).is_absolute() {
         return Err(BackupError::Refused(format!("{file} must be an absolute path")));
     }
-    on_disk(env, file.into(), |path| io::read_to_string(File::open(path)?.take(1 << 16))).await
+    let text = on_disk(env, file.into(), |path| io::read_to_string(File::open(path)?.take(1 << 16))).await?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
 impl Store {
@@ -44,11 +45,13 @@ impl Store {
         }
         if !Path::new(to).is_absolute() {
             return Err(BackupError::Refused(format!(
-                "the target is {to:?}, but must be an absolute path or https://HOST/BUCKET[/PREFIX]"
+                "invalid backup target {to:?}: specify an absolute path or https://HOST/BUCKET[/PREFIX]"
             )));
         }
         if target.credentials_file.is_some() || target.ca_file.is_some() || target.compliance {
-            return Err(BackupError::Refused("a directory has no credentials, certificate or object lock".into()));
+            return Err(BackupError::Refused(
+                "--credentials-file, --ca-file and --compliance apply only to S3 backup targets".into(),
+            ));
         }
         Ok(Self::Directory(to.into(), env.clone()))
     }
@@ -106,7 +109,9 @@ impl Store {
             }
         };
         if names.len() > NAMES_MAX {
-            return Err(BackupError::Refused(format!("the target has more than {NAMES_MAX} names below {prefix:?}")));
+            return Err(BackupError::Refused(format!(
+                "the backup target has more than {NAMES_MAX} entries under {prefix:?}"
+            )));
         }
         names.sort_unstable();
         Ok(names)

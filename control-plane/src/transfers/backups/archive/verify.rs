@@ -36,7 +36,7 @@ impl Chain {
         let (packs, mut read_to) = (self.packs().collect::<Vec<_>>(), None);
         for (step, place) in (1..).zip(self.pages()) {
             let mut blobs = self.page(archive, step, place).await?.head.blobs;
-            // A blob that an earlier page has stored lies before all that are new in this one.
+            // Blobs stored by earlier pages have lower offsets than this page's new blobs.
             blobs.retain(|(blob, offset)| blob.len > 0 && Some(*offset) > read_to);
             read_to = blobs.iter().map(|(_, offset)| *offset).max().max(read_to);
             let at_once = Blob::at_once(&blobs.iter().map(|(blob, _)| *blob).collect::<Vec<_>>());

@@ -1,4 +1,4 @@
-//! Makes one backup of an account: goes on with its newest chain, or begins another.
+//! Writes one backup of an account, either by extending its newest chain or by starting a new one.
 
 use super::{
     Archive, BackupError,
@@ -32,7 +32,7 @@ pub struct Source {
 }
 
 /// # Errors
-/// When the cell or the target fails. All earlier backups stay as they are, and the next one goes on from the last index.
+/// When the cell or the target fails. All earlier backups stay as they are, and the next one continues from the last index.
 pub async fn back_up(archive: &Archive, source: &Source) -> Result<BackupPoint, BackupError> {
     let (account, now) = (source.link.account, archive.env.clock.wall());
     let newest = archive.chains(account).await?.pop();
@@ -45,7 +45,7 @@ pub async fn back_up(archive: &Archive, source: &Source) -> Result<BackupPoint, 
             match extend(archive, source, chain).await {
                 // The chain is damaged, or the cell's feed no longer has what the chain needs.
                 Err(why @ (BackupError::Damaged { .. } | BackupError::Refused(_))) => {
-                    tracing::warn!(%account, %why, "a chain of backups cannot be continued, so a full backup is made");
+                    tracing::warn!(%account, %why, "cannot create an incremental backup; creating a full backup instead");
                 }
                 ended => return ended,
             }
@@ -121,7 +121,7 @@ impl<'w> Writer<'w> {
         }
     }
 
-    /// Ends when the pages have caught up with the account, or its feed has run away from them.
+    /// Runs until the backup has caught up with the account, or has fallen too far behind the change feed.
     async fn run(mut self) -> Result<BackupPoint, BackupError> {
         let (link, clock, mut failures) = (&self.source.link, &self.archive.env.clock, 0);
         while (self.source.is_wanted)() {
@@ -141,9 +141,13 @@ impl<'w> Writer<'w> {
             if let Some(proof) = proof {
                 let status = link.status().await?;
                 self.write_index(Some(Point { at, objects: status.objects, bytes: status.bytes, proof })).await?;
-                return self.chain.points().pop().ok_or_else(|| BackupError::Refused("the chain has no point".into()));
+                return self
+                    .chain
+                    .points()
+                    .pop()
+                    .ok_or_else(|| BackupError::Refused("the chain contains no completed backup".into()));
             }
-            // Right after a pack, so that the one before the index is the only small one.
+            // Write the index right after a pack, so that at most one pack per index is small.
             let is_due =
                 clock.now() >= self.indexed + INDEX_EVERY && (self.summary.packs.len() > packs || self.pack.is_empty());
             if is_due || self.pages.len() >= INDEX_BYTES {
@@ -155,7 +159,7 @@ impl<'w> Writer<'w> {
                 self.source.pace.give_way(clock.now() - since).await;
             }
         }
-        Err(BackupError::Unavailable("it was stopped".into()))
+        Err(BackupError::Unavailable("the backup was stopped".into()))
     }
 
     /// Stores a page with its chunks. The inner error says that a chunk cannot be read: its object may be deleted by now.
@@ -176,7 +180,7 @@ impl<'w> Writer<'w> {
         while let Some((blob, len, chunk)) = chunks.next().await {
             let chunk = match chunk {
                 Ok(chunk) if chunk.is_whole() || chunk.is_skipped() => chunk,
-                Ok(_) => return Ok(Err(Failure::Transient("a chunk was damaged on its way".into()))),
+                Ok(_) => return Ok(Err(Failure::Transient("a chunk was corrupted in transit".into()))),
                 Err(failure) => return Ok(Err(failure)),
             };
             let offset = self.offset + self.pack.len() as u64;

@@ -1,6 +1,7 @@
-//! Repairs chunks that are damaged on all nodes of a cell from the account's other cells and its backups: see [`bulkhead_moves::damage`]. On the leader only.
+//! Repairs chunks that are damaged on all nodes of a cell, using the account's copies and backups. See [`bulkhead_moves::damage`]. Runs only on the
+//! leader and keeps no durable state.
 //!
-//! Invariant: a chunk is declared unrecoverable only when every source has answered that it lacks the chunk. Keeps no state that matters after a crash.
+//! Invariant: a chunk is declared unrecoverable only after every source has confirmed that it has no intact copy.
 
 use crate::{
     context::{Context, controller::Controller},

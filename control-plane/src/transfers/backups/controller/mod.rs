@@ -1,6 +1,6 @@
-//! Makes the backups that are due, begins drills, and runs restores. On the leader only.
+//! Runs scheduled backups, drills and restores. Runs only on the leader.
 //!
-//! Keeps no state across a crash: the target knows how far a backup is, and a cell how far a restore.
+//! Keeps no durable state. After a crash, a backup resumes from the files in the target, and a restore resumes from the state of the cell.
 
 pub mod damage;
 mod restores;
@@ -94,7 +94,7 @@ impl Pool for Backups {
     }
 }
 
-/// The work for which there is room. An account that is due while its last backup runs stays in the queue.
+/// Selects work up to the concurrency limits. An account stays queued while its previous backup is running.
 fn next(cx: &Context, begun: &BTreeSet<Work>, due: &mut VecDeque<AccountId>) -> Result<Vec<Work>, DirectoryError> {
     let room = |most: usize, is_such: fn(&&Work) -> bool| most.saturating_sub(begun.iter().filter(is_such).count());
     let mut next: Vec<_> = [Work::Upkeep].into_iter().filter(|work| !begun.contains(work)).collect();
@@ -110,8 +110,8 @@ fn next(cx: &Context, begun: &BTreeSet<Work>, due: &mut VecDeque<AccountId>) -> 
     Ok(next)
 }
 
-/// The restores to start beside those that are `running`. Cancelled and failed ones only clean up, and do not wait for the others. Those that could
-/// not continue come last, so that they hold up none that can.
+/// Selects the restores to start. Cancelled and failed restores only need cleanup, so they skip the queue. Stalled restores go last, so that they do
+/// not block others.
 fn admitted(mut waiting: Vec<(AccountId, &RestoreOutcome)>, running: usize) -> Vec<AccountId> {
     waiting.sort_by_key(|(_, outcome)| (outcome.trouble.is_some(), outcome.failed.is_none()));
     let mut admitted = Vec::new();
@@ -167,8 +167,8 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
     };
     let ended = make(cx, target, &source).await.map_err(|error| error.to_string());
     match &ended {
-        Ok(point) => tracing::info!(%account, chain = point.chain, written = point.written, "an account is backed up"),
-        Err(why) => tracing::warn!(%account, why, "a backup has failed, and is tried again"),
+        Ok(point) => tracing::info!(%account, chain = point.chain, written = point.written, "backup finished"),
+        Err(why) => tracing::warn!(%account, why, "backup failed and will be retried"),
     }
     let next = if ended.is_ok() { began.plus(every) } else { cx.env.clock.wall().plus(BACKUP_RETRY_PAUSE) };
     Ok(propose(cx, BackupCommand::NoteBackup { account, seen: record.backup.due, ended, next }).await?)
@@ -179,7 +179,8 @@ async fn make(cx: &Context, target: BackupTarget, source: &Source) -> Result<Bac
     if let Some(region) = target.region.as_ref().filter(|region| !regions.contains(region)) {
         let all = regions.iter().chain([region]).cloned().collect::<Vec<_>>().join(" ");
         return Err(BackupError::Refused(format!(
-            "the target is in {region}, where its data may not be; `bulkhead account regions {account} {all}` allows that"
+            "the backup target is in {region}, which is not an allowed region for the account; to allow it, run \
+             `bulkhead account regions {account} {all}`"
         )));
     }
     let mut archive = Archive::open(target, &cx.env).await?;
@@ -190,7 +191,7 @@ async fn make(cx: &Context, target: BackupTarget, source: &Source) -> Result<Bac
         Ok(()) => {}
         // The backup that was just made depends on the damaged file.
         Err(damage @ BackupError::Damaged { .. }) => return Err(damage),
-        Err(error) => tracing::warn!(%account, %error, "old backups are not removed yet"),
+        Err(error) => tracing::warn!(%account, %error, "could not remove expired backups"),
     }
     Ok(point)
 }

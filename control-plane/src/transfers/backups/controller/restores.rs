@@ -1,7 +1,7 @@
-//! Carries out a restore from a backup, or a drill.
+//! Runs a restore or a drill.
 //!
-//! An account is restored as a copy, which nobody sees. Only when its digests are those of the backup does the cell serve it, and the directory take it over.
-//! Until the cell serves the account, the restore can be cancelled.
+//! An account is first restored as a copy that tenants cannot see. Once its digests match the backup, the cell starts serving it and the directory
+//! records it. The restore can be cancelled until the cell serves the account.
 
 use crate::{
     context::Context,
@@ -45,7 +45,7 @@ use bulkhead_service::fail_point::FailPoint;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 
-/// Keeps the digests of the copy while it is restored.
+/// The follower that makes the cell maintain digests during a restore.
 const FOLLOWER: &str = bulkhead_moves::discard::RESTORE_FOLLOWER;
 
 /// Tries once. A restore that has not ended is tried again.
@@ -69,7 +69,7 @@ pub(super) async fn run(cx: &Context, account: AccountId) -> Result<(), BackupEr
     };
     match attempt(cx, &record, &mut outcome, &progress).await {
         Ok(()) => {
-            tracing::info!(%account, what = ?record.restore.what, failed = outcome.failed, left_out = outcome.left_out, "a restore has ended");
+            tracing::info!(%account, what = ?record.restore.what, failed = outcome.failed, left_out = outcome.left_out, "restore finished");
             if cx.directory.replica().version() >= V12 {
                 propose(cx, BackupCommand::KeepDrill { account }).await?;
             }
@@ -128,7 +128,7 @@ async fn attempt(
         None => None,
     };
     let Some(link) = link else {
-        let gone = BackupError::Refused("its cell is written off, or the account deleted".into());
+        let gone = BackupError::Refused("the cell was written off, or the account was deleted".into());
         return if has_failed { Ok(()) } else { Err(gone) };
     };
     let Some((_, began)) = *copy else {
@@ -138,7 +138,7 @@ async fn attempt(
     let is_drill = matches!(restore.what, Restored::Drill { .. });
     let is_served = |status: Status| !is_drill && matches!(status.presence, Presence::Serving { .. });
     if has_failed {
-        // This changes nothing if the cell serves the account, and keeps it from doing so otherwise.
+        // This prevents a later activation, and has no effect if the cell already serves the account.
         standby::forget(&link).await?;
     }
     if is_served(link.status().await?) {
@@ -163,7 +163,7 @@ async fn attempt(
 
 async fn open(cx: &Context) -> Result<Archive, BackupError> {
     let target = read::backups::plan(&cx.directory.local_view())?.target;
-    Archive::open(target.ok_or_else(|| BackupError::Refused("there is no target".into()))?, &cx.env).await
+    Archive::open(target.ok_or_else(|| BackupError::Refused("no backup target is set".into()))?, &cx.env).await
 }
 
 /// Stores the selected objects, or fills the `copy` and compares it. Returns the chain, and the buckets whose names other accounts have now.
@@ -182,12 +182,12 @@ async fn read_backup(
     let reader = Reader::new(&archive, &chain, link, pace(cx));
     let read = async {
         if let Restored::Objects { bucket, prefix, is_one_key, into } = &restore.what {
-            // Each try counts all objects anew, also those that an earlier try has stored.
+            // Each try counts all objects again, also those that an earlier try has stored.
             *outcome = RestoreOutcome::default();
             let wanted = Selection { bucket, prefix, is_one_key: *is_one_key, into, began: restore.began };
             return reader.put_back(&wanted, outcome, progress).await.map(|()| Vec::new());
         }
-        let (began, status) = copy.ok_or_else(|| BackupError::Refused("it names no cell".into()))?;
+        let (began, status) = copy.ok_or_else(|| BackupError::Refused("the restore has no destination cell".into()))?;
         reader.import(began, status, outcome, progress).await?;
         let taken = compare(cx, (link, &chain), restore, outcome).await?;
         if is_drill {
@@ -208,7 +208,7 @@ async fn read_backup(
             return Err(error);
         }
         // A target that cannot be written must not hold up a real restore.
-        tracing::warn!(%account, chain = chain.name, %error, "a damaged chain of backups could not be marked");
+        tracing::warn!(%account, chain = chain.name, %error, "could not mark a backup chain as damaged");
     }
     Ok((chain, read?))
 }
@@ -246,7 +246,7 @@ async fn compare(
     outcome: &mut RestoreOutcome,
 ) -> Result<Vec<String>, BackupError> {
     let stored = chain.summaries.last().and_then(|(last, _)| last.point.as_ref());
-    let stored = &stored.ok_or_else(|| BackupError::Refused("the backup is not complete".into()))?.proof;
+    let stored = &stored.ok_or_else(|| BackupError::Refused("the backup is incomplete".into()))?.proof;
     let (copy, status): (Proof, _) = (link.call(&Call::Prove).await?, link.status().await?);
     (outcome.objects, outcome.bytes) = (status.objects, status.bytes);
     let (view, mut taken) = (cx.directory.view().await?, Vec::new());
@@ -259,7 +259,9 @@ async fn compare(
     if stored.account != copy.account || !differing.is_empty() && (outcome.left_out == 0 || !restore.skip_damaged) {
         let why = match outcome.named.first() {
             Some(first) if is_drill => first.clone(),
-            Some(first) => format!("{first}; --skip-damaged restores the rest, and --at chooses an earlier backup"),
+            Some(first) => {
+                format!("{first}; use --skip-damaged to restore the rest, or --at to select an earlier backup")
+            }
             None => stored.difference(&copy).unwrap_or_default(),
         };
         return Err(BackupError::Refused(why));
@@ -288,7 +290,7 @@ async fn activate(cx: &Context, link: &Link, began: Epoch, taken: Vec<String>) -
         return Err(BackupError::Refused(format!("cell {} is out of service; run the restore again", link.cell)));
     }
     if let Some(other) = read::email(&view, &unique_email(email))? {
-        return Err(BackupError::Refused(format!("account {other} has the email address {email} now")));
+        return Err(BackupError::Refused(format!("the email address {email} now belongs to account {other}")));
     }
     let (claims, mut keys) = (read::meta(&view)?.last_claim, Vec::new());
     for key in held.account.keys {
@@ -302,7 +304,7 @@ async fn activate(cx: &Context, link: &Link, began: Epoch, taken: Vec<String>) -
     Ok(())
 }
 
-/// Has the directory take over the account that the cell serves, as a recovery does.
+/// Adds the restored account to the directory, as a recovery does.
 async fn adopt(
     cx: &Context,
     link: &Link,
@@ -316,7 +318,7 @@ async fn adopt(
     FailPoint::BackupStep.pass();
     if read::account(&cx.directory.view().await?, account)?.is_none() {
         return Err(BackupError::Unavailable(format!(
-            "another account has the email address {} now",
+            "the email address {} now belongs to another account",
             held.account.email
         )));
     }
@@ -336,7 +338,7 @@ async fn adopt(
             leave_out(
                 outcome,
                 format!(
-                    "bucket {name}: another account has its name; --bucket {name} --into NAME restores its objects"
+                    "bucket {name}: the name now belongs to another account; restore its objects with --bucket {name} --into NAME"
                 ),
             );
         }

@@ -1,4 +1,4 @@
-//! Chooses the backup and the cell for a restore or a drill, and records it.
+//! Selects the backup and the destination cell for a restore or drill, and records the operation in the directory.
 
 pub mod target;
 
@@ -33,20 +33,20 @@ pub async fn begin(cx: &Context, id: AccountId, wanted: BeginBackupRestore) -> R
     let (mut stored, damage) = archive.survey(id).await?;
     let newest = stored.points.iter().map(|point| point.at).max();
     let missing = last.filter(|last| newest.is_none_or(|newest| newest < *last));
-    let missing = missing.map(|last| format!("the backup of {} is missing from the target", cell::time(last)));
+    let missing = missing.map(|last| format!("the backup taken at {} is missing from the target", cell::time(last)));
     // An older backup must not be taken in the place of one that cannot be read.
     if at.is_none()
         && let Some(why) = damage.map(|damage| damage.to_string()).or(missing)
     {
         target::back_up_now(cx, id).await?;
         return Err(Failure::conflict(format!(
-            "{why}; --at chooses one of the backups that `bulkhead backup list {id}` shows"
+            "{why}; run `bulkhead backup list {id}` and select another backup with --at"
         )));
     }
     stored.points.retain(|point| at.is_none_or(|at| point.at.seconds() <= at.seconds()));
     let none = || {
         Failure::not_found(format!(
-            "{} has no such backup of account {id}; `bulkhead backup list {id}` shows all",
+            "{} has no matching backup of account {id}; see `bulkhead backup list {id}`",
             archive.target.to
         ))
     };
@@ -88,12 +88,12 @@ async fn check(
     let known = read::account(&view, id)?;
     match (what, &known) {
         (Restored::Account { .. }, Some(known)) => Err(Failure::conflict(format!(
-            "the fleet has account {id}, in cell {}: --bucket restores objects into it. If that cell is lost, write it off first",
+            "account {id} already exists in cell {}; use --bucket to restore objects into the account. If the cell is lost, write it off first",
             known.cell
         ))),
         (Restored::Account { .. }, None) => match read::written_off(&view, id)? {
             Some(lost) if read::cell(&view, &lost.cell)?.is_some_and(|cell| cell.state == CellState::Lost) => {
-                Err(Failure::conflict(format!("cell {} is still being written off: try again in a moment", lost.cell)))
+                Err(Failure::conflict(format!("cell {} is still being written off; try again in a moment", lost.cell)))
             }
             Some(_) | None => Ok(None),
         },
@@ -102,14 +102,15 @@ async fn check(
             if read::bucket(&view, into)?.is_none_or(|bucket| bucket.account != id) =>
         {
             Err(Failure::conflict(format!(
-                "account {id} has no bucket {into}: have its tenant make it, or name another with --into"
+                "account {id} has no bucket {into}; create the bucket, or specify another one with --into"
             )))
         }
         (Restored::Objects { .. } | Restored::Drill { .. }, Some(_)) => Ok(known),
     }
 }
 
-/// A cell with room for the backup that has nothing of the account, and the last epoch at which it had. A cell that is named may be closed.
+/// Selects a cell with enough capacity and no data of the account. Also returns the account's last epoch in that cell. An explicitly requested cell
+/// may be closed.
 async fn choose(
     cx: &Context,
     (id, point): (AccountId, &BackupPoint),
@@ -131,19 +132,19 @@ async fn choose(
     {
         let (region, mut load) = (record.region(own), record.load(cx.watch.figures(cell, record)));
         load.used = load.used.zip(expected(&running, cell), u64::saturating_add);
-        // The account's own regions may be gone, so the cell that an operator names for it counts.
+        // The account's original regions may no longer exist, so an explicitly requested cell overrides them.
         let is_own = regions.iter().any(|one| one == region)
             || regions.is_empty() && was_in.is_none_or(|was_in| was_in == region);
         let is_allowed = is_own || named.is_some() && home.is_none();
         let why = match () {
             () if !cell::is_routed(&record.state) => Some(format!("it is {}", cell::name(&record.state))),
             () if home.as_ref() == Some(cell) || read::moves::copy(&view, id, cell)?.is_some() => {
-                Some("it has the account, or a copy of it".into())
+                Some("it already has the account or a copy of it".into())
             }
             () if read::moves::drain(&view, cell)?.is_some() || record.state == CellState::Draining => {
                 Some("it is being drained".into())
             }
-            () if !is_allowed => Some(format!("it is in {region}, where the account's data may not be")),
+            () if !is_allowed => Some(format!("it is in {region}, which is not an allowed region for the account")),
             () if named.is_some() && home.is_some() => load.refuses(room),
             () => record.closed(cx.env.clock.wall()).or_else(|| load.refuses(room)),
         };
@@ -163,11 +164,11 @@ async fn choose(
         }
     }
     left_out.truncate(LEFT_OUT_MAX);
-    left_out.push("`bulkhead cell stamp` makes another cell".into());
-    Err(Failure::conflict(format!("no cell takes the backup: {}", left_out.join("; "))))
+    left_out.push("add a cell with `bulkhead cell stamp`".into());
+    Err(Failure::conflict(format!("no cell can accept the restored account: {}", left_out.join("; "))))
 }
 
-/// What the restores that are under way have yet to bring into a cell. Without this, accounts that are restored together would all choose the same cell.
+/// The data that running restores will still add to a cell. Without this, concurrent restores would all choose the same cell.
 fn expected(running: &[(AccountId, RestoreRecord)], cell: &CellId) -> Figures {
     let here = running.iter().filter(|(_, record)| record.copy.as_ref().is_some_and(|(to, _)| to == cell));
     here.fold(Figures::default(), |sum, (_, RestoreRecord { restore: BackupRestore { point, outcome, .. }, .. })| {
@@ -179,11 +180,11 @@ fn expected(running: &[(AccountId, RestoreRecord)], cell: &CellId) -> Figures {
 
 pub(super) async fn archive(cx: &Context) -> Result<Archive, Failure> {
     let target = read::backups::plan(&cx.directory.view().await?)?.target;
-    let none = || Failure::conflict("backups have no target yet; `bulkhead backup target --help` says how to set one");
+    let none = || Failure::conflict("no backup target is set; see `bulkhead backup target --help`");
     Ok(Archive::open(target.ok_or_else(none)?, &cx.env).await?)
 }
 
-/// Makes a backup of each due now.
+/// Schedules an immediate backup of each account.
 pub async fn start(cx: &Context, accounts: &[AccountId]) -> Result<(), DirectoryError> {
     for some in accounts.chunks(ACCOUNTS_PER_COMMAND) {
         propose(cx, BackupCommand::StartBackups { accounts: some.to_vec() }).await?;

@@ -1,4 +1,4 @@
-//! What the directory contributes to a backup target: the fleet that writes to it, the chains that must end, and the accounts that were purged.
+//! Updates the backup target from the directory: claims ownership, marks damaged chains and records purged accounts.
 
 use super::propose;
 use crate::{
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 /// When the directory cannot be read, or has no fleet id yet.
 pub fn fleet(view: &dyn Reader) -> Result<FleetId, BackupError> {
     let fleet = read::fleet(view)?.map(|fleet| fleet.id);
-    fleet.ok_or_else(|| BackupError::Unavailable("the fleet has no id yet; try again in a moment".into()))
+    fleet.ok_or_else(|| BackupError::Unavailable("the fleet id has not been created yet; try again in a moment".into()))
 }
 
 /// Makes the archive writable.

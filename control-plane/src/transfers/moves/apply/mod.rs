@@ -1,7 +1,7 @@
-//! Moves of accounts between cells. The steps and their order are in [`bulkhead_moves::Move`]; this file has what each means for the directory.
+//! Applies each step of a move to the directory. [`bulkhead_moves::Move`] defines the steps and their order.
 //!
-//! The switch is one command: it changes the account's cell and epoch and tells the routers, or does nothing. An account or its copy counts in both cells from
-//! the beginning of a move until the copy is deleted, so neither can be retired meanwhile.
+//! The switch is one atomic command that changes the account's cell and epoch and updates the routing table. From the start of a move until the kept
+//! copy is deleted, the account counts towards both cells, so neither can be retired.
 
 #[cfg(test)]
 pub mod tests;
@@ -75,14 +75,16 @@ fn begin(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, seen: Figures, hold
     let why = match running.iter().find(|(moving, _)| *moving == id) {
         Some((_, record)) if record.state.to == to => return Ok(Done::Ok),
         Some((_, record)) => Some(rules::is_moving(id, &record.state)),
-        None if running.len() >= MOVES_MAX => Some(format!("{MOVES_MAX} accounts are moving already")),
+        None if running.len() >= MOVES_MAX => {
+            Some(format!("the limit of {MOVES_MAX} concurrent moves has been reached; try again later"))
+        }
         None => rules::cannot_move(&account)
             .or_else(|| place.refuses(&account, room, set.time()).map(|why| format!("cell {to}: {why}"))),
     };
     if let Some(why) = why {
         return Err(Refusal::CannotMove { account: id, why }.into());
     }
-    // The move takes over a copy that is there, and its place among the cell's accounts.
+    // The move reuses an existing copy, which already counts towards the cell's accounts.
     match copy {
         Some(_) => set.put_copy(id, &to, None)?,
         None => target.accounts += 1,
@@ -160,7 +162,7 @@ fn advance(
     enter(set, (id, account), MoveRecord { state, ..before }, keep)
 }
 
-/// Stores a move that has made a step, with all that follows from the step.
+/// Stores the new state of a move and applies its side effects.
 pub fn enter(
     set: &mut ChangeSet<'_>,
     (id, account): (AccountId, Option<Account>),
@@ -201,7 +203,7 @@ pub fn enter(
     set.put_move(id, &MoveRecord { since: set.time(), trouble: None, ..record })
 }
 
-/// Frees what a move that is given up has reserved. Its copy is deleted, or is a standby again.
+/// Releases the reservation of a failed move. Its copy is deleted or becomes a standby again.
 pub fn leave_target(
     set: &mut ChangeSet<'_>,
     (id, account): (AccountId, Option<&Account>),
@@ -240,7 +242,7 @@ fn leave_group(set: &mut ChangeSet<'_>, account: Option<&Account>, cell: &CellId
     }
 }
 
-/// The feed that the account's copies have read ends with its time in that cell.
+/// Marks copies as stale, because the change feed that they follow ends when the account leaves the cell.
 fn stop_following(set: &mut ChangeSet<'_>, id: AccountId) -> Result<(), StoreError> {
     for (cell, copy) in read::moves::copies(set.view, id)? {
         if let Some(phase) = copy.phase() {
@@ -255,8 +257,7 @@ fn stop_following(set: &mut ChangeSet<'_>, id: AccountId) -> Result<(), StoreErr
     Ok(())
 }
 
-/// Ends the move of an account that cell `home` has at a later epoch than the directory: that was restored from an older copy. Returns the places that the
-/// account's move and copies do not take any more: each a cell, and what was reserved there.
+/// Ends an outdated move after a recovery finds the account in `home` at a later epoch. Returns the reservations to release, by cell.
 pub fn overtaken(set: &mut ChangeSet<'_>, id: AccountId, home: &CellId) -> Result<Vec<(CellId, Figures)>, StoreError> {
     let mut freed = Vec::new();
     for (cell, copy) in read::moves::copies(set.view, id)? {
@@ -291,7 +292,7 @@ fn change_cell(set: &mut ChangeSet<'_>, id: &CellId, change: impl FnOnce(&mut Ce
     Ok(())
 }
 
-/// May be repeated.
+/// Safe to retry.
 fn begin_drain(set: &mut ChangeSet<'_>, id: CellId) -> Decision {
     let record = set.require_cell(&id)?;
     if !cell::is_routed(&record.state) {

@@ -1,4 +1,4 @@
-//! Tests of moves and drains in the directory: what decides, what is reserved where, and what is left.
+//! Tests of how the directory decides moves and drains, and how it reserves and releases capacity.
 
 use crate::{
     directory::{
@@ -126,7 +126,7 @@ fn a_move_is_refused_with_the_reason() {
     assert!(why(&mut fleet, "small").contains("accounts"));
     begin(&mut fleet, "c2").expect("there is room");
     begin(&mut fleet, "c2").expect("it may be repeated");
-    assert!(why(&mut fleet, "small").starts_with("it is moving to cell c2 already"));
+    assert!(why(&mut fleet, "small").starts_with("it is already moving to cell c2"));
     assert_eq!(fleet.cell("c2").accounts, 1);
 }
 

@@ -1,6 +1,6 @@
-//! Looks after the copy that a move has left in a cell: has it follow the account, and deletes it when its time is over.
+//! Keeps the copy left by a move up to date, and deletes it when it expires.
 //!
-//! A copy is deleted only with a proof from [`super::discards`].
+//! Deleting a copy requires a proof from [`super::discards`].
 
 use super::discards::Prover;
 use crate::{
@@ -86,7 +86,7 @@ pub(super) async fn keep(
         match keeper.step(&seen).await? {
             Ok(()) if failures.clear() && seen.record.trouble.is_some() => note(seen.record.state, None).await?,
             Ok(()) => {}
-            // An account that has begun to move again refuses too, and only for a moment.
+            // A cell also rejects the call briefly when the account starts another move.
             Err(Failure::Permanent(why))
                 if seen.need == Need::Follow
                     && look(cx, account, cell)?.is_some_and(|now| now.need == Need::Follow) =>
@@ -95,7 +95,7 @@ pub(super) async fn keep(
             }
             Err(failure) => {
                 if failures.persist(&cx.env.clock) && seen.record.trouble != Some(failure.to_string()) {
-                    tracing::warn!(%account, %cell, %failure, "a kept copy cannot be looked after");
+                    tracing::warn!(%account, %cell, %failure, "could not update or delete a kept copy");
                     note(seen.record.state, Some(failure.to_string())).await?;
                 }
                 tokio::time::sleep(COPY_RETRY_PAUSE).await;
@@ -130,7 +130,7 @@ impl Keeper<'_> {
                 if let Some(home) = home.as_ref().filter(|_| seen.record.state == CopyState::Following)
                     && let Err(failure) = kept::follow(home, copy, began, &pace(cx)).await
                 {
-                    tracing::debug!(%account, %failure, "a copy that is due for deletion does not follow");
+                    tracing::debug!(%account, %failure, "could not update a copy that is due for deletion");
                 }
                 return match self.prover.advance(copy).await? {
                     Ok(Some(proof)) => self.discard(seen, home.as_ref(), Some((copy, proof))).await,
@@ -141,8 +141,8 @@ impl Keeper<'_> {
             (Need::DiscardIfProven, _, None) => return self.discard(seen, home.as_ref(), None).await,
             (Need::AwaitRelease, ..) => {
                 return Ok(Err(Failure::Transient(format!(
-                    "the account was written off and restored since, so this copy may have data that it lacks; \
-                     `bulkhead account moves release {account}` deletes the copy"
+                    "this copy may have data that was lost when the account was written off and restored; to \
+                     delete the copy, run `bulkhead account moves release {account}`"
                 ))));
             }
             (Need::Follow | Need::Nothing, ..) => tokio::time::sleep(COPY_RETRY_PAUSE).await,

@@ -1,6 +1,7 @@
-//! Obtains the proof for deleting a kept copy or a standby: a tombstone of the account, or a full read in the cell that serves it.
+//! Obtains proof that a kept copy or standby is safe to delete: either the account's tombstone, or a successful read of the whole account in its
+//! current cell.
 //!
-//! A missing record proves nothing. The copy then stays, and its record says why.
+//! A missing directory record is not proof. Without proof the copy is kept, and the reason is recorded for the operator.
 
 use crate::{
     cell_client::CellError,
@@ -41,16 +42,18 @@ fn elsewhere(view: &dyn Reader, account: AccountId) -> Result<Elsewhere, StoreEr
 /// The reason for keeping a copy of an account that no cell serves.
 pub fn last_copy(account: AccountId, cell: &CellId) -> Failure {
     Failure::Transient(format!(
-        "no cell serves the account and it was not deleted, so this copy stays; `bulkhead account failover {account} --to {cell}` \
-         serves it, and `bulkhead account moves release {account} --force` deletes it"
+        "no cell serves the account and it was not deleted, so this copy stays. To serve the account from it, run \
+         `bulkhead account failover {account} --to {cell}`. To delete it, run `bulkhead account moves release \
+         {account} --force`"
     ))
 }
 
 /// The reason for keeping a standby of an account that was lost and has been restored to `home`.
 pub fn predates_loss(Link { account, cell, .. }: &Link, home: &CellId) -> Failure {
     Failure::Transient(format!(
-        "the account was written off and restored, so this standby may have data that the account lacks. To use that data, stop cell {home} and run \
-         `bulkhead account failover {account} --to {cell} --force`. Otherwise run `bulkhead account standby remove {account} {cell}` and add the standby again"
+        "this standby may have data that was lost when the account was written off and restored. To use that \
+         data, stop cell {home} and run `bulkhead account failover {account} --to {cell} --force`. Otherwise, run \
+         `bulkhead account standby remove {account} {cell}` and add the standby again"
     ))
 }
 
@@ -74,9 +77,9 @@ async fn check_not_ahead(copy: &Link, read_to: Option<u64>, home: &Link, lost: &
         return Ok(());
     }
     Err(Failure::Transient(format!(
-        "this copy has writes from cell {lost} that cell {0} lacks, so it stays until cell {lost} returns or you remove it (`bulkhead account standby remove`, or \
-         `bulkhead account moves release --force`). To get those writes, stop cell {0} \
-         and run `bulkhead account failover {1} --to {2} --force`",
+        "this copy has writes from cell {lost} that never reached cell {0}. It is kept until cell {lost} returns, \
+         or until you remove it with `bulkhead account standby remove` or `bulkhead account moves release \
+         --force`. To use those writes, stop cell {0} and run `bulkhead account failover {1} --to {2} --force`",
         home.cell, copy.account, copy.cell
     )))
 }
@@ -116,7 +119,7 @@ impl<'a> Prover<'a> {
                 return Ok(Ok(Some(DiscardProof::Provisional)));
             }
             (Presence::Copy { .. }, Elsewhere::OnHold) => {
-                let why = "nothing is deleted until every cell has answered after the recovery of the directory";
+                let why = "deletions are paused until the directory recovery has reached every cell";
                 return Ok(Err(Failure::Transient(why.into())));
             }
             (Presence::Copy { .. }, Elsewhere::Deleted(proof)) => return Ok(Ok(Some(proof))),

@@ -1,4 +1,4 @@
-//! Begins moves by itself: those that drain a cell, and those that are proposed if the configuration allows it.
+//! Starts moves automatically, to drain a cell or, if enabled in the configuration, to rebalance the fleet.
 
 use crate::{
     cell_client::CellError,
@@ -81,7 +81,7 @@ async fn begin(cx: &Context, account: AccountId) -> Result<(), DirectoryError> {
     }
 }
 
-/// Waits, forgets moves that ended long ago, and begins a proposed one if that is allowed and no other is under way.
+/// Waits, deletes old move records, and starts a proposed move if that is enabled and no other move is running.
 pub(super) async fn upkeep(cx: &Context) -> Result<(), CellError> {
     tokio::time::sleep(MOVES_UPKEEP_EVERY).await;
     let (ended, running) = {
@@ -100,12 +100,12 @@ pub(super) async fn upkeep(cx: &Context) -> Result<(), CellError> {
     if !cx.moves.automatic || !running.is_empty() {
         return Ok(());
     }
-    // An account that has moved lately stays, whether that went well or not.
+    // Skip accounts with a recent move, whether or not it succeeded.
     let proposals = plan::proposals(cx).await?;
     if let Some(one) = proposals.into_iter().find(|one| ended.iter().all(|(account, _)| *account != one.account_id)) {
-        tracing::info!(account = %one.account_id, to = %one.to, why = one.why, "a proposed move begins");
+        tracing::info!(account = %one.account_id, to = %one.to, why = one.why, "started a proposed move");
         if let Err(failure) = plan::begin(cx, one.account_id, Some(one.to)).await {
-            tracing::warn!(account = %one.account_id, why = failure.message(), "a proposed move cannot begin");
+            tracing::warn!(account = %one.account_id, why = failure.message(), "could not start a proposed move");
         }
     }
     Ok(())

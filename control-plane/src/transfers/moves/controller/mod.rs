@@ -1,6 +1,6 @@
-//! Runs a mover for every move that is under way, and looks after the copies that moves leave. On the leader only.
+//! Runs a mover for each active move, and maintains kept copies. Runs only on the leader.
 //!
-//! Keeps no state across a crash: the directory has each move's step, and the cells have the rest.
+//! Keeps no durable state. After a crash, each move resumes from the state in the directory and the cells.
 
 mod copies;
 pub mod discards;
@@ -73,7 +73,7 @@ impl Pool for Movers {
     }
 }
 
-/// Advances a move until it has ended, or one of its cells has other nodes.
+/// Advances a move until it finishes or the membership of either cell changes.
 async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
     let stored = || {
         let record = read::moves::running(&cx.directory.local_view(), account)?;
@@ -87,7 +87,7 @@ async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
     while let Some(record) = stored()?.filter(|record| record.state.began == began)
         && addresses()? == first
     {
-        // A page may take long, and the move may be cancelled meanwhile. The fence is this mover's own step.
+        // Watch for cancellation, because a page can take a long time. The transition to `Fencing` is made by this mover itself.
         let goes_on = |now: MoveRecord| now.state == record.state || now.state.step == Step::Fencing;
         let cancelled = async {
             while record.state.step != Step::Copying || stored()?.is_some_and(goes_on) {
@@ -109,7 +109,7 @@ async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
                 None
             }
             Err(failure) => {
-                tracing::debug!(%account, %failure, "a step of a move will be tried again");
+                tracing::debug!(%account, %failure, "a move step failed and will be retried");
                 tokio::time::sleep(MOVE_RETRY_PAUSE).await;
                 failures.persist(&cx.env.clock).then(|| failure.to_string())
             }
@@ -117,7 +117,7 @@ async fn drive(cx: &Context, account: AccountId) -> Result<(), CellError> {
         let expected = mover.expected_pause().map(|pause| u64::try_from(pause.as_millis()).unwrap_or(u64::MAX));
         if trouble.is_some() != record.trouble.is_some() || expected.is_some() && record.expected_pause_ms.is_none() {
             if let Some(trouble) = &trouble {
-                tracing::warn!(%account, %from, %to, trouble, "a move cannot go on at the moment");
+                tracing::warn!(%account, %from, %to, trouble, "a move is stalled");
             }
             propose(cx, MoveCommand::NoteMove { account, trouble, expected_pause_ms: expected }).await?;
         }
@@ -135,7 +135,8 @@ impl bulkhead_moves::Directory for MoveDirectory<'_> {
         let recorded = async move {
             let now = record(self.cx, self.account, seen, event).await;
             let now = now.map_err(|error| Failure::Transient(error.to_string()))?;
-            now.map(|record| record.state).ok_or_else(|| Failure::Transient("the directory has no such move".into()))
+            now.map(|record| record.state)
+                .ok_or_else(|| Failure::Transient("the move was not found in the directory".into()))
         };
         recorded.boxed()
     }

@@ -1,4 +1,4 @@
-//! Chooses the cell that an account moves to, and checks both cells before the directory reserves room.
+//! Selects the target cell of a move, and checks both cells before the directory reserves capacity.
 
 pub mod release;
 
@@ -37,7 +37,7 @@ use futures::future::join_all;
 pub struct Plan {
     pub from: CellId,
     pub to: CellId,
-    /// The account in its cell, and what the target has of it.
+    /// The account's status in the source and target cells.
     pub source: Status,
     pub target: Status,
     pub seen: Figures,
@@ -67,7 +67,7 @@ pub async fn begin(cx: &Context, account: AccountId, to: Option<CellId>) -> Resu
 /// # Errors
 /// As [`begin`].
 pub async fn plan(cx: &Context, id: AccountId, to: Option<CellId>) -> Result<Plan, Failure> {
-    // Unless it is told to, an account does not join its standby in one region.
+    // Avoid the regions of the account's standbys, unless a target was specified.
     let apart = if to.is_none() { standby_regions(cx, &cx.directory.view().await?, id)? } else { Vec::new() };
     plan_in(cx, id, to, &|region| !apart.iter().any(|other| other == region)).await
 }
@@ -81,7 +81,7 @@ fn standby_regions(cx: &Context, view: &dyn Reader, id: AccountId) -> Result<Vec
     Ok(regions)
 }
 
-/// The same among the cells of some regions.
+/// Like [`plan`], restricted to certain regions.
 pub async fn plan_in(
     cx: &Context,
     id: AccountId,
@@ -136,7 +136,7 @@ pub async fn plan_in(
         left_out.push("no other cell is in service".into());
     }
     if to.is_none() {
-        left_out.push("`bulkhead cell stamp` makes another cell".into());
+        left_out.push("add a cell with `bulkhead cell stamp`".into());
     }
     Err(refused(left_out.join("; ")))
 }
@@ -155,7 +155,7 @@ fn refuses(
         regions => regions.iter().any(|allowed| allowed == region),
     };
     if !is_allowed {
-        return Ok(Some(format!("it is in {region}, where the account's data may not be")));
+        return Ok(Some(format!("it is in {region}, which is not an allowed region for the account")));
     }
     let is_apart = account.apart.as_ref().map(|group| read::is_apart(view, group, cell)).transpose()?;
     let target = Target {
@@ -176,7 +176,7 @@ fn follows(view: &dyn Reader, account: AccountId, cell: &CellId) -> Result<bool,
     Ok(read::moves::copy(view, account, cell)?.is_some_and(|copy| copy.state == CopyState::Following))
 }
 
-/// An account in a cell, or why the cell does not say.
+/// Fetches an account's status from a cell.
 pub async fn status(cx: &Context, cell: &CellId, account: AccountId) -> Result<Status, String> {
     let link = cx.cells.link(cell, account).await.map_err(|error| error.to_string())?;
     link.ok_or_else(|| format!("cell {cell} is out of service"))?.status().await.map_err(|failure| failure.to_string())
@@ -201,7 +201,7 @@ pub async fn proposals(cx: &Context) -> Result<Vec<ProposedMove>, DirectoryError
         join_all(known.iter().filter(is_large).map(|one| async move { (one, cx.cells.largest(&one.0).await) })).await;
     let (view, mut proposed) = (cx.directory.local_view(), Vec::new());
     for (source, largest) in asked {
-        let largest = largest.inspect_err(|error| tracing::info!(%error, "a cell does not name its largest accounts"));
+        let largest = largest.inspect_err(|error| tracing::info!(%error, "could not list a cell's largest accounts"));
         'accounts: for large in largest.unwrap_or_default() {
             let (id, holds) =
                 (large.account, Figures { bytes: large.bytes, objects: large.objects, ..Figures::default() });
@@ -253,11 +253,11 @@ pub async fn propose(cx: &Context, command: MoveCommand) -> Result<(), Directory
 pub fn tell(account: AccountId, Move { from, to, step, .. }: &Move) {
     let result = match step {
         Step::Done { pause_ms } => {
-            tracing::info!(%account, %from, %to, pause_ms, "an account has moved");
+            tracing::info!(%account, %from, %to, pause_ms, "move finished");
             "done"
         }
         Step::Failed { why } => {
-            tracing::warn!(%account, %from, %to, why, "a move was given up");
+            tracing::warn!(%account, %from, %to, why, "move failed");
             "failed"
         }
         Step::Copying | Step::Fencing | Step::Switched { .. } | Step::Resuming { .. } => return,

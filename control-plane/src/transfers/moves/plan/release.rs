@@ -1,4 +1,4 @@
-//! Gives up copies of an account.
+//! Releases copies of an account for deletion.
 
 use crate::{
     accounts::plan::locks,
@@ -31,8 +31,8 @@ pub async fn release(
     };
     if is_last && !force {
         return Err(Failure::conflict(format!(
-            "no cell serves account {account} now, so a copy may be all that is left of it; `bulkhead account failover {account}` serves the copy, \
-             and --force deletes it"
+            "no cell serves account {account}, so a copy may be all that is left of it. Run `bulkhead account \
+             failover {account}` to serve the account from the copy, or use --force to delete the copy"
         )));
     }
     for (cell, _) in copies {
@@ -61,7 +61,7 @@ async fn delete(cx: &Context, account: AccountId, cell: &CellId) -> Result<(), F
         None => discard::up_to(&link, record.began, DiscardProof::Released).await,
     };
     deleted.map_err(|why| Failure::unknown(format!("the deletion of the copy is not confirmed: {why}; try again")))?;
-    tracing::warn!(%account, %cell, "a copy of an account was deleted without verification, as an administrator asked");
+    tracing::warn!(%account, %cell, "deleted a copy of an account without verification, at an administrator's request");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! What operators do with a copy that is not a following standby: fail over to it, or give it up.
+//! Failover to a kept copy, or to a standby that no longer receives changes.
 
 use crate::{
     context::Context,
@@ -53,13 +53,14 @@ pub(super) async fn choose(
         match is_complete(&link, is_stale).await {
             Ok(true) if is_stale && !(wanted.force && wanted.to.is_some()) => {
                 let why = format!(
-                    "its copy in cell {cell} has stopped following it and may be old; --to {cell} --force serves that copy without the later changes"
+                    "the copy in cell {cell} no longer receives changes and may be out of date; to fail over to \
+                     it and lose the later changes, use --to {cell} --force"
                 );
                 return Err(refused(id, why));
             }
             Ok(true) => return Ok(Usable { link, is_stale }),
             Ok(false) => {}
-            Err(silent) => why = format!("the cell with its copy does not answer: {silent}"),
+            Err(silent) => why = format!("the cell that has the account's copy does not answer: {silent}"),
         }
     }
     Err(refused(id, why))
@@ -82,11 +83,12 @@ pub(super) async fn fail_over(cx: &Context, home: &CellId, Usable { link, is_sta
     let (account, to) = (link.account, link.cell.clone());
     if is_stale && is_served(cx, home, account).await {
         let why = format!(
-            "cell {home} serves it, and the copy in cell {to} is old; `bulkhead account move {account} --to {to}` loses nothing"
+            "cell {home} still serves the account, and the copy in cell {to} is out of date; to move without \
+             losing data, run `bulkhead account move {account} --to {to}`"
         );
         return Err(refused(account, why));
     }
-    // As in a standby, the copy's own feed is the way back for the first cell.
+    // The copy needs its own change feed to maintain digests and to allow a failback.
     let pin = Call::Pin { follower: call::follower(home) };
     link.call::<()>(&pin).await.map_err(|why| refused(account, why))?;
     cx.directory.propose(StandbyCommand::FailOverToCopy { account, to, is_stale }).await?;

@@ -1,4 +1,4 @@
-//! `/v1/standbys` and failovers: recorded here, and carried out by [`crate::transfers::moves::controller`].
+//! `/v1/standbys` and `/v1/accounts/{account}/failover`: records standbys and failovers, which [`super::controller`] carries out.
 
 pub mod copies;
 mod revival;
@@ -79,7 +79,7 @@ async fn set_regions(
     wanted.regions.sort_unstable();
     wanted.regions.dedup();
     if wanted.regions.len() > REGIONS_MAX {
-        return Err(Failure::invalid(format!("an account may name at most {REGIONS_MAX} regions")));
+        return Err(Failure::invalid(format!("an account can have at most {REGIONS_MAX} regions")));
     }
     let cells = read::cells(&view)?;
     let has_cells = |region: &&String| cells.iter().any(|(_, cell)| cell.region(cx.provisioner.region()) == *region);
@@ -88,7 +88,9 @@ async fn set_regions(
     let is_known =
         |region: &&String| has_cells(region) || record.regions.contains(region) || target.as_ref() == Some(region);
     if let Some(region) = wanted.regions.iter().find(|region| !is_known(region)) {
-        return Err(Failure::invalid(format!("no cell is in {region:?}; `bulkhead fleet` shows the regions")));
+        return Err(Failure::invalid(format!(
+            "region {region:?} has no cells; run `bulkhead fleet` to list the regions"
+        )));
     }
     let copies = read::moves::copies(&view, account)?.into_iter().map(|(cell, _)| cell);
     let moving =
@@ -97,7 +99,7 @@ async fn set_regions(
         let region = region_of(&cx, &view, &cell)?;
         if !wanted.regions.contains(&region) {
             let why = format!(
-                "cell {cell} in {region} has the account or a copy of it: name that region too, or take the data away first"
+                "cell {cell} in {region} stores the account or a copy of it; include that region, or move the data out of it first"
             );
             return Err(Failure::conflict(why));
         }
@@ -117,20 +119,20 @@ async fn add(State(cx): State<Context>, Id(id): Id<AccountId>, Body(wanted): Bod
     let region = match (wanted.region, of_cell, &wanted.cell) {
         (_, Some(region), Some(cell)) if region.is_empty() => return Err(Refusal::NoSuchCell(cell.clone()).into()),
         (Some(named), Some(region), _) if named != region => {
-            return Err(Failure::invalid(format!("that cell is in {region}")));
+            return Err(Failure::invalid(format!("the specified cell is in a different region ({region})")));
         }
         (Some(region), ..) | (None, Some(region), _) => region,
-        (None, None, _) => return Err(Failure::invalid("name a region or a cell for the standby")),
+        (None, None, _) => return Err(Failure::invalid("specify a region or a cell for the standby")),
     };
     let refused = |why| Failure::from(Refusal::Standby { account: id, why });
     if region == home {
-        return Err(refused(format!("it is in {home} itself; a standby is in another region")));
+        return Err(refused(format!("the account is served from {home}, so its standby must be in another region")));
     }
     if !record.regions.contains(&region) {
         let mut all = if record.regions.is_empty() { vec![home] } else { record.regions };
         all.push(region.clone());
         return Err(refused(format!(
-            "its data may not be in {region}; `bulkhead account regions {id} {}` allows that",
+            "{region} is not an allowed region for the account; to allow it, run `bulkhead account regions {id} {}`",
             all.join(" ")
         )));
     }
@@ -176,7 +178,7 @@ async fn of_account(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<V
     shown(&cx, copies).await.map(Json)
 }
 
-/// The standbys among these copies. Their lags are asked of both cells, as far as time allows.
+/// Returns the standbys among these copies, with their lag if both cells respond in time.
 async fn shown(cx: &Context, copies: Vec<(read::moves::CopyId, CopyRecord)>) -> Result<Vec<Standby>, Failure> {
     let (view, mut all) = (cx.directory.local_view(), Vec::new());
     for ((account_id, cell), copy) in copies.into_iter().filter(|(_, copy)| copy.standby.is_some()) {
@@ -238,13 +240,12 @@ async fn fail_over(
     }
     following.extend(switching.clone());
     following.retain(|cell| wanted.to.as_ref().is_none_or(|to| to == cell));
-    let (mut furthest, mut why) =
-        (None, "it has no complete standby there; `bulkhead account standby` lists all".to_owned());
+    let (mut furthest, mut why) = (None, "no complete standby was found; see `bulkhead account standby`".to_owned());
     for cell in following {
         match moves::plan::status(&cx, &cell, id).await {
             Ok(status) if status.read_to.is_none() => why = format!("cell {cell} has lost its copy"),
             Ok(status) => furthest = furthest.max(Some((status.read_to, cell))),
-            Err(silent) => why = format!("its standby does not answer: {silent}"),
+            Err(silent) => why = format!("the standby's cell does not answer: {silent}"),
         }
     }
     if let Some((_, to)) = furthest {
@@ -257,7 +258,8 @@ async fn fail_over(
         let copy = copies::choose(&cx, id, &wanted, why).await?;
         if !wanted.force && !is_lost(&cx, &home, id).await? {
             let why = format!(
-                "it has no complete standby, and cell {home} answers; `bulkhead account moves undo {id}` moves it to its copy in cell {}",
+                "there is no complete standby, and cell {home} is still up; run `bulkhead account moves undo \
+                 {id}` to move the account back to cell {}",
                 copy.link.cell
             );
             return Err(copies::refused(id, why));
@@ -272,7 +274,7 @@ async fn is_lost(cx: &Context, home: &CellId, id: AccountId) -> Result<bool, Fai
     let ask = || moves::plan::status(cx, home, id);
     is_down(&cx.env.clock, || cx.watch.down_for(home), ask).await.map_err(|why| {
         let why = format!(
-            "cell {home} does not answer, but is not known to be down ({why}); try again, or add --force, which loses unsent changes"
+            "cell {home} does not answer, but may still be running ({why}); try again, or use --force to fail over without the unsent writes"
         );
         copies::refused(id, why)
     })
@@ -310,7 +312,7 @@ async fn last_failover(
     let view = cx.directory.view().await?;
     let last = read::moves::failovers(&view, account_id)?.into_iter().max_by_key(|(_, record)| record.epoch);
     let none =
-        || Failure::not_found(format!("account {account_id} has had no failover that could leave changes behind"));
+        || Failure::not_found(format!("account {account_id} has had no failover that could have left unsent writes"));
     let (from, record) = last.ok_or_else(none)?;
     let changes = super::read::unsent(&view, account_id, &from, page)?.map(|page| page.0).unwrap_or_default();
     let (unsent, why) = record.unsent.map_or((None, None), |(count, why)| (Some(count), why));
@@ -335,8 +337,8 @@ pub fn could_fail_over(view: &dyn Reader, cell: &CellId) -> Result<Option<String
                 .is_some_and(|known| known.cell == *cell && moves::rules::cannot_move(&known).is_none())
         {
             return Ok(Some(format!(
-                "account {account} of cell {cell} has a standby: `bulkhead account failover --cell {cell}` first. If cell {other} is lost too, run \
-                 `bulkhead account standby remove {account} {other}`"
+                "account {account} in cell {cell} has a standby; run `bulkhead account failover --cell {cell}` \
+                 first. If cell {other} is lost too, run `bulkhead account standby remove {account} {other}`"
             )));
         }
     }

@@ -1,6 +1,6 @@
-//! The failover of an account that was written off with its cell: a copy serves it, and the directory takes it over as after a restore.
+//! Fails over an account that was written off with its cell: activates a copy, then adds the account to the directory as a restore does.
 //!
-//! The record of the copy is removed last, so that an interrupted call can be repeated.
+//! The copy's record is removed last, so that an interrupted request can be retried.
 
 use super::copies::{self, refused};
 use crate::{
@@ -51,7 +51,7 @@ pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> 
         Some(link) => link,
         None => {
             let none = format!(
-                "it was written off with cell {from} and has no complete copy; try `bulkhead backup restore {id}`"
+                "the account was written off with cell {from} and has no complete copy; try `bulkhead backup restore {id}`"
             );
             let link = copies::choose(cx, id, wanted, none).await?.link;
             activate(cx, &link).await?;
@@ -59,14 +59,14 @@ pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> 
         }
     };
     adopt(cx, &link).await?;
-    tracing::warn!(account = %id, cell = %link.cell, "a copy serves an account that was written off");
+    tracing::warn!(account = %id, cell = %link.cell, "failed over a written-off account to a copy");
     let now = cx.env.clock.wall();
     Ok(Some(AccountMove {
         account_id: id,
         from,
         to: Some(link.cell),
         state: MoveState::Done,
-        why: Some("no cell served it any more, so changes that the copy lacks are lost".into()),
+        why: Some("no cell was serving the account, so changes that had not reached the copy are lost".into()),
         began_at: now,
         since: now,
         by: caller::name(),
@@ -79,13 +79,13 @@ pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> 
 
 fn check(view: &dyn Reader, id: AccountId, from: &CellId, is_purged: bool) -> Result<(), Failure> {
     let why = if is_purged {
-        "it was purged".to_owned()
+        "the account was purged".to_owned()
     } else if read::cell(view, from)?.is_some_and(|cell| cell.state == CellState::Lost) {
         format!("cell {from} is still being written off; try again in a moment")
     } else if read::backups::restoring(view, id)?.is_some() {
-        format!("it is being restored from a backup; `bulkhead backup cancel {id}` ends that")
+        format!("a restore from a backup is running; to cancel it, run `bulkhead backup cancel {id}`")
     } else if read::moves::running(view, id)?.is_some() {
-        "its last move is still ending; try again in a moment".to_owned()
+        "the previous move is still finishing; try again in a moment".to_owned()
     } else {
         return Ok(());
     };
@@ -96,7 +96,7 @@ async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
     let (id, failed) = (link.account, |why| refused(link.account, why));
     let (Presence::Copy { began } | Presence::Fenced { epoch: began }) = link.status().await.map_err(failed)?.presence
     else {
-        return Err(refused(id, "its copy has changed meanwhile; try again"));
+        return Err(refused(id, "the copy changed during the failover; try again"));
     };
     let held: Holdings = link.call(&Call::Holdings).await.map_err(failed)?;
     let view = cx.directory.view().await?;
@@ -104,7 +104,7 @@ async fn activate(cx: &Context, link: &Link) -> Result<(), Failure> {
     if let Some(other) = read::email(&view, &unique_email(email))? {
         return Err(refused(
             id,
-            format!("account {other} has its email address {email} now; delete that account first"),
+            format!("the email address {email} now belongs to account {other}; delete that account first"),
         ));
     }
     let claims = read::meta(&view)?.last_claim;
@@ -127,7 +127,10 @@ async fn adopt(cx: &Context, link: &Link) -> Result<(), Failure> {
     let held: Holdings = link.call(&Call::Holdings).await.map_err(|why| refused(account, why))?;
     names::adopt(cx, &cell, &held).await?;
     if read::account(&cx.directory.view().await?, account)?.is_none() {
-        return Err(refused(account, format!("another account has its email address {} now", held.account.email)));
+        return Err(refused(
+            account,
+            format!("the email address {} now belongs to another account", held.account.email),
+        ));
     }
     let record = read::moves::copy(&cx.directory.view().await?, account, &cell)?;
     if let Some(record) = record {

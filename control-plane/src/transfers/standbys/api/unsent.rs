@@ -1,4 +1,4 @@
-//! `/v1/accounts/{account}/unsent`: the versions that failovers left behind, which the account's cell keeps.
+//! `/v1/accounts/{account}/unsent`: lists, downloads, merges and abandons the writes that had not reached the standby before a failover.
 
 use crate::{
     accounts::plan::unsent::{failed, home, link, page},
@@ -35,7 +35,7 @@ pub async fn list(
     Id(account): Id<AccountId>,
     Body(ListKept { after }): Body<ListKept>,
 ) -> Reply<KeptVersions> {
-    // Read first: the versions of a cell that is not awaited any more are then in the list.
+    // Read this first, so that the list includes the versions of every cell that is no longer pending.
     let awaited = awaited(&cx.directory.view().await?, account)?;
     let (versions, has_more) = page(&cx, account, after).await?;
     Ok(Json(KeptVersions { versions, has_more, awaited }))
@@ -48,11 +48,11 @@ pub async fn download(
 ) -> Reply<KeptBytes> {
     let home = home(&cx, account).await?;
     if offset == 0 {
-        tracing::info!(account = %home.account, "an operator downloads a version that a failover left behind");
+        tracing::info!(account = %home.account, "an operator is downloading an unsent version");
     }
     let chunk: Chunk = home.call(&rescue::Call::Download { id, offset }.into()).await.map_err(failed)?;
     if !chunk.is_whole() {
-        return Err(Failure::unavailable("the bytes were damaged on their way from the cell; try again"));
+        return Err(Failure::unavailable("the data was corrupted in transit from the cell; try again"));
     }
     Ok(Json(KeptBytes { base64: STANDARD.encode(chunk.bytes) }))
 }
@@ -66,7 +66,7 @@ pub async fn merge(
     match home.call::<()>(&rescue::Call::Merge { id, allow_sse_s3 }.into()).await {
         Ok(()) => Ok(Json(KeptMerged { skipped: None })),
         Err(call::Failure::Permanent(why)) => Ok(Json(KeptMerged { skipped: Some(why) })),
-        Err(call::Failure::Transient(why)) => Err(Failure::unknown(format!("{why}; the merge can be repeated"))),
+        Err(call::Failure::Transient(why)) => Err(Failure::unknown(format!("{why}; it is safe to retry the merge"))),
     }
 }
 
@@ -77,26 +77,30 @@ pub async fn abandon(State(cx): State<Context>, Id(account): Id<AccountId>) -> R
     let deposed = awaited(&cx.directory.view().await?, account)?;
     // Without a reason, the versions are still being copied.
     let Some(AwaitedCell { cell, .. }) = deposed.into_iter().find(|one| one.why.is_some()) else {
-        return Err(Failure::conflict(format!("no cell has failed to hand over versions of account {account}")));
+        return Err(Failure::conflict(format!(
+            "nothing to abandon: no cell has reported a failure to copy unsent writes of account {account}"
+        )));
     };
     let old = link(&cx, &cell, account).await?;
     let Presence::Fenced { epoch } = old.status().await.map_err(failed)?.presence else {
-        return Err(Failure::conflict(format!("cell {cell} is not fenced; try again in a minute")));
+        return Err(Failure::conflict(format!("cell {cell} has not been fenced yet; try again in a minute")));
     };
     let known = LastFailover::read(&cx.directory.view().await?, account, &cell, epoch)?;
     let mut pass = known.rescue(&old, &home);
     while let Some(lacking) = pass.lacking().await.map_err(failed)? {
         if let Some(locked) = lacking.iter().find(|one| one.is_locked) {
-            return Err(Failure::conflict(format!("nothing was given up, because {} is locked", locked.name)));
+            return Err(Failure::conflict(format!("nothing was abandoned, because {} is locked", locked.name)));
         }
         versions.extend(lacking.into_iter().map(|one| one.name));
         if versions.len() > ABANDONED_MAX {
-            let why = format!("cell {cell} still has more than {ABANDONED_MAX} versions; fix the reason that it gives");
+            let why = format!(
+                "cannot abandon more than {ABANDONED_MAX} versions in cell {cell}; fix the problem that prevents copying them"
+            );
             return Err(Failure::conflict(why));
         }
     }
     if !versions.is_empty() {
-        tracing::warn!(%account, %cell, versions = versions.len(), "an operator gives up unsent versions");
+        tracing::warn!(%account, %cell, versions = versions.len(), "an operator is abandoning unsent versions");
         old.order(Order::Keep { epoch }, Terms::default()).await.map_err(failed)?;
     }
     Ok(Json(Abandoned { versions }))

@@ -1,4 +1,5 @@
-//! Standbys and failovers. A standby is a copy that follows for good, and a failover is a move that begins at its switch.
+//! Applies standby and failover commands. A standby is a copy that receives changes indefinitely. A failover is recorded as a move that starts in the
+//! `Switched` state.
 
 #[cfg(test)]
 mod tests;
@@ -79,11 +80,13 @@ fn add(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, (seen, holds): (Figur
     let why = match read::moves::running(set.view, id)? {
         Some(record) => Some(moves::rules::is_moving(id, &record.state)),
         None if copy.as_ref().is_some_and(|copy| copy.state == CopyState::Unwanted) => {
-            Some(format!("its last copy in cell {to} is still being deleted"))
+            Some(format!("the previous copy in cell {to} is still being deleted"))
         }
-        None if standbys.len() >= STANDBYS_MAX => Some(format!("the fleet has {STANDBYS_MAX} standbys already")),
+        None if standbys.len() >= STANDBYS_MAX => {
+            Some(format!("the fleet has reached the limit of {STANDBYS_MAX} standbys"))
+        }
         None if standbys.iter().filter(|of| **of == id).count() >= STANDBYS_PER_ACCOUNT_MAX => Some(format!(
-            "it has {STANDBYS_PER_ACCOUNT_MAX} standbys already; `bulkhead account standby remove {id}` removes one"
+            "an account can have at most {STANDBYS_PER_ACCOUNT_MAX} standbys; remove one with `bulkhead account standby remove {id}`"
         )),
         None => moves::rules::cannot_move(&account).or_else(|| {
             place
@@ -102,13 +105,13 @@ fn add(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, (seen, holds): (Figur
 
 fn remove(set: &mut ChangeSet<'_>, id: AccountId, cell: &CellId) -> Decision {
     let Some(copy) = read::moves::copy(set.view, id, cell)?.filter(|copy| copy.standby.is_some()) else {
-        return refused(id, format!("it has no standby in cell {cell}"));
+        return refused(id, format!("there is no standby in cell {cell}"));
     };
     if copy.phase() == Some(Phase::Deposed) {
         return refused(
             id,
             format!(
-                "cell {cell} must be fenced first, and hand over its unsent writes: start its nodes, or write it off"
+                "cell {cell} may still have unsent writes; start its nodes so that they can be copied, or write the cell off"
             ),
         );
     }
@@ -134,7 +137,7 @@ impl Successor {
     }
 }
 
-/// Switches the account to a copy. A move that is not decided ends here: its source may never answer again.
+/// Switches the account to a copy. Aborts any move that has not reached its cutover, because the source may never return.
 fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Successor) -> Decision {
     let account = set.require_account(id)?;
     if account.cell == to {
@@ -148,7 +151,7 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
         && super::read::failover(set.view, id, &to)?.is_some_and(|earlier| earlier.unsent.is_none());
     let is_usable = !is_unfenced && copy.as_ref().is_some_and(|copy| successor.accepts(copy));
     if !is_usable && switchover.is_none_or(|record| record.state.keeps.is_none()) {
-        return refused(id, format!("cell {to} has no complete standby of it"));
+        return refused(id, format!("there is no complete standby in cell {to}"));
     }
     if !read::cell(set.view, &to)?.is_some_and(|record| cell::is_routed(&record.state)) {
         return refused(id, format!("cell {to} is out of service"));

@@ -1,10 +1,10 @@
-//! Takes an account away from the cell that lost it in a failover, when that cell answers again.
+//! Turns an account's previous cell (the *deposed* cell) into a standby when it comes back after a failover.
 //!
 //! ```text
 //!  fence ─► list the unsent changes ─► copy the versions that only this cell has to the serving cell ─► make it a copy
 //! ```
 //!
-//! A copy may be deleted, and a fenced account may not. So the account stays fenced until every such version is safe.
+//! A copy can be deleted, but a fenced account cannot. The account therefore stays fenced until all of its unsent versions have been saved.
 
 use super::propose;
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
         standbys::{command::StandbyCommand, plan::LastFailover},
     },
 };
-use bulkhead_model::api::cell::AccountLocks;
+use bulkhead_model::{api::cell::AccountLocks, text};
 use bulkhead_moves::{
     Link, Order, Presence,
     call::{Call, Failure, Terms, Unsent},
@@ -65,7 +65,7 @@ pub(super) async fn depose(
             let lost = || {
                 let command = format!("bulkhead account failover {} --to {} --force", old.account, old.cell);
                 transient(format!(
-                    "no cell serves the account, so its unsent versions stay here; `{command}` serves it"
+                    "no cell serves the account, so its unsent writes stay here; to serve it from this cell, run `{command}`"
                 ))
             };
             rescue(cx, known.rescue(old, home.ok_or_else(lost)?)).await?;
@@ -95,8 +95,8 @@ async fn check_unlocked(cx: &Context, old: &Link) -> Result<(), Failure> {
     }
     tokio::time::sleep(RESCUE_RETRY_PAUSE).await;
     Err(transient(format!(
-        "no cell serves the account since its purge, but this cell has locked versions and keeps it until their locks end; \
-         `bulkhead account failover {account} --to {cell} --force` serves it again"
+        "no cell serves the account because it was purged, but this cell keeps its data until the object locks \
+         expire; to serve the account again, run `bulkhead account failover {account} --to {cell} --force`"
     )))
 }
 
@@ -129,16 +129,18 @@ async fn rescue(cx: &Context, pass: Rescue<'_>) -> Result<(), Failure> {
     let (account, cell) = (pass.deposed.account, pass.deposed.cell.clone());
     let why = match pass.run(&pace(cx)).await {
         Ok(None) => return Ok(()),
-        Ok(Some((count, first))) => format!("{count} unsent versions cannot be copied, first {first}"),
+        Ok(Some((count, first))) => {
+            format!("{} cannot be copied; the first is {first}", text::count(count, "unsent version"))
+        }
         Err(Failure::Permanent(why)) => {
-            format!("unsent versions cannot be found; both cells must run the current build: {why}")
+            format!("cannot search for unsent versions; check that both cells run the current build: {why}")
         }
         Err(silent @ Failure::Transient(_)) => return Err(silent),
     };
     // This replaces the reason from the time when the cell was down.
     let copy = read::moves::copy(&cx.directory.local_view(), account, &cell).map_err(transient)?;
     if let Some(copy) = copy.filter(|copy| copy.trouble.as_ref() != Some(&why)) {
-        tracing::warn!(%account, %cell, why, "a deposed cell keeps an account, because it has versions that no other cell has");
+        tracing::warn!(%account, %cell, why, "keeping the account's data in its previous cell, because some versions exist only there");
         let (seen, to, trouble) = ((copy.began, Phase::Deposed), Phase::Deposed, Some(why.clone()));
         let note = StandbyCommand::NoteStandby { account, cell, seen, to, in_sync: None, trouble };
         propose(cx, note).await.map_err(transient)?;
@@ -175,7 +177,7 @@ async fn list_unsent(cx: &Context, old: &Link, record: &FailoverRecord) -> Resul
             page += 1;
         }
     }
-    tracing::warn!(%account, cell = %old.cell, unsent = count, why, "a cell that has lost an account by a failover is back");
+    tracing::warn!(%account, cell = %old.cell, unsent = count, why, "the account's previous cell is back after a failover");
     let end = StandbyCommand::EndUnsent { account, from: from(), epoch, changes: count, why: why.clone() };
     propose(cx, end).await.map_err(transient)?;
     Ok((count, why))

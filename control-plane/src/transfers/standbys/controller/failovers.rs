@@ -28,7 +28,7 @@ fn transient(error: impl ToString) -> Failure {
     Failure::Transient(error.to_string())
 }
 
-/// Has the standby serve the account. Tries until that is done.
+/// Activates the standby, retrying until it succeeds.
 pub async fn finish(cx: &Context, account: AccountId) -> Result<(), CellError> {
     let began = cx.env.clock.now();
     loop {
@@ -66,7 +66,7 @@ async fn activate(cx: &Context, target: &Link, record: &MoveRecord) -> Result<()
     if let Presence::Copy { began } = status.presence {
         if began > state.epoch {
             // The record is from an old snapshot of the directory, and the recovery will end it.
-            return Err(transient("its copy is newer than this failover").of(&target.cell));
+            return Err(transient("the account's copy is newer than this failover").of(&target.cell));
         }
         let drop = names::deleted(cx, target.call(&Call::Holdings).await?, began).await.map_err(transient)?;
         target.call::<Status>(&drop).await?;

@@ -1,4 +1,4 @@
-//! Looks after a standby: copies the account, has the copy follow it, and compares the two every minute.
+//! Maintains a standby: makes the initial copy, sends new changes, and compares digests every minute.
 
 mod deposed;
 mod failovers;
@@ -91,7 +91,7 @@ pub async fn keep(
             Some(Phase::Deposed | Phase::Copying | Phase::Following) => seen.record.trouble.is_none(),
         };
         if failures.persist(&cx.env.clock) && is_news {
-            tracing::warn!(%account, %cell, %failure, "a standby cannot be looked after");
+            tracing::warn!(%account, %cell, %failure, "could not update or delete a standby");
             match seen.record.phase() {
                 Some(phase) => keeper.note(&seen, phase, in_sync(&seen), Some(failure.to_string())).await?,
                 None => keeper.give_up(&seen, Some(failure.to_string())).await?,
@@ -178,7 +178,7 @@ impl Keeper<'_> {
                     && look(cx, account, self.cell)?.as_ref() == Some(seen)
                     && !seen.is_moving =>
             {
-                tracing::warn!(%account, cell = %self.cell, why, "a standby cannot go on, and is copied anew");
+                tracing::warn!(%account, cell = %self.cell, why, "a standby cannot be updated and will be rebuilt");
                 self.note(seen, Phase::Clearing, None, Some(why)).await?;
                 tokio::time::sleep(TROUBLE_AFTER).await;
             }
@@ -187,7 +187,7 @@ impl Keeper<'_> {
         Ok(Ok(()))
     }
 
-    /// Carries one page. Returns the position if the digests were compared.
+    /// Transfers one page. Returns the position if the digests were compared.
     async fn follow(
         &mut self,
         seen: &Seen,
@@ -195,14 +195,14 @@ impl Keeper<'_> {
         links: (Link, Link),
     ) -> Result<Option<InSync>, Failure> {
         let (clock, began) = (&self.cx.env.clock, seen.record.began);
-        // The links of the last step know the nodes that answer.
+        // Reuse the previous links, which remember the responsive nodes.
         let (home, copy, status) = match prepared {
             Some(prepared) => prepared,
             None => {
                 let prepared = standby::prepare(&links.0, &links.1, began).await;
                 let status = prepared.map_err(|failure| Failure::Transient(failure.to_string()))?;
                 if status.read_to.is_none() && seen.record.phase() == Some(Phase::Following) {
-                    return Err(Failure::Permanent("it has lost its copy".into()).of(self.cell));
+                    return Err(Failure::Permanent("the standby's cell has lost its copy".into()).of(self.cell));
                 }
                 (links.0, links.1, status)
             }
@@ -235,7 +235,7 @@ impl Keeper<'_> {
     async fn delete(&mut self, seen: &Seen, home: Option<Link>, copy: Option<Link>) -> Stepped {
         let (account, cell, began) = (self.account, self.cell.clone(), seen.record.began);
         if seen.record.state != CopyState::Unwanted {
-            tracing::warn!(%account, %cell, "a standby is given up: its cell is written off, or its account deleted");
+            tracing::warn!(%account, %cell, "removing a standby, because its cell was written off or its account was deleted");
             return Ok(Ok(self.give_up(seen, None).await?));
         }
         match self.clear(seen, home.as_ref(), copy.as_ref()).await? {

@@ -10,7 +10,7 @@ use bulkhead_moves::{
 };
 use bulkhead_replica::{Reader, StoreError};
 
-/// What the directory knows about the end of a cell's time with an account.
+/// The directory's information about the failover that removed an account from a cell.
 pub struct LastFailover {
     pub record: Option<FailoverRecord>,
     /// Whether the account still has everything that the standby had. A later failover or a restore from a backup may have lost more.

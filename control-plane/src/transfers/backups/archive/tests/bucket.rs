@@ -1,4 +1,4 @@
-//! A target in an S3 store that fails.
+//! Tests of S3 backup targets, with injected failures.
 
 use super::{
     Setup, account,
@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     limits::backups::STORE_TRIES,
-    transfers::backups::archive::{Archive, BackupError},
+    transfers::backups::archive::{Archive, BackupError, store::read_text},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -28,6 +28,15 @@ fn fault(request: &'static str, status: u16, code: &'static str) -> Fault {
 
 fn backup_files(store: &Mutex<S3>) -> Vec<String> {
     store.lock().files.keys().filter(|key| key.contains(&account().to_string())).cloned().collect()
+}
+
+#[tokio::test]
+async fn a_byte_order_mark_is_not_part_of_the_access_key_id() {
+    let (setup, _store) = with_store(S3::default()).await;
+    let file = setup.target.credentials_file.as_ref().expect("an S3 target");
+    std::fs::write(file, "\u{feff}id\nsecret\n").expect("writable");
+    assert_eq!(read_text(file, &setup.env).await.expect("readable"), "id\nsecret\n");
+    setup.open().await;
 }
 
 #[tokio::test]

@@ -185,11 +185,20 @@ async fn an_account_counts_as_purged_until_it_is_backed_up_again() {
 async fn a_wrong_key_and_an_unmounted_target_are_refused() {
     let setup = Setup::new().await;
     let open = async || Archive::open(setup.target.clone(), &setup.env).await.err().map(|error| error.to_string());
-    assert!(open().await.is_some_and(|why| why.contains("is it mounted")));
+    assert!(open().await.is_some_and(|why| why.contains("target is mounted")));
     setup.open().await;
     assert_eq!(open().await, None);
     fs::write(&setup.target.key_file, "1e".repeat(32)).expect("writable");
-    assert!(open().await.is_some_and(|why| why.contains("another key")));
+    assert!(open().await.is_some_and(|why| why.contains("does not match the backups")));
+}
+
+#[tokio::test]
+async fn a_byte_order_mark_in_the_key_file_does_not_change_the_key() {
+    let setup = Setup::new().await;
+    setup.open().await;
+    let key = fs::read_to_string(&setup.target.key_file).expect("readable");
+    fs::write(&setup.target.key_file, format!("\u{feff}{key}\r\n")).expect("writable");
+    assert!(Archive::open(setup.target.clone(), &setup.env).await.is_ok());
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! Reconciles the bucket names and root access keys of an account that fails over with the directory.
+//! Reconciles an account's bucket names and root access keys with the directory during a failover.
 //!
-//! Either side may be behind: the standby may lack the last changes, and the directory may have been recovered from an older snapshot. So the standby loses
-//! only what has a tombstone, and the directory takes over the rest.
+//! Either side may be out of date: the standby may lack recent changes, and the directory may have been recovered from an old snapshot. Buckets and
+//! keys are therefore removed from the standby only if they have a tombstone. All others are added to the directory.
 
 use crate::{
     cell_client::CellError,
@@ -55,7 +55,10 @@ pub(crate) async fn adopt(cx: &Context, cell: &CellId, held: &Holdings) -> Resul
         cx.directory.propose(Command::Recover(step)).await?;
     }
     for conflict in conflicts {
-        tracing::error!(conflict, "a bucket of an account that has failed over is kept, but cannot be reached");
+        tracing::error!(
+            conflict,
+            "a bucket is inaccessible after a failover because another account owns its name; its data is kept"
+        );
         cx.trust.add_conflict(conflict);
     }
     Ok(())
@@ -74,7 +77,7 @@ fn adoption(view: &dyn Reader, cell: &CellId, held: &Holdings) -> Result<(Vec<Re
     for (name, claim) in &held.buckets {
         match read::bucket(view, name)? {
             Some(known) if known.account != account => conflicts.push(format!(
-                "bucket {name}: account {} has the name, and account {account} in cell {cell}",
+                "bucket {name} is claimed by both account {} and account {account} in cell {cell}",
                 known.account
             )),
             Some(known) if known.claim == *claim => {}

@@ -1,4 +1,4 @@
-//! Tests of what a failover drops from the standby, and what the directory takes over from it.
+//! Tests of which buckets and keys a failover removes from the standby or adds to the directory.
 
 use super::*;
 use crate::{
