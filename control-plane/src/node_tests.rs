@@ -203,6 +203,6 @@ async fn three_nodes_are_one_control_plane_and_any_may_be_lost() {
         assert_eq!(refused, Some(http::StatusCode::SERVICE_UNAVAILABLE), "{path}");
     }
     let why = unready(last.0).await;
-    assert!(why.contains("a majority of its group, nodes 1, 2, 3: start those that are down"), "{why}");
+    assert!(why.contains("a majority of nodes 1, 2, 3 to be reachable; start the nodes that are down"), "{why}");
     cut_off.stop().await;
 }

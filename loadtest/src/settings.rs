@@ -179,7 +179,7 @@ impl Settings {
 /// Reads shell assignments: `NAME=value` or `export NAME=value`, with or without quotes. A missing file counts as empty.
 fn read_assignments(file: &Path) -> BTreeMap<String, String> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
-    text.lines().filter_map(parse_assignment).collect()
+    bulkhead_model::text::without_bom(&text).lines().filter_map(parse_assignment).collect()
 }
 
 fn parse_assignment(line: &str) -> Option<(String, String)> {

@@ -64,7 +64,7 @@ impl Tls {
     /// # Errors
     /// Names the unusable file.
     pub fn open(files: &TlsFiles) -> anyhow::Result<Self> {
-        let key = PrivateKeyDer::from_pem_file(&files.key);
+        let key = PrivateKeyDer::from_pem_slice(&read_pem(&files.key)?);
         let key = key.with_context(|| format!("reading a private key from {}", files.key.display()))?;
         let config = trusting(&files.ca)?.with_client_auth_cert(certificates(&files.certificate)?, key);
         let config = config.with_context(|| format!("using the certificate in {}", files.certificate.display()))?;
@@ -100,8 +100,13 @@ fn trusting(ca: &Path) -> anyhow::Result<Config> {
     Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots))
 }
 
+fn read_pem(file: &Path) -> anyhow::Result<Vec<u8>> {
+    let bytes = std::fs::read(file).with_context(|| format!("reading {}", file.display()))?;
+    Ok(bulkhead_model::text::bytes_without_bom(&bytes).to_vec())
+}
+
 fn certificates(file: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read_pem(file)?).collect();
     let read = read.with_context(|| format!("reading certificates from {}", file.display()))?;
     anyhow::ensure!(!read.is_empty(), "{} holds no certificate", file.display());
     Ok(read)

@@ -31,7 +31,7 @@ fn text(health: &Health) -> String {
     let one = |Problem { severity, subject, what, tenants, since, help, kind }: &Problem| {
         let severity = severity.name().to_uppercase();
         format!(
-            "{severity}  {subject}: {what}\n  since    {}\n  impact   {tenants}\n  action   {help}\n  runbook  docs/runbooks.md#{}\n\n",
+            "{severity}  {subject}: {what}\n  since    {}\n  impact   {tenants}\n  action   {help}\n  runbook  docs/operators/runbooks.md#{}\n\n",
             time(*since),
             kind.name()
         )

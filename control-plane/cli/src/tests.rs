@@ -116,10 +116,10 @@ fn the_command_line_is_consistent() {
 #[test]
 fn a_wrong_id_is_refused_with_what_is_allowed() {
     let error = Arguments::try_parse_from(["bulkhead", "key", "find", "12"]).expect_err("too short").to_string();
-    assert!(error.contains("exactly 20 of A-Z and 0-9"), "{error}");
+    assert!(error.contains("exactly 20 characters from A-Z and 0-9"), "{error}");
     let error =
         Arguments::try_parse_from(["bulkhead", "cell", "stamp", "--name", "C_1"]).expect_err("no label").to_string();
-    assert!(error.contains("1 to 32 of a-z, 0-9 and '-'"), "{error}");
+    assert!(error.contains("1 to 32 characters from a-z, 0-9 and '-'"), "{error}");
 }
 
 #[test]

@@ -80,7 +80,7 @@ impl Certifications {
             Ok(found) if found.len() > CERTIFICATE_BYTES_MAX as u64 => Ok(Attempt::Failed(format!(
                 "{} is too large: {}, but the limit is {}",
                 file.display(),
-                text::bytes(found.len() as u64),
+                text::bytes(found.len()),
                 text::bytes(CERTIFICATE_BYTES_MAX as u64)
             ))),
             Ok(_) => {

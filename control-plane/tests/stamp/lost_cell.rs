@@ -36,7 +36,7 @@ async fn write_off(fleet: &mut Fleet, cell: &str, count: u64) -> anyhow::Result<
     // The same in each round: what the last cell held is free again.
     hold(fleet).await?;
     let early = fleet.call(cell, "write-off").await.err().context("its nodes are alive")?;
-    anyhow::ensure!(format!("{early:#}").contains("answers and has data"), "{early:#}");
+    anyhow::ensure!(format!("{early:#}").contains("is running and still has data"), "{early:#}");
     fleet.kill()?;
     std::fs::remove_dir_all(fleet.at("cells").join(cell))?;
     fleet.kill_nodes(cell);

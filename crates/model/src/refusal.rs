@@ -1,5 +1,5 @@
 //! Why a request is refused for load or for want of room. Each reason has one name, which stands in the answer's message, in the request's event, and as a
-//! label of the metric `bulkhead_s3_refusals_total`. `docs/concepts/overload.md` says for each what a tenant and an operator can do.
+//! label of the metric `bulkhead_s3_refusals_total`. `docs/reference/refusals.md` says for each what a tenant and an operator can do.
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $reason:ident $name:literal;)+) => {
@@ -63,10 +63,10 @@ mod tests {
 
     #[test]
     fn the_document_for_people_has_every_reason() {
-        let document = include_str!("../../../docs/concepts/overload.md");
+        let document = include_str!("../../../docs/reference/refusals.md");
         let rows = document.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | "));
         let listed: Vec<&str> = rows.map(|(name, _)| name).filter(|name| !name.contains(['{', ' ', '.'])).collect();
         let reasons: Vec<&str> = Reason::ALL.iter().map(|reason| reason.name()).collect();
-        assert_eq!(listed, reasons, "docs/concepts/overload.md on the left, the reasons on the right");
+        assert_eq!(listed, reasons, "docs/reference/refusals.md on the left, the reasons on the right");
     }
 }

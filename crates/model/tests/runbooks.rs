@@ -1,10 +1,10 @@
-//! Every problem and every alert has a runbook, with all that somebody needs who was just woken.
+//! Every problem and every alert has a runbook that gives its meaning, its impact, the steps to take and how to confirm the fix.
 
 use bulkhead_model::api::health::Kind;
 use std::{collections::BTreeSet, fs, path::Path};
 
 /// The beginnings of a section's four points.
-const POINTS: [&str; 4] = ["- **Tenants notice** ", "- **Be sure:** ", "- **Do:** ", "- **Over when** "];
+const POINTS: [&str; 4] = ["**Meaning:** ", "**Tenant impact:** ", "1. ", "**Resolved when** "];
 
 fn read(file: &str) -> String {
     let file = Path::new("../..").join(file);
@@ -20,7 +20,7 @@ fn every_problem_and_every_alert_has_a_runbook_of_four_points() {
     let sections: Vec<_> = runbooks.split("\n## ").skip(1).filter_map(|section| section.split_once('\n')).collect();
     assert_eq!(sections.iter().map(|(name, _)| (*name).to_owned()).collect::<BTreeSet<_>>(), expected);
     for (name, text) in sections {
-        let points: Vec<_> = text.lines().filter(|line| line.starts_with("- ")).collect();
+        let points: Vec<_> = text.lines().filter(|line| line.starts_with("**") || line.starts_with("1. ")).collect();
         assert_eq!(points.len(), POINTS.len(), "{name}");
         for (point, begins) in points.iter().zip(POINTS) {
             assert!(point.starts_with(begins), "{name}: {point}");

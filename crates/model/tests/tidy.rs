@@ -338,7 +338,7 @@ fn the_documents_a_stranger_needs_are_there_and_short() {
         ("LICENSE", usize::MAX),
         ("docs/internals/invariants.md", usize::MAX),
         ("docs/reference/s3.md", usize::MAX),
-        ("docs/operators/operations.md", usize::MAX),
+        ("docs/operators/cells.md", usize::MAX),
     ] {
         let lines = read(file).lines().count();
         assert!((1..=lines_max).contains(&lines), "{file} has {lines} lines, allowed are 1 to {lines_max}");

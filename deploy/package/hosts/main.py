@@ -161,27 +161,27 @@ def lost_disk(fleet):
 
 def mistakes(fleet, joins):
     new, host = fleet.other, fleet.all[8]
-    new.refused(joins[-1], "used already", "host invite")
+    new.refused(joins[-1], "already been used", "host invite")
     late = fleet.invite("--az a --seconds 1")
-    until("the token is refused", lambda: "was valid until" in new.call(late.replace("join", "check")).stderr)
-    host.refused(fleet.invite("--az c"), f"is host {host.name} already")
+    until("the token is refused", lambda: "token expired at" in new.call(late.replace("join", "check")).stderr)
+    host.refused(fleet.invite("--az c"), f"already joined as host {host.name}")
     fleet.admin.refused("bulkhead host invite --az d", "az-a, az-b, az-c")
-    fleet.admin.refused("bulkhead host invite --az a --control-plane", "one node in each of three AZs")
+    fleet.admin.refused("bulkhead host invite --az a --control-plane", "one in each of three AZs")
 
     line = fleet.invite("--az a")
-    new.refused(line[:-8] + "0" * 8, "fingerprint", "got no token")
+    new.refused(line[:-8] + "0" * 8, "fingerprint", "the token was not sent")
     new.refused(f"{line} --address {new.name}", "is 127.0.1.1", "ip -brief address")
-    new.refused(f"{line} --name {host.name}", f"there is a host {host.name} already", "--name")
+    new.refused(f"{line} --name {host.name}", f"host {host.name} already exists", "--name")
     shutil.rmtree(new.file(HOME))
     new.run("mount -t tmpfs -o size=100m tmpfs /var/lib/bulkhead")
-    new.refused(line, "has 100.0 MiB free", "it forgets everything", "mkfs.ext4")
+    new.refused(line, "has 100.0 MiB free", "loses all data", "mkfs.ext4")
     new.run("umount /var/lib/bulkhead")
     listener = "import socket, sys; s = socket.create_server(('', 9011)); print(flush=True); sys.stdout.close(); s.accept()"
     with front.running(other := new.beside(sys.executable, "-c", listener, stdout=subprocess.PIPE)):
         other.stdout.readline()
         new.refused(line, "another program uses 9011", "ss -tlnp")
     another_build(new, "/srv/bulkhead")
-    new.refused(line.replace("sudo ", "/srv/"), "and the control plane runs", "apt install")
+    new.refused(line.replace("sudo ", "/srv/"), "but the control plane runs", "apt install")
     for library in glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[:1]:
         shutil.copy(library, new.file("/srv/faketime.so"))
         new.refused(f"LD_PRELOAD=/srv/faketime.so FAKETIME=+5m DONT_FAKE_MONOTONIC=1 {line}", "ahead of the control plane's", "set-ntp")
@@ -194,7 +194,7 @@ def mistakes(fleet, joins):
     assert new.name not in fleet.listed() and not new.file(HOME).exists(), "a machine that is refused is left as it was"
 
     fleet.settled()
-    fleet.admin.refused("bulkhead cell stamp --name c2 --blueprint small", "and a node of small needs", "blueprint fit")
+    fleet.admin.refused("bulkhead cell stamp --name c2 --blueprint small", "but a node of blueprint small needs", "blueprint fit")
     fleet.admin.run("bulkhead cell teardown c2; bulkhead blueprint fit >/srv/fit.toml && bulkhead blueprint show /srv/fit.toml")
     fleet.say("thirteen mistakes were refused, each with what to do")
 
@@ -250,7 +250,7 @@ def drain(fleet):
     with Writing(fleet.tenant, fleet.client):
         fleet.admin.run(f"sudo bulkhead host drain {first.name}")
         assert not fleet.pids(first)
-        fleet.admin.refused(f"sudo bulkhead host drain {second.name} --wait 2", f"waits for host {first.name} to be back")
+        fleet.admin.refused(f"sudo bulkhead host drain {second.name} --wait 2", f"waiting for host {first.name} to return to service")
         assert fleet.pids(second)
         first.power_off()
         fleet.power_on([first])
@@ -293,7 +293,7 @@ def lost_directory(fleet):
     for machine in control_planes:
         machine.run(f"sudo systemctl stop bulkhead-host; sudo bulkhead node stop control-plane; sudo rm -r {HOME}/control-plane")
     as_agent = "setpriv --reuid bulkhead --regid bulkhead --clear-groups"
-    fleet.admin.run(f"{as_agent} bulkhead control-plane restore /srv/directory.copy --config {HOME}/control-plane.toml")
+    fleet.admin.run(f"{as_agent} bulkhead control-plane recover /srv/directory.copy --config {HOME}/control-plane.toml")
     for machine in control_planes:
         machine.run("sudo bulkhead node start control-plane; sudo systemctl start bulkhead-host")
     until("it has three voters", lambda: len((fleet.json("status") or {}).get("nodes", [])) == 3)
@@ -320,7 +320,7 @@ def three(fleet):
     broken = fleet.all[2]
     broken.run("sudo bulkhead node stop c1-3")
     with Writing(fleet.tenant, fleet.client):
-        fleet.admin.run("sudo bulkhead node replace --cell c1 --node 3")
+        fleet.admin.run("sudo bulkhead node replace c1-3")
     until("the old node's data are gone", lambda: os.listdir(broken.file(f"{HOME}/nodes")) == ["c1-4"])
     fleet.say(f"a node was replaced on its own host; {fleet.tenant.verify(fleet.client)} objects are right")
     upgrade(fleet, "--no-new-cell")

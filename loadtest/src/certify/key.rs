@@ -24,7 +24,7 @@ pub fn read_or_make(file: &Path) -> anyhow::Result<SigningKey> {
         writeln!(made, "{seed}").with_context(|| format!("writing {}", file.display()))?;
     }
     let text = std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?;
-    let key = SigningKey::from_hex(&text).with_context(|| format!("{}", file.display()))?;
+    let key = SigningKey::from_hex(bulkhead_model::text::without_bom(&text)).with_context(|| format!("{}", file.display()))?;
     let public = public_file(file);
     if !public.exists()
         && let Err(error) = std::fs::write(&public, format!("{}\n", key.verifying()))
@@ -49,7 +49,7 @@ pub fn read_public(key: &str) -> anyhow::Result<VerifyingKey> {
         return Ok(key);
     }
     let text = std::fs::read_to_string(key).with_context(|| format!("{key} is neither 64 hex digits nor a file"))?;
-    text.trim().parse().with_context(|| format!("the key in {key}"))
+    bulkhead_model::text::without_bom(&text).trim().parse().with_context(|| format!("the key in {key}"))
 }
 
 fn public_file(file: &Path) -> PathBuf {

@@ -205,7 +205,7 @@ impl Certify {
 fn places(text: &str) -> Result<(SocketAddr, SocketAddr), String> {
     let malformed = || format!("{text:?} is not S3,ADMIN: two addresses separated by a comma");
     let (s3, admin) = text.split_once(',').ok_or_else(malformed)?;
-    let parse = |address: &str| address.trim().parse().map_err(|_| malformed());
+    let parse = |address: &str| address.trim().replacen("localhost:", "127.0.0.1:", 1).parse().map_err(|_| malformed());
     Ok((parse(s3)?, parse(admin)?))
 }
 

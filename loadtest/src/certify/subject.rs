@@ -134,7 +134,7 @@ impl CellUnderTest {
     ) -> anyhow::Result<Self> {
         let (mut nodes, mut build) = (Vec::new(), None);
         for (s3, admin, name) in places {
-            let admin = Admin::new(admin, token, tls.clone());
+            let admin = Admin::new(admin, bulkhead_model::text::without_bom(token), tls.clone());
             let status = admin.status().await?;
             anyhow::ensure!(status.cell == *cell, "{} is a node of cell {}, not of {cell}", admin.address, status.cell);
             let (hash, declared) = (&status.blueprint_hash, blueprint.hash());

@@ -135,7 +135,7 @@ def test_a_rehearsal_only_reads_the_target_and_a_lost_cell_gets_exactly_its_acco
     fleet.nodes("kill", lost)
     wait("the write-off", lambda: fleet.run("cell", "write-off", lost, "--yes"))
     report = fleet.fails("backup", "restore", "--cell", lost)
-    assert f"{unprotected.id} (unprotected) is not restored" in report, report
+    assert f"unprotected ({unprotected.id}) was not restored" in report, report
     moved.assert_holds("wanted", bodies)
     assert not fleet.has(purged)
 

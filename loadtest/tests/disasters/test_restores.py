@@ -56,7 +56,7 @@ def test_a_revived_rule_waits_for_confirmation_and_a_restore_can_be_cancelled(fl
     fleet.run("account", "timers", tenant.id, "--confirm")
     wait("the confirmed rule", lambda: wanted() == "NoSuchVersion")
 
-    assert "already ended" in fleet.fails(*restore, "--cancel")
+    assert "already finished" in fleet.fails(*restore, "--cancel")
     tenant.bucket("files")
     then = moment()
     tenant.fill("files", 100, size=10)

@@ -32,7 +32,7 @@ def test_health_is_green_only_while_the_data_is_protected(fleet):
     assert "backup start --all" in problems(fleet)["account-backup-missing"]["help"]
     fleet.run("backup", "start", "--all", "--wait", DEADLINE_SECONDS)
     wait("the backups to be reported", lambda: "account-backup-missing" not in problems(fleet))
-    assert "2 of 2 accounts are backed up" in fleet.run("health", check=False).stdout
+    assert "2 of 2 accounts backed up" in fleet.run("health", check=False).stdout
 
     # A file in place of the account's directory makes its next backup fail.
     shutil.rmtree(Path(fleet.backups, account.id))

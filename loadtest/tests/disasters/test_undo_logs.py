@@ -77,7 +77,7 @@ def test_the_undo_log_follows_its_account_until_a_forced_failover(fleet):
     fleet.run("account", "failover", account.id, "--force", "--yes", *WAIT)
     assert account.cell() == home
     account.assert_holds("plain", good["plain"])
-    assert "reaches from" in fleet.fails("account", "rewind", account.id, "--at", first, "--yes")
+    assert "is outside the undo log" in fleet.fails("account", "rewind", account.id, "--at", first, "--yes")
 
 
 def test_a_move_to_a_cell_with_fewer_undo_days_waits_and_says_why(fleet):

@@ -114,7 +114,7 @@ def test_a_deposed_cell_keeps_what_it_cannot_hand_over_until_the_operator_gives_
 
     account.s3.delete_object(Bucket="plain", Key="after")
     account.s3.delete_bucket(Bucket="plain")
-    assert "left behind" in fleet.fails("account", "delete", account.id)
+    assert "has unsent writes" in fleet.fails("account", "delete", account.id)
     fleet.purge(account)
     wait("the cells to be empty", lambda: fleet.objects(home) == fleet.objects("c3") == 0)
 

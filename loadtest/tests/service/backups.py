@@ -43,7 +43,7 @@ def to_a_bucket():
     keeper.s3.create_bucket(Bucket=store, ObjectLockEnabledForBucket=True)
     credentials = written("credentials", f"{made['access_key_id']}\n{made['secret_access_key']}\n")
     target = ["backup", "target", f"{keeper.s3.meta.endpoint_url}/{store}/fleet", "--key-file", KEY, "--credentials-file", credentials, "--drill-days=0", "--full-days=0"]
-    assert "no target yet" in command("backup", "start", tenant.id, fails=True)
+    assert "no backup target is set" in command("backup", "start", tenant.id, fails=True)
     assert "https://" in command("backup", "target", "ftp://localhost/b", "--key-file", KEY, fails=True)
     until("the router knows the key", lambda: attempt(*target, "--keep-days=0"))
     files = Bucket.create(tenant.s3, f"files-{tenant.id}")
@@ -101,9 +101,9 @@ def lost_cell():
     target = HERE / "target"
     settings = ["backup", "target", str(target), "--drill-days=0", "--key-file"]
     command(*settings, KEY)
-    assert "another key" in command(*settings, written("wrong", "1e" * 32), fails=True)
+    assert "does not match the backups" in command(*settings, written("wrong", "1e" * 32), fails=True)
     command(*settings, KEY, "--region", "abroad")
-    assert "may not be" in command("backup", "start", tenant.id, fails=None)
+    assert "not an allowed region" in command("backup", "start", tenant.id, fails=None)
     command(*settings, KEY, "--region", "us-east-1")
 
     begin = lambda: attempt("backup", "start", tenant.id, "--wait=0")

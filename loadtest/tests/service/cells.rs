@@ -151,7 +151,7 @@ async fn gone(fleet: &Fleet, target: &Arc<Target>, cell: &bulkhead_model::CellId
         [&["account", "create", "--name", "x", "--email", "x@example.com"][..], &["cell", "stamp", "--name", "c9"][..]]
     {
         let said = cluster.command(arguments).await.err().context("it was done without a control plane")?.to_string();
-        ensure!(said.contains("no control plane answers"), "{said}");
+        ensure!(said.contains("cannot be reached"), "{said}");
     }
     Ok(())
 }

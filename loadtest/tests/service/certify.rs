@@ -110,9 +110,9 @@ async fn quick(fleet: &Fleet) -> anyhow::Result<Verdict> {
     for (why, certificate, more) in [
         ("it was tampered with", &tampered, vec![]),
         ("it expired", &certificate, vec!["--at", expired.as_str()]),
-        ("it is of another blueprint", &certificate, vec!["--blueprint", text(&other_blueprint)]),
-        ("it is of another build", &certificate, vec!["--build", "9.9.9"]),
-        ("it is of another cell", &certificate, vec!["--cell", "c2"]),
+        ("it was issued for another blueprint", &certificate, vec!["--blueprint", text(&other_blueprint)]),
+        ("it was issued for another build", &certificate, vec!["--build", "9.9.9"]),
+        ("it was issued for another cell", &certificate, vec!["--cell", "c2"]),
     ] {
         let refused = verify(certificate, &more).await?;
         ensure!(!refused.success && refused.said.contains(why), "{why}: {}", refused.said);
@@ -152,7 +152,7 @@ async fn occupied(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let data = fleet.cluster().data();
     let cell = account.cell.to_string();
     let ended = loadtest(&["certify", "--cell", &cell, "--data", text(data), "--out", text(&out)]).await?;
-    ensure!(!ended.success && ended.said.contains("what serves tenants is not certified"), "{}", ended.said);
+    ensure!(!ended.success && ended.said.contains("only an empty cell can be certified"), "{}", ended.said);
     let subject = CellUnderTest::local(fleet.cluster(), &account.cell).await?;
     for fault in [Fault::Kill, Fault::SlowDisk { ms: 1 }, Fault::DropChunks { drop: true }] {
         let refused = subject.fault(&subject.nodes[0], &fault).await;

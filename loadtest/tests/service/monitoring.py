@@ -168,7 +168,7 @@ def mistakes():
     assert "--reserve-bytes" in said and "stamp another" not in said, said
     assert ["ambiguous" in create(email) for email in ("a@example.org", "b@example.org")] == [False, True]
     delete = [f"{PROGRAMS}/bulkhead", "--data", DATA, "account", "delete", "b@example.org", "--purge"]
-    assert subprocess.check_output(delete, stderr=subprocess.STDOUT, text=True).count("brings it back") == 1
+    assert subprocess.check_output(delete, stderr=subprocess.STDOUT, text=True).count("account undelete") == 1
     for name in ("", "a/b"):
         with open(f"{DATA}/named.toml", "w") as file:
             file.write(command("blueprint", "print", "dev").replace('"dev"', f'"{name}"'))

@@ -131,7 +131,7 @@ def everything():
     assert "Nothing was changed" in command("account", "move", tenant.id, "--dry-run")
     equal(tenant.cell(), tenant.first)
     assert "there already" in command("account", "move", tenant.id, "--to", tenant.first, fails=True)
-    assert "has moved" in command("account", "move", tenant.id)
+    assert "Moved " in command("account", "move", tenant.id)
     equal((tenant.cell(), tenant.copies(), stored()), (tenant.other, [tenant.first], held))
     is_whole(before)
 
@@ -215,7 +215,7 @@ def lost_directory():
         command("node", "start", "--wait=0", "router-1")
         restored = ask("control-plane", "restore", source)
         equal((restored["whole"], restored["conflicts"], moved.cell(), fenced.cell()), (True, [], moved.other, fenced.first), source)
-    until("the fenced account moves", lambda: "has moved" in command("account", "move", fenced.id, "--to", fenced.other, fails=None))
+    until("the fenced account moves", lambda: "Moved " in command("account", "move", fenced.id, "--to", fenced.other, fails=None))
     # The copy that the directory has forgotten is in nobody's way.
     command("account", "move", moved.id, "--to", moved.first)
     for bucket, key in [(buckets[0], "before"), (buckets[0], "after"), (buckets[1], "before")]:
@@ -240,12 +240,12 @@ def hindrances():
     until("the copy is deleted", lambda: ask("cell", "show", tenant.other)["accounts"] == accounts)
     equal(tenant.cell(), tenant.first)
 
-    until("the target takes accounts again", lambda: "can move" in command("account", "move", tenant.id, "--dry-run", fails=None))
+    until("the target takes accounts again", lambda: "Would move" in command("account", "move", tenant.id, "--dry-run", fails=None))
     # Each cell gets one of these, so neither can leave.
     [stuck] = [one for one in (Tenant("--apart", "pair"), Tenant("--apart", "pair")) if one.first == tenant.first]
     command("cell", "drain", tenant.first, "--wait=0")
     until("only one account is left", lambda: ask("cell", "show", tenant.first)["accounts"] == 1)
-    until("the drain says why", lambda: "it has an account of group pair" in command("account", "moves"))
+    until("the drain says why", lambda: "has an account of group pair" in command("account", "moves"))
     equal((tenant.cell(), stuck.cell()), (tenant.other, tenant.first))
     print(command("cell", "retire", tenant.first, "--yes", fails=True))
     command("cell", "open", tenant.first)

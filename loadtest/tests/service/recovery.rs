@@ -68,12 +68,12 @@ async fn scenario(fleet: &Fleet) -> anyhow::Result<Verdict> {
     }));
 
     let beside = cluster.command(&["control-plane", "recover", &copy]).await.err().context("beside a living one")?;
-    ensure!(beside.to_string().contains("the control plane runs"), "{beside:#}");
+    ensure!(beside.to_string().contains("the control plane is running"), "{beside:#}");
     bad_copies(cluster, &file).await?;
     for (round, arguments) in [["restore", copy.as_str()], ["restore", "--from-cells"]].into_iter().enumerate() {
         lose(cluster).await?;
         let refused = cluster.start(CONTROL_PLANE).await.err().context("it began a new fleet")?.to_string();
-        ensure!(refused.contains("there is no directory of accounts"), "{refused}");
+        ensure!(refused.contains("no control plane data found"), "{refused}");
         let restored = cluster.command(&[&["control-plane"][..], &arguments, &["--json"]].concat()).await?;
         let restored: Recovery = serde_json::from_str(&restored)?;
         ensure!(restored.whole && restored.conflicts.is_empty(), "{restored:?}");
@@ -131,7 +131,7 @@ async fn replaced(fleet: &Fleet) -> anyhow::Result<Verdict> {
 async fn bad_copies(cluster: &Cluster, file: &Path) -> anyhow::Result<()> {
     let whole = fs::read(file)?;
     let bad = file.with_extension("bad");
-    for (bytes, reason) in [(&whole[..whole.len() - 100], "cut off"), (&whole[1..], "is no copy"), (b"", "is no copy")]
+    for (bytes, reason) in [(&whole[..whole.len() - 100], "truncated"), (&whole[1..], "is not a snapshot"), (b"", "is not a snapshot")]
     {
         fs::write(&bad, bytes)?;
         let refused = cluster.command(&["control-plane", "recover", &bad.to_string_lossy()]).await;

@@ -44,7 +44,7 @@ def switchover():
     files, _, _, is_whole = furnish(tenant)
     add = ["account", "standby", "add", tenant.id, "--in"]
     assert f"account regions {tenant.id} {NEAR} {FAR}" in command(*add, FAR, fails=True)
-    assert "name that region too" in command("account", "regions", tenant.id, FAR, fails=True)
+    assert "include that region" in command("account", "regions", tenant.id, FAR, fails=True)
     command("account", "regions", tenant.id, NEAR, FAR)
     assert "another region" in command(*add, NEAR, fails=True)
     assert "no complete standby" in command("account", "failover", tenant.id, fails=None)
@@ -147,7 +147,7 @@ def disaster():
     s3.create_bucket(Bucket=new)
     after = {load: {key: current(load.bucket, key) for key in load.acknowledged} for load in loads}
     Bucket(s3, spared).put("after", b"body", UNSTATED)
-    assert "is known once" in command("account", "unsent", quiet.id)
+    assert "can be listed once" in command("account", "unsent", quiet.id)
 
     command("node", "start", *nodes("c1"), *nodes("c2"))
     for tenant in [*tenants, quiet]:

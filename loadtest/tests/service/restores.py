@@ -82,8 +82,8 @@ def everything():
     iam.delete_user_policy(UserName="reader", PolicyName="reads")
     bad, restore = everything(plain, versioned), ["account", "restore", tenant.id, "--at"]
 
-    assert "reaches from" in command(*restore, "2020-01-01", fails=True)
-    assert "had none then" in command(*restore, at.isoformat(), "--bucket", "nonsense", fails=True)
+    assert "is outside the undo log" in command(*restore, "2020-01-01", fails=True)
+    assert "now or at the requested time" in command(*restore, at.isoformat(), "--bucket", "nonsense", fails=True)
     shown = ask(*restore, f"{at:%H:%M:%S}", "--show")["counts"]
     equal(shown, {"object": {"bring-back": 32 + 2 * 12, "revert": 2 * 10, "delete": 2 * 2}, "bucket": {"bring-back": 1, "revert": 1}, "user": {"revert": 1}})
     equal(everything(plain, versioned), bad, "after --show")

@@ -133,20 +133,20 @@ def tenants():
 
 def bad_builds():
     flaws = {"fails": "requests failed with the new build", f"slow:{SLOWER_MS}": "is slower", "leaks": "of memory", "crashes": "has crashed"}
-    flaws |= {"forgets": "does not find an object that it has just written", "diverges": "have applied the log differently"}
+    flaws |= {"forgets": "could not find an object that it had just written", "diverges": "have applied the log differently"}
     # Nodes get the variable from the control plane that starts them.
     command("node", "stop", LEADER)
     command("node", "start", LEADER, env={**os.environ, "BULKHEAD_FLAWS": ",".join(f"{named(n)}={flaw}" for n, flaw in enumerate(flaws, 1))})
     until("the control plane is back", lambda: command("rollout", "status", fails=None))
-    assert "is neither the program" in command("rollout", "start", "--build", "9.9.9", fails=True)
-    assert "does not say which formats" in command("rollout", "start", "--build", "/bin/true", fails=True)
+    assert "build 9.9.9 not found" in command("rollout", "start", "--build", "9.9.9", fails=True)
+    assert "does not report which formats" in command("rollout", "start", "--build", "/bin/true", fails=True)
     for number, (flaw, reason) in enumerate(flaws.items(), 1):
         before = pids()
         with another_build(number) as programs:
             said = command("rollout", "start", "--build", programs, "--no-new-cell", "--requests", "100000", fails=True).splitlines()[-1]
         print(said)
         # A crash also fails requests, and those may be counted first.
-        assert "was taken back" in said and (reason in said or (flaw == "crashes" and flaws["fails"] in said)), said
+        assert "was rolled back" in said and (reason in said or (flaw == "crashes" and flaws["fails"] in said)), said
         equal(len([name for name, pid in pids().items() if pid != before[name]]), 1, "the processes that were restarted")
         all_run(OWN)
     wrong_checksum(len(flaws) + 1)
@@ -158,7 +158,7 @@ def wrong_checksum(number):
     """A byte changes on the disk of the node with the new build."""
     with another_build(number) as programs:
         command("rollout", "start", "--build", programs, "--no-new-cell", "--requests", "1", "--bake-seconds", "600", "--wait", "0")
-    until("the first node has all its requests", lambda: "s are left" in rollout().get("progress", ""))
+    until("the first node has all its requests", lambda: "left in this wave" in rollout().get("progress", ""))
     node, body, group = rollout()["reached"][0]["process"], os.urandom(1 << 20), uuid.uuid4().hex[:8]
     cell, its_id = node.rsplit("-", 1)
     made = next(made for made in (account(group) for _ in cells()) if made["cell"] == cell)
@@ -180,7 +180,7 @@ def wrong_checksum(number):
         extent.write(os.urandom(8))
     equal(s3.get_object(Bucket=made["name"], Key="damaged")["Body"].read(), body)
     state = until("it is taken back", lambda: isinstance(state := rollout()["state"], dict) and state.get("rolled_back"))
-    equal(state["why"], f"node {node} has found a wrong checksum, or another fault of its disk")
+    equal(state["why"], f"node {node} reported a checksum mismatch or a disk fault")
 
 
 def rebuild():

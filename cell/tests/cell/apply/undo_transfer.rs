@@ -314,5 +314,5 @@ fn a_cell_with_fewer_days_or_without_room_refuses_the_log() {
     other.must(Command::Undo(UndoCommand::SetDefault { days: 1, settings: 2 }));
     let parcel = export::page(&world.store, account(1), None).expect("fenced").parcel.expect("there are records");
     let refused = translate::clearing(&other.store, (account(1), Epoch(1)), &parcel).expect_err("6 days would be lost");
-    assert!(refused.to_string().contains("for 1 days, but the source keeps them for 7"), "{refused}");
+    assert!(refused.to_string().contains("1-day undo log retention is shorter than the source's 7-day"), "{refused}");
 }

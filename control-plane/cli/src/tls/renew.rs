@@ -274,7 +274,7 @@ mod tests {
         assert_eq!(lines[1], "tls/c1-2.crt: skipped, valid until 2026-07-29");
         let foreign_to = "skipped, not issued to a process by this CA";
         assert_eq!(lines[2], format!("tls/ca.crt: {foreign_to} (it is self-signed)"));
-        assert_eq!(lines[3..], [format!("tls/s3.crt: {foreign_to} (another CA has issued it)")]);
+        assert_eq!(lines[3..], [format!("tls/s3.crt: {foreign_to} (it was issued by another CA)")]);
         assert!(rig.read("tls/c1-1.key") == key && rig.read("tls/s3.crt") == foreign);
         let mode = fs::metadata(rig.path("tls/c1-1.crt")).expect("a file").permissions().mode();
         assert_eq!(mode & 0o777, 0o640, "its process must still be able to read it");

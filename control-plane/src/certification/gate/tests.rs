@@ -77,12 +77,12 @@ fn a_certificate_that_holds_opens_the_cell_and_one_that_is_anything_else_says_wh
     let admitted = judge(&signed(good()), &quick(), None).expect("it holds");
     assert_eq!((admitted.certified.build.as_str(), admitted.remarks.len()), ("0.1.0", 0));
     let cases: [(Statement, &str); 6] = [
-        (Statement { expires: NOW, ..good() }, "it expired 0 s ago"),
-        (Statement { issued: NOW.plus(DAY), ..good() }, "from the future"),
-        (Statement { blueprint_hash: "h2".into(), ..good() }, "of another blueprint, dev (h2), and not of h1"),
-        (Statement { build: "0.0.9".into(), ..good() }, "of another build, 0.0.9, and not of 0.1.0"),
-        (Statement { cell: "c2".parse().expect("a label"), ..good() }, "of another cell, c2, and not of c1"),
-        (Statement { criteria: good().criteria.into_iter().skip(1).collect(), ..good() }, "nothing was tried in phase"),
+        (Statement { expires: NOW, ..good() }, "it expired 0s ago"),
+        (Statement { issued: NOW.plus(DAY), ..good() }, "in the future"),
+        (Statement { blueprint_hash: "h2".into(), ..good() }, "for another blueprint, dev (h2); expected h1"),
+        (Statement { build: "0.0.9".into(), ..good() }, "for another build, 0.0.9; expected 0.1.0"),
+        (Statement { cell: "c2".parse().expect("a label"), ..good() }, "for another cell, c2; expected c1"),
+        (Statement { criteria: good().criteria.into_iter().skip(1).collect(), ..good() }, "no checks ran in phase"),
     ];
     for (statement, reason) in cases {
         let why = why(&signed(statement));
@@ -126,7 +126,7 @@ fn a_proven_build_opens_a_cell_that_was_certified_with_another() {
     let expired = judge(Statement { expires: NOW, ..good() }, true).expect_err("its own is over");
     assert!(expired.contains("it expired"), "{expired}");
     let foreign = judge(Statement { cell: "c2".parse().expect("a label"), ..good() }, true).expect_err("it has none");
-    assert!(foreign.contains("of another cell"), "{foreign}");
+    assert!(foreign.contains("for another cell"), "{foreign}");
 }
 
 #[test]

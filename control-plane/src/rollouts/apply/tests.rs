@@ -72,7 +72,7 @@ fn a_rollout_and_a_host_never_have_their_turns_together() {
     says(fleet.step(restarting(fleet.rollout())), "host h2 is not back");
     fleet.turn(2, Turn::Restarting, Turn::None).expect("it is back");
     fleet.step(restarting(fleet.rollout())).expect("no host is out");
-    says(fleet.turn(2, Turn::None, Turn::Restarting), "a rollout restarts c1-1");
+    says(fleet.turn(2, Turn::None, Turn::Restarting), "a rollout is currently restarting c1-1");
 }
 
 #[test]

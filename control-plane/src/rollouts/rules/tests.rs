@@ -210,7 +210,7 @@ fn a_rollback_waits_for_a_host_in_its_turn_and_not_for_copies_that_the_build_has
         (false, false, true);
     assert!(matches!(world.next(), Next::Change(next, _) if next.restarts("c2-2")), "{:?}", world.next());
     world.process("c2-1").is_excused = true;
-    assert_eq!(world.next(), Next::Wait("waits for c2-1 to be ready".into()));
+    assert_eq!(world.next(), Next::Wait("waiting for c2-1 to be ready".into()));
 }
 
 #[test]

@@ -138,13 +138,13 @@ async fn what_a_setting_may_not_be_is_refused_when_it_is_proposed() {
     let table = [
         (RETRIES, json!({ "value": 11, "expected_version": 0 }), "must be 0 to 10"),
         (SECOND_TRIES, json!({ "value": "some" }), "must be one of off, reads, all"),
-        (SECOND_TRIES, json!({ "value": "off", "shares": [{ "percent": 101, "value": "all" }] }), "must be 1 to 100"),
+        (SECOND_TRIES, json!({ "value": "off", "shares": [{ "percent": 101, "value": "all" }] }), "must be 1% to 100%"),
         (
             SECOND_TRIES,
             json!({ "shares": [{ "percent": 10, "value": "all" }] }),
             "requires a value for all other accounts",
         ),
-        (COMPACTION, json!({ "value": "eager", "shares": [{ "percent": 1, "value": "gentle" }] }), "takes no shares"),
+        (COMPACTION, json!({ "value": "eager", "shares": [{ "percent": 1, "value": "gentle" }] }), "applies to a whole cell"),
         (COMPACTION, json!({ "value": "eager", "bake_seconds": 9 }), "must be 10 to 86400, or 0"),
         (COMPACTION, json!({ "value": "eager", "target": { "wave": [] } }), "needs at least one cell"),
         (COMPACTION, json!({ "value": "eager", "nonsense": 1 }), "unknown field"),

@@ -43,7 +43,7 @@ pub async fn access(fleet: &Fleet) -> anyhow::Result<Verdict> {
         (
             "s3:PutObject",
             ["s3", "cp", &file, object],
-            "no: no statement allows it; one in a policy of user reader could\n",
+            "no: no statement allows it; add one to a policy of user reader\n",
         ),
         (
             "s3:DeleteObject",
@@ -90,6 +90,7 @@ pub async fn access(fleet: &Fleet) -> anyhow::Result<Verdict> {
 
     fleet.cluster().command(&["account", "suspend", &id]).await?;
     let text = explain(&["--action", "s3:GetObject"]).await?;
-    ensure!(text.starts_with(&format!("no: account {id} is suspended\n")), "{text}");
+    let verdict = text.lines().next().unwrap_or_default();
+    ensure!(verdict.starts_with("no: account ") && verdict.ends_with(&format!(" ({id}) is suspended")), "{text}");
     Ok(Verdict::Passed)
 }

@@ -157,7 +157,7 @@ head, claims, signature = good.split(".")
 altered = encoded(base64.urlsafe_b64decode(claims + "==").replace(b":web", b":adm"))
 for token, expected, part in [
     (own.token(exp=now - 1), "ExpiredTokenException", "expired"),
-    (own.token(nbf=now + 3600), "InvalidIdentityToken", "valid from"),
+    (own.token(nbf=now + 3600), "InvalidIdentityToken", "not valid until"),
     (own.token(aud="other"), "InvalidIdentityToken", "audience"),
     (own.token(iss="https://token.example.org"), "InvalidIdentityToken", "https://token.example.org"),
     (own.token(sub="system:serviceaccount:bank:web"), "AccessDenied", "AssumeRoleWithWebIdentity"),
@@ -165,7 +165,7 @@ for token, expected, part in [
     (other.token(kid="own"), "InvalidIdentityToken", "signature"),
     (f"{head}.{altered}.{signature}", "InvalidIdentityToken", "signature"),
     (f"{encoded(json.dumps({'alg': 'none'}).encode())}.{claims}.", "InvalidIdentityToken", "none"),
-    (own.token(iss=f"{ISSUER}/silent"), "IDPCommunicationError", "not answered"),
+    (own.token(iss=f"{ISSUER}/silent"), "IDPCommunicationError", "did not answer"),
 ]:
     code, message = assume(token)
     assert code == expected and part in message, f"expected {expected} with {part!r}, found {code}: {message}"

@@ -3,6 +3,7 @@
 use super::{Feature, Rule, cells};
 use crate::fleet::{audit, operator::WAIT, programs::Shape, scenario::Fleet};
 use async_trait::async_trait;
+use serde_json::Value;
 
 pub struct Nodes;
 
@@ -17,9 +18,15 @@ impl Feature for Nodes {
         fleet.happen("lose-az", None, format!("nodes 3, 6 and 9 of c{cell}"));
         let (hosts, lost) = (Shape::LARGE.nodes(cell), [3, 6, 9]);
         fleet.world.order(move |world| lost.into_iter().for_each(|node| world.destroy(hosts[node - 1])));
+        let mut options = "--wait 90";
         for node in lost.into_iter().filter(|_| !fleet.is_broken.get()) {
-            let told =
-                fleet.command("replace", None, format!("node replace --cell c{cell} --node {node} --wait 90")).await;
+            let told = fleet.command("replace", None, format!("node replace c{cell}-{node} {options}")).await;
+            // A dead node may have the last copy of a damaged chunk, so the replacement waits until that node is declared lost.
+            let may_wait = node != 9 && fleet.history().since(0, account, &["damage-chunk"]);
+            if !told.is_done() && may_wait && fleet.read::<Value>("operation list").await.to_string().contains("--lost") {
+                options = "--wait 90 --lost";
+                continue;
+            }
             fleet.require(told.is_done(), Rule::Settles, || format!("node {node} is not replaced: {}", told.text));
         }
         audit::run(fleet).await;

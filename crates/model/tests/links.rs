@@ -1,0 +1,82 @@
+//! Checks the links of all Markdown files, and the pages that code and messages refer to.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+const ROOT: &str = "../..";
+
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).expect("a directory").map(|entry| entry.expect("a readable entry"));
+    let own =
+        entries.filter(|entry| entry.file_name() != "target" && !entry.file_name().to_string_lossy().starts_with('.'));
+    own.map(|entry| entry.path()).flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+}
+
+fn texts(extensions: &[&str]) -> Vec<(PathBuf, String)> {
+    let mut paths = files(Path::new(ROOT));
+    paths.retain(|path| extensions.iter().any(|wanted| path.extension().is_some_and(|found| found == *wanted)));
+    paths.into_iter().map(|path| (path.clone(), fs::read_to_string(path).expect("UTF-8"))).collect()
+}
+
+fn without_code_blocks(page: &str) -> String {
+    page.split("```").step_by(2).collect()
+}
+
+fn links(page: &str) -> Vec<String> {
+    without_code_blocks(page).split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0.to_owned())).collect()
+}
+
+fn anchor(heading: &str) -> String {
+    let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
+}
+
+fn resolves(from: &Path, link: &str) -> bool {
+    let (path, section) = link.split_once('#').unwrap_or((link, ""));
+    let file = if path.is_empty() { from.to_owned() } else { from.with_file_name(path) };
+    let has_section =
+        |page: String| without_code_blocks(&page).lines().any(|line| line.starts_with('#') && anchor(line) == section);
+    if section.is_empty() { file.exists() } else { fs::read_to_string(file).is_ok_and(has_section) }
+}
+
+#[test]
+fn every_link_leads_to_an_existing_file_and_section() {
+    let (mut checked, mut broken) = (0, Vec::new());
+    for (path, page) in texts(&["md"]) {
+        for link in links(&page).iter().filter(|link| !link.contains("://")) {
+            checked += 1;
+            broken.extend((!resolves(&path, link)).then(|| format!("{}: {link}", path.display())));
+        }
+    }
+    assert!(checked > 100 && broken.is_empty(), "of {checked} links, these are broken:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn every_page_that_code_refers_to_exists() {
+    let mut broken = Vec::new();
+    for (path, text) in texts(&["rs", "py", "toml", "yml", "tf"]) {
+        let words = text
+            .split(|c: char| !c.is_alphanumeric() && !"/.#-_".contains(c))
+            .map(|word| word.trim_matches(['.', '/']));
+        for link in words.filter(|word| word.starts_with("docs/") && word.contains(".md")) {
+            broken.extend(
+                (!resolves(&Path::new(ROOT).join("README.md"), link)).then(|| format!("{}: {link}", path.display())),
+            );
+        }
+    }
+    assert!(broken.is_empty(), "these pages or sections do not exist:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn the_index_lists_every_page() {
+    let docs = Path::new(ROOT).join("docs");
+    let listed = links(&fs::read_to_string(docs.join("README.md")).expect("the index"));
+    let mut pages: Vec<_> = texts(&["md"])
+        .into_iter()
+        .filter_map(|(path, _)| Some(path.strip_prefix(&docs).ok()?.to_str()?.to_owned()))
+        .collect();
+    pages.retain(|page| page != "README.md" && !page.starts_with("internals/adr/") && !listed.contains(page));
+    assert!(pages.is_empty(), "the index lacks {pages:?}");
+}
