@@ -33,7 +33,7 @@ def test_a_restore_of_objects_replaces_damaged_ones_and_lists_those_it_skips(fle
     wait("the short days to reach the cell", is_due_soon)
     wait("the key's destruction", lambda: key not in str(kms.list_keys()["Keys"]))
     report = fleet.fails("backup", "restore", account.id, "--bucket", "data")
-    assert f"data/secret: its KMS key {key} has been destroyed" in report and "1 objects" in report, report
+    assert f"data/secret: its KMS key {key} has been destroyed" in report and " 1 object (" in report, report
     account.assert_holds("data", bodies | {"secret": b"contents"})
 
     cell = account.cell()
@@ -122,7 +122,7 @@ def test_a_rehearsal_only_reads_the_target_and_a_lost_cell_gets_exactly_its_acco
     rehearsal = fleet.another()
     assert "read-only" in rehearsal.run("backup", "target", fleet.backups, "--key-file", fleet.backup_key, "--drill-days", 0).output
     stored = rehearsal.run("backup", "list", "--stored").output
-    assert "  moved" in stored and "purged (purged)" in stored, stored
+    assert f"moved ({moved.id})" in stored and f"purged ({purged.id}) (purged)" in stored, stored
     rehearsal.run("backup", "restore", "--all")
     moved.on(rehearsal).assert_holds("wanted", bodies)
     assert not rehearsal.has(purged)
@@ -159,7 +159,7 @@ def test_restoring_a_lost_cell_skips_accounts_that_were_deleted_but_not_purged(f
     wait("the write-off", lambda: fleet.run("cell", "write-off", lost, "--yes"))
 
     report = fleet.run("backup", "restore", "--cell", lost).output
-    assert not fleet.has(deleted) and "(deleted) was deleted" in report, report
+    assert not fleet.has(deleted) and f"deleted ({deleted.id}) was deleted" in report, report
     assert fleet.has(active)
     fleet.run("backup", "restore", deleted.id)
     deleted.assert_holds("files", bodies)

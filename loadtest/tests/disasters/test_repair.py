@@ -24,7 +24,7 @@ def test_a_damaged_object_is_reported_and_blocks_nothing(fleet):
     account.fill("data", 1, 400_000, "broken")
     home, other, bodies = account.cell(), account.other_cell(), account.fill("data", 4)
     version = account.s3.head_object(Bucket="data", Key="broken0")["VersionId"]
-    name = f"data/broken0, version {version}, of account {account.id}"
+    name = f"data/broken0, version {version}, of account a ({account.id})"
     fleet.backup_target()
     fleet.damage(home)
     assert is_unreadable(account, "broken0")

@@ -151,7 +151,7 @@ async fn gone(fleet: &Fleet, target: &Arc<Target>, cell: &bulkhead_model::CellId
         [&["account", "create", "--name", "x", "--email", "x@example.com"][..], &["cell", "stamp", "--name", "c9"][..]]
     {
         let said = cluster.command(arguments).await.err().context("it was done without a control plane")?.to_string();
-        ensure!(said.contains("cannot be reached"), "{said}");
+        ensure!(said.contains("the control plane at ") && said.contains("cannot be reached"), "{said}");
     }
     Ok(())
 }
@@ -191,7 +191,7 @@ async fn bounded(fleet: &Fleet) -> anyhow::Result<Verdict> {
         session = Session::new(target.clone(), PayloadHash::Signed);
     }
     let purged = cluster.command(&["account", "delete", &id, "--purge", "--now"]).await?;
-    ensure!(purged.contains("bucket bounded is deleted"), "{purged}");
+    ensure!(purged.contains("deleted bucket bounded"), "{purged}");
     let listed = cluster.command(&["account", "list"]).await?;
     ensure!(!listed.contains(&id), "{listed}");
     Ok(Verdict::Passed)

@@ -245,7 +245,7 @@ def hindrances():
     [stuck] = [one for one in (Tenant("--apart", "pair"), Tenant("--apart", "pair")) if one.first == tenant.first]
     command("cell", "drain", tenant.first, "--wait=0")
     until("only one account is left", lambda: ask("cell", "show", tenant.first)["accounts"] == 1)
-    until("the drain says why", lambda: "has an account of group pair" in command("account", "moves"))
+    until("the drain says why", lambda: "has an account in anti-affinity group pair" in command("account", "moves"))
     equal((tenant.cell(), stuck.cell()), (tenant.other, tenant.first))
     print(command("cell", "retire", tenant.first, "--yes", fails=True))
     command("cell", "open", tenant.first)

@@ -47,7 +47,7 @@ pub async fn guests(fleet: &Fleet) -> anyhow::Result<Verdict> {
     of_guest.run(&["s3", "cp", &file, object]).await?;
     let old = of_guest.run(&["s3", "presign", object]).await?;
     let said = curl.run(&["--silent", old.trim()]).await?;
-    ensure!(said.contains("version 4"), "a URL with a signature of version 2 gets {said}");
+    ensure!(said.contains("Version 4"), "a URL with a signature of version 2 gets {said}");
     let config = fleet.scratch().join("of-guests.config");
     std::fs::write(&config, "[default]\ns3 =\n  signature_version = s3v4\n")?;
     let presigned =
