@@ -538,7 +538,7 @@ mod tests {
     #[test]
     fn a_full_disk_is_told_as_such_and_what_still_works() {
         let message = Error::from(OpError::DiskFull).message;
-        for said in ["disks", "full", "written", "Reading", "deleting"] {
+        for said in ["disks", "full", "Writes will fail", "still read", "delete"] {
             assert!(message.contains(said), "{said:?} is not in {message:?}");
         }
     }

@@ -385,6 +385,10 @@ impl Cells {
         nodes: &[CellNode],
         path: &str,
     ) -> Result<Vec<(NodeId, Result<A, String>)>, CellError> {
+        // A requested or retired cell has no nodes, and may have no admin token.
+        if nodes.is_empty() {
+            return Ok(Vec::new());
+        }
         let client = self.client(cell).await?;
         let asked = nodes.iter().map(async |node| {
             let answer = client.json::<(), A>(Method::GET, node.admin, path, None, CELL_CALL_DEADLINE).await;

@@ -446,7 +446,7 @@ async fn what_an_account_s_cell_has_not_got_is_refused_with_what_would_be_accept
     let reserve = async |whose: &Value, bytes: u64| set(whose, "reservation", json!({ "bytes": bytes })).await;
     let (status, refused) = reserve(&ada, 11 * GIB).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "{refused}");
-    assert!(message(&refused).contains("the account's quota is 10737418240; raise the quota first"), "{refused}");
+    assert!(message(&refused).contains("the account's quota is 10.0 GiB; raise the quota first"), "{refused}");
     assert_eq!(set(&ada, "quota", json!({ "bytes": 100 * GIB })).await.0, StatusCode::OK, "a cap promises nothing");
     let (status, refused) = reserve(&ada, 11 * GIB).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{refused}");
@@ -464,7 +464,7 @@ async fn a_quota_that_no_cell_holds_is_refused_and_reserves_nothing() {
     let before = world.record("c1").reserved;
     let (status, refused) = world.call(Method::PUT, &path, Some(json!({ "bytes": u64::MAX }))).await;
     assert_eq!(status, StatusCode::BAD_REQUEST);
-    assert!(message(&refused).contains("quota.bytes is 18446744073709551615, but must be at most"), "{refused}");
+    assert!(message(&refused).contains("quota.bytes is 16.0 EiB, but must be at most"), "{refused}");
     assert_eq!(world.record("c1").reserved, before);
 }
 

@@ -148,7 +148,7 @@ fn a_criterion_that_is_not_met_is_refused_whatever_verdict_stands_beside_it() {
     });
     assert_eq!(
         verified(&failed, &key().verifying(), |_| ()).expect_err("three failed").to_string(),
-        "it failed in phase recovery: failed requests is 3, and must be at most 0"
+        "it failed in phase recovery: failed requests is 3, but must be at most 0"
     );
 }
 

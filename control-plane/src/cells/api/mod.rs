@@ -5,7 +5,7 @@ pub mod quarantine;
 
 use super::endpoints;
 use crate::{
-    cell_client::disks,
+    cell_client::{CellError, disks},
     context::Context,
     directory::{
         DirectoryError,
@@ -314,7 +314,12 @@ pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Cell> 
 /// Chunk storage of a cell, from all its nodes.
 pub async fn storage(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<CellStorage> {
     let record = record(&cx, &id).await?;
-    let answers = cx.cells.storage(&id, &record.nodes).await?;
+    let is_in_service = matches!(record.state, CellState::Active | CellState::Closed { .. } | CellState::Draining);
+    let answers = match cx.cells.storage(&id, &record.nodes).await {
+        // The admin token is created and removed together with the cell's files.
+        Err(CellError::Token(_)) if !is_in_service => Vec::new(),
+        answers => answers?,
+    };
     Ok(Json(CellStorage { nodes: disks::compare(answers) }))
 }
 
@@ -348,5 +353,22 @@ fn shown(cx: &Context, id: CellId, record: record::Cell) -> Cell {
         accounts: record.accounts,
         created_at: record.created,
         since: record.since,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::World;
+    use http::{Method, StatusCode};
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn a_cell_without_nodes_or_an_admin_token_can_be_shown() {
+        let world = World::start().await;
+        let stamp = json!({ "name": "c9", "blueprint": "dev" });
+        assert_eq!(world.call(Method::POST, "/v1/cells", Some(stamp)).await.0, StatusCode::ACCEPTED);
+        for path in ["/v1/cells/c9/storage", "/v1/cells/c9/load"] {
+            assert_eq!(world.call(Method::GET, path, None).await, (StatusCode::OK, json!({ "nodes": [] })), "{path}");
+        }
     }
 }

@@ -51,13 +51,14 @@ fn not_lifted(cell: &CellId, shape: &str, errors: Vec<CellError>) -> Failure {
     };
     let is_open = errors.iter().any(|error| matches!(error, CellError::Unknown { .. }));
     let is_absent = errors.iter().all(refuses_nothing);
-    let why: Vec<String> = errors.iter().map(ToString::to_string).collect();
+    let mut why: Vec<String> = errors.iter().filter(|error| !refuses_nothing(error)).map(ToString::to_string).collect();
+    why.dedup();
     let why = why.join("; ");
     match (is_open, is_absent) {
         (true, _) => {
             Failure::unknown(format!("it is unknown whether cell {cell} lifted the quarantine of {shape}: {why}"))
         }
-        (false, true) => Failure::not_found(format!("{shape} is not quarantined on any node of cell {cell}: {why}")),
+        (false, true) => Failure::not_found(format!("{shape} is not quarantined on any node of cell {cell}")),
         (false, false) => Failure::unavailable(format!(
             "could not check the quarantine of {shape} on every node of cell {cell}: {why}"
         )),
@@ -80,6 +81,8 @@ mod tests {
         };
         let silent = || CellError::Unreachable { cell: cell.clone(), why: "no answer".into() };
         let open = || CellError::Unknown { cell: cell.clone(), why: "no answer".into(), silent: true };
+        let failure = not_lifted(&cell, "00c0ffee00c0ffee", vec![absent(), absent(), absent()]);
+        assert_eq!(failure.message(), "00c0ffee00c0ffee is not quarantined on any node of cell c1");
         let status = |errors| not_lifted(&cell, "00c0ffee00c0ffee", errors).into_response().status();
         assert_eq!(status(vec![absent(), absent()]), StatusCode::NOT_FOUND);
         assert_eq!(status(vec![absent(), silent()]), StatusCode::SERVICE_UNAVAILABLE);

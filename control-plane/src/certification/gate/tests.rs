@@ -97,7 +97,7 @@ fn a_certificate_that_was_tampered_with_or_that_a_stranger_signed_is_refused() {
     assert!(why(&tampered).contains("tampered with"), "{}", why(&tampered));
     let verdict = Criterion::new(Phase::ALL[0], "failed requests", 9, Threshold::AtMost(0));
     let failed = Statement { criteria: good().criteria.into_iter().chain([verdict]).collect(), ..good() };
-    assert!(why(&signed(failed)).contains("is 9, and must be at most 0"));
+    assert!(why(&signed(failed)).contains("is 9, but must be at most 0"));
     let stranger = good().sign(&SigningKey::from_seed(&[8; 32])).to_json();
     assert!(why(&stranger).contains("is signed with the key"), "{}", why(&stranger));
 }

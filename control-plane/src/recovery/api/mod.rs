@@ -27,7 +27,7 @@ use axum::{
     extract::State,
     response::{IntoResponse as _, Response},
 };
-use bulkhead_model::{ClaimId, api::control_plane::Recovery};
+use bulkhead_model::{CellId, ClaimId, api::control_plane::Recovery};
 use bulkhead_replica::View;
 use bulkhead_service::build;
 use bytes::Bytes;
@@ -92,6 +92,9 @@ pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
     let (fleet, is_on_hold) = (read::fleet(&view)?, read::is_on_hold(&view)?);
     let publishes = fleet.as_ref().is_none_or(|fleet| fleet.recovery == Stage::Done) && cx.trust.is_compared();
     let (hold, mut waits_for) = (read::hold(&view)?, cx.trust.waits());
+    for cell in hold.iter().flat_map(|hold| &hold.unheard) {
+        mention(cell, &mut waits_for);
+    }
     if hold.is_some() && !publishes {
         waits_for.push("to allow failovers without waiting, publish the routing table with `bulkhead control-plane recovery --finish`".into());
     }
@@ -103,6 +106,14 @@ pub async fn show(State(cx): State<Context>) -> Reply<Recovery> {
         unheard: hold.into_iter().flat_map(|hold| hold.unheard).collect(),
         publishes,
     }))
+}
+
+/// Adds an unheard cell unless it is already listed. The hold is replicated, but each node has only the reasons that it found itself.
+fn mention(cell: &CellId, waits_for: &mut Vec<String>) {
+    let name = format!("cell {cell} ");
+    if !waits_for.iter().any(|reason| reason.contains(&name)) {
+        waits_for.push(format!("cell {cell} has not been recovered yet: check its nodes. If the cell is lost, run `bulkhead cell write-off {cell}`"));
+    }
 }
 
 /// Publishes the routing table although some cells did not answer. The directory stays on hold until they do, or are written off.
@@ -136,4 +147,18 @@ pub async fn add_node(State(cx): State<Context>, extract::Body(node): extract::B
         return Err(Failure::invalid(format!("a recovery accepts at most {NAMED_NODES_MAX} node addresses")));
     }
     show(State(cx)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::mention;
+
+    #[test]
+    fn every_unheard_cell_is_mentioned_once() {
+        let mut waits_for = vec!["cell c10 does not answer".to_owned()];
+        for cell in ["c10", "c1", "c1"] {
+            mention(&cell.parse().expect("a label"), &mut waits_for);
+        }
+        assert!(matches!(&waits_for[..], [_, added] if added.starts_with("cell c1 ")), "{waits_for:?}");
+    }
 }

@@ -56,7 +56,7 @@ pub fn accounts(set: &mut ChangeSet<'_>, id: CellId, accounts: BTreeSet<AccountI
         set.put_written_off(account, &WrittenOff { cell: id.clone(), display_name, email, at });
         last = Some(account);
     }
-    let done = last.map(|last| format!("accounts up to {last} are written off"));
+    let done = last.map(|last| format!("wrote off accounts up to {last}"));
     set.note_operation(home.operation, done, OperationState::Running)?;
     set.reserve(&id, &home);
     Ok(Done::Ok)
@@ -86,7 +86,7 @@ pub fn buckets(set: &mut ChangeSet<'_>, id: CellId, buckets: BTreeSet<String>) -
             last = Some(name);
         }
     }
-    let done = last.map(|last| format!("bucket names up to {last} are free"));
+    let done = last.map(|last| format!("released bucket names up to {last}"));
     set.note_operation(home.operation, done, OperationState::Running)?;
     Ok(Done::Ok)
 }

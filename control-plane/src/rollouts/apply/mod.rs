@@ -36,7 +36,7 @@ pub fn run(set: &mut ChangeSet<'_>, command: RolloutCommand) -> Decision {
         (RolloutCommand::ResumeRollout, Some(known)) => (known, State::Running, format!("resumed by {who}")),
         (RolloutCommand::FinishRollout, Some(known)) => (known, State::Finished, format!("finished by {who}")),
         (RolloutCommand::RollBackRollout, Some(known)) => {
-            (known, State::RollingBack { why: format!("{who} asked for it") }, format!("turned back by {who}"))
+            (known, State::RollingBack { why: format!("requested by {who}") }, format!("rollback started by {who}"))
         }
     };
     let build = &known.build;
@@ -101,7 +101,7 @@ fn take_step(set: &mut ChangeSet<'_>, known: &BuildRollout, next: BuildRollout, 
     if next.reached.len() > known.reached.len()
         && let Some((host, _)) = read::hosts::hosts(set.view)?.iter().find(|(_, host)| host.turn.is_out())
     {
-        return refused(format!("host {host} is not back yet"));
+        return refused(format!("host {host} is still out of service"));
     }
     store(set, known, next, step)
 }
@@ -110,7 +110,7 @@ fn store(set: &mut ChangeSet<'_>, known: &BuildRollout, mut next: BuildRollout, 
     let state = match &next.state {
         State::Running | State::Paused | State::RollingBack { .. } => OperationState::Running,
         State::Done | State::Finished => OperationState::Succeeded,
-        State::RolledBack { why } => OperationState::Failed { why: format!("it was taken back: {why}") },
+        State::RolledBack { why } => OperationState::Failed { why: format!("rolled back: {why}") },
     };
     if next.is_under_way() && !known.is_under_way() {
         next.operation = set.begin_operation(OperationKind::RollOut, next.build.clone(), &next.progress)?;
@@ -141,8 +141,8 @@ fn prove(set: &mut ChangeSet<'_>, proof: Proof) -> Result<(), StoreError> {
 pub fn end_trial(set: &mut ChangeSet<'_>, id: &CellId, proof: Option<Proof>) -> Result<bool, StoreError> {
     let Some(known) = read::rollout(set.view)?.filter(|rollout| rollout.tries(id)) else { return Ok(false) };
     let step = match proof {
-        Some(proof) => prove(set, proof).map(|()| format!("the new cell {id} is certified, and is removed again"))?,
-        None => format!("the new cell {id} needs no certificate, and is removed again"),
+        Some(proof) => prove(set, proof).map(|()| format!("certification passed; removing the temporary cell {id}"))?,
+        None => format!("certification is not required; removing the temporary cell {id}"),
     };
     set.note_operation(Some(known.operation), Some(step), OperationState::Running)?;
     let waves = known.waves.iter().skip(1).cloned().collect();

@@ -69,7 +69,7 @@ fn a_rollout_and_a_host_never_have_their_turns_together() {
     let before = fleet.rollout();
     fleet.turn(2, Turn::None, Turn::Restarting).expect("nothing restarts");
     says(fleet.step(before), "has changed in the meantime");
-    says(fleet.step(restarting(fleet.rollout())), "host h2 is not back");
+    says(fleet.step(restarting(fleet.rollout())), "host h2 is still out of service");
     fleet.turn(2, Turn::Restarting, Turn::None).expect("it is back");
     fleet.step(restarting(fleet.rollout())).expect("no host is out");
     says(fleet.turn(2, Turn::None, Turn::Restarting), "a rollout is currently restarting c1-1");

@@ -104,7 +104,7 @@ async fn a_cell_that_is_less_well_takes_the_change_back_by_itself_and_says_why()
     world.cell.lock().failed = 30;
     go_on(&world).await;
     let note = &show(&world, COMPACTION).await["note"];
-    assert_eq!(note, "rolled back by itself: 30 of 30 requests to cell c1 failed");
+    assert_eq!(note, "rolled back automatically: 30 of 30 requests to cell c1 failed");
     world.cell.lock().unready = true;
     put(&world, COMPACTION, json!({ "value": "gentle" })).await;
     go_on(&world).await;
@@ -144,7 +144,11 @@ async fn what_a_setting_may_not_be_is_refused_when_it_is_proposed() {
             json!({ "shares": [{ "percent": 10, "value": "all" }] }),
             "requires a value for all other accounts",
         ),
-        (COMPACTION, json!({ "value": "eager", "shares": [{ "percent": 1, "value": "gentle" }] }), "applies to a whole cell"),
+        (
+            COMPACTION,
+            json!({ "value": "eager", "shares": [{ "percent": 1, "value": "gentle" }] }),
+            "applies to a whole cell",
+        ),
         (COMPACTION, json!({ "value": "eager", "bake_seconds": 9 }), "must be 10 to 86400, or 0"),
         (COMPACTION, json!({ "value": "eager", "target": { "wave": [] } }), "needs at least one cell"),
         (COMPACTION, json!({ "value": "eager", "nonsense": 1 }), "unknown field"),

@@ -43,7 +43,7 @@ impl Moves {
 
     /// Succeeds if the version is not kept any more, so that a merge can be repeated.
     pub(super) async fn merge_kept(&self, account: AccountId, id: String, allow_sse_s3: bool) -> Result<(), MoveError> {
-        let kept = Kept::parse(&id).ok_or_else(|| permanent("invalid id of a kept version"))?;
+        let kept = Kept::parse(&id).ok_or_else(|| permanent("invalid unsent version id"))?;
         let view = self.serving(account).await?;
         let Some((bucket, object)) = find(&view, account, &id)? else { return Ok(()) };
         if kept.origin.has_lost_key && !allow_sse_s3 {

@@ -250,7 +250,7 @@ fn stop_following(set: &mut ChangeSet<'_>, id: AccountId) -> Result<(), StoreErr
                 set.put_copy(id, &cell, Some(&CopyRecord::of_standby(copy.began, Phase::Clearing, None)))?;
             }
         } else if copy.state == CopyState::Following {
-            let trouble = Some("the account has moved on".into());
+            let trouble = Some("the account has moved again".into());
             set.put_copy(id, &cell, Some(&CopyRecord { state: CopyState::Stale, trouble, ..copy }))?;
         }
     }

@@ -184,7 +184,8 @@ fn fail_over(set: &mut ChangeSet<'_>, id: AccountId, to: CellId, successor: Succ
     }
     let in_sync = copy.and_then(|copy| copy.standby?.in_sync);
     // The position of a stale copy may belong to the feed of another cell, so it does not show what was sent.
-    let unsent = (successor == Successor::StaleCopy).then(|| (0, Some("the copy had stopped following".to_owned())));
+    let unsent =
+        (successor == Successor::StaleCopy).then(|| (0, Some("the copy was no longer receiving changes".to_owned())));
     let failover = FailoverRecord { to, epoch, at: set.time(), in_sync, position: None, pages: 0, unsent };
     set.put_or_delete(keys::failover(id, &from), Some(&failover));
     Ok(Done::Ok)

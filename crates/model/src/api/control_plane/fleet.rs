@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use super::{CellState, ClosedBy};
-use crate::{AccountId, CellId, Timestamp};
+use crate::{AccountId, CellId, Timestamp, text};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -112,10 +112,22 @@ const OBJECTS_MAX: u64 = 1 << 40;
 const BUCKETS_MAX: u64 = 1_000_000;
 const REQUESTS_MAX: u64 = 1_000_000;
 
+/// Formats a value and its limit. Sizes are exact if rounding would make them look equal.
+fn amounts(field: &str, values: [u64; 2]) -> [String; 2] {
+    match values.map(text::bytes) {
+        _ if field != "bytes" => values.map(|value| value.to_string()),
+        [value, limit] if value == limit => values.map(|value| text::count(value, "byte")),
+        sizes => sizes,
+    }
+}
+
 /// Checks that no field of `of` is above its maximum.
 fn within(of: &str, mut fields: impl Iterator<Item = ((&'static str, u64), Option<u64>)>) -> Result<(), String> {
     fields.try_for_each(|((name, most), set)| match set {
-        Some(set) if set > most => Err(format!("{of}.{name} is {set}, but must be at most {most}")),
+        Some(set) if set > most => {
+            let [set, most] = amounts(name, [set, most]);
+            Err(format!("{of}.{name} is {set}, but must be at most {most}"))
+        }
         Some(_) | None => Ok(()),
     })
 }
@@ -148,6 +160,7 @@ impl Reservation {
         let stored = [("bytes", self.bytes, quota.bytes), ("objects", self.objects, quota.objects)];
         stored.into_iter().try_for_each(|(name, reserved, quota)| match (reserved, quota) {
             (Some(reserved), Some(quota)) if reserved > quota => {
+                let [reserved, quota] = amounts(name, [reserved, quota]);
                 Err(format!("reserve.{name} is {reserved}, but the account's quota is {quota}; raise the quota first"))
             }
             (_, _) => Ok(()),
@@ -282,5 +295,17 @@ impl fmt::Display for ClosedBy {
             Self::Operator => f.write_str("an operator closed it"),
             Self::SoftLimit { why } | Self::Certificate { why } => f.write_str(why),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_size_and_its_limit_have_units_and_never_look_equal() {
+        assert_eq!(amounts("bytes", [2 << 30, 1 << 30]), ["2.0 GiB", "1.0 GiB"]);
+        assert_eq!(amounts("bytes", [1_025, 1_024]), ["1025 bytes", "1024 bytes"]);
+        assert_eq!(amounts("objects", [2_048, 1_024]), ["2048", "1024"]);
     }
 }
