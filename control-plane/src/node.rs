@@ -151,6 +151,7 @@ impl Node {
             dns: config.dns.map(Arc::new),
             env: env.clone(),
             node: config.node,
+            backups: Default::default(),
             wake: Arc::new(Notify::new()),
             jobs,
             trust: Trust::default(),

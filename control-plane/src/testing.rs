@@ -100,6 +100,7 @@ impl World {
             directory,
             env: env.clone(),
             node: NodeId(1),
+            backups: Default::default(),
             wake: Arc::default(),
             jobs: Runner::new(env.clone()),
             trust: Trust::default(),

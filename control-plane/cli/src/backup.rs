@@ -315,7 +315,11 @@ async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Outp
     let (mut progress, total) = (Progress::start(), asked.len() as u64);
     while all.accounts.iter().any(is_running) && clock.now() < deadline {
         let running = all.accounts.iter().map(|one| u64::from(is_running(one))).sum::<u64>();
-        progress.update("Backing up", Amount::Accounts { done: total.saturating_sub(running), total });
+        let amount = match all.accounts.as_slice() {
+            [one] => copied(api, one.account_id).await,
+            _ => Amount::Accounts { done: total.saturating_sub(running), total },
+        };
+        progress.update("Backing up", amount);
         tokio::time::sleep(RECONCILE_INTERVAL).await;
         all = api.call(backups::LIST).await?;
         all.accounts.retain(|one| asked.contains_key(&one.account_id));
@@ -332,6 +336,18 @@ async fn start(api: &Connection, scope: &BackupScope, wait: Wait) -> Result<Outp
         || all.accounts.iter().any(|one| one.why.is_some() || wait.wait > 0 && is_running(one));
     let output = Output::new(accounts_text(&all.accounts, &names), &all.accounts).ending_with(has_failed.into());
     super::damage::check(api, &ids, output).await
+}
+
+/// The progress of a running backup. Every node is asked, because only the leader has it.
+async fn copied(api: &Connection, account: AccountId) -> Amount {
+    let calls: Vec<_> = api
+        .each_node()
+        .map(|(_, node)| Box::pin(async move { node.call(backups::PROGRESS.of(&account)).await }))
+        .collect();
+    match tokio::time::timeout(RECONCILE_INTERVAL, futures::future::select_ok(calls)).await {
+        Ok(Ok((progress, _))) => Amount::Bytes { done: progress.copied_bytes, total: progress.total_bytes },
+        Ok(Err(_)) | Err(_) => Amount::Unknown,
+    }
 }
 
 /// Cancels a restore. Fails if the restore completed first.

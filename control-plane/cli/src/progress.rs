@@ -27,7 +27,7 @@ pub enum Amount {
         done: u64,
         total: u64,
     },
-    /// Steps differ too much in length to have a rate, so the caller estimates the time left if it can.
+    /// Steps differ in length, so the caller estimates the time left if it can.
     Steps {
         done: u64,
         total: u64,
@@ -62,7 +62,9 @@ impl Amount {
             Self::Accounts { .. } => {
                 (counted("accounts"), rate.map(|rate| format!("{:.0}/h", rate * 3_600.0)), at_rate)
             }
-            Self::Steps { label, left, .. } => (counted(label), None, left),
+            Self::Steps { label, left, .. } => {
+                (counted(label), rate.map(|rate| format!("{:.1}/min", rate * 60.0)), left)
+            }
         };
         let timing = match left.filter(|left| left.as_secs() > 0) {
             Some(left) => format!("about {} left", duration(left)),
@@ -159,7 +161,7 @@ mod tests {
             (Amount::Bytes { done: 10, total: Some(130) }, "10 B of 130 B, 2 B/s, about 1m left"),
             (Amount::Bytes { done: 10, total: Some(9) }, "10 B, 2 B/s, 5s elapsed"),
             (Amount::Accounts { done: 10, total: 14 }, "accounts: 10 of 14, 7200/h, about 2s left"),
-            (Amount::Steps { done: 1, total: 3, label: "steps", left: None }, "steps: 1 of 3, 5s elapsed"),
+            (Amount::Steps { done: 1, total: 3, label: "steps", left: None }, "steps: 1 of 3, 120.0/min, 5s elapsed"),
             (Amount::Unknown, "5s elapsed"),
         ] {
             assert_eq!(amount.figures(Some(2.0), Duration::from_secs(5)), expected);

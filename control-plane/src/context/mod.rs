@@ -7,6 +7,7 @@ pub mod expiries;
 pub mod health;
 pub mod observation;
 pub mod outage;
+pub mod progress;
 pub mod trust;
 pub mod watch;
 pub mod workers;
@@ -45,6 +46,7 @@ pub struct Context {
     pub wake: Arc<Notify>,
     /// The background jobs of this node.
     pub jobs: Runner,
+    pub backups: progress::RunningBackups,
     pub trust: Trust,
     pub health: HealthWatch,
     /// The addresses at which the control plane serves its API.

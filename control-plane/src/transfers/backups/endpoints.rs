@@ -1,6 +1,6 @@
 //! API endpoints for backups and restores, shared by the server and the CLI.
 
-use crate::http::endpoint::Endpoint;
+use crate::{context::progress::BackupProgress, http::endpoint::Endpoint};
 use bulkhead_model::api::control_plane::{
     BackupRestore, BackupScope, BackupTarget, Backups, BeginBackupRestore, DamagedObject, StoredBackups,
 };
@@ -20,6 +20,10 @@ pub const LIST_STORED: Endpoint<(), Vec<StoredBackups>> =
         .query(&[("after", "start listing after this account id")]);
 pub const STORED: Endpoint<(), StoredBackups, 1> =
     Endpoint::get("/v1/accounts/{account}/backups", "List the account's backups.");
+pub const PROGRESS: Endpoint<(), BackupProgress, 1> = Endpoint::get(
+    "/v1/accounts/{account}/backups/progress",
+    "Show the progress of a running backup. Only the leader has it.",
+);
 pub const FORGET: Endpoint<(), (), 1> = Endpoint::delete(
     "/v1/accounts/{account}/backups",
     "Delete all backups of an account. Its scheduled backups must be disabled first.",

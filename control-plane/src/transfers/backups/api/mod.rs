@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     accounts::api::identities::audit,
-    context::Context,
+    context::{Context, progress::BackupProgress},
     directory::{caller, command::Refusal, read},
     http::{
         error::{Failure, Reply},
@@ -39,6 +39,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::STOP, stop)
         .add(endpoints::LIST_STORED, all_stored)
         .add(endpoints::STORED, of_account)
+        .add(endpoints::PROGRESS, progress)
         .add(endpoints::FORGET, forget)
         .add(endpoints::BEGIN_RESTORE, begin_restore)
         .add(endpoints::LAST_RESTORE, latest_restore)
@@ -51,6 +52,10 @@ impl From<BackupError> for Failure {
         // Not `503`: a client would repeat the request, and hide what is wrong with the target.
         Self::refused(error)
     }
+}
+
+async fn progress(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<BackupProgress> {
+    cx.backups.of(id).map(Json).ok_or_else(|| Failure::not_found(format!("this node is not backing up account {id}")))
 }
 
 async fn show(State(cx): State<Context>) -> Reply<Backups> {

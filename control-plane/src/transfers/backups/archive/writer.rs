@@ -5,6 +5,7 @@ use super::{
     chain::{self, Chain, Note, Pack, Page, PageHead, Point, Summary},
     days,
 };
+use crate::context::progress::BackupProgress;
 use crate::limits::backups::{INDEX_BYTES, INDEX_EVERY, KNOWN_BLOB_BYTES, KNOWN_BLOBS_MAX, PACK_BYTES, PAGE_TRIES};
 use bulkhead_model::{Epoch, api::control_plane::BackupPoint};
 use bulkhead_moves::{
@@ -15,7 +16,8 @@ use bulkhead_moves::{
 use bulkhead_service::fail_point::FailPoint;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, stream};
-use std::collections::HashMap;
+use parking_lot::Mutex;
+use std::{collections::HashMap, sync::Arc};
 use tokio::time::Instant;
 
 /// An account in its cell.
@@ -27,7 +29,8 @@ pub struct Source {
     pub pace: Pace,
     /// The last backup is unusable, even if its chain could not be marked as damaged.
     pub needs_full: bool,
-    /// Says false once the backup is not wanted any more.
+    pub progress: Arc<Mutex<BackupProgress>>,
+    /// Returns false once the backup has been stopped.
     pub is_wanted: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -51,6 +54,8 @@ pub async fn back_up(archive: &Archive, source: &Source) -> Result<BackupPoint, 
             }
         }
     }
+    let total_bytes = Some(source.link.status().await?.bytes);
+    *source.progress.lock() = BackupProgress { copied_bytes: 0, total_bytes };
     // Chains are ordered by their names, even if the clock has gone back.
     let began = archive.env.clock.wall().0.max(newest.map_or(0, |(_, began)| began.0.saturating_add(1)));
     let name = format!("{began:013}-{:08x}", archive.env.rng.u64() >> 32);
@@ -194,10 +199,12 @@ impl<'w> Writer<'w> {
                 self.write_pack().await?;
             }
             bytes += chunk.bytes.len() as u64;
+            source.progress.lock().copied_bytes += u64::from(len);
             if source.pace.clock.now() < began + source.pace.of(bytes) {
                 tokio::time::sleep_until(began + source.pace.of(bytes)).await;
             }
         }
+        source.progress.lock().copied_bytes += bodies.iter().map(|(_, body)| body.len() as u64).sum::<u64>();
         let offset = |blob: &Blob| offsets.get(&blob.id).copied().unwrap_or(0);
         for blob in new
             .iter()

@@ -164,6 +164,7 @@ async fn back_up(cx: &Context, account: AccountId) -> Result<(), BackupError> {
         pace: pace(cx),
         needs_full: record.is_unusable,
         is_wanted,
+        progress: cx.backups.start(account),
     };
     let ended = make(cx, target, &source).await.map_err(|error| error.to_string());
     match &ended {

@@ -215,3 +215,11 @@ fn a_point_has_the_json_that_it_was_released_with() {
     let point: Point = serde_json::from_str(&json).expect("the first format");
     assert_eq!(serde_json::to_string(&point).expect("plain data"), json);
 }
+
+#[tokio::test]
+async fn a_backup_counts_the_bytes_that_it_has_copied() {
+    let setup = Setup::new().await;
+    let point = setup.back_up(&setup.open().await, "a").await.expect("a backup");
+    let progress = *setup.source.progress.lock();
+    assert_eq!((progress.copied_bytes, progress.total_bytes), (content(0).len() as u64, Some(point.bytes)));
+}

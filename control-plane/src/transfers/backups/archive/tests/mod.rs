@@ -71,6 +71,7 @@ impl Setup {
             regions: Vec::new(),
             pace: Pace { clock: env.clock.clone(), bytes_per_second: u64::MAX },
             needs_full: false,
+            progress: Arc::default(),
             is_wanted: Box::new(|| true),
         };
         Self { env, dir, cell, source, target }
