@@ -87,7 +87,7 @@ impl CliError {
             | Self::Host(_)
             | Self::Dev(_)
             | Self::Copy(_)
-            | Self::Bootstrap(_) => "failed",
+            | Self::Bootstrap(_) => "other",
         }
     }
 

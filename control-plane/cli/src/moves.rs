@@ -150,7 +150,7 @@ pub(super) async fn watch(
     while !matches!(one.state, MoveState::Possible | MoveState::Done | MoveState::Failed) && wait.wait > 0 {
         if clock.now() >= deadline {
             let what = format!("the move of account {}", one.account_id);
-            return Err(wait.timed_out(&what, "`bulkhead account moves`. A move also waits for restores into the cell"));
+            return Err(wait.timed_out(&what, "`bulkhead account moves`"));
         }
         show_progress(&mut progress, &one, names);
         tokio::time::sleep(POLL_PAUSE).await;
@@ -198,7 +198,8 @@ pub async fn drain(api: &Connection, cell: &CellId, wait: Wait) -> Result<Cell, 
         if clock.now() >= deadline {
             let (left, waited) = (count(one.accounts, "account"), duration(Duration::from_secs(wait.wait)));
             return Err(CliError::Refused(format!(
-                "cell {cell} still has {left} (including copies) after {waited}; the drain continues (see `bulkhead account moves`)"
+                "cell {cell} still has {left} (including copies) after {waited}; the drain continues (see `bulkhead account moves`). \
+                 It also waits for any restore into the cell"
             )));
         }
         let done = total.saturating_sub(one.accounts);

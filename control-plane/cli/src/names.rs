@@ -15,7 +15,7 @@ const SINGLE_LOOKUPS_MAX: usize = 500;
 const PAGES_MAX: usize = 10;
 const CONCURRENT_LOOKUPS: usize = 8;
 /// The longest that looking up names may delay a command.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const ID_DIGITS: usize = 12;
 
 /// The names of some accounts.

@@ -9,10 +9,10 @@ use crate::{
     endpoints::{cells, monitoring},
     names::label,
 };
-use bulkhead_control_plane::text::bytes;
 use bulkhead_model::{
     CellId,
     api::usage::{By, UsageReport, UsedAccount, UsedPeriod},
+    text::bytes,
 };
 use clap::{Args, ValueEnum};
 use std::cmp::Reverse;

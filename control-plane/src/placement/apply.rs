@@ -85,9 +85,8 @@ fn look(
     };
     let load = cell.load(candidate.seen);
     let apart = match &place.apart {
-        Some(group) => {
-            read::is_apart(set.view, group, id)?.then(|| format!("it already has an account of group {group}"))
-        }
+        Some(group) => read::is_apart(set.view, group, id)?
+            .then(|| format!("it already has an account in anti-affinity group {group}")),
         None => None,
     };
     let elsewhere = !regions.is_empty() && !regions.contains(&cell.region);

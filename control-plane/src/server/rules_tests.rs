@@ -258,7 +258,7 @@ async fn an_account_goes_where_it_may_and_why_is_on_record() {
     assert_eq!(explained["placed"]["left_out"], json!([["c1", "it is in us-east-1"]]));
     let (status, refused) = create(&world, "eu2", json!({ "regions": ["eu-west"], "apart": "bank" })).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(message(&refused).contains("c2: it already has an account of group bank"), "{refused}");
+    assert!(message(&refused).contains("c2: it already has an account in anti-affinity group bank"), "{refused}");
     let (_, apart) = create(&world, "us", json!({ "apart": "bank" })).await;
     assert_eq!(apart["cell"], "c1", "{apart}");
     let (status, refused) = create(&world, "big", json!({ "quota": { "bytes": 1_u64 << 40 } })).await;

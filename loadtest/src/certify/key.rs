@@ -24,7 +24,8 @@ pub fn read_or_make(file: &Path) -> anyhow::Result<SigningKey> {
         writeln!(made, "{seed}").with_context(|| format!("writing {}", file.display()))?;
     }
     let text = std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))?;
-    let key = SigningKey::from_hex(bulkhead_model::text::without_bom(&text)).with_context(|| format!("{}", file.display()))?;
+    let key = SigningKey::from_hex(bulkhead_model::text::without_bom(&text))
+        .with_context(|| format!("{}", file.display()))?;
     let public = public_file(file);
     if !public.exists()
         && let Err(error) = std::fs::write(&public, format!("{}\n", key.verifying()))

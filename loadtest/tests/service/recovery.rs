@@ -131,7 +131,8 @@ async fn replaced(fleet: &Fleet) -> anyhow::Result<Verdict> {
 async fn bad_copies(cluster: &Cluster, file: &Path) -> anyhow::Result<()> {
     let whole = fs::read(file)?;
     let bad = file.with_extension("bad");
-    for (bytes, reason) in [(&whole[..whole.len() - 100], "truncated"), (&whole[1..], "is not a snapshot"), (b"", "is not a snapshot")]
+    for (bytes, reason) in
+        [(&whole[..whole.len() - 100], "truncated"), (&whole[1..], "is not a snapshot"), (b"", "is not a snapshot")]
     {
         fs::write(&bad, bytes)?;
         let refused = cluster.command(&["control-plane", "recover", &bad.to_string_lossy()]).await;

@@ -208,7 +208,7 @@ def good_build():
         command("node", "start", LEADER)
         until("it has ended", lambda: rollout().get("state") not in (None, "running"))
     steps = command("operation", "show", str(rollout()["operation"]))
-    assert rollout()["state"] == "finished" and "is removed again" in steps, steps
+    assert rollout()["state"] == "finished" and "removing the temporary cell" in steps, steps
     all_run(named(9))
     equal(cells(), before)
     until("the build may write its formats", lambda: not on_trial())
@@ -243,7 +243,7 @@ def supervised():
         with tenants():
             command("rollout", "start", "--build", programs, "--bake-seconds", "0", "--requests", "10")
             equal(counts(), {named(1): 5})
-            assert "is removed again" in command("operation", "show", str(rollout()["operation"]))
+            assert "removing the temporary cell" in command("operation", "show", str(rollout()["operation"]))
             command("rollout", "rollback")
             equal(counts(), {OWN: 5})
 

@@ -84,7 +84,7 @@ impl CellKeeper {
             Action::WaitFor(down) if replacement.since.plus(TROUBLE_AFTER) <= self.env.clock.wall() => {
                 let what = format!(
                     "{CANNOT_GO_ON} without {}, which may be needed for a majority or hold the last copy of a chunk. \
-                     Start each node, or if its data is lost, run: bulkhead node replace --cell {id} --node {} \
+                     Start each node, or if its data is lost, run: bulkhead node replace {id}-{} \
                      --lost",
                     listed(id, &down),
                     down[0]

@@ -126,7 +126,7 @@ fn a_host_never_runs_two_nodes_and_is_not_removed_with_one() {
         |cell, n, desired| HostCommand::PlaceNode { name: name(1), node: node(cell, n), desired: Some(desired) };
     fleet.host(place("c1", 1, DesiredState::Run)).expect("it is free");
     says(fleet.host(place("c1", 4, DesiredState::Run)), "already has node c1-1");
-    says(fleet.host(HostCommand::RemoveHost { name: name(1) }), "node replace --cell c1 --node 1");
+    says(fleet.host(HostCommand::RemoveHost { name: name(1) }), "node replace c1-1");
     fleet.host(place("c1", 1, DesiredState::Stop)).expect("placed");
     says(fleet.host(place("c2", 1, DesiredState::Run)), "already has node c1-1");
     fleet.host(place("c1", 4, DesiredState::Run)).expect("in the place of the stopped one");

@@ -25,7 +25,7 @@ pub struct NodeAnswers {
 pub fn of_node(cell: &CellId, said: &NodeAnswers, replaced: bool, now: Timestamp) -> Vec<Found> {
     let (name, node) = (format!("{cell}-{}", said.node), said.node);
     let subject = format!("node {name}");
-    let replace = format!("bulkhead node replace --cell {cell} --node {node}");
+    let replace = format!("bulkhead node replace {cell}-{node}");
     let status = match &said.status {
         Ok(status) => status,
         Err(why) => {

@@ -137,7 +137,7 @@ async fn candidates(cx: &Context, account: AccountId, wanted: &CreateAccount) ->
     for (id, cell) in &known {
         let apart = match &wanted.apart {
             Some(group) if read::is_apart(&view, group, id)? => {
-                Some(format!("it already has an account of group {group}"))
+                Some(format!("it already has an account in anti-affinity group {group}"))
             }
             Some(_) | None => None,
         };

@@ -69,7 +69,7 @@ pub fn refuses_removal(all: &[(HostName, HostRecord)], name: &HostName, record: 
     if let Some(node) = record.running().next() {
         let (cell, number) = (&node.cell, node.node.node);
         return Some(format!(
-            "host {name} still has node {cell}-{number}; run `bulkhead node replace --cell {cell} --node {number}` first"
+            "host {name} still has node {cell}-{number}; run `bulkhead node replace {cell}-{number}` first"
         ));
     }
     let control_planes = all.iter().filter(|(_, record)| record.control_plane.is_some()).count();

@@ -42,7 +42,7 @@ impl Feature for Accounts {
         };
         let event = fleet.history().events.len();
         let told = fleet.command(name, account, line).await;
-        if !told.is_done() && told.text.to_lowercase().contains("operation") {
+        if !told.is_done() && told.text.contains(" failed: ") {
             // A purge that has begun and then failed may have deleted data.
             fleet.end(event, Outcome::Unknown);
         }

@@ -23,7 +23,8 @@ impl Feature for Nodes {
             let told = fleet.command("replace", None, format!("node replace c{cell}-{node} {options}")).await;
             // A dead node may have the last copy of a damaged chunk, so the replacement waits until that node is declared lost.
             let may_wait = node != 9 && fleet.history().since(0, account, &["damage-chunk"]);
-            if !told.is_done() && may_wait && fleet.read::<Value>("operation list").await.to_string().contains("--lost") {
+            if !told.is_done() && may_wait && fleet.read::<Value>("operation list").await.to_string().contains("--lost")
+            {
                 options = "--wait 90 --lost";
                 continue;
             }
