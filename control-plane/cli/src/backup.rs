@@ -33,8 +33,8 @@ use std::{
 pub enum Command {
     /// Set the backup target and schedule.
     ///
-    /// This replaces the whole configuration: options that you omit return to their defaults. The files must exist on
-    /// every control plane machine. Requires an admin token.
+    /// This replaces the whole configuration: options that you omit return to their defaults. The key, credentials and CA
+    /// files must exist on every control plane machine. Requires an admin token.
     #[command(
         after_help = "Example: bulkhead backup target https://s3.example.org/backups --key-file backup.key --credentials-file backup.credentials"
     )]
@@ -68,7 +68,7 @@ pub enum Command {
     },
     /// Show the backup schedule and each account's latest backup.
     ///
-    /// With an account or --stored, lists every backup in the target instead.
+    /// With an account, lists all of that account's backups instead. With --stored, lists every backup in the target.
     #[command(after_help = "Example: bulkhead backup list team-a")]
     List {
         /// Account name, email address or id.

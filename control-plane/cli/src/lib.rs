@@ -174,7 +174,7 @@ enum Command {
     Audit(audit::Audit),
     /// Report storage, requests and traffic by account.
     ///
-    /// Byte-hours measure storage over time: 1 GiB stored for 2 hours counts as 2 GiB. Stored bytes, objects, old versions and
+    /// Byte-hours measure storage over time: 1 GiB stored for 2 hours is 2 GiB-hours. Stored bytes, objects, old versions and
     /// unfinished uploads are counted at the end of each period.
     #[command(after_help = "Example: bulkhead usage --from 2026-12-01 --top bytes-out")]
     Usage(usage::Usage),

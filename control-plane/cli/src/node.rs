@@ -68,7 +68,7 @@ pub enum Command {
     /// The control plane uses this command to restart itself during a rollout.
     #[command(hide = true, after_help = "Example: bulkhead node switch run control-plane-1 builds/0.1.0+3f2a8c91d0be")]
     Switch {
-        /// Directory containing the run files.
+        /// Directory containing the files that record each process's PID and command line.
         run: PathBuf,
         /// Name of the process.
         name: String,

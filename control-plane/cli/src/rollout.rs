@@ -49,7 +49,7 @@ pub enum Command {
         /// Seconds to monitor each wave before starting the next.
         #[arg(long, default_value_t = WAVE_SECONDS)]
         bake_seconds: u64,
-        /// Number of writes, reads, listings and deletions that each wave must serve.
+        /// Number of requests of each kind (write, read, list and delete) that a wave must serve.
         ///
         /// The control plane sends synthetic requests if tenant traffic is too low.
         #[arg(long, default_value_t = WAVE_REQUESTS)]

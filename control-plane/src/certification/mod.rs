@@ -26,7 +26,7 @@ use std::path::PathBuf;
 /// The only blueprint that the configuration can exempt from certificates: its cells hold no real data.
 pub const WAIVABLE: &str = "dev";
 
-/// The certificates without which cells take no accounts.
+/// Load test certification. A cell needs a signed certificate before it accepts accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CertificationConfig {

@@ -51,7 +51,7 @@ pub struct Diff {
 
 #[derive(Debug, Args)]
 pub struct MakeReport {
-    /// Results file: trace.json from `certify`, or the JSON output of `load`
+    /// Results file: trace.json from `certify`, or the JSON output of `load` or `overload`
     results: PathBuf,
     /// The HTML file to write
     #[arg(long, default_value = "report.html")]

@@ -32,7 +32,7 @@ const LENGTHS: std::ops::RangeInclusive<u64> = 1..=16 << 20;
 pub struct Corrupt {
     #[command(flatten)]
     service: Service,
-    /// Number of bits to flip in each part of the test
+    /// Number of bits to flip in each of three places: a running node's chunks, a stopped node's chunks and a node's index
     #[arg(long, default_value_t = 1_000)]
     bits: u64,
     /// Total size of the objects written first
@@ -41,7 +41,7 @@ pub struct Corrupt {
     /// Seed for object lengths, flipped bits and the choice of nodes
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Run only the first part, with little data and without waiting for a full scrub
+    /// Corrupt only a running node's chunks, with little data and without waiting for a full scrub
     #[arg(long)]
     short: bool,
 }

@@ -49,10 +49,10 @@ pub struct Overload {
     /// p99 latency objective in milliseconds; doubled during overload
     #[arg(long, default_value_t = OVERLOAD_P99_MS)]
     slo_p99_ms: f64,
-    /// Required goodput under overload, in percent of the highest load
+    /// Required rate of successful requests under overload, in percent of the highest load that meets the latency objective
     #[arg(long, default_value_t = 90.0)]
     goodput_percent: f64,
-    /// Seconds after which the objective must be met again
+    /// Seconds allowed for latency to meet the objective again after the overload ends
     #[arg(long, default_value_t = 10)]
     recovery_seconds: u32,
     /// Report results without enforcing limits

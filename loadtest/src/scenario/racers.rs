@@ -31,7 +31,7 @@ pub struct Racers {
     /// Writers per round
     #[arg(long, default_value_t = 50)]
     pub racers: u64,
-    /// Rounds of each precondition
+    /// Number of rounds for each of the two conditions, If-None-Match and If-Match
     #[arg(long, default_value_t = 10)]
     pub rounds: u64,
     /// Kill the cell's leader in the middle of every round and restart it afterwards

@@ -60,7 +60,7 @@ pub struct SlowClients {
     /// Number of clients that never read the response
     #[arg(long, default_value_t = 500)]
     deaf: usize,
-    /// Seconds to measure before and after the slow clients are connected
+    /// Seconds to measure before the slow clients connect, and again after they disconnect
     #[arg(long, default_value_t = 8)]
     seconds: u64,
     /// Seconds over which the slow clients arrive

@@ -35,13 +35,13 @@ use std::{
     time::Duration,
 };
 
-/// Each node of a cell is a process of this machine.
+/// Runs the nodes of new cells as processes on this machine.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LocalConfig {
     /// Directory containing one subdirectory per cell.
     pub dir: PathBuf,
-    /// Directory containing one run file per process.
+    /// Directory for the files that record each process's PID and command line.
     pub run: PathBuf,
     /// Directory containing the `bulkhead-cell` binary.
     pub binaries: PathBuf,
@@ -56,7 +56,7 @@ pub struct LocalConfig {
     /// Base domains for virtual-host style requests.
     #[serde(default)]
     pub domains: Vec<String>,
-    /// Copied to the `[telemetry]` table of nodes.
+    /// OTLP/HTTP endpoint that receives traces from the nodes of new cells.
     #[serde(default)]
     pub otlp_endpoint: Option<String>,
 }

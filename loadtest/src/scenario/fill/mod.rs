@@ -37,7 +37,7 @@ pub struct Fill {
     /// Capacity of the cell in bytes
     #[arg(long, value_parser = parse_size, default_value = "48MiB")]
     bytes: u64,
-    /// Size of each node's disk, including the reserve of 1 GiB and an extent of 64 MiB
+    /// Size of each node's disk, including about 1.1 GiB that the node keeps free
     #[arg(long, value_parser = parse_size, default_value = "1792MiB")]
     disk: u64,
     /// Seed for object lengths and the choice of deleted objects
