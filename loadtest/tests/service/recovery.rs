@@ -176,7 +176,8 @@ async fn check(
                 Outcome::Refused(refusal) => refusal.code,
                 other => format!("{:?}", other.map(drop).required("a refusal")),
             };
-            last.insert(code) != "ServiceUnavailable"
+            // On a slow machine, the new key may take longer to reach the router than a request waits for it.
+            !matches!(last.insert(code).as_str(), "ServiceUnavailable" | "InvalidAccessKeyId")
         });
         ensure!(refused.await && last.as_deref() == Some("BucketAlreadyExists"), "{name} for a stranger: {last:?}");
     }

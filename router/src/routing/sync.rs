@@ -78,8 +78,8 @@ impl Sync {
         }
     }
 
-    /// One call to the control plane: for the whole table if that is due, else for the next changes. Returns whether it
-    /// answered.
+    /// One call to the control plane: for the whole table if that is due, else for the next changes. Returns whether the
+    /// table is now current.
     async fn step(&self, refetch_at: &mut Instant) -> Result<bool, SyncError> {
         self.fleet.may_follow()?;
         let now = self.env.clock.now();
@@ -98,9 +98,10 @@ impl Sync {
                 let changes: Changes = changes?;
                 if changes.reset {
                     *refetch_at = now;
+                    self.table.heard(false);
                 }
                 self.table.apply(changes.changes);
-                return Ok(true);
+                return Ok(!changes.reset);
             }
             () = self.table.refetch_asked() => *refetch_at = now,
             () = tokio::time::sleep_until(*refetch_at) => {}

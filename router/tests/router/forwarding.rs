@@ -274,3 +274,11 @@ async fn a_stopping_router_lets_the_upload_in_flight_end() {
     let (response, stopped) = tokio::join!(upload, stop);
     assert_eq!((response.status(), response.body().len(), stopped), (StatusCode::OK, 200_000, true));
 }
+
+#[tokio::test]
+async fn an_unknown_key_is_not_called_invalid_while_the_table_is_being_replaced() {
+    let fleet = Fleet::start(1).await;
+    fleet.control_plane.reset().await;
+    let answer = send_as("BKNEWKEYNEWKEYNEWKEY", fleet.router.s3(), Method::GET, "/", full("")).await;
+    assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE, "{}", text(&answer));
+}

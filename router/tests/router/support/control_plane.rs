@@ -26,6 +26,9 @@ struct Published {
     changes: Vec<Versioned>,
     /// Always answers the table as JSON, like builds older than the binary form.
     is_old: bool,
+    /// The feed tells routers to fetch the whole table, and that request is never answered.
+    is_reset: bool,
+    is_fetching: bool,
 }
 
 type Shared = Arc<watch::Sender<Published>>;
@@ -69,12 +72,22 @@ impl ControlPlane {
         });
     }
 
+    /// Resets the feed, and returns once a router is waiting for the whole table.
+    pub async fn reset(&self) {
+        self.published.send_modify(|published| published.is_reset = true);
+        self.published.subscribe().wait_for(|published| published.is_fetching).await.expect("the sender lives");
+    }
+
     pub async fn stop(self) {
         self.running.stop().await;
     }
 }
 
 async fn full(State(published): State<Shared>, headers: HeaderMap) -> Response {
+    if published.borrow().is_reset {
+        published.send_modify(|published| published.is_fetching = true);
+        return std::future::pending().await;
+    }
     let published = published.borrow();
     let accepts = |accepted: &HeaderValue| accepted.as_bytes() == binary::CONTENT_TYPE.as_bytes();
     if published.is_old || !headers.get_all(header::ACCEPT).iter().any(accepts) {
@@ -87,8 +100,9 @@ async fn full(State(published): State<Shared>, headers: HeaderMap) -> Response {
 async fn changes(State(published): State<Shared>, Query(query): Query<HashMap<String, u64>>) -> Json<Changes> {
     let after = query.get("after").copied().unwrap_or_default();
     let mut published = published.subscribe();
-    let is_new = |published: &Published| published.changes.iter().any(|change| change.version > after);
+    let is_new =
+        |published: &Published| published.is_reset || published.changes.iter().any(|change| change.version > after);
     let published = published.wait_for(is_new).await.expect("the control plane lives");
     let changes = published.changes.iter().filter(|change| change.version > after).cloned().collect();
-    Json(Changes { reset: false, changes })
+    Json(Changes { reset: published.is_reset, changes })
 }
