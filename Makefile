@@ -43,16 +43,16 @@ test: needs ## run every test that needs no outside tool: unit tests, the simula
 unit: ## run the unit tests of one crate (CRATE=cell-s3)
 	cargo test -p bulkhead -p bulkhead-$(CRATE) --lib
 
-test-clients: needs ## run the tests with boto3, aws-cli, Terraform and other clients, and the tests of disasters; installs most clients
+test-clients: needs ## run the tests with boto3, aws-cli, Terraform and other clients, the disaster tests and the guides; installs most clients
 	@.ci/needs clients
 	@.ci/no-skips .ci/test clients
 
-test-package: build ## package this build, and install it in a clean system in every way; needs root
+test-package: build ## package this build, and test each installation method on a clean system; needs root
 	@.ci/needs clients
 	@PACKAGE_PROFILE=dev deploy/package/build $(CARGO_TARGET_DIR)/package-dev
 	@.ci/no-skips deploy/package/test $(CARGO_TARGET_DIR)/package-dev --uncertified package archive source container units mistakes three
 
-release-check: package ## install the optimised package in every way, and run fleets of three and nine hosts; run it after changes to packaging, hosts or rollouts
+release-check: package ## test each installation method with the optimised package, and run fleets of three and nine hosts; run it after changes to packaging, hosts or rollouts
 	@.ci/needs clients
 	@.ci/no-skips deploy/package/test $(CARGO_TARGET_DIR)/package --uncertified
 
@@ -107,7 +107,7 @@ sim: needs ## simulate a cell, routers and clients for a range of seeds; stop at
 sim-fleet: needs ## simulate a whole fleet with an operator; shrink the first seed that fails (SEEDS=100 FIRST=1, or RUN='SEED STEP...')
 	cargo test --workspace --test sim -- fleet $(if $(RUN),run $(RUN),seeds --first $(FIRST) --count $(SEEDS))
 
-runbooks: build ## make ten faults that operators meet on a private cluster; `bulkhead health` must name each within ten seconds, and its runbook must end it
+runbooks: build ## inject ten common faults into a private cluster; `bulkhead health` must report each within ten seconds, and its runbook must fix it
 	@$(LOADTEST) runbooks --private-cluster
 
 crash: build ## kill nodes at random moments and at named points of the code, then cut power, on private clusters; verify every object (ROUNDS=10 SEED=1)
@@ -129,7 +129,7 @@ moves: build ## move an account 50 times under load, then with crashes at each s
 rewind: build ## damage 30% of a million objects, rewind their account to the moment before, and verify every object (SEED=1)
 	@$(LOADTEST) rewind --private-cluster --seed $(SEED)
 
-downgrade: build ## roll this build out on the fleet of an earlier commit, write, go back, and verify every object; needs boto3 (COMMIT=75cca00)
+downgrade: build ## roll this build out on the fleet of an earlier commit, write, roll back, and verify every object; needs boto3 (COMMIT=75cca00)
 	@.ci/downgrade $(COMMIT) $(BULKHEAD_BIN_DIR)
 
 fill: build ## fill a cell to its maximum capacity, and its disks to their reserve; 15 minutes; the disks need root (SEED=1)
@@ -150,10 +150,10 @@ fleet: needs ## simulate a year of a fleet with a million accounts; writes plots
 mutants: needs ## plant each bug of testing/mutants/list in a copy of the tree; the named test must catch it
 	@testing/mutants/run
 
-fuzz: needs ## run a fuzzer on the parsers of all bytes from outside, or on one; needs cargo-fuzz (SECONDS=60 TARGET=policies)
+fuzz: needs ## fuzz every parser of external input, or only TARGET; needs cargo-fuzz (SECONDS=60 TARGET=policies)
 	@testing/fuzz/run $(SECONDS) $(TARGET)
 
-package: needs ## build the Debian package and the archive in target/package, for speed; 10 minutes or more
+package: needs ## build the optimised Debian package and archive in target/package; 10 minutes or more
 	@deploy/package/build
 
 clean: ## remove build output; keep DATA
