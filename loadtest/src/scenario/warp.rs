@@ -43,12 +43,16 @@ pub struct Warp {
     /// Duration of the run in seconds
     #[arg(long, default_value_t = 300)]
     duration: u64,
+    /// Relative share of GET requests
     #[arg(long, default_value_t = 45)]
     get_distrib: u32,
+    /// Relative share of HEAD requests
     #[arg(long, default_value_t = 30)]
     stat_distrib: u32,
+    /// Relative share of PUT requests
     #[arg(long, default_value_t = 15)]
     put_distrib: u32,
+    /// Relative share of DELETE requests
     #[arg(long, default_value_t = 10)]
     delete_distrib: u32,
     /// Seed for the operations and keys

@@ -447,7 +447,7 @@ fn what_is_not_a_record_is_refused_with_the_reason() {
     for (bytes, expected) in [
         (&[][..], "an account has no bytes, not even a format version"),
         (&newer, "an account has format version 2; this build reads 1"),
-        (&longer, "an account is followed by 1 bytes that do not belong to it"),
+        (&longer, "an account has 1 unexpected trailing bytes"),
     ] {
         assert_eq!(decode::<Account>(bytes).expect_err("not an account").to_string(), expected);
     }

@@ -158,7 +158,7 @@ async fn rotation_and_tags(root: &Client) {
     let many: Vec<_> = (0..49).map(|n| tag(&n.to_string(), "")).collect();
     for (tags, name, part) in [
         (json!([tag("aws:a", "")]), "Tag", "aws:a"),
-        (json!([tag("d", "1"), tag("d", "2")]), "Tag", "once"),
+        (json!([tag("d", "1"), tag("d", "2")]), "Tag", "unique"),
         (json!([tag("", "")]), "Validation", "1 to 128"),
         (json!(many), "LimitExceeded", "50"),
     ] {

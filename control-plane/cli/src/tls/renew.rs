@@ -299,10 +299,10 @@ mod tests {
         assert_eq!(said, "tls/c1-1.crt: renewed, valid until 2026-06-09\n");
         rig.pass(20);
         let said = rig.renew("ca", "tls", false).expect_err("no later end is possible");
-        assert!(said.contains("the CA in ca/ca.crt expires on 2026-06-09; create another"), "{said}");
+        assert!(said.contains("the CA in ca/ca.crt expires on 2026-06-09; create a new CA"), "{said}");
         rig.pass(20);
         let said = rig.renew("ca", "tls", false).expect_err("the CA has expired");
-        assert!(said.starts_with("the CA in ca/ca.crt expired on 2026-06-09; create another"), "{said}");
+        assert!(said.starts_with("the CA in ca/ca.crt expired on 2026-06-09; create a new CA"), "{said}");
     }
 
     #[test]

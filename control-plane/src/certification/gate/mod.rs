@@ -39,7 +39,7 @@ pub enum GateError {
     #[error("the certificate is not valid: {0}")]
     Refused(#[from] certificate::Refusal),
     #[error(
-        "its certificate is for build {found}, but its nodes run {running}, which is not yet certified for this \
+        "its certificate is for another build, {found}; its nodes run {running}, which is not yet certified for this \
          blueprint; run `bulkhead rollout start --build {running}` or `bulkhead cell stamp`"
     )]
     UntriedBuild { found: String, running: String },

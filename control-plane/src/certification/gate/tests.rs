@@ -119,7 +119,7 @@ fn a_proven_build_opens_a_cell_that_was_certified_with_another() {
     assert_eq!(judge(Statement { build: "0.2.0".into(), ..good() }, false), Ok(()), "it was tried with it itself");
     let untried = judge(good(), false).expect_err("nobody tried it");
     assert!(
-        untried.contains("is for build 0.1.0,") && untried.contains("0.2.0, which is not yet certified"),
+        untried.contains("is for another build, 0.1.0;") && untried.contains("0.2.0, which is not yet certified"),
         "{untried}"
     );
     // A proof is about the build only.

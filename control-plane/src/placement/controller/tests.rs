@@ -147,7 +147,8 @@ async fn a_cell_that_runs_another_build_is_closed_until_a_cell_is_certified_with
     holds(&world, 0).await;
     follow.pass().await.expect("readable");
     let closed = world.record("c1").state;
-    let is_why = |why: &str| why.contains("is for build 0.1.0,") && why.contains("0.2.0, which is not yet certified");
+    let is_why =
+        |why: &str| why.contains("is for another build, 0.1.0;") && why.contains("0.2.0, which is not yet certified");
     assert!(matches!(&closed, CellState::Closed { by: ClosedBy::Certificate { why } } if is_why(why)), "{closed:?}");
     let (status, refused) = create(&world, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
@@ -173,7 +174,7 @@ async fn a_cell_that_was_not_looked_at_yet_is_before_an_account_goes_there() {
     world.cell.lock().build = Some("0.2.0".into());
     let (status, refused) = create(&world, 1).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(refused["message"].as_str().is_some_and(|why| why.contains("is for build 0.1.0,")), "{refused}");
+    assert!(refused["message"].as_str().is_some_and(|why| why.contains("is for another build, 0.1.0;")), "{refused}");
 }
 
 #[tokio::test]

@@ -154,7 +154,7 @@ async fn a_member_is_who_it_says_it_is() {
     let mut stranger = cluster.node(other).member.clone();
     stranger.node = NodeId(5);
     let refused = cluster.node(leader.0).replica.add_learner(&stranger).await;
-    assert!(refused.is_err_and(|error| error.to_string().contains("node 4 answers")));
+    assert!(refused.is_err_and(|error| error.to_string().contains("found node 4")));
     let known = cluster.node(leader.0 % 3 + 1).member.clone();
     cluster.node(leader.0).replica.add_learner(&known).await.expect("it is a member");
     cluster.stop().await;
