@@ -91,6 +91,7 @@ def init(fleet, command):
     fleet.say(f"{len(joins)} more have joined")
     assert process.wait() == 0, log.read_text()
     fleet.say("the control plane has three nodes, and the cell is certified")
+    fleet.hosts[0].run("bulkhead cell certificate c1 >/tmp/c1.json && bulkhead cell certify c1 --certificate /tmp/c1.json")
     if os.environ.get("VERBOSE"):
         print(log.read_text())
     return joins

@@ -21,8 +21,9 @@ use std::path::PathBuf;
 pub enum Command {
     /// Prepare an empty control plane to create a new fleet.
     ///
-    /// The fleet is created the next time that the control plane starts, as with `--new-fleet`. The control plane does
-    /// not need to be running.
+    /// The fleet is created the next time that the control plane starts.
+    ///
+    /// The control plane does not need to be running.
     #[command(after_help = "Example: bulkhead control-plane begin /etc/bulkhead/control-plane.toml")]
     Begin {
         /// Configuration file of the control plane node.

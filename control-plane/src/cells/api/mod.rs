@@ -357,6 +357,7 @@ fn shown(cx: &Context, id: CellId, record: record::Cell) -> Cell {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
 mod tests {
     use crate::testing::World;
     use http::{Method, StatusCode};
