@@ -6,7 +6,7 @@ use bulkhead_fuzzing::Target;
 use std::sync::LazyLock;
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
-    let all: [&[Target]; 15] = [
+    let all: [&[Target]; 16] = [
         &bulkhead_archive::fuzz::TARGETS,
         &bulkhead_cell_chunks::fuzz::TARGETS,
         &bulkhead_cell_index::fuzz::TARGETS,
@@ -16,6 +16,7 @@ static TARGET: LazyLock<Target> = LazyLock::new(|| {
         &bulkhead_cli::fuzz::TARGETS,
         &bulkhead_control_plane::fuzz::TARGETS,
         &bulkhead_model::fuzz::TARGETS,
+        &bulkhead_oidc::fuzz::TARGETS,
         &bulkhead_pieces::fuzz::TARGETS,
         &bulkhead_policy::fuzz::TARGETS,
         &bulkhead_replica::fuzz::TARGETS,

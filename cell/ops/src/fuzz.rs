@@ -2,10 +2,9 @@
 
 use crate::{identities, issuers};
 
-pub const TARGETS: [bulkhead_fuzzing::Target; 5] = [
-    ("identity_tokens", issuers::fuzz::tokens),
-    ("issuer_keys", issuers::fuzz::issuer_keys),
+pub const TARGETS: [bulkhead_fuzzing::Target; 4] = [
     ("queue_values", crate::sqs::fuzz),
+    ("session_tags", issuers::fuzz),
     ("session_tokens", identities::sessions::fuzz),
     ("sns_attributes", crate::sns::fuzz),
 ];

@@ -12,7 +12,7 @@ use bulkhead_cell_index::identity::IdentityProvider;
 use bulkhead_cell_ops::{
     OpError,
     identities::providers::{provider_arn, provider_name},
-    issuers::{Token, TokenError},
+    issuers::{Token, TokenError, session_tags},
 };
 use bulkhead_model::AccountId;
 use bulkhead_policy::{Caller, WebIdentity};
@@ -46,7 +46,7 @@ impl S3Api {
             }
         })?;
         self.issuers.verify(account, &token, cx.deadline).await?;
-        cx.token_tags = Some(token.claims.session_tags()?);
+        cx.token_tags = Some(session_tags(&token.claims)?);
 
         let mut claims: Vec<_> = token.claims.texts().map(|(name, values)| (name.to_owned(), values)).collect();
         // As in STS: `aud` is for whom the token was issued, and `oaud` what it calls `aud`.

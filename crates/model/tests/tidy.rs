@@ -11,10 +11,10 @@ use std::{
 const FILE_LINES_MAX: usize = 600;
 
 /// The libraries that every server may use.
-const SHARED: &str = "fuzzing model s3 policy service replica moves md5 pieces";
+const SHARED: &str = "fuzzing model s3 policy service replica moves md5 pieces oidc";
 
 /// The directory of each crate, and the crates of the workspace that it may depend on, in its tests too.
-const CRATES: [(&str, &[&str]); 26] = [
+const CRATES: [(&str, &[&str]); 27] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
     ("crates/md5", &[]),
@@ -23,6 +23,7 @@ const CRATES: [(&str, &[&str]); 26] = [
     ("crates/policy", &["fuzzing model s3"]),
     ("crates/service", &["fuzzing model"]),
     ("crates/replica", &["fuzzing model service"]),
+    ("crates/oidc", &["fuzzing model service"]),
     ("crates/moves", &["model service"]),
     ("crates/s3-client", &["model service"]),
     ("crates/archive", &["fuzzing model service pieces s3-client"]),
@@ -36,7 +37,7 @@ const CRATES: [(&str, &[&str]); 26] = [
     ("cell/jobs", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops"]),
     ("cell/admin", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs"]),
     ("cell", &[SHARED, CELL]),
-    ("control-plane", &["fuzzing model service replica moves s3-client"]),
+    ("control-plane", &["fuzzing model service replica moves s3-client oidc"]),
     ("control-plane/cli", &["fuzzing model service replica moves control-plane archive"]),
     ("loadtest", &["model"]),
     // Only chooses which of them to be.

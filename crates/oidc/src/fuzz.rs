@@ -4,6 +4,8 @@ use super::{Token, keys::IssuerKeys};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bulkhead_model::Timestamp;
 
+pub const TARGETS: [bulkhead_fuzzing::Target; 2] = [("identity_tokens", tokens), ("issuer_keys", issuer_keys)];
+
 const NOW: Timestamp = Timestamp(1_000_000_000);
 
 /// Takes header, claims and signature, each on a line and not encoded yet, since no mutation would get behind the encoding.
@@ -14,7 +16,6 @@ pub fn tokens(input: &[u8]) {
     let Ok(token) = Token::parse(&text) else { return };
     assert_eq!(format!("{}.{}", token.signed, BASE64.encode(&token.signature)), text);
     let claims = &token.claims;
-    let _ = claims.session_tags().map(|tags| tags.inherit(&Default::default()).is_ok());
     assert!(claims.audience_among(&[]).is_err() && !claims.subject.is_empty());
     assert!(claims.texts().all(|(_, texts)| !texts.is_empty()));
     let _ = (claims.check_time(NOW), claims.check_time(Timestamp(0)), claims.check_time(Timestamp(u64::MAX)));
@@ -29,4 +30,9 @@ pub fn issuer_keys(input: &[u8]) {
     assert!(!is_valid || keys.has_key_of(&token));
     let another = Token { signed: format!("{}A", token.signed), ..token };
     assert!(!keys.verify(&another), "any text will do");
+}
+
+#[test]
+fn no_token_and_no_key_set_breaks_its_parser() {
+    bulkhead_fuzzing::replay(&TARGETS);
 }

@@ -1,8 +1,10 @@
 //! The keys of an issuer (a JSON Web Key Set), and the signatures that they verify.
 
-use super::token::{Algorithm, Token};
+use crate::{
+    limits::ISSUER_KEYS_MAX,
+    token::{Algorithm, Token},
+};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
-use bulkhead_cell_limits::identity_providers::ISSUER_KEYS_MAX;
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384,
     RSA_PKCS1_2048_8192_SHA512, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,

@@ -1,8 +1,10 @@
 //! Fetches the keys of an issuer: its discovery document names where they are.
 
-use super::{TokenError, host_among, keys::IssuerKeys};
-use bulkhead_cell_limits::identity_providers::{ISSUER_DOCUMENT_BYTES_MAX, ISSUER_HEAD_BYTES_MAX};
-use bulkhead_model::settings::Hosts;
+use crate::{
+    AllowedHosts, TokenError,
+    keys::IssuerKeys,
+    limits::{ISSUER_DOCUMENT_BYTES_MAX, ISSUER_HEAD_BYTES_MAX},
+};
 use bulkhead_service::{
     Env,
     buffers::Buffers,
@@ -33,7 +35,7 @@ struct Discovery {
 ///
 /// # Errors
 /// What the issuer answers, or why it cannot be asked.
-pub async fn keys(env: &Env, hosts: &Hosts, issuer: &str) -> Result<IssuerKeys, TokenError> {
+pub async fn keys(env: &Env, hosts: &AllowedHosts, issuer: &str) -> Result<IssuerKeys, TokenError> {
     let pool = pool_for(env, issuer).await?;
     let base = issuer.trim_end_matches('/');
     let url = format!("{base}/.well-known/openid-configuration");
@@ -42,7 +44,7 @@ pub async fn keys(env: &Env, hosts: &Hosts, issuer: &str) -> Result<IssuerKeys, 
     if found.issuer != issuer {
         return Err(unusable(&url, format_args!("belongs to another issuer, {}", found.issuer)));
     }
-    match host_among(hosts, &found.jwks_uri) {
+    match hosts.check(&found.jwks_uri) {
         Ok(()) if issuer.starts_with("https://") => keys_at(&pool, hosts, &found.jwks_uri).await,
         Ok(()) => keys_at(&pool_for(env, &found.jwks_uri).await?, hosts, &found.jwks_uri).await,
         // By default, each Kubernetes API server puts its own IP address in `jwks_uri`, but also serves the keys at the issuer's URL.
@@ -66,13 +68,13 @@ async fn pool_for(env: &Env, url: &str) -> Result<Pool<client::Body>, TokenError
     Ok(Pool::new(Connector::outside(tls), Some(Buffers::all_of(ISSUER_HEAD_BYTES_MAX))))
 }
 
-async fn keys_at(pool: &Pool<client::Body>, hosts: &Hosts, url: &str) -> Result<IssuerKeys, TokenError> {
+async fn keys_at(pool: &Pool<client::Body>, hosts: &AllowedHosts, url: &str) -> Result<IssuerKeys, TokenError> {
     let document = get(pool, hosts, url).await?;
     IssuerKeys::parse(&document).map_err(|why| unusable(url, format_args!("has no usable keys: {why}")))
 }
 
-async fn get(pool: &Pool<client::Body>, hosts: &Hosts, url: &str) -> Result<Bytes, TokenError> {
-    host_among(hosts, url)?;
+async fn get(pool: &Pool<client::Body>, hosts: &AllowedHosts, url: &str) -> Result<Bytes, TokenError> {
+    hosts.check(url)?;
     let wrong = || unusable(url, format_args!("is not a valid URL"));
     let mut request = Request::new(client::full(Bytes::new()));
     *request.uri_mut() = url.parse::<Uri>().map_err(|_| wrong())?;

@@ -1,73 +1,34 @@
-//! Identity providers: checks their tokens with keys that are fetched from them, and kept.
+//! Verifies signatures with keys that are fetched from issuers and cached.
 //!
-//! Accounts name the providers, so their issuers may be slow, broken or hostile. A node asks only hosts that the operator allows. Keys are kept for
-//! each account by itself: whatever its issuers do, others neither wait for them nor lose keys. Everything has a bound in [`bulkhead_cell_limits`].
+//! Tenants choose their issuers, which may therefore be slow, broken or hostile. Keys are cached separately for each
+//! account, so that one account's issuers cannot delay another account or evict its keys.
 
-mod fetch;
-#[cfg(any(test, fuzzing))]
-pub mod fuzz;
-mod keys;
-mod token;
-
-pub use token::{Claims, Token};
-
-use bulkhead_cell_limits::identity_providers::{
-    ISSUER_FETCH_EVERY, ISSUER_FETCH_TIMEOUT, ISSUER_FETCHES_MAX, ISSUER_FETCHES_PER_ACCOUNT_MAX, ISSUER_KEYS_FRESH,
-    ISSUER_KEYS_OLD, ISSUER_WAITING_MAX, ISSUERS_KEPT_MAX, ISSUERS_KEPT_PER_ACCOUNT_MAX,
+use crate::{
+    AllowedHosts, Token, TokenError, fetch,
+    keys::IssuerKeys,
+    limits::{
+        ISSUER_FETCH_EVERY, ISSUER_FETCH_TIMEOUT, ISSUER_FETCHES_MAX, ISSUER_FETCHES_PER_ACCOUNT_MAX,
+        ISSUER_KEYS_FRESH, ISSUER_KEYS_OLD, ISSUER_WAITING_MAX, ISSUERS_KEPT_MAX, ISSUERS_KEPT_PER_ACCOUNT_MAX,
+    },
 };
-use bulkhead_model::{
-    AccountId,
-    settings::{Host, Hosts, IDENTITY_PROVIDERS},
-};
-use bulkhead_service::{Env, settings::Live};
+use bulkhead_model::AccountId;
+use bulkhead_service::Env;
 use futures::{
     FutureExt as _,
     future::{BoxFuture, Shared},
 };
-use keys::IssuerKeys;
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Why a token is refused. The texts are for clients.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TokenError {
-    #[error("{0}")]
-    Invalid(String),
-    #[error("Token expired: it was valid until {0}.")]
-    Expired(String),
-    /// The issuer's keys cannot be had at the moment.
-    #[error("{0}")]
-    Unreachable(String),
-}
-
-/// Checks that the URL is at one of the hosts that the operator allows.
-///
-/// # Errors
-/// Names the host and the setting.
-pub fn host_among(hosts: &Hosts, url: &str) -> Result<(), TokenError> {
-    let Some(host) = Host::of(url) else {
-        return Err(TokenError::Invalid(format!("{url} must begin with https:// followed by a host name.")));
-    };
-    if hosts.contains(&host) {
-        return Ok(());
-    }
-    let setting = IDENTITY_PROVIDERS.name;
-    let message = format!(
-        "Fetching identity provider keys from {host} is not allowed. An operator can allow it with `bulkhead setting set {setting}`."
-    );
-    Err(TokenError::Invalid(message))
-}
-
 /// The keys of issuers, by the account that names the issuer.
-pub struct Issuers {
+pub struct Verifier {
     env: Env,
-    settings: Live,
     kept: Arc<Mutex<HashMap<Named, Issuer>>>,
 }
 
-/// An account, and the URL of an issuer.
-type Named = (AccountId, String);
+/// An account (`None` for the operators' issuer), and the URL of an issuer.
+type Named = (Option<AccountId>, String);
 
 /// What is known of an issuer.
 struct Issuer {
@@ -88,21 +49,27 @@ enum Step {
     Wait(Fetch),
 }
 
-impl Issuers {
-    pub fn new(env: Env, settings: Live) -> Self {
-        Self { env, settings, kept: Arc::default() }
+impl Verifier {
+    pub fn new(env: Env) -> Self {
+        Self { env, kept: Arc::default() }
     }
 
-    /// Verifies the signature of a token whose issuer the account names. Fetches the issuer's keys if they are not known.
+    /// Verifies the signature of a token whose issuer is trusted by `account`, or by the operators if that is `None`.
+    /// Fetches the issuer's keys if they are not cached.
     ///
     /// # Errors
     /// [`TokenError`]; `Unreachable` if the keys are not there before `deadline`.
-    pub async fn verify(&self, account: AccountId, token: &Token, deadline: Instant) -> Result<(), TokenError> {
+    pub async fn verify(
+        &self,
+        account: Option<AccountId>,
+        hosts: &AllowedHosts,
+        token: &Token,
+        deadline: Instant,
+    ) -> Result<(), TokenError> {
         let issuer = &token.claims.issuer;
-        let hosts = self.settings.hosts(&IDENTITY_PROVIDERS);
-        host_among(&hosts, issuer)?;
+        hosts.check(issuer)?;
         loop {
-            let fetch = match self.step((account, issuer.clone()), &hosts, token)? {
+            let fetch = match self.step((account, issuer.clone()), hosts, token)? {
                 Step::Verify(keys) if keys.verify(token) => return Ok(()),
                 Step::Verify(_) => {
                     return Err(TokenError::Invalid("The ID token provided has an invalid signature.".into()));
@@ -117,7 +84,7 @@ impl Issuers {
     }
 
     /// Decides about a token, and begins a fetch if one is needed and there is room for it.
-    fn step(&self, named: Named, hosts: &Hosts, token: &Token) -> Result<Step, TokenError> {
+    fn step(&self, named: Named, hosts: &AllowedHosts, token: &Token) -> Result<Step, TokenError> {
         let (now, mut kept) = (self.env.clock.now(), self.kept.lock());
         if let Some(issuer) = kept.get_mut(&named) {
             issuer.used = now;
@@ -135,13 +102,14 @@ impl Issuers {
     }
 
     /// Fetches in a task of its own, so that it ends even if nobody waits any more.
-    fn fetch(&self, named: Named, hosts: Hosts) -> Fetch {
+    fn fetch(&self, named: Named, hosts: AllowedHosts) -> Fetch {
         let (env, kept) = (self.env.clone(), Arc::clone(&self.kept));
         let work = async move {
             let fetched = timeout(ISSUER_FETCH_TIMEOUT, fetch::keys(&env, &hosts, &named.1)).await;
             let fetched = fetched.unwrap_or_else(|_| Err(late(&named.1)));
             if let Err(error) = &fetched {
-                tracing::info!(account = %named.0, issuer = named.1, %error, "the keys of an identity provider were not fetched");
+                let account = named.0.map(tracing::field::display);
+                tracing::info!(account, issuer = named.1, %error, "the keys of an identity provider were not fetched");
             }
             if let Some(issuer) = kept.lock().get_mut(&named) {
                 issuer.take(fetched, env.clock.now());

@@ -3,6 +3,10 @@
 #![expect(clippy::disallowed_methods, reason = "the macro `json!` unwraps what cannot fail")]
 
 use super::*;
+use crate::{
+    Claims,
+    limits::{ISSUER_DOCUMENT_BYTES_MAX, TOKEN_SKEW_SECONDS_MAX},
+};
 use axum::{
     Router,
     http::{StatusCode, header},
@@ -10,10 +14,9 @@ use axum::{
     routing::get,
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
-use bulkhead_cell_limits::identity_providers::{ISSUER_DOCUMENT_BYTES_MAX, TOKEN_SKEW_SECONDS_MAX};
 use bulkhead_model::{
     Timestamp,
-    settings::{Rule, SettingValue, Settings, Value},
+    settings::{Hosts, IDENTITY_PROVIDERS},
 };
 use ring::{
     rand::SystemRandom,
@@ -21,7 +24,6 @@ use ring::{
 };
 use serde_json::json;
 use std::{
-    collections::BTreeMap,
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
@@ -142,7 +144,7 @@ fn only_the_key_that_a_token_names_verifies_it() {
         );
         IssuerKeys::parse(document.as_bytes()).expect("keys")
     };
-    let token = parsed(include_str!("token.txt").trim_end());
+    let token = parsed(include_str!("../token.txt").trim_end());
     assert!(rsa("").verify(&token) && rsa(r#","alg":"RS256""#).verify(&token));
     assert!(!rsa(r#","alg":"RS512""#).has_key_of(&token) && !rsa(r#","use":"enc""#).has_key_of(&token));
     let other = Token { claims: token.claims.clone(), signed: token.signed.replace("ImEi", "ImIi"), ..token };
@@ -179,7 +181,7 @@ fn an_issuer_is_asked_rarely_and_its_last_keys_outlive_a_failure() {
 fn an_account_takes_no_room_from_others() {
     let now = bulkhead_service::env::Clock::system().now();
     let named =
-        |account: u64, n: usize| (AccountId::new(AccountId::FIRST + account).expect("in range"), format!("{n}"));
+        |account: u64, n: usize| (Some(AccountId::new(AccountId::FIRST + account).expect("in range")), format!("{n}"));
     let idle =
         |age: usize| Issuer { keys: None, tried: None, fetch: None, used: now + Duration::from_secs(age as u64) };
     let mut kept: HashMap<_, _> = (0..ISSUERS_KEPT_PER_ACCOUNT_MAX).map(|n| (named(0, n), idle(n + 1))).collect();
@@ -208,7 +210,7 @@ enum Mood {
 struct Server {
     url: String,
     asked: Arc<AtomicUsize>,
-    issuers: Issuers,
+    verifier: Verifier,
 }
 
 impl Server {
@@ -235,21 +237,15 @@ impl Server {
             .route("/keys", get(move || async move { keys }));
         let env = Env::for_tests(1);
         env.tasks.spawn("issuer", async move { axum::serve(listener, routes).await.expect("it serves") });
-        Self { issuers: Issuers::new(env, allowing(&url)), url, asked }
+        Self { verifier: Verifier::new(env), url, asked }
     }
 
     async fn verify(&self, token: &str) -> Result<(), TokenError> {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
-        let deadline = self.issuers.env.clock.now() + Duration::from_secs(60);
-        self.issuers.verify(account, &parsed(token), deadline).await
+        let deadline = self.verifier.env.clock.now() + Duration::from_secs(60);
+        let hosts = AllowedHosts::Listed(Hosts::parse(&self.url).expect("a host"));
+        self.verifier.verify(Some(account), &hosts, &parsed(token), deadline).await
     }
-}
-
-fn allowing(hosts: &str) -> Live {
-    let rule = Rule { fleet: Some(SettingValue::everyone(Value::from(hosts))), cells: BTreeMap::new() };
-    let live = Live::default();
-    live.take(Settings { version: 1, rules: [(IDENTITY_PROVIDERS.name.to_owned(), rule)].into() }).expect("valid");
-    live
 }
 
 #[tokio::test]
@@ -287,7 +283,7 @@ async fn an_issuer_that_answers_wrongly_is_refused_with_the_reason() {
 async fn an_issuer_that_does_not_answer_holds_nobody_for_long() {
     let signer = Signer::new("one");
     let server = Server::start(&signer, Mood::Silent).await;
-    let (token, clock) = (signer.token(&server.url, json!({})), server.issuers.env.clock.clone());
+    let (token, clock) = (signer.token(&server.url, json!({})), server.verifier.env.clock.clone());
     let begun = clock.now();
     assert!(matches!(server.verify(&token).await, Err(TokenError::Unreachable(_))));
     assert_eq!(clock.now().duration_since(begun).as_secs(), ISSUER_FETCH_TIMEOUT.as_secs());

@@ -1,10 +1,10 @@
 //! Tokens of identity providers (JSON Web Tokens): read, and checked for all but the signature.
 
-use super::TokenError;
-use crate::identities::attributes::SessionTags;
+use crate::{
+    TokenError,
+    limits::{IDENTITY_TOKEN_BYTES_MAX, TOKEN_SKEW_SECONDS_MAX},
+};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
-use bulkhead_cell_index::date;
-use bulkhead_cell_limits::identity_providers::{IDENTITY_TOKEN_BYTES_MAX, TOKEN_SKEW_SECONDS_MAX};
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
@@ -168,13 +168,14 @@ impl Claims {
         found.map(String::as_str).ok_or_else(wrong)
     }
 
-    /// The session tags and the source identity in the token.
-    ///
-    /// # Errors
-    /// When one of their claims is malformed.
-    pub fn session_tags(&self) -> Result<SessionTags, TokenError> {
-        let why = "The session tags or the source identity in the ID token are malformed. Each must have exactly one string value.";
-        SessionTags::of_claims(&self.all).ok_or_else(|| TokenError::Invalid(why.into()))
+    /// All claims, as the issuer sent them.
+    pub fn all(&self) -> &Map<String, Value> {
+        &self.all
+    }
+
+    /// The values of a claim that is a single value or a list. Empty if the claim is missing.
+    pub fn values(&self, claim: &str) -> Vec<String> {
+        texts(self.all.get(claim))
     }
 
     /// All claims as texts, by name, for the conditions of policies. Those that are objects are left out.
@@ -202,5 +203,7 @@ fn plain(value: &Value) -> Option<String> {
 }
 
 fn shown(seconds: u64) -> String {
-    date::document_date(Timestamp(seconds.saturating_mul(1_000)))
+    /// The end of the year 9999, the last time that RFC 3339 can express.
+    const LAST_SECOND: u64 = 253_402_300_799;
+    humantime::format_rfc3339_millis(Timestamp(seconds.min(LAST_SECOND) * 1_000).into()).to_string()
 }

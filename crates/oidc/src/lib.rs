@@ -1,0 +1,29 @@
+//! Verifies OpenID Connect ID tokens: those of tenants in cells, and those of operators in the control plane.
+//!
+//! [`Token::parse`] reads a token and [`Verifier`] checks its signature. The caller decides which issuer it trusts, and
+//! checks the time and the audience with [`Claims`].
+
+mod fetch;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod hosts;
+mod keys;
+pub mod limits;
+mod token;
+mod verifier;
+
+pub use hosts::{AllowedHosts, host_among};
+pub use token::{Claims, Token};
+pub use verifier::Verifier;
+
+/// Why a token is refused. The texts are for clients.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("Token expired: it was valid until {0}.")]
+    Expired(String),
+    /// The issuer's keys cannot be had at the moment.
+    #[error("{0}")]
+    Unreachable(String),
+}
