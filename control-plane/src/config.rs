@@ -8,7 +8,11 @@ use crate::{
         config::{HeadroomConfig, MovesConfig, SnapshotConfig},
         dns::DnsConfig,
     },
-    limits::{PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS_MAX},
+    http::sessions::sso::SsoConfig,
+    limits::{
+        PROBE_SECONDS, PROBE_SECONDS_MAX, RESTORE_DAYS_MAX,
+        sessions::{SESSION_MINUTES, SESSION_MINUTES_MAX},
+    },
     provision::Provision,
 };
 use bulkhead_model::{Az, NodeId, api::cell::Member, text};
@@ -40,7 +44,8 @@ pub struct Config {
     pub token_file: PathBuf,
     /// File containing the token that routers and cells authenticate with.
     pub machine_token_file: PathBuf,
-    /// File containing the token that control plane nodes use to authenticate each other. Optional for a single node.
+    /// File containing the token that control plane nodes use to authenticate each other and to sign operator
+    /// sessions. Optional for a single node, whose sessions then end when it restarts.
     #[serde(default)]
     pub peer_token_file: Option<PathBuf>,
     /// Directory containing blueprints for new cells, each in a file `NAME.toml`. Defaults to the built-in blueprints.
@@ -69,6 +74,12 @@ pub struct Config {
     /// Seconds between probes of each cell through each router's `s3` port. The maximum is 30, and 0 disables probes.
     #[serde(default = "probe_seconds")]
     pub probe_seconds: u64,
+    /// Lifetime of operator sessions in minutes. The maximum is 1440.
+    #[serde(default = "session_minutes")]
+    pub session_minutes: u64,
+    /// Single sign-on for operators through OpenID Connect. Disabled if omitted. Use the same values on all nodes.
+    #[serde(default)]
+    pub sso: Option<SsoConfig>,
     /// Per-account DNS names that resolve to routers. Disabled if omitted.
     #[serde(default)]
     pub dns: Option<DnsConfig>,
@@ -151,6 +162,10 @@ fn probe_seconds() -> u64 {
     PROBE_SECONDS
 }
 
+fn session_minutes() -> u64 {
+    SESSION_MINUTES
+}
+
 impl Documented for Config {
     const SAMPLES: &[&str] = &[
         r#"
@@ -167,6 +182,7 @@ members = [{ node = 1, az = "az-a", peer = "127.0.0.1:9003" }]
 apis = ["127.0.0.1:9002"]
 restore_days = 7
 probe_seconds = 5
+session_minutes = 480
 plain_http = false
 
 [provision.local]
@@ -198,6 +214,13 @@ keep_days = 7
 at_once = 4
 bytes_per_second = 67108864
 automatic = false
+
+[sso]
+issuer = "https://id.example.org"
+client_id = "bulkhead-operators"
+name_claim = "email"
+groups_claim = "groups"
+roles = { storage-admins = "admin", on-call = "operator", support = "read-only" }
 
 [dns]
 zone = "accounts.example.org"
@@ -307,6 +330,12 @@ impl Validate for Config {
         if self.api == self.peer {
             return Err(format!("api and peer are both {}, but must use different ports", self.api));
         }
+        if !(1..=SESSION_MINUTES_MAX).contains(&self.session_minutes) {
+            return Err(format!("session_minutes is {}, but must be 1 to {SESSION_MINUTES_MAX}", self.session_minutes));
+        }
+        if let Some(sso) = &self.sso {
+            sso.validate()?;
+        }
         if let Some(dns) = &self.dns {
             dns.validate()?;
         }
@@ -355,7 +384,11 @@ mod tests {
     #[test]
     fn what_cannot_work_is_refused_with_the_reason() {
         let member = |node, port| format!("[[members]]\nnode = {node}\naz = \"az-a\"\npeer = \"127.0.0.1:{port}\"\n");
+        let sso = |issuer| format!("{ALONE}\n[sso]\nissuer = '{issuer}'\nclient_id = 'console'\nroles = {{}}");
         let cases = [
+            (sso("http://id.example.org"), "must begin with https://"),
+            (sso("https://id.example.org"), "sso.roles must not be empty"),
+            (format!("session_minutes = 0\n{ALONE}"), "must be 1 to 1440"),
             (format!("{ALONE}\n{}{}", member(1, 9003), member(2, 9004)), "members lists 2 nodes"),
             (format!("{ALONE}\n{}", member(2, 9003)), "node 1 with peer address"),
             (

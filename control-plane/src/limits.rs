@@ -4,6 +4,7 @@ pub mod backups;
 pub mod damage;
 pub mod hosts;
 pub mod rollouts;
+pub mod sessions;
 pub mod standbys;
 
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::{
     context::{Context, config::SnapshotConfig, expiries::Expiries, health::HealthWatch, trust::Trust, watch::Watch},
     directory::Directory,
     hosts::controller::KeepHosts,
-    http::access::Tokens,
+    http::{access::Tokens, sessions::Sessions},
     limits::{
         DIRECTORY_CACHE_BYTES, DIRECTORY_CHECKPOINT_LOG_BYTES, SHUTDOWN_TIMEOUT,
         hosts::{ENROLMENT_CONNECTIONS_MAX, ENROLMENT_CONNECTIONS_PER_SOURCE_MAX},
@@ -107,10 +107,7 @@ impl Node {
         metrics: Metrics,
         simulated: Option<Simulated>,
     ) -> Result<Self, StartError> {
-        let tokens = Tokens {
-            admin: config::read_token(&config.token_file)?,
-            machine: config::read_token(&config.machine_token_file)?,
-        };
+        let tokens = tokens(&config, &env)?;
         let wire = Wire::open(config.tls.as_ref(), &[config.api, config.peer], &env)?;
         BootstrapMode::check(&config.data)?;
         let replica = open(&config, simulated.as_ref(), &wire, &env).await?;
@@ -198,6 +195,13 @@ impl Node {
         shutdown::drain(&self.env, self.servers, SHUTDOWN_TIMEOUT).await;
         self.replica.shutdown().await;
     }
+}
+
+fn tokens(config: &Config, env: &Env) -> Result<Tokens, ConfigError> {
+    let (admin, machine) = (config::read_token(&config.token_file)?, config::read_token(&config.machine_token_file)?);
+    let peer = config.peer_token_file.as_deref().map(config::read_token).transpose()?;
+    let sessions = Sessions::new(peer.as_ref(), config.session_minutes, config.sso.clone(), env);
+    Ok(Tokens { admin, machine, sessions })
 }
 
 /// The listener for machines that join, if the fleet has hosts.

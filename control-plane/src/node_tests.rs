@@ -89,6 +89,8 @@ fn config(dir: &Path, node: u64) -> Config {
         moves: Default::default(),
         restore_days: 0,
         probe_seconds: 0,
+        session_minutes: 60,
+        sso: None,
         dns: None,
         telemetry: TelemetryConfig::default(),
         tls: None,

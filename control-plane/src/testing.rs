@@ -17,7 +17,8 @@ use crate::{
         command::{Command, Proposal},
         record::Certified,
     },
-    http::access::Tokens,
+    http::{access::Tokens, sessions::Sessions},
+    limits::sessions::SESSION_MINUTES,
     machine::DirectoryMachine,
     placement::plan::headroom::figures,
     provision::{
@@ -52,6 +53,7 @@ use tower::ServiceExt as _;
 
 pub const ADMIN: &str = "admin-admin-admin-admin-admin-admin";
 pub const MACHINE: &str = "machine-machine-machine-machine-machine";
+const PEER: &str = "peer-peer-peer-peer-peer-peer-peer";
 
 /// Default build of the simulated cell.
 pub const BUILD: &str = "0.1.0";
@@ -261,8 +263,13 @@ impl World {
 }
 
 fn router(cx: &Context, publisher: &Arc<Publisher>) -> Router {
+    crate::server::router(cx.clone(), Arc::clone(publisher), tokens(&cx.env))
+}
+
+pub fn tokens(env: &Env) -> Tokens {
     let token = |text| Token::new(text).expect("long enough");
-    crate::server::router(cx.clone(), Arc::clone(publisher), Tokens { admin: token(ADMIN), machine: token(MACHINE) })
+    let sessions = Sessions::new(Some(&token(PEER)), SESSION_MINUTES, None, env);
+    Tokens { admin: token(ADMIN), machine: token(MACHINE), sessions }
 }
 
 async fn replica(dir: &TempDir, env: &Env) -> Replica {

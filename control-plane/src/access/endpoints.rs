@@ -1,9 +1,9 @@
-//! Token and audit endpoints, shared by the server and the command line.
+//! Token, session and audit endpoints, shared by the server and the command line.
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::{
     audit::FoundChanges,
-    control_plane::{AuditEntry, CreateToken, CreatedToken, Token},
+    control_plane::{AuditEntry, CreateSession, CreateToken, CreatedSession, CreatedToken, Token},
 };
 
 pub const REQUESTS: Endpoint<(), FoundChanges> =
@@ -19,14 +19,16 @@ pub const REQUESTS: Endpoint<(), FoundChanges> =
 pub const AUDIT: Endpoint<(), Vec<AuditEntry>> = Endpoint::get("/v1/audit", "The audit log, oldest entry first.")
     .query(&[
         ("after", "only entries after this sequence number"),
-        ("who", "only changes by this token, or by `control-plane`"),
+        ("who", "only changes by this token or person (`sso:NAME`), or by `control-plane`"),
         ("what", "only changes whose name contains this text"),
         ("account", "only changes to this account and its resources"),
         ("from", "start date or time in UTC"),
         ("to", "end date or time in UTC (exclusive)"),
     ]);
+pub const CREATE_SESSION: Endpoint<CreateSession, CreatedSession> =
+    Endpoint::ask("/v1/sessions", "Exchange a token or an ID token for a short-lived session.").anonymous().status(201);
 pub const CREATE_TOKEN: Endpoint<CreateToken, CreatedToken> =
-    Endpoint::post("/v1/tokens", "Create a token. It is shown only once.").admin().status(201);
+    Endpoint::post("/v1/tokens", "Create a token. It is shown only once.").admin().no_sessions().status(201);
 pub const LIST_TOKENS: Endpoint<(), Vec<Token>> =
     Endpoint::get("/v1/tokens", "List the names and roles of all tokens.").admin();
 pub const REVOKE_TOKEN: Endpoint<(), (), 1> = Endpoint::delete("/v1/tokens/{token}", "Revoke a token.").admin();

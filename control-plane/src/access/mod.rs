@@ -1,4 +1,4 @@
-//! API tokens and the audit log.
+//! API tokens, sessions and the audit log.
 
 pub mod api;
 pub mod apply;

@@ -8,7 +8,7 @@ pub const ITSELF: &str = "control-plane";
 /// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// The token's name.
+    /// The name of the token, host or person.
     pub name: String,
     pub role: Role,
 }

@@ -1,6 +1,10 @@
 //! Authentication and authorisation: tokens, roles, and the caller's name for the audit log.
 
-use super::{error::Failure, idempotency};
+use super::{
+    error::Failure,
+    idempotency,
+    sessions::{self, Sessions, sso::PERSON},
+};
 use crate::directory::{
     Directory,
     caller::{self, Caller},
@@ -11,7 +15,11 @@ use axum::{
     middleware::Next,
     response::{IntoResponse as _, Response},
 };
-use bulkhead_model::{FleetId, api::control_plane::Role, headers};
+use bulkhead_model::{
+    FleetId,
+    api::control_plane::{CreatedSession, Role},
+    headers,
+};
 use bulkhead_service::auth::{self, Token};
 use http::{HeaderMap, HeaderValue, header};
 use sha2::{Digest as _, Sha256};
@@ -35,6 +43,16 @@ pub struct Access {
     pub hosts: bool,
     /// Whether the call can change something, and so may carry an idempotency key.
     pub changes: bool,
+    /// Whether a session may make the call. Calls with which a session could renew itself require a permanent token.
+    pub sessions: bool,
+    /// Whether authentication is left to the handler.
+    pub anonymous: bool,
+}
+
+impl Access {
+    /// Allows every operator.
+    pub const READ: Self =
+        Self { role: Role::ReadOnly, machines: false, hosts: false, changes: false, sessions: true, anonymous: false };
 }
 
 /// The tokens from the configuration.
@@ -43,6 +61,8 @@ pub struct Tokens {
     pub admin: Token,
     /// For routers and cells: routing, buckets, settings and status.
     pub machine: Token,
+    /// Issues and checks the tokens of sessions.
+    pub sessions: Sessions,
 }
 
 /// Authenticates callers by the tokens of the configuration and of the directory.
@@ -64,13 +84,19 @@ impl Gatekeeper {
 
     /// Whether the request has the token of an operator, with any role.
     pub fn knows(&self, headers: &HeaderMap) -> bool {
-        self.caller(headers, Access { role: Role::ReadOnly, machines: false, hosts: false, changes: false }).is_ok()
+        self.caller(headers, Access::READ).is_ok()
+    }
+
+    /// Issues a session in exchange for the request's permanent operator token.
+    pub fn exchange_token(&self, headers: &HeaderMap) -> Result<CreatedSession, Failure> {
+        let caller = self.caller(headers, Access { sessions: false, ..Access::READ })?;
+        Ok(self.tokens.sessions.for_token(caller, &digest(bearer(headers)?.as_bytes())))
     }
 
     /// A host's token begins with its name.
     fn host(&self, headers: &HeaderMap) -> Result<Caller, Failure> {
-        let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-        let named = token.and_then(|token| Some((token.split_once('.')?.0.parse().ok()?, digest(token.as_bytes()))));
+        let token = bearer(headers)?;
+        let named = token.split_once('.').and_then(|(name, _)| Some((name.parse().ok()?, digest(token.as_bytes()))));
         let ((name, digest), view) = (named.ok_or_else(Failure::unauthorized)?, self.directory.local_view());
         let name = match read::hosts::host(&view, &name)? {
             Some(host) if auth::equal(host.token_digest.as_bytes(), digest.as_bytes()) => format!("{HOST}{name}"),
@@ -101,23 +127,51 @@ impl Gatekeeper {
         if machine {
             return if access.machines { Ok(caller(MACHINES, Role::ReadOnly)) } else { Err(Failure::unauthorized()) };
         }
-        let presented = headers.get(header::AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-        let digest = presented.map(digest).ok_or_else(Failure::unauthorized)?;
-        let known = read::tokens(&self.directory.local_view()).map_err(crate::directory::DirectoryError::from)?;
-        let found = known.into_iter().fold(None, |found, (name, record)| {
-            let is_it = auth::equal(record.digest.as_bytes(), digest.as_bytes());
-            if is_it { Some(caller(&name, record.role)) } else { found }
-        });
-        let found = found.ok_or_else(Failure::unauthorized)?;
+        let token = bearer(headers)?;
+        let found =
+            if token.starts_with(sessions::PREFIX) { self.session(token, access)? } else { self.stored_token(token)? };
         if found.role < access.role {
             let Caller { name, role } = found;
+            let kind = if name.starts_with(PERSON) { "user" } else { "token" };
             return Err(Failure::forbidden(format!(
-                "this request requires role {}, but token {name} has role {role}",
+                "this request requires role {}, but {kind} {name} has role {role}",
                 access.role
             )));
         }
         Ok(found)
     }
+
+    fn stored_token(&self, token: &str) -> Result<Caller, Failure> {
+        let digest = digest(token.as_bytes());
+        let found = read::tokens(&self.directory.local_view())?.into_iter().fold(None, |found, (name, record)| {
+            let is_it = auth::equal(record.digest.as_bytes(), digest.as_bytes());
+            if is_it { Some(Caller { name, role: record.role }) } else { found }
+        });
+        found.ok_or_else(Failure::unauthorized)
+    }
+
+    fn session(&self, token: &str, access: Access) -> Result<Caller, Failure> {
+        let caller = self.tokens.sessions.caller(token, |name| self.digest_of(name))?;
+        if !access.sessions {
+            return Err(Failure::forbidden("a session cannot create tokens or other sessions; use a permanent token"));
+        }
+        Ok(caller)
+    }
+
+    /// The digest of the token with this name, unless it is revoked.
+    fn digest_of(&self, name: &str) -> Result<Option<String>, Failure> {
+        let view = self.directory.local_view();
+        if name == FIRST_TOKEN {
+            let digest = digest(self.tokens.admin.as_bytes());
+            return Ok((!read::is_revoked(&view, &digest)?).then_some(digest));
+        }
+        Ok(read::token(&view, name)?.map(|record| record.digest))
+    }
+}
+
+fn bearer(headers: &HeaderMap) -> Result<&str, Failure> {
+    let token = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+    token.ok_or_else(Failure::unauthorized)
 }
 
 /// The stored form of a token: hex SHA-256.
@@ -131,6 +185,9 @@ pub async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
+    if access.anonymous {
+        return next.run(request).await;
+    }
     let known = gatekeeper.caller(request.headers(), access);
     let (caller, fleet) = match known.and_then(|caller| Ok((caller, gatekeeper.fleet(request.headers())?))) {
         Ok(known) => known,

@@ -29,7 +29,7 @@ impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
     const fn new(method: Method, changes: bool, path: &'static str, summary: &'static str) -> Self {
         assert!(parameters(path) == IDS, "the path has another number of parameters than the type");
         let role = if changes { Role::Operator } else { Role::ReadOnly };
-        let access = Access { role, machines: false, hosts: false, changes };
+        let access = Access { role, changes, ..Access::READ };
         Self { call: Call { method, path, summary, access, query: &[], status: 200 }, types: PhantomData }
     }
 
@@ -69,6 +69,18 @@ impl<Q, A, const IDS: usize> Endpoint<Q, A, IDS> {
     /// Allows hosts, and nobody else.
     pub const fn hosts(mut self) -> Self {
         self.call.access.hosts = true;
+        self
+    }
+
+    /// Requires a permanent token.
+    pub const fn no_sessions(mut self) -> Self {
+        self.call.access.sessions = false;
+        self
+    }
+
+    /// Allows everyone. The handler must authenticate the caller.
+    pub const fn anonymous(mut self) -> Self {
+        self.call.access.anonymous = true;
         self
     }
 

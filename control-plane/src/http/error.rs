@@ -41,7 +41,11 @@ impl Failure {
     }
 
     pub fn unauthorized() -> Self {
-        let message = "send a valid token as Authorization: Bearer <token>";
+        Self::unauthenticated("send a valid token as Authorization: Bearer <token>")
+    }
+
+    /// As [`Failure::unauthorized`], with the reason why the credentials were rejected.
+    pub fn unauthenticated(message: impl ToString) -> Self {
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
     }
 

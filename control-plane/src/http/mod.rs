@@ -10,3 +10,4 @@ pub mod names;
 pub mod openapi;
 pub mod periods;
 pub mod routes;
+pub mod sessions;

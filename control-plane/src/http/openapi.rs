@@ -34,6 +34,9 @@ pub fn document(calls: &[Described]) -> Value {
             "x-role": if call.access.hosts { "host".to_owned() } else if call.access.machines { "machine".to_owned() } else { call.access.role.to_string() },
             "parameters": parameters(call),
         });
+        if call.access.anonymous {
+            operation["security"] = json!([{ "token": [] }, {}]);
+        }
         let mut success = json!({ "description": "success" });
         if call.status == 202 {
             success = json!({ "description": "In progress. Poll the returned resource to follow it." });
@@ -86,7 +89,7 @@ fn parameters(call: &Call) -> Vec<Value> {
     for (name, meaning) in call.query {
         all.push(json!({ "name": name, "in": "query", "description": meaning, "schema": text }));
     }
-    if call.method != Method::GET {
+    if call.method != Method::GET && !call.access.anonymous {
         let description = "Requests with the same key are executed once.";
         all.push(json!({ "name": IDEMPOTENCY_KEY, "in": "header", "description": description, "schema": text }));
     }

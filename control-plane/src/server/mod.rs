@@ -59,6 +59,7 @@ pub fn router(cx: Context, publisher: Arc<Publisher>, tokens: Tokens) -> Router 
         .fallback(async || Failure::not_found("there is no such resource; GET /v1/openapi.json lists all of them"))
         .method_not_allowed_fallback(async || Failure::method_not_allowed())
         .layer(Extension(first))
+        .layer(Extension(Arc::clone(&gatekeeper)))
         .layer(Extension(publisher))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::from_fn(names::explain))

@@ -2,8 +2,7 @@
 
 use crate::{
     directory::{keys::FAMILIES, read},
-    http::access::Tokens,
-    testing::{ADMIN, MACHINE, World},
+    testing::{MACHINE, World, tokens},
 };
 use bulkhead_model::{
     api::control_plane::{Process, TlsCertificate, TlsPurpose},
@@ -121,8 +120,7 @@ async fn each_token_opens_what_it_is_for() {
 async fn processes_report_their_certificates_and_the_status_names_those_that_expire() {
     let world = World::start().await;
     let (env, token) = (&world.cx.env, |text| Token::new(text).expect("long enough"));
-    let routes =
-        super::router(world.cx.clone(), Default::default(), Tokens { admin: token(ADMIN), machine: token(MACHINE) });
+    let routes = super::router(world.cx.clone(), Default::default(), tokens(env));
     let any = "127.0.0.1:0".parse().expect("an address");
     let server = serve(env, any, Options::new("api"), routes).await.expect("a free port");
     let (_, before) = world.call(Method::GET, "/v1/status", None).await;

@@ -1,7 +1,8 @@
-//! The routes for tokens and the audit log.
+//! The routes for tokens, sessions and the audit log.
 
 pub mod audit;
 pub mod requests;
+pub mod sessions;
 pub mod tokens;
 
 use super::endpoints;
@@ -11,6 +12,7 @@ pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::REQUESTS, requests::find)
         .add(endpoints::AUDIT, audit::list)
+        .add(endpoints::CREATE_SESSION, sessions::create)
         .add(endpoints::CREATE_TOKEN, tokens::create)
         .add(endpoints::LIST_TOKENS, tokens::list)
         .add(endpoints::REVOKE_TOKEN, tokens::revoke)

@@ -34,8 +34,8 @@ pub use fleet::{
 };
 pub use moves::{AccountMove, BeginMove, KeptCopy, MoveProgress, MoveState, Moves, ProposedMove};
 pub use operations::{
-    AuditEntry, CreateToken, CreatedToken, Operation, OperationKind, OperationState, OperationStep, Recovery, Role,
-    Token,
+    AuditEntry, CreateSession, CreateToken, CreatedSession, CreatedToken, Operation, OperationKind, OperationState,
+    OperationStep, Recovery, Role, Token,
 };
 pub use settings::{
     ConfiguredValues, PastValues, RollBackSetting, Rollout, SetSetting, Setting, SettingsFor, Target, UpdatedCell,

@@ -102,12 +102,32 @@ pub struct Token {
     pub created_at: Timestamp,
 }
 
+/// A request for an operator session.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateSession {
+    /// An ID token from the operators' identity provider. Omit it to exchange the request's bearer token instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id_token: Option<String>,
+}
+
+/// A new operator session.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CreatedSession {
+    /// A bearer token that begins with `session:`.
+    pub token: String,
+    /// The caller's name in the audit log.
+    pub name: String,
+    pub role: Role,
+    pub expires: Timestamp,
+}
+
 /// One change in the audit log. Never contains secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditEntry {
     pub sequence: u64,
     pub at: Timestamp,
-    /// A token's name, or `control-plane` when it acted by itself.
+    /// A token's name, `sso:` and a person's name, or `control-plane` when it acted by itself.
     pub who: String,
     /// The name of the change, for programs.
     pub what: String,

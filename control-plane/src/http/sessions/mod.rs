@@ -1,0 +1,151 @@
+//! Operator sessions: short-lived bearer tokens, issued in exchange for an API token or an ID token.
+//!
+//! A session token is `session:PAYLOAD.MAC`. Nothing is stored, so every node can issue and check sessions without a
+//! quorum. The payload records why the session was granted, and that reason is checked again on every request.
+
+pub mod sso;
+
+use super::error::Failure;
+use crate::directory::caller::Caller;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
+use bulkhead_model::{
+    Timestamp,
+    api::control_plane::{CreatedSession, Role},
+};
+use bulkhead_oidc::{AllowedHosts, TokenError, Verifier};
+use bulkhead_service::{Env, auth::Token, env::Clock};
+use ring::hmac::{self, HMAC_SHA256};
+use serde::{Deserialize, Serialize};
+use sso::{Membership, SsoConfig};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The beginning of every session token.
+pub const PREFIX: &str = "session:";
+
+#[derive(Serialize, Deserialize)]
+struct Payload {
+    name: String,
+    role: Role,
+    expires: Timestamp,
+    grant: Grant,
+}
+
+/// The reason why a session has its role.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Grant {
+    /// The fingerprint distinguishes the API token from a later one with the same name.
+    Token {
+        fingerprint: String,
+    },
+    Sso(Membership),
+}
+
+/// Issues and checks session tokens.
+pub struct Sessions {
+    signing_key: hmac::Key,
+    fingerprint_key: hmac::Key,
+    lifetime: Duration,
+    sso: Option<SsoConfig>,
+    verifier: Verifier,
+    clock: Clock,
+}
+
+impl Sessions {
+    /// The keys are derived from the peer token, which only control plane nodes have. A single node without one uses
+    /// random keys, so a restart ends its sessions. The admin token is unsuitable: its holders could forge sessions
+    /// even after it is revoked.
+    pub fn new(peer_token: Option<&Token>, minutes: u64, sso: Option<SsoConfig>, env: &Env) -> Self {
+        let root = match peer_token {
+            Some(token) => hmac::Key::new(HMAC_SHA256, token.as_bytes()),
+            None => hmac::Key::new(HMAC_SHA256, crate::secrets::token(&env.rng).as_bytes()),
+        };
+        let derive = |purpose: &str| hmac::Key::new(HMAC_SHA256, hmac::sign(&root, purpose.as_bytes()).as_ref());
+        Self {
+            signing_key: derive("operator session signature v1"),
+            fingerprint_key: derive("operator session fingerprint v1"),
+            lifetime: Duration::from_secs(minutes * 60),
+            sso,
+            verifier: Verifier::new(env.clone()),
+            clock: env.clock.clone(),
+        }
+    }
+
+    /// Issues a session to a caller who has presented the API token with this digest.
+    pub fn for_token(&self, caller: Caller, digest: &str) -> CreatedSession {
+        self.issue(caller, Grant::Token { fingerprint: self.fingerprint(digest) })
+    }
+
+    /// Verifies an ID token, and issues a session to the person that it names.
+    pub async fn for_id_token(&self, id_token: &str, deadline: Instant) -> Result<CreatedSession, Failure> {
+        let sso = self.sso.as_ref().ok_or_else(|| {
+            Failure::refused("single sign-on is not enabled for operators; configure [sso] on the control plane")
+        })?;
+        let token = bulkhead_oidc::Token::parse(id_token)?;
+        // The issuer is checked first, so that callers cannot choose the URL that is fetched.
+        sso.check_issuer_and_audience(&token.claims)?;
+        token.claims.check_time(self.clock.wall())?;
+        self.verifier.verify(None, &AllowedHosts::AnySecure, &token, deadline).await?;
+        let (caller, membership) = sso.identify(&token.claims)?;
+        Ok(self.issue(caller, Grant::Sso(membership)))
+    }
+
+    /// Authenticates a session token. `digest_of` looks up the API token with a given name, unless it is revoked.
+    pub fn caller(
+        &self,
+        token: &str,
+        digest_of: impl FnOnce(&str) -> Result<Option<String>, Failure>,
+    ) -> Result<Caller, Failure> {
+        let ended = |why: &str| Failure::unauthenticated(format!("{why}; sign in again"));
+        let Payload { name, role, expires, grant } = self.open(token).ok_or_else(|| ended("the session is invalid"))?;
+        if expires <= self.clock.wall() {
+            return Err(ended("the session has expired"));
+        }
+        match grant {
+            Grant::Token { fingerprint } => {
+                if digest_of(&name)?.is_none_or(|digest| self.fingerprint(&digest) != fingerprint) {
+                    return Err(ended("the session's token was revoked"));
+                }
+            }
+            Grant::Sso(membership) => {
+                if !self.sso.as_ref().is_some_and(|sso| sso.grants(&membership, role)) {
+                    return Err(ended("single sign-on no longer grants the session's role"));
+                }
+            }
+        }
+        Ok(Caller { name, role })
+    }
+
+    fn issue(&self, Caller { name, role }: Caller, grant: Grant) -> CreatedSession {
+        let expires = self.clock.wall().plus(self.lifetime);
+        let payload = serde_json::to_vec(&Payload { name: name.clone(), role, expires, grant });
+        let payload = BASE64.encode(payload.expect("the payload has only string keys"));
+        let mac = BASE64.encode(hmac::sign(&self.signing_key, payload.as_bytes()));
+        CreatedSession { token: format!("{PREFIX}{payload}.{mac}"), name, role, expires }
+    }
+
+    /// Parses the payload, but only after its MAC is verified.
+    fn open(&self, token: &str) -> Option<Payload> {
+        let (payload, mac) = token.strip_prefix(PREFIX)?.split_once('.')?;
+        hmac::verify(&self.signing_key, payload.as_bytes(), &BASE64.decode(mac).ok()?).ok()?;
+        serde_json::from_slice(&BASE64.decode(payload).ok()?).ok()
+    }
+
+    /// Keyed, so that the holder of a session cannot test guesses of the API token.
+    fn fingerprint(&self, digest: &str) -> String {
+        BASE64.encode(hmac::sign(&self.fingerprint_key, digest.as_bytes()))
+    }
+}
+
+impl From<TokenError> for Failure {
+    fn from(error: TokenError) -> Self {
+        match error {
+            TokenError::Invalid(_) | TokenError::Expired(_) => Self::unauthenticated(error),
+            TokenError::Unreachable(_) => Self::unavailable(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

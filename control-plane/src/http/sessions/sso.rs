@@ -1,0 +1,130 @@
+//! Single sign-on for operators: maps the claims of an ID token to a caller name and a role.
+
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
+use crate::{
+    directory::caller::Caller,
+    http::error::Failure,
+    limits::sessions::{PERSON_NAME_BYTES_MAX, SESSION_GROUPS_MAX},
+};
+use bulkhead_model::api::control_plane::Role;
+use bulkhead_oidc::{AllowedHosts, Claims};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The beginning of a person's caller name. The names of tokens, hosts and machines never contain a colon.
+pub const PERSON: &str = "sso:";
+/// Characters that are escaped in a person's name. `/` separates the caller's name from an idempotency key.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'/').add(b':');
+const EMAIL: &str = "email";
+
+/// The identity provider of operators.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SsoConfig {
+    /// URL of the OpenID Connect provider, exactly as it appears in the `iss` claim.
+    pub issuer: String,
+    /// The client for which ID tokens must be issued.
+    pub client_id: String,
+    /// The claim that names the person in the audit log. If it is missing, or is an unverified `email`, `sub` is used.
+    #[serde(default = "default_name_claim")]
+    pub name_claim: String,
+    /// The claim that lists the person's groups.
+    #[serde(default = "default_groups_claim")]
+    pub groups_claim: String,
+    /// The role of each group: `read-only`, `operator` or `admin`. A member of several groups gets the highest role.
+    pub roles: BTreeMap<String, Role>,
+}
+
+fn default_name_claim() -> String {
+    EMAIL.into()
+}
+
+fn default_groups_claim() -> String {
+    "groups".into()
+}
+
+/// The groups that gave a person a role, and the source of that information.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Membership {
+    issuer: String,
+    client_id: String,
+    claim: String,
+    groups: Vec<String>,
+}
+
+impl SsoConfig {
+    pub fn validate(&self) -> Result<(), String> {
+        AllowedHosts::AnySecure.check(&self.issuer).map_err(|error| format!("sso.issuer is invalid: {error}"))?;
+        let required = [
+            ("client_id", self.client_id.is_empty()),
+            ("name_claim", self.name_claim.is_empty()),
+            ("groups_claim", self.groups_claim.is_empty()),
+            ("roles", self.roles.is_empty()),
+        ];
+        match required.into_iter().find(|(_, is_empty)| *is_empty) {
+            Some((key, _)) => Err(format!("sso.{key} must not be empty")),
+            None => Ok(()),
+        }
+    }
+
+    /// Stricter than STS, which ignores `aud` if there is an `azp`: a token that the client has obtained for another
+    /// service must not let that service sign in here.
+    pub(super) fn check_issuer_and_audience(&self, claims: &Claims) -> Result<(), Failure> {
+        if claims.issuer != self.issuer {
+            let message = format!("the ID token's issuer {:?} is not the control plane's sso.issuer", claims.issuer);
+            return Err(Failure::unauthenticated(message));
+        }
+        let (audiences, party) = (claims.values("aud"), claims.values("azp"));
+        let issued_to = if party.is_empty() { &audiences } else { &party };
+        if !audiences.contains(&self.client_id) || *issued_to != [self.client_id.as_str()] {
+            return Err(Failure::unauthenticated(format!(
+                "the ID token was not issued for the control plane's sso.client_id: aud is {audiences:?} and azp is \
+                 {party:?}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The name and the highest role of the person in a verified ID token.
+    pub(super) fn identify(&self, claims: &Claims) -> Result<(Caller, Membership), Failure> {
+        let (name, claim) = (self.name(claims)?, self.groups_claim.clone());
+        let mut groups = claims.values(&claim);
+        let Some(role) = self.highest_role(&groups) else {
+            let found = if groups.is_empty() { "is missing or empty".into() } else { format!("contains {groups:?}") };
+            return Err(Failure::forbidden(format!(
+                "no operator role is mapped to the groups of {name}: the claim {claim:?} {found}. Ask an \
+                 administrator to add you to a group in sso.roles"
+            )));
+        };
+        groups.retain(|group| self.roles.get(group) == Some(&role));
+        groups.truncate(SESSION_GROUPS_MAX);
+        let membership = Membership { issuer: self.issuer.clone(), client_id: self.client_id.clone(), claim, groups };
+        Ok((Caller { name, role }, membership))
+    }
+
+    /// Whether this configuration still grants a role that was granted earlier.
+    pub(super) fn grants(&self, membership: &Membership, role: Role) -> bool {
+        let Membership { issuer, client_id, claim, groups } = membership;
+        (issuer, client_id, claim) == (&self.issuer, &self.client_id, &self.groups_claim)
+            && self.highest_role(groups) >= Some(role)
+    }
+
+    fn highest_role(&self, groups: &[String]) -> Option<Role> {
+        groups.iter().filter_map(|group| self.roles.get(group).copied()).max()
+    }
+
+    fn name(&self, claims: &Claims) -> Result<String, Failure> {
+        let is_trusted = self.name_claim != EMAIL || claims.values("email_verified") == ["true"];
+        let (kind, name) = match claims.all().get(&self.name_claim).and_then(|value| value.as_str()) {
+            Some(name) if is_trusted && !name.is_empty() => ("", name),
+            Some(_) | None => ("sub:", claims.subject.as_str()),
+        };
+        if name.len() > PERSON_NAME_BYTES_MAX {
+            return Err(Failure::refused(format!("the name in the ID token exceeds {PERSON_NAME_BYTES_MAX} bytes")));
+        }
+        Ok(format!("{PERSON}{kind}{}", utf8_percent_encode(name, ESCAPED)))
+    }
+}

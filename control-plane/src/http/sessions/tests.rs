@@ -1,0 +1,178 @@
+//! Tests of who gets a session, under which name, and when it ends. The identity provider is a server on loopback.
+
+#![expect(clippy::disallowed_methods, reason = "json! unwraps inside")]
+
+use super::*;
+use crate::{
+    limits::sessions::{SESSION_MINUTES, SIGN_IN_BYTES_MAX},
+    testing::{ADMIN, MACHINE, World},
+};
+use axum::{Json, Router, routing::get};
+use http::{Method, StatusCode};
+use ring::{
+    rand::SystemRandom,
+    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _},
+};
+use serde_json::{Value, json};
+
+/// Creates a token or a session, and returns its secret.
+async fn create(world: &World, bearer: &str, path: &str, body: Value) -> String {
+    let (status, created) = world.call_as(Some(bearer), Method::POST, path, Some(body)).await;
+    assert_eq!(status, StatusCode::CREATED, "{created}");
+    created["token"].as_str().expect("a token").to_owned()
+}
+
+async fn status(world: &World, bearer: &str, method: Method, path: &str) -> u16 {
+    world.call_as(Some(bearer), method, path, None).await.0.as_u16()
+}
+
+#[tokio::test]
+async fn a_session_has_the_role_of_its_token_and_ends_when_the_token_is_revoked() {
+    let world = World::start().await;
+    let token = create(&world, ADMIN, "/v1/tokens", json!({ "name": "ci", "role": "read-only" })).await;
+    let session = create(&world, &token, "/v1/sessions", json!({})).await;
+    assert_eq!(status(&world, &session, Method::GET, "/v1/accounts").await, 200);
+    assert_eq!(status(&world, &session, Method::POST, "/v1/cells/c1/close").await, 403);
+    assert_eq!(status(&world, ADMIN, Method::DELETE, "/v1/tokens/ci").await, 204);
+    assert_eq!(status(&world, &session, Method::GET, "/v1/accounts").await, 401);
+    let namesake = create(&world, ADMIN, "/v1/tokens", json!({ "name": "ci", "role": "admin" })).await;
+    assert_eq!(status(&world, &session, Method::GET, "/v1/accounts").await, 401);
+
+    let first = create(&world, ADMIN, "/v1/sessions", json!({})).await;
+    assert_eq!(status(&world, &first, Method::DELETE, "/v1/tokens/admin").await, 409);
+    assert_eq!(status(&world, &namesake, Method::DELETE, "/v1/tokens/admin").await, 204);
+    assert_eq!(status(&world, &first, Method::GET, "/v1/accounts").await, 401);
+}
+
+#[tokio::test]
+async fn a_session_expires_and_cannot_renew_itself() {
+    let world = World::start().await;
+    let session = create(&world, ADMIN, "/v1/sessions", json!({})).await;
+    assert_eq!(status(&world, &session, Method::POST, "/v1/sessions").await, 403);
+    assert_eq!(status(&world, &session, Method::POST, "/v1/tokens").await, 403);
+    world.pass(Duration::from_secs(SESSION_MINUTES * 60 - 1));
+    assert_eq!(status(&world, &session, Method::GET, "/v1/tokens").await, 200);
+    world.pass(Duration::from_secs(1));
+    assert_eq!(status(&world, &session, Method::GET, "/v1/tokens").await, 401);
+}
+
+#[tokio::test]
+async fn machines_and_malformed_requests_get_no_session() {
+    let world = World::start().await;
+    for (bearer, body, expected) in [
+        (None, json!({}), 401),
+        (Some(MACHINE), json!({}), 401),
+        (Some(ADMIN), json!({ "id_token": "x" }), 400),
+        (None, json!({ "id_token": "x" }), 422),
+        (None, json!({ "id_token": "x".repeat(SIGN_IN_BYTES_MAX) }), 400),
+    ] {
+        let (status, answer) = world.call_as(bearer, Method::POST, "/v1/sessions", Some(body)).await;
+        assert_eq!(status, expected, "{answer}");
+    }
+}
+
+struct Provider {
+    env: Env,
+    config: SsoConfig,
+    key: EcdsaKeyPair,
+}
+
+impl Provider {
+    async fn start() -> Self {
+        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let pkcs8 = EcdsaKeyPair::generate_pkcs8(algorithm, &random).expect("a key");
+        let key = EcdsaKeyPair::from_pkcs8(algorithm, pkcs8.as_ref(), &random).expect("a key");
+        let (x, y) = key.public_key().as_ref()[1..].split_at(32);
+        let keys = json!({ "keys": [{ "kty": "EC", "crv": "P-256", "x": BASE64.encode(x), "y": BASE64.encode(y) }] });
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let issuer = format!("http://{}", listener.local_addr().expect("bound"));
+        let discovery = json!({ "issuer": issuer, "jwks_uri": format!("{issuer}/keys") });
+        let routes = Router::new()
+            .route("/.well-known/openid-configuration", get(Json(discovery)))
+            .route("/keys", get(Json(keys)));
+        let env = Env::for_tests(1);
+        env.tasks.spawn("issuer", async move { axum::serve(listener, routes).await.expect("it serves") });
+        let roles = json!({ "staff": "read-only", "on-call": "operator" });
+        let config = json!({ "issuer": issuer, "client_id": "console", "roles": roles });
+        Self { env, key, config: serde_json::from_value(config).expect("valid") }
+    }
+
+    /// A control plane node whose peer token is made from `secret`.
+    fn node(&self, secret: &str, sso: Option<SsoConfig>) -> Sessions {
+        Sessions::new(Some(&Token::new(&secret.repeat(32)).expect("long enough")), 60, sso, &self.env)
+    }
+
+    /// Signs in with a valid ID token in which `changes` replace the usual claims.
+    async fn sign_in(&self, changes: Value) -> Result<CreatedSession, Failure> {
+        let now = self.env.clock.wall().seconds();
+        let mut claims = json!({
+            "iss": self.config.issuer, "aud": "console", "iat": now, "exp": now + 60, "sub": "1042",
+            "email": "analyst@example.org", "email_verified": true, "groups": ["team-a", "staff", "on-call"],
+        });
+        claims.as_object_mut().expect("an object").extend(changes.as_object().cloned().expect("an object"));
+        let signed = format!("{}.{}", BASE64.encode(r#"{"alg":"ES256"}"#), BASE64.encode(claims.to_string()));
+        let signature = BASE64.encode(self.key.sign(&SystemRandom::new(), signed.as_bytes()).expect("signed"));
+        let deadline = self.env.clock.now() + Duration::from_secs(60);
+        self.node("a", Some(self.config.clone())).for_id_token(&format!("{signed}.{signature}"), deadline).await
+    }
+}
+
+#[tokio::test]
+async fn a_person_gets_the_highest_mapped_role_and_an_unambiguous_name() {
+    let provider = Provider::start().await;
+    for (changes, name, role) in [
+        (json!({}), "sso:analyst@example.org", Role::Operator),
+        (json!({ "groups": "staff" }), "sso:analyst@example.org", Role::ReadOnly),
+        (json!({ "aud": ["other", "console"], "azp": "console" }), "sso:analyst@example.org", Role::Operator),
+        (json!({ "email_verified": false }), "sso:sub:1042", Role::Operator),
+        (json!({ "email_verified": null }), "sso:sub:1042", Role::Operator),
+        (json!({ "email": "sub:1042" }), "sso:sub%3A1042", Role::Operator),
+        (json!({ "email": "host a/b\n" }), "sso:host%20a%2Fb%0A", Role::Operator),
+    ] {
+        let session = provider.sign_in(changes).await.expect(name);
+        assert_eq!((session.name.as_str(), session.role), (name, role));
+    }
+}
+
+#[tokio::test]
+async fn an_id_token_is_refused_with_the_reason() {
+    let (provider, other) = (Provider::start().await, Provider::start().await);
+    let wrong_issuer = Provider { config: provider.config.clone(), env: other.env, key: other.key };
+    for (signer, changes, reason) in [
+        (&wrong_issuer, json!({}), "invalid signature"),
+        (&wrong_issuer, json!({ "iss": other.config.issuer }), "sso.issuer"),
+        (&provider, json!({ "aud": "other" }), "sso.client_id"),
+        (&provider, json!({ "azp": "other" }), "sso.client_id"),
+        (&provider, json!({ "aud": "other", "azp": "console" }), "sso.client_id"),
+        (&provider, json!({ "aud": ["console", "other"] }), "sso.client_id"),
+        (&provider, json!({ "exp": 1 }), "expired"),
+        (&provider, json!({ "groups": ["admin", "team-a"] }), r#"contains ["admin", "team-a"]"#),
+        (&provider, json!({ "groups": null }), "is missing or empty"),
+        (&provider, json!({ "email": "x".repeat(256) }), "exceeds 255 bytes"),
+    ] {
+        let failure = signer.sign_in(changes).await.map(drop).expect_err(reason);
+        assert!(failure.message().contains(reason), "{failure:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_session_is_valid_on_every_node_while_the_mapping_grants_its_role() {
+    let provider = Provider::start().await;
+    let session = provider.sign_in(json!({})).await.expect("signed in");
+    let role = |secret, sso| provider.node(secret, sso).caller(&session.token, |_| Ok(None)).ok().map(|who| who.role);
+    let same = || provider.config.clone();
+    let mapping = |group: &str, role| Some(SsoConfig { roles: [(group.to_owned(), role)].into(), ..same() });
+    assert_eq!(role("a", Some(same())), Some(Role::Operator));
+    assert_eq!(role("a", mapping("on-call", Role::Admin)), Some(Role::Operator));
+    assert_eq!(role("b", Some(same())), None, "another peer token");
+    for changed in [
+        None,
+        mapping("on-call", Role::ReadOnly),
+        mapping("team-b", Role::Operator),
+        Some(SsoConfig { issuer: "https://id.example.org".into(), ..same() }),
+        Some(SsoConfig { client_id: "other".into(), ..same() }),
+        Some(SsoConfig { groups_claim: "roles".into(), ..same() }),
+    ] {
+        assert_eq!(role("a", changed.clone()), None, "{changed:?}");
+    }
+}

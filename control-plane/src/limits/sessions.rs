@@ -1,0 +1,18 @@
+//! The bounds on operator sessions.
+
+use bulkhead_oidc::limits::{IDENTITY_TOKEN_BYTES_MAX, ISSUER_FETCH_TIMEOUT};
+use std::time::Duration;
+
+/// Default and maximum lifetime of a session.
+pub const SESSION_MINUTES: u64 = 8 * 60;
+pub const SESSION_MINUTES_MAX: u64 = 24 * 60;
+/// Groups that a session records as the reason for its role.
+pub const SESSION_GROUPS_MAX: usize = 8;
+/// Size of the claim that names a person. OpenID Connect sets the same limit for `sub`.
+pub const PERSON_NAME_BYTES_MAX: usize = 255;
+/// Size of the body of a sign-in request, which is read before the caller is authenticated.
+pub const SIGN_IN_BYTES_MAX: usize = 24 << 10;
+const _: () = assert!(IDENTITY_TOKEN_BYTES_MAX < SIGN_IN_BYTES_MAX);
+/// Time for reading that body and fetching the identity provider's keys.
+pub const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(10);
+const _: () = assert!(ISSUER_FETCH_TIMEOUT.as_secs() < SIGN_IN_TIMEOUT.as_secs());
