@@ -15,7 +15,7 @@ use bulkhead_s3::Call;
 use std::{borrow::Cow, sync::Arc};
 
 /// The bucket and the moment in a name of this form.
-fn bucket_at(name: &str) -> Option<(&str, Timestamp)> {
+pub(super) fn bucket_at(name: &str) -> Option<(&str, Timestamp)> {
     let (bucket, time) = name.strip_suffix("-s3alias")?.rsplit_once('-')?;
     Some((bucket, date::parse_basic(&time.to_ascii_uppercase())?))
 }

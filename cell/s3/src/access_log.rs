@@ -42,7 +42,7 @@ pub fn record(cx: &Context, logs: &AccessLogs) -> Result<(), StoreError> {
         _ if cx.answered.code.is_some() => {}
         Subject::Objects(keys) => keys.iter().for_each(|key| append(&of_item(), Some(key), None)),
         Subject::Batch(items) => items.iter().for_each(|(key, code)| append(&of_item(), Some(key), *code)),
-        Subject::Address | Subject::Identities { .. } => {}
+        Subject::Address | Subject::Identities { .. } | Subject::Shared(_) => {}
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use super::{answer::is_our_fault, context::Context, error::Code, query::Form};
 use bulkhead_cell_limits::journals::LOGGED_TEXT_MAX;
-use bulkhead_cell_ops::journal::changes::Changes;
+use bulkhead_cell_ops::{identities::purpose::SharedObject, journal::changes::Changes};
 use bulkhead_model::{AccountId, api::audit::Change, headers, settings::AUDIT_OBJECT_KEYS};
 
 /// Parameters of IAM and STS that name what is changed. None is secret.
@@ -32,12 +32,19 @@ pub enum Subject {
     Batch(Vec<(String, Option<Code>)>),
     /// An action of IAM or KMS that changes something, or one of STS that gives out credentials.
     Identities { action: String, names: String },
+    /// The object for which GetShareCredentials gives out credentials.
+    Shared(SharedObject),
 }
 
 impl Subject {
     pub fn of_query(form: &Form) -> Self {
         let action = form.action();
-        if action.starts_with("List") || (action.starts_with("Get") && !action.ends_with("Token")) {
+        if action == "GetShareCredentials" {
+            // A request with an invalid object fails, and is not recorded.
+            return form.shared_object().map_or(Self::Address, Self::Shared);
+        }
+        let issues_credentials = action.ends_with("Token") || action == "GetSignInSession";
+        if action.starts_with("List") || (action.starts_with("Get") && !issues_credentials) {
             return Self::Address;
         }
         let names: Vec<_> = NAMES.iter().filter_map(|name| Some(format!("{name}={}", form.get(name)?))).collect();
@@ -52,6 +59,7 @@ pub fn record(cx: &Context, changes: &Changes) {
     let Some(account) = account.filter(|_| uncertain || cx.answered.status.as_u16() < 400) else { return };
     let (action, target) = match &cx.subject {
         Subject::Identities { action, names } => (action.clone(), names.clone()),
+        Subject::Shared(object) => ("GetShareCredentials".to_owned(), object.real_bucket().to_owned()),
         Subject::Address if !call.is_of_service("s3") => return,
         Subject::Address | Subject::Objects(_) | Subject::Batch(_) => (call.name().to_owned(), cx.bucket()),
     };
@@ -60,6 +68,7 @@ pub fn record(cx: &Context, changes: &Changes) {
         request_id: cx.id.to_string(),
         account,
         who: cx.caller_arn().unwrap_or_else(|| "anonymous".into()),
+        person: cx.person.clone().or_else(|| cx.web.as_ref().map(|web| web.person())),
         access_key_id: cx.signed_by.clone(),
         address: cx.head.headers.get(headers::CLIENT).and_then(|value| value.to_str().ok()).map(str::to_owned),
         action,
@@ -84,7 +93,7 @@ pub fn record(cx: &Context, changes: &Changes) {
         (Subject::Objects(keys), _) => {
             changes.journal.append_all(change.at, keys.iter().map(|key| of_object(key, change.clone())));
         }
-        (Subject::Address | Subject::Identities { .. }, Some(key)) => {
+        (Subject::Shared(SharedObject { key, .. }), _) | (Subject::Address | Subject::Identities { .. }, Some(key)) => {
             changes.journal.append(change.at, &of_object(key, change));
         }
         (Subject::Address | Subject::Identities { .. }, None) => changes.journal.append(change.at, &change),

@@ -1,4 +1,4 @@
-//! Requests that have the token of an identity provider in place of a signature: AssumeRoleWithWebIdentity.
+//! Requests to STS that have the token of an identity provider in place of a signature.
 //!
 //! The token is checked before the request gets a share of the concurrency limit, because that may take as long as the provider's answer.
 
@@ -16,9 +16,8 @@ use bulkhead_cell_ops::{
 };
 use bulkhead_model::AccountId;
 use bulkhead_policy::{Caller, WebIdentity};
+use bulkhead_s3::Action;
 use std::sync::Arc;
-
-const ACTION: &str = "AssumeRoleWithWebIdentity";
 
 impl S3Api {
     /// Lets a request in if an identity provider of the role's account vouches for its caller.
@@ -28,11 +27,10 @@ impl S3Api {
     pub(super) async fn enter_with_token(&self, cx: &mut Context) -> Result<(), Error> {
         let document = query::take_form(cx).await?;
         let form = Form::parse(&cx.head.uri, &document, Caller::Anonymous, None)?;
-        if form.action() != ACTION {
-            return Err(Code::AccessDenied.into());
-        }
+        let action = Action::find(form.action()).filter(|action| action.is_built && !action.needs_signature());
+        let action = action.ok_or(Code::AccessDenied)?;
         let token = Token::parse(form.need("WebIdentityToken")?)?;
-        let account = form.need("RoleArn")?.split(':').nth(4).and_then(|account| account.parse::<AccountId>().ok());
+        let account = action.account_in(|name| form.get(name)).and_then(|account| account.parse::<AccountId>().ok());
         let account = account.ok_or(Code::AccessDenied)?;
         let provider = self.provider(cx, account, &token.claims.issuer).await?;
         let audience = token.claims.audience_among(&provider.clients)?.to_owned();

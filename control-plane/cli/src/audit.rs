@@ -31,7 +31,7 @@ pub struct Audit {
     after: u64,
     /// Filter by token name, or `control-plane` for automatic changes.
     ///
-    /// For tenant requests, specify a user, a role, an access key id or an IP address.
+    /// For tenant requests, specify a user, a role, an email address, an access key id or an IP address.
     #[arg(long, value_name = "AUTHOR")]
     who: Option<String>,
     /// Show only actions whose name contains this text, such as `limits` or `key`.
@@ -174,9 +174,10 @@ fn requests_text(found: &FoundChanges) -> String {
             (None, Some(hash)) => format!("/(key {hash})"),
             (None, None) => String::new(),
         };
+        let person = one.person.as_ref().map(|person| format!(" ({})", person.escape_debug()));
         [
             time(one.at),
-            one.who.clone(),
+            format!("{}{}", one.who, person.unwrap_or_default()),
             one.access_key_id.as_ref().map_or("-", |key| key.as_str()).to_owned(),
             one.address.clone().unwrap_or_else(|| "-".into()),
             format!("{}{}", one.action, if one.uncertain { " (outcome unknown)" } else { "" }),

@@ -4,7 +4,12 @@ use crate::{
     key::NoValues,
     pattern::{Pattern, Syntax},
 };
-use bulkhead_s3::{Call, On, actions::ACTIONS as OF_IDENTITIES, kms::ACTIONS as OF_KEYS, messaging::Service};
+use bulkhead_s3::{
+    Call, On,
+    actions::{ACTIONS as OF_IDENTITIES, STS_EXTENSIONS},
+    kms::ACTIONS as OF_KEYS,
+    messaging::Service,
+};
 use std::{collections::BTreeMap, sync::LazyLock};
 
 /// Actions of S3 that are no call of their own: the same calls with a version id, and what a header asks for.
@@ -114,6 +119,7 @@ impl Actions {
                     is_of_kms &= *target == Target::Key;
                     is_of_replication &= OF_REPLICATION.contains(action);
                     is_of_format_14 &= matches!(target, Target::Messaging(_))
+                        || STS_EXTENSIONS.contains(action)
                         || EXTENSIONS.iter().any(|call| call.permission() == *action);
                 }
             }
@@ -159,6 +165,13 @@ mod tests {
         // Served or not: a policy that was written for AWS can be stored.
         assert!(named(&["iam:TagRole", "iam:PassRole", "iam:*MFADevice*", "sts:TagSession"]).is_ok());
         assert!(named(&["ec2:*"]).is_err() && named(&["*"]).expect("all").iter().count() == ACTIONS.len());
+    }
+
+    #[test]
+    fn sts_actions_that_older_builds_do_not_know_need_the_new_format() {
+        let needs_format_14 = |name| named(&[name]).expect("known").needs_format_14;
+        assert!(STS_EXTENSIONS.into_iter().all(needs_format_14));
+        assert!(!needs_format_14("sts:Get*"));
     }
 
     #[test]

@@ -15,6 +15,8 @@ pub struct WebIdentity {
 
 /// The claims that policies of the session can ask for too.
 const OF_SESSIONS: [&str; 3] = ["amr", "aud", "sub"];
+/// The length at which [`WebIdentity::person`] truncates a claim. OpenID Connect limits `sub` to this length.
+const CLAIM_CHARACTERS_MAX: usize = 255;
 
 impl WebIdentity {
     /// The first value of a claim.
@@ -23,10 +25,29 @@ impl WebIdentity {
         found.and_then(|(_, values)| values.first()).map(String::as_str)
     }
 
+    /// The provider's URL without its scheme.
+    fn issuer(&self) -> &str {
+        self.provider.split_once("oidc-provider/").map_or("", |(_, issuer)| issuer)
+    }
+
+    /// Identifies the token's subject in the audit trail: `iss=id.example.org sub=4711 email=analyst@example.org`.
+    ///
+    /// Many providers let users enter any email address, so an address appears only if the provider has verified it.
+    pub fn person(&self) -> String {
+        let has_email = self.claim("email_verified") == Some("true") && self.claim("email").is_some();
+        let field = |name| {
+            let value: String = self.claim(name)?.chars().take(CLAIM_CHARACTERS_MAX).collect();
+            // A value must not be able to imitate another field.
+            Some(format!(" {name}={}", value.replace('=', "%3D")))
+        };
+        let names = ["sub", if has_email { "email" } else { "preferred_username" }];
+        format!("iss={}{}", self.issuer(), names.into_iter().filter_map(field).collect::<String>())
+    }
+
     /// The values of a condition key such as `token.example.org:sub`.
     pub fn get(&self, key: &Key) -> Vec<Cow<'_, str>> {
         let Key::Claim { issuer, claim } = key else { return Vec::new() };
-        let own = self.provider.split_once("oidc-provider/").map_or("", |(_, issuer)| issuer);
+        let own = self.issuer();
         let is_asked = |(name, _): &&(String, Vec<String>)| own.eq_ignore_ascii_case(issuer) && name == claim;
         let found = self.claims.iter().find(is_asked);
         found.into_iter().flat_map(|(_, values)| values).map(|value| value.as_str().into()).collect()

@@ -16,6 +16,9 @@ macro_rules! actions {
             sts GetSessionToken:              Caller  => roles::session;
             sts GetFederationToken:           FederatedUser => federation::token;
             sts AssumeRoleWithWebIdentity:    Trust   => federation::assume;
+            sts ListRolesForWebIdentity:      Caller  => federation::list_roles;
+            sts GetSignInSession:             SignIn  => sessions::sign_in;
+            sts GetShareCredentials:          SharedObject => sessions::share;
 
             iam GetUser:                      User    => identities::get_user;
             iam CreateUser:                   User    => identities::create(User);
@@ -167,7 +170,12 @@ macro_rules! rows {
 crate::actions!(rows);
 
 /// The actions of STS whose requests have a token in place of a signature.
-const WITHOUT_SIGNATURE: [&str; 2] = ["sts:AssumeRoleWithSAML", "sts:AssumeRoleWithWebIdentity"];
+const WITHOUT_SIGNATURE: [&str; 3] =
+    ["sts:AssumeRoleWithSAML", "sts:AssumeRoleWithWebIdentity", "sts:ListRolesForWebIdentity"];
+
+/// The STS actions that AWS does not have.
+pub const STS_EXTENSIONS: [&str; 3] =
+    ["sts:GetShareCredentials", "sts:GetSignInSession", "sts:ListRolesForWebIdentity"];
 
 impl Action {
     /// The action of IAM or STS that has this name.
@@ -178,6 +186,15 @@ impl Action {
     /// Its name in requests, such as `CreateUser`.
     pub fn name(&self) -> &'static str {
         self.permission.split_once(':').map_or(self.permission, |(_, name)| name)
+    }
+
+    /// The account ID in an unsigned request. The router and the cell must read it from the same parameter.
+    pub fn account_in<'r>(&self, parameter: impl Fn(&str) -> Option<&'r str>) -> Option<&'r str> {
+        match self.name() {
+            "ListRolesForWebIdentity" => parameter("AccountId"),
+            // arn:aws:iam::ACCOUNT:role/NAME
+            _ => parameter("RoleArn")?.split(':').nth(4),
+        }
     }
 
     /// Whether its requests are signed.

@@ -1,4 +1,4 @@
-//! Requests to STS that need no signature, because they have a token: AssumeRoleWithWebIdentity. Their account is that of the role which they name, so the
+//! Requests to STS that have an identity token instead of a signature. A parameter specifies their account, so the
 //! router reads their form before it can choose a cell.
 
 use super::{RequestCx, forward::clients_fault, identify::Key};
@@ -31,15 +31,14 @@ pub async fn run(router: &Router, body: RequestBody, cx: &mut RequestCx) -> Resu
     Ok(RequestBody::of_answer(Full::new(bytes), STREAM_STALL_TIMEOUT, router.env.clock.clone()))
 }
 
-/// The account of the role that an action without a signature names in the URL or the form. `None` for all other actions: they are refused as unsigned.
+/// The account that an action without a signature names in the URL or the form. `None` for all other actions: they are refused as unsigned.
 fn account(in_url: &str, form: &str) -> Result<Option<AccountId>, Fault> {
     let fields = Query::parse(&format!("{in_url}&{form}"));
     let action = fields.get("Action").and_then(Action::find).filter(|action| !action.needs_signature());
     match action {
         Some(action) if !action.is_built => Err(Fault::Unbuilt(action.name())),
-        // arn:aws:iam::ACCOUNT:role/NAME
-        Some(_) => {
-            let account = fields.get("RoleArn").and_then(|arn| arn.split(':').nth(4)?.parse().ok());
+        Some(action) => {
+            let account = action.account_in(|name| fields.get(name)).and_then(|account| account.parse().ok());
             account.map(Some).ok_or(Fault::UnknownRole)
         }
         None => Ok(None),
@@ -62,6 +61,8 @@ mod tests {
             Some(100_000_000_000)
         );
         assert_eq!(account("RoleArn=reader", "Action=AssumeRoleWithWebIdentity"), Err(Fault::UnknownRole));
+        let listed = account(role, "Action=ListRolesForWebIdentity&AccountId=100000000001");
+        assert_eq!(listed.ok().flatten().map(AccountId::value), Some(100_000_000_001));
         for signed in ["Action=AssumeRole", "Action=CreateRocket", ""] {
             assert_eq!(account(role, signed), Ok(None), "{signed}");
         }

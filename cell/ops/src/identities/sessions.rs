@@ -1,7 +1,7 @@
 //! Temporary credentials. The session token says for whom they are and until when, encrypted with the cell's key, so any node of the cell can
 //! check it and none has to remember it.
 
-use super::{Edit, IdentityError, attributes::SessionTags, policies::check_document};
+use super::{Edit, IdentityError, attributes::SessionTags, policies::check_document, purpose::Purpose};
 use crate::OpError;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_cell_index::{format::V14, identity::IdentityKind, seal::CellKey};
@@ -12,8 +12,8 @@ use bulkhead_cell_limits::{
 use bulkhead_model::{AccessKeyId, AccountId, Timestamp};
 use bulkhead_policy::WebIdentity;
 use bulkhead_service::env::Rng;
-use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::{ops::RangeInclusive, time::Duration};
 
 /// The first byte of a token. Another form of [`Session`] gets another number.
 const FORMAT: u8 = 1;
@@ -24,6 +24,8 @@ const FORMAT_WITH_POLICY: u8 = 2;
 const FORMAT_WITH_WEB_IDENTITY: u8 = 3;
 /// The same with session tags at the end. Older builds refuse such a token, because they would ignore its tags.
 const FORMAT_WITH_TAGS: u8 = 4;
+/// The same with a [`Purpose`] after the tags. Older builds refuse such a token, because they would not enforce it.
+const FORMAT_WITH_PURPOSE: u8 = 5;
 /// Keeps a token from being taken for something else that the cell has encrypted.
 const BOUND: &[u8] = b"session token";
 /// The policy of a federated user without one. It allows what nobody can be denied.
@@ -45,9 +47,14 @@ pub struct Session {
     pub web: Option<WebIdentity>,
     /// `None` in tokens of older builds.
     #[serde(skip)]
-    issued: Option<Timestamp>,
+    pub(super) issued: Option<Timestamp>,
     #[serde(skip)]
     pub tags: SessionTags,
+    #[serde(skip)]
+    pub purpose: Purpose,
+    /// The [`WebIdentity::person`] who began this session or its chain of roles. Encoded last; older builds ignore it.
+    #[serde(skip)]
+    pub person: Option<String>,
 }
 
 /// Whose rights the session has.
@@ -74,7 +81,18 @@ pub struct NewSession {
     pub token: String,
 }
 
+/// Decodes the next field of a token if it is present, and otherwise returns the field's default.
+fn take_if<T: Default + DeserializeOwned>(is_present: bool, bytes: &[u8]) -> Option<(T, &[u8])> {
+    if is_present { postcard::take_from_bytes(bytes).ok() } else { Some((T::default(), bytes)) }
+}
+
 impl Session {
+    /// A session with all of its holder's permissions and no attributes.
+    fn new(account: AccountId, key: AccessKeyId, expires: Timestamp, holder: Holder) -> Self {
+        let (tags, purpose) = (SessionTags::default(), Purpose::General);
+        Self { account, key, expires, holder, policy: None, web: None, issued: None, tags, purpose, person: None }
+    }
+
     /// The session of a token; `None` if this key has not sealed it.
     pub fn open(token: &str, cell_key: &CellKey) -> Option<Self> {
         let sealed = Some(token).filter(|token| token.len() <= SESSION_TOKEN_CHARACTERS_MAX)?;
@@ -86,15 +104,14 @@ impl Session {
             FORMAT_WITH_POLICY => {
                 return Some(Self { policy: Some(String::from_utf8(rest.to_vec()).ok()?), ..session });
             }
-            FORMAT_WITH_WEB_IDENTITY | FORMAT_WITH_TAGS => postcard::take_from_bytes(rest).ok()?,
+            FORMAT_WITH_WEB_IDENTITY..=FORMAT_WITH_PURPOSE => postcard::take_from_bytes(rest).ok()?,
             _ => return None,
         };
-        let (issued, tags) = match (*format, rest) {
-            (FORMAT_WITH_TAGS, _) => postcard::from_bytes(rest).ok()?,
-            (_, []) => (None, SessionTags::default()),
-            (_, _) => (postcard::from_bytes(rest).ok()?, SessionTags::default()),
-        };
-        Some(Self { policy, web, issued, tags, ..session })
+        let (issued, rest) = take_if(!rest.is_empty(), rest)?;
+        let (tags, rest) = take_if(*format >= FORMAT_WITH_TAGS, rest)?;
+        let (purpose, rest) = take_if(*format >= FORMAT_WITH_PURPOSE, rest)?;
+        let (person, _) = take_if(!rest.is_empty(), rest)?;
+        Some(Self { policy, web, issued, tags, purpose, person, ..session })
     }
 
     /// When the token was issued. For a token of an older build this is the earliest possible time, so that revoking older sessions covers it.
@@ -109,17 +126,24 @@ impl Session {
     fn seal(&self, cell_key: &CellKey, rng: &Rng) -> String {
         let known = "plain data, and a vector takes all of it";
         let begun = |format| postcard::to_extend(self, vec![format]).expect(known);
-        let bytes = match (&self.policy, &self.web) {
+        let mut bytes = match (&self.policy, &self.web) {
+            more if self.purpose != Purpose::General => {
+                let fields = (more, self.issued, &self.tags, &self.purpose);
+                postcard::to_extend(&fields, begun(FORMAT_WITH_PURPOSE)).expect(known)
+            }
             more if self.tags != SessionTags::default() => {
                 postcard::to_extend(&(more, self.issued, &self.tags), begun(FORMAT_WITH_TAGS)).expect(known)
             }
-            more if self.issued.is_some() => {
+            more if self.issued.is_some() || self.person.is_some() => {
                 postcard::to_extend(&(more, self.issued), begun(FORMAT_WITH_WEB_IDENTITY)).expect(known)
             }
             (None, None) => begun(FORMAT),
             (Some(policy), None) => [begun(FORMAT_WITH_POLICY).as_slice(), policy.as_bytes()].concat(),
             more => postcard::to_extend(&more, begun(FORMAT_WITH_WEB_IDENTITY)).expect(known),
         };
+        if self.person.is_some() {
+            bytes = postcard::to_extend(&self.person, bytes).expect(known);
+        }
         BASE64.encode(cell_key.seal_bytes(rng, &bytes, BOUND))
     }
 }
@@ -135,31 +159,34 @@ pub fn fuzz(input: &[u8]) {
 }
 
 impl Edit<'_> {
-    /// Makes temporary credentials. Nothing is stored.
+    /// A session that begins now. Pass it to [`Self::issue`] to obtain its credentials.
     ///
     /// # Errors
-    /// `Invalid` when they shall last too short or too long; `max` is the most that is allowed.
-    pub fn begin_session(
-        &self,
-        holder: Holder,
-        (policy, web, tags): (Option<String>, Option<WebIdentity>, SessionTags),
-        seconds: u32,
-        max: u32,
-        cell_key: &CellKey,
-    ) -> Result<NewSession, OpError> {
-        let min = SESSION_SECONDS_MIN;
-        if !(min..=max).contains(&seconds) {
+    /// `Invalid` if `seconds` is outside the allowed range.
+    pub fn new_session(&self, holder: Holder, seconds: u32, allowed: RangeInclusive<u32>) -> Result<Session, OpError> {
+        if !allowed.contains(&seconds) {
+            let (min, max) = allowed.into_inner();
             let message = format!("DurationSeconds is {seconds} and must be from {min} to {max}.");
             return Err(IdentityError::Invalid(message).into());
-        }
-        if tags != SessionTags::default() && self.format < V14 {
-            return Err(OpError::NotUpgraded("A session with tags or a source identity"));
         }
         // Builds that cannot move accounts may not know the token format that has room for the time.
         let issued = self.moves_accounts.then_some(self.time);
         let key = AccessKeyId::of_user(self.account, self.rng.u64());
         let expires = self.time.plus(Duration::from_secs(seconds.into()));
-        let session = Session { account: self.account, key, expires, holder, policy, web, issued, tags };
+        Ok(Session { issued, ..Session::new(self.account, key, expires, holder) })
+    }
+
+    /// Makes temporary credentials. Nothing is stored.
+    ///
+    /// # Errors
+    /// `NotUpgraded` if some node might not be able to read the token; `Invalid` if the token is too long.
+    pub fn issue(&self, session: Session, cell_key: &CellKey) -> Result<NewSession, OpError> {
+        if session.tags != SessionTags::default() && self.format < V14 {
+            return Err(OpError::NotUpgraded("A session with tags or a source identity"));
+        }
+        if session.purpose != Purpose::General && self.format < V14 {
+            return Err(OpError::NotUpgraded("A sign-in session or share link"));
+        }
         // With the account's secret the session stays valid when the account moves.
         let of_account = CellKey::new(cell_key.of_account(self.view.reader(), self.account)?);
         let cell_key = if self.moves_accounts { &of_account } else { cell_key };
@@ -186,7 +213,8 @@ impl Edit<'_> {
         policy.map_or(Ok(()), |policy| check_session_policy(policy, self.format))?;
         let holder = Holder::Federated { key: key.clone(), name: name.to_owned() };
         let policy = policy.unwrap_or(NOTHING).to_owned();
-        self.begin_session(holder, (Some(policy), None, tags.clone()), seconds, USER_SESSION_SECONDS_MAX, cell_key)
+        let session = self.new_session(holder, seconds, SESSION_SECONDS_MIN..=USER_SESSION_SECONDS_MAX)?;
+        self.issue(Session { policy: Some(policy), tags: tags.clone(), ..session }, cell_key)
     }
 
     /// A session of a role, limited by a policy if there is one. Whether the caller may assume the role is decided before.
@@ -196,7 +224,7 @@ impl Edit<'_> {
     pub fn assume_role(
         &self,
         role: &str,
-        session: &str,
+        (session, person): (&str, Option<&str>),
         (policy, web, tags): (Option<&str>, Option<&WebIdentity>, &SessionTags),
         seconds: u32,
         cell_key: &CellKey,
@@ -209,8 +237,14 @@ impl Edit<'_> {
         let role = self.identity(IdentityKind::Role, role)?;
         let max = role.role.as_ref().map_or(SESSION_SECONDS_MAX, |role| role.session_seconds_max);
         let holder = Holder::Role { name: role.name, id: role.id, session: session.to_owned() };
-        let more = (policy.map(str::to_owned), web.map(WebIdentity::of_session), tags.clone());
-        self.begin_session(holder, more, seconds, max, cell_key)
+        let session = Session {
+            policy: policy.map(str::to_owned),
+            web: web.map(WebIdentity::of_session),
+            tags: tags.clone(),
+            person: person.filter(|_| self.format >= V14).map(str::to_owned),
+            ..self.new_session(holder, seconds, SESSION_SECONDS_MIN..=max)?
+        };
+        self.issue(session, cell_key)
     }
 }
 
@@ -228,6 +262,7 @@ fn check_session_policy(policy: &str, format: u8) -> Result<(), OpError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::identities::purpose::SharedObject;
 
     #[test]
     fn the_issue_time_and_the_tags_follow_the_fields_that_older_builds_read() {
@@ -235,16 +270,7 @@ mod tests {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let holder = Holder::Role { name: "r".into(), id: "i".into(), session: "s".into() };
         let (key, expires) = (AccessKeyId::of_user(account, 5), Timestamp(43_200_002));
-        let old = Session {
-            account,
-            key,
-            expires,
-            holder,
-            policy: None,
-            web: None,
-            issued: None,
-            tags: SessionTags::default(),
-        };
+        let old = Session::new(account, key, expires, holder);
         let dated = Session { issued: Some(Timestamp(9)), ..old.clone() };
         let tags = SessionTags {
             tags: vec![("k".into(), "v".into())],
@@ -252,8 +278,12 @@ mod tests {
             source_identity: Some("s".into()),
         };
         let tagged = Session { tags, ..dated.clone() };
+        let share = Purpose::Share(SharedObject::new("bkt", "k", Some("null")).expect("valid"));
         for (session, issued, format, end) in [
             (old, 2, 1, &b""[..]),
+            (Session { person: Some("p".into()), ..dated.clone() }, 9, 3, b"\0\0\x01\x09\x01\x01p"),
+            (Session { purpose: Purpose::SignIn, ..dated.clone() }, 9, 5, b"\0\0\x01\x09\0\0\0\x01"),
+            (Session { purpose: share, ..dated.clone() }, 9, 5, b"\0\0\x01\x09\0\0\0\x02\x03bkt\x01k\x01\x04null"),
             (dated, 9, 3, b"\0\0\x01\x09"),
             (tagged, 9, 4, b"\0\0\x01\x09\x01\x01k\x01v\x01\x01k\x01\x01s"),
         ] {
@@ -272,16 +302,7 @@ mod tests {
         let account = AccountId::new(AccountId::FIRST).expect("in range");
         let key = AccessKeyId::of_user(account, 5);
         let (holder, expires) = (Holder::Key(key.clone()), Timestamp(9));
-        let session = Session {
-            account,
-            key,
-            expires,
-            holder,
-            policy: None,
-            web: None,
-            issued: None,
-            tags: SessionTags::default(),
-        };
+        let session = Session::new(account, key, expires, holder);
         let bytes = postcard::to_extend(&session, vec![FORMAT]).expect("plain data");
         let token = |cell: &CellKey, bytes: &[u8], bound: &[u8]| BASE64.encode(cell.seal_bytes(&rng, bytes, bound));
         assert_eq!(Session::open(&token(&cell, &bytes, BOUND), &cell), Some(session.clone()));
@@ -290,7 +311,7 @@ mod tests {
             let limited = Session { policy, web, ..session.clone() };
             assert_eq!(Session::open(&limited.seal(&cell, &rng), &cell), Some(limited));
         }
-        let newer = [&[FORMAT_WITH_TAGS + 1], &bytes[1..]].concat();
+        let newer = [&[FORMAT_WITH_PURPOSE + 1], &bytes[1..]].concat();
         for other in [
             token(&CellKey::new([8; 32]), &bytes, BOUND),
             token(&cell, &bytes, b"another use"),

@@ -79,6 +79,7 @@ fn matches(wanted: &FindChanges, change: &Change) -> bool {
     let FindChanges { from, to, account, who, what, bucket, object: _ } = wanted;
     let is_by = |who: &String| {
         change.who.contains(who)
+            || change.person.as_ref().is_some_and(|person| person.contains(who))
             || change.address.as_ref() == Some(who)
             || change.access_key_id.as_ref().is_some_and(|key| key.as_str() == who)
     };

@@ -1,7 +1,9 @@
 //! The implemented actions of IAM and STS: each with the resource that policies allow it on, and the function that executes it. Their table is in
 //! [`mod@bulkhead_s3::actions`].
 
-use super::{conditions, credentials, federation, form::Form, identities, managed, policies, providers, roles, write};
+use super::{
+    conditions, credentials, federation, form::Form, identities, managed, policies, providers, roles, sessions, write,
+};
 use crate::{
     error::{Code, Error},
     xml::Xml,
@@ -38,6 +40,10 @@ pub enum On {
     FederatedUser,
     /// A role that the caller wants to assume.
     Trust,
+    /// A sign-in session for the caller's own access key.
+    SignIn,
+    /// An object that the caller wants to share.
+    SharedObject,
 }
 
 pub struct Action {
@@ -92,7 +98,7 @@ impl Action {
             return Err(OpError::AccessDenied(Some(message.into())));
         }
         let is_for_role = matches!(form.caller(), bulkhead_policy::Caller::Known(Signer::Session { .. }));
-        if self.service() == "iam" && form.key().is_none() && !is_for_role {
+        if self.service() == "iam" && !form.has_permissions_of_key() && !is_for_role {
             // Otherwise whoever finds temporary credentials could make lasting ones.
             let message = "Credentials from GetSessionToken cannot call IAM.";
             return Err(OpError::AccessDenied(Some(message.into())));
@@ -104,6 +110,12 @@ impl Action {
         let arns = match self.on {
             On::Caller => return Ok(()),
             On::Trust => return permissions.try_for_each(|action| roles::check_trust(caller, action, form, edit)),
+            On::SignIn => {
+                return form.permanent_key().and_then(|_| sessions::authorise(caller, form, self.permission, "*"));
+            }
+            On::SharedObject => {
+                return sessions::authorise(caller, form, self.permission, &form.shared_object()?.arn());
+            }
             On::Account => vec!["*".to_owned()],
             On::User => arns_of(form, edit, User)?,
             On::Group => arns_of(form, edit, Group)?,

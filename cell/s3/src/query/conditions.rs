@@ -28,7 +28,15 @@ pub fn values(on: On, form: &Form, edit: &Edit<'_>) -> Result<ValueList, OpError
         On::Provider => {
             edit.provider(form.need("OpenIDConnectProviderArn")?).map(|found| (TagOf::Resource, found.tags))
         }
-        On::Caller | On::Account | On::Group | On::Users | On::Groups | On::Roles | On::FederatedUser => {
+        On::Caller
+        | On::Account
+        | On::Group
+        | On::Users
+        | On::Groups
+        | On::Roles
+        | On::FederatedUser
+        | On::SignIn
+        | On::SharedObject => {
             return Ok(values);
         }
     };
@@ -51,7 +59,8 @@ pub fn tag_permission(form: &Form) -> Option<&'static str> {
     }
 }
 
-fn of_request(on: On, form: &Form) -> ValueList {
+/// The values of the request alone.
+pub fn of_request(on: On, form: &Form) -> ValueList {
     let (values, action, session) = (ValueList::default(), form.action(), &form.session);
     if on == On::Trust {
         values

@@ -7,13 +7,19 @@ use crate::{
 use bulkhead_cell_index::version::Tags;
 use bulkhead_cell_ops::{
     OpError,
-    identities::{IdentityError, attributes::SessionTags, provided::is_provided},
+    identities::{
+        IdentityError,
+        attributes::SessionTags,
+        provided::is_provided,
+        purpose::{Purpose, SharedObject},
+        sessions::Session,
+    },
 };
 use bulkhead_model::AccessKeyId;
 use bulkhead_policy::{Caller, Identity};
 use bulkhead_s3::Query;
 use http::Uri;
-use std::collections::HashSet;
+use std::{collections::HashSet, sync::Arc};
 
 /// The parameters that some action has. Others would be ignored, and could matter.
 const KNOWN: [&str; 36] = [
@@ -65,6 +71,10 @@ pub struct Form {
     key: Option<AccessKeyId>,
     /// The tags of the session that the request creates, including inherited ones. Set by [`super::answer`].
     pub session: SessionTags,
+    /// The session whose credentials signed the request. Set by [`super::answer`].
+    pub signing_session: Option<Arc<Session>>,
+    /// The caller with the request's condition values, for actions that evaluate policies. Set by [`super::answer`].
+    pub requester: Option<bulkhead_cell_ops::Caller>,
 }
 
 impl Form {
@@ -75,7 +85,7 @@ impl Form {
     pub fn parse(uri: &Uri, body: &[u8], caller: Caller, key: Option<AccessKeyId>) -> Result<Self, Error> {
         let body = std::str::from_utf8(body).map_err(|_| Code::InvalidRequest)?;
         let fields = Query::parse(&format!("{}&{body}", uri.query().unwrap_or_default()));
-        Ok(Self { fields, caller, key, session: SessionTags::default() })
+        Ok(Self { fields, caller, key, session: SessionTags::default(), signing_session: None, requester: None })
     }
 
     /// Refuses parameters that an action of `service` would ignore, and characters that no answer could have. A parameter without a value, such as an
@@ -95,7 +105,8 @@ impl Form {
             if (is_session_tag || !is_common) && !session.contains(name) {
                 return wrong(format!("The parameter {name} is not implemented."));
             }
-            if let Some(character) = value.chars().find(|c| !xml::is_allowed(*c)) {
+            // An object key may contain any character, and no result repeats it.
+            if let Some(character) = value.chars().find(|c| name != "Key" && !xml::is_allowed(*c)) {
                 let code = u32::from(character);
                 return wrong(format!("The value of {name} has the character U+{code:04X}, which XML does not allow."));
             }
@@ -108,8 +119,13 @@ impl Form {
         let SessionTags { tags, transitive, .. } = self.session_tags();
         let tags = (1..=tags.len()).flat_map(|at| ["Key", "Value"].map(|field| format!("Tags.member.{at}.{field}")));
         let transitive = (1..=transitive.len()).map(|at| format!("TransitiveTagKeys.member.{at}"));
-        let others = ["ExternalId", "SourceIdentity"].into_iter().filter(|_| self.action() == "AssumeRole");
-        tags.chain(transitive).chain(others.map(str::to_owned)).collect()
+        let others: &[&str] = match self.action() {
+            "AssumeRole" => &["ExternalId", "SourceIdentity"],
+            "GetShareCredentials" => &["Bucket", "Key"],
+            "ListRolesForWebIdentity" => &["AccountId"],
+            _ => &[],
+        };
+        tags.chain(transitive).chain(others.iter().copied().map(str::to_owned)).collect()
     }
 
     /// The session tags in the parameters, not validated yet.
@@ -164,8 +180,33 @@ impl Form {
         &self.caller
     }
 
-    pub fn key(&self) -> Option<&AccessKeyId> {
-        self.key.as_ref()
+    /// The access key that signed the request.
+    ///
+    /// # Errors
+    /// `AccessDenied` for temporary credentials.
+    pub fn permanent_key(&self) -> Result<&AccessKeyId, OpError> {
+        let message = || format!("{} cannot be called with temporary credentials.", self.action());
+        self.key.as_ref().ok_or_else(|| OpError::AccessDenied(Some(message().into())))
+    }
+
+    /// Whether the request is signed with an access key, or with a sign-in session that stands in for one.
+    pub fn has_permissions_of_key(&self) -> bool {
+        self.key.is_some() || self.signing_session.as_ref().is_some_and(|session| session.purpose == Purpose::SignIn)
+    }
+
+    /// # Errors
+    /// `Invalid` if the request has this parameter.
+    pub fn reject(&self, name: &str) -> Result<(), OpError> {
+        let error = || IdentityError::Invalid(format!("{} does not accept the {name} parameter.", self.action()));
+        self.get(name).map_or(Ok(()), |_| Err(error().into()))
+    }
+
+    /// The object in a GetShareCredentials request.
+    ///
+    /// # Errors
+    /// `Invalid`
+    pub fn shared_object(&self) -> Result<SharedObject, OpError> {
+        SharedObject::new(self.need("Bucket")?, self.need("Key")?, self.get("VersionId"))
     }
 
     /// A length of time in seconds.

@@ -13,6 +13,7 @@ mod managed;
 mod policies;
 mod providers;
 mod roles;
+mod sessions;
 mod write;
 
 pub use actions::is_known;
@@ -49,6 +50,7 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
         form.session = requested.inherit(&cx.policies.attributes.session)?;
     }
     let (caller, cell_key) = (cx.caller()?, cx.front.keys.cell_key().clone());
+    (form.signing_session, form.requester) = (cx.session.clone(), Some(caller.clone()));
     let result = change(cx.cell(), &caller, |edit| {
         action.authorise(&caller, &form, edit)?;
         (action.run)(&form, edit, &cell_key)
@@ -97,6 +99,7 @@ pub fn fuzz(input: &[u8]) {
         form.role_in_arn().is_ok(),
         form.policy_name().is_ok(),
         form.version(),
+        form.shared_object().is_ok(),
     );
     let _ = (
         form.check("iam").is_ok(),

@@ -13,7 +13,7 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     CHAINED_SESSION_SECONDS_MAX, ROLE_SESSION_SECONDS_MIN, ROOT_SESSION_SECONDS_MAX, SESSION_SECONDS_MAX,
-    USER_SESSION_SECONDS_MAX,
+    SESSION_SECONDS_MIN, USER_SESSION_SECONDS_MAX,
 };
 use bulkhead_cell_ops::{
     Caller, OpError,
@@ -119,7 +119,9 @@ pub fn assume(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
         );
         return Err(IdentityError::Invalid(message).into());
     }
-    let made = edit.assume_role(name, session, (form.get("Policy"), None, &form.session), seconds, cell_key)?;
+    let person = form.signing_session.as_ref().and_then(|parent| parent.person.as_deref());
+    let made =
+        edit.assume_role(name, (session, person), (form.get("Policy"), None, &form.session), seconds, cell_key)?;
     let (path, session) = (role.path, session.to_owned());
     let signer = Signer::Session { account: edit.account, path, role: role.name, id: Some(role.id), session };
     document(|xml| {
@@ -132,16 +134,10 @@ pub fn assume(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
 }
 
 pub fn session(form: &Form, edit: &mut Edit<'_>, cell_key: &CellKey) -> Outcome {
-    let Some(key) = form.key() else {
-        let message = "GetSessionToken cannot be called with temporary credentials.";
-        return Err(OpError::AccessDenied(Some(message.into())));
-    };
-    if form.get("Policy").is_some() {
-        return Err(IdentityError::Invalid("GetSessionToken does not accept the Policy parameter.".into()).into());
-    }
-    let seconds = session_seconds(form)?;
-    let made =
-        edit.begin_session(Holder::Key(key.clone()), Default::default(), seconds, USER_SESSION_SECONDS_MAX, cell_key)?;
+    let holder = Holder::Key(form.permanent_key()?.clone());
+    form.reject("Policy")?;
+    let session = edit.new_session(holder, session_seconds(form)?, SESSION_SECONDS_MIN..=USER_SESSION_SECONDS_MAX)?;
+    let made = edit.issue(session, cell_key)?;
     document(|xml| credentials(xml, &made))
 }
 

@@ -18,6 +18,9 @@ pub struct Change {
     pub account: AccountId,
     /// The caller's ARN, or `anonymous`.
     pub who: String,
+    /// If the session began with an identity token, the token's issuer, subject, and email address or user name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub person: Option<String>,
     /// Absent for temporary credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_key_id: Option<AccessKeyId>,
@@ -46,7 +49,7 @@ pub struct FindChanges {
     /// Not included.
     pub to: Option<Timestamp>,
     pub account: Option<AccountId>,
-    /// A part of the caller's ARN, its access key id, or its address.
+    /// A part of the caller's ARN or of [`Change::person`], its access key id, or its address.
     pub who: Option<String>,
     /// A part of the action's name, in any case.
     pub what: Option<String>,
