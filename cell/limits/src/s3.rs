@@ -147,3 +147,6 @@ pub const REQUEST_EVENT_SAMPLE: u128 = 64;
 pub const DISCARDED_BODY_BYTES_MAX: u64 = 64 << 10;
 /// Timeout for discarding it.
 pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Length of the explanation of a denial. A statement's `Sid` can be too long for a header.
+pub const DENIAL_REASON_BYTES_MAX: usize = 1_024;

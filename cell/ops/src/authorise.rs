@@ -3,7 +3,11 @@
 //! The root user of the bucket's owner may do everything that the bucket's policy does not deny. Everybody else needs a policy that allows the
 //! call: users one of their own, others one of the bucket or its ACL.
 
-use super::{Caller, OpError, acls, version_id};
+use super::{
+    Caller, OpError, acls,
+    denial::{self, Denial},
+    version_id,
+};
 use bulkhead_cell_index::{
     access::{BucketAccess, Grants, Ownership},
     command::Refusal,
@@ -128,7 +132,7 @@ pub fn authorise_action(
         Verdict::Root | Verdict::Acl => Ok(()),
         // The caller who began an upload needs no permission for it. Only a denial counts.
         Verdict::Policies(decision) if on.is_own_upload && !decision.is_explicit_deny() => Ok(()),
-        Verdict::Policies(decision) => permit(&decision, caller, action, bucket.owner, || on.arn()),
+        Verdict::Policies(decision) => permit_in_bucket(view, &decision, caller, action, bucket, on),
         verdict @ (Verdict::OwnersPolicy | Verdict::Closed) => {
             let identity = &caller.requester.identity;
             tracing::debug!(caller = ?identity, owner = %bucket.owner, action, ?verdict, "denied");
@@ -147,7 +151,7 @@ pub(super) fn refuse_if_denied(
 ) -> Result<(), OpError> {
     match judge(view, &view.bucket_access(bucket.id)?, caller, action, bucket, on)? {
         Verdict::Policies(decision) if decision.is_explicit_deny() => {
-            permit(&decision, caller, action, bucket.owner, || on.arn())
+            permit_in_bucket(view, &decision, caller, action, bucket, on)
         }
         Verdict::Root | Verdict::Acl | Verdict::Policies(_) => Ok(()),
         Verdict::OwnersPolicy | Verdict::Closed => Err(denied(None)),
@@ -258,10 +262,17 @@ pub fn authorise_role(caller: &Caller, action: &str, arn: &str, trust: Option<&s
         return Ok(());
     }
     let bulkhead_policy::Caller::Known(identity) = identity else {
-        return Err(denied(Some(format!("Not authorized to perform {action}"))));
+        return Err(denied(Some(format!("Not authorized to perform {action}").into())));
     };
     let who = identity.arn();
-    Err(denied(Some(format!("User: {who} is not authorized to perform: {action} on resource: {arn}"))))
+    let message = format!("User: {who} is not authorized to perform: {action} on resource: {arn}");
+    let own = decide(&request, caller.requester.own.with(&own, None));
+    let explanation = if own.is_explicit_deny() || own.reason == Reason::NotAllowedBySession {
+        denial::explain(caller, action, arn, owner, &own.reason)
+    } else {
+        denial::explain_trust(caller, action)
+    };
+    Err(denied(Some(Denial { message, explanation })))
 }
 
 /// What is known of a resource.
@@ -329,7 +340,34 @@ fn permit(
         }
     };
     let (who, arn) = (identity.arn(), arn());
-    Err(denied(Some(format!("User: {who} is not authorized to perform: {action} on resource: \"{arn}\" {why}"))))
+    let message = format!("User: {who} is not authorized to perform: {action} on resource: \"{arn}\" {why}");
+    let explanation = denial::explain(caller, action, &arn, owner, &decision.reason);
+    Err(denied(Some(Denial { message, explanation })))
+}
+
+/// Like [`permit`]. If the policies test the stored object, only callers who may list the bucket get the exact reason.
+fn permit_in_bucket(
+    view: &IndexView,
+    decision: &Decision,
+    caller: &Caller,
+    action: &str,
+    bucket: &Bucket,
+    on: Resource<'_>,
+) -> Result<(), OpError> {
+    let (outcome, requester) = (permit(decision, caller, action, bucket.owner, || on.arn()), &caller.requester);
+    if outcome.is_ok() || on.key.is_none() || !requester.own.explains_denials {
+        return outcome;
+    }
+    let access = view.bucket_access(bucket.id)?;
+    let policy = access.policy.as_deref().map(|text| requester.policies.of_bucket(text, on.bucket)).transpose()?;
+    let refer_to = |is_wanted: fn(&Key) -> bool| requester.own.refer_to(policy.as_deref(), is_wanted);
+    let tests_object = refer_to(|key| matches!(key, Key::ExistingObjectTag(_)))
+        || (on.upload.is_some() && refer_to(|key| matches!(key, Key::Encryption | Key::KmsKeyId)));
+    let (list, whole) = (Call::ListObjectsV2.permission(), Resource { key: None, version: None, ..on });
+    if tests_object && !judge(view, &access, caller, list, bucket, whole)?.is_allowed() {
+        return outcome.map_err(denial::hide_object);
+    }
+    outcome
 }
 
 /// Whether a caller may be allowed anything in a bucket, by its policy or by ACLs. A bucket whose policy allows something to everyone is closed to
@@ -385,10 +423,10 @@ pub fn hide_absence(view: &IndexView, caller: &Caller, bucket: &Bucket, name: &S
     if !tells {
         return error;
     }
-    authorise(view, caller, Call::ListObjectsV2, bucket, name.into()).err().unwrap_or(error)
+    authorise(view, caller, Call::ListObjectsV2, bucket, name.into()).err().map_or(error, denial::hide_object)
 }
 
-fn denied(why: Option<String>) -> OpError {
+fn denied(why: Option<Denial>) -> OpError {
     OpError::AccessDenied(why)
 }
 

@@ -1,6 +1,6 @@
 //! The caller of a call, and its deadline. The S3 layer creates it after verifying the signature; the calls trust it.
 
-use super::{OpError, identities::attributes::Attributes, policies::ParsedPolicies};
+use super::{OpError, denial::PolicySource, identities::attributes::Attributes, policies::ParsedPolicies};
 use bulkhead_cell_admission::{AdmittedRequest, HeldUnits, cost::Cost};
 use bulkhead_model::{AccountId, Epoch, RequestId};
 use bulkhead_policy::{Identity, Key, NoValues, Policies, Policy, ValueList, Values};
@@ -16,6 +16,10 @@ pub struct OwnPolicies {
     /// The policy that limits a session of a role.
     pub session: Option<Arc<Policy>>,
     pub attributes: Arc<Attributes>,
+    /// The names of the policies in `identity`, in the same order. Empty if they are not known.
+    pub sources: Arc<[PolicySource]>,
+    /// Whether denials come with an [explanation](super::denial).
+    pub explains_denials: bool,
 }
 
 impl OwnPolicies {

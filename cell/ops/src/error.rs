@@ -2,7 +2,10 @@
 //!
 //! An error whose outcome is unknown is never reported as "not executed".
 
-use super::{body::BodyError, conditions::ReadCondition, identities::IdentityError, kms::KmsError, read::ObjectHead};
+use super::{
+    body::BodyError, conditions::ReadCondition, denial::Denial, identities::IdentityError, kms::KmsError,
+    read::ObjectHead,
+};
 use bulkhead_cell_admission::AdmissionError;
 use bulkhead_cell_index::{command::Refusal, index::SubmitError, record::ChecksumAlgorithm};
 use bulkhead_model::refusal::Reason;
@@ -16,8 +19,8 @@ pub enum OpError {
     #[error(transparent)]
     Refused(Refusal),
     /// With the reason, if the caller may know it.
-    #[error("access denied: {0:?}")]
-    AccessDenied(Option<String>),
+    #[error("access denied: {:?}", .0.as_ref().map(|denial| &denial.message))]
+    AccessDenied(Option<Denial>),
     /// The request asks for an ACL that grants something, and the bucket has ACLs switched off.
     #[error("the bucket does not allow ACLs")]
     AclsOff,

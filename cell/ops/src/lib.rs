@@ -24,6 +24,7 @@ pub mod dedup;
 pub mod delete_bucket;
 pub mod delete_object;
 pub mod delete_objects;
+pub mod denial;
 pub mod digests;
 pub mod download_body;
 pub mod encrypt_object;

@@ -159,7 +159,7 @@ impl Role {
         let session =
             bulkhead_policy::Caller::Known(Identity::Session { account, path, role, id, session: SESSION.into() });
         let attributes = Arc::new(self.attributes(cell)?);
-        Ok(caller(cell, owner, &self.source, session, OwnPolicies { identity, session: None, attributes }))
+        Ok(caller(cell, owner, &self.source, session, OwnPolicies { identity, attributes, ..OwnPolicies::default() }))
     }
 
     /// The tags of the role are known only in the cell that serves its account.

@@ -2,6 +2,7 @@
 
 use super::{
     context::{Answered, Context, End},
+    denials,
     error::{Code, Error},
     kms,
     late::{Late, Next, after_declaration},
@@ -91,7 +92,7 @@ pub fn complete(mut cx: Box<Context>, outcome: Result<Answer, Error>) -> Respons
     }
     let (code, answer) = match outcome {
         Ok(answer) => (None, answer),
-        Err(error) => (Some(error.code), in_protocol(&cx, error, &id)),
+        Err(error) => (Some(error.code), in_protocol(&cx, denials::explain_in_header(&cx, error), &id)),
     };
     let failed = code.is_some_and(is_our_fault) && !answer.headers.contains_key(headers::NOT_EXECUTED);
     // A request that was refused before its execution says nothing about the health of the cell.

@@ -59,6 +59,8 @@ pub struct Context {
     /// The user, account or anonymous client that makes the request.
     pub identity: bulkhead_policy::Caller,
     pub policies: OwnPolicies,
+    /// Whether the caller asked for the reasons of denials and may see them.
+    pub explains_denials: bool,
     /// What an identity provider says about the caller.
     pub web: Option<Arc<WebIdentity>>,
     /// The session tags in the identity token of the request.
@@ -144,6 +146,7 @@ impl Context {
             signed_by: None,
             identity: bulkhead_policy::Caller::Anonymous,
             policies: OwnPolicies::default(),
+            explains_denials: false,
             web: None,
             token_tags: None,
             requester: OnceLock::new(),
@@ -214,7 +217,7 @@ impl Context {
         let values = RequestValues { head, document, time, form, web, region: Arc::clone(&self.cell().region) };
         Requester {
             identity: self.identity.clone(),
-            own: self.policies.clone(),
+            own: OwnPolicies { explains_denials: self.explains_denials, ..self.policies.clone() },
             values: Box::new(values),
             policies: self.front.policies.clone(),
         }

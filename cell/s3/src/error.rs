@@ -152,11 +152,13 @@ pub struct Error {
     pub headers: Vec<(HeaderName, HeaderValue)>,
     /// Set if the request is refused for load or for want of room.
     pub reason: Option<Reason>,
+    /// The cause of a denial. Only [`super::denials`] sends it to clients.
+    pub explanation: Option<Box<str>>,
 }
 
 impl Error {
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, name: None, message: message.into(), headers: Vec::new(), reason: None }
+        Self { code, name: None, message: message.into(), headers: Vec::new(), reason: None, explanation: None }
     }
 
     /// Adds a header, or omits it if its value is not valid: clients can do without.
@@ -231,8 +233,7 @@ impl From<OpError> for Error {
     fn from(error: OpError) -> Self {
         match &error {
             OpError::Refused(refusal) => refused(refusal),
-            OpError::AccessDenied(None) => Code::AccessDenied.into(),
-            OpError::AccessDenied(Some(why)) => Self::new(Code::AccessDenied, why.clone()),
+            OpError::AccessDenied(denial) => super::denials::error(denial.clone()),
             OpError::AclsOff => acls_off(),
             OpError::Identity(error) => identity(error),
             OpError::Kms(error) => kms(error),

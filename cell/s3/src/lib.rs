@@ -17,6 +17,7 @@ mod chunked;
 mod context;
 mod copies;
 mod cors;
+mod denials;
 mod encryption;
 mod error;
 mod form;
@@ -286,6 +287,7 @@ impl S3Api {
         self.reject_early(cx, call, &claim.access_key)?;
         let (signer, secret) = self.signer(cx, &claim.access_key).await?;
         let verified = claim.verify(&secret, &signer.derived, &cx.head)?;
+        cx.explains_denials = denials::are_requested(&claim, &cx.head);
         self.check_signer(cx, signer.credential.account)?;
         // Once for each time that the key is looked up, which is often enough.
         if let Some(key) = cx.signed_by.as_ref().filter(|_| !signer.is_noted.load(Ordering::Relaxed)) {

@@ -177,6 +177,7 @@ impl S3Api {
     ) -> Result<Call, Error> {
         let key = claim.verify_with(voucher.signing_key, &cx.head)?;
         cx.signed = Some((key, claim.signature.clone()));
+        cx.explains_denials = super::denials::are_requested(claim, &cx.head);
         let read = |document: &String| self.policies.of_identity(document);
         let is_role = matches!(voucher.holder, Identity::Session { .. });
         let unknown = if is_role { Unknown::Everything } else { Unknown::TagsAndIssueTime };
@@ -186,6 +187,7 @@ impl S3Api {
             attributes: Arc::new(attributes),
             identity: voucher.policies.iter().map(read).collect::<Result<_, _>>()?,
             session: voucher.session_policy.as_ref().map(read).transpose()?,
+            ..OwnPolicies::default()
         };
         cx.identity = Caller::Known(voucher.holder);
         let call = turn(cx, call)?;

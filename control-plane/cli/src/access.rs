@@ -2,9 +2,7 @@
 
 use super::{CliError, Connection, Output, who::Who};
 use crate::endpoints::accounts;
-use bulkhead_model::api::cell::{
-    AccessBlock, AccessExplained, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
-};
+use bulkhead_model::api::cell::{AccessBlock, AccessExplained, ExplainAccess, Requester};
 use clap::{Args, Subcommand};
 use std::str::FromStr;
 
@@ -80,8 +78,8 @@ impl Explain {
 }
 
 fn text(explained: &AccessExplained) -> String {
-    let AccessExplained { allowed, decided_by, blocked_by, not_given } = explained;
-    let (answer, reason) = (if *allowed { "yes" } else { "no" }, reason(decided_by));
+    let AccessExplained { allowed, decided_by: reason, blocked_by, not_given } = explained;
+    let answer = if *allowed { "yes" } else { "no" };
     let mut text = if blocked_by.is_empty() {
         format!("{answer}: {reason}\n")
     } else {
@@ -98,40 +96,6 @@ fn text(explained: &AccessExplained) -> String {
     text
 }
 
-fn reason(reason: &AccessReason) -> String {
-    match reason {
-        AccessReason::RootUser => "the root user is allowed by default".into(),
-        AccessReason::Statement(DecidingStatement { allows, holder: of, policy, managed, number, sid }) => {
-            let statement = sid.clone().unwrap_or_else(|| number.to_string());
-            let policy = match policy {
-                Some(name) if *managed => format!("managed policy {name}"),
-                Some(name) => format!("policy {name}"),
-                None => "the policy".into(),
-            };
-            let verb = if *allows { "allows" } else { "denies" };
-            format!("statement {statement} of {policy} of {} {verb} it", holder(of))
-        }
-        AccessReason::NoStatement { missing_in: None } => "no policy can grant this access".into(),
-        AccessReason::NoStatement { missing_in: Some(of @ PolicyHolder::Bucket(_)) } => {
-            format!("no statement allows it; add one to the policy of {}", holder(of))
-        }
-        AccessReason::NoStatement { missing_in: Some(of) } => {
-            format!("no statement allows it; add one to a policy of {}", holder(of))
-        }
-        AccessReason::OwnersPolicy => "only the account that owns the bucket may read and change its policy".into(),
-        AccessReason::Acl => "an ACL allows it".into(),
-    }
-}
-
-fn holder(holder: &PolicyHolder) -> String {
-    match holder {
-        PolicyHolder::User(name) => format!("user {name}"),
-        PolicyHolder::Group(name) => format!("group {name}"),
-        PolicyHolder::Role(name) => format!("role {name}"),
-        PolicyHolder::Bucket(name) => format!("bucket {name}"),
-    }
-}
-
 fn block(block: &AccessBlock) -> String {
     match block {
         AccessBlock::SuspendedAccount(account) => format!("account {account} is suspended"),
@@ -144,6 +108,7 @@ fn block(block: &AccessBlock) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bulkhead_model::api::cell::{AccessReason, DecidingStatement, PolicyHolder};
 
     fn statement(allows: bool, holder: PolicyHolder, policy: Option<&str>, sid: Option<&str>) -> AccessReason {
         let (policy, sid) = (policy.map(str::to_owned), sid.map(str::to_owned));

@@ -24,14 +24,15 @@ use bulkhead_cell_ops::{
     Caller, Requester,
     authorise::{Resource, Verdict, judge, judge_in_account},
     caller::OwnPolicies,
+    denial::{self, PolicySource},
     identities::{UserPolicy, attributes::Attributes, policies_of},
     policies::ParsedPolicies,
 };
 use bulkhead_model::{
     AccountId, RequestId, Timestamp,
-    api::cell::{self, AccessBlock, AccessExplained, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder},
+    api::cell::{self, AccessBlock, AccessExplained, AccessReason, ExplainAccess, PolicyHolder},
 };
-use bulkhead_policy::{Decision, Identity, Place, Reason};
+use bulkhead_policy::{Decision, Identity, Reason};
 use bulkhead_replica::Reader;
 use question::{Given, On, action_of};
 use std::sync::Arc;
@@ -69,8 +70,9 @@ fn answer<R: Reader>(
     let own = policies.iter().map(|policy| parsed.of_identity(&policy.document)).collect::<Result<_, _>>()?;
     let own = OwnPolicies {
         identity: own,
-        session: None,
+        sources: policies.into_iter().map(|policy| policy.source).collect(),
         attributes: Arc::new(Attributes { tags, ..Attributes::default() }),
+        ..OwnPolicies::default()
     };
     let not_given = Arc::clone(&given.not_given);
     let requester = Arc::new(Requester { identity, own, values: Box::new(given), policies: parsed });
@@ -97,7 +99,7 @@ fn answer<R: Reader>(
         }
     }
     let allowed = verdict.is_allowed() && blocked_by.is_empty();
-    let decided_by = reason(verdict, &question.requester, &on, &policies);
+    let decided_by = reason(verdict, &question.requester, &on, &caller.requester.own.sources);
     let not_given = not_given.lock().iter().cloned().collect();
     Ok(AccessExplained { allowed, decided_by, blocked_by, not_given })
 }
@@ -144,7 +146,7 @@ fn requester<R: Reader>(
 }
 
 /// The reason for a decision, by name.
-fn reason(verdict: Verdict, requester: &cell::Requester, on: &On<'_>, policies: &[UserPolicy]) -> AccessReason {
+fn reason(verdict: Verdict, requester: &cell::Requester, on: &On<'_>, sources: &[PolicySource]) -> AccessReason {
     let of_bucket = |name: &str| PolicyHolder::Bucket(name.to_owned());
     let (bucket, resource) = match on {
         On::Account(arn) => (None, arn.as_str()),
@@ -168,24 +170,6 @@ fn reason(verdict: Verdict, requester: &cell::Requester, on: &On<'_>, policies: 
             AccessReason::NoStatement { missing_in: user }
         }
         Reason::NotAllowedByResource => AccessReason::NoStatement { missing_in: bucket },
-        Reason::Statement(Place { policy, statement, sid }) => {
-            let own = policy.and_then(|at| policies.get(at));
-            AccessReason::Statement(DecidingStatement {
-                allows: allowed,
-                holder: own.map_or_else(|| of_bucket(resource), holder),
-                policy: own.map(|own| own.name.clone()),
-                managed: own.is_some_and(|own| own.is_managed),
-                number: statement + 1,
-                sid,
-            })
-        }
-    }
-}
-
-fn holder(of: &UserPolicy) -> PolicyHolder {
-    match &of.holder {
-        (IdentityKind::User, name) => PolicyHolder::User(name.clone()),
-        (IdentityKind::Group, name) => PolicyHolder::Group(name.clone()),
-        (IdentityKind::Role, name) => PolicyHolder::Role(name.clone()),
+        Reason::Statement(place) => denial::statement(allowed, &place, sources, of_bucket(resource)),
     }
 }

@@ -93,7 +93,7 @@ impl OwnBucket {
 
 pub fn not_own(bucket: &str) -> OpError {
     let why = format!("The archive protocol works only with buckets of your own account, and {bucket} is not one.");
-    OpError::AccessDenied(Some(why))
+    OpError::AccessDenied(Some(why.into()))
 }
 
 /// Waits for admission. The duration of the work does not affect the node's concurrency limit.

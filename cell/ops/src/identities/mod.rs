@@ -15,6 +15,7 @@ pub use keys::NewKey;
 use super::{
     Caller, NodeContext, OpError,
     context::{replayed, unexpected},
+    denial::PolicySource,
 };
 use bulkhead_cell_index::{
     command::{Command, Done, Refusal},
@@ -27,6 +28,7 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_model::{
     AccountId, Timestamp,
+    api::cell::PolicyHolder,
     settings::{Hosts, IDENTITY_PROVIDERS},
 };
 use bulkhead_replica::Reader;
@@ -121,11 +123,7 @@ pub async fn change<T>(
 /// A policy that counts for a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UserPolicy {
-    pub name: String,
-    /// The user itself or one of its groups, by name.
-    pub holder: (IdentityKind, String),
-    /// Whether several users and groups can have it.
-    pub is_managed: bool,
+    pub source: PolicySource,
     pub document: String,
 }
 
@@ -138,31 +136,28 @@ pub fn policies_of<R: Reader>(
     account: AccountId,
     user: &Identity,
 ) -> Result<Vec<UserPolicy>, OpError> {
-    let mut holders = vec![(IdentityKind::User, user.clone())];
+    let holder = if user.role.is_some() { PolicyHolder::Role } else { PolicyHolder::User };
+    let mut holders = vec![(holder(user.name.clone()), user.clone())];
     for group in &user.groups {
         let found = view.identity(account, IdentityKind::Group, group)?;
-        holders.extend(found.map(|found| (IdentityKind::Group, found)));
+        holders.extend(found.map(|found| (PolicyHolder::Group(found.name.clone()), found)));
     }
     let mut policies = Vec::new();
-    for (kind, identity) in holders {
-        let holder = (kind, identity.name);
-        policies.extend(identity.policies.into_iter().map(|NamedPolicy { name, document }| UserPolicy {
-            name,
-            holder: holder.clone(),
-            is_managed: false,
-            document,
-        }));
+    for (holder, identity) in holders {
+        let source = |name, is_managed| PolicySource { name, holder: holder.clone(), is_managed };
+        policies.extend(
+            identity
+                .policies
+                .into_iter()
+                .map(|NamedPolicy { name, document }| UserPolicy { source: source(name, false), document }),
+        );
         for name in identity.attached {
             let policy = provided::managed_policy(view, account, &name)?;
             let current = policy.and_then(|ManagedPolicy { versions, default, .. }| {
                 versions.into_iter().find(|version| version.number == default)
             });
-            policies.extend(current.map(|version| UserPolicy {
-                name,
-                holder: holder.clone(),
-                is_managed: true,
-                document: version.document,
-            }));
+            policies
+                .extend(current.map(|version| UserPolicy { source: source(name, true), document: version.document }));
         }
     }
     Ok(policies)

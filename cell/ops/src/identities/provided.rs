@@ -85,9 +85,8 @@ pub fn managed_policy<R: Reader>(
 /// [`OpError::AccessDenied`]
 pub fn check_changeable(name: &str) -> Result<(), OpError> {
     if is_provided(name) {
-        return Err(OpError::AccessDenied(Some(format!(
-            "{name} is an AWS managed policy and cannot be changed or deleted."
-        ))));
+        let message = format!("{name} is an AWS managed policy and cannot be changed or deleted.");
+        return Err(OpError::AccessDenied(Some(message.into())));
     }
     Ok(())
 }

@@ -1,7 +1,10 @@
 //! Decides whether a caller may do something with a named key. Nothing else decides that.
 
 use super::{name::KeyName, usage::MANAGED_ALIAS};
-use crate::{Caller, OpError};
+use crate::{
+    Caller, OpError,
+    denial::{self, Denial},
+};
 use bulkhead_cell_index::{encryption::EncryptionContext, named_key::NamedKey, view::IndexView};
 use bulkhead_model::AccountId;
 use bulkhead_policy::{
@@ -88,7 +91,7 @@ impl Question<'_> {
     }
 
     fn permit(&self, decision: &Decision) -> Result<(), OpError> {
-        permit(&self.request(), decision)
+        permit(self.caller, &self.request(), decision)
     }
 
     fn request(&self) -> Request<'_> {
@@ -98,7 +101,7 @@ impl Question<'_> {
 }
 
 /// Turns a denial into the error that KMS, SQS and SNS return.
-pub(crate) fn permit(request: &Request<'_>, decision: &Decision) -> Result<(), OpError> {
+pub(crate) fn permit(caller: &Caller, request: &Request<'_>, decision: &Decision) -> Result<(), OpError> {
     if decision.allowed {
         return Ok(());
     }
@@ -118,7 +121,8 @@ pub(crate) fn permit(request: &Request<'_>, decision: &Decision) -> Result<(), O
         }
     };
     let message = format!("User: {} is not authorized to perform: {action} on resource: {arn}{why}", identity.arn());
-    Err(OpError::AccessDenied(Some(message)))
+    let explanation = denial::explain(caller, action, arn, *owner, &decision.reason);
+    Err(OpError::AccessDenied(Some(Denial { message, explanation })))
 }
 
 impl Values for Question<'_> {

@@ -165,7 +165,7 @@ impl Keys<'_, '_> {
     fn changeable(&self, id: NamedKeyId) -> Result<NamedKey, OpError> {
         if self.is_managed(id) {
             let message = format!("{} is the managed key {MANAGED_ALIAS}, which cannot be changed.", self.arn(id));
-            return Err(OpError::AccessDenied(Some(message)));
+            return Err(OpError::AccessDenied(Some(message.into())));
         }
         self.authorised(id)
     }

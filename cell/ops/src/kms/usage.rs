@@ -101,7 +101,7 @@ impl Use<'_> {
         if id == managed_id(self.account_key) {
             if !caller.is_of(owner) {
                 let message = format!("Only the bucket's owner and its users can use its managed key {MANAGED_ALIAS}.");
-                return Err(OpError::AccessDenied(Some(message)));
+                return Err(OpError::AccessDenied(Some(message.into())));
             }
             let caller = &on_key(self.view, caller, owner, None)?;
             return Question { caller, ..question }.refuse_if_denied().map(|()| None);

@@ -53,7 +53,7 @@ pub fn name_in_arn<'a>(
     if bulkhead_s3::messaging::account_in_arn(text).is_some_and(|owner: AccountId| owner != account) {
         let why =
             format!("{text} belongs to another account. Queues and topics can be used only within their own account.");
-        return Err(OpError::AccessDenied(Some(why)));
+        return Err(OpError::AccessDenied(Some(why.into())));
     }
     Err(invalid(service, format!("The ARN {text:?} is not valid. Expected {}.", arn(cell, account, service, "NAME"))))
 }
@@ -117,7 +117,7 @@ pub fn authorise(cell: &NodeContext, caller: &Caller, action: &str, on: Resource
     let requester = caller.with_values(on.values(owner)).requester;
     let own: Vec<&Policy> = requester.own.identity.iter().map(Arc::as_ref).collect();
     let request = Request { caller: &requester.identity, action, resource, owner, values: &*requester };
-    permit(&request, &decide(&request, requester.own.with(&own, policy.as_deref())))
+    permit(caller, &request, &decide(&request, requester.own.with(&own, policy.as_deref())))
 }
 
 /// Whether the policy of `to` lets a service send messages for the bucket or topic with the ARN `source`.
@@ -149,7 +149,7 @@ pub fn authorise_link(
     let decision = decide_for_service(cell, caller, service, source, to)?;
     if decision.is_explicit_deny() {
         let why = format!("The policy of {} denies {} to {} for {source}.", to.name, to.send_action(), service.name());
-        return Err(OpError::AccessDenied(Some(why)));
+        return Err(OpError::AccessDenied(Some(why.into())));
     }
     if decision.allowed { Ok(()) } else { authorise(cell, caller, to.send_action(), to) }
 }

@@ -8,6 +8,7 @@ use crate::{
     answer::Answer,
     changes::Subject,
     context::Context,
+    denials,
     error::{Code, Error},
     xml::{Element, Xml, malformed},
 };
@@ -52,7 +53,7 @@ pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
                 Ok(object) => match outcomes.next() {
                     Some(Ok(_)) if is_quiet => {}
                     Some(Ok(deleted)) => xml.group("Deleted", |xml| write_deleted(xml, object, deleted)),
-                    Some(Err(error)) => write_error(xml, key, version, error.into()),
+                    Some(Err(error)) => write_error(xml, key, version, denials::explain_in_message(cx, error.into())),
                     None => write_error(xml, key, version, Code::InternalError.into()),
                 },
             }

@@ -245,7 +245,8 @@ impl Keys {
         let identity =
             policies.iter().map(|policy| self.policies.of_identity(&policy.document)).collect::<Result<_, _>>()?;
         let attributes = Arc::new(Attributes { tags: of.tags.clone(), ..Attributes::default() });
-        Ok(OwnPolicies { identity, session: None, attributes })
+        let sources = policies.into_iter().map(|policy| policy.source).collect();
+        Ok(OwnPolicies { identity, attributes, sources, ..OwnPolicies::default() })
     }
 
     async fn look_up(&self, key: &AccessKeyId, deadline: Instant) -> Result<Option<Signer>, OpError> {

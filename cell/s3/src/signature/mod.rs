@@ -217,6 +217,14 @@ impl RequestSignature {
         }
     }
 
+    /// Whether the signature lists this header among its signed headers.
+    pub fn covers(&self, header: &str) -> bool {
+        match &self.version {
+            Version::Four { signed_headers, .. } => signed_headers.iter().any(|name| name == header),
+            Version::Two { .. } | Version::Form { .. } => false,
+        }
+    }
+
     /// Checks that the signature has not expired and its date is not in the future, by the cell's clock.
     ///
     /// # Errors

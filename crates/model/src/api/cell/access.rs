@@ -5,7 +5,7 @@
 use crate::AccountId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 /// Asks whether a request would be allowed. Nothing is executed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -87,6 +87,9 @@ pub enum PolicyHolder {
     Group(String),
     Role(String),
     Bucket(String),
+    /// A KMS key, queue or topic, by its ARN. The operator API explains only access to buckets.
+    #[serde(skip)]
+    Resource(String),
 }
 
 /// A setting that refuses requests which policies allow.
@@ -97,4 +100,43 @@ pub enum AccessBlock {
     SuspendedAccount(AccountId),
     /// The policy of the bucket allows something to everyone, and `RestrictPublicBuckets` closes such buckets to all but their owner.
     RestrictPublicBuckets(String),
+}
+
+impl fmt::Display for AccessReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::RootUser => f.write_str("the root user is allowed by default"),
+            Self::Statement(DecidingStatement { allows, holder, policy, managed, number, sid }) => {
+                let statement = sid.clone().filter(|sid| !sid.is_empty()).unwrap_or_else(|| number.to_string());
+                let policy = match policy {
+                    Some(name) if *managed => format!("managed policy {name}"),
+                    Some(name) => format!("policy {name}"),
+                    None => "the policy".into(),
+                };
+                let verb = if *allows { "allows" } else { "denies" };
+                write!(f, "statement {statement} of {policy} of {holder} {verb} it")
+            }
+            Self::NoStatement { missing_in: None } => f.write_str("no policy can grant this access"),
+            Self::NoStatement { missing_in: Some(holder @ (PolicyHolder::Bucket(_) | PolicyHolder::Resource(_))) } => {
+                write!(f, "no statement allows it; add one to the policy of {holder}")
+            }
+            Self::NoStatement { missing_in: Some(holder) } => {
+                write!(f, "no statement allows it; add one to a policy of {holder}")
+            }
+            Self::OwnersPolicy => f.write_str("only the account that owns the bucket may read and change its policy"),
+            Self::Acl => f.write_str("an ACL allows it"),
+        }
+    }
+}
+
+impl fmt::Display for PolicyHolder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::User(name) => write!(f, "user {name}"),
+            Self::Group(name) => write!(f, "group {name}"),
+            Self::Role(name) => write!(f, "role {name}"),
+            Self::Bucket(name) => write!(f, "bucket {name}"),
+            Self::Resource(arn) => f.write_str(arn),
+        }
+    }
 }
