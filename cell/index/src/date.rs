@@ -32,6 +32,11 @@ pub fn document_date(time: Timestamp) -> String {
     write(time, DOCUMENT)
 }
 
+/// The format of XML bodies, with milliseconds.
+pub fn exact_date(time: Timestamp) -> String {
+    write(time, format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z"))
+}
+
 /// The format of access logs: `24/May/2013:00:00:00 +0000`.
 pub fn log_date(time: Timestamp) -> String {
     write(time, format_description!("[day]/[month repr:short]/[year]:[hour]:[minute]:[second] +0000"))
@@ -62,6 +67,12 @@ pub fn parse_basic(text: &str) -> Option<Timestamp> {
         return None;
     }
     at([number(0, 4)?, number(4, 6)?, number(6, 8)?], [number(9, 11)?, number(11, 13)?, number(13, 15)?])
+}
+
+/// Reads `20130524T000000123Z`, which has milliseconds.
+pub fn parse_basic_exact(text: &str) -> Option<Timestamp> {
+    let (second, fraction) = text.strip_suffix('Z').filter(|text| text.len() == 18)?.split_at_checked(15)?;
+    Some(Timestamp(parse_basic(&format!("{second}Z"))?.0 + u64::from(digits(fraction)?)))
 }
 
 /// Reads an HTTP date in any of the three formats. Also accepts what some clients send: a day of one digit, and `UTC` or `+0000` instead of `GMT`.

@@ -108,12 +108,23 @@ struct Held {
 
 /// What an account has used in the periods between these hours, bucket by bucket. Deleted buckets are included.
 pub fn usage(view: &dyn Reader, account: AccountId, bounds: &[Hour]) -> Result<Vec<UsedBucket>, StoreError> {
+    Ok(usage_page(view, account, bounds, BucketId(0), usize::MAX)?.0)
+}
+
+/// Like [`usage`], for at most `max` buckets starting at `from`. Also returns the start of the next page.
+pub fn usage_page(
+    view: &dyn Reader,
+    account: AccountId,
+    bounds: &[Hour],
+    from: BucketId,
+    max: usize,
+) -> Result<(Vec<UsedBucket>, Option<BucketId>), StoreError> {
     let cell = keys::meta::cell().get(view)?.unwrap_or_default();
     let mut names: BTreeMap<BucketId, String> = BTreeMap::new();
     let prefix = metering::of_account(metering::NAME, account);
     let mut cursor = view.cursor(keys::accounts::FAMILY);
-    cursor.seek(&prefix)?;
-    while let Some((rest, value)) = within(&*cursor, &prefix) {
+    cursor.seek(&metering::name(account, from).key)?;
+    while let Some((rest, value)) = within(&*cursor, &prefix).filter(|_| names.len() <= max) {
         names.insert(metering::bucket(rest)?, format::decode::<MeteredBucket>(value)?.0);
         cursor.advance()?;
     }
@@ -128,7 +139,8 @@ pub fn usage(view: &dyn Reader, account: AccountId, bounds: &[Hour]) -> Result<V
     let began = residence::of(view, account)?.metered_since.unwrap_or(cell.metering);
     names.insert(BucketId(0), String::new());
     let mut used = Vec::new();
-    for (bucket, name) in names {
+    let mut names = names.split_off(&from).into_iter();
+    for (bucket, name) in names.by_ref().take(max) {
         let held = held(view, account, (bucket, states.get(&bucket)), bounds, began, cell.time)?;
         let traffic = traffic(view, account, bucket, bounds)?;
         let periods = bounds.windows(2).zip(held.windows(2)).zip(traffic).map(|((bounds, held), traffic)| {
@@ -153,7 +165,7 @@ pub fn usage(view: &dyn Reader, account: AccountId, bounds: &[Hour]) -> Result<V
             });
         }
     }
-    Ok(used)
+    Ok((used, names.next().map(|(bucket, _)| bucket)))
 }
 
 /// The sizes of a bucket whose state in `view` has this usage.

@@ -27,6 +27,13 @@ pub const TAG_RECORDS_MAX: usize = 128;
 /// Outer folders of a key that a read of the past tries as `s3:prefix`.
 pub const LISTED_FOLDERS_MAX: usize = 16;
 
+/// Seeks after which a page of deleted objects ends. The search of one folder gives up after the same number.
+pub const DELETED_SEEKS_MAX: u64 = 4_000;
+/// Records of a key that are read one by one before the last record is found by bisection.
+pub const DELETED_LINEAR_SEEKS: usize = 8;
+/// The last records of a deleted key that are searched for a readable object.
+pub const DELETED_RECORDS_MAX: usize = 8;
+
 /// How often the leader looks for rewinds that have begun.
 pub const REWIND_LOOK: Duration = Duration::from_secs(1);
 /// Keys that one page of a rewind compares.

@@ -24,3 +24,11 @@ pub const METERED_EXPIRE_EVERY: Duration = Duration::from_secs(24 * 3600);
 pub const USED_ACCOUNTS_PER_ANSWER: usize = 100;
 /// Periods of one question for usage: the hours of a month, and one.
 pub const PERIODS_MAX: usize = 745;
+/// Periods in a response of GetAccountUsage.
+pub const TENANT_PERIODS_DEFAULT: u32 = 30;
+pub const TENANT_PERIODS_MAX: u32 = 100;
+/// Buckets in a response of GetAccountUsage.
+pub const TENANT_BUCKETS_MAX: usize = 100;
+/// Buckets times hours in a response of GetAccountUsage. A bucket has at most two rows for each hour.
+pub const TENANT_BUCKET_HOURS_MAX: u32 = 24_000;
+const _: () = assert!(TENANT_PERIODS_MAX * 24 <= TENANT_BUCKET_HOURS_MAX, "a page must have room for one bucket");

@@ -34,6 +34,7 @@ pub mod etag;
 pub mod faults;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod get_account_usage;
 pub mod get_acl;
 pub mod get_object;
 pub mod get_object_attributes;
@@ -46,6 +47,7 @@ pub mod issuers;
 pub mod journal;
 pub mod kms;
 pub mod list_buckets;
+pub mod list_deleted_objects;
 pub mod list_multipart_uploads;
 pub mod list_object_versions;
 pub mod list_objects;

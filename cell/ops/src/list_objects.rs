@@ -75,7 +75,7 @@ pub(super) async fn list(
     Ok(Response { objects: objects.into_iter().map(entry).collect(), prefixes: common_prefixes, next, owner })
 }
 
-fn entry(ListedObject { key, head, class }: ListedObject) -> Entry {
+pub(super) fn entry(ListedObject { key, head, class }: ListedObject) -> Entry {
     let ObjectHead { len, etag, modified, checksum } = head;
     Entry { key, len, etag, modified, checksum: checksum.map(|checksum| (checksum.algorithm, checksum.kind)), class }
 }

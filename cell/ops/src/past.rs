@@ -1,4 +1,5 @@
 //! Read-only names of buckets at a moment: `photos-20261226t140500z-s3alias` is `photos` as it was at that second.
+//! Three more digits before the `z` select a millisecond.
 //!
 //! No bucket can be created with this suffix. So routers send such a request to the signer's cell, and only the owner's account finds the bucket.
 
@@ -17,7 +18,13 @@ use std::{borrow::Cow, sync::Arc};
 /// The bucket and the moment in a name of this form.
 pub(super) fn bucket_at(name: &str) -> Option<(&str, Timestamp)> {
     let (bucket, time) = name.strip_suffix("-s3alias")?.rsplit_once('-')?;
-    Some((bucket, date::parse_basic(&time.to_ascii_uppercase())?))
+    let time = time.to_ascii_uppercase();
+    Some((bucket, date::parse_basic(&time).or_else(|| date::parse_basic_exact(&time))?))
+}
+
+/// The alias of a bucket at a moment.
+pub fn alias(bucket: &str, at: Timestamp) -> String {
+    format!("{bucket}-{}-s3alias", date::exact_date(at).replace(['-', ':', '.'], "").to_ascii_lowercase())
 }
 
 /// The view and the name of the bucket that a read is for. Any name but one of a moment changes neither.

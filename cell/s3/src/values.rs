@@ -130,8 +130,10 @@ impl RequestValues {
             Key::Prefix => self.parameter("prefix"),
             Key::Delimiter => self.parameter("delimiter"),
             Key::MaxKeys => self.parameter("max-keys").or_else(|| {
-                let is_listing =
-                    matches!(self.head.call(), Ok(Call::ListObjects | Call::ListObjectsV2 | Call::ListObjectVersions));
+                let is_listing = matches!(
+                    self.head.call(),
+                    Ok(Call::ListObjects | Call::ListObjectsV2 | Call::ListObjectVersions | Call::ListDeletedObjects)
+                );
                 if is_listing { number(LIST_KEYS_MAX as u64) } else { None }
             }),
             Key::LocationConstraint => {

@@ -31,8 +31,13 @@ const OF_VERSIONS: [&str; 11] = [
 const OF_REPLICATION: [&str; 3] = ["s3:GetObjectVersionForReplication", "s3:ReplicateDelete", "s3:ReplicateTags"];
 
 /// Calls whose actions S3 does not have.
-const EXTENSIONS: [Call; 4] =
-    [Call::ListenBucketNotification, Call::GetPieceFilter, Call::GetBucketDeduplication, Call::PutBucketDeduplication];
+const EXTENSIONS: [Call; 5] = [
+    Call::ListenBucketNotification,
+    Call::GetPieceFilter,
+    Call::GetBucketDeduplication,
+    Call::PutBucketDeduplication,
+    Call::GetAccountUsage,
+];
 
 /// What an action can be allowed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -59,6 +59,8 @@ macro_rules! calls {
         ListenBucketNotification:           GET    Bucket,  Read,   Look,                Nothing,  ["events"], "s3:ListenBucketNotification" => listen::answer;
         GetBucketDeduplication:             GET    Bucket,  Read,   Look,                Nothing,  ["deduplication"], "s3:GetBucketDeduplication" => deduplication::get;
         PutBucketDeduplication:             PUT    Bucket,  Write,  Commit,              Document, ["deduplication"], "s3:PutBucketDeduplication" => deduplication::put;
+        ListDeletedObjects:                 GET    Bucket,  List,   Page("max-keys"),    Nothing,  ["undo-log"], "s3:ListBucketVersions" => list_deleted_objects::answer;
+        GetAccountUsage:                    GET    Account, List,   Page("max-buckets"), Nothing,  ["account-usage"], "s3:GetAccountUsage" => get_account_usage::answer;
         // The archive protocol.
         ListPieces:                         GET    Object,  Read,   Look,                Nothing,  ["bulkhead-pieces"], "s3:GetObject" => archive::list;
         GetPieceFilter:                     GET    Bucket,  Read,   Look,                Nothing,  ["bulkhead-filter"], "s3:GetPieceFilter" => archive::filter;

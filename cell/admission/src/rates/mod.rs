@@ -70,6 +70,11 @@ impl Limiter {
         Self(Arc::new(Shared { clock, source, started, nodes: AtomicU32::new(1), table: Mutex::default() }))
     }
 
+    /// The limits of an account in the whole cell.
+    pub fn limits(&self, account: AccountId) -> Limits {
+        (self.0.source)(account)
+    }
+
     /// Admits a request within its account's limits. Dropping the permit ends it. A write is charged `body`, its stated length,
     /// at once.
     ///

@@ -121,6 +121,11 @@ pub fn name(rest: &[u8]) -> Result<String, StoreError> {
     Ok(escaped::take(WHAT, rest)?.0)
 }
 
+/// The time after the prefix [`of_item`].
+pub fn time(rest: &[u8]) -> Result<Timestamp, StoreError> {
+    Ok(Timestamp(take_u64(WHAT, rest)?.0))
+}
+
 fn with_item(mut bytes: Vec<u8>, Item { bucket, kind, key }: Item<'_>) -> Vec<u8> {
     escaped::push(&mut bytes, bucket);
     bytes.push(kind);

@@ -3,6 +3,7 @@
 //! A common prefix costs one seek, however many keys it stands for. Only listed entries are decoded.
 
 mod buckets;
+pub mod deleted;
 mod fold;
 mod histories;
 pub mod lockable;

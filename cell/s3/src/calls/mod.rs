@@ -18,6 +18,7 @@ mod delete_objects;
 mod fixed_settings;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod get_account_usage;
 mod get_bucket_location;
 mod get_object;
 mod get_object_attributes;
@@ -25,6 +26,7 @@ mod head_bucket;
 mod head_object;
 mod lifecycle;
 mod list_buckets;
+mod list_deleted_objects;
 mod list_multipart_uploads;
 mod list_object_versions;
 mod list_objects;

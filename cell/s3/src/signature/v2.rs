@@ -10,6 +10,7 @@ use sha1::Sha1;
 /// The query parameters that are part of the signed resource, in order.
 const SIGNED: &[&str] = &[
     "accelerate",
+    "account-usage",
     "acl",
     "analytics",
     "cors",
@@ -36,6 +37,7 @@ const SIGNED: &[&str] = &[
     "restore",
     "tagging",
     "torrent",
+    "undo-log",
     "uploadId",
     "uploads",
     "versionId",
