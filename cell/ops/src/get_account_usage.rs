@@ -6,6 +6,7 @@ use bulkhead_cell_index::{
     metering::{self, Hour},
     queue,
     record::BucketId,
+    unsent,
 };
 use bulkhead_cell_limits::{
     BUCKETS_PER_ACCOUNT_MAX,
@@ -65,10 +66,11 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request, limits: 
     off_thread(cell, move || {
         let (totals, quota) = (view.account_totals(account)?, view.account_settings(account)?);
         let buckets_max = quota.buckets.unwrap_or(BUCKETS_PER_ACCOUNT_MAX).min(BUCKETS_PER_ACCOUNT_MAX);
-        let (history, next) = match request.page_size() {
+        let (mut history, next) = match request.page_size() {
             0 => (Vec::new(), None),
             max => metering::usage_page(view.reader(), account, &bounds, request.from, max)?,
         };
+        history.retain(|used| !used.bucket.as_deref().is_some_and(unsent::is_hidden));
         Ok(Response {
             account_id: account,
             display_name: Owner::of(&view, account)?.display_name,

@@ -23,9 +23,7 @@ pub fn check_readable(policy: &Policy, format: u8) -> Result<(), OpError> {
         return Err(OpError::NotUpgraded("A policy that refers to replication"));
     }
     if policy.needs_format_14() && format < bulkhead_cell_index::format::V14 {
-        return Err(OpError::NotUpgraded(
-            "A policy that refers to SQS, SNS, deduplication, s3:GetAccountUsage or s3:ListenBucketNotification",
-        ));
+        return Err(OpError::NotUpgraded("A policy that refers to SQS, SNS or an action that AWS does not have"));
     }
     if let Some(key) = policy.keys().find(|key| key.is_extended() && format < bulkhead_cell_index::format::V14) {
         return Err(OpError::NotUpgraded(key.name()));

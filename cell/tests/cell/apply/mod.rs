@@ -3,6 +3,7 @@
 mod accounts;
 mod buckets;
 mod damage;
+mod deleted;
 mod encryption;
 mod epochs;
 mod events;
