@@ -14,7 +14,7 @@ const FILE_LINES_MAX: usize = 600;
 const SHARED: &str = "fuzzing model s3 policy service replica moves md5 pieces oidc";
 
 /// The directory of each crate, and the crates of the workspace that it may depend on, in its tests too.
-const CRATES: [(&str, &[&str]); 27] = [
+const CRATES: [(&str, &[&str]); 28] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
     ("crates/md5", &[]),
@@ -27,7 +27,8 @@ const CRATES: [(&str, &[&str]); 27] = [
     ("crates/moves", &["model service"]),
     ("crates/s3-client", &["model service"]),
     ("crates/archive", &["fuzzing model service pieces s3-client"]),
-    ("router", &["fuzzing model s3 service"]),
+    ("console", &["model service s3-client"]),
+    ("router", &["fuzzing model s3 service console"]),
     ("cell/limits", &[SHARED]),
     ("cell/index", &[SHARED, "cell-limits"]),
     ("cell/chunks", &[SHARED, "cell-limits"]),
@@ -82,7 +83,7 @@ fn root() -> PathBuf {
 fn sources() -> Vec<Source> {
     let root = root();
     let mut sources = Vec::new();
-    for dir in ["crates", "router", "cell", "control-plane", "loadtest", "bulkhead", "testing/simulation"] {
+    for dir in ["crates", "router", "console", "cell", "control-plane", "loadtest", "bulkhead", "testing/simulation"] {
         collect(&root, &root.join(dir), &mut sources);
     }
     assert!(sources.len() > 20, "only {} sources found: the walk is broken", sources.len());
