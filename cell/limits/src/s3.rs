@@ -63,6 +63,12 @@ pub const SESSION_SECONDS_MAX: u32 = 43_200;
 pub const CHAINED_SESSION_SECONDS_MAX: u32 = 3_600;
 pub const USER_SESSION_SECONDS_MAX: u32 = 129_600;
 pub const ROOT_SESSION_SECONDS_MAX: u32 = 3_600;
+/// The default duration of a sign-in session.
+pub const SIGN_IN_SECONDS_DEFAULT: u32 = 28_800;
+/// The duration of share credentials. The maximum equals that of a presigned URL.
+pub const SHARE_SECONDS_MIN: u32 = 60;
+pub const SHARE_SECONDS_DEFAULT: u32 = 3_600;
+pub const SHARE_SECONDS_MAX: u32 = 604_800;
 /// The least that a role can allow as the longest session, and the default.
 pub const ROLE_SESSION_SECONDS_MIN: u32 = 3_600;
 /// Size of the policy that limits a session, as in STS.

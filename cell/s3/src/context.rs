@@ -18,7 +18,10 @@ use bulkhead_cell_admission::{AdmittedRequest, poison::InFlightRecord};
 use bulkhead_cell_index::{command::Refusal, metering::Hour, traffic::Served};
 use bulkhead_cell_limits::{PART_BYTES_MAX, REQUEST_EVENT_SAMPLE, REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX};
 use bulkhead_cell_ops::{
-    Caller, NodeContext, OpError, Requester, body::Body, caller::OwnPolicies, identities::attributes::SessionTags,
+    Caller, NodeContext, OpError, Requester,
+    body::Body,
+    caller::OwnPolicies,
+    identities::{attributes::SessionTags, sessions::Session},
 };
 use bulkhead_model::{AccessKeyId, AccountId, Epoch, RequestId, headers, refusal::Reason};
 use bulkhead_policy::WebIdentity;
@@ -63,6 +66,10 @@ pub struct Context {
     pub explains_denials: bool,
     /// What an identity provider says about the caller.
     pub web: Option<Arc<WebIdentity>>,
+    /// The session whose credentials signed the request, if this cell serves its account.
+    pub session: Option<Arc<Session>>,
+    /// The [`Session::person`] of the credentials, which may also come from a voucher.
+    pub person: Option<String>,
     /// The session tags in the identity token of the request.
     pub token_tags: Option<SessionTags>,
     /// The same with what policies may ask about the request; set by the first call for [`Context::caller`].
@@ -148,6 +155,8 @@ impl Context {
             policies: OwnPolicies::default(),
             explains_denials: false,
             web: None,
+            session: None,
+            person: None,
             token_tags: None,
             requester: OnceLock::new(),
             account: None,

@@ -33,6 +33,7 @@ mod moved;
 mod parameters;
 mod protection;
 mod query;
+mod shares;
 mod signature;
 mod sns;
 mod sqs;
@@ -63,6 +64,7 @@ use error::{Code, Error};
 use futures::{FutureExt, future::BoxFuture};
 use http::{Method, Request, Response};
 use http_body_util::BodyExt as _;
+use shares::Share;
 use signature::{
     RequestSignature,
     keys::{Keys, Named, Signer},
@@ -287,7 +289,8 @@ impl S3Api {
         self.reject_early(cx, call, &claim.access_key)?;
         let (signer, secret) = self.signer(cx, &claim.access_key).await?;
         let verified = claim.verify(&secret, &signer.derived, &cx.head)?;
-        cx.explains_denials = denials::are_requested(&claim, &cx.head);
+        let share = signer.session.as_deref().and_then(Share::of);
+        cx.explains_denials = share.is_none() && denials::are_requested(&claim, &cx.head);
         self.check_signer(cx, signer.credential.account)?;
         // Once for each time that the key is looked up, which is often enough.
         if let Some(key) = cx.signed_by.as_ref().filter(|_| !signer.is_noted.load(Ordering::Relaxed)) {
@@ -301,6 +304,9 @@ impl S3Api {
         cx.identity = signer.identity.clone();
         cx.policies = signer.policies.clone();
         cx.web = signer.web.clone();
+        cx.session = signer.session.clone();
+        cx.person = signer.session.as_ref().and_then(|session| session.person.clone());
+        share.map_or(Ok(()), |share| share.check(cx, call))?;
         turn(cx, call)
     }
 

@@ -11,6 +11,7 @@ use super::{
     answer::{Answer, Content},
     context::Context,
     error::{Code, Error},
+    shares::Share,
     signature::{RequestSignature, Scope},
     turn,
 };
@@ -33,6 +34,8 @@ use std::sync::Arc;
 
 /// The first byte of a voucher. Another form of [`Voucher`] gets another number. Versions that do not know what is behind it ignore that.
 const FORMAT: u8 = 1;
+/// The same with a [`Share`] before the other fields. Older builds refuse it, because they would not enforce the share.
+const FORMAT_WITH_SHARE: u8 = 2;
 /// Keeps a voucher from being taken for something else that was encrypted with the same key.
 const BOUND: &[u8] = b"voucher";
 
@@ -58,9 +61,14 @@ pub(super) struct Voucher {
     policies: Vec<String>,
     /// The policy that limits a session of a role.
     session_policy: Option<String>,
-    /// Encoded last. `None` if an older build has made the voucher, or if the attributes did not fit.
+    /// Encoded after the fields above. `None` if an older build has made the voucher, or if the attributes did not fit.
     #[serde(skip)]
     attributes: Option<(Attributes, Option<WebIdentity>)>,
+    /// The person behind a session, for the audit trail. Encoded after the attributes, and omitted with them.
+    #[serde(skip)]
+    person: Option<String>,
+    #[serde(skip)]
+    share: Option<Share>,
 }
 
 fn scope_of(scope: &Scope) -> [String; 4] {
@@ -71,12 +79,18 @@ fn scope_of(scope: &Scope) -> [String; 4] {
 impl Voucher {
     fn seal(&self, key: &FleetKey, rng: &Rng) -> String {
         let known = "plain data, and a vector takes all of it";
-        let mut bytes = postcard::to_extend(self, vec![FORMAT]).expect(known);
+        let mut bytes = match &self.share {
+            Some(share) => postcard::to_extend(&(share, self), vec![FORMAT_WITH_SHARE]).expect(known),
+            None => postcard::to_extend(self, vec![FORMAT]).expect(known),
+        };
         if let Identity::Session { id, .. } = &self.holder {
             bytes = postcard::to_extend(id, bytes).expect(known);
         }
         if let Some(attributes) = &self.attributes {
             bytes = postcard::to_extend(attributes, bytes).expect(known);
+            if let Some(person) = &self.person {
+                bytes = postcard::to_extend(person, bytes).expect(known);
+            }
         }
         BASE64.encode(key.0.seal_bytes(rng, &bytes, BOUND))
     }
@@ -84,13 +98,22 @@ impl Voucher {
     /// The content of a voucher for `scope`; `None` if the text is no such voucher, or is no longer valid.
     fn open(text: &[u8], key: &FleetKey, scope: &Scope, now: Timestamp) -> Option<Self> {
         let bytes = key.0.open_bytes(&BASE64.decode(text).ok()?, BOUND).ok()?;
-        let (_, bytes) = bytes.split_first().filter(|(format, _)| **format == FORMAT)?;
+        let (share, bytes) = match bytes.split_first()? {
+            (&FORMAT, bytes) => (None, bytes),
+            (&FORMAT_WITH_SHARE, bytes) => {
+                postcard::take_from_bytes(bytes).map(|(share, rest)| (Some(share), rest)).ok()?
+            }
+            _ => return None,
+        };
         let (mut voucher, mut rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        voucher.share = share;
         if let Identity::Session { id, .. } = &mut voucher.holder {
             (*id, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
         }
         if !rest.is_empty() {
-            voucher.attributes = Some(postcard::from_bytes(rest).ok()?);
+            let (attributes, rest) = postcard::take_from_bytes(rest).ok()?;
+            voucher.attributes = Some(attributes);
+            voucher.person = if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
         }
         Some(voucher).filter(|voucher| voucher.scope == scope_of(scope) && now < voucher.expires)
     }
@@ -126,6 +149,8 @@ impl S3Api {
             policies: signer.policies.identity.iter().map(document).collect(),
             session_policy: signer.policies.session.as_ref().map(document),
             attributes: Some((Attributes::clone(&signer.policies.attributes), signer.web.as_deref().cloned())),
+            person: signer.session.as_ref().and_then(|session| session.person.clone()),
+            share: signer.session.as_deref().and_then(Share::of),
             holder,
         };
         let mut text = voucher.seal(&self.fleet_key, &self.cell.env.rng);
@@ -176,13 +201,15 @@ impl S3Api {
         voucher: Voucher,
     ) -> Result<Call, Error> {
         let key = claim.verify_with(voucher.signing_key, &cx.head)?;
+        voucher.share.as_ref().map_or(Ok(()), |share| share.check(cx, call))?;
         cx.signed = Some((key, claim.signature.clone()));
-        cx.explains_denials = super::denials::are_requested(claim, &cx.head);
+        cx.explains_denials = voucher.share.is_none() && super::denials::are_requested(claim, &cx.head);
         let read = |document: &String| self.policies.of_identity(document);
         let is_role = matches!(voucher.holder, Identity::Session { .. });
         let unknown = if is_role { Unknown::Everything } else { Unknown::TagsAndIssueTime };
         let (attributes, web) = voucher.attributes.unwrap_or((Attributes { unknown, ..Attributes::default() }, None));
         cx.web = web.map(Arc::new);
+        cx.person = voucher.person;
         cx.policies = OwnPolicies {
             attributes: Arc::new(attributes),
             identity: voucher.policies.iter().map(read).collect::<Result<_, _>>()?,
@@ -199,6 +226,7 @@ impl S3Api {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bulkhead_cell_ops::identities::purpose::SharedObject;
     use bulkhead_model::AccountId;
 
     fn fleet(letter: &str) -> FleetKey {
@@ -219,6 +247,8 @@ mod tests {
             policies: vec!["{}".into()],
             session_policy: None,
             attributes: None,
+            person: None,
+            share: None,
         }
     }
 
@@ -245,6 +275,16 @@ mod tests {
         let bytes = fleet("a").0.open_bytes(&BASE64.decode(&text).expect("base64"), BOUND).expect("of this fleet");
         assert_eq!(postcard::take_from_bytes(&bytes[1..]), Ok((old, &b"\x01\x01k\x01v\0\0\0\x01\x07\0"[..])));
         assert_eq!(Voucher::open(text.as_bytes(), &fleet("a"), &scope(), Timestamp(8)), Some(new));
+    }
+
+    #[test]
+    fn a_voucher_for_share_credentials_has_a_format_that_older_builds_refuse() {
+        let share = Some(Share { object: SharedObject::new("bkt", "k", None).expect("valid"), expires: Timestamp(5) });
+        let shared = Voucher { share, ..voucher(Identity::Root(AccountId::new(AccountId::FIRST).expect("in range"))) };
+        let text = shared.seal(&fleet("a"), &Rng::from_seed(1));
+        let bytes = fleet("a").0.open_bytes(&BASE64.decode(&text).expect("base64"), BOUND).expect("of this fleet");
+        assert!(bytes.starts_with(b"\x02\x03bkt\x01k\0\x05"));
+        assert_eq!(Voucher::open(text.as_bytes(), &fleet("a"), &scope(), Timestamp(8)), Some(shared));
     }
 
     #[test]

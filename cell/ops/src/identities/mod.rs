@@ -8,6 +8,7 @@ mod members;
 mod policies;
 pub mod provided;
 pub mod providers;
+pub mod purpose;
 pub mod sessions;
 
 pub use keys::NewKey;

@@ -58,6 +58,8 @@ pub struct Signer {
     pub policies: OwnPolicies,
     /// Who has assumed the role with the token of an identity provider.
     pub web: Option<Arc<WebIdentity>>,
+    /// The content of the session token, if the credentials are temporary.
+    pub session: Option<Arc<Session>>,
     pub derived: DerivedKey,
     /// Whether this use of the key was noted.
     pub is_noted: AtomicBool,
@@ -66,7 +68,7 @@ pub struct Signer {
 impl Signer {
     fn new(credential: Credential, identity: Caller, policies: OwnPolicies) -> Self {
         let (derived, is_noted) = (DerivedKey::default(), AtomicBool::default());
-        Self { credential, identity, policies, web: None, derived, is_noted }
+        Self { credential, identity, policies, web: None, session: None, derived, is_noted }
     }
 }
 
@@ -108,7 +110,8 @@ impl Keys {
                 opened => opened,
             };
             let (session, secret) = opened.ok_or(Code::InvalidToken)?;
-            return Ok((Arc::new(self.session(&key, session, time, deadline).await?), secret));
+            let holder = self.session(&key, session.clone(), time, deadline).await?;
+            return Ok((Arc::new(Signer { session: Some(Arc::new(session)), ..holder }), secret));
         }
         let kept = recent(&self.recent.lock(), &key, now);
         let signer = match kept {
