@@ -2,12 +2,13 @@
 
 use crate::{
     Error, Monitor, Profile, Result,
+    credentials::Credentials,
     limits::{REQUEST_TIMEOUT, RESPONSE_BYTES_MAX, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, TRIES, TRIES_WHILE_UNAVAILABLE},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bulkhead_pieces::frame::{self, Encoding};
 use bulkhead_s3_client::{
-    RESERVED, RESERVED_IN_PATH,
+    RESERVED, RESERVED_IN_PATH, Signer,
     responses::{self, S3Error},
 };
 use bulkhead_service::{
@@ -65,8 +66,7 @@ impl Bucket {
 
     /// An empty key addresses the bucket.
     pub(crate) fn call<'c>(&'c self, method: Method, key: &'c str) -> Call<'c> {
-        let mut headers = vec![("host", self.profile.host.clone())];
-        headers.extend(self.profile.session_token.clone().map(|token| ("x-amz-security-token", token)));
+        let headers = vec![("host", self.profile.host.clone())];
         Call { bucket: self, method, key, query: BTreeMap::new(), headers, body: Bytes::new() }
     }
 
@@ -123,7 +123,7 @@ impl Call<'_> {
         let mut tries = 0;
         loop {
             tries += 1;
-            let answer = self.attempt();
+            let answer = self.attempt(self.bucket.profile.credentials.get(self.bucket.env.clock.wall())?);
             let has_answered = self.bucket.has_answered.fetch_or(answer.is_ok(), Relaxed);
             let tries_max = match &answer {
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => TRIES_WHILE_UNAVAILABLE,
@@ -164,7 +164,7 @@ impl Call<'_> {
         }
     }
 
-    fn attempt(&self) -> Result<Response<Bytes>, ClientError> {
+    fn attempt(&self, credentials: Credentials) -> Result<Response<Bytes>, ClientError> {
         let Bucket { name, profile, client, runtime, env, monitor, .. } = self.bucket;
         let slash = if self.key.is_empty() { "" } else { "/" };
         let path = format!("/{name}{slash}{}", utf8_percent_encode(self.key, RESERVED_IN_PATH));
@@ -172,8 +172,11 @@ impl Call<'_> {
         let uri = format!("{}{path}{}{query}", profile.origin, if query.is_empty() { "" } else { "?" });
         let request = Request::builder().method(&self.method).uri(uri).body(self.body.clone());
         let mut request = request.map_err(|error| ClientError::Unusable(error.to_string()))?;
-        *request.headers_mut() =
-            profile.signer.sign((&self.method, &path, &query), &self.headers, &self.body, env.clock.wall())?;
+        let Credentials { access_key_id, secret_access_key, session_token } = credentials;
+        let signer = Signer { region: profile.region.clone(), access_key_id, secret_access_key };
+        let mut headers = self.headers.clone();
+        headers.extend(session_token.map(|token| ("x-amz-security-token", token)));
+        *request.headers_mut() = signer.sign((&self.method, &path, &query), &headers, &self.body, env.clock.wall())?;
         if !self.method.is_safe() {
             request.headers_mut().insert(http::header::CONTENT_LENGTH, self.body.len().into());
         }

@@ -6,6 +6,7 @@
 mod archive;
 mod bucket;
 mod create;
+mod credentials;
 pub mod dedup;
 mod delete;
 mod diff;

@@ -15,6 +15,9 @@ pub const RESPONSE_BYTES_MAX: usize = 2 * PART_BYTES as usize;
 pub const PIECE_WINDOW_BYTES: u64 = 2 << 30;
 
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// A `credential_process` runs again this long before its credentials expire, but not more often than the interval.
+pub const CREDENTIALS_RENEWAL_MARGIN: Duration = Duration::from_secs(600);
+pub const CREDENTIAL_PROCESS_INTERVAL: Duration = Duration::from_secs(30);
 /// Tries of a request that fails, and of one that the server is too busy for. The latter take about two minutes.
 pub const TRIES: u32 = 6;
 pub const TRIES_WHILE_UNAVAILABLE: u32 = 24;

@@ -1,10 +1,12 @@
 //! Finds the endpoint and access key where the AWS CLI does: in options, variables and profiles. Has no default endpoint, and never uses the network.
 
-use crate::{Error, Result};
+use crate::{
+    Error, Result,
+    credentials::{CredentialSource, Credentials},
+};
 use bulkhead_model::text::without_bom;
-use bulkhead_s3_client::Signer;
 use http::Uri;
-use ini::Ini;
+use ini::{Ini, ParseOption};
 use std::{fs, io, path::PathBuf};
 
 /// Options of the command line, which take precedence.
@@ -20,8 +22,8 @@ pub struct Profile {
     /// Scheme, host and port.
     pub(crate) origin: String,
     pub(crate) host: String,
-    pub(crate) signer: Signer,
-    pub(crate) session_token: Option<String>,
+    pub(crate) region: String,
+    pub(crate) credentials: CredentialSource,
     pub(crate) ca_bundle: Option<PathBuf>,
 }
 
@@ -40,7 +42,8 @@ impl Profile {
                 "the AWS profile {name} does not exist; check --profile and AWS_PROFILE"
             )));
         }
-        let saved = |key: &str| sections.iter().flatten().find_map(|section| section.get(key)).map(str::to_owned);
+        let raw = |key: &str| sections.iter().flatten().find_map(|section| section.get(key));
+        let saved = |key: &str| raw(key).map(unquoted);
         let setting = |given: Option<String>, variables: &[&str], key| {
             given.or_else(|| variables.iter().copied().find_map(variable)).or_else(|| saved(key))
         };
@@ -61,16 +64,32 @@ impl Profile {
                 saved(part).filter(|_| saved("role_arn").is_none())
             }
         });
-        let [Some(access_key_id), Some(secret_access_key), session_token] = key else {
-            return Err(Error::Usage(
-                "no access key is configured; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or specify a --profile that has a key and no role_arn".into(),
-            ));
-        };
+        let process = raw("credential_process").filter(|_| !from_variables && saved("role_arn").is_none());
+        let credentials = credential_source(key, process)?;
         let region = setting(given.region, &["AWS_REGION", "AWS_DEFAULT_REGION"], "region")
             .unwrap_or_else(|| "us-east-1".into());
         let ca_bundle = setting(given.ca_bundle, &["AWS_CA_BUNDLE"], "ca_bundle").map(PathBuf::from);
-        Ok(Self { origin, host, signer: Signer { region, access_key_id, secret_access_key }, session_token, ca_bundle })
+        Ok(Self { origin, host, region, credentials, ca_bundle })
     }
+}
+
+fn credential_source(key: [Option<String>; 3], process: Option<&str>) -> Result<CredentialSource> {
+    match (key, process) {
+        ([Some(access_key_id), Some(secret_access_key), session_token], _) => {
+            Ok(CredentialSource::Fixed(Credentials { access_key_id, secret_access_key, session_token }))
+        }
+        (_, Some(command)) => Ok(CredentialSource::process(command.to_owned())),
+        (_, None) => Err(Error::Usage(
+            "no access key is configured; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or specify a --profile that \
+             has a key or a credential_process, and no role_arn"
+                .into(),
+        )),
+    }
+}
+
+fn unquoted(value: &str) -> String {
+    let inside = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or_else(|| inside('\'')).unwrap_or(value).to_owned()
 }
 
 fn variable(name: &str) -> Option<String> {
@@ -88,9 +107,11 @@ fn file(path_variable: &str, name: &str) -> Result<Ini> {
     let Some(path) = variable(path_variable).or_else(|| Some(format!("{}/.aws/{name}", variable("HOME")?))) else {
         return Ok(Ini::new());
     };
+    // Quotes are significant in a `credential_process`.
+    let literal = ParseOption { enabled_quote: false, enabled_escape: false, ..ParseOption::default() };
     match fs::read_to_string(&path) {
         // The parser's message could quote a secret.
-        Ok(text) => Ini::load_from_str_noescape(without_bom(&text))
+        Ok(text) => Ini::load_from_str_opt(without_bom(&text), literal)
             .map_err(|error| Error::Usage(format!("{path} has a syntax error near line {}", error.line))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Ini::new()),
         Err(error) => Err(Error::Usage(format!("cannot read {path}: {error}"))),

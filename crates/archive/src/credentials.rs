@@ -1,0 +1,109 @@
+//! The credentials that sign requests: fixed ones, or those that a profile's `credential_process` prints.
+
+use crate::{
+    Error, Result,
+    limits::{CREDENTIAL_PROCESS_INTERVAL, CREDENTIALS_RENEWAL_MARGIN},
+};
+use bulkhead_model::Timestamp;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use std::process::{Command, Stdio};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+#[derive(Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Credentials {
+    pub access_key_id: String,
+    pub secret_access_key: String,
+    pub session_token: Option<String>,
+}
+
+pub enum CredentialSource {
+    Fixed(Credentials),
+    /// The command runs again shortly before its credentials expire, because an archive can take hours.
+    Process {
+        command: String,
+        cached: Mutex<Option<Cached>>,
+    },
+}
+
+pub struct Cached {
+    credentials: Credentials,
+    /// `None` if the credentials do not expire.
+    renew_at: Option<Timestamp>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ProcessOutput {
+    version: u32,
+    #[serde(flatten)]
+    credentials: Credentials,
+    expiration: Option<String>,
+}
+
+impl CredentialSource {
+    pub fn process(command: String) -> Self {
+        Self::Process { command, cached: Mutex::default() }
+    }
+
+    /// Blocks while the command runs, which may prompt the user.
+    pub fn get(&self, now: Timestamp) -> Result<Credentials> {
+        let (command, mut cached) = match self {
+            Self::Fixed(credentials) => return Ok(credentials.clone()),
+            Self::Process { command, cached } => (command, cached.lock()),
+        };
+        if let Some(fresh) = cached.as_ref().filter(|cached| cached.renew_at.is_none_or(|at| now < at)) {
+            return Ok(fresh.credentials.clone());
+        }
+        let failed = |why| Error::Usage(format!("the credential_process of the AWS profile {why}"));
+        Ok(cached.insert(run(command, now).map_err(failed)?).credentials.clone())
+    }
+}
+
+/// Errors include neither the command nor its output, since both can contain secrets.
+fn run(command: &str, now: Timestamp) -> Result<Cached, String> {
+    let output =
+        Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::inherit()).stderr(Stdio::inherit()).output();
+    let output = output.map_err(|error| format!("cannot be started: {error}"))?;
+    if !output.status.success() {
+        return Err(format!("failed ({})", output.status));
+    }
+    let parsed = serde_json::from_slice::<ProcessOutput>(&output.stdout).ok().filter(|parsed| parsed.version == 1);
+    let parsed = parsed.ok_or("must print a JSON object with Version 1, AccessKeyId and SecretAccessKey")?;
+    let expires = parsed.expiration.map(|text| timestamp(&text).ok_or("printed an invalid Expiration")).transpose()?;
+    let earliest = now.plus(CREDENTIAL_PROCESS_INTERVAL);
+    let renew_at = expires.map(|expires| expires.minus(CREDENTIALS_RENEWAL_MARGIN).max(earliest).min(expires));
+    Ok(Cached { credentials: parsed.credentials, renew_at })
+}
+
+fn timestamp(text: &str) -> Option<Timestamp> {
+    let seconds = OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp();
+    Some(Timestamp(u64::try_from(seconds).ok()? * 1_000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_process_runs_again_only_when_its_credentials_are_about_to_expire() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        let source = CredentialSource::process(format!("cat '{}'", file.path().display()));
+        let key_at = |minute: u64, printed: &str| {
+            let rest = r#""Version": 1, "SecretAccessKey": "s", "Expiration": "1970-01-01T01:00:00Z""#;
+            std::fs::write(file.path(), format!(r#"{{"AccessKeyId": "{printed}", {rest}}}"#)).expect("writable");
+            source.get(Timestamp(minute * 60_000)).expect("credentials").access_key_id
+        };
+        assert_eq!([key_at(0, "a"), key_at(30, "b"), key_at(55, "c"), key_at(55, "d")], ["a", "a", "c", "c"]);
+    }
+
+    #[test]
+    fn an_error_does_not_repeat_the_output() {
+        for (command, reason) in [("echo hidden; exit 3", "failed"), (r#"echo '{"Version": "hidden"}'"#, "must print")]
+        {
+            let error = run(command, Timestamp(0)).map(drop).expect_err(command);
+            assert!(error.contains(reason) && !error.contains("hidden"), "{error}");
+        }
+    }
+}
