@@ -5,6 +5,7 @@ use crate::{
     endpoints::accounts,
     limits::{API_ANSWER_BYTES_MAX, DEFAULT_API_PORT},
     local_fleet::certificates,
+    login::operator::OperatorSession,
 };
 use bulkhead_control_plane::{
     http::{
@@ -40,7 +41,7 @@ use http_body_util::BodyExt as _;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     io::Write as _,
-    net::{SocketAddr, ToSocketAddrs as _},
+    net::{Ipv4Addr, SocketAddr, ToSocketAddrs as _},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -63,7 +64,7 @@ pub struct Settings {
     /// Separate multiple addresses with commas; they are tried in order. Default: the addresses recorded in the data directory.
     #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_ENDPOINT", value_name = "URL[,URL...]")]
     pub endpoint: Option<String>,
-    /// File containing the API token. Default: `<data>/admin.token`.
+    /// File containing the API token. Default: `<data>/admin.token`, or the session from `bulkhead login`.
     #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, env = "BULKHEAD_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// CA certificate for mutual TLS.
@@ -100,11 +101,27 @@ impl Settings {
         Processes::new(self.data.join("run"))
     }
 
+    /// Whether an option or a local data directory selects a fleet. A saved session may belong to another fleet, so it
+    /// is not used in that case, even if the selected fleet has no token.
+    pub(crate) fn selects_fleet(&self) -> bool {
+        let has_data = self.data != Path::new(DATA) || !matches!(self.data.try_exists(), Ok(false));
+        has_data || self.endpoint.is_some() || self.token_file.is_some() || self.tls_cert.is_some()
+    }
+
     /// A connection to the control plane. Nothing is sent yet.
     ///
     /// # Errors
     /// When there is no token, or the endpoint is not an address.
     pub fn connect(&self) -> Result<Connection, CliError> {
+        if !self.selects_fleet()
+            && let Some(session) = OperatorSession::load()?
+        {
+            // The console chooses the control plane node.
+            let any_node = vec![(Ipv4Addr::UNSPECIFIED, 0).into()];
+            let connection = Connection::new(session.client.clone(), any_node, &session.file);
+            let (idempotency_key, session) = (self.idempotency_key.clone(), Some(Arc::new(session)));
+            return Ok(Connection { idempotency_key, session, ..connection });
+        }
         let token_file = self.token_file.clone().unwrap_or_else(|| self.data.join("admin.token"));
         let token = config::read_token(&token_file).map_err(CliError::NoToken)?;
         let addresses = match &self.endpoint {
@@ -190,6 +207,8 @@ pub struct Connection {
     /// Index in `addresses` of the one that answered last.
     preferred: Arc<AtomicUsize>,
     token_file: PathBuf,
+    /// Set if the requests go through a console.
+    session: Option<Arc<OperatorSession>>,
     idempotency_key: Option<String>,
     /// The certificates that the command itself uses.
     pub in_use: Vec<TlsCertificate>,
@@ -199,7 +218,7 @@ impl Connection {
     /// A connection to whichever of these addresses answers.
     pub fn new(client: Client, addresses: Vec<SocketAddr>, token_file: &Path) -> Self {
         let (token_file, preferred) = (token_file.to_owned(), Arc::default());
-        Self { client, addresses, preferred, token_file, idempotency_key: None, in_use: Vec::new() }
+        Self { client, addresses, preferred, token_file, session: None, idempotency_key: None, in_use: Vec::new() }
     }
 
     /// A connection to each single address.
@@ -293,7 +312,10 @@ impl Connection {
     }
 
     fn failure(&self, error: ClientError) -> CliError {
-        CliError::from_call(&self.addresses, &self.token_file, error)
+        match &self.session {
+            Some(session) => session.failure(error),
+            None => CliError::from_call(&self.addresses, &self.token_file, error),
+        }
     }
 
     /// Tries the addresses in turn, beginning with the one that answered last. A change goes to the next address only if the previous

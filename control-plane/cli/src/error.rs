@@ -9,7 +9,7 @@ use bulkhead_control_plane::{
 };
 use bulkhead_service::{client::ClientError, config::ConfigError, tls::TlsError};
 use serde_json::Value;
-use std::{net::SocketAddr, path::PathBuf};
+use std::path::PathBuf;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +26,10 @@ pub enum CliError {
     Unknown { addresses: String, why: String },
     #[error("the control plane at {addresses} rejected the token in {file}.\nSpecify a valid token with --token-file.")]
     Unauthorized { addresses: String, file: String },
+    #[error("{why}.\nTo sign in, run: {command}")]
+    LoginNeeded { why: String, command: String },
+    #[error("the console at {console} cannot be reached ({why}).\nTo bypass it, specify --endpoint and --token-file.")]
+    ConsoleUnreachable { console: String, why: String },
     #[error("{0}")]
     Refused(String),
     #[error("cannot load the API token: {0}.\nStart a local fleet with `bulkhead dev up`, or specify --token-file.")]
@@ -75,9 +79,9 @@ impl CliError {
     /// The `error.code` that `--json` prints. Scripts depend on these values.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::Unreachable { .. } => "unreachable",
+            Self::Unreachable { .. } | Self::ConsoleUnreachable { .. } => "unreachable",
             Self::Unknown { .. } => "no_response",
-            Self::Unauthorized { .. } | Self::NoToken(_) => "unauthorized",
+            Self::Unauthorized { .. } | Self::NoToken(_) | Self::LoginNeeded { .. } => "unauthorized",
             Self::Endpoint { .. } | Self::TlsIncomplete { .. } | Self::TlsMissing { .. } | Self::TlsUnused { .. } => {
                 "usage"
             }
@@ -95,7 +99,7 @@ impl CliError {
     }
 
     /// Converts the error of an API call to `addresses` that was made with the token in `file`.
-    pub fn from_call(addresses: &[SocketAddr], file: &std::path::Path, error: ClientError) -> Self {
+    pub fn from_call(addresses: &[impl ToString], file: &std::path::Path, error: ClientError) -> Self {
         let addresses = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         match error {
             ClientError::Unusable(why) | ClientError::Unreachable(why) => Self::Unreachable { addresses, why },

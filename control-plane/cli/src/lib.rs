@@ -31,6 +31,7 @@ mod lifecycle;
 mod limits;
 mod load;
 pub mod local_fleet;
+mod login;
 mod moves;
 mod names;
 mod node;
@@ -195,6 +196,16 @@ enum Command {
     /// Manage API tokens for the control plane.
     #[command(subcommand, after_help = "Example: bulkhead token list")]
     Token(token::Command),
+    /// Sign in through an identity provider, as a tenant or an operator.
+    ///
+    /// Opens a browser, and saves temporary credentials in ~/.local/state/bulkhead.
+    #[command(after_help = "Example: bulkhead login --console https://console.example.org --account 123456789012")]
+    Login(login::Login),
+    /// Remove saved logins from this machine.
+    ///
+    /// Credentials that other programs have already received stay valid until they expire.
+    #[command(after_help = "Example: bulkhead logout")]
+    Logout(login::Logout),
     /// Manage the processes on this machine, and replace nodes.
     ///
     /// Only `replace` requires a running control plane.
@@ -245,6 +256,8 @@ pub async fn main() -> ExitCode {
         }
     };
     let (json, failure_status, settings) = (arguments.json, arguments.failure_status(), arguments.settings.clone());
+    // The accounts in the errors of `login` may belong to another fleet than the one that `settings` select.
+    let settings = (!matches!(arguments.command, Command::Login(_))).then_some(settings);
     let error = match run(arguments).await {
         Ok(output) => match output.print(json, &mut std::io::stdout()) {
             Ok(()) => return ExitCode::from(output.status),
@@ -269,13 +282,14 @@ fn usage_error_json(words: &[OsString], error: &clap::Error) -> Option<String> {
 }
 
 /// The text that a failed command prints on standard error.
-async fn error_report(error: &CliError, settings: Settings, json: bool) -> String {
+async fn error_report(error: &CliError, settings: Option<Settings>, json: bool) -> String {
     let mut message = error.to_string();
     if json {
         return error::json(error.code(), &message);
     }
     if matches!(error, CliError::Refused(_))
         && !names::mentioned(&message).is_empty()
+        && let Some(settings) = settings
         && let Ok(api) = settings.on_host(false).connect()
     {
         message = api.with_names(&message).await;
@@ -322,6 +336,8 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Usage(usage) => usage.run(&settings.connect()?).await,
         Command::Setting(command) => command.run(&settings.connect()?).await,
         Command::Token(command) => command.run(&settings.connect()?).await,
+        Command::Login(login) => login.run(settings).await,
+        Command::Logout(logout) => logout.run().await,
         Command::Status => status::show(&settings.connect()?, &Clock::system()).await,
         Command::Archive(command) => command.run(arguments.json).await,
         Command::Dedup(command) => command.run().await,

@@ -48,6 +48,22 @@ pub const WAVE_REQUESTS: u64 = 1_000;
 /// Smaller values for `dev up`, which is interactive.
 pub const DEV_WAVE_SECONDS: u64 = 2;
 pub const DEV_WAVE_REQUESTS: u64 = 100;
+/// How long `login` waits for the user to sign in, and then for the browser to receive the last page.
+pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
+pub const LOGIN_PAGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of each request that `login` sends to the console.
+pub const CONSOLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a command waits for the lock on the saved logins, and how often it tries. A renewal takes two requests.
+pub const LOGIN_LOCK_TIMEOUT: Duration = CONSOLE_TIMEOUT.saturating_mul(3);
+pub const LOGIN_LOCK_PAUSE: Duration = Duration::from_millis(20);
+/// Duration of a role session that can be renewed. Every role allows at least this much.
+pub const RENEWABLE_SESSION_SECONDS: u32 = 3_600;
+/// Credentials are renewed this long before they expire. At that point botocore starts asking before every request.
+pub const CREDENTIALS_RENEWAL_MARGIN: Duration = Duration::from_secs(15 * 60);
+/// If renewal fails, the old credentials are used while they remain valid for this long.
+pub const CREDENTIALS_VALIDITY_MIN: Duration = Duration::from_secs(60);
+/// Minimum and maximum length of the name of a role session.
+pub const SESSION_NAME_LENGTH: (usize, usize) = (2, 64);
 /// Kept versions that the command line merges at once.
 pub const MERGES_AT_ONCE: usize = 8;
 /// Characters of an object's key in the name of its downloaded file.

@@ -76,7 +76,8 @@ pub fn value<T: FromStr<Err: Display> + Display>(question: &str, default: T) -> 
     }
 }
 
-fn is_terminal() -> bool {
+/// Whether a person can see and answer a prompt.
+pub fn is_terminal() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 

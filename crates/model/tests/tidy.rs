@@ -39,7 +39,7 @@ const CRATES: [(&str, &[&str]); 28] = [
     ("cell/admin", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs"]),
     ("cell", &[SHARED, CELL]),
     ("control-plane", &["fuzzing model service replica moves s3-client oidc"]),
-    ("control-plane/cli", &["fuzzing model service replica moves control-plane archive"]),
+    ("control-plane/cli", &["fuzzing model service replica moves control-plane archive oidc"]),
     ("loadtest", &["model"]),
     // Only chooses which of them to be.
     ("bulkhead", &["service router cell cell-index control-plane cli loadtest"]),

@@ -52,7 +52,7 @@ impl Fixture {
         let (json, failure_status) = (arguments.json, arguments.failure_status());
         match run(arguments).await {
             Ok(output) => (output.status, output.render(json)),
-            Err(error) => (failure_status, error_report(&error, self.settings.clone(), json).await + "\n"),
+            Err(error) => (failure_status, error_report(&error, Some(self.settings.clone()), json).await + "\n"),
         }
     }
 }

@@ -1,0 +1,77 @@
+//! Opens the user's browser, and receives the identity provider's redirect on a loopback port (RFC 8252).
+
+use crate::{
+    CliError,
+    limits::{LOGIN_PAGE_TIMEOUT, LOGIN_TIMEOUT},
+};
+use axum::{Router, extract::Query, routing::get};
+use bulkhead_service::{
+    Env, auth,
+    http::{self as serving, Options, Running},
+};
+use http::StatusCode;
+use serde::Deserialize;
+use std::{net::Ipv4Addr, process::Stdio};
+use tokio::{process::Command, sync::mpsc, time::timeout};
+
+const OPENER: &str = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
+
+/// The parameters of the redirect.
+#[derive(Deserialize)]
+pub struct Redirect {
+    state: String,
+    pub code: Option<String>,
+    pub iss: Option<String>,
+    pub error: Option<String>,
+    pub error_description: Option<String>,
+}
+
+pub struct Listener {
+    server: Running,
+    redirects: mpsc::Receiver<Redirect>,
+}
+
+impl Listener {
+    /// Any web page can send requests to the port, so a request without this `state` has no effect on the login.
+    pub async fn start(env: &Env, port: Option<u16>, state: String) -> Result<Self, CliError> {
+        let (sender, redirects) = mpsc::channel(1);
+        let callback = move |Query(redirect): Query<Redirect>| {
+            let is_expected = auth::equal(redirect.state.as_bytes(), state.as_bytes());
+            std::future::ready(if is_expected && sender.try_send(redirect).is_ok() {
+                (StatusCode::OK, "You can close this tab and return to the terminal.\n")
+            } else {
+                (StatusCode::BAD_REQUEST, "This page belongs to another login. Open the URL shown in the terminal.\n")
+            })
+        };
+        let address = (Ipv4Addr::LOCALHOST, port.unwrap_or(0)).into();
+        let routes: Router = Router::new().route("/callback", get(callback));
+        let server = serving::serve(env, address, Options::new("login"), routes).await;
+        let server = server.map_err(|error| CliError::Refused(format!("cannot listen on {address}: {error}")))?;
+        Ok(Self { server, redirects })
+    }
+
+    pub fn redirect_uri(&self) -> String {
+        format!("http://{}/callback", self.server.address)
+    }
+
+    pub async fn wait(mut self) -> Result<Redirect, CliError> {
+        let redirect = timeout(LOGIN_TIMEOUT, self.redirects.recv()).await;
+        // Lets the browser receive its page, but does not wait for connections that it has opened in advance.
+        let _ = timeout(LOGIN_PAGE_TIMEOUT, self.server.stop()).await;
+        redirect.ok().flatten().ok_or_else(|| {
+            let minutes = LOGIN_TIMEOUT.as_secs() / 60;
+            CliError::Refused(format!("the sign-in was not completed within {minutes} minutes; run the command again"))
+        })
+    }
+}
+
+/// Starts `$BROWSER` or the desktop's default browser, and does not wait for it.
+pub fn open(url: &str) {
+    let program = std::env::var_os("BROWSER").filter(|name| !name.is_empty()).unwrap_or_else(|| OPENER.into());
+    let mut command = Command::new(&program);
+    // In its own process group, the browser survives Ctrl-C.
+    command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
+    if let Err(error) = command.spawn() {
+        eprintln!("Cannot start {}: {error}. Open the URL yourself.", program.display());
+    }
+}

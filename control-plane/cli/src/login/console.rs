@@ -1,0 +1,165 @@
+//! The HTTP client for a fleet's console.
+
+use crate::{
+    CliError,
+    limits::{API_ANSWER_BYTES_MAX, CONSOLE_TIMEOUT},
+};
+use bulkhead_model::api::error::{ApiError, UNKNOWN};
+use bulkhead_service::{
+    client::{self, Body, ClientError, Connector, Pool},
+    tls,
+};
+use bytes::Bytes;
+use futures::{FutureExt as _, future::BoxFuture};
+use http::{HeaderValue, Method, Request, Response, Uri, header};
+use http_body_util::BodyExt as _;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::{
+    error::Error,
+    fmt,
+    net::IpAddr,
+    path::{Path, PathBuf},
+    str::FromStr,
+};
+
+/// The scheme, host and port of a console, in lower case.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsoleUrl(String);
+
+impl FromStr for ConsoleUrl {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let invalid = "specify a URL without a path, such as https://console.example.org";
+        let uri: Uri = text.parse().map_err(|_| invalid)?;
+        match (uri.scheme_str(), uri.authority(), uri.path()) {
+            (Some(scheme @ ("http" | "https")), Some(host), "/") if !text.contains(['@', '?']) => {
+                Ok(Self(format!("{scheme}://{host}").to_ascii_lowercase()))
+            }
+            _ => Err(invalid),
+        }
+    }
+}
+
+impl fmt::Display for ConsoleUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl ConsoleUrl {
+    fn has_tls(&self) -> bool {
+        self.0.starts_with("https:")
+    }
+
+    /// Whether requests leave this machine unencrypted.
+    pub fn is_exposed(&self) -> bool {
+        let is_local = |host: &str| {
+            host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        };
+        !self.has_tls() && !self.0.parse().is_ok_and(|uri: Uri| uri.host().is_some_and(is_local))
+    }
+}
+
+/// The settings that a saved login needs to reach its console again.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ConsoleAddress {
+    pub url: ConsoleUrl,
+    /// An absolute path.
+    ca_bundle: Option<PathBuf>,
+}
+
+impl ConsoleAddress {
+    /// Sends no request.
+    pub fn connect(self) -> Result<Console, CliError> {
+        let roots = || self.ca_bundle.as_deref().map_or_else(tls::with_system_roots, tls::with_roots_in);
+        let roots = self.url.has_tls().then(roots).transpose()?;
+        Ok(Console { address: self, pool: Pool::new(Connector::outside(roots), None) })
+    }
+
+    /// The beginning of the command that signs in here.
+    pub fn login_command(&self) -> String {
+        let ca_bundle = self.ca_bundle.as_ref().map(|file| format!(" --ca-bundle {file:?}"));
+        format!("bulkhead login --console {}{}", self.url, ca_bundle.unwrap_or_default())
+    }
+}
+
+/// Follows no redirects and does not retry.
+pub struct Console {
+    pub address: ConsoleAddress,
+    pool: Pool<Body>,
+}
+
+impl Console {
+    pub fn new(url: ConsoleUrl, ca_bundle: Option<&Path>) -> Result<Self, CliError> {
+        let ca_bundle = ca_bundle.map(std::path::absolute).transpose();
+        let ca_bundle = ca_bundle.map_err(|error| CliError::Refused(format!("--ca-bundle is invalid: {error}")))?;
+        ConsoleAddress { url, ca_bundle }.connect()
+    }
+
+    /// Sends `request` to `path` at this console, regardless of the request's own URI.
+    pub fn send(
+        &self,
+        path: &str,
+        mut request: Request<Body>,
+    ) -> BoxFuture<'static, Result<Response<Body>, ClientError>> {
+        let (pool, uri) = (self.pool.clone(), format!("{}{path}", self.address.url).parse::<Uri>());
+        Box::pin(async move {
+            *request.uri_mut() = uri.map_err(|error| ClientError::Unusable(error.to_string()))?;
+            let response = pool.request(request).await.map_err(|error| ClientError::from_pool(&error))?;
+            Ok(response.map(boxed))
+        })
+    }
+
+    /// Returns the whole response, with any status.
+    pub fn call(&self, path: &str, request: Request<Body>) -> BoxFuture<'static, Result<Response<Bytes>, ClientError>> {
+        let sending = self.send(path, request);
+        let response = tokio::time::timeout(CONSOLE_TIMEOUT, async move {
+            let (head, body) = sending.await?.into_parts();
+            Ok(Response::from_parts(head, client::whole(body, API_ANSWER_BYTES_MAX).await?))
+        });
+        response.map(|outcome| outcome.unwrap_or(Err(ClientError::TimedOut(CONSOLE_TIMEOUT)))).boxed()
+    }
+
+    pub async fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A, ClientError> {
+        read_json(&self.call(path, Request::new(client::full(""))).await?)
+    }
+
+    pub async fn post<A: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<A, ClientError> {
+        let body = serde_json::to_string(body).expect("plain data");
+        read_json(&self.call(path, post_request("application/json", body)).await?)
+    }
+
+    /// Describes a failed request. `step` completes the words "cannot ...".
+    pub fn failure(&self, step: &str, error: &ClientError) -> CliError {
+        let advice = if matches!(error, ClientError::Untrusted(_)) { "; specify the CA with --ca-bundle" } else { "" };
+        CliError::Refused(format!("cannot {step} at {}: {error}{advice}", self.address.url))
+    }
+}
+
+pub fn post_request(content_type: &'static str, body: String) -> Request<Body> {
+    let mut request = Request::new(client::full(body));
+    *request.method_mut() = Method::POST;
+    request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    request
+}
+
+fn boxed(body: client::ResponseBody<Body>) -> Body {
+    body.map_err(Box::<dyn Error + Send + Sync>::from).boxed_unsync()
+}
+
+fn read_json<A: DeserializeOwned>(response: &Response<Bytes>) -> Result<A, ClientError> {
+    if !response.status().is_success() {
+        return Err(refusal(response));
+    }
+    serde_json::from_slice(response.body()).map_err(|error| ClientError::Malformed(error.to_string()))
+}
+
+/// The error in a response of the console itself.
+pub fn refusal(response: &Response<Bytes>) -> ClientError {
+    let unknown = |_| ApiError::new(UNKNOWN, "the response is not from a Bulkhead console; check --console");
+    ClientError::Refused {
+        status: response.status(),
+        error: serde_json::from_slice(response.body()).unwrap_or_else(unknown),
+    }
+}

@@ -1,0 +1,113 @@
+//! `bulkhead login` and `bulkhead logout`: single sign-on through a fleet's console.
+//!
+//! Every saved login records its console, and its secrets are only ever sent there.
+
+mod browser;
+mod console;
+pub mod operator;
+mod provider;
+mod store;
+mod sts;
+mod tenant;
+
+use crate::{CliError, Output, Settings, question};
+use bulkhead_model::{AccountId, text::count};
+use bulkhead_service::Env;
+use clap::{ArgGroup, Args};
+use console::{Console, ConsoleUrl};
+use std::path::PathBuf;
+use store::Store;
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("kind").required(true).args(["account", "operator"])))]
+pub struct Login {
+    /// URL of the fleet's web console.
+    #[arg(long, value_name = "URL")]
+    console: ConsoleUrl,
+    /// Sign in to the tenant account with this 12-digit id.
+    #[arg(long, value_name = "ID")]
+    account: Option<AccountId>,
+    /// Role to assume. Default: the only role that accepts you, or your choice from a list.
+    #[arg(long, value_name = "NAME", conflicts_with = "operator")]
+    role: Option<String>,
+    /// Sign in as an operator of the fleet.
+    ///
+    /// Later commands use the session, unless they have --endpoint, --token-file, --data or a local fleet.
+    #[arg(long)]
+    operator: bool,
+    /// Identity provider to use, if the console has several.
+    #[arg(long, value_name = "NAME")]
+    provider: Option<String>,
+    /// Local port for the redirect from the identity provider. Default: any free port.
+    #[arg(long)]
+    port: Option<u16>,
+    /// Print the sign-in URL without opening a browser.
+    #[arg(long)]
+    no_browser: bool,
+    /// CA certificates for an https:// console. Default: the system's.
+    #[arg(long, value_name = "FILE")]
+    ca_bundle: Option<PathBuf>,
+    /// Print the credentials of an earlier login for `credential_process` in an AWS profile.
+    ///
+    /// Renews the credentials if the identity provider allows it. Never opens a browser.
+    #[arg(long, conflicts_with = "operator")]
+    credential_process: bool,
+}
+
+impl Login {
+    pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
+        let (env, store) = (Env::system(), Store::require()?);
+        if let Some(account) = self.account.filter(|_| self.credential_process) {
+            return tenant::credential_process(&env, &store, &self, account).await;
+        }
+        if self.console.is_exposed() {
+            eprintln!("Warning: {} does not use TLS. Others on the network can read your credentials.", self.console);
+        }
+        let console = Console::new(self.console.clone(), self.ca_bundle.as_deref())?;
+        let provider = choose("provider", self.provider.as_deref(), &provider::names(&console).await?)?;
+        let tokens = provider::sign_in(&env, &console, &provider, &self).await?;
+        match self.account {
+            Some(account) => tenant::log_in(&store, &console, (account, self.role.as_deref()), provider, tokens).await,
+            None => operator::log_in(&store, &console, tokens, settings).await,
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub struct Logout {
+    /// Remove only the logins for this console. Default: all logins.
+    #[arg(long, value_name = "URL")]
+    console: Option<ConsoleUrl>,
+}
+
+impl Logout {
+    pub async fn run(self) -> Result<Output, CliError> {
+        let store = Store::require()?;
+        let mut locked = store.lock().await?;
+        let is_selected = |url: &ConsoleUrl| self.console.as_ref().is_none_or(|selected| selected == url);
+        let tenants = locked.logins.tenants.extract_if(.., |login| is_selected(&login.console.url)).count();
+        let operator = locked.logins.operator.take_if(|login| is_selected(&login.console.url));
+        locked.save()?;
+        Ok(Output::done(match tenants + usize::from(operator.is_some()) {
+            0 => "There is no saved login to remove.".to_owned(),
+            removed => format!("Removed {} from this machine.", count(removed, "login")),
+        }))
+    }
+}
+
+/// The value of `--{flag}` if it is among the `offered` ones; otherwise the only offer, or the user's choice.
+fn choose(flag: &str, given: Option<&str>, offered: &[String]) -> Result<String, CliError> {
+    let list = offered.join(", ");
+    let chosen = match (given, offered) {
+        (Some(given), _) => given.to_owned(),
+        (None, [only]) => only.clone(),
+        (None, [first, ..]) if question::is_terminal() => {
+            question::value(&format!("Which {flag} ({list})?"), first.clone())?
+        }
+        (None, _) => return Err(CliError::Refused(format!("specify --{flag} with one of: {list}"))),
+    };
+    if offered.contains(&chosen) {
+        return Ok(chosen);
+    }
+    Err(CliError::Refused(format!("the {flag} {chosen} is not available to you; specify --{flag} with one of: {list}")))
+}

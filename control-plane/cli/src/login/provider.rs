@@ -1,0 +1,131 @@
+//! Obtains ID tokens with OpenID Connect's authorization code flow and PKCE. The console relays the token requests.
+//!
+//! This module checks that a token belongs to this login. The cell or the control plane verifies its signature.
+
+use super::{
+    Login,
+    browser::{self, Listener, Redirect},
+    console::Console,
+};
+use crate::CliError;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL};
+use bulkhead_oidc::{Claims, Token};
+use bulkhead_service::{Env, client::ClientError};
+use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeMap;
+
+/// The scope that requests a refresh token.
+const OFFLINE_ACCESS: &str = "offline_access";
+
+#[derive(Deserialize)]
+struct Provider {
+    issuer: String,
+    client_id: String,
+    authorization_endpoint: String,
+    scopes: Vec<String>,
+}
+
+#[derive(Deserialize)]
+pub struct Tokens {
+    pub id_token: String,
+    pub refresh_token: Option<String>,
+}
+
+impl Tokens {
+    /// The claims of the ID token, not verified.
+    pub fn claims(&self) -> Result<Claims, CliError> {
+        let invalid = |error| CliError::Refused(format!("the identity provider returned an unusable token: {error}"));
+        Ok(Token::parse(&self.id_token).map_err(invalid)?.claims)
+    }
+}
+
+/// The names of the console's identity providers. There is at least one.
+pub async fn names(console: &Console) -> Result<Vec<String>, CliError> {
+    #[derive(Deserialize)]
+    struct Config {
+        providers: Vec<Named>,
+    }
+    #[derive(Deserialize)]
+    struct Named {
+        name: String,
+    }
+    let config = console.get::<Config>("/api/config").await;
+    let config = config.map_err(|error| console.failure("read the console's configuration", &error))?;
+    if config.providers.is_empty() {
+        let url = &console.address.url;
+        return Err(CliError::Refused(format!("{url} has no identity provider; ask an operator to configure one")));
+    }
+    Ok(config.providers.into_iter().map(|provider| provider.name).collect())
+}
+
+/// Lets the user sign in with a browser.
+pub async fn sign_in(env: &Env, console: &Console, name: &str, options: &Login) -> Result<Tokens, CliError> {
+    let provider = console.get::<Provider>(&format!("/api/sso/{name}")).await;
+    let mut provider = provider.map_err(|error| console.failure("look up the identity provider", &error))?;
+    if options.operator {
+        // Operator sessions are not renewed.
+        provider.scopes.retain(|scope| scope != OFFLINE_ACCESS);
+    }
+    let random = || format!("{:032x}{:032x}", env.rng.u128(), env.rng.u128());
+    let (state, nonce, verifier) = (random(), random(), random());
+    let listener = Listener::start(env, options.port, state.clone()).await?;
+    let redirect_uri = listener.redirect_uri();
+    let url = provider.authorization_url([
+        ("redirect_uri", &redirect_uri),
+        ("state", &state),
+        ("nonce", &nonce),
+        ("code_challenge", &BASE64URL.encode(Sha256::digest(&verifier))),
+    ])?;
+    eprintln!("To sign in, open this URL in a browser on this machine:\n\n  {url}\n");
+    if !options.no_browser {
+        browser::open(&url);
+    }
+    let code = provider.code_in(listener.wait().await?)?;
+    let grant = BTreeMap::from([("code", code), ("code_verifier", verifier), ("redirect_uri", redirect_uri)]);
+    let tokens = console.post::<Tokens>(&format!("/api/sso/{name}/token"), &grant).await;
+    let tokens = tokens.map_err(|error| console.failure("complete the sign-in", &error))?;
+    let claims = tokens.claims()?;
+    let is_for_client = claims.issuer == provider.issuer && claims.values("aud").contains(&provider.client_id);
+    if !is_for_client || claims.values("nonce") != [nonce] {
+        return Err(CliError::Refused("the ID token was issued for another login; run the command again".into()));
+    }
+    Ok(tokens)
+}
+
+/// Exchanges a refresh token. The provider may replace it, and then refuses the old one.
+pub async fn refresh(console: &Console, name: &str, refresh_token: &str) -> Result<Tokens, ClientError> {
+    console.post(&format!("/api/sso/{name}/token"), &BTreeMap::from([("refresh_token", refresh_token)])).await
+}
+
+impl Provider {
+    fn authorization_url(&self, parameters: [(&str, &str); 4]) -> Result<String, CliError> {
+        let endpoint = &self.authorization_endpoint;
+        // The URL becomes the argument of a program that would also open files.
+        if !endpoint.parse().is_ok_and(|uri: http::Uri| matches!(uri.scheme_str(), Some("http" | "https"))) {
+            return Err(CliError::Refused(format!("the identity provider's sign-in URL is invalid: {endpoint:?}")));
+        }
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query.extend_pairs([("response_type", "code"), ("code_challenge_method", "S256")]).extend_pairs(parameters);
+        query.append_pair("client_id", &self.client_id).append_pair("scope", &self.scopes.join(" "));
+        if self.scopes.iter().any(|scope| scope == OFFLINE_ACCESS) {
+            // Required by section 11 of OpenID Connect Core.
+            query.append_pair("prompt", "consent");
+        }
+        Ok(format!("{endpoint}{}{}", if endpoint.contains('?') { '&' } else { '?' }, query.finish()))
+    }
+
+    fn code_in(&self, redirect: Redirect) -> Result<String, CliError> {
+        // RFC 9207: the code of one provider must not be sent to another.
+        if redirect.iss.is_some_and(|issuer| issuer != self.issuer) {
+            return Err(CliError::Refused(format!(
+                "the sign-in was answered by a provider other than {}",
+                self.issuer
+            )));
+        }
+        redirect.code.ok_or_else(|| {
+            let why = redirect.error_description.or(redirect.error).unwrap_or_else(|| "no reason was given".into());
+            CliError::Refused(format!("the identity provider refused the sign-in: {}", why.escape_debug()))
+        })
+    }
+}

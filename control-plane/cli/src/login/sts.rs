@@ -1,0 +1,98 @@
+//! The STS actions that take an ID token, sent through the console.
+
+use super::console::{Console, post_request, refusal};
+use bulkhead_model::{AccountId, Timestamp, api::error::ApiError};
+use bulkhead_service::client::ClientError;
+use http::HeaderValue;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::time::Duration;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Role {
+    pub role_name: String,
+    pub arn: String,
+    pub max_session_duration: u32,
+}
+
+/// STS and `credential_process` use the same field names.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct RoleCredentials {
+    access_key_id: String,
+    secret_access_key: String,
+    session_token: String,
+    pub expiration: String,
+}
+
+impl RoleCredentials {
+    pub fn are_valid_for(&self, time: Duration, now: Timestamp) -> bool {
+        let needed = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(now.0) + time;
+        OffsetDateTime::parse(&self.expiration, &Rfc3339).is_ok_and(|expires| needed < expires)
+    }
+}
+
+/// Calls STS on behalf of the subject of an ID token.
+pub struct Sts<'s> {
+    pub console: &'s Console,
+    pub id_token: &'s str,
+    pub session_name: &'s str,
+}
+
+#[derive(Deserialize)]
+struct Document<T> {
+    #[serde(alias = "ListRolesForWebIdentityResult", alias = "AssumeRoleWithWebIdentityResult", alias = "Error")]
+    content: T,
+}
+
+#[derive(Deserialize)]
+struct ActionResult<T> {
+    #[serde(alias = "Roles", alias = "Credentials")]
+    value: T,
+}
+
+#[derive(Deserialize)]
+struct Roles {
+    #[serde(default)]
+    member: Vec<Role>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ErrorDetails {
+    code: String,
+    message: String,
+}
+
+impl Sts<'_> {
+    pub async fn list_roles(&self, account: AccountId) -> Result<Vec<Role>, ClientError> {
+        Ok(self.call::<Roles>("ListRolesForWebIdentity", &[("AccountId", &account.to_string())]).await?.member)
+    }
+
+    pub async fn assume_role(&self, arn: &str, seconds: u32) -> Result<RoleCredentials, ClientError> {
+        self.call("AssumeRoleWithWebIdentity", &[("RoleArn", arn), ("DurationSeconds", &seconds.to_string())]).await
+    }
+
+    async fn call<T: DeserializeOwned>(&self, action: &str, parameters: &[(&str, &str)]) -> Result<T, ClientError> {
+        let form = form_urlencoded::Serializer::new(String::new())
+            .extend_pairs([("Action", action), ("Version", "2011-06-15")])
+            .extend_pairs([("WebIdentityToken", self.id_token), ("RoleSessionName", self.session_name)])
+            .extend_pairs(parameters)
+            .finish();
+        let mut request = post_request("application/x-www-form-urlencoded", form);
+        request.headers_mut().insert("x-console-target", HeaderValue::from_static("/"));
+        let response = self.console.call("/api/s3", request).await?;
+        let (status, text) = (response.status(), String::from_utf8_lossy(response.body()));
+        if status.is_success() {
+            let document = quick_xml::de::from_str::<Document<ActionResult<T>>>(&text);
+            return Ok(document.map_err(|error| ClientError::Malformed(error.to_string()))?.content.value);
+        }
+        Err(match quick_xml::de::from_str::<Document<ErrorDetails>>(&text) {
+            Ok(Document { content }) => {
+                ClientError::Refused { status, error: ApiError::new(&content.code, content.message) }
+            }
+            Err(_) => refusal(&response),
+        })
+    }
+}
