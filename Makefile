@@ -23,7 +23,7 @@ LOADTEST := $(BIN)/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test unit test-clients test-package release-check verify terraform fix bench bench-dedup certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-dedup certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index fleet mutants fuzz package clean needs build
 
 help: ## list all commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 15
@@ -47,6 +47,10 @@ unit: ## run the unit tests of one crate (CRATE=cell-s3)
 test-clients: needs ## run the tests with boto3, aws-cli, Terraform and other clients, the disaster tests and the guides; installs most clients
 	@.ci/needs clients
 	@.ci/no-skips .ci/test clients
+
+test-console: build ## test the web console in Chromium; part of test-clients (TESTS=queues SCREENSHOTS=/tmp/pictures)
+	@.ci/needs clients
+	@.ci/no-skips console/tests/run $(BIN) $(TESTS)
 
 test-package: build ## package this build, and test each installation method on a clean system; needs root
 	@.ci/needs clients
@@ -74,6 +78,7 @@ terraform: ## check and test the Terraform modules with AWS mocked; part of veri
 fix: ## format the code and apply the lints' suggestions
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	cargo fmt --all
+	@.ci/javascript --fix
 	@if command -v terraform >/dev/null; then terraform fmt -recursive terraform; fi
 
 bench: build ## measure PUTs and GETs per second and their latency on a private cluster, through the router and directly to a cell

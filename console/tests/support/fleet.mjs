@@ -1,0 +1,141 @@
+// A real fleet on loopback, and accounts with clients from the AWS SDK.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { setTimeout } from "node:timers/promises";
+import { promisify } from "node:util";
+import { require } from "./packages.mjs";
+
+/** Only a failing test waits this long. */
+export const DEADLINE = Number(process.env.DEADLINE_SECONDS ?? 120) * 1000;
+const PORTS = 110;
+const SERVICES = ["S3", "IAM", "SQS", "STS"];
+
+process.env.AWS_EC2_METADATA_DISABLED = "true";
+process.env.AWS_SDK_JS_NODE_VERSION_SUPPORT_WARNING_DISABLED = "true";
+
+/** Polls until `condition` returns a true value, and returns that value. */
+export async function until(description, condition) {
+  let cause;
+  for (const end = Date.now() + DEADLINE; Date.now() < end; await setTimeout(100)) {
+    try {
+      const value = await condition();
+      if (value) return value;
+    } catch (error) {
+      cause = error;
+    }
+  }
+  throw new Error(`timed out waiting for ${description}${cause ? `: ${cause}` : ""}`);
+}
+
+function listen(port) {
+  const server = createServer().unref();
+  return new Promise((resolve) =>
+    server.on("error", () => resolve(null)).listen(port, "127.0.0.1", () => resolve(server)),
+  );
+}
+
+/** As in the disaster tests, a socket on the port after the range keeps other fleets away. */
+async function reservePorts() {
+  for (let port = 14_000; port < 19_800; port += PORTS + 1) {
+    const guard = await listen(port + PORTS);
+    if (!guard) continue;
+    const probes = await Promise.all(Array.from({ length: PORTS }, (_, i) => listen(port + i)));
+    await Promise.all(probes.map((probe) => probe && new Promise((resolve) => probe.close(resolve))));
+    if (probes.every(Boolean)) return { port, guard };
+    guard.close();
+  }
+  throw new Error("no range of ports is free");
+}
+
+export class Fleet {
+  programs = process.env.BULKHEAD_BIN_DIR;
+  #accounts = 0;
+
+  /** `blueprint` overrides keys of the dev blueprint, and `flags` are passed to `dev up`. */
+  async up({
+    blueprint = { gets_per_second: 100_000, puts_per_second: 20_000, lists_per_second: 2000 },
+    flags = ["--uncertified"],
+  } = {}) {
+    Object.assign(this, await reservePorts());
+    this.dir = await mkdtemp(`${tmpdir()}/bulkhead-console-`);
+    this.data = `${this.dir}/data`;
+    this.s3Url = `http://127.0.0.1:${this.port}`;
+    this.consoleUrl = `http://127.0.0.1:${this.port + 9}`;
+    let text = await readFile(new URL("../../../blueprints/dev.toml", import.meta.url), "utf8");
+    for (const [name, value] of Object.entries({ extent_bytes: 128 << 20, ...blueprint })) {
+      const line = new RegExp(`^${name} = .*$`, "m");
+      assert.match(text, line);
+      text = text.replace(line, `${name} = ${JSON.stringify(value)}`);
+    }
+    await mkdir(`${this.dir}/blueprints`);
+    await writeFile(`${this.dir}/blueprints/dev.toml`, text);
+    this.greeting = await this.run("dev", "up", "--port", this.port, "--blueprints", "blueprints", ...flags);
+  }
+
+  async down() {
+    await this.run("dev", "down");
+    await rm(this.dir, { recursive: true });
+    this.guard.close();
+  }
+
+  /** Runs `bulkhead` and returns its standard output. */
+  async run(...words) {
+    const options = { cwd: this.dir, timeout: 600_000 };
+    const running = promisify(execFile)(`${this.programs}/bulkhead`, ["--data", this.data, ...words], options);
+    running.child.stdin.end();
+    return (await running).stdout;
+  }
+
+  async json(...words) {
+    return JSON.parse(await this.run(...words, "--json"));
+  }
+
+  async adminToken() {
+    return (await readFile(`${this.data}/admin.token`, "utf8")).trim();
+  }
+
+  async account(name, ...flags) {
+    const unique = `team-${++this.#accounts}`;
+    const details = ["--name", name ?? unique, "--email", `${unique}@example.org`, "--region", "us-east-1"];
+    const created = await this.json("account", "create", ...details, ...flags);
+    const root = new Identity(this, created.account_id, created.access_key_id, created.secret_access_key);
+    await until("the account's key", () => root.s3.listBuckets({}));
+    return root;
+  }
+}
+
+/** An access key, with the SDK clients `s3`, `iam`, `sqs` and `sts`. `id` is the account's ID. */
+class Identity {
+  constructor(fleet, id, accessKeyId, secretAccessKey) {
+    Object.assign(this, { fleet, id, accessKeyId, secretAccessKey });
+    const credentials = { accessKeyId, secretAccessKey };
+    const options = { endpoint: fleet.s3Url, region: "us-east-1", forcePathStyle: true, credentials, maxAttempts: 8 };
+    for (const name of SERVICES) {
+      const Client = require(`@aws-sdk/client-${name.toLowerCase()}`)[name];
+      this[name.toLowerCase()] = new Client(options);
+    }
+  }
+
+  /** Creates a bucket with the given keys and bodies. */
+  async bucket(Bucket, objects = {}) {
+    await this.s3.createBucket({ Bucket });
+    for (const [Key, Body] of Object.entries(objects)) await this.s3.putObject({ Bucket, Key, Body });
+  }
+
+  async read(Bucket, Key) {
+    return Buffer.from(await (await this.s3.getObject({ Bucket, Key })).Body.transformToByteArray());
+  }
+
+  /** Creates a user whose inline policy `access` has the given statements. */
+  async user(UserName, ...Statement) {
+    await this.iam.createUser({ UserName });
+    const PolicyDocument = JSON.stringify({ Version: "2012-10-17", Statement });
+    if (Statement.length > 0) await this.iam.putUserPolicy({ UserName, PolicyName: "access", PolicyDocument });
+    const { AccessKey } = await this.iam.createAccessKey({ UserName });
+    return new Identity(this.fleet, this.id, AccessKey.AccessKeyId, AccessKey.SecretAccessKey);
+  }
+}
