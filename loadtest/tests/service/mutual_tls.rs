@@ -75,13 +75,13 @@ async fn certificates(fleet: &Fleet) -> anyhow::Result<Verdict> {
     Ok(Verdict::Passed)
 }
 
-/// Checks that a listener refuses foreign clients. Returns the number of listeners checked: 1, or 0 for the one that serves tenants.
+/// Checks that a listener refuses foreign clients. Returns the number of listeners checked: 1, or 0 for one that serves tenants.
 async fn refuses_strangers(process: &ListedProcess, name: &str, scratch: &Path) -> anyhow::Result<usize> {
     let ours = process.listener(name)?;
     let what = format!("{} of {}", name, process.name);
     ensure!(is_heard(&ours).await, "{what} does not serve the fleet itself");
     if ours.tls.is_none() {
-        ensure!(process.role == Role::Router && name == "s3", "{what} is plain");
+        ensure!(process.role == Role::Router && matches!(name, "s3" | "console"), "{what} is plain");
         return Ok(0);
     }
     let files = process.tls_files()?.context("it has an identity")?;
