@@ -3,9 +3,7 @@
 use crate::config::Config;
 use anyhow::Context as _;
 use bulkhead_service::{
-    Env,
-    config::{self, load},
-    open_files, shutdown,
+    Env, config, open_files, shutdown,
     telemetry::{self, Identity},
 };
 use clap::Parser;
@@ -29,7 +27,7 @@ pub async fn main() -> ExitCode {
 }
 
 async fn run(file: &Path) -> anyhow::Result<()> {
-    let config: Config = load(file)?;
+    let config = Config::load(file)?;
     let env = Env::system();
     let identity = Identity { service: "bulkhead-router", labels: Vec::new() };
     let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;

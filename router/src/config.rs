@@ -7,14 +7,20 @@ use crate::{
     limits,
     proxies::{Entries, TrustedProxies},
 };
+use bulkhead_console::ConsoleConfig;
 use bulkhead_service::{
-    config::{Documented, Validate},
+    config::{ConfigError, Documented, Validate, load},
+    http::Options,
     telemetry::TelemetryConfig,
     tls::{TlsConfig, TlsFiles, check_plain},
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
-use std::{net::SocketAddr, path::PathBuf};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 /// The configuration of `bulkhead-router`.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
@@ -42,7 +48,8 @@ pub struct Config {
     pub connections_per_source_max: usize,
     /// HTTPS listener for S3 clients.
     pub s3_tls: Option<S3Tls>,
-    /// Proxies that are trusted to report the client's address. Applies to both S3 listeners.
+    pub console: Option<ConsoleConfig>,
+    /// Proxies that are trusted to report the client's address. Applies to both S3 listeners and the console.
     #[serde(default)]
     #[schemars(with = "Entries")]
     pub trusted_proxies: TrustedProxies,
@@ -79,6 +86,62 @@ fn connections_per_source_max() -> usize {
     limits::CONNECTIONS_PER_SOURCE_MAX
 }
 
+/// A file that contains only the `[console]` table.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ConsoleFile {
+    console: ConsoleConfig,
+}
+
+impl Validate for ConsoleFile {
+    fn validate(&self) -> Result<(), String> {
+        self.console.validate()
+    }
+}
+
+impl Config {
+    /// Reads `NAME.toml`, and takes `[console]` from `NAME.console.toml` if only that file has it.
+    ///
+    /// Builds without a console reject the table. Local fleets use the separate file so that they can roll back.
+    ///
+    /// # Errors
+    /// When either file is unreadable or invalid.
+    pub fn load(file: &Path) -> Result<Self, ConfigError> {
+        let mut config: Self = load(file)?;
+        let file = file.with_extension("console.toml");
+        let unreadable = |why| ConfigError::Unreadable { file: file.clone(), why };
+        if config.console.is_none() && file.try_exists().map_err(unreadable)? {
+            config.console = Some(load::<ConsoleFile>(&file)?.console);
+            config.validate_console().map_err(|why| ConfigError::Malformed { file, why })?;
+        }
+        Ok(config)
+    }
+
+    /// The options of a listener that tenants connect to.
+    pub(crate) fn listener_options(&self, name: &'static str) -> Options {
+        Options {
+            connections_max: limits::CONNECTIONS_MAX,
+            connections_per_source_max: self.connections_per_source_max,
+            proxies: Arc::clone(&self.trusted_proxies.proxy_protocol),
+            ..Options::new(name)
+        }
+    }
+
+    fn validate_console(&self) -> Result<(), String> {
+        let Some(console) = &self.console else { return Ok(()) };
+        if console.tls && self.s3_tls.is_none() {
+            return Err("console.tls is set, but there are no certificates; add [s3_tls]".into());
+        }
+        let s3_tls = self.s3_tls.as_ref().map(|tls| ("s3_tls.listen", tls.listen));
+        for (name, address) in [("s3", self.s3), ("admin", self.admin)].into_iter().chain(s3_tls) {
+            if address.port() != 0 && address.port() == console.listen.port() {
+                return Err(format!("console.listen and {name} ({address}) must use different ports"));
+            }
+        }
+        console.validate()
+    }
+}
+
 impl Documented for Config {
     const SAMPLES: &[&str] = &[r#"
 data = "/var/lib/bulkhead/router"
@@ -107,6 +170,14 @@ ca_file = "/etc/ssl/certs/ca-certificates.crt"
 [s3_tls.acme.external_account]
 key_id = "KEY-ID"
 hmac_key_file = "/etc/bulkhead/acme-eab.key"
+
+[console]
+listen = "0.0.0.0:9009"
+tls = true
+plain_http = false
+s3_url = "https://s3.example.org"
+operator_networks = ["10.0.8.0/24"]
+providers = [{ name = "Company", issuer = "https://id.example.org", client_id = "bulkhead" }]
 
 [trusted_proxies]
 x_forwarded_for = []
@@ -167,6 +238,7 @@ impl Validate for Config {
                 "connections_per_source_max is {per_source}, but must be from 1 to {most} (the listener's connection limit)"
             ));
         }
+        self.validate_console()?;
         check_plain(self.tls.as_ref(), self.plain_http, &[("admin", self.admin)])?;
         self.telemetry.validate()
     }

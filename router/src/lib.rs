@@ -6,6 +6,7 @@ pub mod acme;
 pub mod admin;
 pub mod command;
 pub mod config;
+mod console;
 pub mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -17,6 +18,7 @@ pub mod routing;
 pub mod upstream;
 
 use acme::Acme;
+use bulkhead_console::S3Ports;
 use bulkhead_model::{RoutingTable, api::control_plane::Process};
 use bulkhead_service::{
     Env,
@@ -114,6 +116,8 @@ pub enum StartError {
     Tls(#[from] TlsError),
     #[error(transparent)]
     Fleet(#[from] FleetError),
+    #[error(transparent)]
+    Console(#[from] bulkhead_console::StartError),
     #[error("s3_tls.acme cannot be used: {0:#}")]
     Acme(anyhow::Error),
     #[error("cannot listen on {address}: {why}")]
@@ -126,6 +130,7 @@ pub struct Started {
     env: Env,
     s3: Running,
     s3_tls: Option<Running>,
+    console: Option<Running>,
     admin: Running,
     pub table: Arc<Table>,
 }
@@ -150,7 +155,7 @@ impl Started {
     pub async fn stop(self) -> bool {
         shutdown::drain(
             &self.env,
-            [self.s3, self.admin].into_iter().chain(self.s3_tls).collect(),
+            [self.s3, self.admin].into_iter().chain(self.s3_tls).chain(self.console).collect(),
             limits::SHUTDOWN_TIMEOUT,
         )
         .await
@@ -188,16 +193,11 @@ async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, S
     };
     sync.start();
     let refused = |address: SocketAddr| move |why| StartError::Listen { address, why };
-    let options = Options {
-        connections_max: limits::CONNECTIONS_MAX,
-        connections_per_source_max: config.connections_per_source_max,
-        proxies: Arc::clone(&config.trusted_proxies.proxy_protocol),
-        ..Options::new("s3")
-    };
+    let options = config.listener_options("s3");
     let proxies = config.trusted_proxies.clone();
     let name_client = move |request| proxies.name_client(request);
     let spelling = Spelling::of_s3();
-    let handler = router.handler().map_response(move |answer| spelling.apply(answer));
+    let handler = Arc::clone(&router).handler().map_response(move |answer| spelling.apply(answer));
     let public = match &config.s3_tls {
         None => None,
         Some(s3_tls) => Some(public(s3_tls, &config.data, &control_plane, &fleet, &env).await?),
@@ -222,6 +222,11 @@ async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, S
         None => serve(&env, config.s3, options, handler.map_request(name_client)).await,
     };
     let s3 = s3.map_err(refused(config.s3))?;
+    let s3_ports = S3Ports {
+        http: redirect.is_none().then_some(s3.address.port()),
+        https: s3_tls.as_ref().map(|running| running.address.port()),
+    };
+    let console = console::start(router, config, s3_ports, public.as_ref(), &wire).await?;
     let waits = admin::waits(Arc::clone(&table));
     env.tasks.spawn("tell systemd", health::tell_systemd(Arc::clone(&waits)));
     let admin = admin::routes(metrics, waits, upstreams);
@@ -231,7 +236,7 @@ async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, S
     let report =
         tls::report(Process::Router { admin: admin.address }, Some(s3.address), in_use, control_plane, env.clone());
     env.tasks.spawn("report certificates", fleet.then(env.clone(), report));
-    Ok(Started { env, s3, s3_tls, admin, table })
+    Ok(Started { env, s3, s3_tls, console, admin, table })
 }
 
 /// TLS for clients, with the certificates of the configuration and that of a CA.

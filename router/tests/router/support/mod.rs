@@ -134,6 +134,7 @@ pub async fn router_with(
         website_domains: vec!["s3-website.localhost".into()],
         connections_per_source_max: bulkhead_router::limits::CONNECTIONS_PER_SOURCE_MAX,
         s3_tls,
+        console: None,
         trusted_proxies,
         telemetry: Default::default(),
         tls: None,

@@ -1,0 +1,57 @@
+//! Compresses the files in `web` and writes the table that `src/assets.rs` includes.
+
+use flate2::{Compression, write::GzEncoder};
+use std::{
+    env, fs,
+    hash::{DefaultHasher, Hasher as _},
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+};
+
+const WEB: &str = "web";
+
+fn main() -> io::Result<()> {
+    println!("cargo::rerun-if-changed={WEB}");
+    let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
+    let mut files = Vec::new();
+    collect(Path::new(WEB), &mut files)?;
+    files.sort();
+    let mut rows = String::new();
+    for (index, file) in files.iter().enumerate() {
+        let content = fs::read(file)?;
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::best());
+        gzip.write_all(&content)?;
+        fs::write(out.join(format!("{index}.gz")), gzip.finish()?)?;
+        fs::write(out.join(format!("{index}.plain")), &content)?;
+        let mut hasher = DefaultHasher::new();
+        hasher.write(&content);
+        // The tag is weak because both encodings share it.
+        let etag = format!("W/\"{:016x}\"", hasher.finish());
+        let path = file.strip_prefix(WEB).expect("the file was found in that directory");
+        let [plain, gzip] =
+            ["plain", "gz"].map(|kind| format!(r#"include_bytes!(concat!(env!("OUT_DIR"), "/{index}.{kind}"))"#));
+        rows += &format!("Asset {{ path: {path:?}, etag: {etag:?}, plain: {plain}, gzip: {gzip} }},\n");
+    }
+    fs::write(out.join("assets.rs"), format!("&[\n{rows}]\n"))
+}
+
+fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if is_for_development(&entry.file_name().to_string_lossy()) {
+            continue;
+        }
+        if entry.file_type()?.is_dir() {
+            collect(&entry.path(), files)?;
+        } else {
+            files.push(entry.path());
+        }
+    }
+    Ok(())
+}
+
+fn is_for_development(name: &str) -> bool {
+    name.starts_with('.')
+        || name.ends_with(".d.ts")
+        || ["tsconfig.json", "package.json", "package-lock.json", "node_modules"].contains(&name)
+}

@@ -1,0 +1,57 @@
+//! Serves the files of the `web` directory, which `build.rs` embeds in the program.
+
+use crate::{error::Failure, headers, origin::Origin};
+use axum::{body::Body, response::Response};
+use http::{Method, StatusCode, header, request::Parts};
+
+struct Asset {
+    path: &'static str,
+    etag: &'static str,
+    plain: &'static [u8],
+    gzip: &'static [u8],
+}
+
+static ASSETS: &[Asset] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
+
+pub fn serve(path: &str, request: &Parts, s3: &Origin) -> Result<Response, Failure> {
+    let asset = ASSETS.iter().find(|asset| asset.path == path);
+    let asset = asset.ok_or_else(|| Failure::not_found("the console has no such file"))?;
+    let response = Response::builder()
+        .header(header::ETAG, asset.etag)
+        // File names stay the same across upgrades, so browsers must revalidate.
+        .header(header::CACHE_CONTROL, "no-cache")
+        .header(header::VARY, "accept-encoding")
+        .header(header::CONTENT_SECURITY_POLICY, headers::page_policy(s3));
+    if headers::text(&request.headers, header::IF_NONE_MATCH).contains(asset.etag) {
+        return response.status(StatusCode::NOT_MODIFIED).body(Body::empty()).map_err(Failure::internal);
+    }
+    let (response, content) = if accepts_gzip(headers::text(&request.headers, header::ACCEPT_ENCODING)) {
+        (response.header(header::CONTENT_ENCODING, "gzip"), asset.gzip)
+    } else {
+        (response, asset.plain)
+    };
+    response
+        .header(header::CONTENT_TYPE, content_type(path))
+        .header(header::CONTENT_LENGTH, content.len())
+        .body(if request.method == Method::HEAD { Body::empty() } else { content.into() })
+        .map_err(Failure::internal)
+}
+
+fn accepts_gzip(accepted: &str) -> bool {
+    accepted.split(',').any(|item| {
+        let (coding, weight) = item.split_once(';').unwrap_or((item, "q=1"));
+        coding.trim() == "gzip" && weight.trim().trim_start_matches("q=").parse().is_ok_and(|weight: f32| weight > 0.0)
+    })
+}
+
+fn content_type(path: &str) -> &'static str {
+    match path.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("json") => "application/json",
+        Some("svg") => "image/svg+xml",
+        Some("png") => "image/png",
+        _ => "application/octet-stream",
+    }
+}

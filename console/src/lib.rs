@@ -1,0 +1,155 @@
+//! The server side of the web console, which the router runs on a separate listener.
+//!
+//! The console stores no sessions and has no credentials for the fleet. It passes each request on with the caller's
+//! credentials, and the cell or the control plane decides whether to allow it.
+
+mod assets;
+mod config;
+mod error;
+mod headers;
+mod limits;
+mod operator;
+mod origin;
+mod s3;
+mod slots;
+mod sso;
+mod zip;
+
+pub use config::ConsoleConfig;
+pub use origin::S3Ports;
+pub use s3::S3Handler;
+
+use axum::{
+    Json,
+    response::{IntoResponse as _, Response},
+};
+use bulkhead_service::{
+    Env,
+    config::ConfigError,
+    http::{Peer, RequestBody},
+    tls::{TlsError, Wire},
+};
+use bytes::Bytes;
+use error::Failure;
+use futures::future::BoxFuture;
+use http::{Method, StatusCode, request::Parts};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use origin::Origin;
+use serde::Serialize;
+use std::{net::SocketAddr, sync::Arc};
+
+type Request = http::Request<RequestBody>;
+
+/// The services to which the console passes requests.
+pub struct Backends<'a> {
+    pub s3: S3Handler,
+    pub s3_ports: S3Ports,
+    pub control_plane: &'a [SocketAddr],
+    /// The TLS settings for connections to the control plane.
+    pub wire: &'a Wire,
+}
+
+/// Why the console could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error(transparent)]
+    ClientSecret(#[from] ConfigError),
+    #[error("console.providers cannot be used: {0}")]
+    Tls(#[from] TlsError),
+}
+
+/// Handles the requests of the console's listener.
+pub struct Console {
+    config: ConsoleConfig,
+    s3: S3Handler,
+    s3_ports: S3Ports,
+    operator: operator::Forwarder,
+    providers: sso::Providers,
+    downloads: zip::Downloads,
+}
+
+/// The response to `GET /api/config`.
+#[derive(Serialize)]
+struct PublicConfig<'a> {
+    s3_url: String,
+    /// Whether this client may use the operator pages.
+    operators: bool,
+    providers: Vec<sso::Summary<'a>>,
+}
+
+impl Console {
+    /// Does not contact the identity providers, so that the router can start while they are down.
+    ///
+    /// # Errors
+    /// When a client secret or the system's CA certificates cannot be read.
+    pub fn new(env: &Env, config: &ConsoleConfig, backends: Backends<'_>) -> Result<Self, StartError> {
+        Ok(Self {
+            config: config.clone(),
+            operator: operator::Forwarder::new(backends.control_plane, backends.wire),
+            providers: sso::Providers::new(&config.providers, env.clock.clone())?,
+            downloads: zip::Downloads::new(env.clone(), backends.s3.clone()),
+            s3: backends.s3,
+            s3_ports: backends.s3_ports,
+        })
+    }
+
+    /// Serves one request. Its extensions must describe the client, not a proxy.
+    pub fn serve(self: Arc<Self>, request: Request) -> BoxFuture<'static, Response> {
+        // Boxing compiles the handlers here instead of in the router, which takes longer to optimise.
+        Box::pin(async move {
+            let mut response = self.route(request).await.into_response();
+            headers::protect(response.headers_mut());
+            response
+        })
+    }
+
+    async fn route(&self, request: Request) -> Result<Response, Failure> {
+        let (head, body) = request.into_parts();
+        let s3_origin = origin::of_s3(&Origin::of_request(&head)?, self.config.s3_url.as_ref(), self.s3_ports)?;
+        let segments: Vec<&str> = head.uri.path().split('/').skip(1).collect();
+        match (&head.method, segments.as_slice()) {
+            (&Method::GET | &Method::HEAD, ["" | "callback"]) => assets::serve("index.html", &head, &s3_origin),
+            (&Method::GET | &Method::HEAD, ["assets", path @ ..]) => assets::serve(&path.join("/"), &head, &s3_origin),
+            (&Method::GET, ["api", "config"]) => Ok(Json(self.public_config(&head, &s3_origin)).into_response()),
+            (_, ["api", "s3"]) => s3::forward(&self.s3, head, body).await,
+            (&Method::POST, ["api", "zip"]) => {
+                Ok(self.downloads.start(head, body).await.unwrap_or_else(Failure::into_text))
+            }
+            (_, ["api", "operator", ..]) if !self.allows_operator(&head) => Err(Failure::forbidden(format!(
+                "operator access is not allowed from {}; connect from an address in console.operator_networks",
+                peer(&head).0.ip().to_canonical()
+            ))),
+            (_, ["api", "operator", ..]) => self.operator.forward(&head, body).await,
+            (&Method::GET, ["api", "sso", name]) => self.providers.describe(name).await,
+            (&Method::POST, ["api", "sso", name, "token"]) => self.providers.redeem(name, peer(&head), body).await,
+            _ => Err(Failure::not_found("there is no such resource; this port serves the web console, not S3")),
+        }
+    }
+
+    fn public_config(&self, head: &Parts, s3_origin: &Origin) -> PublicConfig<'_> {
+        PublicConfig {
+            s3_url: s3_origin.to_string(),
+            operators: self.allows_operator(head),
+            providers: self.providers.summaries(),
+        }
+    }
+
+    fn allows_operator(&self, head: &Parts) -> bool {
+        self.config.operator_networks.iter().any(|network| network.contains(peer(head).0.ip()))
+    }
+}
+
+fn peer(head: &Parts) -> Peer {
+    *head.extensions.get().expect("every listener records the client's address")
+}
+
+async fn read_body(body: RequestBody, bytes_max: usize) -> Result<Bytes, Failure> {
+    match Limited::new(body, bytes_max).collect().await {
+        Ok(collected) => Ok(collected.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => {
+            let message = format!("the request body must not exceed {bytes_max} bytes");
+            Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "invalid", message))
+        }
+        Err(error) => Err(Failure::invalid(error.to_string())),
+    }
+}

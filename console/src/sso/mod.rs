@@ -1,0 +1,77 @@
+//! `/api/sso`: makes the OpenID Connect requests that the content security policy prevents the browser from making.
+//!
+//! The client keeps the state, nonce and PKCE verifier. Cells and the control plane verify the ID tokens.
+
+mod provider;
+
+use crate::{StartError, config::ProviderConfig, error::Failure, limits, read_body, slots::Slots};
+use axum::{
+    Json,
+    response::{IntoResponse as _, Response},
+};
+use bulkhead_service::{
+    env::Clock,
+    http::{Peer, RequestBody},
+};
+use percent_encoding::percent_decode_str;
+use provider::Provider;
+use serde::Serialize;
+
+pub struct Providers {
+    providers: Vec<Provider>,
+    slots: Slots,
+}
+
+/// The public settings of a provider.
+#[derive(Serialize)]
+pub struct Summary<'a> {
+    name: &'a str,
+    issuer: &'a str,
+    client_id: &'a str,
+}
+
+/// The values that a client needs to start the code flow.
+#[derive(Serialize)]
+struct Description<'a> {
+    issuer: &'a str,
+    client_id: &'a str,
+    authorization_endpoint: String,
+    scopes: &'a [String],
+}
+
+impl Providers {
+    pub fn new(configs: &[ProviderConfig], clock: Clock) -> Result<Self, StartError> {
+        Ok(Self {
+            providers: configs.iter().map(|config| Provider::new(config, clock.clone())).collect::<Result<_, _>>()?,
+            slots: Slots::new("sign-ins", limits::TOKEN_REQUESTS_MAX, limits::TOKEN_REQUESTS_PER_SOURCE_MAX),
+        })
+    }
+
+    pub fn summaries(&self) -> Vec<Summary<'_>> {
+        let configs = self.providers.iter().map(|provider| &provider.config);
+        configs.map(|ProviderConfig { name, issuer, client_id, .. }| Summary { name, issuer, client_id }).collect()
+    }
+
+    pub async fn describe(&self, encoded_name: &str) -> Result<Response, Failure> {
+        let provider = self.find(encoded_name)?;
+        let authorization_endpoint = provider.metadata().await?.authorization_endpoint;
+        let ProviderConfig { issuer, client_id, scopes, .. } = &provider.config;
+        Ok(Json(Description { issuer, client_id, authorization_endpoint, scopes }).into_response())
+    }
+
+    /// Exchanges an authorization code or a refresh token for an ID token.
+    pub async fn redeem(&self, encoded_name: &str, peer: Peer, body: RequestBody) -> Result<Response, Failure> {
+        let provider = self.find(encoded_name)?;
+        let grant = serde_json::from_slice(&read_body(body, limits::FORM_BYTES_MAX).await?).map_err(|_| {
+            Failure::invalid("the body must be JSON with code, code_verifier and redirect_uri, or with refresh_token")
+        })?;
+        let _slot = self.slots.take(peer)?;
+        Ok(Json(provider.redeem(&grant).await?).into_response())
+    }
+
+    fn find(&self, encoded_name: &str) -> Result<&Provider, Failure> {
+        let name = percent_decode_str(encoded_name).decode_utf8_lossy();
+        let found = self.providers.iter().find(|provider| provider.config.name == name);
+        found.ok_or_else(|| Failure::not_found(format!("identity provider {name:?} is not configured")))
+    }
+}

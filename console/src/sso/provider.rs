@@ -1,0 +1,172 @@
+//! A client for the discovery document and the token endpoint of one OpenID Connect provider.
+
+use crate::{StartError, config::ProviderConfig, error::Failure, limits, origin::Origin};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bulkhead_model::text::without_bom;
+use bulkhead_s3_client::RESERVED;
+use bulkhead_service::{client::OutsideClient, config::ConfigError, env::Clock, tls};
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, header};
+use percent_encoding::utf8_percent_encode;
+use serde::{Deserialize, Serialize};
+use std::{fmt::Display, fs, path::Path};
+use tokio::{sync::Mutex, time::Instant};
+
+pub struct Provider {
+    pub config: ProviderConfig,
+    secret: Option<String>,
+    client: OutsideClient,
+    clock: Clock,
+    /// Stays locked during discovery, so that concurrent requests share the result.
+    cache: Mutex<Option<Cached>>,
+}
+
+struct Cached {
+    expires: Instant,
+    result: Result<Metadata, Failure>,
+}
+
+/// The discovery document.
+#[derive(Clone, Deserialize)]
+pub struct Metadata {
+    issuer: String,
+    pub authorization_endpoint: String,
+    token_endpoint: String,
+    #[serde(default)]
+    token_endpoint_auth_methods_supported: Vec<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+pub enum Grant {
+    Code { code: String, code_verifier: String, redirect_uri: String },
+    Refresh { refresh_token: String },
+}
+
+/// The access token is omitted, because clients do not need it and other services may accept it.
+#[derive(Deserialize, Serialize)]
+pub struct Tokens {
+    id_token: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refresh_token: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Rejection {
+    error: String,
+    error_description: Option<String>,
+}
+
+impl Provider {
+    pub fn new(config: &ProviderConfig, clock: Clock) -> Result<Self, StartError> {
+        Ok(Self {
+            config: config.clone(),
+            secret: config.client_secret_file.as_deref().map(read_secret).transpose()?,
+            client: OutsideClient::new(is_https(&config.issuer).then(tls::with_system_roots).transpose()?),
+            clock,
+            cache: Mutex::default(),
+        })
+    }
+
+    pub async fn metadata(&self) -> Result<Metadata, Failure> {
+        let mut cache = self.cache.lock().await;
+        if let Some(cached) = cache.as_ref().filter(|cached| self.clock.now() < cached.expires) {
+            return cached.result.clone();
+        }
+        let result = self.discover().await.inspect_err(|error| tracing::warn!(%error, "OpenID discovery failed"));
+        let lifetime = if result.is_ok() { limits::DISCOVERY_LIFETIME } else { limits::DISCOVERY_FAILURE_LIFETIME };
+        *cache = Some(Cached { expires: self.clock.now() + lifetime, result: result.clone() });
+        result
+    }
+
+    async fn discover(&self) -> Result<Metadata, Failure> {
+        let issuer = &self.config.issuer;
+        let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let response = self.send(Request::get(&url).body(Bytes::new())).await?;
+        if response.status() != StatusCode::OK {
+            return Err(self.failure(format!("{url} returned {}", response.status())));
+        }
+        let metadata: Metadata = serde_json::from_slice(response.body())
+            .map_err(|error| self.failure(format!("{url} is not a discovery document: {error}")))?;
+        if metadata.issuer != *issuer {
+            return Err(self.failure(format!("it reports issuer {:?}, but {issuer:?} is configured", metadata.issuer)));
+        }
+        for endpoint in [&metadata.authorization_endpoint, &metadata.token_endpoint] {
+            let is_local = !is_https(issuer) && Origin::of_url(endpoint).is_some_and(|origin| origin.is_loopback());
+            if !is_https(endpoint) && !is_local {
+                return Err(self.failure(format!("its endpoint {endpoint:?} is not an HTTPS URL")));
+            }
+        }
+        Ok(metadata)
+    }
+
+    /// Never retries, because an authorization code can be used only once.
+    pub async fn redeem(&self, grant: &Grant) -> Result<Tokens, Failure> {
+        let metadata = self.metadata().await?;
+        let response = self.send(self.token_request(&metadata, grant)).await?;
+        if response.status() == StatusCode::OK {
+            // The parser's message could quote a token.
+            return serde_json::from_slice(response.body()).map_err(|_| self.failure("it returned no ID token"));
+        }
+        let Ok(Rejection { error, error_description }) = serde_json::from_slice(response.body()) else {
+            return Err(self.failure(format!("its token endpoint returned {}", response.status())));
+        };
+        let reason = error_description.map_or_else(|| error.clone(), |description| format!("{error}: {description}"));
+        Err(match error.as_str() {
+            "invalid_grant" => {
+                Failure::unauthorized(format!("{} rejected the request ({reason}); sign in again", self.config.name))
+            }
+            _ => self.failure(reason),
+        })
+    }
+
+    fn token_request(&self, metadata: &Metadata, grant: &Grant) -> http::Result<Request<Bytes>> {
+        let mut request = Request::post(&metadata.token_endpoint)
+            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
+            .header(header::ACCEPT, "application/json");
+        let mut fields = match grant {
+            Grant::Code { code, code_verifier, redirect_uri } => vec![
+                ("grant_type", "authorization_code"),
+                ("code", code),
+                ("code_verifier", code_verifier),
+                ("redirect_uri", redirect_uri),
+            ],
+            Grant::Refresh { refresh_token } => vec![("grant_type", "refresh_token"), ("refresh_token", refresh_token)],
+        };
+        let client_id = self.config.client_id.as_str();
+        let methods = &metadata.token_endpoint_auth_methods_supported;
+        match self.secret.as_deref() {
+            Some(secret) if methods.is_empty() || methods.iter().any(|method| method == "client_secret_basic") => {
+                let [user, password] = [client_id, secret].map(|text| utf8_percent_encode(text, RESERVED));
+                let credentials = BASE64_STANDARD.encode(format!("{user}:{password}"));
+                request = request.header(header::AUTHORIZATION, format!("Basic {credentials}"));
+            }
+            Some(secret) => fields.extend([("client_id", client_id), ("client_secret", secret)]),
+            None => fields.push(("client_id", client_id)),
+        }
+        request.body(form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish().into())
+    }
+
+    async fn send(&self, request: http::Result<Request<Bytes>>) -> Result<Response<Bytes>, Failure> {
+        let request = request.map_err(|error| self.failure(error))?;
+        let response = self.client.call(request, limits::PROVIDER_TIMEOUT, limits::PROVIDER_RESPONSE_BYTES_MAX).await;
+        response.map_err(|error| self.failure(error))
+    }
+
+    fn failure(&self, reason: impl Display) -> Failure {
+        let message = format!("identity provider {} cannot be used: {reason}", self.config.name);
+        Failure::new(StatusCode::BAD_GATEWAY, "provider_error", message)
+    }
+}
+
+fn is_https(url: &str) -> bool {
+    Origin::of_url(url).is_some_and(|origin| origin.is_https)
+}
+
+fn read_secret(file: &Path) -> Result<String, ConfigError> {
+    let text = fs::read_to_string(file).map_err(|why| ConfigError::Unreadable { file: file.into(), why })?;
+    match without_bom(&text).trim() {
+        "" => Err(ConfigError::Malformed { file: file.into(), why: "the client secret is empty".into() }),
+        secret => Ok(secret.to_owned()),
+    }
+}

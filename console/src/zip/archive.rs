@@ -1,0 +1,79 @@
+//! Writes an uncompressed zip file, one object at a time and no faster than the client reads it.
+
+use super::{bucket::Bucket, names::Entry};
+use crate::{error::Failure, limits, slots::Slot};
+use bytes::Bytes;
+use futures::{
+    SinkExt as _, StreamExt as _,
+    channel::mpsc,
+    future::ready,
+    stream::{self, BoxStream},
+};
+use parking_lot::Mutex;
+use rawzip::{ZipArchiveWriter, time::UtcDateTime};
+use std::io::{self, Write};
+
+// Without Unix modes, `unzip` treats the names as MS-DOS names and garbles non-ASCII characters.
+const FILE_MODE: u32 = 0o100_644;
+const DIRECTORY_MODE: u32 = 0o040_755;
+
+/// The output of the synchronous zip writer that has not been sent yet.
+#[derive(Default)]
+struct Buffer(Mutex<Vec<u8>>);
+
+impl Buffer {
+    async fn send_if_at_least(&self, bytes_min: usize, sender: &mut mpsc::Sender<Bytes>) -> Result<(), Failure> {
+        if self.0.lock().len() < bytes_min {
+            return Ok(());
+        }
+        let chunk = std::mem::take(&mut *self.0.lock());
+        sender.send(chunk.into()).await.map_err(Failure::internal)
+    }
+}
+
+impl Write for &Buffer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The bytes of the zip file. The stream drives the writer, so dropping it stops the work and releases `slot`.
+pub fn stream(bucket: Bucket, entries: Vec<Entry>, slot: Slot) -> BoxStream<'static, Result<Bytes, Failure>> {
+    let (sender, chunks) = mpsc::channel(0);
+    let writer = stream::once(async move {
+        let _slot = slot;
+        write(&bucket, entries, sender).await
+    });
+    stream::select(chunks.map(Ok), writer.filter_map(|result| ready(result.err().map(Err)))).boxed()
+}
+
+async fn write(bucket: &Bucket, entries: Vec<Entry>, mut sender: mpsc::Sender<Bytes>) -> Result<(), Failure> {
+    let buffer = Buffer::default();
+    let mut zip = ZipArchiveWriter::new(&buffer);
+    for Entry { name, object } in entries {
+        buffer.send_if_at_least(limits::ZIP_CHUNK_BYTES, &mut sender).await?;
+        let modified = UtcDateTime::from_unix(object.modified.unix_timestamp());
+        if name.ends_with('/') {
+            let directory = zip.new_dir(name.as_str()).last_modified(modified).unix_permissions(DIRECTORY_MODE);
+            directory.create().map_err(Failure::internal)?;
+            continue;
+        }
+        let mut content = bucket.read(&object.key).await?.into_data_stream();
+        let file = zip.new_file(name.as_str()).last_modified(modified).unix_permissions(FILE_MODE);
+        let (file, checksum) = file.start().map_err(Failure::internal)?;
+        let mut writer = checksum.wrap(file);
+        while let Some(bytes) = content.next().await {
+            let bytes =
+                bytes.map_err(|error| Failure::unavailable(format!("cannot read {:?}: {error}", object.key)))?;
+            writer.write_all(&bytes).map_err(Failure::internal)?;
+            buffer.send_if_at_least(limits::ZIP_CHUNK_BYTES, &mut sender).await?;
+        }
+        writer.finish().and_then(|(file, descriptor)| file.finish(descriptor)).map_err(Failure::internal)?;
+    }
+    zip.finish().map_err(Failure::internal)?;
+    buffer.send_if_at_least(1, &mut sender).await
+}

@@ -1,0 +1,93 @@
+//! `/api/zip`: streams the objects below a prefix as a zip file, using the caller's temporary credentials.
+//!
+//! The request is an HTML form, so that the browser writes the response straight to disk. If an object cannot be read,
+//! the response is aborted and the zip file's central directory is never written.
+
+mod archive;
+mod bucket;
+mod names;
+#[cfg(test)]
+mod tests;
+
+use crate::{S3Handler, error::Failure, headers, limits, peer, read_body, slots::Slots};
+use axum::{body::Body, response::Response};
+use bucket::Bucket;
+use bulkhead_s3_client::RESERVED;
+use bulkhead_service::{Env, http::RequestBody};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::{Version, header, request::Parts};
+use percent_encoding::utf8_percent_encode;
+
+pub struct Downloads {
+    env: Env,
+    s3: S3Handler,
+    slots: Slots,
+}
+
+struct Form {
+    access_key_id: String,
+    secret_access_key: String,
+    session_token: String,
+    bucket: String,
+    prefix: String,
+}
+
+impl Downloads {
+    pub fn new(env: Env, s3: S3Handler) -> Self {
+        Self { env, s3, slots: Slots::new("zip downloads", limits::ZIPS_MAX, limits::ZIPS_PER_SOURCE_MAX) }
+    }
+
+    pub async fn start(&self, head: Parts, body: RequestBody) -> Result<Response, Failure> {
+        if matches!(headers::text(&head.headers, "sec-fetch-site"), "cross-site" | "same-site") {
+            return Err(Failure::forbidden("the request came from another site; start the download in the console"));
+        }
+        // Without chunked encoding, an aborted response looks the same as a complete one.
+        if head.version < Version::HTTP_11 {
+            return Err(Failure::invalid("zip downloads require HTTP/1.1 or later; check the proxy's configuration"));
+        }
+        let form = Form::parse(&read_body(body, limits::FORM_BYTES_MAX).await?)?;
+        let slot = self.slots.take(peer(&head))?;
+        let bucket = Bucket::new(self.env.clone(), self.s3.clone(), &form, head);
+        let objects = bucket.list(&form.prefix).await?;
+        if objects.is_empty() {
+            return Err(Failure::not_found("the folder contains no objects"));
+        }
+        let folder = form.folder().to_owned();
+        let entries = self.env.tasks.blocking(move || names::assign(&folder, objects));
+        let mut chunks = archive::stream(bucket, entries.await.map_err(Failure::internal)?, slot);
+        let first = chunks.try_next().await?;
+        let rest = chunks.inspect_err(|error| tracing::info!(%error, "aborted a zip download"));
+        Response::builder()
+            .header(header::CONTENT_TYPE, "application/zip")
+            .header(header::CONTENT_DISPOSITION, form.content_disposition())
+            .body(Body::from_stream(stream::iter(first.map(Ok)).chain(rest)))
+            .map_err(Failure::internal)
+    }
+}
+
+impl Form {
+    fn parse(body: &[u8]) -> Result<Self, Failure> {
+        let optional = |name: &str| {
+            let field = form_urlencoded::parse(body).find(|(key, value)| key == name && !value.is_empty());
+            field.map(|(_, value)| value.into_owned())
+        };
+        let required = |name| optional(name).ok_or_else(|| Failure::invalid(format!("the field {name} is required")));
+        Ok(Self {
+            access_key_id: required("access_key_id")?,
+            secret_access_key: required("secret_access_key")?,
+            session_token: required("session_token")?,
+            bucket: required("bucket")?,
+            prefix: optional("prefix").unwrap_or_default(),
+        })
+    }
+
+    /// The prefix up to and including its last slash.
+    fn folder(&self) -> &str {
+        self.prefix.trim_end_matches(|character| character != '/')
+    }
+
+    fn content_disposition(&self) -> String {
+        let name = self.folder().rsplit('/').find(|segment| !segment.is_empty()).unwrap_or(&self.bucket);
+        format!("attachment; filename*=UTF-8''{}.zip", utf8_percent_encode(&names::safe_segment(name), RESERVED))
+    }
+}

@@ -1,0 +1,75 @@
+//! Turns object keys into unique entry names that stay inside the directory where the zip file is extracted.
+
+use super::bucket::Object;
+use std::collections::BTreeMap;
+
+pub struct Entry {
+    /// Ends with a slash if the entry is a directory.
+    pub name: String,
+    pub object: Object,
+}
+
+/// Names the objects relative to `folder`. A safe key keeps its name, unless a directory needs the same name.
+pub fn assign(folder: &str, objects: Vec<Object>) -> Vec<Entry> {
+    let mut names = Names::default();
+    let mut entries = Vec::with_capacity(objects.len());
+    for object in objects {
+        let relative = object.key.strip_prefix(folder).unwrap_or(&object.key);
+        // Only an empty object is a folder marker. Any other object must become a file, or its data would be lost.
+        let name = match relative.strip_suffix('/') {
+            None if object.size == 0 && relative.is_empty() => continue,
+            Some(directory) if object.size == 0 => safe_path(directory) + "/",
+            Some(_) | None => safe_path(relative),
+        };
+        *names.uses.entry(name.clone()).or_default() += 1;
+        entries.push(Entry { name, object });
+    }
+    for Entry { name, object } in &mut entries {
+        let was_changed = object.key.strip_prefix(folder) != Some(name.as_str());
+        if names.is_directory(name) || (was_changed && names.uses[name.as_str()] > 1) {
+            *name = names.numbered(name);
+        }
+    }
+    entries
+}
+
+fn safe_path(path: &str) -> String {
+    path.split('/').map(safe_segment).collect::<Vec<_>>().join("/")
+}
+
+pub fn safe_segment(segment: &str) -> String {
+    // Windows ignores trailing spaces, so ".. " also refers to the parent directory.
+    if segment.trim_matches(['.', ' ']).is_empty() {
+        return "_".repeat(segment.len().max(1));
+    }
+    segment.replace(|character: char| matches!(character, '\\' | ':') || character.is_control(), "_")
+}
+
+#[derive(Default)]
+struct Names {
+    uses: BTreeMap<String, usize>,
+    /// One counter serves all names, so that many collisions do not take quadratic time.
+    last_number: usize,
+}
+
+impl Names {
+    fn is_directory(&self, name: &str) -> bool {
+        let prefix = format!("{name}/");
+        self.uses.range::<String, _>(&prefix..).next().is_some_and(|(next, _)| next.starts_with(&prefix))
+    }
+
+    /// Reserves an unused name of the form `report (1).txt`.
+    fn numbered(&mut self, name: &str) -> String {
+        let (path, slash) = name.split_at(name.trim_end_matches('/').len());
+        let dot = path.rfind('.').filter(|dot| !path[*dot..].contains('/'));
+        let (stem, extension) = path.split_at(dot.unwrap_or(path.len()));
+        loop {
+            self.last_number += 1;
+            let candidate = format!("{stem} ({}){extension}", self.last_number);
+            if !self.uses.contains_key(&candidate) && !self.is_directory(&candidate) {
+                self.uses.insert(candidate.clone(), 1);
+                return candidate + slash;
+            }
+        }
+    }
+}

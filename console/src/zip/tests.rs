@@ -1,0 +1,88 @@
+//! Zip downloads from a scripted S3 handler, for failures and sizes that are expensive to produce in a fleet.
+
+use super::Downloads;
+use crate::{S3Handler, error::Failure, limits};
+use axum::{
+    body::{Body, to_bytes},
+    response::{IntoResponse as _, Response},
+};
+use bulkhead_service::{
+    Env,
+    http::{Peer, RequestBody},
+    limits::STALL_TIMEOUT,
+};
+use futures::{FutureExt as _, future::ready, stream};
+use http::{Request, StatusCode};
+use http_body_util::Full;
+use parking_lot::Mutex;
+use std::{iter::repeat_with, ops::Range, sync::Arc};
+
+fn downloads(responses: impl IntoIterator<Item = Response, IntoIter: Send + 'static>) -> Downloads {
+    let responses = Mutex::new(responses.into_iter());
+    let s3: S3Handler = Arc::new(move |_| ready(responses.lock().next().expect("a scripted response")).boxed());
+    Downloads::new(Env::for_tests(1), s3)
+}
+
+async fn start(downloads: &Downloads) -> Result<Response, Failure> {
+    let request = Request::post("/api/zip").extension(Peer(([127, 0, 0, 1], 1).into())).body(()).expect("valid");
+    let form = Full::from("access_key_id=a&secret_access_key=b&session_token=c&bucket=photos");
+    let body = RequestBody::of_answer(form, STALL_TIMEOUT, downloads.env.clock.clone());
+    downloads.start(request.into_parts().0, body).await
+}
+
+fn page(keys: Range<usize>, is_truncated: bool) -> Response {
+    let entry = |key| format!("<Contents><Key>{key}</Key><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>");
+    let entries: String = keys.map(entry).collect();
+    let next = format!("<IsTruncated>{is_truncated}</IsTruncated><NextContinuationToken>t</NextContinuationToken>");
+    format!("<ListBucketResult>{entries}{next}</ListBucketResult>").into_response()
+}
+
+fn pages(keys: usize) -> impl Iterator<Item = Response> {
+    (0..keys).step_by(1000).map(move |first| page(first..keys.min(first + 1000), first + 1000 < keys))
+}
+
+fn slow_down() -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, "<Error><Code>SlowDown</Code></Error>").into_response()
+}
+
+async fn count_entries(downloads: &Downloads) -> u64 {
+    let zip = to_bytes(start(downloads).await.expect("accepted").into_body(), usize::MAX).await.expect("complete");
+    rawzip::ZipArchive::from_slice(&zip).expect("a zip file").entries_hint()
+}
+
+#[tokio::test(start_paused = true)]
+async fn throttled_requests_are_retried_for_a_limited_time() {
+    let recovering = downloads([slow_down(), page(0..1, false), slow_down(), slow_down(), "data".into_response()]);
+    assert_eq!(count_entries(&recovering).await, 1);
+    let error = start(&downloads(repeat_with(slow_down))).await.expect_err("always throttled");
+    assert!(error.to_string().contains("SlowDown"), "{error}");
+}
+
+#[tokio::test]
+async fn an_interrupted_object_aborts_the_download() {
+    let interrupted = Body::from_stream(stream::iter([Ok(vec![0; limits::ZIP_CHUNK_BYTES]), Err("connection lost")]));
+    let response = start(&downloads([page(0..1, false), interrupted.into_response()])).await.expect("accepted");
+    assert!(to_bytes(response.into_body(), usize::MAX).await.is_err());
+}
+
+#[tokio::test]
+async fn a_folder_is_complete_up_to_the_limit_and_rejected_above_it() {
+    let folder = |keys| downloads(pages(keys).chain(repeat_with(Response::default)));
+    // This count only fits in the zip64 format.
+    assert_eq!(count_entries(&folder(limits::ZIP_OBJECTS_MAX)).await, 100_000);
+    let error = start(&folder(limits::ZIP_OBJECTS_MAX + 1)).await.expect_err("too many objects");
+    assert!(error.to_string().contains("limited to 100000 objects"), "{error}");
+}
+
+#[tokio::test]
+async fn a_download_holds_its_slot_until_the_client_disconnects() {
+    let script = || [page(0..1, false), vec![0_u8; limits::ZIP_CHUNK_BYTES].into_response()];
+    let downloads = downloads(repeat_with(script).flatten());
+    let mut running = Vec::new();
+    for _ in 0..limits::ZIPS_PER_SOURCE_MAX {
+        running.push(start(&downloads).await.expect("a free slot"));
+    }
+    assert!(start(&downloads).await.is_err());
+    running.pop();
+    assert!(start(&downloads).await.is_ok());
+}
