@@ -9,10 +9,15 @@ use clap::Subcommand;
 pub enum Command {
     /// Start a development fleet on this machine.
     ///
-    /// Starts a control plane, a router and two cells, creates an account, and prints the S3 endpoint and credentials. Run the
-    /// command again to restart stopped processes, or to upgrade the fleet after installing a new build.
+    /// Starts a control plane, a router and two cells, creates an account, and prints the S3 endpoint, credentials and a
+    /// console link. Run the command again to restart stopped processes, or to upgrade the fleet after installing a new build.
     #[command(after_help = "Example: bulkhead dev up --data .bulkhead --port 9000")]
     Up(local_fleet::UpOptions),
+    /// Print a link that opens the development fleet's web console.
+    ///
+    /// The link signs in as the `dev` account and as an operator. Anyone who has it can use these sessions until they expire.
+    #[command(after_help = "Example: bulkhead dev console --data .bulkhead")]
+    Console,
     /// Stop the development fleet and keep its data.
     #[command(after_help = "Example: bulkhead dev down --data .bulkhead")]
     Down,
@@ -36,6 +41,7 @@ impl Command {
                 let stopped = local_fleet::down(data).await;
                 ended.and(stopped)
             }
+            Self::Console => local_fleet::console(settings).await,
             Self::Down => local_fleet::down(&settings.data).await,
         }
     }

@@ -78,7 +78,7 @@ pub struct Choice {
     /// Cells need no certificate to take accounts.
     pub uncertified: bool,
     pub floor_percent: u64,
-    /// S3 clients of other machines are served.
+    /// Other machines may use S3 and the tenant pages of the console.
     pub public: bool,
 }
 
@@ -118,6 +118,18 @@ struct Router<'a> {
 struct S3Tls {
     listen: SocketAddr,
     certificates: [TlsFiles; 1],
+}
+
+#[derive(Serialize)]
+struct ConsoleFile {
+    console: Console,
+}
+
+#[derive(Serialize)]
+struct Console {
+    listen: SocketAddr,
+    plain_http: bool,
+    operator_networks: [IpAddr; 1],
 }
 
 /// The absolute path of the blueprint directory: `wanted`, or else `./blueprints`. `None` selects the built-in blueprints.
@@ -178,6 +190,12 @@ pub fn write(layout: &Layout, blueprints: Option<&Path>, choice: Choice, rng: &R
             .map(|made| S3Tls { listen: for_clients(layout.router_s3_tls()), certificates: [made.files] }),
         tls: layout.tls(),
     };
+    let listen = for_clients(layout.console());
+    // Connections from this machine to any IPv4 loopback address come from 127.0.0.1.
+    let own = if layout.host.is_ipv4() && layout.host.is_loopback() { Ipv4Addr::LOCALHOST.into() } else { layout.host };
+    let console = Console { listen, plain_http: !listen.ip().is_loopback(), operator_networks: [own] };
+    // After a rollback, an older router would reject this table in its main configuration file.
+    replace(&layout.file("router.console.toml"), &to_toml(&ConsoleFile { console }))?;
     replace(&layout.file("router.toml"), &to_toml(&router))
 }
 

@@ -111,6 +111,11 @@ impl Layout {
         SocketAddr::new(self.host, self.port + 8)
     }
 
+    /// The address of the web console.
+    pub fn console(&self) -> SocketAddr {
+        SocketAddr::new(self.host, self.port + 9)
+    }
+
     pub fn router_admin(&self) -> SocketAddr {
         SocketAddr::new(self.host, self.port + 1)
     }
@@ -152,7 +157,8 @@ impl Layout {
 
     /// How the router is started.
     pub fn router(&self) -> Spec {
-        let mut listeners = addresses([("s3", self.router_s3()), ("admin", self.router_admin())]);
+        let mut listeners =
+            addresses([("s3", self.router_s3()), ("admin", self.router_admin()), ("console", self.console())]);
         if certificates::for_clients(&self.data).is_some() {
             listeners.insert("s3-tls".into(), self.router_s3_tls());
         }

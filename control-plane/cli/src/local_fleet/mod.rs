@@ -5,6 +5,7 @@
 mod account;
 pub mod certificates;
 mod configs;
+mod console;
 mod down;
 mod env_file;
 mod layout;
@@ -14,6 +15,7 @@ mod probe;
 mod up;
 mod upgrade;
 
+pub use console::console;
 pub use down::down;
 pub use up::{UpOptions, up};
 

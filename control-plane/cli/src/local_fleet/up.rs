@@ -3,6 +3,7 @@
 use super::{
     DevError, account, certificates,
     configs::{self, Choice, REGION},
+    console::{self, ConsoleLink},
     env_file::Credentials,
     layout::Layout,
     moved, place, probe, upgrade,
@@ -119,7 +120,8 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     let credentials = account::credentials(&fleet.layout, &api).await?;
     fleet.ready(&fleet.layout.router(), fleet.layout.router_admin()).await?;
     fleet.serves(&credentials).await?;
-    Ok(report(&fleet.layout, &credentials, &cells))
+    let console = console::link(&fleet.layout, &api).await;
+    Ok(report(&fleet.layout, &credentials, &cells, console))
 }
 
 /// The options of `dev up`.
@@ -164,7 +166,9 @@ pub struct UpOptions {
     /// Creates a CA that clients must trust. The fleet remembers this option.
     #[arg(long)]
     pub tls: bool,
-    /// Accept S3 requests from other machines. All other ports stay on the loopback interface.
+    /// Accept S3 and console requests from other machines.
+    ///
+    /// All other ports, and the console's operator pages, remain available only on the loopback interface.
     #[arg(long, conflicts_with = "hosts")]
     pub public: bool,
     /// Run until interrupted, then stop the fleet. Useful in containers.
@@ -353,6 +357,7 @@ struct Report<'a> {
     /// The endpoint with TLS, and the CA that its clients must trust.
     #[serde(skip_serializing_if = "Option::is_none")]
     tls: Option<TlsReport>,
+    console: ConsoleLink,
     cells: &'a [Cell],
 }
 
@@ -362,7 +367,7 @@ struct TlsReport {
     ca: PathBuf,
 }
 
-fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell]) -> Output {
+fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell], console: ConsoleLink) -> Output {
     let (endpoint, env_file) = (format!("http://{}", layout.router_s3()), layout.file("dev.env"));
     let tls = certificates::for_clients(&layout.data).map(|made| TlsReport {
         endpoint: format!("https://localhost:{}", layout.router_s3_tls().port()),
@@ -375,11 +380,13 @@ fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell]) -> Output 
             ca = tls.ca.display()
         )
     });
+    let warnings: String = console.warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
     let people = format!(
         "Bulkhead is up: {}, one router, cells {}.\n{}\n  \
          endpoint           {endpoint}\n  access key id      {}\n  secret access key  {}\n  region             {REGION}\n\n\
          Try:\n  . {}\n  aws s3 mb s3://first-bucket\n  aws s3 cp README.md s3://first-bucket/\n\n\
-         {over_tls}To list the fleet's processes:\n  bulkhead --data {} node list\n",
+         {over_tls}To list the fleet's processes:\n  bulkhead --data {} node list\n\n\
+         To open the web console:\n  {}\n{warnings}",
         if layout.control_planes == 1 { "one control plane" } else { "a control plane of three nodes" },
         CELLS.join(" and "),
         certified(cells),
@@ -387,6 +394,7 @@ fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell]) -> Output 
         credentials.secret_access_key,
         env_file.display(),
         layout.data.display(),
+        console.link,
     );
     let programs = Report {
         endpoint,
@@ -395,6 +403,7 @@ fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell]) -> Output 
         region: REGION,
         env_file,
         tls,
+        console,
         cells,
     };
     Output::new(people, &programs)

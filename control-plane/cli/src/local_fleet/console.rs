@@ -1,0 +1,154 @@
+//! The link that opens the console of a local fleet, signed in as the `dev` account and as an operator.
+//!
+//! The link contains only temporary credentials. They are in the URL's fragment, which browsers do not send.
+
+use super::{
+    configs::REGION,
+    env_file::{self, Credentials},
+    layout::Layout,
+};
+use crate::{CliError, Connection, Output, Settings};
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use bulkhead_control_plane::{
+    access::endpoints::CREATE_SESSION,
+    s3::{Signer, responses},
+};
+use bulkhead_model::api::control_plane::{CreateSession, CreatedSession};
+use bulkhead_service::{
+    client::{Client, full},
+    env::Clock,
+};
+use http::Method;
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use std::{error::Error, fs, time::Duration};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Serialize)]
+pub struct ConsoleLink {
+    pub url: String,
+    /// The same as `url` if no session could be created.
+    pub link: String,
+    /// The reasons why the link lacks a session.
+    pub warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct Sessions {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tenant: Option<TenantSession>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    operator: Option<CreatedSession>,
+}
+
+/// Read from the XML of STS, and written as JSON for the browser.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all(deserialize = "PascalCase", serialize = "camelCase"))]
+struct TenantSession {
+    access_key_id: String,
+    secret_access_key: String,
+    session_token: String,
+    #[serde(rename(deserialize = "Expiration"), deserialize_with = "milliseconds")]
+    expires: i64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct SignInResponse {
+    get_sign_in_session_result: SignInResult,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct SignInResult {
+    credentials: TenantSession,
+}
+
+/// `dev console`: prints a new link.
+///
+/// # Errors
+/// When the fleet does not exist or its console does not respond.
+pub async fn console(settings: &Settings) -> Result<Output, CliError> {
+    let layout = Layout::resolve(&settings.data, None)?;
+    let router = settings.processes().find(&layout.router().name)?.filter(|run| run.is_alive());
+    let Some(s3) = router.and_then(|run| run.addresses.get("s3").copied()) else {
+        let data = layout.data.display();
+        return Err(CliError::Refused(format!(
+            "no router is running in {data}; start the fleet with `bulkhead dev up`"
+        )));
+    };
+    let layout = layout.on(&[s3.ip()]);
+    check_listener(&layout).await.map_err(CliError::Refused)?;
+    let link = sign_in(&layout, &settings.connect()?).await;
+    for warning in &link.warnings {
+        eprintln!("Warning: {warning}");
+    }
+    Ok(Output::new(link.link.clone(), &link))
+}
+
+/// The link that `dev up` prints. Failures become warnings, because the fleet is usable without the console.
+pub async fn link(layout: &Layout, api: &Connection) -> ConsoleLink {
+    match check_listener(layout).await {
+        Ok(()) => sign_in(layout, api).await,
+        Err(warning) => ConsoleLink { url: url(layout), link: url(layout), warnings: vec![warning] },
+    }
+}
+
+fn url(layout: &Layout) -> String {
+    format!("http://{}", layout.console())
+}
+
+async fn check_listener(layout: &Layout) -> Result<(), String> {
+    let client = Client::new(None, None);
+    let config = client.json::<(), IgnoredAny>(Method::GET, layout.console(), "/api/config", None, TIMEOUT).await;
+    config.map(drop).map_err(|error| {
+        format!(
+            "the console does not respond ({error}); check `bulkhead rollout status` for a router on an older build"
+        )
+    })
+}
+
+async fn sign_in(layout: &Layout, api: &Connection) -> ConsoleLink {
+    let mut warnings = Vec::new();
+    let tenant = tenant_session(layout).await;
+    let operator = api.send(CREATE_SESSION, &CreateSession { id_token: None }).await;
+    let sessions = Sessions {
+        tenant: tenant.map_err(|why| warnings.push(format!("the link does not sign in as account dev: {why}"))).ok(),
+        operator: operator.map_err(|why| warnings.push(format!("the link does not sign in as operator: {why}"))).ok(),
+    };
+    let mut link = url(layout);
+    if sessions.tenant.is_some() || sessions.operator.is_some() {
+        let json = serde_json::to_vec(&sessions).expect("sessions contain only strings and numbers");
+        link += &format!("/#/sign-in?session={}", BASE64_URL_SAFE_NO_PAD.encode(json));
+    }
+    ConsoleLink { url: url(layout), link, warnings }
+}
+
+async fn tenant_session(layout: &Layout) -> Result<TenantSession, Box<dyn Error + Send + Sync>> {
+    let saved = fs::read_to_string(layout.file("dev.env")).map_err(|why| format!("cannot read dev.env: {why}"))?;
+    let Credentials { access_key_id, secret_access_key } =
+        env_file::parse(&saved).ok_or("dev.env has no access key")?;
+    let signer = Signer { region: REGION.into(), access_key_id, secret_access_key };
+    let (client, router) = (Client::new(None, None), layout.router_s3());
+    let form: &[u8] = b"Action=GetSignInSession&Version=2011-06-15";
+    let headers = [("host", router.to_string()), ("content-type", "application/x-www-form-urlencoded".into())];
+    let mut request = client.request(Method::POST, router, "/", full(form))?;
+    *request.headers_mut() =
+        signer.sign_for("sts", (&Method::POST, "/", ""), &headers, form, Clock::system().wall())?;
+    let response = client.call(request, TIMEOUT, RESPONSE_BYTES_MAX).await?;
+    if !response.status().is_success() {
+        // The router and the cell nest the message differently.
+        let document = String::from_utf8_lossy(response.body());
+        let message = document.split("<Message>").nth(1).and_then(|rest| rest.split('<').next());
+        return Err(format!("{} ({})", message.unwrap_or("STS rejected the request"), response.status()).into());
+    }
+    let parsed: SignInResponse = responses::parse(response.body()).ok_or("the response of STS is malformed")?;
+    Ok(parsed.get_sign_in_session_result.credentials)
+}
+
+fn milliseconds<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
+    let time = OffsetDateTime::parse(&String::deserialize(deserializer)?, &Rfc3339);
+    Ok(time.map_err(serde::de::Error::custom)?.unix_timestamp() * 1000)
+}
