@@ -89,6 +89,9 @@ impl OperatorSession {
                 why: "your operator session has ended".into(),
                 command: self.login_command.clone(),
             },
+            ClientError::Refused {
+                status: status @ (StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT), ..
+            } => CliError::Unknown { addresses: console, why: status.to_string() },
             ClientError::Unreachable(why) => CliError::ConsoleUnreachable { console, why },
             other => CliError::from_call(&[console], &self.file, other),
         }

@@ -11,6 +11,7 @@ use crate::CliError;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64URL};
 use bulkhead_oidc::{Claims, Token};
 use bulkhead_service::{Env, client::ClientError};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
@@ -61,7 +62,7 @@ pub async fn names(console: &Console) -> Result<Vec<String>, CliError> {
 
 /// Lets the user sign in with a browser.
 pub async fn sign_in(env: &Env, console: &Console, name: &str, options: &Login) -> Result<Tokens, CliError> {
-    let provider = console.get::<Provider>(&format!("/api/sso/{name}")).await;
+    let provider = console.get::<Provider>(&path_of(name)).await;
     let mut provider = provider.map_err(|error| console.failure("look up the identity provider", &error))?;
     if options.operator {
         // Operator sessions are not renewed.
@@ -83,7 +84,7 @@ pub async fn sign_in(env: &Env, console: &Console, name: &str, options: &Login) 
     }
     let code = provider.code_in(listener.wait().await?)?;
     let grant = BTreeMap::from([("code", code), ("code_verifier", verifier), ("redirect_uri", redirect_uri)]);
-    let tokens = console.post::<Tokens>(&format!("/api/sso/{name}/token"), &grant).await;
+    let tokens = console.post::<Tokens>(&format!("{}/token", path_of(name)), &grant).await;
     let tokens = tokens.map_err(|error| console.failure("complete the sign-in", &error))?;
     let claims = tokens.claims()?;
     let is_for_client = claims.issuer == provider.issuer && claims.values("aud").contains(&provider.client_id);
@@ -95,7 +96,11 @@ pub async fn sign_in(env: &Env, console: &Console, name: &str, options: &Login) 
 
 /// Exchanges a refresh token. The provider may replace it, and then refuses the old one.
 pub async fn refresh(console: &Console, name: &str, refresh_token: &str) -> Result<Tokens, ClientError> {
-    console.post(&format!("/api/sso/{name}/token"), &BTreeMap::from([("refresh_token", refresh_token)])).await
+    console.post(&format!("{}/token", path_of(name)), &BTreeMap::from([("refresh_token", refresh_token)])).await
+}
+
+fn path_of(provider: &str) -> String {
+    format!("/api/sso/{}", utf8_percent_encode(provider, NON_ALPHANUMERIC))
 }
 
 impl Provider {
