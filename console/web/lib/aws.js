@@ -100,6 +100,7 @@ export async function jsonApi(service, action, input = {}, options) {
 export function presign({ bucket, key, query = {}, seconds = 900, credentials = requireSession("tenant") }) {
   const { origin, host } = new URL(config.s3_url);
   const path = s3Path(bucket, key);
+  if (key === "." || key === "..") throw new Error(`A browser cannot request the key "${key}". Use an S3 client.`);
   // Browsers would resolve `.` and `..` between literal slashes.
   const sent = /\/\.\.?(\/|$)/.test(path) ? `${s3Path(bucket)}/${encode(key)}` : path;
   return `${origin}${sent}?${signQuery({ host, path, query, seconds }, credentials)}`;
