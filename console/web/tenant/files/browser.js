@@ -1,0 +1,111 @@
+// The file browser: one folder of a bucket.
+
+import { s3 } from "../../lib/aws.js";
+import { fill, h } from "../../lib/dom.js";
+import { hasCode } from "../../lib/errors.js";
+import { href, navigate } from "../../lib/navigation.js";
+import { button, iconButton } from "../../ui/buttons.js";
+import { formDialog } from "../../ui/dialog.js";
+import { field, input, select } from "../../ui/forms.js";
+import { card, links } from "../../ui/layout.js";
+import { bucketPage, folderLinks } from "../bucket-page.js";
+import { dropZone, uploadButtons } from "../uploads/pickers.js";
+import { queue } from "../uploads/queue.js";
+import { unfinishedUploads } from "../uploads/unfinished.js";
+import { downloadZip } from "./download.js";
+import { fileList } from "./file-list.js";
+import { folderOf } from "./names.js";
+
+/** @typedef {{bucket: string, folder: string, signal: AbortSignal}} Place */
+
+const TYPING_DELAY_MS = 250;
+const RELOAD_DELAY_MS = 1000;
+
+/** @param {import("../../lib/navigation.js").Route} route */
+export default function browser({ params: { bucket }, query, signal }) {
+  const prefix = query.get("prefix") ?? "";
+  const place = { bucket, folder: folderOf(prefix), signal };
+  const actions = [button("New folder", () => newFolder(place), { icon: "plus" }), uploadButtons(place)];
+  const files = folderCard(place, query.get("contains") ?? prefix.slice(place.folder.length), query.has("contains"));
+  return bucketPage({ bucket, tab: "Files", prefix, actions }, unfinishedUploads(place), files, dropZone(place));
+}
+
+/**
+ * @param {Place} place
+ * @param {string} initialText
+ * @param {boolean} initiallyContains
+ */
+function folderCard(place, initialText, initiallyContains) {
+  const { bucket, folder, signal } = place;
+  const box = input({ type: "search", "aria-label": "Search", placeholder: "Search this folder", value: initialText });
+  const mode = select(["Starts with", "Contains"], initiallyContains ? "Contains" : "", { "aria-label": "Match" });
+  const results = h("div", { class: "slot file-list" });
+  const selected = h("div", { class: "slot" });
+  let search = new AbortController();
+  let timer = 0;
+
+  function show() {
+    search.abort();
+    search = new AbortController();
+    const view = { ...place, text: box.value, contains: mode.value === "Contains" };
+    const { content, actions, reload } = fileList({ ...view, signal: AbortSignal.any([signal, search.signal]) });
+    fill(results, content);
+    fill(selected, actions);
+    return reload;
+  }
+  function applySearch() {
+    if (signal.aborted) return;
+    const query = mode.value === "Contains" ? { prefix: folder, contains: box.value } : { prefix: folder + box.value };
+    history.replaceState(null, "", href(["buckets", bucket], query));
+    reload = show();
+  }
+  box.oninput = mode.onchange = () => {
+    clearTimeout(timer);
+    timer = setTimeout(applySearch, TYPING_DELAY_MS);
+  };
+  let reload = show();
+  reloadAfterUploads(place, () => reload());
+
+  const tools = [
+    iconButton("refresh", "Refresh", () => reload()),
+    iconButton("download", "Download this folder as a zip", () => downloadZip({ bucket, prefix: folder })),
+  ];
+  const path = links("crumbs", "Folder path", folderLinks(bucket, folder));
+  const controls = h("div", { class: "file-search" }, mode, box, tools);
+  return card({}, h("div", { class: "file-toolbar" }, path, selected, controls), results);
+}
+
+/**
+ * Runs one reload at a time, however fast the uploads finish.
+ * @param {Place} place
+ * @param {() => Promise<void>} reload
+ */
+function reloadAfterUploads({ bucket, folder, signal }, reload) {
+  let isOutdated = false;
+  let timer = 0;
+  async function catchUp() {
+    isOutdated = false;
+    await reload();
+    timer = isOutdated ? setTimeout(catchUp, RELOAD_DELAY_MS) : 0;
+  }
+  queue.watch((upload) => {
+    if (upload?.state !== "stored" || upload.bucket !== bucket || !upload.key.startsWith(folder)) return;
+    isOutdated = true;
+    timer ||= setTimeout(catchUp, RELOAD_DELAY_MS / 4);
+  }, signal);
+}
+
+/** @param {Place} place */
+function newFolder({ bucket, folder }) {
+  const name = input({ required: true });
+  async function onSubmit() {
+    const segments = name.value.trim().replace(/\/$/, "").split("/");
+    if (segments.some((segment) => /^\.{0,2}$/.test(segment))) throw new Error('A name cannot be empty, "." or "..".');
+    const key = `${folder}${segments.join("/")}/`;
+    await s3({ method: "PUT", bucket, key, body: "", headers: { "if-none-match": "*" } }).catch((error) => {
+      throw hasCode(error, "PreconditionFailed") ? new Error("A folder with this name already exists.") : error;
+    });
+    navigate(href(["buckets", bucket], { prefix: key }));
+  }
+  formDialog({ title: "New folder", submit: "Create folder", onSubmit }, field("Folder name", name));
+}
