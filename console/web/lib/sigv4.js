@@ -73,9 +73,11 @@ export function signQuery({ host, path, query, seconds }, { accessKeyId, secretA
  */
 function signature({ service, method, path, query, headers, payloadHash }, time, secret) {
   const names = Object.keys(headers).sort();
-  const lines = names.map((name) => `${name}:${headers[name].trim().replace(/ +/g, " ")}`);
+  const lines = names.map((name) => `${name}:${headers[name].replace(/^[ \t]+|[ \t]+$/g, "").replace(/ +/g, " ")}`);
   const canonical = [method, path, queryString(query), ...lines, "", names.join(";"), payloadHash].join("\n");
+  // Browsers send each character of a header as one byte.
+  const digest = sha256(Uint8Array.from(canonical, (character) => character.charCodeAt(0)));
   const [date, ...rest] = scope(time, service);
   const key = rest.reduce(hmac, hmac(`AWS4${secret}`, date));
-  return hex(hmac(key, [ALGORITHM, time, [date, ...rest].join("/"), hex(sha256(canonical))].join("\n")));
+  return hex(hmac(key, [ALGORITHM, time, [date, ...rest].join("/"), hex(digest)].join("\n")));
 }
