@@ -18,6 +18,7 @@ const PAGES = {
   usage: () => import("./tenant/usage.js"),
   users: () => import("./tenant/iam/users.js"),
   "users/:user": () => import("./tenant/iam/user.js"),
+  "users/groups/:group": () => import("./tenant/iam/group.js"),
   roles: () => import("./tenant/iam/roles.js"),
   "roles/:role": () => import("./tenant/iam/role.js"),
   policies: () => import("./tenant/iam/policies.js"),
