@@ -82,6 +82,8 @@ const _: () = assert!(BAKE_SECONDS_MIN >= SETTING_SEEN.as_secs() + 3);
 pub const TOKENS_MAX: u64 = 1_000;
 /// Bytes of a certificate. It must fit one Raft entry.
 pub const CERTIFICATE_BYTES_MAX: usize = 256 << 10;
+/// Bytes of the measurements behind a certificate that the API returns.
+pub const TRACE_BYTES_MAX: usize = 8 << 20;
 /// The certificate of a cell with tenants is extended this long before it expires, and for this long.
 pub const RENEWAL_DUE: Duration = Duration::from_hours(24);
 pub const RENEWAL_HOLDS: Duration = Duration::from_hours(90 * 24);

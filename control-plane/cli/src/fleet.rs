@@ -140,6 +140,7 @@ mod tests {
             ready: 3,
             nodes: 3,
             dimensions: vec![dimension(Dimension::Accounts, 10), dimension(Dimension::Requests, 0)],
+            drain_running: false,
             next: "take accounts".into(),
         };
         let headroom = |region: &str, percent| BlueprintHeadroom {

@@ -19,6 +19,9 @@ pub const REQUESTS: Endpoint<(), FoundChanges> =
 pub const AUDIT: Endpoint<(), Vec<AuditEntry>> = Endpoint::get("/v1/audit", "The audit log, oldest entry first.")
     .query(&[
         ("after", "only entries after this sequence number"),
+        ("before", "only entries before this sequence number"),
+        ("newest_first", "if true, start with the newest entry"),
+        ("limit", "maximum number of entries, up to the default of 500"),
         ("who", "only changes by this token or person (`sso:NAME`), or by `control-plane`"),
         ("what", "only changes whose name contains this text"),
         ("account", "only changes to this account and its resources"),

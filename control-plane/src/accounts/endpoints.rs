@@ -16,8 +16,11 @@ pub const CREATE: Endpoint<CreateAccount, CreatedAccount> =
     Endpoint::post("/v1/accounts", "Create an account and its first access key. The secret is shown only once.")
         .status(201);
 pub const LIST: Endpoint<(), Vec<Account>> =
-    Endpoint::get("/v1/accounts", "List accounts by id, up to 1,000 at a time.")
-        .query(&[("after", "start the list after this account id")]);
+    Endpoint::get("/v1/accounts", "List accounts by id, up to 1,000 at a time.").query(&[
+        ("after", "start the list after this account id"),
+        ("search", "only accounts whose name or email address contains this text, or whose id or cell equals it"),
+        ("limit", "maximum number of accounts"),
+    ]);
 pub const SHOW: Endpoint<(), Account, 1> = Endpoint::get("/v1/accounts/{account}", "Get an account.");
 pub const EXPLAIN: Endpoint<(), Explained, 1> =
     Endpoint::get("/v1/accounts/{account}/explain", "Explain why the account was placed in its cell.");

@@ -20,6 +20,10 @@ pub const RETIRE: Endpoint<(), Operation, 1> =
     Endpoint::post("/v1/cells/{cell}/retire", "Remove a drained cell.").admin().status(202);
 pub const CERTIFICATE: Endpoint<(), serde_json::Value, 1> =
     Endpoint::get("/v1/cells/{cell}/certificate", "Get the cell's signed certificate.");
+pub const TRACE: Endpoint<(), serde_json::Value, 1> = Endpoint::get(
+    "/v1/cells/{cell}/certificate/trace",
+    "Get the measurements behind the cell's certificate. Only the node that ran the load test has them.",
+);
 pub const SET_CERTIFICATE: Endpoint<serde_json::Value, Cell, 1> =
     Endpoint::put("/v1/cells/{cell}/certificate", "Verify and store a certificate for the cell.");
 pub const REPLACE_NODE: Endpoint<(), Cell, 2> =

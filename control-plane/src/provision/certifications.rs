@@ -14,7 +14,10 @@ use super::{
     },
     tokens::Tokens,
 };
-use crate::{directory::record::Cell, limits::CERTIFICATE_BYTES_MAX};
+use crate::{
+    directory::record::Cell,
+    limits::{CERTIFICATE_BYTES_MAX, TRACE_BYTES_MAX},
+};
 use bulkhead_model::{CellId, NodeId, Timestamp, certification::Profile, text};
 use bulkhead_service::{env::Clock, tls::TlsConfig};
 use std::{
@@ -100,6 +103,19 @@ impl Certifications {
         // The names are times with the same number of digits.
         attempts.sort_unstable();
         Ok(attempts.iter().rev().find_map(|dir| fs::read_to_string(dir.join("certificate.json")).ok()))
+    }
+
+    /// The measurements of the attempt that issued this certificate, if it ran on this machine.
+    ///
+    /// # Errors
+    /// When a file cannot be read or is too large.
+    pub fn trace(&self, id: &CellId, certificate: &str) -> Result<Option<String>, ProvisionError> {
+        for dir in directories(&self.certification_dir(id))? {
+            if read_if_present(dir.join("certificate.json"), CERTIFICATE_BYTES_MAX)?.as_deref() == Some(certificate) {
+                return read_if_present(dir.join("trace.json"), TRACE_BYTES_MAX);
+            }
+        }
+        Ok(None)
     }
 
     /// Starts the attempt for the cell's current `Certifying` state, unless it was started. Ends earlier attempts and deletes their files. Only the first cell
@@ -213,6 +229,16 @@ pub async fn end_all(cells: &Path, clock: &Clock) -> Result<usize, ProcessError>
         }
     }
     Ok(ended)
+}
+
+fn read_if_present(file: PathBuf, bytes_max: usize) -> Result<Option<String>, ProvisionError> {
+    let text = match fs::metadata(&file) {
+        Ok(found) if found.len() > bytes_max as u64 => Err(io::ErrorKind::FileTooLarge.into()),
+        Ok(_) => fs::read_to_string(&file).map(Some),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    };
+    text.map_err(|why| ProvisionError::File { file, why })
 }
 
 fn directories(dir: &Path) -> Result<Vec<PathBuf>, ProvisionError> {

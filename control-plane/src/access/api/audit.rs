@@ -3,7 +3,7 @@
 use crate::{
     access::read,
     context::Context,
-    directory::record::AuditRecord,
+    directory::{self, record::AuditRecord},
     http::{
         error::{Failure, Reply},
         extract::Params,
@@ -13,14 +13,20 @@ use crate::{
 };
 use axum::{Json, extract::State};
 use bulkhead_model::{AccountId, Timestamp, api::control_plane::AuditEntry};
+use bulkhead_replica::{Reader, StoreError};
 use serde::Deserialize;
 use serde_json::Value;
+use std::num::NonZeroUsize;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuditQuery {
     #[serde(default)]
     after: u64,
+    before: Option<u64>,
+    #[serde(default)]
+    newest_first: bool,
+    limit: Option<NonZeroUsize>,
     who: Option<String>,
     what: Option<String>,
     account: Option<String>,
@@ -30,6 +36,9 @@ pub struct AuditQuery {
 
 /// Selects entries. A field that is `None` matches every entry.
 struct Filter {
+    /// Exclusive bounds of the sequence number.
+    after: u64,
+    before: u64,
     who: Option<String>,
     /// Lowercase.
     what: Option<String>,
@@ -45,6 +54,8 @@ impl Filter {
         };
         let account = wanted.account.map(|name| names::resolve(&cx.directory, &name));
         Ok(Self {
+            after: wanted.after,
+            before: wanted.before.unwrap_or(u64::MAX),
             who: wanted.who,
             what: wanted.what.map(|what| what.to_lowercase()),
             account: account.transpose()?,
@@ -73,16 +84,11 @@ impl Filter {
 }
 
 pub async fn list(State(cx): State<Context>, Params(wanted): Params<AuditQuery>) -> Reply<Vec<AuditEntry>> {
-    let mut after = wanted.after;
+    let limit = wanted.limit.map_or(AUDIT_PER_ANSWER, |limit| limit.get().min(AUDIT_PER_ANSWER));
+    let search = if wanted.newest_first { newest } else { oldest };
     let (filter, view) = (Filter::of(wanted, &cx)?, cx.directory.view().await?);
-    let mut entries = Vec::new();
-    while entries.len() < AUDIT_PER_ANSWER {
-        let page = read::audit(&view, after, AUDIT_PER_ANSWER)?;
-        let Some((last, _)) = page.last() else { break };
-        after = *last;
-        entries.extend(page.into_iter().filter(|(_, record)| filter.wants(record)));
-    }
-    entries.truncate(AUDIT_PER_ANSWER);
+    let mut entries = search(&view, &filter, limit)?;
+    entries.truncate(limit);
     let shown = entries.into_iter().map(|(sequence, record)| AuditEntry {
         sequence,
         at: record.at,
@@ -94,6 +100,36 @@ pub async fn list(State(cx): State<Context>, Params(wanted): Params<AuditQuery>)
         after: record.after,
     });
     Ok(Json(shown.collect()))
+}
+
+/// Searches forwards until at least `count` entries match.
+fn oldest(view: &dyn Reader, filter: &Filter, count: usize) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
+    let (mut entries, mut after) = (Vec::new(), filter.after);
+    while entries.len() < count {
+        let mut page = read::audit(view, after, AUDIT_PER_ANSWER)?;
+        page.retain(|(sequence, _)| *sequence < filter.before);
+        let Some((last, _)) = page.last() else { break };
+        after = *last;
+        entries.extend(page.into_iter().filter(|(_, record)| filter.wants(record)));
+    }
+    Ok(entries)
+}
+
+/// Searches backwards. Sequence numbers are consecutive, so an empty range means that all older entries have expired.
+fn newest(view: &dyn Reader, filter: &Filter, count: usize) -> Result<Vec<(u64, AuditRecord)>, StoreError> {
+    let mut entries = Vec::new();
+    let mut last = directory::read::counters(view)?.last_audit.min(filter.before.saturating_sub(1));
+    while entries.len() < count {
+        let after = last.saturating_sub(AUDIT_PER_ANSWER as u64).max(filter.after);
+        let mut page = read::audit(view, after, AUDIT_PER_ANSWER)?;
+        page.retain(|(sequence, _)| *sequence <= last);
+        if page.is_empty() {
+            break;
+        }
+        last = after;
+        entries.extend(page.into_iter().rev().filter(|(_, record)| filter.wants(record)));
+    }
+    Ok(entries)
 }
 
 /// The name of a change, normally that of its directory command. `MoveAccount` covers three changes, so it is named after the
@@ -115,7 +151,7 @@ fn name(entry: &AuditRecord) -> String {
 /// The command of `bulkhead` that makes a change, or what the control plane did, in words.
 fn in_words(entry: &AuditRecord) -> String {
     let after = |text| entry.after.as_deref().is_some_and(|after| after.contains(text));
-    let by_operator = entry.who != crate::directory::caller::ITSELF;
+    let by_operator = entry.who != directory::caller::ITSELF;
     let name = name(entry);
     let words = match name.as_str() {
         "CreateAccount" | "PlaceAccount" | "ActivateAccount" => "account create",

@@ -6,6 +6,7 @@
 pub mod deletions;
 pub mod identities;
 pub mod keys;
+mod listing;
 pub mod reservations;
 
 use super::{
@@ -22,10 +23,9 @@ use crate::{
     },
     http::{
         error::{Failure, Reply},
-        extract::{After, Body, Id, Params},
+        extract::{Body, Id},
         routes::Routes,
     },
-    limits::ACCOUNTS_PER_ANSWER,
     placement::{self, plan::Reserved},
     secrets,
 };
@@ -43,7 +43,7 @@ use http::StatusCode;
 pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::CREATE, create)
-        .add(endpoints::LIST, list)
+        .add(endpoints::LIST, listing::list)
         .add(endpoints::SHOW, show)
         .add(endpoints::EXPLAIN, explain)
         .add(endpoints::SET_LIMITS, set_limits)
@@ -130,12 +130,6 @@ async fn give_up(cx: &Context, account: AccountId, error: CellError) -> Failure 
     cx.wake.notify_waiters();
     // Not `unavailable`: a client would repeat that at another control-plane node, which would find the email address taken.
     Failure::failed(format!("{error}; the incomplete account is being removed, so try again later"))
-}
-
-pub async fn list(State(cx): State<Context>, Params(After { after }): Params<After>) -> Reply<Vec<Account>> {
-    let view = cx.directory.view().await?;
-    let accounts = read::accounts_after(&view, after, ACCOUNTS_PER_ANSWER)?;
-    Ok(Json(accounts.into_iter().map(|(id, record)| shown(&view, id, record)).collect::<Result<_, _>>()?))
 }
 
 pub async fn show(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {

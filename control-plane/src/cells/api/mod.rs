@@ -2,6 +2,7 @@
 
 pub mod lifecycle;
 pub mod quarantine;
+mod trace;
 
 use super::endpoints;
 use crate::{
@@ -50,6 +51,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::OPEN, open)
         .add(endpoints::RETIRE, retire)
         .add(endpoints::CERTIFICATE, certificate)
+        .add(endpoints::TRACE, trace::show)
         .add(endpoints::SET_CERTIFICATE, put_certificate)
         .add(endpoints::REPLACE_NODE, replace)
         .add(endpoints::STORAGE, storage)

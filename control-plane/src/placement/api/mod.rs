@@ -64,6 +64,7 @@ fn one(cx: &Context, is_drained: bool, id: CellId, record: record::Cell) -> Flee
         down,
         nodes: record.nodes.len() as u64,
         dimensions: Dimension::ALL.map(dimension).to_vec(),
+        drain_running: is_drained,
         cell: id,
         region: record.region(cx.provisioner.region()).into(),
         blueprint: record.blueprint,

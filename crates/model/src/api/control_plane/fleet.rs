@@ -274,6 +274,9 @@ pub struct FleetCell {
     pub ready: u64,
     pub nodes: u64,
     pub dimensions: Vec<FleetDimension>,
+    /// A drain is moving the cell's accounts to other cells.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drain_running: bool,
     /// What it will do next, or waits for.
     pub next: String,
 }

@@ -1,0 +1,24 @@
+//! `/v1/cells/{cell}/certificate/trace`: the measurements from which a certification report's plots are drawn.
+
+use crate::{
+    context::Context,
+    directory::read,
+    http::{error::Failure, extract::Id},
+};
+use axum::{
+    extract::State,
+    response::{IntoResponse as _, Response},
+};
+use bulkhead_model::CellId;
+use http::header;
+
+pub async fn show(State(cx): State<Context>, Id(id): Id<CellId>) -> Result<Response, Failure> {
+    super::record(&cx, &id).await?;
+    let certificate = read::certificate(&cx.directory.view().await?, &id)?;
+    let certificate = certificate.ok_or_else(|| Failure::not_found(format!("cell {id} has no certificate")))?;
+    // The code `unavailable` makes clients try the other nodes.
+    let trace = cx.provisioner.certifications.trace(&id, &certificate.document)?.ok_or_else(|| {
+        Failure::unavailable(format!("the measurements of cell {id} are kept only on the machine that certified it"))
+    })?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], trace).into_response())
+}
