@@ -59,5 +59,8 @@ pub const REQUEST_ID: &str = "x-request-id";
 /// Set by a cell on HeadBucket. See [`Sizes`](crate::api::usage::Sizes).
 pub const LOGICAL_BYTES: &str = "x-bulkhead-logical-bytes";
 pub const STORED_BYTES: &str = "x-bulkhead-stored-bytes";
+/// Set by a cell on GetBucketLifecycleConfiguration: one digit for each rule, which is 1 if the rule is paused.
+/// A list of rule IDs could be too long for a header.
+pub const PAUSED_RULES: &str = "x-bulkhead-paused-rules";
 /// The only headers with Bulkhead's prefix that the router passes on to clients.
-pub const FOR_CLIENTS: &[&str] = &[LOGICAL_BYTES, STORED_BYTES];
+pub const FOR_CLIENTS: &[&str] = &[LOGICAL_BYTES, STORED_BYTES, PAUSED_RULES];

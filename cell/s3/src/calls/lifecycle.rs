@@ -16,6 +16,7 @@ use bulkhead_cell_index::{
     lifecycle::{Expiration, Filter, FilterForm, NoncurrentExpiration, Rule, TransitionMinimum},
 };
 use bulkhead_cell_limits::{LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, NEWER_VERSIONS_MAX, RULE_ID_CHARACTERS_MAX};
+use bulkhead_model::headers;
 use bulkhead_s3::Call;
 use http::HeaderName;
 
@@ -23,8 +24,12 @@ use http::HeaderName;
 pub async fn get(cx: &mut Context) -> Result<Answer, Error> {
     let lifecycle = bucket_settings(cx, Call::GetBucketLifecycleConfiguration).await?.lifecycle;
     let lifecycle = lifecycle.ok_or(Code::NoSuchLifecycleConfiguration)?;
-    Ok(Answer::document(write(&lifecycle.rules)).with(MINIMUM, minimum_name(lifecycle.minimum)))
+    let paused: String =
+        lifecycle.rules.iter().map(|rule| if lifecycle.paused.contains(&rule.id) { '1' } else { '0' }).collect();
+    Ok(Answer::document(write(&lifecycle.rules)).with(MINIMUM, minimum_name(lifecycle.minimum)).with(PAUSED, paused))
 }
+
+const PAUSED: HeaderName = HeaderName::from_static(headers::PAUSED_RULES);
 
 /// The smallest size of objects that transitions move. Terraform waits until a bucket has the value that it sent.
 pub const MINIMUM: HeaderName = HeaderName::from_static("x-amz-transition-default-minimum-object-size");
