@@ -73,7 +73,7 @@ export function signQuery({ host, path, query, seconds }, { accessKeyId, secretA
  */
 function signature({ service, method, path, query, headers, payloadHash }, time, secret) {
   const names = Object.keys(headers).sort();
-  const lines = names.map((name) => `${name}:${headers[name].replace(/^[ \t]+|[ \t]+$/g, "").replace(/ +/g, " ")}`);
+  const lines = names.map((name) => `${name}:${headers[name].replace(/[ \t]+/g, " ").replace(/^ | $/g, "")}`);
   const canonical = [method, path, queryString(query), ...lines, "", names.join(";"), payloadHash].join("\n");
   // Browsers send each character of a header as one byte.
   const digest = sha256(Uint8Array.from(canonical, (character) => character.charCodeAt(0)));
