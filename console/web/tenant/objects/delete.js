@@ -1,0 +1,61 @@
+// The dialogs that delete a file or one of its versions.
+
+import { s3 } from "../../lib/aws.js";
+import { h } from "../../lib/dom.js";
+import { hasCode } from "../../lib/errors.js";
+import { bytes, dateTime } from "../../lib/format.js";
+import { formDialog } from "../../ui/dialog.js";
+import { facts } from "../../ui/layout.js";
+import { notice, toast } from "../../ui/states.js";
+import { fileName, locate } from "./address.js";
+
+/**
+ * The file's name without the characters that a user can neither see nor type.
+ * @param {string} key
+ */
+export function nameToType(key) {
+  const visible = fileName(key).replace(/[\s\p{C}]+/gu, " ");
+  return visible.normalize().trim() || "confirm";
+}
+
+/**
+ * @param {import("./address.js").Address} address
+ * @param {import("./read.js").Head | undefined} head Unknown for a file with a customer-provided key.
+ * @param {() => unknown} onDeleted
+ */
+export function deleteFile({ bucket, key }, head, onDeleted) {
+  async function onSubmit() {
+    await s3({ method: "DELETE", bucket, key, headers: head && { "if-match": head.etag } }).catch((error) => {
+      if (!hasCode(error, "PreconditionFailed")) throw error;
+      throw new Error("The file was not deleted, because it has changed. Reload the page to see the new file.");
+    });
+    toast(`Deleted ${fileName(key)}.`);
+    onDeleted();
+  }
+  const isKept = (head?.version ?? "null") !== "null";
+  const effect = isKept
+    ? "This version is kept, and you can restore it from Deleted files."
+    : "Unless versioning is enabled, the file can be restored only while it is in the account's undo log.";
+  const confirmName = isKept ? undefined : nameToType(key);
+  const options = { title: `Delete ${fileName(key)}`, submit: "Delete", danger: true, confirmName, onSubmit };
+  formDialog(options, h("p", {}, effect));
+}
+
+/**
+ * @param {import("./read.js").Version} entry
+ * @param {() => unknown} onDeleted
+ */
+export function deleteVersion(entry, onDeleted) {
+  const { key, version, modified, size, isMarker, isCurrent } = entry;
+  async function onSubmit() {
+    await s3({ ...locate(entry), method: "DELETE" });
+    toast(isMarker ? "Removed the delete marker." : "Deleted the version.");
+    onDeleted();
+  }
+  const title = isMarker ? "Remove the delete marker" : "Delete this version";
+  formDialog(
+    { title, submit: "Delete permanently", confirmName: nameToType(key), onSubmit },
+    facts({ Version: h("code", {}, version), Created: dateTime(modified), Size: !isMarker && bytes(size) }),
+    notice("warn", "This cannot be undone.", isCurrent && " The previous version, if any, becomes the current one."),
+  );
+}
