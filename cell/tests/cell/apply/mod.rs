@@ -3,7 +3,6 @@
 mod accounts;
 mod buckets;
 mod damage;
-mod deleted;
 mod encryption;
 mod epochs;
 mod events;

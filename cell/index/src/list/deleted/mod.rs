@@ -135,3 +135,6 @@ impl Search<'_> {
         self.records.seek(row)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,6 +1,6 @@
 //! Listings of the deleted objects in an undo log.
 
-use bulkhead_cell_index::{
+use crate::{
     command::Command,
     list::{
         ListQuery,
