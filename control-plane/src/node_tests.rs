@@ -12,7 +12,7 @@ use bulkhead_model::{
     CellId, NodeId,
     api::{
         cell::Member,
-        control_plane::{Cell, Operation, OperationState, StampCell, Status},
+        control_plane::{Cell, CreatedSession, Operation, OperationState, StampCell, Status},
     },
 };
 use bulkhead_service::{
@@ -162,6 +162,12 @@ async fn leader(node: u64) -> NodeId {
     }
 }
 
+async fn sign_in(node: u64) -> Token {
+    let created: Result<CreatedSession, _> =
+        api(&[node]).json(Method::POST, "/v1/sessions", None::<&()>, TIMEOUT).await;
+    Token::new(&created.expect("signed in").token).expect("a token")
+}
+
 fn names(names: &[&str]) -> Vec<CellId> {
     names.iter().map(|name| name.parse().expect("a label")).collect()
 }
@@ -195,6 +201,7 @@ async fn three_nodes_are_one_control_plane_and_any_may_be_lost() {
     nodes.push((lost, start(&dir, lost.0).await));
     assert_eq!(cells(lost.0).await, names(&["c1", "c2"]), "as the one that was away has it");
 
+    let earlier_session = sign_in(survivors[0]).await;
     let (last, cut_off) = nodes.pop().expect("three nodes");
     for (_, node) in nodes {
         node.stop().await;
@@ -206,5 +213,10 @@ async fn three_nodes_are_one_control_plane_and_any_may_be_lost() {
     }
     let why = unready(last.0).await;
     assert!(why.contains("a majority of nodes 1, 2, 3 to be reachable; start the nodes that are down"), "{why}");
+    for session in [earlier_session, sign_in(last.0).await] {
+        let api = Endpoints::new(Client::new(Some(&session), None), &[address(last.0, 9002)]);
+        let status: Result<Status, _> = api.json(Method::GET, "/v1/status", None::<&()>, TIMEOUT).await;
+        status.expect("sessions work on every node, without a quorum");
+    }
     cut_off.stop().await;
 }

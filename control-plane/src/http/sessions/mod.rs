@@ -23,6 +23,7 @@ use tokio::time::Instant;
 /// The beginning of every session token.
 pub const PREFIX: &str = "session:";
 
+/// Encoded as JSON. The console reads all fields but `grant` to show whose session a sign-in link contains.
 #[derive(Serialize, Deserialize)]
 struct Payload {
     name: String,
