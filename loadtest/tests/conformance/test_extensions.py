@@ -225,6 +225,7 @@ def test_tenants_see_denial_reasons_usage_and_deleted_objects(fleet):
     wait("the undo log", lambda: fleet.json("account", "undo-log", tenant.id)["days"])
     fleet.run("account", "quota", tenant.id, "--bytes", "1MiB", "--buckets", 10)
     fleet.run("account", "limits", tenant.id, "--write-requests", 5_000)
+    wait("the limits", lambda: fleet.json("account", "show", tenant.id)["limits_in_force"])
     for bucket, size in (("data", 1_000), ("files", 2_000), ("versions", 0)):
         tenant.bucket(bucket, versions=bucket == "versions")
         tenant.s3.put_object(Bucket=bucket, Key="k", Body=bytes(size))
