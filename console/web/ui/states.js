@@ -36,7 +36,7 @@ export function notice(tone, ...children) {
  * @param {() => unknown} [retry]
  */
 export function errorBox(error, retry) {
-  const explanation = error instanceof ApiError && error.explanation;
+  const explanation = error instanceof ApiError && error.explanation !== error.message && error.explanation;
   return notice(
     "bad",
     isDenied(error) && h("strong", {}, "Access denied"),
