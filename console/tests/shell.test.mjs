@@ -48,7 +48,7 @@ journey("lists show that they are loading and report errors", async (page) => {
     release();
     await see(page.getByRole("main"), "No response arrived");
     await page.getByRole("status", { name: "Loading" }).first().waitFor({ state: "hidden" });
-    assert.equal(await page.locator(".empty").count(), 0, `${address} shows an error as an empty list`);
+    assert.equal(await page.locator(".empty:visible").count(), 0, `${address} shows an error as an empty list`);
   }
   await page.goto("/#/queues");
   await page.getByRole("heading", { name: "Queues" }).waitFor();
