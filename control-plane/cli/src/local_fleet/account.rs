@@ -18,15 +18,22 @@ use std::fs;
 const NAME: &str = "dev";
 const EMAIL: &str = "dev@localhost";
 
-/// The account's credentials: those in `dev.env` if the account still has that key, else new ones, which replace them.
-pub async fn credentials(layout: &Layout, api: &Connection) -> Result<Credentials, CliError> {
+pub struct DevAccount {
+    pub credentials: Credentials,
+    pub is_suspended: bool,
+}
+
+/// The account with its credentials: those in `dev.env` if the account still has that key, else new ones, which replace them.
+pub async fn prepare(layout: &Layout, api: &Connection) -> Result<DevAccount, CliError> {
     let is_there = |account: &Account| {
-        account.email == EMAIL && matches!(account.state, AccountState::Active | AccountState::Deleted)
+        account.email == EMAIL
+            && matches!(account.state, AccountState::Active | AccountState::Suspended | AccountState::Deleted)
     };
     let mut known = api.accounts().await?.into_iter().find(is_there);
     if let Some(deleted) = known.take_if(|account| account.state == AccountState::Deleted) {
         known = Some(api.call(accounts::UNDELETE.of(&deleted.account_id)).await?);
     }
+    let is_suspended = known.as_ref().is_some_and(|account| account.state == AccountState::Suspended);
     let file = layout.file("dev.env");
     let credentials = match known {
         None => create(api).await?,
@@ -39,7 +46,7 @@ pub async fn credentials(layout: &Layout, api: &Connection) -> Result<Credential
         }
     };
     replace(&file, &env_file::render(layout.router_s3(), REGION, &credentials))?;
-    Ok(credentials)
+    Ok(DevAccount { credentials, is_suspended })
 }
 
 async fn create(api: &Connection) -> Result<Credentials, CliError> {

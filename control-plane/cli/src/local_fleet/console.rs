@@ -105,7 +105,8 @@ async fn check_listener(layout: &Layout) -> Result<(), String> {
     let config = client.json::<(), IgnoredAny>(Method::GET, layout.console(), "/api/config", None, TIMEOUT).await;
     config.map(drop).map_err(|error| {
         format!(
-            "the console does not respond ({error}); check `bulkhead rollout status` for a router on an older build"
+            "the console does not respond ({error}); restart the fleet with `bulkhead dev down` and `bulkhead dev up`, \
+             and check `bulkhead rollout status` for a router on an older build"
         )
     })
 }

@@ -117,9 +117,13 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     if upgrade::is_new(&fleet.layout)? {
         cells = fleet.upgrade(&api, cells).await?;
     }
-    let credentials = account::credentials(&fleet.layout, &api).await?;
+    let account::DevAccount { credentials, is_suspended } = account::prepare(&fleet.layout, &api).await?;
     fleet.ready(&fleet.layout.router(), fleet.layout.router_admin()).await?;
-    fleet.serves(&credentials).await?;
+    if is_suspended {
+        eprintln!("Warning: S3 was not checked, because account dev is suspended; run `bulkhead account resume dev`.");
+    } else {
+        fleet.serves(&credentials).await?;
+    }
     let console = console::link(&fleet.layout, &api).await;
     Ok(report(&fleet.layout, &credentials, &cells, console))
 }
