@@ -61,10 +61,11 @@ pub async fn log_in(
     Ok(Output::new(format!("{text}credential_process = {process}\n"), &report))
 }
 
-/// The user's name, in the characters that STS allows.
+/// The user's name, in the characters that STS allows. The console chooses the same name.
 fn session_name(claims: &Claims) -> String {
     let allowed = |c: char| if c.is_ascii_alphanumeric() || "_+=,.@-".contains(c) { c } else { '-' };
-    let name = ["email", "preferred_username"].into_iter().find_map(|claim| claims.values(claim).pop());
+    let email = claims.values("email").pop().filter(|_| claims.values("email_verified") == ["true"]);
+    let name = email.or_else(|| claims.values("preferred_username").pop());
     let name: String = name.as_ref().unwrap_or(&claims.subject).chars().map(allowed).collect();
     let (min, max) = SESSION_NAME_LENGTH;
     format!("{name:-<min$.max$}")
