@@ -99,6 +99,9 @@ journey("a folder is compared with its past and restored", async (page) => {
   assert.ok(page.url().includes(`at=${at}`));
   await checkPage(page, "history");
 
+  await press(rowWith(page, "notes.md"), "Restore");
+  await see(page.getByRole("dialog"), "Nothing");
+  await submit(page, "Cancel");
   await press(rowWith(page, "budget.csv"), "Restore");
   await submit(page, "Replace and restore");
   await see(rowWith(page, "budget.csv"), "Same content");

@@ -8,6 +8,8 @@ import { objectPage, open, readText, rowWith } from "./support/objects.mjs";
 setUp();
 
 async function downloaded(page, scope) {
+  // On a slow machine, the click would expire and the console would ask for another.
+  await page.evaluate(() => Object.defineProperty(UserActivation.prototype, "isActive", { value: true }));
   const [download] = await Promise.all([page.waitForEvent("download"), press(scope, "Download")]);
   return readFile(await download.path(), "utf8");
 }
@@ -103,6 +105,25 @@ journey("versions of exactly one key are viewed, shared, restored and deleted", 
   const { Versions } = await root.s3.listObjectVersions({ Bucket: "reports" });
   const remaining = Versions.map(({ VersionId }) => VersionId);
   assert.deepEqual(remaining, [restored.VersionId, first.VersionId, "null"]);
+
+  // While versioning is suspended, each upload replaces the version "null".
+  const setVersioning = (Status) =>
+    root.s3.putBucketVersioning({ Bucket: "reports", VersioningConfiguration: { Status } });
+  await setVersioning("Suspended");
+  await root.s3.putObject({ ...file, Body: "listed" });
+  await page.reload();
+  await press(rowWith(page, "null"), "Delete permanently");
+  await root.s3.putObject({ ...file, Body: "uploaded in the meantime" });
+  await page.getByLabel("to confirm").fill("sales.csv");
+  await page.keyboard.press("Enter");
+  await see(page, "because it has changed");
+  await setVersioning("Enabled");
+  await root.s3.putObject({ ...file, Body: "current" });
+  await page.reload();
+  await press(rowWith(page, "null"), "Delete permanently");
+  await page.getByLabel("to confirm").fill("sales.csv");
+  await submit(page, "Delete permanently");
+  await assert.rejects(root.s3.headObject({ ...file, VersionId: "null" }), { name: "NotFound" });
 });
 
 journey("locks apply to the version shown and compliance mode needs the name", async (page) => {

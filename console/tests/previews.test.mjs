@@ -42,7 +42,7 @@ journey("long text is cut and a missing preview is explained", async (page) => {
   const root = await fleet.account();
   const Bucket = "documents";
   const cases = [
-    ["empty.txt", "", "This file is empty"],
+    ["empty.txt", Buffer.alloc(0), "This file is empty"],
     ["data.bin", Buffer.alloc(10), "cannot display this type"],
     ["broken.png", "text", "cannot decode"],
     ["broken.mp4", "text", "cannot decode"],

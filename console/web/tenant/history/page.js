@@ -91,7 +91,7 @@ function folderCard(place, at) {
       { title: "Modified", kind: "number", optional: true, cell: (row) => wasFile(row) && dateTime(row.modified) },
       { title: "Actions", kind: "actions", cell: (row) => wasFile(row) && actions(row) },
     ],
-    empty: empty({ icon: "folder", title: "This folder was empty at that time", text: "Choose another time." }),
+    empty: empty({ icon: "folder", title: "This folder was empty or did not exist", text: "Choose another time." }),
   });
   const restore = button("Restore this folder", () => restoreFolderDialog(planFolder(place, at), reload), {
     icon: "restore",
@@ -123,7 +123,8 @@ async function comparePage(place, at, after) {
       if (!isFolderMarker(row)) rows.push(row);
     }
   } catch (error) {
-    throw hasCode(error, "NoSuchBucket") ? new Error("The bucket did not exist at that time.") : error;
+    // The undo log can reach back to before the bucket was created.
+    if (after || rows.length > 0 || !hasCode(error, "NoSuchBucket")) throw error;
   }
   return { rows: rows.sort((a, b) => Number(b.isFolder) - Number(a.isFolder)), next };
 }

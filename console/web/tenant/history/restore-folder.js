@@ -109,8 +109,8 @@ function confirmation({ place: { bucket, prefix } }, steps, onConfirmed, onCance
   return form(
     { submit: `Restore ${count(steps.length, "file")}`, danger, onSubmit, actions: button("Cancel", onCancelled) },
     facts({
-      "Deleted files": number(steps.length - replaced.length),
-      "Changed files": danger && number(replaced.length),
+      "Files to bring back": number(steps.length - replaced.length),
+      "Files to replace": danger && number(replaced.length),
       "Total size": bytes(steps.reduce((total, { size }) => total + size, 0)),
     }),
     danger && notice("warn", `${count(replaced.length, "current file")} will be replaced. ${recovery}`),

@@ -25,10 +25,7 @@ export function nameToType(key) {
  */
 export function deleteFile({ bucket, key }, head, onDeleted) {
   async function onSubmit() {
-    await s3({ method: "DELETE", bucket, key, headers: head && { "if-match": head.etag } }).catch((error) => {
-      if (!hasCode(error, "PreconditionFailed")) throw error;
-      throw new Error("The file was not deleted, because it has changed. Reload the page to see the new file.");
-    });
+    await s3({ method: "DELETE", bucket, key, headers: head && { "if-match": head.etag } }).catch(explain);
     toast(`Deleted ${fileName(key)}.`);
     onDeleted();
   }
@@ -48,7 +45,9 @@ export function deleteFile({ bucket, key }, head, onDeleted) {
 export function deleteVersion(entry, onDeleted) {
   const { key, version, modified, size, isMarker, isCurrent } = entry;
   async function onSubmit() {
-    await s3({ ...locate(entry), method: "DELETE" });
+    // An upload can reuse the version ID "null", but no other.
+    const headers = version === "null" && !isMarker ? { "if-match": entry.etag } : undefined;
+    await s3({ ...locate(entry), method: "DELETE", headers }).catch(explain);
     toast(isMarker ? "Removed the delete marker." : "Deleted the version.");
     onDeleted();
   }
@@ -58,4 +57,10 @@ export function deleteVersion(entry, onDeleted) {
     facts({ Version: h("code", {}, version), Created: dateTime(modified), Size: !isMarker && bytes(size) }),
     notice("warn", "This cannot be undone.", isCurrent && " The previous version, if any, becomes the current one."),
   );
+}
+
+/** @param {unknown} error */
+function explain(error) {
+  if (!hasCode(error, "PreconditionFailed")) throw error;
+  throw new Error("The file was not deleted, because it has changed. Reload the page to see the new file.");
 }

@@ -91,7 +91,8 @@ function changeHold(address, on, onSaved) {
 function editRetention(address, active, onSaved) {
   const isFixed = active?.mode === "COMPLIANCE";
   const until = timeInput(active?.until ?? now() + DAY);
-  const onchange = () => (until.disabled = !mode.value);
+  const untilField = field("Retain until", until, `Time zone: ${TIME_ZONE}`);
+  const onchange = () => (untilField.hidden = until.disabled = !mode.value);
   const attributes = { disabled: isFixed, onchange };
   const mode = select([...Object.entries(MODES), ["", "No retention"]], active?.mode, attributes);
   const bypass = input({ type: "checkbox" });
@@ -116,7 +117,7 @@ function editRetention(address, active, onSaved) {
   formDialog(
     { title: "Edit retention", submit: "Save", onSubmit },
     field("Mode", mode, modes),
-    field("Retain until", until, `Time zone: ${TIME_ZONE}`),
+    untilField,
     active && !isFixed && field("Bypass governance retention", bypass, "Required for any change except an extension."),
   );
 }

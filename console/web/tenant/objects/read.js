@@ -79,6 +79,7 @@ export async function listVersions({ bucket, prefix, limit, cursor = "{}", signa
     version: entry.text("VersionId"),
     modified: entry.text("LastModified"),
     size: Number(entry.text("Size")),
+    etag: entry.text("ETag"),
     isCurrent: entry.text("IsLatest") === "true",
     isMarker: entry.name === "DeleteMarker",
   }));

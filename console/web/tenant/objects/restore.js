@@ -1,15 +1,17 @@
 // The dialog that restores one file.
 
 import { fill, h } from "../../lib/dom.js";
-import { isAbort, unlessAbsent } from "../../lib/errors.js";
+import { isAbort } from "../../lib/errors.js";
 import { bytes, dateTime } from "../../lib/format.js";
 import { formDialog } from "../../ui/dialog.js";
 import { facts, progress } from "../../ui/layout.js";
 import { notice, toast } from "../../ui/states.js";
+import { listObjects } from "../files/listing.js";
 import { fileName } from "./address.js";
 import { restoreObject } from "./copy.js";
 import { headObject } from "./read.js";
 
+/** @import { Entry } from "../files/listing.js" */
 /** @import { Address } from "./address.js" */
 /** @import { Head } from "./read.js" */
 
@@ -22,7 +24,9 @@ export const PROPERTIES_KEPT =
  * @param {() => unknown} onRestored
  */
 export async function restoreEarlier(source, onRestored) {
-  const current = await unlessAbsent(headObject({ bucket: source.bucket, key: source.key }), "NotFound");
+  // Unlike HEAD, a listing also describes a file that is encrypted with a customer-provided key.
+  const { rows } = await listObjects({ bucket: source.bucket, prefix: source.key, delimiter: "/", limit: 1 });
+  const current = rows.find(({ key }) => key === source.key);
   restoreDialog(source, await headObject(source), current, onRestored);
 }
 
@@ -38,7 +42,7 @@ export async function restoreDeleted(source, onRestored) {
 /**
  * @param {Address} source
  * @param {Head} earlier
- * @param {Head | undefined} current
+ * @param {Entry | undefined} current
  * @param {() => unknown} onRestored
  */
 function restoreDialog(source, earlier, current, onRestored) {
@@ -58,13 +62,12 @@ function restoreDialog(source, earlier, current, onRestored) {
     toast(`Restored ${name}.`);
     if (!closed.signal.aborted) onRestored();
   }
-  /** @param {Head} head */
+  /** @param {Head | Entry} file */
   const describe = ({ size, modified }) => `${bytes(size)}, modified ${dateTime(modified)}`;
-  const mayBeLost = current && (current.version ?? "null") === "null";
   formDialog(
     { title: `Restore ${name}`, submit: current ? "Replace and restore" : "Restore", onSubmit },
     facts({ Restores: describe(earlier), Replaces: current ? describe(current) : "Nothing" }),
-    mayBeLost && notice("warn", "Unless versioning is enabled, the replaced file is kept only in the undo log."),
+    current && notice("warn", "Unless versioning is enabled, the replaced file is kept only in the undo log."),
     h("p", { class: "muted" }, PROPERTIES_KEPT),
     status,
   ).addEventListener("close", () => closed.abort());

@@ -59,7 +59,7 @@ function describeLink({ version, at }, { url, expires, isShortened }) {
   const revocation = requireSession("tenant").arn.includes(":assumed-role/")
     ? "Remove your role's permission to read the file."
     : "Deactivate or delete the access key that you signed in with. This ends all of its links.";
-  let opens = version ? "This version only" : "The current file, even after it is replaced";
+  let opens = version ? "This version only" : "The current file, including later changes";
   if (at !== undefined) opens = `The file as of ${dateTime(at)}, while the undo log covers that time`;
   const expiry = h("time", { datetime: new Date(expires).toISOString() }, dateTime(expires));
   return [

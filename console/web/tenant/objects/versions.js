@@ -29,7 +29,7 @@ export function versionsCard(address, signal, onChanged) {
       entry.isCurrent && badge("Current", "good"),
       entry.version === address.version && badge("Viewing", "info"),
     ),
-    h("code", { class: "muted" }, entry.version),
+    h("code", { class: "muted optional" }, entry.version),
   ];
   /** @param {Version} entry */
   const actions = (entry) => [
