@@ -39,7 +39,7 @@ export default function accounts({ query, signal }) {
       { title: "Cell", cell: (account) => cellLink(account.cell) },
       { title: "Storage", cell: (account) => storage(account, signal) },
       { title: "Buckets", kind: "number", optional: true, cell: (account) => number(account.buckets) },
-      { title: "Created", optional: true, cell: (account) => timeAgo(account.created_at) },
+      { title: "Created", kind: "number", optional: true, cell: (account) => timeAgo(account.created_at) },
     ],
   });
   const text = input({ type: "search", value: search, placeholder: "Name, email address, ID or cell" });

@@ -36,7 +36,8 @@ export default function backups({ signal }) {
     }
     accounts.sort((a, b) => Number(Boolean(b.why)) - Number(Boolean(a.why)) || a.due - b.due);
     const rows = await withProgress(accounts, signal);
-    const included = scopes.map((scope) => (scope === "all" ? "all cells" : `cell ${scope.cell}`));
+    const cells = scopes.flatMap((scope) => (scope === "all" ? [] : `cell ${scope.cell}`));
+    const included = scopes.includes("all") ? ["all cells"] : cells;
     const schedule = facts({
       Target: h("code", {}, target.to),
       Frequency: `Every ${count(target.every_hours, "hour")}, in full every ${count(target.full_days, "day")}`,
@@ -82,7 +83,7 @@ function backupTable(rows) {
       { title: "Last backup", cell: ({ last }) => (last ? timeAgo(last.at) : "Never") },
       { title: "Objects", kind: "number", optional: true, cell: ({ last }) => last && number(last.objects) },
       { title: "Size", kind: "number", optional: true, cell: ({ last }) => last && bytes(last.bytes) },
-      { title: "Next due", optional: true, cell: ({ due }) => timeAgo(due) },
+      { title: "Next due", kind: "number", optional: true, cell: ({ due }) => timeAgo(due) },
     ],
   });
 }

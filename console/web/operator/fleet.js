@@ -32,7 +32,7 @@ const LEGEND = "Usage includes reserved capacity. A cell stops accepting new acc
 
 /** @param {import("../lib/navigation.js").Route} route */
 export default function fleetPage({ signal }) {
-  const filter = input({ type: "search", placeholder: "Filter cells", "aria-label": "Filter cells" });
+  const filter = input({ type: "search", size: 14, placeholder: "Filter cells", "aria-label": "Filter cells" });
   /** @type {Map<string, Pager>} */
   const pagers = new Map();
   const overview = poll(signal, async () => {
@@ -129,13 +129,14 @@ function cellCard(cell) {
       return h("div", {}, marks, zone);
     },
   );
+  const nextStep = `Next step: ${cell.next}`.replace(/^Next step: (nothing|continue): /, "");
   return h(
     "article",
     { class: "card", "aria-label": `Cell ${cell.cell}` },
     h("header", { class: "row" }, h("h3", {}, cellLink(cell.cell)), certificateBadge(cell), stateBadge(cell)),
     zones.length > 0 && h("div", { class: "zones" }, zones),
     isInService(cell) && gauges(cell),
-    (cell.down || cell.state !== "active") && h("small", {}, message(cell.down ?? `Next step: ${cell.next}`)),
+    (cell.down || cell.state !== "active") && h("small", {}, message(cell.down ?? nextStep)),
     h("footer", {}, h("small", {}, `Blueprint ${cell.blueprint}`), h("small", {}, cell.build)),
   );
 }

@@ -51,7 +51,7 @@ function moveTable(moves) {
     empty: empty({ title: "No recent moves", text: "Start a move from an account's page.", icon: "move", action }),
     columns: [
       { title: "Account", kind: "text", cell: (move) => accountLink(move.account_id) },
-      { title: "Cells", cell: ({ from, to }) => [cellLink(from), " → ", to ? cellLink(to) : "none"] },
+      { title: "Cells", optional: true, cell: ({ from, to }) => [cellLink(from), " → ", to ? cellLink(to) : "none"] },
       { title: "State", cell: ({ state }) => badge(...(STATES[state] ?? [words(state)])) },
       { title: "Progress", kind: "text", cell: moveProgress },
       { title: "Since", optional: true, cell: ({ since }) => timeAgo(since) },

@@ -50,7 +50,7 @@ export async function drainCell(id) {
       ? `Cell ${id} is empty, so it is closed permanently at once. This cannot be undone.`
       : `Cell ${id} holds ${count(cell.accounts, "account")}, including copies. Its accounts move to other cells, a few ` +
         "at a time. You can cancel the drain until the cell is empty. It is then closed permanently.";
-  const warning = `No other cell in ${cell.region} accepts accounts. Stamp one first.`;
+  const warning = `No other cell in ${cell.region} accepts accounts. Open or stamp one first.`;
   actionDialog({
     title: `Drain cell ${id}`,
     submit: "Drain cell",

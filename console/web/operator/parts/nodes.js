@@ -55,7 +55,11 @@ export function diskTable(cell, nodes) {
       { title: "Reclaimable", kind: "number", cell: ({ extents }) => bytes(sum(extents.map(({ dead }) => dead))) },
       { title: "Missing chunks", kind: "number", cell: ({ missing }) => number(missing) },
       { title: "Corrupt chunks", kind: "number", cell: ({ corrupt }) => number(corrupt) },
-      { title: "Last scrub", kind: "number", cell: ({ scrub }) => (scrub.whole_since ? timeAgo(scrub.whole_since) : "Not yet") },
+      {
+        title: "Last scrub",
+        kind: "number",
+        cell: ({ scrub }) => (scrub.whole_since ? timeAgo(scrub.whole_since) : "Not yet"),
+      },
     ],
   });
   return [silentNodes(cell, nodes), disks];

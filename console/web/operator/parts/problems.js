@@ -28,7 +28,8 @@ export function healthReport(signal) {
   /** @param {Error} error */
   function failure(error) {
     const title = h("strong", {}, "The fleet's health is unknown.");
-    return notice("warn", title, h("p", {}, message(error.message)), runbookButton("control-plane-down"));
+    const text = h("p", {}, title, " ", message(error.message));
+    return notice("warn", h("div", { class: "heading" }, text, runbookButton("control-plane-down")));
   }
   return poll(signal, () => get("health", { signal }).then(report, failure));
 }
