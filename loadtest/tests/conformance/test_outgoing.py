@@ -252,7 +252,7 @@ def traces_use_tls_headers_and_the_proxy(site):
     exports, fleet = [], site.fleet
     port = site.outside.tls(site.outside.mock(lambda request: exports.append(request) or (200, {}, "")))
     headers = site.file("otlp.headers", "Authorization: Bearer a:b\r\n\nX-Scope-OrgID: storage\n")
-    config, router = next(Path(fleet.data).rglob("router*.toml")), next(Path(fleet.data, "run").glob("router*.json")).stem
+    config, router = Path(fleet.data, "router.toml"), next(Path(fleet.data, "run").glob("router*.json")).stem
     keys = f'otlp_endpoint = "https://otlp.outside.test:{port}"\notlp_ca_file = "{site.outside.ca}"\notlp_headers_file = "{headers}"\n'
     before, _, after = config.read_text().partition("[telemetry]\n")
     config.write_text(f"{before}\n[telemetry]\n{keys}{after}")
