@@ -48,8 +48,8 @@ export async function drainCell(id) {
   const result =
     cell.accounts === 0
       ? `Cell ${id} is empty, so it is closed permanently at once. This cannot be undone.`
-      : `Cell ${id} holds ${count(cell.accounts, "account")}, including copies. Its accounts move to other cells, a few ` +
-        "at a time. You can cancel the drain until the cell is empty. It is then closed permanently.";
+      : `Cell ${id} holds ${count(cell.accounts, "account")}, including copies. Its accounts move to other cells, ` +
+        "a few at a time. You can cancel the drain until the cell is empty. It is then closed permanently.";
   const warning = `No other cell in ${cell.region} accepts accounts. Open or stamp one first.`;
   actionDialog({
     title: `Drain cell ${id}`,
