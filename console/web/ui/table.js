@@ -51,9 +51,11 @@ export function pagedTable(fetchPage, options) {
     const { rows, next } = await fetchPage(shown.at(-1));
     if (!next && shown.length === 0) return table(rows, options);
     /** @param {string[]} target */
-    const turnTo = (target) => () => {
+    const turnTo = (target) => async () => {
       cursors = target;
-      return reload();
+      const container = pager.closest(".card, dialog > *");
+      await reload();
+      if (container && container.getBoundingClientRect().top < 0) container.scrollIntoView();
     };
     const pager = h(
       "div",
