@@ -58,23 +58,36 @@ journey("buckets are created, filtered and deleted", async (page) => {
   await assert.rejects(root.s3.headBucket({ Bucket: "drafts" }), { name: "NotFound" });
 });
 
+journey("a partly failed or repeated bucket creation is not reported as a success", async (page) => {
+  const root = await fleet.account();
+  await signIn(page, await root.user("creator", { Effect: "Allow", Action: "s3:CreateBucket", Resource: "*" }));
+  for (const outcome of ["was created, but enabling versioning failed", "already has a bucket named"]) {
+    await follow(page, "Buckets");
+    await press(page, "Create bucket");
+    await page.getByLabel("Bucket name").fill("partial");
+    await page.getByLabel("Versioning").check();
+    await page.keyboard.press("Enter");
+    await see(page, outcome);
+  }
+});
+
 journey("files are browsed, downloaded and deleted", async (page) => {
   const root = await fleet.account();
   const files = ["brand-guide.pdf", "cover.png", "launch.mp4", "press-kit.zip", "visits.parquet"];
   const bodies = Object.fromEntries(files.map((name, i) => [`site/${name}`, "x".repeat(i * 71_234)]));
   const folders = { "site/logs/a": "a", "site/logs/kept/b": "b", "site/logs-old/c": "c", "site/photos/d": "d" };
-  await root.bucket("assets", { ...bodies, ...folders });
-  const Resource = ["arn:aws:s3:::assets", "arn:aws:s3:::assets/site/logs/kept/*"];
+  await root.bucket("marketing", { ...bodies, ...folders });
+  const Resource = ["arn:aws:s3:::marketing", "arn:aws:s3:::marketing/site/logs/kept/*"];
   const deny = { Sid: "KeepLogs", Effect: "Deny", Action: ["s3:Delete*", "s3:GetObject"], Resource };
   await signIn(page, await root.user("editor", { Effect: "Allow", Action: "s3:*", Resource: "*" }, deny));
 
-  await press(page, "Delete assets");
+  await press(page, "Delete marketing");
   await page.getByLabel("Also delete all files").check();
-  await page.getByLabel("to confirm").fill("assets");
+  await page.getByLabel("to confirm").fill("marketing");
   await press(page, "Delete bucket");
   await see(page, "KeepLogs");
   await submit(page, "Cancel");
-  await follow(page, "assets");
+  await follow(page, "marketing");
   await follow(page, "site");
   await seeRows(page, ["logs-old", "logs", "photos", ...files]);
   assert.deepEqual(await download(page, "Download brand-guide.pdf"), { name: "brand-guide.pdf", content: "" });
@@ -90,7 +103,7 @@ journey("files are browsed, downloaded and deleted", async (page) => {
   await see(page.getByRole("listitem").filter({ hasText: "site/logs/kept/b" }), "KeepLogs");
   await checkPage(page, "files-delete-failures");
   await submit(page, "Done");
-  assert.deepEqual(await keysOf(root, "assets", "site/logs"), ["site/logs-old/c", "site/logs/kept/b"]);
+  assert.deepEqual(await keysOf(root, "marketing", "site/logs"), ["site/logs-old/c", "site/logs/kept/b"]);
 
   await press(page, "Download logs as a zip");
   await see(page.getByRole("alert"), "s3:GetObject: statement KeepLogs");

@@ -2,7 +2,7 @@
 
 import { s3 } from "../../lib/aws.js";
 import { h } from "../../lib/dom.js";
-import { hasCode } from "../../lib/errors.js";
+import { hasCode, isDenied, unlessAbsent } from "../../lib/errors.js";
 import { href, navigate } from "../../lib/navigation.js";
 import { toXml } from "../../lib/xml.js";
 import { formDialog } from "../../ui/dialog.js";
@@ -23,7 +23,10 @@ export function createBucket() {
   };
   async function onSubmit() {
     const bucket = name.value;
+    const existed = await exists(bucket);
     await s3({ method: "PUT", bucket, headers: lock.checked ? { "x-amz-bucket-object-lock-enabled": "true" } : {} });
+    // In us-east-1, the request succeeds without effect if the account already owns the bucket.
+    if (existed) throw new Error(`This account already has a bucket named ${bucket}.`);
     try {
       const body = toXml("VersioningConfiguration", { Status: "Enabled" });
       if (versioning.checked && !lock.checked) await s3({ method: "PUT", bucket, query: { versioning: "" }, body });
@@ -40,6 +43,19 @@ export function createBucket() {
     field("Versioning", versioning, "Keep the earlier versions of files that are replaced or deleted."),
     field("Object lock", lock, "Allow retention periods and legal holds. Requires versioning, and is permanent."),
   );
+}
+
+/**
+ * The server reports a missing bucket before it checks permissions.
+ * @param {string} bucket
+ */
+async function exists(bucket) {
+  try {
+    return Boolean(await unlessAbsent(s3({ method: "HEAD", bucket }), "NotFound"));
+  } catch (error) {
+    if (isDenied(error)) return true;
+    throw error;
+  }
 }
 
 /**
