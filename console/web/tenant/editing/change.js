@@ -79,12 +79,11 @@ export async function runSteps(candidates) {
       if (steps.length === 1 || !(error instanceof Error)) throw error;
       const isUnknown = error instanceof ApiError && (error.status === 0 || error.status >= 500);
       const report = [
-        error.message.replace(/\.?$/, "."),
         i > 0 && `Completed: ${names.slice(0, i).join(", ")}.`,
         `${isUnknown ? "Outcome unknown" : "Failed"}: ${description}.`,
         i + 1 < steps.length && `Not attempted: ${names.slice(i + 1).join(", ")}.`,
       ];
-      throw Object.assign(error, { message: report.filter(Boolean).join("\n") });
+      throw Object.assign(error, { message: `${report.filter(Boolean).join("\n")}\n\n${error.message}` });
     }
   }
 }

@@ -82,7 +82,7 @@ export function resourceField(label, listing, { current = "", none, typed = "ARN
  */
 export function entries(items) {
   const lines = items.map(({ title, body, actions }) =>
-    h("li", {}, h("div", {}, h("div", { class: "row" }, title), body), actions),
+    h("li", {}, h("div", { class: "entry-heading" }, h("div", { class: "row" }, title), actions), body),
   );
   return h("ul", { class: "entries" }, lines);
 }

@@ -61,7 +61,7 @@ function keyLabel(key) {
 async function lastUse(key, signal) {
   const result = await iam("GetAccessKeyLastUsed", { AccessKeyId: key.text("AccessKeyId") }, signal);
   const time = result.text("AccessKeyLastUsed/LastUsedDate");
-  return time ? timeAgo(time) : nothing("No record");
+  return h("div", { class: "last-use" }, time ? timeAgo(time) : nothing("No record"));
 }
 
 /**

@@ -80,12 +80,13 @@ function addStatement({ text, save, reload, templates, risk }) {
  * @param {EditablePolicy} policy
  * @param {number} index
  */
-function removeStatement({ text, save, reload }, index) {
+function removeStatement({ text, save, reload, risk }, index) {
   const statements = statementsOf(text);
   const removed = statements.splice(index, 1);
-  const apply = () => save(statements.length > 0 ? policyText(statements, text) : "");
+  const next = statements.length > 0 ? policyText(statements, text) : "";
+  const apply = () => save(next);
   const labels = { title: "Remove statement", submit: "Remove", done: "Removed the statement." };
-  changeDialog({ ...labels, danger: true, apply, after: reload }, statementList(removed));
+  changeDialog({ ...labels, danger: true, apply, after: reload, risk: () => risk?.(next) }, statementList(removed));
 }
 
 /** @param {Omit<EditablePolicy, "templates">} policy */

@@ -2,6 +2,7 @@
 
 import { requireSession } from "../../lib/session.js";
 import { field, input, select } from "../../ui/forms.js";
+import { notice } from "../../ui/states.js";
 import { bucketChoices, iamChoices } from "../editing/choices.js";
 import { resourceField, sideBySide } from "../editing/controls.js";
 import { S3_ARN } from "./document.js";
@@ -98,6 +99,7 @@ export function bucketTemplates(bucket) {
     },
     {
       label: "Require TLS",
+      fields: location.protocol === "http:" && notice("warn", "This console does not use TLS, so it will lose access."),
       statements: () => [{ Effect: "Deny", Principal: "*", Action: "s3:*", Resource: [arn, `${arn}/*`], Condition }],
     },
   ];

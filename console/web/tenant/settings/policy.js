@@ -26,7 +26,7 @@ export function policy(scope) {
   const banner = load(() => publicWarning(scope));
   const statements = load(async (reload) => {
     const { text, save } = await readSetting(scope, "policy");
-    const warning = "This policy gives access to everyone who can reach the service, without signing in.";
+    const warning = "This change can give more access to everyone who can reach the service, without signing in.";
     const editor = policyEditor({
       text,
       isOptional: true,
@@ -60,13 +60,19 @@ async function publicWarning(scope) {
 }
 
 /**
+ * Whether the change adds an Allow for everyone, or removes a Deny that may have limited one.
  * @param {string} before
  * @param {string} after
  */
 function addsPublicAccess(before, after) {
-  const known = statementsOf(before).map((statement) => JSON.stringify(statement));
+  /** @type {(text: string, other: string) => import("../policy/document.js").Statement[]} */
+  const onlyIn = (text, other) => {
+    const known = statementsOf(other).map((statement) => JSON.stringify(statement));
+    return statementsOf(text).filter((statement) => !known.includes(JSON.stringify(statement)));
+  };
   try {
-    return statementsOf(after).some((next) => allowsEveryone(next) && !known.includes(JSON.stringify(next)));
+    const removesDeny = onlyIn(before, after).some(({ Effect }) => Effect === "Deny");
+    return (removesDeny ? statementsOf(after) : onlyIn(after, before)).some(allowsEveryone);
   } catch {
     // The text is not a policy. The server rejects it and reports why.
     return false;
