@@ -37,7 +37,7 @@ export default function browser({ params: { bucket }, query, signal }) {
  */
 function folderCard(place, initialText, initiallyContains) {
   const { bucket, folder, signal } = place;
-  const box = input({ type: "search", "aria-label": "Search", placeholder: "Search this folder", value: initialText });
+  const box = input({ type: "search", "aria-label": "Search", placeholder: "Search", value: initialText });
   const mode = select(["Starts with", "Contains"], initiallyContains ? "Contains" : "", { "aria-label": "Match" });
   const results = h("div", { class: "slot file-list" });
   const selected = h("div", { class: "slot" });
