@@ -59,8 +59,8 @@ async function checkReadable({ bucket, key, versionId }) {
 }
 
 /**
- * Downloads open in a new tab, so that an error page cannot replace the console. Browsers allow a new tab only for a few
- * seconds after a click, so a slow check requires another click.
+ * Downloads open in a new tab, so that an error page cannot replace the console. Browsers allow a new tab only for a
+ * few seconds after a click, so a slow check requires another click.
  * @param {() => void} open
  */
 function start(open) {
