@@ -12,15 +12,18 @@ journey("usage needs a permission and the denial says which", async (page) => {
   await signIn(page, await root.user("analyst"), "usage");
   await see(page, "s3:GetAccountUsage: no statement allows it; add one to a policy of user analyst");
 
-  const PolicyDocument = JSON.stringify({
-    Statement: { Effect: "Allow", Action: "s3:GetAccountUsage", Resource: "*" },
-  });
-  await root.iam.putUserPolicy({ UserName: "analyst", PolicyName: "usage", PolicyDocument });
-  await until("the policy to take effect", async () => {
-    await page.reload();
-    const outcome = page.getByText(/^(Access denied|No storage used)/);
-    return (await outcome.innerText()) === "No storage used in the last 24 hours";
-  });
+  for (const [Action, expected] of [
+    ["s3:GetAccountUsage", "s3:ListAllMyBuckets: no statement allows it"],
+    [["s3:GetAccountUsage", "s3:ListAllMyBuckets"], "No storage used in the last 24 hours"],
+  ]) {
+    const PolicyDocument = JSON.stringify({ Statement: { Effect: "Allow", Action, Resource: "*" } });
+    await root.iam.putUserPolicy({ UserName: "analyst", PolicyName: "usage", PolicyDocument });
+    await until("the policy to take effect", async () => {
+      await page.reload();
+      return (await page.getByText(/no statement allows it|^No storage used/).innerText()).includes(expected);
+    });
+    await see(page, "Rate limits");
+  }
 });
 
 journey("usage is shown against quotas and by bucket", async (page) => {

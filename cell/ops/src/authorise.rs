@@ -354,20 +354,25 @@ fn permit_in_bucket(
     bucket: &Bucket,
     on: Resource<'_>,
 ) -> Result<(), OpError> {
-    let (outcome, requester) = (permit(decision, caller, action, bucket.owner, || on.arn()), &caller.requester);
-    if outcome.is_ok() || on.key.is_none() || !requester.own.explains_denials {
+    let outcome = permit(decision, caller, action, bucket.owner, || on.arn());
+    let has_details = matches!(outcome, Err(OpError::AccessDenied(Some(_))));
+    if !has_details || on.key.is_none() || !policies_test_object(view, caller, bucket, on)? {
         return outcome;
     }
-    let access = view.bucket_access(bucket.id)?;
+    let (list, whole) = (Call::ListObjectsV2.permission(), Resource { key: None, version: None, ..on });
+    if judge(view, &view.bucket_access(bucket.id)?, caller, list, bucket, whole)?.is_allowed() {
+        return outcome;
+    }
+    Err(denial::of_hidden_object())
+}
+
+/// Whether a decision can depend on the stored object or upload, so that its reason could reveal that one exists.
+fn policies_test_object(view: &IndexView, caller: &Caller, bucket: &Bucket, on: Resource<'_>) -> Result<bool, OpError> {
+    let (access, requester) = (view.bucket_access(bucket.id)?, &caller.requester);
     let policy = access.policy.as_deref().map(|text| requester.policies.of_bucket(text, on.bucket)).transpose()?;
     let refer_to = |is_wanted: fn(&Key) -> bool| requester.own.refer_to(policy.as_deref(), is_wanted);
-    let tests_object = refer_to(|key| matches!(key, Key::ExistingObjectTag(_)))
-        || (on.upload.is_some() && refer_to(|key| matches!(key, Key::Encryption | Key::KmsKeyId)));
-    let (list, whole) = (Call::ListObjectsV2.permission(), Resource { key: None, version: None, ..on });
-    if tests_object && !judge(view, &access, caller, list, bucket, whole)?.is_allowed() {
-        return outcome.map_err(denial::hide_object);
-    }
-    outcome
+    Ok(refer_to(|key| matches!(key, Key::ExistingObjectTag(_)))
+        || (on.upload.is_some() && refer_to(|key| matches!(key, Key::Encryption | Key::KmsKeyId))))
 }
 
 /// Whether a caller may be allowed anything in a bucket, by its policy or by ACLs. A bucket whose policy allows something to everyone is closed to
@@ -423,7 +428,17 @@ pub fn hide_absence(view: &IndexView, caller: &Caller, bucket: &Bucket, name: &S
     if !tells {
         return error;
     }
-    authorise(view, caller, Call::ListObjectsV2, bucket, name.into()).err().map_or(error, denial::hide_object)
+    match authorise(view, caller, Call::ListObjectsV2, bucket, name.into()) {
+        Ok(()) => error,
+        Err(refusal @ OpError::AccessDenied(Some(_))) => {
+            match policies_test_object(view, caller, bucket, name.into()) {
+                Ok(true) => denial::of_hidden_object(),
+                Ok(false) => denial::hide_object(refusal),
+                Err(failure) => failure,
+            }
+        }
+        Err(other) => other,
+    }
 }
 
 fn denied(why: Option<Denial>) -> OpError {

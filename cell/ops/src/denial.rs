@@ -19,7 +19,7 @@ const HIDDEN_OBJECT: &str = "the object does not exist or the policies do not al
 pub struct Denial {
     /// The error message, as AWS words it.
     pub message: String,
-    /// Set if policies denied the request and the caller asked for the reason.
+    /// The reason for a denial by policies. May be omitted unless the caller asked for it.
     pub explanation: Option<String>,
 }
 
@@ -89,6 +89,11 @@ pub(crate) fn explain_trust(caller: &Caller, action: &str) -> Option<String> {
              or the role trusts the whole account and no policy of the caller allows it"
         )
     })
+}
+
+/// The denial for both a missing object and one that policies deny because of its tags.
+pub(crate) fn of_hidden_object() -> OpError {
+    OpError::AccessDenied(Some(Denial { message: "Access Denied".into(), explanation: Some(HIDDEN_OBJECT.into()) }))
 }
 
 /// Replaces an explanation that could reveal whether an object exists.

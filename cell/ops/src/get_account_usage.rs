@@ -60,6 +60,10 @@ pub struct QuotaUsage {
 /// [`OpError::AccessDenied`].
 pub async fn run(cell: &NodeContext, caller: &Caller, request: Request, limits: Limits) -> Result<Response, OpError> {
     authorise_in_account(caller, Call::GetAccountUsage.permission(), "arn:aws:s3:::*")?;
+    if request.page_size() > 0 {
+        // The history contains the names of buckets, which `s3:Get*` must not reveal.
+        authorise_in_account(caller, Call::ListBuckets.permission(), "arn:aws:s3:::*")?;
+    }
     let (view, account) = (cell.view(caller).await?, caller.account);
     let queues = queue::usage::of(view.reader(), &cell.capacity, account)?;
     let bounds = request.bounds(Hour::of(cell.env.clock.wall()));

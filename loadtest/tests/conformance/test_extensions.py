@@ -137,6 +137,8 @@ def check_withheld_reasons(tenant, others):
     blind = Caller.user(tenant, "blind", *by_tag)
     [hidden] = {reason(blind.s3.head_object, Bucket="data", Key=key) for key in ("secret", "missing")}
     assert "requires s3:ListBucket" in hidden, hidden
+    errors = [fields(ElementTree.fromstring(blind.get(f"/data/{key}", {}).body)) for key in ("secret", "missing")]
+    equal({error["Message"] for error in errors}, {"Access Denied"})
     lister = Caller.user(tenant, "lister", *by_tag, allow("s3:ListBucket"))
     assert "NoSecrets" in reason(lister.s3.head_object, Bucket="data", Key="secret")
 
@@ -156,11 +158,13 @@ def usage(caller, **query):
 
 def check_usage(tenant):
     equal(usage(Caller.user(tenant, "browser", allow("s3:List*"))), 403)
-    billing = Caller.user(tenant, "billing", allow("s3:GetAccountUsage"))
-    now = usage(billing, periods=0)
+    getter = Caller.user(tenant, "getter", allow("s3:Get*"))
+    assert usage(getter) == 403, "the history reveals the names of buckets"
+    now = usage(getter, periods=0)
     equal((now["display_name"], now["history"], now["limits"]["write_requests"]), ("team-a", [], 5_000))
     equal((now["bytes"], now["buckets"]), ({"used": 3_000, "quota": 1 << 20}, {"used": 3, "quota": 10}))
 
+    billing = Caller.user(tenant, "billing", allow(["s3:GetAccountUsage", "s3:ListAllMyBuckets"]))
     history, token = [], ""
     while token is not None:
         page = usage(billing, by="hour", periods=3, max_buckets=1, continuation_token=token)
