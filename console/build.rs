@@ -9,11 +9,14 @@ use std::{
 };
 
 const WEB: &str = "web";
+/// Operators must be able to read the runbooks without access to the internet.
+const RUNBOOKS: &str = "../docs/operators/runbooks.md";
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed={WEB}");
+    println!("cargo::rerun-if-changed={RUNBOOKS}");
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets OUT_DIR"));
-    let mut files = Vec::new();
+    let mut files = vec![PathBuf::from(RUNBOOKS)];
     collect(Path::new(WEB), &mut files)?;
     files.sort();
     let mut rows = String::new();
@@ -27,7 +30,7 @@ fn main() -> io::Result<()> {
         hasher.write(&content);
         // The tag is weak because both encodings share it.
         let etag = format!("W/\"{:016x}\"", hasher.finish());
-        let path = file.strip_prefix(WEB).expect("the file was found in that directory");
+        let path = file.strip_prefix(WEB).or_else(|_| file.strip_prefix("..")).expect("a web file or a document");
         let [plain, gzip] =
             ["plain", "gz"].map(|kind| format!(r#"include_bytes!(concat!(env!("OUT_DIR"), "/{index}.{kind}"))"#));
         rows += &format!("Asset {{ path: {path:?}, etag: {etag:?}, plain: {plain}, gzip: {gzip} }},\n");
