@@ -58,6 +58,36 @@ journey("lists show that they are loading and report errors", async (page) => {
   await see(page, "No queues yet");
 });
 
+journey("a refresh waits for a click, but selected text does not stop it for good", async (page) => {
+  await page.goto("/");
+  await see(page, "Access key ID");
+  await page.clock.setFixedTime(Date.now());
+  await page.evaluate(async () => {
+    const { poll } = await import("/assets/ui/states.js");
+    const render = () => new Promise((resolve) => (window.pending = resolve));
+    document.querySelector("h1").replaceChildren(poll(new AbortController().signal, render, 10));
+  });
+  const requested = () => page.waitForFunction(() => Boolean(window.pending));
+  const heading = page.getByRole("heading", { level: 1 });
+  async function respond(text) {
+    await requested();
+    await page.evaluate((result) => (window.pending = window.pending(result)), text);
+    return heading.textContent();
+  }
+  assert.equal(await respond("first"), "first");
+  await requested();
+  await heading.hover({ position: { x: 10, y: 15 } });
+  await page.mouse.down();
+  assert.equal(await respond("during a click"), "first");
+  await page.mouse.up();
+
+  await requested();
+  await heading.selectText();
+  assert.equal(await respond("during a selection"), "first");
+  await page.clock.setFixedTime(Date.now() + 60_000);
+  assert.equal(await respond("a minute later"), "a minute later");
+});
+
 journey("tabs share a session and sign out together", async (page) => {
   await signIn(page, await fleet.account());
   const other = await page.context().newPage();

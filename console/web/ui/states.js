@@ -9,6 +9,8 @@ import { icon } from "./icons.js";
 /** @import { Child, Children } from "../lib/dom.js" */
 
 const TOASTS_MAX = 4;
+/** A refresh would cancel a click or a text selection, so it waits until the content is this old. */
+const HOLD_MILLISECONDS = 15_000;
 const toasts = document.body.appendChild(h("div", { class: "toasts", role: "status" }));
 
 export function loading() {
@@ -51,6 +53,7 @@ export function errorBox(error, retry) {
  * @param {string} message
  */
 export function toast(message) {
+  toasts.querySelector(".good")?.remove();
   const element = notice("good", message);
   addToast(element);
   setTimeout(() => element.remove(), 5000);
@@ -100,11 +103,20 @@ export function poll(signal, render, milliseconds = 3000) {
   const content = h("div", { class: "slot" }, loading());
   let latest = 0;
   let loadedAt = 0;
-  async function reload() {
+  const reload = () => refreshUnless(() => false);
+  function isPaused() {
+    const selection = getSelection();
+    const isSelected = selection?.type === "Range" && selection.containsNode(content, true);
+    const isHeld = (isSelected || content.matches(":active")) && now() - loadedAt < HOLD_MILLISECONDS;
+    return loadedAt > 0 && (isHeld || document.hidden || Boolean(document.querySelector("dialog")));
+  }
+  /** @param {() => boolean} isUnwanted Checked before the request, and again when the response arrives. */
+  async function refreshUnless(isUnwanted) {
+    if (isUnwanted()) return;
     const turn = ++latest;
     try {
       const result = await render(reload);
-      if (turn !== latest) return;
+      if (turn !== latest || isUnwanted()) return;
       loadedAt = now();
       fill(problem);
       update(content, result);
@@ -117,9 +129,7 @@ export function poll(signal, render, milliseconds = 3000) {
   }
   async function repeat() {
     while (!signal.aborted) {
-      const selection = getSelection();
-      const isSelected = selection?.type === "Range" && selection.containsNode(content, true);
-      if (!loadedAt || !(document.hidden || isSelected || document.querySelector("dialog"))) await reload();
+      await refreshUnless(isPaused);
       await pause(milliseconds);
     }
   }
