@@ -87,7 +87,7 @@ journey("a dropped folder is uploaded, and existing files are replaced only on r
   assert.equal(String(await root.read("dropped", "in/trip/replace.txt")), "replace.txt");
 
   await choose(page, dirname(await localFile(`picked/${MARKUP}.png`, "a")), "Upload folder");
-  await see(trayRow(page, MARKUP), "Uploaded");
+  await see(trayRow(page, `${MARKUP}.png`), "Uploaded");
   const { ContentType } = await root.s3.headObject({ Bucket: "dropped", Key: `in/picked/${MARKUP}.png` });
   assert.equal(ContentType, "image/png");
 });

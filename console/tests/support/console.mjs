@@ -12,6 +12,8 @@ export { until } from "./fleet.mjs";
 const { SCREENSHOTS, FROM_TREE } = process.env;
 const DESKTOP = { width: 1360, height: 860 };
 const PHONE = { width: 375, height: 740 };
+// The browser inherits this zone. It differs from UTC and has no ambiguous times because its clocks never change.
+process.env.TZ = "Asia/Kolkata";
 
 /** Tests use this text in names, and expect to see it unchanged. */
 export const MARKUP = `<img src=x onerror="alert(1)">`;
@@ -40,7 +42,7 @@ export function journey(name, run) {
   test(name, async () => {
     const context = await browser.newContext({ viewport: DESKTOP, baseURL: fleet.consoleUrl, reducedMotion: "reduce" });
     context.setDefaultTimeout(DEADLINE);
-    if (FROM_TREE) await context.route("**/assets/**", serveFromTree);
+    if (FROM_TREE) await context.route(/\/assets\/(?!docs\/)/, serveFromTree);
     const page = Object.assign(await context.newPage(), { problems: [] });
     page.on("pageerror", (error) => page.problems.push(error.stack));
     page.on("console", (line) => /Content Security|Trusted/.test(line.text()) && page.problems.push(line.text()));
@@ -105,6 +107,8 @@ export async function submit(page, name) {
 export async function checkPage(page, name) {
   await page.locator("[aria-busy=true]").first().waitFor({ state: "hidden" });
   if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(require("axe-core").source);
+  // Otherwise the layout would decide which element is checked in its hover colours.
+  await page.mouse.move(0, 0);
   const variants = [
     [`${name}-phone`, PHONE, "dark"],
     [name, DESKTOP, "light"],
@@ -120,6 +124,8 @@ export async function checkPage(page, name) {
 async function findViolations() {
   // Pages do not refresh while they are hidden, so axe sees elements that stay in place.
   Object.defineProperty(document, "hidden", { value: true, configurable: true });
+  // Charts adapt to a new width in the next frame.
+  await new Promise((resolve) => requestAnimationFrame(() => requestAnimationFrame(resolve)));
   const { violations } = await window.axe.run({ iframes: false, preload: false, resultTypes: ["violations"] });
   delete document.hidden;
   const serious = violations.filter(({ impact }) => ["serious", "critical"].includes(impact));
