@@ -137,6 +137,8 @@ fn declared(cx: &Context, call: Call, chunk_bytes: u64) -> Declared {
         Body::Bytes => length("x-amz-decoded-content-length").or_else(|| length("content-length")),
     };
     let keys = match call.work() {
+        // These calls can scan as much for a short page as for a full one.
+        Work::Page(_) if matches!(call, Call::ListDeletedObjects | Call::GetAccountUsage) => None,
         Work::Page(parameter) => cx.head.query.get(parameter).and_then(|keys| keys.parse().ok()),
         Work::Look | Work::Commit | Work::Store | Work::Assemble | Work::DeleteEach => None,
     };

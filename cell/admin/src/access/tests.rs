@@ -88,7 +88,7 @@ fn now() -> Instant {
 fn statement(allows: bool, holder: PolicyHolder, policy: Option<&str>, number: usize) -> AccessReason {
     let (managed, sid) = (policy == Some("read"), policy.is_none().then(|| format!("s{number}")));
     let policy = policy.map(str::to_owned);
-    AccessReason::Statement(DecidingStatement { allows, holder, policy, managed, number, sid })
+    AccessReason::Statement(cell::DecidingStatement { allows, holder, policy, managed, number, sid })
 }
 
 #[test]
