@@ -5,7 +5,7 @@ use super::{
     provider::Tokens,
     store::{OperatorLogin, Store},
 };
-use crate::{CliError, Output, Settings, output::time, question};
+use crate::{CliError, Output, Settings, output::time};
 use bulkhead_model::{
     Timestamp,
     api::control_plane::{CreateSession, CreatedSession, Role},
@@ -74,10 +74,8 @@ impl OperatorSession {
         let (console, login_command) = (address.url.to_string(), format!("{} --operator", address.login_command()));
         let token = Token::new(&session.token)
             .map_err(|error| CliError::LoginNeeded { why: error.to_string(), command: login_command.clone() })?;
-        if question::is_terminal() {
-            // Nothing on the command line shows which fleet the command affects.
-            ANNOUNCED.call_once(|| eprintln!("Using {console} as {}", session.name));
-        }
+        // Nothing on the command line shows which fleet the command affects.
+        ANNOUNCED.call_once(|| eprintln!("Using {console} as {}", session.name));
         let client = Client::over(Arc::new(Forwarder(address.connect()?)), Some(&token));
         Ok(Some(Self { client, file: store.file(), console, login_command }))
     }
