@@ -201,3 +201,27 @@ journey("a reader of one prefix opens a file and shares it beyond the session", 
   await root.iam.updateAccessKey({ UserName: "analyst", AccessKeyId: reader.accessKeyId, Status: "Inactive" });
   await until("the end of the link", async () => [400, 403].includes((await fetch(link)).status));
 });
+
+journey("removing a delete marker spares a file that has taken its version ID", async (page) => {
+  const root = await fleet.account();
+  const [Bucket, Key] = ["suspended", "notes.txt"];
+  const setVersioning = (Status) => root.s3.putBucketVersioning({ Bucket, VersioningConfiguration: { Status } });
+  await root.bucket(Bucket, { [Key]: "old" });
+  await setVersioning("Suspended");
+  await root.s3.deleteObject({ Bucket, Key });
+  await signIn(page, root, objectPage(Bucket, Key));
+  await press(page, "Delete permanently");
+  await page.getByLabel("to confirm").fill(Key);
+  await root.s3.putObject({ Bucket, Key, Body: "new" });
+  for (const refusal of ["Enable versioning first", "A file has replaced"]) {
+    await press(page.getByRole("dialog"), "Delete permanently");
+    await see(page, refusal);
+    await setVersioning("Enabled");
+  }
+  assert.equal(await readText(root, Bucket, Key), "new");
+  await setVersioning("Suspended");
+  await root.s3.deleteObject({ Bucket, Key });
+  await setVersioning("Enabled");
+  await submit(page, "Delete permanently");
+  assert.equal((await root.s3.listObjectVersions({ Bucket })).DeleteMarkers, undefined);
+});

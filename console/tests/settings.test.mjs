@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { checkPage, fleet, journey, MARKUP, press, see, setUp, signIn, submit, until } from "./support/console.mjs";
 import { accountWithUndoLog, markTime } from "./support/objects.mjs";
-import { allow, change, enter, openForm, rejected, typed, untilDenied } from "./support/settings.mjs";
+import { allow, change, enter, openForm, rejected, typed } from "./support/settings.mjs";
 
 const [ON, OFF] = [{ Status: "Enabled" }, { Status: "Disabled" }];
 const Tag = { Key: "class", Value: "temporary" };
@@ -74,7 +74,7 @@ journey("lifecycle rules are described and keep the fields that the form lacks",
   await checkPage(page, "settings-lifecycle");
   await change(page, `Edit ${MARKUP}`, { "Days after writing": "60" }, "Save rule");
   await change(page, "Edit tagged", { Prefix: "tmp/" }, "Save rule");
-  await change(page, "Edit cleanup", {}, "Save rule");
+  await change(page, "Edit cleanup", typed(Bucket), "Save rule");
   rules[0].Expiration.Days = 60;
   rules[1].Filter = { And: { Prefix: "tmp/", Tags: [Tag] } };
 
@@ -104,7 +104,7 @@ journey("a setting is not saved after a concurrent change or a failed read", asy
   const Statement = { Sid: "NoReading", Effect: "Deny", Action: "s3:GetLifecycleConfiguration", Resource: "*" };
   const PolicyDocument = JSON.stringify({ Version: "2012-10-17", Statement });
   await root.iam.putUserPolicy({ UserName: "editor", PolicyName: "limits", PolicyDocument });
-  await untilDenied(() => user.s3.getBucketLifecycleConfiguration({ Bucket }));
+  await root.catchUp();
   await rejected(page, "Save rule", "Access denied");
   await page.reload();
   await see(page, "statement NoReading of policy limits");

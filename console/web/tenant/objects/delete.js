@@ -1,8 +1,8 @@
 // The dialogs that delete a file or one of its versions.
 
-import { s3 } from "../../lib/aws.js";
+import { s3, s3Xml } from "../../lib/aws.js";
 import { h } from "../../lib/dom.js";
-import { hasCode } from "../../lib/errors.js";
+import { hasCode, unlessAbsent } from "../../lib/errors.js";
 import { bytes, dateTime } from "../../lib/format.js";
 import { formDialog } from "../../ui/dialog.js";
 import { facts } from "../../ui/layout.js";
@@ -46,6 +46,7 @@ export function deleteVersion(entry, onDeleted) {
   const { key, version, modified, size, isMarker, isCurrent } = entry;
   async function onSubmit() {
     // An upload can reuse the version ID "null", but no other.
+    if (version === "null" && isMarker) await requireMarker(entry);
     const headers = version === "null" && !isMarker ? { "if-match": entry.etag } : undefined;
     await s3({ ...locate(entry), method: "DELETE", headers }).catch(explain);
     toast(isMarker ? "Removed the delete marker." : "Deleted the version.");
@@ -57,6 +58,19 @@ export function deleteVersion(entry, onDeleted) {
     facts({ Version: h("code", {}, version), Created: dateTime(modified), Size: !isMarker && bytes(size) }),
     notice("warn", "This cannot be undone.", isCurrent && " The previous version, if any, becomes the current one."),
   );
+}
+
+/**
+ * S3 cannot remove a marker conditionally. While versioning is enabled, no upload can take over its version ID.
+ * @param {import("./read.js").Version} entry
+ */
+async function requireMarker(entry) {
+  const versioning = await s3Xml({ bucket: entry.bucket, query: { versioning: "" } });
+  if (versioning.text("Status") !== "Enabled") {
+    throw new Error("Enable versioning first. While it is suspended, this could delete a file that was just uploaded.");
+  }
+  const file = await unlessAbsent(s3({ ...locate(entry), method: "HEAD" }), "Http405");
+  if (file) throw new Error("A file has replaced this delete marker. Reload the page to see it.");
 }
 
 /** @param {unknown} error */

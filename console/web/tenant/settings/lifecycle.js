@@ -159,7 +159,7 @@ function ruleForm(bucket, rule) {
     if (oldKept.value && !oldDays.value) return "Enter after how many days the other old versions are deleted.";
     return !expiration.value() && !oldDays.value && !uploadDays.value && "Choose what the rule deletes.";
   }
-  const warning = "This rule deletes objects in the whole bucket, including those that exist already.";
+  const warning = "This rule deletes objects or old versions in the whole bucket, including those that exist already.";
   return { fields, value, missing, risk: () => expiresWholeBucket(value()) && { name: bucket, warning } };
 }
 
@@ -168,7 +168,7 @@ function ruleForm(bucket, rule) {
  * @param {Xml} rule
  */
 function expiresWholeBucket(rule) {
-  const { days, date } = actionsOf(rule);
+  const { days, date, oldDays } = actionsOf(rule);
   const filter = filterOf(rule);
-  return isEnabled(rule) && Boolean(days || date) && !filter.text("Prefix") && !filter.find("Tag");
+  return isEnabled(rule) && Boolean(days || date || oldDays) && !filter.text("Prefix") && !filter.find("Tag");
 }
