@@ -131,8 +131,7 @@ journey("a deletion that fails halfway reports its completed steps", async (page
   assert.equal((await keys()).length, 1);
 
   await limitAdmin(deny("KeepPolicies", "iam:DeleteUserPolicy"));
-  const probe = () => admin.iam.deleteUserPolicy({ UserName, PolicyName: "absent" });
-  await untilDenied(probe);
+  await root.catchUp();
   await rejected(page, "Delete user", "statement KeepPolicies");
   await see(dialog, `Completed: delete key ${user.accessKeyId}. Failed: delete policy access. Not attempted: delete`);
   assert.deepEqual(await keys(), []);
@@ -140,7 +139,7 @@ journey("a deletion that fails halfway reports its completed steps", async (page
   await press(page, "Cancel");
   await see(page, "No access keys");
   await limitAdmin();
-  await until("the permission", () => probe().catch((error) => error.name === GONE.name));
+  await root.catchUp();
   await change(page, "Delete user", typed(UserName), "Delete user");
   await assert.rejects(root.iam.getUser({ UserName }), GONE);
 });

@@ -18,10 +18,9 @@ journey("usage needs a permission and the denial says which", async (page) => {
   ]) {
     const PolicyDocument = JSON.stringify({ Statement: { Effect: "Allow", Action, Resource: "*" } });
     await root.iam.putUserPolicy({ UserName: "analyst", PolicyName: "usage", PolicyDocument });
-    await until("the policy to take effect", async () => {
-      await page.reload();
-      return (await page.getByText(/no statement allows it|^No storage used/).innerText()).includes(expected);
-    });
+    await root.catchUp();
+    await page.reload();
+    await see(page, expected);
     await see(page, "Rate limits");
   }
 });

@@ -120,6 +120,16 @@ class Identity {
     }
   }
 
+  /** Makes every node of the account's cell apply the changes so far. Nodes check sessions against their own copy. */
+  async catchUp() {
+    const { cell } = await this.fleet.json("account", "show", this.id);
+    for (const node of [1, 2, 3]) {
+      const { addresses } = JSON.parse(await readFile(`${this.fleet.data}/run/${cell}-${node}.json`, "utf8"));
+      const direct = new Identity({ s3Url: `http://${addresses.s3}` }, this.id, this.accessKeyId, this.secretAccessKey);
+      await direct.s3.listBuckets({});
+    }
+  }
+
   /** Creates a bucket with the given keys and bodies. */
   async bucket(Bucket, objects = {}) {
     await this.s3.createBucket({ Bucket });
@@ -136,6 +146,7 @@ class Identity {
     const PolicyDocument = JSON.stringify({ Version: "2012-10-17", Statement });
     if (Statement.length > 0) await this.iam.putUserPolicy({ UserName, PolicyName: "access", PolicyDocument });
     const { AccessKey } = await this.iam.createAccessKey({ UserName });
+    await this.catchUp();
     return new Identity(this.fleet, this.id, AccessKey.AccessKeyId, AccessKey.SecretAccessKey);
   }
 }

@@ -261,7 +261,7 @@ def test_sign_in_sessions_share_links_and_role_discovery(fleet):
         old[bucket] = owner.s3.put_object(Bucket=bucket, Key=KEY, Body=b"old")["VersionId"]
         for key in (KEY, NEIGHBOUR):
             owner.s3.put_object(Bucket=bucket, Key=key, Body=b"new")
-    brief = {bucket: share(near, root(near), Bucket=bucket, DurationSeconds=60) for bucket in old}
+    brief = {bucket: share(near, root(near), Bucket=bucket, DurationSeconds=60) for bucket in ("far", "near")}
     sign_in_sessions_stand_in_for_their_key(near)
     for keys in (root(near), user(near, "sharer", allow()), assume(near.sts, role(near))):
         for bucket, version in old.items():
@@ -275,8 +275,8 @@ def test_sign_in_sessions_share_links_and_role_discovery(fleet):
 
     # The router now caches a voucher for longer than the link lasts.
     follow(near, brief["far"], "far")
-    wait("the links to expire", lambda: time.time() > expiry(brief["far"]) + 2)
-    assert [follow(near, link, bucket) for bucket, link in brief.items()] == ["ExpiredToken"] * 2
+    wait("the later link to expire", lambda: follow(near, brief["near"]) == "ExpiredToken")
+    assert follow(near, brief["far"], "far") == "ExpiredToken"
 
     session = sign_in(near, root(near))
     link = share(near, session)
