@@ -6,7 +6,7 @@ use crate::origin::Origin;
 use bulkhead_model::Network;
 use bulkhead_service::config::Validate;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, de::Error as _};
+use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
 
 /// The web console. Disabled if omitted.
@@ -50,6 +50,16 @@ pub struct ProviderConfig {
     /// Scopes to request.
     #[serde(default = "default_scopes")]
     pub scopes: Vec<String>,
+    /// Offer this provider only for `tenant` or only for `operator` sign-in. If omitted, it is offered for both.
+    pub only: Option<Area>,
+}
+
+/// The part of the console that a user signs in to.
+#[derive(Debug, Clone, Copy, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Area {
+    Tenant,
+    Operator,
 }
 
 fn default_scopes() -> Vec<String> {

@@ -43,8 +43,10 @@ async function enter(page, fields) {
 const enterKey = (page, key) =>
   enter(page, { "Access key ID": key.accessKeyId, "Secret access key": key.secretAccessKey });
 
-async function singleSignOn(page, user) {
-  await press(page, `Continue with ${provider.name}`);
+async function singleSignOn(page, user, suffix = "") {
+  // Playwright refuses the click if the page also offers the other area's provider.
+  await see(page, `Continue with ${provider.name}${suffix}`);
+  await page.getByRole("button", { name: "Continue with" }).click();
   await provider.logIn(page, user);
 }
 
@@ -137,9 +139,9 @@ async function upload(page, name) {
 
 journey("an operator needs a mapped group and is named in the audit log", async (page) => {
   await page.goto("/#/operator/audit");
-  await singleSignOn(page, "analyst");
+  await singleSignOn(page, "analyst", " for operators");
   await see(page, 'the claim "groups" contains ["analysts"]');
-  await singleSignOn(page, "engineer");
+  await singleSignOn(page, "engineer", " for operators");
   await see(page, "Role: operator");
   await page.waitForURL("/#/operator/audit");
 

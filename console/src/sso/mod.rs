@@ -4,7 +4,13 @@
 
 mod provider;
 
-use crate::{StartError, config::ProviderConfig, error::Failure, limits, read_body, slots::Slots};
+use crate::{
+    StartError,
+    config::{Area, ProviderConfig},
+    error::Failure,
+    limits, read_body,
+    slots::Slots,
+};
 use axum::{
     Json,
     response::{IntoResponse as _, Response},
@@ -28,6 +34,8 @@ pub struct Summary<'a> {
     name: &'a str,
     issuer: &'a str,
     client_id: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    only: &'a Option<Area>,
 }
 
 /// The values that a client needs to start the code flow.
@@ -49,7 +57,9 @@ impl Providers {
 
     pub fn summaries(&self) -> Vec<Summary<'_>> {
         let configs = self.providers.iter().map(|provider| &provider.config);
-        configs.map(|ProviderConfig { name, issuer, client_id, .. }| Summary { name, issuer, client_id }).collect()
+        configs
+            .map(|ProviderConfig { name, issuer, client_id, only, .. }| Summary { name, issuer, client_id, only })
+            .collect()
     }
 
     pub async fn describe(&self, encoded_name: &str) -> Result<Response, Failure> {

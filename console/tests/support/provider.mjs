@@ -12,6 +12,8 @@ import { require } from "./packages.mjs";
 const LOGIN_PAGE = `<!doctype html><title>Log in</title>
 <form method="post"><label>User name <input name="user"></label><button>Log in</button></form>`;
 
+const OPERATORS = "bulkhead-operators";
+
 export class Provider {
   name = "Example SSO";
   clientId = "bulkhead";
@@ -21,9 +23,15 @@ export class Provider {
   /** Starts the provider, and restarts the router and the control plane with it. `on-call` gets the role `operator`. */
   async start(fleet) {
     await this.#listen();
-    const client = `issuer = "${this.issuer}"\nclient_id = "${this.clientId}"\n`;
-    await appendFile(`${fleet.data}/router.console.toml`, `\n[[console.providers]]\nname = "${this.name}"\n${client}`);
-    await appendFile(`${fleet.data}/control-plane.toml`, `\n[sso]\n${client}roles = { on-call = "operator" }\n`);
+    const client = (id) => `issuer = "${this.issuer}"\nclient_id = "${id}"\n`;
+    const entry = (name, only, id) => `\n[[console.providers]]\nname = "${name}"\nonly = "${only}"\n${client(id)}`;
+    const entries =
+      entry(this.name, "tenant", this.clientId) + entry(`${this.name} for operators`, "operator", OPERATORS);
+    await appendFile(`${fleet.data}/router.console.toml`, entries);
+    await appendFile(
+      `${fleet.data}/control-plane.toml`,
+      `\n[sso]\n${client(OPERATORS)}roles = { on-call = "operator" }\n`,
+    );
     for (const name of ["control-plane-1", "router-1"]) {
       await fleet.run("node", "stop", name);
       await fleet.run("node", "start", name);
@@ -80,7 +88,7 @@ export class Provider {
     const claims = (sub) => ({ sub, email: `${sub}@example.org`, email_verified: true, groups: this.users[sub] });
     const expiring = ["AccessToken", "AuthorizationCode", "Grant", "IdToken", "Interaction", "RefreshToken", "Session"];
     return {
-      clients: [client],
+      clients: [client, { ...client, client_id: OPERATORS }],
       jwks: { keys: [privateKey.export({ format: "jwk" })] },
       cookies: { keys: [randomUUID()] },
       claims: { openid: ["sub"], email: ["email", "email_verified"], profile: ["groups"] },

@@ -1,6 +1,6 @@
 // The first step of signing in: single sign-on, an access key or an operator token.
 
-import { config } from "../lib/config.js";
+import { config, providersFor } from "../lib/config.js";
 import { h } from "../lib/dom.js";
 import { AREAS, saveSession, session } from "../lib/session.js";
 import { button } from "../ui/buttons.js";
@@ -29,7 +29,7 @@ const ONE_WORD = { pattern: "\\s*[!-~]+\\s*", title: "ASCII characters without s
  * @param {{message?: import("../lib/dom.js").Child, forceLogin?: boolean}} [options]
  */
 export function signInForms(destination, { message, forceLogin = false } = {}) {
-  const hasProviders = config.providers.length > 0;
+  const hasProviders = providersFor(destination.area).length > 0;
   const direct = destination.area === "tenant" ? keyForm(destination) : tokenForm(destination);
   if (hasProviders) direct.querySelector(".primary")?.classList.remove("primary");
   const element = step(
@@ -98,7 +98,7 @@ function providerForm(destination, forceLogin) {
     if (!element.reportValidity()) return;
     await startAttempt(name, { ...destination, account: account.value.trim() || undefined }, forceLogin);
   }
-  const [first, ...others] = config.providers.map(({ name }) => name);
+  const [first, ...others] = providersFor(destination.area).map(({ name }) => name);
   const actions = others.map((name) => button(`Continue with ${name}`, () => start(name), { kind: "primary" }));
   const options = { submit: `Continue with ${first}`, onSubmit: () => start(first), actions };
   const element = form(options, destination.area === "tenant" && field("Account ID", account));

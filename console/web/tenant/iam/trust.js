@@ -1,6 +1,6 @@
 // Ready-made statements for the trust policies of roles.
 
-import { config } from "../../lib/config.js";
+import { providersFor } from "../../lib/config.js";
 import { unlessAbsent } from "../../lib/errors.js";
 import { requireSession } from "../../lib/session.js";
 import { field, input } from "../../ui/forms.js";
@@ -18,7 +18,7 @@ export function trustTemplates() {
   const { account } = requireSession("tenant");
   const user = resourceField("User", iamChoices("Users"));
   return [
-    ...config.providers.map((provider) => singleSignOn(account, provider)),
+    ...providersFor("tenant").map((provider) => singleSignOn(account, provider)),
     {
       label: "One user",
       fields: user.element,

@@ -64,7 +64,8 @@ impl Login {
             eprintln!("Warning: {} does not use TLS. Others on the network can read your credentials.", self.console);
         }
         let console = Console::new(self.console.clone(), self.ca_bundle.as_deref())?;
-        let provider = choose("provider", self.provider.as_deref(), &provider::names(&console).await?)?;
+        let area = if self.account.is_some() { "tenant" } else { "operator" };
+        let provider = choose("provider", self.provider.as_deref(), &provider::names(&console, area).await?)?;
         let tokens = provider::sign_in(&env, &console, &provider, &self).await?;
         match self.account {
             Some(account) => tenant::log_in(&store, &console, (account, self.role.as_deref()), provider, tokens).await,

@@ -41,8 +41,8 @@ impl Tokens {
     }
 }
 
-/// The names of the console's identity providers. There is at least one.
-pub async fn names(console: &Console) -> Result<Vec<String>, CliError> {
+/// The names of the console's identity providers for `area`, which is `tenant` or `operator`. There is at least one.
+pub async fn names(console: &Console, area: &str) -> Result<Vec<String>, CliError> {
     #[derive(Deserialize)]
     struct Config {
         providers: Vec<Named>,
@@ -50,12 +50,16 @@ pub async fn names(console: &Console) -> Result<Vec<String>, CliError> {
     #[derive(Deserialize)]
     struct Named {
         name: String,
+        only: Option<String>,
     }
     let config = console.get::<Config>("/api/config").await;
-    let config = config.map_err(|error| console.failure("read the console's configuration", &error))?;
+    let mut config = config.map_err(|error| console.failure("read the console's configuration", &error))?;
+    config.providers.retain(|provider| provider.only.as_ref().is_none_or(|only| only == area));
     if config.providers.is_empty() {
         let url = &console.address.url;
-        return Err(CliError::Refused(format!("{url} has no identity provider; ask an operator to configure one")));
+        return Err(CliError::Refused(format!(
+            "{url} has no identity provider for {area}s; ask an operator to configure one"
+        )));
     }
     Ok(config.providers.into_iter().map(|provider| provider.name).collect())
 }
