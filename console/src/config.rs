@@ -30,7 +30,7 @@ pub struct ConsoleConfig {
     #[schemars(with = "Vec<String>")]
     pub(crate) operator_networks: Vec<Network>,
     /// OpenID Connect providers to offer on the sign-in page. Each has a `name`, an `issuer` and a `client_id`, and
-    /// optionally a `client_secret_file` and `scopes` (default: openid, profile and email).
+    /// optionally `only`, `client_secret_file` and `scopes` (default: openid, profile and email).
     #[serde(default)]
     pub(crate) providers: Vec<ProviderConfig>,
 }
