@@ -9,6 +9,7 @@ use std::{
 };
 
 const WEB: &str = "web";
+const STYLES: &str = "web/styles/all.css";
 /// Operators must be able to read the runbooks without access to the internet.
 const RUNBOOKS: &str = "../docs/operators/runbooks.md";
 
@@ -21,7 +22,7 @@ fn main() -> io::Result<()> {
     files.sort();
     let mut rows = String::new();
     for (index, file) in files.iter().enumerate() {
-        let content = fs::read(file)?;
+        let content = if file == Path::new(STYLES) { inline_imports(file)? } else { fs::read(file)? };
         let mut gzip = GzEncoder::new(Vec::new(), Compression::best());
         gzip.write_all(&content)?;
         fs::write(out.join(format!("{index}.gz")), gzip.finish()?)?;
@@ -36,6 +37,17 @@ fn main() -> io::Result<()> {
         rows += &format!("Asset {{ path: {path:?}, etag: {etag:?}, plain: {plain}, gzip: {gzip} }},\n");
     }
     fs::write(out.join("assets.rs"), format!("&[\n{rows}]\n"))
+}
+
+fn inline_imports(file: &Path) -> io::Result<Vec<u8>> {
+    let mut styles = Vec::new();
+    for line in fs::read_to_string(file)?.lines() {
+        match line.strip_prefix("@import \"").and_then(|rest| rest.strip_suffix("\";")) {
+            Some(name) => styles.extend(fs::read(file.with_file_name(name))?),
+            None => writeln!(styles, "{line}")?,
+        }
+    }
+    Ok(styles)
 }
 
 fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {

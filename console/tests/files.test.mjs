@@ -177,18 +177,18 @@ journey("a large folder is listed, searched and deleted in bounded steps", async
   const limits = [];
   page.on("request", (request) => queryOf(request)["list-type"] && limits.push(queryOf(request)["max-keys"]));
   await signIn(page, root, "buckets/large?prefix=runs/");
-  await seeRows(page, range(0, 100));
-  assert.deepEqual(limits, ["100"]);
+  await seeRows(page, range(0, 50));
+  assert.deepEqual(limits, ["50"]);
   await page.getByLabel("Select all on this page").check();
-  await see(page, "100 selected");
+  await see(page, "50 selected");
   await press(page, "Next");
-  await seeRows(page, range(100, 200));
+  await seeRows(page, range(50, 100));
   assert.equal(await page.getByText("selected").count(), 0);
 
   await search(page, "Contains", "OUT");
-  await see(page, "Checked the first 100 objects");
+  await see(page, "Checked the first 50 objects");
   await press(page, "Next");
-  await see(page, "Checked the first 200 objects, up to 00199/out");
+  await see(page, "Checked the first 100 objects, up to 00099/out");
   await search(page, "Contains", "0049/");
   await see(page, "Checked the first 10,000 objects, up to 09999/out");
   await seeRows(page, ["00049/out"]);

@@ -126,7 +126,7 @@ journey("a long folder is compared page by page and its restore can be stopped",
   const root = await accountWithUndoLog();
   const Bucket = "many";
   // JavaScript and S3 sort the last two keys in opposite orders.
-  const deleted = [...Array.from({ length: 99 }, (_, i) => `file-${i}`), "folder/a", "\uff21"];
+  const deleted = [...Array.from({ length: 49 }, (_, i) => `file-${i}`), "folder/a", "\uff21"];
   await root.bucket(Bucket, Object.fromEntries([...deleted, "\u{1f600}"].map((key) => [key, "old"])));
   const at = await markTime();
   await root.s3.deleteObjects({ Bucket, Delete: { Objects: deleted.map((Key) => ({ Key })) } });
@@ -138,11 +138,11 @@ journey("a long folder is compared page by page and its restore can be stopped",
   const held = [];
   await page.route("**/api/s3", (route, request) => (request.method() === "PUT" ? held.push(route) : route.fallback()));
   await press(page, "Restore this folder");
-  await press(page, "Restore 101 files");
+  await press(page, "Restore 51 files");
   await until("the first copies", () => held.length === 4);
   await press(page, "Stop");
   for (const route of held) await route.continue();
-  await see(page, "Restored 4 of 101 files. Stopped with 97 remaining.");
+  await see(page, "Restored 4 of 51 files. Stopped with 47 remaining.");
   assert.equal((await root.s3.listObjectsV2({ Bucket })).KeyCount, 5);
 
   const stops = await page.evaluate(async (week) => {

@@ -89,8 +89,7 @@ export function load(render) {
     const content = await render(reload).catch((error) => (isAbort(error) ? loading() : errorBox(error, reload)));
     if (turn === latest) update(element, content);
   }
-  void reload();
-  return Object.assign(element, { reload });
+  return Object.assign(element, { reload, loaded: reload() });
 }
 
 /**

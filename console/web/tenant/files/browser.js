@@ -5,14 +5,10 @@ import { fill, h } from "../../lib/dom.js";
 import { hasCode } from "../../lib/errors.js";
 import { href, navigate } from "../../lib/navigation.js";
 import { button, iconButton } from "../../ui/buttons.js";
-import { formDialog } from "../../ui/dialog.js";
 import { field, input, select } from "../../ui/forms.js";
 import { card, links } from "../../ui/layout.js";
 import { bucketPage, folderLinks } from "../bucket-page.js";
 import { dropZone, uploadButtons } from "../uploads/pickers.js";
-import { queue } from "../uploads/queue.js";
-import { unfinishedUploads } from "../uploads/unfinished.js";
-import { downloadZip } from "./download.js";
 import { fileList } from "./file-list.js";
 import { folderOf } from "./names.js";
 
@@ -21,13 +17,23 @@ import { folderOf } from "./names.js";
 const TYPING_DELAY_MS = 250;
 const RELOAD_DELAY_MS = 1000;
 
+const deferred = () => import("./deferred.js");
+
 /** @param {import("../../lib/navigation.js").Route} route */
 export default function browser({ params: { bucket }, query, signal }) {
   const prefix = query.get("prefix") ?? "";
   const place = { bucket, folder: folderOf(prefix), signal };
   const actions = [button("New folder", () => newFolder(place), { icon: "plus" }), uploadButtons(place)];
-  const files = folderCard(place, query.get("contains") ?? prefix.slice(place.folder.length), query.has("contains"));
-  return bucketPage({ bucket, tab: "Files", prefix, actions }, unfinishedUploads(place), files, dropZone(place));
+  const { element, painted } = folderCard(
+    place,
+    query.get("contains") ?? prefix.slice(place.folder.length),
+    query.has("contains"),
+  );
+  const unfinished = h("div", { class: "slot" });
+  void painted
+    .then(deferred)
+    .then(({ unfinishedUploads }) => signal.aborted || fill(unfinished, unfinishedUploads(place)));
+  return bucketPage({ bucket, tab: "Files", prefix, actions }, unfinished, element, dropZone(place));
 }
 
 /**
@@ -48,39 +54,45 @@ function folderCard(place, initialText, initiallyContains) {
     search.abort();
     search = new AbortController();
     const view = { ...place, text: box.value, contains: mode.value === "Contains" };
-    const { content, actions, reload } = fileList({ ...view, signal: AbortSignal.any([signal, search.signal]) });
-    fill(results, content);
-    fill(selected, actions);
-    return reload;
+    const list = fileList({ ...view, signal: AbortSignal.any([signal, search.signal]) });
+    fill(results, list.content);
+    fill(selected, list.actions);
+    return list;
   }
   function applySearch() {
     if (signal.aborted) return;
     const query = mode.value === "Contains" ? { prefix: folder, contains: box.value } : { prefix: folder + box.value };
     history.replaceState(null, "", href(["buckets", bucket], query));
-    reload = show();
+    reload = show().reload;
   }
   box.oninput = mode.onchange = () => {
     clearTimeout(timer);
     timer = setTimeout(applySearch, TYPING_DELAY_MS);
   };
-  let reload = show();
-  reloadAfterUploads(place, () => reload());
+  let { reload, painted } = show();
+  void reloadAfterUploads(place, painted, () => reload());
 
   const tools = [
     iconButton("refresh", "Refresh", () => reload()),
-    iconButton("download", "Download this folder as a zip", () => downloadZip({ bucket, prefix: folder })),
+    iconButton("download", "Download this folder as a zip", async () =>
+      (await deferred()).downloadZip({ bucket, prefix: folder }),
+    ),
   ];
   const path = links("crumbs", "Folder path", folderLinks(bucket, folder));
   const controls = h("div", { class: "file-search" }, mode, box, tools);
-  return card({}, h("div", { class: "file-toolbar" }, path, selected, controls), results);
+  return { element: card({}, h("div", { class: "file-toolbar" }, path, selected, controls), results), painted };
 }
 
 /**
  * Runs one reload at a time, however fast the uploads finish.
  * @param {Place} place
+ * @param {Promise<unknown>} painted
  * @param {() => Promise<void>} reload
  */
-function reloadAfterUploads({ bucket, folder, signal }, reload) {
+async function reloadAfterUploads({ bucket, folder, signal }, painted, reload) {
+  const listedAt = performance.now();
+  const { queue } = await painted.then(deferred);
+  if (signal.aborted) return;
   let isOutdated = false;
   let timer = 0;
   async function catchUp() {
@@ -93,10 +105,12 @@ function reloadAfterUploads({ bucket, folder, signal }, reload) {
     isOutdated = true;
     timer ||= setTimeout(catchUp, RELOAD_DELAY_MS / 4);
   }, signal);
+  if (queue.lastStoredAt >= listedAt) timer = setTimeout(catchUp);
 }
 
 /** @param {Place} place */
-function newFolder({ bucket, folder }) {
+async function newFolder({ bucket, folder }) {
+  const { formDialog } = await deferred();
   const name = input({ required: true });
   async function onSubmit() {
     const segments = name.value.trim().replace(/\/$/, "").split("/");

@@ -8,16 +8,14 @@ import { button, iconButton } from "../../ui/buttons.js";
 import { timeAgo } from "../../ui/layout.js";
 import { empty } from "../../ui/states.js";
 import { pagedTable } from "../../ui/table.js";
-import { confirmDeletion } from "./delete-dialogs.js";
-import { downloadObject, downloadZip } from "./download.js";
 import { listFolder } from "./listing.js";
-import { restricted } from "./location.js";
 import { displayName, nameCell } from "./names.js";
-import { scan } from "./search.js";
 import { RowSelection } from "./selection.js";
 
 /** @import { Entry } from "./listing.js" */
 /** @typedef {{bucket: string, folder: string, text: string, contains: boolean, signal: AbortSignal}} View */
+
+const deferred = () => import("./deferred.js");
 
 /**
  * Returns the list, and the actions for its selected rows.
@@ -28,8 +26,8 @@ export function fileList(view) {
   const status = h("p", { class: "muted", role: "status", hidden: !(text && contains) });
   const placeholder = h("div", { class: "slot" });
   const actions = h("div", { class: "row selection-actions" });
-  /** @type {(entries: Entry[]) => void} */
-  const remove = (entries) => confirmDeletion(view, entries, table.reload);
+  /** @type {(entries: Entry[]) => Promise<void>} */
+  const remove = async (entries) => (await deferred()).confirmDeletion(view, entries, table.reload);
   const removeSelected = button("Delete", () => remove(selection.entries), { icon: "trash", kind: "danger" });
   const selection = new RowSelection(({ length }) => {
     fill(actions, length > 0 && [h("strong", {}, `${length} selected`), removeSelected]);
@@ -44,7 +42,10 @@ export function fileList(view) {
     const signal = AbortSignal.any([view.signal, request.signal]);
     try {
       const page = await (text && contains
-        ? scan({ bucket, prefix: folder, signal }, { text, cursor, report: (progress) => fill(status, progress) })
+        ? (await deferred()).scan(
+            { bucket, prefix: folder, signal },
+            { text, cursor, report: (progress) => fill(status, progress) },
+          )
         : listFolder({ bucket, prefix: folder + text, signal }, cursor));
       selection.setRows(page.rows);
       fill(placeholder, emptyState(view));
@@ -55,6 +56,7 @@ export function fileList(view) {
       fill(status);
       if (!isDenied(error) || cursor) throw error;
       const path = `${bucket}/${folder}`;
+      const { restricted } = await deferred();
       fill(placeholder, restricted({ title: "You cannot list this location", denial: error, path }));
       return { rows: [] };
     }
@@ -65,7 +67,8 @@ export function fileList(view) {
     columns: columns(view, selection, remove),
     empty: placeholder,
   });
-  return { content: [status, table], actions, reload: table.reload };
+  const painted = table.loaded.then(() => new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve))));
+  return { content: [status, table], actions, reload: table.reload, painted };
 }
 
 /** @param {View} view */
@@ -93,8 +96,12 @@ function columns({ bucket, folder }, selection, remove) {
   function actions(entry) {
     const name = displayName(entry.key, folder);
     const download = entry.isFolder
-      ? iconButton("download", `Download ${name} as a zip`, () => downloadZip({ bucket, prefix: entry.key }))
-      : iconButton("download", `Download ${name}`, () => downloadObject({ bucket, key: entry.key }));
+      ? iconButton("download", `Download ${name} as a zip`, async () =>
+          (await deferred()).downloadZip({ bucket, prefix: entry.key }),
+        )
+      : iconButton("download", `Download ${name}`, async () =>
+          (await deferred()).downloadObject({ bucket, key: entry.key }),
+        );
     return [download, iconButton("trash", `Delete ${name}`, () => remove([entry]))];
   }
   return [

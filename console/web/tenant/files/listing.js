@@ -6,7 +6,7 @@ import { s3Xml } from "../../lib/aws.js";
 /** @typedef {{bucket: string, prefix: string, signal?: AbortSignal}} Place */
 /** @typedef {{rows: Entry[], next?: string}} Page */
 
-export const ROWS_PER_PAGE = 100;
+export const ROWS_PER_PAGE = 50;
 const EMPTY_PAGES_MAX = 10;
 
 /**

@@ -3,11 +3,18 @@
 import { h } from "../../lib/dom.js";
 import { button } from "../../ui/buttons.js";
 import { empty, showError } from "../../ui/states.js";
-import { checkFileCount, queue } from "./queue.js";
-import "./tray.js";
 
 /** @import { Place } from "../files/browser.js" */
 /** @import { Source } from "./queue.js" */
+
+/**
+ * @param {string} bucket
+ * @param {Source[]} sources
+ */
+async function enqueue(bucket, sources) {
+  const [{ queue }] = await Promise.all([import("./queue.js"), import("./tray.js")]);
+  queue.add(bucket, sources);
+}
 
 /**
  * Resolves to an empty list if the user closes the dialog.
@@ -23,9 +30,9 @@ export async function chooseFiles(options) {
 /** @param {Place} place */
 export function uploadButtons({ bucket, folder }) {
   /** @param {File[]} files */
-  function add(files) {
+  async function add(files) {
     const sources = files.map((file) => ({ key: folder + (file.webkitRelativePath || file.name), file }));
-    if (sources.length > 0) queue.add(bucket, sources);
+    if (sources.length > 0) await enqueue(bucket, sources);
   }
   return [
     button("Upload folder", () => chooseFiles({ webkitdirectory: true }).then(add), { icon: "folder" }),
@@ -49,7 +56,7 @@ export function dropZone({ bucket, folder, signal }) {
     overlay.hidden = isBlocked || event.type === "drop";
     if (event.type !== "drop") return;
     readDrop(event.dataTransfer, folder)
-      .then((sources) => queue.add(bucket, sources))
+      .then((sources) => enqueue(bucket, sources))
       .catch(showError);
   }
   addEventListener("dragover", onDrag, { signal });
@@ -81,6 +88,7 @@ async function readDrop(transfer, folder) {
  * @param {Source[]} sources
  */
 async function collect(entry, key, sources) {
+  const { checkFileCount } = await import("./queue.js");
   checkFileCount(sources.length);
   /** @type {<T>(call: (resolve: (value: T) => void, reject: ErrorCallback) => void) => Promise<T>} */
   const read = (call) =>

@@ -36,6 +36,8 @@ class Queue {
   };
   /** @type {"user" | "network" | undefined} */
   pausedBy;
+  /** When the last upload finished, by `performance.now()`. */
+  lastStoredAt = 0;
   #owner = "";
   /** @type {Set<Upload>} Running uploads that the user has cancelled. */
   #cancelling = new Set();
@@ -174,6 +176,7 @@ class Queue {
   #move(upload, state, error) {
     const isListed = this.uploads[upload.state].delete(upload);
     if (!isListed) return;
+    if (state === "stored") this.lastStoredAt = performance.now();
     // An interrupted upload continues before new ones start.
     const goesFirst = upload.state === "running" && state === "waiting";
     this.uploads[state] = goesFirst ? new Set([upload, ...this.uploads[state]]) : this.uploads[state].add(upload);
