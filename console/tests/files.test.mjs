@@ -228,6 +228,7 @@ journey("files are managed with the keyboard alone", async (page) => {
   await signIn(page, root);
   await activate("link", "keyboard");
   await activate("button", "New folder");
+  await page.getByRole("dialog").waitFor();
   await page.keyboard.type("notes\n");
   await see(page, "This folder is empty");
   const [chooser] = await Promise.all([page.waitForEvent("filechooser"), activate("button", "Upload files")]);
@@ -235,6 +236,7 @@ journey("files are managed with the keyboard alone", async (page) => {
   await activate("button", "Close uploads");
   await activate("checkbox", "Select todo.txt", "Space");
   await activate("button", "Delete");
+  await page.getByRole("dialog").waitFor();
   await activate("button", "Delete");
   await see(page, "Deleted 1 object.");
   assert.deepEqual(await keysOf(root, "keyboard"), ["notes/"]);
