@@ -48,7 +48,7 @@ test-clients: needs ## run the tests with boto3, aws-cli, Terraform and other cl
 	@.ci/needs clients
 	@.ci/no-skips .ci/test clients
 
-test-console: build ## test the web console in Chromium; part of test-clients (TESTS=queues SCREENSHOTS=/tmp/pictures)
+test-console: build ## test the web console in Chromium; part of test-clients (TESTS=queues SCREENSHOTS=DIR)
 	@.ci/needs clients
 	@.ci/no-skips console/tests/run $(BIN) $(TESTS)
 
