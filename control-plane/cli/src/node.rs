@@ -8,6 +8,7 @@ use bulkhead_control_plane::{
     config::Config,
     limits::POLL_PAUSE,
     provision::{
+        endpoint_file,
         hosts::home::Home,
         local::{
             process::{End, Processes, Started, log_tail},
@@ -97,7 +98,10 @@ pub struct Shown {
 impl From<RunFile> for Shown {
     fn from(run: RunFile) -> Self {
         let (alive, pid) = (run.is_alive(), run.instance.as_ref().map(|instance| instance.pid));
-        let RunFile { name, role, cell, az, node, instance: _, argv, addresses, log, held, stopped: _ } = run;
+        let RunFile { name, role, cell, az, node, instance: _, argv, mut addresses, log, held, stopped: _ } = run;
+        if let (Role::Cell, Some(config)) = (role, argv.last()) {
+            addresses.extend(endpoint_file::listeners(config.as_ref()));
+        }
         Self { name, role, cell, az, node, pid, alive, held, addresses, argv, log }
     }
 }

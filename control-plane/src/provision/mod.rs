@@ -7,6 +7,7 @@
 pub mod blueprints;
 pub mod builds;
 pub mod certifications;
+pub mod endpoint_file;
 pub mod hosts;
 pub mod local;
 pub mod nodes;

@@ -108,8 +108,8 @@ impl ListedProcess {
     /// # Errors
     /// When the process has no such listener, or its configuration cannot be read.
     pub fn listener(&self, name: &str) -> anyhow::Result<Listener> {
-        // Tenants have no certificates: the router's S3 and console listeners never use mutual TLS.
-        let is_public = self.role == Role::Router && matches!(name, "s3" | "console");
+        // Tenants have no certificates: the listeners that serve them never use mutual TLS.
+        let is_public = matches!((self.role, name), (Role::Router, "s3" | "console") | (Role::Cell, "endpoint"));
         let tls = if is_public { None } else { self.tls()? };
         Ok(Listener { address: self.address(name)?, tls })
     }

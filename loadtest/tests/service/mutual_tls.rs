@@ -81,7 +81,8 @@ async fn refuses_strangers(process: &ListedProcess, name: &str, scratch: &Path) 
     let what = format!("{} of {}", name, process.name);
     ensure!(is_heard(&ours).await, "{what} does not serve the fleet itself");
     if ours.tls.is_none() {
-        ensure!(process.role == Role::Router && matches!(name, "s3" | "console"), "{what} is plain");
+        let is_public = matches!((process.role, name), (Role::Router, "s3" | "console") | (Role::Cell, "endpoint"));
+        ensure!(is_public, "{what} is plain");
         return Ok(0);
     }
     let files = process.tls_files()?.context("it has an identity")?;

@@ -8,7 +8,10 @@ use bulkhead_control_plane::{
     authority,
     provision::{
         hosts::home::tls_files,
-        local::files::{private_dir, replace},
+        local::{
+            endpoints,
+            files::{private_dir, replace},
+        },
     },
 };
 use bulkhead_service::{
@@ -75,7 +78,9 @@ pub fn make_for_clients(layout: &Layout, clock: &Clock) -> Result<(), CliError> 
     if for_clients(&layout.data).is_some() {
         return Ok(());
     }
-    let hosts = ["localhost".to_owned(), "*.localhost".to_owned(), layout.host.to_string()];
+    let mut hosts = vec!["localhost".to_owned(), "*.localhost".to_owned(), layout.host.to_string()];
+    // The CA's key is discarded, so the certificate must also cover the endpoints of future nodes.
+    hosts.extend((1..=u8::MAX).map(|offset| endpoints::address(offset.into()).to_string()));
     let ca = authority::found(DEV_CERTIFICATE_DAYS, clock)?;
     let identity = authority::issue(&ca.key, "Bulkhead S3", &hosts, DEV_CERTIFICATE_DAYS, clock)?;
     let file = |name: &str| layout.data.join("tls").join(name);

@@ -8,8 +8,12 @@ use bulkhead_control_plane::{
     bootstrap::BootstrapMode,
     limits::RESTORE_DAYS,
     provision::{
-        ProvisionError,
-        local::files::{private_dir, replace, to_toml, write_once},
+        ProvisionError, endpoint_file,
+        local::{
+            endpoints::{self, LocalEndpoints},
+            files::{node_dir, private_dir, replace, to_toml, write_once},
+            process::Processes,
+        },
     },
     secrets,
 };
@@ -196,7 +200,30 @@ pub fn write(layout: &Layout, blueprints: Option<&Path>, choice: Choice, rng: &R
     let console = Console { listen, plain_http: !listen.ip().is_loopback(), operator_networks: [own] };
     // After a rollback, an older router would reject this table in its main configuration file.
     replace(&layout.file("router.console.toml"), &to_toml(&ConsoleFile { console }))?;
+    write_endpoints(layout, choice)?;
     replace(&layout.file("router.toml"), &to_toml(&router))
+}
+
+/// Configures the cell endpoints of existing and future nodes.
+fn write_endpoints(layout: &Layout, choice: Choice) -> Result<(), ProvisionError> {
+    let shared = LocalEndpoints {
+        router_port: layout.port,
+        website_domains: WEBSITE_DOMAINS.map(String::from).into(),
+        certificate: certificates::for_clients(&layout.data).map(|made| made.files),
+    };
+    // Clients on other machines or in other network namespaces could not reach the loopback addresses.
+    let is_reachable = !choice.public && layout.host.is_loopback() && layout.node_hosts.is_empty();
+    let cells = layout.file("cells");
+    endpoint_file::write(&cells, is_reachable.then(|| to_toml(&shared)).as_deref())?;
+    for run in Processes::new(layout.file("run")).list()? {
+        let (Some(cell), Some(s3)) = (&run.cell, run.addresses.get("s3")) else { continue };
+        let config = node_dir(&cells, cell, run.node).join("config.toml");
+        // A node whose directory was lost must not keep the rest of the fleet from starting.
+        if config.is_file() {
+            endpoints::configure(&cells, &config, *s3)?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether the previous `dev up` waived certification.

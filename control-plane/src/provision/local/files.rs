@@ -2,7 +2,7 @@
 //!
 //! Secrets are generated once, readable by their owner only, and never overwritten. The other files are rewritten as a whole.
 
-use super::LocalConfig;
+use super::{LocalConfig, endpoints};
 use crate::{provision::ProvisionError, secrets};
 use bulkhead_model::{CellId, NodeId, Timestamp, api::control_plane::CellNode};
 use bulkhead_service::{durable, env::Rng, tls::TlsConfig};
@@ -112,7 +112,9 @@ pub(super) fn write_cell(
             telemetry: Telemetry { otlp_endpoint: config.otlp_endpoint.as_deref() },
             tls: surroundings.tls.as_ref(),
         });
-        replace(&dir.join("config.toml"), &text)?;
+        let file = dir.join("config.toml");
+        replace(&file, &text)?;
+        endpoints::configure(&config.dir, &file, node.s3)?;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
+pub mod endpoints;
 pub mod files;
 pub mod plan;
 pub mod process;
