@@ -3,6 +3,7 @@
 pub mod audit;
 pub mod cell;
 pub mod control_plane;
+pub mod endpoint;
 pub mod error;
 pub mod faults;
 pub mod health;

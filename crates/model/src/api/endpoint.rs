@@ -1,0 +1,67 @@
+//! Cell endpoints: the status that a node reports, and the call with which it checks where accounts are routed.
+
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
+use crate::{AccountId, CellId, Epoch, NodeId, RoutingTable, routing::NodeRoute};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, net::SocketAddr};
+
+/// Returns an [`EndpointStatus`] on a node's internal S3 listener (machine token) and admin listener (admin token).
+pub const STATUS_PATH: &str = "/_bulkhead/endpoint";
+/// Takes a [`RouteLookup`] on the control plane and on a router's admin listener.
+pub const LOOKUP_PATH: &str = "/v1/routing/lookup";
+
+/// The state of one node's public listeners.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct EndpointStatus {
+    pub cell: CellId,
+    pub node: NodeId,
+    /// The advertised address for plain HTTP. Absent if the node is not listening.
+    pub http: Option<SocketAddr>,
+    /// The advertised address for HTTPS.
+    pub https: Option<SocketAddr>,
+    /// Whether plain HTTP requests are redirected to HTTPS.
+    #[serde(default)]
+    pub redirects: bool,
+    /// Whether clients should be directed to this node.
+    pub ready: bool,
+    /// Why a configured endpoint is not listening.
+    #[serde(default)]
+    pub problem: Option<String>,
+}
+
+/// Asks whether accounts are routed to a cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RouteLookup {
+    pub cell: CellId,
+    pub accounts: Vec<AccountId>,
+}
+
+/// The result of a [`RouteLookup`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CellRoutes {
+    /// The version of the routing table.
+    pub version: u64,
+    /// False if the table comes from a router that has lost contact with the control plane.
+    pub is_current: bool,
+    /// The requested accounts that are not routed to the cell, with their epochs if they are routed to another.
+    pub elsewhere: BTreeMap<AccountId, Option<Epoch>>,
+    /// The nodes of the cell.
+    pub nodes: Vec<NodeRoute>,
+    /// The admin addresses of the routers that have reported recently. Only the control plane lists them.
+    pub routers: Vec<SocketAddr>,
+}
+
+impl RouteLookup {
+    /// Looks the accounts up in `table`.
+    pub fn run(&self, table: &RoutingTable, is_current: bool) -> CellRoutes {
+        let homes = self.accounts.iter().map(|account| (*account, table.accounts.get(account)));
+        let elsewhere = homes
+            .filter(|(_, home)| home.as_ref().is_none_or(|home| home.cell != self.cell))
+            .map(|(account, home)| (account, home.map(|home| home.epoch)))
+            .collect();
+        let nodes = table.cells.get(&self.cell).cloned().unwrap_or_default();
+        CellRoutes { version: table.version, is_current, elsewhere, nodes, routers: Vec::new() }
+    }
+}
