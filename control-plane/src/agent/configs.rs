@@ -51,6 +51,12 @@ impl Configs<'_> {
         SocketAddr::new(self.identity.address, port)
     }
 
+    /// Listeners for clients use all addresses, so that they also serve a virtual one.
+    pub(super) fn any(&self, port: u16) -> SocketAddr {
+        let any: IpAddr = if self.identity.address.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() };
+        SocketAddr::new(any, port)
+    }
+
     fn apis(&self) -> Vec<SocketAddr> {
         self.orders.control_plane.iter().map(|address| SocketAddr::new(*address, ports::API)).collect()
     }
@@ -98,9 +104,7 @@ impl Configs<'_> {
 
     #[expect(clippy::disallowed_methods, reason = "toml! unwraps inside")]
     pub fn router(&self) -> Result<Service, HostError> {
-        // On all addresses, so that it serves a virtual one too.
-        let any: IpAddr = if self.identity.address.is_ipv4() { [0_u8; 4].into() } else { [0_u8; 16].into() };
-        let (s3, admin) = (SocketAddr::new(any, ports::S3), self.own(ports::ROUTER_ADMIN));
+        let (s3, admin) = (self.any(ports::S3), self.own(ports::ROUTER_ADMIN));
         let config = toml! {
             data = (self.file(ROUTER))
             s3 = (s3.to_string())
@@ -176,8 +180,7 @@ impl Configs<'_> {
     ) -> Result<Service, HostError> {
         config.insert("tls".into(), Value::try_from(self.home.tls()).expect("it has string keys"));
         let file = self.overrides.join(format!("{kind}.toml"));
-        let overrides = home::text(&file)?.map(|text| text.parse::<Table>()).transpose();
-        let overrides = overrides.map_err(|why| HostError::Invalid { file: file.clone(), why: why.to_string() })?;
+        let overrides = read_table(&file)?;
         let is_overridden = overrides.is_some();
         overlay(&mut config, overrides.unwrap_or_default());
         let program = builds::dir(self.home, self.orders.build_of(&spec.name))?.join(format!("bulkhead-{kind}"));
@@ -188,12 +191,18 @@ impl Configs<'_> {
     }
 }
 
+/// Returns `None` if the file does not exist.
+pub(super) fn read_table(file: &Path) -> Result<Option<Table>, HostError> {
+    let table = home::text(file)?.map(|text| text.parse::<Table>()).transpose();
+    table.map_err(|why| HostError::Invalid { file: file.into(), why: why.to_string() })
+}
+
 fn texts(addresses: &[SocketAddr]) -> Vec<String> {
     addresses.iter().map(ToString::to_string).collect()
 }
 
 /// Tables are merged, and all other values replaced.
-fn overlay(below: &mut Table, above: Table) {
+pub(super) fn overlay(below: &mut Table, above: Table) {
     for (key, value) in above {
         match (below.get_mut(&key), value) {
             (Some(Value::Table(below)), Value::Table(above)) => overlay(below, above),

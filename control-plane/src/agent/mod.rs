@@ -11,6 +11,7 @@
 
 pub mod check;
 pub mod configs;
+mod endpoint;
 pub(crate) mod link;
 pub mod machine;
 pub mod program;

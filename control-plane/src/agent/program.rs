@@ -33,7 +33,8 @@ pub struct Arguments {
     /// The host's data directory.
     #[arg(long, default_value = home::DEFAULT)]
     data: PathBuf,
-    /// Directory containing configuration overrides: `router.toml`, `cell.toml` and `control-plane.toml`.
+    /// Directory containing configuration overrides: `router.toml`, `cell.toml`, `endpoint.toml` and
+    /// `control-plane.toml`.
     #[arg(long, default_value = "/etc/bulkhead/host.d")]
     overrides: PathBuf,
     /// Supervise only the server that this file configures, and upgrade it during rollouts. Used on machines created by Terraform. Builds are stored

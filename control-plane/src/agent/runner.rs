@@ -6,6 +6,7 @@
 
 use super::{
     configs::{Configs, Service},
+    endpoint::{self, DesiredEndpoint},
     machine,
 };
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
     directory::record::hosts::NodeRef,
     limits::hosts::{CONFIG_CHECK_TIMEOUT, LOG_BYTES_MAX},
     provision::{
-        builds,
+        builds, endpoint_file,
         hosts::{
             error::{HostError, at},
             home::{self, Home, Identity},
@@ -23,11 +24,11 @@ use crate::{
             files::{private_dir, replace, write_once},
             process::{End, Hold, Processes, log_tail},
             restarts::Restarts,
-            run_file::RunFile,
+            run_file::{Role, RunFile},
         },
     },
 };
-use bulkhead_service::Env;
+use bulkhead_service::{Env, build};
 use std::{
     collections::BTreeMap,
     fs,
@@ -43,8 +44,8 @@ pub struct Agent {
     overrides: PathBuf,
     processes: Processes,
     restarts: Restarts,
-    /// By the name of the process.
-    checked: BTreeMap<String, CheckedConfig>,
+    /// By the name of the process and the file of overrides.
+    checked: BTreeMap<(String, PathBuf), CheckedConfig>,
     version: u64,
     env: Env,
 }
@@ -55,6 +56,13 @@ struct CheckedConfig {
     config: String,
     /// The faults of the configuration, and when to look again: a file that was missing may be there then.
     faults: Option<(String, Instant)>,
+}
+
+/// A change to a node's endpoint file, which is applied when the node starts.
+struct EndpointChange {
+    /// `None` turns the endpoint off.
+    config: Option<String>,
+    needs_restart: bool,
 }
 
 /// The result of a pass.
@@ -130,7 +138,7 @@ impl Agent {
         for (name, service) in services {
             let may_restart = orders.duty == Duty::Restart || orders.builds.restarts.as_ref() == Some(&name);
             let result = match service {
-                Ok(service) => self.keep(&service, may_restart, pass).await,
+                Ok(service) => self.keep(&configs, &service, may_restart, pass).await,
                 Err(error) => Err(error),
             };
             match result {
@@ -160,7 +168,13 @@ impl Agent {
     }
 
     /// Starts a service that does not run, and restarts an outdated one if that is allowed.
-    async fn keep(&mut self, service: &Service, may_restart: bool, pass: &mut Pass) -> Result<(), HostError> {
+    async fn keep(
+        &mut self,
+        configs: &Configs<'_>,
+        service: &Service,
+        may_restart: bool,
+        pass: &mut Pass,
+    ) -> Result<(), HostError> {
         let (name, now) = (&service.spec.name, self.env.clock.now());
         let program = Path::new(&service.spec.argv[0]);
         if !program.exists() {
@@ -169,12 +183,21 @@ impl Agent {
                 why: "its build has not been downloaded yet".into(),
             });
         }
-        self.check(service).await?;
+        if let Some(file) = &service.overrides {
+            self.check(service, None, file).await?;
+        }
+        // A problem with the endpoint must not keep the node from starting.
+        let endpoint = self.endpoint_change(configs, service).await.unwrap_or_else(|error| {
+            pass.report.troubles.push(format!("{name}: the cell endpoint was not changed: {error}"));
+            None
+        });
         pass.admins.insert(name.clone(), service.admin);
         match self.processes.find(name)? {
             Some(run) if run.is_alive() => {
                 self.restarts.alive(name, now);
-                if run.argv == service.spec.argv && home::text(&service.config_file)?.as_ref() == Some(&service.config)
+                if run.argv == service.spec.argv
+                    && home::text(&service.config_file)?.as_ref() == Some(&service.config)
+                    && !endpoint.as_ref().is_some_and(|change| change.needs_restart)
                 {
                     return Ok(());
                 }
@@ -204,22 +227,55 @@ impl Agent {
             Some(_) | None => {}
         }
         replace(&service.config_file, &service.config)?;
+        if let Some(change) = endpoint {
+            endpoint_file::write(&service.config_file, change.config.as_deref())?;
+        }
         self.processes.start(&service.spec, Hold::Respect)?;
         tracing::info!(name, "started the process");
         Ok(())
     }
 
-    /// Has the program itself check a configuration with overrides.
-    async fn check(&mut self, service: &Service) -> Result<(), HostError> {
-        let Some(file) = &service.overrides else { return Ok(()) };
-        let (name, argv) = (&service.spec.name, &service.spec.argv);
+    /// Returns `None` if the service is not a node, or its endpoint file is up to date.
+    async fn endpoint_change(
+        &mut self,
+        configs: &Configs<'_>,
+        service: &Service,
+    ) -> Result<Option<EndpointChange>, HostError> {
+        if service.spec.role != Role::Cell {
+            return Ok(None);
+        }
+        let config = match configs.endpoint()? {
+            DesiredEndpoint::On(config) => Some(config),
+            DesiredEndpoint::Off => None,
+            DesiredEndpoint::Unchanged => return Ok(None),
+        };
+        let current = endpoint_file::read(&service.config_file)?;
+        if config == current {
+            return Ok(None);
+        }
+        let file = self.overrides.join(endpoint::OVERRIDES);
+        let is_overridden = file.try_exists().map_err(at(&file))?;
+        if is_overridden {
+            self.check(service, config.as_deref(), &file).await?;
+        }
+        // An upgrade adds the endpoint when the rollout restarts the node. A second restart would disturb the rollout.
+        let orders = configs.orders;
+        let is_upgrading = orders.builds.on_trial.is_some() || orders.build_of(&service.spec.name) != build::own();
+        Ok(Some(EndpointChange { config, needs_restart: current.is_some() || is_overridden || !is_upgrading }))
+    }
+
+    /// Has the program itself check a configuration with the overrides from `file`.
+    async fn check(&mut self, service: &Service, endpoint: Option<&str>, file: &Path) -> Result<(), HostError> {
+        let (key, argv) = ((service.spec.name.clone(), file.to_owned()), &service.spec.argv);
+        let config = [service.config.as_str(), endpoint.unwrap_or_default()].concat();
         let now = self.env.clock.now();
         let holds = |known: &CheckedConfig| {
             let is_recent = known.faults.as_ref().is_none_or(|(_, again)| now < *again);
-            known.program == argv[0] && known.config == service.config && is_recent
+            known.program == argv[0] && known.config == config && is_recent
         };
-        if !self.checked.get(name).is_some_and(holds) {
-            let proposed = service.config_file.with_extension("proposed");
+        if !self.checked.get(&key).is_some_and(holds) {
+            let proposed = service.config_file.with_extension("proposed.toml");
+            endpoint_file::write(&proposed, endpoint)?;
             replace(&proposed, &service.config)?;
             let mut command = tokio::process::Command::new(&argv[0]);
             command.arg("--config").arg(&proposed).arg("--check").stdin(Stdio::null()).kill_on_drop(true);
@@ -228,11 +284,10 @@ impl Agent {
             let faults = String::from_utf8_lossy(&said.stderr);
             let faults = faults.lines().skip(1).map(str::trim).collect::<Vec<_>>().join("; ");
             let faults = (!said.status.success()).then_some((faults, now + CONFIG_CHECK_TIMEOUT));
-            let (program, config) = (argv[0].clone(), service.config.clone());
-            self.checked.insert(name.clone(), CheckedConfig { program, config, faults });
+            self.checked.insert(key.clone(), CheckedConfig { program: argv[0].clone(), config, faults });
         }
-        let faults = self.checked.get(name).and_then(|known| known.faults.clone());
-        faults.map_or(Ok(()), |(why, _)| Err(HostError::Invalid { file: file.clone(), why }))
+        let faults = self.checked.get(&key).and_then(|known| known.faults.clone());
+        faults.map_or(Ok(()), |(why, _)| Err(HostError::Invalid { file: file.into(), why }))
     }
 
     fn revive(&mut self, run: RunFile) -> Result<(), HostError> {
@@ -317,6 +372,7 @@ impl Agent {
     fn describe(&self, report: &mut Report) -> Result<(), HostError> {
         let outdated = std::mem::take(&mut report.processes);
         report.boot = machine::boot();
+        report.router_is_unrestricted = endpoint::router_is_unrestricted(&self.home);
         report.nodes = self.home.nodes()?;
         for run in self.processes.list()? {
             let is_outdated = outdated.iter().any(|process| process.name == run.name);

@@ -13,10 +13,18 @@ use bulkhead_model::Timestamp;
 use bulkhead_service::Env;
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
+/// With `--check`, rejects an endpoint file that has the key `colour`.
+const PROGRAM: &str = r#"#!/bin/sh
+[ "$3" = --check ] || exec sleep 600
+! grep -qs colour "${2%.toml}.endpoint.toml"
+"#;
+
 struct Host {
     agent: Agent,
     home: Home,
     builds: Builds,
+    router: bool,
+    routers_are_unrestricted: Option<bool>,
     _dir: tempfile::TempDir,
 }
 
@@ -27,7 +35,7 @@ impl Host {
         for build in ["builds/1", "builds/2"] {
             let program = home.file(build).join("bulkhead-cell");
             fs::create_dir_all(home.file(build)).expect("writable");
-            fs::write(&program, "#!/bin/sh\nexec sleep 600\n").expect("writable");
+            fs::write(&program, PROGRAM).expect("writable");
             fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("ours");
         }
         let (name, of) = ("h1".parse().expect("a label"), record(1));
@@ -40,9 +48,11 @@ impl Host {
             domains: Vec::new(),
         };
         Self {
-            agent: Agent::new(home.clone(), identity, home.file("none"), Env::system()),
+            agent: Agent::new(home.clone(), identity, home.file("host.d"), Env::system()),
             home,
             builds: Builds::default(),
+            router: false,
+            routers_are_unrestricted: None,
             _dir: dir,
         }
     }
@@ -57,7 +67,8 @@ impl Host {
             builds: self.builds.clone(),
             control_plane,
             control_plane_node: None,
-            router: false,
+            router: self.router,
+            routers_are_unrestricted: self.routers_are_unrestricted,
             nodes,
         };
         self.agent.pass(Some(&orders)).await.report
@@ -73,6 +84,18 @@ impl Host {
             }
         }
         panic!("the node does not start")
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        fs::create_dir_all(self.home.file("host.d")).expect("writable");
+        fs::write(self.home.file(file), text).expect("writable");
+    }
+
+    /// Gives the host a turn to restart, and returns the node's `[endpoint]` table.
+    async fn endpoint(&mut self) -> Option<toml::Value> {
+        self.order(Duty::Restart, "1", &[run()]).await;
+        let text = fs::read_to_string(self.home.file("nodes/c1-1/config.endpoint.toml")).ok()?;
+        text.parse::<toml::Table>().expect("valid").remove("endpoint")
     }
 
     fn pid(&self) -> Option<u32> {
@@ -138,5 +161,62 @@ async fn a_rollout_restarts_only_the_process_that_it_names_and_marks_its_build()
     host.order(Duty::Serve, "1", &[run()]).await;
     assert_ne!(host.pid(), Some(pid));
     assert_eq!(["1", "2"].map(|build| host.home.file(&format!("builds/{build}/on-trial")).exists()), [false, true]);
+    host.order(Duty::Leave, "", &[]).await;
+}
+
+#[tokio::test]
+async fn an_endpoint_is_never_more_exposed_than_the_router() {
+    let mut host = Host::new();
+    host.started().await;
+    host.router = true;
+    host.write("host.d/endpoint.toml", "");
+    assert_eq!(host.endpoint().await, None, "the router has not started yet");
+    host.write("router.toml", "s3 = '10.9.9.9:80'\ntrusted_proxies.proxy_protocol = ['10.0.0.9']");
+    let endpoint = host.endpoint().await.expect("on");
+    assert_eq!(endpoint["listen"], "10.9.9.9:9005".into());
+    assert_eq!(endpoint["trusted_proxies"]["proxy_protocol"][0], "10.0.0.9".into());
+
+    let acme = "s3 = '127.0.0.1:9000'\ns3_tls = { listen = '0.0.0.0:443', redirect = true, acme = {} }";
+    host.write("router.toml", acme);
+    let endpoint = host.endpoint().await.expect("on");
+    assert_eq!(endpoint["listen"], "127.0.0.1:9005".into());
+    assert_eq!(endpoint["advertise"], record(1).address.to_string().into());
+    assert_eq!(endpoint["tls"]["listen"], "0.0.0.0:9006".into());
+    assert_eq!(endpoint["tls"]["redirect"], true.into());
+    assert_eq!(endpoint["tls"]["certificates"][0]["key"].as_str(), host.home.file("router/acme.pem").to_str());
+    assert_eq!(host.order(Duty::Serve, "1", &[run()]).await.router_is_unrestricted, Some(false));
+
+    for unusable in ["s3 = '127.0.0.1:9000'", "s3 = '0.0.0.0:9000'\nconsole.listen = '0.0.0.0:9005'"] {
+        host.write("router.toml", unusable);
+        assert_eq!(host.endpoint().await, None, "{unusable}");
+    }
+    host.router = false;
+    for (reported, is_on) in [(None, false), (Some(true), true), (None, true), (Some(false), false)] {
+        host.routers_are_unrestricted = reported;
+        assert_eq!(host.endpoint().await.is_some(), is_on, "{reported:?}");
+    }
+    host.write("host.d/router.toml", acme);
+    assert_eq!(host.endpoint().await, None, "only routers receive the ACME certificate");
+    host.order(Duty::Leave, "", &[]).await;
+}
+
+#[tokio::test]
+async fn neither_an_upgrade_nor_an_invalid_endpoint_file_interrupts_a_node() {
+    let mut host = Host::new();
+    host.routers_are_unrestricted = Some(true);
+    host.write("host.d/endpoint.toml", "not TOML");
+    let pid = host.started().await;
+    for invalid in ["not TOML", "enabled = 'no'", "colour = 1"] {
+        host.write("host.d/endpoint.toml", invalid);
+        let report = host.order(Duty::Restart, "1", &[run()]).await;
+        assert!(host.pid() == Some(pid) && report.troubles[0].contains("endpoint.toml"), "{report:?}");
+    }
+    fs::remove_file(host.home.file("host.d/endpoint.toml")).expect("written");
+    assert_eq!((host.endpoint().await, host.pid()), (None, Some(pid)), "the node still runs an older build");
+    host.builds =
+        Builds { of: [("c1-1".into(), "2".into())].into(), restarts: Some("c1-1".into()), ..Builds::default() };
+    assert_eq!(host.endpoint().await.expect("on")["listen"], "0.0.0.0:9005".into());
+    host.write("host.d/endpoint.toml", "enabled = false");
+    assert_eq!(host.endpoint().await, None);
     host.order(Duty::Leave, "", &[]).await;
 }

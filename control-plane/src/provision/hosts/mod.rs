@@ -28,10 +28,12 @@ use bulkhead_model::HostName;
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
 use home::Home;
+use parking_lot::Mutex;
 use rules::Seen;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{net::SocketAddr, path::PathBuf};
+use tokio::time::Instant;
 use wire::Report;
 
 /// Instead of `[provision.local]`: the nodes of cells run on hosts (docs/operators/servers.md). `bulkhead-host` writes this.
@@ -62,12 +64,21 @@ pub struct Hosts {
     directory: Directory,
     blueprints: Blueprints,
     pub reports: Reports<HostName, Report>,
+    /// The cached value of [`wire::Orders::routers_are_unrestricted`], with its time.
+    unrestricted_routers: Mutex<Option<(Instant, Option<bool>)>>,
     clock: Clock,
 }
 
 impl Hosts {
     pub fn new(config: HostsConfig, directory: Directory, blueprints: Blueprints, clock: Clock) -> Self {
-        Self { config, directory, blueprints, reports: Reports::new(SILENT_AFTER, clock.clone()), clock }
+        Self {
+            config,
+            directory,
+            blueprints,
+            reports: Reports::new(SILENT_AFTER, clock.clone()),
+            unrestricted_routers: Mutex::default(),
+            clock,
+        }
     }
 
     /// All hosts with their reports.

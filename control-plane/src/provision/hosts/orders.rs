@@ -10,7 +10,7 @@ use crate::{
         read,
         record::hosts::{DesiredState, HostRecord, NodeRef, Turn},
     },
-    limits::hosts::CERTIFICATE_DAYS,
+    limits::hosts::{CERTIFICATE_DAYS, REPORT_INTERVAL},
     provision::{ProvisionError, local::files::to_toml, tokens::derive},
 };
 use bulkhead_model::{HostName, api::control_plane::CellState};
@@ -54,8 +54,26 @@ impl Hosts {
             control_plane: self.control_plane(),
             control_plane_node: host.control_plane,
             router: host.router,
+            routers_are_unrestricted: self.routers_are_unrestricted(view)?,
             nodes,
         })
+    }
+
+    /// One restricted router settles the question. Otherwise every router's host must have reported.
+    fn routers_are_unrestricted(&self, view: &dyn Reader) -> Result<Option<bool>, ProvisionError> {
+        // Every host asks twice a second, and the answer requires reading the records of all hosts.
+        let (mut cached, now) = (self.unrestricted_routers.lock(), self.clock.now());
+        if let Some((_, answer)) = cached.filter(|(at, _)| now < *at + REPORT_INTERVAL) {
+            return Ok(answer);
+        }
+        let routers = read::hosts::hosts(view)?.into_iter().filter(|(_, host)| host.router);
+        let reported: Vec<_> = routers.map(|(name, _)| self.reports.of(&name)?.router_is_unrestricted).collect();
+        let answer = match reported.contains(&Some(false)) {
+            true => Some(false),
+            false => reported.into_iter().reduce(Option::and).flatten(),
+        };
+        *cached = Some((now, answer));
+        Ok(answer)
     }
 
     /// The orders of a host that was removed.
@@ -68,6 +86,7 @@ impl Hosts {
             control_plane: self.control_plane(),
             control_plane_node: None,
             router: false,
+            routers_are_unrestricted: None,
             nodes: Vec::new(),
         }
     }

@@ -22,6 +22,9 @@ pub mod ports {
     pub const API: u16 = 9002;
     pub const PEER: u16 = 9003;
     pub const ENROLMENT: u16 = 9004;
+    /// The cell endpoint of the host's node, for plain HTTP and for HTTPS.
+    pub const ENDPOINT: u16 = 9005;
+    pub const ENDPOINT_TLS: u16 = 9006;
     /// S3, admin and peer of a cell's node. The second set is for a node that replaces one on the same host.
     pub const NODES: [[u16; 3]; 2] = [[9010, 9011, 9012], [9013, 9014, 9015]];
 }
@@ -144,6 +147,9 @@ pub struct Orders {
     /// The id of the control plane's node on this host.
     pub control_plane_node: Option<NodeId>,
     pub router: bool,
+    /// Whether all routers serve only plain HTTP, on all addresses. Absent if that is unknown.
+    #[serde(default)]
+    pub routers_are_unrestricted: Option<bool>,
     pub nodes: Vec<NodeOrder>,
 }
 
@@ -222,6 +228,8 @@ pub struct Report {
     /// The nodes whose data it has.
     pub nodes: Vec<NodeRef>,
     pub processes: Vec<ProcessReport>,
+    /// Whether the host's router serves only plain HTTP, on all addresses. Absent if that is unknown.
+    pub router_is_unrestricted: Option<bool>,
     /// The orders that the host cannot carry out, each with the reason.
     pub troubles: Vec<String>,
     /// When its certificate expires.

@@ -145,6 +145,7 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
         control_plane: control_plane.clone(),
         control_plane_node: Some(NodeId(1)),
         router: roles.router,
+        routers_are_unrestricted: None,
         nodes: Vec::new(),
     })?;
     replace(&home.file(SAVED), &to_toml(&plan.answers()))?;
@@ -227,10 +228,11 @@ fn next_steps(home: &Home, all: &[Host]) -> String {
         format!("bulkhead --data {}", home.dir.display())
     };
     format!(
-        "\nS3 is available at {}.\nBack up {} and {} to another machine. Without the first file, no object can be \
-         decrypted.\nNext: {sudo} account create --name NAME --email ADDRESS\n",
-        routers.collect::<Vec<_>>().join(", "),
+        "\nThe fleet is ready.\nBack up {} and {} to another machine. Without the first file, no object can be \
+         decrypted.\nNext: {sudo} account create --name NAME --email ADDRESS\nThat command prints an access key and \
+         the account's S3 endpoint. S3 is also available, with an extra hop, through the routers at {}.\n",
         fleet_key.display(),
-        ca_key.display()
+        ca_key.display(),
+        routers.collect::<Vec<_>>().join(", ")
     )
 }
