@@ -54,6 +54,7 @@ test-console: build ## test the web console in Chromium; part of test-clients (T
 
 test-package: build ## package this build, and test each installation method on a clean system; needs root
 	@.ci/needs clients
+	@deploy/package/train $(BIN) 0.05
 	@PACKAGE_PROFILE=dev deploy/package/build $(CARGO_TARGET_DIR)/package-dev
 	@.ci/no-skips deploy/package/test $(CARGO_TARGET_DIR)/package-dev --uncertified package archive source container units mistakes three
 
@@ -167,7 +168,7 @@ mutants: needs ## plant each bug of testing/mutants/list in a copy of the tree; 
 fuzz: needs ## fuzz every parser of external input, or only TARGET; needs cargo-fuzz (SECONDS=60 TARGET=policies)
 	@testing/fuzz/run $(SECONDS) $(TARGET)
 
-package: needs ## build the optimised Debian package and archive in target/package; 10 minutes or more
+package: needs ## build the optimised Debian package and archive in target/package; 30 minutes or more (PGO=0 halves that)
 	@deploy/package/build
 
 clean: ## remove build output; keep DATA
