@@ -1,4 +1,4 @@
-"""Turns the measurements of `all` into results.csv, chart.svg and two Markdown tables: report.py DIR"""
+"""Turns the measurements of `all` into results.csv, chart.svg and Markdown tables: report.py DIR"""
 
 import csv
 import json
@@ -7,8 +7,11 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-COLOURS = {"Bulkhead": "#0b5cad", "Garage": "#e69f00", "MinIO": "#cc79a7", "SeaweedFS": "#009e73"}
-PEERS = list(COLOURS)[1:]
+CELL, ROUTER, PREVIOUS = "Bulkhead", "Via a router", "Previous build"
+COLOURS = {CELL: "#0b5cad", ROUTER: "#56b4e9", "Garage": "#e69f00", "MinIO": "#cc79a7", "SeaweedFS": "#009e73"}
+PEERS = list(COLOURS)[2:]
+# The two sides of each comparison, by the prefix of its files.
+SIDES = {peer.lower(): (CELL, peer) for peer in PEERS} | {"router": (CELL, ROUTER), "previous": (ROUTER, PREVIOUS)}
 
 
 class Window(NamedTuple):
@@ -24,10 +27,10 @@ class Window(NamedTuple):
 def read(directory: Path) -> list[Window]:
     windows = [
         Window(case["case"], peer, system, round(one["per_second"], 2), one["p50_ms"], one["p99_ms"], sum(one["errors"].values()))
-        for peer in PEERS
-        for file in sorted(directory.glob(f"{peer.lower()}-*.json"))
+        for prefix, (own, peer) in SIDES.items()
+        for file in sorted(directory.glob(f"{prefix}-*.json"))
         for case in json.loads(file.read_text())
-        for side, system in (("a", "Bulkhead"), ("b", peer))
+        for side, system in (("a", own), ("b", peer))
         for one in case[side]
     ]
     return sorted(windows, key=lambda one: ["PUT", "GET", "HEAD"].index(one.case.split()[0]))
@@ -37,20 +40,30 @@ def rate(windows: list[Window], system: str) -> float:
     return median(one.per_second for one in windows if one.system == system)
 
 
+def ratio(windows: list[Window], system: str, peer: str) -> float:
+    """Compares only measurements that alternated with each other."""
+    paired = [one for one in windows if one.peer == peer]
+    return rate(paired, system) / rate(paired, peer) if rate(paired, peer) else float("inf")
+
+
+def systems(windows: list[Window]) -> list[str]:
+    return [system for system in COLOURS if any(one.system == system for one in windows)]
+
+
 def shown(value: float) -> str:
     return f"{value:,.{1 if value < 100 else 0}f}"
 
 
 def chart(cases: dict[str, list[Window]]) -> str:
     """Draws one panel of bars for each case, scaled to its fastest system."""
-    height = 45 + 125 * -(-len(cases) // 3)
+    height = 45 + 146 * -(-len(cases) // 3)
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 900 {height}" font-family="sans-serif" font-size="12">',
         '<rect width="100%" height="100%" fill="white"/><text x="15" y="24" font-size="15">Requests per second (higher is better)</text>',
     ]
     for number, (name, windows) in enumerate(cases.items()):
-        rates = {system: rate(windows, system) for system in COLOURS}
-        lines.append(f'<g transform="translate({15 + 295 * (number % 3)} {58 + 125 * (number // 3)})"><text font-weight="bold">{name}</text>')
+        rates = {system: rate(windows, system) for system in systems(windows)}
+        lines.append(f'<g transform="translate({15 + 295 * (number % 3)} {58 + 146 * (number // 3)})"><text font-weight="bold">{name}</text>')
         for row, (system, value) in enumerate(rates.items()):
             top, width = 10 + 21 * row, round(150 * value / max(rates.values()))
             bar = f'<rect x="75" y="{top}" width="{width}" height="16" fill="{COLOURS[system]}"/>'
@@ -68,13 +81,18 @@ def main(directory: Path) -> None:
         csv.writer(file, lineterminator="\n").writerows([Window._fields, *measured])
     (directory / "chart.svg").write_text(chart(cases))
 
-    print(f"| Requests per second | {' | '.join(COLOURS)} | Ratio to the best peer |\n|---|--:|--:|--:|--:|--:|")
+    columns = systems(measured)
+    print(f"| Requests per second | {' | '.join(columns)} | Ratio to the best peer |\n|---|{'--:|' * len(columns)}--:|")
     for name, windows in cases.items():
-        ratio = min(rate([one for one in windows if one.peer == peer], "Bulkhead") / rate(windows, peer) for peer in PEERS if rate(windows, peer))
-        print(f"| {name} | {' | '.join(shown(rate(windows, system)) for system in COLOURS)} | {ratio:.1f} |")
+        best = min((ratio(windows, CELL, peer) for peer in PEERS if peer in columns), default=float("nan"))
+        print(f"| {name} | {' | '.join(shown(rate(windows, system)) for system in columns)} | {best:.1f} |")
+    if any(one.system == PREVIOUS for one in measured):
+        print("\n| Via a router | Ratio to the previous build |\n|---|--:|")
+        for name, windows in cases.items():
+            print(f"| {name} | {ratio(windows, ROUTER, PREVIOUS):.2f} |")
     print("\n| Bulkhead's latency | p50 (ms) | p99 (ms) |\n|---|--:|--:|")
     for name, windows in cases.items():
-        own = [one for one in windows if one.system == "Bulkhead"]
+        own = [one for one in windows if one.system == columns[0]]
         print(f"| {name} | {median(one.p50_ms for one in own):.1f} | {median(one.p99_ms for one in own):.1f} |")
     print(f"\nFailed requests: {sum(one.errors for one in measured)}")
 
