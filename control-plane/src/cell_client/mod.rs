@@ -5,6 +5,7 @@
 mod accounts;
 pub mod damage;
 pub mod disks;
+mod endpoint_status;
 mod moves;
 mod recovery;
 

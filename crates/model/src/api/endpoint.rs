@@ -29,6 +29,9 @@ pub struct EndpointStatus {
     /// Why a configured endpoint is not listening.
     #[serde(default)]
     pub problem: Option<String>,
+    /// Why the node cannot reach any router. Reported only on the admin listener.
+    #[serde(default)]
+    pub relay_problem: Option<String>,
 }
 
 /// Asks whether accounts are routed to a cell.

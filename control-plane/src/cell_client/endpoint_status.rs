@@ -1,0 +1,31 @@
+//! Asks nodes about their cell endpoints.
+
+use super::{CellError, Cells};
+use bulkhead_model::{
+    CellId,
+    api::endpoint::{EndpointStatus, STATUS_PATH},
+};
+use http::{Method, StatusCode};
+use std::net::SocketAddr;
+
+impl Cells {
+    /// The status of one node's endpoint, or `None` if its build has no endpoints.
+    ///
+    /// # Errors
+    /// When the node does not respond.
+    pub async fn endpoint(&self, cell: &CellId, node: SocketAddr) -> Result<Option<EndpointStatus>, CellError> {
+        match self.on_node(cell, node, Method::GET, STATUS_PATH, None::<&()>).await {
+            Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+            status => status.map(Some),
+        }
+    }
+
+    /// The address at which a node's endpoint is ready to serve plain HTTP, if there is one.
+    ///
+    /// # Errors
+    /// When the node does not respond.
+    pub async fn plain_endpoint(&self, cell: &CellId, node: SocketAddr) -> Result<Option<SocketAddr>, CellError> {
+        let status = self.endpoint(cell, node).await?;
+        Ok(status.filter(|status| status.ready && !status.redirects).and_then(|status| status.http))
+    }
+}
