@@ -3,13 +3,18 @@
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::{
     RoutingTable,
-    api::control_plane::{Changes, DnsPage},
+    api::{
+        control_plane::{Changes, DnsPage},
+        endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup},
+    },
 };
 
 pub const DNS: Endpoint<(), DnsPage> =
     Endpoint::get("/v1/dns", "List the DNS names of accounts and their router addresses, up to 1,000 at a time.")
         .query(&[("after", "start the list after this account id")]);
 pub const TABLE: Endpoint<(), RoutingTable> = Endpoint::get("/v1/routing", "Get the whole routing table.").machines();
+pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> =
+    Endpoint::ask(LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.").machines();
 pub const CHANGES: Endpoint<(), Changes> =
     Endpoint::get("/v1/routing/changes", "Wait for changes to the routing table and return them.")
         .machines()

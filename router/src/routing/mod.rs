@@ -2,6 +2,7 @@
 
 mod durable;
 mod fleet;
+pub mod lookup;
 mod saved;
 mod sync;
 mod table;

@@ -13,10 +13,10 @@ use crate::{
     },
     http::{
         error::{Failure, Reply},
-        extract::Params,
+        extract::{self, Params},
         routes::Routes,
     },
-    limits::{JSON_TABLE_ENTRIES_MAX, ROUTING_JUMP_MAX},
+    limits::{JSON_TABLE_ENTRIES_MAX, PRESENCE_LOST, ROUTING_JUMP_MAX},
     routing::publisher::Publisher,
 };
 use axum::{
@@ -25,14 +25,24 @@ use axum::{
     extract::State,
     response::{IntoResponse as _, Response},
 };
-use bulkhead_model::{api::control_plane::Changes, routing::binary};
+use bulkhead_model::{
+    api::{
+        control_plane::{Changes, Process},
+        endpoint::{CellRoutes, RouteLookup},
+    },
+    routing::binary,
+};
 use bytes::Bytes;
 use http::{HeaderMap, header};
 use serde::Deserialize;
 use std::{convert::Infallible, sync::Arc};
 
 pub fn routes(routes: Routes) -> Routes {
-    routes.add(endpoints::DNS, dns::list).add(endpoints::TABLE, table).add(endpoints::CHANGES, changes)
+    routes
+        .add(endpoints::DNS, dns::list)
+        .add(endpoints::TABLE, table)
+        .add(endpoints::CHANGES, changes)
+        .add(endpoints::LOOKUP, look_up)
 }
 
 pub async fn table(
@@ -58,6 +68,23 @@ pub async fn table(
         )));
     }
     Ok(Json(table).into_response())
+}
+
+/// Called by cell endpoints, which have no routing table of their own.
+async fn look_up(
+    State(cx): State<Context>,
+    Extension(publisher): Extension<Arc<Publisher>>,
+    extract::Body(lookup): extract::Body<RouteLookup>,
+) -> Reply<CellRoutes> {
+    cx.relies_on_routing().await?;
+    publisher.begin_generation(&cx.directory).await?;
+    publisher.refresh(&cx.directory.view().await?)?;
+    let since = cx.env.clock.machine().minus(PRESENCE_LOST);
+    let routers = cx.expiries.heard().into_iter().filter_map(|(process, reported)| match process {
+        Process::Router { admin } => (reported >= since).then_some(admin),
+        Process::Node { .. } | Process::ControlPlane { .. } => None,
+    });
+    Ok(Json(CellRoutes { routers: routers.collect(), ..lookup.run(&publisher.table(), true) }))
 }
 
 #[derive(Deserialize)]

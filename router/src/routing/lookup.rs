@@ -1,0 +1,18 @@
+//! Tells cell endpoints which of their accounts are routed elsewhere, even while the control plane is down.
+
+use super::Table;
+use axum::{Json, middleware::from_fn_with_state, routing::post};
+use bulkhead_model::api::endpoint::{LOOKUP_PATH, RouteLookup};
+use bulkhead_service::auth::{self, Token};
+use std::sync::Arc;
+
+/// The route for the admin listener. Callers must present the machine token.
+pub fn routes(table: Arc<Table>, token: Token) -> axum::Router {
+    let look_up = async move |Json(lookup): Json<RouteLookup>| {
+        // Read first, because the flag is set only after the current table is in place.
+        let is_current = table.is_whole();
+        Json(lookup.run(&table.load(), is_current))
+    };
+    let tokens: Arc<[Token]> = Arc::new([token]);
+    axum::Router::new().route(LOOKUP_PATH, post(look_up)).route_layer(from_fn_with_state(tokens, auth::require))
+}
