@@ -36,6 +36,16 @@ pub fn accounts(
     Ok(held)
 }
 
+/// The ids of all accounts that [`accounts`] lists, in ascending order.
+pub fn account_ids(view: &dyn Reader) -> Result<Vec<AccountId>, StoreError> {
+    let mut ids = Vec::new();
+    each_account(view, None, |account, _| {
+        ids.push(account);
+        Ok(true)
+    })?;
+    Ok(ids)
+}
+
 /// The account that has this record, even if it is a copy.
 pub fn one(view: &dyn Reader, default: &Quota, account: AccountId, record: Account) -> Result<HeldAccount, StoreError> {
     let LimitsRecord { limits, version } = keys::accounts::limits(account).get(view)?.unwrap_or_default();

@@ -6,6 +6,7 @@ pub mod archive;
 mod chunks;
 pub mod dedup;
 pub mod encryption;
+pub mod endpoint;
 pub mod feeds;
 pub mod identity_providers;
 mod index;

@@ -45,10 +45,11 @@ mod web_identity;
 mod website;
 mod xml;
 
+pub use answer::ResponseBody;
 pub use protection::Protection;
 pub use vouchers::FleetKey;
 
-use answer::{Answer, NodeHeaders, ResponseBody};
+use answer::{Answer, NodeHeaders};
 use body::{Incoming, discard, is_discardable, read_document};
 use bulkhead_cell_index::{identity::KeyUse, seal::CellKey};
 use bulkhead_cell_limits::{QUERIES_READ_MAX, REGION_BYTES_KEPT_MAX, queue_requests::UNVERIFIED_BYTES_MAX};

@@ -37,7 +37,7 @@ const CRATES: [(&str, &[&str]); 28] = [
     ("cell/s3", &[SHARED, "cell-limits cell-index cell-admission cell-ops"]),
     ("cell/jobs", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops"]),
     ("cell/admin", &[SHARED, "cell-limits cell-index cell-chunks cell-admission cell-ops cell-jobs"]),
-    ("cell", &[SHARED, CELL]),
+    ("cell", &[SHARED, CELL, "router"]),
     ("control-plane", &["fuzzing model service replica moves s3-client oidc"]),
     ("control-plane/cli", &["fuzzing model service replica moves control-plane archive oidc"]),
     ("loadtest", &["model"]),

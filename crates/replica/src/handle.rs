@@ -246,6 +246,11 @@ impl Replica {
         status_of(&now, recovered, self.parts.served.is_wiped())
     }
 
+    /// Subscribes to the log position that local views include.
+    pub fn watch_applied(&self) -> watch::Receiver<u64> {
+        self.parts.store.watch_applied()
+    }
+
     /// Subscribes to the status.
     pub fn watch(&self) -> watch::Receiver<Status> {
         self.parts.status.clone()

@@ -20,6 +20,11 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    /// The configuration file, if the arguments ask only for a check.
+    pub fn file_to_check(&self) -> Option<&Path> {
+        self.config.as_deref().filter(|_| self.check)
+    }
+
     /// The configuration file to start with.
     ///
     /// # Errors
