@@ -14,6 +14,7 @@ import sys
 import time
 from pathlib import Path
 
+import endpoints
 import front
 from clients import BUCKET, Tenant, Writing
 from machines import Machine, cable_between, make_switches, sh, until
@@ -318,13 +319,16 @@ def three(fleet):
     fleet.say("three machines have booted")
     init(fleet, f"sudo bulkhead init --address {fleet.admin.address} --blueprint {blueprint}")
     use(fleet)
+    endpoints.without_routers(fleet)
     broken = fleet.all[2]
     broken.run("sudo bulkhead node stop c1-3")
     with Writing(fleet.tenant, fleet.client):
         fleet.admin.run("sudo bulkhead node replace c1-3")
     until("the old node's data are gone", lambda: os.listdir(broken.file(f"{HOME}/nodes")) == ["c1-4"])
     fleet.say(f"a node was replaced on its own host; {fleet.tenant.verify(fleet.client)} objects are right")
+    endpoints.all_serve(fleet)
     upgrade(fleet, "--no-new-cell")
+    endpoints.restricted(fleet)
 
 
 def main():
