@@ -12,7 +12,7 @@ use crate::provision::{
     },
     local::{files::to_toml, text},
 };
-use std::net::SocketAddr;
+use std::{net::SocketAddr, path::Path};
 use toml::{Table, Value};
 
 /// The operator's file in the directory of overrides.
@@ -78,7 +78,11 @@ impl Configs<'_> {
             let mut tls = select(s3_tls, &["redirect", "http2"]);
             tls.extend(listen_on(s3_tls.get("listen"), ports::ENDPOINT_TLS));
             let mut certificates = s3_tls.get("certificates").and_then(Value::as_array).cloned().unwrap_or_default();
-            if self.orders.router && s3_tls.contains_key("acme") {
+            if !self.orders.router {
+                // The files may have been copied only to the routers' hosts. The node reports any other error.
+                let is_missing = |file: &str| matches!(Path::new(file).try_exists(), Ok(false));
+                certificates.retain(|files| !files.get("key").and_then(Value::as_str).is_some_and(is_missing));
+            } else if s3_tls.contains_key("acme") {
                 let data =
                     router.get("data").and_then(Value::as_str).map_or_else(|| self.home.file(ROUTER), Into::into);
                 let files = ["certificate", "key"].map(|key| (key.into(), text(&data.join("acme.pem")).into()));

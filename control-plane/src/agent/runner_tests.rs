@@ -197,6 +197,8 @@ async fn an_endpoint_is_never_more_exposed_than_the_router() {
     }
     host.write("host.d/router.toml", acme);
     assert_eq!(host.endpoint().await, None, "only routers receive the ACME certificate");
+    host.write("host.d/router.toml", &acme.replace("acme = {}", "certificates = [{ key = '/missing' }]"));
+    assert_eq!(host.endpoint().await, None, "the certificate is not on this host");
     host.order(Duty::Leave, "", &[]).await;
 }
 
