@@ -283,6 +283,10 @@ impl From<OpError> for Error {
             }
             OpError::SlowDown(reason) => Self::from(Code::SlowDown).because(*reason).retry_after(1).not_executed(),
             // Without `not_executed`: the router's retries for one account would use up the retry budget of its neighbours.
+            OpError::Overloaded(reason @ Reason::AccountMoves) => {
+                let moving = HeaderName::from_static(headers::MOVING);
+                Self::from(Code::SlowDown).because(*reason).retry_after(1).with(moving, "1")
+            }
             OpError::Overloaded(reason) => Self::from(Code::SlowDown).because(*reason).retry_after(1),
             OpError::DiskFull => disk_full(),
             OpError::NotExecuted(_) => Self::from(Code::ServiceUnavailable).retry_after(1).not_executed(),

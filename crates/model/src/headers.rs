@@ -28,6 +28,9 @@ pub const SOURCE_PREFIX: &str = "x-bulkhead-source-";
 pub const EPOCH: &str = "x-bulkhead-epoch";
 /// Set by a cell on `421`: the cell does not serve the account under the epoch in the request. The value is the cell's epoch.
 pub const MOVED: &str = "x-bulkhead-moved";
+/// Set on `503` if the request was not executed because one of its accounts is moving, such as the signer's or the copy
+/// source's. Set by a cell, and by a router in answer to a relayed request.
+pub const MOVING: &str = "x-bulkhead-moving";
 /// Set by a cell on a response to a request it certainly did not execute (not the leader yet, draining, overloaded):
 /// the router may send the request to another node, even if it is a write.
 pub const NOT_EXECUTED: &str = "x-bulkhead-not-executed";
