@@ -165,8 +165,9 @@ pub async fn for_machines(
     if version == known || (cell.is_some() && read::is_on_hold(&view)?) {
         return Ok(Json(SettingsFor { version, rules: None }));
     }
-    let reader = if cell.is_some() { Reader::Cells } else { Reader::Routers };
-    let is_read = |name: &str| settings::known(name).is_some_and(|setting| setting.reader == reader);
+    // Nodes also get the routers' settings, which apply to their cell endpoints.
+    let is_read =
+        |name: &str| settings::known(name).is_some_and(|setting| cell.is_some() || setting.reader == Reader::Routers);
     let records = super::read::settings(&view)?.into_iter().filter(|(name, _)| is_read(name));
     let rule = |record: &SettingRecord| match &cell {
         Some(cell) => Rule { fleet: rules::of_cell(&record.said, record.rollout.as_ref(), cell), ..Rule::default() },

@@ -97,6 +97,8 @@ pub const METRICS_UPKEEP: Duration = Duration::from_secs(5);
 /// For one export of spans, and for the last one at shutdown.
 pub const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// One in this many polls fetches the settings even if their version is unchanged.
+pub const SETTINGS_FULL_POLL_EVERY: u64 = 30;
 /// How often settings are polled, and how long one poll may take.
 pub const SETTINGS_POLL: Duration = Duration::from_secs(2);
 pub const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ mod saved;
 use crate::{
     Env,
     client::{ClientError, Endpoints},
-    limits::{SETTINGS_POLL, SETTINGS_TIMEOUT},
+    limits::{SETTINGS_FULL_POLL_EVERY, SETTINGS_POLL, SETTINGS_TIMEOUT},
 };
 use arc_swap::ArcSwap;
 use bulkhead_model::{
@@ -21,7 +21,10 @@ use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 /// Why settings are refused.
@@ -55,6 +58,7 @@ struct Shared {
     dir: Option<PathBuf>,
     /// The kind of this process, and its cell.
     reader: Option<(Reader, Option<CellId>)>,
+    polls: AtomicU64,
     /// The published gauges: percentages by setting and variant.
     shown: Mutex<BTreeMap<(&'static str, String), u64>>,
 }
@@ -108,7 +112,10 @@ impl Live {
     async fn poll(&self, control_plane: &Endpoints) -> Result<bool, PollError> {
         let cell = self.0.reader.as_ref().and_then(|(_, cell)| cell.as_ref());
         let cell = cell.map(|cell| format!("&cell={cell}")).unwrap_or_default();
-        let path = format!("/v1/settings/for?known={}{cell}", self.version());
+        // After its upgrade, the control plane may send this process more settings under the same version.
+        let polls = self.0.polls.fetch_add(1, Ordering::Relaxed) + 1;
+        let known = if polls.is_multiple_of(SETTINGS_FULL_POLL_EVERY) { 0 } else { self.version() };
+        let path = format!("/v1/settings/for?known={known}{cell}");
         let answer: SettingsFor = control_plane.json(Method::GET, &path, None::<&()>, SETTINGS_TIMEOUT).await?;
         let Some(rules) = answer.rules else { return Ok(false) };
         Ok(self.take(Settings { version: answer.version, rules })?)

@@ -86,6 +86,22 @@ async fn a_process_holds_its_last_good_settings_on_disk_and_starts_with_them() {
     assert_eq!(Live::open(&below, None).number(&RETRY_PERCENT, None), 3, "nor saved");
 }
 
+#[tokio::test]
+async fn settings_that_are_added_under_the_same_version_arrive() {
+    let (env, live) = (Env::for_tests(1), Live::default());
+    live.take(Settings { version: 7, ..Settings::default() }).expect("valid");
+    let handler = async |uri: Uri| {
+        Json(SettingsFor { version: 7, rules: (uri.query() != Some("known=7")).then(|| retries(7, 3).rules) })
+    };
+    let routes = Router::new().route("/v1/settings/for", get(handler));
+    let running = serve(&env, ([127, 0, 0, 1], 0).into(), Options::new("test"), routes).await.expect("a free port");
+    let control_plane = Endpoints::new(Client::new(None, None), &[running.address]);
+    for _ in 0..crate::limits::SETTINGS_FULL_POLL_EVERY {
+        live.step(&control_plane, &env).await.expect("a response");
+    }
+    assert_eq!(live.number(&RETRY_PERCENT, None), 3);
+}
+
 #[test]
 fn what_was_saved_is_whole_or_the_one_before_it_and_its_format_is_frozen() {
     let dir = tempfile::tempdir().expect("a temporary directory");
