@@ -45,6 +45,8 @@ pub const SWITCH_WATCHED: Duration = Duration::from_secs(10);
 /// The load with known answers: rounds of four requests at each node in one pass, and the time after which no further round begins.
 pub const LOAD_ROUNDS_MAX: usize = 25;
 pub const LOAD_TIME: Duration = Duration::from_secs(1);
+/// A cell endpoint that does not respond within this time is considered unreachable from the control plane.
+pub const ENDPOINT_REACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The sizes of its objects, in turn: one lies in the index, one in the chunk store.
 pub const LOAD_OBJECT_BYTES: [usize; 2] = [1 << 10, 32 << 10];
 /// A cell that is closed for its build counts as headroom for this long, so that a rollout can begin before another cell is stamped.

@@ -7,7 +7,7 @@ use crate::{
     context::Context,
     limits::{
         PROBE_TIMEOUT,
-        rollouts::{LOAD_OBJECT_BYTES, LOAD_ROUNDS_MAX, LOAD_TIME},
+        rollouts::{ENDPOINT_REACH_TIMEOUT, LOAD_OBJECT_BYTES, LOAD_ROUNDS_MAX, LOAD_TIME},
     },
     provision::programs::{Group, Process},
     s3::Signer,
@@ -20,6 +20,7 @@ use bulkhead_model::{
 use bulkhead_service::{Env, client::Client};
 use futures::future::try_join_all;
 use http::{Method, StatusCode};
+use std::net::SocketAddr;
 
 /// The keys of a rollout's objects begin with this.
 const PREFIX: &str = "rollout-";
@@ -66,9 +67,16 @@ pub fn element<'a>(answer: &'a [u8], name: &'a str) -> impl Iterator<Item = &'a 
     tags.filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('>'))
 }
 
+/// Whether a request to a cell endpoint gets any response, even an error.
+pub async fn responds(client: &Client, signer: &Signer, address: SocketAddr, bucket: &str, env: &Env) -> bool {
+    let path = format!("/{bucket}");
+    let request = (Method::HEAD, path.as_str(), "");
+    signer.send(client, address, request, b"", env.clock.wall(), ENDPOINT_REACH_TIMEOUT).await.is_ok()
+}
+
 pub struct Load {
     client: Client,
-    /// For routers, which serve clients without the fleet's TLS.
+    /// For routers and cell endpoints, which serve clients without the fleet's TLS.
     plain: Client,
     signer: Signer,
     bucket: String,
@@ -76,17 +84,22 @@ pub struct Load {
 }
 
 impl Load {
+    /// Returns `None` if the cell's format is too old for synthetic requests.
+    ///
     /// # Errors
     /// When the cell does not give the key of its probes.
-    pub async fn new(cx: &Context, cell: &CellId) -> Result<Self, CellError> {
-        let signer = Signer::of_probes(cx.cells.probe_key(cell).await?.secret_access_key);
-        Ok(Self {
+    pub async fn new(cx: &Context, cell: &CellId) -> Result<Option<Self>, CellError> {
+        let signer = match cx.cells.probe_key(cell).await {
+            Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Ok(None),
+            key => Signer::of_probes(key?.secret_access_key),
+        };
+        Ok(Some(Self {
             client: cx.cells.s3_client(),
             plain: Client::new(None, None),
             signer,
             bucket: probe::bucket(cell),
             env: cx.env.clone(),
-        })
+        }))
     }
 
     /// Makes the requests of one pass, and returns a tally for each process.
@@ -96,13 +109,29 @@ impl Load {
     pub async fn run(&self, processes: &[&Process]) -> Result<Vec<Tally>, String> {
         let (until, mut tallies) = (self.env.clock.now() + LOAD_TIME, vec![Tally::default(); processes.len()]);
         for bytes in LOAD_OBJECT_BYTES.into_iter().cycle().take(LOAD_ROUNDS_MAX) {
-            let rounds = processes.iter().zip(&mut tallies).map(|(process, tally)| self.round(process, bytes, tally));
+            let rounds = processes.iter().zip(&mut tallies).filter_map(|(process, tally)| {
+                Some(self.round(&process.name, self.client_of(process), process.s3?, bytes, tally))
+            });
             try_join_all(rounds).await?;
             if self.env.clock.now() >= until {
                 break;
             }
         }
         Ok(tallies)
+    }
+
+    /// Sends one round to a node's cell endpoint. Returns `None` if the endpoint is unreachable.
+    ///
+    /// # Errors
+    /// As [`Self::run`].
+    pub async fn through_endpoint(&self, node: &Process, address: SocketAddr) -> Result<Option<Tally>, String> {
+        if !responds(&self.plain, &self.signer, address, &self.bucket, &self.env).await {
+            return Ok(None);
+        }
+        let (name, mut tally) = (format!("the endpoint of {}", node.name), Tally::default());
+        let [.., largest] = LOAD_OBJECT_BYTES;
+        self.round(&name, &self.plain, address, largest, &mut tally).await?;
+        Ok(Some(tally))
     }
 
     /// Deletes a page of the objects whose deletion has failed in earlier waves. The next wave takes what is left.
@@ -121,8 +150,15 @@ impl Load {
         }
     }
 
-    async fn round(&self, process: &Process, bytes: usize, tally: &mut Tally) -> Result<(), String> {
-        let (Some(to), clock) = (process.s3, &self.env.clock) else { return Ok(()) };
+    async fn round(
+        &self,
+        name: &str,
+        client: &Client,
+        to: SocketAddr,
+        bytes: usize,
+        tally: &mut Tally,
+    ) -> Result<(), String> {
+        let clock = &self.env.clock;
         // A new key each time: a deletion that timed out may still be executed.
         let key = format!("{PREFIX}{:032x}", self.env.rng.u128());
         let (object, mut is_written) = (TestObject::new(&self.bucket, &key, key.repeat(bytes / key.len() + 1)), false);
@@ -131,11 +167,11 @@ impl Load {
                 continue;
             }
             let (began, (request, body)) = (clock.now(), object.request(kind));
-            let answer = self.signer.send(self.client_of(process), to, request, body, clock.wall(), PROBE_TIMEOUT);
+            let answer = self.signer.send(client, to, request, body, clock.wall(), PROBE_TIMEOUT);
             let answer = match answer.await {
                 Ok(answer) if answer.status().is_success() => answer.into_body(),
                 Ok(answer) if answer.status() == StatusCode::NOT_FOUND && kind == Kind::Read => {
-                    return Err(format!("{} could not find an object that it had just written", process.name));
+                    return Err(format!("{name} could not find an object that it had just written"));
                 }
                 Ok(answer) if element(answer.body(), "Code").next() == Some("SlowDown") => continue,
                 Ok(_) | Err(_) => {
@@ -146,7 +182,7 @@ impl Load {
             tally.count(kind, clock.now() - began);
             is_written |= kind == Kind::Write;
             if !object.is_right(kind, &answer) {
-                return Err(format!("{} returned incorrect data for {}", process.name, kind.plural()));
+                return Err(format!("{name} returned incorrect data for {}", kind.plural()));
             }
         }
         Ok(())

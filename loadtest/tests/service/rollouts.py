@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -154,6 +155,17 @@ def bad_builds():
     assert "build-taken-back" in command("--json", "health", fails=None)
 
 
+def counts_requests(s3):
+    """The comparison includes the requests of this client, a third of which reach the new node."""
+
+    def counted():
+        found = until("the counts", lambda: re.search(r"of (\d+) requests failed with the new build", rollout()["progress"]))
+        return int(found[1])
+
+    before = counted()
+    until("the requests are counted", lambda: all(s3.list_buckets() for _ in range(100)) and counted() >= before + 200)
+
+
 def wrong_checksum(number):
     """A byte changes on the disk of the node with the new build."""
     with another_build(number) as programs:
@@ -164,6 +176,7 @@ def wrong_checksum(number):
     made = next(made for made in (account(group) for _ in cells()) if made["cell"] == cell)
     addresses = next(process["addresses"] for process in ask("node", "list") if process["name"] == node)
     s3 = client(made, endpoint_url=f"http://{addresses['s3']}")
+    counts_requests(client(made, endpoint_url=f"http://{addresses['endpoint']}"))
 
     def written():
         with urlopen(f"http://{addresses['admin']}/metrics") as metrics:

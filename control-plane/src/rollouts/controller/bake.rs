@@ -1,6 +1,7 @@
-//! Monitors one wave: collects request counts from the routers, sends synthetic requests if tenant traffic is too low,
-//! and compares the replicas.
+//! Monitors one wave: collects request counts from routers and cell endpoints, sends synthetic requests if tenant
+//! traffic is too low, and compares the replicas.
 
+use super::cell_endpoints;
 use crate::{
     cell_client::CellError,
     context::Context,
@@ -20,7 +21,7 @@ use bulkhead_model::{
 };
 use bulkhead_service::env::Clock;
 use futures::future::join_all;
-use http::{Method, StatusCode};
+use http::Method;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     net::SocketAddr,
@@ -35,7 +36,9 @@ pub struct Bake {
     of: (u64, usize),
     until: Instant,
     comparison: Comparison,
-    /// The tallies of each router at the last look.
+    /// The results of synthetic requests to cell endpoints.
+    endpoints: Comparison,
+    /// The tallies of each router and cell endpoint at the last look.
     counted: BTreeMap<SocketAddr, Tallies>,
     /// The damaged chunks of each node at the first look.
     damaged: BTreeMap<NodeId, u64>,
@@ -48,6 +51,7 @@ impl Bake {
             of: (rollout.operation, rollout.waves.len()),
             until: clock.now() + Duration::from_secs(rollout.pace.bake_seconds),
             comparison: Comparison::default(),
+            endpoints: Comparison::default(),
             counted: BTreeMap::new(),
             damaged: BTreeMap::new(),
             load: None,
@@ -82,18 +86,22 @@ impl Bake {
                 Verdict::Undecided(why) => unchecked = Some(why),
                 Verdict::Good(_) => {}
             }
-            let tenants = self.of_routers(cx, cell, processes).await;
+            let tenants = self.of_tenants(cx, cell, processes).await;
             self.add(
                 &rollout.build,
                 members.iter().filter_map(|process| Some((*process, tenants.get(&process.node)?))),
             );
         }
-        let verdict = match cell {
+        let mut verdict = match cell {
             Some(cell) => self.try_out(cx, rollout, &members, cell).await?,
             None => Verdict::Good("all nodes are ready".into()),
         };
         let left = self.until.saturating_duration_since(cx.env.clock.now());
         let unready = members.iter().find(|process| !process.is_ready);
+        if let (Verdict::Good(_), Group::Cell(cell), None) = (&verdict, &group, unready) {
+            let objection = cell_endpoints::check(cx, cell, &members, &rollout.build, &mut self.endpoints).await?;
+            verdict = objection.unwrap_or(verdict);
+        }
         Ok(match (verdict, unready.map(|process| format!("{} is not ready", process.name)).or(unchecked)) {
             (Verdict::Good(_), Some(why)) => Verdict::Undecided(why),
             (Verdict::Good(found), None) if !left.is_zero() => {
@@ -114,10 +122,7 @@ impl Bake {
             let load = match self.load.take() {
                 Some(load) => load,
                 None => {
-                    let load = match Load::new(cx, cell).await {
-                        Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => return Ok(self.without_load()),
-                        load => load?,
-                    };
+                    let Some(load) = Load::new(cx, cell).await? else { return Ok(self.without_load()) };
                     join_all(members.first().map(|process| load.clean_up(process))).await;
                     load
                 }
@@ -156,15 +161,17 @@ impl Bake {
         self.comparison.add(&new, &old, &followers);
     }
 
-    /// The requests of tenants since the last look. A router that does not answer, or is too old to count, adds nothing.
-    async fn of_routers(&mut self, cx: &Context, cell: &CellId, processes: &[Process]) -> Tallies {
+    /// The requests of tenants since the last look. Each try is counted by the router or cell endpoint that made it.
+    /// A process that does not answer, or is too old to count, adds nothing.
+    async fn of_tenants(&mut self, cx: &Context, cell: &CellId, processes: &[Process]) -> Tallies {
         let (client, path) = (cx.cells.s3_client(), format!("/tallies/{cell}"));
-        let routers: Vec<_> = processes.iter().filter(|one| one.group == Group::Routers).map(|one| one.admin).collect();
+        let groups = [Group::Routers, Group::Cell(cell.clone())];
+        let sources: Vec<_> = processes.iter().filter(|one| groups.contains(&one.group)).map(|one| one.admin).collect();
         let ask =
-            |router: &SocketAddr| client.json::<(), Tallies>(Method::GET, *router, &path, None, CELL_CALL_DEADLINE);
-        let (answers, mut more) = (join_all(routers.iter().map(ask)).await, Tallies::new());
-        for (router, now) in routers.into_iter().zip(answers).filter_map(|(router, now)| Some((router, now.ok()?))) {
-            for (node, before) in self.counted.insert(router, now.clone()).unwrap_or_default() {
+            |source: &SocketAddr| client.json::<(), Tallies>(Method::GET, *source, &path, None, CELL_CALL_DEADLINE);
+        let (answers, mut more) = (join_all(sources.iter().map(ask)).await, Tallies::new());
+        for (source, now) in sources.into_iter().zip(answers).filter_map(|(source, now)| Some((source, now.ok()?))) {
+            for (node, before) in self.counted.insert(source, now.clone()).unwrap_or_default() {
                 more.entry(node).or_default().add(&now.get(&node).map(|now| now.since(&before)).unwrap_or_default());
             }
         }

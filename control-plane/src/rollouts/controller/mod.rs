@@ -2,6 +2,7 @@
 //! directory. The provisioner then carries out the step.
 
 mod bake;
+mod cell_endpoints;
 
 use super::{
     command::RolloutCommand,
@@ -123,7 +124,7 @@ impl Roller {
         }
     }
 
-    /// Enables or disables the routers' per-node request counts for the cell whose first node is being compared.
+    /// Enables or disables the per-node request counts for the cell whose first node is being compared.
     async fn compare_nodes(&self, rollout: &BuildRollout, is_on: bool) -> Result<(), DirectoryError> {
         let Some(Wave::FirstNode { cell, .. }) = rollout.waves.first() else { return Ok(()) };
         let said =
