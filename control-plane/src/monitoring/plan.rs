@@ -84,7 +84,8 @@ pub async fn look(cx: &Context) -> Result<Health, DirectoryError> {
     drop(view);
     let idle = all.iter().filter(|(id, _)| running.iter().all(|(other, _)| other != id));
     found.extend(idle.flat_map(|(id, record)| rules::of_cell(id, record, None, None)));
-    for problems in join_all(running.iter().map(|(id, record)| of_cell(cx, id, record, now))).await {
+    let has_routers = !found.iter().any(|one| one.kind == Kind::RouterDown && one.severity == Severity::Outage);
+    for problems in join_all(running.iter().map(|(id, record)| of_cell(cx, id, record, has_routers, now))).await {
         found.extend(problems);
     }
     found.extend(
@@ -197,10 +198,11 @@ fn of_control_plane(
     found
 }
 
-async fn of_cell(cx: &Context, id: &CellId, record: &Cell, now: Timestamp) -> Vec<Found> {
+async fn of_cell(cx: &Context, id: &CellId, record: &Cell, has_routers: bool, now: Timestamp) -> Vec<Found> {
     let statuses = join_all(record.nodes.iter().map(|node| cx.cells.status(id, node.admin)));
     let (storage, jobs) = (cx.cells.storage(id, &record.nodes), cx.cells.jobs(id, &record.nodes));
-    let (statuses, storage, jobs) = tokio::join!(statuses, storage, jobs);
+    let endpoints = join_all(record.nodes.iter().map(|node| cx.cells.endpoint(id, node.admin)));
+    let (statuses, storage, jobs, endpoints) = tokio::join!(statuses, storage, jobs, endpoints);
     let storage = storage.map(compare).unwrap_or_default();
     let jobs = jobs.unwrap_or_default();
     let down = cx.watch.outage(id).map(|outage| outage.why);
@@ -214,7 +216,7 @@ async fn of_cell(cx: &Context, id: &CellId, record: &Cell, now: Timestamp) -> Ve
     if let Some((_, survey)) = surveys.max_by_key(|(applied, _)| *applied) {
         found.extend(rules::of_queues(id, survey));
     }
-    for (node, status) in record.nodes.iter().zip(statuses) {
+    for ((node, status), endpoint) in record.nodes.iter().zip(statuses).zip(endpoints) {
         let of_node = storage.iter().find(|one| one.node == node.node);
         let said = NodeAnswers {
             node: node.node,
@@ -227,7 +229,17 @@ async fn of_cell(cx: &Context, id: &CellId, record: &Cell, now: Timestamp) -> Ve
             jobs: jobs.iter().find(|one| one.node == node.node).and_then(|one| one.jobs.clone()),
         };
         let is_replaced = record.replacement.as_ref().is_some_and(|replacement| replacement.old == node.node);
-        found.extend(rules::of_node(id, &said, is_replaced, now));
+        let problems = rules::of_node(id, &said, is_replaced, now);
+        match endpoint {
+            // If all routers are down, that is reported once and not for every node.
+            Ok(Some(status)) if has_routers || status.problem.is_some() => found.extend(rules::of_endpoint(&status)),
+            Err(error) if problems.is_empty() => {
+                let what = format!("the node does not report the status of its endpoint: {error}");
+                found.push(rules::unknown(&format!("node {id}-{}", node.node), what));
+            }
+            Ok(_) | Err(_) => {}
+        }
+        found.extend(problems);
     }
     if found.iter().any(|one| one.kind == Kind::DataUnreadable) {
         let lost = cx.cells.lost_chunks(id, &record.nodes).await.unwrap_or_default();

@@ -2,6 +2,7 @@
 //! memory.
 
 pub mod probes;
+mod rotation;
 
 use super::{
     plan::{lasting, look},

@@ -1,5 +1,7 @@
-//! Synthetic clients: the leader writes, reads, lists and deletes an object in each cell through each router, and notes the results in the directory.
+//! Synthetic clients: the leader writes, reads, lists and deletes an object in each cell, through each router and
+//! through one node's endpoint, and records the results in the directory.
 
+use super::rotation::Rotation;
 use crate::{
     cell_client::CellError,
     context::{Context, controller::Controller},
@@ -25,7 +27,7 @@ use bulkhead_model::{
 };
 use bulkhead_service::{client::Client, jobs::Job};
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use http::{Response, StatusCode};
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use tokio::time::Instant;
@@ -78,9 +80,10 @@ fn follow_cells(cx: &Context, client: &Client, probers: &mut BTreeMap<CellId, Pr
     for (cell, record) in routed {
         if !probers.contains_key(&cell) {
             let (cx, client, objectives) = (cx.clone(), client.clone(), objectives(&view, &record)?);
-            let unnoted = ProbeNote::default();
+            let (unnoted, rotation) = (ProbeNote::default(), Rotation::default());
+            let id = cell.clone();
             probers
-                .insert(cell.clone(), Prober { cx, client, cell, objectives, signer: None, unnoted, noted_well: None });
+                .insert(id, Prober { cx, client, cell, objectives, signer: None, rotation, unnoted, noted_well: None });
         }
     }
     Ok(())
@@ -93,6 +96,7 @@ struct Prober {
     cell: CellId,
     objectives: Slo,
     signer: Option<Signer>,
+    rotation: Rotation,
     /// The results that the directory does not have yet.
     unnoted: ProbeNote,
     /// When the last note was made, if nothing was wrong in it.
@@ -113,16 +117,31 @@ const STEPS: [&str; 4] = ["put", "get", "list", "delete"];
 impl Prober {
     async fn round(&mut self, routers: &[SocketAddr]) {
         let outcomes = match self.signer().await {
-            Ok(signer) => join_all(routers.iter().map(|router| self.probe(&signer, *router)))
-                .await
-                .into_iter()
-                .flatten()
-                .collect(),
+            Ok(signer) => {
+                let mut rotation = std::mem::take(&mut self.rotation);
+                let routed = join_all(routers.iter().map(|router| self.probe(&signer, *router)));
+                let (routed, direct) = join(routed, self.probe_endpoint(&signer, &mut rotation)).await;
+                self.rotation = rotation;
+                routed.into_iter().flatten().chain(direct).collect()
+            }
             // The cell runs an older build.
             Err(CellError::Refused { status: StatusCode::NOT_FOUND, .. }) => return,
             Err(error) => (0..routers.len() * STEPS.len()).map(|_| Outcome::Failed(error.to_string())).collect(),
         };
         self.note(outcomes).await;
+    }
+
+    /// Stays with an endpoint for as long as it fails, so that its failures form one breach.
+    async fn probe_endpoint(&self, signer: &Signer, rotation: &mut Rotation) -> Vec<Outcome> {
+        let outcomes = match rotation.current(&self.cx, &self.cell, &self.client, signer).await {
+            Ok(Some(address)) => self.probe(signer, address).await,
+            // Clients are not directed to a node that is down, and the health check reports it.
+            Ok(None) | Err(_) => Vec::new(),
+        };
+        if !outcomes.iter().any(|outcome| matches!(outcome, Outcome::Failed(_))) {
+            rotation.advance();
+        }
+        outcomes
     }
 
     async fn signer(&mut self) -> Result<Signer, CellError> {
@@ -133,10 +152,11 @@ impl Prober {
         Ok(self.signer.insert(Signer::of_probes(secret_access_key)).clone())
     }
 
-    /// Makes the requests through one router. Those after a failure count as failed, so that a bad round weighs as much as a good one.
-    async fn probe(&self, signer: &Signer, router: SocketAddr) -> Vec<Outcome> {
+    /// Makes the requests at one address. Those after a failure count as failed, so that a bad round weighs
+    /// as much as a good one.
+    async fn probe(&self, signer: &Signer, address: SocketAddr) -> Vec<Outcome> {
         let (clock, bucket) = (&self.cx.env.clock, probe::bucket(&self.cell));
-        let key = router.to_string().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+        let key = address.to_string().replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
         let content = format!("{:032x}", self.cx.env.rng.u128()).repeat(32);
         let object = TestObject::new(&bucket, &key, content);
         let Slo { put_p99_ms, get_p99_ms, list_p99_ms, .. } = self.objectives;
@@ -144,18 +164,18 @@ impl Prober {
         let (deadline, mut outcomes) = (clock.now() + PROBE_TIMEOUT, Vec::new());
         for ((kind, step), p99_ms) in comparison::Kind::ALL.into_iter().zip(STEPS).zip(objectives) {
             let (began, (request, body)) = (clock.now(), object.request(kind));
-            let answer = signer.send(&self.client, router, request, body, clock.wall(), deadline - began).await;
+            let answer = signer.send(&self.client, address, request, body, clock.wall(), deadline - began).await;
             let took = clock.now() - began;
             metrics::histogram!("bulkhead_probe_seconds", "cell" => self.cell.to_string(), "operation" => step)
                 .record(took);
             if let Err(why) = answer.map_err(|error| error.to_string()).and_then(|answer| check(&answer, &object, kind))
             {
-                outcomes.resize_with(STEPS.len(), || Outcome::Failed(format!("{step} through {router}: {why}")));
+                outcomes.resize_with(STEPS.len(), || Outcome::Failed(format!("{step} through {address}: {why}")));
                 break;
             }
             let is_slow = p99_ms > 0 && took > Duration::from_millis(p99_ms);
             outcomes.push(if is_slow {
-                Outcome::Slow(format!("{step} through {router} took {} ms", took.as_millis()))
+                Outcome::Slow(format!("{step} through {address} took {} ms", took.as_millis()))
             } else {
                 Outcome::Good
             });

@@ -69,7 +69,8 @@ pub fn of_probes(cell: &CellId, probed: &Probed, found: &[Found], now: Timestamp
     let explains =
         |one: &Found| one.severity == Severity::Outage && (one.subject == subject || one.kind == Kind::RouterDown);
     let breach = probed.outage(now).filter(|_| !found.iter().any(explains))?;
-    let (what, help) = (format!("probes are failing: {}", breach.symptom), "check `bulkhead slo` and the router's log");
+    let (what, help) =
+        (format!("probes are failing: {}", breach.symptom), "check `bulkhead slo` and the log of that router or node");
     if probed.days.values().all(|day| day.failed == day.requests) {
         let help = "allow the control plane to reach the routers' s3 port, or set probe_seconds = 0";
         return Some(warning(Kind::ProbesFail, &subject, what, "not known; no probe has ever succeeded", help));

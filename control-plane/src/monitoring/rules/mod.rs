@@ -2,6 +2,7 @@
 //!
 //! A process that does not respond is never considered healthy.
 
+mod cell_endpoints;
 mod cells;
 mod damage;
 mod failover;
@@ -12,6 +13,7 @@ pub mod protection;
 mod queues;
 pub mod slo;
 
+pub use cell_endpoints::of_endpoint;
 pub use cells::{of_cell, of_headroom, of_probes};
 pub use damage::list_damaged;
 pub use failover::{Spare, suggest_failover};

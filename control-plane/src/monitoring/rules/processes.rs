@@ -35,7 +35,7 @@ pub fn of_processes(
                 Kind::RouterDown,
                 &process.to_string(),
                 "not running, and no other router is available",
-                "S3 is down",
+                "requests fail, except those that a cell endpoint serves without a router",
                 start,
             ),
             false => {
@@ -59,7 +59,7 @@ pub fn of_processes(
             Kind::RouterDown,
             "routers",
             what,
-            "S3 is down, unless routers with older builds are running",
+            "the router endpoint is down, unless routers with older builds are running",
             start,
         ));
     }

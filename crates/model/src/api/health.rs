@@ -81,6 +81,7 @@ pub enum Kind {
     DiskFull,
     DiskSlow,
     DrillOld,
+    EndpointFails,
     HeadroomLow,
     HealthUnknown,
     HostDown,
@@ -99,7 +100,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub const ALL: [(Self, &'static str); 32] = [
+    pub const ALL: [(Self, &'static str); 33] = [
         (Self::AccountBackupMissing, "account-backup-missing"),
         (Self::AccountBackupOld, "account-backup-old"),
         (Self::BackupOld, "backup-old"),
@@ -117,6 +118,7 @@ impl Kind {
         (Self::DiskFull, "disk-full"),
         (Self::DiskSlow, "disk-slow"),
         (Self::DrillOld, "drill-old"),
+        (Self::EndpointFails, "endpoint-fails"),
         (Self::HeadroomLow, "headroom-low"),
         (Self::HealthUnknown, "health-unknown"),
         (Self::HostDown, "host-down"),
