@@ -68,6 +68,7 @@ const HELP: &[(&str, &str)] = &[
     ("control_plane_requests_total", "Requests to the control plane's API."),
     ("control_plane_standby_sync_age_seconds", "Longest time since a standby was last verified to match its account."),
     ("decryption_failures_total", "Reads that passed the CRC check but failed decryption, which indicates tampering."),
+    ("endpoint_answer_seconds", "Time until the cell endpoint starts a response, without relays and long polls."),
     ("endpoint_relay_failures_total", "Failed attempts to relay a request to a router, by reason."),
     ("endpoint_requests_total", "Client requests to the cell endpoint, by path, status and outcome."),
     ("health_problems", "Fleet problems reported by `bulkhead health`."),
