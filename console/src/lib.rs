@@ -5,6 +5,7 @@
 
 mod assets;
 mod config;
+mod endpoints;
 mod error;
 mod headers;
 mod limits;
@@ -16,6 +17,7 @@ mod sso;
 mod zip;
 
 pub use config::ConsoleConfig;
+pub use endpoints::EndpointLookup;
 pub use origin::S3Ports;
 pub use s3::S3Handler;
 
@@ -44,6 +46,7 @@ type Request = http::Request<RequestBody>;
 pub struct Backends<'a> {
     pub s3: S3Handler,
     pub s3_ports: S3Ports,
+    pub endpoints: EndpointLookup,
     pub control_plane: &'a [SocketAddr],
     /// The TLS settings for connections to the control plane.
     pub wire: &'a Wire,
@@ -63,6 +66,7 @@ pub struct Console {
     config: ConsoleConfig,
     s3: S3Handler,
     s3_ports: S3Ports,
+    endpoints: endpoints::Endpoints,
     operator: operator::Forwarder,
     providers: sso::Providers,
     downloads: zip::Downloads,
@@ -88,6 +92,7 @@ impl Console {
             operator: operator::Forwarder::new(backends.control_plane, backends.wire),
             providers: sso::Providers::new(&config.providers, env.clock.clone())?,
             downloads: zip::Downloads::new(env.clone(), backends.s3.clone()),
+            endpoints: endpoints::Endpoints::new(backends.endpoints, env.clock.clone()),
             s3: backends.s3,
             s3_ports: backends.s3_ports,
         })
@@ -112,6 +117,7 @@ impl Console {
             (&Method::GET | &Method::HEAD, ["assets", path @ ..]) => assets::serve(&path.join("/"), &head, &s3_origin),
             (&Method::GET, ["api", "config"]) => Ok(Json(self.public_config(&head, &s3_origin)).into_response()),
             (_, ["api", "s3"]) => s3::forward(&self.s3, head, body).await,
+            (&Method::POST, ["api", "endpoints"]) => self.endpoints.list(&self.s3, head, body).await,
             (&Method::POST, ["api", "zip"]) => {
                 Ok(self.downloads.start(head, body).await.unwrap_or_else(Failure::into_text))
             }

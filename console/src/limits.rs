@@ -12,6 +12,11 @@ pub const OPERATOR_RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Applies to each control plane node that is tried.
 pub const OPERATOR_TIMEOUT: Duration = Duration::from_secs(30);
 
+pub const ENDPOINT_LOOKUPS_MAX: usize = 8;
+pub const ENDPOINT_LOOKUPS_PER_SOURCE_MAX: usize = 4;
+/// Shared among the control plane nodes, each of which may wait a second for the cell.
+pub const ENDPOINT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
+
 pub const TOKEN_REQUESTS_MAX: usize = 64;
 pub const TOKEN_REQUESTS_PER_SOURCE_MAX: usize = 16;
 pub const PROVIDER_RESPONSE_BYTES_MAX: usize = 256 << 10;

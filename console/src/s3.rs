@@ -26,7 +26,7 @@ pub async fn forward(s3: &S3Handler, mut head: Parts, body: RequestBody) -> Resu
     Ok(response)
 }
 
-fn target(sent: &HeaderMap) -> Result<PathAndQuery, Failure> {
+pub fn target(sent: &HeaderMap) -> Result<PathAndQuery, Failure> {
     // The parser would drop a fragment, and the request would then apply to a different key.
     Some(headers::text(sent, TARGET))
         .filter(|target| target.starts_with('/') && !target.contains('#'))

@@ -37,6 +37,8 @@ journey("a new key works in each snippet and is never stored", async (page) => {
   await root.bucket("quarterly-reports");
   await signIn(page, root, "keys");
   await see(page, "You are signed in as the root user");
+  await see(page, "Cell endpoint (fastest)");
+  await checkPage(page, "iam-endpoint");
   await follow(page, "Go to users");
   await see(page, "No users yet");
   await change(page, "Create user", { Name: "backup", Policy: [READ_ONLY] }, "Create");
@@ -48,7 +50,7 @@ journey("a new key works in each snippet and is never stored", async (page) => {
   for (const [client, program] of Object.entries({ "aws-cli": "sh", boto3: "python3", rclone: "sh" })) {
     await press(page, client);
     const snippet = await shown(page, `${client} snippet`);
-    assert.deepEqual(snippet.match(/https?:[\w/.:]+/g), [fleet.s3Url]);
+    assert.match(snippet.match(/https?:[\w/.:]+/g).join(), RegExp(`^http://127.0.2.\\d+:${fleet.port + 5}$`));
     assert.match(await runClient(program, ["-c", snippet], { AWS_SESSION_TOKEN: "stale" }), /quarterly-reports/);
   }
   await submit(page, "Done");

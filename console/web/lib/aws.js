@@ -94,6 +94,17 @@ export async function jsonApi(service, action, input = {}, options) {
 }
 
 /**
+ * The URLs of the account's cell endpoint. The server learns the account from the signed call.
+ * @param {AbortSignal} signal
+ * @returns {Promise<string[]>}
+ */
+export async function cellEndpoints(signal) {
+  const body = queryString({ Action: "GetCallerIdentity", Version: VERSIONS.sts });
+  const headers = { "content-type": "application/x-www-form-urlencoded" };
+  return (await call("sts", "/", { method: "POST", headers, body, signal }, "/api/endpoints")).json();
+}
+
+/**
  * Returns a presigned URL at the S3 endpoint.
  * @param {{bucket: string, key: string, query?: Params, seconds?: number, credentials?: Credentials}} object
  */
@@ -112,14 +123,15 @@ export function presign({ bucket, key, query = {}, seconds = 900, credentials = 
  * @param {string} path
  * @param {CallOptions & Message} request
  */
-async function call(service, path, { method = "GET", query = {}, headers = {}, body, signal, credentials }) {
+async function call(service, path, request, route = "/api/s3") {
+  const { method = "GET", query = {}, headers = {}, body, signal, credentials } = request;
   const signer = credentials === undefined ? requireSession("tenant") : credentials;
   const payloadHash = typeof body === "object" ? UNSIGNED : hex(sha256(body ?? ""));
   const toSign = { ...headers, host: HOST, "x-explain-denial": "true" };
   for (let attempt = 1; ; attempt++) {
     const sent = signer ? signHeaders({ service, method, path, query, headers: toSign, payloadHash }, signer) : headers;
     const init = { method, body, signal, headers: { ...sent, "x-console-target": withQuery(path, query) } };
-    const response = await send("/api/s3", init);
+    const response = await send(route, init);
     if (response.ok) return response;
     const error = await readError(response);
     if (signer && signer.accessKeyId === session("tenant")?.accessKeyId) {

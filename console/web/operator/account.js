@@ -87,6 +87,7 @@ function details(account) {
       "Account ID": h("code", {}, account.account_id),
       "Email address": account.email,
       Cell: cellLink(account.cell),
+      Endpoint: account.endpoints?.map((url) => h("div", {}, h("code", {}, url))) ?? "None reported by the cell",
       "Allowed regions": account.regions.join(", ") || "Fleet default",
       Reserved: reserved.join(" · ") || "Nothing",
       Created: dateTime(account.created_at),

@@ -149,6 +149,7 @@ export interface Account {
   regions: string[];
   buckets: number;
   restorable_until?: number;
+  endpoints?: string[];
 }
 
 export interface CreatedAccount {
@@ -157,6 +158,7 @@ export interface CreatedAccount {
   cell: string;
   access_key_id: string;
   secret_access_key: string;
+  endpoints?: string[];
 }
 
 export interface UsageReport {

@@ -57,7 +57,8 @@ export async function createAccount(onCreated) {
 }
 
 /** @param {CreatedAccount} account */
-function showKey({ account_id: id, display_name: name, cell, access_key_id: key, secret_access_key: secret }) {
+function showKey(account) {
+  const { account_id: id, display_name: name, cell, access_key_id: key, secret_access_key: secret } = account;
   // A replayed response has no secret.
   const advice = secret
     ? "Copy the secret access key now. It cannot be shown again."
@@ -65,7 +66,7 @@ function showKey({ account_id: id, display_name: name, cell, access_key_id: key,
   dialog(
     { title: "Account created", wide: true },
     notice("warn", message(advice)),
-    facts({ Name: name, "Account ID": id, Cell: cell }),
+    facts({ Name: name, "Account ID": id, Cell: cell, Endpoint: account.endpoints?.join(" or ") }),
     secret && codeBlock(`export AWS_ACCESS_KEY_ID=${key}\nexport AWS_SECRET_ACCESS_KEY=${secret}`, "Access key"),
     row(button("Go to the account", () => navigate(href(["operator", "accounts", id])), { kind: "primary" })),
   );

@@ -8,6 +8,7 @@ import { table } from "../../ui/table.js";
 import { changeDialog } from "../editing/change.js";
 import { paragraphs } from "../editing/controls.js";
 import { iam, list } from "./api.js";
+import { findEndpoints } from "./endpoint.js";
 import { showNewKey } from "./new-key.js";
 import { CREATED, nothing } from "./parts.js";
 
@@ -33,9 +34,11 @@ export function keysCard(UserName, signal, title = "Access keys") {
     }),
   );
   async function create() {
+    const { recommended } = await findEndpoints(signal);
+    signal.throwIfAborted();
     try {
       const result = await iam("CreateAccessKey", { UserName });
-      showNewKey(result.text("AccessKey/AccessKeyId"), result.text("AccessKey/SecretAccessKey"));
+      showNewKey(result.text("AccessKey/AccessKeyId"), result.text("AccessKey/SecretAccessKey"), recommended);
     } finally {
       // If the response was lost, the key may exist anyway.
       await content.reload();

@@ -1,6 +1,5 @@
 // Shows a new access key with the configuration for common clients. The secret exists only in this dialog.
 
-import { config } from "../../lib/config.js";
 import { fill, h } from "../../lib/dom.js";
 import { shellCommand } from "../../lib/format.js";
 import { button, codeBlock } from "../../ui/buttons.js";
@@ -13,9 +12,9 @@ const REGION = "us-east-1";
 /**
  * @param {string} id
  * @param {string} secret
+ * @param {string} url
  */
-function snippets(id, secret) {
-  const url = config.s3_url;
+function snippets(id, secret, url) {
   /** @type {(values: Record<string, string>) => string[]} */
   const assignments = (values) => Object.entries(values).map(([name, value]) => `${name}=${shellCommand([value])}`);
   const variables = { AWS_ACCESS_KEY_ID: id, AWS_SECRET_ACCESS_KEY: secret, AWS_DEFAULT_REGION: REGION };
@@ -43,10 +42,11 @@ function snippets(id, secret) {
 /**
  * @param {string} id
  * @param {string} secret
+ * @param {string} url
  */
-export function showNewKey(id, secret) {
+export function showNewKey(id, secret, url) {
   const snippet = h("div");
-  const tabs = Object.entries(snippets(id, secret)).map(([client, lines]) => {
+  const tabs = Object.entries(snippets(id, secret, url)).map(([client, lines]) => {
     function onclick() {
       for (const tab of tabs) tab.ariaPressed = String(tab.textContent === client);
       fill(snippet, codeBlock(lines.join("\n"), `${client} snippet`));

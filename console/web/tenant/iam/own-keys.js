@@ -1,12 +1,11 @@
 // The access keys of the user who is signed in.
 
-import { config } from "../../lib/config.js";
 import { h } from "../../lib/dom.js";
 import { href } from "../../lib/navigation.js";
-import { codeBlock } from "../../ui/buttons.js";
 import { card, page } from "../../ui/layout.js";
 import { empty } from "../../ui/states.js";
 import { signedInIdentity } from "./api.js";
+import { endpointCard } from "./endpoint.js";
 import { keysCard } from "./keys.js";
 
 const ROOT = {
@@ -30,7 +29,6 @@ export default function ownKeysPage({ signal }) {
     self?.kind === "User"
       ? keysCard(self.name, signal, `Keys of ${self.name}`)
       : card({}, empty({ icon: "key", ...(self ? ROLE : ROOT), action }));
-  const description = "Clients use this address for S3, IAM, STS, KMS, SQS and SNS.";
-  const endpoint = card({ title: "Endpoint", description }, codeBlock(config.s3_url, "Endpoint URL"));
+  const endpoint = endpointCard(signal);
   return page({ title: "Access keys", description: "Connect applications and command-line tools." }, keys, endpoint);
 }

@@ -1,0 +1,73 @@
+//! `/api/endpoints`: tells a tenant the URLs of its account's cell endpoint.
+//!
+//! The request is a signed `GetCallerIdentity` call. The cell authenticates it and returns the account.
+
+use crate::{S3Handler, error::Failure, limits, peer, read_body, s3, slots::Slots};
+use axum::{
+    Json,
+    body::to_bytes,
+    response::{IntoResponse as _, Response},
+};
+use bulkhead_model::AccountId;
+use bulkhead_s3_client::responses;
+use bulkhead_service::{client::ClientError, env::Clock, http::RequestBody, limits::STALL_TIMEOUT};
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http_body_util::Full;
+use serde::Deserialize;
+use std::time::Duration;
+
+/// Asks the control plane for an account's URLs, within the given time.
+pub type EndpointLookup =
+    Box<dyn Fn(AccountId, Duration) -> BoxFuture<'static, Result<Vec<String>, ClientError>> + Send + Sync>;
+
+const IDENTITY_CALL: &str = "Action=GetCallerIdentity&Version=2011-06-15";
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct IdentityResponse {
+    get_caller_identity_result: Identity,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Identity {
+    account: String,
+}
+
+pub struct Endpoints {
+    lookup: EndpointLookup,
+    slots: Slots,
+    clock: Clock,
+}
+
+impl Endpoints {
+    pub fn new(lookup: EndpointLookup, clock: Clock) -> Self {
+        let slots = Slots::new("lookups", limits::ENDPOINT_LOOKUPS_MAX, limits::ENDPOINT_LOOKUPS_PER_SOURCE_MAX);
+        Self { lookup, slots, clock }
+    }
+
+    pub async fn list(&self, s3: &S3Handler, head: Parts, body: RequestBody) -> Result<Response, Failure> {
+        let (client, body) = (peer(&head), read_body(body, limits::FORM_BYTES_MAX).await?);
+        // With any other call, a tenant could control the response and claim another account.
+        if body != IDENTITY_CALL || s3::target(&head.headers)? != "/" {
+            return Err(Failure::invalid("the request must be a signed GetCallerIdentity call"));
+        }
+        let body = RequestBody::of_answer(Full::new(body), STALL_TIMEOUT, self.clock.clone());
+        let response = s3::forward(s3, head, body).await?;
+        if !response.status().is_success() {
+            return Ok(response);
+        }
+        let document =
+            to_bytes(response.into_body(), limits::S3_DOCUMENT_BYTES_MAX).await.map_err(Failure::internal)?;
+        let account = responses::parse::<IdentityResponse>(&document)
+            .and_then(|identity| identity.get_caller_identity_result.account.parse().ok())
+            .ok_or_else(|| Failure::internal("the response to GetCallerIdentity is malformed"))?;
+        let _slot = self.slots.take(client)?;
+        let urls = (self.lookup)(account, limits::ENDPOINT_LOOKUP_TIMEOUT).await.map_err(|error| {
+            tracing::debug!(%account, %error, "cannot look up the account's endpoint");
+            Failure::unavailable("the account's endpoint cannot be looked up now; use the router endpoint")
+        })?;
+        Ok(Json(urls).into_response())
+    }
+}
