@@ -122,8 +122,6 @@ pub const LOG_CACHE_ENTRIES_MAX: usize = 65_536;
 pub const LOG_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The log is replayed through a buffer of this size.
 pub const LOG_READ_BUFFER_BYTES: usize = 1 << 20;
-/// How long the log waits for more appends before it syncs. The disk's own latency does most of the batching.
-pub const LOG_GATHER: Duration = Duration::from_micros(50);
 
 /// Bytes of all memtables of the state store.
 pub const MEMTABLE_BYTES_MAX: usize = 64 << 20;

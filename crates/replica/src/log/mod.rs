@@ -23,10 +23,7 @@ mod writer;
 pub(crate) use record::payload_bytes;
 
 use crate::{
-    limits::{
-        APPEND_BYTES_MAX, LOG_CACHE_BYTES_MAX, LOG_FILE_BYTES_MAX, LOG_GATHER, LOG_QUEUE_BYTES_MAX,
-        LOG_READ_BUFFER_BYTES,
-    },
+    limits::{APPEND_BYTES_MAX, LOG_CACHE_BYTES_MAX, LOG_FILE_BYTES_MAX, LOG_QUEUE_BYTES_MAX, LOG_READ_BUFFER_BYTES},
     types::{Entry, LogId, TypeConfig, Vote, position},
 };
 use bulkhead_service::env::{Clock, Tasks};
@@ -48,10 +45,11 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 use tail::{Found, Tail};
 use tokio::sync::{Semaphore, oneshot};
-use writer::{Change, Files, Synced, Tell, Write, Writer};
+use writer::{Batch, Change, Files, Synced, Tell, Write, Writer};
 
 /// The queue space that a write without entries takes, bytes.
 const WRITE_BYTES_MIN: usize = 64;
@@ -66,7 +64,7 @@ impl raft_log::Types for LogTypes {
     type LogId = LogKey;
     type LogPayload = LogPayload;
     type Vote = LogVote;
-    type Callback = Synced;
+    type Callback = Batch;
     type UserData = Nothing;
 
     fn log_index(id: &LogKey) -> u64 {
@@ -172,7 +170,7 @@ impl LogStore {
         let mut tail = inner.tail.lock();
         let (number, committed) = tail.next_write();
         let change = change(&mut tail, number);
-        let synced = Synced { clock: inner.clock.clone(), asked: inner.clock.now(), tell: Some(tell), _room: room };
+        let synced = Synced { tell: Some(tell), _room: room };
         // Sent under the lock, so that the files change in the same order as the tail.
         inner.writer.write(Write { number, committed, change, synced })
     }
@@ -203,7 +201,8 @@ fn open(dir: &Path, file_bytes_max: usize) -> io::Result<RaftLog<LogTypes>> {
     let dir = dir.to_str().ok_or_else(|| io::Error::other("the log's path is not UTF-8"))?;
     let mut config = raft_log::Config::new(dir);
     config.wal.chunk_max_size = Some(file_bytes_max.min(LOG_FILE_BYTES_MAX));
-    config.wal.flush_batch_wait = Some(LOG_GATHER);
+    // The writer forms the batches, so the flush thread has nothing to wait for.
+    config.wal.flush_batch_wait = Some(Duration::ZERO);
     config.wal.flush_queue_max_bytes = Some(LOG_QUEUE_BYTES_MAX);
     config.wal.read_buffer_size = Some(LOG_READ_BUFFER_BYTES);
     // `raft-log` reads the entries of its newest file only from this cache, which drops the oldest first. So that whole file must fit.

@@ -184,6 +184,32 @@ async fn a_disk_that_hangs_holds_up_no_append_no_read_and_no_gauge() {
     log.settle().await.expect("the disk goes on");
 }
 
+#[tokio::test]
+async fn appends_that_arrive_during_a_sync_share_the_next_sync() {
+    let dir = TempDir::new().expect("a directory");
+    let mut log = open(dir.path()).await;
+    let syncs = |log: &LogStore| log.inner.files.log.read().stat().flush_metrics.sync_batch_count;
+    let (resume, paused) = mpsc::channel::<()>();
+    let (report_pause, has_paused) = oneshot::channel();
+    let pause = move |result| {
+        report_pause.send(result).expect("the test waits");
+        let _resumed = paused.recv();
+    };
+    log.write(0, |_, _| Change::Nothing, Box::new(pause)).await.expect("queued");
+    has_paused.await.expect("reported").expect("synced");
+    let (before, mut acknowledgements) = (syncs(&log), Vec::new());
+    for index in 0..100 {
+        let (signal, acknowledged) = TypeConfig::oneshot();
+        log.append([entry(index, 10)], IOFlushed::signal(signal)).await.expect("queued");
+        acknowledgements.push(acknowledged);
+    }
+    drop(resume);
+    for acknowledged in acknowledgements {
+        acknowledged.await.expect("reported").expect("synced");
+    }
+    assert_eq!(syncs(&log), before + 1);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn consensus_does_not_wait_while_the_state_is_synced_for_a_purge() {
     let dir = TempDir::new().expect("a directory");

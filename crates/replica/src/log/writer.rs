@@ -3,24 +3,27 @@
 //! `raft-log` blocks its caller while its queue to the disk is full, and while it makes a new
 //! file. Consensus runs on a thread that others need too, so it only queues writes for this one.
 //!
+//! Only one sync runs at a time. Writes that arrive during a sync form the next batch, and only the first of them
+//! wakes this thread.
+//!
 //! Invariant: after a failed write nothing more is written, and every pending sync is reported as failed.
 
 use super::{LogKey, LogPayload, LogTypes, LogVote, PurgeGuard};
 use crate::types::{Entry, LogId, Vote};
-use bulkhead_service::{env::Clock, fail_point::FailPoint};
+use bulkhead_service::fail_point::FailPoint;
 use parking_lot::RwLock;
 use raft_log::{Callback, RaftLog, api::raft_log_writer::RaftLogWriter};
 use std::{
-    cell::Cell,
-    io,
+    convert::Infallible,
+    io, iter,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
-        mpsc::{self, Receiver, Sender},
+        mpsc::{self, Receiver, Sender, SyncSender},
     },
     thread::{self, JoinHandle},
 };
-use tokio::{sync::OwnedSemaphorePermit, time::Instant};
+use tokio::sync::OwnedSemaphorePermit;
 
 /// A change of the log.
 pub(super) enum Change {
@@ -32,7 +35,7 @@ pub(super) enum Change {
     Purge(LogId),
 }
 
-/// One queued change. A sync follows each.
+/// One queued change.
 pub(super) struct Write {
     /// Counted from 1 on.
     pub number: u64,
@@ -44,25 +47,12 @@ pub(super) struct Write {
 
 /// Called when a write is on stable storage, or has failed.
 pub(super) struct Synced {
-    pub clock: Clock,
-    /// When the write was queued.
-    pub asked: Instant,
     pub tell: Option<Tell>,
     /// The queue space that the write takes.
     pub _room: OwnedSemaphorePermit,
 }
 
 pub(super) type Tell = Box<dyn FnOnce(io::Result<()>) + Send>;
-
-impl Callback for Synced {
-    fn send(mut self, result: io::Result<()>) {
-        FailPoint::LogSynced.pass();
-        slowed(&self.clock, self.asked);
-        if let Some(tell) = self.tell.take() {
-            tell(result);
-        }
-    }
-}
 
 impl Drop for Synced {
     fn drop(&mut self) {
@@ -72,18 +62,20 @@ impl Drop for Synced {
     }
 }
 
-thread_local! {
-    /// When the last flush began that an injected fault slowed down, on the thread of one log.
-    static SLOW_SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
+/// The writes that one sync covers.
+pub(super) struct Batch {
+    writes: Vec<Synced>,
+    /// Dropping the batch closes this channel, which allows the next batch to start.
+    _in_progress: SyncSender<Infallible>,
 }
 
-/// Simulates the flush of a slow disk, as an injected fault. As on a real disk, a flush covers everything written before it began.
-fn slowed(clock: &Clock, written: Instant) {
-    if SLOW_SINCE.get().is_none_or(|begun| begun <= written)
-        && !bulkhead_service::faults::injected().flush_delay().is_zero()
-    {
-        SLOW_SINCE.set(Some(clock.now()));
+impl Callback for Batch {
+    fn send(self, result: io::Result<()>) {
+        FailPoint::LogSynced.pass();
         bulkhead_service::faults::injected().flushing();
+        for tell in self.writes.into_iter().filter_map(|mut write| write.tell.take()) {
+            tell(result.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string())));
+        }
     }
 }
 
@@ -120,7 +112,15 @@ impl Files {
         self.syncs.load(Ordering::Relaxed)
     }
 
-    fn write(&self, write: Write) -> io::Result<()> {
+    /// Writes a batch and starts its sync. The returned channel closes when the sync has succeeded or failed.
+    fn write_batch(&self, writes: Vec<Write>) -> io::Result<Receiver<Infallible>> {
+        let writes = writes.into_iter().map(|write| self.write(write)).collect::<io::Result<_>>()?;
+        let (in_progress, finished) = mpsc::sync_channel(0);
+        self.log.write().flush(true, Some(Batch { writes, _in_progress: in_progress }))?;
+        Ok(finished)
+    }
+
+    fn write(&self, write: Write) -> io::Result<Synced> {
         if let Change::Purge(upto) = &write.change {
             (self.guard)(upto)?;
         }
@@ -143,7 +143,7 @@ impl Files {
         }
         self.bytes.store(log.on_disk_size(), Ordering::Relaxed);
         self.written.store(write.number, Ordering::Release);
-        log.flush(true, Some(write.synced))
+        Ok(write.synced)
     }
 }
 
@@ -157,7 +157,7 @@ impl Writer {
     pub fn start(files: Arc<Files>) -> io::Result<Self> {
         // Bounded by the queue space that each write holds.
         let (queue, writes) = mpsc::channel();
-        let thread = thread::Builder::new().name("log-writer".into()).spawn(move || run(&files, writes))?;
+        let thread = thread::Builder::new().name("log-writer".into()).spawn(move || run(&files, &writes))?;
         Ok(Self { queue: Some(queue), thread: Some(thread) })
     }
 
@@ -176,11 +176,19 @@ impl Drop for Writer {
     }
 }
 
-fn run(files: &Files, writes: Receiver<Write>) {
-    for write in writes {
-        if let Err(error) = files.write(write) {
-            tracing::error!(%error, "the log takes no more writes");
-            return;
+fn run(files: &Files, writes: &Receiver<Write>) {
+    let mut previous_sync: Option<Receiver<Infallible>> = None;
+    for first in writes {
+        if let Some(sync) = previous_sync {
+            let Err(_finished) = sync.recv();
+        }
+        // The batch is bounded, because each write holds its queue space until it is synced.
+        match files.write_batch(iter::once(first).chain(writes.try_iter()).collect()) {
+            Ok(sync) => previous_sync = Some(sync),
+            Err(error) => {
+                tracing::error!(%error, "the log takes no more writes");
+                return;
+            }
         }
     }
 }
