@@ -176,7 +176,8 @@ async fn propose(State(node): Node, request: Request) -> Result<Bytes, Refused> 
     let span = tracing::info_span!("raft.propose.forwarded");
     trace_context::set_parent(&span, request.headers());
     let patience = patience(request.headers());
-    let command = body(request).await?;
+    // The log keeps the command in memory. A slice would keep the connection's whole read buffer alive with it.
+    let command = Bytes::copy_from_slice(&body(request).await?);
     let answer = node.leading.answer(command, patience).instrument(span).await;
     wire::encode(&answer).map_err(unavailable)
 }
