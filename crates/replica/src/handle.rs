@@ -260,8 +260,9 @@ impl Replica {
     /// the reason. The process must then exit and start again from what is on stable storage.
     pub async fn ended(&self) -> String {
         let mut status = self.watch();
-        let ended = status.wait_for(|status| status.failed.is_some()).await;
-        ended.ok().and_then(|status| status.failed.clone()).unwrap_or_else(|| "this node is stopping".into())
+        let failure = async move { status.wait_for(|status| status.failed.is_some()).await.ok()?.failed.clone() };
+        // The caller is usually the main thread. Waiting in a task avoids waking that thread for every status change.
+        self.parts.env.tasks.driven(failure).await.ok().flatten().unwrap_or_else(|| "this node is stopping".into())
     }
 
     /// Waits until this node is ready to serve. Returns whether it is by `deadline`.
