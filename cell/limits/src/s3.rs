@@ -102,8 +102,8 @@ pub const BUDGET_SMALL_FRACTION: u64 = 8;
 pub const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest piece that is hashed on an async thread: about 100 µs of MD5.
 pub const HASH_INLINE_BYTES_MAX: usize = 64 << 10;
-/// Bytes that a thread hashes before it yields to others: about 100 µs.
-pub const HASH_STEP_BYTES: usize = 64 << 10;
+/// Bytes that a thread hashes before it yields to others: about 400 µs.
+pub const HASH_STEP_BYTES: usize = 256 << 10;
 /// Cores for each thread that computes MD5. The others are needed to receive, encrypt and store the same bytes.
 pub const CORES_PER_MD5_THREAD: usize = 2;
 /// Bytes of an object that one read returns.

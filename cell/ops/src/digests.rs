@@ -31,6 +31,8 @@ pub struct Digested {
 pub struct Hashing<'a> {
     pool: &'a Md5Pool,
     state: State,
+    /// The requested checksum, if it is a CRC. A CRC costs about as much as a copy, so it needs no other thread.
+    crc: Option<Box<(ChecksumAlgorithm, Hasher)>>,
 }
 
 enum State {
@@ -38,7 +40,7 @@ enum State {
     Busy(oneshot::Receiver<Md5>, Option<JoinHandle<Box<Requested>>>),
 }
 
-/// The hashes that a client has asked for. Some are slow, so they stay out of the pool, where other bodies would wait for them.
+/// The other requested hashes. Some are slow, so they stay out of the pool, where other bodies would wait for them.
 struct Requested {
     sha256: Option<sha2::Sha256>,
     checksum: Option<(ChecksumAlgorithm, Hasher)>,
@@ -69,11 +71,11 @@ impl Requested {
 impl<'a> Hashing<'a> {
     /// Starts MD5, the checksum `algorithm` and, if `sha256` is set, SHA-256.
     pub fn new(pool: &'a Md5Pool, algorithm: Option<ChecksumAlgorithm>, sha256: bool) -> Self {
-        let requested = (sha256 || algorithm.is_some()).then(|| {
-            let checksum = algorithm.map(|algorithm| (algorithm, Hasher::new(algorithm)));
-            Box::new(Requested { sha256: sha256.then(sha2::Sha256::new), checksum })
-        });
-        Self { pool, state: State::Idle(Md5::default(), requested) }
+        let mut checksum = algorithm.map(|algorithm| (algorithm, Hasher::new(algorithm)));
+        let crc = checksum.take_if(|(_, hasher)| matches!(hasher, Hasher::Crc(..))).map(Box::new);
+        let requested = (sha256 || checksum.is_some())
+            .then(|| Box::new(Requested { sha256: sha256.then(sha2::Sha256::new), checksum }));
+        Self { pool, state: State::Idle(Md5::default(), requested), crc }
     }
 
     /// Adds bytes, once the previous ones are hashed.
@@ -81,14 +83,18 @@ impl<'a> Hashing<'a> {
     /// # Errors
     /// When the process is shutting down.
     pub async fn add(self, bytes: Bytes) -> Result<Self, OpError> {
-        let (pool, (mut md5, mut requested)) = (self.pool, self.state.idle().await?);
+        let Self { pool, state, mut crc } = self;
+        if let Some((_, hasher)) = crc.as_deref_mut() {
+            hasher.update(&bytes);
+        }
+        let (mut md5, mut requested) = state.idle().await?;
         if bytes.len() <= pool.inline_bytes_max {
             md5.update(&bytes);
             requested.iter_mut().for_each(|requested| requested.update(&bytes));
-            return Ok(Self { pool, state: State::Idle(md5, requested) });
+            return Ok(Self { pool, state: State::Idle(md5, requested), crc });
         }
         let requested = requested.map(|requested| requested.update_in_background(bytes.clone()));
-        Ok(Self { pool, state: State::Busy(pool.add(md5, bytes), requested) })
+        Ok(Self { pool, state: State::Busy(pool.add(md5, bytes), requested), crc })
     }
 
     /// The hashes of all bytes added.
@@ -101,7 +107,7 @@ impl<'a> Hashing<'a> {
         Ok(Digested {
             etag: Etag { md5: md5.finish(), parts: None },
             sha256: sha256.map(|sha256| sha256.finalize().into()),
-            checksum: checksum.map(|(algorithm, hasher)| Checksum {
+            checksum: checksum.or(self.crc.map(|crc| *crc)).map(|(algorithm, hasher)| Checksum {
                 algorithm,
                 kind: ChecksumKind::FullObject,
                 value: hasher.finish(),

@@ -101,6 +101,20 @@ async fn a_broken_body_ends_with_its_own_error() {
 }
 
 #[tokio::test]
+async fn checksums_cover_all_chunks_whichever_thread_computes_them() {
+    let (content, cut) = (bytes(300_000), ChunkingPolicy { chunk_bytes: 128 << 10, ..CUT });
+    for algorithm in [ChecksumAlgorithm::Crc32, ChecksumAlgorithm::Sha1] {
+        for sha256 in [None, Some(<sha2::Sha256 as sha2::Digest>::digest(&content).into())] {
+            let mut expected = Hasher::new(algorithm);
+            expected.update(&content);
+            let stated = Stated { md5: None, sha256, checksum: Some(StatedChecksum::unstated(algorithm)) };
+            let ingested = take(Body { stated, ..body(&content, None) }, cut).await.0.expect("an honest body");
+            assert_eq!(ingested.checksum.map(|checksum| checksum.value), Some(expected.finish()), "{algorithm:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_wrong_md5_or_checksum_is_refused_wherever_it_is_stated() {
     let content = bytes(INLINE + 1);
     let algorithm = ChecksumAlgorithm::Crc64Nvme;
