@@ -15,8 +15,8 @@ pub const CHUNK_BATCH_BYTES_MAX: usize = 16 << 20;
 /// How long chunks moved by compaction may wait while tenants' chunks keep the writer busy.
 pub const BACKGROUND_WRITE_AGE_MAX: Duration = Duration::from_millis(250);
 /// Size of the buffer for direct writes, and of one such write. Small, because syncs of other files wait for it at the device; smaller
-/// writes would take the device longer. A page more than 128 KiB, so that a record's head takes no write of its own.
-pub const DIRECT_WRITE_BYTES: usize = 132 << 10;
+/// writes would take the device longer. A page more than 256 KiB, so that a record's head takes no write of its own.
+pub const DIRECT_WRITE_BYTES: usize = 260 << 10;
 /// Concurrent local reads of chunks. Each holds at most one chunk in memory.
 pub const CHUNK_READS_MAX: usize = 32;
 /// Free space kept for Raft, the index and deletions. No extent is created for ordinary writes, and nothing is added to the index, unless
