@@ -2,6 +2,8 @@
 
 use percent_encoding::percent_decode_str;
 
+const ACCOUNT_DIGITS: usize = 12;
+
 /// The bucket and key of a request. The bucket is in the host name (virtual-hosted style) or first in the path (path style).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Address {
@@ -41,6 +43,27 @@ pub fn bucket_in_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> 
     })
 }
 
+/// The bucket in the host name of an API request: `bucket.domain` for one of `domains`, or else `bucket.account.zone`.
+///
+/// The second form is recognised by the account ID alone. If it depended on a configured zone, a process without that
+/// setting would take the first part of the key for the bucket.
+pub fn bucket_in_api_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> {
+    let is_domain = || domains.iter().any(|domain| domain.eq_ignore_ascii_case(host));
+    bucket_in_host(host, domains).or_else(|| before_account(host).filter(|_| !is_domain()))
+}
+
+/// The labels before the last account ID. A bucket name may contain an account ID too, but a zone may not.
+fn before_account(host: &str) -> Option<&str> {
+    let mut rest = host;
+    while let Some((before, label)) = rest.rsplit_once('.') {
+        if label.len() == ACCOUNT_DIGITS && label.bytes().all(|byte| byte.is_ascii_digit()) {
+            return (!before.is_empty()).then_some(before);
+        }
+        rest = before;
+    }
+    None
+}
+
 /// A `Host` header without its port.
 pub fn without_port(host: &str) -> &str {
     let end_of_ipv6 = host.rfind(']').unwrap_or(0);
@@ -53,7 +76,7 @@ mod tests {
 
     #[test]
     fn the_bucket_is_in_the_path_or_in_the_host() {
-        let domains = ["localhost".to_owned(), "s3.example.com".to_owned()];
+        let domains = ["localhost", "s3.example.com", "store.123456789012.corp"].map(String::from);
         for (host, path, bucket, key) in [
             ("localhost", "/", None, None),
             ("localhost:9000", "/photos", Some("photos"), None),
@@ -69,8 +92,15 @@ mod tests {
             (".localhost", "/photos", Some("photos"), None),
             ("localhost", "/pho%74os/a", Some("photos"), Some("a")),
             ("localhost", "//a", None, Some("a")),
+            ("123456789012.zone.org:9005", "/photos/a", Some("photos"), Some("a")),
+            ("Photos.123456789012.zone.org:9005", "/a/b", Some("photos"), Some("a/b")),
+            ("photos.123456789012.zone.org.", "/a/b", Some("photos"), Some("a/b")),
+            ("my.210987654321.123456789012.zone.org", "/a", Some("my.210987654321"), Some("a")),
+            ("my.123456789012.eu.s3.example.com", "/a", Some("my.123456789012.eu"), Some("a")),
+            ("store.123456789012.corp", "/photos/a", Some("photos"), Some("a")),
+            ("store.12345678901.corp", "/photos/a", Some("photos"), Some("a")),
         ] {
-            let found = Address::parse(bucket_in_host(without_port(host), &domains), path).expect("UTF-8");
+            let found = Address::parse(bucket_in_api_host(without_port(host), &domains), path).expect("UTF-8");
             assert_eq!((found.bucket.as_deref(), found.key.as_deref()), (bucket, key), "{host} {path}");
         }
         assert_eq!(Address::parse(None, "/photos/%ff"), Err(BadAddress));

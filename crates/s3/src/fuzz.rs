@@ -2,7 +2,7 @@
 
 use crate::{
     Address, Call, On, Query,
-    address::{bucket_in_host, without_port},
+    address::{bucket_in_api_host, without_port},
     messaging,
 };
 use bulkhead_fuzzing::Target;
@@ -18,7 +18,7 @@ fn addresses(input: &[u8]) {
     let mut line = || lines.next().unwrap_or_default();
     let (method, host, path, query) = (line(), line(), line(), line());
     let domains = ["localhost".to_owned(), "s3.example.com".to_owned()];
-    let in_host = bucket_in_host(without_port(host), &domains);
+    let in_host = bucket_in_api_host(without_port(host), &domains);
     let Ok(address) = Address::parse(in_host, path) else { return };
     if in_host.is_none() {
         let encode = |part: &Option<String>| {
