@@ -38,6 +38,7 @@ fn the_page_about_configuration_has_every_key_as_the_code_documents_it() {
         section::<bulkhead_router::config::Config>("bulkhead-router"),
         section::<bulkhead_cell::config::File>("bulkhead-cell"),
         section::<bulkhead_control_plane::config::Config>("bulkhead-control-plane"),
+        section::<bulkhead_dns::config::Config>("bulkhead-dns"),
     ]
     .concat();
     if std::env::var_os("UPDATE").is_some() {

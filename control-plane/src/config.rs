@@ -80,7 +80,7 @@ pub struct Config {
     /// Single sign-on for operators through OpenID Connect. Disabled if omitted. Use the same values on all nodes.
     #[serde(default)]
     pub sso: Option<SsoConfig>,
-    /// Per-account DNS names that resolve to routers. Disabled if omitted.
+    /// Per-account DNS names that resolve to cell endpoints or routers. Disabled if omitted.
     #[serde(default)]
     pub dns: Option<DnsConfig>,
     #[serde(default)]
@@ -224,6 +224,7 @@ roles = { storage-admins = "admin", on-call = "operator", support = "read-only" 
 
 [dns]
 zone = "accounts.example.org"
+name_servers = ["ns1.example.org", "ns2.example.org"]
 hand = 2
 ttl_seconds = 60
 routers = [{ name = "router-1", address = "192.0.2.1" }, { name = "router-2", address = "192.0.2.2" }]
@@ -337,7 +338,11 @@ impl Validate for Config {
             sso.validate()?;
         }
         if let Some(dns) = &self.dns {
-            dns.validate()?;
+            dns.validate(match &self.provision {
+                Provision::Local(local) => &local.domains,
+                Provision::Hosts(hosts) => &hosts.domains,
+                Provision::Terraform(_) => &[],
+            })?;
         }
         if let Some(backup) = &self.backup {
             backup.validate()?;

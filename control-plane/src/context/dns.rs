@@ -1,7 +1,7 @@
-//! The `[dns]` table of the configuration: the routers, and the names under which they are published.
+//! The `[dns]` table of the configuration: the zone in which each account has its own name, `ACCOUNT.zone`.
 //!
-//! Each account has its own name, `ACCOUNT.zone`, that resolves to its shuffle shard of the routers ([`bulkhead_model::router_shards`]): when one account's routers
-//! go down, hardly any other account loses all of its own.
+//! With `name_servers`, `bulkhead-dns` resolves the name to the account's cell. With `routers`, the records can be
+//! exported instead, and list the account's shuffle shard of the routers ([`bulkhead_model::router_shards`]).
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -10,19 +10,23 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use std::{collections::BTreeSet, net::IpAddr};
 
-/// DNS names under which tenants find their routers. Without this table none are published.
+/// The DNS names of accounts. Without this table none are published.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DnsConfig {
     /// DNS zone for account names. It must not be under one of the routers' `domains`, whose subdomains are bucket names.
     pub zone: String,
+    /// Host names of the `bulkhead-dns` servers, outside the zone. If set, account names resolve to cell endpoints.
+    #[serde(default)]
+    pub name_servers: Vec<String>,
     /// Number of routers for each account.
     #[serde(default = "hand")]
     pub hand: usize,
-    /// How long resolvers may cache an answer, in seconds.
+    /// How long resolvers may cache an exported record, in seconds.
     #[serde(default = "ttl_seconds")]
     pub ttl_seconds: u32,
-    /// The routers with their public addresses.
+    /// The routers with their public addresses, for the records that `bulkhead dns` exports.
+    #[serde(default)]
     pub routers: Vec<PublishedRouter>,
 }
 
@@ -49,25 +53,64 @@ fn ttl_seconds() -> u32 {
     60
 }
 
+fn is_domain(name: &str) -> bool {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+            && label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
+    };
+    // An account's id and a dot, 13 characters, precede the zone.
+    name.len() <= 240 && name.split('.').all(is_label)
+}
+
+fn is_within(name: &str, domain: &str) -> bool {
+    name.strip_suffix(domain).is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'))
+}
+
 impl DnsConfig {
-    /// Validates the table.
+    /// Whether `bulkhead-dns` serves the zone, so that names resolve to cell endpoints.
+    pub fn is_served(&self) -> bool {
+        !self.name_servers.is_empty()
+    }
+
+    /// Validates the table. `domains` are the fleet's base domains for buckets, as far as they are known.
     ///
     /// # Errors
     /// Names the setting, its value and what is allowed.
-    pub fn validate(&self) -> Result<(), String> {
-        let label = |label: &str| {
-            (1..=63).contains(&label.len())
-                && !label.starts_with('-')
-                && !label.ends_with('-')
-                && label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
-        };
-        // An account's id and a dot, 13 characters, precede the zone.
-        if self.zone.len() > 240 || !self.zone.split('.').all(label) {
+    pub fn validate(&self, domains: &[String]) -> Result<(), String> {
+        if !is_domain(&self.zone) {
             let zone = &self.zone;
             return Err(format!(
                 "dns.zone is {zone:?}, but must be a domain name that contains only a-z, 0-9, '-' and dots"
             ));
         }
+        match (self.is_served(), self.routers.is_empty()) {
+            (true, true) => self.validate_served(domains),
+            (true, false) => self.validate_served(domains).and(self.validate_routers()),
+            (false, false) => self.validate_routers(),
+            (false, true) => Err("[dns] requires name_servers for bulkhead-dns, or routers to export records".into()),
+        }
+    }
+
+    fn validate_served(&self, domains: &[String]) -> Result<(), String> {
+        let zone = &self.zone;
+        if zone.split('.').any(|label| label.len() == 12 && label.bytes().all(|b| b.is_ascii_digit())) {
+            return Err(format!("dns.zone is {zone:?}, but a label of 12 digits would be read as an account ID"));
+        }
+        if let Some(domain) = domains.iter().find(|domain| is_within(zone, domain)) {
+            return Err(format!("dns.zone is {zone:?}, but must be outside {domain:?}, whose subdomains are buckets"));
+        }
+        if let Some(name) = self.name_servers.iter().find(|name| !is_domain(name) || name.parse::<IpAddr>().is_ok()) {
+            return Err(format!("dns.name_servers contains {name:?}; use a host name such as \"ns1.example.org\""));
+        }
+        if let Some(name) = self.name_servers.iter().find(|name| is_within(name, zone)) {
+            return Err(format!("dns.name_servers contains {name:?}, but the names must be outside the zone"));
+        }
+        Ok(())
+    }
+
+    fn validate_routers(&self) -> Result<(), String> {
         let (routers, hand) = (self.routers.len(), self.hand);
         if !(1..=routers).contains(&hand) {
             return Err(format!("dns.hand is {hand}, but must be from 1 to {routers}, the number of dns.routers"));
@@ -105,7 +148,7 @@ mod tests {
 
     fn parse(text: &str) -> Result<DnsConfig, String> {
         let config: DnsConfig = toml::from_str(text).map_err(|error| error.to_string())?;
-        config.validate().map(|()| config)
+        config.validate(&["s3.example".into()]).map(|()| config)
     }
 
     fn routers(addresses: &[&str]) -> String {
@@ -131,7 +174,14 @@ mod tests {
     #[test]
     fn what_cannot_be_published_is_refused_with_the_reason() {
         let two = routers(&["192.0.2.1", "192.0.2.2"]);
+        let served = |zone: &str, server: &str| format!("zone = {zone:?}\nname_servers = [{server:?}]");
+        assert!(parse(&served("my-s3.example", "ns.example")).expect("valid").is_served());
         for (text, why) in [
+            ("zone = \"a.example\"".into(), "requires name_servers"),
+            (served("a.s3.example", "ns.example"), "whose subdomains are buckets"),
+            (served("a.123456789012.example", "ns.example"), "read as an account ID"),
+            (served("a.example", "ns.a.example"), "outside the zone"),
+            (served("a.example", "192.0.2.1"), "use a host name"),
             (format!("zone = \"A.example\"\n{two}"), "dns.zone is \"A.example\""),
             (format!("zone = \"\"\n{two}"), "dns.zone is \"\""),
             (format!("zone = \"a.example\"\nhand = 3\n{two}"), "dns.hand is 3, but must be from 1 to 2"),

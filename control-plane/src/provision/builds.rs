@@ -22,7 +22,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const NAMES: [&str; 4] = ["bulkhead-cell", "bulkhead-router", "bulkhead-control-plane", "bulkhead-loadtest"];
+const NAMES: [&str; 5] =
+    ["bulkhead-cell", "bulkhead-router", "bulkhead-dns", "bulkhead-control-plane", "bulkhead-loadtest"];
 
 /// The build and the formats of a program (`bulkhead about`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

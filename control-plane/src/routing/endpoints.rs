@@ -4,7 +4,7 @@ use crate::http::endpoint::Endpoint;
 use bulkhead_model::{
     RoutingTable,
     api::{
-        control_plane::{Changes, DnsPage},
+        control_plane::{Changes, DnsPage, DnsZone},
         endpoint::{CellRoutes, LOOKUP_PATH, RouteLookup},
     },
 };
@@ -12,6 +12,8 @@ use bulkhead_model::{
 pub const DNS: Endpoint<(), DnsPage> =
     Endpoint::get("/v1/dns", "List the DNS names of accounts and their router addresses, up to 1,000 at a time.")
         .query(&[("after", "start the list after this account id")]);
+pub const DNS_ZONE: Endpoint<(), DnsZone> =
+    Endpoint::get("/v1/dns/zone", "Get the zone that bulkhead-dns serves.").machines();
 pub const TABLE: Endpoint<(), RoutingTable> = Endpoint::get("/v1/routing", "Get the whole routing table.").machines();
 pub const LOOKUP: Endpoint<RouteLookup, CellRoutes> =
     Endpoint::ask(LOOKUP_PATH, "Check whether accounts are routed to a cell, and list the routers.").machines();

@@ -390,7 +390,7 @@ async fn each_account_has_a_name_that_leads_to_its_hand_of_routers() {
     assert!(message(&refused).contains("no [dns]"), "{refused}");
     let routers = (1..=3_u8).map(|n| PublishedRouter { name: format!("router-{n}"), address: [192, 0, 2, n].into() });
     let zone = "a.example.org".to_owned();
-    let dns = DnsConfig { zone, hand: 2, ttl_seconds: 60, routers: routers.collect() };
+    let dns = DnsConfig { zone, name_servers: Vec::new(), hand: 2, ttl_seconds: 60, routers: routers.collect() };
     world.publish_names(dns.clone());
     let mut accounts = Vec::new();
     for name in ["ada", "bob"] {

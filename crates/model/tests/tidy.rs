@@ -14,7 +14,7 @@ const FILE_LINES_MAX: usize = 600;
 const SHARED: &str = "fuzzing model s3 policy service replica moves md5 pieces oidc";
 
 /// The directory of each crate, and the crates of the workspace that it may depend on, in its tests too.
-const CRATES: [(&str, &[&str]); 28] = [
+const CRATES: [(&str, &[&str]); 29] = [
     ("crates/fuzzing", &[]),
     ("crates/model", &["fuzzing"]),
     ("crates/md5", &[]),
@@ -29,6 +29,7 @@ const CRATES: [(&str, &[&str]); 28] = [
     ("crates/archive", &["fuzzing model service pieces s3-client"]),
     ("console", &["model service s3-client"]),
     ("router", &["fuzzing model s3 service console"]),
+    ("dns", &["model service router"]),
     ("cell/limits", &[SHARED]),
     ("cell/index", &[SHARED, "cell-limits"]),
     ("cell/chunks", &[SHARED, "cell-limits"]),
@@ -42,7 +43,7 @@ const CRATES: [(&str, &[&str]); 28] = [
     ("control-plane/cli", &["fuzzing model service replica moves control-plane archive oidc"]),
     ("loadtest", &["model"]),
     // Only chooses which of them to be.
-    ("bulkhead", &["service router cell cell-index control-plane cli loadtest"]),
+    ("bulkhead", &["service router dns cell cell-index control-plane cli loadtest"]),
     // Tests only. The one place where a router, a cell and the load test's oracle meet.
     ("testing/simulation", &[SHARED, CELL, "pieces cell router control-plane cli loadtest"]),
 ];
@@ -83,7 +84,9 @@ fn root() -> PathBuf {
 fn sources() -> Vec<Source> {
     let root = root();
     let mut sources = Vec::new();
-    for dir in ["crates", "router", "console", "cell", "control-plane", "loadtest", "bulkhead", "testing/simulation"] {
+    for dir in
+        ["crates", "router", "dns", "console", "cell", "control-plane", "loadtest", "bulkhead", "testing/simulation"]
+    {
         collect(&root, &root.join(dir), &mut sources);
     }
     assert!(sources.len() > 20, "only {} sources found: the walk is broken", sources.len());

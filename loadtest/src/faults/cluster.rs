@@ -33,6 +33,7 @@ const FAIL_POINT: &str = "BULKHEAD_FAIL_POINT";
 pub enum Role {
     ControlPlane,
     Router,
+    Dns,
     Cell,
 }
 

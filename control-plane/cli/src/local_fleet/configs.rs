@@ -1,7 +1,7 @@
 //! The configuration files and tokens of a fleet on this machine.
 
 use super::{
-    DevError, certificates,
+    DevError, certificates, dns,
     layout::{self, Layout},
 };
 use bulkhead_control_plane::{
@@ -17,7 +17,10 @@ use bulkhead_control_plane::{
     },
     secrets,
 };
-use bulkhead_model::{Az, NodeId, api::cell::Member};
+use bulkhead_model::{
+    Az, NodeId,
+    api::{cell::Member, control_plane::DnsZone},
+};
 use bulkhead_service::{
     env::Rng,
     tls::{TlsConfig, TlsFiles},
@@ -56,6 +59,8 @@ struct ControlPlane<'a> {
     certification: Certification,
     headroom: Headroom,
     backup: Backup,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dns: Option<DnsZone>,
     #[serde(skip_serializing_if = "Option::is_none")]
     tls: Option<TlsConfig>,
 }
@@ -281,6 +286,7 @@ fn control_plane<'a>(
         certification: Certification { key_file: layout.file("certify.key"), waived: choice.uncertified },
         headroom: Headroom { floor_percent: choice.floor_percent },
         backup: Backup { dir: layout.file("backups").join(&one.files) },
+        dns: layout.dns().map(|_| dns::zone()),
         tls: layout.tls(),
     }
 }

@@ -120,6 +120,15 @@ impl Layout {
         SocketAddr::new(self.host, self.port + 1)
     }
 
+    /// The address for DNS queries. Only one reserved port is left, so it differs from the admin address in its IP.
+    pub fn dns_listen(&self) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 2], self.dns_admin().port()))
+    }
+
+    pub fn dns_admin(&self) -> SocketAddr {
+        SocketAddr::new(self.host, self.port + PORTS - 1)
+    }
+
     /// Every node of the control plane.
     pub fn control_planes(&self) -> Vec<ControlPlane> {
         let port = |above: u16| SocketAddr::new(self.host, self.port + above);
@@ -163,6 +172,12 @@ impl Layout {
             listeners.insert("s3-tls".into(), self.router_s3_tls());
         }
         self.spec(Role::Router, "router", "bulkhead-router", listeners)
+    }
+
+    /// How the DNS server is started, if the fleet has one.
+    pub fn dns(&self) -> Option<Spec> {
+        let listeners = addresses([("dns", self.dns_listen()), ("admin", self.dns_admin())]);
+        self.file("dns.toml").is_file().then(|| self.spec(Role::Dns, "dns", "bulkhead-dns", listeners))
     }
 
     fn spec(

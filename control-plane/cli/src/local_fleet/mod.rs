@@ -6,6 +6,7 @@ mod account;
 pub mod certificates;
 mod configs;
 mod console;
+mod dns;
 mod down;
 mod env_file;
 mod layout;
@@ -53,6 +54,11 @@ pub enum DevError {
         data.display()
     )]
     RunsWithoutTls { data: PathBuf },
+    #[error(
+        "the fleet in {} is already running without DNS. Stop it with `bulkhead dev down`, then start it with --dns.",
+        data.display()
+    )]
+    RunsWithoutDns { data: PathBuf },
     #[error("--port {port} leaves no room for the fleet's other ports above it; choose one below {max}")]
     PortTooHigh { port: u16, max: u16 },
     #[error("blueprint {} not found; specify its directory with --blueprints DIR", file.display())]

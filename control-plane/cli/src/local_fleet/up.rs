@@ -4,6 +4,7 @@ use super::{
     DevError, account, certificates,
     configs::{self, Choice, REGION},
     console::{self, ConsoleLink},
+    dns,
     env_file::Credentials,
     layout::Layout,
     moved, place, probe, upgrade,
@@ -88,6 +89,7 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     }
     place::not_elsewhere(&layout, &env.clock).await?;
     moved::adopt(&layout)?;
+    dns::configure(&layout, wanted.dns)?;
     let choice = Choice { uncertified, floor_percent, public: wanted.public };
     configs::write(&layout, blueprints.as_deref(), choice, &env.rng)?;
     for one in layout.control_planes() {
@@ -98,7 +100,7 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     fleet.start_known_cells()?;
     let control_planes = fleet.layout.control_planes();
     let mut specs: Vec<Spec> = control_planes.iter().map(|one| fleet.layout.control_plane(one)).collect();
-    specs.push(fleet.layout.router());
+    specs.extend([fleet.layout.router()].into_iter().chain(fleet.layout.dns()));
     // Check all ports first, so that a conflict does not leave only some of these processes running.
     specs.iter().try_for_each(|spec| fleet.has_ports(spec))?;
     for spec in specs {
@@ -119,6 +121,9 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     }
     let account::DevAccount { credentials, is_suspended } = account::prepare(&fleet.layout, &api).await?;
     fleet.ready(&fleet.layout.router(), fleet.layout.router_admin()).await?;
+    if let Some(dns) = fleet.layout.dns() {
+        fleet.ready(&dns, fleet.layout.dns_admin()).await?;
+    }
     if is_suspended {
         eprintln!("Warning: S3 was not checked, because account dev is suspended; run `bulkhead account resume dev`.");
     } else {
@@ -170,6 +175,11 @@ pub struct UpOptions {
     /// Creates a CA that clients must trust. The fleet remembers this option.
     #[arg(long)]
     pub tls: bool,
+    /// Also run a DNS server that resolves ACCOUNT-ID.bulkhead.test to the account's cell.
+    ///
+    /// It listens on 127.0.0.2, on the S3 port plus 109. The fleet remembers this option.
+    #[arg(long, conflicts_with_all = ["hosts", "public"])]
+    pub dns: bool,
     /// Accept S3 and console requests from other machines.
     ///
     /// All other ports, and the console's operator pages, remain available only on the loopback interface.
@@ -384,12 +394,13 @@ fn report(layout: &Layout, credentials: &Credentials, cells: &[Cell], console: C
             ca = tls.ca.display()
         )
     });
+    let dns = dns::hint(layout);
     let warnings: String = console.warnings.iter().map(|warning| format!("Warning: {warning}\n")).collect();
     let people = format!(
         "Bulkhead is up: {}, one router, cells {}.\n{}\n  \
          endpoint           {endpoint}\n  access key id      {}\n  secret access key  {}\n  region             {REGION}\n\n\
          Try:\n  . {}\n  aws s3 mb s3://first-bucket\n  aws s3 cp README.md s3://first-bucket/\n\n\
-         {over_tls}To list the fleet's processes:\n  bulkhead --data {} node list\n\n\
+         {over_tls}{dns}To list the fleet's processes:\n  bulkhead --data {} node list\n\n\
          To open the web console:\n  {}\n{warnings}",
         if layout.control_planes == 1 { "one control plane" } else { "a control plane of three nodes" },
         CELLS.join(" and "),

@@ -83,7 +83,7 @@ impl Programs for Local {
                 Role::Cell => Group::Cell(run.cell.clone()?),
                 Role::Router => Group::Routers,
                 Role::ControlPlane => Group::ControlPlane,
-                Role::Certification => return None,
+                Role::Dns | Role::Certification => return None,
             };
             Some(Process {
                 group,

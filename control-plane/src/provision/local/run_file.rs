@@ -29,6 +29,7 @@ use std::{
 pub enum Role {
     ControlPlane,
     Router,
+    Dns,
     Cell,
     /// A load test that certifies a cell.
     Certification,

@@ -1,4 +1,4 @@
-//! `/v1/dns`: the names of accounts and the router addresses they resolve to, for the server of the DNS zone.
+//! `/v1/dns`: the zone for `bulkhead-dns`, and the router addresses of each account for other DNS servers.
 
 use crate::{
     context::Context,
@@ -10,12 +10,22 @@ use crate::{
     routing::read,
 };
 use axum::{Json, extract::State};
-use bulkhead_model::api::control_plane::{DnsName, DnsPage};
+use bulkhead_model::api::control_plane::{DnsName, DnsPage, DnsZone};
+
+pub async fn zone(State(cx): State<Context>) -> Reply<DnsZone> {
+    let Some(dns) = cx.dns.as_ref().filter(|dns| dns.is_served()) else {
+        return Err(Failure::not_found("the control plane's configuration has no [dns] table with name_servers"));
+    };
+    Ok(Json(DnsZone { zone: dns.zone.clone(), name_servers: dns.name_servers.clone() }))
+}
 
 pub async fn list(State(cx): State<Context>, Params(After { after }): Params<After>) -> Reply<DnsPage> {
     let Some(dns) = &cx.dns else {
         return Err(Failure::not_found("no DNS names are published: the control plane's configuration has no [dns]"));
     };
+    if dns.routers.is_empty() {
+        return Err(Failure::not_found("there are no records to export: [dns] lists no routers"));
+    }
     let accounts = read::account_ids_after(&cx.directory.view().await?, after, DNS_NAMES_PER_ANSWER)?;
     let next = accounts.last().copied().filter(|_| accounts.len() == DNS_NAMES_PER_ANSWER);
     let name = |account| DnsName { account, name: dns.name(account), addresses: dns.addresses(account) };

@@ -40,6 +40,7 @@ use std::{convert::Infallible, sync::Arc};
 pub fn routes(routes: Routes) -> Routes {
     routes
         .add(endpoints::DNS, dns::list)
+        .add(endpoints::DNS_ZONE, dns::zone)
         .add(endpoints::TABLE, table)
         .add(endpoints::CHANGES, changes)
         .add(endpoints::LOOKUP, look_up)

@@ -27,7 +27,7 @@ pub use backups::{
 };
 pub use damage::DamagedObject;
 pub use destinations::{CheckDestination, DestinationChecked};
-pub use dns::{DnsName, DnsPage};
+pub use dns::{DnsName, DnsPage, DnsZone};
 pub use fleet::{
     BlueprintHeadroom, CellCertificate, Considered, Dimension, Explained, Figures, Fleet, FleetCell, FleetDimension,
     Placed, Quota, Reservation,

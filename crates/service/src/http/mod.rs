@@ -12,7 +12,7 @@ mod guard;
 mod http2;
 mod pace;
 mod proxy_protocol;
-mod sources;
+pub mod sources;
 mod spelling;
 
 pub use body::{BodyError, RequestBody};

@@ -11,26 +11,26 @@ use std::{
 
 /// Open connections by source. Sources without connections are removed.
 #[derive(Debug, Clone)]
-pub(super) struct Sources {
+pub struct Sources {
     open: Arc<Mutex<HashMap<IpAddr, usize>>>,
     most: usize,
 }
 
 /// The slot of one connection. Dropping it frees the slot.
 #[derive(Debug)]
-pub(super) struct Place {
+pub struct Place {
     source: IpAddr,
     sources: Sources,
 }
 
 impl Sources {
     /// At most `most` connections for each source.
-    pub(super) fn new(most: usize) -> Self {
+    pub fn new(most: usize) -> Self {
         Self { open: Arc::default(), most }
     }
 
     /// Takes a slot for a connection. `None` when its source has too many.
-    pub(super) fn enter(&self, address: IpAddr) -> Option<Place> {
+    pub fn enter(&self, address: IpAddr) -> Option<Place> {
         let source = network(address);
         let mut open = self.open.lock();
         let count = open.entry(source).or_default();

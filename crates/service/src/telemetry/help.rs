@@ -69,6 +69,10 @@ const HELP: &[(&str, &str)] = &[
     ("control_plane_standby_sync_age_seconds", "Longest time since a standby was last verified to match its account."),
     ("decryption_failures_total", "Reads that passed the CRC check but failed decryption, which indicates tampering."),
     ("endpoint_answer_seconds", "Time until the cell endpoint starts a response, without relays and long polls."),
+    ("dns_connections_refused_total", "TCP connections that the DNS server closed because of its limits."),
+    ("dns_nodes", "Nodes by the result of the DNS server's latest probe."),
+    ("dns_queries_total", "DNS queries, by transport and response code."),
+    ("dns_table_current", "1 while the DNS server receives routing updates from the control plane."),
     ("endpoint_relay_failures_total", "Failed attempts to relay a request to a router, by reason."),
     ("endpoint_requests_total", "Client requests to the cell endpoint, by path, status and outcome."),
     ("health_problems", "Fleet problems reported by `bulkhead health`."),
@@ -166,7 +170,7 @@ mod tests {
 
     #[test]
     fn every_metric_has_a_help_text_and_every_text_a_metric() {
-        let parts = ["router/src", "cell", "control-plane/src", "crates/replica/src", "crates/service/src"];
+        let parts = ["router/src", "dns/src", "cell", "control-plane/src", "crates/replica/src", "crates/service/src"];
         let code: String = parts.iter().map(|part| code(&Path::new("../..").join(part))).collect();
         for kind in ["counter!(", "gauge!(", "histogram!("] {
             let named =

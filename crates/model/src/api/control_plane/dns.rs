@@ -1,4 +1,4 @@
-//! The DNS names of accounts, which resolve to their routers.
+//! The DNS names of accounts, which resolve to their cells or to their routers.
 
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
@@ -6,6 +6,14 @@ use crate::AccountId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
+
+/// The zone that `bulkhead-dns` serves.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DnsZone {
+    pub zone: String,
+    /// The host names in the zone's NS records.
+    pub name_servers: Vec<String>,
+}
 
 /// A page of names, ordered by account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

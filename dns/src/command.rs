@@ -1,0 +1,40 @@
+//! `bulkhead-dns --config FILE`: reads the configuration and answers queries until a signal arrives.
+
+use crate::{config::Config, limits::SHUTDOWN_TIMEOUT};
+use anyhow::Context as _;
+use bulkhead_service::{
+    Env, config, open_files, shutdown,
+    telemetry::{self, Identity},
+};
+use clap::Parser;
+use std::{path::Path, process::ExitCode};
+
+/// Run a DNS server, which resolves each account's name to the healthy nodes of its cell.
+#[derive(Parser)]
+#[command(name = "bulkhead-dns", version = bulkhead_service::build::own())]
+pub struct Arguments {
+    #[command(flatten)]
+    config: config::Arguments,
+}
+
+/// Runs the program with the arguments of this process.
+#[tokio::main]
+pub async fn main() -> ExitCode {
+    match Arguments::parse().config.file::<Config>() {
+        Ok(file) => shutdown::exit_code("bulkhead-dns", run(file).await),
+        Err(done) => done,
+    }
+}
+
+async fn run(file: &Path) -> anyhow::Result<()> {
+    let config: Config = config::load(file)?;
+    let env = Env::system();
+    let identity = Identity { service: "bulkhead-dns", labels: Vec::new() };
+    let telemetry = telemetry::init(&env, &config.telemetry, &identity)?;
+    open_files::raise()?;
+    let admin = crate::start(&env, &config, telemetry.metrics()).await?;
+    shutdown::requested().await.context("waiting for a signal")?;
+    shutdown::drain(&env, vec![admin], SHUTDOWN_TIMEOUT).await;
+    telemetry.shutdown().await;
+    Ok(())
+}
