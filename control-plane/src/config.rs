@@ -7,6 +7,7 @@ use crate::{
     context::{
         config::{HeadroomConfig, MovesConfig, SnapshotConfig},
         dns::DnsConfig,
+        endpoint_url::EndpointUrl,
     },
     http::sessions::sso::SsoConfig,
     limits::{
@@ -77,6 +78,11 @@ pub struct Config {
     /// Lifetime of operator sessions in minutes. The maximum is 1440.
     #[serde(default = "session_minutes")]
     pub session_minutes: u64,
+    /// The URL to show as each account's endpoint, instead of its DNS name or its cell's addresses. `{account}` and
+    /// `{cell}` are replaced with the account's id and cell.
+    #[schemars(with = "Option<String>")]
+    #[serde(default)]
+    pub endpoint_url: Option<EndpointUrl>,
     /// Single sign-on for operators through OpenID Connect. Disabled if omitted. Use the same values on all nodes.
     #[serde(default)]
     pub sso: Option<SsoConfig>,
@@ -183,6 +189,7 @@ apis = ["127.0.0.1:9002"]
 restore_days = 7
 probe_seconds = 5
 session_minutes = 480
+endpoint_url = "https://{cell}.example.org:9006"
 plain_http = false
 
 [provision.local]

@@ -182,6 +182,8 @@ pub const REQUEST_DEADLINE: Duration = Duration::from_secs(15);
 pub const DIRECTORY_DEADLINE: Duration = Duration::from_secs(5);
 /// How long to wait until all nodes are known to read a format version. Nodes of the same build agree on it within this time.
 pub const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long showing an account waits for a node to report the address of its endpoint.
+pub const ENDPOINT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Deadline of one call to the admin API of one node of a cell.
 pub const CELL_CALL_DEADLINE: Duration = Duration::from_secs(4);
 /// How long the CLI waits for a response. Longer than the server's own deadline.

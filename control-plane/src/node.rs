@@ -145,6 +145,7 @@ impl Node {
             moves: config.moves,
             restore_days: config.restore_days,
             apis,
+            endpoint_url: config.endpoint_url,
             dns: config.dns.map(Arc::new),
             env: env.clone(),
             node: config.node,

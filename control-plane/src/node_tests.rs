@@ -92,6 +92,7 @@ fn config(dir: &Path, node: u64) -> Config {
         session_minutes: 60,
         sso: None,
         dns: None,
+        endpoint_url: None,
         telemetry: TelemetryConfig::default(),
         tls: None,
         plain_http: false,

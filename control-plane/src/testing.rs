@@ -99,6 +99,7 @@ impl World {
             moves: Default::default(),
             restore_days: 0,
             dns: None,
+            endpoint_url: None,
             directory,
             env: env.clone(),
             node: NodeId(1),

@@ -400,12 +400,17 @@ fn created_text(created: &CreatedAccount) -> String {
         ("account", label(&created.display_name, created.account_id)),
         ("email", created.email.clone()),
         ("cell", created.cell.to_string()),
+        ("endpoint", endpoint_text(&created.endpoints)),
         ("quota", account_limits::quota_text(&created.quota)),
         ("canonical id", created.canonical_id.clone()),
         ("access key id", created.access_key_id.to_string()),
         ("secret access key", created.secret_access_key.clone()),
     ]);
     format!("{shown}\nSave the secret access key now. It cannot be shown again.\n")
+}
+
+fn endpoint_text(urls: &[String]) -> String {
+    if urls.is_empty() { "none reported by the cell; use the router endpoint".into() } else { urls.join(" or ") }
 }
 
 fn list_text(accounts: &[Account]) -> String {
@@ -433,6 +438,7 @@ fn details(account: &Account, stored: Stored) -> String {
         ("account", label(&account.display_name, account.account_id)),
         ("email", account.email.clone()),
         ("cell", format!("{} (epoch {})", account.cell, account.epoch)),
+        ("endpoint", endpoint_text(&account.endpoints)),
         ("state", state(account)),
         ("canonical id", account.canonical_id.clone()),
         ("created", time(account.created_at)),

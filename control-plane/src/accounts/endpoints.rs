@@ -22,6 +22,8 @@ pub const LIST: Endpoint<(), Vec<Account>> =
         ("limit", "maximum number of accounts"),
     ]);
 pub const SHOW: Endpoint<(), Account, 1> = Endpoint::get("/v1/accounts/{account}", "Get an account.");
+pub const URLS: Endpoint<(), Vec<String>, 1> =
+    Endpoint::get("/v1/accounts/{account}/endpoints", "List the URLs of the account's cell endpoint.").machines();
 pub const EXPLAIN: Endpoint<(), Explained, 1> =
     Endpoint::get("/v1/accounts/{account}/explain", "Explain why the account was placed in its cell.");
 pub const SET_LIMITS: Endpoint<AccountLimits, Account, 1> =

@@ -3,6 +3,7 @@
 pub mod config;
 pub mod controller;
 pub mod dns;
+pub mod endpoint_url;
 pub mod expiries;
 pub mod health;
 pub mod observation;
@@ -17,6 +18,7 @@ use bulkhead_model::NodeId;
 use bulkhead_service::{Env, jobs::Runner};
 use config::{HeadroomConfig, MovesConfig};
 use dns::DnsConfig;
+use endpoint_url::EndpointUrl;
 use expiries::Expiries;
 use health::HealthWatch;
 use std::{net::SocketAddr, sync::Arc};
@@ -37,6 +39,7 @@ pub struct Context {
     pub moves: MovesConfig,
     /// Published DNS names; `None` when the configuration has none.
     pub dns: Option<Arc<DnsConfig>>,
+    pub endpoint_url: Option<EndpointUrl>,
     pub env: Env,
     /// Days for which an account that is deleted with its data can be undeleted.
     pub restore_days: u64,

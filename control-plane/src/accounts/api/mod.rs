@@ -11,7 +11,7 @@ pub mod reservations;
 
 use super::{
     endpoints,
-    plan::{self, deliver},
+    plan::{self, deliver, urls},
 };
 use crate::{
     cell_client::CellError,
@@ -45,6 +45,7 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::CREATE, create)
         .add(endpoints::LIST, listing::list)
         .add(endpoints::SHOW, show)
+        .add(endpoints::URLS, list_urls)
         .add(endpoints::EXPLAIN, explain)
         .add(endpoints::SET_LIMITS, set_limits)
         .add(endpoints::SET_QUOTA, set_quota)
@@ -84,7 +85,9 @@ pub async fn create(
     let Reserved { account, key, cell, quota } = placement::plan::reserve(&cx, &wanted).await?;
     let secret = secrets::secret(&cx.env.rng);
     let first = NewKey { id: key.clone(), secret: PutKey { secret_access_key: secret.clone() } };
-    if let Err(error) = deliver::deliver(&cx.directory, &cx.cells, account, Some(first)).await {
+    let delivery = deliver::deliver(&cx.directory, &cx.cells, account, Some(first));
+    let (delivered, endpoints) = tokio::join!(delivery, urls::of_account(&cx, account, &cell));
+    if let Err(error) = delivered {
         return Err(give_up(&cx, account, error).await);
     }
     if let Err(error) = cx.directory.propose(Command::ActivateAccount { account, key: key.clone() }).await {
@@ -105,6 +108,7 @@ pub async fn create(
         access_key_id: key,
         secret_access_key: secret,
         quota,
+        endpoints,
     };
     Ok((StatusCode::CREATED, Json(created)))
 }
@@ -135,7 +139,12 @@ async fn give_up(cx: &Context, account: AccountId, error: CellError) -> Failure 
 pub async fn show(State(cx): State<Context>, Id(id): Id<AccountId>) -> Reply<Account> {
     let view = cx.directory.view().await?;
     let record = read::account(&view, id)?.ok_or_else(|| plan::missing(&view, id))?;
-    Ok(Json(shown(&view, id, record)?))
+    let account = shown(&view, id, record)?;
+    Ok(Json(Account { endpoints: urls::of_account(&cx, id, &account.cell).await, ..account }))
+}
+
+async fn list_urls(cx: State<Context>, id: Id<AccountId>) -> Reply<Vec<String>> {
+    Ok(Json(show(cx, id).await?.0.endpoints))
 }
 
 /// Replaces the limits of an account, whatever its cell can serve. They are recorded first; if the cell does not confirm now, the controller sends them later.
@@ -224,5 +233,6 @@ fn shown(view: &dyn Reader, id: AccountId, record: record::Account) -> Result<Ac
         apart: record.apart,
         buckets: record.buckets,
         restorable_until: deletion.map(|deletion| deletion.until),
+        endpoints: Vec::new(),
     })
 }

@@ -4,6 +4,7 @@ pub mod deliver;
 pub mod locks;
 pub mod queues;
 pub mod unsent;
+pub mod urls;
 
 use crate::{
     directory::{command::Refusal, read},

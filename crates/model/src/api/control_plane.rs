@@ -101,6 +101,9 @@ pub struct CreatedAccount {
     /// The quota in force: what was set, and the cell's defaults for the rest.
     #[serde(default)]
     pub quota: Quota,
+    /// The URLs of the account's cell endpoint, the preferred one first. Absent if none is known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub endpoints: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -133,6 +136,9 @@ pub struct Account {
     /// A deleted account can be undeleted until then, and afterwards for as long as its purge has not begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restorable_until: Option<Timestamp>,
+    /// The URLs of the account's cell endpoint, the preferred one first. Absent in lists, and if none is known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub endpoints: Vec<String>,
 }
 
 /// ```text
