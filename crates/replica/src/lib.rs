@@ -32,6 +32,7 @@ mod retain;
 mod slow_leader;
 mod snapshot;
 mod store;
+mod ticks;
 mod transfers;
 mod types;
 mod version;

@@ -53,7 +53,10 @@ pub const LEADER_PAUSE: Duration = Duration::from_millis(25);
 pub const ELECTION_MIN: Duration = Duration::from_millis(600);
 /// See [`ELECTION_MIN`].
 pub const ELECTION_MAX: Duration = Duration::from_millis(1100);
-pub const HEARTBEAT: Duration = Duration::from_millis(200);
+/// Time between two heartbeats. They share a wake-up with the node's other periodic work.
+pub const HEARTBEAT: Duration = bulkhead_service::limits::TIMER_GRID;
+/// Timeout of a heartbeat. openraft calls this the heartbeat interval, and ticks five times as often.
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(200);
 /// A leader whose lease ended without a quorum sends no heartbeats for this long, then sends them for as long, and so on. A follower that heard it all the
 /// time would never vote for another leader, even if it formed a quorum with other nodes.
 pub const QUORUM_LOST_SILENCE: Duration = Duration::from_millis(2_200);
@@ -127,8 +130,11 @@ pub const LOG_READ_BUFFER_BYTES: usize = 1 << 20;
 pub const MEMTABLE_BYTES_MAX: usize = 64 << 20;
 /// Size of the parts into which the state store cuts the index and the filter of a sorted file.
 pub const METADATA_BLOCK_BYTES: usize = 4 << 10;
-/// Files the state store keeps open.
-pub const OPEN_FILES_MAX: i32 = 512;
+/// The state store may keep one in this many of the process's file descriptors open, within the two bounds below.
+pub const OPEN_FILES_SHARE: u64 = 8;
+pub const OPEN_FILES_MIN: i32 = 512;
+/// Ten million objects of 1 KiB take more than 1,000 files. An open file needs a few KiB of memory.
+pub const OPEN_FILES_MAX: i32 = 16_384;
 /// The state store starts to write a file back after this many dirty bytes. Its write-ahead log is synced only when a memtable is full. Without early
 /// write-back that sync would write 16 MiB at once, and requests would wait for it.
 pub const UNWRITTEN_BYTES_MAX: u64 = 256 << 10;
@@ -152,7 +158,8 @@ pub const CHECKPOINT_PIECE_BYTES: usize = 256 << 10;
 pub const CHECKPOINT_HEAD_BYTES_MAX: usize = 16 << 20;
 
 const _: () = assert!(APPLY_BYTES_MAX >= RAFT_ENTRY_BYTES_MAX, "a batch must hold at least one command");
-const _: () = assert!(HEARTBEAT.as_millis() * 5 <= ELECTION_MAX.as_millis(), "lost heartbeats must cause no election");
+const _: () = assert!(HEARTBEAT.as_millis() * 2 < ELECTION_MIN.as_millis(), "a healthy follower must need no ticks");
+const _: () = assert!(HEARTBEAT.as_millis() * 4 <= ELECTION_MAX.as_millis(), "lost heartbeats must cause no election");
 const _: () = assert!(ELECTION_MAX.as_millis() * 2 <= 2_500, "writes resume within 3 s of a leader's death");
 const _: () =
     assert!(QUORUM_LOST_SILENCE.as_millis() >= ELECTION_MAX.as_millis() * 2, "the silence must outlast an election");

@@ -2,10 +2,11 @@
 
 use crate::limits::{
     BACKGROUND_BYTES_PER_SECOND, BACKGROUND_REFILL, BLOB_BYTES_MIN, BLOB_FILES_COLLECTED, BLOB_GARBAGE_PERCENT_LEFT,
-    MEMTABLE_BYTES_MAX, METADATA_BLOCK_BYTES, OPEN_FILES_MAX, STATE_WAL_BYTES_MAX, UNSORTED_FILES_MAX,
-    UNWRITTEN_BYTES_MAX,
+    MEMTABLE_BYTES_MAX, METADATA_BLOCK_BYTES, OPEN_FILES_MAX, OPEN_FILES_MIN, OPEN_FILES_SHARE, STATE_WAL_BYTES_MAX,
+    UNSORTED_FILES_MAX, UNWRITTEN_BYTES_MAX,
 };
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Options};
+use rustix::process::{Resource, getrlimit};
 
 pub(super) fn of_database() -> Options {
     let mut options = Options::default();
@@ -13,7 +14,7 @@ pub(super) fn of_database() -> Options {
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_db_write_buffer_size(MEMTABLE_BYTES_MAX);
     options.set_max_total_wal_size(STATE_WAL_BYTES_MAX);
-    options.set_max_open_files(OPEN_FILES_MAX);
+    options.set_max_open_files(open_files(getrlimit(Resource::Nofile).current));
     options.set_max_background_jobs(2);
     options.set_bytes_per_sync(UNWRITTEN_BYTES_MAX);
     options.set_wal_bytes_per_sync(UNWRITTEN_BYTES_MAX);
@@ -22,6 +23,12 @@ pub(super) fn of_database() -> Options {
     options.set_keep_log_file_num(4);
     options.set_max_log_file_size(8 << 20);
     options
+}
+
+/// The number of files to keep open, given the process's limit. A lookup in a closed file costs several times as much.
+fn open_files(limit: Option<u64>) -> i32 {
+    let share = limit.and_then(|limit| i32::try_from(limit / OPEN_FILES_SHARE).ok());
+    share.map_or(OPEN_FILES_MAX, |share| share.clamp(OPEN_FILES_MIN, OPEN_FILES_MAX))
 }
 
 pub(super) fn of_family(large_values: bool, cache: &Cache) -> Options {
@@ -60,4 +67,15 @@ fn of_files(cache: &Cache) -> BlockBasedOptions {
     table.set_pin_top_level_index_and_filter(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_store_keeps_more_files_open_only_if_the_process_can_spare_them() {
+        let limits = [Some(1_024), Some(4_096), Some(65_536), Some(1 << 20), Some(u64::MAX), None];
+        assert_eq!(limits.map(open_files), [512, 512, 8_192, 16_384, 16_384, 16_384]);
+    }
 }
