@@ -15,7 +15,8 @@ use crate::{
     writer::{Message, Stored, WriteRequest, Writer},
 };
 use bulkhead_cell_limits::{
-    CHUNK_BYTES_MAX, CHUNK_READS_MAX, CHUNK_WRITE_BYTES_MAX, CHUNK_WRITES_QUEUED_MAX, DISK_RESERVE_BYTES,
+    CACHED_READ_BYTES_MAX, CHUNK_BYTES_MAX, CHUNK_READS_MAX, CHUNK_WRITE_BYTES_MAX, CHUNK_WRITES_QUEUED_MAX,
+    DISK_RESERVE_BYTES,
 };
 use bulkhead_model::NodeId;
 use bulkhead_service::{
@@ -187,9 +188,27 @@ impl LocalStore {
             return Err(ReadError::Missing);
         }
         let begun = self.clock.now();
-        let outcome = self.reading(deadline, move |index| reader::read(index, id, &range)).await;
+        let outcome = match self.read_cached(id, &range, begun) {
+            Some(blocks) => Ok(blocks),
+            None => self.reading(deadline, move |index| reader::read(index, id, &range)).await,
+        };
         metrics::histogram!("bulkhead_chunk_read_seconds").record(self.clock.now().duration_since(begun));
         outcome
+    }
+
+    /// Serves a short range from the page cache on the calling thread, which costs less than waking another thread.
+    fn read_cached(&self, id: ChunkId, range: &Range<u32>, begun: Instant) -> Option<Blocks> {
+        // A simulation must not depend on the page cache. A miss starts read-ahead, which a saturated disk can block.
+        if range.len() > CACHED_READ_BYTES_MAX
+            || self.tasks.simulated().is_some()
+            || self.reads.available_permits() == 0
+        {
+            return None;
+        }
+        let blocks = reader::read_cached(&self.parts.index, id, range)?;
+        let now = self.clock.now();
+        self.parts.health.reads.record(now, now.duration_since(begun));
+        Some(blocks)
     }
 
     /// Runs `work`, which reads from the disk, once a read permit is free.

@@ -27,6 +27,14 @@ pub fn read(index: &ChunkIndex, id: ChunkId, range: &Range<u32>) -> Result<Block
     Ok(blocks)
 }
 
+/// Like [`read`], but only from the page cache. Returns `None` after any failure, which [`read`] then diagnoses.
+pub fn read_cached(index: &ChunkIndex, id: ChunkId, range: &Range<u32>) -> Option<Blocks> {
+    let (location, extent) = index.find(id).filter(|(location, _)| !range.is_empty() && range.end <= location.len)?;
+    let blocks = read_with(&extent, id, &location, range, |len, offset| extent.file.read_cached(len, offset)).ok()?;
+    metrics::counter!("bulkhead_chunk_bytes_read_total").increment(blocks.payload.data().len() as u64);
+    Some(blocks)
+}
+
 /// The whole payload of the record at `at`, if the chunk is still there.
 ///
 /// # Errors
@@ -71,21 +79,32 @@ fn give_up(index: &ChunkIndex, id: ChunkId, damaged: Location, why: String) -> R
 }
 
 fn read_record(extent: &Extent, id: ChunkId, location: &Location, range: &Range<u32>) -> Result<Blocks, String> {
+    read_with(extent, id, location, range, |len, offset| {
+        let mut bytes = Vec::new();
+        extent.file.read_at(&mut bytes, len, offset).map(|()| bytes)
+    })
+}
+
+/// Reads and verifies the blocks that cover `range`. `read` takes a length and an offset in the extent.
+fn read_with(
+    extent: &Extent,
+    id: ChunkId,
+    location: &Location,
+    range: &Range<u32>,
+    read: impl Fn(usize, u64) -> io::Result<Vec<u8>>,
+) -> Result<Blocks, String> {
     let blocks = covering(range);
     let (from, to) = (blocks.start * BLOCK_BYTES, (blocks.end * BLOCK_BYTES).min(location.len as usize));
     let payload_at = head_and_table_bytes(location.len);
     let reading = |error: io::Error| error.to_string();
     // Reads head and payload at once when they are adjacent.
     let together = if from == 0 { payload_at + to } else { payload_at };
-    let mut front = Vec::new();
-    extent.file.read_at(&mut front, together, location.offset()).map_err(reading)?;
+    let front = read(together, location.offset()).map_err(reading)?;
     let crcs = check_head(&front, extent, id, location)?;
     let data = if from == 0 {
         Bytes::from(front).slice(payload_at..)
     } else {
-        let mut data = Vec::new();
-        extent.file.read_at(&mut data, to - from, location.offset() + (payload_at + from) as u64).map_err(reading)?;
-        Bytes::from(data)
+        Bytes::from(read(to - from, location.offset() + (payload_at + from) as u64).map_err(reading)?)
     };
     let payload = Payload::verify(data, &crcs[blocks]).map_err(|bad| bad.to_string())?;
     let start = u32::try_from(from).map_err(|error| error.to_string())?;

@@ -108,6 +108,8 @@ pub const HASH_STEP_BYTES: usize = 256 << 10;
 pub const CORES_PER_MD5_THREAD: usize = 2;
 /// Bytes of an object that one read returns.
 pub const READ_SLICE_BYTES: u32 = 1 << 20;
+/// The longest cached range that is read on the async runtime: 128 KiB of an object, with its authentication tags.
+pub const CACHED_READ_BYTES_MAX: usize = 129 << 10;
 /// Slices of a response body that are read ahead, including the one that the client waits for.
 pub const READ_AHEAD_SLICES: usize = 2;
 /// For bodies of at least this size, preconditions are checked before the body is read. For smaller ones the extra read of the index is not

@@ -1,6 +1,6 @@
 //! Response bodies: verified slices of an object, with a bounded read-ahead.
 //!
-//! Each slice is read in a task of its own. A stream makes progress only while the client reads, and a client that stops reading must not keep a
+//! Slices are read in tasks of their own. A stream makes progress only while the client reads, and a client that stops reading must not keep a
 //! slice's share of the concurrency limit. The first slice is read before the response begins, so an unreadable object gives an error
 //! response. A later failure aborts the connection, since nothing else can tell the client.
 
@@ -11,6 +11,7 @@ use futures::{Stream, StreamExt as _, stream};
 use std::{
     future::{Future, ready},
     pin::Pin,
+    task::Poll,
 };
 
 /// Verified bytes of an object, in order.
@@ -36,16 +37,23 @@ where
     F: Future<Output = Result<Bytes, OpError>> + Send + 'static,
 {
     let tasks = tasks.clone();
-    let fetch = move |(wanted, read): (u32, F)| {
+    let fetch = move |(number, (wanted, read)): (usize, (u32, F))| {
         let (tasks, budget) = (tasks.clone(), budget.clone());
         async move {
             // Memory is taken here, in the order of the slices, and not in their tasks: a later slice could take the last of it and block an earlier one.
             let share = budget.take(wanted).await?;
+            let mut read = Box::pin(read);
+            // The first slice is often the only one, and needs no task if it is cached.
+            if number == 0
+                && let Poll::Ready(bytes) = futures::poll!(&mut read)
+            {
+                return Ok(share.hold(bytes?));
+            }
             let bytes = tasks.driven(read).await.unwrap_or_else(|error| Err(OpError::Internal(error.to_string())))?;
             Ok(share.hold(bytes))
         }
     };
-    let mut read = Box::pin(stream::iter(slices).map(fetch).buffered(ahead));
+    let mut read = Box::pin(stream::iter(slices.enumerate()).map(fetch).buffered(ahead));
     let Some(first) = read.next().await.transpose()? else { return Ok(Box::pin(stream::empty())) };
     let rest = read.map(|slice: Result<Bytes, OpError>| slice.map_err(ReadFault));
     Ok(Box::pin(stream::once(ready(Ok(first))).chain(rest)))

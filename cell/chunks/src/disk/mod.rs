@@ -68,6 +68,14 @@ pub trait DiskFile: Send + Sync {
     /// [`io::ErrorKind::UnexpectedEof`] when the file ends before.
     fn read_at(&self, buffer: &mut Vec<u8>, len: usize, offset: u64) -> io::Result<()>;
 
+    /// Reads exactly `len` bytes from the page cache, without waiting for the disk.
+    ///
+    /// # Errors
+    /// When some of the bytes are not cached, or the file system does not support such reads.
+    fn read_cached(&self, _len: usize, _offset: u64) -> io::Result<Vec<u8>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Where the last byte ends that may have been written; zeros follow. Cached pages count as written even if they were only read, so
     /// call [`DiskFile::forget_cached`] first.
     fn written_end(&self) -> io::Result<u64>;

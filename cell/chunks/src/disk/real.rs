@@ -9,11 +9,11 @@ use bulkhead_service::directory;
 use parking_lot::Mutex;
 use rustix::{
     fs::{Advice, FallocateFlags, FlockOperation, SeekFrom},
-    io::Errno,
+    io::{Errno, ReadWriteFlags},
 };
 use std::{
     fs::{File, OpenOptions},
-    io::{self, IoSlice},
+    io::{self, IoSlice, IoSliceMut},
     num::NonZeroU64,
     ops::Range,
     path::{Path, PathBuf},
@@ -159,6 +159,12 @@ impl DiskFile for RealFile {
         Ok(())
     }
 
+    fn read_cached(&self, len: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        let read = rustix::io::preadv2(&self.file, &mut [IoSliceMut::new(&mut bytes)], offset, ReadWriteFlags::NOWAIT)?;
+        if read == len { Ok(bytes) } else { Err(io::ErrorKind::WouldBlock.into()) }
+    }
+
     fn written_end(&self) -> io::Result<u64> {
         let mut end = 0;
         loop {
@@ -215,6 +221,7 @@ mod tests {
         let mut behind = Vec::new();
         let error = file.read_at(&mut behind, 2, (1 << 20) - 1).expect_err("one byte is there");
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+        assert!(file.read_cached(2, (1 << 20) - 1).is_err(), "a short read is not padded with zeros");
     }
 
     #[test]

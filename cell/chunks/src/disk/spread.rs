@@ -239,6 +239,10 @@ impl DiskFile for FurtherFile {
         self.disk.named(self.file.read_at(buffer, len, offset))
     }
 
+    fn read_cached(&self, len: usize, offset: u64) -> io::Result<Vec<u8>> {
+        self.file.read_cached(len, offset)
+    }
+
     fn written_end(&self) -> io::Result<u64> {
         self.disk.named(self.file.written_end())
     }

@@ -6,7 +6,7 @@ use crate::{
     extent::ExtentId,
     format::{PAGE_BYTES, record_bytes},
 };
-use std::{fs, os::unix::fs::FileExt as _, path::Path};
+use std::{fs, ops::Range, os::unix::fs::FileExt as _, path::Path};
 
 const LEN: u32 = 150_000;
 
@@ -28,6 +28,25 @@ async fn what_was_put_is_there_after_a_restart() {
     for number in 0..20 {
         assert_eq!(read(&store, number, LEN).await, Ok(bytes(number, LEN)));
     }
+}
+
+#[tokio::test]
+async fn short_ranges_are_verified_whether_or_not_they_are_cached() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (store, chunk) = (open_real(dir.path()).await, chunk(0, LEN));
+    store.put(chunk.clone(), deadline()).await.expect("stored");
+    let read =
+        async |range: Range<u32>| store.read(chunk.id, range.clone(), deadline()).await.map(|read| read.cut(&range));
+    // Direct writes leave nothing in the page cache, so only the first read of a range goes to the disk.
+    for range in [10..20, 10..20, 70_000..LEN, 70_000..LEN] {
+        let expected = chunk.payload.data().slice(range.start as usize..range.end as usize);
+        assert_eq!(read(range).await, Ok(Some(expected)));
+    }
+    assert!(matches!(read(LEN - 1..LEN + 1).await, Err(ReadError::Range { .. })));
+    let file = fs::OpenOptions::new().write(true).open(dir.path().join(ExtentId(0).to_string())).expect("there");
+    file.write_all_at(b"damage in a cached page", PAGE_BYTES + 100_000).expect("written");
+    assert!(matches!(read(70_000..LEN).await, Err(ReadError::Damaged(_))));
+    assert!(!store.has(chunk.id));
 }
 
 /// The files as `kill -9` leaves them in the middle of a write: no footer, and the last record half there.
