@@ -32,4 +32,4 @@ pub const WORKER_TURN: Duration = Duration::from_secs(5);
 
 /// The leader checks this many queues for due webhook messages at this interval.
 pub const SCANNED_QUEUES_MAX: usize = 4_096;
-pub const SCAN_INTERVAL: Duration = Duration::from_millis(200);
+pub const SCAN_INTERVAL: Duration = Duration::from_millis(250);
