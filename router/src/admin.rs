@@ -11,8 +11,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// `/livez`, `/readyz`, `/metrics` and `/tallies/CELL`. Ready means that there is a routing table, of any age.
 pub fn routes(metrics: Metrics, waits: Waits, upstreams: Arc<Upstreams>) -> axum::Router {
+    health::routes(metrics, waits).merge(tally_route(upstreams))
+}
+
+pub(crate) fn tally_route(upstreams: Arc<Upstreams>) -> axum::Router {
     let of_cell = async move |Path(cell): Path<CellId>| Json(tallies(&upstreams, &cell));
-    health::routes(metrics, waits).route("/tallies/{cell}", get(of_cell))
+    axum::Router::new().route("/tallies/{cell}", get(of_cell))
 }
 
 fn tallies(upstreams: &Upstreams, cell: &CellId) -> BTreeMap<NodeId, Tally> {

@@ -4,7 +4,7 @@
 
 use crate::{
     acme::AcmeConfig,
-    limits,
+    limits, listeners,
     proxies::{Entries, TrustedProxies},
 };
 use bulkhead_console::ConsoleConfig;
@@ -19,7 +19,6 @@ use serde::Deserialize;
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 /// The configuration of `bulkhead-router`.
@@ -30,7 +29,7 @@ pub struct Config {
     pub data: PathBuf,
     /// Listen address for S3 requests over plain HTTP.
     pub s3: SocketAddr,
-    /// Listen address for health checks and metrics.
+    /// Listen address for health checks, metrics, and requests that cell endpoints relay.
     pub admin: SocketAddr,
     /// API addresses of the control plane nodes. Only one needs to be reachable.
     pub control_plane: Vec<SocketAddr>,
@@ -82,8 +81,34 @@ pub struct S3Tls {
     pub http2: bool,
 }
 
-fn connections_per_source_max() -> usize {
+pub(crate) fn connections_per_source_max() -> usize {
     limits::CONNECTIONS_PER_SOURCE_MAX
+}
+
+pub(crate) fn check_connections_per_source(per_source: usize) -> Result<(), String> {
+    let most = limits::CONNECTIONS_MAX;
+    if (1..=most).contains(&per_source) {
+        return Ok(());
+    }
+    Err(format!(
+        "connections_per_source_max is {per_source}, but must be from 1 to {most} (the listener's connection limit)"
+    ))
+}
+
+/// Checks that the list `name` contains only valid domains, and none that is in `s3_domains`.
+pub(crate) fn check_domains(name: &str, domains: &[String], s3_domains: &[String]) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
+    for domain in domains {
+        if domain.is_empty() || !domain.bytes().all(is_allowed) {
+            return Err(format!(
+                "{name} contains {domain:?}, but a domain must consist of a-z, 0-9, '-' and '.', without a port"
+            ));
+        }
+        if s3_domains.contains(domain) {
+            return Err(format!("{domain:?} is in both domains and {name}; remove it from one of them"));
+        }
+    }
+    Ok(())
 }
 
 /// A file that contains only the `[console]` table.
@@ -119,12 +144,7 @@ impl Config {
 
     /// The options of a listener that tenants connect to.
     pub(crate) fn listener_options(&self, name: &'static str) -> Options {
-        Options {
-            connections_max: limits::CONNECTIONS_MAX,
-            connections_per_source_max: self.connections_per_source_max,
-            proxies: Arc::clone(&self.trusted_proxies.proxy_protocol),
-            ..Options::new(name)
-        }
+        listeners::options(name, self.connections_per_source_max, &self.trusted_proxies)
     }
 
     fn validate_console(&self) -> Result<(), String> {
@@ -218,26 +238,9 @@ impl Validate for Config {
                 return Err(format!("s3_tls.listen and {name} ({address}) must differ"));
             }
         }
-        let is_domain = |domain: &String| {
-            !domain.is_empty()
-                && domain.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-.".contains(&b))
-        };
-        for (name, domains) in [("domains", &self.domains), ("website_domains", &self.website_domains)] {
-            if let Some(domain) = domains.iter().find(|domain| !is_domain(domain)) {
-                return Err(format!(
-                    "{name} contains {domain:?}, but a domain must consist of a-z, 0-9, '-' and '.', without a port"
-                ));
-            }
-        }
-        if let Some(domain) = self.website_domains.iter().find(|domain| self.domains.contains(domain)) {
-            return Err(format!("{domain:?} is in both domains and website_domains; remove it from one of them"));
-        }
-        let (most, per_source) = (limits::CONNECTIONS_MAX, self.connections_per_source_max);
-        if !(1..=most).contains(&per_source) {
-            return Err(format!(
-                "connections_per_source_max is {per_source}, but must be from 1 to {most} (the listener's connection limit)"
-            ));
-        }
+        check_domains("domains", &self.domains, &[])?;
+        check_domains("website_domains", &self.website_domains, &self.domains)?;
+        check_connections_per_source(self.connections_per_source_max)?;
         self.validate_console()?;
         check_plain(self.tls.as_ref(), self.plain_http, &[("admin", self.admin)])?;
         self.telemetry.validate()

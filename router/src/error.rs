@@ -54,6 +54,9 @@ pub enum Fault {
     /// The table may be outdated, so what is missing in it may exist.
     #[error("The service is temporarily unable to look up this bucket or access key. Please try again.")]
     Unsure,
+    /// A cell endpoint has to relay the request, and no router accepts it.
+    #[error("This endpoint needs a router to serve the request, but no router is available. Please try again.")]
+    NoRouter,
     #[error("Please reduce your request rate.")]
     Overloaded,
     /// Only for requests that wait for messages.
@@ -110,7 +113,7 @@ impl Fault {
             | Self::TooLarge
             | Self::BodyStalled
             | Self::BodyBroken => Side::Client,
-            Self::NoHome | Self::Unsure | Self::Overloaded | Self::Stopping => Side::Router,
+            Self::NoHome | Self::Unsure | Self::NoRouter | Self::Overloaded | Self::Stopping => Side::Router,
             Self::Unreachable
             | Self::CellAway
             | Self::CellFull
@@ -133,7 +136,7 @@ impl Fault {
             Self::TooLarge => (StatusCode::BAD_REQUEST, "EntityTooLarge"),
             Self::BodyStalled => (StatusCode::BAD_REQUEST, "RequestTimeout"),
             Self::BodyBroken => (StatusCode::BAD_REQUEST, "IncompleteBody"),
-            Self::NoHome | Self::Unsure | Self::Unreachable | Self::CellAway | Self::Stopping => {
+            Self::NoHome | Self::Unsure | Self::NoRouter | Self::Unreachable | Self::CellAway | Self::Stopping => {
                 (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
             }
             // S3 has no such status, but every S3 client treats it as a temporary fault.

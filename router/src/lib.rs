@@ -7,13 +7,16 @@ pub mod admin;
 pub mod command;
 pub mod config;
 mod console;
+pub mod endpoint;
 pub mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod limits;
+mod listeners;
 pub mod phases;
 pub mod proxies;
 mod redirect;
+mod relay;
 pub mod routing;
 pub mod upstream;
 
@@ -25,7 +28,7 @@ use bulkhead_service::{
     client::{Client, Endpoints},
     config::{ConfigError, read_token},
     health,
-    http::{Handler, Options, RequestBody, Running, Spelling, serve},
+    http::{Handler, Options, RequestBody, Running, serve},
     settings::Live,
     shutdown,
     telemetry::Metrics,
@@ -34,11 +37,11 @@ use bulkhead_service::{
 use config::{Config, S3Tls};
 use futures::{FutureExt as _, future::BoxFuture};
 use http::Request;
+use listeners::Https;
 use phases::{answer::AnswerBody, shown::ProvedConnections, vouch::Vouchers};
 use routing::{FleetError, OwnFleet, SavedError, Sync, Table};
 use std::{convert::Infallible, net::SocketAddr, path::Path, sync::Arc};
 use tokio::sync::Semaphore;
-use tower::ServiceExt as _;
 use upstream::Upstreams;
 
 /// The domains below which host names name buckets.
@@ -71,17 +74,23 @@ pub struct Router {
     pub unknown: Semaphore,
     /// One permit for each unsigned request to STS whose form is read.
     pub unsigned: Semaphore,
+    /// Set in a cell endpoint, whose table stays empty.
+    endpoint: Option<Arc<endpoint::OwnCell>>,
 }
 
 impl Router {
     /// Creates a router with the table `saved` and starts to monitor the nodes of `upstreams`.
     pub fn new(env: Env, domains: Domains, saved: RoutingTable, upstreams: Upstreams, settings: Live) -> Arc<Self> {
+        Arc::new(Self::build(env, domains, saved, upstreams, settings))
+    }
+
+    fn build(env: Env, domains: Domains, saved: RoutingTable, upstreams: Upstreams, settings: Live) -> Self {
         let upstreams = Arc::new(upstreams);
         let reconciled = Arc::clone(&upstreams);
         let on_publish = Box::new(move |table: &RoutingTable| reconciled.reconcile(table));
         let table = Arc::new(Table::new(saved, on_publish));
         Arc::clone(&upstreams).start_judging();
-        Arc::new(Self {
+        Self {
             env,
             domains,
             table,
@@ -94,7 +103,8 @@ impl Router {
             vouchers: Vouchers::default(),
             unknown: Semaphore::new(limits::UNKNOWN_WAITING_MAX),
             unsigned: Semaphore::new(limits::UNSIGNED_READ_MAX),
-        })
+            endpoint: None,
+        }
     }
 
     /// Handles the requests of clients.
@@ -146,7 +156,7 @@ impl Started {
         self.s3_tls.as_ref().map(|running| running.address)
     }
 
-    /// The address for health and metrics.
+    /// The address for health, metrics and relayed requests.
     pub fn admin(&self) -> SocketAddr {
         self.admin.address
     }
@@ -192,46 +202,26 @@ async fn begin(env: Env, config: &Config, metrics: Metrics) -> Result<Started, S
         fleet: Arc::clone(&fleet),
     };
     sync.start();
-    let refused = |address: SocketAddr| move |why| StartError::Listen { address, why };
-    let options = config.listener_options("s3");
-    let proxies = config.trusted_proxies.clone();
-    let name_client = move |request| proxies.name_client(request);
-    let spelling = Spelling::of_s3();
-    let handler = Arc::clone(&router).handler().map_response(move |answer| spelling.apply(answer));
     let public = match &config.s3_tls {
         None => None,
         Some(s3_tls) => Some(public(s3_tls, &config.data, &control_plane, &fleet, &env).await?),
     };
-    let s3_tls = match config.s3_tls.as_ref().zip(public.as_ref()) {
-        None => None,
-        Some((S3Tls { listen, .. }, public)) => {
-            let options = Options { name: "s3-tls", tls: Some(Arc::clone(&public.server)), ..options.clone() };
-            Some(
-                serve(&env, *listen, options, handler.clone().map_request(name_client.clone()))
-                    .await
-                    .map_err(refused(*listen))?,
-            )
-        }
-    };
-    let redirect = s3_tls.as_ref().filter(|_| config.s3_tls.as_ref().is_some_and(|tls| tls.redirect));
-    let s3 = match redirect {
-        Some(to) => {
-            let redirect = redirect::to_port(to.address.port(), handler);
-            serve(&env, config.s3, options, redirect.map_request(name_client)).await
-        }
-        None => serve(&env, config.s3, options, handler.map_request(name_client)).await,
-    };
-    let s3 = s3.map_err(refused(config.s3))?;
+    let redirect = config.s3_tls.as_ref().is_some_and(|tls| tls.redirect);
+    let https = config.s3_tls.as_ref().zip(public.as_ref());
+    let https = https.map(|(tls, certificates)| Https { name: "s3-tls", listen: tls.listen, certificates, redirect });
+    let options = config.listener_options("s3");
+    let (s3, s3_tls) = listeners::start(&router, config.s3, options, &config.trusted_proxies, https).await?;
     let s3_ports = S3Ports {
-        http: redirect.is_none().then_some(s3.address.port()),
+        http: (!redirect).then_some(s3.address.port()),
         https: s3_tls.as_ref().map(|running| running.address.port()),
     };
-    let console = console::start(router, config, s3_ports, public.as_ref(), &wire).await?;
+    let console = console::start(Arc::clone(&router), config, s3_ports, public.as_ref(), &wire).await?;
     let waits = admin::waits(Arc::clone(&table));
     env.tasks.spawn("tell systemd", health::tell_systemd(Arc::clone(&waits)));
-    let admin = admin::routes(metrics, waits, upstreams);
     let admin =
-        serve(&env, config.admin, Options::new("admin").over(&wire), admin).await.map_err(refused(config.admin))?;
+        admin::routes(metrics, waits, upstreams).merge(routing::lookup::routes(Arc::clone(&table), token.clone()));
+    let admin = serve(&env, config.admin, relay::listener_options().over(&wire), relay::handler(router, &token, admin));
+    let admin = admin.await.map_err(|why| StartError::Listen { address: config.admin, why })?;
     let in_use = move || wire.in_use().into_iter().chain(public.iter().flat_map(tls::Public::in_use)).collect();
     let report =
         tls::report(Process::Router { admin: admin.address }, Some(s3.address), in_use, control_plane, env.clone());

@@ -156,6 +156,32 @@ pub const UNKNOWN_WAITING_MAX: usize = 64;
 pub const MOVED_TIMEOUT: Duration = Duration::from_secs(2);
 pub const MOVED_REFETCH_AFTER: Duration = Duration::from_millis(250);
 
+/// Relayed requests in flight through a router, and connections that nodes may keep open to it between requests.
+pub const RELAYED_MAX: usize = IN_FLIGHT_MAX / 2;
+pub const RELAY_IDLE_CONNECTIONS_MAX: usize = 2048;
+/// Connections of the admin listener. The relay leaves a quarter of them to health checks and metrics.
+pub const ADMIN_CONNECTIONS_MAX: usize = 8192;
+const _: () = assert!(RELAYED_MAX + RELAY_IDLE_CONNECTIONS_MAX <= ADMIN_CONNECTIONS_MAX * 3 / 4);
+/// How long a node may stall on a relayed request. Longer than the node's limits for the slow client that causes it.
+pub const RELAY_STALL_TIMEOUT: Duration = Duration::from_secs(4 * 60);
+/// How long a router may answer nothing, not even a probe, before a node tries another router.
+pub const RELAY_SILENCE_MAX: Duration = PROBE_TIMEOUT.saturating_mul(2);
+/// Tries of a relayed request that may lose their connection. Idle connections to a restarted router fail in this way.
+pub const RELAY_LOST_MAX: usize = 4;
+/// A router counts as distant if its probes take this much longer than those of the nearest one.
+pub const RELAY_DISTANT: Duration = Duration::from_millis(20);
+/// One relayed request in so many measures a router's distance again.
+pub const RELAY_PROBE_ONE_IN: u64 = 1024;
+/// How long a node remembers that a router has lost contact with the control plane.
+pub const RELAY_STALE_FOR: Duration = Duration::from_secs(2);
+/// How long a node waits for a router that is alive. The router's own limits end every request sooner.
+pub const RELAY_TIMEOUT: Duration = COPY_TIMEOUT.saturating_add(REQUEST_TIMEOUT);
+/// How long a node retries a relayed request that is refused because an account is moving.
+pub const RELAY_MOVING_TIMEOUT: Duration = Duration::from_secs(3);
+const _: () = assert!(RELAY_MOVING_TIMEOUT.as_millis() > MOVED_TIMEOUT.as_millis());
+/// The largest value of `endpoint.drain_seconds`.
+pub const ENDPOINT_DRAIN_SECONDS_MAX: u64 = 300;
+
 /// Timeout of a call to the control plane that does not wait for changes.
 pub const CONTROL_PLANE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of reading the whole table: some 200 MB with a million accounts, five million buckets and two million keys.

@@ -2,7 +2,7 @@
 //! router and the cell are taken only when the body is buffered, has begun to arrive, or waits for `100 Continue`. A client
 //! that sends nothing takes none.
 
-use super::RequestCx;
+use super::{RequestCx, Role};
 use crate::{
     Router,
     error::Fault,
@@ -38,6 +38,10 @@ pub fn run(router: &Router, head: &Parts, body: &RequestBody, cx: &mut RequestCx
     if body.size_hint().lower() > limits::BODY_BYTES_MAX {
         return Err(Fault::TooLarge);
     }
+    // The router throttles a relayed request.
+    if cx.role == Role::Relay {
+        return Ok(());
+    }
     cx.payer = payer(router, cx);
     throttle(router, cx)?;
     let is_there = cx.cell.as_ref().ok_or(Fault::NoHome)?.admits(router.env.clock.now());
@@ -47,7 +51,7 @@ pub fn run(router: &Router, head: &Parts, body: &RequestBody, cx: &mut RequestCx
 /// Who is charged for a request: the signing account if the client's connection has proved its key, else the source address.
 fn payer(router: &Router, cx: &RequestCx) -> Payer {
     let signer = cx.location.as_ref().and_then(|location| location.signer);
-    let is_shown = |signer: &AccountId| router.shown.holds(cx.client, *signer, router.env.clock.now());
+    let is_shown = |signer: &AccountId| router.shown.holds(cx.connection(), *signer, router.env.clock.now());
     signer.filter(is_shown).map_or(Payer::Stranger { from: Peer(cx.client).source(), names: signer }, Payer::Account)
 }
 
@@ -74,6 +78,7 @@ fn throttle(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
 
 /// Learns from the answer whether the cell accepted the request, and whether it verified the signature.
 pub fn learn(router: &Router, cx: &mut RequestCx, outcome: &Result<Answer, Fault>) {
+    let connection = cx.connection();
     // Without slots, the request was not sent to the cell.
     let Some(slots) = &mut cx.slots else { return };
     let signer = cx.location.as_ref().and_then(|location| location.signer);
@@ -85,10 +90,10 @@ pub fn learn(router: &Router, cx: &mut RequestCx, outcome: &Result<Answer, Fault
     let is_verified = answer.is_some_and(|answer| proves_key(answer.status(), answer.headers(), refused));
     let mut is_known = cx.payer == Payer::Account(signer);
     if is_verified {
-        router.shown.note(cx.client, signer, now);
+        router.shown.note(connection, signer, now);
         slots.cell.charge(Payer::Account(signer));
     } else if status == Some(StatusCode::FORBIDDEN) {
-        router.shown.forget(cx.client);
+        router.shown.forget(connection);
         is_known = false;
     }
     // Too many consumers are no reason to throttle the account's uploads.
@@ -121,6 +126,8 @@ pub fn take_slots(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
     // The cell's slot first, so that a cell without room takes no slots from the others.
     let (share, slots) = if cx.identity.waits() {
         (cell.enter_waiting(cx.payer), &router.waiting)
+    } else if cx.role == Role::Relay {
+        (cell.enter_unguarded(cx.payer), &router.slots)
     } else {
         (cell.enter(cx.payer, router.env.clock.now()), &router.slots)
     };

@@ -4,10 +4,7 @@ use super::RequestCx;
 use crate::{
     Router,
     limits::STREAM_STALL_TIMEOUT,
-    upstream::{
-        attempt::TryGuard,
-        body::{Boxed, NodeBody},
-    },
+    upstream::{attempt::TryGuard, body::Boxed, local::NodeBody},
 };
 use bulkhead_s3::Call;
 use bytes::Bytes;
@@ -102,7 +99,7 @@ impl Body for AnswerBody {
         let (frame, was_awaited) = match &mut this.content {
             Content::Made(bytes) => (bytes.take().map(|bytes| Ok(Frame::data(bytes))), false),
             Content::Passed { incoming, awaits_cell, stall, .. } => {
-                let polled = Pin::new(incoming).poll_frame(cx).map_err(Boxed::from);
+                let polled = Pin::new(incoming).poll_frame(cx);
                 let was_awaited = std::mem::replace(awaits_cell, polled.is_pending());
                 if polled.is_ready() {
                     stall.since = None;

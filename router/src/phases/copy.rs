@@ -36,7 +36,7 @@ pub enum Body {
 /// When the source's cell does not answer.
 pub async fn run(router: &Router, head: &Parts, body: RequestBody, cx: &mut RequestCx) -> Result<Body, Fault> {
     let Some(bucket) = source_elsewhere(router, &head.headers, cx) else { return Ok(Body::Ready(body)) };
-    let mut half = RequestCx::new(router, Method::GET, head.uri.clone(), (cx.client, cx.tls));
+    let mut half = RequestCx::new(router, Method::GET, head.uri.clone(), (cx.client, cx.tls), None);
     let (key, call) = (cx.identity.key.clone(), Some(Call::GetObject));
     half.identity = Identity { bucket: Some(bucket), key, call, ..Identity::default() };
     half.payer = cx.payer;
@@ -75,14 +75,19 @@ pub async fn run(router: &Router, head: &Parts, body: RequestBody, cx: &mut Requ
 
 /// The source's bucket, if another cell serves it than the target's.
 pub(super) fn source_elsewhere(router: &Router, headers: &HeaderMap, cx: &RequestCx) -> Option<String> {
-    if !matches!(cx.identity.call, Some(Call::CopyObject | Call::UploadPartCopy)) {
-        return None;
-    }
-    let bucket = bucket_of(headers.get("x-amz-copy-source")?.to_str().ok()?);
+    let bucket = source_bucket(&cx.identity, headers)?;
     let table = router.table.load();
     // The target's cell says what is wrong with an unknown bucket.
     let home = table.accounts.get(&table.buckets.get(bucket)?)?;
     (home.cell != cx.location.as_ref()?.home.cell).then(|| bucket.to_owned())
+}
+
+/// The bucket that a request copies from.
+pub(crate) fn source_bucket<'a>(identity: &Identity, headers: &'a HeaderMap) -> Option<&'a str> {
+    if !matches!(identity.call, Some(Call::CopyObject | Call::UploadPartCopy)) {
+        return None;
+    }
+    headers.get("x-amz-copy-source")?.to_str().ok().map(bucket_of)
 }
 
 /// The bucket in `x-amz-copy-source`, whose slashes may be encoded.

@@ -1,10 +1,10 @@
 //! Forwards the request to a node of its cell, retries if that is safe, and returns as soon as the answer begins.
 
-use super::{RequestCx, admit, tries::RequestTries};
+use super::{RequestCx, Role, admit, tries::RequestTries};
 use crate::{
     Router,
     error::Fault,
-    limits,
+    limits, relay,
     upstream::{
         attempt::{Answer, Payload, Template},
         body::{Begun, Source},
@@ -39,10 +39,14 @@ pub async fn run(router: &Router, head: Parts, body: RequestBody, cx: &mut Reque
     if cx.identity.call == Some(Call::Sqs) && messaging::is_receive(&head.uri, &head.headers, form) {
         cx.identity.call = Some(Call::SqsReceive);
     }
+    let target = head.uri.into_parts().path_and_query.unwrap_or_else(|| PathAndQuery::from_static("/"));
+    if let Some(own) = router.endpoint.as_ref().filter(|_| cx.role == Role::Relay) {
+        let template = Template { method: head.method, target, headers: head.headers, payload, compared: None };
+        return Box::pin(relay::send(router, &own.routers, template, None, cx)).await;
+    }
     admit::take_slots(router, cx)?;
     let takes_long = is_copy || (cx.identity.is_of_archives && matches!(payload, Payload::Whole(_)));
     let tries = RequestTries::new(cx, prefers_leader, takes_long);
-    let target = head.uri.into_parts().path_and_query.unwrap_or_else(|| PathAndQuery::from_static("/"));
     let mut headers = prepare(head.headers, cx)?;
     // The body is buffered. If the cell were asked first, it would close the connection when it refuses.
     if asks_first && matches!(payload, Payload::Whole(_)) && !is_signed(&header::EXPECT, &headers, &target) {
@@ -109,6 +113,9 @@ pub(super) fn prepare(mut headers: HeaderMap, cx: &RequestCx) -> Result<HeaderMa
             .map_err(|_| Fault::Malformed("The host name does not match any bucket website."))?;
         headers.insert(headers::WEBSITE, bucket);
     }
+    if cx.unsettled_at().is_some() {
+        headers.insert(headers::UNSETTLED, HeaderValue::from_static("1"));
+    }
     if let Some(voucher) = &cx.voucher {
         headers.insert(headers::VOUCHER, voucher.clone());
     }
@@ -121,7 +128,7 @@ pub(super) fn prepare(mut headers: HeaderMap, cx: &RequestCx) -> Result<HeaderMa
     Ok(headers)
 }
 
-pub(super) fn clients_fault(error: &BodyError) -> Fault {
+pub(crate) fn clients_fault(error: &BodyError) -> Fault {
     match error {
         BodyError::Stalled(_) | BodyError::TooSlow => Fault::BodyStalled,
         BodyError::Broken(_) => Fault::BodyBroken,

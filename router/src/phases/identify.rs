@@ -7,7 +7,7 @@ use crate::{Domains, Router, error::Fault};
 use bulkhead_model::{AccessKeyId, AccountId};
 use bulkhead_s3::{
     Address, Call, Class, On, Query,
-    address::{bucket_in_host, without_port},
+    address::{bucket_in_api_host, bucket_in_host, without_port},
     messaging,
 };
 use http::{HeaderMap, Method, Uri, Version, header, request::Parts};
@@ -99,7 +99,7 @@ pub fn identify(
         let account = topic.and_then(messaging::account_in_arn);
         return Ok(Identity { call: Some(call), key, account, is_sqs_json, ..Identity::default() });
     }
-    let address = Address::parse(bucket_in_host(host, &domains.s3), uri.path())
+    let address = Address::parse(bucket_in_api_host(host, &domains.s3), uri.path())
         .map_err(|_| Fault::Malformed("The decoded path is not valid UTF-8."))?;
     let call = Call::find(method, On::of(&address), &query, |name| headers.contains_key(name)).ok();
     Ok(Identity {

@@ -5,15 +5,16 @@ use super::{
     RequestCx,
     identify::{Identity, Key},
 };
-use crate::{Router, error::Fault, limits, routing::Location};
+use crate::{Router, endpoint::OwnCell, error::Fault, limits, routing::Location};
 use bulkhead_model::{AccountId, RoutingTable, probe, routing::Home};
+use http::HeaderMap;
 
 /// Locates the request. An unknown key, bucket or account may be new, so the change feed gets a moment to bring it.
 ///
 /// # Errors
 /// As [`locate`]; [`Fault::Unsure`] if the table may be outdated; [`Fault::Overloaded`] if too many requests wait.
 pub async fn run(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
-    let location = match locate(&router.table.load(), &cx.identity) {
+    let mut location = match locate(&router.table.load(), &cx.identity) {
         Err(fault @ (Fault::UnknownKey | Fault::UnknownBucket | Fault::UnknownRole | Fault::NoHome))
             if may_be_on_its_way(&cx.identity) =>
         {
@@ -24,7 +25,31 @@ pub async fn run(router: &Router, cx: &mut RequestCx) -> Result<(), Fault> {
         }
         located => located?,
     };
+    // Only the cell that may have executed a relayed request has its outcome, so that cell is asked first.
+    if let Some(home) = cx.unsettled_at() {
+        location.home = home.clone();
+    }
     go_to(router, cx, location)
+}
+
+/// Locates a request to a cell endpoint: it goes to the node's own cell or to a router.
+///
+/// # Errors
+/// [`Fault::Anonymous`] if the request specifies no account at all, like the health check of a load balancer.
+pub(super) async fn in_endpoint(
+    router: &Router,
+    own: &OwnCell,
+    headers: &HeaderMap,
+    cx: &mut RequestCx,
+) -> Result<(), Fault> {
+    if matches!(cx.identity, Identity { key: Key::Anonymous, bucket: None, account: None, .. }) {
+        return Err(Fault::Anonymous);
+    }
+    match own.locate(&cx.identity, headers).await {
+        Some(location) => go_to(router, cx, location)?,
+        None => cx.relay_to(&own.routers),
+    }
+    Ok(())
 }
 
 /// Directs the request to its cell, at first and after its account has moved.

@@ -9,23 +9,25 @@ pub mod locate;
 mod moved;
 pub mod record;
 pub mod shown;
-mod tries;
+pub(crate) mod tries;
 mod unsigned;
 pub mod vouch;
 
 use crate::{
     Router,
     error::Fault,
+    relay::{Relayed, Routers},
     routing::Location,
     upstream::{Cell, account::Payer, attempt::Answer, body::Source, head::Client, throttle::Counted},
 };
 use admit::Slots;
 use answer::AnswerBody;
-use bulkhead_model::{NodeId, RequestId};
+use bulkhead_model::{NodeId, RequestId, routing::Home};
 use bulkhead_service::http::{Peer, RequestBody, TlsVersion};
 use copy::Copied;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use identify::Identity;
+use shown::Connection;
 use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -39,7 +41,8 @@ pub async fn serve(router: &Router, request: Request<RequestBody>) -> Response<A
     // Every listener sets it.
     let client = extensions.get::<Peer>().copied().unwrap_or(Peer((Ipv4Addr::UNSPECIFIED, 0).into()));
     let sender = (client.0, extensions.get().copied());
-    let mut cx = RequestCx::new(router, request.method().clone(), request.uri().clone(), sender);
+    let mut cx =
+        RequestCx::new(router, request.method().clone(), request.uri().clone(), sender, extensions.get().cloned());
     let span = cx.span.clone();
     async {
         let outcome = pass(router, request, &mut cx).await;
@@ -53,7 +56,10 @@ async fn pass(router: &Router, request: Request<RequestBody>, cx: &mut RequestCx
     let (head, body) = request.into_parts();
     identify::run(router, &head, cx)?; // bucket, access key
     let body = unsigned::run(router, body, cx).await?; // the account of a role, if nobody signs
-    locate::run(router, cx).await?; // account -> cell, epoch
+    match &router.endpoint {
+        None => locate::run(router, cx).await?, // account -> cell, epoch
+        Some(own) => locate::in_endpoint(router, own, &head.headers, cx).await?, // this cell, or a router
+    }
     admit::run(router, &head, &body, cx)?; // method, length, throttle, breaker
     if let Some(refusal) = vouch::run(router, &head, cx).await? {
         return Ok(refusal); // the signer's own cell refuses the key
@@ -67,10 +73,23 @@ async fn pass(router: &Router, request: Request<RequestBody>, cx: &mut RequestCx
     outcome
 }
 
+/// The part that this process plays for a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Router,
+    /// The cell endpoint in this node.
+    Endpoint(NodeId),
+    /// A cell endpoint that passes the request to a router.
+    Relay,
+}
+
 /// Everything known about a request. Recorded when it is dropped, at the end of its answer, however it ended.
 #[derive(Debug)]
 pub struct RequestCx {
     pub request: RequestId,
+    pub role: Role,
+    /// Set in a router if a node has relayed the request.
+    relayed: Option<Arc<Relayed>>,
     pub started: Instant,
     pub method: Method,
     pub uri: Uri,
@@ -104,11 +123,23 @@ pub struct RequestCx {
 }
 
 impl RequestCx {
-    fn new(router: &Router, method: Method, uri: Uri, (client, tls): (SocketAddr, Option<TlsVersion>)) -> Self {
-        let id = RequestId(router.env.rng.u128());
-        let span = tracing::info_span!("request", request = %id, %method);
+    fn new(
+        router: &Router,
+        method: Method,
+        uri: Uri,
+        (client, tls): (SocketAddr, Option<TlsVersion>),
+        relayed: Option<Arc<Relayed>>,
+    ) -> Self {
+        let id = relayed.as_ref().map_or_else(|| RequestId(router.env.rng.u128()), |relayed| relayed.request);
+        let (role, span) = match &router.endpoint {
+            None => (Role::Router, tracing::info_span!("request", request = %id, %method)),
+            // The node's S3 service has a span for the same request.
+            Some(own) => (Role::Endpoint(own.node.node), Span::none()),
+        };
         Self {
             request: id,
+            role,
+            relayed,
             started: router.env.clock.now(),
             uri,
             method,
@@ -136,6 +167,27 @@ impl RequestCx {
     /// Where the request comes from, for the cell.
     pub fn sender(&self) -> Client {
         Client { address: self.client.ip(), tls: self.tls }
+    }
+
+    /// Directs a cell endpoint's request to the routers.
+    pub(crate) fn relay_to(&mut self, routers: &Routers) {
+        self.role = Role::Relay;
+        self.cell = Some(routers.cell());
+        self.node = None;
+    }
+
+    fn connection(&self) -> Connection {
+        Connection { client: self.client, relay: self.relayed.as_ref().map(|relayed| relayed.node) }
+    }
+
+    /// The placement under which the node that relayed the request may have executed it.
+    fn unsettled_at(&self) -> Option<&Home> {
+        self.relayed.as_ref()?.unsettled_at.as_ref()
+    }
+
+    /// Whether the request must not be executed twice. Messages that a lost receive has hidden come back by themselves.
+    pub(crate) fn is_write(&self) -> bool {
+        !(self.is_read() || self.method == Method::OPTIONS || self.identity.waits())
     }
 
     /// Whether the request only reads. SQS and SNS accept every action as a GET.

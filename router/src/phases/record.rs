@@ -3,15 +3,15 @@
 //!
 //! Logs ids, durations and sizes only: no secrets, no object data, no keys.
 
-use super::{RequestCx, answer::AnswerBody};
+use super::{RequestCx, Role, answer::AnswerBody};
 use crate::{
     error::Fault,
     limits,
     upstream::{attempt::Answer, head},
 };
-use bulkhead_model::refusal::Reason;
+use bulkhead_model::{headers, refusal::Reason};
 use bulkhead_s3::{Call, messaging::Service};
-use http::{Response, StatusCode};
+use http::{HeaderValue, Response, StatusCode};
 use std::time::Duration;
 
 /// How a request ended.
@@ -50,7 +50,21 @@ impl Outcome {
 }
 
 /// Turns the outcome into the answer, whose body keeps the context.
-pub fn run(mut cx: RequestCx, outcome: Result<Answer, Fault>) -> Response<AnswerBody> {
+pub fn run(cx: RequestCx, outcome: Result<Answer, Fault>) -> Response<AnswerBody> {
+    // The node that relayed the request retries it.
+    let reports_move = cx.relayed.is_some()
+        && match &outcome {
+            Ok(answer) => answer.response.headers().contains_key(headers::MOVING),
+            Err(fault) => *fault == Fault::Moving,
+        };
+    let mut response = respond(cx, outcome);
+    if reports_move {
+        response.headers_mut().insert(headers::MOVING, HeaderValue::from_static("1"));
+    }
+    response
+}
+
+fn respond(mut cx: RequestCx, outcome: Result<Answer, Fault>) -> Response<AnswerBody> {
     cx.result.answered_after = cx.clock.now().saturating_duration_since(cx.started);
     match outcome {
         Ok(Answer { response, held }) => {
@@ -89,7 +103,13 @@ impl Drop for RequestCx {
         let cell = self.location.as_ref().map_or("-", |location| location.home.cell.as_str());
         let (status, outcome) = (self.result.status.map_or(0, |status| status.as_u16()), self.result.name());
         let latency = (!self.identity.waits()).then_some(self.result.answered_after);
-        count(cell, self.second_tries, status, outcome, latency);
+        match (self.role, self.node) {
+            (Role::Router, _) => count(cell, self.second_tries, status, outcome, latency),
+            (Role::Endpoint(own), Some(node)) if node == own => count_at_endpoint("local", status, outcome, latency),
+            (Role::Endpoint(_), Some(_)) => count_at_endpoint("peer", status, outcome, latency),
+            (Role::Endpoint(_), None) => count_at_endpoint("none", status, outcome, None),
+            (Role::Relay, _) => count_at_endpoint("relay", status, outcome, None),
+        }
         let _entered = self.span.enter();
         macro_rules! tell {
             ($level:ident) => {
@@ -115,21 +135,37 @@ impl Drop for RequestCx {
                 )
             };
         }
-        match self.result.is_usual() && !self.request.0.is_multiple_of(limits::REQUEST_EVENT_SAMPLE) {
+        // A cell endpoint leaves the log line to the node or the router that answered.
+        let is_logged_elsewhere = self.role != Role::Router && self.result.fault.is_none();
+        let is_sampled = self.request.0.is_multiple_of(limits::REQUEST_EVENT_SAMPLE);
+        match is_logged_elsewhere || (self.result.is_usual() && !is_sampled) {
             true => tell!(debug),
             false => tell!(info),
         }
     }
 }
 
-fn count(cell: &str, second_tries: &'static str, status: u16, outcome: &'static str, latency: Option<Duration>) {
-    let class = match status / 100 {
+fn class(status: u16) -> &'static str {
+    match status / 100 {
         2 => "2xx",
         3 => "3xx",
         4 => "4xx",
         5 => "5xx",
         _ => "none",
-    };
+    }
+}
+
+fn count_at_endpoint(path: &'static str, status: u16, outcome: &'static str, latency: Option<Duration>) {
+    let class = class(status);
+    metrics::counter!("bulkhead_endpoint_requests_total", "path" => path, "status" => class, "outcome" => outcome)
+        .increment(1);
+    if let Some(latency) = latency {
+        metrics::histogram!("bulkhead_endpoint_answer_seconds").record(latency.as_secs_f64());
+    }
+}
+
+fn count(cell: &str, second_tries: &'static str, status: u16, outcome: &'static str, latency: Option<Duration>) {
+    let class = class(status);
     metrics::counter!("bulkhead_router_requests_total", "cell" => cell.to_owned(), "second_tries" => second_tries, "status" => class, "outcome" => outcome)
         .increment(1);
     let Some(latency) = latency else { return };

@@ -12,13 +12,14 @@ use super::{
 };
 use crate::{
     Router,
+    endpoint::OwnCell,
     error::Fault,
-    limits,
+    limits, relay,
     upstream::{
         Cell, Node,
         attempt::{Answer, Failed, Payload, Template},
         balance::Preference,
-        body::Source,
+        body::{Gate, Source},
         breaker::Why,
         compared, head,
         node::InFlight,
@@ -71,7 +72,7 @@ impl RequestTries {
             is_spread: cx.identity.waits(),
             until,
             tried: Vec::new(),
-            outcome_open: false,
+            outcome_open: cx.unsettled_at().is_some(),
             lost: 0,
             held: None,
             has_asked_again: false,
@@ -88,22 +89,21 @@ impl RequestTries {
         mut template: Template,
         cx: &mut RequestCx,
     ) -> Result<Answer, Fault> {
-        if let Some(cell) = &cx.cell {
-            cell.budget().earn(router.settings.number(&RETRY_PERCENT, Some(&cell.id)));
-            let account = cx.location.as_ref().map(|location| location.account);
-            cx.second_tries = router.settings.choice(&SECOND_TRIES, Some(&cell.id), account);
-            if !cx.identity.waits() {
-                self.is_spread = router.settings.is_on(&COMPARE_NODES, Some(&cell.id), None);
-                template.compared = self.is_spread.then(|| compared::kind(&template.method, cx.identity.call));
-            }
-        }
+        self.prepare(router, &mut template, cx);
         loop {
             let cell = Arc::clone(cx.cell.as_ref().ok_or(Fault::NoHome)?);
-            let outcome = match &template.payload {
+            let mut outcome = match &template.payload {
                 Payload::Whole(_) if cx.identity.waits() => self.waiting(router, &cell, &mut template, cx).await?,
                 Payload::Whole(_) => self.whole(router, &cell, &template, cx).await?,
                 Payload::Streamed(source) => self.streamed(router, &cell, &template, source, cx).await?,
             };
+            if let Some(own) = &router.endpoint
+                && self.must_relay(own, &mut outcome, &template, cx).await
+            {
+                drop(outcome);
+                let unsettled_at = cx.location.take().filter(|_| self.may_have_changed(cx)).map(|at| at.home);
+                return Box::pin(relay::send(router, &own.routers, template, unsettled_at, cx)).await;
+            }
             let failed = match outcome {
                 Ok(answer) => {
                     cx.node = Some(answer.held.in_flight.route.node);
@@ -132,6 +132,35 @@ impl RequestTries {
         }
     }
 
+    /// Applies the settings, and credits the request to the retry budget.
+    fn prepare(&mut self, router: &Router, template: &mut Template, cx: &mut RequestCx) {
+        let Some(cell) = &cx.cell else { return };
+        cell.budget().earn(router.settings.number(&RETRY_PERCENT, Some(&cell.id)));
+        let account = cx.location.as_ref().map(|location| location.account);
+        cx.second_tries = router.settings.choice(&SECOND_TRIES, Some(&cell.id), account);
+        if let Some(own) = &router.endpoint {
+            self.tried.extend((!own.locality.is_ready()).then_some(own.node.node));
+        }
+        if !cx.identity.waits() {
+            self.is_spread = router.settings.is_on(&COMPARE_NODES, Some(&cell.id), None);
+            template.compared = self.is_spread.then(|| compared::kind(&template.method, cx.identity.call));
+        }
+    }
+
+    /// Whether a cell endpoint relays the request after this try, because one of its accounts is no longer local.
+    async fn must_relay(&self, own: &OwnCell, outcome: &mut Outcome, template: &Template, cx: &RequestCx) -> bool {
+        match outcome {
+            Ok(answer) => {
+                let is_moving = turned_away(answer) && answer.response.headers().contains_key(headers::MOVING);
+                is_moving && answer.held.gate.take().is_none_or(Gate::abandon)
+            }
+            Err(failed) if !failed.remains.suffice() => false,
+            Err(failed) if failed.failure == Failure::Moved => true,
+            // Only this cell can settle an open outcome.
+            Err(_) => !self.may_have_changed(cx) && own.locate(&cx.identity, &template.headers).await.is_none(),
+        }
+    }
+
     /// One try of a request with a streamed body.
     async fn streamed(
         &mut self,
@@ -144,10 +173,12 @@ impl RequestTries {
         let in_flight = self.begin(router, cell, false, cx).ok_or(Fault::NoHome)?;
         let node = Arc::clone(in_flight.node());
         let outcome = template.attempt(&router.upstreams, cell, in_flight, limits::TRY_TIMEOUT).await;
+        // A connection breaks with the client's body, but an in-process try ends with an error response.
+        let is_success = outcome.as_ref().is_ok_and(|answer| answer.response.status().is_success());
+        if let Some(error) = source.take_failure().filter(|_| !is_success) {
+            return Err(clients_fault(&error));
+        }
         if let Err(failed) = &outcome {
-            if let Some(error) = source.take_failure() {
-                return Err(clients_fault(&error));
-            }
             self.note(router, cell, &node, failed);
         }
         Ok(outcome)
@@ -166,15 +197,11 @@ impl RequestTries {
         let (node, patience) = (Arc::clone(in_flight.node()), limits::WAITING_TRY_TIMEOUT);
         let waited = router.env.clock.now().saturating_duration_since(cx.started);
         template.headers.insert(headers::WAITED, u64::try_from(waited.as_millis()).unwrap_or(u64::MAX).into());
-        let stopped = async {
-            router.env.tasks.draining().cancelled().await;
-            tokio::time::sleep(limits::WAITING_STOP_GRACE).await;
-        };
         let outcome = tokio::select! {
             biased;
             outcome = template.attempt(&router.upstreams, cell, in_flight, patience) => outcome,
             _ = timeout(patience, router.upstreams.until_silent(cell, &node)) => Err(timed_out()),
-            () = stopped => return Err(Fault::Stopping),
+            () = stopped(router) => return Err(Fault::Stopping),
         };
         Ok(outcome.inspect_err(|failed| self.note(router, cell, &node, failed)))
     }
@@ -250,6 +277,7 @@ impl RequestTries {
     fn begin(&self, router: &Router, cell: &Cell, can_wait: bool, cx: &mut RequestCx) -> Option<InFlight> {
         let is_read = self.is_read;
         let wish = Preference {
+            local: !self.is_spread || cx.identity.waits(),
             leader: self.prefers_leader,
             affinity: is_read,
             // Writes do not show whether reads are fast again.
@@ -378,9 +406,9 @@ impl RequestTries {
         Ok(())
     }
 
-    /// Whether a try without an answer may have changed something. Messages that a lost receive has hidden come back by themselves.
+    /// Whether a try without an answer may have changed something.
     fn may_have_changed(&self, cx: &RequestCx) -> bool {
-        self.outcome_open && !(self.is_read || cx.method == Method::OPTIONS || cx.identity.waits())
+        self.outcome_open && cx.is_write()
     }
 
     /// The final answer when there is no further try: the cell's own, if it holds for the whole request.
@@ -406,8 +434,14 @@ impl RequestTries {
 }
 
 /// The cell executed nothing in this try, which says nothing about another try of the request.
-fn turned_away(answer: &Answer) -> bool {
+pub(crate) fn turned_away(answer: &Answer) -> bool {
     matches!(answer.response.status(), StatusCode::SERVICE_UNAVAILABLE | StatusCode::FORBIDDEN)
+}
+
+/// Returns when a stopping process ends the requests that wait for messages.
+pub(crate) async fn stopped(router: &Router) {
+    router.env.tasks.draining().cancelled().await;
+    tokio::time::sleep(limits::WAITING_STOP_GRACE).await;
 }
 
 fn timed_out() -> Failed {

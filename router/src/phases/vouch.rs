@@ -124,7 +124,7 @@ async fn ask(router: &Router, (scope, token): &Credentials, of: &RequestCx) -> R
             value
         })
     };
-    let mut cx = RequestCx::new(router, Method::GET, Uri::from_static("/"), (of.client, of.tls));
+    let mut cx = RequestCx::new(router, Method::GET, Uri::from_static("/"), (of.client, of.tls), None);
     cx.identity = Identity { key: of.identity.key.clone(), ..Identity::default() };
     cx.payer = of.payer;
     locate::run(router, &mut cx).await?;

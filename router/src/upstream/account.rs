@@ -54,6 +54,9 @@ impl Accounts {
 impl Part {
     /// Charges it to `payer` from now on, even beyond the payer's limit: it is held already.
     pub(super) fn charge(&mut self, payer: Payer) {
+        if payer == self.payer {
+            return;
+        }
         let mut held = self.accounts.held.lock();
         give_back(&mut held, self.payer, self.amount);
         if self.amount > 0 {

@@ -1,9 +1,10 @@
 //! One try: the request to one node, until its answer begins.
 
 use super::{
-    body::{Gate, NodeBody, Source, TryBody},
+    body::{Gate, Source, TryBody},
     cell::Cell,
     compared::ComparedTry,
+    local::NodeBody,
     node::InFlight,
     pool::Upstreams,
     retry::{Failure, Remains},
@@ -86,7 +87,7 @@ impl Template {
         patience: Duration,
     ) -> Result<Answer, Failed> {
         let (request, gate) = self.request(upstreams, &in_flight, patience);
-        let sending = upstreams.send(request);
+        let sending = upstreams.send(&in_flight, request);
         let compared = self.compared.map(|kind| ComparedTry::begin(in_flight.node(), kind, &upstreams.env.clock));
         let mut paid = false;
         let exchange = match &self.payload {
@@ -137,13 +138,24 @@ impl Template {
         }
     }
 
-    fn request(&self, upstreams: &Upstreams, node: &InFlight, patience: Duration) -> (Request<TryBody>, Option<Gate>) {
-        let uri = Uri::builder()
-            .scheme(upstreams.scheme.clone())
-            .authority(node.authority.clone())
-            .path_and_query(self.target.clone())
-            .build()
-            .expect("scheme, authority and path are all there and valid");
+    /// The request for one try, and the gate of its body if that is streamed.
+    pub(crate) fn request(
+        &self,
+        upstreams: &Upstreams,
+        node: &InFlight,
+        patience: Duration,
+    ) -> (Request<TryBody>, Option<Gate>) {
+        let is_local = upstreams.local(node).is_some();
+        let uri = if is_local {
+            Uri::from(self.target.clone())
+        } else {
+            Uri::builder()
+                .scheme(upstreams.scheme.clone())
+                .authority(node.authority.clone())
+                .path_and_query(self.target.clone())
+                .build()
+                .expect("scheme, authority and path are all there and valid")
+        };
         let (body, gate) = match &self.payload {
             Payload::Whole(bytes) => (TryBody::Whole((!bytes.is_empty()).then(|| bytes.clone())), None),
             Payload::Streamed(source) => {
@@ -164,6 +176,10 @@ impl Template {
             // Sent even if the client did not: until the node asks for the body, the request can be sent to another.
             request.headers_mut().insert(header::EXPECT, HeaderValue::from_static("100-continue"));
             let open = gate.opener();
+            if is_local {
+                // The service asks for the body by polling it. Until then the body stays untouched.
+                open();
+            }
             hyper::ext::on_informational(&mut request, move |informed| {
                 if informed.status() == StatusCode::CONTINUE {
                     open();
@@ -208,7 +224,8 @@ async fn while_moving(
     }
 }
 
-fn broken(error: &client::PoolError) -> (Failure, Option<String>) {
+/// Classifies a try that got no response, with details for the log.
+pub(crate) fn broken(error: &client::PoolError) -> (Failure, Option<String>) {
     let failure = match error {
         client::PoolError::Unreachable(_) | client::PoolError::Untrusted(_) => Failure::Unreachable,
         client::PoolError::Lost(error) if error.is_parse() => Failure::Garbled,

@@ -25,6 +25,8 @@ pub struct Candidate {
 /// Preferences of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Preference {
+    /// Prefers the node that this process is, which needs no connection.
+    pub local: bool,
     /// Prefers the leader, which saves a hop.
     pub leader: bool,
     /// Prefers the node of the account's other reads. A node confirms with one message that all reads it has at that moment are current, so more of them
@@ -198,7 +200,7 @@ mod tests {
                 })
                 .collect();
             let rng = Rng::from_seed(seed);
-            let wish = Preference { leader, affinity, trial, explore };
+            let wish = Preference { local: false, leader, affinity, trial, explore };
             let index = choose(&candidates, wish, |bound| rng.below(bound)).expect("a node");
             let best = candidates.iter().map(Candidate::preference).max().expect("a node");
             let on_trial = candidates[index].is_on_trial && candidates[index].usable && !candidates[index].tried;

@@ -8,10 +8,7 @@
 //! a cell. The exception are clients that wait for `100 Continue`, which has to come from the cell.
 
 use crate::limits;
-use bulkhead_service::{
-    client,
-    http::{BodyError, RequestBody},
-};
+use bulkhead_service::http::{BodyError, RequestBody};
 use bytes::{Bytes, BytesMut};
 use futures::task::AtomicWaker;
 use http_body::{Body, Frame, SizeHint};
@@ -28,9 +25,6 @@ use std::{
 
 /// Any error of a body.
 pub type Boxed = Box<dyn std::error::Error + Send + Sync>;
-
-/// The body of a node's answer.
-pub type NodeBody = client::ResponseBody<TryBody>;
 
 /// A client's body, of which the first bytes may have arrived.
 #[derive(Debug)]
@@ -113,6 +107,11 @@ impl Source {
     /// Whether no try has begun to read it.
     pub fn is_untouched(&self) -> bool {
         self.body.lock().is_some()
+    }
+
+    /// Whether the client's body ended early.
+    pub fn has_failed(&self) -> bool {
+        self.failed.lock().is_some()
     }
 
     /// Why the client's body ended early, if it did. Returned once.

@@ -37,6 +37,8 @@ pub struct Cell {
     /// account.
     dealt: Vec<(Az, NodeId)>,
     shared: Arc<SharedState>,
+    /// False in a node, where the labels of the breakers' metrics would replace the node's own.
+    pub(super) exports_breakers: bool,
 }
 
 /// The shared state of a cell, which outlives changes of its nodes.
@@ -119,7 +121,7 @@ impl Cell {
         azs.dedup();
         let has_hands = azs.len() < nodes.len();
         let dealt = nodes.iter().filter(|_| has_hands).map(|node| (node.route.az.clone(), node.route.node)).collect();
-        Self { id, nodes, dealt, shared }
+        Self { id, nodes, dealt, shared, exports_breakers: true }
     }
 
     /// The account's shuffle shard: one node in each AZ. `None` if all nodes serve it.
@@ -146,13 +148,22 @@ impl Cell {
     /// # Errors
     /// When there is none, or the breaker refuses. The request is answered at once, never queued.
     pub fn enter(&self, payer: Payer, now: Instant) -> Result<Share, CellRefusal> {
-        let part = self.shared.slots_of.take(payer, 1).ok_or(CellRefusal::Full)?;
-        let slot = Arc::clone(&self.shared.slots).try_acquire_owned().map_err(|_| CellRefusal::Full)?;
-        let trial = match self.shared.breaker.pass(now).ok_or(CellRefusal::Away)? {
+        let mut share = self.enter_unguarded(payer)?;
+        share.trial = match self.shared.breaker.pass(now).ok_or(CellRefusal::Away)? {
             BreakerPermit::Free => None,
             pass @ BreakerPermit::Trial(_) => Some((self.shared(), pass)),
         };
-        Ok(Share { _slot: slot, part, trial })
+        Ok(share)
+    }
+
+    /// Takes a slot regardless of the breaker.
+    ///
+    /// # Errors
+    /// [`CellRefusal::Full`]
+    pub fn enter_unguarded(&self, payer: Payer) -> Result<Share, CellRefusal> {
+        let part = self.shared.slots_of.take(payer, 1).ok_or(CellRefusal::Full)?;
+        let slot = Arc::clone(&self.shared.slots).try_acquire_owned().map_err(|_| CellRefusal::Full)?;
+        Ok(Share { _slot: slot, part, trial: None })
     }
 
     /// Takes one of the separate slots for requests that wait for messages. They take too long to be trials of the breaker.
@@ -228,6 +239,9 @@ impl Cell {
         };
         let (from, to) = (before.name(), after.name());
         tracing::warn!(cell, node = of, from, to, why, "a circuit breaker changed state");
+        if !self.exports_breakers {
+            return;
+        }
         metrics::counter!("bulkhead_router_breaker_changes_total", "cell" => cell.clone(), "node" => of.clone(), "to" => to, "why" => why)
             .increment(1);
         let open = match after {

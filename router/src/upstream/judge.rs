@@ -19,9 +19,7 @@ impl Upstreams {
     pub fn start_judging(self: Arc<Self>) {
         let stopping = self.env.tasks.stopping();
         self.env.clone().tasks.spawn("judge nodes", async move {
-            let mut ticks = tokio::time::interval(limits::JUDGE_EVERY);
-            ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            while stopping.run_until_cancelled(ticks.tick()).await.is_some() {
+            while stopping.run_until_cancelled(self.env.clock.pause(limits::JUDGE_EVERY)).await.is_some() {
                 for cell in self.cells.load_full().values() {
                     self.judge(cell);
                 }
@@ -68,10 +66,13 @@ impl Upstreams {
         let (upstreams, cell, node) = (Arc::clone(self), Arc::clone(cell), Arc::clone(node));
         self.env.tasks.spawn("probe", async move {
             let asked_at = upstreams.uptime();
-            let asked = tokio::time::timeout(limits::PROBE_TIMEOUT, upstreams.send(upstreams.question(&node))).await;
+            let asked =
+                tokio::time::timeout(limits::PROBE_TIMEOUT, upstreams.send(&node, upstreams.question(&node))).await;
             let answered = matches!(asked, Ok(Ok(_)));
             if answered {
                 node.hear(upstreams.uptime());
+                let (took, mut fastest) = (upstreams.uptime().saturating_sub(asked_at), node.fastest_probe.lock());
+                *fastest = Some(fastest.map_or(took, |before| before.min(took)));
             }
             // A probe may be late on a busy machine. A node that answers others meanwhile is up.
             if answered || !node.answered_since(asked_at) {

@@ -12,6 +12,7 @@ pub mod head;
 pub mod health;
 mod judge;
 pub mod latency;
+pub mod local;
 pub mod node;
 pub mod pool;
 pub mod retry;

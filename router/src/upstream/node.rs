@@ -43,6 +43,8 @@ pub struct Node {
     /// Judgements in a row that found it slow.
     slow_judgements: AtomicU32,
     probing: AtomicBool,
+    /// The shortest time that a probe has taken, which indicates the distance.
+    pub fastest_probe: Mutex<Option<Duration>>,
 }
 
 impl Node {
@@ -62,6 +64,7 @@ impl Node {
             reads_since_judgement: AtomicU64::new(0),
             slow_judgements: AtomicU32::new(0),
             probing: AtomicBool::new(false),
+            fastest_probe: Mutex::default(),
         }
     }
 
@@ -88,7 +91,7 @@ impl Node {
     }
 
     /// Counts a try until the guard is dropped.
-    pub(super) fn begin(self: &Arc<Self>, pass: BreakerPermit) -> InFlight {
+    pub(crate) fn begin(self: &Arc<Self>, pass: BreakerPermit) -> InFlight {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         InFlight { node: Arc::clone(self), pass: Some(pass), pieces: 0 }
     }
@@ -108,7 +111,7 @@ impl Node {
     }
 
     /// Whether it began an answer after `then`.
-    pub(super) fn answered_since(&self, then: Duration) -> bool {
+    pub(crate) fn answered_since(&self, then: Duration) -> bool {
         self.answered.load(Ordering::Relaxed) > nanoseconds(then)
     }
 

@@ -4,18 +4,23 @@
 
 use super::{
     balance::{self, Candidate, Preference},
-    body::{NodeBody, TryBody},
+    body::TryBody,
     cell::{Cell, SharedState},
     guard::BreakerPermit,
     health,
+    local::{LocalNode, NodeBody},
     node::{InFlight, Node},
 };
 use crate::limits;
 use arc_swap::ArcSwap;
-use bulkhead_model::{AccountId, CellId, NodeId, RoutingTable};
+use bulkhead_model::{AccountId, CellId, NodeId, RoutingTable, routing::NodeRoute};
 use bulkhead_service::{Env, buffers::Buffers, client};
 use http::{Request, Response};
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// All cells, and the connections to them.
@@ -23,6 +28,8 @@ use tokio::time::Instant;
 pub struct Upstreams {
     pub(super) cells: ArcSwap<HashMap<CellId, Arc<Cell>>>,
     connections: client::Pool<TryBody>,
+    /// Set in a cell endpoint.
+    local: Option<LocalNode>,
     pub scheme: http::uri::Scheme,
     pub(super) env: Env,
     start: Instant,
@@ -43,13 +50,33 @@ impl Upstreams {
     fn with(env: Env, scheme: http::uri::Scheme, connector: client::Connector) -> Self {
         let connections = client::Pool::new(connector, Some(Buffers::some_wide()));
         let start = env.clock.now();
-        Self { cells: ArcSwap::default(), connections, scheme, env, start }
+        Self { cells: ArcSwap::default(), connections, local: None, scheme, env, start }
+    }
+
+    /// Calls one node in-process. Node ids are unique only within a cell, so use [`Self::set_only_cell`] with this.
+    #[must_use]
+    pub(crate) fn with_local(self, local: LocalNode) -> Self {
+        Self { local: Some(local), ..self }
+    }
+
+    /// The in-process service, if `node` is this process.
+    pub(super) fn local(&self, node: &Node) -> Option<&LocalNode> {
+        self.local.as_ref().filter(|local| local.id == node.route.node)
+    }
+
+    /// Replaces all cells by one, in a cell endpoint.
+    pub(crate) fn set_only_cell(&self, cell: CellId, nodes: Vec<NodeRoute>) {
+        self.adopt(&[(cell, nodes)].into(), false);
     }
 
     /// Adopts the cells of a table.
     pub fn reconcile(&self, table: &RoutingTable) {
+        self.adopt(&table.cells, true);
+    }
+
+    fn adopt(&self, cells: &BTreeMap<CellId, Vec<NodeRoute>>, exports_breakers: bool) {
         let before = self.cells.load();
-        let cells = table.cells.iter().map(|(id, routes)| {
+        let cells = cells.iter().map(|(id, routes)| {
             let known = before.get(id);
             let nodes = routes.iter().map(|route| {
                 let same = known.and_then(|cell| cell.nodes.iter().find(|node| node.route == *route));
@@ -57,10 +84,12 @@ impl Upstreams {
             });
             let nodes = nodes.collect();
             let shared = known.map_or_else(|| Arc::new(SharedState::new(&self.env)), |cell| cell.shared());
-            (id.clone(), Arc::new(Cell::new(id.clone(), nodes, shared)))
+            let mut cell = Cell::new(id.clone(), nodes, shared);
+            cell.exports_breakers = exports_breakers;
+            (id.clone(), Arc::new(cell))
         });
         let cells: HashMap<_, _> = cells.collect();
-        for (id, cell) in before.iter() {
+        for (id, cell) in before.iter().filter(|_| exports_breakers) {
             let after: Option<&Arc<Cell>> = cells.get(id);
             let stays =
                 |node: &Node| after.is_some_and(|cell| cell.nodes.iter().any(|other| other.route == node.route));
@@ -81,13 +110,33 @@ impl Upstreams {
     ///
     /// # Errors
     /// When no answer began.
-    pub async fn send(&self, request: Request<TryBody>) -> Result<Response<NodeBody>, client::PoolError> {
-        self.connections.request(request).await
+    pub async fn send(&self, node: &Node, request: Request<TryBody>) -> Result<Response<NodeBody>, client::PoolError> {
+        match self.local(node) {
+            Some(local) => Ok(local.call(request).await),
+            None => Ok(self.connections.request(request).await?.map(NodeBody::Remote)),
+        }
+    }
+
+    /// Chooses this process, if it is an untried, healthy node of the account's shuffle shard.
+    fn choose_local(&self, cell: &Cell, account: AccountId, tried: &[NodeId]) -> Option<InFlight> {
+        let id = self.local.as_ref().map(|local| local.id).filter(|id| !tried.contains(id))?;
+        let node = cell.nodes.iter().find(|node| node.route.node == id)?;
+        let is_in_shard = cell.node_shard(account).is_none_or(|shard| shard.values().any(|member| *member == id));
+        let now = self.env.clock.now();
+        if !is_in_shard || node.is_silent(now.saturating_duration_since(self.start)) {
+            return None;
+        }
+        Some(node.begin(node.breaker.pass(now)?))
     }
 
     /// Chooses the node for the next try of a request of `account`; `None` if the cell has no nodes. `tried` are the nodes that
     /// have had a try.
     pub fn choose(&self, cell: &Cell, account: AccountId, tried: &[NodeId], wish: Preference) -> Option<InFlight> {
+        if wish.local
+            && let Some(local) = self.choose_local(cell, account, tried)
+        {
+            return Some(local);
+        }
         let (now, uptime) = (self.env.clock.now(), self.uptime());
         let conditions: Vec<_> = cell.nodes.iter().map(|node| node.condition(now)).collect();
         let (leader, node_shard) = (cell.leader(), cell.node_shard(account));
@@ -158,12 +207,12 @@ impl Upstreams {
     }
 
     /// Records that an answer began.
-    pub(super) fn heard(&self, cell: &Cell, node: &Node) {
+    pub(crate) fn heard(&self, cell: &Cell, node: &Node) {
         node.hear(self.uptime());
         cell.answered(node, self.env.clock.now());
     }
 
-    pub(super) fn uptime(&self) -> Duration {
+    pub(crate) fn uptime(&self) -> Duration {
         self.env.clock.now().saturating_duration_since(self.start)
     }
 }
@@ -175,7 +224,7 @@ mod tests {
     use http::HeaderMap;
     use std::collections::BTreeSet;
 
-    const ANY: Preference = Preference { leader: false, affinity: false, trial: false, explore: false };
+    const ANY: Preference = Preference { local: false, leader: false, affinity: false, trial: false, explore: false };
 
     fn account(n: u64) -> AccountId {
         AccountId::new(AccountId::FIRST + n).expect("in range")

@@ -1,0 +1,135 @@
+//! The `[endpoint]` table of a node's configuration.
+
+#![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
+
+use crate::{
+    config::{check_connections_per_source, check_domains, connections_per_source_max},
+    limits::ENDPOINT_DRAIN_SECONDS_MAX,
+    proxies::{Entries, TrustedProxies},
+};
+use bulkhead_service::tls::TlsFiles;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use std::net::{IpAddr, SocketAddr};
+
+/// Public listeners on which the node serves S3 clients directly. Requests for other cells are relayed to a router.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EndpointConfig {
+    /// Listen address for S3 requests over plain HTTP.
+    pub listen: SocketAddr,
+    /// IP address that clients use to reach this node. Defaults to the address of `listen`, or to the address of
+    /// `s3` if `listen` is a wildcard address.
+    pub advertise: Option<IpAddr>,
+    /// Base domains for bucket websites (`bucket.<domain>`). Use the same list as on the routers.
+    #[serde(default)]
+    pub website_domains: Vec<String>,
+    /// Maximum number of connections from one IP address, up to the listener's total of 8,192.
+    #[serde(default = "connections_per_source_max")]
+    pub connections_per_source_max: usize,
+    /// Admin addresses of the routers to relay to. If empty, the node gets them from the control plane.
+    #[serde(default)]
+    pub routers: Vec<SocketAddr>,
+    /// Seconds for which a stopping node keeps serving after it has reported that it is not ready, so that DNS
+    /// answers can expire.
+    #[serde(default)]
+    pub drain_seconds: u64,
+    /// HTTPS listener for S3 clients.
+    pub tls: Option<EndpointTls>,
+    /// Proxies that are trusted to report the client's address.
+    #[serde(default)]
+    #[schemars(with = "Entries")]
+    pub trusted_proxies: TrustedProxies,
+}
+
+/// TLS for the clients of a cell endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EndpointTls {
+    /// Listen address for S3 requests over HTTPS.
+    pub listen: SocketAddr,
+    /// Certificates and their keys. The node presents the first one that matches the requested host name, or the
+    /// first in the list if none matches.
+    pub certificates: Vec<TlsFiles>,
+    /// Redirect plain HTTP requests to HTTPS, unless a trusted proxy reports that the client used TLS.
+    #[serde(default)]
+    pub redirect: bool,
+    /// Offer HTTP/2 as well as HTTP/1.1.
+    #[serde(default)]
+    pub http2: bool,
+}
+
+impl EndpointConfig {
+    /// Plain HTTP on `listen`, with all defaults.
+    pub fn new(listen: SocketAddr) -> Self {
+        Self {
+            listen,
+            advertise: None,
+            website_domains: Vec::new(),
+            connections_per_source_max: connections_per_source_max(),
+            routers: Vec::new(),
+            drain_seconds: 0,
+            tls: None,
+            trusted_proxies: TrustedProxies::default(),
+        }
+    }
+
+    /// Checks the table against the node's S3 `domains` and the addresses `taken` by its other listeners.
+    ///
+    /// # Errors
+    /// Reports the first invalid key.
+    pub fn validate(&self, domains: &[String], taken: &[(&str, SocketAddr)]) -> Result<(), String> {
+        let mut taken = taken.to_vec();
+        let tls = self.tls.as_ref().map(|tls| ("endpoint.tls.listen", tls.listen));
+        for (name, address) in [("endpoint.listen", self.listen)].into_iter().chain(tls) {
+            if let Some((other, _)) = taken.iter().find(|(_, other)| overlap(address, *other)) {
+                return Err(format!("{name} ({address}) and {other} must differ"));
+            }
+            taken.push((name, address));
+        }
+        if self.tls.as_ref().is_some_and(|tls| tls.certificates.is_empty()) {
+            return Err("endpoint.tls.certificates is empty; specify at least one certificate and its key".into());
+        }
+        if let Some(address) = self.advertise.filter(IpAddr::is_unspecified) {
+            return Err(format!("endpoint.advertise is {address}; specify an address that clients can reach"));
+        }
+        if self.drain_seconds > ENDPOINT_DRAIN_SECONDS_MAX {
+            return Err(format!(
+                "endpoint.drain_seconds is {}, but must be at most {ENDPOINT_DRAIN_SECONDS_MAX}",
+                self.drain_seconds
+            ));
+        }
+        check_domains("endpoint.website_domains", &self.website_domains, domains)?;
+        check_connections_per_source(self.connections_per_source_max).map_err(|why| format!("endpoint.{why}"))
+    }
+}
+
+fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    a.port() != 0 && a.port() == b.port() && (a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_key_is_reported() {
+        let check = |more: &str| {
+            let config: EndpointConfig = toml::from_str(&format!("listen = '0.0.0.0:9005'\n{more}")).expect("TOML");
+            config.validate(&["s3.test".into()], &[("s3", ([10, 0, 0, 1], 9010).into())])
+        };
+        assert_eq!(check(""), Ok(()));
+        for (line, reason) in [
+            ("tls = { listen = '0.0.0.0:9010', certificates = [] }", "and s3 must differ"),
+            ("tls = { listen = '10.0.0.1:9005', certificates = [] }", "and endpoint.listen must differ"),
+            ("tls = { listen = '0.0.0.0:9006', certificates = [] }", "certificates is empty"),
+            ("advertise = '::'", "endpoint.advertise"),
+            ("drain_seconds = 3600", "at most"),
+            ("website_domains = ['s3.test']", "in both"),
+            ("connections_per_source_max = 0", "endpoint.connections_per_source_max"),
+        ] {
+            let error = check(line).expect_err(reason);
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}

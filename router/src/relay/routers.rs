@@ -1,0 +1,80 @@
+//! The routers as a node sees them.
+//!
+//! They are kept as the nodes of a [`Cell`] named `routers`. This gives them circuit breakers and probes, and gives
+//! relayed requests slots and memory that are separate from those of the node's own accounts.
+
+use crate::{
+    limits,
+    upstream::{Cell, Node, Upstreams, guard::BreakerPermit, node::InFlight},
+};
+use bulkhead_model::{CellId, NodeId, routing::NodeRoute};
+use bulkhead_service::{Env, auth::Token, tls::Wire};
+use http::HeaderValue;
+use parking_lot::Mutex;
+use std::{collections::HashMap, net::SocketAddr, sync::Arc};
+use tokio::time::Instant;
+
+/// The routers that a node relays to.
+#[derive(Debug)]
+pub(crate) struct Routers {
+    env: Env,
+    id: CellId,
+    /// Routers that have reported that their table may be outdated.
+    stale_until: Mutex<HashMap<SocketAddr, Instant>>,
+    pub(super) upstreams: Arc<Upstreams>,
+    pub(super) token: HeaderValue,
+}
+
+impl Routers {
+    pub fn new(env: &Env, wire: &Wire, token: &Token) -> Self {
+        let upstreams = Arc::new(Upstreams::new(env.clone(), wire.client()));
+        Arc::clone(&upstreams).start_judging();
+        let routers = Self {
+            env: env.clone(),
+            id: "routers".parse().expect("a valid label"),
+            stale_until: Mutex::default(),
+            upstreams,
+            token: token.header(),
+        };
+        routers.replace(&[]);
+        routers
+    }
+
+    pub fn replace(&self, addresses: &[SocketAddr]) {
+        self.stale_until.lock().retain(|address, _| addresses.contains(address));
+        let route = |(&s3, id)| NodeRoute { node: NodeId(id), az: "any".parse().expect("a valid label"), s3 };
+        self.upstreams.set_only_cell(self.id.clone(), addresses.iter().zip(1..).map(route).collect());
+    }
+
+    pub fn cell(&self) -> Arc<Cell> {
+        self.upstreams.cell(&self.id).expect("`replace` always keeps the cell")
+    }
+
+    /// Chooses a router that has not `failed`, preferring a healthy one nearby with a current table. A router with an
+    /// open breaker is the last choice, but is still tried, so that relaying resumes as soon as it is back.
+    pub(super) fn choose(&self, cell: &Arc<Cell>, failed: &[NodeId], lost: &[NodeId]) -> Option<InFlight> {
+        let (now, rng) = (self.env.clock.now(), &self.env.rng);
+        let distance = |router: &Arc<Node>| *router.fastest_probe.lock();
+        for router in cell.nodes.iter().filter(|router| router.breaker.admits(now)) {
+            if distance(router).is_none() || rng.below(limits::RELAY_PROBE_ONE_IN) == 0 {
+                self.upstreams.probe(cell, router);
+            }
+        }
+        let nearby = cell.nodes.iter().filter_map(distance).min().map(|nearest| nearest + limits::RELAY_DISTANT);
+        let rank = |router: &&Arc<Node>| {
+            let is_distant = distance(router).is_none() || distance(router) > nearby;
+            let has_lost = lost.contains(&router.route.node);
+            (!router.breaker.admits(now), self.is_stale(router), has_lost, is_distant, rng.below(u64::MAX))
+        };
+        let router = cell.nodes.iter().filter(|router| !failed.contains(&router.route.node)).min_by_key(rank)?;
+        Some(router.begin(BreakerPermit::Free))
+    }
+
+    pub(super) fn is_stale(&self, router: &Node) -> bool {
+        self.stale_until.lock().get(&router.route.s3).is_some_and(|until| self.env.clock.now() < *until)
+    }
+
+    pub(super) fn mark_stale(&self, router: &Node) {
+        self.stale_until.lock().insert(router.route.s3, self.env.clock.now() + limits::RELAY_STALE_FOR);
+    }
+}
