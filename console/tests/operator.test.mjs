@@ -97,6 +97,7 @@ journey("a new account matches the one that the displayed command creates", asyn
   assert.deepEqual([created.display_name, twin.display_name, created.quota], [name, name, twin.quota]);
   await press(page, "Go to the account");
   await page.getByRole("heading", { name }).waitFor();
+  await see(page, created.endpoints[0]);
   const kept = await page.evaluate(() => JSON.stringify([sessionStorage, localStorage, document.body.textContent]));
   assert.ok(!kept.includes(secret));
 });

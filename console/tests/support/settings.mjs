@@ -49,13 +49,14 @@ export async function runClient(program, args, variables) {
   const proxy = createServer((socket) => socket.destroy()).listen(0, "127.0.0.1");
   await once(proxy, "listening");
   const url = `http://127.0.0.1:${proxy.address().port}`;
+  const endpoints = (await fleet.json("node", "list")).flatMap(({ addresses }) => addresses.endpoint ?? []);
   const env = {
     PATH: `${homedir()}/.cache/bulkhead/clients/bin:${process.env.PATH}`,
     HOME: fleet.dir,
     AWS_EC2_METADATA_DISABLED: "true",
     http_proxy: url,
     https_proxy: url,
-    no_proxy: "127.0.0.1",
+    no_proxy: ["127.0.0.1", ...endpoints.map((address) => address.split(":")[0])].join(),
     ...variables,
   };
   try {

@@ -282,7 +282,8 @@ impl Agent {
             let said = tokio::time::timeout(CONFIG_CHECK_TIMEOUT, command.output()).await;
             let said = said.map_err(std::io::Error::other).flatten().map_err(at(Path::new(&argv[0])))?;
             let faults = String::from_utf8_lossy(&said.stderr);
-            let faults = faults.lines().skip(1).map(str::trim).collect::<Vec<_>>().join("; ");
+            let has_heading = faults.trim().contains('\n');
+            let faults = faults.lines().skip(has_heading.into()).map(str::trim).collect::<Vec<_>>().join("; ");
             let faults = (!said.status.success()).then_some((faults, now + CONFIG_CHECK_TIMEOUT));
             self.checked.insert(key.clone(), CheckedConfig { program: argv[0].clone(), config, faults });
         }

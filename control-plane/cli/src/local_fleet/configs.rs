@@ -311,11 +311,13 @@ mod tests {
         write(&layout, None, choice, &Rng::from_seed(2)).expect("writable");
         assert_eq!(config::read_token(&config.token_file).expect("a token"), token);
         assert_eq!((config.tls, config.plain_http), (None, false));
+        assert!(layout.file("cells.endpoint.toml").exists());
         let apart = layout.on(&["10.0.0.1", "10.0.0.2"].map(|host| host.parse().expect("an address")));
         write(&apart, None, choice, &Rng::from_seed(1)).expect("writable");
         let config: Config =
             config::load(&apart.file("control-plane.toml")).expect("valid on a network of this machine");
         assert!(config.plain_http);
+        assert!(!apart.file("cells.endpoint.toml").exists(), "clients could not reach the nodes' loopback addresses");
     }
 
     #[test]
