@@ -1,10 +1,12 @@
 //! A real router between scripted nodes and a control plane, all over real sockets.
 
 mod control_plane;
+mod endpoint;
 mod node;
 mod raw;
 
 pub use control_plane::ControlPlane;
+pub use endpoint::CellEndpoint;
 pub use node::{Act, FakeNode, Seen};
 pub use raw::{Babble, RawNode};
 

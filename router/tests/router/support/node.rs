@@ -35,6 +35,8 @@ pub enum Act {
     Moved,
     /// The same, after it has got a permit.
     MovedAfter(Arc<Semaphore>),
+    /// Says that the signer or the copy source is moving.
+    GuestMoving,
     /// Closes the connection without an answer, before the body.
     HangUp,
     /// Reads some of the body and closes the connection.
@@ -91,6 +93,12 @@ impl FakeNode {
         let handler = tower::service_fn(move |request| handle(Arc::clone(&shared), request));
         let running = serve(&Env::for_tests(2), address, Options::new("node"), handler).await.expect("a free port");
         Self { address, state, running, port }
+    }
+
+    /// Handles a request without a connection. Like a cell, responds with 400 if the body fails.
+    pub async fn call(&self, request: Request<RequestBody>) -> Response<Full<Bytes>> {
+        let handled = handle(Arc::clone(&self.state), request).await;
+        handled.unwrap_or_else(|_| answer(StatusCode::BAD_REQUEST, Bytes::new()))
     }
 
     /// Adds a step to the script; each request uses one.
@@ -154,23 +162,11 @@ async fn handle(state: Arc<Mutex<State>>, request: Request<RequestBody>) -> Resu
             Ok(stored(body.collect().await.map_err(Error::other)?.to_bytes()))
         }
         Act::Refuse(status) => Ok(answer(status, Bytes::from_static(b"refused by the cell"))),
-        Act::NotExecuted => {
-            let mut response = answer(StatusCode::SERVICE_UNAVAILABLE, Bytes::from_static(b"the cell is busy"));
-            response.headers_mut().insert(headers::NOT_EXECUTED, "1".parse().expect("a value"));
-            Ok(response)
-        }
-        Act::NoQuorum => {
-            let mut response = answer(StatusCode::SERVICE_UNAVAILABLE, Bytes::from_static(b"the others are gone"));
-            for name in [headers::NOT_EXECUTED, headers::NO_QUORUM] {
-                response.headers_mut().insert(name, "1".parse().expect("a value"));
-            }
-            Ok(response)
-        }
+        Act::NotExecuted => Ok(unavailable("the cell is busy", &[headers::NOT_EXECUTED])),
+        Act::NoQuorum => Ok(unavailable("the others are gone", &[headers::NOT_EXECUTED, headers::NO_QUORUM])),
         Act::Unsettled => {
             state.lock().seen[index].bytes = body.collect().await.map_err(Error::other)?.to_bytes().len();
-            let mut response = answer(StatusCode::SERVICE_UNAVAILABLE, Bytes::from_static(b"the outcome is unknown"));
-            response.headers_mut().insert(headers::OUTCOME_UNKNOWN, "1".parse().expect("a value"));
-            Ok(response)
+            Ok(unavailable("the outcome is unknown", &[headers::OUTCOME_UNKNOWN]))
         }
         Act::Moved | Act::MovedAfter(_) => {
             if let Act::MovedAfter(permits) = act {
@@ -180,6 +176,7 @@ async fn handle(state: Arc<Mutex<State>>, request: Request<RequestBody>) -> Resu
             response.headers_mut().insert(headers::MOVED, "2".parse().expect("a value"));
             Ok(response)
         }
+        Act::GuestMoving => Ok(unavailable("an account is moving", &[headers::MOVING])),
         Act::HangUp => Err(gone()),
         Act::HangUpMidway => {
             let mut body = body;
@@ -188,6 +185,14 @@ async fn handle(state: Arc<Mutex<State>>, request: Request<RequestBody>) -> Resu
             Err(gone())
         }
     }
+}
+
+fn unavailable(text: &'static str, marks: &[&'static str]) -> Response<Full<Bytes>> {
+    let mut response = answer(StatusCode::SERVICE_UNAVAILABLE, text.into());
+    for name in marks {
+        response.headers_mut().insert(*name, "1".parse().expect("a value"));
+    }
+    response
 }
 
 fn answer(status: StatusCode, body: Bytes) -> Response<Full<Bytes>> {
