@@ -23,10 +23,25 @@ pub struct Arguments {
 
 /// Runs the program with the arguments of this process.
 pub fn main() -> ExitCode {
-    match Arguments::parse().config.file::<File>() {
+    let arguments = Arguments::parse().config;
+    match arguments.file::<File>() {
         Ok(file) => shutdown::exit_code("bulkhead-cell", start(file)),
-        Err(done) => done,
+        Err(done) => match arguments.file_to_check().filter(|_| done == ExitCode::SUCCESS) {
+            Some(file) => shutdown::exit_code("bulkhead-cell", check_endpoint_file(file)),
+            None => done,
+        },
     }
+}
+
+fn check_endpoint_file(path: &Path) -> anyhow::Result<()> {
+    let mut file: File = config::load(path)?;
+    file.load_endpoint(path)?;
+    for pair in file.endpoint.iter().flat_map(|endpoint| &endpoint.tls).flat_map(|tls| &tls.certificates) {
+        for path in [&pair.certificate, &pair.key] {
+            std::fs::File::open(path).with_context(|| format!("endpoint.tls: {} cannot be read", path.display()))?;
+        }
+    }
+    Ok(())
 }
 
 fn start(file: &Path) -> anyhow::Result<()> {

@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 use bulkhead_model::{Az, Blueprint, CellId, NodeId};
+use bulkhead_router::endpoint::EndpointConfig;
 use bulkhead_service::{
     auth::Token,
     config::{self, ConfigError, Documented, Validate},
@@ -71,6 +72,23 @@ pub struct File {
     /// Allow fault injection even while the node serves tenants. By default, faults can be injected only to certify an empty cell.
     #[serde(default)]
     pub drills: bool,
+    /// Public listeners through which clients reach this cell without a router. For `NAME.toml`, this table can also be
+    /// in `NAME.endpoint.toml`, which allows a rollback to a build that does not support it.
+    pub endpoint: Option<EndpointConfig>,
+}
+
+/// The contents of `NAME.endpoint.toml`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EndpointFile {
+    endpoint: EndpointConfig,
+}
+
+impl Validate for EndpointFile {
+    /// The table is validated against the main file.
+    fn validate(&self) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 impl Documented for File {
@@ -95,6 +113,24 @@ domains = ["s3.example.org"]
 plain_http = false
 drills = false
 
+[endpoint]
+listen = "0.0.0.0:9005"
+advertise = "192.0.2.10"
+website_domains = ["web.example.org"]
+connections_per_source_max = 1024
+routers = ["127.0.0.1:9001"]
+drain_seconds = 10
+
+[endpoint.tls]
+listen = "0.0.0.0:9006"
+certificates = [{ certificate = "/etc/bulkhead/s3.crt", key = "/etc/bulkhead/s3.key" }]
+redirect = false
+http2 = false
+
+[endpoint.trusted_proxies]
+x_forwarded_for = []
+proxy_protocol = []
+
 [telemetry]
 log = "info"
 format = "json"
@@ -110,6 +146,25 @@ ca = "/etc/bulkhead/tls/ca.crt"
 }
 
 impl File {
+    /// Takes `[endpoint]` from the side file of `path`, unless the main file has that table.
+    ///
+    /// # Errors
+    /// When the side file is unreadable or invalid.
+    pub fn load_endpoint(&mut self, path: &Path) -> Result<(), ConfigError> {
+        let file = path.with_extension("endpoint.toml");
+        let unreadable = |why| ConfigError::Unreadable { file: file.clone(), why };
+        if self.endpoint.is_none() && file.try_exists().map_err(unreadable)? {
+            let EndpointFile { endpoint } = config::load(&file)?;
+            endpoint.validate(&self.domains, &self.listeners()).map_err(|why| ConfigError::Malformed { file, why })?;
+            self.endpoint = Some(endpoint);
+        }
+        Ok(())
+    }
+
+    fn listeners(&self) -> [(&'static str, SocketAddr); 3] {
+        [("s3", self.s3), ("admin", self.admin), ("peer", self.peer)]
+    }
+
     /// The file of root keys, whether or not it exists.
     pub fn root_keys(&self) -> PathBuf {
         self.root_keys_file.clone().unwrap_or_else(|| self.cell_key_file.with_file_name("root-keys.toml"))
@@ -130,8 +185,10 @@ impl Validate for File {
                 return Err(format!("s3, admin and peer must be different addresses, but {address} is used twice"));
             }
         }
-        let listeners = [("s3", self.s3), ("admin", self.admin), ("peer", self.peer)];
-        check_plain(self.tls.as_ref(), self.plain_http, &listeners)?;
+        check_plain(self.tls.as_ref(), self.plain_http, &self.listeners())?;
+        if let Some(endpoint) = &self.endpoint {
+            endpoint.validate(&self.domains, &self.listeners())?;
+        }
         self.telemetry.validate()
     }
 }
@@ -145,6 +202,8 @@ pub struct Config {
     pub peer_token: Token,
     pub control_plane_token: Token,
     pub cell_key: [u8; 32],
+    /// Why the endpoint's side file was rejected. The node then runs without an endpoint.
+    pub endpoint_problem: Option<String>,
 }
 
 impl Config {
@@ -158,7 +217,8 @@ impl Config {
     /// # Errors
     /// The first file that cannot be read or is not valid, and why.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let file: File = config::load(path)?;
+        let mut file: File = config::load(path)?;
+        let endpoint_problem = file.load_endpoint(path).err().map(|error| error.to_string());
         let unreadable = |why| ConfigError::Unreadable { file: file.blueprint.clone(), why };
         let malformed = |why: String| ConfigError::Malformed { file: file.blueprint.clone(), why };
         let text = std::fs::read_to_string(&file.blueprint).map_err(unreadable)?;
@@ -175,6 +235,7 @@ impl Config {
             peer_token: config::read_token(&file.peer_token_file)?,
             control_plane_token: config::read_token(&file.control_plane_token_file)?,
             cell_key: config::read_key(&file.cell_key_file)?,
+            endpoint_problem,
             file,
         })
     }

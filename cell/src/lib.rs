@@ -1,9 +1,10 @@
 //! One node of a cell: S3 API, Raft metadata index, chunk store, background jobs.
 //!
-//! Must not know other cells or the fleet.
+//! Must not know other cells.
 
 pub mod clock;
 pub mod command;
 pub mod config;
+mod endpoint;
 pub mod node;
 pub mod start_keys;

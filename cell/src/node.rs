@@ -1,12 +1,14 @@
 //! Wiring: starts the parts of a node and stops them in order. Decides nothing.
 //!
 //! ```text
+//!  endpoint ───────┐
+//!                  ▼
 //!  s3 listener ──► s3 ──► ops ──┬──► meta ──► replica ◄──┐
 //!  admin listener ──► admin ────┘      └── jobs          ├── peer listener
 //!                               └──► chunks ◄────────────┘
 //! ```
 
-use crate::{clock, config::Config, start_keys};
+use crate::{clock, config::Config, endpoint::PublicEndpoint, start_keys};
 use bulkhead_cell_admin::{Admin, moves::Moves};
 use bulkhead_cell_admission::{
     Admission,
@@ -80,6 +82,7 @@ pub struct Node {
     env: Env,
     replica: Replica,
     chunks: ChunkStore,
+    endpoint: Arc<PublicEndpoint>,
     /// In the order in which they are drained: requests end before the services that they use.
     servers: Vec<Running>,
 }
@@ -113,7 +116,6 @@ impl Node {
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
         let (key, keyring) = (CellKey::new(config.cell_key), start_keys::keyring(&config, &index.local(), &env.tasks)?);
         let control_plane = control_plane(&config, &wire);
-        report_certificates(&config, &wire, &control_plane, &env);
         let names = Names::new(control_plane.clone(), env.clock.clone());
         let admission = Admission::new(env.clock.clone(), config.blueprint.isolation.enabled);
         let injector = FaultInjector::open(&config.file.data, config.allows_faults(), env.clock.clone());
@@ -126,7 +128,7 @@ impl Node {
         env.tasks.spawn("membership", follow_membership(env.clone(), replica.clone(), chunks.clone()));
         env.tasks.spawn("clock", clock::run(replica.clone(), env.clone()));
         let figures = Arc::default();
-        let settings = settings(&config, control_plane, &env);
+        let settings = settings(&config, control_plane.clone(), &env);
         // Only cells for tests may have short days.
         let days = Days::new((config.blueprint.name == "dev").then(|| settings.clone()));
         let cell = cell.with_settings(settings, days).with_key(&config.cell_key);
@@ -166,18 +168,12 @@ impl Node {
             env: env.clone(),
             waits: waits_for(&cell, &limiter),
         };
-        let metrics = bulkhead_cell_admin::with_gauges(metrics, admin.clone());
-        let admin_routes = bulkhead_cell_admin::routes(admin, Arc::new([config.admin_token.clone()]), metrics);
-        let gates = Protection { limiter, poison };
+        let endpoint = PublicEndpoint::new(&config, Arc::clone(&admin.waits));
         let fleet_key = bulkhead_cell_s3::FleetKey::new(&config.control_plane_token);
-        let s3_service = bulkhead_cell_s3::service(cell, key, fleet_key, gates, &s3_identity(&config));
-
-        let [peer_options, admin_options, s3_options] =
-            [Options::new("peer"), Options::new("admin"), s3_options()].map(|options| options.over(&wire));
-        let peer = listen("peer", file.peer, http::serve(&env, file.peer, peer_options, peer_routes)).await?;
-        let admin = listen("admin", file.admin, http::serve(&env, file.admin, admin_options, admin_routes)).await?;
-        let s3 = listen("s3", file.s3, http::serve(&env, file.s3, s3_options, s3_service)).await?;
-        Ok(Self { env, replica, chunks, servers: vec![s3, admin, peer] })
+        let s3 = bulkhead_cell_s3::service(cell, key, fleet_key, Protection { limiter, poison }, &s3_identity(&config));
+        let servers = serve(&config, &wire, Services { peer: peer_routes, admin, metrics, s3 }, &endpoint).await?;
+        report_certificates(&config, wire, Arc::clone(&endpoint), control_plane, &env);
+        Ok(Self { env, replica, chunks, endpoint, servers })
     }
 
     /// Returns, with the reason, when the node can no longer run.
@@ -190,16 +186,47 @@ impl Node {
         &self.replica
     }
 
-    /// Stops: leadership is handed over, then no new requests, then those in flight, then background work, then the stores.
+    /// Withdraws the endpoint from DNS and hands over leadership. Then stops requests, background work and the stores.
     pub fn stop(self, patience: Duration) -> BoxFuture<'static, ()> {
         async move {
+            let mut servers = self.endpoint.withdraw().await;
+            servers.extend(self.servers);
             self.replica.step_down().await;
-            shutdown::drain(&self.env, self.servers, patience).await;
+            shutdown::drain(&self.env, servers, patience).await;
             self.replica.shutdown().await;
             self.chunks.shutdown().await;
         }
         .boxed()
     }
+}
+
+/// The APIs behind a node's listeners.
+struct Services {
+    peer: axum::Router,
+    admin: Admin,
+    metrics: Metrics,
+    s3: bulkhead_cell_s3::Service,
+}
+
+/// Opens all listeners. Returns the internal ones in the order in which they are drained.
+async fn serve(
+    config: &Config,
+    wire: &Wire,
+    services: Services,
+    endpoint: &Arc<PublicEndpoint>,
+) -> Result<Vec<Running>, StartError> {
+    let (file, cell) = (&config.file, services.admin.calls.clone());
+    let metrics = bulkhead_cell_admin::with_gauges(services.metrics, services.admin.clone());
+    let admin = bulkhead_cell_admin::routes(services.admin, Arc::new([config.admin_token.clone()]), metrics);
+    let s3 = endpoint.with_status(services.s3.clone(), config.control_plane_token.clone());
+    let [peer_options, admin_options, s3_options] =
+        [Options::new("peer"), Options::new("admin"), s3_options()].map(|options| options.over(wire));
+    let peer = listen("peer", file.peer, http::serve(&cell.env, file.peer, peer_options, services.peer)).await?;
+    // Before the admin listener, so that a node that reports ready also accepts clients.
+    let admin = admin.merge(endpoint.start(config, cell.clone(), services.s3, wire).await);
+    let admin = listen("admin", file.admin, http::serve(&cell.env, file.admin, admin_options, admin)).await?;
+    let s3 = listen("s3", file.s3, http::serve(&cell.env, file.s3, s3_options, s3)).await?;
+    Ok(vec![s3, admin, peer])
 }
 
 async fn listen(
@@ -365,10 +392,16 @@ fn control_plane(config: &Config, wire: &Wire) -> Endpoints {
 }
 
 /// Tells the control plane when this node's certificates expire.
-fn report_certificates(config: &Config, wire: &Wire, control_plane: &Endpoints, env: &Env) {
+fn report_certificates(
+    config: &Config,
+    wire: Wire,
+    endpoint: Arc<PublicEndpoint>,
+    control_plane: Endpoints,
+    env: &Env,
+) {
     let process = Process::Node { cell: config.file.cell.clone(), node: config.file.node };
-    let wire = wire.clone();
-    let report = tls::report(process, None, move || wire.in_use(), control_plane.clone(), env.clone());
+    let in_use = move || wire.in_use().into_iter().chain(endpoint.certificates()).collect();
+    let report = tls::report(process, None, in_use, control_plane, env.clone());
     env.tasks.spawn("report certificates", report);
 }
 

@@ -176,6 +176,7 @@ pub fn config(data: &Path, node: u64, az: &str, names: SocketAddr) -> Config {
         region: "eu-test-1".to_owned(),
         domains: vec!["s3.test".to_owned()],
         drills: false,
+        endpoint: None,
         telemetry: TelemetryConfig::default(),
         tls: None,
         plain_http: false,
@@ -187,6 +188,7 @@ pub fn config(data: &Path, node: u64, az: &str, names: SocketAddr) -> Config {
         blueprint,
         admin_token: token(),
         peer_token: token(),
+        endpoint_problem: None,
         control_plane_token: token(),
         cell_key: [7; 32],
     }

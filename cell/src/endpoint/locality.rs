@@ -1,0 +1,102 @@
+//! Decides from the local index which requests the endpoint serves without a router.
+
+use super::{
+    checks::Checks,
+    routes::{Reply, Routes},
+};
+use bulkhead_cell_index::{feed::PINNED, index::IndexHandle, keys, view::IndexView};
+use bulkhead_cell_limits::endpoint::CACHE_ENTRIES_MAX;
+use bulkhead_model::{AccessKeyId, AccountId, Epoch};
+use bulkhead_moves::call::cell_of;
+use bulkhead_replica::{Status, StoreError};
+use bulkhead_router::endpoint::Locality;
+use bulkhead_service::env::Clock;
+use futures::{FutureExt as _, future::BoxFuture};
+use parking_lot::RwLock;
+use std::{collections::BTreeMap, sync::Arc};
+use tokio::sync::watch;
+
+/// Results of index reads, each with the log position at which it is valid. Only existing rows are cached.
+type Cache<K, V> = RwLock<BTreeMap<K, (u64, V)>>;
+
+pub struct LocalAccounts {
+    index: IndexHandle,
+    clock: Clock,
+    routes: Arc<Routes>,
+    checks: Arc<Checks>,
+    status: watch::Receiver<Status>,
+    applied: watch::Receiver<u64>,
+    buckets: Cache<String, AccountId>,
+    keys: Cache<AccessKeyId, AccountId>,
+    epochs: Cache<AccountId, Epoch>,
+}
+
+impl LocalAccounts {
+    pub fn new(index: IndexHandle, clock: Clock, routes: Arc<Routes>, checks: Arc<Checks>) -> Self {
+        let (status, applied) = (index.replica().watch(), index.replica().watch_applied());
+        let (buckets, keys, epochs) = Default::default();
+        Self { index, clock, routes, checks, status, applied, buckets, keys, epochs }
+    }
+
+    fn cached<Q: Ord + ToOwned<Owned = K> + ?Sized, K: Ord + std::borrow::Borrow<Q>, V: Copy>(
+        &self,
+        cache: &Cache<K, V>,
+        key: &Q,
+        read: impl FnOnce(&IndexView) -> Result<Option<V>, StoreError>,
+    ) -> Option<V> {
+        let applied = *self.applied.borrow();
+        if let Some((_, value)) = cache.read().get(key).filter(|(position, _)| *position == applied) {
+            return Some(*value);
+        }
+        let value = read(&self.index.local()).unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot read the index; relaying the request");
+            None
+        })?;
+        let mut cache = cache.write();
+        if cache.len() >= CACHE_ENTRIES_MAX {
+            cache.clear();
+        }
+        cache.insert(key.to_owned(), (applied, value));
+        Some(value)
+    }
+
+    fn local_epoch(&self, account: AccountId) -> Option<Epoch> {
+        self.cached(&self.epochs, &account, |view| {
+            // Reserved accounts certify the cell, and must not be reachable from outside.
+            if account.is_reserved() || has_standby(view, account)? { Ok(None) } else { view.epoch(account) }
+        })
+    }
+}
+
+/// A standby is a pinned follower in another cell. Pins never expire, and survive an overflow of the feed.
+fn has_standby(view: &IndexView, account: AccountId) -> Result<bool, StoreError> {
+    let mut followers = keys::feeds::feed(account).get(view.reader())?.into_iter().flat_map(|feed| feed.followers);
+    Ok(followers.any(|follower| follower.seen == PINNED && cell_of(&follower.name).is_some()))
+}
+
+impl Locality for LocalAccounts {
+    fn bucket_owner(&self, bucket: &str) -> Option<AccountId> {
+        self.cached(&self.buckets, bucket, |view| Ok(view.bucket(bucket)?.map(|bucket| bucket.owner)))
+    }
+
+    fn key_owner(&self, key: &AccessKeyId) -> Option<AccountId> {
+        self.cached(&self.keys, key, |view| Ok(view.credential(key)?.map(|credential| credential.account)))
+    }
+
+    fn epoch(&self, account: AccountId) -> Option<Epoch> {
+        let check = self.checks.last(account).filter(|check| check.is_index_current)?;
+        let epoch = self.local_epoch(account)?;
+        let known = self.routes.known.borrow();
+        let is_uncertain = known.is_incomplete && check.reply != Reply::Current;
+        (!is_uncertain && !known.is_revoked(account, epoch)).then_some(epoch)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.status.borrow().ready && !self.index.replica().lacks_quorum() && !self.clock.is_doubted()
+    }
+
+    fn settling(&self, account: AccountId) -> Option<BoxFuture<'_, ()>> {
+        self.local_epoch(account)?;
+        Some(self.checks.require(account)?.boxed())
+    }
+}

@@ -1,0 +1,62 @@
+//! Serves the endpoint's status on the node's internal listeners.
+
+use super::{PublicEndpoint, routes::Routes};
+use axum::{Json, middleware::from_fn_with_state, response::IntoResponse as _, routing::get};
+use bulkhead_cell_limits::endpoint::{LOOKUP_HEDGE, RELAY_TEST_INTERVAL};
+use bulkhead_model::api::endpoint::{EndpointStatus, STATUS_PATH};
+use bulkhead_service::{
+    auth::{self, Token},
+    env::Clock,
+    http::{Handler, RequestBody},
+};
+use futures::{FutureExt as _, TryFutureExt as _, future::ok};
+use http::Request;
+use http_body_util::Either;
+use std::sync::Arc;
+use tower::Service as _;
+
+impl PublicEndpoint {
+    /// The route for the admin listener.
+    pub(super) fn admin_routes(self: &Arc<Self>, token: Token) -> axum::Router {
+        let (endpoint, tokens) = (Arc::clone(self), Arc::<[Token]>::from([token]));
+        let show = get(async move || {
+            let relay_problem = endpoint.relay_problem().await;
+            Json(EndpointStatus { relay_problem, ..endpoint.status() })
+        });
+        axum::Router::new().route(STATUS_PATH, show).route_layer(from_fn_with_state(tokens, auth::require))
+    }
+
+    /// Retests briefly before reporting a problem, so that a router that has just returned causes no warning.
+    async fn relay_problem(&self) -> Option<String> {
+        self.relay_test_requested.notify_one();
+        let known = self.state.lock().relay_problem.clone()?;
+        let routes = self.state.lock().routes.clone()?;
+        tokio::time::timeout(LOOKUP_HEDGE, routes.test_routers()).await.unwrap_or(Some(known))
+    }
+
+    /// Tests the connection to the routers while the admin status is being polled, so that idle nodes report it too.
+    pub(super) async fn test_relay(self: Arc<Self>, routes: Arc<Routes>, clock: Clock) {
+        loop {
+            self.relay_test_requested.notified().await;
+            let problem = routes.test_routers().await;
+            self.state.lock().relay_problem = problem;
+            clock.pause(RELAY_TEST_INTERVAL).await;
+        }
+    }
+
+    /// Adds the status call to the internal S3 listener, whose address is the only one in the routing table.
+    pub fn with_status(
+        self: &Arc<Self>,
+        mut s3: bulkhead_cell_s3::Service,
+        token: Token,
+    ) -> impl Handler<Either<bulkhead_cell_s3::ResponseBody, axum::body::Body>> + use<> {
+        let endpoint = Arc::clone(self);
+        tower::service_fn(move |request: Request<RequestBody>| {
+            // Without the token, the path may be an object key in a virtual-hosted-style request.
+            if request.uri().path() == STATUS_PATH && token.is_presented(request.headers()) {
+                return ok(Json(endpoint.status()).into_response().map(Either::Right)).boxed().right_future();
+            }
+            s3.call(request).map_ok(|response| response.map(Either::Left)).left_future()
+        })
+    }
+}
