@@ -220,6 +220,9 @@ pub struct FailOver {
     wait: Wait,
 }
 
+const ISOLATED_CELL: &str = "If the previous cell is only disconnected, stop the routers that can still reach it. \
+    Unless every account failed over to an up-to-date standby, also stop the cell's nodes or block their endpoint \
+    ports. Otherwise clients there can still read and write the old data.\n";
 const UNDER_WAY: &str = "under way";
 
 /// The result of one account's failover.
@@ -260,7 +263,8 @@ impl FailOver {
         };
         let text = table(["account", "served by", "details"], all.iter().map(row), "No accounts found.");
         let is_served = |one: &&Switched| one.is_forced && one.why.as_deref() != Some(UNDER_WAY);
-        let forced = all.iter().filter(is_served).map(|one| one.account_id).collect();
+        let forced: Vec<_> = all.iter().filter(is_served).map(|one| one.account_id).collect();
+        let text = if forced.is_empty() { text } else { text + ISOLATED_CELL };
         let text = text + &super::timers::notice(api, forced).await;
         Ok(Output::new(text, &all).ending_with(all.iter().any(|one| one.to.is_none()).into()))
     }

@@ -80,7 +80,8 @@ fn at_stake_text(at_stake: &AtStake) -> String {
     format!(
         "This permanently writes off cell {cell} with {accounts} and {buckets}. {held}\n{accounts_text}{more}{copies}\
          The accounts' bucket names, access keys and email addresses will be freed, and the cell's machines and files \
-         will be removed."
+         will be removed. If the cell is only disconnected, stop its nodes first: its endpoint keeps accepting writes, \
+         and those writes will be lost."
     )
 }
 

@@ -19,7 +19,7 @@ use bulkhead_model::{
 };
 use bulkhead_moves::{
     Link, Order, Presence,
-    call::{Call, Holdings, Status, Terms},
+    call::{self, Call, Holdings, Status, Terms},
 };
 use bulkhead_replica::Reader;
 
@@ -58,6 +58,8 @@ pub(super) async fn run(cx: &Context, id: AccountId, wanted: &BeginFailover) -> 
             link
         }
     };
+    // A standby pins its source for a failback. The lost cell's pin would keep the account off this cell's endpoint.
+    link.call::<()>(&Call::Unfollow { follower: call::follower(&from) }).await.map_err(|why| refused(id, why))?;
     adopt(cx, &link).await?;
     tracing::warn!(account = %id, cell = %link.cell, "failed over a written-off account to a copy");
     let now = cx.env.clock.wall();

@@ -211,6 +211,11 @@ impl Keeper<'_> {
         let followed = standby::follow((&home, &copy), began, status, proves, &pace(self.cx)).await?;
         let in_sync = InSync { position: followed.status.read_to.unwrap_or(0), at };
         if followed.is_proven {
+            if self.compared.is_none() {
+                // The pin keeps the account off its cell's endpoint. A copy that a switchover left behind may lack one.
+                let pinned = home.call::<()>(&Call::Pin { follower: copy.follower() }).await;
+                pinned.map_err(|why| Failure::Transient(why.to_string()))?;
+            }
             let mut bytes = vec![0; CANARY_BYTES];
             self.cx.env.rng.fill(&mut bytes);
             standby::canary(&copy, Chunk::new(bytes.into()))
