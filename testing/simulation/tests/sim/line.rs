@@ -33,6 +33,8 @@ use tokio::{
 
 /// Bytes of one direction that may be under way or unread. Further writes wait.
 const WINDOW: usize = 64 << 10;
+/// The part of each write that is captured. The head of a request fits.
+const CAPTURED_BYTES: usize = 2 << 10;
 
 /// Which end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -200,6 +202,11 @@ impl AsyncWrite for Line {
             taken
         };
         let piece = Bytes::copy_from_slice(&bytes[..taken]);
+        if self.end == End::Caller
+            && let Some(captured) = self.wires.0.lock().captured.get_mut(&self.connection.port)
+        {
+            captured.push(piece.slice(..taken.min(CAPTURED_BYTES)));
+        }
         self.send(&digest(&undated(&piece)), move |side| side.arrived.push_back(piece));
         Poll::Ready(Ok(taken))
     }

@@ -152,11 +152,23 @@ type Case = fn() -> Result<(), String>;
 
 /// Runs all cases, or those that match the filters.
 fn cases(filters: &[&str]) -> Result<(), String> {
-    let cases: [(&str, Case); 6] = [
+    let cases: [(&str, Case); 9] = [
         ("the_same_seed_gives_the_same_run", the_same_seed_gives_the_same_run),
         ("no_answer_is_lost_stale_or_corrupt_whatever_fails", no_answer_is_lost_stale_or_corrupt_whatever_fails),
         ("an_account_moves_whatever_fails", an_account_moves_whatever_fails),
         ("the_same_seed_gives_the_same_fleet", fleet::runner::the_same_seed_gives_the_same_fleet),
+        (
+            "an_old_cell_endpoint_works_during_and_after_a_move",
+            fleet::runner::an_old_cell_endpoint_works_during_and_after_a_move,
+        ),
+        (
+            "a_cell_endpoint_stops_serving_an_account_that_has_failed_over",
+            fleet::runner::a_cell_endpoint_stops_serving_an_account_that_has_failed_over,
+        ),
+        (
+            "cell_endpoints_work_without_routers_and_control_plane",
+            fleet::runner::cell_endpoints_work_without_routers_and_control_plane,
+        ),
         ("fleet_runs_that_once_failed_pass", fleet::runner::fleet_runs_that_once_failed_pass),
         (
             "the_fleet_keeps_its_rules_whatever_the_operator_does",

@@ -124,6 +124,8 @@ pub struct Net {
     pub checkpoints: u64,
     /// Messages sent into a partition. They are held until it ends.
     stuck: Vec<Message>,
+    /// The start of every write that a caller has sent to one of these ports.
+    pub captured: BTreeMap<u16, Vec<Bytes>>,
     pub trace: Trace,
 }
 
@@ -148,6 +150,7 @@ impl Wires {
             dark: BTreeMap::new(),
             checkpoints: 0,
             stuck: Vec::new(),
+            captured: BTreeMap::new(),
             trace,
         })))
     }

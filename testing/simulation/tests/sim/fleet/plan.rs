@@ -1,6 +1,9 @@
 //! The steps of a run. They are chosen before it starts, so that a failing run can be repeated with fewer of them.
 
-use super::features::{self, Action, Actor};
+use super::{
+    features::{self, Action, Actor, endpoints},
+    programs::Shape,
+};
 use crate::entropy::mixed;
 use bulkhead_service::env::Rng;
 use std::{fmt, str::FromStr};
@@ -79,7 +82,8 @@ pub fn steps(seed: u64) -> Vec<Step> {
     let mut steps = Vec::new();
     // Each run leaves out some actions. Otherwise locks would prevent every purge, for example.
     let mut enabled = Vec::new();
-    for action in all.iter().copied().filter(|action| action.weight >= 10 || rng.below(5) < 3) {
+    let random = all.iter().copied().filter(|action| action.weight > 0);
+    for action in random.filter(|action| action.weight >= 10 || rng.below(5) < 3) {
         enabled.extend(vec![action; action.weight]);
         if action.prepares && rng.below(4) > 0 {
             steps.push(step(rng.below(600), action));
@@ -103,6 +107,9 @@ pub fn steps(seed: u64) -> Vec<Step> {
     for number in seed * PAIRS..(seed + 1) * PAIRS {
         let at = at - rng.below((at - first) * 2 / 3);
         steps.extend(pairs[(number % pairs.len() as u64) as usize].map(|action| step(at, action)));
+    }
+    if rng.below(2) == 0 || Shape::of(seed).nodes(1).len() > 1 {
+        steps.push(step(0, endpoints::ENABLE));
     }
     steps.sort_by_key(|step| step.at);
     steps

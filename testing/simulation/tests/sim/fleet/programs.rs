@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use std::{any::Any, fmt::Debug, fs, net::SocketAddr, path::PathBuf, sync::Arc};
 
 pub const ADMIN_PORT: u16 = 8_000;
+pub const ENDPOINT_PORT: u16 = 9_000;
 pub const REGIONS: [&str; 2] = ["east", "west"];
 /// One in each region. The control plane is outside both.
 pub const ROUTERS: [HostId; 2] = [801, 802];

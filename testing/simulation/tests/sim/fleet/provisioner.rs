@@ -1,7 +1,7 @@
 //! Gives the control plane simulated machines for its cells.
 
 use super::{
-    programs::{Cell, Program, REGIONS, Shape, admin, data, number, parse, region, write},
+    programs::{Cell, ENDPOINT_PORT, Program, REGIONS, Shape, admin, data, number, parse, region, write},
     world::Remote,
 };
 use crate::{
@@ -29,6 +29,7 @@ type Provided<T> = Result<T, ProvisionError>;
 
 pub struct Provisioner {
     shape: Shape,
+    pub has_endpoints: bool,
     world: Remote,
     /// Every cell that was ever made, with the nodes that still exist.
     cells: Mutex<BTreeMap<Cell, Vec<(CellId, CellNode)>>>,
@@ -38,8 +39,9 @@ pub struct Provisioner {
 }
 
 impl Provisioner {
-    pub fn new(shape: Shape, world: Remote) -> Self {
-        Self { shape, world, cells: Mutex::default(), large: Mutex::default(), retired: Mutex::default() }
+    pub fn new(shape: Shape, has_endpoints: bool, world: Remote) -> Self {
+        let (cells, large, retired) = Default::default();
+        Self { shape, has_endpoints, world, cells, large, retired }
     }
 
     /// The cells whose machines exist.
@@ -68,6 +70,8 @@ impl Provisioner {
     fn program(&self, cell: Cell, id: HostId, node: &CellNode, blueprint: &Blueprint) -> Program {
         let CellNode { node, az, s3, admin, peer } = node;
         let (data, apis, region) = (data(id), self.shape.apis(), REGIONS[region(cell)]);
+        let listen = address(ENDPOINT_PORT, id);
+        let endpoint = if self.has_endpoints { format!("endpoint.listen = '{listen}'") } else { String::new() };
         let file = parse(&format!(
             "cell = 'c{cell}'
              node = {node}
@@ -83,7 +87,8 @@ impl Provisioner {
              admin_token_file = ''
              peer_token_file = ''
              cell_key_file = ''
-             control_plane_token_file = ''"
+             control_plane_token_file = ''
+             {endpoint}"
         ));
         let config = Config {
             file,
@@ -92,6 +97,7 @@ impl Provisioner {
             peer_token: token(),
             control_plane_token: token(),
             cell_key: [cell as u8; 32],
+            endpoint_problem: None,
         };
         let disks = SimulatedDisks { index: Default::default(), chunks: FaultyDisk::new(id as u64, 100 << 30) };
         Program::Node(Box::new(config), disks)

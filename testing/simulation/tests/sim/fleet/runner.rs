@@ -197,8 +197,28 @@ pub fn fleet_runs_that_once_failed_pass() -> Result<(), String> {
     all(&runs?).map(drop)
 }
 
+/// Runs each scenario by itself, with cells of one node and of three.
+fn directed(scenarios: &[&str]) -> Result<(), String> {
+    let runs = |name| ["12", "1"].map(|seed| Run::parse(&[seed, &format!("0:{name}:0:0")]));
+    all(&scenarios.iter().flat_map(runs).collect::<Result<Vec<_>, _>>()?).map(drop)
+}
+
+pub fn an_old_cell_endpoint_works_during_and_after_a_move() -> Result<(), String> {
+    directed(&["endpoint-move"])
+}
+
+pub fn a_cell_endpoint_stops_serving_an_account_that_has_failed_over() -> Result<(), String> {
+    directed(&["endpoint-cut-off", "endpoint-returns"])
+}
+
+pub fn cell_endpoints_work_without_routers_and_control_plane() -> Result<(), String> {
+    directed(&["endpoint-alone"])
+}
+
 pub fn the_same_seed_gives_the_same_fleet() -> Result<(), String> {
-    for run in [1, 2].map(Run::of) {
+    let mut runs = [1, 2].map(Run::of);
+    runs[1].steps.push("0:enable-endpoints:0:0".parse()?);
+    for run in runs {
         let (first, second) = (run.start()?.0, run.start()?.0);
         if first != second {
             let lines = first.lines().zip(second.lines()).find(|(one, other)| one != other);

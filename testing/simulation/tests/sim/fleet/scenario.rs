@@ -2,7 +2,7 @@
 
 use super::{
     audit,
-    features::{self, Actor, Feature, Rule},
+    features::{self, Actor, Feature, Rule, endpoints},
     history::{DAY, Event, History, MINUTE, Outcome},
     plan::{ACCOUNTS, Step},
     programs::{self, Program, ROUTERS, Shape},
@@ -10,6 +10,7 @@ use super::{
     tenant::Tenant,
     world::{Remote, World, elapsed},
 };
+use crate::net::Wires;
 use bulkhead_control_plane::bootstrap::BootstrapMode;
 use bulkhead_service::{Env, client::Client};
 use clap::CommandFactory as _;
@@ -32,6 +33,7 @@ pub struct Fleet {
     pub shape: Shape,
     pub env: Env,
     pub world: Remote,
+    pub wires: Wires,
     pub provisioner: Arc<Provisioner>,
     pub tenants: OnceCell<Vec<Tenant>>,
     pub features: Vec<Box<dyn Feature>>,
@@ -47,7 +49,8 @@ pub struct Fleet {
 impl Fleet {
     pub fn new(seed: u64, steps: &[Step], world: &mut World) -> Self {
         let shape = Shape::of(seed);
-        let provisioner = Arc::new(Provisioner::new(shape, world.remote.clone()));
+        let has_endpoints = steps.iter().any(|step| endpoints::are_enabled_by(step.action));
+        let provisioner = Arc::new(Provisioner::new(shape, has_endpoints, world.remote.clone()));
         programs::write_files(steps.iter().any(|step| ["put-overlapping", "copy-range"].contains(&step.action.name)));
         for id in shape.control_planes() {
             BootstrapMode::NewFleet.state(&programs::data(id)).expect("a new directory");
@@ -60,6 +63,7 @@ impl Fleet {
             shape,
             env: world.clients.up.env.clone(),
             world: world.remote.clone(),
+            wires: world.wires.clone(),
             provisioner,
             tenants: OnceCell::new(),
             features: features::all(),

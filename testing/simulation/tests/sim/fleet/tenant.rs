@@ -1,8 +1,9 @@
-//! The tenants, who send signed requests to routers and sometimes straight to a cell.
+//! The tenants, who send signed requests to routers, to cell endpoints and sometimes to a node's internal listener.
 
 use super::{
+    features::endpoints,
     history::{Outcome, Write},
-    programs::{Cell, REGIONS, ROUTERS, number},
+    programs::{Cell, ENDPOINT_PORT, REGIONS, ROUTERS, number},
     scenario::Fleet,
 };
 use crate::net::{HostId, S3_PORT, address};
@@ -13,7 +14,7 @@ use bulkhead_service::client::{Client, full};
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use md5::{Digest as _, Md5};
-use std::{fmt, time::Duration};
+use std::{fmt, net::SocketAddr, time::Duration};
 
 const TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -29,6 +30,30 @@ impl From<CreatedAccount> for Tenant {
     }
 }
 
+/// The listener to which a request is sent.
+#[derive(Debug, Clone, Copy)]
+pub enum Entrance {
+    /// A router, or the internal listener of a node.
+    Host(HostId),
+    /// The cell endpoint of a node.
+    Endpoint(HostId),
+}
+
+impl From<HostId> for Entrance {
+    fn from(host: HostId) -> Self {
+        Self::Host(host)
+    }
+}
+
+impl Entrance {
+    fn address(self) -> SocketAddr {
+        match self {
+            Self::Host(host) => address(S3_PORT, host),
+            Self::Endpoint(node) => address(ENDPOINT_PORT, node),
+        }
+    }
+}
+
 #[derive(Clone)]
 pub struct Request {
     pub service: &'static str,
@@ -37,7 +62,7 @@ pub struct Request {
     target: String,
     headers: Vec<(&'static str, String)>,
     body: Bytes,
-    host: HostId,
+    via: Entrance,
     /// Reads the outcome from the body of a response with a successful status.
     pub outcome: fn(&[u8]) -> Outcome,
 }
@@ -48,7 +73,7 @@ impl Request {
         let outcome = |body: &[u8]| {
             if String::from_utf8_lossy(body).contains("<Error>") { Outcome::Unknown } else { Outcome::Done }
         };
-        Self { service: "s3", method, target, headers: Vec::new(), body: Bytes::new(), host: ROUTERS[0], outcome }
+        Self { service: "s3", method, target, headers: Vec::new(), body: Bytes::new(), via: ROUTERS[0].into(), outcome }
     }
 
     /// A request for one version, or for a subresource of it such as `tagging`.
@@ -69,8 +94,8 @@ impl Request {
         Self { body, ..self }.header("content-md5", digest)
     }
 
-    pub fn via(self, host: HostId) -> Self {
-        Self { host, ..self }
+    pub fn via(self, entrance: impl Into<Entrance>) -> Self {
+        Self { via: entrance.into(), ..self }
     }
 }
 
@@ -80,6 +105,8 @@ pub struct Reply {
     pub outcome: Outcome,
     pub body: Bytes,
     headers: HeaderMap,
+    /// Set if the request was sent to a cell endpoint.
+    pub route: Option<endpoints::Route>,
 }
 
 impl Reply {
@@ -104,6 +131,7 @@ impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.status)?;
         self.cell().map_or(Ok(()), |cell| write!(f, " from c{cell}"))?;
+        self.route.map_or(Ok(()), |route| write!(f, " ({route:?})"))?;
         let message = elements(self.text(), "Message").next().unwrap_or(self.text());
         if self.is_done() { Ok(()) } else { write!(f, ": {message:.160}") }
     }
@@ -123,29 +151,36 @@ impl Fleet {
 
     /// Sends a request without recording it.
     pub async fn send(&self, account: usize, request: Request) -> Reply {
-        let Request { service, method, target, mut headers, body, host, outcome } = request;
-        let (to, target) = (address(S3_PORT, host), format!("/{}", target.trim_end_matches('?')));
+        let Request { service, method, target, mut headers, body, via, outcome } = request;
+        let (to, target) = (via.address(), format!("/{}", target.trim_end_matches('?')));
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
         headers.extend([("host", to.to_string()), ("content-length", body.len().to_string())]);
+        let marker = matches!(via, Entrance::Endpoint(_)).then(|| format!("{:032x}", self.env.rng.u128()));
+        headers.extend(marker.clone().map(|marker| ("amz-sdk-invocation-id", marker)));
         let (signer, now) = (&self.tenant(account).signer, self.env.clock.wall());
         let signed = signer.sign_for(service, (&method, path, query), &headers, &body, now).expect("valid headers");
         let client = self.client.get_or_init(|| Client::new(None, None));
         let mut request = client.request(method, to, &target, full(body)).expect("a valid path");
         request.headers_mut().extend(signed);
-        match client.call(request, TIMEOUT, 1 << 20).await.map(http::Response::into_parts) {
+        let mut reply = match client.call(request, TIMEOUT, 1 << 20).await.map(http::Response::into_parts) {
             Ok((head, body)) => {
                 let outcome = match head.status.as_u16() {
                     200..300 => outcome(&body),
                     300..500 | 503 => Outcome::Refused,
                     _ => Outcome::Unknown,
                 };
-                Reply { status: head.status.as_u16(), outcome, body, headers: head.headers }
+                Reply { status: head.status.as_u16(), outcome, body, headers: head.headers, route: None }
             }
             Err(error) => {
                 let outcome = if error.certainly_not_sent() { Outcome::Refused } else { Outcome::Unknown };
-                Reply { status: 0, outcome, body: error.to_string().into(), headers: HeaderMap::new() }
+                Reply { status: 0, outcome, body: error.to_string().into(), headers: HeaderMap::new(), route: None }
             }
+        };
+        if let Some(marker) = marker {
+            reply.route = Some(endpoints::route_of(self, &marker));
+            endpoints::check_route(self, account, now.0, &reply);
         }
+        reply
     }
 
     /// Sends a request, and retries it as an SDK does.

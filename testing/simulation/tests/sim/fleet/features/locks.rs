@@ -4,7 +4,6 @@ use super::{Action, Actor, Fate, Feature, Rule, objects};
 use crate::fleet::{
     history::{DAY, History, MINUTE, Write},
     plan::Step,
-    programs::ROUTERS,
     scenario::Fleet,
     tenant::Request,
 };
@@ -57,7 +56,7 @@ impl Feature for Locks {
             if is_held(&fleet.history(), &write, fleet.now()) { ("lift-hold", "OFF") } else { ("hold", "ON") };
         let hold = format!("<LegalHold><Status>{status}</Status></LegalHold>");
         let request = Request::of_version("PUT", &write, Some("legal-hold")).body(hold);
-        fleet.change(kind, account, write.name(), request.via(step.pick("router", &ROUTERS))).await;
+        fleet.change(kind, account, write.name(), request.via(objects::public_entrance(fleet, step))).await;
     }
 
     fn fate(&self, history: &History, write: &Write, now: u64) -> Fate {

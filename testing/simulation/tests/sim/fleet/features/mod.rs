@@ -13,6 +13,7 @@ mod backup_store;
 mod backups;
 mod cells;
 mod damage;
+pub mod endpoints;
 mod health;
 mod kms;
 mod leaks;
@@ -45,6 +46,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(replication::Replication),
         Box::new(moves::Moves),
         Box::new(standbys::Standbys),
+        Box::new(endpoints::Endpoints),
         Box::<backup_store::BackupStore>::default(),
         Box::new(backups::Backups),
         Box::<rewind::Rewinds>::default(),
@@ -127,14 +129,14 @@ pub enum Actor {
 pub struct Action {
     pub name: &'static str,
     pub actor: Actor,
-    /// How often it is chosen. An action with a weight of 10 or more is in every run.
+    /// How often it is chosen. An action with a weight of 10 or more is in every run, and one with 0 is never chosen.
     pub weight: usize,
     pub prepares: bool,
     pub rewrites: bool,
 }
 
 impl Actor {
-    pub fn does(self, name: &'static str, weight: usize) -> Action {
+    pub const fn does(self, name: &'static str, weight: usize) -> Action {
         Action { name, actor: self, weight, prepares: false, rewrites: false }
     }
 }
@@ -163,6 +165,7 @@ pub enum Rule {
     Delivered,
     Caused,
     Space,
+    Endpoints,
 }
 
 impl fmt::Display for Rule {
@@ -178,6 +181,7 @@ impl fmt::Display for Rule {
             Self::Delivered => "every acknowledged message and event is delivered",
             Self::Caused => "messages and events match their requests",
             Self::Space => "shared data is stored once, and freed with its last reference",
+            Self::Endpoints => "every cell endpoint leads to the account's cell",
         };
         write!(f, "rule {} ({text})", *self as u8)
     }

@@ -1,16 +1,13 @@
 //! Tenants create and delete buckets, and write, read, tag and delete objects.
 
-use super::{Action, Actor, Fate, Feature, Rule};
-use crate::{
-    fleet::{
-        audit,
-        history::{History, Write},
-        plan::{ACCOUNTS, Step},
-        programs::ROUTERS,
-        scenario::Fleet,
-        tenant::{Reply, Request, elements},
-    },
-    net::HostId,
+use super::{Action, Actor, Fate, Feature, Rule, endpoints};
+use crate::fleet::{
+    audit,
+    history::{History, Write},
+    plan::{ACCOUNTS, Step},
+    programs::ROUTERS,
+    scenario::Fleet,
+    tenant::{Entrance, Reply, Request, elements},
 };
 use async_trait::async_trait;
 
@@ -49,7 +46,7 @@ impl Feature for Objects {
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {
-        let (name, account, via) = (step.action.name, step.account, step.pick("router", &ROUTERS));
+        let (name, account, via) = (step.action.name, step.account, public_entrance(fleet, step));
         let earlier = step.pick_any("write", &fleet.history().acknowledged(account));
         match (name, earlier) {
             ("put", _) => drop(put(fleet, step, choose(fleet, step), |request| request).await),
@@ -147,14 +144,22 @@ pub fn create(bucket: &str) -> Request {
     Request::new("PUT", bucket).header("x-amz-bucket-object-lock-enabled", (!bucket.starts_with("plain")).to_string())
 }
 
-/// A router, or sometimes a cell that has served the account, as for a client with an old address.
-pub fn entrance(fleet: &Fleet, step: Step) -> HostId {
-    let known: Vec<_> = fleet.history().of(step.account, &["put"]).filter_map(|event| event.cell).collect();
-    let cell = step.pick_any("old cell", &known).filter(|_| step.one_in("direct", 8));
-    step.pick("entrance", &cell.map_or_else(|| ROUTERS.into(), |cell| fleet.shape.nodes(cell)))
+/// A router or a cell endpoint.
+pub fn public_entrance(fleet: &Fleet, step: Step) -> Entrance {
+    endpoints::choose(fleet, step).unwrap_or_else(|| step.pick("router", &ROUTERS).into())
 }
 
-fn new_write(fleet: &Fleet, account: usize, bucket: String, key: &'static str, is_large: bool) -> Write {
+/// A router, a cell endpoint, or sometimes the internal listener of a cell that has served the account.
+pub fn entrance(fleet: &Fleet, step: Step) -> Entrance {
+    let known: Vec<_> = fleet.history().of(step.account, &["put"]).filter_map(|event| event.cell).collect();
+    let cell = step.pick_any("old cell", &known).filter(|_| step.one_in("direct", 8));
+    match cell {
+        Some(cell) => step.pick("entrance", &fleet.shape.nodes(cell)).into(),
+        None => endpoints::choose(fleet, step).unwrap_or_else(|| step.pick("entrance", &ROUTERS).into()),
+    }
+}
+
+pub fn new_write(fleet: &Fleet, account: usize, bucket: String, key: &'static str, is_large: bool) -> Write {
     fleet.count("objects".into());
     let size = fleet.counts.borrow()["objects"] as usize + if is_large { 3_000 } else { 100 };
     Write { account, bucket, key, size, event: 0, version: None, kms_key: None, overlapping: None }
@@ -167,7 +172,7 @@ pub fn choose(fleet: &Fleet, step: Step) -> Write {
     new_write(fleet, step.account, bucket, key, step.one_in("large", 2))
 }
 
-fn put_request(write: &Write) -> Request {
+pub fn put_request(write: &Write) -> Request {
     Request::new("PUT", write.path()).header("x-amz-storage-class", write.class()).body(write.body())
 }
 
@@ -187,18 +192,19 @@ pub async fn store(fleet: &Fleet, write: Write, request: Request) -> Reply {
 /// The upload stays open for a while, so that it has to follow its account.
 pub async fn upload(fleet: &Fleet, step: Step, write: Write, fill: impl FnOnce(Request) -> Request) {
     let (account, path) = (write.account, write.path());
+    let via = endpoints::choose(fleet, step).unwrap_or(Entrance::Host(ROUTERS[0]));
     let begin = Request::new("POST", format!("{path}?uploads=")).header("x-amz-storage-class", write.class());
-    let begun = fleet.send(account, begin).await;
+    let begun = fleet.send(account, begin.via(via)).await;
     let Some(id) = elements(begun.text(), "UploadId").next() else { return };
     let part = fill(Request::new("PUT", format!("{path}?partNumber=1&uploadId={id}")));
     let event = fleet.history().events.len();
-    let part = fleet.change("upload-part", account, write.name(), part).await;
+    let part = fleet.change("upload-part", account, write.name(), part.via(via)).await;
     let Some(etag) = part.header("etag").or_else(|| elements(part.text(), "ETag").next()) else { return };
     fleet.sleep(step.pick("open", &[10, 1_000, 4_000])).await;
     let parts = format!(
         "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
     );
-    let reply = store(fleet, write, Request::new("POST", format!("{path}?uploadId={id}")).body(parts)).await;
+    let reply = store(fleet, write, Request::new("POST", format!("{path}?uploadId={id}")).body(parts).via(via)).await;
     let history = fleet.history();
     let may_be_gone =
         history.may_be_undone(&history.events[event]) || history.since(0, account, &["purge", "delete-account"]);
@@ -207,7 +213,7 @@ pub async fn upload(fleet: &Fleet, step: Step, write: Write, fill: impl FnOnce(R
     });
 }
 
-async fn get(fleet: &Fleet, write: &Write, via: HostId) {
+async fn get(fleet: &Fleet, write: &Write, via: Entrance) {
     let (began, path) = (fleet.now(), write.path());
     let reply = fleet.send(write.account, Request::new("GET", &path).via(via)).await;
     let history = fleet.history();

@@ -15,9 +15,9 @@ use crate::{
         plan::{ACCOUNTS, Step},
         programs::ROUTERS,
         scenario::Fleet,
-        tenant::{Request, elements},
+        tenant::{Entrance, Request, elements},
     },
-    net::{HostId, S3_PORT, address},
+    net::{S3_PORT, address},
 };
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -149,7 +149,7 @@ impl Queues {
         fleet.sleep(if step.is_aimed() { 1_500 } else { step.pick("work", &[10, 1_000, 4_000]) }).await;
         for Delivery { name, receipt, .. } in received {
             let request = on_queue(fleet, from, "DeleteMessage", &format!(r#""ReceiptHandle": "{receipt}""#));
-            let request = request.via(step.pick("router", &ROUTERS));
+            let request = request.via(objects::public_entrance(fleet, step));
             let reply = fleet.change("delete-message", step.account, name.clone(), request).await;
             fleet.require(!reply.text().contains("ReceiptHandleIsInvalid"), Rule::Delivered, || {
                 format!("the receipt of {name} is rejected: {reply}")
@@ -176,7 +176,7 @@ impl Queues {
         &self,
         fleet: &Fleet,
         (account, queue): (usize, &'static str),
-        via: HostId,
+        via: impl Into<Entrance>,
         options: &str,
     ) -> Option<Vec<Delivery>> {
         let receive = fleet.history().events.len();
