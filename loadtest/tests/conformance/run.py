@@ -1,6 +1,7 @@
 """Checks that Bulkhead behaves as AWS clients and other systems expect: run.py PROGRAMS [PART_OF_A_NAME ...]
 
-The tests are written like the disaster tests, and use their runner.
+The tests are written like the disaster tests, and use their runner. With CELL_ENDPOINT=1, clients connect to a node of
+the first account's cell instead of the router.
 """
 
 import runpy

@@ -127,9 +127,9 @@ def bad_deltas(owner, pieces):
         (b"in the Authorization header", S3SigV4QueryAuth(credentials, "s3", NEAR), {}),
         (b"SignatureDoesNotMatch", HmacV1QueryAuth(credentials), {}),
     ]:
-        signed = AWSRequest("PUT", f"http://127.0.0.1:{owner.fleet.port}/data/bad?bulkhead-delta=1", headers)
+        signed = AWSRequest("PUT", f"http://{owner.fleet.s3_address}/data/bad?bulkhead-delta=1", headers)
         signer.add_auth(signed)
-        with closing(http.client.HTTPConnection("127.0.0.1", owner.fleet.port, timeout=60)) as connection:
+        with closing(http.client.HTTPConnection(owner.fleet.s3_address, timeout=60)) as connection:
             connection.request("PUT", "/" + signed.url.split("/", 3)[3], wire.literal(b"a"), dict(signed.headers))
             assert expected in (body := connection.getresponse().read()), (signer, body)
     assert keys(owner, "data", "bad") == []

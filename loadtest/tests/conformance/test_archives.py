@@ -24,7 +24,7 @@ class Tenant:
         self.fleet, self.account, self.home = fleet, fleet.account("team-a"), Path(fleet.dir, "home")
         self.home.mkdir()
         self.s3, key = self.account.s3, self.account.key
-        self.endpoint = f"http://127.0.0.1:{fleet.port}"
+        self.endpoint = f"http://{fleet.s3_address}"
         self.env = {"AWS_ENDPOINT_URL": self.endpoint, "AWS_ACCESS_KEY_ID": key["access_key_id"], "AWS_SECRET_ACCESS_KEY": key["secret_access_key"]}
         self.account.bucket("box")
         self.json("dedup enable s3://box")
@@ -88,7 +88,7 @@ def relay(tenant, decide):
             if (decision := decide(self.command, self.path)) == "refuse":
                 self.send_error(403)
                 return
-            with closing(http.client.HTTPConnection("127.0.0.1", tenant.fleet.port)) as router:
+            with closing(http.client.HTTPConnection(tenant.fleet.s3_address)) as router:
                 router.request(self.command, self.path, body, dict(self.headers))
                 body = (response := router.getresponse()).read()
             if decision != "lose":

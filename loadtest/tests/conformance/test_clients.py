@@ -24,7 +24,7 @@ class Tenant:
         self.name, self.account, self.home = name, fleet.account(name), Path(fleet.dir, name)
         self.s3, self.sqs = self.account.s3, self.account.client("sqs")
         shutil.copytree(SOURCES, self.home)
-        key, secret, host = self.account.key["access_key_id"], self.account.key["secret_access_key"], f"127.0.0.1:{fleet.port}"
+        key, secret, host = self.account.key["access_key_id"], self.account.key["secret_access_key"], fleet.s3_address
         self.env = {f"AWS_ENDPOINT_URL{service}": f"http://{host}" for service in ("", "_S3", "_SQS", "_SNS", "_STS", "_IAM")} | {
             "PATH": f"{INSTALLED}/bin:{os.environ['PATH']}",
             "HOME": str(self.home),

@@ -52,7 +52,7 @@ def outcome(call, **parameters):
 
 def client(account, keys, service="s3"):
     secrets = {"aws_access_key_id": keys["AccessKeyId"], "aws_secret_access_key": keys["SecretAccessKey"], "aws_session_token": keys.get("SessionToken")}
-    return CLIENTS.client(service, endpoint_url=f"http://127.0.0.1:{account.fleet.port}", **secrets)
+    return CLIENTS.client(service, endpoint_url=f"http://{account.fleet.s3_address}", **secrets)
 
 
 def tenant(fleet, name):

@@ -21,7 +21,7 @@ class Caller:
     """A client that asks for the reasons of denials."""
 
     def __init__(self, fleet, key, secret, token=None):
-        self.fleet, self.url = fleet, f"http://127.0.0.1:{fleet.port}"
+        self.fleet, self.url = fleet, f"http://{fleet.s3_address}"
         self.session = boto3.Session(key, secret, token, region_name=NEAR)
         self.s3 = self.client("s3")
 

@@ -314,14 +314,14 @@ class Stream:
             + "".join(f"events={quote(event)}&" for event in events)
             + f"ping=1&prefix={prefix}&suffix="
         )
-        request = AWSRequest("GET", f"http://127.0.0.1:{account.fleet.port}{path}")
+        request = AWSRequest("GET", f"http://{account.fleet.s3_address}{path}")
         S3SigV4Auth(
             Credentials(account.key["access_key_id"], account.key["secret_access_key"]),
             "s3",
             NEAR,
         ).add_auth(request)
         self.connection = http.client.HTTPConnection(
-            "127.0.0.1", account.fleet.port, timeout=DEADLINE_SECONDS
+            account.fleet.s3_address, timeout=DEADLINE_SECONDS
         )
         self.connection.request("GET", path, headers=dict(request.headers))
         self.response = self.connection.getresponse()

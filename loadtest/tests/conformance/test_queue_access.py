@@ -21,10 +21,10 @@ SNS_DENIED = "AuthorizationError"
 
 def send(account, service, target="/", body=None, headers=None, signer=SigV4Auth):
     """Sends a request once, and returns its connection. Without a service, the request is not signed."""
-    request = AWSRequest("POST" if body else "GET", f"http://127.0.0.1:{account.fleet.port}{target}", headers, body)
+    request = AWSRequest("POST" if body else "GET", f"http://{account.fleet.s3_address}{target}", headers, body)
     if service:
         signer(Credentials(account.key["access_key_id"], account.key["secret_access_key"]), service, NEAR).add_auth(request)
-    connection = http.client.HTTPConnection("127.0.0.1", account.fleet.port, timeout=DEADLINE_SECONDS)
+    connection = http.client.HTTPConnection(account.fleet.s3_address, timeout=DEADLINE_SECONDS)
     connection.request(request.method, urlsplit(request.url)._replace(scheme="", netloc="").geturl(), body, dict(request.headers))
     return connection
 
@@ -209,10 +209,11 @@ def test_long_polls_disturb_nothing_and_follow_a_move(fleet):
     # The stopped node's polls continue on other nodes. All end after 20 seconds, twice the router's usual timeout.
     fleet.run("node", "stop", nodes[0])
     assert {result(connection) for connection in polls} == {OK}
-    assert metric(fleet, [router], "router_hedged_requests_total") < len(polls)
-    assert 0 < metric(fleet, [router], "router_answer_seconds_sum") < 10 * len(polls)
+    entrance, kind = (fleet.endpoint_node, "endpoint") if fleet.endpoint_node else (router, "router")
+    assert metric(fleet, [entrance], "router_hedged_requests_total") < len(polls)
+    assert 0 < metric(fleet, [entrance], f"{kind}_answer_seconds_sum") < 10 * len(polls)
 
     stream = send(idle, "s3", "/uploads?events=s3%3AObjectCreated%3A%2A", signer=S3SigV4Auth).getresponse()
     assert stream.status == 200, stream.read()
-    fleet.run("node", "stop", router)
+    fleet.run("node", "stop", entrance)
     assert stream.read().endswith(b"The server is shutting down.\n")

@@ -45,8 +45,9 @@ class Queue:
         return self.receive_message(**{"MaxNumberOfMessages": 10, "VisibilityTimeout": 600} | more).get("Messages", [])
 
 
-def client(account, protocol="json", host="127.0.0.1"):
-    return connect(f"http://{host}:{account.fleet.port}", account.key["access_key_id"], account.key["secret_access_key"], protocol)
+def client(account, protocol="json", host=None):
+    address = f"{host}:{account.fleet.port}" if host else account.fleet.s3_address
+    return connect(f"http://{address}", account.key["access_key_id"], account.key["secret_access_key"], protocol)
 
 
 def refused(expected, call, **parameters):
@@ -293,9 +294,9 @@ def check_dead_letters(sqs, _account):
 def check_wire_format(account):
     def post(body, path="/", action=None):
         headers = {"X-Amz-Target": f"AmazonSQS.{action}"} if action else {"Content-Type": "application/x-www-form-urlencoded"}
-        request = AWSRequest("POST", f"http://127.0.0.1:{account.fleet.port}{path}", headers, body)
+        request = AWSRequest("POST", f"http://{account.fleet.s3_address}{path}", headers, body)
         SigV4Auth(Credentials(account.key["access_key_id"], account.key["secret_access_key"]), "sqs", NEAR).add_auth(request)
-        connection = http.client.HTTPConnection("127.0.0.1", account.fleet.port, timeout=30)
+        connection = http.client.HTTPConnection(account.fleet.s3_address, timeout=30)
         connection.request("POST", path, body, dict(request.headers))
         response = connection.getresponse()
         return response.status, response.getheader("x-amzn-query-error"), response.read().decode()

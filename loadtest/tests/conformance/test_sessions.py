@@ -39,7 +39,7 @@ SHARE, READ, WEEK = "sts:GetShareCredentials", "s3:GetObject*", 604_800
 def send(account, signer, method, path, body=None):
     """Returns the body of the response. Raises errors as boto3 does."""
     headers = {"Content-Type": "application/x-www-form-urlencoded"} if body else {}
-    request = AWSRequest(method, f"http://127.0.0.1:{account.fleet.port}{path}", headers, body)
+    request = AWSRequest(method, f"http://{account.fleet.s3_address}{path}", headers, body)
     if signer:
         signer.add_auth(request)
     try:

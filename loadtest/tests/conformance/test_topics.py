@@ -117,9 +117,9 @@ class Site:
 
     def visit(self, url):
         """The status of an unsigned GET from the fleet."""
-        origin = f"http://127.0.0.1:{self.fleet.port}"
+        origin = f"http://{self.fleet.s3_address}"
         assert url.startswith(origin + "/"), url
-        with closing(HTTPConnection("127.0.0.1", self.fleet.port)) as connection:
+        with closing(HTTPConnection(self.fleet.s3_address)) as connection:
             connection.request("GET", url.removeprefix(origin))
             return connection.getresponse().status
 

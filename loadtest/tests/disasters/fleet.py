@@ -41,6 +41,16 @@ def blueprint(**values):
     return decorate
 
 
+def dev_options(*options):
+    """Decorates a test whose fleet needs more options of `bulkhead dev up`."""
+
+    def decorate(test):
+        test.dev_options = options
+        return test
+
+    return decorate
+
+
 def wait(what, condition, seconds=DEADLINE_SECONDS):
     """Polls until `condition` returns a true value, and returns that value. A failed request or command counts as false."""
     deadline = time.monotonic() + seconds
@@ -103,7 +113,7 @@ class Account:
     def client(self, service):
         config = botocore.config.Config(retries={"mode": "standard"}, read_timeout=30, s3={"addressing_style": "path"})
         session = boto3.Session(self.key["access_key_id"], self.key["secret_access_key"], region_name=NEAR)
-        return session.client(service, endpoint_url=f"http://127.0.0.1:{self.fleet.port}", config=config)
+        return session.client(service, endpoint_url=f"http://{self.fleet.s3_address}", config=config)
 
     def on(self, fleet):
         """The same account with the same access key in another fleet."""
@@ -156,8 +166,10 @@ class Fleet:
         self.dir = tempfile.mkdtemp(prefix="bulkhead-disaster-")
         self.data, self.backups, self.backup_key = (os.path.join(self.dir, name) for name in ("data", "backups", "backup.key"))
         self.transcript, self.others = [], []
+        # With CELL_ENDPOINT=1, creating the first account points these at a node of its cell.
+        self.s3_address, self.endpoint_node = f"127.0.0.1:{self.port}", None
 
-    def up(self, values):
+    def up(self, values, *options):
         text, blueprints = BLUEPRINT.read_text(), Path(self.dir, "blueprints")
         # Each node preallocates an extent. At the usual size, a few fleets can fill the disk.
         for name, value in ({"extent_bytes": 128 << 20} | values).items():
@@ -165,7 +177,7 @@ class Fleet:
             assert found == 1, f"the blueprint has {found} keys named {name}"
         blueprints.mkdir()
         (blueprints / "dev.toml").write_text(text)
-        self.run("dev", "up", "--uncertified", "--port", self.port, "--blueprints", blueprints)
+        self.run("dev", "up", "--uncertified", "--port", self.port, "--blueprints", blueprints, *options)
 
     def down(self):
         for other in self.others:
@@ -215,8 +227,16 @@ class Fleet:
     def json(self, *words):
         return json.loads(self.run(*words, "--json").stdout)
 
-    def account(self, name):
-        account = Account(self, self.json("account", "create", "--name", name, "--email", f"{name}@example.org", "--region", NEAR))
+    def addresses(self, process):
+        return next(row["addresses"] for row in self.json("node", "list") if row["name"] == process)
+
+    def account(self, name, *options):
+        options += ("--name", name, "--email", f"{name}@example.org", "--region", NEAR)
+        created = self.json("account", "create", *options)
+        if os.environ.get("CELL_ENDPOINT") == "1" and not self.endpoint_node:
+            self.endpoint_node = f"{created['cell']}-3"
+            self.s3_address = self.addresses(self.endpoint_node)["endpoint"]
+        account = Account(self, created)
         wait("the account's key", account.s3.list_buckets)
         return account
 

@@ -38,7 +38,7 @@ def run(programs, test):
     """Prints the result in the format of `cargo test`. Returns whether the test passed."""
     began, fleet, report = time.monotonic(), Fleet(programs), ""
     try:
-        fleet.up(getattr(test, "blueprint", {}))
+        fleet.up(getattr(test, "blueprint", {}), *getattr(test, "dev_options", ()))
         test(fleet)
     except Exception as error:  # noqa: BLE001 (any error fails the test)
         report = "\n".join(["", *fleet.transcript[-20:], fleet.logs(), traceback.format_exc(), why(test, error)])

@@ -2,8 +2,10 @@
 //!
 //! Takes the arguments of `cargo test`: parts of the names of cases to run, and `--list`. `--own` selects the groups that need no outside tool, and
 //! `--clients` the others. Other flags are ignored.
+//!
+//! With `CELL_ENDPOINT=1`, only the groups that test S3 clients run, through a node of the first account's cell.
 
-use super::fleet::Fleet;
+use super::fleet::{Fleet, uses_cell_endpoint};
 use bulkhead_loadtest::{clock, faults::ClusterOptions};
 use futures::{StreamExt, future::LocalBoxFuture, stream};
 use std::{process::ExitCode, sync::Mutex, thread, time::Instant};
@@ -31,12 +33,14 @@ pub struct Group {
     pub at_once: usize,
     /// Whether the cases need boto3, aws-cli, Terraform or another outside tool.
     pub needs_clients: bool,
+    /// Whether the cases can use a single node's endpoint, because none of them stops a node.
+    pub any_endpoint: bool,
 }
 
 impl Group {
     /// Cases that need nothing but Bulkhead.
     pub fn own(name: &'static str, cases: &'static [Case], ground: ClusterOptions) -> Self {
-        Self { name, cases, ground, at_once: 1, needs_clients: false }
+        Self { name, cases, ground, at_once: 1, needs_clients: false, any_endpoint: false }
     }
 
     /// Cases that need outside tools.
@@ -57,7 +61,8 @@ pub fn main(groups: &[Group]) -> ExitCode {
     let runtime = tokio::runtime::Runtime::new().expect("a process may have threads");
     let is_left_out =
         |group: &Group| arguments.iter().any(|flag| flag == if group.needs_clients { "--own" } else { "--clients" });
-    let waiting = Mutex::new(groups.iter().filter(|group| !is_left_out(group)));
+    let groups = groups.iter().filter(|group| group.any_endpoint || !uses_cell_endpoint());
+    let waiting = Mutex::new(groups.filter(|group| !is_left_out(group)));
     let next = || waiting.lock().expect("no thread panics while it holds the lock").next();
     let work = || {
         let mut failed = Vec::new();
