@@ -27,6 +27,7 @@ def assert_deduplicated(account, key, body):
 
 @blueprint(census_seconds=10, extent_bytes=32 * MIB)
 def test_packs_are_rewritten_without_tenants_noticing(fleet):
+    fleet.uses_cell_endpoint = False  # The clients must outlive the account's cell.
     account = fleet.account("tenant")
     s3, data = account.s3, random.Random(1).randbytes(8 * MIB)
     wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["days"] == 7)

@@ -120,6 +120,7 @@ def assert_every_loss_is_reported(fleet, account, buckets):
 
 @steady
 def test_replicas_and_unsent_writes_have_only_their_own_bytes(fleet):
+    fleet.uses_cell_endpoint = False  # The clients must outlive the account's cell.
     account, vault = fleet.account("source"), fleet.account("vault")
     for owner, bucket in ((account, "src"), (account, "second"), (account, "own"), (vault, "foreign")):
         owner.bucket(bucket, versions=True)

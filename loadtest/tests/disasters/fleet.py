@@ -166,7 +166,8 @@ class Fleet:
         self.dir = tempfile.mkdtemp(prefix="bulkhead-disaster-")
         self.data, self.backups, self.backup_key = (os.path.join(self.dir, name) for name in ("data", "backups", "backup.key"))
         self.transcript, self.others = [], []
-        # With CELL_ENDPOINT=1, creating the first account points these at a node of its cell.
+        self.uses_cell_endpoint = os.environ.get("CELL_ENDPOINT") == "1"
+        # With a cell endpoint, creating the first account points these at a node of its cell.
         self.s3_address, self.endpoint_node = f"127.0.0.1:{self.port}", None
 
     def up(self, values, *options):
@@ -233,7 +234,7 @@ class Fleet:
     def account(self, name, *options):
         options += ("--name", name, "--email", f"{name}@example.org", "--region", NEAR)
         created = self.json("account", "create", *options)
-        if os.environ.get("CELL_ENDPOINT") == "1" and not self.endpoint_node:
+        if self.uses_cell_endpoint and not self.endpoint_node:
             self.endpoint_node = f"{created['cell']}-3"
             self.s3_address = self.addresses(self.endpoint_node)["endpoint"]
         account = Account(self, created)
