@@ -18,7 +18,7 @@ static PROXIES: LazyLock<TrustedProxies> = LazyLock::new(|| {
 
 fn routed_requests(input: &[u8]) {
     let Some((head, _)) = bulkhead_fuzzing::request(input) else { return };
-    let found = identify::identify(&head.method, &head.uri, Version::HTTP_11, &head.headers, &DOMAINS);
+    let found = identify::identify(&head.method, &head.uri, Version::HTTP_11, &head.headers, &DOMAINS, true);
     if let Ok(identity) = found {
         assert!(!identity.is_for_website || identity.bucket.is_some());
     }

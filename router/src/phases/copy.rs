@@ -38,7 +38,8 @@ pub async fn run(router: &Router, head: &Parts, body: RequestBody, cx: &mut Requ
     let Some(bucket) = source_elsewhere(router, &head.headers, cx) else { return Ok(Body::Ready(body)) };
     let mut half = RequestCx::new(router, Method::GET, head.uri.clone(), (cx.client, cx.tls), None);
     let (key, call) = (cx.identity.key.clone(), Some(Call::GetObject));
-    half.identity = Identity { bucket: Some(bucket), key, call, ..Identity::default() };
+    let is_below_account = cx.identity.is_below_account;
+    half.identity = Identity { bucket: Some(bucket), key, call, is_below_account, ..Identity::default() };
     half.payer = cx.payer;
     locate::run(router, &mut half).await?;
     if let Some(refusal) = vouch::run(router, head, &mut half).await? {

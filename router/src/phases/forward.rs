@@ -108,6 +108,9 @@ fn room(router: &Router, cx: &RequestCx, bytes: u64) -> Option<Room> {
 pub(super) fn prepare(mut headers: HeaderMap, cx: &RequestCx) -> Result<HeaderMap, Fault> {
     head::from_client(&mut headers);
     head::for_cell(&mut headers, cx.request, cx.sender(), cx.location.as_ref().ok_or(Fault::NoHome)?);
+    if cx.identity.is_below_account {
+        headers.insert(headers::ACCOUNT_HOST, HeaderValue::from_static("1"));
+    }
     if let Some(bucket) = cx.identity.bucket.as_ref().filter(|_| cx.identity.is_for_website) {
         let bucket = HeaderValue::try_from(bucket)
             .map_err(|_| Fault::Malformed("The host name does not match any bucket website."))?;

@@ -24,6 +24,8 @@ pub struct Identity {
     pub call: Option<Call>,
     /// The request is for a page of the bucket's website.
     pub is_for_website: bool,
+    /// The host is `BUCKET.ACCOUNT.zone`.
+    pub is_below_account: bool,
     /// The request is in the JSON protocol of SQS.
     pub is_sqs_json: bool,
     /// See [`Call::is_of_archives`].
@@ -68,11 +70,14 @@ pub enum Key {
 /// # Errors
 /// As [`identify`].
 pub fn run(router: &Router, head: &Parts, cx: &mut RequestCx) -> Result<(), Fault> {
-    cx.identity = identify(&head.method, &head.uri, head.version, &head.headers, &router.domains)?;
+    let via_endpoint = router.endpoint.is_some() || cx.relayed.is_some();
+    cx.identity = identify(&head.method, &head.uri, head.version, &head.headers, &router.domains, via_endpoint)?;
     Ok(())
 }
 
 /// Reads bucket, key and call from a request's head.
+///
+/// `BUCKET.ACCOUNT.zone` is recognised only `via_endpoint`, because a router's own host name may have that form.
 ///
 /// # Errors
 /// When the host is missing, repeated or not text.
@@ -82,6 +87,7 @@ pub fn identify(
     version: Version,
     headers: &HeaderMap,
     domains: &Domains,
+    via_endpoint: bool,
 ) -> Result<Identity, Fault> {
     let host = host(version, headers)?;
     if uri.host().is_some_and(|named| !named.eq_ignore_ascii_case(host)) {
@@ -99,14 +105,17 @@ pub fn identify(
         let account = topic.and_then(messaging::account_in_arn);
         return Ok(Identity { call: Some(call), key, account, is_sqs_json, ..Identity::default() });
     }
-    let address = Address::parse(bucket_in_api_host(host, &domains.s3), uri.path())
-        .map_err(|_| Fault::Malformed("The decoded path is not valid UTF-8."))?;
+    let below_domain = bucket_in_host(host, &domains.s3);
+    let in_host = if via_endpoint { bucket_in_api_host(host, &domains.s3) } else { below_domain };
+    let address =
+        Address::parse(in_host, uri.path()).map_err(|_| Fault::Malformed("The decoded path is not valid UTF-8."))?;
     let call = Call::find(method, On::of(&address), &query, |name| headers.contains_key(name)).ok();
     Ok(Identity {
         call,
         is_of_archives: call.is_some_and(|call| call.is_of_archives(&query)),
         key: key(headers, &query),
         bucket: address.bucket,
+        is_below_account: in_host != below_domain,
         ..Identity::default()
     })
 }
@@ -177,7 +186,7 @@ mod tests {
         let uri = target.parse().expect("a target");
         let s3 = vec!["localhost".to_owned(), "s3.example.com".to_owned()];
         let domains = Domains { s3, websites: vec!["s3-website.localhost".to_owned()] };
-        identify(&method, &uri, Version::HTTP_11, &headers, &domains).expect("well formed")
+        identify(&method, &uri, Version::HTTP_11, &headers, &domains, false).expect("well formed")
     }
 
     #[test]
@@ -185,6 +194,7 @@ mod tests {
         for (host, target, bucket) in [
             ("localhost:9000", "/photos/a/b", Some("photos")),
             ("Photos.localhost:9000", "/a/b", Some("photos")),
+            ("store.123456789012.corp", "/photos/a", Some("photos")),
             ("localhost", "/", None),
         ] {
             assert_eq!(identified(Method::GET, host, target, None).bucket.as_deref(), bucket, "{host} {target}");
@@ -256,7 +266,8 @@ mod tests {
     fn a_request_has_exactly_one_host() {
         let uri = "/b".parse().expect("a target");
         let mut headers = HeaderMap::new();
-        let run = |headers: &HeaderMap, version| identify(&Method::GET, &uri, version, headers, &Domains::default());
+        let run =
+            |headers: &HeaderMap, version| identify(&Method::GET, &uri, version, headers, &Domains::default(), false);
         assert!(run(&headers, Version::HTTP_11).is_err());
         assert!(run(&headers, Version::HTTP_10).is_ok());
         headers.append(header::HOST, "a".parse().expect("a host"));
