@@ -4,7 +4,7 @@ use super::error::{Code, Error};
 use bulkhead_model::headers;
 use bulkhead_s3::{
     Address, Call, On, Query,
-    address::{bucket_in_api_host, without_port},
+    address::{bucket_in_api_host, bucket_in_host, without_port},
     call::UnknownCall,
     messaging,
 };
@@ -47,7 +47,8 @@ impl Head {
         }
         let host = self.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         let website = self.headers.get(headers::WEBSITE).and_then(|bucket| bucket.to_str().ok());
-        let in_host = website.or_else(|| bucket_in_api_host(without_port(host), domains));
+        let find = if self.headers.contains_key(headers::ACCOUNT_HOST) { bucket_in_api_host } else { bucket_in_host };
+        let in_host = website.or_else(|| find(without_port(host), domains));
         self.bucket_is_in_host = in_host.is_some();
         self.address = Address::parse(in_host, self.uri.path()).map_err(|_| Code::InvalidURI)?;
         if self.address.key.is_some() && self.address.bucket.is_none() {

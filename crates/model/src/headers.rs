@@ -11,6 +11,8 @@ pub const CLIENT: &str = "x-bulkhead-client";
 /// The TLS version of the client's connection, such as `1.3`, or `unknown` if a proxy says only that there is TLS. Absent if the client speaks
 /// plain HTTP.
 pub const TLS: &str = "x-bulkhead-tls";
+/// Present if the request arrived at a cell endpoint with the host `BUCKET.ACCOUNT.zone`.
+pub const ACCOUNT_HOST: &str = "x-bulkhead-account-host";
 /// The bucket whose website the request is for. Absent for calls of the S3 API.
 pub const WEBSITE: &str = "x-bulkhead-website";
 /// Set by the router when it asks a cell for a voucher: the credential scope of a request that goes to another cell.

@@ -43,7 +43,7 @@ pub fn bucket_in_host<'h>(host: &'h str, domains: &[String]) -> Option<&'h str> 
     })
 }
 
-/// The bucket in the host name of an API request: `bucket.domain` for one of `domains`, or else `bucket.account.zone`.
+/// The bucket in a host name at a cell endpoint: `bucket.domain` for one of `domains`, or else `bucket.account.zone`.
 ///
 /// The second form is recognised by the account ID alone. If it depended on a configured zone, a process without that
 /// setting would take the first part of the key for the bucket.
