@@ -2,7 +2,7 @@
 //!
 //! The key of a CA is never written to disk, so nobody can issue another certificate.
 
-use super::{DevError, layout::Layout};
+use super::{DevError, dns, layout::Layout};
 use crate::{CliError, limits::DEV_CERTIFICATE_DAYS};
 use bulkhead_control_plane::{
     authority,
@@ -79,6 +79,7 @@ pub fn make_for_clients(layout: &Layout, clock: &Clock) -> Result<(), CliError> 
         return Ok(());
     }
     let mut hosts = vec!["localhost".to_owned(), "*.localhost".to_owned(), layout.host.to_string()];
+    hosts.push(format!("*.{}", dns::ZONE));
     // The CA's key is discarded, so the certificate must also cover the endpoints of future nodes.
     hosts.extend((1..=u8::MAX).map(|offset| endpoints::address(offset.into()).to_string()));
     let ca = authority::found(DEV_CERTIFICATE_DAYS, clock)?;

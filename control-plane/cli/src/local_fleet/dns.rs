@@ -11,7 +11,7 @@ use bulkhead_service::tls::TlsConfig;
 use serde::Serialize;
 use std::{net::SocketAddr, path::PathBuf};
 
-const ZONE: &str = "bulkhead.test";
+pub const ZONE: &str = "bulkhead.test";
 
 #[derive(Serialize)]
 struct Config {
