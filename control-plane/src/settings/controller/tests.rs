@@ -175,7 +175,8 @@ async fn a_router_is_told_what_each_cell_has_with_the_shares_of_its_accounts() {
     let rule = rules.get("router.second-tries").expect("it is a router's");
     let c2 = rule.cells.get(&"c2".parse().expect("a label")).cloned().flatten().expect("said of it");
     assert_eq!((rule.fleet.as_ref(), c2.value.to_string(), c2.shares.len()), (None, "off".into(), 1));
-    assert!(handed(&world, Some("c2"), 0).await.rules.is_some_and(|rules| rules.is_empty()), "nodes do not read it");
+    let of_nodes = handed(&world, Some("c2"), 0).await.rules.expect("new");
+    assert_eq!(of_nodes["router.second-tries"].fleet, Some(c2), "cell endpoints read it too");
     let (status, _) = world.call_as(Some(MACHINE), Method::PUT, COMPACTION, Some(json!({ "value": "eager" }))).await;
     assert_eq!(status, StatusCode::UNAUTHORIZED, "a machine changes nothing");
 }
