@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use http::HeaderMap;
 use std::{fmt, sync::Arc};
 
-/// A node's knowledge of the accounts in its cell. Consulted for every request; `None` means that the request is relayed.
+/// A node's knowledge of the accounts in its cell. Consulted for every request; `None` causes a relay.
 ///
 /// The answers may lag behind the cell's log, because the cell checks the epoch when it executes a request.
 pub trait Locality: Send + Sync {
