@@ -10,11 +10,12 @@ use crate::net::{HostId, S3_PORT, address};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_control_plane::s3::Signer;
 use bulkhead_model::{AccountId, api::control_plane::CreatedAccount};
-use bulkhead_service::client::{Client, full};
+use bulkhead_service::client::{Body, Client, full};
 use bytes::Bytes;
 use http::{HeaderMap, Method};
+use http_body_util::BodyExt as _;
 use md5::{Digest as _, Md5};
-use std::{fmt, net::SocketAddr, time::Duration};
+use std::{convert::Infallible, fmt, net::SocketAddr, time::Duration};
 
 const TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -63,6 +64,8 @@ pub struct Request {
     headers: Vec<(&'static str, String)>,
     body: Bytes,
     via: Entrance,
+    /// The time between sending the head and sending the body.
+    pub body_delay: Duration,
     /// Reads the outcome from the body of a response with a successful status.
     pub outcome: fn(&[u8]) -> Outcome,
 }
@@ -73,7 +76,16 @@ impl Request {
         let outcome = |body: &[u8]| {
             if String::from_utf8_lossy(body).contains("<Error>") { Outcome::Unknown } else { Outcome::Done }
         };
-        Self { service: "s3", method, target, headers: Vec::new(), body: Bytes::new(), via: ROUTERS[0].into(), outcome }
+        Self {
+            service: "s3",
+            method,
+            target,
+            headers: Vec::new(),
+            body: Bytes::new(),
+            via: ROUTERS[0].into(),
+            body_delay: Duration::ZERO,
+            outcome,
+        }
     }
 
     /// A request for one version, or for a subresource of it such as `tagging`.
@@ -97,6 +109,17 @@ impl Request {
     pub fn via(self, entrance: impl Into<Entrance>) -> Self {
         Self { via: entrance.into(), ..self }
     }
+}
+
+fn delayed(body: Bytes, delay: Duration) -> Body {
+    if delay.is_zero() {
+        return full(body);
+    }
+    let stream = futures::stream::once(async move {
+        tokio::time::sleep(delay).await;
+        Ok::<_, Infallible>(body)
+    });
+    axum::body::Body::from_stream(stream).map_err(axum::Error::into_inner).boxed_unsync()
 }
 
 pub struct Reply {
@@ -151,7 +174,7 @@ impl Fleet {
 
     /// Sends a request without recording it.
     pub async fn send(&self, account: usize, request: Request) -> Reply {
-        let Request { service, method, target, mut headers, body, via, outcome } = request;
+        let Request { service, method, target, mut headers, body, via, body_delay, outcome } = request;
         let (to, target) = (via.address(), format!("/{}", target.trim_end_matches('?')));
         let (path, query) = target.split_once('?').unwrap_or((&target, ""));
         headers.extend([("host", to.to_string()), ("content-length", body.len().to_string())]);
@@ -160,7 +183,7 @@ impl Fleet {
         let (signer, now) = (&self.tenant(account).signer, self.env.clock.wall());
         let signed = signer.sign_for(service, (&method, path, query), &headers, &body, now).expect("valid headers");
         let client = self.client.get_or_init(|| Client::new(None, None));
-        let mut request = client.request(method, to, &target, full(body)).expect("a valid path");
+        let mut request = client.request(method, to, &target, delayed(body, body_delay)).expect("a valid path");
         request.headers_mut().extend(signed);
         let mut reply = match client.call(request, TIMEOUT, 1 << 20).await.map(http::Response::into_parts) {
             Ok((head, body)) => {

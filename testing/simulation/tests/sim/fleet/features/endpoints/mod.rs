@@ -117,13 +117,21 @@ async fn reach_all_accounts(fleet: &Fleet) -> Result<(), String> {
             let expected = if cell == home && !has_standby { Route::Direct } else { Route::Relayed };
             for node in fleet.shape.nodes(cell) {
                 let reply = fleet.send(fleet.index(id), Request::new("GET", "").via(Entrance::Endpoint(node))).await;
-                if !reply.is_done() || reply.cell() != Some(home) || reply.route != Some(expected) {
+                let is_excused = expected == Route::Direct && may_have_forgotten_standby(fleet, fleet.index(id));
+                if !reply.is_done() || reply.cell() != Some(home) || reply.route != Some(expected) && !is_excused {
                     return Err(format!("{id} gets {reply} at host {node}; expected c{home} ({expected:?})"));
                 }
             }
         }
     }
     Ok(())
+}
+
+/// A recovered directory may lack a standby in a lost cell. The account's cell then keeps relaying for that standby.
+fn may_have_forgotten_standby(fleet: &Fleet, account: usize) -> bool {
+    let history = fleet.history();
+    let mut added = history.of(account, &["add-standby", "failover"]);
+    !history.lost.is_empty() && added.any(|added| history.since(added.began, account, &["recover"]))
 }
 
 /// Each write creates at most one version. Restores, rewinds and merges may copy a version.

@@ -16,7 +16,8 @@ use crate::{
     net::HostId,
 };
 use bulkhead_router::limits::REPLAY_BODY_BYTES_MAX;
-use futures::future::{join, join_all};
+use futures::future::{join, join_all, join3};
+use std::time::Duration;
 
 const ACCOUNT: usize = 0;
 /// Keys, with the minimum size of their objects.
@@ -49,10 +50,21 @@ pub async fn move_under_load(fleet: &Fleet) {
             fleet.sleep(100).await;
             has_moved.set(true);
         };
-        join(join_all(clients), operator).await;
+        let slow = [SMALL, STREAMED].map(|(_, size)| write_across_move(fleet, size, old, to));
+        join3(join_all(clients), join_all(slow), operator).await;
         fleet.sleep(NOTICED_MS).await;
         expect_served(fleet, old, to, route).await;
     }
+}
+
+/// Sends the head of a write to `cell` before the move, and its body after the account has arrived in `to`.
+async fn write_across_move(fleet: &Fleet, size: usize, cell: Cell, to: Cell) {
+    let write = new_version(fleet, ("slow", size));
+    let mut request = objects::put_request(&write).via(endpoints(fleet, cell)[0]);
+    request.body_delay = Duration::from_secs(3);
+    let reply = objects::store(fleet, write, request).await;
+    let has_followed = reply.is_done() && reply.cell() == Some(to);
+    fleet.require(has_followed, Rule::Endpoints, || format!("a write that began before the move returns {reply}"));
 }
 
 /// An account is forced to its standby while its cell reaches only the clients.
