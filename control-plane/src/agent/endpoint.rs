@@ -40,9 +40,9 @@ impl Configs<'_> {
         let file = self.overrides.join(OVERRIDES);
         let mut overrides = read_table(&file)?.unwrap_or_default();
         let is_forced = match overrides.remove("enabled") {
-            None => false,
+            None if self.identity.opens_endpoint => false,
             Some(Value::Boolean(true)) => true,
-            Some(Value::Boolean(false)) => return Ok(DesiredEndpoint::Off),
+            None | Some(Value::Boolean(false)) => return Ok(DesiredEndpoint::Off),
             Some(_) => return Err(HostError::Invalid { file, why: "enabled must be true or false".into() }),
         };
         let Some(router) = self.router_settings()? else { return Ok(DesiredEndpoint::Unchanged) };

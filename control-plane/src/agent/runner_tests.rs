@@ -30,6 +30,10 @@ struct Host {
 
 impl Host {
     fn new() -> Self {
+        Self::joined(true)
+    }
+
+    fn joined(opens_endpoint: bool) -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let home = Home::new(dir.path()).expect("absolute");
         for build in ["builds/1", "builds/2"] {
@@ -46,6 +50,7 @@ impl Host {
             control_plane: Vec::new(),
             region: "r".into(),
             domains: Vec::new(),
+            opens_endpoint,
         };
         Self {
             agent: Agent::new(home.clone(), identity, home.file("host.d"), Env::system()),
@@ -199,6 +204,17 @@ async fn an_endpoint_is_never_more_exposed_than_the_router() {
     assert_eq!(host.endpoint().await, None, "only routers receive the ACME certificate");
     host.write("host.d/router.toml", &acme.replace("acme = {}", "certificates = [{ key = '/missing' }]"));
     assert_eq!(host.endpoint().await, None, "the certificate is not on this host");
+    host.order(Duty::Leave, "", &[]).await;
+}
+
+#[tokio::test]
+async fn an_upgraded_host_opens_no_port_until_the_operator_enables_it() {
+    let mut host = Host::joined(false);
+    host.routers_are_unrestricted = Some(true);
+    host.started().await;
+    assert_eq!(host.endpoint().await, None);
+    host.write("host.d/endpoint.toml", "enabled = true");
+    assert!(host.endpoint().await.is_some());
     host.order(Duty::Leave, "", &[]).await;
 }
 

@@ -160,6 +160,7 @@ impl Bench {
             control_plane: Vec::new(),
             region: "r".into(),
             domains: Vec::new(),
+            opens_endpoint: true,
         };
         let mut agent = Agent::new(home, identity, self.fleet.at("no-overrides"), self.env.clone());
         let (hosts, directory, stopping) =

@@ -153,7 +153,8 @@ impl EnrolmentClient {
         };
         let Enrolled { az, certificate, ca, secrets, control_plane, region, domains } =
             self.call(hosts::ENROL, &enrol).await?;
-        let identity = Identity { name: name.clone(), az, address, control_plane, region, domains };
+        let opens_endpoint = home.identity()?.is_none_or(|earlier| earlier.opens_endpoint);
+        let identity = Identity { name: name.clone(), az, address, control_plane, region, domains, opens_endpoint };
         as_owner(home, || {
             replace(&home.tls().certificate, &certificate)?;
             replace(&home.tls().ca, &ca)?;

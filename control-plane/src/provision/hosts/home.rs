@@ -39,6 +39,9 @@ pub struct Identity {
     pub control_plane: Vec<IpAddr>,
     pub region: String,
     pub domains: Vec<String>,
+    /// False if the host joined before cell endpoints existed, so that its firewall may not cover their ports.
+    #[serde(default)]
+    pub opens_endpoint: bool,
 }
 
 #[derive(Debug, Clone)]

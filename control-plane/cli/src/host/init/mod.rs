@@ -150,7 +150,7 @@ fn begin(home: &Home, plan: &Plan, program: std::fs::File) -> Result<(), CliErro
     })?;
     replace(&home.file(SAVED), &to_toml(&plan.answers()))?;
     let (name, address, region, domains) = (plan.name.clone(), plan.address, plan.region.clone(), plan.domains.clone());
-    Ok(home.save_identity(&Identity { name, az, address, control_plane, region, domains })?)
+    Ok(home.save_identity(&Identity { name, az, address, control_plane, region, domains, opens_endpoint: true })?)
 }
 
 /// Enrols the first host through the same API as every other host.
