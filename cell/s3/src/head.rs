@@ -47,8 +47,14 @@ impl Head {
         }
         let host = self.headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         let website = self.headers.get(headers::WEBSITE).and_then(|bucket| bucket.to_str().ok());
-        let find = if self.headers.contains_key(headers::ACCOUNT_HOST) { bucket_in_api_host } else { bucket_in_host };
-        let in_host = website.or_else(|| find(without_port(host), domains));
+        let in_host = if self.headers.contains_key(headers::ACCOUNT_HOST) {
+            let target =
+                self.uri.path_and_query().and_then(|to| to.as_str().strip_prefix(headers::ACCOUNT_HOST_PREFIX));
+            self.uri = target.and_then(|target| target.parse().ok()).ok_or(Code::InvalidURI)?;
+            bucket_in_api_host(without_port(host), domains)
+        } else {
+            website.or_else(|| bucket_in_host(without_port(host), domains))
+        };
         self.bucket_is_in_host = in_host.is_some();
         self.address = Address::parse(in_host, self.uri.path()).map_err(|_| Code::InvalidURI)?;
         if self.address.key.is_some() && self.address.bucket.is_none() {

@@ -13,6 +13,11 @@ pub const CLIENT: &str = "x-bulkhead-client";
 pub const TLS: &str = "x-bulkhead-tls";
 /// Present if the request arrived at a cell endpoint with the host `BUCKET.ACCOUNT.zone`.
 pub const ACCOUNT_HOST: &str = "x-bulkhead-account-host";
+/// Precedes the path of a request with [`ACCOUNT_HOST`]. A node that does not know the header rejects this prefix, which
+/// is not UTF-8. Otherwise it would take the first part of the key for the bucket.
+pub const ACCOUNT_HOST_PREFIX: &str = "/%FF";
+/// Present on a streamed upload that arrived at a cell endpoint. A move waits longer for such uploads.
+pub const VIA_ENDPOINT: &str = "x-bulkhead-via-endpoint";
 /// The bucket whose website the request is for. Absent for calls of the S3 API.
 pub const WEBSITE: &str = "x-bulkhead-website";
 /// Set by the router when it asks a cell for a voucher: the credential scope of a request that goes to another cell.

@@ -147,12 +147,12 @@ impl Template {
     ) -> (Request<TryBody>, Option<Gate>) {
         let is_local = upstreams.local(node).is_some();
         let uri = if is_local {
-            Uri::from(self.target.clone())
+            Uri::from(self.node_target())
         } else {
             Uri::builder()
                 .scheme(upstreams.scheme.clone())
                 .authority(node.authority.clone())
-                .path_and_query(self.target.clone())
+                .path_and_query(self.node_target())
                 .build()
                 .expect("scheme, authority and path are all there and valid")
         };
@@ -187,6 +187,16 @@ impl Template {
             });
         }
         (request, gate)
+    }
+
+    /// The path and query that a node receives.
+    fn node_target(&self) -> PathAndQuery {
+        if !self.headers.contains_key(headers::ACCOUNT_HOST) {
+            return self.target.clone();
+        }
+        // The result can only be too long. A node rejects the prefix alone as an invalid URI.
+        let prefixed = PathAndQuery::try_from(format!("{}{}", headers::ACCOUNT_HOST_PREFIX, self.target));
+        prefixed.unwrap_or_else(|_| PathAndQuery::from_static(headers::ACCOUNT_HOST_PREFIX))
     }
 
     /// Stops the try's body and returns what is left for another try.

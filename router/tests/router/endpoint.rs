@@ -34,6 +34,17 @@ async fn without_routers_local_requests_succeed_and_all_others_get_503() {
 }
 
 #[tokio::test]
+async fn an_older_node_cannot_mistake_a_key_below_an_account_name_for_a_bucket() {
+    let cell = CellEndpoint::start().await;
+    for (bucket, node) in [("bucket", &*cell.local), ("foreign", &cell.c2)] {
+        let request = format!("DELETE /other/k HTTP/1.1\r\nHost: {bucket}.123456789012.zone.test\r\n\r\n");
+        talk(&mut connect(cell.address()).await, request.as_bytes(), "\r\n").await;
+        let target = node.seen().pop().expect("a try").target;
+        assert!(bulkhead_s3::Address::parse(None, &target).is_err(), "{target} is a valid path-style address");
+    }
+}
+
+#[tokio::test]
 async fn another_node_serves_if_this_one_cannot() {
     let cell = CellEndpoint::start().await;
     for size in [10, 1 << 20] {
