@@ -176,8 +176,9 @@ pub const RELAY_PROBE_ONE_IN: u64 = 1024;
 pub const RELAY_STALE_FOR: Duration = Duration::from_secs(2);
 /// How long a node waits for a router that is alive. The router's own limits end every request sooner.
 pub const RELAY_TIMEOUT: Duration = COPY_TIMEOUT.saturating_add(REQUEST_TIMEOUT);
-/// How long a node retries a relayed request that is refused because an account is moving.
-pub const RELAY_MOVING_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a node retries a relayed request that is refused because an account is moving. Covers the time that
+/// a move waits for uploads, and its cutover.
+pub const RELAY_MOVING_TIMEOUT: Duration = Duration::from_secs(20);
 const _: () = assert!(RELAY_MOVING_TIMEOUT.as_millis() > MOVED_TIMEOUT.as_millis());
 /// The largest value of `endpoint.drain_seconds`.
 pub const ENDPOINT_DRAIN_SECONDS_MAX: u64 = 300;

@@ -16,42 +16,52 @@ use tokio::time::Instant;
 
 type Route = (AccountId, Epoch);
 
+/// Where the client sent an upload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Via {
+    Router,
+    Endpoint,
+}
+
 /// Cheap to clone; clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct StreamedUploads(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    running: BTreeMap<Route, u64>,
-    held_until: BTreeMap<Route, Instant>,
+    running: BTreeMap<(Route, Via), u64>,
+    held_until: BTreeMap<(Route, Via), Instant>,
 }
 
 /// An upload that runs, until this is dropped.
 #[derive(Debug)]
-pub struct StreamedUpload(StreamedUploads, Route);
+pub struct StreamedUpload(StreamedUploads, (Route, Via));
 
 impl StreamedUploads {
     /// Counts an upload; `None` if it is held back.
-    pub fn begin(&self, route: Route, now: Instant) -> Option<StreamedUpload> {
+    pub fn begin(&self, route: Route, via: Via, now: Instant) -> Option<StreamedUpload> {
         let mut state = self.0.lock();
-        if state.held_until.get(&route).is_some_and(|until| now < *until) {
+        if state.held_until.get(&(route, via)).is_some_and(|until| now < *until) {
             return None;
         }
-        *state.running.entry(route).or_default() += 1;
-        Some(StreamedUpload(self.clone(), route))
+        *state.running.entry((route, via)).or_default() += 1;
+        Some(StreamedUpload(self.clone(), (route, via)))
     }
 
-    /// Holds back new uploads for [`UPLOADS_HELD`], and waits up to [`UPLOADS_AWAITED`] for the others.
-    pub async fn hold(&self, route: Route, clock: &Clock) {
+    /// Holds back new uploads for [`UPLOADS_HELD`], and waits up to [`UPLOADS_AWAITED`] for the others. Returns whether any
+    /// are still running.
+    pub async fn hold(&self, route: Route, ways: &[Via], clock: &Clock) -> bool {
         let now = clock.now();
         {
             let held = &mut self.0.lock().held_until;
             held.retain(|_, until| now < *until);
-            held.insert(route, now + UPLOADS_HELD);
+            held.extend(ways.iter().map(|via| ((route, *via), now + UPLOADS_HELD)));
         }
-        while self.0.lock().running.contains_key(&route) && clock.now() < now + UPLOADS_AWAITED {
+        let is_running = || ways.iter().any(|via| self.0.lock().running.contains_key(&(route, *via)));
+        while is_running() && clock.now() < now + UPLOADS_AWAITED {
             tokio::time::sleep(UPLOADS_LOOK).await;
         }
+        is_running()
     }
 }
 
@@ -74,14 +84,18 @@ mod tests {
     async fn a_fence_waits_for_uploads_within_a_bound_and_holds_back_only_those_of_its_epoch() {
         let (uploads, clock) = (StreamedUploads::default(), Clock::system());
         let route = |epoch| (AccountId::new(AccountId::FIRST).expect("in range"), Epoch(epoch));
-        let (began, running) = (clock.now(), uploads.begin(route(1), clock.now()));
-        uploads.hold(route(1), &clock).await;
+        let (began, running) = (clock.now(), uploads.begin(route(1), Via::Endpoint, clock.now()));
+        assert!(uploads.hold(route(1), &[Via::Endpoint], &clock).await);
+        assert!(uploads.begin(route(1), Via::Router, clock.now()).is_some());
         assert!(clock.now() >= began + UPLOADS_AWAITED);
-        assert!(uploads.begin(route(1), clock.now()).is_none() && uploads.begin(route(3), clock.now()).is_some());
-        assert!(uploads.begin(route(1), began + UPLOADS_HELD).is_some(), "the fence never came");
+        assert!(
+            uploads.begin(route(1), Via::Endpoint, clock.now()).is_none()
+                && uploads.begin(route(3), Via::Endpoint, clock.now()).is_some()
+        );
+        assert!(uploads.begin(route(1), Via::Endpoint, began + UPLOADS_HELD).is_some(), "the fence never came");
         drop(running);
         let began = clock.now();
-        uploads.hold(route(1), &clock).await;
+        assert!(!uploads.hold(route(1), &[Via::Endpoint], &clock).await);
         assert_eq!(clock.now(), began);
     }
 }

@@ -8,8 +8,8 @@ use super::{
     error::{Code, Error},
 };
 use bulkhead_cell_index::{command::Refusal, keys, residence::NOT_SERVED};
-use bulkhead_cell_ops::OpError;
-use bulkhead_model::{AccountId, refusal::Reason};
+use bulkhead_cell_ops::{OpError, streamed::Via};
+use bulkhead_model::{AccountId, headers, refusal::Reason};
 use http::header;
 
 impl S3Api {
@@ -17,7 +17,8 @@ impl S3Api {
     pub(super) async fn before_body(&self, cx: &mut Context) -> Result<(), Error> {
         let Some(route) = cx.routed.filter(|_| cx.head.headers.contains_key(header::EXPECT)) else { return Ok(()) };
         self.check_route(cx).await?;
-        cx.streamed = self.cell.streamed.begin(route, cx.started);
+        let via = if cx.head.headers.contains_key(headers::VIA_ENDPOINT) { Via::Endpoint } else { Via::Router };
+        cx.streamed = self.cell.streamed.begin(route, via, cx.started);
         // `Moved` also says that no earlier try was executed, and only the index knows that.
         if cx.streamed.is_none() && !cx.is_retry {
             return Err(OpError::from(Refusal::Moved { current: NOT_SERVED }).into());

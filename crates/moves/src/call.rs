@@ -192,6 +192,10 @@ pub enum Call {
         blob: u128,
         index: u32,
     },
+    /// Like `AwaitUploads`, but only for uploads through cell endpoints. Returns whether any are still running.
+    AwaitEndpointUploads {
+        epoch: Epoch,
+    },
 }
 
 impl Call {
@@ -211,6 +215,7 @@ impl Call {
             | Self::Sample
             | Self::Try { .. }
             | Self::AwaitUploads { .. }
+            | Self::AwaitEndpointUploads { .. }
             | Self::Prove
             // Its status tells whether the cell can move undo logs.
             | Self::Undo(_)

@@ -22,6 +22,8 @@ pub const LAST_ROUND_FIRST: Duration = Duration::from_millis(50);
 pub const LAST_ROUND_MAX: Duration = Duration::from_secs(1);
 /// How long a node waits for uploads that have begun, before the fence ends them.
 pub const UPLOADS_AWAITED: Duration = Duration::from_millis(150);
+/// How long a move postpones its cutover for uploads through cell endpoints. Endpoints can hold new uploads this long.
+pub const ENDPOINT_UPLOADS_AWAITED: Duration = Duration::from_secs(10);
 /// How long a node holds back new uploads for a fence that may never come.
 pub const UPLOADS_HELD: Duration = Duration::from_secs(1);
 /// How long a mover works inside the fence before it asks the directory to let the source serve again.

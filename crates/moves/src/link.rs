@@ -93,7 +93,7 @@ impl Link {
     }
 
     /// Calls all nodes at once.
-    pub async fn call_all(&self, call: &Call, patience: Duration) -> Vec<Result<(), Failure>> {
+    pub async fn call_all<A: DeserializeOwned>(&self, call: &Call, patience: Duration) -> Vec<Result<A, Failure>> {
         join_all((0..self.nodes.len()).map(|node| self.send(node, call, patience))).await
     }
 

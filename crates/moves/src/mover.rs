@@ -4,7 +4,7 @@ use crate::{
     Event, Link, Move, Order, Pace, Presence, Step,
     call::{Call, Failure, Proof, Status, Terms},
     discard::{self, Verification},
-    limits::{FENCE_PATIENCE, FENCES_MAX, LAST_ROUND_FIRST, LAST_ROUND_MAX, UPLOADS_AWAITED},
+    limits::{ENDPOINT_UPLOADS_AWAITED, FENCE_PATIENCE, FENCES_MAX, LAST_ROUND_FIRST, LAST_ROUND_MAX, UPLOADS_AWAITED},
     transfer,
     undo::UndoCopier,
 };
@@ -39,6 +39,8 @@ pub struct Mover {
     is_rehearsed: bool,
     /// The longest round of catching up after which the source is fenced.
     last_round: Duration,
+    /// When this mover began to wait for uploads through cell endpoints.
+    draining_since: Option<Instant>,
     /// When this mover began to hold up the account's requests.
     held_since: Option<Instant>,
     /// How long requests were paused. Set once the target serves the account.
@@ -62,6 +64,7 @@ impl Mover {
             is_busy: false,
             is_rehearsed: false,
             last_round,
+            draining_since: None,
             held_since: None,
             pause: None,
             round: None,
@@ -111,7 +114,7 @@ impl Mover {
                 directory.record(now.epoch, Event::Finish { pause_ms }).await
             }
             Step::Resuming { .. } => {
-                self.held_since = None;
+                (self.draining_since, self.held_since) = (None, None);
                 if let Some(source) = &self.source {
                     source.order(Order::Resume { epoch: now.epoch }, Terms::default()).await?;
                 }
@@ -184,7 +187,21 @@ impl Mover {
         if !is_near {
             self.last_round = (self.last_round * 2).min(LAST_ROUND_MAX);
         }
-        Ok(is_near)
+        Ok(is_near && self.drain_endpoints(&source, now.epoch).await)
+    }
+
+    /// Holds back new uploads through cell endpoints. Returns true once the others have finished, or have had their time.
+    async fn drain_endpoints(&mut self, source: &Link, epoch: Epoch) -> bool {
+        let since = *self.draining_since.get_or_insert(self.pace.clock.now());
+        let mut has_uploads = false;
+        for reply in source.call_all::<bool>(&Call::AwaitEndpointUploads { epoch }, UPLOADS_AWAITED * 4).await {
+            match reply {
+                Ok(is_uploading) => has_uploads |= is_uploading,
+                // The node is down or has an older build. The fence is safe without this wait.
+                Err(error) => tracing::debug!(%error, "a node did not wait for uploads through its endpoint"),
+            }
+        }
+        !has_uploads || self.pace.clock.now() >= since + ENDPOINT_UPLOADS_AWAITED
     }
 
     /// Fences the source, carries the rest, and proves that the copy equals the account.
@@ -195,7 +212,7 @@ impl Mover {
             None => target.status().await?,
         };
         self.held_since = Some(self.pace.clock.now());
-        for failure in source.call_all(&Call::AwaitUploads { epoch: now.epoch }, UPLOADS_AWAITED * 2).await {
+        for failure in source.call_all::<()>(&Call::AwaitUploads { epoch: now.epoch }, UPLOADS_AWAITED * 2).await {
             // The fence ends the uploads on that node, and their clients repeat them.
             if let Err(error) = failure {
                 tracing::info!(%error, "a node did not wait for uploads in progress before the cutover");

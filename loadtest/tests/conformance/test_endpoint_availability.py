@@ -2,37 +2,21 @@
 
 import os
 import threading
-import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-from botocore.exceptions import ClientError
 from cell_endpoints import Node, keys_of, tenants
 from fleet import read, wait
 from test_condition_keys import DENIED, allow, assume, outcome, policy, role
-
-# The longest time for which a request is held while its account is between two cells.
-HOLD_SECONDS = 2
-
-
-def held(call, **parameters):
-    """Repeats a call only if the cutover outlasted the documented hold, which happens on an overloaded machine."""
-    for _ in range(30):
-        began = time.monotonic()
-        try:
-            return call(**parameters)
-        except ClientError as error:
-            assert "account_moves" in str(error.response) and time.monotonic() - began >= HOLD_SECONDS, error.response
-    raise AssertionError("the cutover did not finish")
 
 
 def overwrite(clients, key, size, versions, done):
     """The clients take turns to write a key. Both must then read the new value."""
     while not done.wait(0.02):
         body = os.urandom(size)
-        versions.append(held(clients[len(versions) % 2].put_object, Bucket="near", Key=key, Body=body)["VersionId"])
+        versions.append(clients[len(versions) % 2].put_object(Bucket="near", Key=key, Body=body)["VersionId"])
         for s3 in clients:
-            assert held(s3.get_object, Bucket="near", Key=key)["Body"].read() == body, f"{key} is stale"
+            assert s3.get_object(Bucket="near", Key=key)["Body"].read() == body, f"{key} is stale"
 
 
 def test_a_client_of_the_old_cell_sees_no_error_or_stale_data_during_a_move(fleet):

@@ -116,6 +116,9 @@ pub(super) fn prepare(mut headers: HeaderMap, cx: &RequestCx) -> Result<HeaderMa
             .map_err(|_| Fault::Malformed("The host name does not match any bucket website."))?;
         headers.insert(headers::WEBSITE, bucket);
     }
+    if cx.source.is_some() && cx.is_via_endpoint() {
+        headers.insert(headers::VIA_ENDPOINT, HeaderValue::from_static("1"));
+    }
     if cx.unsettled_at().is_some() {
         headers.insert(headers::UNSETTLED, HeaderValue::from_static("1"));
     }

@@ -70,8 +70,8 @@ pub enum Key {
 /// # Errors
 /// As [`identify`].
 pub fn run(router: &Router, head: &Parts, cx: &mut RequestCx) -> Result<(), Fault> {
-    let via_endpoint = router.endpoint.is_some() || cx.relayed.is_some();
-    cx.identity = identify(&head.method, &head.uri, head.version, &head.headers, &router.domains, via_endpoint)?;
+    cx.identity =
+        identify(&head.method, &head.uri, head.version, &head.headers, &router.domains, cx.is_via_endpoint())?;
     Ok(())
 }
 

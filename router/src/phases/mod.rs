@@ -176,6 +176,11 @@ impl RequestCx {
         self.node = None;
     }
 
+    /// Whether the client sent the request to a cell endpoint.
+    fn is_via_endpoint(&self) -> bool {
+        self.role != Role::Router || self.relayed.is_some()
+    }
+
     fn connection(&self) -> Connection {
         Connection { client: self.client, relay: self.relayed.as_ref().map(|relayed| relayed.node) }
     }

@@ -100,7 +100,8 @@ impl<'a> Relay<'a> {
             match outcome {
                 Ok(mut answer) => {
                     let is_moving = answer.response.headers().contains_key(headers::MOVING);
-                    if !is_moving || is_unsettled || elapsed >= limits::RELAY_MOVING_TIMEOUT {
+                    let is_final = tries == limits::TRIES_MAX || elapsed >= limits::RELAY_MOVING_TIMEOUT;
+                    if !is_moving || is_unsettled || is_final {
                         return Ok(answer);
                     }
                     drop(answer.held.gate.take());

@@ -54,7 +54,7 @@ use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
     moves::{BUSY_PERCENT, READ_NOTED_ENTRIES, READ_NOTED_EVERY, SUMS_PER_CALL},
 };
-use bulkhead_cell_ops::NodeContext;
+use bulkhead_cell_ops::{NodeContext, streamed::Via};
 use bulkhead_model::AccountId;
 use bulkhead_moves::{
     backup::RestoreObject,
@@ -137,8 +137,11 @@ impl Moves {
             Call::Sample => encode(self.sample(account).await),
             Call::Try { page } => encode(self.try_sample(account, &page).await),
             Call::AwaitUploads { epoch } => {
-                self.cell.streamed.hold((account, epoch), &self.cell.env.clock).await;
+                self.cell.streamed.hold((account, epoch), &[Via::Router, Via::Endpoint], &self.cell.env.clock).await;
                 encode(Ok(()))
+            }
+            Call::AwaitEndpointUploads { epoch } => {
+                encode(Ok(self.cell.streamed.hold((account, epoch), &[Via::Endpoint], &self.cell.env.clock).await))
             }
             Call::Prove => {
                 let key = self.cell.cell_key.clone();

@@ -108,6 +108,6 @@ async fn repair(cx: &Context, account: AccountId, cell: &CellId, chunks: Vec<Los
     let Repair { lost, repaired, .. } = repair;
     let unrecoverable = lost.iter().filter(|_| searched.is_ok()).map(|chunk| chunk.id).collect();
     // A node that misses this still reports the chunk, or finds it lost later.
-    link.call_all(&Call::Damage(DamageCall::Searched { repaired, unrecoverable }), CELL_CALL_DEADLINE).await;
+    link.call_all::<()>(&Call::Damage(DamageCall::Searched { repaired, unrecoverable }), CELL_CALL_DEADLINE).await;
     if lost.is_empty() { Ok(()) } else { searched }
 }

@@ -12,6 +12,7 @@ use bulkhead_control_plane::s3::Signer;
 use bulkhead_model::{AccountId, api::control_plane::CreatedAccount};
 use bulkhead_service::client::{Body, Client, full};
 use bytes::Bytes;
+use futures::StreamExt as _;
 use http::{HeaderMap, Method};
 use http_body_util::BodyExt as _;
 use md5::{Digest as _, Md5};
@@ -64,7 +65,7 @@ pub struct Request {
     headers: Vec<(&'static str, String)>,
     body: Bytes,
     via: Entrance,
-    /// The time between sending the head and sending the body.
+    /// The time between sending the first and the second half of the body.
     pub body_delay: Duration,
     /// Reads the outcome from the body of a response with a successful status.
     pub outcome: fn(&[u8]) -> Outcome,
@@ -111,13 +112,14 @@ impl Request {
     }
 }
 
-fn delayed(body: Bytes, delay: Duration) -> Body {
+fn delayed(mut body: Bytes, delay: Duration) -> Body {
     if delay.is_zero() {
         return full(body);
     }
-    let stream = futures::stream::once(async move {
+    let halves = [(Duration::ZERO, body.split_to(body.len() / 2)), (delay, body)];
+    let stream = futures::stream::iter(halves).then(|(delay, half)| async move {
         tokio::time::sleep(delay).await;
-        Ok::<_, Infallible>(body)
+        Ok::<_, Infallible>(half)
     });
     axum::body::Body::from_stream(stream).map_err(axum::Error::into_inner).boxed_unsync()
 }

@@ -57,14 +57,15 @@ pub async fn move_under_load(fleet: &Fleet) {
     }
 }
 
-/// Sends the head of a write to `cell` before the move, and its body after the account has arrived in `to`.
+/// Starts a slow write at `cell` before the move. The move waits for a streamed body. A buffered one follows it to `to`.
 async fn write_across_move(fleet: &Fleet, size: usize, cell: Cell, to: Cell) {
     let write = new_version(fleet, ("slow", size));
     let mut request = objects::put_request(&write).via(endpoints(fleet, cell)[0]);
-    request.body_delay = Duration::from_secs(3);
+    let is_streamed = size >= STREAMED.1;
+    request.body_delay = Duration::from_secs(if is_streamed { 3 } else { 5 });
     let reply = objects::store(fleet, write, request).await;
-    let has_followed = reply.is_done() && reply.cell() == Some(to);
-    fleet.require(has_followed, Rule::Endpoints, || format!("a write that began before the move returns {reply}"));
+    let is_expected = reply.is_done() && (reply.cell() == Some(to)) != is_streamed;
+    fleet.require(is_expected, Rule::Endpoints, || format!("a write that began before the move returns {reply}"));
 }
 
 /// An account is forced to its standby while its cell reaches only the clients.
