@@ -81,8 +81,8 @@ async fn status(address: SocketAddr, fault: Option<Fault>) -> Result<EndpointSta
         Some(Fault::NotReady) | None => cell_id(address.port()),
     };
     let (node, ready) = (node_at(address.ip()), fault != Some(Fault::NotReady));
-    let status = serde_json::json!({ "cell": cell, "node": node, "http": address, "ready": ready });
-    Ok(serde_json::from_value(status).expect("a status"))
+    let status = format!(r#"{{"cell": "{cell}", "node": {node}, "http": "{address}", "ready": {ready}}}"#);
+    Ok(serde_json::from_str(&status).expect("a status"))
 }
 
 fn request(name: &str, kind: RecordType) -> Message {

@@ -101,7 +101,7 @@ impl Checks {
             }
             let catch_up = async |timeout| index.read(self.clock.now() + timeout).await.is_ok();
             let (reply, mut is_index_current) =
-                futures::join!(routes.look_up(accounts.clone()), catch_up(LOOKUP_TIMEOUT));
+                futures::future::join(routes.look_up(accounts.clone()), catch_up(LOOKUP_TIMEOUT)).await;
             if !is_index_current && reply == Reply::None {
                 is_index_current = catch_up(INDEX_TIMEOUT).await;
             }
