@@ -36,6 +36,11 @@ pub enum Body {
 /// When the source's cell does not answer.
 pub async fn run(router: &Router, head: &Parts, body: RequestBody, cx: &mut RequestCx) -> Result<Body, Fault> {
     let Some(bucket) = source_elsewhere(router, &head.headers, cx) else { return Ok(Body::Ready(body)) };
+    // Boxed, so that this rare step does not enlarge the future of every request.
+    Box::pin(open_source(router, head, bucket, cx)).await
+}
+
+async fn open_source(router: &Router, head: &Parts, bucket: String, cx: &mut RequestCx) -> Result<Body, Fault> {
     let mut half = RequestCx::new(router, Method::GET, head.uri.clone(), (cx.client, cx.tls), None);
     let (key, call) = (cx.identity.key.clone(), Some(Call::GetObject));
     let is_below_account = cx.identity.is_below_account;

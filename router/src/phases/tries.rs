@@ -93,7 +93,9 @@ impl RequestTries {
         loop {
             let cell = Arc::clone(cx.cell.as_ref().ok_or(Fault::NoHome)?);
             let mut outcome = match &template.payload {
-                Payload::Whole(_) if cx.identity.waits() => self.waiting(router, &cell, &mut template, cx).await?,
+                Payload::Whole(_) if cx.identity.waits() => {
+                    Box::pin(self.waiting(router, &cell, &mut template, cx)).await?
+                }
                 Payload::Whole(_) => self.whole(router, &cell, &template, cx).await?,
                 Payload::Streamed(source) => self.streamed(router, &cell, &template, source, cx).await?,
             };
@@ -233,7 +235,7 @@ impl RequestTries {
             return Ok(self.settle(router, cell, &node, started, template, outcome));
         };
         let (other, begun) = (Arc::clone(beside.node()), router.env.clock.now());
-        let second = pin!(template.attempt(&router.upstreams, cell, beside, rest));
+        let second = Box::pin(template.attempt(&router.upstreams, cell, beside, rest));
         let outcome = match timeout(rest, select(first, second)).await {
             Ok(Either::Left((outcome, second))) => match self.settle(router, cell, &node, started, template, outcome) {
                 Ok(answer) if !turned_away(&answer) => {

@@ -89,7 +89,7 @@ pub async fn run(router: &Router, head: &Parts, cx: &mut RequestCx) -> Result<Op
         cx.voucher = Some(voucher);
         return Ok(None);
     }
-    match (ask(router, &credentials, cx).await, kept) {
+    match (Box::pin(ask(router, &credentials, cx)).await, kept) {
         (Ok(Vouched::Yes(voucher)), _) => {
             router.vouchers.keep(credentials, voucher.clone(), now);
             cx.voucher = Some(voucher);
