@@ -16,6 +16,9 @@ pub const PEER_BODY_BYTES_MAX: usize = APPEND_BYTES_MAX + RAFT_ENTRY_BYTES_MAX +
 pub const PEER_ANSWER_BYTES_MAX: usize = 4 << 20;
 /// Most commands applied in one write to the state store.
 pub const APPLY_ENTRIES_MAX: usize = 1024;
+/// The number of rows per family that a batch caches after reading them, and the largest value among them.
+pub const APPLY_CACHED_ROWS_MAX: usize = 256;
+pub const APPLY_CACHED_VALUE_BYTES_MAX: usize = 1024;
 /// Batches of up to this many commands and bytes are applied on the async runtime. Larger ones go to a blocking thread.
 pub const APPLY_HERE_ENTRIES_MAX: usize = 16;
 pub const APPLY_HERE_BYTES_MAX: usize = 128 << 10;

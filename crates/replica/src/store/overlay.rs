@@ -2,8 +2,12 @@
 //!
 //! Commands of a batch see what earlier commands did; the database sees the batch as one write.
 
-use crate::machine::{Cursor, Family, Mutation, Reader, StoreError};
+use crate::{
+    limits::{APPLY_CACHED_ROWS_MAX, APPLY_CACHED_VALUE_BYTES_MAX},
+    machine::{Cursor, Family, Mutation, Reader, StoreError},
+};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, btree_map::Range},
     iter::Peekable,
@@ -22,12 +26,14 @@ pub(crate) struct Overlay<'a> {
     /// Hide entries of the base, but not those in `families`, which are newer.
     deleted: Vec<DeletedRange>,
     nothing: Changes,
+    /// Rows of the base, which does not change during a batch. Most commands read the same account and bucket.
+    cached: Mutex<BTreeMap<u8, Changes>>,
 }
 
 impl<'a> Overlay<'a> {
     /// An overlay without changes.
     pub fn new(base: &'a dyn Reader) -> Self {
-        Self { base, families: BTreeMap::new(), deleted: Vec::new(), nothing: Changes::new() }
+        Self { base, families: BTreeMap::new(), deleted: Vec::new(), nothing: Changes::new(), cached: Mutex::default() }
     }
 
     /// Adds changes, in order.
@@ -66,6 +72,19 @@ impl<'a> Overlay<'a> {
         Box::new(Merged { base, family, deleted, changes, ahead: None, on: On::Nothing })
     }
 
+    fn read_base(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let mut cached = self.cached.lock();
+        let rows = cached.entry(family.index).or_default();
+        if let Some(value) = rows.get(key) {
+            return Ok(value.clone());
+        }
+        let value = self.base.get(family, key)?;
+        if rows.len() < APPLY_CACHED_ROWS_MAX && value.as_ref().map_or(0, Bytes::len) <= APPLY_CACHED_VALUE_BYTES_MAX {
+            rows.insert(key.to_vec(), value.clone());
+        }
+        Ok(value)
+    }
+
     fn changes(&self, family: Family) -> &Changes {
         self.families.get(&family.index).map_or(&self.nothing, |(_, changes)| changes)
     }
@@ -76,7 +95,7 @@ impl Reader for Overlay<'_> {
         match self.changes(family).get(key) {
             Some(change) => Ok(change.clone()),
             None if end_of_deletion(&self.deleted, family, key).is_some() => Ok(None),
-            None => self.base.get(family, key),
+            None => self.read_base(family, key),
         }
     }
 
