@@ -14,10 +14,10 @@ import sys
 import time
 from pathlib import Path
 
-import endpoints
 import front
 from clients import BUCKET, Tenant, Writing
 from machines import Machine, cable_between, make_switches, sh, until
+from tests import endpoints
 
 HOME = "/var/lib/bulkhead/host"
 BLUEPRINT = Path(__file__).with_name("modest.toml")

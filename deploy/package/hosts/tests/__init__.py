@@ -1,0 +1,1 @@
+"""Tests of single features, which main.py runs on its fleets."""
