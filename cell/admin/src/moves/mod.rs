@@ -117,6 +117,7 @@ impl Moves {
         if self.cell.index.replica().version() < format {
             return encode::<()>(Err(MoveError::OlderNodes));
         }
+        let hold = |epoch, ways| self.cell.streamed.hold((account, epoch), ways, &self.cell.env.clock);
         match call {
             Call::Status => encode(self.status(account).await),
             Call::Order(order, terms) => encode(self.order(account, (order, terms), None).await),
@@ -137,16 +138,11 @@ impl Moves {
             Call::Sample => encode(self.sample(account).await),
             Call::Try { page } => encode(self.try_sample(account, &page).await),
             Call::AwaitUploads { epoch } => {
-                self.cell.streamed.hold((account, epoch), &[Via::Router, Via::Endpoint], &self.cell.env.clock).await;
+                hold(epoch, &[Via::Router, Via::Endpoint]).await;
                 encode(Ok(()))
             }
-            Call::AwaitEndpointUploads { epoch } => {
-                encode(Ok(self.cell.streamed.hold((account, epoch), &[Via::Endpoint], &self.cell.env.clock).await))
-            }
-            Call::Prove => {
-                let key = self.cell.cell_key.clone();
-                encode(self.read(move |view| proof::of(view.reader(), account, &key)).await.map(|(proof, _)| proof))
-            }
+            Call::AwaitEndpointUploads { epoch } => encode(Ok(hold(epoch, &[Via::Endpoint]).await)),
+            Call::Prove => encode(self.prove(account).await),
             Call::Inspect { from } => encode(self.inspect(account, from).await),
             Call::Pin { follower } => encode(self.pin(account, follower).await),
             Call::Forget { step } => encode(self.forget(account, step, None).await),
@@ -183,6 +179,11 @@ impl Moves {
             Call::Settle { bucket, versions } => encode(self.settle(BucketId(bucket), versions).await),
             Call::Undo(call) => self.answer_undo(account, call).await,
         }
+    }
+
+    async fn prove(&self, account: AccountId) -> Result<Proof, MoveError> {
+        let key = self.cell.cell_key.clone();
+        Ok(self.read(move |view| proof::of(view.reader(), account, &key)).await?.0)
     }
 
     fn deadline(&self) -> Instant {
