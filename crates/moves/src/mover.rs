@@ -39,9 +39,7 @@ pub struct Mover {
     is_rehearsed: bool,
     /// The longest round of catching up after which the source is fenced.
     last_round: Duration,
-    /// When this mover began to wait for uploads through cell endpoints.
-    draining_since: Option<Instant>,
-    /// When this mover began to hold up the account's requests.
+    /// When this mover began to hold up the account's requests, starting with uploads through cell endpoints.
     held_since: Option<Instant>,
     /// How long requests were paused. Set once the target serves the account.
     pause: Option<Duration>,
@@ -64,7 +62,6 @@ impl Mover {
             is_busy: false,
             is_rehearsed: false,
             last_round,
-            draining_since: None,
             held_since: None,
             pause: None,
             round: None,
@@ -114,7 +111,7 @@ impl Mover {
                 directory.record(now.epoch, Event::Finish { pause_ms }).await
             }
             Step::Resuming { .. } => {
-                (self.draining_since, self.held_since) = (None, None);
+                self.held_since = None;
                 if let Some(source) = &self.source {
                     source.order(Order::Resume { epoch: now.epoch }, Terms::default()).await?;
                 }
@@ -192,7 +189,7 @@ impl Mover {
 
     /// Holds back new uploads through cell endpoints. Returns true once the others have finished, or have had their time.
     async fn drain_endpoints(&mut self, source: &Link, epoch: Epoch) -> bool {
-        let since = *self.draining_since.get_or_insert(self.pace.clock.now());
+        let since = *self.held_since.get_or_insert(self.pace.clock.now());
         let mut has_uploads = false;
         for reply in source.call_all::<bool>(&Call::AwaitEndpointUploads { epoch }, UPLOADS_AWAITED * 4).await {
             match reply {
@@ -211,7 +208,7 @@ impl Mover {
             Some(status) => status,
             None => target.status().await?,
         };
-        self.held_since = Some(self.pace.clock.now());
+        self.held_since.get_or_insert(self.pace.clock.now());
         for failure in source.call_all::<()>(&Call::AwaitUploads { epoch: now.epoch }, UPLOADS_AWAITED * 2).await {
             // The fence ends the uploads on that node, and their clients repeat them.
             if let Err(error) = failure {

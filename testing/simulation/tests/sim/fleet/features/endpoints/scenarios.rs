@@ -15,6 +15,7 @@ use crate::{
     host::Down,
     net::HostId,
 };
+use bulkhead_model::api::control_plane::Moves;
 use bulkhead_router::limits::REPLAY_BODY_BYTES_MAX;
 use futures::future::{join, join_all, join3};
 use std::time::Duration;
@@ -52,6 +53,10 @@ pub async fn move_under_load(fleet: &Fleet) {
         };
         let slow = [SMALL, STREAMED].map(|(_, size)| write_across_move(fleet, size, old, to));
         join3(join_all(clients), join_all(slow), operator).await;
+        let Moves { moves, .. } = fleet.show("account moves").await.expect("the control plane is running");
+        // The first move waits for the slow upload, which holds back new uploads for most of its three seconds.
+        let pause = moves[0].pause_ms;
+        fleet.require(to == old || pause > Some(1_000), Rule::Endpoints, || format!("the pause is {pause:?} ms"));
         fleet.sleep(NOTICED_MS).await;
         expect_served(fleet, old, to, route).await;
     }
