@@ -135,6 +135,9 @@ pub enum Command {
     ///
     /// Frees the accounts' bucket names, access keys and email addresses, and removes the cell's machines and files.
     /// This cannot be undone. The command fails if any node of the cell still responds and has data.
+    ///
+    /// Stop the cell's nodes first if they may be running but disconnected, or the writes that they accept are lost.
+    /// `--yes` confirms that no client can reach them.
     #[command(after_help = "Example: bulkhead cell write-off c1")]
     WriteOff {
         /// Name of the cell.

@@ -220,8 +220,8 @@ pub struct FailOver {
     wait: Wait,
 }
 
-const ISOLATED_CELL: &str = "If the previous cell is only disconnected, stop the routers that can still reach it. \
-    Unless every account failed over to an up-to-date standby, also stop the cell's nodes or block their endpoint \
+const ISOLATED_CELL: &str = "If the old cell is only disconnected, stop the routers that can still reach it. \
+    Unless every account has an up-to-date standby, also stop the cell's nodes or block their endpoint \
     ports. Otherwise clients there can still read and write the old data.\n";
 const UNDER_WAY: &str = "under way";
 
@@ -242,7 +242,8 @@ impl FailOver {
         let selected = count(accounts.len(), "account");
         self.yes.ask(&format!(
             "This fails over {selected}. If the current cell is down or you use --force, writes \
-         that have not reached the standby will be missing."
+             that have not reached the standby will be missing.\n{ISOLATED_CELL}\
+             By continuing, you confirm that you have done so, or that the cell is not disconnected."
         ))?;
         let names = api.names(accounts.clone()).await;
         let all: Vec<_> = stream::iter(accounts)

@@ -13,6 +13,9 @@ use bulkhead_model::{
     text::{bytes, count},
 };
 
+const ISOLATED_CELL: &str = "The cell's nodes must be stopped or destroyed. If they are only disconnected, their \
+    endpoints keep accepting writes, and those writes will be lost.\n";
+
 /// Shows what is lost, and writes the cell off if that is confirmed.
 pub async fn begin(api: &Connection, cell: &CellId, name: TypedName, wait: Wait) -> Result<Output, CliError> {
     let at_stake = api.call(recovery::AT_STAKE.of(&cell)).await?;
@@ -21,7 +24,7 @@ pub async fn begin(api: &Connection, cell: &CellId, name: TypedName, wait: Wait)
     }
     let warning = api.with_names(&at_stake_text(&at_stake)).await;
     name.demand(&warning, cell.as_str())?;
-    let copies = api.with_names(&copies_text(&at_stake.copies)).await;
+    let notes = api.with_names(&copies_text(&at_stake.copies)).await + ISOLATED_CELL;
     let begun = api.call(recovery::WRITE_OFF.of(&cell)).await?;
     let Recovery { unheard, .. } = api.call(recovery::SHOW).await?;
     let others: Vec<String> = unheard.iter().filter(|other| *other != cell).map(ToString::to_string).collect();
@@ -30,11 +33,11 @@ pub async fn begin(api: &Connection, cell: &CellId, name: TypedName, wait: Wait)
             "Wrote off cell {cell}. Its bucket names will be freed when the recovery finishes. The recovery is waiting for: {}.\n",
             others.join(", ")
         );
-        return Ok(Output::new(text + &copies, &begun));
+        return Ok(Output::new(text + &notes, &begun));
     }
     let ended = operation::watch(api, begun, wait, "").await?;
     let hint = format!("List the affected accounts with `bulkhead cell written-off {cell}`.\n");
-    Ok(Output::new(operation::watched_text(&ended) + &hint + &copies, &ended))
+    Ok(Output::new(operation::watched_text(&ended) + &hint + &notes, &ended))
 }
 
 fn copies_text(copies: &[CopyAtStake]) -> String {
@@ -80,8 +83,7 @@ fn at_stake_text(at_stake: &AtStake) -> String {
     format!(
         "This permanently writes off cell {cell} with {accounts} and {buckets}. {held}\n{accounts_text}{more}{copies}\
          The accounts' bucket names, access keys and email addresses will be freed, and the cell's machines and files \
-         will be removed. If the cell is only disconnected, stop its nodes first: its endpoint keeps accepting writes, \
-         and those writes will be lost."
+         will be removed.\n{ISOLATED_CELL}By continuing, you confirm that no client can reach them."
     )
 }
 

@@ -3,11 +3,12 @@
 import contextlib
 import os
 import signal
+import subprocess
 
 import boto3
 import botocore.config
 from botocore.exceptions import ClientError
-from fleet import NEAR, code, read, wait
+from fleet import DEADLINE_SECONDS, NEAR, code, read, wait
 
 UNAVAILABLE = "ServiceUnavailable"
 
@@ -70,6 +71,21 @@ def paused(fleet, cell):
             os.kill(pid, signal.SIGCONT)
 
 
+def decline(fleet, *words):
+    """Runs a command on a terminal, and declines to confirm that the cell is stopped."""
+    ours, theirs = os.openpty()
+    os.write(ours, b"no\n")
+    command, shown = [f"{fleet.programs}/bulkhead", "--data", fleet.data, *words], b""
+    done = subprocess.run(command, check=False, stdin=theirs, stderr=theirs, timeout=DEADLINE_SECONDS)
+    os.close(theirs)
+    # Linux reports the end of a terminal's output as an error.
+    with open(ours, "rb") as terminal, contextlib.suppress(OSError):
+        for line in terminal:
+            shown += line
+    assert done.returncode != 0 and b"cancelled" in shown, shown
+    assert b"only disconnected" in shown and b"you confirm" in shown, shown
+
+
 def test_an_isolated_cell_does_not_serve_an_account_that_failed_over_to_its_standby(fleet):
     fleet.run("cell", "close", "c2")
     account, old = account_in_c1(fleet, "protected")
@@ -77,8 +93,11 @@ def test_an_isolated_cell_does_not_serve_an_account_that_failed_over_to_its_stan
     await_value(old, "protected", b"old")
     fleet.standby(account)
     fleet.nodes("kill", "c1")
+    decline(fleet, "account", "failover", account.id)
+    assert account.cell() == "c1"
     assert "only disconnected" in fleet.run("account", "failover", account.id, "--force", "--yes").output
     account.s3.put_object(Bucket="protected", Key="k", Body=b"new")
+    decline(fleet, "cell", "write-off", "c1")
 
     fleet.control_plane("kill")
     router(fleet, "kill")
