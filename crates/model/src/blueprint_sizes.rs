@@ -7,7 +7,7 @@ use bytesize::ByteSize;
 use toml::{Table, Value};
 
 /// Keys whose value may end in `/s`.
-const RATES: [&str; 4] = ["bytes_per_second", "bytes_in", "bytes_out", "throughput_bytes"];
+const RATES: [&str; 5] = ["bytes_per_second", "network_bytes_per_second", "bytes_in", "bytes_out", "throughput_bytes"];
 /// Keys whose value is stored in 32 bits.
 const NARROW: [&str; 2] = ["chunk_bytes", "inline_bytes_max"];
 

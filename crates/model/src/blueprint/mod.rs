@@ -1,0 +1,266 @@
+//! A blueprint: the file that defines a cell. All cells of a blueprint are identical, and no cell grows.
+//!
+//! [`Blueprint::hash`] identifies it: a cell remembers the hash it was stamped from.
+
+pub mod derived;
+pub mod hardware;
+#[cfg(test)]
+mod tests;
+mod validate;
+
+use crate::{
+    Az, Limits,
+    api::control_plane::Quota,
+    blueprint_sizes,
+    certification::{Certification, Slo},
+    machine::Machine,
+    text::without_bom,
+};
+use hardware::Hardware;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+
+/// Why a blueprint is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum BlueprintError {
+    #[error("invalid blueprint: {0}")]
+    Syntax(#[from] toml::de::Error),
+    #[error("invalid blueprint JSON (generate it with `bulkhead blueprint canonical`): {0}")]
+    Canonical(#[from] serde_json::Error),
+    #[error("blueprint {name:?}: {what} is {found}, but must be {allowed}: {why}")]
+    Invalid { name: String, what: &'static str, found: String, allowed: String, why: &'static str },
+    #[error("invalid blueprint: {key} is {found:?}, which is {why}")]
+    Size { key: String, found: String, why: &'static str },
+}
+
+/// A cell's shape, sizes and declared capacity.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Blueprint {
+    /// The file's name without `.toml`.
+    pub name: String,
+    pub topology: Topology,
+    pub redundancy: Redundancy,
+    pub sizes: Sizes,
+    pub capacity: Capacity,
+    #[serde(default)]
+    pub background: Background,
+    /// Omitted from the canonical form when it has its default, so that older blueprints keep their hashes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub isolation: Isolation,
+    /// Default limits of an account. Omitted likewise.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub account_limits: Limits,
+    /// Default quota of a new account. Omitted likewise.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub account_quota: AccountQuota,
+    /// Latency objectives. Omitted likewise.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub slo: Slo,
+    /// How a cell is certified before it takes tenants. Omitted likewise.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub certification: Certification,
+    /// The hardware of each node. Omitted likewise.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hardware: Hardware,
+    /// The cloud machine of a node. `None` for cells whose nodes are processes on one machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<Machine>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// Which AZs, and how many nodes in each.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Topology {
+    /// Exactly three: a majority must survive the loss of any one.
+    pub azs: Vec<Az>,
+    pub nodes_per_az: u32,
+    /// Three or five; `None` is three. The other nodes are learners.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub voters: Option<u32>,
+}
+
+/// How a chunk survives the loss of nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Redundancy {
+    /// Whole copies, each in another AZ.
+    Replicate { copies: u32 },
+}
+
+/// Sizes on one node, in bytes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Sizes {
+    /// One chunk of an object's data.
+    pub chunk_bytes: u32,
+    /// Objects up to this size live in the index.
+    pub inline_bytes_max: u32,
+    /// One extent file of the chunk store.
+    pub extent_bytes: u64,
+    /// RocksDB's block cache.
+    pub index_cache_bytes: u64,
+    /// Memory for all request bodies in flight on one node.
+    pub body_budget_bytes: u64,
+    /// Raft log bytes after which a checkpoint is taken and the log purged.
+    pub checkpoint_log_bytes: u64,
+}
+
+/// Declared capacity: what the cell holds, enforced when a write is applied, and the rates it serves, shown by its certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Capacity {
+    /// Bytes of object data, before replication.
+    pub bytes: u64,
+    pub objects: u64,
+    pub accounts: u64,
+    /// Bytes of bodies in the index, beyond which small bodies are stored as chunks. `None` is unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inline_bytes: Option<u64>,
+    /// All four rates hold at the same time, for all accounts together. 0 is not declared; a cell that declares none cannot be certified.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub puts_per_second: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gets_per_second: u64,
+    /// Pages of listings.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lists_per_second: u64,
+    /// Bodies in both directions together.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub bytes_per_second: u64,
+}
+
+impl Capacity {
+    /// Storage capacity without declared rates.
+    pub const fn holding(bytes: u64, objects: u64, accounts: u64) -> Self {
+        Self {
+            bytes,
+            objects,
+            accounts,
+            inline_bytes: None,
+            puts_per_second: 0,
+            gets_per_second: 0,
+            lists_per_second: 0,
+            bytes_per_second: 0,
+        }
+    }
+
+    /// Requests of all kinds together, per second.
+    pub fn requests_per_second(&self) -> u64 {
+        self.puts_per_second + self.gets_per_second + self.lists_per_second
+    }
+}
+
+/// The default quota of a new account. Nothing is reserved for it, so all defaults together may exceed the cell's capacity.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct AccountQuota {
+    /// `None` is [`ACCOUNT_QUOTA_PERCENT`] of the cell's capacity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
+    /// Likewise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub objects: Option<u64>,
+}
+
+/// The default quota of an account in percent of the cell, where the blueprint has none: a few accounts must not fill a cell.
+pub const ACCOUNT_QUOTA_PERCENT: u64 = 25;
+
+impl AccountQuota {
+    /// The quota in a cell of this capacity. A capacity of 0 is unknown and gives no default.
+    pub fn of(self, bytes: u64, objects: u64) -> Quota {
+        let part = |said: Option<u64>, of: u64| said.or((of > 0).then(|| (of * ACCOUNT_QUOTA_PERCENT / 100).max(1)));
+        Quota { bytes: part(self.bytes, bytes), objects: part(self.objects, objects), buckets: None }
+    }
+}
+
+/// Intervals of a node's background jobs, in seconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Background {
+    /// How long deleted and overwritten data is kept for requests that are still reading it.
+    pub grace_seconds: u64,
+    /// The time within which every chunk is read and verified.
+    pub scrub_seconds: u64,
+    /// The time between two censuses, which compare all chunks of a node with the index.
+    pub census_seconds: u64,
+}
+
+/// Isolation between tenants. Switched off only to show that its tests then fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Isolation {
+    /// Fair queueing by account, and a limit of concurrent requests.
+    pub enabled: bool,
+}
+
+impl Default for Isolation {
+    fn default() -> Self {
+        Self { enabled: true }
+    }
+}
+
+impl Default for Background {
+    fn default() -> Self {
+        Self { grace_seconds: 4 * 60 * 60, scrub_seconds: 7 * 24 * 60 * 60, census_seconds: 60 * 60 }
+    }
+}
+
+impl Blueprint {
+    /// Parses and validates a blueprint file. Sizes are numbers of bytes, or strings such as `"40TiB"`.
+    ///
+    /// # Errors
+    /// [`BlueprintError`] names the first field that is wrong and what it may be.
+    pub fn parse(text: &str) -> Result<Self, BlueprintError> {
+        let mut table: toml::Table = text.parse()?;
+        if blueprint_sizes::to_numbers(&mut table, "")? {
+            return Self::checked(Self::deserialize(table)?);
+        }
+        // Deserializing the text itself gives errors with line numbers.
+        Self::checked(toml::from_str(text)?)
+    }
+
+    /// Parses and validates the canonical form. It has the hash of the file that it came from.
+    ///
+    /// # Errors
+    /// [`BlueprintError`], as for the file.
+    pub fn parse_canonical(text: &str) -> Result<Self, BlueprintError> {
+        Self::checked(serde_json::from_str(without_bom(text))?)
+    }
+
+    /// The text that is hashed: JSON without spaces, fields in the order of their declaration.
+    pub fn canonical(&self) -> String {
+        serde_json::to_string(self).expect("a blueprint has only string keys and plain values")
+    }
+
+    /// Hex SHA-256 of the canonical form: formatting and comments of the file do not change it.
+    pub fn hash(&self) -> String {
+        hex::encode(Sha256::digest(self.canonical()))
+    }
+
+    /// Whether it declares all rates and objectives, without which no cell can be certified.
+    pub fn is_certifiable(&self) -> bool {
+        let Capacity { puts_per_second, gets_per_second, lists_per_second, bytes_per_second, .. } = self.capacity;
+        let Slo { put_p99_ms, get_p99_ms, list_p99_ms, .. } = self.slo;
+        let rates = [puts_per_second, gets_per_second, lists_per_second, bytes_per_second];
+        rates.into_iter().chain([put_p99_ms, get_p99_ms, list_p99_ms]).all(|figure| figure > 0)
+    }
+
+    /// The default quota of a new account.
+    pub fn account_quota(&self) -> Quota {
+        self.account_quota.of(self.capacity.bytes, self.capacity.objects)
+    }
+
+    /// Nodes in all AZs together.
+    pub fn nodes(&self) -> u32 {
+        self.topology.nodes_per_az * 3
+    }
+}
