@@ -86,7 +86,7 @@ pub static RETRY_PERCENT: Setting = Setting {
 /// The minimum is the floor of repair, which runs under any tenant load.
 pub static REPAIR_RATE: Setting = Setting {
     name: "cell.repair-bytes-per-second",
-    kind: Kind::Number { min: 16 << 20, max: 512 << 20, unit: "bytes/s per node", default: 128 << 20 },
+    kind: Kind::Number { min: 16 << 20, max: 64 << 30, unit: "bytes/s per node", default: 64 << 30 },
     critical: true,
     reader: Reader::Cells,
     per_account: false,
