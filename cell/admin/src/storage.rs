@@ -31,6 +31,8 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
         open_epochs: admin.index.open_epochs() as u64,
         census: census_of(&census),
         scrub: scrub_of(&scrub),
+        disks: Vec::new(),
+        redundancy: None,
         disk: disk_of(disk),
     })
 }

@@ -77,6 +77,8 @@ mod tests {
             now: Timestamp(0),
             machine_clock: None,
             disk,
+            disks: Vec::new(),
+            redundancy: None,
             chunks: 0,
             extents: vec![],
             trash: TrashStorage::default(),

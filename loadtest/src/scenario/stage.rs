@@ -186,6 +186,8 @@ mod tests {
             now: Timestamp(9),
             machine_clock: None,
             disk,
+            disks: Vec::new(),
+            redundancy: None,
             chunks: 1,
             extents: Vec::new(),
             trash: TrashStorage::default(),

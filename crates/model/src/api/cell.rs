@@ -15,6 +15,9 @@
 //! | `PUT /admin/v1/fleet/notes` | a string | – |
 //! | `GET /admin/v1/holdings/largest` | – | `[`[`LargeAccount`]`]`: a few |
 //! | `GET /admin/v1/storage` | – | [`NodeStorage`] |
+//! | `POST /admin/v1/disks` | [`AddDisk`] | [`NodeDisk`]: the new disk of this node |
+//! | `POST /admin/v1/disks/replace` | [`ReplaceDisk`] | [`NodeDisk`], or `409` if the old disk may hold a last copy |
+//! | `POST /admin/v1/disks/replace-lost` | [`ReplaceDisk`] | [`NodeDisk`] |
 //! | `GET /admin/v1/load` | – | [`NodeLoad`] |
 //! | `GET /admin/v1/jobs` | – | [`NodeJobs`] |
 //! | `POST /admin/v1/changes` | [`FindChanges`](super::audit::FindChanges) | [`FoundChanges`](super::audit::FoundChanges): of this node alone |
@@ -47,6 +50,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 mod access;
+mod disks;
 mod document;
 mod holdings;
 mod jobs;
@@ -60,6 +64,7 @@ mod users;
 pub use access::{
     AccessBlock, AccessExplained, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
 };
+pub use disks::{AddDisk, NodeDisk, NodeDiskState, Redundancy, ReplaceDisk};
 pub use document::{AccountDocument, AccountVersion, NewKey};
 pub use holdings::{CopyKind, HeldAccount, HeldBucket, HeldConfiguration, HeldCopy, JoinFleet, LargeAccount};
 pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs, ROOT_KEY_UNUSABLE};
@@ -224,7 +229,14 @@ pub struct NodeStorage {
     /// What the machine's own clock said. The nodes of a cell agree on the time, so a wrong one shows here only.
     #[serde(default)]
     pub machine_clock: Option<Timestamp>,
+    /// All disks together.
     pub disk: DiskStorage,
+    /// Empty from older builds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<NodeDisk>,
+    /// `None` if no copies are missing, and from older builds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redundancy: Option<Redundancy>,
     pub chunks: u64,
     /// The oldest first.
     pub extents: Vec<ExtentStorage>,

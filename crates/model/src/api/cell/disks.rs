@@ -1,0 +1,102 @@
+//! The individual disks of a node, and the requests that add and replace them.
+
+use super::DiskLatency;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// One disk of a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeDisk {
+    /// The node's directory on the disk, which identifies the disk.
+    pub path: String,
+    pub state: NodeDiskState,
+    /// The reason why the disk is not healthy.
+    pub why: Option<String>,
+    /// The disk holds the index, so it can be replaced only together with the node.
+    pub has_index: bool,
+    /// The disk accepts no chunks because its reserve is reached.
+    pub full: bool,
+    /// `None` if unknown.
+    pub free_bytes: Option<u64>,
+    pub chunks: u64,
+    pub live_bytes: u64,
+    /// Latency of fsyncs and of reads over the last minute.
+    pub sync: DiskLatency,
+    pub read: DiskLatency,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeDiskState {
+    Healthy,
+    /// The disk has returned errors or wrong bytes, and is still in service.
+    Suspect,
+    /// The node is reading the disk's list of chunks.
+    Starting,
+    Failed,
+    /// An operation on the disk has not returned.
+    Hung,
+    /// The disk was unmounted or emptied.
+    Missing,
+    /// An operator took the disk out of service.
+    Offline,
+    /// A state that only a newer build knows.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl NodeDiskState {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Suspect => "suspect",
+            Self::Starting => "starting",
+            Self::Failed => "failed",
+            Self::Hung => "hung",
+            Self::Missing => "missing",
+            Self::Offline => "offline",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    pub fn is_in_service(self) -> bool {
+        matches!(self, Self::Healthy | Self::Suspect)
+    }
+}
+
+/// The repair work that remains until a node has all its chunks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Redundancy {
+    /// Estimated bytes that remain to be copied.
+    pub missing_bytes: u64,
+    /// The recent rate of repair.
+    pub bytes_per_second: u64,
+    /// `None` if there is no estimate, for example because repair makes no progress.
+    pub seconds_left: Option<u64>,
+}
+
+/// Adds an empty disk to a running node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AddDisk {
+    /// The disk's mount point on the node's machine. The node creates a directory in it, named after the node.
+    pub path: String,
+    /// Accept a directory that is not a file system of its own.
+    #[serde(default)]
+    pub shared_device: bool,
+}
+
+/// Gives up a disk of a running node, and adds an empty one. The files on the old disk are not changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReplaceDisk {
+    /// The old disk's path or mount point.
+    pub disk: String,
+    /// The new disk's mount point. By default, that of the old disk.
+    #[serde(default)]
+    pub with: Option<String>,
+    /// Accept a directory that is not a file system of its own.
+    #[serde(default)]
+    pub shared_device: bool,
+}
