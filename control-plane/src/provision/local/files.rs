@@ -4,7 +4,7 @@
 
 use super::{LocalConfig, endpoints};
 use crate::{provision::ProvisionError, secrets};
-use bulkhead_model::{CellId, NodeId, Timestamp, api::control_plane::CellNode};
+use bulkhead_model::{Blueprint, CellId, NodeId, Timestamp, api::control_plane::CellNode};
 use bulkhead_service::{durable, env::Rng, tls::TlsConfig};
 use serde::Serialize;
 use std::{
@@ -73,6 +73,7 @@ pub(super) fn write_cell(
     config: &LocalConfig,
     surroundings: &Surroundings,
     cell: &CellId,
+    blueprint: &Blueprint,
     nodes: &[CellNode],
 ) -> Result<(), ProvisionError> {
     let home = config.dir.join(cell.as_str());
@@ -87,6 +88,7 @@ pub(super) fn write_cell(
         return Err(ProvisionError::KeyLost { file: key });
     }
     let (admin, peer, key) = (secret("admin.token")?, secret("peer.token")?, secret("cell.key")?);
+    let further_disks = blueprint.data_disks() - u32::from(!blueprint.has_index_disk());
     for node in nodes {
         let dir = node_dir(&config.dir, cell, node.node);
         private_dir(&dir)?;
@@ -95,7 +97,7 @@ pub(super) fn write_cell(
             node: node.node,
             az: node.az.as_str(),
             data: dir.join("data"),
-            disks: Vec::new(),
+            disks: (1..=further_disks).map(|disk| dir.join("disks").join(disk.to_string())).collect(),
             s3: node.s3,
             admin: node.admin,
             peer: node.peer,
@@ -212,7 +214,6 @@ fn failed(file: &Path, why: io::Error) -> ProvisionError {
 mod tests {
     use super::*;
     use crate::testing::BLUEPRINT;
-    use bulkhead_model::Blueprint;
     use std::os::unix::fs::PermissionsExt as _;
 
     #[test]
@@ -265,7 +266,7 @@ mod tests {
         let blueprint = Blueprint::parse(BLUEPRINT).expect("valid");
         let nodes = super::super::plan::nodes(&blueprint, 9100, &[], |_| true).expect("ports");
         let cell: CellId = "c1".parse().expect("a label");
-        let write = || write_cell(&config, &surroundings, &cell, &nodes).expect("writable");
+        let write = || write_cell(&config, &surroundings, &cell, &blueprint, &nodes).expect("writable");
         write();
         let secret = config.dir.join("c1/cell.key");
         let before = fs::read_to_string(&secret).expect("written");
@@ -275,7 +276,7 @@ mod tests {
         assert_eq!(fs::metadata(&secret).expect("written").permissions().mode() & 0o777, 0o600);
         fs::create_dir_all(config.dir.join("c1/2/data/index")).expect("writable");
         fs::remove_file(&secret).expect("written");
-        let lost = write_cell(&config, &surroundings, &cell, &nodes);
+        let lost = write_cell(&config, &surroundings, &cell, &blueprint, &nodes);
         assert!(matches!(lost, Err(ProvisionError::KeyLost { .. })) && !secret.exists(), "{lost:?}");
         let text = fs::read_to_string(config.dir.join("c1/2/config.toml")).expect("written");
         for line in [

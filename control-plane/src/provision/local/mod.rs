@@ -155,7 +155,8 @@ impl Nodes for Local {
         files::claim(&self.config.dir.join(id.as_str()), cell.created, cell.state == CellState::Provisioning)?;
         // Records of version 1 have no region: such cells are in that of the configuration.
         let config = LocalConfig { region: cell.region(&self.config.region).into(), ..self.config.clone() };
-        files::write_cell(&config, &self.surroundings, id, nodes)
+        let blueprint = super::blueprints::parse(&files::blueprint_file(&config.dir, id))?;
+        files::write_cell(&config, &self.surroundings, id, &blueprint, nodes)
     }
 
     async fn keep_running(&self, Of { id, cell }: Of<'_>, node: &CellNode) -> Result<(), ProvisionError> {
