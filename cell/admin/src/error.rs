@@ -113,7 +113,9 @@ fn of_fault(error: &FaultError) -> (StatusCode, &'static str) {
         FaultError::NotMarked | FaultError::NotCertifying | FaultError::HasBuckets { .. } | FaultError::NotAllowed => {
             (StatusCode::CONFLICT, "conflict")
         }
-        FaultError::Seconds(_) | FaultError::NoSuchNode(_) => (StatusCode::BAD_REQUEST, "invalid"),
+        FaultError::Seconds(_) | FaultError::NoSuchNode(_) | FaultError::NoSuchDisk(_) => {
+            (StatusCode::BAD_REQUEST, "invalid")
+        }
         FaultError::Disk(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
     }
 }

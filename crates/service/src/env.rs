@@ -81,7 +81,7 @@ impl Clock {
     /// For timeouts and durations. Never goes back.
     #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the monotonic clock")]
     pub fn now(&self) -> Instant {
-        Instant::now()
+        crate::stall::reached().unwrap_or_else(Instant::now)
     }
 
     /// The pause between two rounds of periodic work. It ends at the nearest multiple of [`TIMER_GRID`], together with other such pauses, because waking a
@@ -271,7 +271,7 @@ impl Tasks {
             }
             Blocking::Here(pace) => {
                 pace.pass().await;
-                Ok(work())
+                crate::stall::run(work).await.map_err(|error| BlockingError(error.to_string()))
             }
         }
     }

@@ -21,6 +21,7 @@ pub mod open_files;
 pub mod settings;
 pub mod shutdown;
 pub mod simulated;
+pub mod stall;
 pub mod telemetry;
 pub mod tls;
 

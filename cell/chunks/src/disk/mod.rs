@@ -1,14 +1,19 @@
 //! The disk operations that the chunk store needs. Knows files and bytes, not extents.
 //!
 //! The implementations: [`RealDisk`]; [`SpreadDisk`], which joins several; and [`FaultyDisk`], which injects faults chosen by a seed.
+//! [`SlowDisk`] gives any of them a known speed.
 
 mod direct;
+mod drive;
 mod faulty;
 mod real;
+mod slow;
 mod spread;
 
+pub use drive::{Drive, DriveUsage, Speed};
 pub use faulty::{Fault, FaultyDisk};
 pub use real::RealDisk;
+pub use slow::SlowDisk;
 pub use spread::{SpreadDisk, is_of_further_disk};
 
 use std::{

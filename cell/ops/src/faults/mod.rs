@@ -6,6 +6,7 @@
 //! are.
 
 mod break_it;
+mod drives;
 
 use bulkhead_model::{
     NodeId, Timestamp,
@@ -39,6 +40,8 @@ pub enum FaultError {
     Seconds(u64),
     #[error("node {0} is not a member of this cell")]
     NoSuchNode(NodeId),
+    #[error("this node has no disk with the directory {}", .0.display())]
+    NoSuchDisk(PathBuf),
     #[error("the disk: {0}")]
     Disk(#[from] std::io::Error),
 }
@@ -146,6 +149,9 @@ impl FaultInjector {
             Fault::Kill => break_it::kill()?,
             Fault::Pause { ms } => break_it::pause(Duration::from_millis(*ms))?,
             Fault::SlowDisk { ms } => injected().set_flush_delay(Duration::from_millis(*ms)),
+            Fault::ThrottleDisks { bytes_per_second, seek_ms } => drives::throttle(*bytes_per_second, *seek_ms),
+            Fault::HangDisk { path } => drives::find(path)?.set_hung(true),
+            Fault::FailDisk { path } => drives::find(path)?.set_failed(true),
             Fault::Partition { from } => self.cut(from, members)?,
             Fault::Corrupt { bits, seed } => break_it::corrupt(&self.0.data.join("chunks"), *bits, *seed)?,
             Fault::FillDisk { leave_bytes } => break_it::fill(&filler(&self.0.data), *leave_bytes)?,
@@ -168,6 +174,7 @@ impl FaultInjector {
             cut_from: self.0.cut_from.lock().clone(),
             clock_offset_ms: injected().clock_offset(),
             filled_bytes: std::fs::metadata(filler(&self.0.data)).map_or(0, |found| found.len()),
+            drives: drives::status(),
         }
     }
 
@@ -184,6 +191,7 @@ impl FaultInjector {
 
     fn mend(&self) {
         injected().mend();
+        drives::reset();
         self.0.cut_from.lock().clear();
         self.end_filling();
     }

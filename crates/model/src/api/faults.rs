@@ -14,6 +14,7 @@
 
 use crate::{AccountId, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
 
 /// The longest duration of a mark, in seconds.
 pub const MARK_SECONDS_MAX: u64 = 24 * 60 * 60;
@@ -58,6 +59,18 @@ pub struct FaultStatus {
     pub clock_offset_ms: i64,
     /// Disk space that the fault takes up, in bytes.
     pub filled_bytes: u64,
+    /// The disks that are throttled, hung or failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drives: Vec<DriveStatus>,
+}
+
+/// The work that a disk has done while it was throttled, since the node started.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DriveStatus {
+    pub path: PathBuf,
+    pub busy_ms: u64,
+    pub read_bytes: u64,
+    pub written_bytes: u64,
 }
 
 /// A fault to inject into the node that gets the call.
@@ -70,6 +83,12 @@ pub enum Fault {
     Pause { ms: u64 },
     /// Delays every flush of chunks and log; 0 ends it. Milliseconds.
     SlowDisk { ms: u64 },
+    /// Limits each chunk disk to this rate and seek time, without a page cache. A rate of 0 ends the limit.
+    ThrottleDisks { bytes_per_second: u64, seek_ms: u64 },
+    /// Blocks every call of the chunk store to the disk with this directory.
+    HangDisk { path: PathBuf },
+    /// Fails every call of the chunk store to the disk with this directory.
+    FailDisk { path: PathBuf },
     /// Drops what the node sends to these nodes; an empty list ends it. For a cut in both directions, inject it into those nodes too.
     Partition { from: Vec<NodeId> },
     /// Flips so many bits in the chunk store's files, at positions derived from the seed.
@@ -82,7 +101,7 @@ pub enum Fault {
     DropChunks { drop: bool },
     /// Puts the requests of all accounts into one queue, so that the busiest account gets the most.
     UnfairQueue { unfair: bool },
-    /// Ends every fault that can end: slow flushes, cuts, the clock, the filled disk, dropped chunks, the queue.
+    /// Ends every fault that can end: disk faults, cuts, the clock, the filled disk, dropped chunks, the queue.
     Mend,
 }
 
