@@ -14,6 +14,7 @@ pub mod run_file;
 
 use super::{
     ProvisionError,
+    blueprints::Blueprints,
     nodes::{Nodes, Of, Progress},
 };
 use crate::{directory::Directory, limits::CELL_STEP_DEADLINE};
@@ -155,7 +156,7 @@ impl Nodes for Local {
         files::claim(&self.config.dir.join(id.as_str()), cell.created, cell.state == CellState::Provisioning)?;
         // Records of version 1 have no region: such cells are in that of the configuration.
         let config = LocalConfig { region: cell.region(&self.config.region).into(), ..self.config.clone() };
-        let blueprint = super::blueprints::parse(&files::blueprint_file(&config.dir, id))?;
+        let blueprint = Blueprints::new(config.dir.clone(), None).of(id, &cell.blueprint, &cell.blueprint_hash)?;
         files::write_cell(&config, &self.surroundings, id, &blueprint, nodes)
     }
 
