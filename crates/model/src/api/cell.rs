@@ -16,8 +16,7 @@
 //! | `GET /admin/v1/holdings/largest` | – | `[`[`LargeAccount`]`]`: a few |
 //! | `GET /admin/v1/storage` | – | [`NodeStorage`] |
 //! | `POST /admin/v1/disks` | [`AddDisk`] | [`NodeDisk`]: the new disk of this node |
-//! | `POST /admin/v1/disks/replace` | [`ReplaceDisk`] | [`NodeDisk`], or `409` if the old disk may hold a last copy |
-//! | `POST /admin/v1/disks/replace-lost` | [`ReplaceDisk`] | [`NodeDisk`] |
+//! | `POST /admin/v1/disks/replace` | [`ReplaceDisk`] | [`NodeDisk`]: the new disk. A disk in service is only taken offline, and is the answer |
 //! | `GET /admin/v1/load` | – | [`NodeLoad`] |
 //! | `GET /admin/v1/jobs` | – | [`NodeJobs`] |
 //! | `POST /admin/v1/changes` | [`FindChanges`](super::audit::FindChanges) | [`FoundChanges`](super::audit::FoundChanges): of this node alone |
@@ -238,7 +237,7 @@ pub struct NodeStorage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redundancy: Option<Redundancy>,
     pub chunks: u64,
-    /// The oldest first.
+    /// The oldest first. A node with thousands of extents sums up those with the fewest dead bytes in a last entry.
     pub extents: Vec<ExtentStorage>,
     pub trash: TrashStorage,
     /// Copies known to be missing on this node, damaged ones included.

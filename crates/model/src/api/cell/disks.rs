@@ -18,6 +18,8 @@ pub struct NodeDisk {
     pub full: bool,
     /// `None` if unknown.
     pub free_bytes: Option<u64>,
+    pub total_bytes: Option<u64>,
+    pub extents: u64,
     pub chunks: u64,
     pub live_bytes: u64,
     /// Latency of fsyncs and of reads over the last minute.
@@ -29,6 +31,8 @@ pub struct NodeDisk {
 #[serde(rename_all = "snake_case")]
 pub enum NodeDiskState {
     Healthy,
+    /// The disk is much slower than the others in its cell. Only the control plane reports this state.
+    Slow,
     /// The disk has returned errors or wrong bytes, and is still in service.
     Suspect,
     /// The node is reading the disk's list of chunks.
@@ -50,6 +54,7 @@ impl NodeDiskState {
     pub fn name(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
+            Self::Slow => "slow",
             Self::Suspect => "suspect",
             Self::Starting => "starting",
             Self::Failed => "failed",
@@ -61,7 +66,7 @@ impl NodeDiskState {
     }
 
     pub fn is_in_service(self) -> bool {
-        matches!(self, Self::Healthy | Self::Suspect)
+        matches!(self, Self::Healthy | Self::Slow | Self::Suspect)
     }
 }
 
@@ -76,7 +81,7 @@ pub struct Redundancy {
     pub seconds_left: Option<u64>,
 }
 
-/// Adds an empty disk to a running node.
+/// Adds an empty disk to a running node, or returns a failed disk to service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddDisk {
