@@ -26,8 +26,8 @@ const _: () = assert!(REPLAY_TICKS * TICK.as_secs() >= 10 * 60, "a request may b
 pub const REPLAYS_EXPIRED_PER_COMMAND: usize = 4;
 /// Recorded outcomes that a tick expires, so that the table also shrinks without writes.
 pub const REPLAYS_EXPIRED_PER_TICK: usize = 4_096;
-/// Recorded outcomes: 4,000 requests a second for the time that they are kept. Beyond that writes are told to slow down, since expiring an
-/// outcome early could execute a request twice.
+/// The limit of recorded outcomes before format 14. Later formats use `Capacity::outcomes_max`. At the limit, writes
+/// are told to slow down, since expiring an outcome early could execute a request twice.
 pub const REPLAYS_MAX: u64 = 4_000_000;
 /// How often a node records when access keys were last used, how much later than the recorded use a new one must be, and for how many keys.
 pub const KEY_USES_LOOK: Duration = Duration::from_secs(10);

@@ -179,7 +179,7 @@ pub(crate) fn apply_batch(
                 Outcome::default()
             }
             EntryPayload::Normal(command) => {
-                let applied = machine.apply(&overlay, &command.0)?;
+                let applied = machine.apply_at_version(version.unwrap_or(store.version()), &overlay, &command.0)?;
                 *digest = digests::of_entry(&applied.mutations);
                 overlay.add(applied.mutations);
                 Outcome(applied.outcome)

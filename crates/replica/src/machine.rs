@@ -99,6 +99,11 @@ pub trait Machine: Send + Sync + 'static {
         false
     }
 
+    /// Whether every build that reads `format` reads a membership with [slots](crate::Slot).
+    fn allows_slots(&self, _format: u8) -> bool {
+        false
+    }
+
     /// The format version of a command, from 1 on. By default its first byte.
     fn format_of(&self, command: &[u8]) -> u8 {
         command.first().copied().unwrap_or_default()
@@ -111,6 +116,15 @@ pub trait Machine: Send + Sync + 'static {
     /// # Errors
     /// Only when the state or the command cannot be read at all; the node then stops rather than diverge.
     fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError>;
+
+    /// As [`Machine::apply`], given the group's format version at this point of the log.
+    /// Implement this to change a decision only after every member has been upgraded.
+    ///
+    /// # Errors
+    /// As [`Machine::apply`].
+    fn apply_at_version(&self, _version: u8, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+        self.apply(view, command)
+    }
 }
 
 /// The result of one command.

@@ -20,6 +20,8 @@ pub(super) struct Draft<'a> {
     writes: BTreeMap<(Family, Vec<u8>), Option<Vec<u8>>>,
     ranges: Vec<Mutation>,
     noted: BTreeMap<BucketId, Vec<ObjectEvent>>,
+    /// The cell's format version when this command is applied.
+    pub cell_format: u8,
     pub cause: Option<Cause>,
     /// The proposer did not know the time, so [`Self::time`] may be that of a much earlier command.
     pub is_time_stale: bool,
@@ -42,6 +44,7 @@ impl<'a> Draft<'a> {
             writes: BTreeMap::new(),
             ranges: Vec::new(),
             noted: BTreeMap::new(),
+            cell_format: format::V1,
             cause: None,
             is_time_stale: false,
             is_relocation: false,

@@ -101,7 +101,7 @@ impl Index {
         Self { capacity }
     }
 
-    fn run(&self, view: &dyn Reader, envelope: Envelope) -> Result<Applied, StoreError> {
+    fn run(&self, version: u8, view: &dyn Reader, envelope: Envelope) -> Result<Applied, StoreError> {
         if let Some(outcome) = replays::recorded(view, envelope.request)? {
             return Ok(Applied { mutations: Vec::new(), outcome: format::encode(&outcome).into() });
         }
@@ -109,6 +109,7 @@ impl Index {
         cell.time = cell.time.max(envelope.time);
         let expiring = replays::expired_at_most(&envelope.command);
         let mut draft = Draft::new(view, cell.clone(), &self.capacity);
+        draft.cell_format = version;
         draft.cause = envelope.cause;
         draft.is_time_stale = envelope.time.0 == 0;
         let outcome: Outcome = match decide(&mut draft, &envelope.request, envelope.routed, envelope.command) {
@@ -149,7 +150,11 @@ impl Machine for Index {
     }
 
     fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
-        self.run(view, format::decode(command)?)
+        self.apply_at_version(format::NEWEST, view, command)
+    }
+
+    fn apply_at_version(&self, version: u8, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+        self.run(version, view, format::decode(command)?)
     }
 }
 

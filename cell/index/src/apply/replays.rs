@@ -6,6 +6,7 @@ use super::{Decision, draft::Draft};
 use crate::{
     bookkeeping::RecordedOutcome,
     command::{Command, Outcome, Refusal},
+    format::V14,
     keys::{self, within},
 };
 use bulkhead_cell_limits::{REPLAY_TICKS, REPLAYS_EXPIRED_PER_COMMAND, REPLAYS_EXPIRED_PER_TICK, REPLAYS_MAX};
@@ -20,8 +21,10 @@ pub(super) fn recorded(view: &dyn Reader, request: Option<RequestId>) -> Result<
 
 /// Refuses a request when there is no room to record its outcome.
 pub(super) fn check_room(draft: &Draft<'_>, request: Option<&RequestId>) -> Decision<()> {
-    if request.is_some() && draft.cell.replays >= REPLAYS_MAX {
-        return Err(Refusal::TooManyRecent { max: REPLAYS_MAX }.into());
+    // Builds from before format 14 refuse at the fixed limit, and all replicas must decide alike.
+    let max = if draft.cell_format >= V14 { draft.capacity.outcomes_max() } else { REPLAYS_MAX };
+    if request.is_some() && draft.cell.replays >= max {
+        return Err(Refusal::TooManyRecent { max }.into());
     }
     Ok(())
 }
