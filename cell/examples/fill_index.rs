@@ -88,7 +88,9 @@ fn nodes(cell: &Path) -> anyhow::Result<Vec<Config>> {
 async fn fill(node: &Config, arguments: &Arguments) -> anyhow::Result<()> {
     let (sizes, machine) = (&node.blueprint.sizes, Arc::new(Index::new(node.blueprint.capacity.clone())));
     let cache = usize::try_from(sizes.index_cache_bytes)?;
-    let mut state = Unreplicated::open(&node.file.data.join("index"), machine, cache, sizes.checkpoint_log_bytes)?;
+    let resources = bulkhead_replica::Resources::of(&node.blueprint);
+    let mut state =
+        Unreplicated::open(&node.file.data.join("index"), machine, cache, resources, sizes.checkpoint_log_bytes)?;
     let bucket = Bucket::find(node, IndexView::new(state.view()), &arguments.bucket).await?;
     ensure!(bucket.held <= arguments.objects, "--objects must be at least {}, which the bucket has", bucket.held);
     let [Done::EpochOpened { epoch }] = apply(&mut state, [Command::OpenEpoch { node: node.file.node }])?[..] else {

@@ -52,7 +52,7 @@ const BODY_BYTES: usize = 1 << 10;
 const PAGE: usize = 1_000;
 /// Commands that a node applies at once when 64 clients write.
 const BATCH: u64 = 32;
-/// The highest rate that a cell accepts: the index also has the outcomes of the last [`REPLAY_TICKS`].
+/// The highest rate that a small cell accepts: the index also has the outcomes of the last [`REPLAY_TICKS`].
 const PUTS_PER_TICK: u64 = REPLAYS_MAX / (REPLAY_TICKS + 2);
 
 fn main() -> anyhow::Result<()> {
@@ -136,7 +136,7 @@ impl Cell {
         let cache = cache_mib.map_or(usize::try_from(dev.sizes.index_cache_bytes)?, |mib| mib << 20);
         let capacity = bulkhead_model::blueprint::Capacity { bytes: u64::MAX, objects: u64::MAX, ..dev.capacity };
         let machine = Arc::new(Index::new(capacity));
-        let state = Unreplicated::open(dir, machine, cache, dev.sizes.checkpoint_log_bytes)?;
+        let state = Unreplicated::open(dir, machine, cache, Default::default(), dev.sizes.checkpoint_log_bytes)?;
         let (bucket, epoch) = (BucketId(0), UploadEpoch(0));
         let mut cell = Self { state, rng: Rng::from_seed(1), bucket, epoch, objects: 0, puts: 0 };
         let commands = vec![put_account(0, 1), Command::OpenEpoch { node: NodeId(1) }, create_bucket(BUCKET, 0, 1)];

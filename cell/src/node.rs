@@ -250,6 +250,7 @@ fn replica_config(config: &Config, sizes: &Sizes, wire: &Wire) -> ReplicaConfig 
         peer: config.file.peer,
         peer_token: Some(config.peer_token.clone()),
         cache_bytes: sizes.index_cache_bytes,
+        resources: bulkhead_replica::Resources::of(&config.blueprint),
         checkpoint_log_bytes: sizes.checkpoint_log_bytes,
         wire: wire.clone(),
     }

@@ -255,6 +255,7 @@ async fn open(config: &Config, simulated: Option<&Simulated>, wire: &Wire, env: 
         az: config.az.clone(),
         peer: config.peer,
         cache_bytes: DIRECTORY_CACHE_BYTES,
+        resources: Default::default(),
         checkpoint_log_bytes: DIRECTORY_CHECKPOINT_LOG_BYTES,
         peer_token,
         wire: wire.clone(),

@@ -281,6 +281,7 @@ async fn replica(dir: &TempDir, env: &Env) -> Replica {
         az,
         peer,
         cache_bytes: 1 << 20,
+        resources: Default::default(),
         checkpoint_log_bytes: 1 << 24,
         peer_token: None,
         wire: Default::default(),

@@ -48,6 +48,7 @@ pub async fn open_node(dir: &Path, blueprint: Blueprint, chunks: ChunkStore, key
         az,
         peer,
         cache_bytes: 8 << 20,
+        resources: Default::default(),
         checkpoint_log_bytes: 64 << 20,
         peer_token: None,
         wire: Default::default(),

@@ -79,6 +79,7 @@ impl Bench {
             az: member.az.clone(),
             peer: member.peer,
             cache_bytes: 1 << 20,
+            resources: Default::default(),
             checkpoint_log_bytes: 1 << 24,
             peer_token: None,
             wire: Default::default(),

@@ -13,6 +13,7 @@ use crate::{
     propose::{Leader, leader},
     quorum::NO_QUORUM,
     reports::{ReportPart, Reporter},
+    resources::Resources,
     store::View,
     watch::status_of,
 };
@@ -38,6 +39,7 @@ pub struct ReplicaConfig {
     pub peer: SocketAddr,
     /// RocksDB's block cache, bytes.
     pub cache_bytes: u64,
+    pub resources: Resources,
     /// A checkpoint is taken, and the log purged, after this many bytes of log. Each entry since then takes about 100 bytes of memory.
     pub checkpoint_log_bytes: u64,
     /// The token that peers must present, and that this node presents to them. `None` admits every caller.

@@ -28,6 +28,7 @@ mod quorum;
 mod read_index;
 mod reads;
 mod reports;
+mod resources;
 mod retain;
 mod slow_leader;
 mod snapshot;
@@ -43,4 +44,5 @@ pub use machine::{Applied, Cursor, Family, Machine, Mutation, Reader, StoreError
 pub use membership::MembershipError;
 pub use memory::{MemoryDisk, MemoryStore};
 pub use reports::ReportPart;
+pub use resources::Resources;
 pub use store::View;

@@ -22,9 +22,11 @@ pub const APPLY_CACHED_VALUE_BYTES_MAX: usize = 1024;
 /// Batches of up to this many commands and bytes are applied on the async runtime. Larger ones go to a blocking thread.
 pub const APPLY_HERE_ENTRIES_MAX: usize = 16;
 pub const APPLY_HERE_BYTES_MAX: usize = 128 << 10;
-/// Rate limit of the state store's flushes and compactions, which leaves disk bandwidth for
+/// Default number of threads for the state store's flushes and compactions.
+pub const BACKGROUND_THREADS: u32 = 2;
+/// Default rate limit of the state store's flushes and compactions, which leaves disk bandwidth for
 /// requests. Ten times what a cell commits, because compaction writes data about ten times.
-pub const BACKGROUND_BYTES_PER_SECOND: i64 = 128 << 20;
+pub const BACKGROUND_BYTES_PER_SECOND: u64 = 128 << 20;
 /// Refill period of that rate limit. Each refill reaches the device as one burst, and requests wait behind it.
 pub const BACKGROUND_REFILL: Duration = Duration::from_millis(10);
 /// Most bytes of commands applied in one write to the state store.
@@ -103,8 +105,8 @@ pub const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 pub const LOG_AGE_KEPT: Duration = Duration::from_secs(3_600);
 /// Most entries kept that a checkpoint covers, whatever their age. Each takes about 100 bytes of memory.
 pub const LOG_ENTRIES_KEPT_MAX: u64 = 500_000;
-/// Most entries kept for a node that is being sent a checkpoint, because it needs the log from there on.
-pub const LOG_ENTRIES_HELD_MAX: u64 = 2_000_000;
+/// Default limit of the entries kept for a node that catches up from a checkpoint.
+pub const LOG_ENTRIES_HELD: u64 = 2_000_000;
 /// The same limit in bytes, as a multiple of the log between two checkpoints.
 pub const LOG_CHECKPOINTS_HELD: u64 = 16;
 /// How long that log is kept after the node has received the checkpoint.
@@ -129,20 +131,23 @@ pub const LOG_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The log is replayed through a buffer of this size.
 pub const LOG_READ_BUFFER_BYTES: usize = 1 << 20;
 
-/// Bytes of all memtables of the state store.
-pub const MEMTABLE_BYTES_MAX: usize = 64 << 20;
+/// Default size of all memtables of the state store.
+pub const MEMTABLE_BYTES: u64 = 64 << 20;
 /// Size of the parts into which the state store cuts the index and the filter of a sorted file.
 pub const METADATA_BLOCK_BYTES: usize = 4 << 10;
-/// The state store may keep one in this many of the process's file descriptors open, within the two bounds below.
+/// The state store may keep one in this many of the process's file descriptors open, but at least the minimum.
 pub const OPEN_FILES_SHARE: u64 = 8;
-pub const OPEN_FILES_MIN: i32 = 512;
-/// Ten million objects of 1 KiB take more than 1,000 files. An open file needs a few KiB of memory.
-pub const OPEN_FILES_MAX: i32 = 16_384;
+pub const OPEN_FILES_MIN: u64 = 512;
+/// The default and the highest limit of open files. An open file needs a few KiB of memory.
+pub const OPEN_FILES: u64 = 16_384;
+pub const OPEN_FILES_MAX: u64 = 65_536;
+/// Ten million objects of 1 KiB take more than 1,000 files.
+pub const OBJECTS_PER_FILE: u64 = 8_000;
 /// The state store starts to write a file back after this many dirty bytes. Its write-ahead log is synced only when a memtable is full. Without early
 /// write-back that sync would write 16 MiB at once, and requests would wait for it.
 pub const UNWRITTEN_BYTES_MAX: u64 = 256 << 10;
-/// Size of the state store's write-ahead log at which memtables are flushed.
-pub const STATE_WAL_BYTES_MAX: u64 = 128 << 20;
+/// Size of the state store's write-ahead log at which memtables are flushed, as a multiple of their size.
+pub const STATE_WAL_MEMTABLES: u64 = 2;
 /// Values from this size on go to blob files, in families with large values.
 pub const BLOB_BYTES_MIN: u64 = 1 << 10;
 /// Flushed files that the state store collects before it merges them with the sorted rest. Every merge rewrites the rest, so more of them cost less; but a lookup

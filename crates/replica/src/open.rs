@@ -178,7 +178,7 @@ impl Disk {
     async fn open(config: &ReplicaConfig, machine: &dyn Machine, env: &Env, medium: Medium) -> Result<Self, OpenError> {
         let (dir, node, families) = (config.dir.clone(), config.node, machine.families());
         let cache_bytes = usize::try_from(config.cache_bytes).map_err(failed("the cache"))?;
-        let lies = medium.clone();
+        let (lies, resources) = (medium.clone(), config.resources);
         let made = dir.clone();
         let made = env.tasks.blocking(move || directory::make(&made).map_err(failed("the directory")));
         made.await.map_err(failed("the disk"))??;
@@ -192,8 +192,8 @@ impl Disk {
                 fs::write(log.join("memory.log"), "").map_err(failed("the log's directory"))?;
             }
             let may = if life.is_some() { Make::Nothing } else { Make::Absent };
-            let store =
-                Store::open(dir.join("state"), families, cache_bytes, lies, may).map_err(failed("the state"))?;
+            let store = Store::open(dir.join("state"), families, cache_bytes, resources, lies, may)
+                .map_err(failed("the state"))?;
             let checkpoints = Checkpoints::open(&dir).map_err(failed("the checkpoints"))?;
             files::sync(&dir).map_err(failed("the directory"))?;
             Ok((Arc::new(store), Arc::new(checkpoints), log, life))

@@ -1,7 +1,7 @@
 //! Keeps the log that a follower needs after the checkpoint it is being sent. Newer checkpoints would allow purging it. Then the follower would need the next
 //! checkpoint, and so on for as long as writes continue.
 
-use crate::limits::{LOG_ENTRIES_HELD_MAX, TRANSFER_GRACE};
+use crate::limits::{LOG_ENTRIES_HELD, TRANSFER_GRACE};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
 use std::{
@@ -59,7 +59,7 @@ impl Transfers {
         under_way.retain(|_, transfer| {
             let is_over = transfer.arrived.is_some_and(|arrived| now >= arrived + TRANSFER_GRACE);
             let bytes = appended.saturating_sub(*transfer.appended.get_or_insert(appended));
-            !is_over && bytes <= self.bytes_held && end.saturating_sub(transfer.position) <= LOG_ENTRIES_HELD_MAX
+            !is_over && bytes <= self.bytes_held && end.saturating_sub(transfer.position) <= LOG_ENTRIES_HELD
         });
         under_way.values().map(|transfer| transfer.position).min()
     }
@@ -103,8 +103,8 @@ mod tests {
         assert_eq!(transfers.need_from(1_000, 1_050), Some(200));
         assert_eq!(transfers.need_from(1_000, 1_051), None, "it would keep too much log");
         let _third = transfers.begin(300);
-        assert_eq!(transfers.need_from(300 + LOG_ENTRIES_HELD_MAX, 2_000), Some(300));
-        assert_eq!(transfers.need_from(301 + LOG_ENTRIES_HELD_MAX, 2_000), None);
+        assert_eq!(transfers.need_from(300 + LOG_ENTRIES_HELD, 2_000), Some(300));
+        assert_eq!(transfers.need_from(301 + LOG_ENTRIES_HELD, 2_000), None);
         drop(second);
     }
 }

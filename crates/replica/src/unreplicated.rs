@@ -5,9 +5,11 @@ use crate::{
     apply::apply_batch,
     machine::{Machine, StoreError},
     medium::Medium,
+    resources::Resources,
     snapshot::Checkpoints,
     store::{Make, Stall, Store, View},
     types::{Command, Entry, LogId},
+    version::Raise,
 };
 use bytes::Bytes;
 use openraft::{EntryPayload, impls::leader_id_adv::LeaderId};
@@ -27,7 +29,7 @@ pub struct Unreplicated {
 }
 
 impl Unreplicated {
-    /// Opens the state below `dir`, or makes it. The last two are those of [`crate::ReplicaConfig`].
+    /// Opens the state below `dir`, or makes it. The last three are those of [`crate::ReplicaConfig`].
     ///
     /// # Errors
     /// When the state cannot be opened.
@@ -35,9 +37,11 @@ impl Unreplicated {
         dir: &Path,
         machine: Arc<dyn Machine>,
         cache_bytes: usize,
+        resources: Resources,
         checkpoint_log_bytes: u64,
     ) -> Result<Self, StoreError> {
-        let store = Store::open(dir.join("state"), machine.families(), cache_bytes, Medium::Files, Make::Absent)?;
+        let store =
+            Store::open(dir.join("state"), machine.families(), cache_bytes, resources, Medium::Files, Make::Absent)?;
         Ok(Self { store, machine, checkpoints: Checkpoints::open(dir)?, checkpoint_log_bytes, log_bytes: 0 })
     }
 
@@ -57,6 +61,11 @@ impl Unreplicated {
             self.checkpoint()?;
         }
         Ok(outcomes.into_iter().map(|outcome| outcome.0).collect())
+    }
+
+    /// The command that raises the format version of a state without members. Its outcome is empty.
+    pub fn raise_version(to: u8) -> Bytes {
+        Raise { to, members: Default::default() }.encode().into()
     }
 
     /// Takes a checkpoint.

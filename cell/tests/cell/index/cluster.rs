@@ -88,6 +88,7 @@ impl Cluster {
             az: down.member.az.clone(),
             peer: down.member.peer,
             cache_bytes: 8 << 20,
+            resources: Default::default(),
             checkpoint_log_bytes: 1 << 20,
             peer_token: None,
             wire: Default::default(),

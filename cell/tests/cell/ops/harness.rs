@@ -234,6 +234,7 @@ impl TestNode {
             az: az.clone(),
             peer,
             cache_bytes: sizes.index_cache_bytes,
+            resources: Default::default(),
             checkpoint_log_bytes: sizes.checkpoint_log_bytes,
             peer_token: Some(token.clone()),
             wire: Default::default(),

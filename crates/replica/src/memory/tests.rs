@@ -50,7 +50,7 @@ impl StoreBuilder<TypeConfig, MemoryLog, StateMachine, TempDir> for Fresh {
 
 fn state(dir: &TempDir, disk: &MemoryDisk) -> Store {
     let medium = Medium::Memory(disk.clone());
-    Store::open(dir.path().join("state"), &[FAMILY], 0, medium, Make::Absent).expect("a state")
+    Store::open(dir.path().join("state"), &[FAMILY], 0, Default::default(), medium, Make::Absent).expect("a state")
 }
 
 #[test]

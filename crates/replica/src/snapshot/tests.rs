@@ -34,7 +34,8 @@ fn id(index: u64) -> LogId {
 
 fn state(dir: &TempDir, index: u64) -> Store {
     let store =
-        Store::open(dir.path().join("state"), &FAMILIES, 1 << 20, Medium::Files, Make::Absent).expect("a state");
+        Store::open(dir.path().join("state"), &FAMILIES, 1 << 20, Default::default(), Medium::Files, Make::Absent)
+            .expect("a state");
     let database = store.database();
     let mut batch = database.batch();
     database.put(&mut batch, LARGE, b"k", &vec![7; 300_000]).expect("a family");
@@ -93,7 +94,9 @@ async fn a_checkpoint_arrives_whole_and_can_be_installed() {
     let receiving = Checkpoints::open(to.path()).expect("checkpoints");
     let (vote, received) = receive(&receiving, &Tasks::default(), sent.as_slice()).await.expect("received");
     assert_eq!((vote, received.applied().last), (Vote::new_committed(1, 1), Some(id(5))));
-    let other = Store::open(to.path().join("state"), &FAMILIES, 1 << 20, Medium::Files, Make::Absent).expect("a state");
+    let other =
+        Store::open(to.path().join("state"), &FAMILIES, 1 << 20, Default::default(), Medium::Files, Make::Absent)
+            .expect("a state");
     other.replace(&received.database(), Some(&id(5))).expect("installed");
     drop(received);
     assert!(names(&to.path().join("incoming")).is_empty(), "it was copied and is not needed");

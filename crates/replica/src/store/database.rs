@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     machine::{Cursor, Family, Reader, StoreError},
+    resources::Resources,
     types::{LogId, StoredMembership},
     version::BASE,
 };
@@ -43,15 +44,21 @@ pub(crate) struct Rocks {
 
 impl Rocks {
     /// Opens the database in `dir`, or makes it if `may` allows that.
-    pub fn open(dir: PathBuf, families: &[Family], cache_bytes: usize, may: Make) -> Result<Self, StoreError> {
+    pub fn open(
+        dir: PathBuf,
+        families: &[Family],
+        cache_bytes: usize,
+        resources: Resources,
+        may: Make,
+    ) -> Result<Self, StoreError> {
         // Has few shards, so it also holds the large index and filter blocks of files that older builds wrote.
         let cache = Cache::new_hyper_clock_cache(cache_bytes, 0);
-        let mut options = options::of_database();
+        let mut options = options::of_database(resources);
         options.create_if_missing(may == Make::Absent);
-        let mut all = descriptors(families, &cache);
+        let mut all = descriptors(families, &cache, resources);
         all.extend(
             unknown(&options, &dir, families)?
-                .map(|name| ColumnFamilyDescriptor::new(name, options::of_family(false, &cache))),
+                .map(|name| ColumnFamilyDescriptor::new(name, options::of_family(false, &cache, resources))),
         );
         let db = DB::open_cf_descriptors(&options, &dir, all).map_err(failed)?;
         Ok(Self { db, dir: DeleteOnDrop::new(dir), cache, collectors: Collector::all(families) })
@@ -59,11 +66,11 @@ impl Rocks {
 
     /// What a checkpoint in `dir` has applied. The checkpoint is not changed.
     pub fn peek(dir: &Path, families: &[Family]) -> Result<AppliedState, StoreError> {
-        let cache = Cache::new_lru_cache(0);
-        let mut options = options::of_database();
+        let (cache, resources) = (Cache::new_lru_cache(0), Resources::default());
+        let mut options = options::of_database(resources);
         options.create_missing_column_families(false);
-        let db =
-            DB::open_cf_descriptors_read_only(&options, dir, descriptors(families, &cache), false).map_err(failed)?;
+        let db = DB::open_cf_descriptors_read_only(&options, dir, descriptors(families, &cache, resources), false)
+            .map_err(failed)?;
         applied(&db)
     }
 
@@ -250,11 +257,11 @@ pub(super) fn decode<T: serde::de::DeserializeOwned>(what: &'static str, bytes: 
     }
 }
 
-fn descriptors(families: &[Family], cache: &Cache) -> Vec<ColumnFamilyDescriptor> {
-    let own = ColumnFamilyDescriptor::new(OWN, options::of_family(false, cache));
-    let machine = families
-        .iter()
-        .map(|family| ColumnFamilyDescriptor::new(family.name, options::of_family(family.large_values, cache)));
+fn descriptors(families: &[Family], cache: &Cache, resources: Resources) -> Vec<ColumnFamilyDescriptor> {
+    let own = ColumnFamilyDescriptor::new(OWN, options::of_family(false, cache, resources));
+    let machine = families.iter().map(|family| {
+        ColumnFamilyDescriptor::new(family.name, options::of_family(family.large_values, cache, resources))
+    });
     machine.chain([own]).collect()
 }
 

@@ -4,6 +4,7 @@ use super::{AppliedState, View, database::Rocks, memory::MemoryDatabase};
 use crate::{
     machine::{Cursor, Family, Mutation, Reader, StoreError},
     medium::Medium,
+    resources::Resources,
     types::{LogId, StoredMembership},
 };
 use bytes::Bytes;
@@ -59,11 +60,12 @@ impl Database {
         dir: PathBuf,
         families: &[Family],
         cache_bytes: usize,
+        resources: Resources,
         medium: &Medium,
         may: Make,
     ) -> Result<Self, StoreError> {
         match medium {
-            Medium::Files => Ok(Self::Rocks(Arc::new(Rocks::open(dir, families, cache_bytes, may)?))),
+            Medium::Files => Ok(Self::Rocks(Arc::new(Rocks::open(dir, families, cache_bytes, resources, may)?))),
             Medium::Memory(disk) => Ok(Self::Memory(MemoryDatabase::open(dir, disk, may)?)),
         }
     }

@@ -31,6 +31,7 @@ pub use view::View;
 use crate::{
     machine::{Family, StoreError},
     medium::Medium,
+    resources::Resources,
     types::{LogId, StoredMembership, position},
     version,
 };
@@ -54,6 +55,7 @@ pub(crate) struct Store {
     dir: PathBuf,
     families: &'static [Family],
     cache_bytes: usize,
+    resources: Resources,
     medium: Medium,
     current: RwLock<Arc<Database>>,
     /// The position up to which the state survives a power failure.
@@ -88,6 +90,7 @@ impl Store {
         dir: PathBuf,
         families: &'static [Family],
         cache_bytes: usize,
+        resources: Resources,
         medium: Medium,
         may: Make,
     ) -> Result<Self, StoreError> {
@@ -98,7 +101,7 @@ impl Store {
                 fs::remove_dir_all(&entry).map_err(|error| failed("delete", &entry, &error))?;
             }
         }
-        let database = Database::open(dir.join(&name), families, cache_bytes, &medium, may)?;
+        let database = Database::open(dir.join(&name), families, cache_bytes, resources, &medium, may)?;
         database.sync()?;
         // RocksDB made the directory of the first generation. Its name must be durable too, or everything in it is lost.
         files::sync(&dir).map_err(|error| failed("sync", &dir, &error))?;
@@ -109,6 +112,7 @@ impl Store {
             dir,
             families,
             cache_bytes,
+            resources,
             medium,
             current: RwLock::new(Arc::new(database)),
             hardened: AtomicU64::new(at),
@@ -185,7 +189,16 @@ impl Store {
         let dir = self.dir.join(&name);
         let database = files::link(checkpoint, &dir)
             .map_err(|error| failed("copy a checkpoint to", &dir, &error))
-            .and_then(|()| Database::open(dir.clone(), self.families, self.cache_bytes, &self.medium, Make::Nothing))?;
+            .and_then(|()| {
+                Database::open(
+                    dir.clone(),
+                    self.families,
+                    self.cache_bytes,
+                    self.resources,
+                    &self.medium,
+                    Make::Nothing,
+                )
+            })?;
         let AppliedState { last: applied, version, .. } = database.applied()?;
         if applied.as_ref() != expected {
             database.doom();

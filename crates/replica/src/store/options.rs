@@ -1,41 +1,45 @@
 //! RocksDB's options.
 
-use crate::limits::{
-    BACKGROUND_BYTES_PER_SECOND, BACKGROUND_REFILL, BLOB_BYTES_MIN, BLOB_FILES_COLLECTED, BLOB_GARBAGE_PERCENT_LEFT,
-    MEMTABLE_BYTES_MAX, METADATA_BLOCK_BYTES, OPEN_FILES_MAX, OPEN_FILES_MIN, OPEN_FILES_SHARE, STATE_WAL_BYTES_MAX,
-    UNSORTED_FILES_MAX, UNWRITTEN_BYTES_MAX,
+use crate::{
+    limits::{
+        BACKGROUND_REFILL, BLOB_BYTES_MIN, BLOB_FILES_COLLECTED, BLOB_GARBAGE_PERCENT_LEFT, METADATA_BLOCK_BYTES,
+        OPEN_FILES_MIN, OPEN_FILES_SHARE, STATE_WAL_MEMTABLES, UNSORTED_FILES_MAX, UNWRITTEN_BYTES_MAX,
+    },
+    resources::Resources,
 };
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Options};
 use rustix::process::{Resource, getrlimit};
 
-pub(super) fn of_database() -> Options {
+pub(super) fn of_database(resources: Resources) -> Options {
     let mut options = Options::default();
     options.create_missing_column_families(true);
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
-    options.set_db_write_buffer_size(MEMTABLE_BYTES_MAX);
-    options.set_max_total_wal_size(STATE_WAL_BYTES_MAX);
-    options.set_max_open_files(open_files(getrlimit(Resource::Nofile).current));
-    options.set_max_background_jobs(2);
+    options.set_db_write_buffer_size(resources.memtable_bytes as usize);
+    options.set_max_total_wal_size(resources.memtable_bytes * STATE_WAL_MEMTABLES);
+    options.set_max_open_files(open_files(resources.open_files, getrlimit(Resource::Nofile).current));
+    options.set_max_background_jobs(resources.threads as i32);
     options.set_bytes_per_sync(UNWRITTEN_BYTES_MAX);
     options.set_wal_bytes_per_sync(UNWRITTEN_BYTES_MAX);
     // Limits flushes and compactions, flushes first. Writes of requests are not limited.
-    options.set_ratelimiter(BACKGROUND_BYTES_PER_SECOND, BACKGROUND_REFILL.as_micros() as i64, 10);
+    options.set_ratelimiter(resources.background_bytes_per_second as i64, BACKGROUND_REFILL.as_micros() as i64, 10);
     options.set_keep_log_file_num(4);
     options.set_max_log_file_size(8 << 20);
     options
 }
 
 /// The number of files to keep open, given the process's limit. A lookup in a closed file costs several times as much.
-fn open_files(limit: Option<u64>) -> i32 {
-    let share = limit.and_then(|limit| i32::try_from(limit / OPEN_FILES_SHARE).ok());
-    share.map_or(OPEN_FILES_MAX, |share| share.clamp(OPEN_FILES_MIN, OPEN_FILES_MAX))
+fn open_files(wanted: u64, limit: Option<u64>) -> i32 {
+    let allowed = limit.map_or(u64::MAX, |limit| (limit / OPEN_FILES_SHARE).max(OPEN_FILES_MIN));
+    i32::try_from(wanted.min(allowed)).unwrap_or(i32::MAX)
 }
 
-pub(super) fn of_family(large_values: bool, cache: &Cache) -> Options {
+pub(super) fn of_family(large_values: bool, cache: &Cache, resources: Resources) -> Options {
     let mut options = Options::default();
     options.set_block_based_table_factory(&of_files(cache));
     options.set_level_compaction_dynamic_level_bytes(true);
-    options.set_write_buffer_size(MEMTABLE_BYTES_MAX / 4);
+    options.set_write_buffer_size(resources.memtable_bytes as usize / 4);
+    // The first sorted level must grow with the flushed files that are merged into it.
+    options.set_max_bytes_for_level_base(resources.memtable_bytes * 4);
     // Every write looks for its request id, which is almost never there. A filter saves the search in the memtable.
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(0.02);
@@ -76,6 +80,6 @@ mod tests {
     #[test]
     fn the_store_keeps_more_files_open_only_if_the_process_can_spare_them() {
         let limits = [Some(1_024), Some(4_096), Some(65_536), Some(1 << 20), Some(u64::MAX), None];
-        assert_eq!(limits.map(open_files), [512, 512, 8_192, 16_384, 16_384, 16_384]);
+        assert_eq!(limits.map(|limit| open_files(16_384, limit)), [512, 512, 8_192, 16_384, 16_384, 16_384]);
     }
 }

@@ -11,7 +11,8 @@ const LARGE: Family = Family { index: 1, name: "large", large_values: true };
 static FAMILIES: [Family; 2] = [PLAIN, LARGE];
 
 fn open(dir: &TempDir) -> Store {
-    Store::open(dir.path().join("state"), &FAMILIES, 1 << 20, Medium::Files, Make::Absent).expect("a state")
+    Store::open(dir.path().join("state"), &FAMILIES, 1 << 20, Default::default(), Medium::Files, Make::Absent)
+        .expect("a state")
 }
 
 fn id(index: u64) -> LogId {
@@ -166,7 +167,8 @@ fn files_of_older_builds_stay_readable_though_index_and_filter_are_in_one_piece(
 fn a_build_that_does_not_know_a_family_yet_opens_what_the_next_one_has_made() {
     let dir = TempDir::new().expect("a directory");
     apply(&open(&dir), 7, b"v");
-    let older = Store::open(dir.path().join("state"), &FAMILIES[..1], 1 << 20, Medium::Files, Make::Absent);
+    let older =
+        Store::open(dir.path().join("state"), &FAMILIES[..1], 1 << 20, Default::default(), Medium::Files, Make::Absent);
     assert_eq!(value(&older.expect("a state").view(), PLAIN), Some(b"v".to_vec()));
     assert_eq!(value(&open(&dir).view(), LARGE), Some(b"v".to_vec()), "nothing was lost meanwhile");
 }
@@ -237,7 +239,8 @@ fn a_state_without_its_pointer_is_damage_and_not_a_beginning() {
     let dir = TempDir::new().expect("a directory");
     drop(open(&dir));
     std::fs::remove_file(dir.path().join("state/CURRENT")).expect("removed");
-    let reopened = Store::open(dir.path().join("state"), &FAMILIES, 1 << 20, Medium::Files, Make::Absent);
+    let reopened =
+        Store::open(dir.path().join("state"), &FAMILIES, 1 << 20, Default::default(), Medium::Files, Make::Absent);
     assert!(matches!(reopened.map(drop), Err(StoreError::Corrupt { .. })));
 }
 
@@ -246,7 +249,8 @@ fn a_generation_that_is_gone_is_damage_to_a_node_that_has_lived() {
     let dir = TempDir::new().expect("a directory");
     drop(open(&dir));
     fs::remove_dir_all(dir.path().join("state/g-0000000001")).expect("removed");
-    let reopened = Store::open(dir.path().join("state"), &FAMILIES, 1 << 20, Medium::Files, Make::Nothing);
+    let reopened =
+        Store::open(dir.path().join("state"), &FAMILIES, 1 << 20, Default::default(), Medium::Files, Make::Nothing);
     assert!(
         matches!(reopened.map(drop), Err(StoreError::Store(_))),
         "not an empty state under a log that may be purged"

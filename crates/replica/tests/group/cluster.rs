@@ -359,6 +359,7 @@ pub fn config(member: &Member, dir: &TempDir, checkpoint_log_bytes: u64) -> Repl
         az: member.az.clone(),
         peer: member.peer,
         cache_bytes: 8 << 20,
+        resources: Default::default(),
         checkpoint_log_bytes,
         peer_token: Some(Token::new(TOKEN).expect("long enough")),
         wire: Default::default(),

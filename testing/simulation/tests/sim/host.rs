@@ -381,6 +381,7 @@ impl Boot {
             az: self.member.az.clone(),
             peer: self.member.peer,
             cache_bytes: sizes.index_cache_bytes,
+            resources: Default::default(),
             checkpoint_log_bytes: self.checkpoint_log_bytes,
             peer_token: Some(token()),
             wire: Default::default(),
