@@ -11,6 +11,7 @@
 
 pub mod check;
 pub mod configs;
+mod disks;
 mod endpoint;
 pub(crate) mod link;
 pub mod machine;

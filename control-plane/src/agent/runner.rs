@@ -6,6 +6,7 @@
 
 use super::{
     configs::{Configs, Service},
+    disks,
     endpoint::{self, DesiredEndpoint},
     machine,
 };
@@ -196,7 +197,8 @@ impl Agent {
             Some(run) if run.is_alive() => {
                 self.restarts.alive(name, now);
                 if run.argv == service.spec.argv
-                    && home::text(&service.config_file)?.as_ref() == Some(&service.config)
+                    && home::text(&service.config_file)?
+                        .is_some_and(|running| disks::is_same_config(&self.home, &running, &service.config))
                     && !endpoint.as_ref().is_some_and(|change| change.needs_restart)
                 {
                     return Ok(());
@@ -390,9 +392,8 @@ impl Agent {
         // Only now: with this version, what the report lacks counts as gone.
         report.version = self.version;
         report.builds = builds::list(&self.home)?;
-        for disk in self.home.disks()?.iter().chain([&self.home.dir]) {
-            report.free_bytes += machine::free_bytes(disk)?;
-        }
+        report.disks = disks::report(&self.home)?;
+        report.free_bytes = report.disks.iter().map(|disk| disk.free_bytes).sum();
         Ok(())
     }
 }

@@ -123,6 +123,27 @@ fn run() -> (NodeRef, Action) {
 }
 
 #[tokio::test]
+async fn a_disk_that_is_mounted_or_vanishes_does_not_restart_the_node() {
+    let mut host = Host::new();
+    let mount = host.home.file("disks/2");
+    fs::create_dir(host.home.file("disks")).expect("writable");
+    let before = host.started().await;
+    // A link to another file system looks like a mount, and needs no privileges.
+    let other = tempfile::tempdir_in("/dev/shm").expect("a temporary directory");
+    std::os::unix::fs::symlink(other.path(), &mount).expect("writable");
+    let report = host.order(Duty::Restart, "1", &[run()]).await;
+    assert_eq!((host.pid(), report.disks.len()), (Some(before), 2));
+
+    host.order(Duty::Leave, "1", &[]).await;
+    let restarted = host.started().await;
+    assert!(fs::read_to_string(host.home.file("nodes/c1-1/config.toml")).expect("written").contains("disks/2/c1-1"));
+    fs::remove_file(&mount).expect("writable");
+    let report = host.order(Duty::Restart, "1", &[run()]).await;
+    assert_eq!((host.pid(), report.disks.len()), (Some(restarted), 1));
+    host.order(Duty::Leave, "1", &[]).await;
+}
+
+#[tokio::test]
 async fn a_node_is_removed_only_by_an_order_that_names_it_and_its_cell() {
     let mut host = Host::new();
     let pid = host.started().await;

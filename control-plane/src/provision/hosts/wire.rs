@@ -213,6 +213,16 @@ pub struct NodeSetup {
     pub is_certified_now: bool,
 }
 
+/// A file system of a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct DiskReport {
+    pub path: String,
+    pub free_bytes: u64,
+    /// Whether the kernel reports a spinning disk. Absent if that is unknown.
+    pub rotational: Option<bool>,
+}
+
 /// What a host says about itself, to every node of the control plane.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -225,6 +235,8 @@ pub struct Report {
     pub builds: Vec<String>,
     /// Free bytes of all its disks.
     pub free_bytes: u64,
+    /// One entry for each file system, starting with the one for the index. Empty from older builds.
+    pub disks: Vec<DiskReport>,
     /// The nodes whose data it has.
     pub nodes: Vec<NodeRef>,
     pub processes: Vec<ProcessReport>,
