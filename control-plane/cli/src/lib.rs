@@ -17,6 +17,7 @@ mod control_plane;
 mod damage;
 mod dedup;
 mod dev;
+mod disk;
 mod dns;
 mod endpoints;
 mod error;
@@ -211,6 +212,9 @@ enum Command {
     /// Only `replace` requires a running control plane.
     #[command(subcommand, after_help = "Example: bulkhead node list --json")]
     Node(node::Command),
+    /// List, add and replace the disks of running nodes.
+    #[command(subcommand, after_help = "Example: bulkhead disk list c1")]
+    Disk(disk::Command),
     /// Inspect and generate cell blueprints.
     ///
     /// A blueprint defines the nodes, capacity and objectives of a cell. Only `fit` requires a running control plane.
@@ -322,6 +326,7 @@ async fn execute(arguments: Arguments) -> Result<Output, CliError> {
         Command::Cell(command) => command.run(&settings.connect()?).await,
         Command::Node(node::Command::Replace(replace)) => replace.run(&settings.connect()?).await,
         Command::Node(command) => command.run(settings).await,
+        Command::Disk(command) => command.run(&settings.connect()?).await,
         Command::Blueprint(command) => command.run(settings).await,
         Command::Tls(command) => command.run(&Clock::system()),
         Command::ControlPlane(command) => command.run(settings).await,

@@ -56,7 +56,7 @@ fn space_row(cell: &CellId, node: &CellNodeStorage) -> [String; 11] {
         condition(node, one),
         one.disk.free_bytes.map_or_else(|| "?".to_owned(), bytes),
         bytes(one.disk.reserve_bytes),
-        one.extents.len().to_string(),
+        one.disks.iter().map(|disk| disk.extents).sum::<u64>().max(one.extents.len() as u64).to_string(),
         bytes(live),
         bytes(dead),
         ratio(live, dead),

@@ -1,13 +1,31 @@
-//! Finds slow disks in a cell by comparing their latency with the cell's median. Pure.
+//! Changes the disks of a node, and finds slow disks by comparing their latency with the cell's median.
 
+use super::{CellError, Cells};
 use crate::limits::{SLOW_DISK_FLOOR_MICROSECONDS, SLOW_DISK_RATIO, SLOW_DISK_SAMPLES_MIN};
 use bulkhead_model::{
-    NodeId,
+    CellId, NodeId,
     api::{
-        cell::{DiskLatency, DiskStorage, NodeStorage},
+        cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, NodeStorage, ReplaceDisk},
         control_plane::CellNodeStorage,
     },
 };
+use http::Method;
+use std::net::SocketAddr;
+
+impl Cells {
+    pub async fn add_disk(&self, cell: &CellId, node: SocketAddr, body: &AddDisk) -> Result<NodeDisk, CellError> {
+        self.on_node(cell, node, Method::POST, "/admin/v1/disks", Some(body)).await
+    }
+
+    pub async fn replace_disk(
+        &self,
+        cell: &CellId,
+        node: SocketAddr,
+        body: &ReplaceDisk,
+    ) -> Result<NodeDisk, CellError> {
+        self.on_node(cell, node, Method::POST, "/admin/v1/disks/replace", Some(body)).await
+    }
+}
 
 /// A node's storage figures, or the reason why there are none.
 #[derive(Debug, Clone)]
@@ -17,7 +35,12 @@ pub struct Answer {
 }
 
 /// Compares the nodes of a cell, and marks slow disks.
-pub fn compare(answers: Vec<Answer>) -> Vec<CellNodeStorage> {
+pub fn compare(mut answers: Vec<Answer>) -> Vec<CellNodeStorage> {
+    // The index is often on a faster kind of disk.
+    for has_index in [true, false] {
+        let disks = answers.iter_mut().flat_map(|answer| &mut answer.storage).flat_map(|node| &mut node.disks);
+        mark_slow(disks.filter(|disk| disk.has_index == has_index && disk.state == NodeDiskState::Healthy).collect());
+    }
     let disks: Vec<_> =
         answers.iter().filter_map(|answer| answer.storage.as_ref().ok()).map(|node| &node.disk).collect();
     let syncs = median(&disks, |disk| disk.sync);
@@ -35,10 +58,18 @@ pub fn compare(answers: Vec<Answer>) -> Vec<CellNodeStorage> {
     shown.collect()
 }
 
-/// The median p99 of the nodes with enough samples; `None` when these are fewer than three.
-fn median(disks: &[&DiskStorage], of: impl Fn(&DiskStorage) -> DiskLatency) -> Option<u64> {
-    let mut seen: Vec<_> =
-        disks.iter().map(|disk| of(disk)).filter(enough).map(|latency| latency.p99_microseconds).collect();
+fn mark_slow(disks: Vec<&mut NodeDisk>) {
+    let (syncs, reads) = (median(&disks, |disk| disk.sync), median(&disks, |disk| disk.read));
+    for disk in disks {
+        if let Some(why) = slow("fsync", disk.sync, syncs).or_else(|| slow("read", disk.read, reads)) {
+            (disk.state, disk.why) = (NodeDiskState::Slow, Some(why));
+        }
+    }
+}
+
+/// The median p99 of the disks with enough samples; `None` when these are fewer than three.
+fn median<D>(disks: &[D], of: impl Fn(&D) -> DiskLatency) -> Option<u64> {
+    let mut seen: Vec<_> = disks.iter().map(of).filter(enough).map(|latency| latency.p99_microseconds).collect();
     seen.sort_unstable();
     (seen.len() >= 3).then(|| seen[seen.len() / 2])
 }
@@ -58,7 +89,7 @@ mod tests {
     use super::*;
     use bulkhead_model::{
         Timestamp,
-        api::cell::{CensusStorage, DiskCondition, ScrubStorage, TrashStorage},
+        api::cell::{CensusStorage, DiskCondition, DiskStorage, ScrubStorage, TrashStorage},
     };
 
     fn answer(node: u64, samples: u64, p99_milliseconds: u64) -> Answer {
@@ -99,6 +130,23 @@ mod tests {
 
     fn slow_nodes(answers: Vec<Answer>) -> Vec<u64> {
         compare(answers).into_iter().filter(|node| !node.slow.is_empty()).map(|node| node.node.0).collect()
+    }
+
+    #[test]
+    fn a_data_disk_is_compared_with_the_other_data_disks() {
+        let node = |(node, data_ms): (u64, u64)| {
+            let disk = |has_index, milliseconds: u64| {
+                let read = DiskLatency { samples: 500, p99_microseconds: milliseconds * 1_000 };
+                NodeDisk { has_index, read, state: NodeDiskState::Healthy, ..NodeDisk::default() }
+            };
+            let mut answer = answer(node, 0, 0);
+            answer.storage.as_mut().expect("answered").disks = vec![disk(true, 1), disk(false, data_ms)];
+            answer
+        };
+        let nodes = compare([(1, 25), (2, 110), (3, 900)].map(node).into());
+        let disks = nodes.iter().flat_map(|node| &node.storage).flat_map(|node| &node.disks);
+        let states: Vec<_> = disks.map(|disk| disk.state.name()).collect();
+        assert_eq!(states, ["healthy", "healthy", "healthy", "healthy", "healthy", "slow"]);
     }
 
     #[test]

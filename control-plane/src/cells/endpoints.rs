@@ -2,7 +2,7 @@
 
 use crate::http::endpoint::Endpoint;
 use bulkhead_model::api::{
-    cell::CellLifecycle,
+    cell::{AddDisk, CellLifecycle, NodeDisk, ReplaceDisk},
     control_plane::{Cell, CellLoad, CellNodeJobs, CellStorage, NodeQuarantine, Operation, StampCell},
 };
 
@@ -30,6 +30,13 @@ pub const REPLACE_NODE: Endpoint<(), Cell, 2> =
     Endpoint::post("/v1/cells/{cell}/nodes/{node}/replace", "Replace a node. The new node gets a new id.").status(202);
 pub const STORAGE: Endpoint<(), CellStorage, 1> =
     Endpoint::get("/v1/cells/{cell}/storage", "Get the storage status of each node.");
+pub const ADD_DISK: Endpoint<AddDisk, NodeDisk, 2> =
+    Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks", "Add a disk to a running node.");
+pub const REPLACE_DISK: Endpoint<ReplaceDisk, NodeDisk, 2> =
+    Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/replace", "Replace a disk whose chunks all have other copies.");
+pub const REPLACE_LOST_DISK: Endpoint<ReplaceDisk, NodeDisk, 2> =
+    Endpoint::post("/v1/cells/{cell}/nodes/{node}/disks/replace-lost", "Replace a disk even if it held a last copy.")
+        .admin();
 pub const LOAD: Endpoint<(), CellLoad, 1> = Endpoint::get("/v1/cells/{cell}/load", "Get the load on each node.");
 pub const JOBS: Endpoint<(), Vec<CellNodeJobs>, 1> =
     Endpoint::get("/v1/cells/{cell}/jobs", "List the background jobs of each node.");

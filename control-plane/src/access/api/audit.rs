@@ -188,6 +188,9 @@ fn in_words(entry: &AuditRecord) -> String {
             "node replace"
         }
         "ReplaceLostNode" => "node replace --lost",
+        "AddDisk" => "disk add",
+        "ReplaceDisk" | "TakeDiskOffline" => "disk replace",
+        "ReplaceLostDisk" => "disk replace --lost",
         "CreateToken" => "token create",
         "RevokeToken" => "token revoke",
         "SetSetting" | "StepSetting" | "FinishSetting" => "setting set",

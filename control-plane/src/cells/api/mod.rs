@@ -1,12 +1,13 @@
 //! `/v1/cells`: requests are recorded here and carried out by [`super::controller`]; the caller watches the operation.
 
+mod disks;
 pub mod lifecycle;
 pub mod quarantine;
 mod trace;
 
 use super::endpoints;
 use crate::{
-    cell_client::{CellError, disks},
+    cell_client::{CellError, disks::compare},
     context::Context,
     directory::{
         DirectoryError,
@@ -55,6 +56,9 @@ pub fn routes(routes: Routes) -> Routes {
         .add(endpoints::SET_CERTIFICATE, put_certificate)
         .add(endpoints::REPLACE_NODE, replace)
         .add(endpoints::STORAGE, storage)
+        .add(endpoints::ADD_DISK, disks::add)
+        .add(endpoints::REPLACE_DISK, disks::replace)
+        .add(endpoints::REPLACE_LOST_DISK, disks::replace_lost)
         .add(endpoints::LOAD, load)
         .add(endpoints::JOBS, jobs)
         .add(endpoints::LIFECYCLE, lifecycle::show)
@@ -322,7 +326,7 @@ pub async fn storage(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Cel
         Err(CellError::Token(_)) if !is_in_service => Vec::new(),
         answers => answers?,
     };
-    Ok(Json(CellStorage { nodes: disks::compare(answers) }))
+    Ok(Json(CellStorage { nodes: compare(answers) }))
 }
 
 /// Load of a cell, from all its nodes.

@@ -1,5 +1,6 @@
 //! The next step of a cell or of a replacement. Pure.
 
+pub mod disks;
 pub mod replacement;
 pub mod stamping;
 pub mod troubles;

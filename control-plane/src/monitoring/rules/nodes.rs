@@ -5,7 +5,7 @@ use crate::limits::{CLOCK_APART, JOB_FAILURES_SHOWN};
 use bulkhead_model::{
     CellId, NodeId, Timestamp,
     api::{
-        cell::{DiskCondition, JobState, JobStatus, NodeJobs, NodeStatus, NodeStorage, ROOT_KEY_UNUSABLE},
+        cell::{JobState, JobStatus, NodeJobs, NodeStatus, NodeStorage, ROOT_KEY_UNUSABLE},
         health::Kind,
     },
     text,
@@ -62,7 +62,7 @@ pub fn of_node(cell: &CellId, said: &NodeAnswers, replaced: bool, now: Timestamp
         }
         return found;
     };
-    found.extend(of_disk(&subject, storage, &said.slow, &replace));
+    found.extend(super::disks::of_storage(&name, storage, &said.slow));
     let apart_ms = storage.machine_clock.unwrap_or(storage.now).0.abs_diff(now.0);
     if u128::from(apart_ms) > CLOCK_APART.as_millis() {
         let what = format!(
@@ -99,47 +99,6 @@ fn of_job(cell: &CellId, subject: &str, job: &JobStatus) -> Option<Found> {
     }
     let what = format!("job {} is failing: {why}", job.job);
     Some(warning(Kind::JobFails, subject, what, "none yet", format!("bulkhead cell jobs {cell}")))
-}
-
-fn of_disk(subject: &str, storage: &NodeStorage, slow: &[String], replace: &str) -> Vec<Found> {
-    let mut found = Vec::new();
-    match &storage.disk.condition {
-        DiskCondition::Healthy => {}
-        DiskCondition::Suspect { why } => {
-            found.push(warning(
-                Kind::DiskFailed,
-                subject,
-                format!("its disk has failed before: {why}"),
-                NOTHING_YET,
-                replace,
-            ));
-        }
-        DiskCondition::Failed { why } => {
-            found.push(warning(
-                Kind::DiskFailed,
-                subject,
-                format!("its disk no longer accepts writes: {why}"),
-                NOTHING_YET,
-                replace,
-            ));
-        }
-    }
-    if storage.disk.full {
-        let tenants = "writes are refused once most disks of the cell are full";
-        found.push(warning(Kind::DiskFull, subject, "its disk is full", tenants, "free disk space, or delete objects"));
-    }
-    for what in slow {
-        let help = format!("stop other programs that use the disk; if there are none: {replace}");
-        found.push(warning(Kind::DiskSlow, subject, format!("its disk is slow ({what})"), "slower requests", help));
-    }
-    if storage.without_source > 0 {
-        let what = format!("no node has a copy of {}", text::count(storage.without_source, "chunk"));
-        found.push(outage(Kind::DataUnreadable, subject, what, "objects cannot be read", "bulkhead cell damaged"));
-    } else if storage.missing > 0 {
-        let what = format!("rebuilding {}", text::count(storage.missing, "missing chunk copy"));
-        found.push(warning(Kind::CopiesMissing, subject, what, "none", "wait for the repair to finish"));
-    }
-    found
 }
 
 #[cfg(test)]

@@ -1,0 +1,135 @@
+//! `/v1/cells/{cell}/nodes/{node}/disks`: adds and replaces disks. The node checks the new disk and stores the change.
+//! The control plane, which sees all nodes, checks that the old disk holds no last copy.
+
+use crate::{
+    accounts::api::identities::{audit, refused},
+    cell_client::CellError,
+    cells::rules::disks::{Copies, may_give_up},
+    context::Context,
+    http::{
+        error::{Failure, Reply},
+        extract::{self, Body},
+    },
+};
+use axum::{
+    Json,
+    extract::{Path, State},
+};
+use bulkhead_model::{
+    CellId,
+    api::{
+        cell::{AddDisk, NodeDisk, NodeDiskState, ReplaceDisk},
+        control_plane::CellNode,
+    },
+};
+use futures::future::join_all;
+
+type NodePath = Path<(String, u64)>;
+
+pub async fn add(State(cx): State<Context>, path: NodePath, Body(wanted): Body<AddDisk>) -> Reply<NodeDisk> {
+    let owner = Owner::find(cx, path).await?;
+    let added = owner.cx.cells.add_disk(&owner.cell, owner.node.admin, &wanted).await;
+    owner.record("AddDisk", &wanted.path, added).await.map(Json)
+}
+
+pub async fn replace(State(cx): State<Context>, path: NodePath, Body(wanted): Body<ReplaceDisk>) -> Reply<NodeDisk> {
+    Owner::find(cx, path).await?.replace(&wanted, false).await.map(Json)
+}
+
+pub async fn replace_lost(
+    State(cx): State<Context>,
+    path: NodePath,
+    Body(wanted): Body<ReplaceDisk>,
+) -> Reply<NodeDisk> {
+    Owner::find(cx, path).await?.replace(&wanted, true).await.map(Json)
+}
+
+/// The node whose disks change.
+struct Owner {
+    cx: Context,
+    cell: CellId,
+    node: CellNode,
+    name: String,
+    /// All nodes of the cell.
+    nodes: Vec<CellNode>,
+}
+
+impl Owner {
+    async fn find(cx: Context, Path((cell, node)): NodePath) -> Result<Self, Failure> {
+        let cell: CellId = extract::id(&cell)?;
+        let (nodes, name) = (super::record(&cx, &cell).await?.nodes, format!("{cell}-{node}"));
+        let unknown = || Failure::not_found(format!("there is no node {name}; run `bulkhead disk list {cell}`"));
+        let node = nodes.iter().find(|one| one.node.0 == node).cloned().ok_or_else(unknown)?;
+        Ok(Self { cx, cell, node, name, nodes })
+    }
+
+    /// A disk in service takes two rounds, and the first only takes it offline. Concurrent replacements on other nodes
+    /// therefore see each other before any disk is given up.
+    async fn replace(&self, wanted: &ReplaceDisk, is_lost: bool) -> Result<NodeDisk, Failure> {
+        let disks = format!("{} with {}", wanted.disk, wanted.with.as_deref().unwrap_or("a new disk"));
+        for _ in 0..2 {
+            if !is_lost {
+                self.check_copies(&wanted.disk).await?;
+            }
+            match self.cx.cells.replace_disk(&self.cell, self.node.admin, wanted).await {
+                Ok(old) if old.state == NodeDiskState::Offline => {
+                    self.record("TakeDiskOffline", &wanted.disk, Ok(old)).await?;
+                }
+                new => return self.record(if is_lost { "ReplaceLostDisk" } else { "ReplaceDisk" }, &disks, new).await,
+            }
+        }
+        Err(Failure::conflict(format!("disk {} returned to service during the replacement; retry", wanted.disk)))
+    }
+
+    async fn check_copies(&self, disk: &str) -> Result<(), Failure> {
+        let Self { cx, cell, name, nodes, .. } = self;
+        // In this order, because a chunk that is found to have no source no longer counts as missing.
+        let statuses = join_all(nodes.iter().map(|node| cx.cells.status(cell, node.admin))).await;
+        let answers = cx.cells.storage(cell, nodes).await?;
+        let (mut all, mut own) = (Vec::new(), None);
+        for ((node, status), answer) in nodes.iter().zip(statuses).zip(answers) {
+            let storage = answer.storage.ok();
+            // A disk may have failed between the two calls.
+            let is_repairing = storage.as_ref().is_none_or(|storage| storage.redundancy.is_some());
+            let missing = status.ok().filter(|status| status.ready).and_then(|status| status.missing_copies);
+            let copies = Copies {
+                node: node.node,
+                az: node.az.clone(),
+                missing: missing.filter(|missing| *missing > 0 || !is_repairing),
+                without_source: storage.as_ref().map_or(0, |storage| storage.without_source),
+            };
+            if node.node == self.node.node {
+                own = storage.map(|storage| (copies.clone(), storage.disks));
+            }
+            all.push(copies);
+        }
+        let silent = || Failure::unavailable(format!("node {name} does not answer; start it and retry"));
+        let (owner, disks) = own.ok_or_else(silent)?;
+        let paths = [disk.into(), std::path::Path::new(disk).join(name)];
+        let is_out = disks.iter().any(|one| !one.state.is_in_service() && paths.contains(&one.path.as_str().into()));
+        may_give_up(cell, &owner, !is_out, &all).map_err(|why| {
+            Failure::conflict(format!(
+                "disk {disk} was not replaced, because it may hold the last copy of some data: {why}. Keep the disk, \
+                 check `bulkhead health` and retry. If its data is permanently lost, add --lost"
+            ))
+        })
+    }
+
+    /// Adds an audit entry for a change that was made, or may have been.
+    async fn record(&self, what: &str, disk: &str, answer: Result<NodeDisk, CellError>) -> Result<NodeDisk, Failure> {
+        let name = &self.name;
+        match answer {
+            Ok(changed) => {
+                audit(&self.cx, what, format!("disk {disk} on node {name}")).await;
+                Ok(changed)
+            }
+            Err(CellError::Unknown { why, .. }) => {
+                audit(&self.cx, what, format!("disk {disk} on node {name} (unconfirmed)")).await;
+                Err(Failure::failed(format!(
+                    "node {name} did not confirm the change: {why}. Check `bulkhead disk list {name}` before you retry"
+                )))
+            }
+            Err(error) => Err(refused(error)),
+        }
+    }
+}
