@@ -366,6 +366,7 @@ fn admin_identity(config: &Config) -> bulkhead_cell_admin::Identity {
         node: config.file.node,
         az: config.file.az.clone(),
         blueprint_hash: config.blueprint.hash(),
+        voters: config.blueprint.voters() as usize,
         build: build::own().to_owned(),
         region: config.file.region.clone(),
         s3: config.file.s3,
@@ -412,10 +413,10 @@ pub async fn follow_membership(env: Env, replica: Replica, chunks: ChunkStore) {
     let mut status = replica.watch();
     let mut known: Vec<Member> = Vec::new();
     loop {
-        let members = status.borrow_and_update().members.clone();
-        if members != known {
-            chunks.set_topology(Topology::new(members.clone()));
-            known = members;
+        let now = status.borrow_and_update().clone();
+        if now.members != known {
+            chunks.set_topology(Topology::of(&now));
+            known = now.members;
         }
         match stopping.run_until_cancelled(status.changed()).await {
             Some(Ok(())) => {}

@@ -7,14 +7,14 @@ use bulkhead_cell_index::{
     index::Origin,
     residence,
 };
-use bulkhead_model::api::cell::{CellUsage, ClaimSettled, Form, NodeReplica, NodeStatus, SettleClaim};
+use bulkhead_model::api::cell::{CellUsage, ClaimSettled, Form, MemberRole, NodeReplica, NodeStatus, SettleClaim};
 use bulkhead_moves::Presence;
 use http::StatusCode;
 
 /// `POST /admin/v1/form`
 pub(super) async fn form(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
     let Form { members } = json(&body)?;
-    admin.index.replica().form(&members).await?;
+    admin.index.replica().form_with_voters(&members, admin.identity.voters).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -28,6 +28,11 @@ pub(super) async fn status(State(admin): State<Admin>) -> Result<Json<NodeStatus
     let usage = CellUsage { reserved_unused: admin.reserved.unused(&admin).await, ..usage };
     let fleet = admin.index.local().fleet()?;
     let identity = admin.identity;
+    let roles = known.slots.iter().map(|(node, slot)| MemberRole {
+        node: *node,
+        slot: slot.number(),
+        votes: known.voters.contains(node),
+    });
     Ok(Json(NodeStatus {
         cell: identity.cell,
         node: identity.node,
@@ -42,6 +47,7 @@ pub(super) async fn status(State(admin): State<Admin>) -> Result<Json<NodeStatus
         applied: known.applied,
         members: known.members,
         learners: known.learners,
+        roles: roles.collect(),
         wiped: known.wiped,
         missing_copies,
         usage,
@@ -60,7 +66,9 @@ pub(super) async fn replica(State(admin): State<Admin>) -> Json<NodeReplica> {
 /// Number of copies that this node should have and lacks. `None` before a complete census under the current topology: a node that has just
 /// joined does not know yet what it lacks.
 pub(super) fn missing_copies(admin: &Admin) -> Option<u64> {
-    let is_known = admin.figures.covers(admin.chunks.topology().as_ref());
+    let topology = admin.chunks.topology()?;
+    let has_slot = topology.members().any(|member| member.node == admin.chunks.node());
+    let is_known = has_slot && admin.figures.covers(Some(&topology));
     is_known.then(|| admin.chunks.repairs().here() as u64)
 }
 

@@ -72,6 +72,8 @@ pub struct Identity {
     pub node: NodeId,
     pub az: Az,
     pub blueprint_hash: String,
+    /// The number of voters with which the cell is formed.
+    pub voters: usize,
     pub build: String,
     pub region: String,
     pub s3: SocketAddr,

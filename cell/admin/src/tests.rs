@@ -57,6 +57,7 @@ impl Node {
             moves: Moves::new(calls.clone(), &Token::new(TOKEN).expect("long enough")),
             calls,
             identity: Identity {
+                voters: 3,
                 cell: "c1".parse().expect("a label"),
                 node: NodeId(1),
                 az: "az-a".parse().expect("a label"),

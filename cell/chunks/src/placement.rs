@@ -1,19 +1,32 @@
-//! Chooses the nodes that hold a chunk: one in each AZ, by consistent hashing. Pure, and the same on every node.
+//! Chooses the nodes that hold a chunk: one in each AZ. Pure, and the same on every node.
+//!
+//! A chunk is placed on slots, so a node that inherits a slot gets exactly the chunks of its predecessor. Cells that
+//! were formed with slots use rendezvous hashing, which fills the nodes evenly. All other cells use a hash ring.
 //!
 //! Placement must never change by accident: the hash has fixed keys, and the tests have golden vectors.
 
 use crate::ChunkId;
 use bulkhead_model::{NodeId, api::cell::Member};
+use bulkhead_replica::{Slot, Status};
 use consistent_hash::{DefaultHash, Node, StaticHashRing};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Points of each node on the hash ring. Another number would move chunks.
 const POINTS_PER_NODE: usize = 128;
 
-/// The cell's nodes, and the hash ring that places chunks on them.
+/// The cell's nodes, and the placement of chunks on them.
 pub struct Topology {
     members: BTreeMap<NodeId, Member>,
-    ring: StaticHashRing<'static, u64, (), DefaultHash>,
+    voters: Vec<NodeId>,
+    /// The node of each slot, by the slot's number.
+    holders: BTreeMap<u64, NodeId>,
+    method: Method,
+}
+
+/// How the slots are ranked for a chunk.
+enum Method {
+    Ring(StaticHashRing<'static, u64, (), DefaultHash>),
+    Rendezvous,
 }
 
 impl Topology {
@@ -22,22 +35,63 @@ impl Topology {
         self.members.values()
     }
 
-    /// The topology of these nodes. Their order does not matter.
-    pub fn new(members: Vec<Member>) -> Self {
-        let members: BTreeMap<_, _> = members.into_iter().map(|member| (member.node, member)).collect();
-        let nodes = members.keys().map(|node| Node::new(node.0).quantity(POINTS_PER_NODE));
-        let ring = StaticHashRing::new(DefaultHash, nodes.collect::<Vec<_>>().into_iter());
-        Self { members, ring }
+    /// Whether a node votes in the cell's Raft group.
+    pub fn votes(&self, node: NodeId) -> bool {
+        self.voters.contains(&node)
     }
 
-    /// The nodes that hold this chunk: the first node of each AZ on the ring.
-    pub fn replicas(&self, id: ChunkId) -> Vec<&Member> {
-        let key = (id.blob.to_le_bytes(), id.index);
-        let mut azs = BTreeSet::new();
-        let candidates =
-            self.ring.calc_candidates(&key).filter_map(|candidate| self.members.get(&NodeId(candidate.key)));
-        candidates.filter(|member| azs.insert(&member.az)).collect()
+    /// The topology of a cell that was formed without slots. The order of the nodes does not matter.
+    pub fn new(members: Vec<Member>) -> Self {
+        let voters: Vec<_> = members.iter().map(|member| member.node).collect();
+        let slots = voters.iter().map(|node| (*node, Slot::Ring(node.0))).collect();
+        Self::of(&Status { members, voters, slots, ..Status::default() })
     }
+
+    /// The topology of a Raft group. Of two nodes with the same slot, the one with the higher id is replacing the
+    /// other, and gets the chunks.
+    pub fn of(group: &Status) -> Self {
+        let mut holders = BTreeMap::new();
+        holders.extend(group.slots.iter().map(|(node, slot)| (slot.number(), *node)));
+        let method = match group.slots.values().next() {
+            Some(Slot::Even(_)) => Method::Rendezvous,
+            Some(Slot::Ring(_)) | None => {
+                let points: Vec<_> = holders.keys().map(|slot| Node::new(*slot).quantity(POINTS_PER_NODE)).collect();
+                Method::Ring(StaticHashRing::new(DefaultHash, points.into_iter()))
+            }
+        };
+        let members = group.members.iter().map(|member| (member.node, member.clone())).collect();
+        Self { members, voters: group.voters.clone(), holders, method }
+    }
+
+    /// The nodes that hold this chunk: the first node of each AZ in the chunk's ranking of all slots.
+    pub fn replicas(&self, id: ChunkId) -> Vec<&Member> {
+        match &self.method {
+            Method::Ring(ring) => {
+                let key = (id.blob.to_le_bytes(), id.index);
+                self.first_of_each_az(ring.calc_candidates(&key).map(|candidate| candidate.key))
+            }
+            Method::Rendezvous => {
+                let chunk = [(id.blob >> 64) as u64, id.blob as u64, id.index.into()].into_iter().fold(0, mix);
+                let mut ranked: Vec<_> = self.holders.keys().map(|slot| (mix(chunk, *slot), *slot)).collect();
+                ranked.sort_unstable();
+                self.first_of_each_az(ranked.into_iter().map(|(_, slot)| slot))
+            }
+        }
+    }
+
+    fn first_of_each_az(&self, slots: impl Iterator<Item = u64>) -> Vec<&Member> {
+        let mut azs = BTreeSet::new();
+        let members = slots.filter_map(|slot| self.members.get(self.holders.get(&slot)?));
+        members.filter(|member| azs.insert(&member.az)).collect()
+    }
+}
+
+/// Adds a number to a hash, with the constants of the `SplitMix64` generator.
+fn mix(hash: u64, number: u64) -> u64 {
+    let hash = hash.wrapping_add(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    hash ^ (hash >> 31)
 }
 
 #[cfg(test)]
@@ -45,13 +99,19 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    fn member(node: u64) -> Member {
+        let az = ["az-a", "az-b", "az-c"][node as usize % 3].parse().expect("a label");
+        Member { node: NodeId(node), az, peer: ([127, 0, 0, 1], 1000).into() }
+    }
+
     fn cell(nodes_per_az: u64) -> Topology {
-        let member = |node: u64| Member {
-            node: NodeId(node),
-            az: ["az-a", "az-b", "az-c"][node as usize % 3].parse().expect("a label"),
-            peer: ([127, 0, 0, 1], 1000).into(),
-        };
         Topology::new((1..=nodes_per_az * 3).map(member).collect())
+    }
+
+    /// Nodes of a cell of nine. Node 10 has the slot of node 1.
+    fn with_slots(slot: fn(u64) -> Slot, nodes: std::ops::RangeInclusive<u64>) -> Topology {
+        let slots = nodes.clone().map(|node| (NodeId(node), slot((node - 1) % 9 + 1))).collect();
+        Topology::of(&Status { members: nodes.map(member).collect(), slots, ..Status::default() })
     }
 
     fn placed(topology: &Topology, blob: u128, index: u32) -> Vec<u64> {
@@ -65,6 +125,11 @@ mod tests {
         assert_eq!(
             chunks.map(|(blob, index)| placed(&nine, blob, index)),
             [[6, 7, 2], [5, 1, 3], [7, 9, 5], [5, 6, 1], [3, 5, 1]]
+        );
+        let even = with_slots(Slot::Even, 1..=9);
+        assert_eq!(
+            chunks.map(|(blob, index)| placed(&even, blob, index)),
+            [[3, 5, 7], [4, 9, 2], [3, 4, 2], [8, 1, 3], [4, 6, 8]]
         );
     }
 
@@ -88,7 +153,27 @@ mod tests {
         assert!(counts.values().all(|count| (700..1_300).contains(count)), "{counts:?}");
     }
 
+    #[test]
+    fn a_cell_formed_with_slots_fills_its_nodes_evenly() {
+        let (nine, mut counts) = (with_slots(Slot::Even, 1..=9), [0; 9]);
+        for number in 0..60_000_u32 {
+            let blob = (u128::from(number / 1_000) << 64) | u128::from(number % 1_000 / 4);
+            placed(&nine, blob, number % 4).into_iter().for_each(|node| counts[node as usize - 1] += 1);
+        }
+        assert!(counts.iter().all(|count| (19_600..20_400).contains(count)), "{counts:?}");
+    }
+
     proptest! {
+        #[test]
+        fn a_replacement_gets_the_chunks_of_its_predecessor_and_no_other_chunk_moves(blob: u128, index: u32) {
+            for slot in [Slot::Ring, Slot::Even] {
+                let before = placed(&with_slots(slot, 1..=9), blob, index);
+                let expected: Vec<_> = before.into_iter().map(|node| if node == 1 { 10 } else { node }).collect();
+                prop_assert_eq!(&placed(&with_slots(slot, 1..=10), blob, index), &expected, "during the change");
+                prop_assert_eq!(&placed(&with_slots(slot, 2..=10), blob, index), &expected);
+            }
+        }
+
         #[test]
         fn every_chunk_is_in_every_az_once(blob: u128, index: u32, nodes_per_az in 1..6_u64) {
             let topology = cell(nodes_per_az);

@@ -1,5 +1,6 @@
 //! Whether enough nodes have room on their disks. Every write adds to the log and the index of all nodes, also of those whose disks are
-//! full. The cell survives if one of them fails for lack of space, so writes are accepted while most nodes have room, and no longer.
+//! full. The cell survives if one of them fails for lack of space, so writes are accepted while most nodes and most
+//! voters have room, and no longer.
 
 use super::ChunkStore;
 use bulkhead_cell_limits::ROOM_LOOKS_SILENT;
@@ -27,6 +28,7 @@ pub struct DiskSpaceWatch {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Heard {
+    votes: bool,
     /// The node's last answer was that its disk is full.
     is_full: bool,
     /// Questions without an answer since then.
@@ -52,20 +54,25 @@ impl Room {
 
 impl DiskSpaceWatch {
     /// Processes a round of answers; `None` means no answer. Nodes that were not asked are dropped.
-    fn take(&self, answers: &[(NodeId, Option<Room>)]) {
+    fn take(&self, answers: &[(NodeId, Option<Room>)], votes: impl Fn(NodeId) -> bool) {
         let mut heard = self.heard.lock();
         let before = std::mem::take(&mut *heard);
         for (node, room) in answers {
             let last = before.get(node).copied().unwrap_or_default();
+            let votes = votes(*node);
             let now = match *room {
-                Some(Room { is_full, missing }) => Heard { is_full, silent: 0, missing },
-                None => Heard { silent: last.silent.saturating_add(1), missing: None, ..last },
+                Some(Room { is_full, missing }) => Heard { votes, is_full, silent: 0, missing },
+                None => Heard { votes, silent: last.silent.saturating_add(1), missing: None, ..last },
             };
             heard.insert(*node, now);
         }
-        let full = heard.values().filter(|heard| heard.is_full).count();
-        let silent = heard.values().filter(|heard| !heard.is_full && heard.silent >= ROOM_LOOKS_SILENT).count();
-        let is_scarce = is_scarce(heard.len(), full, silent);
+        let counts = all_and_voters(&heard).map(|nodes| {
+            let full = nodes.iter().filter(|heard| heard.is_full).count();
+            let silent = nodes.iter().filter(|heard| !heard.is_full && heard.silent >= ROOM_LOOKS_SILENT).count();
+            (nodes.len(), full, silent)
+        });
+        let is_scarce = counts.iter().any(|&(nodes, full, silent)| is_scarce(nodes, full, silent));
+        let [(_, full, silent), _] = counts;
         drop(heard);
         if self.is_scarce.swap(is_scarce, Ordering::Relaxed) != is_scarce {
             tracing::warn!(is_scarce, full, silent, "the cell's disk-full status changed");
@@ -74,11 +81,18 @@ impl DiskSpaceWatch {
 
     /// The bytes that each node must free so that a majority has room; `None` if too few nodes have reported theirs.
     fn missing(&self) -> Option<u64> {
-        let heard = self.heard.lock();
-        let mut known: Vec<_> = heard.values().filter_map(|heard| heard.missing).collect();
-        known.sort_unstable();
-        known.get(heard.len() / 2).copied().filter(|missing| *missing > 0)
+        let [of_all, of_voters] = all_and_voters(&self.heard.lock()).map(|nodes| {
+            let mut known: Vec<_> = nodes.iter().filter_map(|heard| heard.missing).collect();
+            known.sort_unstable();
+            known.get(nodes.len() / 2).copied()
+        });
+        Some(of_all?.max(of_voters?)).filter(|missing| *missing > 0)
     }
+}
+
+/// The two sets of nodes of which a majority must have room.
+fn all_and_voters(heard: &BTreeMap<NodeId, Heard>) -> [Vec<Heard>; 2] {
+    [heard.values().copied().collect(), heard.values().copied().filter(|heard| heard.votes).collect()]
 }
 
 /// Whether at least one node is full and no majority is known to have room. Pure.
@@ -126,7 +140,7 @@ impl ReportPart for ChunkStore {
         let answers = answers.into_iter().chain([(self.shared.node, self.answer(&HOW_MUCH))]);
         let rooms: BTreeMap<_, _> = answers.map(|(node, answer)| (node, answer.as_deref().map(Room::decode))).collect();
         let of = |member: &Member| (member.node, rooms.get(&member.node).copied().flatten());
-        self.shared.rooms.take(&topology.members().map(of).collect::<Vec<_>>());
+        self.shared.rooms.take(&topology.members().map(of).collect::<Vec<_>>(), |node| topology.votes(node));
     }
 
     fn heard_alone(&self, status: StatusCode, _body: &[u8]) -> Option<Vec<u8>> {
@@ -157,11 +171,22 @@ mod tests {
     }
 
     #[test]
+    fn learners_with_room_do_not_make_up_for_full_voters() {
+        let rooms = DiskSpaceWatch::default();
+        for (full, expected) in [(1..=2, true), (3..=6, false), (4..=8, true)] {
+            let room = |is_full: bool| Some(Room { is_full, missing: Some(is_full.into()) });
+            let answers: Vec<_> = (1..=9).map(|node| (NodeId(node), room(full.contains(&node)))).collect();
+            rooms.take(&answers, |node| node.0 <= 3);
+            assert_eq!((rooms.is_scarce.load(Ordering::Relaxed), rooms.missing().is_some()), (expected, expected));
+        }
+    }
+
+    #[test]
     fn a_node_is_as_it_said_last_and_one_that_is_silent_for_long_counts_as_gone() {
         let rooms = DiskSpaceWatch::default();
         let round = |first, second| {
             let room = |has_room: Option<bool>| has_room.map(|has_room| Room::decode(&[has_room.into()]));
-            rooms.take(&[(NodeId(1), room(first)), (NodeId(2), room(second)), (NodeId(3), room(Some(true)))]);
+            rooms.take(&[(NodeId(1), room(first)), (NodeId(2), room(second)), (NodeId(3), room(Some(true)))], |_| true);
             rooms.is_scarce.load(Ordering::Relaxed)
         };
         assert!(!round(Some(false), Some(true)));
@@ -185,7 +210,7 @@ mod tests {
             ([lacks(9), has_room, has_room], None),
             ([lacks(9), older_build, older_build], None),
         ] {
-            rooms.take(&(1..).map(NodeId).zip(answers).collect::<Vec<_>>());
+            rooms.take(&(1..).map(NodeId).zip(answers).collect::<Vec<_>>(), |_| true);
             assert_eq!(rooms.missing(), expected, "{answers:?}");
         }
     }

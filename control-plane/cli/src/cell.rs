@@ -325,9 +325,23 @@ pub fn show_text(one: &Cell) -> String {
     if let Some(replacement) = &one.replacement {
         shown.push(("replacement", replace::progress(&one.cell, replacement).trim_end().into()));
     }
+    format!("{}\n{}", facts(&shown), nodes_text(one))
+}
+
+/// Slots and roles matter only where an AZ has several nodes.
+fn nodes_text(one: &Cell) -> String {
     let rows = one.nodes.iter().map(|n| {
         [node_name(&one.cell, n.node), n.az.to_string(), n.s3.to_string(), n.admin.to_string(), n.peer.to_string()]
     });
-    let nodes = table(["node", "az", "s3", "admin", "peer"], rows, "The cell has no nodes.");
-    format!("{}\n{nodes}", facts(&shown))
+    if one.roles.is_empty() || one.nodes.iter().skip(1).all(|node| node.az != one.nodes[0].az) {
+        return table(["node", "az", "s3", "admin", "peer"], rows, "The cell has no nodes.");
+    }
+    let rows = rows.zip(&one.nodes).map(|([name, az, s3, admin, peer], node)| {
+        let (slot, role) = match one.roles.iter().find(|role| role.node == node.node) {
+            Some(role) => (role.slot.to_string(), if role.votes { "voter" } else { "learner" }),
+            None => ("-".into(), "-"),
+        };
+        [name, az, s3, admin, peer, slot, role.into()]
+    });
+    table(["node", "az", "s3", "admin", "peer", "slot", "role"], rows, "")
 }

@@ -15,7 +15,7 @@ use crate::{
 use bulkhead_model::{
     CellId, NodeId,
     api::{
-        cell::{NodeLoad, NodeStatus, StorageAmount},
+        cell::{MemberRole, NodeLoad, NodeStatus, StorageAmount},
         control_plane::Figures,
     },
 };
@@ -39,6 +39,7 @@ pub struct Observed {
     pub whole: bool,
     /// Number of ready nodes.
     pub ready: u64,
+    roles: Vec<MemberRole>,
     /// Whether there was a recent earlier observation.
     pub again: bool,
     /// Failed requests and all requests since the last observation, if the failures are frequent enough to count.
@@ -158,6 +159,11 @@ impl Watch {
         self.seen.lock().get(cell).map(|seen| seen.figures)
     }
 
+    /// The slots and votes of a cell's nodes at the last observation, however old.
+    pub fn roles(&self, cell: &CellId) -> Vec<MemberRole> {
+        self.seen.lock().get(cell).map(|seen| seen.roles.clone()).unwrap_or_default()
+    }
+
     /// The cell's outage, if there was one at the last observation.
     pub fn outage(&self, cell: &CellId) -> Option<Outage> {
         let known = self.outages.lock().get(cell).cloned()?;
@@ -181,7 +187,7 @@ impl Watch {
         join_all(checks).await;
     }
 
-    /// Ends a cell's outage if a node serves. A cell with a majority of running nodes is probably starting, and gets [`CELL_START_WAIT`] to do so.
+    /// Ends a cell's outage if a node serves. A cell with a majority of running voters is probably starting, and gets [`CELL_START_WAIT`] to do so.
     async fn await_start(&self, cells: &Cells, id: &CellId, cell: &Cell) {
         let deadline = self.clock.now() + CELL_START_WAIT;
         while self.outage(id).is_some() {
@@ -195,8 +201,10 @@ impl Watch {
                 self.note_outage(id, &nodes, asked_at);
                 return;
             }
-            let running = nodes.iter().filter(|(_, report)| matches!(report, NodeReport::WaitsFor(_))).count();
-            if 2 * running <= nodes.len() || self.clock.now() >= deadline {
+            let roles = self.roles(id);
+            let voters = nodes.iter().filter(|(node, _)| roles.iter().all(|role| role.node != *node || role.votes));
+            let running = voters.clone().filter(|(_, report)| matches!(report, NodeReport::WaitsFor(_))).count();
+            if 2 * running <= voters.count() || self.clock.now() >= deadline {
                 return;
             }
             tokio::time::sleep(POLL_PAUSE).await;
@@ -251,7 +259,8 @@ impl Watch {
         });
         let requests = average.map_or(0, |average| average.rate / 1_000);
         // The node that has applied the most has the latest usage.
-        let usage = statuses.iter().max_by_key(|status| status.applied).map(|status| status.usage).unwrap_or_default();
+        let latest = statuses.iter().max_by_key(|status| status.applied);
+        let (usage, roles) = latest.map(|status| (status.usage, status.roles.clone())).unwrap_or_default();
         let figures = Figures { accounts: usage.accounts, bytes: usage.bytes, objects: usage.objects, requests };
         let builds: Vec<NodesSeen> =
             statuses.iter().map(|status| NodesSeen::Ready { build: status.build.clone() }).collect();
@@ -259,8 +268,19 @@ impl Watch {
         let (build, whole) = (one_build(&builds), statuses.len() == cell.nodes.len());
         let again = before.is_some();
         let reserved_unused = usage.reserved_unused;
-        let seen =
-            Observed { at: now, figures, reserved_unused, build, whole, ready, again, failing, counted, average };
+        let seen = Observed {
+            at: now,
+            figures,
+            reserved_unused,
+            build,
+            whole,
+            ready,
+            roles,
+            again,
+            failing,
+            counted,
+            average,
+        };
         self.seen.lock().insert(id.clone(), seen);
     }
 }
@@ -319,7 +339,19 @@ mod tests {
     fn observed(at: Instant, average: Option<Average>) -> Observed {
         let (figures, build, counted) = (Figures::default(), Ok(String::new()), admitted(100, 1_000));
         let (whole, again) = (true, true);
-        Observed { at, figures, reserved_unused: None, build, whole, ready: 2, again, failing: None, counted, average }
+        Observed {
+            at,
+            figures,
+            reserved_unused: None,
+            build,
+            whole,
+            ready: 2,
+            roles: Vec::new(),
+            again,
+            failing: None,
+            counted,
+            average,
+        }
     }
 
     fn admitted(one: u64, two: u64) -> HashMap<NodeId, Counted> {

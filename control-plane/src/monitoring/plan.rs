@@ -241,6 +241,7 @@ async fn of_cell(cx: &Context, id: &CellId, record: &Cell, has_routers: bool, no
         }
         found.extend(problems);
     }
+    rules::mark_voters(id, &cx.watch.roles(id), &mut found);
     if found.iter().any(|one| one.kind == Kind::DataUnreadable) {
         let lost = cx.cells.lost_chunks(id, &record.nodes).await.unwrap_or_default();
         rules::list_damaged(id, &crate::cell_client::damage::damaged_objects(lost), &mut found);

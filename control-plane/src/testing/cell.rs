@@ -220,6 +220,7 @@ async fn status(State(cell): State<Shared>) -> axum::Json<NodeStatus> {
         applied: u64::from(!cell.is_empty),
         members: if cell.is_empty { Vec::new() } else { vec![member()] },
         learners: Vec::new(),
+        roles: Vec::new(),
         wiped: false,
         missing_copies: Some(0),
         usage: cell.usage,

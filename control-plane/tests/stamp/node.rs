@@ -95,6 +95,7 @@ async fn status(State(config): State<Config>) -> Json<NodeStatus> {
         applied: u64::from(ready),
         members: Vec::new(),
         learners: Vec::new(),
+        roles: Vec::new(),
         wiped: false,
         missing_copies: None,
         usage: CellUsage::default(),

@@ -14,6 +14,7 @@ use crate::{
     quorum::NO_QUORUM,
     reports::{ReportPart, Reporter},
     resources::Resources,
+    slots::Slot,
     store::View,
     watch::status_of,
 };
@@ -22,7 +23,7 @@ use bulkhead_service::{Env, auth::Token, client::Client, tls::Wire};
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
-use std::{net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc};
 use tokio::{
     sync::watch,
     time::{self, Instant},
@@ -83,10 +84,14 @@ pub struct Status {
     pub term: u64,
     /// Entries applied, counted from the beginning of the group.
     pub applied: u64,
-    /// Voters; empty before the group is formed.
+    /// The nodes that hold a slot, with or without a vote; empty before the group is formed.
     pub members: Vec<Member>,
-    /// Members that follow without a vote.
+    /// The nodes that are joining: they follow the log, and have neither a slot nor a vote.
     pub learners: Vec<Member>,
+    /// The members that vote.
+    pub voters: Vec<NodeId>,
+    /// The slot of each member. While a voter is replaced, the old and the new node have the same one.
+    pub slots: BTreeMap<NodeId, Slot>,
     /// This node has caught up with what was committed before it started, and knows a leader.
     pub ready: bool,
     /// This node has lost its data: the group knows it with an earlier data directory. It takes no part and must be replaced.
@@ -154,7 +159,20 @@ impl Replica {
     /// # Errors
     /// When the group exists with other members, or this node is not among them.
     pub fn form<'a>(&'a self, members: &'a [Member]) -> BoxFuture<'a, Result<(), FormError>> {
-        Box::pin(async move { self.membership().form(members).await })
+        self.form_with_voters(members, members.len())
+    }
+
+    /// As [`Replica::form`], but only `voters` of the members vote, spread over the AZs. Call it on the first member,
+    /// and after a failure on the leader. All members vote if each has its own AZ, or if one does not read slots.
+    ///
+    /// # Errors
+    /// As [`Replica::form`], and when the members without a vote could not be added.
+    pub fn form_with_voters<'a>(
+        &'a self,
+        members: &'a [Member],
+        voters: usize,
+    ) -> BoxFuture<'a, Result<(), FormError>> {
+        Box::pin(async move { self.membership().form(members, voters).await })
     }
 
     /// Whether this node has ever been a member of a group.
@@ -162,7 +180,7 @@ impl Replica {
     /// # Errors
     /// When consensus has stopped.
     pub fn is_formed(&self) -> BoxFuture<'_, Result<bool, FormError>> {
-        Box::pin(async move { Ok(!self.membership().voters_now().await?.is_empty()) })
+        Box::pin(async move { Ok(!self.membership().members_now().await?.members.is_empty()) })
     }
 
     /// Proposes `command`, through the leader if this node does not lead, and returns the machine's outcome.
@@ -278,7 +296,7 @@ impl Replica {
         if !self.lacks_quorum() {
             return None;
         }
-        let voters: Vec<_> = self.status().members.iter().map(|member| member.node.to_string()).collect();
+        let voters: Vec<_> = self.status().voters.iter().map(ToString::to_string).collect();
         Some(format!("a majority of nodes {} to be reachable; start the nodes that are down", voters.join(", ")))
     }
 
@@ -312,11 +330,12 @@ impl Replica {
         Box::pin(async move { self.membership().add_learner(member).await })
     }
 
-    /// Makes exactly these nodes the voters; each must be a member already. All others leave the group. If the leader is to leave, it hands over and returns
-    /// an error: call the next leader. Idempotent. Only on the leader.
+    /// Makes exactly these nodes the members; each must be in the group already, and all others leave it. In a group
+    /// with [slots](Slot), a new node inherits the slot of the node that it replaces, and votes only if that node did.
+    /// If the leader is to leave, it hands over and returns an error: call the next leader. Idempotent.
     ///
     /// # Errors
-    /// When this node does not lead, a node is not in the group, or another change is under way.
+    /// When this node does not lead, a node is not in the group, a slot would be empty, or another change is under way.
     pub fn set_voters<'a>(&'a self, voters: &'a [NodeId]) -> BoxFuture<'a, Result<(), MembershipError>> {
         Box::pin(async move { self.membership().set_voters(voters).await })
     }
@@ -334,7 +353,7 @@ impl Replica {
     pub async fn step_down(&self) {
         let handed_over = async {
             let mut next = None;
-            while self.is_leader() && self.status().members.len() > 1 {
+            while self.is_leader() && self.status().voters.len() > 1 {
                 if next.is_none() {
                     next = successors(&self.parts.raft.metrics().borrow_watched()).first().copied();
                     if let Some(next) = next {
@@ -358,7 +377,7 @@ impl Replica {
     }
 
     /// Digests of what the latest blocks of entries have changed, by the last index of each. Replicas that differ in one have diverged.
-    pub fn digests(&self) -> std::collections::BTreeMap<u64, u64> {
+    pub fn digests(&self) -> BTreeMap<u64, u64> {
         self.parts.store.digests.lock().complete()
     }
 
@@ -387,6 +406,7 @@ impl Replica {
             identity: gate.identity(node.0, served.life, env.clock.machine()),
             peers,
             version: gate.store.version(),
+            machine: &*gate.machine,
             env,
         }
     }

@@ -5,14 +5,16 @@
 use crate::{
     handle::FormError,
     identity::Identity,
-    limits::{LEADER_PAUSE, MEET_TIMEOUT},
+    limits::{FORWARD_DEFAULT, LEADER_PAUSE, MEET_TIMEOUT},
+    machine::Machine,
     network::Peers,
+    slots::{self, Slot, Succession},
     types::{Peer, Raft, StoredMembership, TypeConfig, member},
 };
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_service::Env;
 use openraft::{
-    ChangeMembers, RaftMetrics,
+    ChangeMembers, Precondition, RaftMetrics,
     async_runtime::watch::WatchReceiver,
     errors::{InitializeError, RaftError},
 };
@@ -27,19 +29,22 @@ use tokio::time;
 #[error("the membership was not changed: {0}")]
 pub struct MembershipError(pub String);
 
-/// The members of a group.
+/// The nodes of a group, as described in [`Status`](crate::Status).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Members {
-    pub voters: Vec<Member>,
+    pub members: Vec<Member>,
     pub learners: Vec<Member>,
+    pub voters: Vec<NodeId>,
+    pub slots: BTreeMap<NodeId, Slot>,
 }
 
 impl Members {
     pub fn of(stored: &StoredMembership) -> Self {
-        let ids: BTreeSet<u64> = stored.membership().voter_ids().collect();
-        let (voters, learners): (Vec<_>, Vec<_>) = stored.membership().nodes().partition(|(id, _)| ids.contains(id));
-        let named = |nodes: Vec<(&u64, &Peer)>| nodes.into_iter().map(|(id, peer)| member(*id, peer)).collect();
-        Self { voters: named(voters), learners: named(learners) }
+        let group = stored.membership();
+        let slots: BTreeMap<_, _> = slots::held(group).into_iter().map(|(id, slot)| (NodeId(id), slot)).collect();
+        let nodes = group.nodes().map(|(id, peer)| member(*id, peer));
+        let (members, learners) = nodes.partition(|node| slots.contains_key(&node.node));
+        Self { members, learners, voters: group.voter_ids().map(NodeId).collect(), slots }
     }
 }
 
@@ -59,12 +64,13 @@ pub(crate) struct Membership<'a> {
     pub peers: &'a Peers,
     /// The group's format version.
     pub version: u8,
+    pub machine: &'a dyn Machine,
     pub env: &'a Env,
 }
 
 impl Membership<'_> {
-    /// Forms the group out of fresh nodes.
-    pub async fn form(&self, members: &[Member]) -> Result<(), FormError> {
+    /// Forms the group out of fresh nodes. openraft starts a group with voters only, so the others are added afterwards.
+    pub async fn form(&self, members: &[Member], voters: usize) -> Result<(), FormError> {
         let wanted: BTreeMap<NodeId, &Member> = members.iter().map(|member| (member.node, member)).collect();
         let node = NodeId(self.identity.node);
         if wanted.len() != members.len() {
@@ -73,20 +79,48 @@ impl Membership<'_> {
         if !wanted.contains_key(&node) {
             return Err(FormError(format!("node {node} received the request but is not in the member list")));
         }
-        if !self.voters_now().await?.is_empty() {
+        let voters = slots::first_voters(members, voters);
+        let has_learners = voters.len() < members.len() && slots::share_an_az(members.iter().map(|member| &member.az));
+        let found = self.members_now().await?.slots;
+        let is_half_formed = has_learners && found == voters.iter().map(|id| (NodeId(*id), Slot::Even(*id))).collect();
+        if !found.is_empty() && !is_half_formed {
             return self.is_formed(&wanted).await;
         }
-        let met = members.iter().map(|member| async move { Ok((member.node.0, self.meet(member).await?)) });
-        let met = futures::future::join_all(met).await.into_iter().collect::<Result<BTreeMap<u64, Peer>, String>>();
-        match self.raft.initialize(met.map_err(FormError)?).await {
-            Ok(()) => Ok(()),
-            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => self.is_formed(&wanted).await,
-            Err(error) => Err(FormError(error.to_string())),
+        let met = futures::future::join_all(members.iter().map(|member| self.meet(member))).await;
+        let met = met.into_iter().collect::<Result<Vec<_>, _>>().map_err(FormError)?;
+        let has_slots = has_learners && met.iter().all(|met| self.machine.allows_slots(met.newest_format));
+        let peers = members.iter().zip(met).map(|(member, met)| {
+            (met.node, Peer { slot: has_slots.then_some(Slot::Even(met.node)), ..Peer::of(member, met.life) })
+        });
+        let (voters, learners): (BTreeMap<_, _>, _) = peers.partition(|(id, _)| !has_slots || voters.contains(id));
+        if !(is_half_formed && has_slots) {
+            match self.raft.initialize(voters).await {
+                Ok(()) => {}
+                Err(RaftError::APIError(InitializeError::NotAllowed(_))) => return self.is_formed(&wanted).await,
+                Err(error) => return Err(FormError(error.to_string())),
+            }
         }
+        if has_slots { self.add_first_learners(learners).await } else { Ok(()) }
+    }
+
+    /// Waits for the first election, and adds all members without a vote in one log entry.
+    async fn add_first_learners(&self, learners: BTreeMap<u64, Peer>) -> Result<(), FormError> {
+        let added = async {
+            while self.raft.metrics().borrow_watched().last_applied.is_none() {
+                time::sleep(LEADER_PAUSE).await;
+            }
+            self.raft.change_membership(ChangeMembers::AddNodes(learners), true).await
+        };
+        let why = match time::timeout(FORWARD_DEFAULT, added).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => error.to_string(),
+        };
+        Err(FormError(format!("the learners could not be added ({why}); repeat the request on the leader")))
     }
 
     async fn is_formed(&self, wanted: &BTreeMap<NodeId, &Member>) -> Result<(), FormError> {
-        let found = self.voters_now().await?;
+        let found = self.members_now().await?.members;
         if found.len() == wanted.len() && found.iter().all(|member| wanted.get(&member.node) == Some(&member)) {
             return Ok(());
         }
@@ -94,16 +128,16 @@ impl Membership<'_> {
         Err(FormError(format!("the group already exists with other members: {ids:?}")))
     }
 
-    /// The voters from openraft's own state, because its metrics may still be from before the group was formed.
-    pub async fn voters_now(&self) -> Result<Vec<Member>, FormError> {
+    /// The nodes from openraft's own state, because its metrics may still be from before the group was formed.
+    pub async fn members_now(&self) -> Result<Members, FormError> {
         let membership = self.raft.with_raft_state(|state| Arc::clone(state.membership_state.effective())).await;
-        Ok(Members::of(&*membership.map_err(|error| FormError(error.to_string()))?).voters)
+        Ok(Members::of(&*membership.map_err(|error| FormError(error.to_string()))?))
     }
 
     /// Asks a future member for its identity. Retries for a while, because the node may just be starting.
-    async fn meet(&self, member: &Member) -> Result<Peer, String> {
+    async fn meet(&self, member: &Member) -> Result<Identity, String> {
         if member.node.0 == self.identity.node {
-            return Ok(Peer::of(member, self.identity.life));
+            return Ok(self.identity);
         }
         let deadline = self.env.clock.now() + MEET_TIMEOUT;
         let met = loop {
@@ -123,15 +157,15 @@ impl Membership<'_> {
             let (newest, version) = (met.newest_format, self.version);
             return Err(format!("node {} reads formats up to {newest}, but the group has {version}", member.node));
         }
-        Ok(Peer::of(member, met.life))
+        Ok(met)
     }
 
     /// Adds a learner.
     pub async fn add_learner(&self, member: &Member) -> Result<(), MembershipError> {
-        let peer = self.meet(member).await.map_err(MembershipError)?;
+        let peer = Peer::of(member, self.meet(member).await.map_err(MembershipError)?.life);
         let known =
             self.raft.metrics().borrow_watched().membership_config.membership().get_node(&member.node.0).cloned();
-        match known {
+        match known.map(|known| Peer { slot: None, ..known }) {
             Some(known) if known == peer => return Ok(()),
             Some(_) => {
                 return Err(MembershipError(format!("a different node with id {} is already a member", member.node)));
@@ -141,31 +175,31 @@ impl Membership<'_> {
         self.raft.add_learner(member.node.0, peer, false).await.map(drop).map_err(refused)
     }
 
-    /// Makes exactly these nodes the voters, by joint consensus. Each must be a voter or a learner already; all others leave the group. If the leader is to
-    /// leave, it hands over instead, because removing it would stop writes for an election.
-    pub async fn set_voters(&self, voters: &[NodeId]) -> Result<(), MembershipError> {
-        let ids: BTreeSet<u64> = voters.iter().map(|id| id.0).collect();
-        if ids.is_empty() || ids.len() != voters.len() {
+    /// Makes exactly these nodes the members; voters change by joint consensus. If the leader is to leave, it hands
+    /// over instead, because removing it would stop writes for an election.
+    pub async fn set_voters(&self, nodes: &[NodeId]) -> Result<(), MembershipError> {
+        let ids: BTreeSet<u64> = nodes.iter().map(|id| id.0).collect();
+        if ids.is_empty() || ids.len() != nodes.len() {
             return Err(MembershipError("specify at least one voter, without duplicates".into()));
         }
-        let (next, hands_over, unnamed) = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let membership = metrics.membership_config.membership();
-            let now: BTreeSet<u64> = membership.voter_ids().collect();
-            // Learners that never became voters.
-            let known = membership.nodes().map(|(id, _)| *id);
-            let unnamed: BTreeSet<u64> = known.filter(|id| !now.contains(id) && !ids.contains(id)).collect();
-            if now == ids && unnamed.is_empty() && membership.get_joint_config().len() == 1 {
-                return Ok(());
-            }
-            let next = successors(&metrics).into_iter().find(|id| ids.contains(id));
-            let is_to_leave = metrics.current_leader == Some(metrics.id) && !ids.contains(&metrics.id);
-            (next, is_to_leave && !now.is_disjoint(&ids), unnamed)
-        };
-        if hands_over {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let (stored, group) = (&metrics.membership_config, metrics.membership_config.membership());
+        let succession = self.succession(stored, &ids)?;
+        // A succession is valid only for the membership from which it was computed.
+        let unchanged = succession
+            .is_some()
+            .then(|| Precondition::LastMembershipLogId { last_membership_log_id: *stored.log_id() });
+        let Succession { heirs, voters } =
+            succession.unwrap_or_else(|| Succession { heirs: BTreeMap::new(), voters: ids.clone() });
+        let now: BTreeSet<u64> = group.voter_ids().collect();
+        // openraft removes the voters that leave, but not the learners.
+        let unnamed: BTreeSet<u64> = group.learner_ids().filter(|id| !ids.contains(id)).collect();
+        if now == voters && unnamed.is_empty() && group.get_joint_config().len() == 1 {
+            return Ok(());
+        }
+        if metrics.current_leader == Some(metrics.id) && !ids.contains(&metrics.id) && !now.is_disjoint(&ids) {
             let leader = self.identity.node;
-            let Some(next) = next else {
+            let Some(next) = successors(&metrics).into_iter().find(|id| ids.contains(id)) else {
                 let why = "no remaining voter has all committed entries yet";
                 return Err(MembershipError(format!(
                     "node {leader} must transfer leadership before it is removed: {why}"
@@ -174,9 +208,32 @@ impl Membership<'_> {
             self.transfer_leader(NodeId(next)).await?;
             return Err(MembershipError(format!("node {leader} is transferring leadership before it is removed")));
         }
-        let change =
-            ChangeMembers::Batch(vec![ChangeMembers::RemoveNodes(unnamed), ChangeMembers::ReplaceAllVoters(ids)]);
-        self.raft.change_membership(change, false).await.map(drop).map_err(refused)
+        let change = ChangeMembers::Batch(vec![
+            ChangeMembers::RemoveNodes(unnamed),
+            ChangeMembers::SetNodes(heirs),
+            ChangeMembers::ReplaceAllVoters(voters),
+        ]);
+        self.raft.change_membership_if(change, false, unchanged).await.map(drop).map_err(refused)
+    }
+
+    /// Decides which slots are inherited. `None` if none are, and all of `staying` vote.
+    fn succession(
+        &self,
+        stored: &StoredMembership,
+        staying: &BTreeSet<u64>,
+    ) -> Result<Option<Succession>, MembershipError> {
+        let group = stored.membership();
+        let is_required = slots::was_formed_with_slots(group);
+        let azs = staying.iter().filter_map(|id| Some(&group.get_node(id)?.az));
+        if !(is_required || self.machine.allows_slots(self.version) && slots::share_an_az(azs)) {
+            return Ok(None);
+        }
+        if let Some(id) = staying.iter().find(|id| group.get_node(id).is_none()) {
+            return Err(MembershipError(format!("node {id} is not in the group; add it first")));
+        }
+        let succession = slots::succession(group, staying);
+        // A group that was formed without slots may also grow and shrink.
+        if is_required { succession.map(Some).map_err(MembershipError) } else { Ok(succession.ok()) }
     }
 
     /// Hands leadership from this node to another. Returns at once; watch the status.

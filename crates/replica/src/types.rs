@@ -2,12 +2,13 @@
 //!
 //! Commands and outcomes are opaque bytes here.
 
+use crate::slots::Slot;
 use bulkhead_model::{Az, NodeId, api::cell::Member};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
-    net::{Ipv4Addr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr, SocketAddrV4, SocketAddrV6},
 };
 
 openraft::declare_raft_types!(
@@ -57,25 +58,57 @@ impl fmt::Debug for Outcome {
 
 /// A member's address, AZ and life. Part of the replicated membership.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredPeer", into = "StoredPeer")]
 pub(crate) struct Peer {
     pub addr: SocketAddr,
     pub az: Az,
     /// The random number of the node's data directory. Tells it from an earlier node with the same id: see [`crate::identity`].
     pub life: u64,
+    /// `None` for a node that is still joining, and for a voter whose slot is its own id.
+    pub slot: Option<Slot>,
+}
+
+/// The stored form of a [`Peer`]. The first two variants have the bytes of format 1, where the tag was that of the
+/// address. A build without slots cannot decode the third, so it can never act on a membership that it misunderstands.
+#[derive(Serialize, Deserialize)]
+enum StoredPeer {
+    V4(SocketAddrV4, Az, u64),
+    V6(SocketAddrV6, Az, u64),
+    WithSlot(SocketAddr, Az, u64, Slot),
+}
+
+impl From<Peer> for StoredPeer {
+    fn from(Peer { addr, az, life, slot }: Peer) -> Self {
+        match (addr, slot) {
+            (SocketAddr::V4(addr), None) => Self::V4(addr, az, life),
+            (SocketAddr::V6(addr), None) => Self::V6(addr, az, life),
+            (addr, Some(slot)) => Self::WithSlot(addr, az, life, slot),
+        }
+    }
+}
+
+impl From<StoredPeer> for Peer {
+    fn from(stored: StoredPeer) -> Self {
+        match stored {
+            StoredPeer::V4(addr, az, life) => Self { addr: addr.into(), az, life, slot: None },
+            StoredPeer::V6(addr, az, life) => Self { addr: addr.into(), az, life, slot: None },
+            StoredPeer::WithSlot(addr, az, life, slot) => Self { addr, az, life, slot: Some(slot) },
+        }
+    }
 }
 
 impl Default for Peer {
     /// A placeholder: openraft's conformance suite makes nodes that are never called.
     fn default() -> Self {
         let az = "nowhere".parse().expect("a lower-case word is an AZ");
-        Self { addr: (Ipv4Addr::UNSPECIFIED, 0).into(), az, life: 0 }
+        Self { addr: (Ipv4Addr::UNSPECIFIED, 0).into(), az, life: 0, slot: None }
     }
 }
 
 impl Peer {
     /// A member with the life of its data directory.
     pub fn of(member: &Member, life: u64) -> Self {
-        Self { addr: member.peer, az: member.az.clone(), life }
+        Self { addr: member.peer, az: member.az.clone(), life, slot: None }
     }
 }
 

@@ -128,13 +128,15 @@ impl Watcher {
 
 /// The status that openraft's metrics show.
 pub(crate) fn status_of(now: &RaftMetrics<TypeConfig>, recovered: bool, wiped: bool) -> Status {
-    let Members { voters: members, learners } = Members::of(&now.membership_config);
+    let Members { members, learners, voters, slots } = Members::of(&now.membership_config);
     Status {
         leader: now.current_leader.map(NodeId),
         term: now.current_term,
         applied: position(now.last_applied.as_ref()),
         members,
         learners,
+        voters,
+        slots,
         ready: recovered && now.current_leader.is_some() && now.running_state.is_ok() && !wiped,
         wiped,
         failed: now.running_state.as_ref().err().map(ToString::to_string),

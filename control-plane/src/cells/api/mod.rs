@@ -344,6 +344,7 @@ pub async fn jobs(State(cx): State<Context>, Id(id): Id<CellId>) -> Reply<Vec<Ce
 fn shown(cx: &Context, id: CellId, record: record::Cell) -> Cell {
     let (capacity, refuses, down) = (record.capacity(), refuses(cx, &id, &record), down(cx, &id, &record));
     Cell {
+        roles: cx.watch.roles(&id),
         cell: id,
         down,
         certificate: vouched(&record.vouched),

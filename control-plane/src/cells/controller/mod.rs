@@ -426,10 +426,13 @@ impl CellKeeper {
     async fn form(&self, id: &CellId, cell: &Cell) -> Result<(), StepError> {
         let member = |node: &CellNode| Member { node: node.node, az: node.az.clone(), peer: node.peer };
         let body = Form { members: cell.nodes.iter().map(member).collect() };
-        if let Some(first) = cell.nodes.first() {
-            self.cells.form(id, first.admin, &body).await?;
+        let Some(mut asked) = cell.nodes.first() else { return Ok(()) };
+        // If an earlier attempt formed the group of voters, only its leader can add the learners.
+        if cell.nodes[1..].iter().any(|node| node.az == asked.az) {
+            let leader = self.cells.status(id, asked.admin).await?.leader;
+            asked = cell.nodes.iter().find(|node| Some(node.node) == leader).unwrap_or(asked);
         }
-        Ok(())
+        Ok(self.cells.form(id, asked.admin, &body).await?)
     }
 }
 

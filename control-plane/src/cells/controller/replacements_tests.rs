@@ -56,6 +56,7 @@ fn status(node: u64, group: &Group) -> NodeStatus {
         applied: 10,
         members: group.voters.iter().copied().map(member).collect(),
         learners: group.learners.iter().copied().map(member).collect(),
+        roles: Vec::new(),
         wiped: false,
         missing_copies: Some(group.missing),
         usage: CellUsage::default(),

@@ -96,6 +96,7 @@ async fn pretended_node(world: &World, node: u64, formed: Arc<AtomicUsize>) -> C
             applied: 0,
             members: Vec::new(),
             learners: Vec::new(),
+            roles: Vec::new(),
             wiped: false,
             missing_copies: None,
             usage: CellUsage::default(),

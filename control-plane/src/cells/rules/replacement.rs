@@ -57,7 +57,7 @@ pub enum Action {
     Add {
         leader: NodeId,
     },
-    /// The leader makes these nodes the voters.
+    /// The leader makes these nodes the members. The new node inherits the old one's slot and vote.
     SetVoters {
         leader: NodeId,
         voters: Vec<NodeId>,
@@ -93,15 +93,12 @@ impl Seen<'_> {
 
     fn swapping(&self) -> Action {
         let Some(leader) = self.leader() else { return wait("the cell has no leader") };
-        let wanted: BTreeSet<NodeId> = self.nodes.iter().map(|(node, _)| *node).collect();
-        let voters: BTreeSet<NodeId> = leader.members.iter().map(|member| member.node).collect();
-        let set = || Action::SetVoters { leader: leader.node, voters: wanted.iter().copied().collect() };
-        if voters == wanted {
+        if self.is_swapped(leader) {
             // Somebody may have started the old node again by hand.
             return if self.old_runs { Action::StopOld } else { Action::Move(ReplaceStep::Repairing) };
         }
         if !self.old_runs {
-            return set();
+            return self.swap(leader);
         }
         let wait = match self.old_says {
             // A serving node is not stopped while the cell needs it or its copies.
@@ -113,15 +110,19 @@ impl Seen<'_> {
             None if !self.is_old_lost && !self.has_complete_az(leader) => {
                 Some(Action::WaitFor([self.old].into_iter().chain(self.down()).collect()))
             }
-            Some(_) | None if self.has_majority() => self.not_ready(),
+            Some(_) | None if self.has_majority(leader) => self.not_ready(),
             Some(_) | None => self.wait_for_down(),
         };
         // A leader that is removed from the voters hands over first, which saves an election.
-        wait.unwrap_or_else(|| if leader.node == self.old { set() } else { Action::StopOld })
+        wait.unwrap_or_else(|| if leader.node == self.old { self.swap(leader) } else { Action::StopOld })
     }
 
     fn repairing(&self) -> Action {
         let Some(leader) = self.leader() else { return wait("the cell has no leader") };
+        // A leader reports a change before it is committed, so its successor may not have it.
+        if !self.is_swapped(leader) {
+            return self.swap(leader);
+        }
         if let Some(wait) = self.not_ready() {
             return wait;
         }
@@ -132,7 +133,23 @@ impl Seen<'_> {
         if self.old_runs {
             return Action::StopOld;
         }
+        if !self.up().all(|status| self.is_swapped(status)) {
+            return wait("some nodes do not know the new member yet");
+        }
         lacking(self.up()).unwrap_or(Action::Finish)
+    }
+
+    fn wanted(&self) -> BTreeSet<NodeId> {
+        self.nodes.iter().map(|(node, _)| *node).collect()
+    }
+
+    /// Whether a node reports exactly the remaining nodes as the members.
+    fn is_swapped(&self, status: &NodeStatus) -> bool {
+        self.wanted() == status.members.iter().map(|member| member.node).collect()
+    }
+
+    fn swap(&self, leader: &NodeStatus) -> Action {
+        Action::SetVoters { leader: leader.node, voters: self.wanted().into_iter().collect() }
     }
 
     /// The remaining nodes that do not answer, or have lost their data.
@@ -150,10 +167,11 @@ impl Seen<'_> {
         Some(self.down()).filter(|down| !down.is_empty()).map(Action::WaitFor)
     }
 
-    /// Whether the new node is up, and the other nodes that are up are a majority both before and after the swap.
-    fn has_majority(&self) -> bool {
-        let others = self.up().filter(|status| status.node != self.new.node).count();
-        !self.down().contains(&self.new.node) && others * 2 > self.nodes.len()
+    /// Whether the new node is up, and the other voters that are up are a majority both before and after the swap.
+    fn has_majority(&self, leader: &NodeStatus) -> bool {
+        let learners = leader.roles.iter().filter(|role| !role.votes).count();
+        let others = self.up().filter(|status| status.node != self.new.node && leader.votes(status.node)).count();
+        !self.down().contains(&self.new.node) && others * 2 > self.nodes.len().saturating_sub(learners)
     }
 
     /// Whether the remaining nodes of some AZ hold a copy of every chunk.
@@ -201,7 +219,10 @@ fn wait(why: &str) -> Action {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use bulkhead_model::{Az, CellId, api::cell::CellUsage};
+    use bulkhead_model::{
+        Az, CellId,
+        api::cell::{CellUsage, MemberRole},
+    };
     use std::net::SocketAddr;
 
     const OLD: NodeId = NodeId(1);
@@ -236,6 +257,7 @@ pub mod tests {
             applied: 5_000,
             members: voters.iter().copied().map(member).collect(),
             learners: learners.iter().copied().map(member).collect(),
+            roles: Vec::new(),
             wiped: false,
             missing_copies: Some(0),
             usage: CellUsage::default(),
@@ -346,6 +368,30 @@ pub mod tests {
             assert_eq!(of_nine(ReplaceStep::Swapping, true, lacking), Action::StopOld);
         }
         assert_eq!(of_nine(ReplaceStep::Swapping, true, without(&[2, 4, 5, 7])), ids(&[2, 4, 5, 7]), "it has a vote");
+    }
+
+    #[test]
+    fn only_voters_count_towards_the_majority() {
+        let decide = |voters: [u64; 3], down: &[u64]| {
+            let role = |node| MemberRole { node: NodeId(node), slot: node, votes: voters.contains(&node) };
+            let with_roles = |status| NodeStatus { roles: (1..=9).map(role).collect(), ..status };
+            of_nine(ReplaceStep::Swapping, false, |status| without(down)(with_roles(status)))
+        };
+        assert_eq!(decide([1, 2, 9], &[2]), Action::WaitFor(vec![NodeId(2)]), "the silent node may still vote");
+        assert_eq!(decide([1, 2, 9], &[4, 5, 7, 8]), Action::StopOld);
+        assert_eq!(decide([4, 2, 9], &[2]), Action::StopOld, "the old node is a learner");
+    }
+
+    #[test]
+    fn a_swap_that_was_lost_with_its_leader_is_repeated() {
+        let unknown_to = |node: u64| {
+            of_nine(ReplaceStep::Repairing, false, |status| {
+                let members = if status.node.0 == node { 1..=9 } else { 2..=10 };
+                Some(NodeStatus { members: members.map(member).collect(), ..status })
+            })
+        };
+        assert_eq!(unknown_to(9), Action::SetVoters { leader: NodeId(9), voters: (2..=10).map(NodeId).collect() });
+        assert!(matches!(unknown_to(2), Action::Wait(_)));
     }
 
     #[test]

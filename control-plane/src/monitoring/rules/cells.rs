@@ -5,6 +5,7 @@ use crate::{directory::record::Cell, limits::HEADROOM_LOW_PERCENT, monitoring::r
 use bulkhead_model::{
     CellId, Timestamp,
     api::{
+        cell::MemberRole,
         control_plane::{CellState, ClosedBy},
         health::{Kind, Severity},
     },
@@ -61,6 +62,19 @@ pub fn of_cell(id: &CellId, cell: &Cell, down: Option<&str>, builds: Option<&str
         ));
     }
     found
+}
+
+/// Points out which of the nodes that are down are voters, in a cell that also has learners.
+pub fn mark_voters(cell: &CellId, roles: &[MemberRole], found: &mut [Found]) {
+    let voters: Vec<_> = roles.iter().filter(|role| role.votes).map(|role| format!("{cell}-{}", role.node)).collect();
+    if voters.len() == roles.len() {
+        return;
+    }
+    for one in found.iter_mut().filter(|one| matches!(one.kind, Kind::NodeDown | Kind::NodeWiped)) {
+        if voters.iter().any(|name| one.subject == format!("node {name}")) {
+            one.what += &format!("; it is a voter, and the cell needs a majority of {}", voters.join(", "));
+        }
+    }
 }
 
 /// A cell whose probes fail, unless one of the problems in `found` says why.

@@ -15,7 +15,7 @@ mod queues;
 pub mod slo;
 
 pub use cell_endpoints::of_endpoint;
-pub use cells::{of_cell, of_headroom, of_probes};
+pub use cells::{mark_voters, of_cell, of_headroom, of_probes};
 pub use damage::list_damaged;
 pub use failover::{Spare, suggest_failover};
 pub use nodes::{NodeAnswers, of_node};

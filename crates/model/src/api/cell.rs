@@ -105,7 +105,8 @@ pub struct Form {
     pub members: Vec<Member>,
 }
 
-/// Makes exactly these nodes the voters; a voter that is not named leaves the group. Each must be a member.
+/// Makes exactly these nodes the members, including those without a vote; all others leave the group. A new node
+/// inherits the slot of the node that leaves its AZ, and votes only if that node did.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Voters {
@@ -130,10 +131,13 @@ pub struct NodeStatus {
     pub leader: Option<NodeId>,
     pub term: u64,
     pub applied: u64,
-    /// The voters.
+    /// The nodes that hold chunks and serve requests, with or without a vote.
     pub members: Vec<Member>,
-    /// The members without a vote.
+    /// The nodes that are joining: they follow the log, and have neither chunks nor a vote.
     pub learners: Vec<Member>,
+    /// The role of each member. Empty from older builds, in whose cells all members vote.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<MemberRole>,
     /// The node restarted without its earlier data: it takes no part in the cell and must be replaced under a new id.
     pub wiped: bool,
     /// Missing chunk copies known to this node. `None` until it has checked everything it should hold since the cell's members last changed.
@@ -149,6 +153,22 @@ pub struct NodeStatus {
     /// The node's address for S3 requests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<SocketAddr>,
+}
+
+impl NodeStatus {
+    /// Whether this member has a vote.
+    pub fn votes(&self, member: NodeId) -> bool {
+        self.roles.iter().all(|role| role.node != member || role.votes)
+    }
+}
+
+/// A member's slot and vote, which its replacement inherits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct MemberRole {
+    pub node: NodeId,
+    /// Decides which of its AZ's chunks the node holds.
+    pub slot: u64,
+    pub votes: bool,
 }
 
 /// The format and the digests of a node's index, for rollouts.

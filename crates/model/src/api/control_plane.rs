@@ -239,6 +239,9 @@ pub struct Cell {
     pub blueprint_hash: String,
     pub state: CellState,
     pub nodes: Vec<CellNode>,
+    /// The slots and votes of the nodes, as the cell last reported them. Empty if it has not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<super::cell::MemberRole>,
     pub replacement: Option<Replacement>,
     pub accounts: u64,
     pub created_at: Timestamp,
@@ -283,7 +286,7 @@ pub struct Replacement {
 pub enum ReplaceStep {
     /// The new node starts without a vote and catches up.
     Joining,
-    /// The old node is stopped, and the new one becomes a voter in its place.
+    /// The old node is stopped, and the new one takes over its slot and its vote.
     Swapping,
     /// The new node serves; the chunks it should hold are copied to it.
     Repairing,

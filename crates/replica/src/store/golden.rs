@@ -3,14 +3,17 @@
 
 use super::AppliedState;
 use crate::{
+    Slot,
     snapshot::Head,
     store::database,
     types::{LogId, Membership, Peer, StoredMembership, Vote},
 };
+use bulkhead_model::Az;
 use openraft::impls::leader_id_adv::LeaderId;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Debug,
+    net::SocketAddr,
 };
 
 fn log_id() -> LogId {
@@ -19,7 +22,7 @@ fn log_id() -> LogId {
 
 fn membership() -> StoredMembership {
     let az = "az-a".parse().expect("a label");
-    let peer = Peer { addr: "127.0.0.1:9103".parse().expect("an address"), az, life: 300 };
+    let peer = Peer { addr: "127.0.0.1:9103".parse().expect("an address"), az, life: 300, slot: None };
     let nodes = BTreeMap::from([(1, peer.clone()), (2, peer)]);
     let voters = vec![BTreeSet::from([1]), BTreeSet::from([1, 2])];
     StoredMembership::new(Some(log_id()), Membership::new(voters, nodes).expect("a joint group"))
@@ -53,6 +56,21 @@ fn what_is_kept_beside_the_state_has_the_bytes_of_version_one() {
         &head,
         "01020301010203ac02010203ac020201010201020201007f0000018f4704617a2d61ac0202007f0000018f4704617a2d61ac0202010a3030303031322e737374ac02",
     );
+}
+
+#[test]
+fn a_build_without_slots_reads_a_member_only_if_it_has_no_slot() {
+    for (addr, slot, golden) in [
+        ("[::1]:9103", None, "0101000000000000000000000000000000018f4704617a2d61ac02"),
+        ("127.0.0.1:9103", Some(Slot::Ring(7)), "0102007f0000018f4704617a2d61ac020007"),
+        ("127.0.0.1:9103", Some(Slot::Even(7)), "0102007f0000018f4704617a2d61ac020107"),
+    ] {
+        let peer =
+            Peer { addr: addr.parse().expect("an address"), az: "az-a".parse().expect("a label"), life: 300, slot };
+        check("a member", &peer, golden);
+        let older = database::decode::<(SocketAddr, Az, u64)>("golden", &database::encode(&peer).expect("plain data"));
+        assert_eq!(older.ok(), slot.is_none().then_some((peer.addr, peer.az, peer.life)));
+    }
 }
 
 #[test]

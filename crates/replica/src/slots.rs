@@ -1,0 +1,87 @@
+//! Slots: the places in a group, which outlive the nodes that hold them. Pure.
+//!
+//! A slot is stored with its node in the membership, so one log entry removes a node and passes on its slot. A member
+//! with a slot stays in the group even if it has no vote. Groups with one node in each AZ store no slots.
+
+use crate::types::{Membership, Peer};
+use bulkhead_model::{Az, api::cell::Member};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A place in the group. Its number is the id of the first node that held it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Slot {
+    /// The group was formed without slots: all members vote, and data is placed on a hash ring.
+    Ring(u64),
+    /// The group was formed with slots, and data is spread evenly over them.
+    Even(u64),
+}
+
+impl Slot {
+    pub fn number(self) -> u64 {
+        match self {
+            Self::Ring(number) | Self::Even(number) => number,
+        }
+    }
+}
+
+/// The slot of every node that has finished joining. While a voter is replaced, two nodes have the same slot.
+pub(crate) fn held(group: &Membership) -> BTreeMap<u64, Slot> {
+    let own_ids = group.voter_ids().map(|id| (id, Slot::Ring(id)));
+    let mut slots: BTreeMap<_, _> = own_ids.collect();
+    slots.extend(group.nodes().filter_map(|(id, peer)| Some((*id, peer.slot?))));
+    slots
+}
+
+pub(crate) fn was_formed_with_slots(group: &Membership) -> bool {
+    group.nodes().any(|(_, peer)| matches!(peer.slot, Some(Slot::Even(_))))
+}
+
+/// Whether some AZ occurs twice.
+pub(crate) fn share_an_az<'a>(mut azs: impl Iterator<Item = &'a Az>) -> bool {
+    let mut seen = BTreeSet::new();
+    azs.any(|az| !seen.insert(az))
+}
+
+/// Chooses `count` voters for a new group: the first node of each AZ, then the second, and so on.
+pub(crate) fn first_voters(members: &[Member], count: usize) -> BTreeSet<u64> {
+    let mut ranked: Vec<_> = members.iter().enumerate().collect();
+    ranked.sort_by_key(|(at, member)| members[..*at].iter().filter(|earlier| earlier.az == member.az).count());
+    ranked.into_iter().take(count).map(|(_, member)| member.node.0).collect()
+}
+
+/// The result of passing on the slots of the nodes that leave.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Succession {
+    /// The new nodes, with the slots that they inherit.
+    pub heirs: BTreeMap<u64, Peer>,
+    pub voters: BTreeSet<u64>,
+}
+
+/// Gives the slot and the vote of each node that is not `staying` to a new node in the same AZ.
+///
+/// # Errors
+/// Unless every slot ends up with exactly one node, and every node with a slot.
+pub(crate) fn succession(group: &Membership, staying: &BTreeSet<u64>) -> Result<Succession, String> {
+    let before = held(group);
+    let mut holders = BTreeMap::new();
+    for (id, slot) in before.iter().filter(|(id, _)| staying.contains(id)) {
+        if let Some(other) = holders.insert(*slot, *id) {
+            return Err(format!("nodes {other} and {id} have the same slot; list only one of them"));
+        }
+    }
+    let mut heirs = BTreeMap::new();
+    for (id, peer) in group.nodes().filter(|(id, _)| staying.contains(id) && !before.contains_key(id)) {
+        let is_in_az = |old: &u64| group.get_node(old).is_some_and(|old| old.az == peer.az);
+        let Some((_, slot)) = before.iter().find(|(old, slot)| is_in_az(old) && !holders.contains_key(*slot)) else {
+            return Err(format!("node {id} has no slot to inherit, because no node in {} is leaving", peer.az));
+        };
+        holders.insert(*slot, *id);
+        heirs.insert(*id, Peer { slot: Some(*slot), ..peer.clone() });
+    }
+    if let Some((id, _)) = before.iter().find(|(_, slot)| !holders.contains_key(*slot)) {
+        return Err(format!("node {id} cannot leave without a replacement in its AZ; list all nodes that stay"));
+    }
+    let voters = group.voter_ids().filter_map(|id| holders.get(before.get(&id)?).copied()).collect();
+    Ok(Succession { heirs, voters })
+}
