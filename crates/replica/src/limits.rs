@@ -107,6 +107,8 @@ pub const LOG_AGE_KEPT: Duration = Duration::from_secs(3_600);
 pub const LOG_ENTRIES_KEPT_MAX: u64 = 500_000;
 /// Default limit of the entries kept for a node that catches up from a checkpoint.
 pub const LOG_ENTRIES_HELD: u64 = 2_000_000;
+/// A cell raises that limit to the PUTs that its blueprint declares for this time.
+pub const LOG_SECONDS_HELD: u64 = 3_600;
 /// The same limit in bytes, as a multiple of the log between two checkpoints.
 pub const LOG_CHECKPOINTS_HELD: u64 = 16;
 /// How long that log is kept after the node has received the checkpoint.

@@ -1,8 +1,8 @@
 //! The resources that a replica may use. Members of a group may differ in them, because they affect no decision.
 
 use crate::limits::{
-    BACKGROUND_BYTES_PER_SECOND, BACKGROUND_THREADS, LOG_ENTRIES_HELD, MEMTABLE_BYTES, OBJECTS_PER_FILE, OPEN_FILES,
-    OPEN_FILES_MAX,
+    BACKGROUND_BYTES_PER_SECOND, BACKGROUND_THREADS, LOG_ENTRIES_HELD, LOG_SECONDS_HELD, MEMTABLE_BYTES,
+    OBJECTS_PER_FILE, OPEN_FILES, OPEN_FILES_MAX,
 };
 use bulkhead_model::Blueprint;
 
@@ -42,7 +42,7 @@ impl Resources {
             memtable_bytes: blueprint.index_memtable_bytes(),
             background_bytes_per_second: blueprint.index_background_bytes_per_second(),
             open_files: (capacity.objects / OBJECTS_PER_FILE).clamp(OPEN_FILES, OPEN_FILES_MAX),
-            held_entries: blueprint.held_log_entries(),
+            held_entries: capacity.puts_per_second.saturating_mul(LOG_SECONDS_HELD).max(LOG_ENTRIES_HELD),
         }
     }
 }
