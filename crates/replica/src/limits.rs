@@ -65,7 +65,7 @@ pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(200);
 /// A leader whose lease ended without a quorum sends no heartbeats for this long, then sends them for as long, and so on. A follower that heard it all the
 /// time would never vote for another leader, even if it formed a quorum with other nodes.
 pub const QUORUM_LOST_SILENCE: Duration = Duration::from_millis(2_200);
-/// Timeout for sending and installing a checkpoint. A stalled transfer ends sooner: see [`CHECKPOINT_STALL_MAX`] and [`CHECKPOINT_STANDSTILL_MAX`].
+/// Timeout for a checkpoint in one request. A stalled transfer ends sooner: see [`CHECKPOINT_STALL_MAX`] and [`CHECKPOINT_STANDSTILL_MAX`].
 pub const CHECKPOINT_TRANSFER_MAX: Duration = Duration::from_secs(4 * 3_600);
 /// The receiver of a checkpoint gives up if the next piece does not arrive within this time.
 pub const CHECKPOINT_STALL_MAX: Duration = Duration::from_secs(30);
@@ -109,10 +109,10 @@ pub const LOG_ENTRIES_KEPT_MAX: u64 = 500_000;
 pub const LOG_ENTRIES_HELD: u64 = 2_000_000;
 /// A cell raises that limit to the PUTs that its blueprint declares for this time.
 pub const LOG_SECONDS_HELD: u64 = 3_600;
-/// The same limit in bytes, as a multiple of the log between two checkpoints.
-pub const LOG_CHECKPOINTS_HELD: u64 = 16;
-/// How long that log is kept after the node has received the checkpoint.
-pub const TRANSFER_GRACE: Duration = Duration::from_secs(10 * 60);
+/// That log is released when less than this is free on its disk, which is before a cell would refuse writes.
+pub const LOG_FREE_BYTES_MIN: u64 = 2 << 30;
+/// That log is also released when the node has made no progress for this long. Allows for the reboot of a server.
+pub const TRANSFER_STALL_MAX: Duration = Duration::from_secs(10 * 60);
 /// Most bytes kept that a checkpoint covers, whatever their age, as a multiple of the log between two checkpoints.
 pub const LOG_CHECKPOINTS_KEPT: u64 = 4;
 /// How often the end of the log is recorded. The age of an entry is known to this precision.
@@ -164,6 +164,18 @@ pub const BLOB_FILES_COLLECTED: f64 = 0.1;
 pub const CHECKPOINT_FILES_MAX: usize = 100_000;
 /// Checkpoint bytes are read and sent in pieces of this size.
 pub const CHECKPOINT_PIECE_BYTES: usize = 256 << 10;
+/// The most bytes in one call of a resumable transfer. A checkpoint that is no larger is sent in one request.
+pub const CHECKPOINT_CALL_BYTES: u64 = 1 << 20;
+/// Files that a resumable transfer sends concurrently.
+pub const CHECKPOINT_FILES_AT_ONCE: usize = 4;
+/// Passes over the files of one checkpoint. Each restart of the receiver requires another.
+pub const CHECKPOINT_PASSES_MAX: usize = 16;
+/// Attempts to complete and verify one file in a pass.
+pub const CHECKPOINT_FILE_PASSES_MAX: usize = 4;
+/// The pause before a failed call of a transfer is retried.
+pub const CHECKPOINT_RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The space that a resumable transfer leaves free on the receiver's disk.
+pub const CHECKPOINT_FREE_BYTES_MIN: u64 = 64 << 20;
 /// The largest header of a checkpoint on the wire. It lists the files.
 pub const CHECKPOINT_HEAD_BYTES_MAX: usize = 16 << 20;
 

@@ -6,7 +6,7 @@ use crate::{
     identity,
     limits::{
         APPEND_ENTRIES_MAX, CHECKPOINT_TRANSFER_MAX, CONSENSUS_QUEUE_MAX, ELECTION_MAX, ELECTION_MIN,
-        HEARTBEAT_TIMEOUT, LOG_CHECKPOINTS_HELD, LOG_FILE_BYTES_MAX, PURGE_BATCH, QUORUM_LOST_SILENCE, READ_ROUND_MAX,
+        HEARTBEAT_TIMEOUT, LOG_FILE_BYTES_MAX, PURGE_BATCH, QUORUM_LOST_SILENCE, READ_ROUND_MAX,
     },
     log::LogStore,
     machine::Machine,
@@ -79,8 +79,7 @@ pub(crate) async fn open(
 
     let node = config.node.0;
     let peers = Peers::new(ground.client);
-    let transfers =
-        Arc::new(Transfers::new(env.clock.clone(), config.checkpoint_log_bytes.saturating_mul(LOG_CHECKPOINTS_HELD)));
+    let transfers = Arc::new(Transfers::new(env.clock.clone(), config.resources.held_entries));
     let factory = Factory { node, peers: peers.clone(), tasks: env.tasks.clone(), transfers: Arc::clone(&transfers) };
     let gate = Gate { store: Arc::clone(&store), machine: Arc::clone(&machine) };
     let (store_of, checkpoints_of, tasks) = (Arc::clone(&store), Arc::clone(&checkpoints), env.tasks.clone());

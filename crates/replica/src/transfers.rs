@@ -1,7 +1,9 @@
-//! Keeps the log that a follower needs after the checkpoint it is being sent. Newer checkpoints would allow purging it. Then the follower would need the next
-//! checkpoint, and so on for as long as writes continue.
+//! Keeps the log for a follower from the start of a checkpoint transfer until the follower has caught up.
+//!
+//! Without that log the follower would need the next checkpoint, and so on for as long as writes continue. The log is
+//! released early if the follower stalls, or if it would take too much of the leader's memory or disk.
 
-use crate::limits::{LOG_ENTRIES_HELD, TRANSFER_GRACE};
+use crate::limits::{APPEND_ENTRIES_MAX, TRANSFER_STALL_MAX};
 use bulkhead_service::env::Clock;
 use parking_lot::Mutex;
 use std::{
@@ -13,74 +15,129 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// The transfers under way, and those that ended within [`TRANSFER_GRACE`].
+/// The holds that followers have on the log.
 #[derive(Debug)]
 pub(crate) struct Transfers {
     clock: Clock,
-    /// A transfer keeps the log until this many bytes were appended since it began.
-    bytes_held: u64,
+    entries_max: u64,
     /// By transfer number. Numbers are not reused.
-    under_way: Mutex<BTreeMap<u64, Transfer>>,
+    holds: Mutex<BTreeMap<u64, Hold>>,
     begun: AtomicU64,
+    /// Entries before this position are no longer sent.
+    cutoff: AtomicU64,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Transfer {
-    /// The index of the first entry that the checkpoint does not hold.
+struct Hold {
+    target: u64,
+    /// The first entry that the follower needs.
     position: u64,
-    /// Bytes appended to the log when `need_from` first saw this transfer.
-    appended: Option<u64>,
-    arrived: Option<Instant>,
+    progressed: Instant,
+    has_arrived: bool,
 }
 
-/// A transfer under way. Dropping it before `arrived` releases the log, because an unreachable node gets one attempt after another.
+/// The state of the log.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LogUsage {
+    /// The first entry that is not purged, and the position after the last.
+    pub start: u64,
+    pub end: u64,
+    /// Entries before this position are kept only for followers that are catching up.
+    pub spare: u64,
+    /// The position of the newest checkpoint.
+    pub checkpoint: u64,
+    pub is_disk_low: bool,
+    /// The position that each follower has acknowledged. Empty unless this node leads.
+    pub matched: BTreeMap<u64, u64>,
+}
+
+/// A transfer in progress. Dropping it before [`Sending::arrived`] releases the log.
 pub(crate) struct Sending {
     transfers: Arc<Transfers>,
     number: u64,
 }
 
 impl Transfers {
-    pub fn new(clock: Clock, bytes_held: u64) -> Self {
-        Self { clock, bytes_held, under_way: Mutex::default(), begun: AtomicU64::new(0) }
+    pub fn new(clock: Clock, entries_max: u64) -> Self {
+        Self { clock, entries_max, holds: Mutex::default(), begun: AtomicU64::new(0), cutoff: AtomicU64::new(0) }
     }
 
     /// Registers the transfer of a checkpoint that covers the entries before `position`.
-    pub fn begin(self: &Arc<Self>, position: u64) -> Sending {
+    pub fn begin(self: &Arc<Self>, target: u64, position: u64) -> Sending {
         let number = self.begun.fetch_add(1, Ordering::Relaxed);
-        self.under_way.lock().insert(number, Transfer { position, appended: None, arrived: None });
+        self.holds.lock().insert(number, Hold { target, position, progressed: self.clock.now(), has_arrived: false });
         Sending { transfers: Arc::clone(self), number }
     }
 
-    /// The first entry that a transfer needs, given the log's end and the bytes appended to
-    /// it so far. Forgets transfers that have ended, and those that would keep too much log.
-    pub fn need_from(&self, end: u64, appended: u64) -> Option<u64> {
+    pub fn is_idle(&self) -> bool {
+        self.holds.lock().is_empty()
+    }
+
+    /// Advances and releases holds, and returns the position up to which the log is to be purged.
+    pub fn purge_to(&self, log: &LogUsage) -> u64 {
         let now = self.clock.now();
-        let mut under_way = self.under_way.lock();
-        under_way.retain(|_, transfer| {
-            let is_over = transfer.arrived.is_some_and(|arrived| now >= arrived + TRANSFER_GRACE);
-            let bytes = appended.saturating_sub(*transfer.appended.get_or_insert(appended));
-            !is_over && bytes <= self.bytes_held && end.saturating_sub(transfer.position) <= LOG_ENTRIES_HELD
+        let mut holds = self.holds.lock();
+        holds.retain(|_, hold| {
+            if hold.has_arrived {
+                let Some(&matched) = log.matched.get(&hold.target) else { return false };
+                if matched > hold.position {
+                    (hold.position, hold.progressed) = (matched, now);
+                }
+                if matched >= log.checkpoint && matched + APPEND_ENTRIES_MAX >= log.end {
+                    return false;
+                }
+            }
+            let stalled = (now >= hold.progressed + TRANSFER_STALL_MAX).then_some("the node makes no progress");
+            let Some(reason) = stalled.or(self.shortage(hold.position, log)) else { return true };
+            tracing::warn!(target = hold.target, reason, "the log is no longer kept for a node that is catching up");
+            false
         });
-        under_way.values().map(|transfer| transfer.position).min()
+        let upto = holds.values().map(|hold| hold.position).fold(log.spare.min(log.checkpoint), u64::min);
+        if self.shortage(log.start, log).is_some() {
+            self.cutoff.fetch_max(upto, Ordering::Relaxed);
+        }
+        upto
+    }
+
+    /// Why the log from `position` on cannot be kept. The newest checkpoint and the log after it are kept in any case.
+    fn shortage(&self, position: u64, log: &LogUsage) -> Option<&'static str> {
+        if position >= log.checkpoint {
+            None
+        } else if log.is_disk_low {
+            Some("the disk is nearly full")
+        } else {
+            (log.end.saturating_sub(position) > self.entries_max).then_some("the log has too many entries")
+        }
+    }
+
+    /// Whether an append from `position` on must fail. openraft postpones a purge while it sends the entries, so a
+    /// follower that is slower than the writes would otherwise make the log grow without limit.
+    pub fn is_cut_off(&self, position: u64) -> bool {
+        position < self.cutoff.load(Ordering::Relaxed)
     }
 }
 
 impl Sending {
-    /// The follower has the checkpoint, and continues from the log.
-    pub fn arrived(self) {
+    /// Whether the log after the checkpoint is still kept.
+    pub fn is_held(&self) -> bool {
+        self.transfers.holds.lock().contains_key(&self.number)
+    }
+
+    pub fn progressed(&self) {
         let now = self.transfers.clock.now();
-        if let Some(transfer) = self.transfers.under_way.lock().get_mut(&self.number) {
-            transfer.arrived = Some(now);
-        }
+        self.transfers.holds.lock().entry(self.number).and_modify(|hold| hold.progressed = now);
+    }
+
+    /// The follower has installed the checkpoint, and continues from the log.
+    pub fn arrived(self) {
+        self.progressed();
+        self.transfers.holds.lock().entry(self.number).and_modify(|hold| hold.has_arrived = true);
     }
 }
 
 impl Drop for Sending {
     fn drop(&mut self) {
-        let mut under_way = self.transfers.under_way.lock();
-        if under_way.get(&self.number).is_some_and(|transfer| transfer.arrived.is_none()) {
-            under_way.remove(&self.number);
-        }
+        self.transfers.holds.lock().retain(|number, hold| *number != self.number || hold.has_arrived);
     }
 }
 
@@ -89,22 +146,42 @@ mod tests {
     use super::*;
     use tokio::time::advance;
 
+    fn log(matched: u64) -> LogUsage {
+        LogUsage { end: 10_000, spare: 8_000, checkpoint: 9_000, matched: [(2, matched)].into(), ..LogUsage::default() }
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn the_log_is_kept_from_the_oldest_checkpoint_under_way_until_who_got_it_follows() {
-        let transfers = Arc::new(Transfers::new(Clock::system(), 1_000));
-        assert_eq!(transfers.need_from(1_000, 0), None);
-        let (first, second) = (transfers.begin(100), transfers.begin(200));
-        advance(TRANSFER_GRACE * 10).await;
-        assert_eq!(transfers.need_from(1_000, 50), Some(100), "however long it takes");
-        first.arrived();
-        advance(TRANSFER_GRACE / 2).await;
-        assert_eq!(transfers.need_from(1_000, 1_050), Some(100));
-        advance(TRANSFER_GRACE).await;
-        assert_eq!(transfers.need_from(1_000, 1_050), Some(200));
-        assert_eq!(transfers.need_from(1_000, 1_051), None, "it would keep too much log");
-        let _third = transfers.begin(300);
-        assert_eq!(transfers.need_from(300 + LOG_ENTRIES_HELD, 2_000), Some(300));
-        assert_eq!(transfers.need_from(301 + LOG_ENTRIES_HELD, 2_000), None);
-        drop(second);
+    async fn the_log_is_kept_while_a_follower_makes_progress() {
+        let transfers = Arc::new(Transfers::new(Clock::system(), 10_000));
+        let sending = transfers.begin(2, 100);
+        for _ in 0..5 {
+            advance(TRANSFER_STALL_MAX / 2).await;
+            assert_eq!(transfers.purge_to(&log(0)), 100);
+            sending.progressed();
+        }
+        sending.arrived();
+        for matched in 101..105 {
+            advance(TRANSFER_STALL_MAX / 2).await;
+            assert_eq!(transfers.purge_to(&log(matched)), matched);
+        }
+        assert_eq!(transfers.purge_to(&log(9_900)), 8_000);
+        assert!(transfers.is_idle() && !transfers.is_cut_off(0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_log_is_released_after_a_stall_or_when_disk_or_memory_runs_out() {
+        let transfers = Arc::new(Transfers::new(Clock::system(), 10_000));
+        for short in [LogUsage { is_disk_low: true, ..log(0) }, LogUsage { end: 10_101, ..log(0) }] {
+            let (old, newest) = (transfers.begin(2, 100), transfers.begin(3, 9_000));
+            assert_eq!(transfers.purge_to(&short), 8_000);
+            assert!(!old.is_held() && newest.is_held());
+        }
+        let _sending = transfers.begin(3, 100);
+        transfers.begin(2, 200).arrived();
+        advance(TRANSFER_STALL_MAX).await;
+        assert_eq!(transfers.purge_to(&log(200)), 8_000);
+
+        transfers.begin(4, 300).arrived();
+        assert_eq!(transfers.purge_to(&log(0)), 8_000, "node 4 has left the group");
     }
 }

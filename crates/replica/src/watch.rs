@@ -4,12 +4,13 @@
 
 use crate::{
     handle::Status,
-    limits::{LOG_CHECKPOINTS_KEPT, LOG_MARK_EVERY, MEASURE_EVERY, NEWS_PAUSE},
+    limits::{LOG_CHECKPOINTS_KEPT, LOG_FREE_BYTES_MIN, LOG_MARK_EVERY, MEASURE_EVERY, NEWS_PAUSE},
     medium::Log,
     membership::Members,
     network::Served,
     retain::Retention,
-    transfers::Transfers,
+    snapshot::on_disk,
+    transfers::{LogUsage, Transfers},
     types::{Raft, TypeConfig, position},
 };
 use bulkhead_model::NodeId;
@@ -86,8 +87,9 @@ impl Watcher {
             }
             let end = now.last_log_index.map_or(0, |index| index + 1);
             if kept.mark(at, end, appended) {
-                let needed = self.transfers.need_from(end, appended).unwrap_or(u64::MAX);
-                let upto = kept.spare(at).min(position(now.snapshot.as_ref())).min(needed);
+                let applied = position(now.last_applied.as_ref());
+                self.served.checkpoints.discard_obsolete(applied, &self.served.leading.env.tasks);
+                let upto = self.transfers.purge_to(&self.usage(&now, kept.spare(at), purged).await);
                 if upto > purged {
                     purged = upto;
                     if let Err(error) = self.raft.trigger().purge_log(upto - 1).await {
@@ -109,6 +111,33 @@ impl Watcher {
             }
         }
         self.status.send_modify(|status| status.ready = false);
+    }
+
+    /// The state of the log, whose purge was requested up to `purged`.
+    async fn usage(&self, now: &RaftMetrics<TypeConfig>, spare: u64, purged: u64) -> LogUsage {
+        let start = position(now.purged.as_ref());
+        let is_held = !self.transfers.is_idle() || start < purged;
+        LogUsage {
+            start,
+            end: now.last_log_index.map_or(0, |index| index + 1),
+            spare,
+            checkpoint: position(now.snapshot.as_ref()),
+            is_disk_low: is_held && matches!(self.log, Log::Files(_)) && self.is_disk_low().await,
+            matched: now.replication.iter().flatten().map(|(id, last)| (*id, position(last.as_ref()))).collect(),
+        }
+    }
+
+    /// Unknown free space counts as low, since releasing the log only costs another transfer.
+    async fn is_disk_low(&self) -> bool {
+        let checkpoints = Arc::clone(&self.served.checkpoints);
+        let free = on_disk(&self.served.leading.env.tasks, move || checkpoints.free_bytes());
+        match timeout(LOG_MARK_EVERY, free).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(free) => free < LOG_FREE_BYTES_MIN,
+            Err(error) => {
+                tracing::warn!(%error, "cannot read the free space of the log's disk");
+                true
+            }
+        }
     }
 
     fn recovered(&self, now: &RaftMetrics<TypeConfig>) -> bool {

@@ -5,6 +5,7 @@
 
 mod peers;
 mod raft;
+mod resume;
 mod server;
 pub(crate) mod wire;
 
@@ -23,6 +24,7 @@ pub(crate) mod path {
     pub const VOTE: &str = "/raft/vote";
     pub const PRE_VOTE: &str = "/raft/pre-vote";
     pub const SNAPSHOT: &str = "/raft/snapshot";
+    pub const CHECKPOINT: &str = "/raft/checkpoint";
     pub const READ_INDEX: &str = "/raft/read-index";
     pub const HELD_VOTE: &str = "/raft/held-vote";
     pub const PROPOSE: &str = "/raft/propose";

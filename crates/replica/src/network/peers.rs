@@ -116,7 +116,7 @@ impl Peers {
     }
 }
 
-fn read<A: DeserializeOwned>(answer: Response<Bytes>) -> Result<A, CallError> {
+pub(super) fn read<A: DeserializeOwned>(answer: Response<Bytes>) -> Result<A, CallError> {
     if answer.status().is_success() {
         return Ok(wire::decode(answer.body())?);
     }

@@ -1,10 +1,13 @@
 //! openraft's calls over [`Peers`].
 
-use super::{CallError, Peers, path};
+use super::{
+    CallError, Peers, path,
+    resume::{Transfer, TransferError},
+};
 use crate::{
-    limits::{APPEND_MAX, CHECKPOINT_STANDSTILL_MAX, CHECKPOINT_TRANSFER_MAX},
-    snapshot::{self, Saved},
-    transfers::Transfers,
+    limits::{APPEND_MAX, CHECKPOINT_CALL_BYTES, CHECKPOINT_STANDSTILL_MAX, CHECKPOINT_TRANSFER_MAX},
+    snapshot::{self, Head, Saved},
+    transfers::{Sending, Transfers},
     types::{Peer, TypeConfig, Vote, position},
 };
 use bulkhead_service::{client::ClientError, env::Tasks};
@@ -64,6 +67,38 @@ impl Link {
         answer.map_err(|error| self.explain(action, error))
     }
 
+    /// Sends a checkpoint, and returns the receiver's vote.
+    async fn send_checkpoint(&self, vote: Vote, saved: Arc<Saved>) -> Result<Vote, TransferError> {
+        let hold = self.transfers.begin(self.target, saved.position());
+        let head = snapshot::head(vote, &saved)?;
+        let bytes: u64 = head.files.iter().map(|(_, length)| length).sum();
+        tracing::info!(target = self.target, bytes, files = head.files.len(), "sending a checkpoint");
+        let Self { target, ref peer, ref peers, ref tasks, .. } = *self;
+        let checksums = Default::default();
+        let transfer = Transfer { target, peer, peers, tasks, head: &head, saved: &saved, hold: &hold, checksums };
+        let resumed = if bytes > CHECKPOINT_CALL_BYTES { Some(transfer.run().await) } else { None };
+        let vote = match resumed {
+            None | Some(Err(TransferError::Unsupported)) => self.stream(&head, saved, &hold).await?,
+            Some(result) => result?,
+        };
+        hold.arrived();
+        Ok(vote)
+    }
+
+    /// Sends a whole checkpoint in one request.
+    async fn stream(&self, head: &Head, saved: Arc<Saved>, hold: &Sending) -> Result<Vote, TransferError> {
+        let taken = Arc::new(Notify::new());
+        let takes = Arc::clone(&taken);
+        let pieces = snapshot::body(head, saved, self.tasks.clone())?.inspect(move |_| takes.notify_one());
+        let body = StreamBody::new(pieces.boxed().map_ok(Frame::data).map_err(Into::into)).boxed_unsync();
+        let sent = self.peers.send(self.target, &self.peer, path::SNAPSHOT, body, CHECKPOINT_TRANSFER_MAX);
+        let answer: SnapshotResponse<TypeConfig> = select! {
+            error = standstill(&taken, hold) => return Err(error),
+            answer = sent => answer?,
+        };
+        Ok(answer.vote)
+    }
+
     fn explain(&self, action: RPCTypes, error: CallError) -> RPCError<TypeConfig> {
         match error {
             CallError::Transport(ClientError::TimedOut(timeout)) => {
@@ -79,8 +114,15 @@ impl Link {
 }
 
 /// Resolves when no piece was taken for [`CHECKPOINT_STANDSTILL_MAX`]. Nothing else shows that a receiver has lost power.
-async fn standstill(taken: &Notify) {
-    while timeout(CHECKPOINT_STANDSTILL_MAX, taken.notified()).await.is_ok() {}
+/// Also resolves when the log is released.
+async fn standstill(taken: &Notify, hold: &Sending) -> TransferError {
+    while timeout(CHECKPOINT_STANDSTILL_MAX, taken.notified()).await.is_ok() {
+        if !hold.is_held() {
+            return TransferError::Released;
+        }
+        hold.progressed();
+    }
+    CallError::Transport(ClientError::TimedOut(CHECKPOINT_STANDSTILL_MAX)).into()
 }
 
 impl RaftNetworkV2<TypeConfig> for Link {
@@ -93,6 +135,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if !rpc.entries.is_empty() && self.transfers.is_cut_off(position(rpc.prev_log_id.as_ref())) {
+            let error = std::io::Error::other("the node is further behind than the log can keep");
+            return Err(RPCError::Network(NetworkError::new(&error)));
+        }
         let patience = if rpc.entries.is_empty() { option.soft_ttl() } else { APPEND_MAX };
         self.ask(RPCTypes::AppendEntries, path::APPEND, &rpc, patience).await
     }
@@ -120,27 +166,17 @@ impl RaftNetworkV2<TypeConfig> for Link {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let unreadable = |error: std::io::Error| StreamingError::Network(NetworkError::new(&error));
-        let head = snapshot::head(vote, &snapshot.snapshot).map_err(unreadable)?;
-        let bytes: u64 = head.files.iter().map(|(_, length)| length).sum();
-        tracing::info!(target = self.target, bytes, files = head.files.len(), "sending a checkpoint");
-        let under_way = self.transfers.begin(position(snapshot.meta.last_log_id.as_ref()));
-        let taken = Arc::new(Notify::new());
-        let takes = Arc::clone(&taken);
-        let pieces = snapshot::body(&head, snapshot.snapshot, self.tasks.clone()).map_err(unreadable)?;
-        let pieces = pieces.inspect(move |_| takes.notify_one());
-        let body = StreamBody::new(pieces.boxed().map_ok(Frame::data).map_err(Into::into)).boxed_unsync();
-        let sent = self.peers.send(self.target, &self.peer, path::SNAPSHOT, body, CHECKPOINT_TRANSFER_MAX);
-        select! {
-            closed = cancel => Err(StreamingError::Closed(closed)),
-            () = standstill(&taken) => {
-                let error = CallError::Transport(ClientError::TimedOut(CHECKPOINT_STANDSTILL_MAX));
-                Err(self.explain(RPCTypes::InstallSnapshot, error).into())
-            }
-            answer = sent => {
-                let answer = answer.map_err(|error| self.explain(RPCTypes::InstallSnapshot, error))?;
-                under_way.arrived();
-                Ok(answer)
+        let sent = select! {
+            biased;
+            closed = cancel => return Err(StreamingError::Closed(closed)),
+            sent = self.send_checkpoint(vote, snapshot.snapshot) => sent,
+        };
+        match sent {
+            Ok(vote) => Ok(SnapshotResponse::new(vote)),
+            Err(TransferError::Call(error)) => Err(self.explain(RPCTypes::InstallSnapshot, error).into()),
+            Err(error) => {
+                tracing::warn!(target = self.target, %error, "a checkpoint transfer failed");
+                Err(StreamingError::Network(NetworkError::new(&error)))
             }
         }
     }

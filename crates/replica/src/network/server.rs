@@ -9,8 +9,11 @@ use crate::{
     propose::Leading,
     reports::{Parts, Reports},
     slow_leader::Latencies,
-    snapshot::{self, Checkpoints},
-    types::{Raft, TypeConfig},
+    snapshot::{
+        self, Checkpoints, Step,
+        frames::{Call, Reply},
+    },
+    types::{Raft, TypeConfig, Vote},
 };
 use axum::{
     Router,
@@ -42,6 +45,7 @@ use std::{
     },
     time::Duration,
 };
+use tokio::sync::oneshot;
 use tokio_util::io::StreamReader;
 use tracing::Instrument;
 
@@ -83,6 +87,7 @@ pub(crate) fn router(served: Arc<Served>, token: Option<Token>) -> Router {
         .route(path::VOTE, post(vote))
         .route(path::PRE_VOTE, post(pre_vote))
         .route(path::SNAPSHOT, post(install))
+        .route(path::CHECKPOINT, post(checkpoint))
         .route(path::READ_INDEX, post(read_index))
         .route(path::HELD_VOTE, post(held_vote))
         .route(path::PROPOSE, post(propose))
@@ -191,6 +196,35 @@ async fn install(State(node): Node, request: Request) -> Result<Bytes, Refused> 
     let snapshot = openraft::Snapshot { meta: saved.meta(), snapshot: saved };
     let response = node.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)?;
     wire::encode(&response).map_err(unavailable)
+}
+
+async fn checkpoint(State(node): Node, request: Request) -> Result<Bytes, Refused> {
+    answer(request, |(vote, call)| async move {
+        let reply = checkpoint_call(node, vote, call).await;
+        reply.inspect_err(|error| tracing::warn!(%error, "cannot receive a checkpoint"))
+    })
+    .await
+}
+
+async fn checkpoint_call(node: Arc<Served>, vote: Vote, call: Call) -> io::Result<Reply> {
+    let mut partial = Arc::clone(&node.checkpoints.partial).lock_owned().await;
+    let (tasks, current) = (node.leading.env.tasks.clone(), node.checkpoints.current());
+    let (step, partial) =
+        snapshot::on_disk(&tasks, move || Ok((partial.handle(vote, call, current)?, partial))).await?;
+    let saved = match step {
+        Step::Reply(reply) => return Ok(reply),
+        Step::Install(saved) => saved,
+    };
+    tracing::info!(applied = ?saved.applied().last, "a checkpoint was received");
+    let (done, installed) = oneshot::channel();
+    // The task keeps the lock if the connection breaks, so a retry is not acknowledged before the state is durable.
+    tasks.spawn("replica.install", async move {
+        let snapshot = openraft::Snapshot { meta: saved.meta(), snapshot: saved };
+        let response = node.raft.install_full_snapshot(vote, snapshot).await;
+        drop(partial);
+        drop(done.send(response));
+    });
+    Ok(Reply::Finished(installed.await.map_err(io::Error::other)?.map_err(io::Error::other)?.vote))
 }
 
 /// Answers a question. Reads the request's body even if it says nothing: an unread body ends the connection.

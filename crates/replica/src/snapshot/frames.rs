@@ -3,16 +3,22 @@
 //! ```text
 //! version (1) | head length (4) | head | file bytes | CRC-64/NVME of them (8) | file bytes | ...
 //! ```
+//! That stream carries small checkpoints, and all checkpoints to and from older builds. Others are sent as [`Call`]s.
 
 use crate::{
-    limits::{CHECKPOINT_FILES_MAX, CHECKPOINT_HEAD_BYTES_MAX},
+    limits::{CHECKPOINT_FILES_MAX, CHECKPOINT_HEAD_BYTES_MAX, CHECKPOINT_PIECE_BYTES},
     store::AppliedState,
     types::Vote,
 };
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use serde::{Deserialize, Serialize};
-use std::io;
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, BufRead as _, BufReader},
+    path::Path,
+};
 
 /// The version of the whole stream.
 pub(super) const VERSION: u8 = 1;
@@ -26,6 +32,40 @@ pub(crate) struct Head {
     pub applied: AppliedState,
     /// Name and length of each file.
     pub files: Vec<(String, u64)>,
+}
+
+/// One request of a resumable transfer. It follows the sender's vote, and is safe to retry.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Call {
+    Begin(Box<Head>),
+    /// Asks whether the receiver has the whole file. A complete file with another checksum is deleted.
+    Verify {
+        name: String,
+        checksum: u64,
+    },
+    /// Adds bytes to a file, if it ends at `offset`.
+    Append {
+        name: String,
+        offset: u64,
+        bytes: Bytes,
+    },
+    /// Installs the checkpoint, if the verified files are exactly these.
+    Install {
+        position: u64,
+        checksums: BTreeMap<String, u64>,
+    },
+}
+
+/// The response to a [`Call`].
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    Ok,
+    /// The receiver has this many bytes of the file.
+    Has(u64),
+    /// The sender must begin again, usually because the receiver has restarted. The files are kept.
+    NotBegun,
+    /// Consensus has handled the checkpoint. A vote above the sender's means that it was rejected.
+    Finished(Vote),
 }
 
 impl Head {
@@ -52,15 +92,20 @@ impl Head {
         Ok(length)
     }
 
-    /// Decodes a head. Refuses file names that would leave the directory.
+    /// Decodes and checks a head.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         let head: Self = postcard::from_bytes(bytes).map_err(io::Error::other)?;
-        if head.files.len() > CHECKPOINT_FILES_MAX {
-            return Err(refused(format!("{} files, more than {CHECKPOINT_FILES_MAX}", head.files.len())));
+        head.check().map(|()| head)
+    }
+
+    /// Refuses file names that would leave the directory.
+    pub fn check(&self) -> io::Result<()> {
+        if self.files.len() > CHECKPOINT_FILES_MAX {
+            return Err(refused(format!("{} files, more than {CHECKPOINT_FILES_MAX}", self.files.len())));
         }
-        match head.files.iter().find(|(name, _)| !is_plain(name)) {
+        match self.files.iter().find(|(name, _)| !is_plain(name)) {
             Some((name, _)) => Err(refused(format!("{name:?} is not a plain file name"))),
-            None => Ok(head),
+            None => Ok(()),
         }
     }
 }
@@ -68,6 +113,16 @@ impl Head {
 /// The checksum of one file.
 pub(super) fn checksum() -> Digest {
     Digest::new(CrcAlgorithm::Crc64Nvme)
+}
+
+/// Reads a file and returns its checksum.
+pub(crate) fn checksum_of(path: &Path) -> io::Result<u64> {
+    let (mut file, mut sum) = (BufReader::with_capacity(CHECKPOINT_PIECE_BYTES, File::open(path)?), checksum());
+    while !file.fill_buf()?.is_empty() {
+        sum.update(file.buffer());
+        file.consume(file.buffer().len());
+    }
+    Ok(sum.finalize())
 }
 
 fn is_plain(name: &str) -> bool {

@@ -3,22 +3,24 @@
 //! ```text
 //! checkpoints/c-0000000007/META   what the checkpoint has applied
 //! checkpoints/c-0000000007/db/    a RocksDB, mostly hard links
-//! incoming/                       checkpoints that a leader sends; emptied at start
+//! incoming/p-81920/               the files of a resumable transfer: see `partial`
+//! incoming/                       other checkpoints from a leader; deleted at start
 //! ```
-//! Invariant: a directory without `.tmp` is whole and on stable storage. It is written with `.tmp`, synced file by
+//! Invariant: a checkpoint without `.tmp` is whole and on stable storage. It is written with `.tmp`, synced file by
 //! file and renamed, and then the parent is synced. Only after that does openraft learn of the checkpoint and
 //! purge the log. A checkpoint that is being sent is kept until it has been sent, even if a newer one replaces it.
 //! Must not know the network.
 
 pub(crate) mod frames;
+mod partial;
 mod receive;
 mod send;
 #[cfg(test)]
 mod tests;
 
-#[cfg(test)]
 pub(crate) use frames::Head;
-pub(crate) use receive::receive;
+pub(crate) use partial::Step;
+pub(crate) use receive::{on_disk, receive};
 pub(crate) use send::{body, head};
 
 use crate::{
@@ -29,8 +31,9 @@ use crate::{
     },
     types::{SnapshotMeta, position},
 };
-use bulkhead_service::fail_point::FailPoint;
+use bulkhead_service::{env::Tasks, fail_point::FailPoint};
 use parking_lot::Mutex;
+use partial::Partial;
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -62,6 +65,11 @@ impl Saved {
         &self.applied
     }
 
+    /// The index of the first entry that it does not cover.
+    pub fn position(&self) -> u64 {
+        position(self.applied.last.as_ref())
+    }
+
     /// Its description for openraft.
     pub fn meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.applied.last, last_membership: self.applied.membership.clone() }
@@ -77,13 +85,15 @@ pub(crate) struct Checkpoints {
     /// Held while a checkpoint is taken.
     taking: Mutex<()>,
     receiving: tokio::sync::Mutex<()>,
+    pub partial: Arc<tokio::sync::Mutex<Partial>>,
 }
 
 impl Checkpoints {
     /// Finds the newest checkpoint below `root` and deletes everything older or half made.
     pub fn open(root: &Path) -> Result<Self, StoreError> {
         let (dir, incoming) = (root.join("checkpoints"), root.join("incoming"));
-        prepare(&dir, &incoming).map_err(|error| failed("prepare", &dir, &error))?;
+        fs::create_dir_all(&dir).map_err(|error| failed("make", &dir, &error))?;
+        let partial = Partial::open(&incoming).map_err(|error| failed("prepare", &incoming, &error))?;
         let mut current: Option<(u64, Saved)> = None;
         for path in files::children(&dir).map_err(|error| failed("list", &dir, &error))? {
             let found = number(&path).and_then(|number| Some((number, load(&path)?)));
@@ -102,6 +112,7 @@ impl Checkpoints {
             current: Mutex::new(current.map(|(_, saved)| Arc::new(saved))),
             taking: Mutex::new(()),
             receiving: tokio::sync::Mutex::new(()),
+            partial: Arc::new(tokio::sync::Mutex::new(partial)),
             dir,
             incoming,
         })
@@ -110,6 +121,23 @@ impl Checkpoints {
     /// The newest whole checkpoint.
     pub fn current(&self) -> Option<Arc<Saved>> {
         self.current.lock().clone()
+    }
+
+    /// The free space of the disk.
+    pub fn free_bytes(&self) -> io::Result<u64> {
+        files::free_bytes(&self.dir)
+    }
+
+    /// Starts to delete the files of a transfer that a node with `applied` entries no longer needs.
+    pub fn discard_obsolete(&self, applied: u64, tasks: &Tasks) {
+        let idle = Arc::clone(&self.partial).try_lock_owned().ok();
+        let Some(mut partial) = idle.filter(|partial| partial.is_obsolete(applied)) else { return };
+        let blocking = tasks.clone();
+        tasks.spawn("replica.discard", async move {
+            if let Err(error) = on_disk(&blocking, move || partial.discard()).await {
+                tracing::warn!(%error, "the files of a checkpoint transfer were not deleted");
+            }
+        });
     }
 
     /// Takes a checkpoint of `database`, which may be written to meanwhile. What the checkpoint has applied is therefore read from its own files.
@@ -132,8 +160,7 @@ impl Checkpoints {
         unfinished.spare();
         let saved = Arc::new(Saved { dir: DeleteOnDrop::new(dir), applied });
         let mut current = self.current.lock();
-        let at = |saved: &Saved| position(saved.applied.last.as_ref());
-        if let Some(newer) = current.as_ref().filter(|current| at(current) > at(&saved)) {
+        if let Some(newer) = current.as_ref().filter(|current| current.position() > saved.position()) {
             // A checkpoint of a later state was installed meanwhile.
             saved.dir.doom();
             return Ok(Arc::clone(newer));
@@ -144,12 +171,6 @@ impl Checkpoints {
         tracing::info!(applied = ?saved.applied.last, "a checkpoint was taken");
         Ok(saved)
     }
-}
-
-fn prepare(dir: &Path, incoming: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    fs::create_dir_all(incoming)?;
-    files::empty(incoming)
 }
 
 fn seal(dir: &Path, applied: &AppliedState) -> io::Result<()> {

@@ -38,6 +38,8 @@ pub(crate) async fn receive<R: AsyncRead + Unpin>(
     let mut head = vec![0; Head::length(prefix)?];
     fill(&mut from, &mut head).await?;
     let head = Head::decode(&head)?;
+    // A stream cannot use the files of an interrupted transfer, and may need their space.
+    to.discard_obsolete(u64::MAX, tasks);
 
     let name = format!("i-{:010}", to.next.fetch_add(1, Ordering::Relaxed));
     let (dir, tmp) = (to.incoming.join(&name), to.incoming.join(format!("{name}.tmp")));
@@ -84,7 +86,7 @@ async fn receive_file<R: AsyncRead + Unpin>(from: &mut R, tasks: &Tasks, path: &
     }
 }
 
-async fn on_disk<T: Send + 'static>(
+pub(crate) async fn on_disk<T: Send + 'static>(
     tasks: &Tasks,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

@@ -59,12 +59,16 @@ pub fn link(from: &Path, to: &Path) -> io::Result<()> {
     sync(parent(to)?)
 }
 
-/// Deletes everything in a directory.
-pub fn empty(dir: &Path) -> io::Result<()> {
-    for path in children(dir)? {
-        if path.is_dir() { fs::remove_dir_all(&path)? } else { fs::remove_file(&path)? }
-    }
-    Ok(())
+/// Deletes a file or a directory, if it exists.
+pub fn remove(path: &Path) -> io::Result<()> {
+    let removed = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+    removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// The free space of the file system that holds `dir`.
+pub fn free_bytes(dir: &Path) -> io::Result<u64> {
+    let stat = rustix::fs::statvfs(dir)?;
+    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 fn parent(path: &Path) -> io::Result<&Path> {
