@@ -308,6 +308,11 @@ impl<R: Reader> IndexView<R> {
         }
     }
 
+    /// The stored size of all inline bodies. 0 unless the blueprint limits them.
+    pub fn inline_bytes(&self) -> Result<u64, StoreError> {
+        Ok(keys::meta::inline_usage().get(&self.reader)?.map_or(0, |usage| usage.bytes))
+    }
+
     /// An upload in progress.
     pub fn upload(&self, bucket: BucketId, key: &str, upload: UploadId) -> Result<Option<Upload>, StoreError> {
         keys::uploads::row(bucket, key, upload).get(&self.reader)

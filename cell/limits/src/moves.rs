@@ -3,6 +3,8 @@
 use super::{CHUNK_BYTES_MAX, PART_NUMBER_MAX, RAFT_ENTRY_BYTES_MAX, dedup::UPLOAD_WEIGHT_MAX};
 use std::time::Duration;
 
+/// Inline bodies of one page that are stored as chunks at once.
+pub const SPILLS_AT_ONCE: usize = 32;
 /// Rows of one page. Applying them delays the writes of other accounts.
 pub const PAGE_ROWS_MAX: usize = 512;
 /// Size of a page's rows and inline bodies, unless it has only one row. The target adds the origins of blobs.

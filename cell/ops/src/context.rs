@@ -38,7 +38,7 @@ pub struct NodeContext {
     pub keyring: Keyring,
     /// The cell's region.
     pub region: Arc<str>,
-    /// Only for showing quotas to tenants. `apply` enforces them.
+    /// For the limit of inline bodies, and for showing quotas to tenants. `apply` enforces the quotas.
     pub capacity: Capacity,
     pub env: Env,
     pub budgets: Budgets,
@@ -110,6 +110,15 @@ impl NodeContext {
 
     pub fn with_capacity(self, capacity: Capacity) -> Self {
         Self { capacity, ..self }
+    }
+
+    /// Whether the index takes further bodies. Writes in progress are not counted, and may exceed the limit.
+    ///
+    /// # Errors
+    /// When the index cannot be read.
+    pub fn has_inline_room(&self) -> Result<bool, OpError> {
+        let Some(limit) = self.capacity.inline_bytes else { return Ok(true) };
+        Ok(self.index.local().inline_bytes()? < limit)
     }
 
     /// Replaces the admission control.

@@ -148,7 +148,8 @@ impl Destination<'_> {
 
     async fn store_whole(self, body: Body) -> Result<Written, OpError> {
         let Self { cell, caller, target, key, part } = self;
-        let cut = ChunkingPolicy { inline_bytes_max: cell.cut.inline_bytes_max.filter(|_| part.is_none()), ..cell.cut };
+        let may_inline = part.is_none() && cell.has_inline_room()?;
+        let cut = ChunkingPolicy { inline_bytes_max: cell.cut.inline_bytes_max.filter(|_| may_inline), ..cell.cut };
         Ok(store::take(cell, caller, target.bucket.owner, cut, key, body).await?.into())
     }
 

@@ -28,6 +28,7 @@ pub mod replicas;
 pub mod rescue;
 mod restore_object;
 mod secrets;
+mod spill;
 pub mod standby;
 #[cfg(test)]
 mod tests;

@@ -111,6 +111,7 @@ impl Moves {
         } else if let Some(encryption) = &mut object.encryption {
             encryption.origins = blobs.into_iter().map(|(segment, own)| (own, segment.blob)).collect();
         }
+        self.spill_object(account, &mut object, &mut body).await?;
         let version = received(format::encode(&object).into(), body);
         let command = Command::Replica(ReplicationCommand::Receive { bucket, key, version });
         let mut arrival = Arrival::new(command, &wanted, leases, self.cell.env.clock.now());

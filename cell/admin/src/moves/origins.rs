@@ -15,8 +15,9 @@ pub struct Reusable {
     pub account: AccountId,
     /// Blobs with a chunk that this node knows to be lost.
     damaged: BTreeSet<BlobId>,
-    /// The blobs that the page already references or replaces, by origin.
-    in_page: BTreeMap<BlobId, BlobId>,
+    /// The blobs that the page already references or replaces, by origin and by whether they are inline. One origin
+    /// can have both forms once a cell has stored the body as a chunk.
+    in_page: BTreeMap<(BlobId, bool), BlobId>,
 }
 
 impl Reusable {
@@ -28,15 +29,15 @@ impl Reusable {
         !self.damaged.contains(&blob)
     }
 
-    pub(super) fn add(&mut self, origin: BlobId, own: BlobId) {
+    pub(super) fn add(&mut self, origin: BlobId, is_inline: bool, own: BlobId) {
         if self.is_intact(own) {
-            self.in_page.insert(origin, own);
+            self.in_page.insert((origin, is_inline), own);
         }
     }
 
     /// Takes `wanted` as [`find`] does.
     pub(super) fn get(&self, view: &dyn Reader, wanted: Segment) -> Result<Option<BlobId>, StoreError> {
-        if let Some(own) = self.in_page.get(&wanted.blob) {
+        if let Some(own) = self.in_page.get(&(wanted.blob, wanted.chunk_bytes == 0)) {
             return Ok(Some(*own));
         }
         for (blob, holders) in find(view, self.account, wanted)? {

@@ -66,6 +66,7 @@ impl Moves {
         super::rescue::check_evictions(&view, account, &page)?;
         self.unseal(&view, account, &mut page).await?;
         self.await_time(page.time, view.time()?).await?;
+        self.spill_page(account, &mut page).await?;
         let page = Box::new(page);
         let command = Command::Move(if may_share {
             MoveCommand::ImportShared { account, began, step, page }

@@ -86,7 +86,7 @@ impl Translator<'_> {
         let may_share = self.reusable.is_some();
         let mut replaced = own.map(|own| replaced(self.view, own.id, rows, may_share)).transpose()?.unwrap_or_default();
         if let Some(reusable) = &mut self.reusable {
-            replaced.blobs.iter().for_each(|(origin, own)| reusable.add(*origin, *own));
+            replaced.blobs.iter().for_each(|(origin, own)| reusable.add(*origin, false, *own));
         }
         let mut in_page: BTreeMap<Bytes, Upload> = BTreeMap::new();
         for RowChange { family, key, value } in rows.iter_mut() {
@@ -134,7 +134,7 @@ impl Translator<'_> {
             let body = self.bodies.get(&origin).ok_or_else(|| malformed("an inline body is missing"))?;
             self.kept.push((*blob, body.clone()));
         }
-        self.note(origin, *blob, origins);
+        self.note(origin, true, *blob, origins);
         Ok(())
     }
 
@@ -157,18 +157,18 @@ impl Translator<'_> {
                 let Segment { blob, len, chunk_bytes } = if origins.is_some() { segment.encrypted() } else { *segment };
                 self.wanted.push((Blob { id: source.into(), len, chunk_bytes }, blob));
             }
-            self.note(origin, segment.blob, origins.as_deref_mut());
+            self.note(origin, false, segment.blob, origins.as_deref_mut());
         }
         Ok(())
     }
 
     /// Records the origin of an encrypted blob for its row, and for the later rows of the page.
-    fn note(&mut self, origin: BlobId, own: BlobId, origins: Option<&mut Origins>) {
+    fn note(&mut self, origin: BlobId, is_inline: bool, own: BlobId, origins: Option<&mut Origins>) {
         let Some(origins) = origins else { return };
         // A blob that has stayed in its first cell needs no entry.
         origins.extend((own != origin).then_some((own, origin)));
         if let Some(reusable) = &mut self.reusable {
-            reusable.add(origin, own);
+            reusable.add(origin, is_inline, own);
         }
     }
 

@@ -22,6 +22,7 @@ mod feeds;
 mod garbage;
 mod identities;
 mod import;
+mod inline;
 mod listeners;
 mod locks;
 mod metering;
@@ -128,6 +129,7 @@ impl Index {
         pending::index(&mut draft)?;
         metering::count_versions(&mut draft)?;
         feeds::record(&mut draft)?;
+        inline::count(&mut draft)?;
         Ok(Applied { mutations: draft.into_mutations(), outcome: format::encode(&outcome).into() })
     }
 }

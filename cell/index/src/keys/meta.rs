@@ -11,6 +11,7 @@
 //! | `07`, account | [`Residence`], if the account has taken part in a move |
 //! | `08` | [`VersionsCounted`], once counting has begun |
 //! | `09` | [`RootKeys`], once the cell has one |
+//! | `0a` | [`Usage`]: inline bodies, if the blueprint limits them |
 //! | `20` | [`FleetNotes`], once the control plane has stored them |
 //! | `21`, path | [`StoredTombstone`] |
 
@@ -38,6 +39,7 @@ const FLEET: u8 = 6;
 const RESIDENCE: u8 = 7;
 const COUNTED: u8 = 8;
 const ROOT_KEYS: u8 = 9;
+const INLINE_USAGE: u8 = 0x0a;
 const NOTES: u8 = 0x20;
 const TOMBSTONE: u8 = 0x21;
 
@@ -63,6 +65,11 @@ pub fn epoch(epoch: UploadEpoch) -> Row<OpenEpoch> {
 /// The ballast: usage without data.
 pub fn ballast() -> Row<Usage> {
     Row::new(FAMILY, vec![BALLAST])
+}
+
+/// The number and the stored size of the inline bodies.
+pub fn inline_usage() -> Row<Usage> {
+    Row::new(FAMILY, vec![INLINE_USAGE])
 }
 
 /// The running or last pass of lifecycle rules.

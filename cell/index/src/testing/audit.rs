@@ -61,6 +61,11 @@ pub fn references(store: &dyn Reader) {
     sharing::compare(store, &holders);
     let bodies: BTreeSet<_> = rows_raw(store, keys::inline::FAMILY);
     assert_eq!(bodies, inline, "inline bodies and the objects that name them");
+    if let Some(counted) = keys::meta::inline_usage().get(store).expect("memory") {
+        let size = |key: &Vec<u8>| store.get(keys::inline::FAMILY, key).expect("memory").map_or(0, |body| body.len());
+        let bytes = bodies.iter().map(size).sum::<usize>() as u64;
+        assert_eq!(counted, Usage { bytes, objects: bodies.len() as u64 }, "the count of inline bodies");
+    }
     let (mut owned, mut released) = (BTreeSet::new(), BTreeSet::new());
     for (key, state) in rows::<BlobState>(store, keys::blobs::FAMILY, &[]) {
         match state {

@@ -4,6 +4,7 @@ mod discards;
 mod objects;
 mod pages;
 mod sharing;
+mod spill;
 
 use super::Moves;
 use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form, get, open_node};
@@ -40,13 +41,19 @@ fn body(seed: u64, len: usize) -> Bytes {
 
 impl Cell {
     async fn start(key: u8, fleet_token: &str) -> Self {
+        Self::start_with(key, fleet_token, None).await
+    }
+
+    async fn start_with(key: u8, fleet_token: &str, inline_bytes: Option<u64>) -> Self {
         let (env, dir) = (Env::system(), TempDir::new().expect("a temporary directory"));
         let mut blueprint = blueprint();
         blueprint.sizes.chunk_bytes = CHUNK_BYTES;
+        blueprint.capacity.inline_bytes = inline_bytes;
+        let capacity = blueprint.capacity.clone();
         // Node 3 is down, so that a chunk is on all running nodes once it is acknowledged.
         let disks = vec![FaultyDisk::new(1, 1 << 40), FaultyDisk::new(2, 1 << 40)];
         let chunks = chunk_stores(&disks, 1 << 20, 2 * CHUNK_BYTES, &env).await.swap_remove(0);
-        let cell = open_node(dir.path(), blueprint, chunks, [key; 32], env).await;
+        let cell = open_node(dir.path(), blueprint, chunks, [key; 32], env).await.with_capacity(capacity);
         form(&cell).await;
         let moves = Moves::new(cell.with_key(&[key; 32]), &Token::new(fleet_token).expect("long enough"));
         Self { moves, disks, _dir: dir }
@@ -54,12 +61,15 @@ impl Cell {
 
     /// A cell that serves the account at epoch 1, with the objects `large` and `small`.
     async fn source() -> Self {
-        let cell = Self::start(1, FLEET_TOKEN).await;
-        cell.moves.execute(put_account(1, 1)).await.expect("a new account");
-        cell.moves.execute(create_bucket(BUCKET, 1, 1)).await.expect("a new bucket");
-        cell.put("large", body(1, LARGE)).await;
-        cell.put("small", body(2, 100)).await;
-        cell
+        Self::start(1, FLEET_TOKEN).await.serving().await
+    }
+
+    async fn serving(self) -> Self {
+        self.moves.execute(put_account(1, 1)).await.expect("a new account");
+        self.moves.execute(create_bucket(BUCKET, 1, 1)).await.expect("a new bucket");
+        self.put("large", body(1, LARGE)).await;
+        self.put("small", body(2, 100)).await;
+        self
     }
 
     /// A source, and a target whose copy has begun and is empty.

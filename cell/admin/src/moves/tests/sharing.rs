@@ -24,21 +24,26 @@ use bulkhead_moves::{
 const LATER: &str = "zzz";
 
 impl Cell {
-    fn bucket_id(&self, name: &str) -> BucketId {
+    pub(super) fn bucket_id(&self, name: &str) -> BucketId {
         let view = self.moves.cell.index.local();
         keys::buckets::by_name(name).get(view.reader()).expect("readable").expect("the bucket exists").id
     }
 
-    fn record(&self, key: &str) -> Object {
+    pub(super) fn record(&self, key: &str) -> Object {
         self.moves.cell.index.local().object(self.bucket_id(BUCKET), key).expect("readable").expect("the object exists")
     }
 
-    async fn apply(&self, command: Command) {
+    pub(super) async fn apply(&self, command: Command) {
         self.moves.execute(command).await.expect("the command is accepted");
     }
 
     /// Stores an object that references blobs of [`BUCKET`].
-    async fn share(&self, bucket: &str, key: &str, Object { len, layout, encryption, manifest, .. }: Object) {
+    pub(super) async fn share(
+        &self,
+        bucket: &str,
+        key: &str,
+        Object { len, layout, encryption, manifest, .. }: Object,
+    ) {
         let put = Box::new(PutObject { encryption, ..put(self.bucket_id(bucket), key, 1, len, layout, None) });
         let references = References { source: Some(self.bucket_id(BUCKET)), ..References::default() };
         self.apply(Command::Share(ShareCommand::PutObject { put, manifest, references })).await;

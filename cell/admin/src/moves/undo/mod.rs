@@ -81,8 +81,9 @@ impl Moves {
         let fresh = leases.iter().map(BlobLease::blob).collect();
         let reusable = self.reusable(account);
         let translate = move |view: &IndexView| Ok(translate::page(view.reader(), parcel.page, fresh, reusable)?);
-        let ((page, wanted), view) = self.read(translate).await?;
+        let ((mut page, wanted), view) = self.read(translate).await?;
         self.await_time(page.time, view.time()?).await?;
+        self.spill_log(account, &mut page).await?;
         let import = command(account, LogTransfer::Import { began, page: Box::new(page) });
         self.expect(account, Arrival::new(import, &wanted, leases, self.cell.env.clock.now()), wanted).await
     }

@@ -113,7 +113,7 @@ fn assign(
         let too_few = || StoreError::Corrupt { what: "a page of an undo log", why: "too few ids".into() };
         let own = reused.or_else(|| fresh.pop()).ok_or_else(too_few)?;
         wanted.extend(stored.get(ids.len()).filter(|_| reused.is_none()).map(|stored| (*stored, own)));
-        origin.into_iter().for_each(|origin| reusable.add(origin, own));
+        origin.into_iter().for_each(|origin| reusable.add(origin, segment.is_none(), own));
         ids.push(own);
     }
     Ok(ids)
