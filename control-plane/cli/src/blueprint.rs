@@ -14,9 +14,8 @@ use bulkhead_control_plane::{
 };
 use bulkhead_model::{
     Blueprint, CellId,
-    blueprint::Redundancy,
-    machine,
-    text::{bytes, count},
+    blueprint::{NODES_PER_AZ_MAX, Redundancy},
+    text::{bytes, count, duration},
 };
 use clap::Subcommand;
 use serde::Serialize;
@@ -27,10 +26,10 @@ pub enum Command {
     /// List the built-in blueprints.
     #[command(after_help = "Example: bulkhead blueprint list")]
     List,
-    /// Validate a blueprint and show its capacity and hash.
+    /// Validate a blueprint and show its capacity, the hardware it needs and its repair times.
     #[command(after_help = "Example: bulkhead blueprint show aws-small")]
     Show {
-        /// Path to a blueprint file, or a built-in blueprint: aws-small, dev or small.
+        /// Path to a blueprint file, or a built-in blueprint: aws-small, dense, dev or small.
         file: PathBuf,
     },
     /// Print a blueprint as canonical JSON, for Terraform.
@@ -38,13 +37,13 @@ pub enum Command {
     /// The blueprint's hash is the SHA-256 of this JSON.
     #[command(after_help = "Example: bulkhead blueprint canonical aws-small")]
     Canonical {
-        /// Path to a blueprint file, or a built-in blueprint: aws-small, dev or small.
+        /// Path to a blueprint file, or a built-in blueprint: aws-small, dense, dev or small.
         file: PathBuf,
     },
     /// Print a blueprint's TOML source, to use as a template.
     #[command(after_help = "Example: bulkhead blueprint print aws-small")]
     Print {
-        /// Path to a blueprint file, or a built-in blueprint: aws-small, dev or small.
+        /// Path to a blueprint file, or a built-in blueprint: aws-small, dense, dev or small.
         file: PathBuf,
     },
     /// Generate a blueprint for the fleet's unused hosts.
@@ -56,6 +55,9 @@ pub enum Command {
         /// Name of the new blueprint.
         #[arg(long, default_value = "fit")]
         name: CellId,
+        /// Number of hosts to use in each AZ [default: the number that gives the most space].
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_PER_AZ_MAX)))]
+        nodes_per_az: Option<u32>,
     },
 }
 
@@ -63,6 +65,31 @@ pub enum Command {
 struct Shown<'a> {
     hash: String,
     blueprint: &'a Blueprint,
+    sizing: Sizing,
+}
+
+/// Estimates for a full cell.
+#[derive(Serialize)]
+struct Sizing {
+    raw_per_usable: f64,
+    node_disk_bytes: u64,
+    node_memory_bytes: u64,
+    disk_repair_seconds: u64,
+    node_repair_seconds: u64,
+}
+
+impl<'a> Shown<'a> {
+    fn of(blueprint: &'a Blueprint) -> Self {
+        let repair = blueprint.repair_times();
+        let sizing = Sizing {
+            raw_per_usable: blueprint.raw_per_usable(),
+            node_disk_bytes: blueprint.disk_space(),
+            node_memory_bytes: blueprint.memory_bytes(),
+            disk_repair_seconds: repair.disk.as_secs(),
+            node_repair_seconds: repair.node.as_secs(),
+        };
+        Self { hash: blueprint.hash(), blueprint, sizing }
+    }
 }
 
 impl Command {
@@ -70,12 +97,12 @@ impl Command {
     /// When the file cannot be read, or is not a valid blueprint.
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         match self {
-            Self::Fit { name } => {
+            Self::Fit { name, nodes_per_az } => {
                 let hosts = settings.connect()?.call(hosts::LIST).await?;
-                let blueprint = fit::propose(name.as_str(), &hosts).map_err(CliError::Refused)?;
+                let blueprint = fit::propose(name.as_str(), &hosts, nodes_per_az).map_err(CliError::Refused)?;
                 let text =
                     format!("# bulkhead cell stamp --name NAME --blueprint {name}.toml\n{}", to_toml(&blueprint));
-                Ok(Output::new(text, &Shown { hash: blueprint.hash(), blueprint: &blueprint }))
+                Ok(Output::new(text, &Shown::of(&blueprint)))
             }
             Self::List => {
                 let all: Vec<_> = BUILT_IN.iter().map(|(name, _)| read(Path::new(name))).collect::<Result<_, _>>()?;
@@ -87,16 +114,17 @@ impl Command {
             }
             Self::Show { file } => {
                 let blueprint = read(&file)?;
-                Ok(Output::new(text(&blueprint), &Shown { hash: blueprint.hash(), blueprint: &blueprint }))
+                blueprint.check_feasible().map_err(|error| CliError::Blueprint { file, why: error.to_string() })?;
+                Ok(Output::new(text(&blueprint), &Shown::of(&blueprint)))
             }
             Self::Canonical { file } => {
                 let blueprint = read(&file)?;
                 let canonical = format!("{}\n", blueprint.canonical());
-                Ok(Output::new(canonical, &Shown { hash: blueprint.hash(), blueprint: &blueprint }))
+                Ok(Output::new(canonical, &Shown::of(&blueprint)))
             }
             Self::Print { file } => {
                 let (text, blueprint) = (text_of(&file)?, read(&file)?);
-                Ok(Output::new(text, &Shown { hash: blueprint.hash(), blueprint: &blueprint }))
+                Ok(Output::new(text, &Shown::of(&blueprint)))
             }
         }
     }
@@ -140,19 +168,30 @@ fn nodes(blueprint: &Blueprint) -> String {
     format!("{} in {}", blueprint.nodes(), count(blueprint.topology.azs.len(), "AZ"))
 }
 
+fn machine(blueprint: &Blueprint) -> String {
+    match (&blueprint.machine, blueprint.hardware.disks) {
+        (Some(machine), _) => {
+            format!("{} with {}, {} IOPS", machine.instance_type, bytes(machine.volume.bytes), machine.volume.iops)
+        }
+        (None, Some(disks)) => {
+            let index =
+                blueprint.hardware.index_disk_bytes.map(|size| format!(" and an index disk of {}", bytes(size)));
+            format!("hosts with {} of {}{}", count(disks.count, "disk"), bytes(disks.bytes), index.unwrap_or_default())
+        }
+        (None, None) => format!("local processes, or hosts with {} of free disk space", bytes(blueprint.disk_space())),
+    }
+}
+
 pub fn text(blueprint: &Blueprint) -> String {
     let Redundancy::Replicate { copies } = blueprint.redundancy;
     let capacity = &blueprint.capacity;
-    let (disk, memory) = (bytes(machine::disk_bytes(blueprint)), bytes(machine::memory_bytes(blueprint)));
-    let needs = || format!("local processes, or hosts with {disk} of free disk space and {memory} of memory");
-    let machine = blueprint.machine.as_ref().map_or_else(needs, |machine| {
-        let volume = &machine.volume;
-        format!("{} with {}, {} IOPS", machine.instance_type, bytes(volume.bytes), volume.iops)
-    });
+    let repair = blueprint.repair_times();
+    let (disk_rate, network) = (bytes(repair.disk_bytes_per_second), bytes(repair.network_bytes_per_second));
     facts(&[
         ("name", blueprint.name.clone()),
         ("hash", blueprint.hash()),
         ("nodes", nodes(blueprint)),
+        ("voters", blueprint.voters().to_string()),
         ("copies", copies.to_string()),
         ("storage", bytes(capacity.bytes)),
         ("objects", capacity.objects.to_string()),
@@ -166,7 +205,11 @@ pub fn text(blueprint: &Blueprint) -> String {
                 bytes(capacity.bytes_per_second)
             ),
         ),
-        ("machine", machine),
+        ("machine", machine(blueprint)),
+        ("raw disk", format!("{:.1} TB per usable TB", blueprint.raw_per_usable())),
+        ("memory", format!("{} per node", bytes(blueprint.memory_bytes()))),
+        ("disk repair", format!("about {} at half load, assuming {disk_rate}/s per disk", duration(repair.disk))),
+        ("node repair", format!("about {} at half load, assuming a network of {network}/s", duration(repair.node))),
     ])
 }
 

@@ -13,8 +13,9 @@ use std::{
 };
 
 /// The blueprints that come with the program, by name.
-pub const BUILT_IN: [(&str, &str); 3] = [
+pub const BUILT_IN: [(&str, &str); 4] = [
     ("aws-small", include_str!("../../../blueprints/aws-small.toml")),
+    ("dense", include_str!("../../../blueprints/dense.toml")),
     ("dev", include_str!("../../../blueprints/dev.toml")),
     ("small", include_str!("../../../blueprints/small.toml")),
 ];
@@ -108,6 +109,16 @@ impl Blueprints {
         Ok(blueprint)
     }
 
+    /// As [`Blueprints::fresh`], for stamping a cell.
+    ///
+    /// # Errors
+    /// Also when the blueprint promises more than a cell can do.
+    pub fn feasible(&self, name: &str) -> Result<Blueprint, ProvisionError> {
+        let blueprint = self.fresh(name)?;
+        blueprint.check_feasible()?;
+        Ok(blueprint)
+    }
+
     /// The names of all valid blueprints that new cells can be made from.
     pub fn names(&self) -> Vec<String> {
         let Some(dir) = &self.source else { return BUILT_IN.map(|(name, _)| name.into()).into() };
@@ -177,6 +188,6 @@ mod tests {
             assert_eq!(blueprints.fresh(&name).map(|blueprint| blueprint.name).ok(), Some(name));
         }
         let error = blueprints.fresh("huge").expect_err("there is none").to_string();
-        assert!(error.contains("aws-small, dev"), "{error}");
+        assert!(error.contains("aws-small, dense, dev"), "{error}");
     }
 }

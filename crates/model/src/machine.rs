@@ -2,13 +2,8 @@
 //!
 //! Read by Terraform; the local provisioner ignores it. The bounds are the volume limits that AWS documents.
 
-use crate::blueprint::{Blueprint, BlueprintError, Redundancy};
+use crate::blueprint::{Blueprint, BlueprintError, hardware::Disks};
 use serde::{Deserialize, Serialize};
-
-/// Percent of a volume that objects and index may fill. The rest holds dead records, the Raft log and the reserve for compaction.
-pub const FILLED_PERCENT_MAX: u64 = 70;
-/// Bytes the index keeps for one object, besides an inlined body.
-pub const INDEX_RECORD_BYTES: u64 = 1 << 10;
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
@@ -69,6 +64,11 @@ impl Machine {
 }
 
 impl Volume {
+    pub(crate) fn as_disks(&self) -> Disks {
+        let bytes_per_second = self.throughput_bytes.unwrap_or((self.iops * MIB / 4).min(4_000 * MIB));
+        Disks { count: 1, bytes: self.bytes, bytes_per_second, seek_ms: 0 }
+    }
+
     fn validate(&self, blueprint: &Blueprint) -> Result<(), BlueprintError> {
         let gib = self.bytes / GIB;
         let (largest, iops_min, iops_max, iops_per_gib) = match self.kind {
@@ -78,9 +78,9 @@ impl Volume {
         blueprint.check(
             "machine.volume.bytes",
             self.bytes,
-            disk_bytes(blueprint),
+            blueprint.disk_space(),
             largest,
-            "a node's share of the data plus the largest possible index must fit in 70% of the volume",
+            "the volume must hold a node's share of the data, the largest possible index and room for compaction",
         )?;
         blueprint.check(
             "machine.volume.bytes modulo 1 GiB",
@@ -124,25 +124,6 @@ impl Volume {
     }
 }
 
-/// The size of the disk that one node needs.
-pub fn disk_bytes(blueprint: &Blueprint) -> u64 {
-    filled(blueprint).saturating_mul(100).div_ceil(FILLED_PERCENT_MAX)
-}
-
-/// The memory that the machine of one node needs: its caches and buffers take half, and the rest is for the page cache and the system.
-pub fn memory_bytes(blueprint: &Blueprint) -> u64 {
-    2 * (blueprint.sizes.index_cache_bytes + blueprint.sizes.body_budget_bytes)
-}
-
-/// Bytes on one node of a full cell: its share of the chunk copies, and the whole index, which every node holds.
-fn filled(blueprint: &Blueprint) -> u64 {
-    let Redundancy::Replicate { copies } = blueprint.redundancy;
-    let (capacity, sizes) = (&blueprint.capacity, &blueprint.sizes);
-    let copied = u128::from(capacity.bytes) * u128::from(copies) / u128::from(blueprint.nodes().max(1));
-    let indexed = u128::from(capacity.objects) * u128::from(u64::from(sizes.inline_bytes_max) + INDEX_RECORD_BYTES);
-    u64::try_from(copied + indexed).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -157,11 +138,10 @@ mod tests {
     #[test]
     fn a_volume_that_cannot_hold_what_the_cell_declares_is_refused_with_both_numbers() {
         let error = refusal("bytes = 4398046511104", "bytes = 2199023255552");
-        let needed = (6_597_069_766_656_u64 / 3 + 50_000_000 * (16_384 + 1_024)) * 10;
-        let needed = needed.div_ceil(7);
+        let needed = 6_597_069_766_656_u64 / 3 * 100 / 85 + 50_000_000 * (16_384 + 1_024) * 100 / 70;
         assert!(
             error.contains(&format!(
-                "machine.volume.bytes is 2199023255552 (2.0 TiB), but must be {needed} (4.0 TiB) to"
+                "machine.volume.bytes is 2199023255552 (2.0 TiB), but must be {needed} (3.5 TiB) to"
             )),
             "{error}"
         );

@@ -28,6 +28,7 @@ fn every_blueprint_is_valid_and_named_after_its_file() {
     assert!(blueprints.len() >= 2, "only {} blueprints: the directory is not read", blueprints.len());
     for (file, blueprint) in blueprints {
         assert_eq!(file, blueprint.name);
+        blueprint.check_feasible().expect("a shipped blueprint can be stamped");
     }
 }
 

@@ -228,16 +228,31 @@ async fn blueprint(cx: &Context, cell: &CellId, name: &str, text: Option<&str>) 
             return Err(Failure::invalid(format!("the blueprint is named {}, not {name}", sent.name)));
         }
         (None, Some(sent)) => {
+            check_new(cx, &sent).await?;
             cx.directory.propose(Command::KeepBlueprint { hash: sent.hash(), text: to_toml(&sent) }).await?;
             return Ok(sent);
         }
         (None, None) => {}
     }
     let fresh = cx.provisioner.blueprints.fresh(label.as_str());
-    fresh.map_err(|error| match error {
+    let fresh = fresh.map_err(|error| match error {
         ProvisionError::NoBlueprint { .. } => Failure::not_found(error),
         other => Failure::invalid(other),
-    })
+    })?;
+    check_new(cx, &fresh).await?;
+    Ok(fresh)
+}
+
+/// Checks a blueprint that no cell uses yet.
+async fn check_new(cx: &Context, blueprint: &Blueprint) -> Result<(), Failure> {
+    blueprint.check_feasible().map_err(Failure::invalid)?;
+    if blueprint.has_newer_keys() && !cx.directory.reads(crate::directory::format::V12).await {
+        return Err(Failure::unavailable(format!(
+            "blueprint {} uses keys that older builds cannot read; finish upgrading the control plane first",
+            blueprint.name
+        )));
+    }
+    Ok(())
 }
 
 /// Starts a replacement. The controller carries it out.

@@ -23,7 +23,6 @@ use crate::{
 use bulkhead_model::{
     Az, Blueprint, HostName, NodeId, Timestamp,
     api::control_plane::{CellNode, CellState},
-    machine,
 };
 
 const GIB: u64 = 1 << 30;
@@ -204,9 +203,9 @@ fn a_fitted_blueprint_is_valid_and_fits_the_machines_that_it_was_made_for() {
             machine: machine.clone(),
             report: report.clone(),
         };
-        let fitted = fit::propose("fit", &[1, 2, 3].map(host)).expect("a host in each AZ");
+        let fitted = fit::propose("fit", &[1, 2, 3].map(host), None).expect("a host in each AZ");
         assert!(Blueprint::parse(&to_toml(&fitted)).expect("valid").is_certifiable());
-        assert!(machine::disk_bytes(&fitted) > free_bytes / 2, "most of the disk is used");
+        assert!(fitted.disk_space() > free_bytes / 2, "most of the disk is used");
         let seen = [Seen {
             name: name(1),
             record: HostRecord { machine: machine.clone(), ..record(1) },
@@ -214,6 +213,6 @@ fn a_fitted_blueprint_is_valid_and_fits_the_machines_that_it_was_made_for() {
         }];
         assert_eq!(choose(&seen, &az(1), &fitted, 1).map(|free| free.len()), Ok(1));
         assert_eq!(choose(&seen, &az(1), &small, 1).is_ok(), cores >= 4);
-        assert!(fit::propose("fit", &[1, 2].map(host)).is_err_and(|why| why.contains("--az az-c")));
+        assert!(fit::propose("fit", &[1, 2].map(host), None).is_err_and(|why| why.contains("--az az-c")));
     }
 }

@@ -226,7 +226,7 @@ impl Headroom {
         let name = next_name(cells);
         let (blueprints, wanted) = (&self.provisioner.blueprints, &self.config.blueprint);
         let known = blueprints.in_use(wanted, view, cells);
-        let found = known.and_then(|known| known.map_or_else(|| blueprints.fresh(wanted), Ok));
+        let found = known.and_then(|known| known.map_or_else(|| blueprints.feasible(wanted), Ok));
         let blueprint = match found {
             Ok(blueprint) => blueprint,
             Err(error) => {

@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "what `JsonSchema` derives unwraps literals of its own")]
 
 pub mod error;
+pub mod hardware;
 pub mod home;
 mod nodes;
 mod orders;

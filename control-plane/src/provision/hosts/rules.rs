@@ -1,9 +1,11 @@
 //! Decides whether a host can join or leave, and which host runs a node. Pure.
 
-use super::wire::{Report, ports};
+use super::{
+    hardware,
+    wire::{Report, ports},
+};
 use crate::directory::record::hosts::{DesiredState, HostRecord, Turn};
-use bulkhead_model::text::{self, bytes};
-use bulkhead_model::{Az, Blueprint, HostName, NodeId, api::control_plane::CellNode, machine};
+use bulkhead_model::{Az, Blueprint, HostName, NodeId, api::control_plane::CellNode, text};
 use std::net::SocketAddr;
 
 /// Nodes of a control plane that survives the loss of one.
@@ -81,23 +83,12 @@ pub fn refuses_removal(all: &[(HostName, HostRecord)], name: &HostName, record: 
 /// Why a host cannot take a node of this blueprint; `None` if it can.
 fn unfit(host: &Seen, blueprint: &Blueprint) -> Option<String> {
     let Some(report) = &host.report else { return Some("is not reporting".into()) };
-    let (disk, memory) = (machine::disk_bytes(blueprint), machine::memory_bytes(blueprint));
     if let Some(node) = host.record.nodes.iter().map(|placed| &placed.node).chain(&report.nodes).next() {
         Some(format!("has node {}", node.name()))
     } else if host.record.turn != Turn::None {
         Some("is being drained or restarted".into())
-    } else if report.free_bytes < disk {
-        Some(format!(
-            "has {} free, but a node of blueprint {} needs {}",
-            bytes(report.free_bytes),
-            blueprint.name,
-            bytes(disk)
-        ))
-    } else if host.record.machine.memory_bytes < memory {
-        let has = bytes(host.record.machine.memory_bytes);
-        Some(format!("has {has} of memory, but a node of blueprint {} needs {}", blueprint.name, bytes(memory)))
     } else {
-        None
+        hardware::shortfall(&host.record.machine, report, blueprint)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Limits that a node derives from its blueprint. Each has a minimum, which small cells use.
 
-use super::{Blueprint, Capacity, GIB, MIB};
+use super::{Blueprint, Capacity, GIB, MIB, sizing::INDEX_RECORD_BYTES};
 
 /// The longest time for which a cell keeps the outcome of a write: 15 whole ticks of a minute, and two partial ones.
 pub const OUTCOME_SECONDS: u64 = 17 * 60;
@@ -38,8 +38,10 @@ impl Blueprint {
     }
 
     /// Memory for all of RocksDB's memtables: four seconds of writes, but at most a quarter of the size of its cache.
+    ///
+    /// The maximum is the space that a node keeps for recovering them on a full disk.
     pub fn index_memtable_bytes(&self) -> u64 {
-        (4 * self.index_bytes_per_second()).min(self.sizes.index_cache_bytes / 4).clamp(64 * MIB, 2 * GIB)
+        (4 * self.index_bytes_per_second()).min(self.sizes.index_cache_bytes / 4).clamp(64 * MIB, 256 * MIB)
     }
 
     /// The rate of RocksDB's flushes and compactions, which write each byte about ten times.
@@ -58,6 +60,6 @@ impl Blueprint {
 
     /// Bytes that the declared PUTs add to the index if every body is inline.
     fn index_bytes_per_second(&self) -> u64 {
-        self.capacity.puts_per_second * (u64::from(self.sizes.inline_bytes_max) + crate::machine::INDEX_RECORD_BYTES)
+        self.capacity.puts_per_second * (u64::from(self.sizes.inline_bytes_max) + INDEX_RECORD_BYTES)
     }
 }

@@ -3,7 +3,9 @@
 //! [`Blueprint::hash`] identifies it: a cell remembers the hash it was stamped from.
 
 pub mod derived;
+pub mod feasible;
 pub mod hardware;
+pub mod sizing;
 #[cfg(test)]
 mod tests;
 mod validate;
@@ -23,6 +25,10 @@ use sha2::{Digest, Sha256};
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
+
+pub const NODES_PER_AZ_MAX: u32 = 16;
+pub const CAPACITY_BYTES_MAX: u64 = 1 << 50;
+pub const SCRUB_SECONDS_MAX: u64 = 30 * 24 * 60 * 60;
 
 /// Why a blueprint is refused.
 #[derive(Debug, thiserror::Error)]
@@ -257,6 +263,14 @@ impl Blueprint {
     /// The default quota of a new account.
     pub fn account_quota(&self) -> Quota {
         self.account_quota.of(self.capacity.bytes, self.capacity.objects)
+    }
+
+    /// Whether it has keys or values that builds before directory format 12 reject.
+    pub fn has_newer_keys(&self) -> bool {
+        !is_default(&self.hardware)
+            || self.topology.voters.is_some()
+            || self.capacity.inline_bytes.is_some()
+            || self.background.scrub_seconds > Background::default().scrub_seconds
     }
 
     /// Nodes in all AZs together.

@@ -1,6 +1,17 @@
 //! Bounds that every blueprint meets. Existing cells depend on them, so they can be widened but never narrowed.
 
-use super::{AccountQuota, Blueprint, BlueprintError, GIB, KIB, MIB, Redundancy};
+use super::{
+    AccountQuota, Blueprint, BlueprintError, CAPACITY_BYTES_MAX, GIB, KIB, MIB, NODES_PER_AZ_MAX, Redundancy,
+    SCRUB_SECONDS_MAX,
+};
+
+/// A number, followed by its unit if the key `what` is a size.
+pub(super) fn show(what: &str, number: u64) -> String {
+    match what.contains("bytes") && number >= 1024 {
+        true => format!("{number} ({})", crate::text::bytes(number)),
+        false => number.to_string(),
+    }
+}
 
 impl Blueprint {
     pub(super) fn checked(blueprint: Self) -> Result<Self, BlueprintError> {
@@ -31,7 +42,7 @@ impl Blueprint {
             "topology.nodes_per_az",
             self.topology.nodes_per_az.into(),
             1,
-            16,
+            NODES_PER_AZ_MAX.into(),
             "all nodes share one Raft group",
         )?;
         self.check(
@@ -73,7 +84,7 @@ impl Blueprint {
             "capacity.bytes",
             self.capacity.bytes,
             MIB,
-            1 << 50,
+            CAPACITY_BYTES_MAX,
             "cells have a limited size; add cells for more capacity",
         )?;
         self.check("capacity.objects", self.capacity.objects, 1, 10_000_000_000, "every node stores the whole index")?;
@@ -107,7 +118,7 @@ impl Blueprint {
             "background.scrub_seconds",
             background.scrub_seconds,
             60,
-            30 * 24 * 60 * 60,
+            SCRUB_SECONDS_MAX,
             "damage must be found before a second copy fails",
         )?;
         self.check(
@@ -177,10 +188,7 @@ impl Blueprint {
         if (min..=max).contains(&found) {
             return Ok(());
         }
-        let show = |number: u64| match what.contains("bytes") && number >= 1024 {
-            true => format!("{number} ({})", crate::text::bytes(number)),
-            false => number.to_string(),
-        };
+        let show = |number| show(what, number);
         let allowed = if min == max { show(min) } else { format!("{} to {}", show(min), show(max)) };
         Err(self.invalid(what, show(found), allowed, why))
     }

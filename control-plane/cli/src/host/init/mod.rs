@@ -205,7 +205,8 @@ async fn stamp(api: &Connection, plan: &Plan, wait: operation::Wait) -> Result<(
     let (blueprint, blueprint_text) = match cells.into_iter().find(|cell| cell.cell == name) {
         Some(begun) if begun.blueprint == answers::FIT && plan.blueprint == answers::FIT => (begun.blueprint, None),
         Some(_) | None if plan.blueprint == answers::FIT => {
-            let fitted = fit::propose(answers::FIT, &api.call(hosts::LIST).await?).map_err(CliError::Refused)?;
+            let fitted =
+                fit::propose(answers::FIT, &api.call(hosts::LIST).await?, Some(1)).map_err(CliError::Refused)?;
             eprint!("The blueprint for these machines:\n{}", blueprint::text(&fitted));
             (fitted.name.clone(), Some(to_toml(&fitted)))
         }

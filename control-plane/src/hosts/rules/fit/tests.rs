@@ -1,0 +1,102 @@
+//! Tests of fitting blueprints to hosts, and of matching hosts to blueprints.
+
+use super::{GIB, MIB, TIB, propose};
+use crate::{
+    directory::record::hosts::{Machine, Roles},
+    provision::{
+        blueprints::built_in,
+        hosts::{
+            hardware::shortfall,
+            wire::{DiskReport, Host, HostState, Report},
+        },
+        local::files::to_toml,
+    },
+};
+use bulkhead_model::Blueprint;
+
+/// One host in each AZ, with a flash disk of `first` bytes and `count` further disks.
+fn hosts(cores: u64, memory_bytes: u64, first: u64, (count, bytes, spin): (usize, u64, bool)) -> Vec<Host> {
+    let disk = |free_bytes, spin| DiskReport { free_bytes, rotational: Some(spin), ..DiskReport::default() };
+    let disks = [vec![disk(first, false)], vec![disk(bytes, spin); count]].concat();
+    let (syncs_per_second, write_bytes_per_second) = if spin { (100, 180 * MIB) } else { (20_000, GIB) };
+    let host = |az: &str| Host {
+        name: az.parse().expect("a label"),
+        az: az.parse().expect("a label"),
+        address: [127, 0, 0, 1].into(),
+        roles: Roles::default(),
+        state: HostState::Serving,
+        waits_for: Vec::new(),
+        build: String::new(),
+        nodes: Vec::new(),
+        machine: Machine { id: None, cores, memory_bytes, syncs_per_second, write_bytes_per_second },
+        report: Some(Report { free_bytes: first + bytes * count as u64, disks: disks.clone(), ..Report::default() }),
+    };
+    ["az-a", "az-b", "az-c"].map(host).into()
+}
+
+fn dense() -> Vec<Host> {
+    hosts(32, 125 * GIB, 1700 * GIB, (12, 18 * TIB, true))
+}
+
+fn lack(host: &Host, blueprint: &Blueprint) -> Option<String> {
+    shortfall(&host.machine, host.report.as_ref().expect("online"), blueprint)
+}
+
+#[test]
+fn a_fitted_blueprint_is_feasible_on_its_hosts_whatever_their_shape() {
+    for (cores, memory) in [(1, GIB), (8, 16 * GIB), (256, 2 * TIB)] {
+        for first in [8 * GIB, TIB, 30 * TIB] {
+            for further in [(0, 0, false), (1, 8 * GIB, false), (5, TIB, false), (1, TIB, true), (60, 25 * TIB, true)] {
+                let (hosts, shape) = (hosts(cores, memory, first, further), (cores, first, further));
+                let fitted = propose("fit", &hosts, None).unwrap_or_else(|why| panic!("{shape:?}: {why}"));
+                assert_eq!(Blueprint::parse(&to_toml(&fitted)).expect("valid"), fitted);
+                assert_eq!(lack(&hosts[0], &fitted), None, "{shape:?}");
+                assert!(fitted.capacity.objects > 10_000, "{shape:?}: {fitted:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_fitted_blueprint_uses_all_disks_and_cores() {
+    let fitted = propose("fit", &dense(), None).expect("feasible");
+    assert_eq!((fitted.data_disks(), fitted.has_index_disk(), fitted.hardware.cores), (12, true, Some(32)));
+    assert_eq!((fitted.capacity.bytes * 100).div_ceil(12 * 18 * TIB), 85);
+    assert!(fitted.capacity.inline_bytes.is_some() && fitted.capacity.objects > 200_000_000, "{fitted:?}");
+    let puts = |cores| {
+        propose("fit", &hosts(cores, 64 * GIB, TIB, (3, TIB, false)), None).expect("feasible").capacity.puts_per_second
+    };
+    assert_eq!(puts(64), 4 * puts(16));
+}
+
+#[test]
+fn a_fitted_blueprint_uses_all_hosts_that_add_space() {
+    let all = [hosts(2, 4 * GIB, 50 * GIB, (0, 0, false)), dense(), dense(), dense()].concat();
+    let (nine, three) = (propose("fit", &all, None).expect("nine"), propose("fit", &all, Some(1)).expect("three"));
+    assert_eq!((nine.nodes(), three.nodes(), nine.capacity.bytes / three.capacity.bytes), (9, 3, 3));
+    assert!(propose("fit", &all, Some(5)).is_err_and(|why| why.contains("az-a has only 4 free hosts")));
+}
+
+#[test]
+fn hosts_of_an_older_build_get_a_blueprint_that_they_can_read() {
+    let mut hosts = dense();
+    let newer = propose("fit", &hosts, None).expect("feasible");
+    hosts[0].report.as_mut().expect("online").disks.clear();
+    assert!(!propose("fit", &hosts, None).expect("feasible").has_newer_keys());
+    assert!(lack(&hosts[0], &newer).is_some_and(|why| why.contains("older build")));
+}
+
+#[test]
+fn a_host_that_lacks_the_disks_of_the_blueprint_is_not_chosen() {
+    let blueprint = Blueprint::parse(built_in("dense").expect("built in")).expect("valid");
+    assert_eq!(lack(&dense()[0], &blueprint), None);
+    for (memory, first, count, bytes, reason) in [
+        (125 * GIB, 2 * TIB, 11, 30 * TIB, "has 11 data disks, but a node of blueprint dense needs 12"),
+        (125 * GIB, 90 * TIB, 12, 16 * TIB, "has 192.0 TiB free, but"),
+        (125 * GIB, TIB, 12, 18 * TIB, "has 1.0 TiB free for the index, but"),
+        (32 * GIB, 2 * TIB, 12, 18 * TIB, "has 32.0 GiB of memory, but"),
+    ] {
+        let why = lack(&hosts(32, memory, first, (count, bytes, true))[0], &blueprint).expect(reason);
+        assert!(why.contains(reason), "{why}");
+    }
+}

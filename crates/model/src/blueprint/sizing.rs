@@ -1,0 +1,147 @@
+//! Estimates of the disk space, memory and repair time of one node in a full cell.
+
+use super::{Blueprint, GIB, MIB, Redundancy, hardware::Disks};
+use std::time::Duration;
+
+/// The share of a disk that live chunks may fill. The rest holds dead records and the reserve for compaction.
+pub const FILLED_PERCENT_MAX: u64 = 85;
+/// The same for the index, and for disks so small that the reserve takes a large part of them.
+const FILLED_PERCENT_MIN: u64 = 70;
+/// Bytes that the index keeps for one object, besides an inline body.
+pub const INDEX_RECORD_BYTES: u64 = 1 << 10;
+/// Memory for the location of one chunk.
+pub const CHUNK_MEMORY_BYTES: u64 = 85;
+/// Disk space for one recorded outcome.
+const OUTCOME_BYTES: u64 = 100;
+/// Memory for one entry of the Raft log.
+const LOG_ENTRY_MEMORY_BYTES: u64 = 100;
+/// Extents of a disk that are open, preallocated or in the trash.
+const WORKING_EXTENTS: u64 = 8;
+/// The share of the spare bandwidth that repair is expected to use.
+const REPAIR_SHARE: f64 = 0.7;
+/// Assumed for repair times if the blueprint declares no rates: a SATA SSD and 10 Gbit/s.
+const ASSUMED_DISK_BYTES_PER_SECOND: u64 = 400 * MIB;
+const ASSUMED_NETWORK_BYTES_PER_SECOND: u64 = 1_250_000_000;
+
+/// The time to refill a replaced disk and a replaced node, with tenants at half of the declared load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RepairTimes {
+    pub disk: Duration,
+    pub node: Duration,
+    /// The declared or assumed rates on which the times are based.
+    pub disk_bytes_per_second: u64,
+    pub network_bytes_per_second: u64,
+}
+
+impl Blueprint {
+    /// Bytes of chunks on one node.
+    pub fn node_chunk_bytes(&self) -> u64 {
+        self.node_share(self.capacity.bytes)
+    }
+
+    /// The size of the index if as many bodies as possible are inline. Every node holds all of it.
+    pub fn index_bytes(&self) -> u64 {
+        let bodies = self.capacity.objects * u64::from(self.sizes.inline_bytes_max);
+        self.capacity.objects * INDEX_RECORD_BYTES + bodies.min(self.capacity.inline_bytes.unwrap_or(u64::MAX))
+    }
+
+    /// Disk space for the index and the Raft log.
+    pub fn index_space(&self) -> u64 {
+        if !self.has_index_disk() {
+            return self.index_bytes() * 100 / FILLED_PERCENT_MIN;
+        }
+        // A node that receives a checkpoint has two indexes, and cannot borrow space from the chunks.
+        let index = self.index_bytes() + self.capacity.outcomes_max() * OUTCOME_BYTES;
+        2 * (index + self.sizes.checkpoint_log_bytes) + GIB
+    }
+
+    /// Space on all data disks together. Includes the index unless it has a disk of its own.
+    pub fn data_space(&self) -> u64 {
+        let live = self.node_chunk_bytes();
+        let reserves = u64::from(self.data_disks()) * (GIB + WORKING_EXTENTS * self.sizes.extent_bytes);
+        let dead = live / 9;
+        let chunks = (live + dead + reserves).clamp(live * 100 / FILLED_PERCENT_MAX, live * 100 / FILLED_PERCENT_MIN);
+        chunks + if self.has_index_disk() { 0 } else { self.index_space() }
+    }
+
+    /// Space on all disks of a node.
+    pub fn disk_space(&self) -> u64 {
+        self.data_space() + if self.has_index_disk() { self.index_space() } else { 0 }
+    }
+
+    /// Raw bytes in the cell for each usable byte. Counts the declared disks, or else the space that a node needs.
+    pub fn raw_per_usable(&self) -> f64 {
+        let index = self.hardware.index_disk_bytes.unwrap_or(0);
+        let node = self.disks().map_or(self.disk_space(), |disks| u64::from(disks.count) * disks.bytes + index);
+        node as f64 * f64::from(self.nodes()) / self.capacity.bytes as f64
+    }
+
+    /// The memory that a node's machine needs for the caches and request bodies, with as much again for everything else.
+    pub fn memory_bytes_min(&self) -> u64 {
+        2 * (self.sizes.index_cache_bytes + self.sizes.body_budget_bytes)
+    }
+
+    /// The memory that a node's machine needs when the cell is full. Leaves at least a fifth to the operating system.
+    pub fn memory_bytes(&self) -> u64 {
+        let (capacity, sizes) = (&self.capacity, &self.sizes);
+        // Every object may end in a partial chunk.
+        let chunks = self.node_share(capacity.bytes / u64::from(sizes.chunk_bytes) + capacity.objects);
+        let buffers = sizes.body_budget_bytes + 2 * self.peer_buffer_bytes();
+        let hour_of_log = capacity.puts_per_second * 3600 * LOG_ENTRY_MEMORY_BYTES;
+        let index = sizes.index_cache_bytes + self.index_memtable_bytes() + hour_of_log;
+        ((chunks * CHUNK_MEMORY_BYTES + buffers + index) * 5 / 4).max(self.memory_bytes_min())
+    }
+
+    pub fn repair_times(&self) -> RepairTimes {
+        let assumed = Disks { count: 1, bytes: 0, bytes_per_second: ASSUMED_DISK_BYTES_PER_SECOND, seek_ms: 0 };
+        let disks = self.disks().unwrap_or(assumed);
+        let network = self.hardware.network_bytes_per_second.unwrap_or(ASSUMED_NETWORK_BYTES_PER_SECOND);
+        let spare = |rate: u64, load: f64| rate as f64 * (1.0 - load.min(1.0) / 2.0) * REPAIR_SHARE;
+        let of_disk = spare(self.chunk_bytes_per_second(disks), self.disk_load(disks));
+        let of_network = spare(network, self.network_bytes_per_second() as f64 / network as f64);
+        let time = |bytes: u64, rate: f64| Duration::from_secs((bytes as f64 / rate.min(of_network)).ceil() as u64);
+        RepairTimes {
+            disk: time(self.node_chunk_bytes() / u64::from(disks.count), of_disk),
+            node: time(self.node_chunk_bytes() + self.index_bytes(), of_disk * f64::from(disks.count)),
+            disk_bytes_per_second: disks.bytes_per_second,
+            network_bytes_per_second: network,
+        }
+    }
+
+    /// The share of the disks' time that the declared rates take while an AZ is down and nothing is cached.
+    pub fn disk_load(&self, disks: Disks) -> f64 {
+        let capacity = &self.capacity;
+        let object_bytes = capacity.bytes_per_second / (capacity.puts_per_second + capacity.gets_per_second).max(1);
+        let is_inline = object_bytes <= self.sizes.inline_bytes_max.into() && capacity.inline_bytes.is_none();
+        let seeks = if is_inline { 0 } else { object_bytes.div_ceil(self.sizes.chunk_bytes.into()) };
+        let seconds = (seeks * disks.seek_ms) as f64 / 1e3 + object_bytes as f64 / disks.bytes_per_second as f64;
+        // Each remaining AZ stores every PUT and serves half of the GETs.
+        let requests = capacity.puts_per_second as f64 + capacity.gets_per_second as f64 / 2.0;
+        requests * seconds / f64::from(self.topology.nodes_per_az * disks.count)
+    }
+
+    /// The least traffic of a node in its busier direction, at the declared rates while an AZ is down.
+    pub(super) fn network_bytes_per_second(&self) -> u64 {
+        let (puts, gets) = (self.capacity.puts_per_second, self.capacity.gets_per_second);
+        let object_bytes = self.capacity.bytes_per_second / (puts + gets).max(1);
+        // An AZ receives every PUT. It sends half of the GETs to clients, and half of the PUTs to the other AZ.
+        self.node_share(object_bytes * puts.max((puts + gets) / 2))
+    }
+
+    /// The rate of one disk that seeks once for each chunk.
+    pub(super) fn chunk_bytes_per_second(&self, disks: Disks) -> u64 {
+        let chunk = f64::from(self.sizes.chunk_bytes);
+        (chunk / (chunk / disks.bytes_per_second as f64 + disks.seek_ms as f64 / 1e3)) as u64
+    }
+
+    /// The declared data disks, or the volume of the cloud machine.
+    pub(super) fn disks(&self) -> Option<Disks> {
+        self.hardware.disks.or_else(|| self.machine.as_ref().map(|machine| machine.volume.as_disks()))
+    }
+
+    /// One node's part of all copies of `total`.
+    fn node_share(&self, total: u64) -> u64 {
+        let Redundancy::Replicate { copies } = self.redundancy;
+        total * u64::from(copies) / u64::from(self.nodes().max(1))
+    }
+}

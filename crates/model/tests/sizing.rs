@@ -1,0 +1,77 @@
+//! Derived limits, sizing estimates, and the refusal of blueprints that promise too much.
+
+use bulkhead_model::Blueprint;
+
+const DENSE: &str = include_str!("../../../blueprints/dense.toml");
+const DEV: &str = include_str!("../../../blueprints/dev.toml");
+const AWS: &str = include_str!("../../../blueprints/aws-small.toml");
+const MIB: u64 = 1 << 20;
+
+fn dense_with(from: &str, to: &str) -> Blueprint {
+    assert!(DENSE.contains(from), "{from}");
+    Blueprint::parse(&DENSE.replace(from, to)).expect("the blueprint of an existing cell opens")
+}
+
+#[test]
+fn a_blueprint_that_promises_too_much_opens_but_is_refused_with_the_reason() {
+    for (from, to, reason) in [
+        ("puts_per_second = 150", "puts_per_second = 20001", "must be 0 to 20000: one thread"),
+        ("objects = 200000000", "objects = 400000001", "add cells for more objects"),
+        ("inline_bytes = ", "# ", "limit the bodies in it with capacity.inline_bytes"),
+        ("extent_bytes = \"1GiB\"", "extent_bytes = \"64MiB\"", "keeps every extent file open"),
+        ("\"1.9TB\"", "\"1TB\"", "two copies of the index"),
+        ("\"3GB/s\"", "\"125MB/s\"", "must carry the declared traffic"),
+        ("\"200TB\"", "\"203TB\"", "at most 85% of a disk"),
+        ("index_disk_bytes", "# ", "must be 0 to 50: the index is on a spinning disk"),
+        ("gets_per_second = 600", "gets_per_second = 2000", "the load on the disks is 107%"),
+        ("scrub_seconds = 2592000", "scrub_seconds = 172800", "scrubbing would take more than half"),
+    ] {
+        let error = dense_with(from, to).check_feasible().expect_err(reason).to_string();
+        assert!(error.contains(reason), "{error}");
+    }
+    let disks = format!("{AWS}[hardware.disks]\ncount = 2\nbytes = \"4TiB\"\nbytes_per_second = \"1GB/s\"");
+    let error = Blueprint::parse(&disks).expect("valid").check_feasible().expect_err("one volume");
+    assert!(error.to_string().contains("Terraform gives each node one volume"), "{error}");
+}
+
+#[test]
+fn impossible_hardware_and_voters_do_not_parse() {
+    for (from, to, reason) in [
+        ("count = 12", "count = 0", "hardware.disks.count is 0"),
+        ("\"180MB/s\"", "0", "hardware.disks.bytes_per_second is 0"),
+        ("nodes_per_az = 1", "nodes_per_az = 1\nvoters = 5", "at least two nodes in each AZ"),
+        ("nodes_per_az = 1", "nodes_per_az = 3\nvoters = 4", "must be 3 or 5"),
+    ] {
+        let error = Blueprint::parse(&DENSE.replace(from, to)).expect_err(reason).to_string();
+        assert!(error.contains(reason), "{error}");
+    }
+    assert_eq!(dense_with("nodes_per_az = 1", "nodes_per_az = 2\nvoters = 5").voters(), 5);
+}
+
+#[test]
+fn derived_limits_start_at_those_of_a_small_cell_and_grow_with_the_blueprint() {
+    let limits = |it: &Blueprint| {
+        let bytes = [it.index_memtable_bytes(), it.index_background_bytes_per_second(), it.peer_buffer_bytes()];
+        (it.capacity.outcomes_max(), it.index_threads(), bytes.map(|bytes| bytes / MIB))
+    };
+    assert_eq!(limits(&Blueprint::parse(DEV).expect("valid")), (4_000_000, 2, [64, 128, 64]));
+    let fast = dense_with("puts_per_second = 150", "puts_per_second = 20000");
+    assert_eq!(limits(&fast), (40_800_000, 8, [256, 2048, 200]));
+}
+
+#[test]
+fn estimates_follow_the_hardware() {
+    let dense = Blueprint::parse(DENSE).expect("valid");
+    assert_eq!(format!("{:.1}", dense.raw_per_usable()), "3.6");
+    let hours = |it: &Blueprint| [it.repair_times().disk, it.repair_times().node].map(|time| time.as_secs() / 3600);
+    // 16.7 TB at 126 MB/s with seeks, of which tenants leave three quarters and repair uses 70%.
+    assert_eq!(hours(&dense), [69, 69]);
+    assert_eq!(hours(&dense_with("\"3GB/s\"", "\"500MB/s\"")), [69, 201]);
+    assert!(dense_with("\"4MiB\"", "\"256KiB\"").memory_bytes() > dense.memory_bytes());
+}
+
+#[test]
+fn a_small_disk_keeps_room_for_the_reserve() {
+    let dev = Blueprint::parse(DEV).expect("valid");
+    assert_eq!(dev.disk_space() - dev.index_space(), dev.capacity.bytes * 100 / 70);
+}
