@@ -6,4 +6,5 @@ mod partition;
 mod promises;
 mod quorum;
 mod replacing;
+mod slots;
 mod versions;

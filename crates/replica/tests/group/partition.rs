@@ -3,7 +3,7 @@
 use crate::cluster::{Keys, config, deadline, now, put, value};
 use axum::Router;
 use bulkhead_model::{NodeId, api::cell::Member};
-use bulkhead_replica::{MemoryDisk, ProposeError, Replica};
+use bulkhead_replica::{Machine, MemoryDisk, ProposeError, Replica};
 use bulkhead_service::{
     Env,
     client::{Body, Client, ClientError, Transport},
@@ -68,7 +68,7 @@ fn leader(nodes: &[Replica], of: &[usize]) -> Option<usize> {
     of.iter().copied().filter(|at| nodes[*at].is_leader()).max_by_key(|at| nodes[*at].status().term)
 }
 
-async fn until<T>(what: &str, condition: impl Fn() -> Option<T>) -> T {
+pub async fn until<T>(what: &str, condition: impl Fn() -> Option<T>) -> T {
     let reached = async {
         loop {
             match condition() {
@@ -80,41 +80,51 @@ async fn until<T>(what: &str, condition: impl Fn() -> Option<T>) -> T {
     timeout(TIMEOUT, reached).await.unwrap_or_else(|_| panic!("waited in vain until {what}"))
 }
 
-/// A group of voters in a network of its own.
-struct Group {
+/// A group in a network of its own.
+#[derive(Default)]
+pub struct Group {
     network: Arc<Mutex<Network>>,
-    nodes: Vec<Replica>,
-    members: Vec<Member>,
-    _dirs: Vec<TempDir>,
+    pub nodes: Vec<Replica>,
+    pub members: Vec<Member>,
+    dirs: Vec<TempDir>,
 }
 
 impl Group {
     async fn formed(voters: u16) -> Self {
-        let network = Arc::new(Mutex::new(Network::default()));
-        let (mut nodes, mut members, mut dirs) = (Vec::new(), Vec::new(), Vec::new());
+        let mut group = Self::default();
         for id in 1..=voters {
-            let az = format!("az-{id}").parse().expect("an AZ");
-            let member = Member { node: NodeId(id.into()), az, peer: SocketAddr::from(([127, 0, 0, 1], id)) };
-            let (dir, rng) = (TempDir::new().expect("a directory"), Rng::from_seed(id.into()));
-            let pace = SimulatedDelay::new(rng.clone(), Duration::from_millis(1));
-            let env = Env::simulated(Clock::system(), rng, pace);
-            let client = Client::over(Arc::new(Uplink { from: id, network: Arc::clone(&network) }), None);
-            let mut config = config(&member, &dir, u64::MAX);
-            config.peer_token = None;
-            let machine = Arc::new(Keys { newest: 1 });
-            let opened = Replica::open_simulated(config, machine, env, &MemoryDisk::default(), client).await;
-            let node = opened.expect("an empty directory");
-            network.lock().expect("no panic").nodes.insert(id, node.peer_api());
-            nodes.push(node);
-            members.push(member);
-            dirs.push(dir);
+            group.add(&format!("az-{id}"), Arc::new(Keys { newest: 1 })).await;
         }
-        nodes[0].form(&members).await.expect("formed");
-        Self { network, nodes, members, _dirs: dirs }
+        group.nodes[0].form(&group.members).await.expect("formed");
+        group
+    }
+
+    /// Starts a fresh node with the next id.
+    pub async fn add(&mut self, az: &str, machine: Arc<dyn Machine>) {
+        let Self { network, nodes, members, dirs } = self;
+        let (id, az) = (nodes.len() as u16 + 1, az.parse().expect("an AZ"));
+        let member = Member { node: NodeId(id.into()), az, peer: SocketAddr::from(([127, 0, 0, 1], id)) };
+        let (dir, rng) = (TempDir::new().expect("a directory"), Rng::from_seed(id.into()));
+        let pace = SimulatedDelay::new(rng.clone(), Duration::from_millis(1));
+        let env = Env::simulated(Clock::system(), rng, pace);
+        let client = Client::over(Arc::new(Uplink { from: id, network: Arc::clone(network) }), None);
+        let mut config = config(&member, &dir, u64::MAX);
+        config.peer_token = None;
+        let opened = Replica::open_simulated(config, machine, env, &MemoryDisk::default(), client).await;
+        let node = opened.expect("an empty directory");
+        network.lock().expect("no panic").nodes.insert(id, node.peer_api());
+        nodes.push(node);
+        members.push(member);
+        dirs.push(dir);
+    }
+
+    /// Drops the heartbeats and log entries that the node with this id sends.
+    pub fn lose_appends_of(&self, id: Option<u16>) {
+        self.network.lock().expect("no panic").unheard = id;
     }
 
     /// Replaces the links that are cut. Nodes are named by their place in the group.
-    fn cut(&self, links: impl IntoIterator<Item = (usize, usize)>) {
+    pub fn cut(&self, links: impl IntoIterator<Item = (usize, usize)>) {
         let port = |at: usize| self.members[at].peer.port();
         let cut = links.into_iter().map(|(from, to)| (port(from), port(to))).collect();
         self.network.lock().expect("no panic").cut = cut;
@@ -135,7 +145,7 @@ impl Group {
         (group, [leader, (leader + 1) % 3, (leader + 2) % 3])
     }
 
-    async fn stop(self) {
+    pub async fn stop(self) {
         for node in &self.nodes {
             node.shutdown().await;
         }
@@ -172,7 +182,7 @@ async fn a_leader_that_was_replaced_unnoticed_shows_nothing_old() {
     group.nodes[old].propose(put("k", "old"), deadline).await.expect("all follow");
 
     // The others do not hear that it leads, and it does not hear from them. They still answer what it asks.
-    group.network.lock().expect("no panic").unheard = Some(group.members[old].peer.port());
+    group.lose_appends_of(Some(group.members[old].peer.port()));
     group.cut([(one, old), (other, old)]);
     let next = group.leader(&[one, other]).await;
     group.nodes[next].propose(put("k", "new"), deadline).await.expect("a quorum follows");
@@ -181,7 +191,7 @@ async fn a_leader_that_was_replaced_unnoticed_shows_nothing_old() {
     let shown = group.nodes[old].view(soon).await.map(|view| value(&view, "k"));
     assert!(shown.is_err(), "it shows {shown:?}");
 
-    group.network.lock().expect("no panic").unheard = None;
+    group.lose_appends_of(None);
     group.cut([]);
     let shown = group.nodes[old].view(deadline).await.map(|view| value(&view, "k"));
     assert_eq!(shown, Ok(Some("new".into())));
