@@ -147,6 +147,10 @@ impl Machine for Index {
         format >= format::V14
     }
 
+    fn allows_slots(&self, format: u8) -> bool {
+        format >= format::V14
+    }
+
     fn is_on_trial(&self) -> bool {
         bulkhead_service::build::is_on_trial()
     }
