@@ -16,6 +16,11 @@ pub fn with_gauges(metrics: Metrics, admin: Admin) -> Metrics {
             }
             Err(error) => tracing::error!(%error, "the cell's usage cannot be read"),
         }
+        match admin.capacity.inline_bytes.map(|_| view.inline_bytes()) {
+            Some(Ok(bytes)) => gauge!("bulkhead_cell_inline_bytes").set(bytes as f64),
+            Some(Err(error)) => tracing::error!(%error, "the size of the inline bodies cannot be read"),
+            None => {}
+        }
         load(&admin);
         machine(&admin);
     })

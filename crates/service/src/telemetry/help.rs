@@ -23,6 +23,7 @@ const HELP: &[(&str, &str)] = &[
     ("cell_queue_bytes", "Bytes of the messages in all queues of the cell."),
     ("cell_queue_messages", "Messages in all queues of the cell."),
     ("cell_queue_quota_bytes", "Bytes of messages at which the cell refuses senders."),
+    ("cell_inline_bytes", "Size of the object bodies in the index, if the blueprint limits it."),
     ("cell_saved_bytes", "Logical bytes minus stored bytes: the saving from deduplication and copies by reference."),
     ("cell_undo_log_bytes", "Bytes of overwritten and deleted objects that undo logs keep."),
     (
