@@ -61,6 +61,7 @@ impl Transfer<'_> {
     pub async fn run(&self) -> Result<Vote, TransferError> {
         let begin = Call::Begin(Box::new(self.head.clone()));
         // Not retried, so that no log is kept for a node that is down.
+        self.call_once(&Call::Probe).await?;
         self.call_once(&begin).await?;
         for _ in 0..CHECKPOINT_PASSES_MAX {
             match self.pass().await {

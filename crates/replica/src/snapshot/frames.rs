@@ -37,6 +37,8 @@ pub(crate) struct Head {
 /// One request of a resumable transfer. It follows the sender's vote, and is safe to retry.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
+    /// Asks whether the receiver supports these calls. An older build's 404 could be lost behind a large request.
+    Probe,
     Begin(Box<Head>),
     /// Asks whether the receiver has the whole file. A complete file with another checksum is deleted.
     Verify {

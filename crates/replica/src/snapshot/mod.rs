@@ -13,6 +13,8 @@
 
 pub(crate) mod frames;
 mod partial;
+#[cfg(test)]
+mod partial_tests;
 mod receive;
 mod send;
 #[cfg(test)]
@@ -130,8 +132,10 @@ impl Checkpoints {
 
     /// Starts to delete the files of a transfer that a node with `applied` entries no longer needs.
     pub fn discard_obsolete(&self, applied: u64, tasks: &Tasks) {
-        let idle = Arc::clone(&self.partial).try_lock_owned().ok();
-        let Some(mut partial) = idle.filter(|partial| partial.is_obsolete(applied)) else { return };
+        let Ok(mut partial) = Arc::clone(&self.partial).try_lock_owned() else { return };
+        if !partial.is_obsolete(applied) {
+            return;
+        }
         let blocking = tasks.clone();
         tasks.spawn("replica.discard", async move {
             if let Err(error) = on_disk(&blocking, move || partial.discard()).await {

@@ -36,6 +36,8 @@ pub(crate) struct Partial {
     /// The checksums of files that are complete and synced.
     verified: BTreeMap<String, u64>,
     installs: u64,
+    /// The last argument of [`Partial::is_obsolete`].
+    applied: u64,
 }
 
 /// The result of a call.
@@ -55,12 +57,23 @@ impl Partial {
                 Some(_) | None => files::remove(&path)?,
             }
         }
-        Ok(Self { incoming: incoming.to_owned(), position, head: None, verified: BTreeMap::new(), installs: 0 })
+        Ok(Self {
+            incoming: incoming.to_owned(),
+            position,
+            head: None,
+            verified: BTreeMap::new(),
+            installs: 0,
+            applied: 0,
+        })
     }
 
     /// Whether there are files that a node with `applied` entries no longer needs.
-    pub fn is_obsolete(&self, applied: u64) -> bool {
-        self.position.is_some_and(|position| position <= applied)
+    ///
+    /// The node must also have advanced since the last call. A leader may send a checkpoint to a node that is not
+    /// behind it, and sends no entries until that transfer has finished.
+    pub fn is_obsolete(&mut self, applied: u64) -> bool {
+        let has_advanced = std::mem::replace(&mut self.applied, applied) != applied;
+        has_advanced && self.position.is_some_and(|position| position <= applied)
     }
 
     /// Deletes the files.
@@ -80,6 +93,7 @@ impl Partial {
         }
         let current_from = |wanted| current.filter(|saved| saved.position() >= wanted).map(Step::Install);
         match call {
+            Call::Probe => Ok(Step::Reply(Reply::Ok)),
             Call::Begin(head) => self.begin(*head).map(|()| Step::Reply(Reply::Ok)),
             Call::Verify { name, checksum } => self.verify(name, checksum).map(Step::Reply),
             Call::Append { name, offset, bytes } => self.append(&name, offset, &bytes).map(Step::Reply),

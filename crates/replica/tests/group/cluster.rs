@@ -8,7 +8,7 @@ use axum::{
 };
 use bulkhead_model::{NodeId, api::cell::Member};
 use bulkhead_replica::{
-    Applied, Family, Machine, Mutation, Reader, Replica, ReplicaConfig, ReportPart, StoreError, View,
+    Applied, Family, Machine, Mutation, Reader, Replica, ReplicaConfig, ReportPart, Resources, StoreError, View,
 };
 use bulkhead_service::{
     Env,
@@ -22,20 +22,18 @@ use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, TcpListener},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 use tempfile::TempDir;
-use tokio::{net::TcpSocket, sync::watch, time::Instant};
+use tokio::{net::TcpSocket, time::Instant};
 
 /// The timeout of everything here.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub const KEYS: Family = Family { index: 0, name: "keys", large_values: true };
 /// The format of [`put_newer`].
 pub const NEWER: u8 = 2;
+pub const HELD_ENTRIES: u64 = 4_000;
 const TOKEN: &str = "a-token-of-more-than-32-characters";
 
 /// `p key value` puts. `a key value` appends, and returns the length before. `P key value` puts,
@@ -157,23 +155,6 @@ impl Down {
     }
 }
 
-/// Holds up the checkpoints that are sent to a node, until `may_go` is true.
-#[derive(Clone)]
-pub struct Held {
-    pub came: Arc<AtomicUsize>,
-    pub may_go: Arc<watch::Sender<bool>>,
-}
-
-impl Held {
-    async fn pass(self, request: Request, next: Next) -> Response {
-        if request.uri().path() == "/raft/snapshot" {
-            self.came.fetch_add(1, Ordering::Relaxed);
-            self.may_go.subscribe().wait_for(|may_go| *may_go).await.expect("its sender is held here");
-        }
-        next.run(request).await
-    }
-}
-
 impl Node {
     /// The numbers that the others said in the last round of reports.
     pub fn heard(&self) -> Vec<u8> {
@@ -193,7 +174,7 @@ pub struct Cluster {
     nodes: BTreeMap<u64, Node>,
     checkpoint_log_bytes: u64,
     /// For nodes that are started from now on.
-    held: Option<Held>,
+    pub wrap_api: Box<dyn Fn(Router) -> Router + Send + Sync>,
     /// Processes started so far. Part of each one's random seed.
     starts: u64,
     /// Bound but not listening, so that the kernel gives a node's port to no other test while the node is down.
@@ -203,8 +184,13 @@ pub struct Cluster {
 impl Cluster {
     /// Three nodes that form a group and are ready.
     pub async fn formed(checkpoint_log_bytes: u64) -> Self {
-        let mut cluster =
-            Self { nodes: BTreeMap::new(), checkpoint_log_bytes, held: None, starts: 0, ports: Vec::new() };
+        let mut cluster = Self {
+            nodes: BTreeMap::new(),
+            checkpoint_log_bytes,
+            wrap_api: Box::new(|api| api),
+            starts: 0,
+            ports: Vec::new(),
+        };
         for id in 1..=3 {
             cluster.add(id).await;
         }
@@ -213,13 +199,6 @@ impl Cluster {
             assert!(node.replica.wait_ready(deadline()).await, "node {} is not ready", node.member.node);
         }
         cluster
-    }
-
-    /// Holds up the checkpoints for nodes that are started from now on.
-    pub fn hold_checkpoints(&mut self) -> Held {
-        let held = Held { came: Arc::default(), may_go: Arc::new(watch::Sender::new(false)) };
-        self.held = Some(held.clone());
-        held
     }
 
     /// A fresh node that belongs to no group.
@@ -252,10 +231,7 @@ impl Cluster {
         replica.report(numbers.clone());
         let api = replica.peer_api();
         let api = if newest == 1 { api.layer(from_fn(without_reports)) } else { api };
-        let api = match self.held.clone() {
-            Some(held) => api.layer(from_fn(move |request, next| held.clone().pass(request, next))),
-            None => api,
-        };
+        let api = (self.wrap_api)(api);
         let server = Some(listen(&env, member.peer, api).await);
         let id = member.node.0;
         self.nodes.insert(id, Node { member, replica, numbers, dir, env, server, newest });
@@ -359,7 +335,7 @@ pub fn config(member: &Member, dir: &TempDir, checkpoint_log_bytes: u64) -> Repl
         az: member.az.clone(),
         peer: member.peer,
         cache_bytes: 8 << 20,
-        resources: Default::default(),
+        resources: Resources { held_entries: HELD_ENTRIES, ..Resources::default() },
         checkpoint_log_bytes,
         peer_token: Some(Token::new(TOKEN).expect("long enough")),
         wire: Default::default(),

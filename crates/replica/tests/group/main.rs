@@ -1,5 +1,6 @@
 //! Tests with groups of replicas in one process. They are one program, because each program links all of RocksDB.
 
+mod catching_up;
 mod cluster;
 mod hung;
 mod partition;

@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, KEYS, Node, TIMEOUT, appended, deadline, now, put, value};
 use bulkhead_model::NodeId;
 use bulkhead_replica::{ProposeError, Reader};
-use std::{sync::atomic::Ordering, time::Duration};
+use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_view_on_any_node_shows_what_was_just_acknowledged() {
@@ -148,36 +148,13 @@ async fn a_follower_that_is_far_behind_catches_up_by_a_checkpoint() {
 }
 
 /// 20 rounds write more entries than are kept below a checkpoint, and many times the bytes after which one is taken.
-async fn write_much(node: &Node, prefix: &str, rounds: u64, filler: &str) {
+pub async fn write_much(node: &Node, prefix: &str, rounds: u64, filler: &str) {
     for round in 0..rounds {
         let batch = (0..80).map(|i| node.replica.propose(put(&format!("{prefix}{round}-{i}"), filler), deadline()));
         for outcome in futures::future::join_all(batch).await {
             outcome.expect("proposed");
         }
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_follower_needs_one_checkpoint_however_much_is_written_while_it_comes() {
-    let mut cluster = Cluster::formed(1 << 20).await;
-    let leader = cluster.leader().await;
-    let behind = cluster.nodes().map(|node| node.member.node).find(|id| *id != leader).expect("a follower");
-    let down = cluster.kill(behind).await;
-    let filler = "x".repeat(16 << 10);
-    write_much(cluster.node(leader.0), "before-", 20, &filler).await;
-    cluster.until("the log is purged", |cluster| is_purged(cluster.node(leader.0))).await;
-    let held = cluster.hold_checkpoints();
-    let back = cluster.start(down).await;
-    let came = || held.came.load(Ordering::Relaxed);
-    cluster.until("a checkpoint comes", |_| came() == 1).await;
-    // More than the log keeps by itself, and less than it keeps for a transfer.
-    write_much(cluster.node(leader.0), "meanwhile-", 8, &filler).await;
-    held.may_go.send_replace(true);
-    assert!(cluster.node(back).replica.wait_ready(deadline()).await);
-    let view = cluster.node(back).replica.view(deadline()).await.expect("a view");
-    assert!(value(&view, "meanwhile-7-79").is_some());
-    assert_eq!(came(), 1, "the log after the checkpoint was kept");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -205,13 +182,13 @@ async fn a_follower_that_is_a_little_behind_catches_up_by_the_log() {
 const LOG_BYTES_KEPT_MAX: u64 = 8 << 20;
 
 /// Bytes of the files directly below one of a node's directories.
-fn bytes_below(node: &Node, dir: &str) -> u64 {
+pub fn bytes_below(node: &Node, dir: &str) -> u64 {
     let files = std::fs::read_dir(node.dir.path().join(dir)).into_iter().flatten().flatten();
     files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
 }
 
 /// The first file of the log is gone, which only a checkpoint allows.
-fn is_purged(node: &Node) -> bool {
+pub fn is_purged(node: &Node) -> bool {
     let files = std::fs::read_dir(node.dir.path().join("log")).into_iter().flatten().flatten();
     let first = files.map(|file| file.file_name()).filter(|name| name.to_string_lossy().ends_with(".wal")).min();
     first.is_some_and(|name| name != "r-00_000_000_000_000_000_000.wal")

@@ -2,7 +2,9 @@
 
 use crate::cluster::{Cluster, NEWER, deadline, put_newer, value};
 use bulkhead_model::NodeId;
-use bulkhead_replica::ProposeError;
+use bulkhead_replica::{Applied, Family, Machine, ProposeError, Reader, StoreError, unreplicated::Unreplicated};
+use bytes::Bytes;
+use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_in_a_newer_format_is_refused_until_every_member_reads_it() {
@@ -48,4 +50,36 @@ async fn a_node_of_a_build_without_reports_is_asked_and_answered_as_before() {
     assert!(clocks, "they tell it the time too");
     assert_eq!(cluster.node(1).asked_alone().await, (http::StatusCode::OK, vec![1].into()));
     cluster.stop().await;
+}
+
+/// Each command returns the version at which it was applied.
+struct ReportsVersion;
+
+impl Machine for ReportsVersion {
+    fn families(&self) -> &'static [Family] {
+        &[]
+    }
+
+    fn newest_format(&self) -> u8 {
+        2
+    }
+
+    fn apply(&self, _: &dyn Reader, _: &[u8]) -> Result<Applied, StoreError> {
+        Ok(Applied::default())
+    }
+
+    fn apply_at_version(&self, version: u8, _: &dyn Reader, _: &[u8]) -> Result<Applied, StoreError> {
+        Ok(Applied { mutations: Vec::new(), outcome: vec![version].into() })
+    }
+}
+
+#[test]
+fn commands_see_a_new_version_from_its_entry_on_regardless_of_batches_and_restarts() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let apply = |batch: Vec<Bytes>| {
+        let state = Unreplicated::open(dir.path(), Arc::new(ReportsVersion), 1 << 20, Default::default(), u64::MAX);
+        state.expect("opens").apply(batch).expect("applied").concat()
+    };
+    assert_eq!(apply(vec!["a".into(), Unreplicated::raise_version(2), "b".into()]), [1, 2]);
+    assert_eq!(apply(vec!["c".into()]), [2]);
 }
