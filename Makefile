@@ -23,7 +23,7 @@ LOADTEST := $(BIN)/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-dedup certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-dedup certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate fleet mutants fuzz package clean needs build
 
 help: ## list all commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 15
@@ -158,6 +158,9 @@ table: needs ## measure memory, load time, changes and lookups of routing tables
 
 index: needs ## measure CPU time of PUTs, GETs and listings in a cell's index by number of objects; needs 6 GiB of disk (OBJECTS=2000000)
 	@cargo run -p bulkhead-cell --example index_bench -- --objects $(OBJECTS)
+
+write-rate: needs ## apply 20,000 PUTs per second to a cell's index for 20 simulated minutes; fails if one is refused
+	@cargo run -p bulkhead-cell --example write_rate
 
 fleet: needs ## simulate a year of a fleet with a million accounts; writes plots to docs/concepts/placement/
 	@cargo run -p bulkhead-control-plane --example fleet -- --plots docs/concepts/placement

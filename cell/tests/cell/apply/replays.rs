@@ -2,13 +2,14 @@
 
 use bulkhead_cell_index::{
     bookkeeping::CellState,
-    command::{Command, Condition, EtagMatch, PutObject, Refusal},
+    command::{Command, Condition, Envelope, EtagMatch, Outcome, PutObject, Refusal},
     format, keys,
     record::BucketId,
     testing::{START, World, delete_bucket},
 };
 use bulkhead_cell_limits::{REPLAY_TICKS, REPLAYS_EXPIRED_PER_COMMAND, REPLAYS_EXPIRED_PER_TICK, REPLAYS_MAX};
-use bulkhead_model::Timestamp;
+use bulkhead_model::{RequestId, Timestamp, blueprint::Capacity};
+use bulkhead_replica::Machine as _;
 
 #[test]
 fn a_repetition_gets_the_recorded_outcome_and_changes_nothing() {
@@ -109,10 +110,7 @@ fn a_tick_that_is_said_twice_counts_once() {
 fn more_outcomes_than_the_cell_remembers_are_refused_and_not_forgotten() {
     let mut world = World::new();
     assert!(world.run_as(1, delete_bucket(BucketId(1), "b")).is_err());
-    let row = keys::meta::cell();
-    let cell = CellState { replays: REPLAYS_MAX, ..row.get(&world.store).expect("memory").expect("there") };
-    let value = format::encode(&cell);
-    world.store.write(vec![bulkhead_replica::Mutation::Put { family: row.family, key: row.key, value }]);
+    set_recorded(&mut world, REPLAYS_MAX);
     let late = || Command::OutboxDone { sequence: 1 };
     assert_eq!(world.run_as(2, late()), Err(Refusal::TooManyRecent { max: REPLAYS_MAX }));
     assert_eq!(world.run_as(1, delete_bucket(BucketId(1), "b")), Err(Refusal::NoSuchBucket), "it is remembered");
@@ -121,4 +119,46 @@ fn more_outcomes_than_the_cell_remembers_are_refused_and_not_forgotten() {
         tick(&mut world);
     }
     assert!(world.run_as(2, late()).is_ok());
+}
+
+/// Sets the count of recorded outcomes without writing them.
+fn set_recorded(world: &mut World, replays: u64) {
+    let row = keys::meta::cell();
+    let value = format::encode(&CellState { replays, ..row.get(&world.store).expect("memory").expect("there") });
+    world.store.write(vec![bulkhead_replica::Mutation::Put { family: row.family, key: row.key, value }]);
+}
+
+fn large_cell() -> Capacity {
+    Capacity { puts_per_second: 20_000, ..Capacity::holding(1 << 40, 1 << 30, 10) }
+}
+
+/// A thousandth of the writes, into a thousandth of the table. `make write-rate` applies all of them.
+#[test]
+fn the_declared_writes_are_accepted_for_twenty_minutes() {
+    let (mut world, max) = (World::with(large_cell()), large_cell().outcomes_max());
+    set_recorded(&mut world, max - max / 1_000);
+    let per_tick = 20 * 61;
+    for request in 1..=20 * per_tick {
+        world.run_as(request as u128, Command::OutboxDone { sequence: 1 }).expect("accepted");
+        if request % per_tick == 0 {
+            tick(&mut world);
+        }
+    }
+    assert_eq!(rows(&world), 2 * per_tick * REPLAY_TICKS as usize, "the older outcomes have expired");
+    set_recorded(&mut world, max);
+    assert_eq!(world.run_as(0, Command::OutboxDone { sequence: 1 }), Err(Refusal::TooManyRecent { max }));
+}
+
+#[test]
+fn a_cell_with_older_builds_keeps_their_limit_of_outcomes() {
+    let mut world = World::with(large_cell());
+    set_recorded(&mut world, REPLAYS_MAX);
+    let (request, command) = (Some(RequestId(1)), Command::OutboxDone { sequence: 1 });
+    let command = format::encode(&Envelope { time: START, request, routed: None, cause: None, command });
+    let outcome_at = |version| {
+        let applied = world.index.apply_at_version(version, &world.store, &command).expect("memory");
+        format::decode::<Outcome>(&applied.outcome).expect("an outcome")
+    };
+    assert_eq!(outcome_at(format::V13), Err(Refusal::TooManyRecent { max: REPLAYS_MAX }));
+    assert!(outcome_at(format::V14).is_ok());
 }
