@@ -9,9 +9,13 @@ use bulkhead_cell_index::{
 };
 use bulkhead_cell_limits::{
     COMMIT_TIMEOUT,
-    undo::{SHORTAGE_MARGIN_FRACTION, SPACE_RETURNS_AFTER_GRACE, UNDO_LOOK, UNDO_SCAN_EVERY},
+    undo::{
+        FORGETTING_COMMANDS_MAX, PUTS_PER_FORGETTING_COMMAND, SHORTAGE_MARGIN_FRACTION, SPACE_RETURNS_AFTER_GRACE,
+        UNDO_LOOK, UNDO_SCAN_EVERY,
+    },
 };
 use bulkhead_model::{blueprint::Capacity, settings::UNDO_DAYS};
+use futures::future::try_join_all;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -69,6 +73,7 @@ impl Job for KeepUndoLogs {
             return Ok(UNDO_LOOK);
         }
         let view = index.read(env.clock.now() + COMMIT_TIMEOUT).await?;
+        let repeats = (self.capacity.puts_per_second / PUTS_PER_FORGETTING_COMMAND).clamp(1, FORGETTING_COMMANDS_MAX);
         let planned = blocking(&env.tasks, move || {
             let (reader, now) = (view.reader(), view.time()?);
             let disk_limit = match shortage {
@@ -76,7 +81,7 @@ impl Job for KeepUndoLogs {
                 None => None,
             };
             limit.bytes = limit.bytes.min(disk_limit.unwrap_or(u64::MAX));
-            Ok((undo::due(reader, now, Some(limit))?, disk_limit))
+            Ok((undo::due(reader, now, Some(limit), repeats)?, disk_limit))
         });
         let (commands, disk_limit) = planned.await?;
         self.disk_limit = disk_limit;
@@ -88,7 +93,7 @@ impl Job for KeepUndoLogs {
             if let UndoCommand::Forget { is_early: true, .. } = command {
                 metrics::counter!("bulkhead_cell_undo_log_shortenings_total").increment(1);
             }
-            self.run(command).await?;
+            try_join_all((0..repeats).map(|_| self.run(command.clone()))).await?;
         }
         Ok(Duration::ZERO)
     }

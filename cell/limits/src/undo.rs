@@ -11,6 +11,10 @@ pub const UNDO_SCAN_EVERY: Duration = Duration::from_secs(10);
 pub const UNDO_SLACK: Duration = Duration::from_secs(60);
 /// Records and their blobs that one command deletes. The last record may have more blobs.
 pub const FORGOTTEN_PER_COMMAND: usize = 128;
+/// The job submits one such command at once for every this many declared PUTs per second, up to the maximum.
+/// Deletion then keeps up with the PUTs if a round takes up to 64 ms.
+pub const PUTS_PER_FORGETTING_COMMAND: u64 = 2_000;
+pub const FORGETTING_COMMANDS_MAX: u64 = 32;
 /// Accounts whose records one step of the job deletes.
 pub const FORGETTING_ACCOUNTS_MAX: usize = 64;
 /// Size of a page of a moving log, unless it has only one record. Values count twice, because the target adds the origins of blobs.

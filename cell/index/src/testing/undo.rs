@@ -26,7 +26,7 @@ pub const SECOND: Duration = Duration::from_secs(1);
 /// Does what the job does, until nothing is due.
 pub fn forget(world: &mut World, limit: Option<UndoSize>) {
     for _ in 0..100 {
-        let commands = undo::due(&world.store, world.time, limit).expect("memory");
+        let commands = undo::due(&world.store, world.time, limit, 1).expect("memory");
         if commands.is_empty() {
             return;
         }

@@ -15,7 +15,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// The commands that are due. If all logs together exceed `limit`, the largest one loses its oldest records, so a busy account shortens its own first.
 /// The logs of copies are shortened before all others, because the account's own cell has their records too.
-pub fn due(view: &dyn Reader, now: Timestamp, limit: Option<UndoSize>) -> Result<Vec<UndoCommand>, StoreError> {
+/// The caller submits each command `repeats` times.
+pub fn due(
+    view: &dyn Reader,
+    now: Timestamp,
+    limit: Option<UndoSize>,
+    repeats: u64,
+) -> Result<Vec<UndoCommand>, StoreError> {
     let size = keys::meta::cell().get(view)?.unwrap_or_default().undo.size;
     let excess = limit.map_or_else(UndoSize::default, |limit| size.above(limit));
     let measure = |size: UndoSize| if excess.records > 0 { size.records } else { size.bytes };
@@ -50,7 +56,11 @@ pub fn due(view: &dyn Reader, now: Timestamp, limit: Option<UndoSize>) -> Result
         }
     }
     if let Some((_, _, account)) = largest.filter(|_| commands.is_empty() && excess != UndoSize::default()) {
-        commands.extend(cutoff(view, account, excess)?.map(|to| UndoCommand::Forget { account, to, is_early: true }));
+        commands.extend(cutoff(view, account, excess, repeats)?.map(|to| UndoCommand::Forget {
+            account,
+            to,
+            is_early: true,
+        }));
     }
     Ok(commands)
 }
@@ -89,15 +99,20 @@ pub fn disk_limit(
     Ok(bytes.checked_sub(shortage.bytes))
 }
 
-/// The time up to which one command must delete records to free `wanted`, or as much of it as one command can.
-fn cutoff(view: &dyn Reader, account: AccountId, wanted: UndoSize) -> Result<Option<Timestamp>, StoreError> {
+/// The time up to which records must be deleted to free `wanted`, or as much of it as `repeats` commands can.
+fn cutoff(
+    view: &dyn Reader,
+    account: AccountId,
+    wanted: UndoSize,
+    repeats: u64,
+) -> Result<Option<Timestamp>, StoreError> {
     let log = keys::undo::log(account).get(view)?.unwrap_or_default();
     let (mut cursor, times) = (at_oldest(view, account, &log)?, keys::undo::times(account));
     let (mut freed, mut last) = (UndoSize::default(), None);
     let mut dropped = BTreeMap::<_, u64>::new();
     while let Some((rest, _)) = within(&*cursor, &times)
         && wanted.above(freed) != UndoSize::default()
-        && freed.records.max(dropped.len() as u64) < FORGOTTEN_PER_COMMAND as u64
+        && freed.records.max(dropped.len() as u64) < repeats * FORGOTTEN_PER_COMMAND as u64
     {
         let (time, kind, row) = keys::undo::of_time(account, rest)?;
         if let Some(Before(Some(object))) = row.get(view)?.filter(|_| kind == OBJECT) {

@@ -20,6 +20,7 @@ use bulkhead_cell_limits::{
 };
 use bulkhead_model::{NodeId, Timestamp};
 use bulkhead_replica::{Reader, StoreError};
+use futures::future::try_join_all;
 use std::{collections::BTreeSet, time::Duration};
 
 /// A page of garbage rows that are past their grace period.
@@ -137,9 +138,10 @@ impl Garbage {
         loop {
             let page = self.page(at, GARBAGE_LINGER).await?;
             let rows: Vec<_> = page.ready.iter().map(|(released, segment)| (*released, segment.blob)).collect();
-            for rows in rows.chunks(GARBAGE_ROWS_PER_COMMAND) {
-                self.execute(Command::ExpireGarbage { rows: rows.to_vec() }).await?;
-            }
+            let commands =
+                rows.chunks(GARBAGE_ROWS_PER_COMMAND).map(|rows| Command::ExpireGarbage { rows: rows.to_vec() });
+            let commits: Vec<_> = commands.map(|command| self.execute(command)).collect();
+            try_join_all(commits).await?;
             held = held.or(page.held);
             self.forgotten_to = held.unwrap_or(page.end);
             match page.next {
