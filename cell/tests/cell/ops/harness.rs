@@ -108,22 +108,32 @@ impl TestCell {
 
     /// The same with `nodes` nodes, spread over the AZs in turn.
     pub async fn start_of(nodes: u64) -> Self {
-        Self::begin(nodes, NEWEST, real_disk).await
+        Self::begin(nodes, NEWEST, EXTENT_BYTES, real_disk).await
     }
 
     /// A cell of three nodes, whose last reads no format above `format`, as an older build.
     pub async fn start_with_older_node(format: u8) -> Self {
-        Self::begin(3, format, real_disk).await
+        Self::begin(3, format, EXTENT_BYTES, real_disk).await
     }
 
     /// A cell of three nodes. `disk` returns the disk for the chunks of each node.
     pub async fn start_on(disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
-        Self::begin(3, NEWEST, disk).await
+        Self::start_with_extents(EXTENT_BYTES, disk).await
     }
 
-    async fn begin(count: u64, format: u8, disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
+    pub async fn start_with_extents(extent_bytes: u64, disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>) -> Self {
+        Self::begin(3, NEWEST, extent_bytes, disk).await
+    }
+
+    async fn begin(
+        count: u64,
+        format: u8,
+        extent_bytes: u64,
+        disk: impl Fn(u64, &std::path::Path) -> Arc<dyn Disk>,
+    ) -> Self {
         let mut blueprint = Blueprint::parse(BLUEPRINT).expect("the dev blueprint is valid");
-        blueprint.sizes.extent_bytes = EXTENT_BYTES;
+        blueprint.sizes.extent_bytes = extent_bytes;
+        blueprint.sizes.chunk_bytes = blueprint.sizes.chunk_bytes.min(extent_bytes as u32 / 4);
         let env = Env::system();
         let dir = TempDir::new().expect("a temporary directory");
         let names = control_plane(&env).await;

@@ -18,7 +18,7 @@ fn len(cell: &TestCell) -> usize {
 }
 
 /// Starts census, repair and compaction on a node, without a grace period for released bytes.
-fn look_after(node: &TestNode) -> Arc<Figures> {
+pub fn look_after(node: &TestNode) -> Arc<Figures> {
     let (figures, cell, env) = (Arc::<Figures>::default(), &node.cell, node.env.clone());
     let (index, chunks) = (cell.index.clone(), cell.chunks.clone());
     let tenants = Tenants::new(cell.admission.clone(), chunks.clone(), env.clock.clone());

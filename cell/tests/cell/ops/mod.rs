@@ -4,6 +4,7 @@
 mod buckets;
 mod encryption;
 mod faults;
+mod full_disks;
 mod harness;
 mod jobs;
 mod keys;
