@@ -23,7 +23,7 @@ use crate::{
         controller::{CheckHealth, ObserveCells, probes::Probes},
     },
     placement::controller::{Headroom, MeasureHeadroom},
-    provision::{Provisioner, local::files::Surroundings, nodes::Nodes},
+    provision::{Provisioner, local::files::Surroundings, nodes::Nodes, programs::Programs},
     recovery::controller::{
         ConfirmDirectory, Keeper, members::TellCells, snapshots::TakeSnapshots, write_off::WriteOffCells,
     },
@@ -76,6 +76,7 @@ pub enum StartError {
 pub struct Simulated {
     pub disk: MemoryDisk,
     pub nodes: Arc<dyn Nodes>,
+    pub programs: Arc<dyn Programs>,
 }
 
 /// A running node.
@@ -128,7 +129,8 @@ impl Node {
         let jobs = Runner::new(env.clone());
         jobs.start(FormGroup::new(replica.clone(), voters, config.data.clone()));
         let directory = Directory::new(replica.clone(), env.clone());
-        let provisioner = provisioner(&config, &directory, &env).simulated_by(simulated.map(|parts| parts.nodes));
+        let provisioner =
+            provisioner(&config, &directory, &env).simulated_by(simulated.map(|parts| (parts.nodes, parts.programs)));
         let (own, apis) = (Process::ControlPlane { node: config.node }, config.apis());
         let others: Vec<_> = apis.iter().copied().filter(|api| *api != config.api).collect();
         let others = Endpoints::new(Client::new(Some(&tokens.machine), wire.client()), &others);

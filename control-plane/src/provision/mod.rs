@@ -159,11 +159,11 @@ impl Provisioner {
         Self { blueprints, certifications, nodes, tokens, cells, region, local, hosts, supervisors, programs }
     }
 
-    /// Has a simulation start and stop the nodes, if there is one.
+    /// Has a simulation start, stop and upgrade the nodes, if there is one.
     #[must_use]
-    pub fn simulated_by(self, nodes: Option<Arc<dyn Nodes>>) -> Self {
-        match nodes {
-            Some(nodes) => Self { nodes, local: None, ..self },
+    pub fn simulated_by(self, simulation: Option<(Arc<dyn Nodes>, Arc<dyn Programs>)>) -> Self {
+        match simulation {
+            Some((nodes, programs)) => Self { nodes, programs, local: None, ..self },
             None => self,
         }
     }
