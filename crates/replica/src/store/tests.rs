@@ -285,8 +285,15 @@ fn a_crash_at_any_step_of_an_installation_leaves_the_old_state_or_the_new_one_wh
         ("opened", false, |copy, state| {
             files::link(copy, &state.join("g-0000000002")).expect("linked");
             drop(
-                Database::open(state.join("g-0000000002"), &FAMILIES, 1 << 20, &Medium::Files, Make::Nothing)
-                    .expect("whole"),
+                Database::open(
+                    state.join("g-0000000002"),
+                    &FAMILIES,
+                    1 << 20,
+                    Default::default(),
+                    &Medium::Files,
+                    Make::Nothing,
+                )
+                .expect("whole"),
             );
         }),
         ("a pointer that is not in place", false, |copy, state| {
