@@ -55,6 +55,8 @@ struct State {
     faults: Vec<Fault>,
     space: u64,
     syncs: u64,
+    is_mounted: bool,
+    is_emptied: bool,
 }
 
 type Files = BTreeMap<String, Arc<Mutex<Content>>>;
@@ -78,6 +80,8 @@ impl FaultyDisk {
             faults: Vec::new(),
             space,
             syncs: 0,
+            is_mounted: true,
+            is_emptied: false,
         };
         Self { state: Arc::new(Mutex::new(state)), generation: 0 }
     }
@@ -85,6 +89,19 @@ impl FaultyDisk {
     /// Sets the size of the disk, as if something else used more or less of it.
     pub fn set_space(&self, space: u64) {
         self.state.lock().space = space;
+    }
+
+    /// Deletes the directory until [`Disk::attach`] creates it again. Open files keep working.
+    pub fn empty(&self) {
+        let mut state = self.state.lock();
+        state.files.clear();
+        state.past.clear();
+        state.is_emptied = true;
+    }
+
+    /// The directory of an unmounted disk cannot be listed or changed. Its files are kept.
+    pub fn set_mounted(&self, is_mounted: bool) {
+        self.state.lock().is_mounted = is_mounted;
     }
 
     /// Plans a fault. It may happen after a restart.
@@ -193,6 +210,7 @@ impl FaultyDisk {
     }
 
     fn enter_directory(&self) -> io::Result<()> {
+        self.check()?;
         self.enter(|fault| if let Fault::Directory(left) = fault { Some((left, io::ErrorKind::Other)) } else { None })
     }
 
@@ -280,7 +298,18 @@ fn position(offset: u64) -> io::Result<usize> {
 }
 
 impl Disk for FaultyDisk {
+    fn attach(&self, create: bool) -> io::Result<()> {
+        self.state.lock().is_emptied &= !create;
+        self.check()
+    }
+
+    fn check(&self) -> io::Result<()> {
+        let state = self.state.lock();
+        if state.is_mounted && !state.is_emptied { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
+        self.check()?;
         self.enter(|_| None)?;
         Ok(self.state.lock().files.keys().cloned().collect())
     }
@@ -318,6 +347,7 @@ impl Disk for FaultyDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.check()?;
         let outcome = self.enter_directory();
         let mut state = self.state.lock();
         if state.generation != self.generation {
@@ -357,6 +387,10 @@ struct FaultyFile {
 }
 
 impl DiskFile for FaultyFile {
+    fn is_deleted(&self) -> io::Result<bool> {
+        Ok(!self.disk.state.lock().files.values().any(|content| Arc::ptr_eq(content, &self.content)))
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.disk.enter(|_| None)?;
         Ok(self.content.lock().memory.len() as u64)
