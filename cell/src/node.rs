@@ -8,7 +8,7 @@
 //!                               └──► chunks ◄────────────┘
 //! ```
 
-use crate::{clock, config::Config, endpoint::PublicEndpoint, start_keys};
+use crate::{clock, config::Config, disks, endpoint::PublicEndpoint, start_keys};
 use bulkhead_cell_admin::{Admin, moves::Moves};
 use bulkhead_cell_admission::{
     Admission,
@@ -16,8 +16,8 @@ use bulkhead_cell_admission::{
     rates::{Limiter, exchange::Lending},
 };
 use bulkhead_cell_chunks::{
-    ChunkStore, LocalConfig, Topology,
-    disk::{FaultyDisk, SpreadDisk},
+    ChunkStore, LocalConfig, Opener, Topology,
+    disk::FaultyDisk,
     peer::{self, PeerClient},
 };
 use bulkhead_cell_index::{apply::Index, day::Days, encryption::stored_bytes, index::IndexHandle, seal::CellKey};
@@ -35,7 +35,7 @@ use bulkhead_model::{
     api::{cell::Member, control_plane::Process},
     blueprint::Sizes,
 };
-use bulkhead_replica::{MemoryDisk, Replica, ReplicaConfig};
+use bulkhead_replica::{Machine, MemoryDisk, Replica, ReplicaConfig};
 use bulkhead_service::{
     Env,
     auth::Token,
@@ -75,6 +75,10 @@ pub enum StartError {
 pub struct SimulatedDisks {
     pub index: MemoryDisk,
     pub chunks: FaultyDisk,
+    /// Provides the configured disks and those added later. Without it, `chunks` is the only disk and is not monitored.
+    pub further: Option<Opener>,
+    /// Replaces the index's state machine, to imitate an older build.
+    pub machine: Option<Arc<dyn Machine>>,
 }
 
 /// A running node.
@@ -113,6 +117,8 @@ impl Node {
         let wire = Wire::open(file.tls.as_ref(), &[file.s3, file.admin, file.peer], &env)?;
         let sizes = config.blueprint.sizes.clone();
         let (replica, chunks, start_room) = open_stores(&config, disks, &wire, &env).await?;
+        chunks.configure(&config.blueprint);
+        chunks.configure(&config.blueprint);
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
         let (key, keyring) = (CellKey::new(config.cell_key), start_keys::keyring(&config, &index.local(), &env.tasks)?);
         let control_plane = control_plane(&config, &wire);
@@ -153,6 +159,7 @@ impl Node {
             identity: admin_identity(&config),
             index,
             chunks: chunks.clone(),
+            disks: bulkhead_cell_admin::disks::DiskChanges::new(&file.data),
             figures,
             jobs,
             purges,
@@ -184,6 +191,11 @@ impl Node {
     /// The node's replica of the index, for the checks of a simulation.
     pub fn replica(&self) -> &Replica {
         &self.replica
+    }
+
+    /// The node's chunk store, for the checks of a simulation.
+    pub fn chunks(&self) -> &ChunkStore {
+        &self.chunks
     }
 
     /// Withdraws the endpoint from DNS and hands over leadership. Then stops requests, background work and the stores.
@@ -274,15 +286,15 @@ async fn open_stores(
     let client = || Client::new(Some(&config.peer_token), wire.client());
     let peers = Arc::new(PeerClient::new(client(), env.clock.clone()));
     if let Some(disks) = simulated {
+        let machine = disks.machine.clone().unwrap_or(machine);
         let replica = Replica::open_simulated(replica, machine, env.clone(), &disks.index, client()).await?;
-        return Ok((replica, ChunkStore::open(local, Arc::new(disks.chunks), peers, env.clone()).await?, None));
+        let local = disks::simulate(config, local, disks, env).await?;
+        return Ok((replica, ChunkStore::new(local, peers, env.clone()), None));
     }
     let start_room = StartRoom::new(&config.file.data, local.reserve_bytes(), env.tasks.clone());
     start_room.use_if_full();
     let replica = Replica::open(replica, machine, env.clone()).await?;
-    let disk =
-        SpreadDisk::open(&config.file.data.join("chunks"), &config.file.disks, local.reserve_bytes(), env.rng.clone())?;
-    let chunks = ChunkStore::open(local, Arc::new(disk), peers, env.clone()).await?;
+    let chunks = ChunkStore::new(disks::open(config, local, env).await?, peers, env.clone());
     Ok((replica, chunks, Some(start_room)))
 }
 

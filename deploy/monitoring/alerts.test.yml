@@ -3,6 +3,22 @@ rule_files: [alerts.yml]
 evaluation_interval: 30s
 
 tests:
+  - name: disks out of service
+    interval: 30s
+    input_series:
+      - { series: 'bulkhead_disk_in_service{cell="c1", node="1", disk="/a"}', values: 0x100 }
+      - { series: 'bulkhead_disk_in_service{cell="c1", node="1", disk="/b"}', values: 0x100 }
+      - { series: 'bulkhead_disk_in_service{cell="c1", node="2", disk="/a"}', values: 1x40 0x60 }
+    alert_rule_test:
+      - { eval_time: 30m, alertname: BulkheadDisksOut, exp_alerts: [] }
+      - eval_time: 40m
+        alertname: BulkheadDisksOut
+        exp_alerts:
+          - exp_labels: { cell: c1, severity: page }
+            exp_annotations:
+              summary: Several nodes of cell c1 have disks out of service
+              runbook: docs/operators/runbooks.md#disk-failed
+
   - name: problems of the control plane's list
     interval: 30s
     input_series:

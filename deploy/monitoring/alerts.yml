@@ -57,6 +57,15 @@ groups:
           summary: "Cell {{ $labels.cell }} has quarantined requests that crashed its nodes"
           runbook: "docs/operators/runbooks.md#requests-quarantined"
 
+      # One failed disk raises BulkheadProblem.
+      - alert: BulkheadDisksOut
+        expr: count by (cell) (count by (cell, node) (bulkhead_disk_in_service == 0)) > 1
+        for: 15m
+        labels: { severity: page }
+        annotations:
+          summary: "Several nodes of cell {{ $labels.cell }} have disks out of service"
+          runbook: "docs/operators/runbooks.md#disk-failed"
+
       - alert: BulkheadChunksDamaged
         expr: |
           sum by (cell, node) (

@@ -68,8 +68,7 @@ pub(super) async fn replica(State(admin): State<Admin>) -> Json<NodeReplica> {
 pub(super) fn missing_copies(admin: &Admin) -> Option<u64> {
     let topology = admin.chunks.topology()?;
     let has_slot = topology.members().any(|member| member.node == admin.chunks.node());
-    let is_known = has_slot && admin.figures.covers(Some(&topology));
-    is_known.then(|| admin.chunks.repairs().here() as u64)
+    admin.figures.missing_copies(&admin.chunks).filter(|_| has_slot)
 }
 
 /// `POST /admin/v1/claims/settle`

@@ -36,7 +36,12 @@ pub(super) enum AdminError {
     Membership(#[from] MembershipError),
     #[error(transparent)]
     Fault(#[from] FaultError),
-    #[error("the membership change is not committed yet")]
+    /// A disk cannot be added or replaced.
+    #[error("{0}")]
+    Disk(String),
+    #[error("cannot update the node's list of disks: {0}")]
+    SavedDisks(std::io::Error),
+    #[error("the change is not confirmed yet")]
     Unconfirmed,
     #[error("the index cannot be read")]
     Store(#[from] StoreError),
@@ -70,10 +75,12 @@ impl AdminError {
             }
             Self::Submit(SubmitError::Unknown(_)) => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
             Self::Submit(SubmitError::TooLarge { .. }) => (StatusCode::PAYLOAD_TOO_LARGE, "invalid"),
-            Self::Form(_) | Self::Membership(_) => (StatusCode::CONFLICT, "conflict"),
+            Self::Form(_) | Self::Membership(_) | Self::Disk(_) => (StatusCode::CONFLICT, "conflict"),
             Self::Fault(error) => of_fault(error),
             Self::Unconfirmed => (StatusCode::GATEWAY_TIMEOUT, "unknown_outcome"),
-            Self::Store(_) | Self::Unexpected | Self::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
+            Self::Store(_) | Self::SavedDisks(_) | Self::Unexpected | Self::Internal(_) => {
+                (StatusCode::INTERNAL_SERVER_ERROR, "internal")
+            }
         }
     }
 
@@ -91,6 +98,8 @@ impl AdminError {
             | Self::Form(_)
             | Self::Membership(_)
             | Self::Fault(_)
+            | Self::Disk(_)
+            | Self::SavedDisks(_)
             | Self::Unconfirmed
             | Self::Store(_)
             | Self::Unexpected

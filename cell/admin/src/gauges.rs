@@ -1,8 +1,12 @@
 //! Gauges that are read at each scrape: the cell's usage as this node knows it, the node's load, its disk and its clock.
 
-use super::Admin;
+use super::{Admin, storage};
 use bulkhead_cell_index::keys;
-use bulkhead_model::{Timestamp, api::cell::CellUsage, blueprint::Capacity};
+use bulkhead_model::{
+    Timestamp,
+    api::cell::{CellUsage, DiskLatency, NodeDisk},
+    blueprint::Capacity,
+};
 use bulkhead_service::telemetry::Metrics;
 use metrics::gauge;
 
@@ -23,6 +27,7 @@ pub fn with_gauges(metrics: Metrics, admin: Admin) -> Metrics {
         }
         load(&admin);
         machine(&admin);
+        storage::node_disks(&admin).iter().for_each(disk);
     })
 }
 
@@ -52,13 +57,29 @@ fn load(admin: &Admin) {
     }
 }
 
+fn disk(disk: &NodeDisk) {
+    let p99 = |latency: DiskLatency| (latency.samples > 0).then_some(latency.p99_microseconds as f64 / 1e6);
+    for (name, value) in [
+        ("bulkhead_disk_in_service", Some(f64::from(disk.state.is_in_service()))),
+        ("bulkhead_disk_size_bytes", disk.total_bytes.map(|size| size as f64)),
+        ("bulkhead_disk_free_bytes", disk.free_bytes.map(|free| free as f64)),
+        ("bulkhead_disk_live_bytes", Some(disk.live_bytes as f64)),
+        ("bulkhead_disk_read_p99_seconds", p99(disk.read)),
+        ("bulkhead_disk_sync_p99_seconds", p99(disk.sync)),
+    ] {
+        value.into_iter().for_each(|value| gauge!(name, "disk" => disk.path.clone()).set(value));
+    }
+}
+
 fn machine(admin: &Admin) {
     let (disk, jobs, now) = (admin.chunks.local().figures(), admin.figures.snapshot(), admin.env.clock.wall());
+    let seconds_left = storage::redundancy(admin).map_or(Some(0), |left| left.seconds_left);
     let age = |then: Timestamp| (now.0 as f64 - then.0 as f64) / 1e3;
     for (name, value) in [
         ("bulkhead_chunk_disk_free_bytes", disk.free_bytes.map(|free| free as f64)),
         ("bulkhead_chunk_disk_reserve_bytes", Some(disk.reserve_bytes as f64)),
         ("bulkhead_chunk_missing_copies", super::cell::missing_copies(admin).map(|missing| missing as f64)),
+        ("bulkhead_chunk_redundancy_seconds", seconds_left.map(|seconds| seconds as f64)),
         ("bulkhead_chunk_scrub_age_seconds", jobs.scrub.whole_since.map(age)),
         ("bulkhead_chunk_census_age_seconds", jobs.census.ended.map(age)),
         ("bulkhead_clock_offset_seconds", Some(-age(admin.env.clock.machine()))),

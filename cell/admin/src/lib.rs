@@ -8,6 +8,7 @@ mod cell;
 mod changes;
 mod damage;
 mod destinations;
+pub mod disks;
 mod error;
 pub mod faults;
 mod fleet;
@@ -85,6 +86,7 @@ pub struct Admin {
     pub identity: Identity,
     pub index: IndexHandle,
     pub chunks: ChunkStore,
+    pub disks: disks::DiskChanges,
     /// Progress and results of the jobs.
     pub figures: Arc<Figures>,
     /// The jobs themselves.
@@ -169,6 +171,8 @@ pub fn routes(admin: Admin, tokens: Arc<[Token]>, metrics: Metrics) -> Router {
         .route("/admin/v1/fleet/notes", put(fleet::put_notes))
         .route("/admin/v1/holdings/largest", get(fleet::largest))
         .route("/admin/v1/storage", get(storage::show))
+        .route("/admin/v1/disks", post(disks::add))
+        .route("/admin/v1/disks/replace", post(disks::replace))
         .route(bulkhead_moves::damage::LOST_CHUNKS_PATH, get(damage::list))
         .route("/admin/v1/load", get(load::show))
         .route("/admin/v1/jobs", get(jobs::list))

@@ -1,11 +1,13 @@
 //! `GET /admin/v1/storage`: the state of this node's chunks, without asking other nodes.
 
-use super::Admin;
+use super::{Admin, disks::OFFLINE};
 use axum::{Json, extract::State};
-use bulkhead_cell_chunks::{DiskFigures, ExtentFigures, health::DiskState, latency::Latency};
+use bulkhead_cell_chunks::{DiskFigures, DiskStore, ExtentFigures, Outage, health::DiskState, latency::Latency};
 use bulkhead_cell_jobs::figures::{Census, Removed, Scrub, Snapshot};
+use bulkhead_cell_limits::EXTENTS_LISTED;
 use bulkhead_model::api::cell::{
-    CensusStorage, DiskCondition, DiskLatency, DiskStorage, ExtentStorage, NodeStorage, ScrubStorage, TrashStorage,
+    CensusStorage, DiskCondition, DiskLatency, DiskStorage, ExtentStorage, NodeDisk, NodeDiskState, NodeStorage,
+    Redundancy, ScrubStorage, TrashStorage,
 };
 
 pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
@@ -18,7 +20,7 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
         now: admin.env.clock.wall(),
         machine_clock: Some(admin.env.clock.machine()),
         chunks: disk.chunks as u64,
-        extents: disk.extents.iter().map(extent).collect(),
+        extents: extents(&disk.extents),
         trash: trash_of(&disk, &removed),
         missing: repairs.here() as u64,
         corrupt: disk.corrupt as u64,
@@ -31,10 +33,73 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
         open_epochs: admin.index.open_epochs() as u64,
         census: census_of(&census),
         scrub: scrub_of(&scrub),
-        disks: Vec::new(),
-        redundancy: None,
+        disks: node_disks(&admin),
+        redundancy: redundancy(&admin),
         disk: disk_of(disk),
     })
+}
+
+/// `None` if the node is known to have all its chunks.
+pub(super) fn redundancy(admin: &Admin) -> Option<Redundancy> {
+    let outlook = admin.figures.repair_outlook(&admin.chunks, admin.env.clock.now());
+    (outlook.seconds_left != Some(0)).then_some(Redundancy {
+        missing_bytes: outlook.bytes_left.unwrap_or(0),
+        bytes_per_second: outlook.bytes_per_second.unwrap_or(0),
+        seconds_left: outlook.seconds_left,
+    })
+}
+
+pub(super) fn node_disks(admin: &Admin) -> Vec<NodeDisk> {
+    admin.chunks.local().disks().iter().enumerate().map(|(position, disk)| node_disk(disk, position == 0)).collect()
+}
+
+pub(super) fn node_disk(disk: &DiskStore, has_index: bool) -> NodeDisk {
+    let figures = disk.figures();
+    let (state, why) = match (disk.outage(), figures.state) {
+        (Some(Outage::Opening), _) => (NodeDiskState::Starting, None),
+        (Some(Outage::Hung), _) => (NodeDiskState::Hung, None),
+        (Some(Outage::Missing(why)), _) => (NodeDiskState::Missing, Some(why)),
+        (Some(Outage::Failed(why)), _) if why == OFFLINE => (NodeDiskState::Offline, Some(why)),
+        (Some(Outage::Failed(why)), _) => (NodeDiskState::Failed, Some(why)),
+        (None, DiskState::Suspect { last, .. } | DiskState::Failed { last }) => (NodeDiskState::Suspect, Some(last)),
+        (None, DiskState::Healthy) => {
+            let why = "receives no new chunks until it is added with `bulkhead disk add`";
+            (NodeDiskState::Healthy, (!has_index && !disk.takes_writes()).then(|| why.to_owned()))
+        }
+    };
+    NodeDisk {
+        path: disk.path().display().to_string(),
+        state,
+        why,
+        has_index,
+        full: figures.full,
+        free_bytes: figures.free_bytes,
+        total_bytes: figures.total_bytes,
+        extents: figures.extents.len() as u64,
+        chunks: figures.chunks as u64,
+        live_bytes: figures.extents.iter().map(|extent| extent.live).sum(),
+        sync: latency(figures.sync),
+        read: latency(figures.read),
+    }
+}
+
+/// Lists the extents with the most dead bytes, and sums up the others in one entry.
+fn extents(all: &[ExtentFigures]) -> Vec<ExtentStorage> {
+    if all.len() <= EXTENTS_LISTED {
+        return all.iter().map(extent).collect();
+    }
+    let mut listed: Vec<_> = all.iter().collect();
+    listed.select_nth_unstable_by_key(EXTENTS_LISTED, |one| std::cmp::Reverse(one.dead));
+    let others = listed.split_off(EXTENTS_LISTED);
+    listed.sort_unstable_by_key(|one| one.id);
+    let sum = ExtentStorage {
+        extent: format!("{} others", others.len()),
+        state: "mixed".into(),
+        live: others.iter().map(|one| one.live).sum(),
+        dead: others.iter().map(|one| one.dead).sum(),
+        corrupt: others.iter().map(|one| u64::from(one.corrupt)).sum(),
+    };
+    listed.into_iter().map(extent).chain([sum]).collect()
 }
 
 fn trash_of(disk: &DiskFigures, removed: &Removed) -> TrashStorage {

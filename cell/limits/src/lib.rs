@@ -62,6 +62,8 @@ pub const START_ROOM_LOOK: Duration = Duration::from_secs(60);
 pub const ADMIN_BODY_BYTES_MAX: usize = 64 << 10;
 /// Timeout of a call of the admin API.
 pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Extents that a storage report lists individually. The control plane fetches the report every few seconds.
+pub const EXTENTS_LISTED: usize = 2_048;
 /// How long the sum of the accounts' reservations is cached: counting it reads every account.
 pub const RESERVED_FRESH: Duration = Duration::from_secs(10);
 /// Versions to which rules are applied at once.

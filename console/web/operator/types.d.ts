@@ -61,10 +61,22 @@ export interface NodeAnswer {
   unreachable: string | null;
 }
 
+export interface NodeDisk {
+  path: string;
+  state: string;
+  why: string | null;
+  has_index: boolean;
+  full: boolean;
+  free_bytes: number | null;
+  live_bytes: number;
+  read: { samples: number; p99_microseconds: number };
+}
+
 export interface NodeStorage extends NodeAnswer {
   slow: string[];
   storage: {
     disk: { condition: Variant; full: boolean; free_bytes: number | null };
+    disks?: NodeDisk[];
     extents: { live: number; dead: number }[];
     missing: number;
     corrupt: number;

@@ -36,6 +36,9 @@ pub enum Command {
         /// Accept a directory that is not a file system of its own.
         #[arg(long)]
         shared_device: bool,
+        /// Accept a disk that this node has used before, and recover its chunks.
+        #[arg(long)]
+        reuse: bool,
     },
     /// Replace a disk with an empty one.
     ///
@@ -71,8 +74,8 @@ impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
         match self {
             Self::List { name } => list(api, name.as_deref()).await,
-            Self::Add { node: (cell, node), path, shared_device } => {
-                let disk = api.send(cells::ADD_DISK.of(&cell, &node), &AddDisk { path, shared_device }).await?;
+            Self::Add { node: (cell, node), path, shared_device, reuse } => {
+                let disk = api.send(cells::ADD_DISK.of(&cell, &node), &AddDisk { path, shared_device, reuse }).await?;
                 Ok(Output::new(format!("Added disk {} to node {cell}-{node}.\n", disk.path), &disk))
             }
             Self::Replace { node: (cell, node), disk, with, shared_device, lost, yes } => {

@@ -10,7 +10,7 @@ import { accountLink } from "./accounts.js";
 import { sum } from "./lists.js";
 import { detailed, message, milliseconds, unknown, words } from "./text.js";
 
-/** @import { Job, NodeAnswer, NodeJobs, NodeLoad, NodeStorage } from "../types.js" */
+/** @import { Job, NodeAnswer, NodeDisk, NodeJobs, NodeLoad, NodeStorage } from "../types.js" */
 
 const ACCOUNTS_SHOWN = 10;
 
@@ -62,7 +62,33 @@ export function diskTable(cell, nodes) {
       },
     ],
   });
-  return [silentNodes(cell, nodes), disks];
+  const each = rows.flatMap(({ node, disks = [] }) => disks.map((disk) => ({ ...disk, node: `${cell}-${node}` })));
+  return [silentNodes(cell, nodes), disks, each.some((disk) => !disk.has_index) && eachDisk(each)];
+}
+
+/** @param {(NodeDisk & { node: string })[]} disks */
+function eachDisk(disks) {
+  /** @param {NodeDisk} disk */
+  function condition({ state, why, full }) {
+    if (state === "healthy") return full ? badge("Full", "warn") : badge("Healthy", "good");
+    return detailed(badge(words(state), ["slow", "starting"].includes(state) ? "warn" : "bad"), why ?? undefined);
+  }
+  return table(disks, {
+    label: "Each disk",
+    empty: noNodes(),
+    columns: [
+      { title: "Node", cell: ({ node }) => node },
+      { title: "Disk", kind: "text", cell: ({ path, has_index }) => (has_index ? `${path} (index)` : path) },
+      { title: "Condition", kind: "text", cell: condition },
+      { title: "Free", kind: "number", cell: ({ free_bytes: free }) => (free === null ? unknown() : bytes(free)) },
+      { title: "Live data", kind: "number", cell: ({ live_bytes }) => bytes(live_bytes) },
+      {
+        title: "Read p99",
+        kind: "number",
+        cell: ({ read }) => (read.samples > 0 ? milliseconds(read.p99_microseconds / 1000) : "No reads"),
+      },
+    ],
+  });
 }
 
 /**

@@ -73,7 +73,7 @@ impl NodeDiskState {
 /// The repair work that remains until a node has all its chunks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Redundancy {
-    /// Estimated bytes that remain to be copied.
+    /// Estimated bytes that remain to be copied; 0 while the node is still counting.
     pub missing_bytes: u64,
     /// The recent rate of repair.
     pub bytes_per_second: u64,
@@ -90,6 +90,9 @@ pub struct AddDisk {
     /// Accept a directory that is not a file system of its own.
     #[serde(default)]
     pub shared_device: bool,
+    /// Accept a disk that this node has used before. The chunks on it count again.
+    #[serde(default)]
+    pub reuse: bool,
 }
 
 /// Gives up a disk of a running node, and adds an empty one. The files on the old disk are not changed.
