@@ -147,7 +147,7 @@ def lost_disk(fleet):
     machine.power_off()
     sh(f"umount {machine.file(disk)}")
     fleet.power_on([machine])
-    until("the disk is missed", lambda: "c1-1: its disk has failed" in fleet.admin.call("bulkhead health").stdout)
+    until("the disk is missed", lambda: f"disk {disk}/c1-1 is missing" in fleet.admin.call("bulkhead health").stdout)
 
     def is_repaired():
         storage = next(node for node in fleet.json("cell show c1")["storage"]["nodes"] if node["node"] == 1)["storage"]
