@@ -129,6 +129,7 @@ export interface Statement {
   profile: string;
   issued: number;
   machine: { cpus: number; cpu_model: string; memory_bytes: number; shared_with_load_test: boolean };
+  phases: { phase: string; figures: Record<string, number | undefined> }[];
   criteria: Criterion[];
 }
 
