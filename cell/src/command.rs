@@ -5,6 +5,7 @@ use crate::{
     node::Node,
 };
 use anyhow::Context as _;
+use bulkhead_cell_limits::{BLOCKING_THREADS_MAX, DISK_CLOSE_TIMEOUT};
 use bulkhead_service::{
     Env, config, fail_point, open_files, shutdown,
     telemetry::{self, Identity},
@@ -48,7 +49,12 @@ fn start(file: &Path) -> anyhow::Result<()> {
     let config = Config::load(file)?;
     fail_point::arm(config.blueprint.name == "dev")?;
     bulkhead_service::flaw::arm(config.blueprint.name == "dev")?;
-    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(run(config))
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
+    let end = runtime.block_on(run(config));
+    // Dropping the runtime would wait for threads that are stuck on a hung disk.
+    runtime.shutdown_timeout(DISK_CLOSE_TIMEOUT);
+    end
 }
 
 async fn run(mut config: Config) -> anyhow::Result<()> {

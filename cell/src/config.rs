@@ -31,7 +31,7 @@ pub struct File {
     pub az: Az,
     /// Data directory.
     pub data: PathBuf,
-    /// Additional directories for chunks, one per disk. New chunks go to the disk with the most free space; the index stays in `data`. If one of
+    /// Additional directories for chunks, one per disk. New chunks are spread by load and free space; the index stays in `data`. If one of
     /// these disks fails, its chunks are repaired from other nodes.
     #[serde(default)]
     pub disks: Vec<PathBuf>,

@@ -7,10 +7,11 @@
 //! - Copies may use the disk's reserve, which ordinary writes may not: a full disk gets its space back without help.
 
 use crate::{
-    ChunkId, LocalStore, NodeError, ReadError,
+    ChunkId, DiskStore, NodeError, ReadError,
     extent::ExtentId,
     format::FooterEntry,
     index::{ExtentState, Location, Usage},
+    pace::Class,
     payload::Chunk,
     reader,
     trash::records_of,
@@ -85,10 +86,9 @@ enum Step {
 }
 
 /// The extent with the smallest live share, when that is below the bound; else an open one that is mostly dead.
-fn plan(usages: &[(ExtentId, Usage)], extent_bytes: u64) -> Step {
-    let mostly_dead = |usage: &Usage| {
-        usage.corrupt == 0 && u128::from(usage.live) * 100 < u128::from(usage.used) * COMPACTION_LIVE_PERCENT
-    };
+fn plan(usages: &[(ExtentId, Usage)], extent_bytes: u64, live_percent: u128) -> Step {
+    let mostly_dead =
+        |usage: &Usage| usage.corrupt == 0 && u128::from(usage.live) * 100 < u128::from(usage.used) * live_percent;
     let mut worth: Option<(u128, ExtentId)> = None;
     let mut open = None;
     for (id, usage) in usages.iter().filter(|(_, usage)| mostly_dead(usage)) {
@@ -108,23 +108,34 @@ fn plan(usages: &[(ExtentId, Usage)], extent_bytes: u64) -> Step {
     }
 }
 
-impl LocalStore {
+impl DiskStore {
     /// Does one step of compaction within `budget`. Concurrent calls run one after the other.
     pub async fn compact_once(&self, budget: Budget) -> Compacted {
+        self.compact_with(budget, Class::Background, COMPACTION_LIVE_PERCENT).await
+    }
+
+    /// As [`DiskStore::compact_once`], for extents of which less than `live_percent` is live.
+    pub async fn compact_with(&self, budget: Budget, class: Class, live_percent: u128) -> Compacted {
         let _one_at_a_time = self.compacting.lock().await;
         let mut done = Compacted { outcome: Outcome::Nothing, chunks: 0, bytes: 0, damaged: Vec::new() };
-        done.outcome = match plan(&self.parts.index.usages(), self.config.extent_bytes) {
+        done.outcome = match plan(&self.parts.index.usages(), self.config.extent_bytes, live_percent) {
             Step::Rest => Outcome::Nothing,
             Step::Seal(_) | Step::Empty(_) if self.parts.trash.len() >= TRASH_EXTENTS_MAX => Outcome::TrashFull,
             Step::Seal(id) => self.seal(id).await.map_or_else(failure, |()| Outcome::Sealed(id)),
-            Step::Empty(id) => self.empty(id, budget, &mut done).await.unwrap_or_else(|outcome| outcome),
+            Step::Empty(id) => self.empty(id, budget, class, &mut done).await.unwrap_or_else(|outcome| outcome),
         };
         metrics::counter!("bulkhead_chunk_compacted_bytes_total").increment(done.bytes);
         done
     }
 
     /// Copies the live chunks elsewhere, then moves the extent to trash.
-    async fn empty(&self, id: ExtentId, budget: Budget, done: &mut Compacted) -> Result<Outcome, Outcome> {
+    async fn empty(
+        &self,
+        id: ExtentId,
+        budget: Budget,
+        class: Class,
+        done: &mut Compacted,
+    ) -> Result<Outcome, Outcome> {
         let rate = budget.bytes_per_second.clamp(1, COMPACTION_BYTES_PER_SECOND_MAX);
         let begun = self.clock.now();
         let live = self.alive(id).await?;
@@ -135,7 +146,10 @@ impl LocalStore {
             }
             let (batch, behind) = rest.split_at(batch(rest, budget.bytes - done.bytes));
             rest = behind;
+            let bytes = batch.iter().map(|(entry, _)| u64::from(entry.head.len)).sum();
+            let turn = self.parts.health.while_in_service(self.pacer().turn(class, bytes)).await.map_err(failure)?;
             self.move_all(batch, done).await?;
+            drop(turn);
             sleep_until(begun + Duration::from_millis(done.bytes.saturating_mul(1_000) / rate)).await;
         }
         let taken = self.blocking(move |parts| parts.trash.take(id, parts)).await.map_err(failure)?;
@@ -240,7 +254,7 @@ mod tests {
 
     fn planned(usages: &[Usage]) -> Step {
         let numbered: Vec<_> = (0..).map(ExtentId).zip(usages.iter().copied()).collect();
-        plan(&numbered, 1_000)
+        plan(&numbered, 1_000, COMPACTION_LIVE_PERCENT)
     }
 
     #[test]

@@ -54,6 +54,23 @@ pub enum OpenError {
     Version { name: String, found: u16, newest: u16 },
 }
 
+/// Why a disk was not added or replaced.
+#[derive(Debug, thiserror::Error)]
+pub enum DiskChangeError {
+    #[error("the node has no disk with this directory")]
+    Unknown,
+    #[error("the node already has a disk with this directory")]
+    Exists,
+    #[error("the disk is still in service")]
+    InService,
+    #[error("the disk does not respond or is still being opened; retry later, or use another directory")]
+    Busy,
+    #[error("the disk that holds the node's index cannot be changed; replace the node instead")]
+    Unsupported,
+    #[error(transparent)]
+    Open(#[from] OpenError),
+}
+
 /// Why one replica has not confirmed a chunk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {

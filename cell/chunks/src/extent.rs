@@ -8,7 +8,10 @@ use bulkhead_model::NodeId;
 use std::{
     fmt,
     io::{self, IoSlice},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
 };
 
 const SUFFIX: &str = ".extent";
@@ -22,6 +25,21 @@ pub struct ExtentId(pub u32);
 impl fmt::Display for ExtentId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:08x}{SUFFIX}", self.0)
+    }
+}
+
+/// Numbers the new extents of all disks of a node.
+#[derive(Debug, Default)]
+pub(crate) struct ExtentNumbers(AtomicU32);
+
+impl ExtentNumbers {
+    pub fn next(&self) -> ExtentId {
+        ExtentId(self.0.fetch_add(1, Relaxed))
+    }
+
+    /// Makes all later numbers larger than `taken`.
+    pub fn skip(&self, taken: ExtentId) {
+        self.0.fetch_max(taken.0.saturating_add(1), Relaxed);
     }
 }
 
@@ -98,6 +116,14 @@ impl Extent {
         });
         // Frees the space. If this fails too, the next open reuses the file.
         begun.inspect_err(|_| drop(disk.remove(&unfinished)))
+    }
+
+    /// Fails if a restart would not find the file. A deleted file can be written and synced as long as it is open.
+    pub fn check_present(&self, disk: &dyn Disk) -> io::Result<()> {
+        if self.file.is_deleted()? {
+            return Err(io::Error::new(io::ErrorKind::NotFound, format!("the file of {} was deleted", self.id)));
+        }
+        disk.check()
     }
 
     /// Writes the footer at `offset`, after the last record, and cuts the file off there. Afterwards the extent never changes.

@@ -1,15 +1,16 @@
-//! Figures of a node's chunk store, and the calls of its maintenance jobs: list, verify and free chunks.
+//! Figures of a disk's chunk store, and the calls of its maintenance jobs: list and verify chunks.
 //!
-//! The store does not know which chunks are referenced: [`LocalStore::free`] tells it which are not. That is kept in memory only, so after
+//! The store does not know which chunks are referenced: [`crate::LocalStore::free`] tells it which are not. That is kept in memory only, so after
 //! a restart every chunk in the extents counts as live until it is freed again.
 
 use crate::{
-    ChunkId, LocalStore, ReadError,
+    ChunkId, DiskStore, ReadError, contents,
+    disk::Disk as _,
+    disk_store::Parts,
     extent::ExtentId,
     health::DiskState,
-    index::{ExtentState, Freed, Usage},
+    index::{ExtentState, Location, Usage},
     latency::Latency,
-    local::Parts,
     reader,
 };
 use tokio::time::Instant;
@@ -45,7 +46,7 @@ impl ExtentFigures {
 }
 
 /// Figures of a disk and its extents.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DiskFigures {
     /// The oldest first.
     pub extents: Vec<ExtentFigures>,
@@ -57,6 +58,8 @@ pub struct DiskFigures {
     pub trash_bytes: u64,
     /// Free space of the disk, with that of spares. `None` when the disk does not say.
     pub free_bytes: Option<u64>,
+    /// Size of the file system.
+    pub total_bytes: Option<u64>,
     /// Writes are refused when fewer bytes are free.
     pub reserve_bytes: u64,
     /// Whether writes are refused now because the disk is full.
@@ -69,29 +72,47 @@ pub struct DiskFigures {
     pub read: Latency,
 }
 
-impl LocalStore {
+impl DiskStore {
     /// The first `max` chunks here after `after`, in the order of their ids. Fewer than `max` means that there are no more.
     pub fn page(&self, after: Option<ChunkId>, max: usize) -> Vec<ChunkId> {
         self.parts.index.page(after, max)
     }
 
-    /// Removes chunks that nobody needs from the chunk index: they can no longer be read, and compaction gives their bytes back. Returns
-    /// what was removed.
+    /// The live chunks of an extent, in the order of their records.
     ///
-    /// Ignores ids that are not here. A restart brings back chunks that were not compacted yet.
-    pub fn free(&self, ids: &[ChunkId]) -> Freed {
-        let freed = self.parts.index.free(ids);
-        metrics::counter!("bulkhead_chunk_bytes_freed_total").increment(freed.bytes);
-        freed
+    /// # Errors
+    /// When the disk is out of service, or the node is stopping.
+    pub async fn chunks_in(&self, extent: ExtentId) -> Result<Vec<ChunkId>, String> {
+        self.blocking(move |Parts { index, .. }| {
+            let Some(held) = index.extent(extent).filter(|held| held.usage.live > 0) else { return Ok(Vec::new()) };
+            let file = &*held.extent.file;
+            let footer = (held.usage.state == ExtentState::Sealed).then(|| contents::footer(file, file.len().ok()?));
+            let Some((_, mut entries)) = footer.flatten().filter(|(trailer, _)| trailer.nonce == held.extent.nonce)
+            else {
+                return Ok(index.search(extent));
+            };
+            entries.retain(|entry| index.get(entry.head.id) == Some(Location::new(extent, entry)));
+            Ok(entries.iter().map(|entry| entry.head.id).collect())
+        })
+        .await
+    }
+
+    /// Bytes of the records of all chunks, also while the disk is out of service.
+    pub fn live_bytes(&self) -> u64 {
+        self.parts.index.live_bytes()
     }
 
     /// Reads a whole chunk from the medium, not from the page cache, and checks every CRC. A damaged copy no longer counts afterwards.
+    /// If the copy is intact, duplicates on the node's other disks are freed.
     ///
     /// # Errors
-    /// [`ReadError::Deadline`] and [`ReadError::Stopping`], which say nothing about the chunk.
+    /// [`ReadError::Deadline`], [`ReadError::Unreachable`] and [`ReadError::Stopping`], which say nothing about the chunk.
     pub async fn verify(&self, id: ChunkId, deadline: Instant) -> Result<Health, ReadError> {
         match self.reading(deadline, move |index| reader::verify(index, id)).await {
-            Ok(bytes) => Ok(Health::Whole { bytes }),
+            Ok(bytes) => {
+                self.drop_duplicates(id);
+                Ok(Health::Whole { bytes })
+            }
             Err(ReadError::Missing) => Ok(Health::Missing),
             Err(ReadError::Damaged(why)) => Ok(Health::Damaged { why }),
             Err(
@@ -104,28 +125,24 @@ impl LocalStore {
         }
     }
 
-    /// Whether the disk has more free space than its reserve; otherwise no data of tenants is accepted. A disk that does not say how much
-    /// is free counts as having room until a write fails.
-    pub fn has_room(&self) -> bool {
-        self.missing_bytes() == 0
+    /// Free space of the disk, if known. Does not wait for a monitored disk, whose figure is up to a second old.
+    pub fn free_bytes(&self) -> Option<u64> {
+        let disk = &self.parts.disk;
+        if self.is_monitored { disk.last_free_bytes().filter(|_| !disk.is_closed()) } else { disk.free_bytes().ok() }
     }
 
     /// By how many bytes the disk's free space is below its reserve; 0 if the free space is unknown.
     pub fn missing_bytes(&self) -> u64 {
-        self.parts.disk.free_bytes().map_or(0, |free| self.config.reserve_bytes().saturating_sub(free))
+        self.free_bytes().map_or(0, |free| self.config.reserve_bytes().saturating_sub(free))
     }
 
-    /// Forgets how fast the disk was, after faults were injected into it.
-    pub fn forget_latencies(&self) {
-        self.parts.health.syncs.clear();
-        self.parts.health.reads.clear();
-    }
-
-    /// Current figures of the disk and its extents. Asks the disk for its free space and whether it was emptied, and reads no chunks.
+    /// Current figures of the disk and its extents.
     pub fn figures(&self) -> DiskFigures {
         let now = self.clock.now();
         let Parts { disk, index, health, trash, spares } = &self.parts;
-        if let Err(error) = disk.check() {
+        if !self.is_monitored
+            && let Err(error) = disk.check()
+        {
             health.damaged(&error.to_string());
         }
         DiskFigures {
@@ -134,10 +151,11 @@ impl LocalStore {
             corrupt: index.corrupt(),
             trash_extents: trash.len(),
             trash_bytes: trash.bytes(),
-            free_bytes: disk.free_bytes().ok().map(|free| free + spares.bytes()),
+            total_bytes: disk.total_bytes(),
+            free_bytes: self.free_bytes().map(|free| free + spares.bytes()),
             reserve_bytes: self.config.reserve_bytes(),
-            full: health.is_full() || !self.has_room(),
-            state: health.state(),
+            full: self.is_full() || self.missing_bytes() > 0,
+            state: self.state(),
             sync: health.syncs.p99(now),
             read: health.reads.p99(now),
         }

@@ -8,6 +8,7 @@
 
 use crate::{
     ChunkId,
+    disk::DiskFile,
     extent::{Extent, ExtentId},
     format::{FooterEntry, PAGE_BYTES, record_bytes},
 };
@@ -146,6 +147,10 @@ struct Tables {
     /// The damaged record of each chunk that has no intact one.
     corrupt: BTreeMap<Key, Location>,
     extents: BTreeMap<ExtentId, ExtentEntry>,
+    /// The live bytes of extents whose files were closed.
+    closed_live: u64,
+    /// Where [`ChunkIndex::next_corrupt`] continues.
+    corrupt_cursor: Option<Key>,
 }
 
 impl Tables {
@@ -281,6 +286,57 @@ impl ChunkIndex {
     pub fn page(&self, after: Option<ChunkId>, max: usize) -> Vec<ChunkId> {
         let from = after.map_or(Unbounded, |after| Excluded(Key::from(after)));
         self.tables.read().chunks.range((from, Unbounded)).take(max).map(|(key, _)| (*key).into()).collect()
+    }
+
+    /// Up to `max` chunks without an intact record. Successive calls cycle through all of them.
+    pub fn next_corrupt(&self, max: usize) -> Vec<ChunkId> {
+        let mut tables = self.tables.write();
+        let from = tables.corrupt_cursor.map_or(Unbounded, Excluded);
+        let ids: Vec<ChunkId> =
+            tables.corrupt.range((from, Unbounded)).take(max).map(|(key, _)| (*key).into()).collect();
+        tables.corrupt_cursor = ids.last().filter(|_| ids.len() == max).map(|id| Key::from(*id));
+        ids
+    }
+
+    /// Forgets the damaged record of a chunk that has a copy on another disk.
+    pub fn settle(&self, id: ChunkId) {
+        self.tables.write().settle(id.into());
+    }
+
+    /// The files of the first `max` extents after `after`.
+    pub fn files(&self, after: Option<ExtentId>, max: usize) -> Vec<(ExtentId, Arc<dyn DiskFile>)> {
+        let tables = self.tables.read();
+        let extents = tables.extents.range((after.map_or(Unbounded, Excluded), Unbounded));
+        extents.take(max).map(|(id, held)| (*id, Arc::clone(&held.extent.file))).collect()
+    }
+
+    /// Drops all extents. Their chunks stay listed, but cannot be read.
+    pub fn close_extents(&self) {
+        let mut tables = self.tables.write();
+        let extents = std::mem::take(&mut tables.extents);
+        tables.closed_live += extents.values().map(|held| held.usage.live).sum::<u64>();
+        // Closing a file can block.
+        drop(tables);
+        drop(extents);
+    }
+
+    /// Bytes of the records of all chunks.
+    pub fn live_bytes(&self) -> u64 {
+        let tables = self.tables.read();
+        tables.closed_live + tables.extents.values().map(|held| held.usage.live).sum::<u64>()
+    }
+
+    /// The chunks in an extent, in the order of their records. Visits the whole index, in batches.
+    pub fn search(&self, extent: ExtentId) -> Vec<ChunkId> {
+        let (mut found, mut next) = (Vec::new(), Some(Unbounded));
+        while let Some(from) = next.take() {
+            for (key, location) in self.tables.read().chunks.range((from, Unbounded)).take(FREED_AT_ONCE_MAX) {
+                found.extend((location.extent == extent).then_some((location.page, *key)));
+                next = Some(Excluded(*key));
+            }
+        }
+        found.sort_unstable();
+        found.into_iter().map(|(_, key)| key.into()).collect()
     }
 
     /// Number of chunks.

@@ -1,7 +1,7 @@
 //! The chunk store: extents on local disks, replicated over the cell's AZs. Knows chunk ids only, no object names.
 //!
 //! ```text
-//! ChunkStore (replicate) ─ put, get ─► LocalStore (local) ─► writer ─► Disk
+//! ChunkStore (replicate) ─ put, get ─► LocalStore (local) ─► a DiskStore for each disk ─► writer ─► Disk
 //!        │                       │           └─ reader ─ index ◄─ recover ◄─ scan
 //!        │                       ├─ figures: page, free, verify
 //!        │                       └─ compact ─► trash ─► removed
@@ -11,6 +11,7 @@
 pub mod compact;
 mod contents;
 pub mod disk;
+mod disk_store;
 pub mod error;
 pub mod extent;
 pub mod figures;
@@ -23,9 +24,11 @@ pub mod id;
 pub mod index;
 pub mod latency;
 pub mod local;
+pub mod pace;
 pub mod payload;
 pub mod peer;
 mod peer_breakers;
+mod pending;
 pub mod placement;
 mod put;
 mod reader;
@@ -44,11 +47,13 @@ mod writer;
 mod tests;
 
 pub use compact::{Budget, Compacted, Outcome};
-pub use error::{GetError, NodeError, OpenError, PutError, ReadError};
+pub use disk_store::DiskStore;
+pub use error::{DiskChangeError, GetError, NodeError, OpenError, PutError, ReadError};
 pub use figures::{DiskFigures, ExtentFigures, Health};
+pub use health::Outage;
 pub use id::ChunkId;
 pub use index::Freed;
-pub use local::{LocalConfig, LocalStore};
+pub use local::{Directories, LocalConfig, LocalStore, Opener};
 pub use placement::Topology;
 pub use replicate::ChunkStore;
 pub use trash::{Emptied, Inspect};

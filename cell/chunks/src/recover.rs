@@ -5,7 +5,7 @@
 
 use crate::{
     OpenError, contents,
-    disk::Disk,
+    disk::{Disk, is_out_of_files},
     extent::{Extent, ExtentId, FileName},
     format::{ExtentHeader, FORMAT_VERSION, FooterEntry, FormatError, PAGE_BYTES},
     index::{ChunkIndex, ExtentEntry, ExtentState, Location, Usage},
@@ -17,7 +17,7 @@ use bulkhead_model::NodeId;
 use std::sync::Arc;
 
 /// What was found, for the log and the metrics.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// Number of the next extent.
     pub next: u32,
@@ -97,6 +97,9 @@ fn recover_extent(
     let opened = disk.open(&id.to_string()).and_then(|file| file.len().map(|len| (file, len)));
     let (file, len) = match opened {
         Ok(opened) => opened,
+        Err(source) if is_out_of_files(&source) => {
+            return Err(OpenError::Io { what: "each extent needs an open file; raise LimitNOFILE", source });
+        }
         Err(error) => {
             damaged(id, &error, found);
             return Ok(());

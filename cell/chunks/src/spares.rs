@@ -39,6 +39,12 @@ impl Spares {
         sum(&self.held.lock())
     }
 
+    /// Closes the spares and leaves their files alone.
+    pub(super) fn forget(&self) {
+        let held = std::mem::take(&mut *self.held.lock());
+        drop(held);
+    }
+
     /// Keeps a file that nobody reads any more, or removes it. A short one would give a new extent few written blocks.
     pub(super) fn keep(&self, name: String, disk: &dyn Disk) -> io::Result<()> {
         let bytes = disk.open(&name)?.len()?;
@@ -89,8 +95,9 @@ impl Spares {
     }
 
     fn surplus(&self, disk: &dyn Disk) -> Option<Spare> {
+        let allowed = self.allowed(disk.free_bytes().unwrap_or(0));
         let mut held = self.held.lock();
-        if sum(&held) <= self.allowed(disk.free_bytes().unwrap_or(0)) { None } else { held.pop_front() }
+        if sum(&held) <= allowed { None } else { held.pop_front() }
     }
 
     /// Bytes that spares may take of a disk with so many free ones.

@@ -7,16 +7,17 @@
 //!     └─ a restart ───────────────┘
 //! ```
 //! - The proof does not depend on compaction: the records are read from the file, and [`Inspect`] is asked about each chunk that is not
-//!   elsewhere on this disk.
+//!   elsewhere on this node.
 //! - A crash at any step leaves the extent in use, in trash, or gone. A restart puts extents from the trash back in use. Their records then
 //!   count as older copies of the chunks that were moved, or as garbage that has to be freed again.
 
 use crate::{
-    ChunkId, LocalStore, contents,
+    ChunkId, DiskStore, contents,
+    disk::Disk as _,
+    disk_store::Parts,
     extent::ExtentId,
     format::{FooterEntry, record_bytes},
     index::{ExtentEntry, ExtentState, Location},
-    local::Parts,
 };
 use async_trait::async_trait;
 use bulkhead_cell_limits::INSPECTED_AT_ONCE_MAX;
@@ -37,7 +38,7 @@ pub trait Inspect: Send + Sync {
     async fn needed(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>, String>;
 }
 
-/// What [`LocalStore::empty_trash`] did.
+/// What [`DiskStore::empty_trash`] did.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Emptied {
     /// Extents removed, and the bytes that this gave back.
@@ -46,7 +47,7 @@ pub struct Emptied {
     /// Records of the removed extents that nobody needs, and their bytes.
     pub dead: usize,
     pub dead_bytes: u64,
-    /// Records of the removed extents that lie elsewhere on this disk.
+    /// Records of the removed extents that lie elsewhere on this node.
     pub moved: usize,
     /// Records that were needed after all. Their extents are in use again. Always 0, unless something is wrong.
     pub rescued: usize,
@@ -77,12 +78,17 @@ impl Trash {
         self.held.lock().values().map(|trashed| trashed.bytes).sum()
     }
 
+    /// Closes the extents and leaves their files alone.
+    pub(super) fn forget(&self) {
+        let held = std::mem::take(&mut *self.held.lock());
+        drop(held);
+    }
+
     /// Moves an extent to trash if nothing in it is needed. Returns false when it is needed again since it was chosen.
     ///
     /// # Errors
     /// When it cannot be renamed. The extent is then kept, since its name on the disk is unknown.
     pub(super) fn take(&self, id: ExtentId, parts: &Parts) -> io::Result<bool> {
-        let mut trash = self.held.lock();
         let Some(held) = parts.index.emptied(id) else { return Ok(false) };
         let bytes = held.extent.file.len()?;
         if let Err(error) = parts.disk.rename(&id.to_string(), &id.in_trash()) {
@@ -91,7 +97,7 @@ impl Trash {
             return Err(error);
         }
         parts.index.remove_extent(id);
-        trash.insert(id, Trashed { held, bytes });
+        self.held.lock().insert(id, Trashed { held, bytes });
         Ok(true)
     }
 
@@ -129,23 +135,30 @@ impl Trash {
     }
 }
 
-impl LocalStore {
+impl DiskStore {
     /// Removes the extents in trash whose records are all proven dead or moved.
     pub async fn empty_trash(&self, inspect: &dyn Inspect) -> Emptied {
+        let mut emptied = Emptied::default();
+        self.empty_trash_into(inspect, &mut emptied).await;
+        emptied
+    }
+
+    pub(super) async fn empty_trash_into(&self, inspect: &dyn Inspect, emptied: &mut Emptied) {
         let _one_at_a_time = self.compacting.lock().await;
-        let (mut emptied, mut last) = (Emptied::default(), None);
+        let mut last = None;
         while let Some((id, trashed)) = self.parts.trash.oldest_after(last) {
             last = Some(id);
-            if let Err(why) = self.settle(id, trashed, inspect, &mut emptied).await {
+            if let Err(why) = self.settle(id, trashed, inspect, emptied).await {
                 tracing::warn!(extent = %id, why, "an extent stays in trash");
                 emptied.left = Some(why);
             }
         }
         let trimmed = self.blocking(|parts| Ok(parts.spares.trim(&*parts.disk))).await;
-        if let Err(error) = trimmed.map_err(io::Error::other).flatten() {
+        if let Err(error) = trimmed.map_err(io::Error::other).flatten()
+            && self.is_in_service()
+        {
             self.parts.health.failed("removing a spare extent", &error);
         }
-        emptied
     }
 
     async fn settle(
@@ -157,7 +170,7 @@ impl LocalStore {
     ) -> Result<(), String> {
         let Trashed { held, bytes } = trashed;
         let entries = self.blocking(move |_| records_of(&held)).await?;
-        let elsewhere = |entry: &FooterEntry| self.parts.index.get(entry.head.id).is_some();
+        let elsewhere = |entry: &FooterEntry| self.has(entry.head.id) || self.is_held_by_node(entry.head.id);
         let (moved, unknown): (Vec<_>, Vec<_>) = entries.into_iter().partition(elsewhere);
         let mut needed = Vec::new();
         for batch in unknown.chunks(INSPECTED_AT_ONCE_MAX) {
@@ -183,13 +196,16 @@ impl LocalStore {
         self.blocking(move |parts| parts.trash.give_back(id, &needed, parts)).await
     }
 
-    /// Runs blocking work to its end, even if the caller has left.
+    /// Runs blocking work to its end, even if the caller has left. Stops waiting if the disk goes out of service.
     pub(super) async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Parts) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
         let parts = self.parts.clone();
-        let done = self.tasks.blocking(move || work(&parts)).await.map_err(|error| error.to_string())?;
+        let done = self.parts.health.while_in_service(self.tasks.blocking(move || work(&parts))).await;
+        let done = done
+            .map_err(|outage| format!("the disk is out of service: {outage}"))?
+            .map_err(|error| error.to_string())?;
         done.map_err(|error| error.to_string())
     }
 }

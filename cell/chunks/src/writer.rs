@@ -11,11 +11,12 @@
 use crate::{
     NodeError,
     disk::Disk,
-    extent::{Extent, ExtentId},
+    extent::{Extent, ExtentId, ExtentNumbers},
     format::{FooterEntry, PAGE_BYTES, RecordHead, encode_table, footer_bytes, head_and_table_bytes, record_bytes},
     health::DiskHealth,
     index::{ChunkIndex, ExtentEntry, ExtentState, Location, Usage},
     payload::Chunk,
+    pending::PendingWrite,
     spares::Spares,
 };
 use bulkhead_cell_limits::{
@@ -25,6 +26,7 @@ use bulkhead_model::NodeId;
 use bulkhead_service::{
     env::{Clock, Rng, Tasks},
     fail_point::FailPoint,
+    stall,
 };
 use std::{
     collections::HashSet,
@@ -46,6 +48,7 @@ pub struct WriteRequest {
     pub done: oneshot::Sender<Result<Stored, NodeError>>,
     /// Permits for the chunk's bytes in the queue.
     pub budget: OwnedSemaphorePermit,
+    pub(super) pending: PendingWrite,
 }
 
 /// Outcome of a successful write.
@@ -83,8 +86,7 @@ pub struct Writer {
     pub behind: Vec<WriteRequest>,
     pub behind_since: Option<Instant>,
     pub open: Option<OpenExtent>,
-    /// Number of the next extent.
-    pub next: u32,
+    pub(super) numbers: Arc<ExtentNumbers>,
     /// Tenants have filled an extent quickly, and no spare was made for the next such burst yet.
     pub had_burst: bool,
 }
@@ -229,9 +231,10 @@ impl Writer {
                 answer(job, Err(NodeError::Deadline));
             } else if job.moved_from.is_some() && self.index.get(id) != job.moved_from {
                 answer(job, Ok(Stored::Unneeded));
-            } else if let (None, Some(present)) = (job.moved_from, self.index.get(id)) {
+            } else if let (None, Some((present, extent))) = (job.moved_from, self.index.find(id)) {
                 let same = (present.len, present.table_crc) == (len, head.table_crc);
-                answer(job, if same { Ok(Stored::Unneeded) } else { Err(NodeError::Conflict) });
+                let kept = extent.check_present(&*self.disk).map_err(|error| copy_error(&error));
+                answer(job, if same { kept.map(|()| Stored::Unneeded) } else { Err(NodeError::Conflict) });
             } else if ids.insert(id) {
                 records.push(Record { job, head, table });
             } else {
@@ -280,8 +283,7 @@ impl Writer {
         if reserved && !(is_moved && left.is_some_and(|left| left >= COMPACTION_RESERVE_BYTES)) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let id = ExtentId(self.next);
-        self.next += 1;
+        let id = self.numbers.next();
         let (spare, nonce) = (self.spares.take(), self.rng.u64());
         let extent = Arc::new(Extent::create(&*self.disk, self.node, id, nonce, self.extent_bytes, spare)?);
         self.index.add_extent(ExtentEntry::new(Arc::clone(&extent), Usage::new(ExtentState::Open, 0)));
@@ -290,8 +292,7 @@ impl Writer {
 
     fn prefill(&mut self) -> io::Result<bool> {
         if std::mem::take(&mut self.had_burst) && self.health.writable().is_ok() {
-            self.next += 1;
-            self.spares.create(ExtentId(self.next - 1).unfinished(), &*self.disk)?;
+            self.spares.create(self.numbers.next().unfinished(), &*self.disk)?;
         }
         self.spares.prefill(&*self.disk)
     }
@@ -359,7 +360,7 @@ impl Writer {
         let outcome = self.timed("bulkhead_chunk_sync_seconds", || extent.file.sync());
         let now = self.clock.now();
         self.health.syncs.record(now, now.duration_since(begun));
-        outcome
+        outcome.and_then(|()| extent.check_present(&*self.disk))
     }
 
     fn timed<T>(&self, histogram: &'static str, work: impl FnOnce() -> T) -> T {
@@ -421,8 +422,11 @@ fn fail(records: Vec<Record>, error: &NodeError) {
 }
 
 fn answer(job: WriteRequest, outcome: Result<Stored, NodeError>) {
-    let WriteRequest { done, budget, .. } = job;
-    // The receiver may be gone.
-    drop(done.send(outcome));
-    drop(budget);
+    let WriteRequest { done, budget, pending, .. } = job;
+    stall::then(move || {
+        drop(pending);
+        // The receiver may be gone.
+        drop(done.send(outcome));
+        drop(budget);
+    });
 }

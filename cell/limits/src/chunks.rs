@@ -17,8 +17,10 @@ pub const BACKGROUND_WRITE_AGE_MAX: Duration = Duration::from_millis(250);
 /// Size of the buffer for direct writes, and of one such write. Small, because syncs of other files wait for it at the device; smaller
 /// writes would take the device longer. A page more than 256 KiB, so that a record's head takes no write of its own.
 pub const DIRECT_WRITE_BYTES: usize = 260 << 10;
-/// Concurrent local reads of chunks. Each holds at most one chunk in memory.
+/// Concurrent reads of chunks on one disk. Each holds at most one chunk in memory.
 pub const CHUNK_READS_MAX: usize = 32;
+/// Threads for blocking work, started on demand: tokio's default, plus those that 64 hung disks can hold.
+pub const BLOCKING_THREADS_MAX: usize = 512 + 64 * (CHUNK_READS_MAX + 4);
 /// Free space kept for Raft, the index and deletions. No extent is created for ordinary writes, and nothing is added to the index, unless
 /// this and one extent for compaction stay free.
 pub const DISK_RESERVE_BYTES: u64 = (1 << 30) - START_ROOM_BYTES;
@@ -53,6 +55,24 @@ pub const PREFILL_STEPS_MAX: usize = 128;
 pub const INSPECTED_AT_ONCE_MAX: usize = 1_000;
 /// Extents lost to I/O errors before the disk accepts no more writes. Each keeps its preallocated space until the restart.
 pub const EXTENT_FAILURES_MAX: u32 = 8;
+/// How often each disk is checked.
+pub const DISK_TICK: Duration = Duration::from_secs(1);
+/// Ticks without progress after which new chunks avoid a disk.
+pub const DISK_STALLED_TICKS: u64 = 2;
+/// Ticks without progress after which a disk is taken out. A drive retries a bad sector for about 7 seconds.
+pub const DISK_HUNG_TICKS: u64 = 15;
+/// Ticks that one call may take on a disk that finishes other calls.
+pub const DISK_CALL_TICKS_MAX: u64 = 60;
+/// Ticks between the test writes that find a failure of an idle disk.
+pub const DISK_PROBE_TICKS: u64 = 10;
+/// How long closing a disk waits for the calls that are running on it.
+pub const DISK_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Extents of a disk that are checked for deletion at each tick.
+pub const EXTENTS_CHECKED_PER_TICK: usize = 128;
+/// An empty disk gets at most this many times the writes of an equally busy disk that is nearly full.
+pub const DISK_WEIGHT_RATIO_MAX: u64 = 4;
+/// With less room than this, the index's disk gets no chunks while another disk has twice its room.
+pub const INDEX_DISK_HEADROOM_BYTES: u64 = 128 << 30;
 /// Bytes of third copies that continue after their put has returned.
 pub const THIRD_COPY_BYTES_MAX: usize = 64 << 20;
 const _: () = assert!(CHUNK_BYTES_MAX as usize <= THIRD_COPY_BYTES_MAX);

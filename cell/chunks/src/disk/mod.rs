@@ -1,29 +1,54 @@
 //! The disk operations that the chunk store needs. Knows files and bytes, not extents.
 //!
-//! The implementations: [`RealDisk`]; [`SpreadDisk`], which joins several; and [`FaultyDisk`], which injects faults chosen by a seed.
+//! The implementations: [`RealDisk`]; [`LinkedDisk`] for further disks; and [`FaultyDisk`], which injects faults chosen by a seed.
 //! [`SlowDisk`] gives any of them a known speed.
 
 mod direct;
 mod drive;
 mod faulty;
+mod linked;
+mod lock;
 mod real;
 mod slow;
-mod spread;
+mod watched;
 
 pub use drive::{Drive, DriveUsage, Speed};
 pub use faulty::{Fault, FaultyDisk};
+pub(crate) use linked::{LinkedDisk, Links};
 pub use real::RealDisk;
 pub use slow::SlowDisk;
-pub use spread::{SpreadDisk, is_of_further_disk};
+pub(crate) use watched::WatchedDisk;
 
+use rustix::io::Errno;
 use std::{
     io::{self, IoSlice},
     ops::Range,
     sync::Arc,
 };
 
+/// Whether the process or the machine may open no more files.
+pub(crate) fn is_out_of_files(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+/// Whether an error is a lack of space or of file descriptors, and so no fault of the disk.
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::StorageFull || is_out_of_files(error)
+}
+
 /// A directory of files on one disk.
 pub trait Disk: Send + Sync {
+    /// Locks the directory. With `create`, a disk that has lost its files is accepted as a new one.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::NotFound`] when the disk is not mounted.
+    fn attach(&self, _create: bool) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Releases the directory. Afterwards [`Disk::check`] tells whether it can be attached again.
+    fn detach(&self) {}
+
     /// The names of all files.
     fn list(&self) -> io::Result<Vec<String>>;
 
@@ -49,7 +74,17 @@ pub trait Disk: Send + Sync {
     /// Bytes that may still be allocated.
     fn free_bytes(&self) -> io::Result<u64>;
 
-    /// Fails if files have disappeared since the disk was opened. Open files do not show that: they stay readable until they are closed.
+    /// Size of the file system, if known.
+    fn total_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Makes a small write that reaches the medium.
+    fn probe(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Fails with [`io::ErrorKind::NotFound`] if the disk was emptied or unmounted. Open files keep working then.
     fn check(&self) -> io::Result<()> {
         Ok(())
     }
@@ -62,6 +97,11 @@ pub trait DiskFile: Send + Sync {
     /// Whether it has no bytes.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
+    }
+
+    /// Whether the file has been deleted, and will disappear when it is closed.
+    fn is_deleted(&self) -> io::Result<bool> {
+        Ok(false)
     }
 
     /// Writes all of `buffers`, one after the other, from `offset` on. On an error any part may have been written. Not durable on return.

@@ -3,12 +3,13 @@
 use super::{
     Disk, DiskFile,
     direct::{Direct, Staging},
+    lock::{DirectoryLock, LOCK},
 };
 use crate::format::PAGE_BYTES;
-use bulkhead_service::directory;
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustix::{
-    fs::{Advice, FallocateFlags, FlockOperation, SeekFrom},
+    fs::{Advice, AtFlags, FallocateFlags, SeekFrom, StatxFlags},
     io::{Errno, ReadWriteFlags},
 };
 use std::{
@@ -20,18 +21,14 @@ use std::{
     sync::Arc,
 };
 
-/// A file that is locked while the directory is in use.
-pub(super) const LOCK: &str = "lock";
 /// The most buffers that one `pwritev` accepts on Linux.
 const BUFFERS_PER_WRITE_MAX: usize = 1024;
 
 /// A directory, locked against other processes.
 pub struct RealDisk {
     dir: PathBuf,
-    /// The directory, open for `fsync`.
-    entries: Mutex<File>,
     staging: Arc<Mutex<Staging>>,
-    _lock: File,
+    lock: ArcSwap<DirectoryLock>,
 }
 
 impl RealDisk {
@@ -40,19 +37,29 @@ impl RealDisk {
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] when another process has it.
     pub fn open(dir: &Path) -> io::Result<Self> {
-        directory::make(dir)?;
-        let lock = OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(LOCK))?;
-        rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
-        Ok(Self {
-            dir: dir.to_owned(),
-            entries: Mutex::new(File::open(dir)?),
-            staging: Staging::shared()?,
-            _lock: lock,
-        })
+        let lock = ArcSwap::from_pointee(DirectoryLock::take(dir)?);
+        Ok(Self { dir: dir.to_owned(), staging: Staging::shared()?, lock })
+    }
+
+    /// Whether `dir` leads to the directory that was opened.
+    pub(super) fn is_at(&self, dir: &Path) -> io::Result<bool> {
+        self.lock.load().is_in(dir)
+    }
+
+    /// Makes the creation, renaming and removal of files durable.
+    pub(super) fn sync_names(&self) -> io::Result<()> {
+        self.lock.load().entries.lock().sync_all()
     }
 }
 
 impl Disk for RealDisk {
+    fn attach(&self, create: bool) -> io::Result<()> {
+        if create && !self.is_at(&self.dir)? {
+            self.lock.store(Arc::new(DirectoryLock::take(&self.dir)?));
+        }
+        self.check()
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in std::fs::read_dir(&self.dir)? {
@@ -72,7 +79,7 @@ impl Disk for RealDisk {
             .map_err(io::Error::from)
             .and_then(|()| Direct::open(&path, &self.staging));
         match prepared {
-            Ok(direct) => Ok(Arc::new(RealFile { file, direct })),
+            Ok(direct) => Ok(Arc::new(RealFile { file, direct: direct.into() })),
             Err(error) => {
                 // Some space may have been allocated. If the removal fails too, the next open finds the unfinished file.
                 drop(std::fs::remove_file(path));
@@ -87,18 +94,18 @@ impl Disk for RealDisk {
         file.set_len(file.metadata()?.len().min(len - PAGE_BYTES))?;
         rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len)?;
         let direct = Direct::open(&path, &self.staging)?;
-        Ok(Arc::new(RealFile { file, direct }))
+        Ok(Arc::new(RealFile { file, direct: direct.into() }))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = OpenOptions::new().read(true).write(true).open(self.dir.join(name))?;
         // At most a footer is still written to it, which needs no direct I/O.
-        Ok(Arc::new(RealFile { file, direct: None }))
+        Ok(Arc::new(RealFile { file, direct: Mutex::default() }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         std::fs::rename(self.dir.join(from), self.dir.join(to))?;
-        self.entries.lock().sync_all()
+        self.sync_names()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -109,11 +116,25 @@ impl Disk for RealDisk {
         let stat = rustix::fs::statvfs(&self.dir)?;
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
+
+    fn total_bytes(&self) -> Option<u64> {
+        rustix::fs::statvfs(&self.dir).ok().map(|stat| stat.f_blocks.saturating_mul(stat.f_frsize))
+    }
+
+    fn check(&self) -> io::Result<()> {
+        let missing = || io::Error::new(io::ErrorKind::NotFound, "its files are missing: it was emptied or unmounted");
+        self.is_at(&self.dir)?.then_some(()).ok_or_else(missing)
+    }
+
+    fn probe(&self) -> io::Result<()> {
+        self.lock.load().touch()
+    }
 }
 
 struct RealFile {
     file: File,
-    direct: Option<Direct>,
+    /// Closed when the file is cut to its final length, so that a sealed extent takes one descriptor.
+    direct: Mutex<Option<Direct>>,
 }
 
 impl DiskFile for RealFile {
@@ -121,8 +142,13 @@ impl DiskFile for RealFile {
         Ok(self.file.metadata()?.len())
     }
 
+    fn is_deleted(&self) -> io::Result<bool> {
+        // Asking for the timestamps too would make the kernel update them at the next write.
+        Ok(rustix::fs::statx(&self.file, c"", AtFlags::EMPTY_PATH, StatxFlags::NLINK)?.stx_nlink == 0)
+    }
+
     fn write_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
-        if let Some(direct) = &self.direct
+        if let Some(direct) = &*self.direct.lock()
             && direct.write_at(buffers, offset)?
         {
             return Ok(());
@@ -189,6 +215,7 @@ impl DiskFile for RealFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
+        *self.direct.lock() = None;
         self.file.set_len(len)
     }
 }

@@ -39,6 +39,14 @@ impl SlowDisk {
 }
 
 impl Disk for SlowDisk {
+    fn attach(&self, create: bool) -> io::Result<()> {
+        self.disk()?.attach(create)
+    }
+
+    fn detach(&self) {
+        self.disk.detach();
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
         self.disk()?.list()
     }
@@ -67,6 +75,14 @@ impl Disk for SlowDisk {
         self.disk()?.free_bytes()
     }
 
+    fn total_bytes(&self) -> Option<u64> {
+        self.disk.total_bytes()
+    }
+
+    fn probe(&self) -> io::Result<()> {
+        self.disk()?.probe()
+    }
+
     fn check(&self) -> io::Result<()> {
         self.disk()?.check()
     }
@@ -87,6 +103,10 @@ impl SlowFile {
 impl DiskFile for SlowFile {
     fn len(&self) -> io::Result<u64> {
         self.file()?.len()
+    }
+
+    fn is_deleted(&self) -> io::Result<bool> {
+        self.file()?.is_deleted()
     }
 
     fn write_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {

@@ -153,10 +153,10 @@ async fn a_copy_that_does_not_verify_does_not_take_the_place_of_the_original() {
 async fn what_is_freed_while_it_is_copied_stays_freed() {
     let disk = disk(0);
     let store = filled(&disk, 0..6).await;
-    let from = store.parts.index.get(id(0)).expect("there");
-    let to = store.parts.index.get(id(5)).expect("there");
+    let from = store.first().parts.index.get(id(0)).expect("there");
+    let to = store.first().parts.index.get(id(5)).expect("there");
     free(&store, [0]);
-    assert!(!store.parts.index.switch(id(0), from, to));
+    assert!(!store.first().parts.index.switch(id(0), from, to));
     assert!(!store.has(id(0)));
 }
 
@@ -347,10 +347,13 @@ async fn a_budget_bounds_what_one_call_copies_and_how_fast() {
     let store = filled(&disk(0), 0..6).await;
     free(&store, [1, 3, 4]);
     let slow = Budget { bytes: 1, bytes_per_second: u64::from(LEN) * 5 };
-    let begun = store.clock.now();
+    let begun = store.first().clock.now();
     let done = store.compact_once(slow).await;
     assert_eq!((done.outcome, done.chunks, done.bytes), (Outcome::Partly(ExtentId(0)), 1, u64::from(LEN)));
-    assert!(store.clock.now() - begun >= Duration::from_millis(199), "a fifth of a second for a fifth of the rate");
+    assert!(
+        store.first().clock.now() - begun >= Duration::from_millis(199),
+        "a fifth of a second for a fifth of the rate"
+    );
     assert_eq!(store.compact_once(ALL).await.outcome, Outcome::Trashed(ExtentId(0)));
 }
 
@@ -365,7 +368,7 @@ async fn what_the_figures_say_is_what_a_recount_finds() {
     }
     store.compact_once(ALL).await;
     store.put(chunk(40, 1), deadline()).await.expect("stored");
-    let counted = store.parts.index.recount();
+    let counted = store.first().parts.index.recount();
     for extent in store.figures().extents {
         assert_eq!(counted.get(&extent.id), Some(&(extent.live, extent.corrupt)), "{extent:?}");
     }

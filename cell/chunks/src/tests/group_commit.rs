@@ -5,6 +5,7 @@ use crate::{
     NodeError,
     health::DiskHealth,
     index::{ChunkIndex, Location},
+    pending::PendingWrites,
     spares::Spares,
     writer::{Message, Stored, WriteRequest, Writer},
 };
@@ -29,7 +30,8 @@ fn queue_of(chunks: Vec<(Chunk, Option<Location>)>) -> (mpsc::Receiver<Message>,
     for (chunk, moved_from) in chunks {
         let (done, outcome) = oneshot::channel();
         let budget = Arc::clone(&budget).try_acquire_many_owned(1).expect("plenty");
-        let job = WriteRequest { chunk, deadline: deadline(), moved_from, done, budget };
+        let pending = Arc::<PendingWrites>::default().add(&chunk);
+        let job = WriteRequest { chunk, deadline: deadline(), moved_from, done, budget, pending };
         sender.try_send(Message::Write(job)).expect("there is room for all");
         outcomes.push(outcome);
     }
@@ -41,7 +43,7 @@ fn writer(disk: &FaultyDisk, index: Arc<ChunkIndex>, queue: mpsc::Receiver<Messa
     Writer {
         disk: Arc::new(disk.clone()),
         index,
-        health: Arc::new(DiskHealth::new(env.clock.now())),
+        health: Arc::new(DiskHealth::new("chunks".as_ref(), env.clock.now())),
         spares: Arc::new(Spares::new(EXTENT_BYTES, DISK_RESERVE_BYTES)),
         node: NodeId(1),
         extent_bytes: EXTENT_BYTES,
@@ -52,7 +54,7 @@ fn writer(disk: &FaultyDisk, index: Arc<ChunkIndex>, queue: mpsc::Receiver<Messa
         behind: Vec::new(),
         behind_since: None,
         open: None,
-        next: 0,
+        numbers: Arc::default(),
         had_burst: false,
     }
 }
@@ -110,7 +112,9 @@ fn what_compaction_moves_goes_behind_what_tenants_wait_for_and_has_its_own_sync(
     let from = stored(outcomes.remove(0));
     let before = disk.syncs();
     let (queue, mut outcomes) = queue_of(vec![(chunk(1, 5_000), Some(from)), (chunk(2, 5_000), None)]);
-    Writer { next: 1, ..writer(&disk, index, queue, &env) }.run();
+    let second = writer(&disk, index, queue, &env);
+    second.numbers.skip(from.extent);
+    second.run();
     let (moved, put) = (stored(outcomes.remove(0)), stored(outcomes.remove(0)));
     assert!(put.offset() < moved.offset(), "the put came later and was written first");
     assert_eq!(disk.syncs() - before, SYNCS_PER_EXTENT + 2);

@@ -3,6 +3,8 @@
 pub mod compaction;
 mod crashes;
 mod damage;
+mod directories;
+mod disks;
 mod faults;
 mod group_commit;
 mod jobs;
@@ -10,7 +12,7 @@ mod model;
 mod real;
 mod replication;
 mod spares;
-mod spread;
+mod throughput;
 
 use crate::{
     ChunkId, LocalConfig, LocalStore, ReadError,
@@ -59,6 +61,13 @@ pub fn deadline() -> Instant {
 pub async fn open(disk: &FaultyDisk) -> LocalStore {
     let env = Env::for_tests(7);
     LocalStore::open(config(1), Arc::new(disk.clone()), &env).await.expect("the store opens")
+}
+
+impl LocalStore {
+    /// The result of opening the first disk.
+    fn recovered(&self) -> crate::recover::Recovered {
+        self.first().recovered.get().expect("the disk is open").clone()
+    }
 }
 
 pub fn disk(seed: u64) -> FaultyDisk {

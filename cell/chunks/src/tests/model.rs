@@ -163,7 +163,7 @@ impl Model {
     /// Flips a bit of the chunk's head, CRC table or payload. From now on a read returns the right bytes or none.
     fn flip(&mut self, store: &LocalStore, disk: &FaultyDisk, number: u64, bit: u64) {
         if let Some((number, entry)) = self.pick(number)
-            && let Some(location) = store.parts.index.get(id(number))
+            && let Some(location) = store.first().parts.index.get(id(number))
         {
             let at = location.offset() * 8 + bit % ((u64::from(entry.len) + 64) * 8);
             disk.flip(&location.extent.to_string(), usize::try_from(at).expect("small"));
@@ -195,7 +195,7 @@ impl Model {
         }
         let here: Vec<_> = self.chunks.keys().copied().map(id).filter(|id| store.has(*id)).collect();
         prop_assert_eq!(store.page(None, usize::MAX), here);
-        let counted = store.parts.index.recount();
+        let counted = store.first().parts.index.recount();
         for extent in store.figures().extents {
             prop_assert_eq!(counted.get(&extent.id), Some(&(extent.live, extent.corrupt)), "{:?}", extent);
         }

@@ -86,10 +86,10 @@ async fn spares_take_a_small_part_of_the_free_space_and_go_when_there_is_little(
 async fn a_file_that_is_still_read_is_not_reused() {
     let disk = disk(0);
     let store = filled(&disk, 0..6).await;
-    let reading = store.parts.index.find(id(0)).expect("there");
+    let reading = store.first().parts.index.find(id(0)).expect("there");
     free(&store, 1..5);
     compact_all(&store, &Names::of([0, 5])).await;
-    assert_ne!(store.parts.index.get(id(0)), Some(reading.0), "it was moved");
+    assert_ne!(store.first().parts.index.get(id(0)), Some(reading.0), "it was moved");
     assert_eq!(spares(&disk), 0);
 }
 

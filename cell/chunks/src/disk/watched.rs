@@ -1,0 +1,206 @@
+//! Tracks the calls that are running on a disk, so that a hang is noticed without touching the disk.
+//!
+//! Time is counted in ticks of the disk's monitor. A process that was paused therefore does not find its disks hung.
+
+use super::{Disk, DiskFile};
+use bulkhead_cell_limits::{DISK_CALL_TICKS_MAX, DISK_HUNG_TICKS, DISK_STALLED_TICKS};
+use bulkhead_service::stall;
+use parking_lot::Mutex;
+use std::{
+    io::{self, IoSlice},
+    ops::Range,
+    sync::Arc,
+};
+
+/// A disk whose calls are tracked. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct WatchedDisk {
+    pub inner: Arc<dyn Disk>,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    tick: u64,
+    /// The tick at which each running call began, oldest first.
+    running: Vec<u64>,
+    /// The tick at which a slow call last finished. Fast calls prove nothing: a cache may have served them.
+    progressed: u64,
+    is_closed: bool,
+    free_bytes: Option<u64>,
+    total_bytes: Option<u64>,
+}
+
+impl State {
+    fn ticks_without_progress(&self) -> u64 {
+        self.running.first().map_or(0, |oldest| self.tick - self.progressed.max(*oldest))
+    }
+
+    fn finish(&mut self, begun: u64) {
+        if let Ok(position) = self.running.binary_search(&begun) {
+            self.running.remove(position);
+        }
+        if begun < self.tick {
+            self.progressed = self.tick;
+        }
+    }
+}
+
+impl WatchedDisk {
+    pub fn new(inner: Arc<dyn Disk>) -> Self {
+        Self { inner, state: Arc::default() }
+    }
+
+    pub fn tick(&self) {
+        self.state.lock().tick += 1;
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.state.lock().running.is_empty()
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.is_stuck_for(DISK_STALLED_TICKS)
+    }
+
+    pub fn is_hung(&self) -> bool {
+        self.is_stuck_for(DISK_HUNG_TICKS)
+    }
+
+    fn is_stuck_for(&self, ticks: u64) -> bool {
+        let state = self.state.lock();
+        state.ticks_without_progress() >= ticks
+            || state.running.first().is_some_and(|oldest| state.tick - oldest >= DISK_CALL_TICKS_MAX)
+    }
+
+    /// Refuses all later calls, including those on open files. Once the disk is idle, another store may open it.
+    pub fn close(&self) {
+        self.state.lock().is_closed = true;
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
+    }
+
+    /// The result of the last [`Disk::free_bytes`].
+    pub fn last_free_bytes(&self) -> Option<u64> {
+        self.state.lock().free_bytes
+    }
+
+    fn call<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return Err(io::Error::other("the disk is out of service"));
+        }
+        let begun = state.tick;
+        state.running.push(begun);
+        drop(state);
+        let outcome = call();
+        let state = Arc::clone(&self.state);
+        stall::then(move || state.lock().finish(begun));
+        outcome
+    }
+
+    fn file(&self, open: impl FnOnce() -> io::Result<Arc<dyn DiskFile>>) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(WatchedFile { file: self.call(open)?, disk: self.clone() }))
+    }
+}
+
+impl Disk for WatchedDisk {
+    fn attach(&self, create: bool) -> io::Result<()> {
+        let total_bytes = self.call(|| self.inner.attach(create).map(|()| self.inner.total_bytes()))?;
+        self.state.lock().total_bytes = total_bytes;
+        Ok(())
+    }
+
+    fn detach(&self) {
+        self.inner.detach();
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.call(|| self.inner.list())
+    }
+
+    fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
+        self.file(|| self.inner.create(name, len))
+    }
+
+    fn reuse(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
+        self.file(|| self.inner.reuse(name, len))
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        self.file(|| self.inner.open(name))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.call(|| self.inner.rename(from, to))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.call(|| self.inner.remove(name))
+    }
+
+    fn free_bytes(&self) -> io::Result<u64> {
+        let free = self.call(|| self.inner.free_bytes());
+        self.state.lock().free_bytes = free.as_ref().ok().copied();
+        free
+    }
+
+    fn total_bytes(&self) -> Option<u64> {
+        self.state.lock().total_bytes
+    }
+
+    fn check(&self) -> io::Result<()> {
+        self.call(|| self.inner.check())
+    }
+
+    fn probe(&self) -> io::Result<()> {
+        let total_bytes = self.call(|| self.inner.probe().map(|()| self.inner.total_bytes()))?;
+        self.state.lock().total_bytes = total_bytes;
+        Ok(())
+    }
+}
+
+struct WatchedFile {
+    file: Arc<dyn DiskFile>,
+    disk: WatchedDisk,
+}
+
+impl DiskFile for WatchedFile {
+    fn len(&self) -> io::Result<u64> {
+        self.disk.call(|| self.file.len())
+    }
+
+    fn is_deleted(&self) -> io::Result<bool> {
+        self.disk.call(|| self.file.is_deleted())
+    }
+
+    fn write_at(&self, buffers: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        self.disk.call(|| self.file.write_at(buffers, offset))
+    }
+
+    fn read_at(&self, buffer: &mut Vec<u8>, len: usize, offset: u64) -> io::Result<()> {
+        self.disk.call(|| self.file.read_at(buffer, len, offset))
+    }
+
+    fn read_cached(&self, len: usize, offset: u64) -> io::Result<Vec<u8>> {
+        self.file.read_cached(len, offset)
+    }
+
+    fn written_end(&self) -> io::Result<u64> {
+        self.disk.call(|| self.file.written_end())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.disk.call(|| self.file.sync())
+    }
+
+    fn forget_cached(&self, range: Range<u64>) -> io::Result<()> {
+        self.disk.call(|| self.file.forget_cached(range))
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.disk.call(|| self.file.set_len(len))
+    }
+}

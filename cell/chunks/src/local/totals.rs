@@ -1,0 +1,127 @@
+//! The figures of a node's disks taken together, and maintenance calls that visit every disk.
+
+use super::{DiskSet, LocalStore};
+use crate::{Budget, Compacted, DiskFigures, DiskStore, Emptied, Inspect, Outcome, health::DiskState};
+use std::{cmp::max_by_key, sync::Arc};
+
+impl LocalStore {
+    /// Whether the node accepts data of tenants: see [`LocalStore::missing_bytes`].
+    pub fn has_room(&self) -> bool {
+        self.missing_bytes() == 0
+    }
+
+    /// The bytes to free until the index's disk and at least one disk for chunks have their reserve. A disk whose free
+    /// space is unknown counts as having room until a write fails.
+    pub fn missing_bytes(&self) -> u64 {
+        let disks = self.set.disks.load();
+        let for_index = disks[0].missing_bytes();
+        if disks[0].accepts() {
+            return for_index;
+        }
+        let for_chunks = disks.iter().filter(|disk| disk.accepts()).map(|disk| disk.missing_bytes()).min();
+        for_index.max(for_chunks.unwrap_or(0))
+    }
+
+    /// Failed if no disk accepts writes, and otherwise suspect if any disk is not healthy.
+    pub fn disk_state(&self) -> DiskState {
+        self.set.state()
+    }
+
+    /// Forgets how fast the disks were, after faults were injected into them.
+    pub fn forget_latencies(&self) {
+        for disk in self.disks() {
+            disk.parts.health.syncs.clear();
+            disk.parts.health.reads.clear();
+        }
+    }
+
+    /// The sums over the disks in service, with the latencies of the slowest. The free space includes one reserve.
+    pub fn figures(&self) -> DiskFigures {
+        let disks = self.disks();
+        if let [only] = &disks[..]
+            && only.is_in_service()
+        {
+            return only.figures();
+        }
+        let (reserve_bytes, missing) = (self.set.config.reserve_bytes(), self.missing_bytes());
+        let full = missing > 0 || self.set.is_full();
+        let mut total = DiskFigures { reserve_bytes, full, state: self.disk_state(), ..DiskFigures::default() };
+        for disk in self.in_service() {
+            let figures = disk.figures();
+            total.extents.extend(figures.extents);
+            total.chunks += figures.chunks;
+            total.corrupt += figures.corrupt;
+            total.trash_extents += figures.trash_extents;
+            total.trash_bytes += figures.trash_bytes;
+            total.sync = max_by_key(total.sync, figures.sync, |latency| latency.p99);
+            total.read = max_by_key(total.read, figures.read, |latency| latency.p99);
+            if let Some(free) = figures.free_bytes.filter(|_| disk.takes_writes()) {
+                let room = if missing > 0 { 0 } else { free.saturating_sub(reserve_bytes) };
+                total.free_bytes = Some(total.free_bytes.unwrap_or(reserve_bytes - missing).saturating_add(room));
+                total.total_bytes =
+                    total.total_bytes.into_iter().chain(figures.total_bytes).reduce(u64::saturating_add);
+            }
+        }
+        total.extents.sort_by_key(|extent| extent.id);
+        total
+    }
+
+    /// [`DiskStore::compact_once`] on the first disk that has something to compact.
+    pub async fn compact_once(&self, budget: Budget) -> Compacted {
+        for disk in self.in_service() {
+            let done = disk.compact_once(budget).await;
+            if done.outcome != Outcome::Nothing {
+                return done;
+            }
+        }
+        Compacted { outcome: Outcome::Nothing, chunks: 0, bytes: 0, damaged: Vec::new() }
+    }
+
+    /// [`DiskStore::empty_trash`] on every disk.
+    pub async fn empty_trash(&self, inspect: &dyn Inspect) -> Emptied {
+        let mut emptied = Emptied::default();
+        for disk in self.in_service() {
+            disk.empty_trash_into(inspect, &mut emptied).await;
+        }
+        emptied
+    }
+
+    /// [`DiskStore::prefill`] on every disk.
+    pub async fn prefill(&self) -> bool {
+        futures::future::join_all(self.in_service().iter().map(|disk| disk.prefill())).await.contains(&true)
+    }
+
+    fn in_service(&self) -> Vec<Arc<DiskStore>> {
+        self.disks().into_iter().filter(|disk| disk.is_in_service()).collect()
+    }
+}
+
+impl DiskSet {
+    fn state(&self) -> DiskState {
+        let disks = self.disks.load();
+        if let [only] = &disks[..] {
+            return only.state();
+        }
+        let troubles = disks.iter().filter_map(|disk| match disk.state() {
+            DiskState::Healthy => None,
+            DiskState::Suspect { last, .. } | DiskState::Failed { last } => {
+                Some(format!("the disk of {}: {last}", disk.path().display()))
+            }
+        });
+        match troubles.collect::<Vec<_>>().join("; ") {
+            last if last.is_empty() => DiskState::Healthy,
+            last if disks.iter().any(|disk| disk.accepts()) => DiskState::Suspect { failures: 0, last },
+            last => DiskState::Failed { last },
+        }
+    }
+
+    /// Whether there are disks that accept writes, and all of them are full.
+    fn is_full(&self) -> bool {
+        self.disks.load().iter().filter(|disk| disk.accepts()).map(|disk| disk.is_full()).min() == Some(true)
+    }
+
+    pub(super) fn publish_gauges(&self) {
+        metrics::gauge!("bulkhead_chunk_disk_full").set(u8::from(self.is_full()));
+        metrics::gauge!("bulkhead_chunk_disk_suspect").set(u8::from(self.state() != DiskState::Healthy));
+    }
+}
