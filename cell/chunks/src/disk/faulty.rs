@@ -374,6 +374,10 @@ impl Disk for FaultyDisk {
         if removed { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
     }
 
+    fn total_bytes(&self) -> Option<u64> {
+        Some(self.state.lock().space)
+    }
+
     fn free_bytes(&self) -> io::Result<u64> {
         self.enter(|_| None)?;
         let state = self.state.lock();
