@@ -44,7 +44,7 @@ impl<'a> Draft<'a> {
             writes: BTreeMap::new(),
             ranges: Vec::new(),
             noted: BTreeMap::new(),
-            cell_format: format::V1,
+            cell_format: 0,
             cause: None,
             is_time_stale: false,
             is_relocation: false,

@@ -159,6 +159,6 @@ fn a_cell_with_older_builds_keeps_their_limit_of_outcomes() {
         let applied = world.index.apply_at_version(version, &world.store, &command).expect("memory");
         format::decode::<Outcome>(&applied.outcome).expect("an outcome")
     };
-    assert_eq!(outcome_at(format::V13), Err(Refusal::TooManyRecent { max: REPLAYS_MAX }));
+    assert_eq!(outcome_at(format::V14 - 1), Err(Refusal::TooManyRecent { max: REPLAYS_MAX }));
     assert!(outcome_at(format::V14).is_ok());
 }
