@@ -2,19 +2,25 @@
 
 use super::{Admin, accounts::json, error::AdminError};
 use axum::{Json, body::Bytes, extract::State};
+use bulkhead_cell_chunks::DiskChangeError;
 use bulkhead_cell_index::{command::Command, record::Usage};
 use bulkhead_cell_ops::faults::FaultError;
 use bulkhead_model::api::faults::{Ballast, Fault, FaultStatus, Left, Mark};
 use http::StatusCode;
+use std::path::PathBuf;
 
 /// `PUT /admin/v1/drill`
 pub(super) async fn mark(State(admin): State<Admin>, body: Bytes) -> Result<StatusCode, AdminError> {
     let mark: Mark = json(&body)?;
+    admin.injector.mark(mark, tenant_buckets(&admin).await?)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn tenant_buckets(admin: &Admin) -> Result<u64, AdminError> {
     // A linearizable read: a bucket that a tenant has just created through another node counts.
     let view = admin.index.read(admin.deadline()).await?;
     let left = view.reserved_buckets()?.len() as u64;
-    admin.injector.mark(mark, view.cell_usage()?.buckets.saturating_sub(left))?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(view.cell_usage()?.buckets.saturating_sub(left))
 }
 
 /// `GET /admin/v1/drill/left`
@@ -45,7 +51,41 @@ pub(super) async fn fault(State(admin): State<Admin>, body: Bytes) -> Result<Sta
     let members: Vec<_> =
         known.members.iter().chain(&known.learners).map(|member| (member.node, member.peer)).collect();
     admin.injector.execute(&fault, &members)?;
+    if let Fault::LoseDisk { path } = fault {
+        lose_disk(&admin, path).await?;
+    }
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Changes only the node's memory. The disk returns when the fault ends, the mark expires or the node restarts.
+async fn lose_disk(admin: &Admin, path: PathBuf) -> Result<(), AdminError> {
+    let ended = admin.injector.ended();
+    // A tenant may have arrived through an unmarked node, or by a move, since this node was marked.
+    let buckets = tenant_buckets(admin).await?;
+    if buckets > 0 {
+        return Err(FaultError::HasBuckets { buckets }.into());
+    }
+    let local = admin.chunks.local();
+    let disks = local.disks();
+    if !disks.iter().any(|disk| disk.path() == path && disk.is_in_service()) {
+        return Err(AdminError::Invalid(format!("this node has no disk in service at {}", path.display())));
+    }
+    let refused = |error: DiskChangeError| AdminError::Invalid(error.to_string());
+    if !disks.iter().any(|disk| disk.path() != path && disk.is_writable()) {
+        return local.forget_chunks(&path).map_err(refused);
+    }
+    local.take_out(&path, "certification is testing the loss of this disk").map_err(refused)?;
+    let (chunks, stopping) = (admin.chunks.clone(), admin.env.tasks.stopping());
+    admin.env.tasks.spawn("return-lost-disk", async move {
+        let returned = stopping.run_until_cancelled(async {
+            ended.await;
+            chunks.local().replace_disk(&path, &path).await
+        });
+        if let Some(Err(error)) = returned.await {
+            tracing::error!(disk = %path.display(), %error, "could not return a disk to service; restart the node");
+        }
+    });
+    Ok(())
 }
 
 /// `PUT /admin/v1/drill/ballast`

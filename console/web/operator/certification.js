@@ -85,7 +85,8 @@ function requirement({ what, threshold }) {
 }
 
 /** @param {Statement} statement */
-function headlines({ criteria }) {
+function headlines({ criteria, phases }) {
+  const repairRate = phases.find(({ phase }) => phase === "slow_disk")?.figures.disk_loss_repair_bytes_per_second;
   const figures = [
     ["Highest sustained load", "ramp", "knee_per_second"],
     ["PUT latency, p99", "hold", "put_p99_us"],
@@ -99,6 +100,7 @@ function headlines({ criteria }) {
   return stats([
     { label: "Criteria met", value: `${criteria.filter(isMet).length} of ${criteria.length}` },
     ...figures,
+    ...(repairRate ? [{ label: "Repair of a lost disk", value: `${bytes(repairRate)}/s` }] : []),
   ]);
 }
 

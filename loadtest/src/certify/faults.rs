@@ -19,6 +19,7 @@ use bulkhead_model::{
     certificate::Threshold,
     certification::{Phase, Profile},
 };
+use futures::future::try_join_all;
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -26,7 +27,7 @@ use std::{
 
 /// The load runs this long before a node is killed, so that requests are in flight.
 const INTO_THE_LOAD: Duration = Duration::from_millis(200);
-/// How long the loss of a follower may disturb requests. The loss of the leader takes an election.
+/// How long the loss of each follower may disturb requests. The loss of the leader takes an election.
 const TAKEOVER: Duration = Duration::from_millis(300);
 /// A slow leader has handed over within this time. Some requests are refused while it does.
 const HANDOVER: Duration = Duration::from_secs(10);
@@ -42,8 +43,11 @@ pub async fn az_loss(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Resul
     let az =
         run.subject.nodes.iter().find(|node| (node.az == leader.az) == with_leader).context("a cell has three AZs")?;
     let lost: Vec<Node> = run.subject.nodes.iter().filter(|node| node.az == az.az).cloned().collect();
-    let takeover =
-        if with_leader { Duration::from_millis(run.subject.blueprint.certification.failover_gap_ms) } else { TAKEOVER };
+    let takeover = if with_leader {
+        Duration::from_millis(run.subject.blueprint.certification.failover_gap_ms)
+    } else {
+        TAKEOVER * run.subject.blueprint.topology.nodes_per_az
+    };
     let scale = run.scale(run.declared());
     let stretches = [
         Stretch::new("az_loss_takeover", INTO_THE_LOAD + takeover, scale),
@@ -54,9 +58,7 @@ pub async fn az_loss(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Resul
     let loading = engine.run(&stretches, |progress| view.tick(progress));
     let (report, killed) = tokio::join!(loading, async {
         tokio::time::sleep(INTO_THE_LOAD).await;
-        for node in &lost {
-            subject.fault(node, &Fault::Kill).await?;
-        }
+        try_join_all(lost.iter().map(|node| subject.fault(node, &Fault::Kill))).await?;
         anyhow::Ok(clock::now())
     });
     let (report, killed) = (report?, killed?);
@@ -69,9 +71,7 @@ pub async fn az_loss(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Resul
     sound(trace, &report);
 
     let rejoining = clock::now();
-    for node in &lost {
-        run.subject.rejoin(node).await?;
-    }
+    try_join_all(lost.iter().map(|node| run.subject.rejoin(node))).await?;
     let took = u64::try_from((clock::now() - rejoining).as_millis()).unwrap_or(u64::MAX);
     run.event(trace, format!("AZ {} is back", az.az));
     trace.record("rejoin_ms", took, Threshold::AtMost(REJOIN_MS_MAX));
@@ -136,12 +136,13 @@ async fn write_gap(target: &Arc<Target>, bucket: &str, killed: Instant, lasts: D
     }
 }
 
-/// Slows down the flushes of one node: a follower in a quick run, the leader in a full one.
+/// Slows down the flushes of one voter: a follower in a quick run, the leader in a full one.
 pub async fn slow_disk(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<()> {
     let leader = run.subject.leader().await?;
     let leads = run.profile == Profile::Full;
-    let slow =
-        run.subject.nodes.iter().find(|node| (node.id == leader.id) == leads).context("a cell has nodes")?.clone();
+    let status = leader.admin.status().await?;
+    let mut voters = run.subject.nodes.iter().filter(|node| status.votes(node.id));
+    let slow = voters.find(|node| (node.id == leader.id) == leads).context("a cell has several voters")?.clone();
     let ms = u64::try_from(SLOW_FLUSH.as_millis()).unwrap_or(u64::MAX);
     run.subject.fault(&slow, &Fault::SlowDisk { ms }).await?;
     run.event(trace, format!("every flush of node {} takes {ms} ms longer", slow.id));

@@ -15,7 +15,7 @@ use bulkhead_model::{
     certificate::Threshold,
     certification::{Phase, Profile},
 };
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 /// The load of the warm-up, as a share of the declared rate.
 const WARM_UP_SHARE: f64 = 0.5;
@@ -105,16 +105,20 @@ pub async fn hold(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::Result<(
     Ok(())
 }
 
-/// The number of missing and damaged chunk copies, once the third copies have had time to arrive. With one node in each AZ every node holds
-/// every chunk, so a node with fewer chunks than the others has lost some, even if it does not report them.
+/// The number of missing and damaged chunk copies, once the third copies have had time to arrive. Each AZ holds
+/// every chunk once, so an AZ with fewer chunks than the others has lost some, even if its nodes do not report them.
 async fn copies_missing(run: &Run<'_>) -> anyhow::Result<u64> {
     let mut missing = 0;
     clock::wait_until(COPIES_TIMEOUT, async || {
         let Ok(nodes) = run.subject.storage().await else { return false };
-        let most = nodes.iter().map(|node| run.subject.grown(node)).max().unwrap_or(0);
-        let fewer = nodes.iter().map(|node| most - run.subject.grown(node)).sum();
+        let mut by_az = BTreeMap::new();
+        for node in &nodes {
+            *by_az.entry(&node.az).or_insert(0) += run.subject.grown(node);
+        }
+        let most = by_az.values().copied().max().unwrap_or(0);
+        let fewer = by_az.values().map(|chunks| most - chunks).sum();
         let said = nodes.iter().map(|node| node.missing + node.corrupt).sum();
-        missing = if run.subject.blueprint.topology.nodes_per_az == 1 { u64::max(fewer, said) } else { said };
+        missing = u64::max(fewer, said);
         missing == 0
     })
     .await;

@@ -4,7 +4,10 @@ use crate::{
     limits::CROWD_MAX,
     load::{Arrivals, Group, Kind, Operation, Popularity, Size, Sizes, Workload},
 };
-use bulkhead_model::{Blueprint, certification::Timetable};
+use bulkhead_model::{
+    Blueprint,
+    certification::{Profile, Timetable},
+};
 
 /// The two object sizes: small objects are stored in the index, large ones as chunks. The mix of both gives the declared bytes per second.
 /// A refused request of 64 KiB leaves its connection usable. After a larger one the client would see a closed connection and no reason.
@@ -21,6 +24,12 @@ const QUIET_SHARE: f64 = 0.4;
 /// The noisy account's limit, as a share of the declared PUTs. It sends [`OVER_THE_LIMIT`] times as many.
 const NOISY_SHARE: f64 = 0.25;
 const OVER_THE_LIMIT: f64 = 10.0;
+/// The objects that a quick run writes to each disk before it loses one.
+const QUICK_SAMPLE_OBJECTS: u64 = 16;
+const SAMPLE_OBJECT_BYTES_MIN: u64 = 128 << 10;
+/// A full run writes as much as a disk transfers in this time, or this many bytes if its rate is not declared.
+const FULL_SAMPLE_SECONDS: u64 = 10;
+const FULL_SAMPLE_BYTES: u64 = 256 << 20;
 
 /// The declared load, from several accounts.
 pub fn declared(blueprint: &Blueprint, timetable: &Timetable) -> Workload {
@@ -64,6 +73,24 @@ pub fn churn(blueprint: &Blueprint, keys: u32) -> Workload {
         operation(Kind::Delete, capacity.puts_per_second / 2 + 1),
         operation(Kind::Get, capacity.gets_per_second),
     ];
+    workload
+}
+
+/// One account with enough chunks to measure the repair of any disk, within a twentieth of the cell's capacity.
+pub fn on_every_disk(blueprint: &Blueprint, profile: Profile) -> Workload {
+    let (size, per_disk) = match profile {
+        Profile::Quick => (SAMPLE_OBJECT_BYTES_MIN, QUICK_SAMPLE_OBJECTS),
+        Profile::Full => {
+            let size = SAMPLE_OBJECT_BYTES_MIN.max(blueprint.sizes.chunk_bytes.into());
+            let rate = blueprint.hardware.disks.map(|disks| disks.bytes_per_second);
+            (size, rate.map_or(FULL_SAMPLE_BYTES, |rate| rate * FULL_SAMPLE_SECONDS).div_ceil(size))
+        }
+    };
+    let wanted = per_disk * u64::from(blueprint.data_disks() * blueprint.topology.nodes_per_az);
+    let room = (blueprint.capacity.bytes / size).min(blueprint.capacity.objects) / 20;
+    let mut workload = declared(blueprint, &Timetable::QUICK);
+    let group = &mut workload.groups[0];
+    (group.accounts, group.keys, group.sizes) = (1, wanted.min(room).max(1) as u32, Sizes::Fixed(Size(size)));
     workload
 }
 

@@ -6,6 +6,7 @@
 //! ```
 //! The blueprint has the objectives. The certificate has the measured figures, whether or not they meet them.
 
+mod disk_loss;
 mod faults;
 mod filling;
 mod isolation;
@@ -14,6 +15,7 @@ mod key;
 mod loads;
 mod mix;
 mod options;
+mod rebuild;
 mod record;
 mod reference;
 mod room;
@@ -22,6 +24,7 @@ mod subject;
 
 pub use key::{read_or_make, read_public};
 pub use options::{Broken, Certify};
+pub use rebuild::Rebuild;
 pub use record::{Event, PhaseTrace, Step, Tick, Trace};
 pub use subject::{CellUnderTest, Node};
 
@@ -54,8 +57,9 @@ pub async fn run(certify: &Certify) -> anyhow::Result<()> {
     let issued = Timestamp(clock::stamp());
     let timetable = subject.blueprint.certification.timetable(certify.profile());
     let lasts: u64 = Phase::ALL.into_iter().map(|phase| timetable.lasts_ms(phase)).sum();
+    let repair = if certify.profile() == Profile::Full { rebuild::REPAIR_TIMEOUT } else { Duration::ZERO };
     // The objects of the filling are also listed, and deleted in the end. So it counts three times.
-    subject.mark(Duration::from_millis(lasts * 2) + certify.filling() * 3).await?;
+    subject.mark(Duration::from_millis(lasts * 2) + certify.filling() * 3 + repair).await?;
     let tried = tokio::select! {
         tried = try_all(certify, subject) => tried,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),

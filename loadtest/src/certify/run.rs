@@ -1,7 +1,7 @@
 //! Runs the phases of a certification in order, and collects their traces.
 
 use super::{
-    faults, isolation, judge, loads, mix,
+    disk_loss, faults, isolation, judge, loads, mix,
     record::{Event, PhaseTrace},
     room,
     subject::{CellUnderTest, Made},
@@ -93,7 +93,10 @@ impl<'a> Run<'a> {
             }
             Phase::AzLoss => faults::az_loss(self, trace).await,
             Phase::Failover => faults::failover(self, trace).await,
-            Phase::SlowDisk => faults::slow_disk(self, trace).await,
+            Phase::SlowDisk => {
+                faults::slow_disk(self, trace).await?;
+                disk_loss::run(self, trace).await
+            }
             Phase::Isolation => isolation::run(self, trace).await,
             Phase::Background => loads::background(self, trace).await,
             Phase::Full => room::full(self, trace).await,

@@ -63,7 +63,7 @@ pub struct CellUnderTest {
     made: Mutex<Vec<Made>>,
     /// Every account that was tried. The cell takes a second one with the same id for a repetition, and both would write to one bucket.
     tried: Mutex<BTreeSet<AccountId>>,
-    /// Chunks on each node when the run began: garbage of an earlier run is kept for a while.
+    /// Chunks that each node held or had freed when the run began. Garbage of an earlier run may be freed during this one.
     held: Mutex<BTreeMap<NodeId, u64>>,
 }
 
@@ -179,14 +179,14 @@ impl CellUnderTest {
             marked.with_context(|| format!("node {} must not be certified", node.id))?;
         }
         self.clear().await?;
-        let held = self.storage().await?.iter().map(|node| (node.node, node.chunks)).collect();
+        let held = self.storage().await?.iter().map(|node| (node.node, node.chunks + node.freed_chunks)).collect();
         *self.held.lock() = held;
         Ok(())
     }
 
     /// Chunks that a node has received since the run began.
     pub fn grown(&self, node: &NodeStorage) -> u64 {
-        node.chunks.saturating_sub(self.held.lock().get(&node.node).copied().unwrap_or(0))
+        (node.chunks + node.freed_chunks).saturating_sub(self.held.lock().get(&node.node).copied().unwrap_or(0))
     }
 
     /// Removes the faults, ballast and accounts that an earlier run has left.

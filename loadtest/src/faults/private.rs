@@ -131,6 +131,18 @@ impl PrivateCluster {
     /// # Errors
     /// When a program is missing, volumes or disks cannot be mounted, or the cluster does not start. The error has its output.
     pub async fn up_on(binaries: &Path, ground: ClusterOptions) -> anyhow::Result<Self> {
+        Self::up_with(binaries, ground, |_| ()).await
+    }
+
+    /// Like [`Self::up_on`], with further changes to the blueprint.
+    ///
+    /// # Errors
+    /// See [`Self::up_on`].
+    pub async fn up_with(
+        binaries: &Path,
+        ground: ClusterOptions,
+        change: impl FnOnce(&mut Blueprint),
+    ) -> anyhow::Result<Self> {
         for name in ["bulkhead", "bulkhead-control-plane", "bulkhead-router", "bulkhead-cell"] {
             let file = binaries.join(name);
             anyhow::ensure!(file.exists(), "{} is missing: `cargo build --workspace --bins`", file.display());
@@ -151,7 +163,7 @@ impl PrivateCluster {
         let port = ports.first.to_string();
         // Created before the start, so that dropping it cleans up after a failed start too.
         let private = Self { cluster, program, power, _disks: disks, directory, _ports: ports };
-        let blueprints = private.blueprints(&ground)?;
+        let blueprints = private.blueprints(&ground, change)?;
         let up = tokio::process::Command::new(&private.program)
             .args(["dev", "up", "--floor", &ground.floor_percent.to_string(), "--port", &port, "--data"])
             .arg(private.data())
@@ -207,11 +219,12 @@ impl PrivateCluster {
     }
 
     /// The directory with the blueprint `dev`, after the options were applied.
-    fn blueprints(&self, ground: &ClusterOptions) -> anyhow::Result<PathBuf> {
-        let dev = Blueprint::parse(include_str!("../../../blueprints/dev.toml"))?;
+    fn blueprints(&self, ground: &ClusterOptions, change: impl FnOnce(&mut Blueprint)) -> anyhow::Result<PathBuf> {
+        let mut dev = ground.shape(Blueprint::parse(include_str!("../../../blueprints/dev.toml"))?);
+        change(&mut dev);
         let directory = self.data().join("blueprints");
         std::fs::create_dir_all(&directory)?;
-        std::fs::write(directory.join("dev.toml"), toml::to_string(&ground.shape(dev))?)?;
+        std::fs::write(directory.join("dev.toml"), toml::to_string(&dev)?)?;
         Ok(directory)
     }
 

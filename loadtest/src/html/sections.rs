@@ -158,7 +158,10 @@ fn highlight(phase: &PhaseTrace) -> String {
         }
         Phase::Verify => format!("{} keys, {} wrong", figure("keys"), figure("keys_wrong")),
         Phase::Overload => format!("{} answers/s", figure("answered_per_second")),
-        Phase::SlowDisk => String::new(),
+        Phase::SlowDisk => match phase.figures.get("disk_loss_repair_bytes_per_second") {
+            Some(rate) => format!("lost disk repaired at {}/s", bulkhead_model::text::bytes(*rate)),
+            None => String::new(),
+        },
     }
 }
 

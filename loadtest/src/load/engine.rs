@@ -188,7 +188,10 @@ impl Engine {
         let found = loop {
             tokio::select! {
                 found = &mut handing => break found?,
-                _ = ticks.tick() => each_second(&Progress { phases, recorders: &recorders, elapsed: begin.elapsed(), tick: self.tick }),
+                _ = ticks.tick() => {
+                    let (elapsed, tick) = (begin.elapsed(), self.tick);
+                    each_second(&Progress { phases, recorders: &recorders, elapsed, tick, stop: &stop.0 });
+                }
             }
         };
         let elapsed = begin.elapsed();
@@ -208,6 +211,7 @@ impl Engine {
         for (when, group, kind) in &found.overflowed {
             recorders[*group].record(*when, *kind, End::Unsent, Duration::ZERO);
         }
+        let phases = if stop.0.load(Ordering::Relaxed) { &cut_short(phases, elapsed) } else { phases };
         Ok(self.report(phases, &recorders, &found, cpu_share))
     }
 
@@ -269,6 +273,16 @@ impl Engine {
     }
 }
 
+/// The phases of a run that was stopped after `elapsed`, with their actual durations.
+fn cut_short(phases: &[Phase], mut elapsed: Duration) -> Vec<Phase> {
+    let started = phases.iter().map_while(|phase| {
+        let lasts = Some(elapsed).filter(|left| !left.is_zero())?.min(phase.lasts);
+        elapsed -= lasts;
+        Some(Phase { lasts, ..phase.clone() })
+    });
+    started.collect()
+}
+
 /// Source address `number`, in 127.0.0.0/8.
 fn source(number: u32) -> IpAddr {
     const FIRST: u32 = 0x7F00_0002;
@@ -305,9 +319,15 @@ pub struct Progress<'a> {
     recorders: &'a [Arc<Recorder>],
     pub elapsed: Duration,
     tick: Duration,
+    stop: &'a AtomicBool,
 }
 
 impl Progress<'_> {
+    /// Ends the run early. Requests that are already due still finish.
+    pub fn stop(&self) {
+        self.stop.store(true, Ordering::Relaxed);
+    }
+
     /// The last complete tick. Some of its requests may not be answered yet.
     pub fn last_second(&self) -> Option<SecondResult> {
         let wanted = u32::try_from(self.elapsed.as_nanos() / self.tick.as_nanos().max(1)).ok()?.checked_sub(1)?;

@@ -9,11 +9,13 @@ use bulkhead_loadtest::{
     certify::{CellUnderTest, read_or_make},
     client::{PayloadHash, Put, Session},
     clock,
-    faults::binaries,
+    faults::{ClusterOptions, PrivateCluster, binaries},
+    settings::dev_env,
 };
 use bulkhead_model::{
     Blueprint, Certificate,
-    api::faults::Fault,
+    api::faults::{Fault, Mark, Purpose},
+    blueprint::hardware::Disks,
     certificate::{Statement, Threshold},
     certification::Phase,
 };
@@ -24,6 +26,7 @@ use tokio::{process::Command, time::timeout};
 pub const CASES: &[Case] = &[
     ("a_quick_certificate_is_good_and_no_other", |fleet| quick(fleet).boxed_local()),
     ("a_node_is_cut_off_and_stopped_by_its_admin_api_and_comes_back", |fleet| from_afar(fleet).boxed_local()),
+    ("a_lost_disk_returns_after_a_killed_run_and_is_never_taken_from_tenants", |_| lost_disk().boxed_local()),
     ("a_cell_with_a_bucket_is_not_broken_on_purpose", |fleet| occupied(fleet).boxed_local()),
     ("a_cell_that_is_broken_is_not_certified_and_the_criterion_says_why", |fleet| broken(fleet).boxed_local()),
 ];
@@ -82,6 +85,8 @@ async fn quick(fleet: &Fleet) -> anyhow::Result<Verdict> {
     let written = Certificate::parse(&written)?;
     let filled = written.statement.figure(Phase::Full, "real_objects");
     ensure!(filled.is_some_and(|objects| objects > 0), "the cell was not filled: {}", ended.said);
+    let rate = written.statement.figure(Phase::SlowDisk, "disk_loss_repair_bytes_per_second");
+    ensure!(rate.is_some_and(|rate| rate > 0), "no lost disk was repaired: {}", ended.said);
     let is_good = written.statement.judge().is_ok();
     ensure!(ended.success == is_good, "the verdict and the exit code differ: {}", ended.said);
     std::fs::write(&certificate, as_on_an_idle_machine(written)?.sign(&read_or_make(&key)?).to_json())?;
@@ -119,6 +124,7 @@ async fn quick(fleet: &Fleet) -> anyhow::Result<Verdict> {
     }
     let report = std::fs::read_to_string(out.join("report.html"))?;
     ensure!(report.contains("<svg") && !report.contains("NaN") && !report.contains("<script"), "the report is not one");
+    ensure!(report.contains("lost disk repaired at"), "the report has no repair rate");
     let same = loadtest(&["diff", text(&certificate), text(&certificate)]).await?;
     ensure!(same.success, "{}", same.said);
     Ok(Verdict::Passed)
@@ -162,6 +168,41 @@ async fn occupied(fleet: &Fleet) -> anyhow::Result<Verdict> {
         );
     }
     ensure!(subject.statuses().await.len() == subject.nodes.len(), "a node that was not marked is gone");
+    Ok(Verdict::Passed)
+}
+
+async fn lost_disk() -> anyhow::Result<Verdict> {
+    let disks = Disks { count: 2, bytes: 1 << 40, bytes_per_second: 1 << 30, seek_ms: 0 };
+    let options = ClusterOptions { small: true, ..ClusterOptions::default() };
+    let private = PrivateCluster::up_with(&binaries()?, options, |dev| dev.hardware.disks = Some(disks)).await?;
+    let subject = CellUnderTest::local(private.cluster(), &"c1".parse()?).await?;
+    let (node, unmarked) = (&subject.nodes[0].admin, &subject.nodes[1]);
+    let disk = async || node.storage().await?.disks.into_iter().find(|disk| !disk.has_index).context("a second disk");
+    let lose = Fault::LoseDisk { path: disk().await?.path.into() };
+    let mark = async |purpose, seconds| node.mark(&Mark { purpose, seconds }).await;
+    let is_refused = async |why: &str| node.fault(&lose).await.is_err_and(|error| error.to_string().contains(why));
+
+    ensure!(is_refused("not marked for fault injection").await, "an unmarked node lost a disk");
+    mark(Purpose::Test, 600).await?;
+    ensure!(is_refused("not marked for certification").await, "a disk was lost outside of a certification");
+    for is_killed in [false, true] {
+        mark(Purpose::Certify, 600).await?;
+        node.fault(&lose).await?;
+        ensure!(!disk().await?.state.is_in_service(), "the lost disk is still in service");
+        // A killed run leaves its mark to expire.
+        if is_killed {
+            mark(Purpose::Certify, 1).await?
+        } else {
+            node.fault(&Fault::Mend).await?
+        }
+        subject.wait_until_whole().await?;
+    }
+
+    mark(Purpose::Certify, 600).await?;
+    let tenant = dev_env(&private.data().join("dev.env"))?;
+    bulkhead_loadtest::scenario::first_bucket(&Arc::new(tenant.at(unmarked.s3)), "tenant").await?;
+    ensure!(is_refused("only an empty cell").await, "a cell with a tenant lost a disk");
+    ensure!(disk().await?.state.is_in_service(), "a refused fault took the disk out");
     Ok(Verdict::Passed)
 }
 

@@ -21,6 +21,10 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tokio::sync::watch;
+
+/// How often [`FaultInjector::ended`] checks whether the mark has expired.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a node was not marked, or a fault was not injected.
 #[derive(Debug, thiserror::Error)]
@@ -64,6 +68,8 @@ struct Shared {
     allowed: bool,
     mark: Mutex<Option<Kept>>,
     cut_from: Mutex<Vec<NodeId>>,
+    /// Signalled whenever all faults end.
+    ends: watch::Sender<()>,
 }
 
 impl FaultInjector {
@@ -73,8 +79,14 @@ impl FaultInjector {
         let kept = std::fs::read(file(data)).ok();
         // A file that cannot be read is no mark.
         let mark = kept.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let shared =
-            Shared { clock, data: data.to_owned(), allowed, mark: Mutex::new(mark), cut_from: Mutex::default() };
+        let shared = Shared {
+            clock,
+            data: data.to_owned(),
+            allowed,
+            mark: Mutex::new(mark),
+            cut_from: Mutex::default(),
+            ends: watch::Sender::default(),
+        };
         let injector = Self(Arc::new(shared));
         if injector.purpose().is_none() {
             injector.end_filling();
@@ -152,6 +164,9 @@ impl FaultInjector {
             Fault::ThrottleDisks { bytes_per_second, seek_ms } => drives::throttle(*bytes_per_second, *seek_ms),
             Fault::HangDisk { path } => drives::find(path)?.set_hung(true),
             Fault::FailDisk { path } => drives::find(path)?.set_failed(true),
+            // The caller has the chunk store, and takes the disk out if the mark allows it.
+            Fault::LoseDisk { .. } if self.is_certifying() => {}
+            Fault::LoseDisk { .. } => return Err(FaultError::NotCertifying),
             Fault::Partition { from } => self.cut(from, members)?,
             Fault::Corrupt { bits, seed } => break_it::corrupt(&self.0.data.join("chunks"), *bits, *seed)?,
             Fault::FillDisk { leave_bytes } => break_it::fill(&filler(&self.0.data), *leave_bytes)?,
@@ -161,6 +176,18 @@ impl FaultInjector {
             Fault::Mend => self.mend(),
         }
         Ok(())
+    }
+
+    /// Completes when the faults are next ended after this call, or the mark expires.
+    pub fn ended(&self) -> impl Future<Output = ()> + use<> {
+        let (injector, mut ends) = (self.clone(), self.0.ends.subscribe());
+        async move {
+            while injector.purpose().is_some() {
+                if tokio::time::timeout(EXPIRY_CHECK_INTERVAL, ends.changed()).await.is_ok() {
+                    return;
+                }
+            }
+        }
     }
 
     /// The current mark and faults.
@@ -192,6 +219,7 @@ impl FaultInjector {
     fn mend(&self) {
         injected().mend();
         drives::reset();
+        self.0.ends.send_replace(());
         self.0.cut_from.lock().clear();
         self.end_filling();
     }

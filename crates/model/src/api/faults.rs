@@ -89,6 +89,9 @@ pub enum Fault {
     HangDisk { path: PathBuf },
     /// Fails every call of the chunk store to the disk with this directory.
     FailDisk { path: PathBuf },
+    /// Takes a disk out of service until the fault ends. A node's only disk forgets its chunks instead, like an empty
+    /// replacement. Requires a mark for certification, and a cell without tenants' buckets.
+    LoseDisk { path: PathBuf },
     /// Drops what the node sends to these nodes; an empty list ends it. For a cut in both directions, inject it into those nodes too.
     Partition { from: Vec<NodeId> },
     /// Flips so many bits in the chunk store's files, at positions derived from the seed.
