@@ -3,9 +3,9 @@
 use crate::{
     certify, compare,
     scenario::{
-        bench, bigobject, certificates, chaos, corrupt, crash, events, fill, graynode, growth, listing, load, moves,
-        neighbours, null, overload, partition, powercut, racers, reclaim, refusal, rewind, rounds, runbooks, sickcell,
-        slowclients, warp, wipe,
+        bench, bigobject, certificates, chaos, corrupt, crash, disks, events, fill, graynode, growth, listing, load,
+        moves, neighbours, null, overload, partition, powercut, racers, reclaim, refusal, rewind, rounds, runbooks,
+        sickcell, slowclients, warp, wipe,
     },
 };
 use clap::{Parser, Subcommand};
@@ -55,6 +55,10 @@ pub enum Command {
     ///
     /// Measures the effect on clients.
     Wipe(wipe::Wipe),
+    /// Measure throughput and repair with several disks per node
+    ///
+    /// Starts temporary fleets with throttled disks. Compares one disk with six, then hangs and loses a disk under load.
+    Disks(disks::Options),
     /// Move accounts between cells under load
     ///
     /// Also crashes servers during moves, undoes a move, drains a cell, and verifies every object.
@@ -150,6 +154,7 @@ async fn execute(command: Command) -> anyhow::Result<()> {
         Command::Powercut(options) => powercut::run(&options).await,
         Command::Corrupt(options) => corrupt::run(&options).await,
         Command::Wipe(options) => wipe::run(&options).await,
+        Command::Disks(options) => disks::run(&options).await,
         Command::Moves(options) => moves::run(&options).await,
         Command::Events(options) => events::faults::run(&options).await,
         Command::EventsConsumer(options) => events::consumer::run(&options).await,

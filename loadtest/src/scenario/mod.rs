@@ -6,6 +6,7 @@ pub mod certificates;
 pub mod chaos;
 pub mod corrupt;
 pub mod crash;
+pub mod disks;
 pub mod events;
 pub mod fill;
 pub mod graynode;
