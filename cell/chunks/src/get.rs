@@ -1,6 +1,6 @@
 //! Reads a range of a chunk from the nearest replica that has it intact. Asks the next one when that fails, or is slow (hedged request).
 
-use crate::{ChunkId, GetError, ReadError, payload::Blocks, replicate::Shared};
+use crate::{ChunkId, GetError, ReadError, pace::Class, payload::Blocks, replicate::Shared};
 use bulkhead_cell_limits::READ_HEDGE;
 use bulkhead_model::{NodeId, api::cell::Member};
 use bytes::Bytes;
@@ -68,7 +68,8 @@ impl Search<'_> {
         let Some(member) = self.waiting.pop_front() else { return false };
         let (shared, id, range, deadline) = (Arc::clone(self.shared), self.id, self.range.clone(), self.deadline);
         let span = tracing::debug_span!("chunk_read", chunk = %id, node = %member.node);
-        let read = async move { (member.node, shared.read_from(&member, id, range, deadline).await) };
+        let read =
+            async move { (member.node, shared.read_from(&member, id, range, Class::Foreground, deadline).await) };
         self.running.push(read.instrument(span).boxed());
         true
     }

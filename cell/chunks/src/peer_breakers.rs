@@ -16,6 +16,7 @@ struct Failures {
 #[derive(Debug, Default)]
 pub struct PeerBreakers {
     peers: Mutex<HashMap<NodeId, Failures>>,
+    last_answers: Mutex<HashMap<NodeId, Instant>>,
 }
 
 impl PeerBreakers {
@@ -27,9 +28,18 @@ impl PeerBreakers {
     }
 
     /// The peer has answered.
-    pub fn answered(&self, peer: NodeId) {
+    pub fn answered(&self, peer: NodeId, now: Instant) {
+        self.last_answers.lock().insert(peer, now);
         if self.peers.lock().remove(&peer).is_some_and(|failures| failures.in_a_row >= PEER_FAILURES_MAX) {
             tracing::info!(%peer, "a peer answers again");
+        }
+    }
+
+    /// A call has timed out. If the peer has answered other calls meanwhile, only one of its disks may be at fault.
+    pub fn timed_out(&self, peer: NodeId, now: Instant) {
+        let last_answer = self.last_answers.lock().get(&peer).copied();
+        if last_answer.is_none_or(|at| now.saturating_duration_since(at) >= PEER_BREAKER_OPEN) {
+            self.failed(peer, now);
         }
     }
 
@@ -59,7 +69,17 @@ mod tests {
         breakers.failed(peer, now);
         assert!(breakers.is_suspect(peer, now));
         assert!(!breakers.is_suspect(peer, now + PEER_BREAKER_OPEN));
-        breakers.answered(peer);
+        breakers.answered(peer, now);
         assert!(!breakers.is_suspect(peer, now));
+    }
+
+    #[test]
+    fn timeouts_count_only_while_the_peer_answers_nothing_else() {
+        let (breakers, peer, now) = (PeerBreakers::default(), NodeId(2), Clock::system().now());
+        breakers.answered(peer, now);
+        for (at, is_suspect) in [(now, false), (now + PEER_BREAKER_OPEN, true)] {
+            (0..PEER_FAILURES_MAX).for_each(|_| breakers.timed_out(peer, at));
+            assert_eq!(breakers.is_suspect(peer, at), is_suspect);
+        }
     }
 }

@@ -4,6 +4,7 @@
 
 use crate::{
     NodeError, PutError,
+    pace::Class,
     payload::Chunk,
     replicate::{COPIES_NEEDED, Shared},
 };
@@ -68,7 +69,7 @@ impl Round {
         let (shared, chunk, deadline) = (Arc::clone(&self.shared), self.chunk.clone(), self.deadline);
         let span = tracing::info_span!("chunk_copy", chunk = %chunk.id, node = %member.node);
         self.pending.push(member.node);
-        let copy = async move { (member.node, shared.copy_to(&member, &chunk, deadline).await) };
+        let copy = async move { (member.node, shared.copy_to(&member, &chunk, Class::Foreground, deadline).await) };
         self.running.push(copy.instrument(span).boxed());
     }
 

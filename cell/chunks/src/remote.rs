@@ -5,6 +5,7 @@
 use crate::{
     ChunkId, NodeError, ReadError,
     local::LocalStore,
+    pace::Class,
     payload::{Blocks, Chunk},
 };
 use async_trait::async_trait;
@@ -20,13 +21,20 @@ pub trait Remote: Send + Sync {
     ///
     /// # Errors
     /// [`NodeError`]; the chunk may be durable there all the same.
-    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError>;
+    async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError>;
 
     /// The verified blocks of a chunk of `peer` that cover bytes `range`.
     ///
     /// # Errors
     /// [`ReadError`] says whether the peer has the chunk.
-    async fn get(&self, peer: &Member, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Blocks, ReadError>;
+    async fn get(
+        &self,
+        peer: &Member,
+        id: ChunkId,
+        range: Range<u32>,
+        class: Class,
+        deadline: Instant,
+    ) -> Result<Blocks, ReadError>;
 
     /// Which of these chunks, at most [`bulkhead_cell_limits::HELD_IDS_MAX`], `peer` has according to its chunk index.
     ///
@@ -58,16 +66,27 @@ impl Loopback {
 
 #[async_trait]
 impl Remote for Loopback {
-    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+    async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
         match self.node(peer.node) {
-            Some(store) => store.put(chunk.clone(), deadline).await,
+            Some(store) => store.put_as(class, chunk.clone(), deadline).await,
             None => Err(NodeError::Unreachable("it is gone".to_owned())),
         }
     }
 
-    async fn get(&self, peer: &Member, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Blocks, ReadError> {
+    async fn get(
+        &self,
+        peer: &Member,
+        id: ChunkId,
+        range: Range<u32>,
+        class: Class,
+        deadline: Instant,
+    ) -> Result<Blocks, ReadError> {
         match self.node(peer.node) {
-            Some(store) => store.read(id, range, deadline).await,
+            Some(store) => match store.read_as(class, id, range, deadline).await {
+                // As over HTTP: the node has answered, although one of its disks does not.
+                Err(ReadError::Unreachable(why)) => Err(ReadError::Protocol(why)),
+                outcome => outcome,
+            },
             None => Err(ReadError::Unreachable("it is gone".to_owned())),
         }
     }

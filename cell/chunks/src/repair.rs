@@ -4,10 +4,16 @@
 
 use crate::{
     ChunkId, ChunkStore, NodeError, ReadError, Topology,
+    pace::Class,
     payload::{Blocks, Chunk},
+    repairs::MissingChunk,
 };
 use bulkhead_model::{AccountId, NodeId, api::cell::Member};
-use std::sync::{Arc, atomic::Ordering};
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
 use tokio::time::Instant;
 
 /// The chunk to copy.
@@ -31,6 +37,21 @@ pub enum ChunkRepairError {
     /// The target node did not store the copy.
     #[error("the target node did not store the copy: {0}")]
     Target(#[from] NodeError),
+}
+
+/// Counts the reads for repair that each node is serving, so that the next read goes to the least loaded source.
+#[derive(Default)]
+pub(super) struct SourceLoads(Mutex<BTreeMap<NodeId, Arc<()>>>);
+
+impl SourceLoads {
+    /// Counts a read until the result is dropped.
+    fn begin(&self, node: NodeId) -> Arc<()> {
+        Arc::clone(self.0.lock().entry(node).or_default())
+    }
+
+    fn reads(&self, node: NodeId) -> usize {
+        self.0.lock().get(&node).map_or(0, |reads| Arc::strong_count(reads) - 1)
+    }
 }
 
 impl ChunkStore {
@@ -66,28 +87,48 @@ impl ChunkStore {
         self.shared.remote.held(member, ids, deadline).await
     }
 
+    /// Removes a copy from the repair queue, unless it belongs here and its disk has been lost since it was seen.
+    pub fn settle(&self, copy: &MissingChunk) {
+        if copy.node != self.node() || self.local().has(copy.chunk) || !self.is_placed_here(copy.chunk) {
+            self.repairs().settle(copy);
+        }
+    }
+
     /// Notes that no node has this chunk, and queues its copies for repair.
     pub fn note_lost(&self, id: ChunkId, is_unrecoverable: bool) {
         self.placed_on(id).iter().for_each(|member| self.shared.lacks(id, member.node));
         self.shared.repairs.note_lost(id, is_unrecoverable);
     }
 
-    /// Copies `wanted` to `to`, which lacks it, from another node. Notes the chunk as lost if every other node answers that it has no intact copy.
+    /// Copies `wanted` to `to`, which lacks it, from another node. Notes the chunk as lost if every node answers that it has no intact copy.
     ///
     /// # Errors
     /// [`ChunkRepairError`] says whether there is an intact copy.
-    pub async fn repair(&self, wanted: RepairRequest, to: &Member, deadline: Instant) -> Result<(), ChunkRepairError> {
+    pub async fn repair(
+        &self,
+        wanted: RepairRequest,
+        to: &Member,
+        class: Class,
+        deadline: Instant,
+    ) -> Result<(), ChunkRepairError> {
         let (mut why, mut is_certain) = (Vec::new(), true);
-        let replicas = self.shared.replicas(wanted.chunk);
+        let (mut replicas, now) = (self.shared.replicas(wanted.chunk), self.shared.env.clock.now());
+        replicas.sort_by_cached_key(|member| {
+            (self.shared.breakers.is_suspect(member.node, now), self.shared.sources.reads(member.node))
+        });
         // After a change of the cell's nodes, the only copy left may be on a node that should no longer hold the chunk.
         let others: Vec<_> = self.topology().map(|topology| topology.members().cloned().collect()).unwrap_or_default();
         let others = others.into_iter().filter(|member| !replicas.contains(member));
-        for source in replicas.iter().cloned().chain(others).filter(|source| source.node != to.node) {
-            let read = self.shared.read_from(&source, wanted.chunk, 0..wanted.len, deadline).await;
+        let sources = replicas.iter().cloned().chain(others).filter(|source| source.node != to.node);
+        // The target comes last: its copy may still be readable on a failed disk.
+        for source in sources.chain([to.clone()]) {
+            let reading = self.shared.sources.begin(source.node);
+            let read = self.shared.read_from(&source, wanted.chunk, 0..wanted.len, class, deadline).await;
+            drop(reading);
             match read.and_then(|blocks| whole(blocks, wanted)) {
                 Ok(chunk) => {
                     self.shared.repairs.note_found(wanted.chunk);
-                    return Ok(self.shared.copy_to(to, &chunk, deadline).await?);
+                    return Ok(self.shared.copy_to(to, &chunk, class, deadline).await?);
                 }
                 Err(error) => {
                     if let ReadError::Missing | ReadError::Damaged(_) = error {

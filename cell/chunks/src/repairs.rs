@@ -28,6 +28,7 @@ struct Waiting {
     elsewhere: BTreeMap<MissingChunk, bool>,
     /// Chunks of queued copies that no node has, each with whether it is unrecoverable: no other cell and no backup has it either.
     lost: BTreeMap<ChunkId, bool>,
+    dropped_here: u64,
 }
 
 impl Waiting {
@@ -54,9 +55,15 @@ impl Repairs {
         if set.len() < REPAIRS_QUEUED_MAX {
             set.entry(missing).or_insert(true);
             waiting.publish();
-        } else {
+        } else if !set.contains_key(&missing) {
+            waiting.dropped_here += u64::from(missing.node == self.node);
             metrics::counter!("bulkhead_chunk_repairs_dropped_total").increment(1);
         }
+    }
+
+    /// How many of this node's copies did not fit into the queue. Only a new census finds them again.
+    pub fn dropped_here(&self) -> u64 {
+        self.waiting.lock().dropped_here
     }
 
     /// Removes a copy that exists now or is not needed any more.

@@ -7,20 +7,26 @@ use crate::{
     ChunkId, GetError, NodeError, OpenError, PutError, ReadError, Topology,
     disk::Disk,
     local::{LocalConfig, LocalStore},
+    pace::Class,
     payload::{Blocks, Chunk, Payload},
     peer_breakers::PeerBreakers,
     remote::Remote,
+    repair::SourceLoads,
     repairs::{MissingChunk, Repairs},
     room::DiskSpaceWatch,
 };
 use arc_swap::ArcSwapOption;
 use bulkhead_cell_limits::{COPY_TIMEOUT_MAX, THIRD_COPY_BYTES_MAX};
-use bulkhead_model::{AccountId, NodeId, api::cell::Member};
+use bulkhead_model::{AccountId, Blueprint, NodeId, api::cell::Member};
 use bulkhead_service::Env;
 use bytes::Bytes;
 use std::{
     ops::Range,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
 use tokio::{sync::Semaphore, time::Instant};
 
@@ -43,6 +49,9 @@ pub(super) struct Shared {
     pub repairs: Repairs,
     /// Bounds the bytes of third copies that continue in the background.
     pub third_copies: Arc<Semaphore>,
+    /// The size of that bound, and of the bound on bodies from peers.
+    buffer_bytes: AtomicUsize,
+    pub sources: SourceLoads,
     /// Reads and writes of tenants. Background jobs tell from it whether the disk is idle.
     pub operations: AtomicU64,
     pub env: Env,
@@ -59,20 +68,43 @@ impl ChunkStore {
         remote: Arc<dyn Remote>,
         env: Env,
     ) -> Result<Self, OpenError> {
-        let local = Arc::new(LocalStore::open(config, disk, &env).await?);
+        Ok(Self::new(LocalStore::open(config, disk, &env).await?, remote, env))
+    }
+
+    /// Replicates the chunks of `local`. `remote` reaches the other nodes.
+    pub fn new(local: LocalStore, remote: Arc<dyn Remote>, env: Env) -> Self {
+        let node = local.node();
         let shared = Shared {
-            node: config.node,
-            local,
+            node,
+            local: Arc::new(local),
             remote,
             topology: ArcSwapOption::empty(),
             breakers: PeerBreakers::default(),
             rooms: DiskSpaceWatch::default(),
-            repairs: Repairs::new(config.node),
+            repairs: Repairs::new(node),
             third_copies: Arc::new(Semaphore::new(THIRD_COPY_BYTES_MAX)),
+            buffer_bytes: AtomicUsize::new(THIRD_COPY_BYTES_MAX),
+            sources: SourceLoads::default(),
             operations: AtomicU64::new(0),
             env,
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Applies a blueprint's buffer sizes and latency objectives. Call it once, before [`crate::peer::routes`].
+    pub fn configure(&self, blueprint: &Blueprint) {
+        let Shared { local, third_copies, buffer_bytes, .. } = &*self.shared;
+        let bytes = usize::try_from(blueprint.peer_buffer_bytes()).expect("at most 2 GiB");
+        third_copies.add_permits(bytes.saturating_sub(buffer_bytes.fetch_max(bytes, Ordering::Relaxed)));
+        let milliseconds = blueprint.slo.get_p99_ms.min(blueprint.slo.put_p99_ms);
+        if milliseconds > 0 {
+            local.set_objective(Duration::from_millis(milliseconds));
+        }
+    }
+
+    /// Bytes of tenants' chunks that peers may be sending at once.
+    pub(crate) fn buffer_bytes(&self) -> usize {
+        self.shared.buffer_bytes.load(Ordering::Relaxed)
     }
 
     /// Sets the nodes that hold chunks. Before that, puts fail with [`PutError::NotEnoughReplicas`].
@@ -137,14 +169,21 @@ impl Shared {
     }
 
     /// Stores a copy on one node.
-    pub async fn copy_to(&self, member: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+    pub async fn copy_to(
+        &self,
+        member: &Member,
+        chunk: &Chunk,
+        class: Class,
+        deadline: Instant,
+    ) -> Result<(), NodeError> {
         if member.node == self.node {
-            return self.local.put(chunk.clone(), deadline).await;
+            return self.local.put_as(class, chunk.clone(), deadline).await;
         }
         let deadline = deadline.min(self.env.clock.now() + COPY_TIMEOUT_MAX);
-        let outcome = self.remote.put(member, chunk, deadline).await;
+        let outcome = self.remote.put(member, chunk, class, deadline).await;
         match &outcome {
-            Err(NodeError::Unreachable(_) | NodeError::Deadline | NodeError::Stopping) => {
+            Err(NodeError::Deadline) => self.breakers.timed_out(member.node, self.env.clock.now()),
+            Err(NodeError::Unreachable(_) | NodeError::Stopping) => {
                 self.breakers.failed(member.node, self.env.clock.now());
             }
             Ok(())
@@ -155,7 +194,7 @@ impl Shared {
                 | NodeError::Size { .. }
                 | NodeError::Damaged(_)
                 | NodeError::Protocol(_),
-            ) => self.breakers.answered(member.node),
+            ) => self.breakers.answered(member.node, self.env.clock.now()),
         }
         outcome
     }
@@ -166,20 +205,22 @@ impl Shared {
         member: &Member,
         id: ChunkId,
         range: Range<u32>,
+        class: Class,
         deadline: Instant,
     ) -> Result<Blocks, ReadError> {
         if member.node == self.node {
-            return self.local.read(id, range, deadline).await;
+            return self.local.read_as(class, id, range, deadline).await;
         }
         let deadline = deadline.min(self.env.clock.now() + COPY_TIMEOUT_MAX);
-        let outcome = self.remote.get(member, id, range, deadline).await;
+        let outcome = self.remote.get(member, id, range, class, deadline).await;
         match &outcome {
-            Err(ReadError::Unreachable(_) | ReadError::Deadline | ReadError::Stopping) => {
+            Err(ReadError::Deadline) => self.breakers.timed_out(member.node, self.env.clock.now()),
+            Err(ReadError::Unreachable(_) | ReadError::Stopping) => {
                 self.breakers.failed(member.node, self.env.clock.now());
             }
             Ok(_)
             | Err(ReadError::Missing | ReadError::Damaged(_) | ReadError::Range { .. } | ReadError::Protocol(_)) => {
-                self.breakers.answered(member.node);
+                self.breakers.answered(member.node, self.env.clock.now());
             }
         }
         outcome

@@ -1,20 +1,21 @@
-//! Runs compaction: lets the chunk store compact extents that are mostly garbage, and empty its trash after the index was asked about it.
+//! Runs compaction: lets each disk compact extents that are mostly garbage, and empty its trash after the index was asked about it.
 //! When tenants and compaction leave the disk alone, a spare extent is prefilled.
 
 use super::{
     Context, Job, Progress, blocking,
-    pace::of_what_is_left,
+    per_disk::{DiskJob, PerDisk},
     survey::{Holders, Survey},
 };
 use async_trait::async_trait;
-use bulkhead_cell_chunks::{Budget, ChunkId, Emptied, Inspect, Outcome};
+use bulkhead_cell_chunks::{Budget, ChunkId, DiskStore, Emptied, Inspect, Outcome, pace::Class};
 use bulkhead_cell_index::bytes::{Bytes, Verdict};
 use bulkhead_cell_limits::{
-    COMPACTION_BYTES_PER_SECOND_BUSY, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_INTERVAL, COMPACTION_STEP_BYTES,
-    INSPECTION_TIMEOUT, PREFILL_STEPS_MAX, PREFILLED_EXTENT_BYTES_MIN,
+    COMPACTION_BYTES_PER_SECOND_BUSY, COMPACTION_BYTES_PER_SECOND_MAX, COMPACTION_INTERVAL, COMPACTION_LIVE_PERCENT,
+    COMPACTION_STEP_BYTES, INSPECTION_TIMEOUT, PREFILL_STEPS_MAX, PREFILLED_EXTENT_BYTES_MIN, TIGHT_FREE_PERCENT,
+    TIGHT_LIVE_PERCENT, URGENT_FREE_PERCENT,
 };
 use bulkhead_model::settings::COMPACTION;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// Asks the index, and the nodes that should have a chunk, whether a record is needed before its extent is removed for good.
 struct Inspector(Context);
@@ -54,21 +55,28 @@ impl Inspect for Inspector {
 
 pub struct Compaction {
     cx: Context,
-    inspector: Inspector,
+    disks: PerDisk<DiskCompaction>,
 }
 
 impl Compaction {
     pub fn new(cx: Context) -> Self {
-        Self { inspector: Inspector(cx.clone()), cx }
+        Self { disks: PerDisk::new(Arc::clone(cx.chunks.local()), cx.env.clock.clone()), cx }
     }
+}
 
+struct DiskCompaction {
+    cx: Context,
+    disk: Arc<DiskStore>,
+}
+
+impl DiskCompaction {
     /// Returns the pause before the next step.
     async fn prefill(&self) -> Duration {
         let (store, tenants) = (self.cx.chunks.local(), &self.cx.tenants);
         if store.extent_bytes() < PREFILLED_EXTENT_BYTES_MIN {
             return COMPACTION_INTERVAL;
         }
-        while_unused(|| tenants.use_node(), || store.prefill()).await
+        while_unused(|| tenants.use_node(), || self.disk.prefill()).await
     }
 }
 
@@ -84,18 +92,34 @@ async fn while_unused<F: Future<Output = bool>>(is_used: impl Fn() -> bool, step
 
 impl Job for Compaction {
     const NAME: &'static str = "compaction";
+    const RETRY_MAX: Duration = Duration::ZERO;
     /// Why an extent was not compacted.
     type Error = String;
 
     async fn step(&mut self) -> Result<Duration, String> {
+        self.disks.step(|disk| DiskCompaction { cx: self.cx.clone(), disk }).await
+    }
+
+    fn progress(&self) -> Progress {
+        let removed = self.cx.figures.snapshot().removed;
+        [("removed extents", removed.extents), ("removed bytes", removed.bytes)].into()
+    }
+}
+
+impl DiskJob for DiskCompaction {
+    async fn step(&mut self) -> Result<Duration, String> {
         let Context { chunks, figures, tenants, settings, .. } = &self.cx;
         let pace = settings.choice(&COMPACTION, None, None);
-        let done = chunks.local().compact_once(budget(tenants.use_disk(), tenants.used_percent(), pace)).await;
+        let free_percent = free_percent(&self.disk);
+        let (bytes_per_second, class) = speed(pace, tenants.saturate_node(), free_percent);
+        let live_percent = if free_percent < TIGHT_FREE_PERCENT { TIGHT_LIVE_PERCENT } else { COMPACTION_LIVE_PERCENT };
+        let budget = Budget { bytes: COMPACTION_STEP_BYTES, bytes_per_second };
+        let done = self.disk.compact_with(budget, class, live_percent).await;
         for chunk in &done.damaged {
             tracing::error!(%chunk, "a chunk is damaged on this disk; queued for repair");
             chunks.lacks_here(*chunk);
         }
-        let emptied = chunks.local().empty_trash(&self.inspector).await;
+        let emptied = self.disk.empty_trash(&Inspector(self.cx.clone())).await;
         figures.emptied(&emptied);
         report(&emptied);
         match done.outcome {
@@ -106,21 +130,28 @@ impl Job for Compaction {
             Outcome::Failed { why } => Err(why),
         }
     }
-
-    fn progress(&self) -> Progress {
-        let removed = self.cx.figures.snapshot().removed;
-        [("removed extents", removed.extents), ("removed bytes", removed.bytes)].into()
-    }
 }
 
-/// Bounds of one step at the pace `gentle`, `normal` or `eager`. The rate falls as tenants use more of the node, but never below the floor.
-fn budget(is_busy: bool, used_percent: u64, pace: &str) -> Budget {
-    let most = match (pace, is_busy) {
-        ("gentle", _) | ("normal", true) => COMPACTION_BYTES_PER_SECOND_BUSY,
-        _ => COMPACTION_BYTES_PER_SECOND_MAX,
-    };
-    let rate = of_what_is_left(COMPACTION_BYTES_PER_SECOND_BUSY, most, used_percent);
-    Budget { bytes: COMPACTION_STEP_BYTES, bytes_per_second: rate }
+/// The percentage of a disk's space beyond the reserve that is free. A disk whose size is unknown counts as empty.
+fn free_percent(disk: &DiskStore) -> u64 {
+    let figures = disk.figures();
+    let usable = |bytes: u64| bytes.saturating_sub(figures.reserve_bytes);
+    figures
+        .free_bytes
+        .map(usable)
+        .zip(figures.total_bytes.map(usable))
+        .and_then(|(free, total)| free.saturating_mul(100).checked_div(total))
+        .unwrap_or(100)
+}
+
+/// The highest rate and the class of compaction at the pace `gentle`, `normal` or `eager`.
+fn speed(pace: &str, is_saturated: bool, free_percent: u64) -> (u64, Class) {
+    let is_slow = pace == "gentle" || (is_saturated && free_percent >= URGENT_FREE_PERCENT);
+    let is_urgent = pace == "eager" || free_percent < URGENT_FREE_PERCENT;
+    (
+        if is_slow { COMPACTION_BYTES_PER_SECOND_BUSY } else { COMPACTION_BYTES_PER_SECOND_MAX },
+        if is_urgent { Class::Urgent } else { Class::Background },
+    )
 }
 
 fn report(emptied: &Emptied) {
@@ -154,8 +185,13 @@ mod tests {
         let (floor, most) = (COMPACTION_BYTES_PER_SECOND_BUSY, COMPACTION_BYTES_PER_SECOND_MAX);
         let Kind::Choice { of, default } = COMPACTION.kind else { panic!("it is a choice") };
         assert_eq!((of, default), (&["gentle", "normal", "eager"][..], "normal"));
-        let rates = |pace| (budget(false, 0, pace).bytes_per_second, budget(true, 0, pace).bytes_per_second);
-        assert_eq!(["gentle", "normal", "eager"].map(rates), [(floor, floor), (most, floor), (most, most)]);
-        assert!(of.iter().all(|pace| budget(false, 100, pace).bytes_per_second == floor), "tenants come first");
+        let speeds = ["gentle", "normal", "eager"].map(|pace| speed(pace, false, 50));
+        assert_eq!(speeds, [(floor, Class::Background), (most, Class::Background), (most, Class::Urgent)]);
+        assert!(of.iter().all(|pace| speed(pace, true, 50).0 == floor), "tenants come first");
+        assert_eq!(
+            speed("normal", true, URGENT_FREE_PERCENT - 1),
+            (most, Class::Urgent),
+            "unless the disk is filling up"
+        );
     }
 }

@@ -1,5 +1,7 @@
 //! Progress and results of this node's jobs, for the admin API. A restart resets them.
 
+use crate::redundancy::Redundancy;
+pub use crate::redundancy::RepairOutlook;
 use bulkhead_cell_chunks::{Emptied, Freed, Topology};
 use bulkhead_model::{Timestamp, api::cell::QueueSurvey};
 use parking_lot::Mutex;
@@ -75,6 +77,7 @@ pub struct Figures {
     now: Mutex<Snapshot>,
     /// The cell's nodes when the last complete census began.
     covered: Mutex<Option<Arc<Topology>>>,
+    pub(crate) redundancy: Mutex<Redundancy>,
 }
 
 impl Figures {
@@ -116,7 +119,7 @@ impl Figures {
         *self.covered.lock() = topology;
     }
 
-    /// Whether a complete census was taken under this very topology, so that this node knows which chunks it lacks.
+    /// Whether a complete census was taken under this very topology. See also [`Self::missing_copies`].
     pub fn covers(&self, topology: Option<&Arc<Topology>>) -> bool {
         let covered = self.covered.lock();
         covered.as_ref().zip(topology).is_some_and(|(covered, topology)| Arc::ptr_eq(covered, topology))

@@ -14,12 +14,16 @@ pub mod old_objects;
 pub mod outbox;
 pub mod pace;
 pub mod packs;
+mod per_disk;
 pub mod purge;
 mod queues;
+pub mod redundancy;
 pub mod repair;
 pub mod rewind;
 pub mod root_keys;
 pub mod scrub;
+#[cfg(test)]
+mod slow_cell;
 pub mod start_room;
 mod survey;
 mod sweep;
@@ -66,7 +70,7 @@ pub struct Jobs {
     pub days: Days,
     /// Every byte is read within this period.
     pub scrub: Duration,
-    /// Where scrub saves its progress.
+    /// Where older builds save the progress of scrub. Each disk's progress is saved next to it.
     pub scrub_file: PathBuf,
     /// Pause between two censuses.
     pub census: Duration,

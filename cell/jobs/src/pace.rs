@@ -1,4 +1,6 @@
-//! Rates of background work: spread over time, and reduced while tenants use the node.
+//! Rate limits of background work, and tenants' load on the node as a whole.
+//!
+//! Each disk is paced separately, by [`bulkhead_cell_chunks::pace`].
 
 use bulkhead_cell_admission::Admission;
 use bulkhead_cell_chunks::ChunkStore;
@@ -24,18 +26,18 @@ impl Tenants {
     }
 
     /// Whether they use the disk of this node.
-    pub fn use_disk(&self) -> bool {
+    fn use_disk(&self) -> bool {
         self.activity.lock().is_busy(self.clock.now(), self.chunks.operations())
     }
 
     /// Whether they use the disk, or much of the node.
     pub fn use_node(&self) -> bool {
-        self.use_disk() || self.used_percent() > USED_PERCENT_MAX
+        self.use_disk() || self.admission.utilisation() > USED_PERCENT_MAX
     }
 
-    /// How much of the node they use.
-    pub fn used_percent(&self) -> u64 {
-        self.admission.utilisation()
+    /// Whether their requests queue for admission. The cause may be the CPU or the network, which no disk notices.
+    pub fn saturate_node(&self) -> bool {
+        self.admission.utilisation() >= 100
     }
 }
 
@@ -66,11 +68,11 @@ impl Activity {
 
 /// Spaces operations so that a rate is kept on average.
 #[derive(Debug)]
-pub struct Pacer {
+pub struct Throttle {
     next: Instant,
 }
 
-impl Pacer {
+impl Throttle {
     pub fn new(now: Instant) -> Self {
         Self { next: now }
     }
@@ -81,12 +83,6 @@ impl Pacer {
         self.next = at + pause;
         at
     }
-}
-
-/// A rate between `floor` and `most`, in proportion to the share of the node that tenants leave unused. Pure.
-pub fn of_what_is_left(floor: u64, most: u64, used_percent: u64) -> u64 {
-    let left = 100 - used_percent.min(100);
-    floor + most.saturating_sub(floor) * left / 100
 }
 
 /// How long `bytes` take at a rate.
@@ -114,21 +110,14 @@ mod tests {
     }
 
     #[test]
-    fn background_work_takes_what_is_left_and_never_less_than_its_floor() {
-        let rates = [0, 50, 99, 100, 1_000].map(|used| of_what_is_left(10, 1_010, used));
-        assert_eq!(rates, [1_010, 510, 20, 10, 10]);
-        assert_eq!(of_what_is_left(10, 5, 0), 10);
-    }
-
-    #[test]
     fn a_rate_is_kept_and_what_was_missed_is_not_made_up_for() {
         let now = Env::system().clock.now();
-        let (mut pacer, second) = (Pacer::new(now), at_rate(4 << 20, 4 << 20));
+        let (mut throttle, second) = (Throttle::new(now), at_rate(4 << 20, 4 << 20));
         assert_eq!(second, Duration::from_secs(1));
-        assert_eq!(pacer.slot(now, second), now);
-        assert_eq!(pacer.slot(now, second), now + second);
+        assert_eq!(throttle.slot(now, second), now);
+        assert_eq!(throttle.slot(now, second), now + second);
         let late = now + second * 10;
-        assert_eq!(pacer.slot(late, second), late);
-        assert_eq!(pacer.slot(late, second), late + second);
+        assert_eq!(throttle.slot(late, second), late);
+        assert_eq!(throttle.slot(late, second), late + second);
     }
 }

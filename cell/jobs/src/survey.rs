@@ -21,25 +21,20 @@ impl Survey {
                 asked.entry(member.node).or_insert_with(|| (member, Vec::new())).1.push(chunk);
             }
         }
-        let mut survey = Self::default();
-        for (node, (member, chunks)) in asked {
+        let answers = asked.into_iter().map(|(node, (member, chunks))| async move {
             let mut held = HashSet::new();
-            let mut answered = true;
             for ids in chunks.chunks(HELD_IDS_MAX) {
                 match store.held_by(&member, ids, clock.now() + SURVEY_TIMEOUT).await {
                     Ok(has) => held.extend(ids.iter().zip(has).filter(|(_, has)| *has).map(|(id, _)| *id)),
                     Err(error) => {
                         tracing::debug!(%node, %error, "a node does not say which chunks it has");
-                        answered = false;
-                        break;
+                        return None;
                     }
                 }
             }
-            if answered {
-                survey.held.insert(node, held);
-            }
-        }
-        survey
+            Some((node, held))
+        });
+        Self { held: futures::future::join_all(answers).await.into_iter().flatten().collect() }
     }
 
     /// Whether a node has a chunk; `None` when it did not answer.

@@ -42,13 +42,36 @@ pub const CENSUS_PAUSE: Duration = Duration::from_millis(5);
 pub const CENSUS_LOOK: Duration = Duration::from_secs(1);
 /// The census pauses while this node lacks so many copies. The rest of the repair queue is for copies that readers miss.
 pub const REPAIRS_CENSUS_MAX: usize = REPAIRS_QUEUED_MAX / 2;
+/// Beyond that, chunks with one copy left are queued until this node lacks so many copies.
+pub const REPAIRS_URGENT_MAX: usize = REPAIRS_QUEUED_MAX / 4 * 3;
+/// Interval between adjustments of a disk's pace.
+pub const PACE_INTERVAL: Duration = Duration::from_millis(250);
+/// The p99 latency that a disk's pace protects until the blueprint's objective is set.
+pub const DEFAULT_LATENCY_OBJECTIVE: Duration = Duration::from_millis(250);
+/// Concurrent background operations on one disk.
+pub const BACKGROUND_OPERATIONS_MAX: u32 = 16;
+/// A disk rests after a background operation for no longer than its bytes take at this rate.
+pub const BACKGROUND_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
+/// Longest time until a job notices a new disk.
+pub const DISK_JOBS_INTERVAL: Duration = Duration::from_secs(5);
+/// Concurrent repairs for each disk of a node. Each holds one chunk in memory.
+pub const REPAIRS_PER_DISK: usize = 4;
+/// Memory for the chunks that a node is repairing.
+pub const REPAIR_BYTES_MAX: usize = 512 << 20;
+/// The next round of repair starts without a pause after a round that made this many copies.
+pub const REPAIR_BUSY_ROUND_COPIES: usize = 256;
+/// The reported rate of repair is the average over this time.
+pub const REPAIR_RATE_WINDOW: Duration = Duration::from_secs(60);
+/// Below this percentage of free space, a disk compacts extents that are up to [`TIGHT_LIVE_PERCENT`] live.
+pub const TIGHT_FREE_PERCENT: u64 = 12;
+pub const TIGHT_LIVE_PERCENT: u128 = 95;
+/// Below this percentage of free space, compaction does not yield to tenants.
+pub const URGENT_FREE_PERCENT: u64 = 7;
 /// Interval between checks whether tenants use the disk.
 pub const BUSY_LOOK: Duration = Duration::from_secs(2);
 /// Rate of tenants' operations above which the disk counts as busy.
 pub const BUSY_OPERATIONS_PER_SECOND: u64 = 2;
-/// Local chunks that scrub reads in one page.
-pub const SCRUB_PAGE: usize = 256;
-/// The highest rate of scrub.
+/// The highest rate of scrub on one disk.
 pub const SCRUB_BYTES_PER_SECOND_MAX: u64 = 256 << 20;
 /// The least rate of scrub while tenants do not use the disk.
 pub const SCRUB_IDLE_BYTES_PER_SECOND: u64 = 32 << 20;
@@ -60,9 +83,7 @@ pub const SCRUB_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 pub const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
 /// Length of a repair round. Afterwards the copies are put into a new order, the most endangered chunks first.
 pub const REPAIR_ROUND: Duration = Duration::from_secs(30);
-/// Copies made at once. Each holds one chunk in memory.
-pub const REPAIRS_AT_ONCE: usize = 4;
-/// The least rate of repair, whatever tenants do. The highest rate is a setting.
+/// Rate of repair for each disk while tenants' requests queue for admission to the node.
 pub const REPAIR_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
 /// Timeout for making one copy.
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
@@ -72,7 +93,7 @@ pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 pub const COMPACTION_STEP_BYTES: u64 = 64 << 20;
 /// Pause when another step of compaction would achieve nothing.
 pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(5);
-/// Rate of compaction while tenants use the disk, and its least rate in any case: without it a disk could fill up with garbage.
+/// Rate of compaction on each disk at the pace `gentle`, or while tenants' requests queue for admission to the node.
 pub const COMPACTION_BYTES_PER_SECOND_BUSY: u64 = 16 << 20;
 /// Timeout for asking the index whether the records of an extent in trash are needed.
 pub const INSPECTION_TIMEOUT: Duration = Duration::from_secs(10);

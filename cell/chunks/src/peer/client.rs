@@ -3,6 +3,7 @@
 use super::wire;
 use crate::{
     ChunkId, NodeError, ReadError,
+    pace::Class,
     payload::{BLOCK_BYTES, Blocks, Chunk, Payload},
     remote::Remote,
 };
@@ -45,7 +46,7 @@ impl PeerClient {
 
 #[async_trait]
 impl Remote for PeerClient {
-    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+    async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
         let failed = |error: ClientError| match error {
             ClientError::TimedOut(_) => NodeError::Deadline,
             ClientError::Unreachable(why) | ClientError::Untrusted(why) | ClientError::Lost(why) => {
@@ -62,13 +63,22 @@ impl Remote for PeerClient {
         let account = HeaderValue::try_from(chunk.account.to_string()).expect("an account id is digits");
         request.headers_mut().insert(headers::ACCOUNT, account);
         request.headers_mut().insert(wire::CRCS, wire::crcs_header(chunk.payload.crcs()));
+        wire::set_class(request.headers_mut(), class);
         let answer = self.call(request, deadline).await.map_err(failed)?;
         wire::put_outcome(answer.status(), answer.headers(), sent, &reason(answer.body()))
     }
 
-    async fn get(&self, peer: &Member, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Blocks, ReadError> {
+    async fn get(
+        &self,
+        peer: &Member,
+        id: ChunkId,
+        range: Range<u32>,
+        class: Class,
+        deadline: Instant,
+    ) -> Result<Blocks, ReadError> {
         let path = format!("{}?from={}&to={}", wire::path(id), range.start, range.end);
-        let request = self.client.request(Method::GET, peer.peer, &path, full(Bytes::new())).map_err(read_error)?;
+        let mut request = self.client.request(Method::GET, peer.peer, &path, full(Bytes::new())).map_err(read_error)?;
+        wire::set_class(request.headers_mut(), class);
         let answer = self.call(request, deadline).await.map_err(read_error)?;
         if answer.status() != StatusCode::OK {
             return Err(wire::get_error(answer.status(), answer.headers(), range, &reason(answer.body())));

@@ -8,6 +8,7 @@
 //! | `GET /chunks/room` | – | `204` while this node's disk has more than its reserve, else `507` |
 //!
 //! `blob` is 32 hex digits, `index` decimal. Every call carries a bearer token and its deadline; every byte is verified by its receiver.
+//! Repair marks its calls with their [class](crate::pace::Class), so that the disk that serves them can pace them.
 
 pub mod client;
 pub mod server;

@@ -1,11 +1,12 @@
 //! The chunk routes that a node serves to its peers.
 //!
-//! All request bodies in memory share one limit, and a body is written only if it matches
+//! Request bodies in memory are limited, and a body is written only if it matches
 //! its CRCs. Calls touch only this node's own disk and never cause further calls.
 
 use super::wire;
 use crate::{
     ChunkId, ChunkStore, NodeError, ReadError,
+    pace::Class,
     payload::{Chunk, Payload},
     room::ROOM_PATH,
 };
@@ -40,11 +41,14 @@ struct Peer {
     clock: Clock,
     /// Limits the bytes of request bodies in memory.
     bodies: Arc<Semaphore>,
+    /// A separate limit for repairs, whose bodies may wait for a disk and must not delay tenants.
+    repair_bodies: Arc<Semaphore>,
 }
 
 /// All routes below `/chunks/`, for callers that present one of `tokens`.
 pub fn routes(store: ChunkStore, clock: Clock, tokens: Arc<[Token]>) -> Router {
-    let peer = Peer { store, clock, bodies: Arc::new(Semaphore::new(PEER_BODY_BYTES_MAX)) };
+    let bodies = Arc::new(Semaphore::new(store.buffer_bytes()));
+    let peer = Peer { store, clock, bodies, repair_bodies: Arc::new(Semaphore::new(PEER_BODY_BYTES_MAX)) };
     Router::new()
         .route("/chunks/{blob}/{index}", put(put_chunk).get(get_chunk))
         .route(wire::HELD_PATH, post(held))
@@ -81,15 +85,16 @@ async fn take_in(peer: &Peer, blob: &str, index: &str, request: Request) -> Resu
     let crcs = wire::crcs(&head.headers).ok_or_else(|| malformed(wire::CRCS))?;
     let len: usize = wire::parsed(&head.headers, http::header::CONTENT_LENGTH.as_str())
         .ok_or_else(|| malformed("content-length"))?;
-    peer.store.count_operation();
+    let class = peer.classify(&head.headers);
+    let bodies = if class == Class::Foreground { &peer.bodies } else { &peer.repair_bodies };
     let max = peer.store.local().chunk_bytes();
     let permits =
         u32::try_from(len).ok().filter(|len| (1..=max).contains(len)).ok_or(NodeError::Size { bytes: len, max })?;
     let stored = async {
-        let _share = peer.bodies.acquire_many(permits).await.map_err(|_| NodeError::Stopping)?;
+        let _share = bodies.acquire_many(permits).await.map_err(|_| NodeError::Stopping)?;
         let data = collect(body, len).await?;
         let payload = Payload::verify(data, crcs)?;
-        peer.store.local().put(Chunk { id, account, payload }, deadline).await
+        peer.store.local().put_as(class, Chunk { id, account, payload }, deadline).await
     };
     timeout_at(deadline, stored).await.unwrap_or(Err(NodeError::Deadline))
 }
@@ -142,8 +147,7 @@ async fn get_chunk(
 }
 
 async fn serve(peer: &Peer, id: ChunkId, from: u32, to: u32, sent: &HeaderMap) -> Response {
-    peer.store.count_operation();
-    match peer.store.local().read(id, from..to, peer.deadline(sent)).await {
+    match peer.store.local().read_as(peer.classify(sent), id, from..to, peer.deadline(sent)).await {
         Ok(blocks) => {
             let mut headers = HeaderMap::new();
             headers.insert(wire::START, HeaderValue::from(blocks.start));
@@ -161,6 +165,15 @@ async fn serve(peer: &Peer, id: ChunkId, from: u32, to: u32, sent: &HeaderMap) -
 }
 
 impl Peer {
+    /// Returns the class of a request, and counts the request if it is a tenant's.
+    fn classify(&self, sent: &HeaderMap) -> Class {
+        let class = wire::class(sent);
+        if class == Class::Foreground {
+            self.store.count_operation();
+        }
+        class
+    }
+
     /// Until when the caller waits: at most [`COPY_TIMEOUT_MAX`] from now.
     fn deadline(&self, sent: &HeaderMap) -> Instant {
         let stated = wire::parsed(sent, headers::DEADLINE).map_or(COPY_TIMEOUT_MAX, Duration::from_millis);

@@ -4,6 +4,7 @@ use super::{PeerClient, routes, wire};
 use crate::{
     ChunkId, ChunkStore, LocalConfig, NodeError, ReadError, Topology,
     disk::FaultyDisk,
+    pace::Class,
     payload::{BLOCK_BYTES, Chunk, Payload},
     remote::Remote as _,
 };
@@ -96,12 +97,28 @@ async fn a_cell_of_three_stores_and_serves_over_sockets() {
 }
 
 #[tokio::test]
+async fn only_background_calls_wait_for_the_pace_of_a_peers_disk() {
+    let (env, store, client) = (Env::system(), store(1).await, peers("p"));
+    let peer = member(1, serve(&env, store.clone()).await);
+    store.local().put(chunk(), deadline()).await.expect("stored");
+    let disks = store.local().disks();
+    let _only_turn = disks[0].pacer().turn(Class::Background, 0).await;
+    let soon = env.clock.now() + Duration::from_millis(100);
+    assert_eq!(client.get(&peer, ID, 0..LEN, Class::Background, soon).await.err(), Some(ReadError::Deadline));
+    for (class, tenant_operations) in [(Class::Urgent, 0), (Class::Foreground, 2)] {
+        client.get(&peer, ID, 0..LEN, class, deadline()).await.expect("read");
+        client.put(&peer, &chunk(), class, deadline()).await.expect("stored");
+        assert_eq!(store.operations(), tenant_operations);
+    }
+}
+
+#[tokio::test]
 async fn a_stranger_without_the_token_is_refused() {
     let (env, store) = (Env::system(), store(1).await);
     let peer = member(1, serve(&env, store.clone()).await);
-    let put = peers("x").put(&peer, &chunk(), deadline()).await;
+    let put = peers("x").put(&peer, &chunk(), Class::Foreground, deadline()).await;
     assert!(matches!(&put, Err(NodeError::Protocol(why)) if why.starts_with("401")), "{put:?}");
-    let get = peers("x").get(&peer, ID, 0..1, deadline()).await;
+    let get = peers("x").get(&peer, ID, 0..1, Class::Foreground, deadline()).await;
     assert!(matches!(&get, Err(ReadError::Protocol(why)) if why.starts_with("401")), "{get:?}");
     assert!(!store.local().has(ID));
 }
@@ -147,13 +164,13 @@ async fn a_put_that_says_too_little_or_sends_too_much_is_refused() {
 async fn errors_keep_their_meaning_over_the_wire() {
     let (env, store) = (Env::system(), store(1).await);
     let peer = member(1, serve(&env, store.clone()).await);
-    assert_eq!(peers("p").get(&peer, ID, 0..1, deadline()).await, Err(ReadError::Missing));
-    peers("p").put(&peer, &chunk(), deadline()).await.expect("stored");
+    assert_eq!(peers("p").get(&peer, ID, 0..1, Class::Foreground, deadline()).await, Err(ReadError::Missing));
+    peers("p").put(&peer, &chunk(), Class::Foreground, deadline()).await.expect("stored");
     let range = 0..LEN + 1;
-    let behind = peers("p").get(&peer, ID, range.clone(), deadline()).await;
+    let behind = peers("p").get(&peer, ID, range.clone(), Class::Foreground, deadline()).await;
     assert_eq!(behind, Err(ReadError::Range { range, len: LEN }));
     let other = Chunk { payload: Payload::seal(data().slice(1..)), ..chunk() };
-    assert_eq!(peers("p").put(&peer, &other, deadline()).await, Err(NodeError::Conflict));
+    assert_eq!(peers("p").put(&peer, &other, Class::Foreground, deadline()).await, Err(NodeError::Conflict));
 }
 
 #[tokio::test]
@@ -166,7 +183,7 @@ async fn blocks_that_do_not_match_their_crcs_are_not_handed_out() {
     };
     let env = Env::system();
     let peer = member(1, listen(&env, Router::new().route(&wire::path(ID), axum::routing::get(answer))).await);
-    let read = peers("p").get(&peer, ID, 0..5, deadline()).await;
+    let read = peers("p").get(&peer, ID, 0..5, Class::Foreground, deadline()).await;
     assert!(matches!(read, Err(ReadError::Protocol(_))), "{read:?}");
 }
 
@@ -175,8 +192,8 @@ async fn a_dead_peer_is_unreachable_and_a_silent_one_costs_the_deadline() {
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let peer = member(1, silent.local_addr().expect("bound"));
     let soon = Env::system().clock.now() + Duration::from_millis(50);
-    assert_eq!(peers("p").put(&peer, &chunk(), soon).await, Err(NodeError::Deadline));
+    assert_eq!(peers("p").put(&peer, &chunk(), Class::Foreground, soon).await, Err(NodeError::Deadline));
     drop(silent);
-    let put = peers("p").put(&peer, &chunk(), deadline()).await;
+    let put = peers("p").put(&peer, &chunk(), Class::Foreground, deadline()).await;
     assert!(matches!(put, Err(NodeError::Unreachable(_))), "{put:?}");
 }

@@ -1,6 +1,6 @@
 //! The encoding of chunks, CRCs and errors in HTTP, for client and server.
 
-use crate::{ChunkId, NodeError, ReadError, payload::BadBlock};
+use crate::{ChunkId, NodeError, ReadError, pace::Class, payload::BadBlock};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bulkhead_cell_limits::{CHUNK_BYTES_MAX, HELD_IDS_MAX};
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -16,6 +16,27 @@ pub const START: &str = "x-bulkhead-start";
 pub const CHUNK_LEN: &str = "x-bulkhead-chunk-len";
 /// Header with the number of the block that did not match its CRC. Sent when bytes are refused.
 pub const BAD_BLOCK: &str = "x-bulkhead-bad-block";
+/// Header that marks maintenance. Older builds neither send nor read it.
+const CLASS: &str = "x-bulkhead-io-class";
+
+/// Marks a request with its class.
+pub fn set_class(headers: &mut HeaderMap, class: Class) {
+    let name = match class {
+        Class::Foreground => return,
+        Class::Background => "background",
+        Class::Urgent => "urgent",
+    };
+    headers.insert(CLASS, HeaderValue::from_static(name));
+}
+
+/// The class of a request. A request without a known class counts as a tenant's.
+pub fn class(headers: &HeaderMap) -> Class {
+    match headers.get(CLASS).map(HeaderValue::as_bytes) {
+        Some(b"background") => Class::Background,
+        Some(b"urgent") => Class::Urgent,
+        Some(_) | None => Class::Foreground,
+    }
+}
 
 /// The path of a chunk.
 pub fn path(id: ChunkId) -> String {

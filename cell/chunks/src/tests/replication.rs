@@ -4,6 +4,7 @@ use super::*;
 use crate::{
     ChunkStore, GetError, NodeError, PutError, Topology,
     extent::ExtentId,
+    pace::Class,
     payload::Blocks,
     remote::{Loopback, Remote},
     repairs::MissingChunk,
@@ -179,17 +180,24 @@ impl Hanging {
 
 #[async_trait]
 impl Remote for Hanging {
-    async fn put(&self, peer: &Member, chunk: &Chunk, deadline: Instant) -> Result<(), NodeError> {
+    async fn put(&self, peer: &Member, chunk: &Chunk, class: Class, deadline: Instant) -> Result<(), NodeError> {
         if peer.node != NodeId(3) {
-            return self.others.put(peer, chunk, deadline).await;
+            return self.others.put(peer, chunk, class, deadline).await;
         }
         let copy = Arc::new(());
         self.copies.lock().push(Arc::clone(&copy));
         pending().await
     }
 
-    async fn get(&self, peer: &Member, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Blocks, ReadError> {
-        if peer.node == NodeId(3) { pending().await } else { self.others.get(peer, id, range, deadline).await }
+    async fn get(
+        &self,
+        peer: &Member,
+        id: ChunkId,
+        range: Range<u32>,
+        class: Class,
+        deadline: Instant,
+    ) -> Result<Blocks, ReadError> {
+        if peer.node == NodeId(3) { pending().await } else { self.others.get(peer, id, range, class, deadline).await }
     }
 
     async fn held(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
@@ -240,7 +248,7 @@ async fn a_replica_that_hangs_is_not_waited_for_when_another_has_the_chunk() {
 async fn a_chunk_is_lost_only_when_every_node_answers_that_it_has_no_copy() {
     let cell = cell().await;
     let (store, wanted) = (&cell.stores[0], crate::RepairRequest { chunk: id(1), account: account(), len: LEN });
-    let repair = async || store.repair(wanted, &members()[0], deadline()).await;
+    let repair = async || store.repair(wanted, &members()[0], Class::Background, deadline()).await;
     store.lacks_here(id(1));
     cell.loopback.remove(NodeId(3));
     assert!(repair().await.is_err());

@@ -72,7 +72,7 @@ proptest! {
         page in 1..9usize,
     ) {
         let here: BTreeSet<_> = here.into_iter().map(|(number, index)| chunk(number, index)).collect();
-        let Part { free, missing, misplaced, to: _ } = walk(&index(named.clone()), &here, page);
+        let Part { free, missing, misplaced, .. } = walk(&index(named.clone()), &here, page);
         let named_chunks: BTreeSet<_> =
             named.iter().flat_map(|(number, chunks)| (0..*chunks).map(|index| chunk(*number, index))).collect();
         let is_named = |one: &&ChunkId| named.keys().any(|number| u128::from(blob(*number)) == one.blob);

@@ -1,30 +1,25 @@
 //! Repair: makes missing copies from intact ones, first for the chunks with the fewest copies.
 //!
 //! Readers, writers, scrub and the census report missing copies ([`bulkhead_cell_chunks::repairs`]). The index says whether they are needed, and
-//! the nodes say which copies exist. The rate has a ceiling, and a floor below which tenants' load does not push it.
+//! the nodes say which copies exist. The disks of source and target set the pace, below the ceiling of a setting.
 
 mod plan;
+mod round;
 
+#[cfg(test)]
+mod load_tests;
 #[cfg(test)]
 mod tests;
 
-use super::{
-    Context, IndexError, Job, Progress, blocking,
-    pace::{Pacer, at_rate, of_what_is_left},
-    survey::Survey,
-};
-use bulkhead_cell_chunks::{ChunkRepairError, NodeError, RepairRequest, repairs::MissingChunk};
+use super::{Context, IndexError, Job, Progress, blocking};
+use bulkhead_cell_chunks::{RepairRequest, pace::Class, repairs::MissingChunk};
 use bulkhead_cell_index::bytes::Bytes;
-use bulkhead_cell_limits::{
-    REPAIR_BYTES_PER_SECOND_MIN, REPAIR_INTERVAL, REPAIR_ROUND, REPAIR_TIMEOUT, REPAIRS_AT_ONCE, SURVEY_TIMEOUT,
-};
+use bulkhead_cell_limits::{REPAIR_BUSY_ROUND_COPIES, REPAIR_BYTES_PER_SECOND_MIN, REPAIR_INTERVAL, SURVEY_TIMEOUT};
 use bulkhead_model::settings::REPAIR_RATE;
 use bulkhead_service::limits::JOB_RETRY_MAX;
-use futures::StreamExt as _;
-use parking_lot::Mutex;
-use plan::{Need, Plan, Task, need, plan};
-use std::{collections::BTreeSet, time::Duration};
-use tokio::time::sleep_until;
+use plan::{Need, need};
+use round::{Round, Tally};
+use std::time::Duration;
 
 /// Why a round of repair made no copy.
 #[derive(Debug, thiserror::Error)]
@@ -33,15 +28,6 @@ pub enum RepairError {
     Index(#[from] IndexError),
     #[error("could not repair {failed} of the missing copies, although their nodes are reachable")]
     Stuck { failed: usize },
-}
-
-/// The result of trying to make one copy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Attempt {
-    Made,
-    Failed,
-    /// No node has an intact copy of the chunk.
-    Lost,
 }
 
 pub struct Repair(pub Context);
@@ -58,17 +44,14 @@ impl Job for Repair {
             return Ok(REPAIR_INTERVAL);
         }
         let missing = self.needed(waiting).await?;
-        let chunks = missing.iter().map(|(copy, _)| copy.chunk).collect();
-        let survey = Survey::of(&self.0.chunks, chunks, &self.0.env.clock).await;
-        let Plan { mut tasks, settled, waiting } = plan(&missing, &survey, |chunk| self.0.chunks.placed_on(chunk));
-        let repairs = self.0.chunks.repairs();
-        settled.iter().for_each(|copy| repairs.settle(copy));
-        // Lost chunks are tried again, since a disk may come back, but after those that can be saved.
-        tasks.sort_by_cached_key(|task| repairs.is_lost(task.wanted.chunk));
-        let attempts = self.make(tasks).await;
-        let count = |such| attempts.iter().filter(|attempt| **attempt == such).count();
-        let (made, failed, lost) = (count(Attempt::Made), count(Attempt::Failed), count(Attempt::Lost));
-        self.0.figures.without_source(repairs.lost().len() as u64);
+        let Context { chunks, figures, env, .. } = &self.0;
+        let ceiling = |class| self.ceiling(class);
+        let Tally { made, failed, lost, waiting } =
+            Round::new(chunks, figures, &env.clock, &ceiling).run(&missing).await;
+        figures.without_source(chunks.repairs().lost().len() as u64);
+        if made >= REPAIR_BUSY_ROUND_COPIES {
+            return Ok(Duration::ZERO);
+        }
         if made == 0 && failed > 0 {
             return Err(RepairError::Stuck { failed });
         }
@@ -106,60 +89,13 @@ impl Repair {
         Ok(missing)
     }
 
-    /// Makes copies in this order, several at a time, until the round is over.
-    async fn make(&self, tasks: Vec<Task>) -> Vec<Attempt> {
-        let now = self.0.env.clock.now();
-        let until = now + REPAIR_ROUND;
-        let pacer = Mutex::new(Pacer::new(now));
-        let unreachable = Mutex::new(BTreeSet::new());
-        let made = futures::stream::iter(tasks)
-            .take_while(|_| std::future::ready(self.0.env.clock.now() < until))
-            .map(|task| self.make_one(task, &pacer, &unreachable))
-            .buffer_unordered(REPAIRS_AT_ONCE);
-        made.collect().await
-    }
-
-    async fn make_one(
-        &self,
-        task: Task,
-        pacer: &Mutex<Pacer>,
-        unreachable: &Mutex<BTreeSet<bulkhead_model::NodeId>>,
-    ) -> Attempt {
-        if unreachable.lock().contains(&task.to.node) {
-            return Attempt::Failed;
+    /// The highest rate for the whole node, in bytes per second.
+    fn ceiling(&self, class: Class) -> u64 {
+        let Context { chunks, tenants, settings, .. } = &self.0;
+        let setting = settings.number(&REPAIR_RATE, None);
+        if class == Class::Background && tenants.saturate_node() {
+            return setting.min(REPAIR_BYTES_PER_SECOND_MIN * round::writable_disks(chunks) as u64);
         }
-        let is_lost = || self.0.chunks.repairs().is_lost(task.wanted.chunk);
-        if !is_lost() {
-            sleep_until(self.slot(pacer, task.wanted.len)).await;
-        }
-        match self.0.chunks.repair(task.wanted, &task.to, self.0.env.clock.now() + REPAIR_TIMEOUT).await {
-            Ok(()) => {
-                self.0.chunks.repairs().settle(&MissingChunk { chunk: task.wanted.chunk, node: task.to.node });
-                self.0.figures.repaired(task.wanted.len);
-                Attempt::Made
-            }
-            Err(_) if is_lost() => Attempt::Lost,
-            Err(error) => {
-                tracing::debug!(chunk = %task.wanted.chunk, node = %task.to.node, %error, "a copy was not made");
-                if let ChunkRepairError::Target(NodeError::Unreachable(_) | NodeError::Deadline | NodeError::Full) =
-                    error
-                {
-                    unreachable.lock().insert(task.to.node);
-                }
-                Attempt::Failed
-            }
-        }
+        setting
     }
-
-    fn slot(&self, pacer: &Mutex<Pacer>, bytes: u32) -> tokio::time::Instant {
-        let Context { tenants, settings, env, .. } = &self.0;
-        let rate = rate(tenants.use_disk(), tenants.used_percent(), settings.number(&REPAIR_RATE, None));
-        pacer.lock().slot(env.clock.now(), at_rate(bytes.into(), rate))
-    }
-}
-
-/// Bytes per second when `used_percent` of the node is in use: at most `most`, and never below the floor.
-fn rate(is_busy: bool, used_percent: u64, most: u64) -> u64 {
-    let most = if is_busy { REPAIR_BYTES_PER_SECOND_MIN } else { most };
-    of_what_is_left(REPAIR_BYTES_PER_SECOND_MIN, most, used_percent)
 }

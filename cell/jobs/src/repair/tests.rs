@@ -16,7 +16,7 @@ use bulkhead_cell_index::{
     version::BucketMode,
     view::IndexView,
 };
-use bulkhead_model::{AccountId, Timestamp, settings::Kind};
+use bulkhead_model::{AccountId, Timestamp};
 use bulkhead_replica::{MemoryStore, Mutation};
 
 fn put<T: Record>(store: &mut MemoryStore, row: Row<T>, value: &T) {
@@ -54,19 +54,6 @@ fn only_what_is_named_is_copied_and_each_chunk_with_its_own_length() {
     assert_eq!([ask(2, 0), ask(3, 0), ask(4, 0)], [Need::Later, Need::Nothing, Need::Nothing]);
     let later = ChunkId { blob: BlobId { epoch: UploadEpoch(2), number: 1 }.into(), index: 0 };
     assert_eq!(need(&bytes, later).expect("memory"), Need::Later, "it may be named yet");
-}
-
-#[test]
-fn repair_has_a_floor_and_a_ceiling() {
-    let Kind::Number { min, max, default, .. } = REPAIR_RATE.kind else { panic!("it is a number") };
-    let floor = REPAIR_BYTES_PER_SECOND_MIN;
-    assert_eq!(min, floor, "no setting goes below the floor");
-    for most in [min, default, max] {
-        assert_eq!((rate(true, 0, most), rate(false, 0, most)), (floor, most));
-        let full = (rate(true, 100, most), rate(false, 100, most));
-        assert_eq!(full, (floor, floor), "tenants take everything, but for the floor");
-        assert!((floor..=most).contains(&rate(false, 50, most)));
-    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! Only a hint: when it cannot be read or written, scrub starts over, and nothing else depends on it.
 
-use bulkhead_cell_chunks::ChunkId;
+use bulkhead_cell_chunks::{ChunkId, extent::ExtentId};
 use bulkhead_model::Timestamp;
 use bulkhead_service::{durable, env::Tasks};
 use serde::{Deserialize, Serialize};
@@ -16,8 +16,8 @@ const VERSION: u32 = 1;
 pub struct Saved {
     /// When the last complete pass began.
     pub whole_since: Option<Timestamp>,
-    /// When the running pass began, and the last chunk that it has read.
-    pub under_way: Option<(Timestamp, ChunkId)>,
+    /// When the running pass began, and the last chunk that it has read, with its extent.
+    pub under_way: Option<(Timestamp, ExtentId, ChunkId)>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -27,19 +27,24 @@ struct File {
     whole_since: Option<Timestamp>,
     /// When it began, and the blob (in hex) and the index of the last chunk.
     under_way: Option<(Timestamp, String, u32)>,
+    /// The extent of that chunk. Older builds read in the order of ids, so their passes start over.
+    extent: Option<u32>,
 }
 
 impl Saved {
     fn encode(&self) -> String {
-        let under_way = self.under_way.map(|(began, done)| (began, format!("{:032x}", done.blob), done.index));
-        let file = File { version: VERSION, whole_since: self.whole_since, under_way };
+        let under_way = self.under_way.map(|(began, _, done)| (began, format!("{:032x}", done.blob), done.index));
+        let extent = self.under_way.map(|(_, extent, _)| extent.0);
+        let file = File { version: VERSION, whole_since: self.whole_since, under_way, extent };
         serde_json::to_string(&file).expect("numbers and strings")
     }
 
     fn decode(text: &str) -> Option<Self> {
         let file: File = serde_json::from_str(text).ok().filter(|file: &File| file.version == VERSION)?;
-        let under_way = match file.under_way {
-            Some((began, blob, index)) => Some((began, ChunkId { blob: u128::from_str_radix(&blob, 16).ok()?, index })),
+        let under_way = match file.under_way.zip(file.extent) {
+            Some(((began, blob, index), extent)) => {
+                Some((began, ExtentId(extent), ChunkId { blob: u128::from_str_radix(&blob, 16).ok()?, index }))
+            }
             None => None,
         };
         Some(Self { whole_since: file.whole_since, under_way })
@@ -81,11 +86,12 @@ mod tests {
         let (path, tasks) = (dir.path().join("scrub.json"), Tasks::default());
         assert_eq!(Saved::load(&path, &tasks).await, Saved::default());
         let done = ChunkId { blob: (7 << 64) | 9, index: 3 };
-        let saved = Saved { whole_since: Some(Timestamp(5)), under_way: Some((Timestamp(6), done)) };
+        let saved = Saved { whole_since: Some(Timestamp(5)), under_way: Some((Timestamp(6), ExtentId(4), done)) };
         saved.save(&path, &tasks).await.expect("writable");
         assert_eq!(Saved::load(&path, &tasks).await, saved);
         let frozen = r#"{"version":1,"whole_since":5,"under_way":[6,"00000000000000070000000000000009",3]}"#;
-        assert_eq!(saved.encode(), frozen);
+        assert_eq!(saved.encode(), frozen.replace('}', r#","extent":4}"#));
+        assert_eq!(Saved::decode(frozen), Some(Saved { under_way: None, ..saved }), "the file of an older build");
         for nonsense in ["", "{}", &frozen.replace(":1,", ":2,"), &frozen[..40]] {
             fs::write(&path, nonsense).expect("writable");
             assert_eq!(Saved::load(&path, &tasks).await, Saved::default(), "{nonsense}");

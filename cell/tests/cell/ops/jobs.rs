@@ -4,7 +4,7 @@ use super::harness::{TestCell, TestNode, bytes, delete_request, until};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::testing::account;
 use bulkhead_cell_jobs::{
-    Context, census::Census, compact::Compaction, figures::Figures, pace::Tenants, repair::Repair,
+    Context, Job as _, census::Census, compact::Compaction, figures::Figures, pace::Tenants, repair::Repair,
 };
 use bulkhead_cell_ops::{Caller, delete_object};
 use bulkhead_service::settings::Live;
@@ -17,14 +17,19 @@ fn len(cell: &TestCell) -> usize {
     cell.nodes[0].cell.cut.chunk_bytes as usize * 5 / 2
 }
 
-/// Starts census, repair and compaction on a node, without a grace period for released bytes.
-pub fn look_after(node: &TestNode) -> Arc<Figures> {
+/// The context for the jobs of a node, without a grace period for released bytes.
+fn context(node: &TestNode) -> Context {
     let (figures, cell, env) = (Arc::<Figures>::default(), &node.cell, node.env.clone());
     let (index, chunks) = (cell.index.clone(), cell.chunks.clone());
     let tenants = Tenants::new(cell.admission.clone(), chunks.clone(), env.clock.clone());
     let (settings, grace) = (Live::default(), Duration::ZERO);
-    let runner = bulkhead_cell_jobs::runner(cell.admission.clone(), env.clone());
-    let cx = Context { index, chunks, figures: Arc::clone(&figures), tenants, settings, env, grace };
+    Context { index, chunks, figures, tenants, settings, env, grace }
+}
+
+/// Starts census, repair and compaction on a node.
+fn look_after(node: &TestNode) -> Arc<Figures> {
+    let (cx, runner) = (context(node), bulkhead_cell_jobs::runner(node.cell.admission.clone(), node.env.clone()));
+    let figures = Arc::clone(&cx.figures);
     runner.start(Census::new(cx.clone(), Duration::from_millis(100)));
     runner.start(Compaction::new(cx.clone()));
     runner.start(Repair(cx));
@@ -60,6 +65,31 @@ async fn copies_that_were_lost_are_found_and_made_anew() {
         let health = cell.nodes[0].cell.chunks.local().verify(chunk, deadline).await;
         assert!(matches!(health, Ok(bulkhead_cell_chunks::Health::Whole { .. })), "{chunk}: {health:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_census_that_waits_for_repair_counts_the_missing_bytes_and_queues_last_copies() {
+    let cell = TestCell::start().await;
+    cell.bucket("bucket").await;
+    cell.put(0, "object", bytes(len(&cell) * 2)).await.expect("stored");
+    for node in &cell.nodes {
+        until("all copies are made", node, || held(node).len() == 5).await;
+    }
+    let (cx, all) = (context(&cell.nodes[0]), held(&cell.nodes[0]));
+    cx.chunks.local().free(&all);
+    cell.nodes[1].cell.chunks.local().free(&all[3..4]);
+    let mut census = Census::new(cx.clone(), TIMEOUT).with_queue_max(0);
+    for _ in 0..3 {
+        census.step().await.expect("the index is readable");
+    }
+    assert_eq!(cx.chunks.repairs().list().iter().map(|copy| copy.chunk).collect::<Vec<_>>(), [all[3]]);
+    Repair(cx.clone()).step().await.expect("repaired");
+    let bytes_left = cx.figures.repair_outlook(&cx.chunks, cx.env.clock.now()).bytes_left.expect("counted");
+    assert_eq!(bytes_left / u64::from(cell.nodes[0].cell.cut.chunk_bytes), 4);
+    assert_eq!(cx.figures.missing_copies(&cx.chunks), None, "an empty queue does not make the node complete");
+
+    census.with_queue_max(1).step().await.expect("the index is readable");
+    assert_eq!(cx.figures.missing_copies(&cx.chunks), Some(4));
 }
 
 #[tokio::test(flavor = "multi_thread")]
