@@ -15,11 +15,14 @@ use bulkhead_control_plane::{
 use bulkhead_model::{
     Blueprint, CellId,
     blueprint::{NODES_PER_AZ_MAX, Redundancy},
-    text::{bytes, count, duration},
+    text::{bytes, count},
 };
 use clap::Subcommand;
 use serde::Serialize;
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -168,6 +171,13 @@ fn nodes(blueprint: &Blueprint) -> String {
     format!("{} in {}", blueprint.nodes(), count(blueprint.topology.azs.len(), "AZ"))
 }
 
+fn rounded_up(time: Duration) -> String {
+    match time.as_secs().div_ceil(60) {
+        minutes @ ..180 => count(minutes, "minute"),
+        minutes => count(minutes.div_ceil(60), "hour"),
+    }
+}
+
 fn machine(blueprint: &Blueprint) -> String {
     match (&blueprint.machine, blueprint.hardware.disks) {
         (Some(machine), _) => {
@@ -208,8 +218,8 @@ pub fn text(blueprint: &Blueprint) -> String {
         ("machine", machine(blueprint)),
         ("raw disk", format!("{:.1} TB per usable TB", blueprint.raw_per_usable())),
         ("memory", format!("{} per node", bytes(blueprint.memory_bytes()))),
-        ("disk repair", format!("about {} at half load, assuming {disk_rate}/s per disk", duration(repair.disk))),
-        ("node repair", format!("about {} at half load, assuming a network of {network}/s", duration(repair.node))),
+        ("disk repair", format!("about {} at half load, assuming {disk_rate}/s per disk", rounded_up(repair.disk))),
+        ("node repair", format!("about {} at half load, assuming a network of {network}/s", rounded_up(repair.node))),
     ])
 }
 

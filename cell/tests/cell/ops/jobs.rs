@@ -27,7 +27,7 @@ fn context(node: &TestNode) -> Context {
 }
 
 /// Starts census, repair and compaction on a node.
-fn look_after(node: &TestNode) -> Arc<Figures> {
+pub fn look_after(node: &TestNode) -> Arc<Figures> {
     let (cx, runner) = (context(node), bulkhead_cell_jobs::runner(node.cell.admission.clone(), node.env.clone()));
     let figures = Arc::clone(&cx.figures);
     runner.start(Census::new(cx.clone(), Duration::from_millis(100)));
