@@ -1,7 +1,7 @@
 // The operator's pages for the fleet, cells, accounts and the audit log.
 
 import assert from "node:assert/strict";
-import { readFile } from "node:fs/promises";
+import { mkdir, readFile } from "node:fs/promises";
 import {
   MARKUP,
   checkPage,
@@ -47,10 +47,13 @@ journey("the fleet leads to a cell with its nodes, disks, noisiest accounts and 
   await page.getByRole("img", { name: "c1-3: Ready" }).waitFor();
   await checkPage(page, "operator-fleet");
   await root.read("noise", "a");
+  await mkdir(`${fleet.data}/added`);
+  await fleet.run("disk", "add", "c1-2", `${fleet.data}/added`, "--shared-device");
   await follow(page, "c1");
   await see(rowsOf(page, "Noisiest accounts"), `noisy ${MARKUP}`);
   await see(rowsOf(page, "Nodes", "c1-2"), "az-b");
   await see(rowsOf(page, "Disks", "c1-2"), /[KMGT]iB/);
+  await see(rowsOf(page, "Each disk", "added/c1-2"), "Healthy");
   await checkPage(page, "operator-cell");
   await follow(page, "Jobs");
   await see(rowsOf(page, "Jobs", "c1-1"), "Scrub");

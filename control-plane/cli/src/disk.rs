@@ -72,6 +72,9 @@ fn node(name: &str) -> Result<(CellId, NodeId), &'static str> {
 
 impl Command {
     pub async fn run(self, api: &Connection) -> Result<Output, CliError> {
+        if !matches!(self, Self::List { .. }) && !api.offers(&cells::ADD_DISK.call).await? {
+            return Err(CliError::Refused("the control plane's build cannot change disks; upgrade it first".into()));
+        }
         match self {
             Self::List { name } => list(api, name.as_deref()).await,
             Self::Add { node: (cell, node), path, shared_device, reuse } => {

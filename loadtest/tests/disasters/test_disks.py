@@ -129,6 +129,7 @@ def test_a_disk_with_a_last_copy_is_not_replaced_silently(fleet):
     bodies = account.fill("data", 40, 50_000)
     wait_for_copies(fleet, cell, len(bodies))
 
+    fleet.run("disk", "add", nodes[1], mount(fleet, "unused"), SHARED)
     mounts, away, spare = (Path(fleet.dir, name) for name in ("mounts", "away", "spare"))
     spare.mkdir()
     mounts.rename(away)
