@@ -89,7 +89,7 @@ impl Transfers {
             }
             let stalled = (now >= hold.progressed + TRANSFER_STALL_MAX).then_some("the node makes no progress");
             let Some(reason) = stalled.or(self.shortage(hold.position, log)) else { return true };
-            tracing::warn!(target = hold.target, reason, "the log is no longer kept for a node that is catching up");
+            tracing::warn!(node = hold.target, reason, "the log is no longer kept for a node that is catching up");
             false
         });
         let upto = holds.values().map(|hold| hold.position).fold(log.spare.min(log.checkpoint), u64::min);

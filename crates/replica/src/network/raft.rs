@@ -175,7 +175,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             Ok(vote) => Ok(SnapshotResponse::new(vote)),
             Err(TransferError::Call(error)) => Err(self.explain(RPCTypes::InstallSnapshot, error).into()),
             Err(error) => {
-                tracing::warn!(target = self.target, %error, "a checkpoint transfer failed");
+                tracing::warn!(node = self.target, %error, "a checkpoint transfer failed");
                 Err(StreamingError::Network(NetworkError::new(&error)))
             }
         }

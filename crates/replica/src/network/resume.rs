@@ -129,7 +129,7 @@ impl Transfer<'_> {
             match self.call_once(call).await {
                 Err(TransferError::Call(error)) => {
                     if !std::mem::replace(&mut is_logged, true) {
-                        tracing::warn!(target = self.target, %error, "a checkpoint transfer was interrupted; retrying");
+                        tracing::warn!(node = self.target, %error, "a checkpoint transfer was interrupted; retrying");
                     }
                     sleep(CHECKPOINT_RETRY_PAUSE).await;
                 }
