@@ -4,7 +4,7 @@ use crate::{host::Down, net::Moment};
 use bulkhead_cell_chunks::disk;
 use bulkhead_service::env::Rng;
 
-/// One of the cell's three places for a node, counted from 1. A replacement gets the slot of the old node. Those of a second cell follow.
+/// One of the cell's three AZs, counted from 1, with one node or three. Those of a second cell follow.
 pub type Slot = usize;
 pub const SLOTS: usize = 3;
 /// One of the routers, counted from 0.

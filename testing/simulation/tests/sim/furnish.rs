@@ -3,7 +3,7 @@
 use crate::{
     client::{BUCKET, SECRET, access_key, account},
     faults::{SLOTS, YEAR},
-    host::{CELLS, Parts, cell_key, members},
+    host::{CELLS, Parts, cell_key},
     sharing::{DEDUPLICATING, Sharing},
     world::World,
 };
@@ -65,10 +65,17 @@ impl World {
         self.until("the nodes do not open", |world| {
             world.hosts.iter().all(|host| host.up.as_ref().is_some_and(|up| up.parts.get().is_some()))
         })?;
-        for cell in 0..self.hosts.len() / SLOTS {
+        for (cell, name) in CELLS.iter().enumerate().take(self.weather.slots() / SLOTS) {
             let up = self.hosts[cell * SLOTS].up.as_ref().ok_or("a first node is down")?;
             let parts = up.parts.get().cloned().ok_or("a first node is not open")?;
-            let formed = up.runtime.spawn(async move { parts.replica.form(&members(cell)).await });
+            let members: Vec<_> = self.ids_in(name).into_iter().map(|id| self.hosts[id - 1].member()).collect();
+            let voters = self.hardware.voters;
+            let formed = up.runtime.spawn(async move {
+                match voters {
+                    Some(voters) => parts.replica.form_with_voters(&members, voters).await,
+                    None => parts.replica.form(&members).await,
+                }
+            });
             self.wait(formed, "the forming")?.map_err(|error| error.to_string())?;
         }
         Ok(())

@@ -3,8 +3,11 @@
 //! A crash drops the runtime, and so stops every task between two of its awaits.
 
 use crate::{
+    bays::Bays,
+    builds::{Build, OLD_FORMAT},
     entropy::mixed,
     faults::{SLOTS, Slot},
+    hardware::Hardware,
     line::Door,
     net::{HostId, Moment, PEER_PORT, S3_PORT, Uplink, Wires, address},
 };
@@ -14,11 +17,12 @@ use bulkhead_cell_admission::{
     poison::Poison,
     rates::{Limiter, exchange::Lending},
 };
-use bulkhead_cell_chunks::{ChunkStore, disk::FaultyDisk, peer};
+use bulkhead_cell_chunks::{ChunkStore, Directories, LocalStore, disk::FaultyDisk, peer};
 use bulkhead_cell_index::{
     apply::Index,
     bytes::{Bytes, Verdict},
     day::Days,
+    format,
     index::IndexHandle,
     seal::CellKey,
 };
@@ -120,7 +124,7 @@ impl Parts {
     /// The number of referenced chunks whose copy here is known to be missing; `None` before the node has compared everything it holds with the index. Chunks
     /// that were never referenced wait longer, until their epoch is closed.
     pub fn missing_copies(&self) -> Option<usize> {
-        self.figures.covers(self.cell.chunks.topology().as_ref()).then_some(())?;
+        self.figures.missing_copies(&self.cell.chunks)?;
         let bytes = Bytes::new(self.cell.index.local(), GRACE).ok()?;
         let missing = self.cell.chunks.repairs().list();
         let verdicts = missing.iter().map(|copy| bytes.verdict(copy.chunk.blob.into()));
@@ -167,7 +171,9 @@ pub struct Host {
     seed: u64,
     dir: PathBuf,
     index_disk: MemoryDisk,
-    pub chunk_disk: FaultyDisk,
+    chunk_disk: FaultyDisk,
+    pub bays: Bays,
+    hardware: Hardware,
     pub up: Option<Up>,
     /// The error of its wall clock, milliseconds.
     pub skew_ms: i64,
@@ -188,7 +194,7 @@ pub enum Down {
 
 impl Host {
     /// A machine that has never run.
-    pub fn new(id: HostId, slot: Slot, seed: u64, dir: PathBuf, checkpoint_log_bytes: u64) -> Self {
+    pub fn new(id: HostId, slot: Slot, seed: u64, dir: PathBuf, checkpoint_log_bytes: u64, hardware: Hardware) -> Self {
         let seed = mixed(seed ^ mixed(id as u64));
         Self {
             id,
@@ -199,6 +205,8 @@ impl Host {
             dir,
             index_disk: MemoryDisk::default(),
             chunk_disk: FaultyDisk::new(seed, DISK_BYTES),
+            bays: Bays::new(seed, hardware.data_disks),
+            hardware,
             up: None,
             skew_ms: 0,
             pace: DISK_PACE,
@@ -219,12 +227,19 @@ impl Host {
 
     /// The node as a member of the group.
     pub fn member(&self) -> Member {
-        member(self.id, self.slot)
+        let az = blueprint().topology.azs[(self.slot - 1) % SLOTS].clone();
+        Member { node: NodeId(self.id as u64), az, peer: address(PEER_PORT, self.id) }
     }
 
     /// The node as an entry of the routing table.
     pub fn route(&self) -> NodeRoute {
         NodeRoute { node: NodeId(self.id as u64), az: self.member().az, s3: address(S3_PORT, self.id) }
+    }
+
+    /// The disks that may hold chunks.
+    pub fn disks(&self) -> Vec<FaultyDisk> {
+        let first = self.hardware.has_chunks_on_index_disk.then(|| self.chunk_disk.clone());
+        first.into_iter().chain(self.bays.disks()).collect()
     }
 
     /// Each disk operation takes up to `most` from now on.
@@ -243,6 +258,7 @@ impl Host {
         let (parts, door, ended) = (Arc::clone(&up.parts), Arc::clone(&up.door), Arc::clone(&up.ended));
         let (env, wires) = (up.env.clone(), wires.clone());
         fs::create_dir_all(&self.dir).expect("a temporary directory is writable");
+        let is_old = self.hardware.is_old && now == 0;
         let boot = Boot {
             cell: self.cell(),
             member: self.member(),
@@ -250,6 +266,9 @@ impl Host {
             checkpoint_log_bytes: self.checkpoint_log_bytes,
             index_disk: self.index_disk.clone(),
             chunk_disk: self.chunk_disk.clone(),
+            bays: self.bays.clone(),
+            hardware: self.hardware,
+            newest_format: if is_old { OLD_FORMAT } else { format::NEWEST },
             client: Client::over(Arc::new(Uplink { host: self.id, wires: wires.clone() }), Some(&token())),
         };
         let id = self.id;
@@ -274,6 +293,7 @@ impl Host {
         let Some(up) = self.up.take() else { return };
         self.repaired += copies(&up);
         drop(up);
+        self.bays.crash(how);
         match how {
             Down::Kill => self.chunk_disk = self.chunk_disk.kill(),
             Down::Power => {
@@ -287,18 +307,21 @@ impl Host {
     pub fn wipe(&mut self) {
         self.index_disk = MemoryDisk::default();
         self.chunk_disk = FaultyDisk::new(mixed(self.seed ^ self.lives ^ (1 << 33)), DISK_BYTES);
+        self.bays = Bays::new(self.seed ^ self.lives, self.hardware.data_disks);
         fs::remove_dir_all(&self.dir).expect("a temporary directory is writable");
     }
 
     /// Flips bits in the chunk store, on the medium and in memory.
     pub fn rot(&self, bits: u64, rng: &Rng) {
-        let names = self.chunk_disk.names();
+        let disks = self.disks();
+        let names: Vec<_> =
+            disks.iter().flat_map(|disk| disk.names().into_iter().map(move |name| (disk, name))).collect();
         let below = |most: u64| usize::try_from(rng.below(most)).expect("small");
         for _ in 0..bits {
-            let Some(name) = names.get(below(names.len() as u64)) else { return };
+            let Some((disk, name)) = names.get(below(names.len() as u64)) else { return };
             // Extents are filled from the front, so most flips are at the front.
             let most = 1 + rng.below(blueprint().sizes.extent_bytes * 8);
-            self.chunk_disk.flip(name, below(most));
+            disk.flip(name, below(most));
         }
     }
 
@@ -319,8 +342,11 @@ impl Host {
 
     /// Deletes scrub's progress, so that it reads everything again. The machine must be down.
     pub fn scrub_anew(&self) {
-        // The file may not exist yet.
-        drop(fs::remove_file(self.dir.join(SCRUB_FILE)));
+        for file in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            if file.file_name().to_string_lossy().starts_with("scrub.") {
+                fs::remove_file(file.path()).expect("a temporary directory is writable");
+            }
+        }
     }
 }
 
@@ -350,16 +376,6 @@ pub fn blueprint() -> Blueprint {
     blueprint
 }
 
-/// The nodes that form a cell.
-pub fn members(cell: usize) -> Vec<Member> {
-    (1..=SLOTS).map(|slot| cell * SLOTS + slot).map(|slot| member(slot, slot)).collect()
-}
-
-fn member(id: HostId, slot: Slot) -> Member {
-    let az = blueprint().topology.azs[(slot - 1) % SLOTS].clone();
-    Member { node: NodeId(id as u64), az, peer: address(PEER_PORT, id) }
-}
-
 /// What is needed to open a node.
 struct Boot {
     cell: usize,
@@ -368,12 +384,14 @@ struct Boot {
     checkpoint_log_bytes: u64,
     index_disk: MemoryDisk,
     chunk_disk: FaultyDisk,
+    bays: Bays,
+    hardware: Hardware,
+    newest_format: u8,
     client: Client,
 }
 
 impl Boot {
-    async fn run(self, env: Env) -> Result<Parts, String> {
-        let blueprint = blueprint();
+    async fn open_stores(&self, blueprint: &Blueprint, env: &Env) -> Result<(Replica, ChunkStore), String> {
         let (sizes, node) = (&blueprint.sizes, self.member.node);
         let config = ReplicaConfig {
             dir: self.dir.join("index"),
@@ -386,13 +404,29 @@ impl Boot {
             peer_token: Some(token()),
             wire: Default::default(),
         };
-        let machine = Arc::new(Index::new(blueprint.capacity.clone()));
+        let index = Index::new(blueprint.capacity.clone());
+        let machine = Arc::new(Build { index, newest_format: self.newest_format, is_on_trial: Arc::default() });
         let replica = Replica::open_simulated(config, machine, env.clone(), &self.index_disk, self.client.clone());
         let replica = replica.await.map_err(|error| error.to_string())?;
         let local = node::chunk_store(node, sizes);
         let remote = Arc::new(peer::PeerClient::new(self.client.clone(), env.clock.clone()));
-        let chunks = ChunkStore::open(local, Arc::new(self.chunk_disk), remote, env.clone()).await;
-        let chunks = chunks.map_err(|error| error.to_string())?;
+        let local = match self.bays.opener(self.chunk_disk.clone(), env.clone()) {
+            Some(opener) => {
+                let (further, chunks_on_first) = (self.bays.mount_points(), self.hardware.has_chunks_on_index_disk);
+                let directories = Directories { first: "chunks".into(), further, chunks_on_first };
+                LocalStore::open_disks(local, directories, opener, env).await
+            }
+            None => LocalStore::open(local, Arc::new(self.chunk_disk.clone()), env).await,
+        };
+        Ok((replica, ChunkStore::new(local.map_err(|error| error.to_string())?, remote, env.clone())))
+    }
+
+    async fn run(self, env: Env) -> Result<Parts, String> {
+        let mut blueprint = blueprint();
+        blueprint.capacity.inline_bytes = self.hardware.inline_cap;
+        let (sizes, node) = (&blueprint.sizes, self.member.node);
+        let (replica, chunks) = self.open_stores(&blueprint, &env).await?;
+        chunks.configure(&blueprint);
         let index = IndexHandle::new(replica.clone(), env.clone(), node);
         let names = Names::new(Endpoints::new(self.client.clone(), &[]), env.clock.clone());
         let (limits, at) = (blueprint.account_limits, index.clone());
@@ -409,7 +443,7 @@ impl Boot {
         let key = CELL_KEYS[self.cell];
         let cell =
             NodeContext::new(index.clone(), chunks.clone(), names, Keyring::of_cell_key(key), env.clone(), sizes);
-        let cell = cell.with_key(&key);
+        let cell = cell.with_key(&key).with_capacity(blueprint.capacity.clone());
         let router = router.merge(Moves::new(cell.clone(), &token()).routes());
         let gates = Protection { limiter, poison: Poison::forgetful(node, env.clock.clone()) };
         let identity = bulkhead_cell_s3::Identity {

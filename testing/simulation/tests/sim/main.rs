@@ -11,13 +11,17 @@
 //! Real: the routers, HTTP, the nodes' S3 layer with signatures, consensus, the index's `apply`, ops, the chunk store and its replication, and the wire
 //! formats between nodes. Simulated: network, disks, clocks, crashes. Each seed runs in a process of its own, because some random sources count per process.
 
+mod bays;
 mod book;
+mod builds;
 mod client;
+mod disks;
 mod entropy;
 mod faults;
 mod fleet;
 mod followed;
 mod furnish;
+mod hardware;
 mod host;
 mod ledger;
 mod line;
@@ -152,10 +156,21 @@ type Case = fn() -> Result<(), String>;
 
 /// Runs all cases, or those that match the filters.
 fn cases(filters: &[&str]) -> Result<(), String> {
-    let cases: [(&str, Case); 9] = [
+    let cases: [(&str, Case); 14] = [
         ("the_same_seed_gives_the_same_run", the_same_seed_gives_the_same_run),
         ("no_answer_is_lost_stale_or_corrupt_whatever_fails", no_answer_is_lost_stale_or_corrupt_whatever_fails),
         ("an_account_moves_whatever_fails", an_account_moves_whatever_fails),
+        ("nothing_is_lost_with_several_disks_and_nine_nodes", nothing_is_lost_with_several_disks_and_nine_nodes),
+        ("a_lost_disk_is_reported_rebuilt_and_replaced", fleet::runner::a_lost_disk_is_reported_rebuilt_and_replaced),
+        (
+            "nine_nodes_survive_an_az_replacements_and_an_upgrade",
+            fleet::runner::nine_nodes_survive_an_az_replacements_and_an_upgrade,
+        ),
+        (
+            "an_old_cell_of_nine_voters_keeps_its_placement",
+            fleet::runner::an_old_cell_of_nine_voters_keeps_its_placement,
+        ),
+        ("a_move_waits_for_chunks_on_unmounted_disks", fleet::runner::a_move_waits_for_chunks_on_unmounted_disks),
         ("the_same_seed_gives_the_same_fleet", fleet::runner::the_same_seed_gives_the_same_fleet),
         (
             "an_old_cell_endpoint_works_during_and_after_a_move",
@@ -187,7 +202,7 @@ fn cases(filters: &[&str]) -> Result<(), String> {
 }
 
 fn the_same_seed_gives_the_same_run() -> Result<(), String> {
-    for seed in [2, 3, 4, 6, 8, 9, faults::FIRST_WITH_MOVES] {
+    for seed in [2, 3, 4, 6, 8, 9, hardware::FIRST_WITH_DISKS, faults::FIRST_WITH_MOVES] {
         let (first, second) = (apart(seed)?, apart(seed)?);
         let (first, second) = (said(seed, first)?, said(seed, second)?);
         if first != second {
@@ -199,6 +214,11 @@ fn the_same_seed_gives_the_same_run() -> Result<(), String> {
 
 fn no_answer_is_lost_stale_or_corrupt_whatever_fails() -> Result<(), String> {
     seeds(1, FIXED)
+}
+
+fn nothing_is_lost_with_several_disks_and_nine_nodes() -> Result<(), String> {
+    seeds(hardware::FIRST_WITH_DISKS, faults::YEAR.len() as u64)?;
+    seeds(faults::FIRST_WITH_MOVES + hardware::FIRST_WITH_DISKS, 2)
 }
 
 fn an_account_moves_whatever_fails() -> Result<(), String> {

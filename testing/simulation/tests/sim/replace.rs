@@ -1,11 +1,11 @@
 //! Replaces a node by another, in the same steps as the control plane.
 
 use crate::{
-    faults::SLOTS,
     host::{Down, Parts},
     net::HostId,
     world::World,
 };
+use bulkhead_cell_chunks::ChunkId;
 use bulkhead_model::NodeId;
 use std::collections::BTreeSet;
 use tokio::task::JoinHandle;
@@ -27,6 +27,8 @@ pub struct Replacement {
     old: HostId,
     new: HostId,
     step: Step,
+    /// The placement when the new node had joined, if the cell has slots.
+    placement: Option<Vec<BTreeSet<NodeId>>>,
     /// The request to the leader, until it is answered or the leader dies.
     asked: Option<JoinHandle<()>>,
 }
@@ -43,7 +45,7 @@ enum Action {
 
 impl Replacement {
     pub fn new(old: HostId, new: HostId) -> Self {
-        Self { old, new, step: Step::Joining, asked: None }
+        Self { old, new, step: Step::Joining, placement: None, asked: None }
     }
 }
 
@@ -78,10 +80,16 @@ impl World {
             Action::Move(step) => {
                 self.wires.note(format_args!("node {} for {}: {step:?}", replacement.new, replacement.old));
                 replacement.step = step;
+                if step == Step::Swapping && !self.hardware.is_old {
+                    replacement.placement = self.placement(&replacement);
+                }
             }
             Action::Finish => {
                 self.wires.note(format_args!("node {} has replaced {}", replacement.new, replacement.old));
                 self.events.replaced += 1;
+                if replacement.placement.is_some() && replacement.placement != self.placement(&replacement) {
+                    self.book.violation(format!("replacing node {} moved chunks of other nodes", replacement.old));
+                }
                 return;
             }
         }
@@ -98,7 +106,7 @@ impl World {
         let old_runs = !self.hosts[replacement.old - 1].retired;
         let all: Vec<_> = self.ids().into_iter().filter(|id| *id != replacement.old).collect();
         let parts: Vec<&Parts> = all.iter().filter_map(|id| self.hosts[id - 1].parts()).collect();
-        let ready = parts.len() == SLOTS && parts.iter().all(|parts| parts.replica.status().ready);
+        let ready = parts.len() == self.node_count() && parts.iter().all(|parts| parts.replica.status().ready);
         match replacement.step {
             Step::Joining => {
                 let is_new = |node: NodeId| node.0 == replacement.new as u64;
@@ -126,7 +134,15 @@ impl World {
         }
     }
 
-    /// The voters after the replacement.
+    /// The nodes on which the leader places some sample chunks, without the two nodes of the replacement.
+    fn placement(&self, replacement: &Replacement) -> Option<Vec<BTreeSet<NodeId>>> {
+        let topology = self.hosts[self.leader()? - 1].parts()?.cell.chunks.topology()?;
+        let survives = |node: &NodeId| ![replacement.old as u64, replacement.new as u64].contains(&node.0);
+        let nodes = |blob| topology.replicas(ChunkId { blob, index: 0 }).into_iter().map(|member| member.node);
+        Some((0..100).map(|blob| nodes(blob).filter(survives).collect()).collect())
+    }
+
+    /// The members after the replacement.
     fn wanted(&self, replacement: &Replacement) -> BTreeSet<NodeId> {
         let others = self.ids().into_iter().filter(|id| *id != replacement.old);
         others.map(|id| NodeId(id as u64)).collect()

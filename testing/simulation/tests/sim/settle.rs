@@ -1,18 +1,20 @@
 //! Checks after all faults: every copy that should exist is whole, and all nodes have the same index.
 
 use crate::{
-    faults::{SLOTS, Weather},
-    host::{GRACE, Parts},
+    faults::Weather,
+    host::{CELLS, GRACE, Parts},
     net::HostId,
     recount,
     world::World,
 };
-use bulkhead_cell_chunks::{ChunkId, Health};
+use bulkhead_cell_chunks::{ChunkId, ChunkStore, Health};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     bytes::{Bytes, chunk_count},
+    view::IndexView,
 };
 use bulkhead_model::Timestamp;
+use bulkhead_replica::Replica;
 use std::{collections::BTreeMap, time::Duration};
 
 /// More than a run makes of anything, so that one page shows all.
@@ -32,8 +34,8 @@ impl World {
     pub fn settle(&mut self) -> Result<(), String> {
         let mut seen: BTreeMap<HostId, Seen> = BTreeMap::new();
         self.until("repair does not end", |world| {
-            let (ids, slots) = (world.ids(), world.weather.slots());
-            ids.len() == slots && ids.into_iter().filter(|id| world.is_settled(*id, &mut seen)).count() == slots
+            let (ids, nodes) = (world.ids(), world.node_count());
+            ids.len() == nodes && ids.into_iter().filter(|id| world.is_settled(*id, &mut seen)).count() == nodes
         })?;
         for id in self.ids() {
             let host = &self.hosts[id - 1];
@@ -62,22 +64,19 @@ impl World {
     /// Waits until all nodes of each cell have the same index.
     pub fn same_everywhere(&mut self) -> Result<(), String> {
         self.until("the nodes' indexes differ", |world| {
-            let parts: Vec<_> = world.ids().into_iter().filter_map(|id| world.hosts[id - 1].parts()).collect();
-            let states: Vec<_> = parts.iter().map(|parts| recount::rows(&parts.replica)).collect();
-            let is_same = |cell: &[Vec<_>]| cell.iter().all(|state| *state == cell[0]);
-            states.len() == world.weather.slots() && states.chunks(SLOTS).all(is_same)
+            CELLS.iter().all(|cell| {
+                let rows = |id: HostId| Some(recount::rows(&world.hosts[id - 1].parts()?.replica));
+                let states: Vec<_> = world.ids_in(cell).into_iter().map(rows).collect();
+                states.iter().all(|state| state.is_some() && *state == states[0])
+            })
         })
     }
 }
 
 /// The chunks that the index places on this node, but that are missing or damaged here.
 async fn missing(parts: Parts) -> Vec<String> {
-    let chunks = match named(&parts) {
-        Ok(chunks) => chunks,
-        Err(error) => return vec![format!("the index cannot be read: {error}")],
-    };
     let mut wrong = Vec::new();
-    for chunk in chunks.into_iter().filter(|chunk| parts.cell.chunks.is_placed_here(*chunk)) {
+    for chunk in named(&parts.replica).into_iter().filter(|chunk| parts.cell.chunks.is_placed_here(*chunk)) {
         let deadline = parts.cell.env.clock.now() + TIMEOUT;
         match parts.cell.chunks.local().verify(chunk, deadline).await {
             Ok(Health::Whole { .. }) => {}
@@ -89,9 +88,15 @@ async fn missing(parts: Parts) -> Vec<String> {
     wrong
 }
 
+/// The chunks that the index places on a node, but that are on none of its disks in service.
+pub fn absent(replica: &Replica, chunks: &ChunkStore) -> Vec<ChunkId> {
+    named(replica).into_iter().filter(|chunk| chunks.is_placed_here(*chunk) && !chunks.local().has(*chunk)).collect()
+}
+
 /// Every chunk that the index references.
-fn named(parts: &Parts) -> Result<Vec<ChunkId>, bulkhead_replica::StoreError> {
-    let (rows, _) = Bytes::new(parts.cell.index.local(), GRACE)?.blobs(0.into(), MANY, MANY as u64)?;
+pub fn named(replica: &Replica) -> Vec<ChunkId> {
+    let bytes = Bytes::new(IndexView::new(replica.local_view()), GRACE).expect("memory");
+    let (rows, _) = bytes.blobs(0.into(), MANY, MANY as u64).expect("memory");
     let chunks = |(blob, state): &(_, BlobState)| {
         let count = match state {
             BlobState::Named { len, chunk_bytes, .. } => chunk_count(*len, *chunk_bytes),
@@ -100,5 +105,5 @@ fn named(parts: &Parts) -> Result<Vec<ChunkId>, bulkhead_replica::StoreError> {
         let blob = u128::from(*blob);
         (0..u32::try_from(count).unwrap_or(u32::MAX)).map(move |index| ChunkId { blob, index })
     };
-    Ok(rows.iter().flat_map(chunks).collect())
+    rows.iter().flat_map(chunks).collect()
 }

@@ -2,12 +2,12 @@
 
 use crate::{
     faults::{Fault, Gap, RouterAt, SLOTS, Slot, Whom},
-    host::{DISK_PACE, Down},
+    host::{DISK_PACE, Down, Host},
     net::{Armed, CLIENTS, HostId, Moment, is_node},
     replace::Replacement,
     world::World,
 };
-use bulkhead_cell_chunks::disk;
+use bulkhead_cell_chunks::disk::{self, FaultyDisk};
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Rng;
 use std::time::Duration;
@@ -46,13 +46,13 @@ impl World {
     /// Begins a fault. Returns false if that is not possible now.
     fn begin(&mut self, fault: Fault) -> bool {
         match fault {
-            Fault::Crash(slot, how) => self.ids_of(slot).into_iter().for_each(|id| self.stop(id, how)),
+            Fault::Crash(slot, how) => self.some_of(slot).into_iter().for_each(|id| self.stop(id, how)),
             Fault::CrashAll(how) => self.ids().into_iter().for_each(|id| self.stop(id, how)),
             Fault::CutAt(moment, _, skip) => return self.arm(moment, skip),
             Fault::CutInDisk(steps) => {
                 for id in self.ids() {
                     let step = self.rng.below(steps);
-                    self.hosts[id - 1].chunk_disk.plan(disk::Fault::Power(step));
+                    self.any(&self.hosts[id - 1].disks()).plan(disk::Fault::Power(step));
                 }
             }
             Fault::Isolate(slot) => self.isolate(&self.ids_of(slot)),
@@ -75,7 +75,7 @@ impl World {
             }
             Fault::Disk(slot, fault) => {
                 let slot = if matches!(fault, disk::Fault::Read(_)) { self.rotten } else { slot };
-                self.ids_of(slot).into_iter().for_each(|id| self.hosts[id - 1].chunk_disk.plan(fault));
+                self.ids_of(slot).into_iter().for_each(|id| self.any(&self.hosts[id - 1].disks()).plan(fault));
             }
             Fault::LogSync(slot) => self.ids_of(slot).into_iter().for_each(|id| self.hosts[id - 1].fail_log_sync()),
             Fault::Rot(bits) => {
@@ -99,6 +99,12 @@ impl World {
             }
         }
         true
+    }
+
+    /// All nodes of an AZ, or in a large cell often only one.
+    fn some_of(&self, slot: Slot) -> Vec<HostId> {
+        let all = self.ids_of(slot);
+        if self.hardware.nodes_per_az > 1 && self.rng.below(2) == 0 { vec![self.any(&all)] } else { all }
     }
 
     fn end(&mut self, fault: Fault) {
@@ -153,7 +159,7 @@ impl World {
         for id in self.ids() {
             let host = &self.hosts[id - 1];
             let Some(up) = &host.up else { continue };
-            let how = match (host.chunk_disk.is_dead(), up.ended.get()) {
+            let how = match (host.disks().iter().any(FaultyDisk::is_dead), up.ended.get()) {
                 (true, _) => Down::Power,
                 (false, Some(_)) => Down::Kill,
                 (false, None) => continue,
@@ -219,7 +225,7 @@ impl World {
         was_up
     }
 
-    fn restart(&mut self, id: HostId) {
+    pub fn restart(&mut self, id: HostId) {
         self.restarts.push((self.now + 50 + self.rng.below(RESTART_MS), id));
     }
 
@@ -254,7 +260,7 @@ impl World {
     }
 
     fn hand_over(&mut self, to: Slot) -> bool {
-        let to = self.ids_of(to).first().copied();
+        let to = self.some_of(to).first().copied();
         let (Some(leader), Some(to)) = (self.leader(), to) else { return false };
         let host = &self.hosts[leader - 1];
         let (Some(up), Some(parts)) = (&host.up, host.parts()) else { return false };
@@ -270,10 +276,10 @@ impl World {
     }
 
     fn replace(&mut self, slot: Slot, wiped: bool) -> bool {
-        let [old] = self.ids_of(slot)[..] else { return false };
         if self.replacement.is_some() {
             return false;
         }
+        let old = self.any(&self.ids_of(slot));
         if wiped {
             self.stop(old, Down::Power);
             self.hosts[old - 1].wipe();
@@ -315,19 +321,23 @@ impl World {
         self.wires.0.lock().blocked.extend(links);
     }
 
-    /// Ends all faults, heals network and disks, and restarts every node, so that disks are read.
-    pub fn calm(&mut self) {
+    /// Heals the network, and cancels the faults that have not happened yet.
+    pub fn end_faults(&mut self) {
         self.on.clear();
         self.restarts.clear();
         self.overthrown = None;
         self.wires.0.lock().armed = None;
         self.wires.heal();
+        self.pace(&self.ids(), DISK_PACE);
+        self.hosts.iter().flat_map(Host::disks).for_each(|disk| disk.heal());
+    }
+
+    /// Ends all faults and restarts every node, so that disks are read.
+    pub fn calm(&mut self) {
+        self.end_faults();
         for id in self.ids() {
             self.stop(id, if self.rng.below(2) == 0 { Down::Kill } else { Down::Power });
-            let host = &mut self.hosts[id - 1];
-            host.chunk_disk.heal();
-            host.set_pace(DISK_PACE);
-            host.scrub_anew();
+            self.hosts[id - 1].scrub_anew();
             self.start(id);
         }
         (0..self.routers.len()).for_each(|at| self.start_router(at));

@@ -10,6 +10,7 @@ use crate::{
     entropy::mixed,
     faults::{Fault, SLOTS, Slot, Weather},
     furnish::BucketKind,
+    hardware::Hardware,
     host::{CELLS, Host, Up},
     moves::Movers,
     net::{Act, CLIENTS, HostId, Message, ROUTERS, Wires, is_node},
@@ -63,6 +64,11 @@ pub struct Events {
     pub log_records_lost: u64,
     pub bits_flipped: u64,
     pub copies_repaired: u64,
+    pub disk_defects: u64,
+    pub disks_added: u64,
+    pub disks_exchanged: u64,
+    /// Disks that stayed out until their chunks were restored elsewhere.
+    pub disks_rebuilt: u64,
 }
 
 pub struct World {
@@ -79,6 +85,7 @@ pub struct World {
     pub weather: Weather,
     pub bucket: BucketKind,
     pub sharing: Sharing,
+    pub hardware: Hardware,
     pub now: u64,
     /// The next fault: when it begins, how long it lasts, and which one it is.
     pub next: Option<(u64, u64, Fault)>,
@@ -86,6 +93,8 @@ pub struct World {
     pub on: Vec<(u64, Fault)>,
     /// The machines that will start again, and when.
     pub restarts: Vec<(u64, HostId)>,
+    /// The power cut that follows a change of a disk: its time and its machine.
+    pub power_cut: Option<(u64, HostId)>,
     /// The leader against which a [`Fault::Coup`] is in progress.
     pub overthrown: Option<HostId>,
     pub replacement: Option<Replacement>,
@@ -138,10 +147,12 @@ impl World {
             weather: Weather::of(seed),
             bucket: BucketKind::of(seed),
             sharing: Sharing::of(seed),
+            hardware: Hardware::of(seed),
             now: 0,
             next: None,
             on: Vec::new(),
             restarts: Vec::new(),
+            power_cut: None,
             overthrown: None,
             replacement: None,
             home: Home { cell: CELLS[0].parse().expect("a label"), epoch: Epoch(1) },
@@ -150,7 +161,7 @@ impl World {
             events: Events::default(),
             dir: dir.expect("a temporary directory"),
         };
-        for slot in 1..=world.weather.slots() {
+        for slot in (1..=world.weather.slots()).cycle().take(world.node_count()) {
             world.add_host(slot);
         }
         let router = |at| RouterHost::new(ROUTERS + at, host_seed, world.table());
@@ -181,11 +192,13 @@ impl World {
         self.plan();
         while self.now < until {
             self.trouble();
+            self.change_disks();
             self.step();
             if shared.is_some() && self.now.is_multiple_of(RECOUNT_EVERY_MS) {
                 self.check_references();
             }
         }
+        self.recover_without_restart()?;
         self.calm();
         for worker in workers {
             self.wait(worker, "a client")?;
@@ -218,8 +231,19 @@ impl World {
     pub fn add_host(&mut self, slot: Slot) -> HostId {
         let id = self.hosts.len() + 1;
         let dir = self.dir.path().join(id.to_string());
-        self.hosts.push(Host::new(id, slot, self.host_seed, dir, self.weather.checkpoint_log_bytes()));
+        self.hosts.push(Host::new(id, slot, self.host_seed, dir, self.weather.checkpoint_log_bytes(), self.hardware));
         id
+    }
+
+    /// The number of nodes in all cells, outside of a replacement.
+    pub fn node_count(&self) -> usize {
+        self.weather.slots() * self.hardware.nodes_per_az
+    }
+
+    /// One of the options. A single option uses no random number, so that small cells keep their runs.
+    pub fn any<T: Clone>(&self, options: &[T]) -> T {
+        let at = if options.len() > 1 { self.rng.below(options.len() as u64) } else { 0 };
+        options[usize::try_from(at).expect("few")].clone()
     }
 
     /// The nodes that are not retired.
@@ -231,7 +255,7 @@ impl World {
         self.ids().into_iter().filter(|id| CELLS[self.hosts[id - 1].cell()] == cell).collect()
     }
 
-    /// The nodes in a slot: two while one replaces the other.
+    /// The nodes in a slot, including both nodes of a replacement.
     pub fn ids_of(&self, slot: Slot) -> Vec<HostId> {
         self.ids().into_iter().filter(|id| self.hosts[id - 1].slot == slot).collect()
     }

@@ -3,14 +3,17 @@
 //! `docs/internals/simulation.md` describes the rules, and how to add a feature.
 
 mod audit;
+mod certificate;
 mod features;
 mod history;
+mod installer;
 mod operator;
 mod plan;
 mod programs;
 mod provisioner;
 pub mod runner;
 mod scenario;
+mod shape;
 mod synced;
 mod tenant;
 mod world;

@@ -2,7 +2,7 @@
 
 use super::{
     features::{self, Action, Actor, endpoints},
-    programs::Shape,
+    shape::Shape,
 };
 use crate::entropy::mixed;
 use bulkhead_service::env::Rng;
@@ -108,8 +108,11 @@ pub fn steps(seed: u64) -> Vec<Step> {
         let at = at - rng.below((at - first) * 2 / 3);
         steps.extend(pairs[(number % pairs.len() as u64) as usize].map(|action| step(at, action)));
     }
-    if rng.below(2) == 0 || Shape::of(seed).nodes(1).len() > 1 {
+    if rng.below(2) == 0 || Shape::of(seed, &steps).nodes(1).len() > 1 {
         steps.push(step(0, endpoints::ENABLE));
+    }
+    for name in features::all().iter().flat_map(|feature| feature.extra_steps(seed)) {
+        steps.push(step(rng.below(at), *all.iter().find(|action| action.name == name).expect("an action")));
     }
     steps.sort_by_key(|step| step.at);
     steps

@@ -1,13 +1,14 @@
 //! The programs of a fleet: their hosts, configurations and disks.
 
-use super::provisioner::Provisioner;
+use super::{installer::Installer, provisioner::Provisioner, shape::Shape};
 use crate::{
+    bays::Bays,
     host::{Down, TOKEN},
     net::{HostId, PEER_PORT, S3_PORT, address},
 };
 use bulkhead_cell::node::SimulatedDisks;
+use bulkhead_cell_chunks::disk::FaultyDisk;
 use bulkhead_control_plane::node::Simulated;
-use bulkhead_model::Blueprint;
 use bulkhead_replica::MemoryDisk;
 use bulkhead_service::{Env, env::Rng, telemetry::Metrics};
 use futures::{FutureExt as _, future::BoxFuture};
@@ -17,6 +18,7 @@ use std::{any::Any, fmt::Debug, fs, net::SocketAddr, path::PathBuf, sync::Arc};
 pub const ADMIN_PORT: u16 = 8_000;
 pub const ENDPOINT_PORT: u16 = 9_000;
 pub const REGIONS: [&str; 2] = ["east", "west"];
+pub const FLEET_KEY: [u8; 32] = [0x77; 32];
 /// One in each region. The control plane is outside both.
 pub const ROUTERS: [HostId; 2] = [801, 802];
 /// The run's temporary directory, under a name that is the same in every run.
@@ -33,35 +35,6 @@ pub fn number(cell: &str) -> Cell {
     cell.trim_start_matches('c').parse().expect("cells are named c1, c2 and so on")
 }
 
-/// The number of nodes in each cell and in the control plane.
-#[derive(Debug, Clone, Copy)]
-pub struct Shape {
-    nodes: usize,
-    control_planes: usize,
-}
-
-impl Shape {
-    pub const LARGE: Self = Self { nodes: 9, control_planes: 1 };
-
-    /// Most seeds have groups of one node, which are several times faster.
-    pub fn of(seed: u64) -> Self {
-        let three_if = |rest| if seed % 25 == rest { 3 } else { 1 };
-        Self { nodes: three_if(12), control_planes: three_if(24) }
-    }
-
-    pub fn nodes(self, cell: Cell) -> Vec<HostId> {
-        (1..=self.nodes).map(|node| 10 * cell + node).collect()
-    }
-
-    pub fn control_planes(self) -> Vec<HostId> {
-        (901..).take(self.control_planes).collect()
-    }
-
-    pub fn apis(self) -> Vec<String> {
-        self.control_planes().into_iter().map(|id| admin(id).to_string()).collect()
-    }
-}
-
 pub fn admin(host: HostId) -> SocketAddr {
     address(ADMIN_PORT, host)
 }
@@ -75,32 +48,39 @@ pub fn write(file: &str, text: &str) {
     fs::write(file, text).expect("a writable directory");
 }
 
-pub fn blueprint() -> Blueprint {
-    let mut blueprint = crate::host::blueprint();
-    blueprint.sizes.extent_bytes = 256 << 10;
-    blueprint
-}
-
 /// Writes the files that all programs share.
-pub fn write_files(has_packs: bool) {
-    let mut blueprint = blueprint();
-    if has_packs {
-        // Packs are rewritten at the interval of the census, which is longer than most runs.
-        blueprint.background.census_seconds = 10;
-    }
-    write("blueprints/dev.toml", &toml::to_string(&blueprint).expect("plain values"));
+pub fn write_files(shape: Shape) {
+    write("blueprints/dev.toml", &toml::to_string(&shape.blueprint()).expect("plain values"));
     write("machine.token", TOKEN);
     write("admin.token", &TOKEN.to_uppercase());
-    write("fleet.key", &"7".repeat(64));
+    write("fleet.key", &hex::encode(FLEET_KEY));
 }
 
 pub fn parse<T: DeserializeOwned>(text: &str) -> T {
     toml::from_str(text).expect("a valid configuration")
 }
 
+/// The node of a cell, with its disks.
+#[derive(Clone)]
+pub struct NodeProgram {
+    pub host: HostId,
+    pub config: bulkhead_cell::config::Config,
+    pub index: MemoryDisk,
+    /// The chunk directory on the disk of the index.
+    pub chunks: FaultyDisk,
+    pub bays: Bays,
+    pub installer: Arc<Installer>,
+}
+
+impl NodeProgram {
+    pub fn cell(&self) -> Cell {
+        number(self.config.file.cell.as_str())
+    }
+}
+
 #[derive(Clone)]
 pub enum Program {
-    Node(Box<bulkhead_cell::config::Config>, SimulatedDisks),
+    Node(Box<NodeProgram>),
     ControlPlane(Box<bulkhead_control_plane::config::Config>, MemoryDisk, Arc<Provisioner>),
     Router(Box<bulkhead_router::config::Config>),
 }
@@ -112,6 +92,7 @@ impl Program {
         let member = |id| format!("{{ node = {id}, az = 'az-{id}', peer = '{}' }}", address(PEER_PORT, id));
         let members = shape.control_planes().into_iter().map(member).collect::<Vec<_>>().join(", ");
         let (api, apis, peer, data) = (admin(id), shape.apis(), address(PEER_PORT, id), data(id));
+        let is_waived = !shape.is_single_cell();
         let config = parse(&format!(
             "node = {id}
              az = 'az-{id}'
@@ -127,7 +108,7 @@ impl Program {
              restore_days = 7
              probe_seconds = 0
              provision.local = {{ dir = 'cells', run = 'run', binaries = 'bin', port_base = 1, region = 'east' }}
-             certification = {{ key_file = 'fleet.key', waived = true }}"
+             certification = {{ key_file = 'fleet.key', waived = {is_waived} }}"
         ));
         Self::ControlPlane(config, MemoryDisk::default(), provisioner)
     }
@@ -149,9 +130,16 @@ impl Program {
             Ok(Box::new(started.map_err(|error| format!("{error:?}"))?))
         }
         match self.clone() {
-            Self::Node(config, disks) => bulkhead_cell::node::Node::simulate(*config, env, disks).map(erased).boxed(),
+            Self::Node(node) => {
+                let NodeProgram { host, config, index, chunks, bays, installer } = *node;
+                let (further, build) =
+                    (bays.opener(chunks.clone(), env.clone()), installer.launch(host, &config.blueprint));
+                let disks = SimulatedDisks { index, chunks, further, machine: Some(Arc::new(build)) };
+                bulkhead_cell::node::Node::simulate(config, env, disks).map(erased).boxed()
+            }
             Self::ControlPlane(config, disk, nodes) => {
-                bulkhead_control_plane::node::Node::simulate(*config, env, Simulated { disk, nodes })
+                let programs = nodes.installer.clone();
+                bulkhead_control_plane::node::Node::simulate(*config, env, Simulated { disk, nodes, programs })
                     .map(erased)
                     .boxed()
             }
@@ -164,10 +152,14 @@ impl Program {
     /// Leaves the disks as a crash does.
     pub fn crash(&mut self, how: Down, rng: &Rng) {
         match (self, how) {
-            (Self::Node(_, disks), Down::Kill) => disks.chunks = disks.chunks.kill(),
-            (Self::Node(_, disks), Down::Power) => {
-                disks.index.crash(rng);
-                disks.chunks = disks.chunks.crash();
+            (Self::Node(node), Down::Kill) => {
+                node.chunks = node.chunks.kill();
+                node.bays.crash(how);
+            }
+            (Self::Node(node), Down::Power) => {
+                node.index.crash(rng);
+                node.chunks = node.chunks.crash();
+                node.bays.crash(how);
             }
             (Self::ControlPlane(_, disk, _), Down::Power) => disk.crash(rng),
             (Self::ControlPlane(..), Down::Kill) | (Self::Router(_), _) => {}

@@ -1,36 +1,52 @@
 //! Gives the control plane simulated machines for its cells.
 
 use super::{
-    programs::{Cell, ENDPOINT_PORT, Program, REGIONS, Shape, admin, data, number, parse, region, write},
+    certificate,
+    installer::Installer,
+    programs::{Cell, ENDPOINT_PORT, NodeProgram, Program, REGIONS, admin, data, number, parse, region, write},
+    shape::{self, LARGE_CELL_NODES, Shape},
     world::Remote,
 };
 use crate::{
+    bays::Bays,
+    builds::OLD_FORMAT,
     host::{TOKEN, token},
     net::{HostId, PEER_PORT, S3_PORT, address},
 };
 use async_trait::async_trait;
-use bulkhead_cell::{config::Config, node::SimulatedDisks};
+use bulkhead_cell::config::Config;
 use bulkhead_cell_chunks::disk::FaultyDisk;
+use bulkhead_cell_index::format;
 use bulkhead_control_plane::provision::{
     ProvisionError,
     nodes::{Nodes, Of, Progress},
+    programs::Process,
 };
-use bulkhead_model::{Az, Blueprint, CellId, NodeId, api::control_plane::CellNode};
+use bulkhead_model::{
+    Az, Blueprint, CellId, NodeId,
+    api::control_plane::{CellNode, CellState},
+};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
-/// The first host for new nodes. A run replaces nodes in only one cell, and only dead ones.
+/// The first host for new nodes. A run replaces nodes in only one cell.
 const SPARE_HOSTS: HostId = 700;
 
 type Provided<T> = Result<T, ProvisionError>;
+
+fn name(cell: Cell) -> CellId {
+    format!("c{cell}").parse().expect("a label")
+}
 
 pub struct Provisioner {
     shape: Shape,
     pub has_endpoints: bool,
     world: Remote,
+    pub installer: Arc<Installer>,
     /// Every cell that was ever made, with the nodes that still exist.
     cells: Mutex<BTreeMap<Cell, Vec<(CellId, CellNode)>>>,
     /// The cell that gets nine nodes. A blueprint of its own would need a certification.
@@ -41,7 +57,9 @@ pub struct Provisioner {
 impl Provisioner {
     pub fn new(shape: Shape, has_endpoints: bool, world: Remote) -> Self {
         let (cells, large, retired) = Default::default();
-        Self { shape, has_endpoints, world, cells, large, retired }
+        let old_format = if shape.is_old { OLD_FORMAT } else { format::NEWEST };
+        let installer = Arc::new(Installer::new(world.clone(), shape.control_planes()[0], old_format));
+        Self { shape, has_endpoints, world, installer, cells, large, retired }
     }
 
     /// The cells whose machines exist.
@@ -60,8 +78,22 @@ impl Provisioner {
         self.world.order(move |world| nodes.into_iter().for_each(|id| world.destroy(id)));
     }
 
+    /// Starts the machines of a cell, unless it has had some.
+    fn create(&self, cell: Cell) -> Vec<CellNode> {
+        let blueprint = self.shape.blueprint();
+        let start =
+            |(id, az): (HostId, _)| (name(cell), self.start(cell, id, (NodeId(id as u64 % 10), az), &blueprint));
+        write(&format!("cells/c{cell}/admin.token"), TOKEN);
+        let is_large = *self.large.lock() == Some(cell);
+        let hosts = if is_large { shape::hosts(cell, LARGE_CELL_NODES) } else { self.shape.nodes(cell) };
+        let (azs, mut cells) = (blueprint.topology.azs.iter().cloned().cycle(), self.cells.lock());
+        let nodes = cells.entry(cell).or_insert_with(|| hosts.into_iter().zip(azs).map(start).collect());
+        nodes.iter().map(|(_, node)| node.clone()).collect()
+    }
+
     fn start(&self, cell: Cell, id: HostId, (node, az): (NodeId, Az), blueprint: &Blueprint) -> CellNode {
         let node = CellNode { node, az, s3: address(S3_PORT, id), admin: admin(id), peer: address(PEER_PORT, id) };
+        self.installer.install(id, Process::of_node(&name(cell), &node));
         let program = self.program(cell, id, &node, blueprint);
         self.world.order(move |world| world.add(id, program));
         node
@@ -72,12 +104,15 @@ impl Provisioner {
         let (data, apis, region) = (data(id), self.shape.apis(), REGIONS[region(cell)]);
         let listen = address(ENDPOINT_PORT, id);
         let endpoint = if self.has_endpoints { format!("endpoint.listen = '{listen}'") } else { String::new() };
+        let bays = Bays::new(id as u64, self.shape.data_disks);
+        let disks = bays.mount_points();
         let file = parse(&format!(
             "cell = 'c{cell}'
              node = {node}
              az = '{az}'
              region = '{region}'
              data = {data:?}
+             disks = {disks:?}
              s3 = '{s3}'
              admin = '{admin}'
              peer = '{peer}'
@@ -99,8 +134,8 @@ impl Provisioner {
             cell_key: [cell as u8; 32],
             endpoint_problem: None,
         };
-        let disks = SimulatedDisks { index: Default::default(), chunks: FaultyDisk::new(id as u64, 100 << 30) };
-        Program::Node(Box::new(config), disks)
+        let (chunks, installer) = (FaultyDisk::new(id as u64, 100 << 30), Arc::clone(&self.installer));
+        Program::Node(Box::new(NodeProgram { host: id, config, index: Default::default(), chunks, bays, installer }))
     }
 }
 
@@ -110,15 +145,8 @@ impl Nodes for Provisioner {
         Duration::from_secs(90)
     }
 
-    async fn plan(&self, of: Of<'_>, blueprint: &Blueprint, _: &BTreeSet<u16>) -> Provided<Progress<Vec<CellNode>>> {
-        let cell = number(of.id.as_str());
-        let start =
-            |(id, az): (HostId, _)| (of.id.clone(), self.start(cell, id, (NodeId(id as u64 % 10), az), blueprint));
-        write(&format!("cells/c{cell}/admin.token"), TOKEN);
-        let hosts = if *self.large.lock() == Some(cell) { Shape::LARGE } else { self.shape }.nodes(cell);
-        let (azs, mut cells) = (blueprint.topology.azs.iter().cloned().cycle(), self.cells.lock());
-        let nodes = cells.entry(cell).or_insert_with(|| hosts.into_iter().zip(azs).map(start).collect());
-        Ok(Progress::Done(nodes.iter().map(|(_, node)| node.clone()).collect()))
+    async fn plan(&self, of: Of<'_>, _: &Blueprint, _: &BTreeSet<u16>) -> Provided<Progress<Vec<CellNode>>> {
+        Ok(Progress::Done(self.create(number(of.id.as_str()))))
     }
 
     async fn plan_one(
@@ -128,12 +156,15 @@ impl Nodes for Provisioner {
         old: &CellNode,
         _: &BTreeSet<u16>,
     ) -> Provided<Progress<CellNode>> {
-        let blueprint = super::programs::blueprint();
+        let blueprint = self.shape.blueprint();
         let id = SPARE_HOSTS + new.0 as usize;
         Ok(Progress::Done(self.start(number(of.id.as_str()), id, (new, old.az.clone()), &blueprint)))
     }
 
-    fn prepare(&self, _: Of<'_>, _: &[CellNode]) -> Provided<()> {
+    fn prepare(&self, of: Of<'_>, _: &[CellNode]) -> Provided<()> {
+        if self.shape.is_single_cell() && of.cell.state == CellState::Certifying {
+            certificate::issue(of);
+        }
         Ok(())
     }
 
@@ -145,8 +176,11 @@ impl Nodes for Provisioner {
         Ok(!self.retired.lock().contains(&node))
     }
 
-    async fn retire(&self, _: Of<'_>, node: NodeId) -> Provided<()> {
+    async fn retire(&self, of: Of<'_>, node: NodeId) -> Provided<()> {
         self.retired.lock().insert(node);
+        let (stamped, node) = (shape::hosts(number(of.id.as_str()), LARGE_CELL_NODES), node.0 as usize);
+        let host = stamped.get(node - 1).copied().unwrap_or(SPARE_HOSTS + node);
+        self.world.order(move |world| world.destroy(host));
         Ok(())
     }
 

@@ -192,8 +192,31 @@ pub fn the_fleet_keeps_its_rules_whatever_the_operator_does() -> Result<(), Stri
 }
 
 pub fn fleet_runs_that_once_failed_pass() -> Result<(), String> {
-    let lines = FOUND.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let runs: Result<Vec<_>, _> = lines.map(|line| Run::parse(&line.split(' ').collect::<Vec<_>>())).collect();
+    replay(FOUND.lines().filter(|line| !line.is_empty() && !line.starts_with('#')))
+}
+
+pub fn a_lost_disk_is_reported_rebuilt_and_replaced() -> Result<(), String> {
+    replay([
+        "1 0:several-disks:0:0 0:hang-disk:0:1000 0:empty-disk:0:1000 0:add-disk:0:1000",
+        "3 0:several-disks:0:0 0:add-disk:0:1000 1000:crash:0:1000 12000:fail-disk:0:1000 12000:unmount-disk:0:1000",
+    ])
+}
+
+pub fn a_move_waits_for_chunks_on_unmounted_disks() -> Result<(), String> {
+    replay(["1 0:several-disks:0:0 0:start-without-disks:1:1000 5000:move:1:1000"])
+}
+
+pub fn nine_nodes_survive_an_az_replacements_and_an_upgrade() -> Result<(), String> {
+    replay(["1 0:new-large-cell:0:0 0:several-disks:0:0", "2 0:new-large-cell:0:0 0:five-voters:0:0"])
+}
+
+pub fn an_old_cell_of_nine_voters_keeps_its_placement() -> Result<(), String> {
+    replay(["1 0:old-large-cell:0:0"])
+}
+
+fn replay(lines: impl IntoIterator<Item = &'static str>) -> Result<(), String> {
+    let runs: Result<Vec<_>, _> =
+        lines.into_iter().map(|line| Run::parse(&line.split(' ').collect::<Vec<_>>())).collect();
     all(&runs?).map(drop)
 }
 
@@ -218,6 +241,7 @@ pub fn cell_endpoints_work_without_routers_and_control_plane() -> Result<(), Str
 pub fn the_same_seed_gives_the_same_fleet() -> Result<(), String> {
     let mut runs = [1, 2].map(Run::of);
     runs[1].steps.push("0:enable-endpoints:0:0".parse()?);
+    runs[0].steps.extend(["0:several-disks:0:0".parse::<Step>()?, "0:empty-disk:0:0".parse()?]);
     for run in runs {
         let (first, second) = (run.start()?.0, run.start()?.0);
         if first != second {

@@ -5,8 +5,9 @@ use super::{
     features::{self, Actor, Feature, Rule, endpoints},
     history::{DAY, Event, History, MINUTE, Outcome},
     plan::{ACCOUNTS, Step},
-    programs::{self, Program, ROUTERS, Shape},
+    programs::{self, Program, ROUTERS},
     provisioner::Provisioner,
+    shape::Shape,
     tenant::Tenant,
     world::{Remote, World, elapsed},
 };
@@ -48,10 +49,10 @@ pub struct Fleet {
 
 impl Fleet {
     pub fn new(seed: u64, steps: &[Step], world: &mut World) -> Self {
-        let shape = Shape::of(seed);
+        let shape = Shape::of(seed, steps);
         let has_endpoints = steps.iter().any(|step| endpoints::are_enabled_by(step.action));
         let provisioner = Arc::new(Provisioner::new(shape, has_endpoints, world.remote.clone()));
-        programs::write_files(steps.iter().any(|step| ["put-overlapping", "copy-range"].contains(&step.action.name)));
+        programs::write_files(shape);
         for id in shape.control_planes() {
             BootstrapMode::NewFleet.state(&programs::data(id)).expect("a new directory");
             world.add(id, Program::control_plane(id, shape, Arc::clone(&provisioner)));
@@ -66,7 +67,7 @@ impl Fleet {
             wires: world.wires.clone(),
             provisioner,
             tenants: OnceCell::new(),
-            features: features::all(),
+            features: if shape.is_single_cell() { features::of_single_cell() } else { features::all() },
             client: OnceCell::new(),
             parser: bulkhead_cli::Arguments::command().into(),
             history: History { rewriting, ..History::default() }.into(),
@@ -170,7 +171,12 @@ impl Fleet {
 
     /// Repeats an attempt for up to 20 simulated seconds.
     pub async fn eventually<T>(&self, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
-        let (until, mut pause) = (elapsed() + 20_000, 100);
+        self.within(20_000, attempt).await
+    }
+
+    /// Repeats an attempt for up to `ms` simulated milliseconds.
+    pub async fn within<T>(&self, ms: u64, attempt: impl AsyncFn() -> Result<T, String>) -> Result<T, String> {
+        let (until, mut pause) = (elapsed() + ms, 100);
         loop {
             match attempt().await {
                 Err(_) if elapsed() < until => self.sleep(pause).await,

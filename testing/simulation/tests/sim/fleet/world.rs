@@ -9,6 +9,7 @@ use crate::{
     trace::Trace,
 };
 use bulkhead_cell::node::Node;
+use bulkhead_cell_chunks::ChunkStore;
 use bulkhead_model::Timestamp;
 use bulkhead_replica::Replica;
 use bulkhead_service::{
@@ -30,13 +31,14 @@ use std::{
     },
     time::Duration,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// A process runs every millisecond for this long after a message, and otherwise at the longer interval.
 const BUSY_MS: u64 = 6;
 const IDLE_MS: u64 = 16;
 /// The longest run, not counting jumps of the time.
 const RUN_MS_MAX: u64 = 30 * 60_000;
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The host that is running and the time without jumps, for logs and for waiting.
 pub static RUNNING: AtomicUsize = AtomicUsize::new(CLIENTS);
@@ -75,7 +77,9 @@ pub struct Process {
     pub up: Up,
     sockets: Arc<Sockets>,
     /// Set once a node of a cell has started.
-    replica: Arc<OnceLock<Replica>>,
+    stores: Arc<OnceLock<(Replica, ChunkStore)>>,
+    /// Tells a node to shut down and start again.
+    restart: Arc<Notify>,
     ran_until: u64,
     busy_until: u64,
 }
@@ -85,7 +89,8 @@ impl Process {
         let up = Up::bare(now, seed);
         up.pace.set(Duration::from_millis(1));
         let sockets = Sockets { host, wires: wires.clone(), clock: up.clock.clone(), listeners: Mutex::default() };
-        Self { up, sockets: Arc::new(sockets), replica: Arc::default(), ran_until: now, busy_until: now + 50 }
+        let (stores, restart) = Default::default();
+        Self { up, sockets: Arc::new(sockets), stores, restart, ran_until: now, busy_until: now + 50 }
     }
 
     fn door(&self) -> Door {
@@ -229,21 +234,43 @@ impl World {
         self.wires.lighten(id);
         let process = Process::new(id, self.now, self.rng.u64(), &self.wires);
         let (starting, door) = (host.program.start(process.up.env.clone()), process.door());
-        let (open, replica) = (Arc::clone(&process.up.door), Arc::clone(&process.replica));
+        let (open, stores) = (Arc::clone(&process.up.door), Arc::clone(&process.stores));
+        let (restart, remote) = (Arc::clone(&process.restart), self.remote.clone());
         process.up.runtime.spawn(async move {
             let running = starting.await.unwrap_or_else(|why| panic!("host {id} does not start: {why}"));
             if let Some(node) = running.downcast_ref::<Node>() {
-                drop(replica.set(node.replica().clone()));
+                drop(stores.set((node.replica().clone(), node.chunks().clone())));
             }
             drop(open.set(door));
-            std::future::pending::<()>().await;
+            restart.notified().await;
+            running.downcast::<Node>().expect("only nodes are restarted").stop(SHUTDOWN_TIMEOUT).await;
+            remote.order(move |world| {
+                world.stop(id, Down::Kill);
+                world.start(id);
+            });
         });
         host.process = Some(process);
     }
 
+    fn process(&self, id: HostId) -> Option<&Process> {
+        self.hosts.get(&id)?.process.as_ref()
+    }
+
+    /// Shuts a node down and starts it again, if it runs.
+    pub fn restart_gracefully(&self, id: HostId) {
+        if let Some(process) = self.process(id) {
+            process.restart.notify_one();
+        }
+    }
+
+    /// The index and the chunks of a running node.
+    pub fn stores(&self, id: HostId) -> Option<(Replica, ChunkStore)> {
+        self.process(id)?.stores.get().cloned()
+    }
+
     /// The indexes of all running nodes.
     pub fn replicas(&self) -> Vec<(HostId, Replica)> {
-        self.hosts.iter().filter_map(|(id, host)| Some((*id, host.process.as_ref()?.replica.get()?.clone()))).collect()
+        self.hosts.keys().filter_map(|id| Some((*id, self.stores(*id)?.0))).collect()
     }
 
     /// Begins an outage of a host.

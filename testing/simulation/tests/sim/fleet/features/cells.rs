@@ -12,7 +12,6 @@ use async_trait::async_trait;
 use bulkhead_model::api::control_plane::{self as api, CellState, Recovery};
 use futures::future::join_all;
 
-const CELLS: Cell = 4;
 const LOST_MAX: usize = 2;
 
 pub struct Cells;
@@ -26,7 +25,9 @@ impl Feature for Cells {
     async fn set_up(&self, fleet: &Fleet) {
         let is_up = async || fleet.show::<Recovery>("control-plane recovery").await?.fleet.ok_or(String::new());
         fleet.eventually(is_up).await.expect("the control plane starts");
-        assert!(join_all((1..=CELLS).map(|cell| stamp(fleet, cell))).await.into_iter().all(|is_done| is_done));
+        assert!(
+            join_all((1..=fleet.shape.cells).map(|cell| stamp(fleet, cell))).await.into_iter().all(|is_done| is_done)
+        );
     }
 
     async fn act(&self, fleet: &Fleet, step: Step) {

@@ -79,10 +79,11 @@ impl Feature for Damage {
         let (nodes, byte) = (fleet.shape.nodes(cell), 100 + fleet.history().events.len());
         fleet.world.order(move |world| {
             for host in nodes.iter().filter_map(|id| world.hosts.get(id)) {
-                if let Program::Node(_, disks) = &host.program {
-                    flip(&disks.chunks, stored_bytes(write.size as u32), byte);
+                let Program::Node(node) = &host.program else { continue };
+                for disk in node.bays.disks().iter().chain([&node.chunks]) {
+                    flip(disk, stored_bytes(write.size as u32), byte);
                     if has_packs {
-                        flip(&disks.chunks, stored_bytes((write.size + ENTRY_BYTES) as u32), byte);
+                        flip(disk, stored_bytes((write.size + ENTRY_BYTES) as u32), byte);
                     }
                 }
             }

@@ -19,6 +19,10 @@ impl Feature for Health {
                 (Kind::BackupOld | Kind::HeadroomLow | Kind::DrillOld, _) => continue,
                 (Kind::AccountBackupMissing, _) if what.contains("no account is backed up") => continue,
                 (Kind::DataUnreadable | Kind::CopiesMissing | Kind::DiskFailed, _) if has_damage => continue,
+                // A disk that failed briefly stays in service, and the advice is to wait for further errors.
+                (Kind::DiskFailed, _) if what.contains("has returned errors") => continue,
+                // Faults may cause a rollback, which is reported for a day.
+                (Kind::BuildTakenBack, _) => continue,
                 (Kind::AccountBackupOld, Some(account)) => drop(backups::back_up(fleet, account).await),
                 _ => {}
             }

@@ -13,9 +13,12 @@ mod backup_store;
 mod backups;
 mod cells;
 mod damage;
+mod disks;
 pub mod endpoints;
 mod health;
+mod inline_cap;
 mod kms;
+mod large_cells;
 mod leaks;
 mod lifecycle;
 mod locks;
@@ -30,6 +33,7 @@ mod rewind;
 mod root_keys;
 mod sharing;
 mod standbys;
+mod upgrades;
 
 /// In the order in which they are set up, settled and checked.
 pub fn all() -> Vec<Box<dyn Feature>> {
@@ -53,9 +57,25 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(damage::Damage),
         Box::new(outages::Outages),
         Box::new(nodes::Nodes),
+        Box::<disks::Disks>::default(),
+        Box::new(large_cells::LargeCells),
+        Box::new(inline_cap::InlineCap),
+        Box::new(upgrades::Upgrades),
         Box::new(health::Health),
         Box::<sharing::Sharing>::default(),
         Box::new(leaks::Leaks),
+    ]
+}
+
+/// The features of the scenarios with a single cell, whose format may be too old for the others.
+pub fn of_single_cell() -> Vec<Box<dyn Feature>> {
+    vec![
+        Box::<root_keys::RootKeys>::default(),
+        Box::new(large_cells::LargeCells),
+        Box::new(cells::Cells),
+        Box::new(accounts::Accounts),
+        Box::<disks::Disks>::default(),
+        Box::new(health::Health),
     ]
 }
 
@@ -72,6 +92,11 @@ pub trait Feature {
     /// Sequences that chance would seldom produce: actions of any feature, and pauses in milliseconds. Two of three runs start with one.
     fn incidents(&self) -> &'static [&'static str] {
         &[]
+    }
+
+    /// Actions that this seed performs at random times, in addition to its other steps. For those too slow for every run.
+    fn extra_steps(&self, _seed: u64) -> Vec<&'static str> {
+        Vec::new()
     }
 
     /// Counts that a full range of seeds must raise above zero. Otherwise a rule would hold only because it never applied.
@@ -166,6 +191,8 @@ pub enum Rule {
     Caused,
     Space,
     Endpoints,
+    Redundant,
+    Placed,
 }
 
 impl fmt::Display for Rule {
@@ -182,6 +209,8 @@ impl fmt::Display for Rule {
             Self::Caused => "messages and events match their requests",
             Self::Space => "shared data is stored once, and freed with its last reference",
             Self::Endpoints => "every cell endpoint leads to the account's cell",
+            Self::Redundant => "every chunk gets all its copies back without a restart",
+            Self::Placed => "replacements and upgrades move no chunks or votes between surviving nodes",
         };
         write!(f, "rule {} ({text})", *self as u8)
     }

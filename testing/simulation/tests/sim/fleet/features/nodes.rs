@@ -1,7 +1,12 @@
 //! A cell of nine nodes loses an AZ, and has its nodes replaced one after the other.
 
 use super::{Feature, Rule, cells};
-use crate::fleet::{audit, operator::WAIT, programs::Shape, scenario::Fleet};
+use crate::fleet::{
+    audit,
+    operator::WAIT,
+    scenario::Fleet,
+    shape::{self, LARGE_CELL_NODES},
+};
 use async_trait::async_trait;
 use serde_json::Value;
 
@@ -16,7 +21,7 @@ impl Feature for Nodes {
         assert!(cells::stamp(fleet, cell).await);
         fleet.command("move", account, format!("account move {id} --to c{cell} {WAIT}")).await;
         fleet.happen("lose-az", None, format!("nodes 3, 6 and 9 of c{cell}"));
-        let (hosts, lost) = (Shape::LARGE.nodes(cell), [3, 6, 9]);
+        let (hosts, lost) = (shape::hosts(cell, LARGE_CELL_NODES), [3, 6, 9]);
         fleet.world.order(move |world| lost.into_iter().for_each(|node| world.destroy(hosts[node - 1])));
         // A dead node may have the last copy of a damaged chunk, so a replacement waits until that node is declared lost.
         let has_damage = fleet.history().since(0, account, &["damage-chunk"]);

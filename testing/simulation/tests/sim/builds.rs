@@ -1,0 +1,53 @@
+//! Imitates different builds with the current code. They differ only in the formats that they offer to their group.
+
+use bulkhead_cell_index::apply::Index;
+use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+/// The last format without slots.
+pub const OLD_FORMAT: u8 = 13;
+
+pub struct Build {
+    pub index: Index,
+    pub newest_format: u8,
+    /// Set while a rollout may still be rolled back.
+    pub is_on_trial: Arc<AtomicBool>,
+}
+
+#[warn(clippy::missing_trait_methods, reason = "a default method would differ from that of the real index")]
+impl Machine for Build {
+    fn newest_format(&self) -> u8 {
+        self.newest_format
+    }
+
+    fn is_on_trial(&self) -> bool {
+        self.is_on_trial.load(Ordering::Relaxed)
+    }
+
+    fn families(&self) -> &'static [Family] {
+        self.index.families()
+    }
+
+    fn allows_large_commands(&self, format: u8) -> bool {
+        self.index.allows_large_commands(format)
+    }
+
+    fn allows_slots(&self, format: u8) -> bool {
+        self.index.allows_slots(format)
+    }
+
+    fn format_of(&self, command: &[u8]) -> u8 {
+        self.index.format_of(command)
+    }
+
+    fn apply(&self, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+        self.index.apply(view, command)
+    }
+
+    fn apply_at_version(&self, version: u8, view: &dyn Reader, command: &[u8]) -> Result<Applied, StoreError> {
+        self.index.apply_at_version(version, view, command)
+    }
+}

@@ -1,0 +1,106 @@
+//! Restarts the nodes of cells with the builds that the control plane's rollout specifies.
+
+use super::{programs::admin, world::Remote};
+use crate::{builds::Build, net::HostId};
+use async_trait::async_trait;
+use bulkhead_cell_index::{apply::Index, format};
+use bulkhead_control_plane::{
+    directory::record::rollout::{BuildRollout, Instance},
+    provision::{
+        ProvisionError,
+        hosts::wire::Running,
+        programs::{Group, Process, Programs},
+    },
+};
+use bulkhead_model::{Blueprint, NodeId};
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+const OLD_BUILD: &str = "1.0.0+old";
+pub const NEW_BUILD: &str = "2.0.0+new";
+
+struct Installation {
+    process: Process,
+    /// The build for the next start.
+    build: String,
+}
+
+pub struct Installer {
+    world: Remote,
+    control_plane: HostId,
+    /// The newest format that the old build reads.
+    old_format: u8,
+    nodes: Mutex<BTreeMap<HostId, Installation>>,
+    is_on_trial: Arc<AtomicBool>,
+    is_finished: AtomicBool,
+}
+
+/// The instance changes only with the build, so that a rollout does not blame the build for injected crashes.
+fn running(process: Process, build: &str) -> Process {
+    let instance = Instance { pid: 1, start_ticks: 0, boot: build.into() };
+    let running = Some(Running { build: build.into(), instance, memory_bytes: 0 });
+    Process { running, is_excused: false, has_build: true, ..process }
+}
+
+impl Installer {
+    pub fn new(world: Remote, control_plane: HostId, old_format: u8) -> Self {
+        let (nodes, is_on_trial, is_finished) = Default::default();
+        Self { world, control_plane, old_format, nodes, is_on_trial, is_finished }
+    }
+
+    pub fn install(&self, host: HostId, process: Process) {
+        let build = if self.is_finished.load(Ordering::Relaxed) { NEW_BUILD } else { OLD_BUILD };
+        self.nodes.lock().insert(host, Installation { process, build: build.into() });
+    }
+
+    /// Records that a node starts, and returns its build.
+    pub fn launch(&self, host: HostId, blueprint: &Blueprint) -> Build {
+        let mut nodes = self.nodes.lock();
+        let Installation { process, build } = nodes.get_mut(&host).expect("every node is installed");
+        *process = running(process.clone(), build);
+        let newest_format = if build == NEW_BUILD { format::NEWEST } else { self.old_format };
+        Build {
+            index: Index::new(blueprint.capacity.clone()),
+            newest_format,
+            is_on_trial: Arc::clone(&self.is_on_trial),
+        }
+    }
+}
+
+#[async_trait]
+impl Programs for Installer {
+    fn home(&self) -> PathBuf {
+        ".".into()
+    }
+
+    fn has_listened(&self) -> bool {
+        true
+    }
+
+    /// The control plane counts as upgraded, and the routers take no part.
+    fn processes(&self, _: &str) -> Result<Vec<Process>, ProvisionError> {
+        let id = self.control_plane;
+        let own = Process::silent("control-plane".into(), Group::ControlPlane, NodeId(id as u64), admin(id), None);
+        Ok(self.nodes.lock().values().map(|node| node.process.clone()).chain([running(own, NEW_BUILD)]).collect())
+    }
+
+    async fn follow(&self, rollout: &BuildRollout) -> Result<(), ProvisionError> {
+        self.is_on_trial.store(rollout.on_trial().is_some(), Ordering::Relaxed);
+        self.is_finished.store(rollout.on_trial().is_none(), Ordering::Relaxed);
+        for (&host, Installation { process, build }) in self.nodes.lock().iter_mut() {
+            let wanted = rollout.build_of(&process.name, None);
+            if rollout.restarts(&process.name) && build != wanted {
+                *build = wanted.into();
+                self.world.order(move |world| world.restart_gracefully(host));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,57 @@
+//! The machines of a run in the cell simulation.
+
+use crate::{
+    bays,
+    faults::{FIRST_WITH_MOVES, YEAR},
+};
+
+/// The first seed with several disks per node. Lower seeds keep the runs in which planted bugs are found.
+pub const FIRST_WITH_DISKS: u64 = 112;
+/// Room for a few inline bodies, so that a run crosses the cap in both directions.
+const INLINE_CAP: u64 = 3 << 10;
+
+#[derive(Debug, Clone, Copy)]
+pub struct Hardware {
+    pub nodes_per_az: usize,
+    /// `None` if all nodes vote.
+    pub voters: Option<usize>,
+    /// The cell is formed with format 13, and each node is upgraded when it first restarts.
+    pub is_old: bool,
+    /// Disks besides that of the index.
+    pub data_disks: usize,
+    pub has_chunks_on_index_disk: bool,
+    pub inline_cap: Option<u64>,
+}
+
+impl Hardware {
+    const SMALL: Self = Self {
+        nodes_per_az: 1,
+        voters: None,
+        is_old: false,
+        data_disks: 0,
+        has_chunks_on_index_disk: true,
+        inline_cap: None,
+    };
+
+    /// Every fourth pass through [`YEAR`] has several disks, and a third of those seeds have nine nodes.
+    pub fn of(seed: u64) -> Self {
+        let passes = (seed % FIRST_WITH_MOVES).checked_sub(FIRST_WITH_DISKS).map(|seeds| seeds / YEAR.len() as u64);
+        if !passes.is_some_and(|passes| passes.is_multiple_of(4)) {
+            return Self::SMALL;
+        }
+        let three = Self {
+            data_disks: bays::INSTALLED,
+            has_chunks_on_index_disk: seed % 7 < 3,
+            inline_cap: (seed % 5 < 3).then_some(INLINE_CAP),
+            ..Self::SMALL
+        };
+        let nine = Self { nodes_per_az: 3, ..three };
+        match seed % 9 {
+            2 => Self { voters: Some(3), ..nine },
+            5 => Self { voters: Some(5), ..nine },
+            // An account cannot move to a cell with an older format.
+            8 => Self { is_old: seed < FIRST_WITH_MOVES, ..nine },
+            _ => three,
+        }
+    }
+}
