@@ -76,7 +76,7 @@ impl Admin {
             None | Some(_) => {
                 let (node, state) = (self.node_name(), self.describe(&known).state.name());
                 return Err(AdminError::Disk(format!(
-                    "{path} is already a disk of node {node}, and is {state}. To replace it, use `bulkhead disk replace`"
+                    "{path} is already a disk of node {node} ({state}). To replace it, use `bulkhead disk replace`"
                 )));
             }
         }

@@ -7,7 +7,7 @@ use bulkhead_model::{Az, CellId, NodeId, text::count};
 pub struct Copies {
     pub node: NodeId,
     pub az: Az,
-    /// Copies that repair has yet to make. `None` if the node did not answer, or has not counted since its disks changed.
+    /// Copies that repair has yet to make. `None` if the node did not answer, or is still counting.
     pub missing: Option<u64>,
     /// Chunks for which repair has found no source.
     pub without_source: u64,
