@@ -23,7 +23,7 @@ LOADTEST := $(BIN)/bulkhead-loadtest
 export BULKHEAD_BIN_DIR := $(abspath $(BIN))
 
 .DEFAULT_GOAL := help
-.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-dedup bench-disks certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate fleet mutants fuzz package clean needs build
+.PHONY: help up down observe test unit test-clients test-console test-package release-check verify terraform fix bench bench-dedup bench-disks certify compare neighbours overload gray chaos drill runbooks sim sim-fleet crash partition corrupt wipe moves events rewind restore downgrade fill reclaim table index write-rate start-time fleet mutants fuzz package clean needs build
 
 help: ## list all commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 15
@@ -164,6 +164,9 @@ index: needs ## measure CPU time of PUTs, GETs and listings in a cell's index by
 
 write-rate: needs ## apply 20,000 PUTs per second to a cell's index for 20 simulated minutes; fails if one is refused
 	@cargo run -p bulkhead-cell --example write_rate
+
+start-time: needs ## measure the start time and memory of a chunk store with 20 million chunks on 12 throttled disks; needs 2 GiB of memory
+	@ulimit -n $$(ulimit -Hn) && cargo run -p bulkhead-cell --example start_bench
 
 fleet: needs ## simulate a year of a fleet with a million accounts; writes plots to docs/concepts/placement/
 	@cargo run -p bulkhead-control-plane --example fleet -- --plots docs/concepts/placement

@@ -1,0 +1,103 @@
+//! Measures the start time and memory of a node's chunk store with many chunks. `make start-time` runs it.
+//!
+//! The extents are sparse files with real headers and footers. They have no payloads, which a start does not read.
+
+use anyhow::{Context as _, ensure};
+use bulkhead_cell_chunks::{
+    ChunkId, Directories, LocalConfig, LocalStore, Opener,
+    disk::{Drive, RealDisk, SlowDisk, Speed},
+    extent::ExtentId,
+    format::{ExtentHeader, FooterEntry, PAGE_BYTES, RecordHead, encode_footer, record_bytes},
+};
+use bulkhead_model::{AccountId, NodeId};
+use bulkhead_service::Env;
+use clap::Parser;
+use std::{
+    fs::{self, File},
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const CONFIG: LocalConfig = LocalConfig { node: NodeId(1), extent_bytes: 1 << 30, chunk_bytes: 1 << 20 };
+const CHUNKS_PER_EXTENT: u32 = 1_016;
+
+/// Measures the start time and memory of a chunk store.
+#[derive(Debug, Parser)]
+struct Arguments {
+    /// Chunks on the node, rounded up to whole extents
+    #[arg(long, default_value_t = 20_000_000)]
+    chunks: u32,
+    /// Disks of the node
+    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..=64))]
+    disks: u32,
+    /// Seek time of each disk
+    #[arg(long, default_value_t = 10)]
+    seek_ms: u64,
+    /// Transfer rate of each disk
+    #[arg(long, default_value_t = 180_000_000)]
+    bytes_per_second: u64,
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    let Arguments { chunks, disks, seek_ms, bytes_per_second } = Arguments::parse();
+    let (root, env) = (tempfile::tempdir()?, Env::system());
+    let mut dirs: Vec<PathBuf> = (0..disks).map(|disk| root.path().join(disk.to_string())).collect();
+    dirs.iter().try_for_each(fs::create_dir)?;
+    let extents = chunks.div_ceil(CHUNKS_PER_EXTENT);
+    for (extent, dir) in (0..extents).zip(dirs.iter().cycle()) {
+        write_extent(dir, extent)?;
+    }
+
+    let directories = Directories { first: dirs.remove(0), further: dirs, chunks_on_first: true };
+    let opener = slowed(Speed { bytes_per_second, seek: Duration::from_millis(seek_ms) }, env.clone());
+    let (memory_before, began) = (resident_bytes()?, env.clock.now());
+    let store = LocalStore::open_disks(CONFIG, directories, opener, &env).await?;
+    let (took, memory) = (env.clock.now() - began, resident_bytes()?.saturating_sub(memory_before));
+
+    let chunks = u64::from(extents) * u64::from(CHUNKS_PER_EXTENT);
+    ensure!(chunks > 0 && (0..chunks).all(|number| store.has(chunk_id(number))), "the store lacks some chunks");
+    println!("{chunks} chunks in {extents} extents on {disks} disks");
+    println!("start: {took:.1?}, or {:.1?} for each extent of a disk", took / extents.div_ceil(disks));
+    println!("memory: {} MiB, or {} bytes for each chunk", memory >> 20, memory / chunks);
+    store.shutdown().await;
+    Ok(())
+}
+
+/// Three nodes take uploads in turn, and each numbers its blobs in ascending order.
+fn chunk_id(number: u64) -> ChunkId {
+    ChunkId { blob: (u128::from(number % 3) << 64) | u128::from(number / 3), index: 0 }
+}
+
+fn write_extent(dir: &Path, extent: u32) -> anyhow::Result<()> {
+    let (account, count) = (AccountId::new(AccountId::FIRST)?, u64::from(CHUNKS_PER_EXTENT));
+    let offset = |position| PAGE_BYTES + position * record_bytes(CONFIG.chunk_bytes);
+    let entry = |position| {
+        let id = chunk_id(u64::from(extent) * count + position);
+        let head = RecordHead { id, account, len: CONFIG.chunk_bytes, table_crc: 0 };
+        FooterEntry { head, offset: offset(position) }
+    };
+    let (entries, nonce): (Vec<_>, _) = ((0..count).map(entry).collect(), u64::from(extent));
+    let file = File::create(dir.join(ExtentId(extent).to_string()))?;
+    file.write_all_at(&ExtentHeader { node: CONFIG.node, extent, nonce }.encode(), 0)?;
+    Ok(file.write_all_at(&encode_footer(&entries, nonce, offset(count)), offset(count))?)
+}
+
+fn slowed(speed: Speed, env: Env) -> Opener {
+    Arc::new(move |dir| {
+        let drive = Drive::new(&env);
+        drive.set_speed(Some(speed));
+        Arc::new(SlowDisk::new(Arc::new(RealDisk::open(dir).expect("the directory was just created")), drive))
+    })
+}
+
+fn resident_bytes() -> anyhow::Result<u64> {
+    let status = fs::read_to_string("/proc/self/status")?;
+    let kibibytes = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
+    Ok(kibibytes.context("the kernel does not report VmRSS")?.trim().parse::<u64>()? << 10)
+}
