@@ -10,7 +10,7 @@ use bulkhead_model::{Blueprint, api::faults::Fault, blueprint::hardware::Disks, 
 use std::time::Duration;
 
 pub(super) const DISK_BYTES_PER_SECOND: u64 = 2 << 20;
-const SEEK_MS: u64 = 10;
+pub(super) const SEEK_MS: u64 = 10;
 /// An object is one chunk, and takes a disk about 75 ms.
 pub(super) const OBJECT_BYTES: u64 = 128 << 10;
 pub(super) const OBJECTIVE_MS: u64 = 1_000;

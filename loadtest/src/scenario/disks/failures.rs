@@ -90,5 +90,8 @@ fn check_latency(name: &str, report: &Report, targets: &mut Targets) -> anyhow::
     let latency = format!("p99 of PUT {put:.0} ms, of GET {get:.0} ms (objective {OBJECTIVE_MS} ms)");
     let result = format!("{name}: {latency}; {failed} of {} requests failed", group.offered);
     targets.check(failed == 0 && put.max(get) <= OBJECTIVE_MS as f64, result);
+    if failed > 0 {
+        println!("       {} times 503 SlowDown; other errors: {:?}", group.total.shed, group.total.failures);
+    }
     Ok(group.total.latency)
 }

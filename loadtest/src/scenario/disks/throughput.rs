@@ -2,7 +2,7 @@
 
 use super::{
     Targets,
-    cell::{OBJECT_BYTES, SlowCell, busy_disks, mib},
+    cell::{DISK_BYTES_PER_SECOND, OBJECT_BYTES, SEEK_MS, SlowCell, busy_disks, mib},
 };
 use crate::{
     client::{Outcome, PayloadHash, Put, Session},
@@ -16,6 +16,8 @@ use std::{sync::Arc, time::Duration};
 
 /// Six disks must be at least this many times as fast as one.
 const FACTOR_MIN: f64 = 5.0;
+/// One disk must reach this share of its possible rate, because a slow baseline would inflate the factor.
+const BASELINE_SHARE_MIN: f64 = 0.8;
 const RAMP_UP: Duration = Duration::from_secs(2);
 /// For each disk of a node. A write uses a disk of all three nodes and a read only one, so the queues are equally long.
 const WRITERS_PER_DISK: u32 = 9;
@@ -26,6 +28,17 @@ const KEYS_PER_DISK: u32 = 100;
 enum Operation {
     Write,
     Read,
+}
+
+impl Operation {
+    /// The highest throughput of three nodes with one disk each, in MiB/s.
+    fn possible_rate(self) -> f64 {
+        let (object, disk) = (mib(OBJECT_BYTES as f64), mib(DISK_BYTES_PER_SECOND as f64));
+        match self {
+            Self::Write => disk,
+            Self::Read => 3.0 * object / (object / disk + SEEK_MS as f64 / 1_000.0),
+        }
+    }
 }
 
 pub(super) async fn compare(
@@ -43,8 +56,10 @@ pub(super) async fn compare(
             }
         }
         let [one, six] = rates;
-        let factor = six / one;
-        let result = format!("{operation:?}: {one:.2} MiB/s with one disk, {six:.2} with six: {factor:.2} times");
+        let (possible, factor) = (operation.possible_rate(), six / one);
+        let result = format!("{operation:?}: {one:.2} of {possible:.2} MiB/s possible with one disk");
+        targets.check(one >= possible * BASELINE_SHARE_MIN, result);
+        let result = format!("{operation:?}: {six:.2} MiB/s with six disks, {factor:.2} times as much");
         targets.check(factor.is_finite() && factor >= FACTOR_MIN, format!("{result} (target {FACTOR_MIN})"));
     }
     Ok(())
@@ -60,7 +75,7 @@ async fn fill(cell: &SlowCell) -> anyhow::Result<Account> {
         }
         anyhow::Ok(())
     };
-    try_join_all((0..cell.disks).map(|part| write_part(part))).await?;
+    try_join_all((0..cell.disks).map(&write_part)).await?;
     Ok(account)
 }
 
