@@ -70,12 +70,17 @@ async fn lose_disk(admin: &Admin, path: PathBuf) -> Result<(), AdminError> {
     if !disks.iter().any(|disk| disk.path() == path && disk.is_in_service()) {
         return Err(AdminError::Invalid(format!("this node has no disk in service at {}", path.display())));
     }
+    let (chunks, stopping) = (admin.chunks.clone(), admin.env.tasks.stopping());
     let refused = |error: DiskChangeError| AdminError::Invalid(error.to_string());
     if !disks.iter().any(|disk| disk.path() != path && disk.is_writable()) {
-        return local.forget_chunks(&path).map_err(refused);
+        let restore = local.forget_chunks(&path).map_err(refused)?;
+        admin.env.tasks.spawn("restore-lost-chunks", async move {
+            stopping.run_until_cancelled(ended).await;
+            restore();
+        });
+        return Ok(());
     }
     local.take_out(&path, "certification is testing the loss of this disk").map_err(refused)?;
-    let (chunks, stopping) = (admin.chunks.clone(), admin.env.tasks.stopping());
     admin.env.tasks.spawn("return-lost-disk", async move {
         let returned = stopping.run_until_cancelled(async {
             ended.await;

@@ -6,9 +6,13 @@ use super::{judge, loads::TENANTS, mix, rebuild::Rebuild, record::PhaseTrace, ru
 use crate::load::{Account, Engine};
 use anyhow::Context as _;
 use bulkhead_model::{
-    api::{cell::NodeDisk, faults::Fault},
+    api::{
+        cell::{NodeDisk, NodeDiskState},
+        faults::Fault,
+    },
     certificate::{Criterion, Threshold},
     certification::Profile,
+    text,
 };
 use std::sync::Arc;
 
@@ -59,7 +63,10 @@ async fn lose_and_verify(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::R
     let storage = node.admin.storage().await?;
     trace.record("keys_wrong", verified.wrong, Threshold::AtMost(0));
     trace.record("keys_unreadable", verified.unreadable, Threshold::AtMost(0));
-    trace.record("chunks_damaged", storage.corrupt + storage.without_source, Threshold::AtMost(0));
+    // A read of a damaged copy succeeds through another node, but marks the disk as suspect.
+    let suspect = storage.disks.iter().filter(|disk| disk.state == NodeDiskState::Suspect).count();
+    trace.record("disks_with_errors", suspect as u64, Threshold::AtMost(0));
+    trace.record("chunks_lost", storage.without_source, Threshold::AtMost(0));
     trace.notes.extend(verified.examples);
     subject.fault(node, &Fault::Mend).await?;
     subject.wait_until_whole().await
@@ -67,18 +74,20 @@ async fn lose_and_verify(run: &mut Run<'_>, trace: &mut PhaseTrace) -> anyhow::R
 
 fn record(run: &Run<'_>, trace: &mut PhaseTrace, rebuild: &Rebuild, new_chunks: u64) -> anyhow::Result<()> {
     trace.figures = judge::figures(rebuild.load.phases.first().context("a load has a phase")?, TENANTS);
-    let percent = match run.profile {
-        Profile::Quick => run.subject.blueprint.certification.degraded_percent,
-        Profile::Full => 100,
-    };
-    run.require_objectives(trace, percent);
+    match run.profile {
+        Profile::Quick => run.require_objectives(trace, run.subject.blueprint.certification.degraded_percent),
+        Profile::Full => {
+            run.require_objectives(trace, 100);
+            trace.require("refused", trace.figures.get("refused").copied().unwrap_or(0), Threshold::AtMost(0));
+        }
+    }
     super::run::sound(trace, &rebuild.load);
     trace.record("repaired_chunks", rebuild.chunks, Threshold::AtLeast((new_chunks * REPAIRED_PERCENT / 100).max(1)));
     trace.figures.insert("repaired_bytes".into(), rebuild.bytes);
     trace.figures.insert("repair_ms".into(), rebuild.took.as_millis() as u64);
-    trace.figures.insert("repair_bytes_per_second".into(), rebuild.bytes_per_second() as u64);
-    let (bytes, rate) = (bulkhead_model::text::bytes(rebuild.bytes), rebuild.bytes_per_second() as u64);
-    trace.notes.push(format!("lost a disk and repaired {bytes} at {}/s", bulkhead_model::text::bytes(rate)));
+    let rate = rebuild.bytes_per_second() as u64;
+    trace.figures.insert("repair_bytes_per_second".into(), rate);
+    trace.notes.push(format!("lost a disk and repaired {} at {}/s", text::bytes(rebuild.bytes), text::bytes(rate)));
     Ok(())
 }
 

@@ -87,6 +87,9 @@ async fn quick(fleet: &Fleet) -> anyhow::Result<Verdict> {
     ensure!(filled.is_some_and(|objects| objects > 0), "the cell was not filled: {}", ended.said);
     let rate = written.statement.figure(Phase::SlowDisk, "disk_loss_repair_bytes_per_second");
     ensure!(rate.is_some_and(|rate| rate > 0), "no lost disk was repaired: {}", ended.said);
+    for node in killed.storage().await? {
+        ensure!(node.corrupt == 0 && node.trash.rescued == 0, "the run left damage on node {}", node.node);
+    }
     let is_good = written.statement.judge().is_ok();
     ensure!(ended.success == is_good, "the verdict and the exit code differ: {}", ended.said);
     std::fs::write(&certificate, as_on_an_idle_machine(written)?.sign(&read_or_make(&key)?).to_json())?;

@@ -65,21 +65,30 @@ impl LocalStore {
         Ok(())
     }
 
-    /// For drills: drops all chunks of a disk from its chunk index, so that they are repaired like those of a lost disk.
+    /// For certification: treats all records of a disk as damaged, so that they are repaired like those of a lost disk.
+    /// Freeing them would not work, because compaction rescues records that are still needed.
+    ///
+    /// Returns a function that restores the records that were not replaced. They keep their extents until then.
     ///
     /// # Errors
     /// When the node has no such disk.
-    pub fn forget_chunks(&self, path: &Path) -> Result<(), DiskChangeError> {
-        let (disk, mut after) = (self.find(path)?, None);
-        loop {
-            let ids = disk.page(after, FREED_AT_ONCE_MAX);
-            disk.parts.index.free(&ids);
-            after = ids.get(FREED_AT_ONCE_MAX - 1).copied();
-            if after.is_none() {
-                self.set.losses.fetch_add(1, SeqCst);
-                return Ok(());
-            }
+    pub fn forget_chunks(&self, path: &Path) -> Result<impl FnOnce() + Send + use<>, DiskChangeError> {
+        let index = Arc::clone(&self.find(path)?.parts.index);
+        let pages = std::iter::successors(Some(index.page(None, FREED_AT_ONCE_MAX)), |page| {
+            page.get(FREED_AT_ONCE_MAX - 1).map(|last| index.page(Some(*last), FREED_AT_ONCE_MAX))
+        });
+        let records: Vec<_> = pages.flatten().filter_map(|id| Some((id, index.get(id)?))).collect();
+        for (id, location) in &records {
+            index.forget(*id, *location);
         }
+        self.set.losses.fetch_add(1, SeqCst);
+        Ok(move || {
+            for (id, location) in records {
+                if index.extent(location.extent).is_some_and(|extent| extent.usage.corrupt > 0) {
+                    index.insert_absent(id, location);
+                }
+            }
+        })
     }
 
     fn find(&self, path: &Path) -> Result<Arc<DiskStore>, DiskChangeError> {
