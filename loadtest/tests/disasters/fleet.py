@@ -32,7 +32,10 @@ class CommandFailed(Exception):
 
 
 def blueprint(**values):
-    """Decorates a test whose cells differ from the blueprint `dev`, as in `@blueprint(nodes_per_az=3)`."""
+    """Decorates a test whose cells differ from the blueprint `dev`, as in `@blueprint(nodes_per_az=3)`.
+
+    A dictionary adds keys to the table of that name.
+    """
 
     def decorate(test):
         test.blueprint = values
@@ -174,6 +177,10 @@ class Fleet:
         text, blueprints = BLUEPRINT.read_text(), Path(self.dir, "blueprints")
         # Each node preallocates an extent. At the usual size, a few fleets can fill the disk.
         for name, value in ({"extent_bytes": 128 << 20} | values).items():
+            if isinstance(value, dict):
+                keys = "".join(f"\n{key} = {json.dumps(one)}" for key, one in value.items())
+                text = text.replace(f"[{name}]", f"[{name}]{keys}")
+                continue
             text, found = re.subn(rf"^{name} = .*$", f"{name} = {json.dumps(value)}", text, flags=re.MULTILINE)
             assert found == 1, f"the blueprint has {found} keys named {name}"
         blueprints.mkdir()

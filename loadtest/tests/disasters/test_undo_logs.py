@@ -1,8 +1,10 @@
 """An account's undo log during moves, drains and failovers."""
 
 import os
+import re
+from urllib.request import urlopen
 
-from fleet import DEADLINE_SECONDS, moment, read, wait
+from fleet import DEADLINE_SECONDS, blueprint, moment, read, wait
 
 WAIT = ("--wait", DEADLINE_SECONDS)
 
@@ -99,3 +101,24 @@ def test_a_move_to_a_cell_with_fewer_undo_days_waits_and_says_why(fleet):
     fleet.run(*advice.split()[1:])
     wait("the move", lambda: account.cell() == target)
     account.assert_holds(alias("plain", then), bodies)
+
+
+@blueprint(capacity={"inline_bytes": 110_000})
+def test_small_objects_and_their_past_move_into_a_cell_at_its_inline_limit(fleet):
+    account, neighbour = fleet.account("tenant"), fleet.account("neighbour")
+    target = account.other_cell()
+    if neighbour.cell() != target:
+        fleet.run("account", "move", neighbour.id, "--to", target, *WAIT)
+    wait("the undo log", lambda: fleet.json("account", "undo-log", account.id)["days"] == 7)
+    account.bucket("plain")
+    old, then = account.fill("plain", 3, size=10_000), moment()
+    new = account.fill("plain", 3, size=10_000)
+    neighbour.bucket("filler")
+    neighbour.fill("filler", 7, size=16_000)
+
+    fleet.run("account", "move", account.id, "--to", target, *WAIT)
+    account.assert_holds("plain", new)
+    account.assert_holds(alias("plain", then), old)
+    with urlopen(f"http://{fleet.addresses(f'{target}-1')['admin']}/metrics") as metrics:
+        inline = int(re.search(r"\nbulkhead_cell_inline_bytes\S* (\d+)", metrics.read().decode())[1])
+    assert 110_000 <= inline < 130_000, inline
