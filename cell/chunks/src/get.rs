@@ -5,9 +5,28 @@ use bulkhead_cell_limits::READ_HEDGE;
 use bulkhead_model::{NodeId, api::cell::Member};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use std::{collections::VecDeque, ops::Range, sync::Arc};
+use parking_lot::Mutex;
+use std::{collections::VecDeque, ops::Range, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::Instrument as _;
+
+/// Chooses when a read is hedged. If all disks are saturated, early hedges would only multiply their load.
+#[derive(Default)]
+pub(super) struct HedgeDelay {
+    /// The moving average of successful reads. Reads of a hung disk or node never finish, so they do not raise it.
+    average: Mutex<Duration>,
+}
+
+impl HedgeDelay {
+    fn record(&self, took: Duration) {
+        let mut average = self.average.lock();
+        *average = (*average * 15 + took) / 16;
+    }
+
+    fn get(&self) -> Duration {
+        (*self.average.lock() * 3).clamp(READ_HEDGE, READ_HEDGE * 8)
+    }
+}
 
 /// Reads bytes `range` of a chunk.
 ///
@@ -56,7 +75,7 @@ impl Search<'_> {
                         return Ok(bytes);
                     }
                 }
-                () = sleep(READ_HEDGE), if !self.waiting.is_empty() => {
+                () = sleep(self.shared.hedge_delay.get()), if !self.waiting.is_empty() => {
                     metrics::counter!("bulkhead_chunk_reads_hedged_total").increment(1);
                     self.ask_next();
                 }
@@ -68,8 +87,14 @@ impl Search<'_> {
         let Some(member) = self.waiting.pop_front() else { return false };
         let (shared, id, range, deadline) = (Arc::clone(self.shared), self.id, self.range.clone(), self.deadline);
         let span = tracing::debug_span!("chunk_read", chunk = %id, node = %member.node);
-        let read =
-            async move { (member.node, shared.read_from(&member, id, range, Class::Foreground, deadline).await) };
+        let read = async move {
+            let began = shared.env.clock.now();
+            let outcome = shared.read_from(&member, id, range, Class::Foreground, deadline).await;
+            if outcome.is_ok() {
+                shared.hedge_delay.record(shared.env.clock.now().saturating_duration_since(began));
+            }
+            (member.node, outcome)
+        };
         self.running.push(read.instrument(span).boxed());
         true
     }
@@ -109,6 +134,17 @@ fn verdict(failed: &[(NodeId, ReadError)]) -> GetError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reads_are_hedged_later_only_while_all_of_them_are_slow() {
+        let delay = HedgeDelay::default();
+        for (reads, milliseconds, expected) in
+            [(1, 1_000, READ_HEDGE), (50, 1_000, READ_HEDGE * 8), (50, 10, READ_HEDGE)]
+        {
+            (0..reads).for_each(|_| delay.record(Duration::from_millis(milliseconds)));
+            assert_eq!(delay.get(), expected);
+        }
+    }
 
     #[test]
     fn a_chunk_is_missing_only_when_every_replica_says_so() {

@@ -6,6 +6,7 @@
 use crate::{
     ChunkId, GetError, NodeError, OpenError, PutError, ReadError, Topology,
     disk::Disk,
+    get::HedgeDelay,
     local::{LocalConfig, LocalStore},
     pace::Class,
     payload::{Blocks, Chunk, Payload},
@@ -51,6 +52,7 @@ pub(super) struct Shared {
     pub third_copies: Arc<Semaphore>,
     /// The size of that bound, and of the bound on bodies from peers.
     buffer_bytes: AtomicUsize,
+    pub hedge_delay: HedgeDelay,
     pub sources: SourceLoads,
     /// Reads and writes of tenants. Background jobs tell from it whether the disk is idle.
     pub operations: AtomicU64,
@@ -84,6 +86,7 @@ impl ChunkStore {
             repairs: Repairs::new(node),
             third_copies: Arc::new(Semaphore::new(THIRD_COPY_BYTES_MAX)),
             buffer_bytes: AtomicUsize::new(THIRD_COPY_BYTES_MAX),
+            hedge_delay: HedgeDelay::default(),
             sources: SourceLoads::default(),
             operations: AtomicU64::new(0),
             env,
