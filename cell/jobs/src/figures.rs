@@ -6,6 +6,7 @@ use bulkhead_cell_chunks::{Emptied, Freed, Topology};
 use bulkhead_model::{Timestamp, api::cell::QueueSurvey};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// Progress of all jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -78,6 +79,8 @@ pub struct Figures {
     /// The cell's nodes when the last complete census began.
     covered: Mutex<Option<Arc<Topology>>>,
     pub(crate) redundancy: Mutex<Redundancy>,
+    /// Notified when the census has queued missing copies.
+    pub(crate) found_missing: Arc<Notify>,
 }
 
 impl Figures {
@@ -111,6 +114,9 @@ impl Figures {
         census.chunks += chunks as u64;
         census.freed += freed as u64;
         census.missing += missing as u64;
+        if missing > 0 {
+            self.found_missing.notify_waiters();
+        }
     }
 
     /// `topology` is that of the time when this census began.

@@ -14,7 +14,8 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};
 
 pub const DISKS: usize = 6;
-pub const LEN: u32 = 4_000;
+/// With its head and CRC a chunk fills one page, so that consecutive records are adjacent.
+pub const LEN: u32 = 4_028;
 pub const SPEED: Speed = Speed { bytes_per_second: 512 << 10, seek: Duration::from_millis(8) };
 
 pub struct SlowCell {

@@ -90,6 +90,7 @@ async fn a_lost_disk_is_repaired_with_the_spare_time_of_the_others_while_tenants
     let rate = f64::from(u32::try_from(lost.len()).expect("few")) / took.as_secs_f64();
     println!("repaired {rate:.0} of {spare_rate:.0} spare chunks/s; p99 {disturbed:?}, and {alone:?} without repair");
     assert!(rate >= 0.7 * spare_rate && disturbed <= OBJECTIVE);
+    assert!(disturbed < alone + access() * 5 / 2, "repairs queue up in front of tenants");
 }
 
 #[tokio::test(start_paused = true)]

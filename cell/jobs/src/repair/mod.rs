@@ -19,7 +19,8 @@ use bulkhead_model::settings::REPAIR_RATE;
 use bulkhead_service::limits::JOB_RETRY_MAX;
 use plan::{Need, need};
 use round::{Round, Tally};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
+use tokio::sync::Notify;
 
 /// Why a round of repair made no copy.
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +58,10 @@ impl Job for Repair {
         }
         // Copies that wait for a node that is down are no failure, and lost chunks are reported separately.
         Ok(if made == 0 && waiting + lost > 0 { JOB_RETRY_MAX } else { REPAIR_INTERVAL })
+    }
+
+    fn woken_by(&self) -> Option<Arc<Notify>> {
+        Some(Arc::clone(&self.0.figures.found_missing))
     }
 
     fn progress(&self) -> Progress {
