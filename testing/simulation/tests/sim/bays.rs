@@ -15,15 +15,15 @@ use std::{
 /// The data disks with which a machine is built, and the most that it can hold.
 pub const INSTALLED: usize = 3;
 const BAYS: usize = 5;
-const DISK_BYTES: u64 = 100 << 30;
+pub const DISK_BYTES: u64 = 100 << 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Defect {
-    /// Every call returns an I/O error.
+    /// Every call returns an I/O error. The node gives up the copies that it tries to read meanwhile.
     Failed,
     Hung,
     Unmounted,
-    /// The files are deleted. Unlike the other defects, this one destroys data.
+    /// The files are deleted.
     Emptied,
 }
 
@@ -109,8 +109,9 @@ impl Bays {
         Some(bay)
     }
 
-    /// Exchanges a defective disk for a blank one. Calls that hang on the old disk never return.
+    /// Exchanges a defective disk for a blank one. The old disk then fails every call, even if it was hung.
     pub fn exchange(&self, bay: usize) {
+        self.set_defect(bay, Some(Defect::Failed));
         let blank = self.new_disk(bay);
         blank.disk.empty();
         self.bays.lock()[bay] = blank;

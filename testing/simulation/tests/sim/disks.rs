@@ -22,7 +22,8 @@ impl World {
         if self.hardware.data_disks == 0 || self.rng.below(CHANGE_EVERY_MS) > 0 {
             return;
         }
-        let (defective, id) = (self.defective_disks(), self.any(&self.ids()));
+        let nodes = self.any(&[self.ids(), self.ids_of(self.rotten)]);
+        let (defective, id) = (self.defective_disks(), self.any(&nodes));
         let (id, bay) = match self.rng.below(4) < defective.len() as u64 {
             true => self.any(&defective),
             false => (id, self.any(&Vec::from_iter(0..self.hosts[id - 1].bays.count()))),
@@ -34,7 +35,7 @@ impl World {
     }
 
     fn change_disk(&mut self, id: HostId, bay: usize) {
-        let (bays, destroys) = (self.hosts[id - 1].bays.clone(), self.may_lose(id, bay) && self.rng.below(2) == 0);
+        let (bays, destroys) = (self.hosts[id - 1].bays.clone(), self.may_lose(id, bay) && self.rng.below(3) > 0);
         match bays.defect(bay) {
             Some(_) if destroys => {
                 self.wires.note(format_args!("disk {bay} of node {id} is exchanged"));
@@ -46,9 +47,9 @@ impl World {
                 self.set_defect(id, bay, None);
                 self.reopen_disks(id);
             }
-            None if destroys => self.set_defect(id, bay, Some(Defect::Emptied)),
+            None if destroys => self.set_defect(id, bay, Some(self.any(&[Defect::Emptied, Defect::Failed]))),
             None if self.rng.below(6) == 0 => self.add_disk(id),
-            None => self.set_defect(id, bay, Some(self.any(&[Defect::Failed, Defect::Hung, Defect::Unmounted]))),
+            None => self.set_defect(id, bay, Some(self.any(&[Defect::Hung, Defect::Unmounted]))),
         }
     }
 

@@ -203,7 +203,7 @@ pub fn a_lost_disk_is_reported_rebuilt_and_replaced() -> Result<(), String> {
 }
 
 pub fn a_move_waits_for_chunks_on_unmounted_disks() -> Result<(), String> {
-    replay(["1 0:several-disks:0:0 0:start-without-disks:1:1000 5000:move:1:1000"])
+    replay(["1 0:several-disks:0:0 0:start-without-disks:0:1000 5000:move:0:1000"])
 }
 
 pub fn nine_nodes_survive_an_az_replacements_and_an_upgrade() -> Result<(), String> {

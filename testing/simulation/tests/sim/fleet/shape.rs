@@ -5,7 +5,7 @@ use super::{
     programs::{Cell, admin},
 };
 use crate::{bays, net::HostId};
-use bulkhead_model::Blueprint;
+use bulkhead_model::{Blueprint, blueprint::hardware::Disks};
 
 /// Gives every node several disks, and the first cell at least three nodes.
 pub const SEVERAL_DISKS: &str = "several-disks";
@@ -52,7 +52,7 @@ impl Shape {
             other_cell_nodes: three_if(seed % 25 == 12),
             control_planes: three_if(seed % 25 == 24),
             data_disks: if has_disks { bays::INSTALLED } else { 0 },
-            has_index_disk: has_disks && seed % 3 != 0,
+            has_index_disk: has_disks && !seed.is_multiple_of(3),
             voters: has(&[FIVE_VOTERS]).then_some(5),
             inline_cap: has(&[INLINE_CAP]).then_some(300),
             is_old: has(&[OLD_CELL]),
@@ -84,7 +84,11 @@ impl Shape {
         blueprint.topology.nodes_per_az = self.first_cell_nodes.div_ceil(3).try_into().expect("few");
         blueprint.topology.voters = self.voters;
         blueprint.capacity.inline_bytes = self.inline_cap;
-        blueprint.hardware.index_disk_bytes = self.has_index_disk.then_some(100 << 30);
+        if self.has_index_disk {
+            let (count, bytes) = (self.data_disks as u32, bays::DISK_BYTES);
+            blueprint.hardware.disks = Some(Disks { count, bytes, bytes_per_second: 1 << 30, seek_ms: 0 });
+            blueprint.hardware.index_disk_bytes = Some(bytes);
+        }
         if self.has_packs {
             // Packs are rewritten at the interval of the census, which is longer than most runs.
             blueprint.background.census_seconds = 10;

@@ -73,9 +73,9 @@ impl Feature for Disks {
         if fleet.shape.data_disks == 0 || defect.is_none() && step.action.name != ADD {
             return;
         }
-        // A write is acknowledged with two copies, so only one AZ of the first cell loses disks for good.
+        // A write is acknowledged with two copies, so only one AZ of the first cell loses copies.
         let is_permanent = step.is_aimed() || defect == Some(Defect::Emptied) || step.one_in("permanent", 3);
-        let nodes = match is_permanent {
+        let nodes = match is_permanent || defect == Some(Defect::Failed) {
             true => fleet.shape.nodes(1).into_iter().step_by(3).collect(),
             false => fleet.shape.nodes(fleet.target(step).await),
         };

@@ -5,6 +5,7 @@ use crate::{
     builds::OLD_FORMAT,
     fleet::{
         audit,
+        operator::WAIT,
         plan::Step,
         scenario::Fleet,
         shape::{FIVE_VOTERS, LARGE_CELL_NODES, NEW_CELL, OLD_CELL, THREE_VOTERS},
@@ -40,6 +41,15 @@ impl Feature for LargeCells {
             19 => vec![THREE_VOTERS],
             53 => vec![FIVE_VOTERS],
             _ => Vec::new(),
+        }
+    }
+
+    /// Puts the busier account into the first cell, if that cell is larger than the others.
+    async fn set_up(&self, fleet: &Fleet) {
+        let is_larger = !fleet.shape.is_single_cell() && fleet.shape.nodes(1).len() > fleet.shape.nodes(2).len();
+        if is_larger && fleet.home(0).await != 1 {
+            let moved = fleet.command("move", 0, format!("account move {} --to c1 {WAIT}", fleet.id(0))).await;
+            assert!(moved.is_done(), "{}", moved.text);
         }
     }
 
