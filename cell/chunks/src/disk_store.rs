@@ -156,7 +156,7 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Writes another record of a chunk. The caller holds a turn, and switches the chunk index after verifying the copy.
+    /// Writes another record of a chunk. The caller holds a turn, verifies the copy and switches the index to it.
     pub(super) async fn store(
         &self,
         chunk: Chunk,

@@ -72,6 +72,10 @@ fn read_medium(extent: &Extent, id: ChunkId, location: &Location) -> Result<Bloc
 }
 
 fn give_up(index: &ChunkIndex, id: ChunkId, damaged: Location, why: String) -> ReadError {
+    // If even the file's status cannot be read, the whole disk is failing and the record may be intact.
+    if index.extent(damaged.extent).is_some_and(|held| held.extent.file.is_deleted().is_err()) {
+        return ReadError::Unreachable(format!("a disk is failing: {why}"));
+    }
     metrics::counter!("bulkhead_chunk_damaged_total").increment(1);
     tracing::error!(chunk = %id, extent = %damaged.extent, offset = damaged.offset(), %why, "a chunk's local copy is damaged");
     index.forget(id, damaged);

@@ -14,8 +14,7 @@ mod totals;
 pub use open::{Directories, Opener};
 
 use crate::{
-    ChunkId, DiskStore, Freed, Health, ReadError, disk::Links, extent::ExtentNumbers, health::Outage, pace::Class,
-    payload::Blocks,
+    ChunkId, DiskStore, Freed, Health, ReadError, disk::Links, extent::ExtentNumbers, pace::Class, payload::Blocks,
 };
 use arc_swap::ArcSwap;
 use bulkhead_cell_limits::DISK_RESERVE_BYTES;
@@ -117,8 +116,9 @@ impl LocalStore {
         range: Range<u32>,
         deadline: Instant,
     ) -> Result<Blocks, ReadError> {
-        let is_opening = self.set.disks.load().iter().any(|disk| disk.outage() == Some(Outage::Opening));
-        let mut failure = if is_opening { Outage::Opening.into() } else { ReadError::Missing };
+        // A disk whose extents were never read may have any chunk.
+        let unread = |disk: &Arc<DiskStore>| disk.recovered.get().is_none().then(|| disk.outage()).flatten();
+        let mut failure = self.set.disks.load().iter().find_map(unread).map_or(ReadError::Missing, ReadError::from);
         for disk in self.set.holders(id)? {
             match disk.read(class, id, range.clone(), deadline).await {
                 Ok(blocks) => return Ok(blocks),

@@ -1,7 +1,7 @@
-//! The figures of a node's disks taken together, and maintenance calls that visit every disk.
+//! The figures of a node's disks taken together.
 
 use super::{DiskSet, LocalStore};
-use crate::{Budget, Compacted, DiskFigures, DiskStore, Emptied, Inspect, Outcome, health::DiskState};
+use crate::{DiskFigures, DiskStore, health::DiskState};
 use std::{cmp::max_by_key, sync::Arc};
 
 impl LocalStore {
@@ -66,32 +66,7 @@ impl LocalStore {
         total
     }
 
-    /// [`DiskStore::compact_once`] on the first disk that has something to compact.
-    pub async fn compact_once(&self, budget: Budget) -> Compacted {
-        for disk in self.in_service() {
-            let done = disk.compact_once(budget).await;
-            if done.outcome != Outcome::Nothing {
-                return done;
-            }
-        }
-        Compacted { outcome: Outcome::Nothing, chunks: 0, bytes: 0, damaged: Vec::new() }
-    }
-
-    /// [`DiskStore::empty_trash`] on every disk.
-    pub async fn empty_trash(&self, inspect: &dyn Inspect) -> Emptied {
-        let mut emptied = Emptied::default();
-        for disk in self.in_service() {
-            disk.empty_trash_into(inspect, &mut emptied).await;
-        }
-        emptied
-    }
-
-    /// [`DiskStore::prefill`] on every disk.
-    pub async fn prefill(&self) -> bool {
-        futures::future::join_all(self.in_service().iter().map(|disk| disk.prefill())).await.contains(&true)
-    }
-
-    fn in_service(&self) -> Vec<Arc<DiskStore>> {
+    pub(crate) fn in_service(&self) -> Vec<Arc<DiskStore>> {
         self.disks().into_iter().filter(|disk| disk.is_in_service()).collect()
     }
 }

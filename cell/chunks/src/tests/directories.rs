@@ -4,9 +4,9 @@ use super::{
     compaction::{Names, compact_all, free},
     config,
     disks::{assert_holds, on, put, simulated, until},
-    id,
+    id, read,
 };
-use crate::{Directories, DiskChangeError, LocalStore, Outage, health::DiskState};
+use crate::{Directories, DiskChangeError, LocalStore, Outage, ReadError, health::DiskState};
 use bulkhead_service::Env;
 use std::{
     fs,
@@ -71,6 +71,7 @@ async fn an_unmounted_disk_is_noticed_while_idle_and_its_chunks_return_with_it()
         }
         put(&store, 20..40).await;
         assert!(is_missing(&store, 1) && !store.has(id(lost)) && !machine.dir("a").exists());
+        assert!(matches!(read(&store, lost, 1).await, Err(ReadError::Unreachable(_))), "it is not reported as absent");
         machine.rename("away", "a");
         until("it is back", || store.disk_state() == DiskState::Healthy).await;
         assert_holds(&store, 0..40).await;

@@ -9,6 +9,7 @@ use crate::{
     Directories, DiskChangeError, Health, LocalStore, NodeError, Opener, Outage, ReadError,
     disk::{Drive, FaultyDisk, SlowDisk, Speed},
     health::DiskState,
+    index::ExtentState::Sealed,
 };
 use bulkhead_cell_limits::DISK_TICK;
 use bulkhead_model::Timestamp;
@@ -122,8 +123,7 @@ async fn a_failing_disk_is_taken_out_whether_busy_or_idle_and_fails_no_put() {
         assert!(matches!(read(&store, lost, LEN).await, Err(ReadError::Unreachable(_))));
 
         machine.drives[1].set_failed(false);
-        let last_copy = on(&store, 1)[0];
-        assert!(read(&store, last_copy, LEN).await.is_ok());
+        assert!(read(&store, lost, LEN).await.is_ok(), "the last copy is read from the failed disk");
         store.replace_disk(path, path).await.expect("reopened");
         assert_holds(&store, 0..30 + writes).await;
     }
@@ -206,6 +206,7 @@ async fn disks_start_in_parallel_and_a_hung_one_joins_later() {
     let store = machine.open().await;
     put(&store, 0..40).await;
     store.shutdown().await;
+    until("the extents are sealed", || store.figures().extents.iter().all(|extent| extent.state == Sealed)).await;
     let speed = Speed { bytes_per_second: 1 << 30, seek: Duration::from_millis(100) };
     machine.drives.iter().for_each(|drive| drive.set_speed(Some(speed)));
     let began = machine.env.clock.now();

@@ -15,7 +15,7 @@ mod spares;
 mod throughput;
 
 use crate::{
-    ChunkId, LocalConfig, LocalStore, ReadError,
+    Budget, ChunkId, Compacted, Emptied, Inspect, LocalConfig, LocalStore, Outcome, ReadError,
     disk::FaultyDisk,
     payload::{Chunk, Payload},
 };
@@ -64,6 +64,31 @@ pub async fn open(disk: &FaultyDisk) -> LocalStore {
 }
 
 impl LocalStore {
+    /// `DiskStore::compact_once` on the first disk that has something to compact.
+    pub(crate) async fn compact_once(&self, budget: Budget) -> Compacted {
+        for disk in self.in_service() {
+            let done = disk.compact_once(budget).await;
+            if done.outcome != Outcome::Nothing {
+                return done;
+            }
+        }
+        Compacted { outcome: Outcome::Nothing, chunks: 0, bytes: 0, damaged: Vec::new() }
+    }
+
+    /// `DiskStore::empty_trash` on every disk.
+    pub(crate) async fn empty_trash(&self, inspect: &dyn Inspect) -> Emptied {
+        let mut emptied = Emptied::default();
+        for disk in self.in_service() {
+            disk.empty_trash_into(inspect, &mut emptied).await;
+        }
+        emptied
+    }
+
+    /// `DiskStore::prefill` on every disk.
+    pub(crate) async fn prefill(&self) -> bool {
+        futures::future::join_all(self.in_service().iter().map(|disk| disk.prefill())).await.contains(&true)
+    }
+
     /// The result of opening the first disk.
     fn recovered(&self) -> crate::recover::Recovered {
         self.first().recovered.get().expect("the disk is open").clone()
