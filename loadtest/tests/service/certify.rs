@@ -10,7 +10,7 @@ use bulkhead_loadtest::{
     client::{PayloadHash, Put, Session},
     clock,
     faults::{ClusterOptions, PrivateCluster, binaries},
-    settings::dev_env,
+    settings::Site,
 };
 use bulkhead_model::{
     Blueprint, Certificate,
@@ -178,7 +178,9 @@ async fn lost_disk() -> anyhow::Result<Verdict> {
     let disks = Disks { count: 2, bytes: 1 << 40, bytes_per_second: 1 << 30, seek_ms: 0 };
     let options = ClusterOptions { small: true, ..ClusterOptions::default() };
     let private = PrivateCluster::up_with(&binaries()?, options, |dev| dev.hardware.disks = Some(disks)).await?;
-    let subject = CellUnderTest::local(private.cluster(), &"c1".parse()?).await?;
+    let site = Site::of(private)?;
+    let (tenant, cell) = site.new_account("tenant").await?;
+    let subject = CellUnderTest::local(&site.cluster, &cell).await?;
     let (node, unmarked) = (&subject.nodes[0].admin, &subject.nodes[1]);
     let disk = async || node.storage().await?.disks.into_iter().find(|disk| !disk.has_index).context("a second disk");
     let lose = Fault::LoseDisk { path: disk().await?.path.into() };
@@ -202,7 +204,6 @@ async fn lost_disk() -> anyhow::Result<Verdict> {
     }
 
     mark(Purpose::Certify, 600).await?;
-    let tenant = dev_env(&private.data().join("dev.env"))?;
     bulkhead_loadtest::scenario::first_bucket(&Arc::new(tenant.at(unmarked.s3)), "tenant").await?;
     ensure!(is_refused("only an empty cell").await, "a cell with a tenant lost a disk");
     ensure!(disk().await?.state.is_in_service(), "a refused fault took the disk out");
