@@ -53,7 +53,7 @@ impl Shape {
             control_planes: three_if(seed % 25 == 24),
             data_disks: if has_disks { bays::INSTALLED } else { 0 },
             has_index_disk: has_disks && !seed.is_multiple_of(3),
-            voters: has(&[FIVE_VOTERS]).then_some(5),
+            voters: has(&[FIVE_VOTERS]).then_some(5).or(has(&[THREE_VOTERS, NEW_CELL]).then_some(3)),
             inline_cap: has(&[INLINE_CAP]).then_some(300),
             is_old: has(&[OLD_CELL]),
             has_packs: has(&["put-overlapping", "copy-range"]),

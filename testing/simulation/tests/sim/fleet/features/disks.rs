@@ -16,7 +16,7 @@ use crate::{
 use async_trait::async_trait;
 use bulkhead_model::api::{
     cell::{NodeDisk, NodeDiskState, NodeStorage},
-    health::{Health, Kind},
+    health::Health,
 };
 use std::cell::RefCell;
 
@@ -232,7 +232,10 @@ async fn check_outage(fleet: &Fleet, server: &Server, defective: &[usize]) -> Re
     fleet.count(REBUILT.into());
     fleet.sleep(super::outages::NOTICED_MS).await;
     let problems = fleet.show::<Health>("health").await?.problems;
-    let is_reported = problems.iter().any(|one| one.kind == Kind::DiskFailed && one.subject.contains(&server.name));
+    let is_reported = defective.iter().all(|bay| {
+        let path = mount_point(*bay).display().to_string();
+        problems.iter().any(|one| one.subject.contains(&server.name) && one.what.contains(&path))
+    });
     let is_retired = !fleet.provisioner.cells().contains(&server.cell);
     fleet.require(is_reported || is_retired, Rule::Health, || {
         format!("a disk of {} is out, but {problems:?}", server.name)
