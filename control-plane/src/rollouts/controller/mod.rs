@@ -92,7 +92,10 @@ impl Roller {
         let out = hosts.iter().find(|(_, host)| host.turn.is_out()).map(|(name, _)| format!("host {name} to be back"));
         let busy = out.or_else(|| cells.iter().find_map(|(id, cell)| busy(id, cell)));
         let (now, leading_since) = (self.cx.env.clock.wall(), self.leading_since);
-        let facts = Facts { processes: &processes, cells: &cells, busy: busy.as_deref(), now, leading_since };
+        let restarting = processes.iter().find(|process| rollout.restarts(&process.name));
+        let disk_start_time = restarting.and_then(|process| self.disk_start_time(process, &cells)).unwrap_or_default();
+        let facts =
+            Facts { processes: &processes, cells: &cells, busy: busy.as_deref(), now, leading_since, disk_start_time };
         let next = match rules::next(&rollout, &facts) {
             Next::Bake(cell) => self.bake(&rollout, &facts, cell).await?,
             Next::Change(next, _) if trouble.is_some() && next.reached.len() > rollout.reached.len() => Next::Nothing,
@@ -109,6 +112,14 @@ impl Roller {
             }
             (next, _) => Ok(self.take(&rollout, &cells, next).await?),
         }
+    }
+
+    /// A blueprint that cannot be read must not prevent a rollback, so the usual deadline applies then.
+    fn disk_start_time(&self, process: &Process, cells: &[(CellId, Cell)]) -> Option<Duration> {
+        let (id, cell) = cells.iter().find(|(id, _)| process.group == Group::Cell(id.clone()))?;
+        let blueprint = self.cx.provisioner.blueprint(id, cell);
+        let warn = |error: &_| tracing::warn!(cell = %id, %error, "cannot estimate the start time of a node");
+        Some(blueprint.inspect_err(warn).ok()?.disk_start_time())
     }
 
     /// Fills in the status that the process reports.

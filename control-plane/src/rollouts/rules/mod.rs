@@ -39,6 +39,8 @@ pub struct Facts<'a> {
     pub now: Timestamp,
     /// When this node began to lead. Without a leader nothing was done, so no deadline runs before.
     pub leading_since: Timestamp,
+    /// The time that the restarting process may need to read its disks. Restarts of emptier nodes do not predict it.
+    pub disk_start_time: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -188,6 +190,7 @@ fn follow_restart(rollout: &BuildRollout, facts: &Facts<'_>) -> Option<Next> {
     }
     let usual = rollout.restart_seconds.iter().max().map(|seconds| Duration::from_secs(*seconds) * RESTART_TIMES);
     let patience = usual.unwrap_or(RESTART_PATIENCE_MAX).clamp(RESTART_PATIENCE_MIN, RESTART_PATIENCE_MAX);
+    let patience = patience + facts.disk_start_time * RESTART_TIMES;
     let is_another = |running: &Running| of.as_ref().is_some_and(|of| *of != running.instance);
     Some(match &process.running {
         // A single-node control plane cannot roll itself back, so the process that restarted it does.

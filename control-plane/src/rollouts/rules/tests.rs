@@ -5,7 +5,7 @@ use crate::{
     directory::record::rollout::{Instance, Pace},
     hosts::apply::tests::node,
 };
-use bulkhead_model::NodeId;
+use bulkhead_model::{Blueprint, NodeId};
 
 fn id(name: &str) -> CellId {
     name.parse().expect("a label")
@@ -45,6 +45,7 @@ struct World {
     cells: Vec<(CellId, Cell)>,
     now: Timestamp,
     restarted: Vec<String>,
+    disk_start_time: Duration,
 }
 
 impl World {
@@ -72,7 +73,14 @@ impl World {
             is_leader: n == 1,
         };
         let processes = groups.iter().flat_map(|(name, group)| [1, 2, 3].map(|n| process(name, group, n))).collect();
-        Self { rollout: rollout(plan(&cells, |_| None)), processes, cells, now: Timestamp(0), restarted: Vec::new() }
+        Self {
+            rollout: rollout(plan(&cells, |_| None)),
+            processes,
+            cells,
+            now: Timestamp(0),
+            restarted: Vec::new(),
+            disk_start_time: Duration::ZERO,
+        }
     }
 
     fn process(&mut self, name: &str) -> &mut Process {
@@ -81,7 +89,17 @@ impl World {
 
     fn next(&self) -> Next {
         let (processes, cells) = (&self.processes, &self.cells);
-        next(&self.rollout, &Facts { processes, cells, busy: None, now: self.now, leading_since: Timestamp(0) })
+        next(
+            &self.rollout,
+            &Facts {
+                processes,
+                cells,
+                busy: None,
+                now: self.now,
+                leading_since: Timestamp(0),
+                disk_start_time: self.disk_start_time,
+            },
+        )
     }
 
     /// One pass, in which every bake succeeds.
@@ -191,6 +209,12 @@ fn a_process_that_is_not_ready_in_three_times_the_usual_time_turns_back() {
     assert_eq!(world.next(), Next::Wait("waiting for c2-3 to be ready".into()));
     world.now = Timestamp(91_000);
     assert_eq!(world.why_back(), "c2-3 is not ready after 1m 30s");
+
+    let dense = Blueprint::parse(include_str!("../../../../blueprints/dense.toml")).expect("valid");
+    (world.disk_start_time, world.now) = (dense.disk_start_time(), Timestamp(20 * 60_000));
+    assert_eq!(world.why_back(), "", "a node with full spinning disks needs longer");
+    world.now = Timestamp(30 * 60_000);
+    assert!(world.why_back().contains("is not ready"));
 }
 
 #[test]

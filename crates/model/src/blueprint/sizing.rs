@@ -17,6 +17,8 @@ const OUTCOME_BYTES: u64 = 100;
 const LOG_ENTRY_MEMORY_BYTES: u64 = 100;
 /// Extents of a disk that are open, preallocated or in the trash.
 const WORKING_EXTENTS: u64 = 8;
+/// A starting node reads the header, the trailer and the list of records of each extent.
+const START_SEEKS_PER_EXTENT: u64 = 3;
 /// The share of the spare bandwidth that repair is expected to use.
 const REPAIR_SHARE: f64 = 0.7;
 /// Assumed for repair times if the blueprint declares no rates: a SATA SSD and 10 Gbit/s.
@@ -90,6 +92,13 @@ impl Blueprint {
         let hour_of_log = capacity.puts_per_second * 3600 * LOG_ENTRY_MEMORY_BYTES;
         let index = sizes.index_cache_bytes + self.index_memtable_bytes() + hour_of_log;
         ((chunks * CHUNK_MEMORY_BYTES + buffers + index) * 5 / 4).max(self.memory_bytes_min())
+    }
+
+    /// The time that a full node spends seeking when it starts. Zero for flash and for undeclared disks.
+    pub fn disk_start_time(&self) -> Duration {
+        let Some(disks) = self.hardware.disks else { return Duration::ZERO };
+        let extents = self.data_space() / u64::from(disks.count) / self.sizes.extent_bytes;
+        Duration::from_millis(extents * START_SEEKS_PER_EXTENT * disks.seek_ms)
     }
 
     pub fn repair_times(&self) -> RepairTimes {
