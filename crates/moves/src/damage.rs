@@ -37,6 +37,13 @@ pub struct ChunkName {
     pub len: u32,
 }
 
+impl ChunkName {
+    /// Whether another cell or a backup may have the chunk as an inline body: at most 64 KiB, and its encryption.
+    pub fn may_be_inline(&self) -> bool {
+        self.index == 0 && self.len <= 65 << 10
+    }
+}
+
 /// Variants are only added at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DamageCall {
@@ -48,6 +55,8 @@ pub enum DamageCall {
     Write { id: (u128, u32), name: ChunkName, chunk: Chunk },
     /// Tells one node the result of a search. The node keeps it in memory.
     Searched { repaired: Vec<(u128, u32)>, unrecoverable: Vec<(u128, u32)> },
+    /// Returns for each name the chunk, if this page of a backup has it as an inline body.
+    ReadInPage { page: Bytes, names: Vec<ChunkName> },
 }
 
 impl Chunk {

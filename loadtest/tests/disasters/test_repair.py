@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 from pathlib import Path
 
@@ -90,6 +91,45 @@ def test_a_standby_repairs_a_damaged_object_and_skips_one_that_it_never_had(flee
     wait("the repair from the standby", lambda: repairs(fleet) == 1)
     account.assert_holds("data", bodies)
     assert is_unreadable(account, "broken0")
+
+
+def test_a_small_object_that_became_a_chunk_is_repaired_from_an_inline_body(fleet):
+    account = fleet.account("a")
+    account.bucket("data")
+    bodies = account.fill("data", 1, 12_000)
+    fleet.backup_target()
+    fleet.run("backup", "start", account.id, "--wait", DEADLINE_SECONDS)
+    fleet.run("backup", "stop", account.id)
+    capped = Path(fleet.dir, "capped.toml")
+    text = Path(fleet.dir, "blueprints", "dev.toml").read_text().replace('name = "dev"', 'name = "capped"')
+    capped.write_text(text.replace("[capacity]", "[capacity]\ninline_bytes = 0"))
+    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", capped)
+    record_head = re.compile(b"BHRC.{28}" + re.escape(int(account.id).to_bytes(8, "little")), re.DOTALL)
+
+    def is_repaired(count):
+        """Damages the chunk on every call until it is repaired, because its third copy may arrive late."""
+        for extent in Path(fleet.data, "cells", "c3").rglob("*.extent"):
+            with extent.open("r+b") as file:
+                for record in record_head.finditer(file.read(8 << 20)):
+                    os.pwrite(file.fileno(), b"damage" * 8, record.start() + 5_000)
+        read(account.s3, "data", "k0")
+        return repairs(fleet) > count
+
+    def assert_repaired():
+        count = repairs(fleet)
+        wait("the repair", lambda: is_repaired(count))
+        wait("the content", lambda: read(account.s3, "data", "k0") == bodies["k0"])
+
+    # First only the kept copy is available, and then only the backup.
+    fleet.run("account", "move", account.id, "--to", "c3")
+    os.rename(fleet.backups, fleet.backups + ".away")
+    assert_repaired()
+    os.rename(fleet.backups + ".away", fleet.backups)
+    fleet.purge(account)
+    for cell in ("c1", "c2"):
+        fleet.run("cell", "close", cell)
+    fleet.run("backup", "restore", account.id, "--wait", DEADLINE_SECONDS)
+    assert_repaired()
 
 
 def repairs(fleet):

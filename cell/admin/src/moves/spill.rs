@@ -21,6 +21,11 @@ use std::collections::BTreeMap;
 /// The same in all cells, because blobs with one origin must have the same sizes.
 const CHUNK_BYTES: u32 = INLINE_BYTES_MAX as u32;
 
+/// The segment that an inline body of `len` plain bytes becomes.
+pub(super) fn segment(blob: BlobId, len: u64) -> Segment {
+    Segment { blob, len, chunk_bytes: CHUNK_BYTES }
+}
+
 /// The bodies that become chunks.
 #[derive(Default)]
 struct Spilled(BTreeMap<BlobId, Bytes>);
@@ -31,7 +36,7 @@ impl Spilled {
         let (&Layout::Inline(blob), len @ 1..) = (&object.layout, object.len) else { return Ok(false) };
         self.0.extend(take(blob).map(|body| (blob, body)));
         let Some(body) = self.0.get(&blob) else { return Ok(false) };
-        let segment = Segment { blob, len, chunk_bytes: CHUNK_BYTES };
+        let segment = segment(blob, len);
         let stored = if object.encryption.is_some() { segment.encrypted() } else { segment };
         if len > CHUNK_BYTES.into() || stored.len != body.len() as u64 {
             return Err(Refusal::NotImported);

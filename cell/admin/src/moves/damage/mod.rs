@@ -12,6 +12,7 @@ use bulkhead_moves::{
     call::Chunk,
     damage::{ChunkName, DamageCall},
 };
+use bulkhead_replica::Reader as _;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -42,6 +43,7 @@ impl Moves {
         match call {
             DamageCall::Read(name) => encode(self.read_named(account, name).await),
             DamageCall::FindInPage { page, names } => encode(find_in_page(&page, &names)),
+            DamageCall::ReadInPage { page, names } => encode(read_in_page(&page, &names)),
             DamageCall::Write { id: (blob, index), name, chunk } => {
                 encode(self.write_lost(account, ChunkId { blob, index }, name, chunk).await)
             }
@@ -58,9 +60,15 @@ impl Moves {
         let len = name.len;
         let find = move |view: &IndexView| {
             let of_key = names::find(view.reader(), account, &name)?;
-            Ok(of_key.into_iter().chain(names::find_shared(view.reader(), account, &name)?).collect::<BTreeSet<_>>())
+            let ids: BTreeSet<_> =
+                of_key.into_iter().chain(names::find_shared(view.reader(), account, &name)?).collect();
+            let body = |id: &ChunkId| view.reader().get(keys::inline::FAMILY, &keys::inline::key(id.blob.into()));
+            Ok((ids.iter().find_map(|id| body(id).transpose()).transpose()?, ids))
         };
-        let (ids, _) = self.read(find).await?;
+        let ((inline, ids), _) = self.read(find).await?;
+        if let Some(body) = inline {
+            return Ok(Some(Chunk::new(format::decode_body(&body)?)));
+        }
         for id in ids {
             match self.cell.chunks.get(id, 0..len, self.cell.chunk_deadline()).await {
                 // A read asks only the nodes that should have the chunk. Repair asks all of them before it calls the chunk lost.
@@ -87,6 +95,11 @@ impl Moves {
         }
         Ok(self.cell.chunks.put(id, account, chunk.bytes, self.cell.chunk_deadline()).await?)
     }
+}
+
+fn read_in_page(page: &[u8], wanted: &[ChunkName]) -> Result<Vec<Option<Chunk>>, MoveError> {
+    let bodies = names::bodies_in_page(&format::decode(page)?, wanted)?;
+    Ok(bodies.into_iter().map(|body| body.map(Chunk::new)).collect())
 }
 
 fn find_in_page(page: &[u8], wanted: &[ChunkName]) -> Result<Vec<Option<u128>>, MoveError> {

@@ -1,6 +1,6 @@
 //! Maps a chunk to its object, and locates the same chunk in another cell or a backup, where its blob has a different id. Pure.
 
-use crate::moves::{export::Parcel, origins};
+use crate::moves::{export::Parcel, origins, spill};
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
@@ -13,6 +13,7 @@ use bulkhead_cell_ops::version_id;
 use bulkhead_model::AccountId;
 use bulkhead_moves::damage::ChunkName;
 use bulkhead_replica::{Family, Reader, StoreError};
+use bytes::Bytes;
 
 /// What a chunk belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,8 +80,10 @@ pub fn find(view: &dyn Reader, account: AccountId, name: &ChunkName) -> Result<O
 
 /// The ids of a chunk in this cell, whichever keys reference it.
 pub fn find_shared(view: &dyn Reader, account: AccountId, name: &ChunkName) -> Result<Vec<ChunkId>, StoreError> {
-    let found = origin(name).map(|wanted| origins::find(view, account, wanted)).transpose()?;
-    Ok(found.into_iter().flatten().map(|(blob, _)| ChunkId { blob: blob.into(), index: name.index }).collect())
+    let Some(wanted) = origin(name) else { return Ok(Vec::new()) };
+    let mut found = origins::find(view, account, wanted)?;
+    found.extend(origins::find(view, account, Segment { chunk_bytes: 0, ..wanted })?);
+    Ok(found.into_iter().map(|(blob, _)| ChunkId { blob: blob.into(), index: name.index }).collect())
 }
 
 /// The origin and sizes in an identity from [`encrypted`].
@@ -92,9 +95,20 @@ fn origin(name: &ChunkName) -> Option<Segment> {
 
 /// For each name, the id under which the source of a page stores its blob; `None` if the page does not have it.
 pub fn find_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<u128>>, StoreError> {
+    let source = |blob: Option<BlobId>| Some(u128::from(*parcel.sources.get(&blob?)?));
+    Ok(blobs_in_page(parcel, names)?.into_iter().map(source).collect())
+}
+
+/// For each name, the inline body with the same bytes; `None` if the page does not have it.
+pub fn bodies_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<Bytes>>, StoreError> {
+    let body = |blob| parcel.page.bodies.iter().find(|(id, _)| Some(*id) == blob).map(|(_, body)| body.clone());
+    Ok(blobs_in_page(parcel, names)?.into_iter().map(body).collect())
+}
+
+/// For each name, the id that its blob has in a page, if the page includes it.
+fn blobs_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<BlobId>>, StoreError> {
     // An encrypted blob is found under any key.
-    let by_origin = |name| Some(u128::from(*parcel.sources.get(&origin(name)?.blob)?));
-    let mut found: Vec<_> = names.iter().map(by_origin).collect();
+    let mut found: Vec<_> = names.iter().map(|name| Some(origin(name)?.blob)).collect();
     for bucket in &parcel.page.buckets {
         for row in &bucket.rows {
             let (family, Some(value)) = (keys::family(row.family)?, &row.value) else { continue };
@@ -106,7 +120,7 @@ pub fn find_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<u
                 if (&name.bucket, &name.key) == (&bucket.name, &key)
                     && let Some(reference) = references.iter().find(|one| one.identity == name.blob)
                 {
-                    *found = parcel.sources.get(&reference.blob).map(|source| (*source).into());
+                    *found = Some(reference.blob);
                 }
             }
         }
@@ -121,7 +135,11 @@ fn encrypted(segment: &Segment, origin: BlobId) -> Reference {
 }
 
 fn of_object(object: &Object) -> Vec<Reference> {
-    let Layout::Segments(segments) = &object.layout else { return Vec::new() };
+    let segments = match &object.layout {
+        Layout::Segments(segments) => &segments[..],
+        // Another cell may have stored this body as a chunk.
+        Layout::Inline(blob) => &[spill::segment(*blob, object.len)],
+    };
     let reference = |(number, segment): (usize, &Segment)| {
         let identity = match &object.encryption {
             Some(encryption) => encrypted(segment, encryption.origin(segment.blob)).identity,

@@ -44,8 +44,28 @@ impl Repair {
                 }
                 match chain.page(archive, step, place).await {
                     Err(BackupError::Damaged { .. }) => {}
-                    page => self.search_page(archive, &chain, page?).await?,
+                    page => {
+                        let page = page?;
+                        self.search_bodies(&chain, &page).await?;
+                        self.search_page(archive, &chain, page).await?;
+                    }
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// A cell that has reached its limit of inline bodies stores as chunks what an earlier backup has inline.
+    async fn search_bodies(&mut self, chain: &Chain, page: &Page) -> Result<(), BackupError> {
+        let names: Vec<_> = self.names().into_iter().filter(ChunkName::may_be_inline).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        let read = DamageCall::ReadInPage { page: page.rows.clone(), names: names.clone() };
+        let chunks: Vec<Option<Chunk>> = self.link.call(&Call::Damage(read)).await?;
+        for (name, chunk) in names.iter().zip(chunks) {
+            if let Some(chunk) = chunk {
+                self.store(name, chunk, &format!("backup {}", chain.name)).await?;
             }
         }
         Ok(())
