@@ -2,6 +2,9 @@
 //!
 //! The links tell a disk that is not mounted from one that is new. A link is made before its file and removed after it.
 //! A file that has lost its link, because its disk was replaced or mounted elsewhere, gets a new one.
+//!
+//! Node ids and chunk ids repeat in other cells, so that needs proof of ownership. The first directory and each further
+//! disk have an empty subdirectory with the same random name. Older builds ignore subdirectories.
 
 use super::{Disk, DiskFile, RealDisk, lock::LOCK};
 use crate::{
@@ -24,6 +27,7 @@ use std::{
 
 /// A link with this suffix points to the lock file of a disk that was added at run time and may have no extents yet.
 const MARKER_SUFFIX: &str = ".disk";
+const OWNER_PREFIX: &str = "owner-";
 
 /// The name of each link to one directory, with the name of its file there.
 type Names = BTreeMap<String, String>;
@@ -36,12 +40,15 @@ pub(crate) struct Links {
     pub numbers: Arc<ExtentNumbers>,
     /// The links found at the start. Each disk takes its own, so that the directory is read only once.
     unclaimed: Mutex<BTreeMap<PathBuf, Names>>,
+    /// The name of the subdirectory that marks this node's disks, once it has been read or created.
+    owner: Mutex<Option<String>>,
 }
 
 impl Links {
     /// Reads the links in `dir`, without following them. Also returns the directories that they point to.
     pub fn open(dir: PathBuf, node: NodeId, rng: Rng) -> io::Result<(Self, Vec<PathBuf>)> {
-        let links = Self { dir, node, rng, numbers: Arc::default(), unclaimed: Mutex::default() };
+        let links =
+            Self { dir, node, rng, numbers: Arc::default(), unclaimed: Mutex::default(), owner: Mutex::default() };
         let found = links.scan()?;
         let targets = found.keys().cloned().collect();
         Ok((Self { unclaimed: Mutex::new(found), ..links }, targets))
@@ -66,6 +73,19 @@ impl Links {
             }
         }
         Ok(found)
+    }
+
+    fn owner(&self) -> io::Result<String> {
+        let mut known = self.owner.lock();
+        if let Some(name) = &*known {
+            return Ok(name.clone());
+        }
+        let names = fs::read_dir(&self.dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        let found = names.collect::<io::Result<Vec<_>>>()?.into_iter().find(|name| name.starts_with(OWNER_PREFIX));
+        let name = found.unwrap_or_else(|| format!("{OWNER_PREFIX}{:032x}", self.rng.u128()));
+        fs::create_dir_all(self.dir.join(&name))?;
+        self.sync()?;
+        Ok(known.insert(name).clone())
     }
 
     fn to(&self, dir: &Path) -> io::Result<Names> {
@@ -115,9 +135,24 @@ impl LinkedDisk {
         Ok(())
     }
 
+    /// Marks the disk as this node's. Refuses an unmarked disk with extent `files`, unless one of them has a link.
+    fn claim(&self, disk: &RealDisk, files: &BTreeSet<String>) -> io::Result<()> {
+        let mark = self.dir.join(self.links.owner()?);
+        if mark.try_exists()? {
+            return Ok(());
+        }
+        if !files.is_empty() && !self.links.scan()?.values().flat_map(Names::values).any(|file| files.contains(file)) {
+            return Err(io::Error::other("it holds the chunks of another node, cell or fleet"));
+        }
+        match fs::create_dir(mark) {
+            // A full disk must still be readable. It is marked when it is next opened.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
+            created => created.and_then(|()| disk.sync_names()),
+        }
+    }
+
     /// Links those of `files` that are extents of this node, and leaves the others alone.
-    fn adopt(&self, disk: &RealDisk, mut files: BTreeSet<String>) -> io::Result<()> {
-        files.retain(|file| file.len() == 32 && file.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    fn adopt(&self, disk: &RealDisk, files: BTreeSet<String>) -> io::Result<()> {
         if files.is_empty() {
             return Ok(());
         }
@@ -148,7 +183,9 @@ impl Disk for LinkedDisk {
         }
         let disk = RealDisk::open(&self.dir)?;
         let mut files: BTreeSet<_> = disk.list()?.into_iter().collect();
+        files.retain(|file| file.len() == 32 && file.bytes().all(|byte| byte.is_ascii_hexdigit()));
         disk.check()?;
+        self.claim(&disk, &files)?;
         let (markers, names): (Names, Names) = names.into_iter().partition(|(_, file)| file == LOCK);
         if create && markers.is_empty() {
             symlink(self.dir.join(LOCK), self.links.dir.join(format!("{:016x}{MARKER_SUFFIX}", self.links.rng.u64())))?;

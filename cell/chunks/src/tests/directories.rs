@@ -50,7 +50,7 @@ impl Machine {
 
 fn files(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("listed").path());
-    paths.filter(|path| !path.ends_with("lock")).collect()
+    paths.filter(|path| !path.ends_with("lock") && !path.to_string_lossy().contains("/owner-")).collect()
 }
 
 fn is_missing(store: &LocalStore, disk: usize) -> bool {
@@ -131,6 +131,20 @@ async fn a_replaced_disk_keeps_its_files_and_can_be_added_again() {
         machine.rename("unused", "away");
         assert!(is_missing(&machine.restart(store, &["unused"]).await, 1), "it is not created below its mount point");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_of_another_cells_node_with_the_same_id_is_refused_and_left_alone() {
+    let machine = Machine::new();
+    let store = machine.open(&["a"]).await;
+    put(&store, 0..10).await;
+    machine.rename("first", "owner");
+    let stranger = machine.restart(store, &["a"]).await;
+    assert!(matches!(stranger.disks()[1].outage(), Some(Outage::Failed(why)) if why.contains("another node")));
+    assert!(stranger.page(None, 1).is_empty());
+    machine.rename("first", "stranger");
+    machine.rename("owner", "first");
+    assert_holds(&machine.restart(stranger, &["a"]).await, 0..10).await;
 }
 
 /// Builds with one writer for all disks read and write this layout too.
