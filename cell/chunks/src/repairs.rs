@@ -66,6 +66,12 @@ impl Repairs {
         self.waiting.lock().dropped_here
     }
 
+    /// Removes a copy of this node that is still missing, to make room for others.
+    pub fn postpone(&self, chunk: ChunkId) {
+        self.waiting.lock().dropped_here += 1;
+        self.settle(&MissingChunk { chunk, node: self.node });
+    }
+
     /// Removes a copy that exists now or is not needed any more.
     pub fn settle(&self, settled: &MissingChunk) {
         let mut waiting = self.waiting.lock();

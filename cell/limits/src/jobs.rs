@@ -42,7 +42,9 @@ pub const CENSUS_PAUSE: Duration = Duration::from_millis(5);
 pub const CENSUS_LOOK: Duration = Duration::from_secs(1);
 /// The census pauses while this node lacks so many copies. The rest of the repair queue is for copies that readers miss.
 pub const REPAIRS_CENSUS_MAX: usize = REPAIRS_QUEUED_MAX / 2;
-/// Beyond that, chunks with one copy left are queued until this node lacks so many copies.
+/// Chunks without a reachable copy that stay queued. More of them would keep the census from queueing any others.
+pub const REPAIRS_WITHOUT_SOURCE_MAX: usize = REPAIRS_CENSUS_MAX / 8 * 7;
+/// While the census pauses, chunks with one copy left are queued until this node lacks so many copies.
 pub const REPAIRS_URGENT_MAX: usize = REPAIRS_QUEUED_MAX / 4 * 3;
 /// Interval between adjustments of a disk's pace.
 pub const PACE_INTERVAL: Duration = Duration::from_millis(250);

@@ -8,7 +8,7 @@ use crate::{
     slow_cell::{DISKS, LEN, SPEED, SlowCell, account, id},
 };
 use bulkhead_cell_chunks::ChunkId;
-use bulkhead_cell_limits::DEFAULT_LATENCY_OBJECTIVE as OBJECTIVE;
+use bulkhead_cell_limits::{DEFAULT_LATENCY_OBJECTIVE as OBJECTIVE, REPAIRS_CENSUS_MAX};
 use futures::{StreamExt as _, stream};
 use tokio::time::{sleep, sleep_until};
 
@@ -37,8 +37,7 @@ async fn under_load(cell: &SlowCell, readable: &[ChunkId], work: impl Future<Out
         }
         clock.now().duration_since(arrival)
     };
-    let mut latencies: Vec<_> =
-        arrivals.take_until(work).map(|at| request(at)).buffer_unordered(usize::MAX).collect().await;
+    let mut latencies: Vec<_> = arrivals.take_until(work).map(&request).buffer_unordered(usize::MAX).collect().await;
     latencies.sort();
     latencies
 }
@@ -101,7 +100,7 @@ async fn a_hung_disk_delays_no_request_that_does_not_need_it() {
     cell.drives[0][1].set_hung(true);
     let stuck_reads = async {
         let reads = on_hung_disk.iter().map(|chunk| cell.stores[0].local().read(*chunk, 0..LEN, cell.deadline()));
-        futures::join!(futures::future::join_all(reads), sleep(Duration::from_secs(20)));
+        futures::future::join(futures::future::join_all(reads), sleep(Duration::from_secs(20))).await;
     };
     let latencies = under_load(&cell, &elsewhere, stuck_reads).await;
     assert!(latencies.last() < Some(&OBJECTIVE), "{:?}", latencies.last());
@@ -133,6 +132,18 @@ async fn repair_uses_both_sources_keeps_its_ceiling_and_predicts_its_end() {
     repair(&cell, &figures, rest, |_| u64::MAX).await;
     assert!(read(1) < 2 * read(2) && read(2) < 2 * read(1), "{} and {}", read(1), read(2));
     assert_eq!(outlook().seconds_left, Some(0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn chunks_without_a_copy_leave_room_in_the_queue_and_are_not_forgotten() {
+    let cell = SlowCell::start(0).await;
+    let store = &cell.stores[0];
+    (0..REPAIRS_CENSUS_MAX as u64).for_each(|number| store.lacks_here(id(number)));
+    let request = |copy: MissingChunk| (copy, RepairRequest { chunk: copy.chunk, account: account(), len: LEN });
+    let (missing, before): (Vec<_>, _) = (store.repairs().list().into_iter().map(request).collect(), Losses::of(store));
+    Round::new(store, &Figures::default(), &cell.env.clock, &|_| u64::MAX).run(&missing).await;
+    assert!((1..REPAIRS_CENSUS_MAX).contains(&store.repairs().queued_here()));
+    assert_ne!(Losses::of(store), before, "another census must find them again");
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,7 +10,9 @@ use bulkhead_cell_chunks::{
     ChunkRepairError, ChunkStore, NodeError, RepairRequest, pace::Class, repairs::MissingChunk,
     replicate::COPIES_NEEDED,
 };
-use bulkhead_cell_limits::{REPAIR_BYTES_MAX, REPAIR_ROUND, REPAIR_TIMEOUT, REPAIRS_PER_DISK};
+use bulkhead_cell_limits::{
+    REPAIR_BYTES_MAX, REPAIR_ROUND, REPAIR_TIMEOUT, REPAIRS_PER_DISK, REPAIRS_WITHOUT_SOURCE_MAX,
+};
 use bulkhead_model::NodeId;
 use bulkhead_service::env::Clock;
 use futures::StreamExt as _;
@@ -64,6 +66,10 @@ impl<'a> Round<'a> {
         // Lost chunks are tried again, since a disk may come back, but after those that can be saved.
         tasks.sort_by_cached_key(|task| repairs.is_lost(task.wanted.chunk));
         self.publish(&tasks);
+        let has_no_source = |task: &&Task| task.copies == 0 && task.to.node == self.chunks.node();
+        let without_source = tasks.iter().filter(has_no_source).map(|task| task.wanted.chunk);
+        // The surplus is at the front, so it gets an attempt first: a failed disk may still be readable.
+        let surplus: Vec<_> = without_source.rev().skip(REPAIRS_WITHOUT_SOURCE_MAX).collect();
         let fit_in_memory = REPAIR_BYTES_MAX / self.chunks.local().chunk_bytes() as usize;
         let concurrency = (REPAIRS_PER_DISK * writable_disks(self.chunks)).min(fit_in_memory);
         let until = self.clock.now() + REPAIR_ROUND;
@@ -71,6 +77,7 @@ impl<'a> Round<'a> {
             .take_while(|_| std::future::ready(self.clock.now() < until))
             .for_each_concurrent(concurrency, |task| self.copy(task))
             .await;
+        surplus.into_iter().filter(|chunk| !self.chunks.local().has(*chunk)).for_each(|chunk| repairs.postpone(chunk));
         Tally { waiting, ..self.tally.into_inner() }
     }
 
