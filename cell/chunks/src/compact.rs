@@ -208,7 +208,7 @@ impl DiskStore {
     /// Returns the payload bytes that were moved: 0 when the chunk was freed or replaced meanwhile.
     async fn move_one(&self, entry: FooterEntry, from: Location, deadline: Instant) -> Result<u32, MoveError> {
         let id = entry.head.id;
-        let read = self.reading(deadline, move |index| reader::read_at(index, id, from)).await;
+        let read = self.reading(deadline, move |parts| reader::read_at(parts, id, from)).await;
         let payload = match read {
             Ok(payload) => payload,
             Err(ReadError::Missing) => return Ok(0),
@@ -222,7 +222,7 @@ impl DiskStore {
             Err(NodeError::Full) => return Err(Outcome::Full.into()),
             Err(error) => return Err(failure(error).into()),
         };
-        let verified = self.reading(deadline, move |index| reader::verify_at(index, id, to)).await;
+        let verified = self.reading(deadline, move |parts| reader::verify_at(&parts.index, id, to)).await;
         verified.map_err(|error| failure(format!("the copy of chunk {id}: {error}")))?;
         Ok(if self.parts.index.switch(id, from, to) { entry.head.len } else { 0 })
     }

@@ -231,7 +231,7 @@ impl DiskStore {
             None => {
                 let turn = self.parts.health.while_readable(self.pacer.turn(class, range.len() as u64));
                 let _turn = timeout_at(deadline, turn).await.map_err(|_| ReadError::Deadline)??;
-                self.reading(deadline, move |index| reader::read(index, id, &range)).await
+                self.reading(deadline, move |parts| reader::read(parts, id, &range)).await
             }
         };
         metrics::histogram!("bulkhead_chunk_read_seconds").record(self.clock.now().duration_since(begun));
@@ -259,20 +259,19 @@ impl DiskStore {
     pub(super) async fn reading<T: Send + 'static>(
         &self,
         deadline: Instant,
-        work: impl FnOnce(&ChunkIndex) -> Result<T, ReadError> + Send + 'static,
+        work: impl FnOnce(&Parts) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
         let read = async {
             let permit = Arc::clone(&self.reads).acquire_owned().await.map_err(|_| ReadError::Stopping)?;
-            let (index, health, clock) =
-                (Arc::clone(&self.parts.index), Arc::clone(&self.parts.health), self.clock.clone());
+            let (parts, clock) = (self.parts.clone(), self.clock.clone());
             // The permit goes into the task, so that a read whose caller has left still counts until it ends.
             let blocking = self.tasks.blocking(move || {
                 let begun = clock.now();
-                let outcome = work(&index);
+                let outcome = work(&parts);
                 let now = clock.now();
-                health.reads.record(now, now.duration_since(begun));
+                parts.health.reads.record(now, now.duration_since(begun));
                 if let Err(ReadError::Damaged(why)) = &outcome {
-                    health.damaged(why);
+                    parts.health.damaged(why);
                 }
                 stall::then(move || drop(permit));
                 outcome

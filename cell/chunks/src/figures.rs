@@ -108,7 +108,7 @@ impl DiskStore {
     /// # Errors
     /// [`ReadError::Deadline`], [`ReadError::Unreachable`] and [`ReadError::Stopping`], which say nothing about the chunk.
     pub async fn verify(&self, id: ChunkId, deadline: Instant) -> Result<Health, ReadError> {
-        match self.reading(deadline, move |index| reader::verify(index, id)).await {
+        match self.reading(deadline, move |parts| reader::verify(parts, id)).await {
             Ok(bytes) => {
                 self.drop_duplicates(id);
                 Ok(Health::Whole { bytes })

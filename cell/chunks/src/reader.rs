@@ -5,6 +5,8 @@
 
 use crate::{
     ChunkId, ReadError,
+    disk::{Disk as _, is_shortage},
+    disk_store::Parts,
     extent::Extent,
     format::{RECORD_HEAD_BYTES, RecordHead, decode_table, head_and_table_bytes, record_bytes},
     index::{ChunkIndex, Location},
@@ -17,12 +19,12 @@ use std::{io, ops::Range};
 ///
 /// # Errors
 /// [`ReadError::Damaged`] when the record cannot be read or does not verify.
-pub fn read(index: &ChunkIndex, id: ChunkId, range: &Range<u32>) -> Result<Blocks, ReadError> {
-    let (location, extent) = index.find(id).ok_or(ReadError::Missing)?;
+pub(crate) fn read(parts: &Parts, id: ChunkId, range: &Range<u32>) -> Result<Blocks, ReadError> {
+    let (location, extent) = parts.index.find(id).ok_or(ReadError::Missing)?;
     if range.start >= range.end || range.end > location.len {
         return Err(ReadError::Range { range: range.clone(), len: location.len });
     }
-    let blocks = read_record(&extent, id, &location, range).map_err(|why| give_up(index, id, location, why))?;
+    let blocks = read_record(&extent, id, &location, range).map_err(|why| give_up(parts, id, location, why))?;
     metrics::counter!("bulkhead_chunk_bytes_read_total").increment(blocks.payload.data().len() as u64);
     Ok(blocks)
 }
@@ -39,9 +41,9 @@ pub fn read_cached(index: &ChunkIndex, id: ChunkId, range: &Range<u32>) -> Optio
 ///
 /// # Errors
 /// [`ReadError::Missing`] when it is not.
-pub fn read_at(index: &ChunkIndex, id: ChunkId, at: Location) -> Result<Payload, ReadError> {
-    let (_, extent) = index.find(id).filter(|(location, _)| *location == at).ok_or(ReadError::Missing)?;
-    let blocks = read_record(&extent, id, &at, &(0..at.len)).map_err(|why| give_up(index, id, at, why))?;
+pub(crate) fn read_at(parts: &Parts, id: ChunkId, at: Location) -> Result<Payload, ReadError> {
+    let (_, extent) = parts.index.find(id).filter(|(location, _)| *location == at).ok_or(ReadError::Missing)?;
+    let blocks = read_record(&extent, id, &at, &(0..at.len)).map_err(|why| give_up(parts, id, at, why))?;
     Ok(blocks.payload)
 }
 
@@ -58,9 +60,9 @@ pub fn verify_at(index: &ChunkIndex, id: ChunkId, at: Location) -> Result<(), Re
 ///
 /// # Errors
 /// [`ReadError::Damaged`] when the record cannot be read or does not verify.
-pub fn verify(index: &ChunkIndex, id: ChunkId) -> Result<u32, ReadError> {
-    let (location, extent) = index.find(id).ok_or(ReadError::Missing)?;
-    read_medium(&extent, id, &location).map_err(|why| give_up(index, id, location, why))?;
+pub(crate) fn verify(parts: &Parts, id: ChunkId) -> Result<u32, ReadError> {
+    let (location, extent) = parts.index.find(id).ok_or(ReadError::Missing)?;
+    read_medium(&extent, id, &location).map_err(|why| give_up(parts, id, location, why))?;
     Ok(location.len)
 }
 
@@ -71,14 +73,14 @@ fn read_medium(extent: &Extent, id: ChunkId, location: &Location) -> Result<Bloc
     read_record(extent, id, location, &(0..location.len))
 }
 
-fn give_up(index: &ChunkIndex, id: ChunkId, damaged: Location, why: String) -> ReadError {
-    // If even the file's status cannot be read, the whole disk is failing and the record may be intact.
-    if index.extent(damaged.extent).is_some_and(|held| held.extent.file.is_deleted().is_err()) {
+fn give_up(parts: &Parts, id: ChunkId, damaged: Location, why: String) -> ReadError {
+    // If the whole disk is failing, the record may be intact. The same probe takes the disk out of service.
+    if parts.disk.probe().is_err_and(|error| !is_shortage(&error)) {
         return ReadError::Unreachable(format!("a disk is failing: {why}"));
     }
     metrics::counter!("bulkhead_chunk_damaged_total").increment(1);
     tracing::error!(chunk = %id, extent = %damaged.extent, offset = damaged.offset(), %why, "a chunk's local copy is damaged");
-    index.forget(id, damaged);
+    parts.index.forget(id, damaged);
     ReadError::Damaged(why)
 }
 

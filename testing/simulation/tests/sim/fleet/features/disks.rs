@@ -75,7 +75,7 @@ impl Feature for Disks {
         }
         // A write is acknowledged with two copies, so only one AZ of the first cell loses copies.
         let is_permanent = step.is_aimed() || defect == Some(Defect::Emptied) || step.one_in("permanent", 3);
-        let nodes = match is_permanent || defect == Some(Defect::Failed) {
+        let nodes = match is_permanent {
             true => fleet.shape.nodes(1).into_iter().step_by(3).collect(),
             false => fleet.shape.nodes(fleet.target(step).await),
         };
@@ -93,7 +93,7 @@ impl Feature for Disks {
                 outage(fleet, &server.name, vec![server.host], Some(Down::Power), fleet.sleep(200)).await;
             }
         };
-        futures::join!(change, power_cut, write_chunks(fleet, step));
+        futures::future::join3(change, power_cut, write_chunks(fleet, step)).await;
     }
 
     async fn settle(&self, fleet: &Fleet, _: bool) -> Result<(), String> {
