@@ -118,7 +118,6 @@ impl Node {
         let sizes = config.blueprint.sizes.clone();
         let (replica, chunks, start_room) = open_stores(&config, disks, &wire, &env).await?;
         chunks.configure(&config.blueprint);
-        chunks.configure(&config.blueprint);
         let index = IndexHandle::new(replica.clone(), env.clone(), config.file.node);
         let (key, keyring) = (CellKey::new(config.cell_key), start_keys::keyring(&config, &index.local(), &env.tasks)?);
         let control_plane = control_plane(&config, &wire);
@@ -379,6 +378,7 @@ fn admin_identity(config: &Config) -> bulkhead_cell_admin::Identity {
         az: config.file.az.clone(),
         blueprint_hash: config.blueprint.hash(),
         voters: config.blueprint.voters() as usize,
+        lists_all_extents: config.blueprint.hardware.disks.is_none(),
         build: build::own().to_owned(),
         region: config.file.region.clone(),
         s3: config.file.s3,

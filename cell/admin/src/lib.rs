@@ -75,6 +75,8 @@ pub struct Identity {
     pub blueprint_hash: String,
     /// The number of voters with which the cell is formed.
     pub voters: usize,
+    /// False if the blueprint declares its disks, which may hold too many extents for one storage report.
+    pub lists_all_extents: bool,
     pub build: String,
     pub region: String,
     pub s3: SocketAddr,

@@ -20,7 +20,7 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
         now: admin.env.clock.wall(),
         machine_clock: Some(admin.env.clock.machine()),
         chunks: disk.chunks as u64,
-        extents: extents(&disk.extents),
+        extents: extents(&disk.extents, admin.identity.lists_all_extents),
         trash: trash_of(&disk, &removed),
         missing: repairs.here() as u64,
         corrupt: disk.corrupt as u64,
@@ -84,8 +84,8 @@ pub(super) fn node_disk(disk: &DiskStore, has_index: bool) -> NodeDisk {
 }
 
 /// Lists the extents with the most dead bytes, and sums up the others in one entry.
-fn extents(all: &[ExtentFigures]) -> Vec<ExtentStorage> {
-    if all.len() <= EXTENTS_LISTED {
+fn extents(all: &[ExtentFigures], lists_all: bool) -> Vec<ExtentStorage> {
+    if lists_all || all.len() <= EXTENTS_LISTED {
         return all.iter().map(extent).collect();
     }
     let mut listed: Vec<_> = all.iter().collect();

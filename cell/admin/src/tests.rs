@@ -59,6 +59,7 @@ impl Node {
             calls,
             identity: Identity {
                 voters: 3,
+                lists_all_extents: true,
                 cell: "c1".parse().expect("a label"),
                 node: NodeId(1),
                 az: "az-a".parse().expect("a label"),

@@ -257,7 +257,8 @@ pub struct NodeStorage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redundancy: Option<Redundancy>,
     pub chunks: u64,
-    /// The oldest first. A node with thousands of extents sums up those with the fewest dead bytes in a last entry.
+    /// The oldest first. If the blueprint declares its disks, a node with thousands of extents sums up those with the
+    /// fewest dead bytes in a last entry.
     pub extents: Vec<ExtentStorage>,
     pub trash: TrashStorage,
     /// Copies known to be missing on this node, damaged ones included.
