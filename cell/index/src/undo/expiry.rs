@@ -172,7 +172,7 @@ mod tests {
             moment(&mut world);
             world.must(command);
         }
-        let found = cutoff(&world.store, account(1), UndoSize { bytes: 1, records: 0 });
+        let found = cutoff(&world.store, account(1), UndoSize { bytes: 1, records: 0 }, 1);
         assert_eq!(found.expect("memory"), Some(world.time));
     }
 }

@@ -8,7 +8,6 @@ use bulkhead_model::{
     certification::{Phase, Profile},
 };
 use bulkhead_service::build;
-use serde_json::json;
 use std::time::Duration;
 
 const VALID_FOR: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -31,9 +30,9 @@ pub fn issue(Of { id, cell }: Of<'_>) {
     };
     let attempt = format!("cells/{id}/certification/{}", cell.since.0);
     write(&format!("{attempt}/certificate.json"), &statement.sign(&SigningKey::from_seed(&FLEET_KEY)).to_json());
-    let ended_process = json!({
+    let ended_process = r#"{
         "name": "certification", "role": "certification", "node": 0, "argv": [], "addresses": {}, "log": "log",
-        "held": false, "pid": i32::MAX, "start_ticks": 0, "boot": "simulated",
-    });
-    write(&format!("{attempt}/certification.json"), &ended_process.to_string());
+        "held": false, "pid": 2147483647, "start_ticks": 0, "boot": "simulated"
+    }"#;
+    write(&format!("{attempt}/certification.json"), ended_process);
 }
