@@ -45,7 +45,8 @@ fn impossible_hardware_and_voters_do_not_parse() {
         let error = Blueprint::parse(&DENSE.replace(from, to)).expect_err(reason).to_string();
         assert!(error.contains(reason), "{error}");
     }
-    assert_eq!(dense_with("nodes_per_az = 1", "nodes_per_az = 2\nvoters = 5").voters(), 5);
+    assert_eq!(dense_with("nodes_per_az = 1", "nodes_per_az = 2\nvoters = 3").voters(), 3);
+    assert_eq!(dense_with("nodes_per_az = 1", "nodes_per_az = 2").voters(), 5);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-"""A cell of nine nodes, of which three vote, from stamping to an upgrade."""
+"""A cell of nine nodes, of which five vote, from stamping to an upgrade."""
 
 import json
 import re
@@ -75,8 +75,8 @@ def test_nine_nodes_are_certified_lose_an_az_are_replaced_by_slot_and_upgraded(f
     stamp(fleet)
     before = wait("the roles", lambda: slots(fleet))
     nodes = before.values()
-    assert sorted(node["az"] for node in nodes if node["votes"]) == ["az-a", "az-b", "az-c"]
-    assert len(re.findall(r" learner$", fleet.run("cell", "show", CELL).stdout, re.MULTILINE)) == 6
+    assert sorted(node["az"] for node in nodes if node["votes"]) == ["az-a", "az-a", "az-b", "az-b", "az-c"]
+    assert len(re.findall(r" learner$", fleet.run("cell", "show", CELL).stdout, re.MULTILINE)) == 4
     account = fleet.account("a")
     account.bucket("data")
     bodies = account.fill("data", 60, 50_000)
@@ -85,11 +85,11 @@ def test_nine_nodes_are_certified_lose_an_az_are_replaced_by_slot_and_upgraded(f
     each("kill", lost)
     bodies |= wait("writes without an AZ", lambda: account.fill("data", 30, 50_000, "later"))
     account.assert_holds("data", bodies)
-    wait("health", lambda: fleet.run("health", check=False).output.count("it is a voter") == 1)
+    wait("health", lambda: fleet.run("health", check=False).output.count("it is a voter") == 2)
     each("start", lost)
 
     # A running voter and a dead learner are replaced.
-    placed, replaced = all_placed(before), lost[:2]
+    placed, replaced = all_placed(before), [lost[0], lost[-1]]
     fleet.run("node", "replace", f"{CELL}-{replaced[0]['node']}", "--wait", DEADLINE_SECONDS)
     each("kill", replaced[1:])
     fleet.run("node", "replace", f"{CELL}-{replaced[1]['node']}", "--wait", DEADLINE_SECONDS)

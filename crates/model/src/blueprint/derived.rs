@@ -17,9 +17,9 @@ impl Capacity {
 }
 
 impl Blueprint {
-    /// The number of nodes that vote in a new cell.
+    /// The number of nodes that vote in a new cell. With five, the index survives any two nodes, as the chunks do.
     pub fn voters(&self) -> u32 {
-        self.topology.voters.unwrap_or(3)
+        self.topology.voters.unwrap_or(if self.topology.nodes_per_az > 1 { 5 } else { 3 })
     }
 
     /// The number of disks that hold chunks on each node.

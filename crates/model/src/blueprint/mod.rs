@@ -89,7 +89,7 @@ pub struct Topology {
     /// Exactly three: a majority must survive the loss of any one.
     pub azs: Vec<Az>,
     pub nodes_per_az: u32,
-    /// Three or five; `None` is three. The other nodes are learners.
+    /// Three or five; see [`Blueprint::voters`] for the default. The other nodes are learners.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<u32>,
 }
