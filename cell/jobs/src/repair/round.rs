@@ -104,6 +104,10 @@ impl<'a> Round<'a> {
             }
         }
         match self.chunks.repair(wanted, &to, class, self.clock.now() + REPAIR_TIMEOUT).await {
+            // The disk has dropped the copy or left service. Counting that would report progress forever.
+            Ok(()) if to.node == self.chunks.node() && !self.chunks.local().has(wanted.chunk) => {
+                self.tally.lock().failed += 1;
+            }
             Ok(()) => {
                 self.figures.repaired(wanted.len);
                 if to.node == self.chunks.node() {
