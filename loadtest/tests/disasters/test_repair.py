@@ -93,6 +93,7 @@ def test_a_standby_repairs_a_damaged_object_and_skips_one_that_it_never_had(flee
     assert is_unreadable(account, "broken0")
 
 
+@blueprint(capacity={"inline_bytes": 20_000})
 def test_a_small_object_that_became_a_chunk_is_repaired_from_an_inline_body(fleet):
     account = fleet.account("a")
     account.bucket("data")
@@ -100,15 +101,16 @@ def test_a_small_object_that_became_a_chunk_is_repaired_from_an_inline_body(flee
     fleet.backup_target()
     fleet.run("backup", "start", account.id, "--wait", DEADLINE_SECONDS)
     fleet.run("backup", "stop", account.id)
-    capped = Path(fleet.dir, "capped.toml")
-    text = Path(fleet.dir, "blueprints", "dev.toml").read_text().replace('name = "dev"', 'name = "capped"')
-    capped.write_text(text.replace("[capacity]", "[capacity]\ninline_bytes = 0"))
-    fleet.run("cell", "stamp", "--name", "c3", "--blueprint", capped)
+    capped = account.other_cell()
+    fleet.run("cell", "close", account.cell())
+    neighbour = fleet.account("b")
+    neighbour.bucket("filler")
+    neighbour.fill("filler", 2, 12_000)
     record_head = re.compile(b"BHRC.{28}" + re.escape(int(account.id).to_bytes(8, "little")), re.DOTALL)
 
     def is_repaired(count):
         """Damages the chunk on every call until it is repaired, because its third copy may arrive late."""
-        for extent in Path(fleet.data, "cells", "c3").rglob("*.extent"):
+        for extent in Path(fleet.data, "cells", capped).rglob("*.extent"):
             with extent.open("r+b") as file:
                 for record in record_head.finditer(file.read(8 << 20)):
                     os.pwrite(file.fileno(), b"damage" * 8, record.start() + 5_000)
@@ -121,13 +123,11 @@ def test_a_small_object_that_became_a_chunk_is_repaired_from_an_inline_body(flee
         wait("the content", lambda: read(account.s3, "data", "k0") == bodies["k0"])
 
     # First only the kept copy is available, and then only the backup.
-    fleet.run("account", "move", account.id, "--to", "c3")
+    fleet.run("account", "move", account.id, "--to", capped)
     os.rename(fleet.backups, fleet.backups + ".away")
     assert_repaired()
     os.rename(fleet.backups + ".away", fleet.backups)
     fleet.purge(account)
-    for cell in ("c1", "c2"):
-        fleet.run("cell", "close", cell)
     fleet.run("backup", "restore", account.id, "--wait", DEADLINE_SECONDS)
     assert_repaired()
 
