@@ -123,9 +123,8 @@ impl Partial {
         let dir = self.dir(position);
         let before = self.dir(self.position.unwrap_or(position));
         fs::create_dir_all(&before)?;
-        fs::rename(&before, &dir)?;
+        files::publish(&before, &dir)?;
         self.position = Some(position);
-        files::sync(&self.incoming)?;
 
         let mut missing: BTreeMap<_, _> = head.files.iter().map(|(name, length)| (dir.join(name), *length)).collect();
         for path in files::children(&dir)? {
