@@ -9,8 +9,8 @@ pub const FILLED_PERCENT_MAX: u64 = 85;
 const FILLED_PERCENT_MIN: u64 = 70;
 /// Bytes that the index keeps for one object, besides an inline body.
 pub const INDEX_RECORD_BYTES: u64 = 1 << 10;
-/// Memory for the location of one chunk.
-pub const CHUNK_MEMORY_BYTES: u64 = 85;
+/// Memory for the location of one chunk, as measured by `make start-time`.
+pub const CHUNK_MEMORY_BYTES: u64 = 90;
 /// Disk space for one recorded outcome.
 const OUTCOME_BYTES: u64 = 100;
 /// Memory for one entry of the Raft log.
