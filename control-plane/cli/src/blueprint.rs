@@ -29,7 +29,7 @@ pub enum Command {
     /// List the built-in blueprints.
     #[command(after_help = "Example: bulkhead blueprint list")]
     List,
-    /// Validate a blueprint and show its capacity, the hardware it needs and its repair times.
+    /// Validate a blueprint and show its capacity, hardware needs and repair times.
     #[command(after_help = "Example: bulkhead blueprint show aws-small")]
     Show {
         /// Path to a blueprint file, or a built-in blueprint: aws-small, dense, dev or small.
