@@ -143,6 +143,7 @@ impl DiskStore {
             node: config.node,
             extent_bytes: config.extent_bytes,
             reserve_bytes: config.reserve_bytes(),
+            has_index: self.has_index(),
             clock: self.clock.clone(),
             rng: self.rng.clone(),
             queue,

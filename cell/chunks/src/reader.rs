@@ -4,7 +4,7 @@
 //! again.
 
 use crate::{
-    ChunkId, ReadError,
+    ChunkId, ReadError, contents,
     disk::{Disk as _, is_shortage},
     disk_store::Parts,
     extent::Extent,
@@ -73,9 +73,16 @@ fn read_medium(extent: &Extent, id: ChunkId, location: &Location) -> Result<Bloc
     read_record(extent, id, location, &(0..location.len))
 }
 
+/// Whether a record is unreadable because its whole disk is failing. The same probe takes the disk out of service.
+fn may_be_intact(parts: &Parts, at: Location) -> bool {
+    let is_failure = |error: io::Error| !is_shortage(&error) && error.kind() != io::ErrorKind::ReadOnlyFilesystem;
+    let is_unreadable = |extent: &Extent| contents::read(&*extent.file, at.offset(), record_bytes(at.len)).is_err();
+    parts.disk.probe().is_err_and(is_failure)
+        && parts.index.extent(at.extent).is_some_and(|held| is_unreadable(&held.extent))
+}
+
 fn give_up(parts: &Parts, id: ChunkId, damaged: Location, why: String) -> ReadError {
-    // If the whole disk is failing, the record may be intact. The same probe takes the disk out of service.
-    if parts.disk.probe().is_err_and(|error| !is_shortage(&error)) {
+    if may_be_intact(parts, damaged) {
         return ReadError::Unreachable(format!("a disk is failing: {why}"));
     }
     metrics::counter!("bulkhead_chunk_damaged_total").increment(1);

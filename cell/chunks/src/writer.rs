@@ -79,6 +79,8 @@ pub struct Writer {
     pub extent_bytes: u64,
     /// No extent is created for ordinary writes that would leave fewer free bytes.
     pub reserve_bytes: u64,
+    /// Whether the node's index is on this disk.
+    pub has_index: bool,
     pub clock: Clock,
     pub rng: Rng,
     pub queue: mpsc::Receiver<Message>,
@@ -94,6 +96,8 @@ pub struct Writer {
 /// The extent that is written to.
 pub struct OpenExtent {
     extent: Arc<Extent>,
+    /// Size of the file.
+    len: u64,
     /// Offset of the next record.
     tail: u64,
     entries: Vec<FooterEntry>,
@@ -103,8 +107,8 @@ pub struct OpenExtent {
 }
 
 impl OpenExtent {
-    fn has_room(&self, records: usize, bytes: u64, extent_bytes: u64) -> bool {
-        self.tail + bytes + footer_bytes(self.entries.len() + records) <= extent_bytes
+    fn has_room(&self, records: usize, bytes: u64) -> bool {
+        self.tail + bytes + footer_bytes(self.entries.len() + records) <= self.len
     }
 }
 
@@ -210,7 +214,7 @@ impl Writer {
             if let Err(error) = self.make_room(first) {
                 return fail(records, &error);
             }
-            let taken = self.open.as_ref().map_or(0, |open| open.fitting(&records, self.extent_bytes));
+            let taken = self.open.as_ref().map_or(0, |open| open.fitting(&records));
             let rest = records.split_off(taken);
             self.write(std::mem::replace(&mut records, rest));
         }
@@ -247,12 +251,12 @@ impl Writer {
     /// Makes sure that the open extent has room for the record. An empty one always has.
     fn make_room(&mut self, record: &Record) -> Result<(), NodeError> {
         let needed = record_bytes(record.head.len);
-        if let Some(full) = self.open.as_ref().filter(|open| !open.has_room(1, needed, self.extent_bytes)) {
+        if let Some(full) = self.open.as_ref().filter(|open| !open.has_room(1, needed)) {
             self.had_burst |= !record.is_moved() && self.clock.now() <= full.begun + PREFILL_AFTER_BURST_MAX;
             self.seal();
         }
         if self.open.is_none() {
-            self.open = Some(self.begin(record.is_moved())?);
+            self.open = Some(self.begin(record)?);
         }
         self.leave_reserve();
         let reserved = self.open.as_ref().is_some_and(|open| open.reserved);
@@ -267,27 +271,42 @@ impl Writer {
         }
     }
 
-    fn begin(&mut self, is_moved: bool) -> Result<OpenExtent, NodeError> {
+    fn begin(&mut self, first: &Record) -> Result<OpenExtent, NodeError> {
         self.health.writable()?;
-        let begun = self.try_begin(is_moved);
+        let begun = self.try_begin(first);
         if let Err(error) = &begun {
             self.report("creating an extent", error);
         }
         begun.map_err(|error| copy_error(&error))
     }
 
-    fn try_begin(&mut self, is_moved: bool) -> io::Result<OpenExtent> {
-        let left = self.disk.free_bytes()?.checked_sub(self.extent_bytes);
-        let reserved = left.is_none_or(|left| left < self.reserve_bytes);
+    fn try_begin(&mut self, first: &Record) -> io::Result<OpenExtent> {
+        let free = self.disk.free_bytes()?;
+        let reserved = free < self.extent_bytes.saturating_add(self.reserve_bytes);
         self.health.set_full(reserved);
-        if reserved && !(is_moved && left.is_some_and(|left| left >= COMPACTION_RESERVE_BYTES)) {
+        let len = match (reserved, first.is_moved()) {
+            (false, _) => self.extent_bytes,
+            (true, true) => self.bytes_for_compaction(free),
+            (true, false) => 0,
+        };
+        if len < PAGE_BYTES + record_bytes(first.head.len) + footer_bytes(1) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let id = self.numbers.next();
         let (spare, nonce) = (self.spares.take(), self.rng.u64());
-        let extent = Arc::new(Extent::create(&*self.disk, self.node, id, nonce, self.extent_bytes, spare)?);
+        let extent = Arc::new(Extent::create(&*self.disk, self.node, id, nonce, len, spare)?);
         self.index.add_extent(ExtentEntry::new(Arc::clone(&extent), Usage::new(ExtentState::Open, 0)));
-        Ok(OpenExtent { extent, tail: PAGE_BYTES, entries: Vec::new(), reserved, begun: self.clock.now() })
+        Ok(OpenExtent { extent, len, tail: PAGE_BYTES, entries: Vec::new(), reserved, begun: self.clock.now() })
+    }
+
+    /// The size of the extent that compaction may create in the reserve.
+    fn bytes_for_compaction(&self, free: u64) -> u64 {
+        if self.has_index {
+            return if free >= self.extent_bytes + COMPACTION_RESERVE_BYTES { self.extent_bytes } else { 0 };
+        }
+        // Older builds shared one reserve between the disks, and may have left less than an extent on this one.
+        let usable = free.saturating_sub(self.extent_bytes / 64);
+        (usable / PAGE_BYTES * PAGE_BYTES).min(self.extent_bytes)
     }
 
     fn prefill(&mut self) -> io::Result<bool> {
@@ -344,7 +363,7 @@ impl Writer {
 
     /// Marks an extent as failed. The rest of its preallocated space counts as used.
     fn fails(&self, open: &OpenExtent) {
-        self.index.extent_failed(open.extent.id, self.extent_bytes - PAGE_BYTES, &open.entries);
+        self.index.extent_failed(open.extent.id, open.len - PAGE_BYTES, &open.entries);
     }
 
     fn report(&self, what: &'static str, error: &io::Error) {
@@ -373,11 +392,11 @@ impl Writer {
 
 impl OpenExtent {
     /// How many of `records`, from the first on, fit into the extent.
-    fn fitting(&self, records: &[Record], extent_bytes: u64) -> usize {
+    fn fitting(&self, records: &[Record]) -> usize {
         let mut bytes = 0;
         let fits = |(before, record): &(usize, &Record)| {
             bytes += record_bytes(record.head.len);
-            self.has_room(before + 1, bytes, extent_bytes)
+            self.has_room(before + 1, bytes)
         };
         records.iter().enumerate().take_while(fits).count()
     }

@@ -47,6 +47,7 @@ pub struct FaultyDisk {
 }
 
 struct State {
+    fails_probes: bool,
     rng: Rng,
     generation: u64,
     files: Files,
@@ -73,6 +74,7 @@ impl FaultyDisk {
     /// An empty disk with room for `space` bytes.
     pub fn new(seed: u64, space: u64) -> Self {
         let state = State {
+            fails_probes: false,
             rng: Rng::from_seed(seed),
             generation: 0,
             files: BTreeMap::new(),
@@ -102,6 +104,11 @@ impl FaultyDisk {
     /// The directory of an unmounted disk cannot be listed or changed. Its files are kept.
     pub fn set_mounted(&self, is_mounted: bool) {
         self.state.lock().is_mounted = is_mounted;
+    }
+
+    /// Makes [`Disk::probe`] fail from now on.
+    pub fn fail_probes(&self) {
+        self.state.lock().fails_probes = true;
     }
 
     /// Plans a fault. It may happen after a restart.
@@ -298,6 +305,10 @@ fn position(offset: u64) -> io::Result<usize> {
 }
 
 impl Disk for FaultyDisk {
+    fn probe(&self) -> io::Result<()> {
+        if self.state.lock().fails_probes { Err(rustix::io::Errno::IO.into()) } else { Ok(()) }
+    }
+
     fn attach(&self, create: bool) -> io::Result<()> {
         self.state.lock().is_emptied &= !create;
         self.check()

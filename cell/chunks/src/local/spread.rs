@@ -92,6 +92,11 @@ impl DiskSet {
 }
 
 impl DiskStore {
+    /// Whether the node's index is on this disk.
+    pub(crate) fn has_index(&self) -> bool {
+        self.set.upgrade().is_none_or(|set| set.disks.load().first().is_none_or(|first| first.path() == self.path()))
+    }
+
     /// Whether the disk is a good place for a new chunk now.
     pub fn is_writable(&self) -> bool {
         let is_left_to_index = self.set.upgrade().is_some_and(|set| set.is_left_to_index(self));

@@ -6,7 +6,7 @@ use super::{
     config, deadline, id, read,
 };
 use crate::{
-    Directories, DiskChangeError, Health, LocalStore, NodeError, Opener, Outage, ReadError,
+    Budget, Directories, DiskChangeError, Health, LocalStore, NodeError, Opener, Outage, Outcome, ReadError,
     disk::{Drive, FaultyDisk, SlowDisk, Speed},
     health::DiskState,
     index::ExtentState::Sealed,
@@ -90,6 +90,28 @@ async fn an_empty_disk_gets_more_writes_but_not_all_and_the_index_keeps_its_room
     put(&store, 0..300).await;
     let counts = [0, 1, 2, 3].map(|disk| on(&store, disk).len());
     assert!(matches!(counts, [0, 30..70, 30..70, 170..230]), "{counts:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_data_disk_with_less_than_an_extent_free_can_be_compacted() {
+    let machine = Machine::new(&[0, ROOM]);
+    let store = machine.open().await;
+    put(&store, 0..62).await;
+    machine.disks[1].set_space(EXTENT_BYTES * 11 / 4);
+    free(&store, 0..15);
+    let (disk, budget) = (&store.disks()[1], Budget { bytes: EXTENT_BYTES, bytes_per_second: u64::MAX });
+    assert!(matches!(disk.compact_once(budget).await.outcome, Outcome::Trashed(_)));
+    assert_holds(&store, 15..62).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_corrupt_copy_stops_counting_on_a_disk_that_takes_no_writes() {
+    let machine = Machine::new(&[ROOM]);
+    let store = machine.open().await;
+    put(&store, 0..1).await;
+    machine.disks[0].flip("00000000.extent", 8 * 10_000);
+    machine.disks[0].fail_probes();
+    assert!(matches!(read(&store, 0, LEN).await, Err(ReadError::Damaged(_))) && !store.has(id(0)));
 }
 
 #[tokio::test(start_paused = true)]

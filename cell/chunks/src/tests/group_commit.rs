@@ -41,6 +41,7 @@ fn queue_of(chunks: Vec<(Chunk, Option<Location>)>) -> (mpsc::Receiver<Message>,
 
 fn writer(disk: &FaultyDisk, index: Arc<ChunkIndex>, queue: mpsc::Receiver<Message>, env: &Env) -> Writer {
     Writer {
+        has_index: true,
         disk: Arc::new(disk.clone()),
         index,
         health: Arc::new(DiskHealth::new("chunks".as_ref(), env.clock.now())),

@@ -19,7 +19,7 @@ pub const DISK_BYTES: u64 = 100 << 30;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Defect {
-    /// Every call returns an I/O error. The node gives up the copies that it tries to read meanwhile.
+    /// Every call returns an I/O error.
     Failed,
     Hung,
     Unmounted,
