@@ -147,6 +147,18 @@ async fn chunks_without_a_copy_leave_room_in_the_queue_and_are_not_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_chunk_whose_only_copy_is_on_a_disk_that_is_out_is_reported_but_not_lost() {
+    let cell = SlowCell::start(60).await;
+    let (store, chunk) = (&cell.stores[0], lose_disk(&cell).await[0]);
+    for other in &cell.stores[1..] {
+        other.local().free(&[chunk]);
+    }
+    let missing = [(MissingChunk { chunk, node: store.node() }, RepairRequest { chunk, account: account(), len: LEN })];
+    let tally = Round::new(store, &Figures::default(), &cell.env.clock, &|_| u64::MAX).run(&missing).await;
+    assert!(tally.unavailable.contains(&chunk) && !store.repairs().is_lost(chunk), "{tally:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_last_copy_is_repaired_without_waiting_for_a_turn() {
     let cell = SlowCell::start(1).await;
     for store in &cell.stores[..2] {

@@ -47,9 +47,9 @@ impl Job for Repair {
         let missing = self.needed(waiting).await?;
         let Context { chunks, figures, env, .. } = &self.0;
         let ceiling = |class| self.ceiling(class);
-        let Tally { made, failed, lost, waiting } =
+        let Tally { made, failed, lost, unavailable, waiting } =
             Round::new(chunks, figures, &env.clock, &ceiling).run(&missing).await;
-        figures.without_source(chunks.repairs().lost().len() as u64);
+        figures.without_source((chunks.repairs().lost().len() + unavailable.len()) as u64);
         if made >= REPAIR_BUSY_ROUND_COPIES {
             return Ok(Duration::ZERO);
         }

@@ -7,7 +7,7 @@ use crate::{
     survey::Survey,
 };
 use bulkhead_cell_chunks::{
-    ChunkRepairError, ChunkStore, NodeError, RepairRequest, pace::Class, repairs::MissingChunk,
+    ChunkId, ChunkRepairError, ChunkStore, NodeError, RepairRequest, pace::Class, repairs::MissingChunk,
     replicate::COPIES_NEEDED,
 };
 use bulkhead_cell_limits::{
@@ -27,6 +27,8 @@ pub struct Tally {
     pub failed: usize,
     /// No node has an intact copy of the chunk.
     pub lost: usize,
+    /// Chunks that no node has on a disk in service, but that may be on a disk that is out.
+    pub unavailable: BTreeSet<ChunkId>,
     /// The target does not answer.
     pub waiting: usize,
 }
@@ -78,7 +80,12 @@ impl<'a> Round<'a> {
             .for_each_concurrent(concurrency, |task| self.copy(task))
             .await;
         surplus.into_iter().filter(|chunk| !self.chunks.local().has(*chunk)).for_each(|chunk| repairs.postpone(chunk));
-        Tally { waiting, ..self.tally.into_inner() }
+        let mut tally = Tally { waiting, ..self.tally.into_inner() };
+        // A node that is down is reported separately.
+        tally.unavailable.retain(|chunk| {
+            self.chunks.placed_on(*chunk).iter().all(|member| survey.has(member.node, *chunk) == Some(false))
+        });
+        tally
     }
 
     fn publish(&self, tasks: &[Task]) {
@@ -119,6 +126,9 @@ impl<'a> Round<'a> {
             Err(_) if is_lost() => self.tally.lock().lost += 1,
             Err(error) => {
                 tracing::debug!(chunk = %wanted.chunk, node = %to.node, %error, "a copy was not made");
+                if let ChunkRepairError::Unavailable(_) = error {
+                    self.tally.lock().unavailable.insert(wanted.chunk);
+                }
                 if let ChunkRepairError::Target(NodeError::Unreachable(_) | NodeError::Deadline | NodeError::Full) =
                     error
                 {
