@@ -9,8 +9,30 @@ use bulkhead_model::{
 };
 use bulkhead_service::telemetry::Metrics;
 use metrics::gauge;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+
+/// Gauges that can be unknown, by name and disk. A gauge is absent until it is first known. The recorder cannot remove
+/// it afterwards, so it becomes NaN: zero or the last value would look healthy.
+#[derive(Default)]
+struct OptionalGauges(BTreeMap<(&'static str, Option<String>), f64>);
+
+impl OptionalGauges {
+    fn set(&mut self, name: &'static str, disk: Option<&str>, value: Option<f64>) {
+        self.0.extend(value.map(|value| ((name, disk.map(str::to_owned)), value)));
+    }
+
+    /// Gauges that were not set since the last call become NaN, including those of a replaced disk.
+    fn publish(&mut self) {
+        for ((name, disk), value) in &mut self.0 {
+            let labels = Vec::from_iter(disk.clone().map(|disk| ("disk", disk)));
+            gauge!(*name, &labels).set(std::mem::replace(value, f64::NAN));
+        }
+    }
+}
 
 pub fn with_gauges(metrics: Metrics, admin: Admin) -> Metrics {
+    let optional = Mutex::new(OptionalGauges::default());
     metrics.sampling(move || {
         let view = admin.index.local();
         match view.cell_usage().and_then(|used| Ok((used, keys::meta::cell().get(view.reader())?))) {
@@ -26,8 +48,10 @@ pub fn with_gauges(metrics: Metrics, admin: Admin) -> Metrics {
             None => {}
         }
         load(&admin);
-        machine(&admin);
-        storage::node_disks(&admin).iter().for_each(disk);
+        let mut gauges = optional.lock();
+        machine(&admin, &mut gauges);
+        storage::node_disks(&admin).iter().for_each(|one| disk(one, &mut gauges));
+        gauges.publish();
     })
 }
 
@@ -57,7 +81,7 @@ fn load(admin: &Admin) {
     }
 }
 
-fn disk(disk: &NodeDisk) {
+fn disk(disk: &NodeDisk, gauges: &mut OptionalGauges) {
     let p99 = |latency: DiskLatency| (latency.samples > 0).then_some(latency.p99_microseconds as f64 / 1e6);
     for (name, value) in [
         ("bulkhead_disk_in_service", Some(f64::from(disk.state.is_in_service()))),
@@ -67,11 +91,11 @@ fn disk(disk: &NodeDisk) {
         ("bulkhead_disk_read_p99_seconds", p99(disk.read)),
         ("bulkhead_disk_sync_p99_seconds", p99(disk.sync)),
     ] {
-        value.into_iter().for_each(|value| gauge!(name, "disk" => disk.path.clone()).set(value));
+        gauges.set(name, Some(&disk.path), value);
     }
 }
 
-fn machine(admin: &Admin) {
+fn machine(admin: &Admin, gauges: &mut OptionalGauges) {
     let (disk, jobs, now) = (admin.chunks.local().figures(), admin.figures.snapshot(), admin.env.clock.wall());
     let seconds_left = storage::redundancy(admin).map_or(Some(0), |left| left.seconds_left);
     let age = |then: Timestamp| (now.0 as f64 - then.0 as f64) / 1e3;
@@ -84,7 +108,6 @@ fn machine(admin: &Admin) {
         ("bulkhead_chunk_census_age_seconds", jobs.census.ended.map(age)),
         ("bulkhead_clock_offset_seconds", Some(-age(admin.env.clock.machine()))),
     ] {
-        // An unknown value is left out, because zero would look healthy.
-        value.into_iter().for_each(|value| gauge!(name).set(value));
+        gauges.set(name, None, value);
     }
 }

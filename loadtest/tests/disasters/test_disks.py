@@ -34,6 +34,12 @@ def wait_for_copies(fleet, cell, count):
     wait("all copies", lambda: all(map(is_complete, fleet.json("disk", "list", cell))))
 
 
+def service_gauges(fleet, node, value):
+    with urllib.request.urlopen(f"http://{fleet.addresses(node)['admin']}/metrics") as metrics:
+        lines = metrics.read().decode().splitlines()
+    return [line for line in lines if line.startswith("bulkhead_disk_in_service") and line.endswith(f" {value}")]
+
+
 def token(fleet, role):
     file = Path(fleet.dir, role)
     file.write_text(fleet.json("token", "create", "--name", role, "--role", role)["token"])
@@ -90,9 +96,7 @@ def test_disks_are_added_lost_and_replaced_without_a_restart(fleet):
         finally:
             stop.set()
         loading.result()
-    with urllib.request.urlopen(f"http://{fleet.addresses(node)['admin']}/metrics") as metrics:
-        lines = [line for line in metrics.read().decode().splitlines() if line.startswith("bulkhead_disk_in_service")]
-    assert [str(first) in line for line in lines if line.endswith(" 0")] == [True]
+    assert [str(first) in line for line in service_gauges(fleet, node, "0")] == [True]
     wait_for_copies(fleet, cell, len(bodies))
 
     fleet.run("disk", "replace", node, first, SHARED)
@@ -100,6 +104,7 @@ def test_disks_are_added_lost_and_replaced_without_a_restart(fleet):
     files = set((second / node).iterdir())
     fleet.run("disk", "replace", node, second, "--with", third, SHARED)
     assert states(fleet, node) == {first: "healthy", third: "healthy"}
+    assert [str(second) in line for line in service_gauges(fleet, node, "NaN")] == [True]
     bodies |= account.fill("data", 40, 50_000, "late")
     wait_for_copies(fleet, cell, len(bodies))
     assert files <= set((second / node).iterdir()) and run_file.read_text() == process
