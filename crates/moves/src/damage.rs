@@ -55,8 +55,8 @@ pub enum DamageCall {
     Write { id: (u128, u32), name: ChunkName, chunk: Chunk },
     /// Tells one node the result of a search. The node keeps it in memory.
     Searched { repaired: Vec<(u128, u32)>, unrecoverable: Vec<(u128, u32)> },
-    /// Returns for each name the chunk, if this page of a backup has it as an inline body.
-    ReadInPage { page: Bytes, names: Vec<ChunkName> },
+    /// Returns for each name the id to look up among the inline bodies that a backup stores beside this page.
+    FindBodies { page: Bytes, names: Vec<ChunkName> },
 }
 
 impl Chunk {

@@ -106,21 +106,24 @@ def test_a_small_object_that_became_a_chunk_is_repaired_from_an_inline_body(flee
     neighbour = fleet.account("b")
     neighbour.bucket("filler")
     neighbour.fill("filler", 2, 12_000)
-    record_head = re.compile(b"BHRC.{28}" + re.escape(int(account.id).to_bytes(8, "little")), re.DOTALL)
+    record_head = re.compile(b"BHRC.{4}(.{20}).{4}" + re.escape(int(account.id).to_bytes(8, "little")), re.DOTALL)
 
-    def is_repaired(count):
-        """Damages the chunk on every call until it is repaired, because its third copy may arrive late."""
+    earlier = set()
+
+    def new_copies():
+        found = []
         for extent in Path(fleet.data, "cells", capped).rglob("*.extent"):
-            with extent.open("r+b") as file:
-                for record in record_head.finditer(file.read(8 << 20)):
-                    os.pwrite(file.fileno(), b"damage" * 8, record.start() + 5_000)
-        read(account.s3, "data", "k0")
-        return repairs(fleet) > count
+            with extent.open("rb") as file:
+                found += [(extent, head) for head in record_head.finditer(file.read(8 << 20)) if head[1] not in earlier]
+        return len(found) >= 3 and found
 
     def assert_repaired():
         count = repairs(fleet)
-        wait("the repair", lambda: is_repaired(count))
-        wait("the content", lambda: read(account.s3, "data", "k0") == bodies["k0"])
+        for extent, head in wait("three copies", new_copies):
+            earlier.add(head[1])
+            with extent.open("r+b") as file:
+                os.pwrite(file.fileno(), b"damage" * 8, head.start() + 5_000)
+        wait("the repair", lambda: read(account.s3, "data", "k0") == bodies["k0"] and repairs(fleet) > count)
 
     # First only the kept copy is available, and then only the backup.
     fleet.run("account", "move", account.id, "--to", capped)

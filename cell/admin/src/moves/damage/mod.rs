@@ -43,7 +43,7 @@ impl Moves {
         match call {
             DamageCall::Read(name) => encode(self.read_named(account, name).await),
             DamageCall::FindInPage { page, names } => encode(find_in_page(&page, &names)),
-            DamageCall::ReadInPage { page, names } => encode(read_in_page(&page, &names)),
+            DamageCall::FindBodies { page, names } => encode(find_bodies(&page, &names)),
             DamageCall::Write { id: (blob, index), name, chunk } => {
                 encode(self.write_lost(account, ChunkId { blob, index }, name, chunk).await)
             }
@@ -97,9 +97,9 @@ impl Moves {
     }
 }
 
-fn read_in_page(page: &[u8], wanted: &[ChunkName]) -> Result<Vec<Option<Chunk>>, MoveError> {
-    let bodies = names::bodies_in_page(&format::decode(page)?, wanted)?;
-    Ok(bodies.into_iter().map(|body| body.map(Chunk::new)).collect())
+fn find_bodies(page: &[u8], wanted: &[ChunkName]) -> Result<Vec<Option<u128>>, MoveError> {
+    let blobs = names::blobs_in_page(&format::decode(page)?, wanted)?;
+    Ok(blobs.into_iter().map(|blob| blob.map(u128::from)).collect())
 }
 
 fn find_in_page(page: &[u8], wanted: &[ChunkName]) -> Result<Vec<Option<u128>>, MoveError> {

@@ -13,7 +13,6 @@ use bulkhead_cell_ops::version_id;
 use bulkhead_model::AccountId;
 use bulkhead_moves::damage::ChunkName;
 use bulkhead_replica::{Family, Reader, StoreError};
-use bytes::Bytes;
 
 /// What a chunk belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,14 +98,8 @@ pub fn find_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<u
     Ok(blobs_in_page(parcel, names)?.into_iter().map(source).collect())
 }
 
-/// For each name, the inline body with the same bytes; `None` if the page does not have it.
-pub fn bodies_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<Bytes>>, StoreError> {
-    let body = |blob| parcel.page.bodies.iter().find(|(id, _)| Some(*id) == blob).map(|(_, body)| body.clone());
-    Ok(blobs_in_page(parcel, names)?.into_iter().map(body).collect())
-}
-
 /// For each name, the id that its blob has in a page, if the page includes it.
-fn blobs_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<BlobId>>, StoreError> {
+pub fn blobs_in_page(parcel: &Parcel, names: &[ChunkName]) -> Result<Vec<Option<BlobId>>, StoreError> {
     // An encrypted blob is found under any key.
     let mut found: Vec<_> = names.iter().map(|name| Some(origin(name)?.blob)).collect();
     for bucket in &parcel.page.buckets {

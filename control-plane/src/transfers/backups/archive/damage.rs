@@ -58,14 +58,14 @@ impl Repair {
     /// A cell that has reached its limit of inline bodies stores as chunks what an earlier backup has inline.
     async fn search_bodies(&mut self, chain: &Chain, page: &Page) -> Result<(), BackupError> {
         let names: Vec<_> = self.names().into_iter().filter(ChunkName::may_be_inline).collect();
-        if names.is_empty() {
+        if names.is_empty() || page.bodies.is_empty() {
             return Ok(());
         }
-        let read = DamageCall::ReadInPage { page: page.rows.clone(), names: names.clone() };
-        let chunks: Vec<Option<Chunk>> = self.link.call(&Call::Damage(read)).await?;
-        for (name, chunk) in names.iter().zip(chunks) {
-            if let Some(chunk) = chunk {
-                self.store(name, chunk, &format!("backup {}", chain.name)).await?;
+        let find = DamageCall::FindBodies { page: page.rows.clone(), names: names.clone() };
+        let ids: Vec<Option<u128>> = self.link.call(&Call::Damage(find)).await?;
+        for (name, id) in names.iter().zip(ids) {
+            if let Some((_, body)) = page.bodies.iter().find(|(origin, _)| Some(*origin) == id) {
+                self.store(name, Chunk::new(body.clone()), &format!("backup {}", chain.name)).await?;
             }
         }
         Ok(())
