@@ -36,6 +36,8 @@ impl Repair {
 
     /// Repairs the chunks that some chain has, the newest first. A damaged file counts as one that lacks the chunk.
     pub async fn search_backups(&mut self, archive: &Archive) -> Result<(), BackupError> {
+        // Older builds cannot search inline bodies. Their error must not end the search for chunks.
+        let mut bodies_searched = Ok(());
         for (name, _) in archive.chains(self.link.account).await?.into_iter().rev() {
             let chain = Chain::load(archive, self.link.account, name).await?;
             for (step, place) in (1..).zip(chain.pages()) {
@@ -46,13 +48,15 @@ impl Repair {
                     Err(BackupError::Damaged { .. }) => {}
                     page => {
                         let page = page?;
-                        self.search_bodies(&chain, &page).await?;
+                        if bodies_searched.is_ok() {
+                            bodies_searched = self.search_bodies(&chain, &page).await;
+                        }
                         self.search_page(archive, &chain, page).await?;
                     }
                 }
             }
         }
-        Ok(())
+        if self.names().is_empty() { Ok(()) } else { bodies_searched }
     }
 
     /// A cell that has reached its limit of inline bodies stores as chunks what an earlier backup has inline.
