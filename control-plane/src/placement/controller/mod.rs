@@ -234,6 +234,10 @@ impl Headroom {
                 return None;
             }
         };
+        if blueprint.has_newer_keys() && self.directory.replica().version() < format::V12 {
+            tracing::warn!("headroom is low, but the blueprint cannot be stamped until the control plane is upgraded");
+            return None;
+        }
         let ((_, percent), floor, region) = (region.decisive(wanted), self.config.floor_percent, region.name.clone());
         tracing::info!(cell = %name, region, percent, floor, "headroom is low; stamping the next cell");
         Some(Command::RequestCell {
