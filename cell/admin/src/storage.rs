@@ -156,3 +156,20 @@ fn scrub_of(scrub: &Scrub) -> ScrubStorage {
     let Scrub { whole_since, began, read, of, damaged } = *scrub;
     ScrubStorage { whole_since, began, read, of, damaged }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bulkhead_cell_chunks::{extent::ExtentId, index::ExtentState};
+
+    #[test]
+    fn a_shortened_list_keeps_the_totals_and_the_extents_with_most_dead_bytes() {
+        let figures =
+            |n| ExtentFigures { id: ExtentId(n), state: ExtentState::Sealed, live: 7, dead: n.into(), corrupt: 1 };
+        let all: Vec<_> = (1..).map(figures).take(EXTENTS_LISTED + 3).collect();
+        assert_eq!(extents(&all, true).len(), all.len());
+        let listed = extents(&all, false);
+        let [others] = &listed[EXTENTS_LISTED..] else { panic!("{} entries", listed.len()) };
+        assert_eq!((others.extent.as_str(), others.live, others.dead, others.corrupt), ("3 others", 21, 6, 3));
+    }
+}
