@@ -137,16 +137,19 @@ def test_a_disk_with_a_last_copy_is_not_replaced_silently(fleet):
     fleet.run("disk", "add", nodes[1], mount(fleet, "unused"), SHARED)
     mounts, away, spare = (Path(fleet.dir, name) for name in ("mounts", "away", "spare"))
     spare.mkdir()
+    # A running node serves its open files until it notices the loss, so the others could still repair from it.
+    for node in nodes[1:]:
+        fleet.run("node", "kill", node)
     mounts.rename(away)
+    wait("the first loss", lambda: set(states(fleet, nodes[0]).values()) == {"missing"})
+    for node in nodes[1:]:
+        fleet.run("node", "start", node)
     wait("the loss", lambda: all(set(states(fleet, node).values()) == {"missing"} for node in nodes))
     replace = ("disk", "replace", nodes[0], mounts / f"{nodes[0]}a", "--with", spare, SHARED)
     assert "last copy" in fleet.fails(*replace)
     assert "role" in fleet.fails(*replace, "--lost", *token(fleet, "operator"))
     fleet.run(*replace, "--lost")
 
-    fleet.run("node", "kill", nodes[1])
-    fleet.run("node", "start", nodes[1])
-    wait("the restart", lambda: set(states(fleet, nodes[1]).values()) == {"missing"})
     assert not mounts.exists(), "a node must not write below an unmounted mount point"
     away.rename(mounts)
     fleet.run("disk", "add", nodes[0], mounts / f"{nodes[0]}a", SHARED, "--reuse")
