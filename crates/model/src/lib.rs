@@ -9,6 +9,7 @@ mod blueprint_sizes;
 pub mod certificate;
 pub mod certification;
 pub mod comparison;
+pub mod erasure;
 pub mod fence;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
