@@ -1,6 +1,16 @@
-//! The id of a chunk.
+//! The ids of chunks and of their shards.
+//!
+//! A shard is stored like a chunk, with the index `1 << 31 | scheme << 28 | chunk << 5 | shard`. This is part of the
+//! on-disk format.
 
+use bulkhead_model::erasure::Scheme;
 use std::fmt;
+
+const SHARD_FLAG: u32 = 1 << 31;
+const SCHEME_SHIFT: u32 = 28;
+const CHUNK_SHIFT: u32 = 5;
+const CHUNK_MASK: u32 = (1 << (SCHEME_SHIFT - CHUNK_SHIFT)) - 1;
+const NUMBER_MASK: u32 = (1 << CHUNK_SHIFT) - 1;
 
 /// Chunk `index` of a blob. The chunk store knows a blob only as 16 bytes that are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -9,8 +19,71 @@ pub struct ChunkId {
     pub index: u32,
 }
 
+/// The parts of a shard's id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shard {
+    /// The chunk that the shard belongs to.
+    pub chunk: ChunkId,
+    pub scheme: Scheme,
+    /// Data shards are numbered from 0, and parity shards follow them.
+    pub number: usize,
+}
+
+impl ChunkId {
+    /// The id of a shard of this chunk, or of the chunk that this shard belongs to.
+    ///
+    /// # Panics
+    /// If the scheme has no such shard, or the chunk's index is 2^23 or more. No blob has that many chunks.
+    pub fn shard(self, scheme: Scheme, number: usize) -> Self {
+        let chunk = self.whole().index;
+        assert!(chunk <= CHUNK_MASK && number < scheme.total(), "chunk {self} has no shard {number}");
+        let scheme = u32::from(scheme.number()) << SCHEME_SHIFT;
+        Self { blob: self.blob, index: SHARD_FLAG | scheme | (chunk << CHUNK_SHIFT) | number as u32 }
+    }
+
+    /// The ids of all shards, in the order of their numbers.
+    pub fn shards(self, scheme: Scheme) -> impl ExactSizeIterator<Item = Self> + Clone {
+        (0..scheme.total()).map(move |number| self.shard(scheme, number))
+    }
+
+    /// The parts of the id, if it belongs to a shard of a known scheme.
+    pub fn as_shard(self) -> Option<Shard> {
+        let scheme = Scheme::from_number((self.index.checked_sub(SHARD_FLAG)? >> SCHEME_SHIFT) as u8)?;
+        let chunk = Self { blob: self.blob, index: (self.index >> CHUNK_SHIFT) & CHUNK_MASK };
+        let number = (self.index & NUMBER_MASK) as usize;
+        (number < scheme.total()).then_some(Shard { chunk, scheme, number })
+    }
+
+    /// The chunk that this shard belongs to. Any other id is returned unchanged.
+    pub fn whole(self) -> Self {
+        self.as_shard().map_or(self, |shard| shard.chunk)
+    }
+}
+
 impl fmt::Display for ChunkId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}/{}", self.blob, self.index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shard_ids_are_frozen_and_describe_themselves() {
+        let id = |index| ChunkId { blob: 7, index };
+        for (scheme, chunk, number, index) in [
+            (Scheme::FivePlusFour, 0, 0, 0x9000_0000),
+            (Scheme::NinePlusSix, 3, 14, 0xa000_006e),
+            (Scheme::FourPlusTwo, CHUNK_MASK, 5, 0xbfff_ffe5),
+        ] {
+            assert_eq!(id(chunk).shard(scheme, number), id(index));
+            assert_eq!(id(index).as_shard(), Some(Shard { chunk: id(chunk), scheme, number }));
+            assert!(id(index).shards(scheme).eq(id(chunk).shards(scheme)));
+        }
+        for index in [0, 0x1000_0000, 0x8000_0000, 0x9000_0009, u32::MAX] {
+            assert_eq!((id(index).as_shard(), id(index).whole()), (None, id(index)));
+        }
     }
 }
