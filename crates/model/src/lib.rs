@@ -21,6 +21,7 @@ pub mod names;
 pub mod network;
 pub mod node_shards;
 pub mod probe;
+pub mod raw_space;
 pub mod refusal;
 pub mod router_shards;
 pub mod routing;
