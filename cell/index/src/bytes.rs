@@ -2,9 +2,11 @@
 //!
 //! Invariant: bytes that are [`Verdict::Free`] in one state are referenced in no later state. Their epoch is closed in that state and so in
 //! all later ones, and a reference needs an open epoch. An old state therefore frees too little, never too much.
+//! The same holds for the copies of a coded blob, because its phase only advances.
 
 use super::{
     bookkeeping::BlobState,
+    coding::{CodedBlob, Phase},
     format,
     keys::{self, within},
     record::{BlobId, Segment, UploadEpoch},
@@ -31,6 +33,30 @@ pub enum Verdict {
     Free,
 }
 
+/// The verdicts on the whole copies and on the shards of one blob.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Verdicts {
+    pub copies: Verdict,
+    pub shards: Verdict,
+}
+
+impl Verdicts {
+    /// Combines the verdict on a blob with its coding row. Both must come from the same state of the index.
+    pub fn new(blob: Verdict, coded: Option<CodedBlob>) -> Self {
+        match coded.map(|coded| coded.phase) {
+            // A node may be writing the shards, and may already have read some of them back.
+            None if blob == Verdict::Needed => Self { copies: blob, shards: Verdict::Kept },
+            None | Some(Phase::Coded) => Self { copies: blob, shards: blob },
+            Some(Phase::ShardsOnly) => Self { copies: Verdict::Free, shards: blob },
+        }
+    }
+
+    /// The verdict on one record of the chunk store.
+    pub fn of(self, is_shard: bool) -> Verdict {
+        if is_shard { self.shards } else { self.copies }
+    }
+}
+
 /// Position in a scan of the garbage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GarbageKey {
@@ -46,6 +72,7 @@ pub struct Bytes<R> {
     last_epoch: u64,
     open: BTreeSet<UploadEpoch>,
     grace: Duration,
+    has_coding: bool,
 }
 
 impl<R: Reader> Bytes<R> {
@@ -53,7 +80,8 @@ impl<R: Reader> Bytes<R> {
     pub fn new(view: IndexView<R>, grace: Duration) -> Result<Self, StoreError> {
         let cell = keys::meta::cell().get(view.reader())?.unwrap_or_default();
         let open = view.open_epochs()?.into_iter().map(|(epoch, _)| epoch).collect();
-        Ok(Self { view, now: cell.time, last_epoch: cell.last_epoch, open, grace })
+        let has_coding = keys::coding::usage().get(view.reader())?.is_some();
+        Ok(Self { view, now: cell.time, last_epoch: cell.last_epoch, open, grace, has_coding })
     }
 
     /// The time of this state.
@@ -77,7 +105,7 @@ impl<R: Reader> Bytes<R> {
         released.0.saturating_add(kept) <= self.now.0
     }
 
-    /// What may be done with a blob's bytes.
+    /// The verdict on a blob as a whole. [`Self::verdicts`] distinguishes its copies from its shards.
     pub fn verdict(&self, blob: BlobId) -> Result<Verdict, StoreError> {
         let kept_while = |kept| if kept { Verdict::Kept } else { Verdict::Free };
         Ok(match self.state(blob)? {
@@ -87,6 +115,16 @@ impl<R: Reader> Bytes<R> {
             }
             None => kept_while(!self.is_closed(blob.epoch)),
         })
+    }
+
+    /// The verdicts on the copies and the shards of a blob.
+    pub fn verdicts(&self, blob: BlobId) -> Result<Verdicts, StoreError> {
+        Ok(Verdicts::new(self.verdict(blob)?, self.coding(blob)?))
+    }
+
+    /// The scheme and phase of a blob, or `None` if it is not coded.
+    pub fn coding(&self, blob: BlobId) -> Result<Option<CodedBlob>, StoreError> {
+        if self.has_coding { keys::coding::blob(blob).get(self.view.reader()) } else { Ok(None) }
     }
 
     /// The recorded state of a blob.

@@ -6,6 +6,7 @@ use super::{
         AccountTotals, BlobState, BucketState, CellState, DeletedBucket, Fence, LifecyclePass, LifecycleReport,
         OutboxMessage, OwnFleet, RecordedOutcome,
     },
+    coding::{CodedBlob, CodingUsage, Due},
     command::{Envelope, Outcome},
     digest::BucketDigest,
     encryption::{AccountKey, RootKeys},
@@ -38,7 +39,7 @@ pub fn records(input: &[u8]) {
         Account, AccountTotals, BlobState, Bucket, BucketAccess, BucketState, CellState, Cors, Credential, DeletedBucket, Envelope, Fence, OwnFleet,
         Identity, KeyUse, Lifecycle, LifecyclePass, LifecycleReport, LimitsRecord, ManagedPolicy, Marker, Object, OpenEpoch, Outcome, OutboxMessage,
         Part, RecordedOutcome, Revision, Segment, Settings, BucketDigest, BucketTags, Feed, FeedEntry, Logging, Upload, Usage, UserKey, VersionId, Website,
-        Alias, NamedKey,
+        Alias, NamedKey, CodedBlob, CodingUsage, Due,
         AccountKey, RootKeys, Residence, AccountSecret, Before, Rewind, Shares, UndoDays, UndoLog, LogPosition, Replication, KeyRegion,
     }
     if let Ok(object) = decode::<Object>(input) {

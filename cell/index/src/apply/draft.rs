@@ -8,7 +8,7 @@ use crate::{
     notification::{Cause, ObjectEvent},
     record::{BlobId, BucketId},
 };
-use bulkhead_model::{Timestamp, blueprint::Capacity};
+use bulkhead_model::{Timestamp, blueprint::Capacity, erasure::Erasure};
 use bulkhead_replica::{Cursor, Family, Mutation, Reader, StoreError};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -29,6 +29,7 @@ pub(super) struct Draft<'a> {
     pub is_relocation: bool,
     pub cell: CellState,
     pub capacity: &'a Capacity,
+    pub erasure: Option<Erasure>,
 }
 
 impl Rows for Draft<'_> {
@@ -50,6 +51,7 @@ impl<'a> Draft<'a> {
             is_relocation: false,
             cell,
             capacity,
+            erasure: None,
         }
     }
 

@@ -8,6 +8,7 @@ mod blobs;
 mod buckets;
 mod checksum;
 mod claims;
+mod coding;
 mod complete;
 pub mod condition;
 mod copies;
@@ -57,7 +58,7 @@ use super::{
     residence::NOT_SERVED,
 };
 use crate::replication::ReplicationCommand;
-use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity};
+use bulkhead_model::{AccountId, Epoch, FleetId, RequestId, blueprint::Capacity, erasure::Erasure};
 use bulkhead_replica::{Applied, Family, Machine, Reader, StoreError};
 use draft::Draft;
 
@@ -65,6 +66,7 @@ use draft::Draft;
 #[derive(Debug, Clone)]
 pub struct Index {
     capacity: Capacity,
+    erasure: Option<Erasure>,
 }
 
 /// Why a decision ended early.
@@ -99,7 +101,13 @@ type Decision<T = Done> = Result<T, Stop>;
 impl Index {
     /// An index that refuses growth beyond `capacity`, which must be the same on every node of the cell.
     pub fn new(capacity: Capacity) -> Self {
-        Self { capacity }
+        Self { capacity, erasure: None }
+    }
+
+    /// Queues blobs for erasure coding. The value must be the same on every node, from the cell's first command on.
+    #[must_use]
+    pub fn with_erasure(self, erasure: Option<Erasure>) -> Self {
+        Self { erasure, ..self }
     }
 
     fn run(&self, version: u8, view: &dyn Reader, envelope: Envelope) -> Result<Applied, StoreError> {
@@ -112,6 +120,7 @@ impl Index {
         let mut draft = Draft::new(view, cell.clone(), &self.capacity);
         draft.cell_format = version;
         draft.cause = envelope.cause;
+        draft.erasure = self.erasure;
         draft.is_time_stale = envelope.time.0 == 0;
         let outcome: Outcome = match decide(&mut draft, &envelope.request, envelope.routed, envelope.command) {
             Ok(done) => Ok(done),
@@ -130,6 +139,7 @@ impl Index {
         metering::count_versions(&mut draft)?;
         feeds::record(&mut draft)?;
         inline::count(&mut draft)?;
+        coding::track(&mut draft, self.erasure)?;
         Ok(Applied { mutations: draft.into_mutations(), outcome: format::encode(&outcome).into() })
     }
 }
@@ -216,6 +226,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::OutboxDone { sequence } => Ok(claims::message_done(draft, sequence)),
         Command::PutObject(put) => objects::put(draft, put, None, None),
         Command::Share(command) => sharing::run(draft, command),
+        Command::Coding(command) => coding::run(draft, command),
         Command::Pack(command) => relocation::run(draft, command),
         Command::DeleteObjects { bucket, objects, bypass } => objects::delete(draft, bucket, objects, bypass),
         Command::ChangeObject { bucket, key, version, change } => {

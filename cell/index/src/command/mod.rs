@@ -5,6 +5,7 @@
 use super::{
     access::{CorsRules, Grants, Ownership, PublicAccessBlock},
     bookkeeping::{LifecyclePass, LifecycleReport},
+    coding::CodingCommand,
     encryption::{DefaultEncryption, EncryptObject, Encryption, KeyCommand},
     feed::FeedCommand,
     format::Record,
@@ -228,6 +229,7 @@ pub enum Command {
     },
     Share(ShareCommand),
     Pack(PackCommand),
+    Coding(CodingCommand),
 }
 
 impl Command {

@@ -110,6 +110,7 @@ impl Record for Envelope {
             | Command::Queue(..)
             | Command::Listen { .. }
             | Command::Share(_)
+            | Command::Coding(_)
             | Command::Pack(_) => V14,
             Command::Rewind(_)
             | Command::Replica(ReplicationCommand::Receive { version: Received::Version { .. }, .. }) => V14,

@@ -23,6 +23,7 @@ use super::{
 use bulkhead_model::{AccessKeyId, AccountId, AccountLimits, ClaimId, Epoch, NodeId, RequestId, Timestamp};
 use std::fmt::Debug;
 
+mod coding;
 mod discards;
 mod format_10;
 mod format_11;

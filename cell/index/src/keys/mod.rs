@@ -5,6 +5,7 @@
 pub mod accounts;
 pub mod blobs;
 pub mod buckets;
+pub mod coding;
 pub mod credentials;
 pub mod encryption;
 pub mod feeds;

@@ -1,6 +1,6 @@
 //! Recounts a store from its rows and compares the result with the stored totals.
 
-use super::{account, sharing};
+use super::{account, coding, sharing};
 use crate::{
     apply::shares,
     bookkeeping::{AccountTotals, BlobState, BucketState, CellState},
@@ -59,6 +59,7 @@ pub fn references(store: &dyn Reader) {
     let layouts: Vec<_> = holders.iter().map(|holder| holder.layout.clone()).collect();
     let (inline, blobs) = compare_shares(store, &cell, &layouts);
     sharing::compare(store, &holders);
+    coding::compare(store);
     let bodies: BTreeSet<_> = rows_raw(store, keys::inline::FAMILY);
     assert_eq!(bodies, inline, "inline bodies and the objects that name them");
     if let Some(counted) = keys::meta::inline_usage().get(store).expect("memory") {

@@ -1,6 +1,7 @@
 //! An index in memory, and commands for it. For the tests of this crate and of the crates above it.
 
 pub mod audit;
+mod coding;
 pub mod named_keys;
 pub mod replication;
 pub mod sharing;
@@ -17,7 +18,7 @@ use crate::{
     version::Marks,
     view::IndexView,
 };
-use bulkhead_model::{AccountId, ClaimId, Epoch, NodeId, RequestId, Timestamp, blueprint::Capacity};
+use bulkhead_model::{AccountId, ClaimId, Epoch, NodeId, RequestId, Timestamp, blueprint::Capacity, erasure::Erasure};
 use bulkhead_replica::{Machine as _, MemoryStore};
 use bytes::Bytes;
 
@@ -56,6 +57,12 @@ impl World {
     /// A cell with accounts 1 and 2 and an open upload epoch.
     pub fn new() -> Self {
         Self::with(Capacity::holding(1 << 50, 1_000_000, 100))
+    }
+
+    /// As [`Self::new`], with erasure coding.
+    pub fn coded(erasure: Erasure) -> Self {
+        let world = Self::new();
+        Self { index: world.index.with_erasure(Some(erasure)), ..world }
     }
 
     pub fn with(capacity: Capacity) -> Self {

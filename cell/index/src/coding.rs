@@ -1,0 +1,146 @@
+//! Records which blobs are erasure coded. A replicated cell has none of these rows.
+//!
+//! ```text
+//!  copies only ──MarkCoded──► Phase::Coded ──DropCopies──► Phase::ShardsOnly
+//!  Queue::Waiting             Queue::Coded                 Queue::Dropped, until Dequeue
+//! ```
+//!
+//! A blob only moves to the right, and only while it is referenced.
+
+use crate::{
+    format,
+    keys::{self, within},
+    record::{BlobId, Segment, Usage},
+};
+use bulkhead_model::{Timestamp, erasure::Scheme};
+use bulkhead_replica::{Reader, StoreError};
+use serde::{Deserialize, Serialize};
+
+/// The number of copies of a replicated chunk.
+const COPIES: u64 = 3;
+
+/// A blob that has shards. The row outlives the blob's release until its garbage expires, for reads in flight.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CodedBlob {
+    #[serde(with = "numbered")]
+    pub scheme: Scheme,
+    /// The length in the chunk store. Like `chunk_bytes`, it includes the tags of encryption.
+    pub len: u64,
+    pub chunk_bytes: u32,
+    pub phase: Phase,
+    /// When the phase began.
+    pub since: Timestamp,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// All shards were stored durably and read back. Both copies and shards are needed.
+    Coded,
+    /// The copies may be freed.
+    ShardsOnly,
+}
+
+/// The time at which a waiting blob is to be coded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Due(pub Timestamp);
+
+/// Each command skips the blobs that are released or in another phase, so it can be retried.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CodingCommand {
+    /// The proposer has stored every shard of these blobs durably and read it back.
+    MarkCoded(Vec<BlobId>),
+    /// The grace period of these blobs has passed, and the proposer has then found every shard.
+    DropCopies(Vec<BlobId>),
+    /// Deletes entries of [`Queue::Dropped`] that every running node has had time to see.
+    Dequeue(Vec<Position>),
+}
+
+/// The queues of the coding jobs. The numbers are stored in keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Queue {
+    /// Blobs to be coded, by the time at which they are due.
+    Waiting = 1,
+    /// Blobs with both copies and shards, by the time at which they were coded.
+    Coded = 2,
+    /// Blobs whose copies each node frees, by the time at which that was allowed.
+    Dropped = 3,
+}
+
+/// The sort key of a queue.
+pub type Position = (Timestamp, BlobId);
+
+impl Queue {
+    /// Up to `max` entries from `from` on. The segments have the lengths of the chunk store.
+    pub fn page(self, view: &dyn Reader, from: Position, max: usize) -> Result<Vec<(Timestamp, Segment)>, StoreError> {
+        let mut cursor = view.cursor(keys::replays::FAMILY);
+        cursor.seek(&keys::coding::entry(self, from).key)?;
+        let mut entries = Vec::new();
+        while entries.len() < max
+            && let Some((rest, value)) = within(&*cursor, &keys::coding::entries(self))
+        {
+            entries.push((keys::coding::time(rest)?, format::decode(value)?));
+            cursor.advance()?;
+        }
+        Ok(entries)
+    }
+
+    /// The position before all entries.
+    pub fn start() -> Position {
+        (Timestamp(0), 0.into())
+    }
+}
+
+/// The referenced blobs by phase. Each [`Usage`] has their number and the stored bytes of one copy.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CodingUsage {
+    /// Blobs that stay replicated.
+    pub small: Usage,
+    pub waiting: Usage,
+    /// Blobs with both copies and shards.
+    pub coded: Usage,
+    pub shards_only: Usage,
+    /// The copies and shards of released blobs, until their garbage rows expire.
+    pub garbage_raw_bytes: u64,
+}
+
+impl CodingUsage {
+    /// The size of all copies and shards, including garbage. Padding and space that awaits compaction are not counted.
+    pub fn raw_bytes(&self, scheme: Scheme) -> u64 {
+        COPIES * (self.small.bytes + self.waiting.bytes + self.coded.bytes)
+            + scheme.raw_bytes(self.coded.bytes + self.shards_only.bytes)
+            + self.garbage_raw_bytes
+    }
+
+    /// The value of [`Self::raw_bytes`] once coding and garbage collection have finished.
+    pub fn settled_raw_bytes(&self, scheme: Scheme) -> u64 {
+        COPIES * self.small.bytes + scheme.raw_bytes(self.waiting.bytes + self.coded.bytes + self.shards_only.bytes)
+    }
+}
+
+/// The cell's totals. They are all zero in a replicated cell.
+pub fn usage<R: Reader + ?Sized>(view: &R) -> Result<CodingUsage, StoreError> {
+    Ok(keys::coding::usage().get(view)?.unwrap_or_default())
+}
+
+/// The size of the copies and shards of one blob.
+pub(crate) fn raw_bytes(len: u64, coded: Option<CodedBlob>) -> u64 {
+    match coded {
+        None => COPIES * len,
+        Some(CodedBlob { scheme, phase: Phase::Coded, .. }) => COPIES * len + scheme.raw_bytes(len),
+        Some(CodedBlob { scheme, phase: Phase::ShardsOnly, .. }) => scheme.raw_bytes(len),
+    }
+}
+
+/// Encodes a scheme as its number, which does not depend on the order of the variants.
+mod numbered {
+    use bulkhead_model::erasure::Scheme;
+    use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
+
+    pub fn serialize<S: Serializer>(scheme: &Scheme, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_u8(scheme.number())
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Scheme, D::Error> {
+        Scheme::from_number(u8::deserialize(from)?).ok_or_else(|| D::Error::custom("unknown erasure coding scheme"))
+    }
+}
