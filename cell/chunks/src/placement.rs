@@ -3,10 +3,13 @@
 //! A chunk is placed on slots, so a node that inherits a slot gets exactly the chunks of its predecessor. Cells that
 //! were formed with slots use rendezvous hashing, which fills the nodes evenly. All other cells use a hash ring.
 //!
+//! The shards of a coded chunk are dealt to the AZs in turn, and within an AZ to its nodes in turn. Both orders come
+//! from rendezvous hashing of the chunk, so every node gets the same share of data shards.
+//!
 //! Placement must never change by accident: the hash has fixed keys, and the tests have golden vectors.
 
 use crate::ChunkId;
-use bulkhead_model::{NodeId, api::cell::Member};
+use bulkhead_model::{NodeId, api::cell::Member, erasure::Scheme};
 use bulkhead_replica::{Slot, Status};
 use consistent_hash::{DefaultHash, Node, StaticHashRing};
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,25 +66,48 @@ impl Topology {
         Self { members, voters: group.voters.clone(), holders, method }
     }
 
-    /// The nodes that hold this chunk: the first node of each AZ in the chunk's ranking of all slots.
+    /// The nodes that hold this chunk: the first node of each AZ in the chunk's ranking of all slots. A shard is
+    /// held by one node.
     pub fn replicas(&self, id: ChunkId) -> Vec<&Member> {
+        if let Some(shard) = id.as_shard() {
+            return Vec::from_iter(self.shard_holders(shard.chunk, shard.scheme).get(shard.number).copied());
+        }
         match &self.method {
             Method::Ring(ring) => {
                 let key = (id.blob.to_le_bytes(), id.index);
                 self.first_of_each_az(ring.calc_candidates(&key).map(|candidate| candidate.key))
             }
-            Method::Rendezvous => {
-                let chunk = [(id.blob >> 64) as u64, id.blob as u64, id.index.into()].into_iter().fold(0, mix);
-                let mut ranked: Vec<_> = self.holders.keys().map(|slot| (mix(chunk, *slot), *slot)).collect();
-                ranked.sort_unstable();
-                self.first_of_each_az(ranked.into_iter().map(|(_, slot)| slot))
+            Method::Rendezvous => self.first_of_each_az(self.ranked_slots(id)),
+        }
+    }
+
+    /// The node of each shard of a chunk, by the shard's number. Empty if the cell has no members.
+    pub fn shard_holders(&self, chunk: ChunkId, scheme: Scheme) -> Vec<&Member> {
+        let mut azs: Vec<Vec<&Member>> = Vec::new();
+        for member in self.ranked_slots(chunk.whole()).filter_map(|slot| self.holder(slot)) {
+            match azs.iter_mut().find(|nodes| nodes[0].az == member.az) {
+                Some(nodes) => nodes.push(member),
+                None => azs.push(vec![member]),
             }
         }
+        let turns = azs.iter().cycle().take(scheme.total()).enumerate();
+        turns.map(|(number, nodes)| nodes[number / azs.len() % nodes.len()]).collect()
+    }
+
+    fn ranked_slots(&self, id: ChunkId) -> impl Iterator<Item = u64> {
+        let chunk = [(id.blob >> 64) as u64, id.blob as u64, id.index.into()].into_iter().fold(0, mix);
+        let mut ranked: Vec<_> = self.holders.keys().map(|slot| (mix(chunk, *slot), *slot)).collect();
+        ranked.sort_unstable();
+        ranked.into_iter().map(|(_, slot)| slot)
+    }
+
+    fn holder(&self, slot: u64) -> Option<&Member> {
+        self.members.get(self.holders.get(&slot)?)
     }
 
     fn first_of_each_az(&self, slots: impl Iterator<Item = u64>) -> Vec<&Member> {
         let mut azs = BTreeSet::new();
-        let members = slots.filter_map(|slot| self.members.get(self.holders.get(&slot)?));
+        let members = slots.filter_map(|slot| self.holder(slot));
         members.filter(|member| azs.insert(&member.az)).collect()
     }
 }
@@ -163,7 +189,44 @@ mod tests {
         assert!(counts.iter().all(|count| (19_600..20_400).contains(count)), "{counts:?}");
     }
 
+    fn shard_nodes(topology: &Topology, blob: u128, scheme: Scheme) -> Vec<u64> {
+        ChunkId { blob, index: 0 }.shards(scheme).flat_map(|id| placed(topology, blob, id.index)).collect()
+    }
+
+    #[test]
+    fn shard_placement_is_frozen_and_spreads_data_shards_evenly() {
+        let (nine, mut counts) = (with_slots(Slot::Even, 1..=9), [0; 9]);
+        assert_eq!(shard_nodes(&nine, 1 << 64, Scheme::FivePlusFour), [4, 9, 2, 1, 3, 8, 7, 6, 5]);
+        for blob in 0..1_800 {
+            shard_nodes(&nine, blob, Scheme::FivePlusFour)[..5].iter().for_each(|node| counts[*node as usize - 1] += 1);
+        }
+        assert!(counts.iter().all(|count| (900..1_100).contains(count)), "{counts:?}");
+    }
+
     proptest! {
+        #[test]
+        fn each_az_has_a_third_of_the_shards_on_as_many_nodes_as_possible(blob: u128, nodes_per_az in 1..7_usize) {
+            let topology = cell(nodes_per_az as u64);
+            for scheme in Scheme::ALL {
+                let nodes = shard_nodes(&topology, blob, scheme);
+                prop_assert_eq!(nodes.len(), scheme.total());
+                for node in &nodes {
+                    let in_az = nodes.iter().filter(|other| *other % 3 == node % 3).count();
+                    let on_node = nodes.iter().filter(|other| *other == node).count();
+                    prop_assert_eq!(in_az, scheme.per_az());
+                    prop_assert!(on_node <= scheme.per_az().div_ceil(nodes_per_az));
+                }
+            }
+        }
+
+        #[test]
+        fn a_replacement_gets_the_shards_of_its_predecessor(blob: u128) {
+            let holders = |nodes| shard_nodes(&with_slots(Slot::Even, nodes), blob, Scheme::NinePlusSix);
+            let expected: Vec<_> = holders(1..=9).into_iter().map(|node| if node == 1 { 10 } else { node }).collect();
+            prop_assert_eq!(&holders(1..=10), &expected, "during the change");
+            prop_assert_eq!(&holders(2..=10), &expected);
+        }
+
         #[test]
         fn a_replacement_gets_the_chunks_of_its_predecessor_and_no_other_chunk_moves(blob: u128, index: u32) {
             for slot in [Slot::Ring, Slot::Even] {
@@ -175,7 +238,7 @@ mod tests {
         }
 
         #[test]
-        fn every_chunk_is_in_every_az_once(blob: u128, index: u32, nodes_per_az in 1..6_u64) {
+        fn every_chunk_is_in_every_az_once(blob: u128, index in 0..1_u32 << 31, nodes_per_az in 1..6_u64) {
             let topology = cell(nodes_per_az);
             let azs: BTreeSet<_> = topology.replicas(ChunkId { blob, index }).iter().map(|member| member.az.clone()).collect();
             prop_assert_eq!(azs.len(), 3);
