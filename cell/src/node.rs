@@ -379,6 +379,7 @@ fn admin_identity(config: &Config) -> bulkhead_cell_admin::Identity {
         blueprint_hash: config.blueprint.hash(),
         voters: config.blueprint.voters() as usize,
         lists_all_extents: config.blueprint.hardware.disks.is_none(),
+        disks_min: config.blueprint.disks_per_node_min(),
         build: build::own().to_owned(),
         region: config.file.region.clone(),
         s3: config.file.s3,

@@ -77,6 +77,8 @@ pub struct Identity {
     pub voters: usize,
     /// False if the blueprint declares its disks, which may hold too many extents for one storage report.
     pub lists_all_extents: bool,
+    /// The number of data disks that the node needs to keep the shards of a chunk apart.
+    pub disks_min: u32,
     pub build: String,
     pub region: String,
     pub s3: SocketAddr,

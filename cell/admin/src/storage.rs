@@ -34,6 +34,7 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
         census: census_of(&census),
         scrub: scrub_of(&scrub),
         disks: node_disks(&admin),
+        shard_disks: (admin.identity.disks_min > 1).then(|| admin.chunks.local().shard_disks(admin.identity.disks_min)),
         redundancy: redundancy(&admin),
         disk: disk_of(disk),
     })

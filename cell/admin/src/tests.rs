@@ -60,6 +60,7 @@ impl Node {
             identity: Identity {
                 voters: 3,
                 lists_all_extents: true,
+                disks_min: 1,
                 cell: "c1".parse().expect("a label"),
                 node: NodeId(1),
                 az: "az-a".parse().expect("a label"),

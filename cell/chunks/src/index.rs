@@ -288,6 +288,11 @@ impl ChunkIndex {
         self.tables.read().chunks.range((from, Unbounded)).take(max).map(|(key, _)| (*key).into()).collect()
     }
 
+    /// The chunks from `first` to `last`, inclusive.
+    pub fn between(&self, first: ChunkId, last: ChunkId) -> Vec<ChunkId> {
+        self.tables.read().chunks.range(Key::from(first)..=Key::from(last)).map(|(key, _)| (*key).into()).collect()
+    }
+
     /// Up to `max` chunks without an intact record. Successive calls cycle through all of them.
     pub fn next_corrupt(&self, max: usize) -> Vec<ChunkId> {
         let mut tables = self.tables.write();

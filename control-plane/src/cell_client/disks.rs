@@ -109,6 +109,7 @@ mod tests {
             machine_clock: None,
             disk,
             disks: Vec::new(),
+            shard_disks: None,
             redundancy: None,
             chunks: 0,
             extents: vec![],

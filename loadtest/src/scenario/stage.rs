@@ -187,6 +187,7 @@ mod tests {
             machine_clock: None,
             disk,
             disks: Vec::new(),
+            shard_disks: None,
             redundancy: None,
             chunks: 1,
             extents: Vec::new(),

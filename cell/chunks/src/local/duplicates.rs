@@ -5,7 +5,7 @@
 use super::DiskSet;
 use crate::{ChunkId, DiskStore, ReadError, index::Location};
 use bulkhead_cell_limits::FREED_AT_ONCE_MAX;
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::SeqCst};
 
 impl DiskSet {
     /// The disks that have the chunk, in the order in which they should be read.
@@ -30,6 +30,10 @@ impl DiskSet {
         for id in disk.parts.index.next_corrupt(FREED_AT_ONCE_MAX) {
             if disk.is_held_by_node(id) {
                 disk.parts.index.settle(id);
+                // The remaining record may now count in place of another shard, which is not queued for repair.
+                if id.as_shard().is_some_and(|shard| self.has_shared_disk(shard)) {
+                    self.losses.fetch_add(1, SeqCst);
+                }
             }
         }
     }
@@ -47,6 +51,10 @@ impl DiskStore {
         let Some(set) = self.set.upgrade() else { return };
         // Without the lock, two disks could each free the copy of the other.
         let _deciding = set.deciding.lock();
+        // If this disk has another shard of the chunk, the duplicate may be the record that counts.
+        if id.as_shard().is_some_and(|shard| self.stored_or_pending_shards(shard).iter().any(|other| *other != id)) {
+            return;
+        }
         let Some(kept) = self.parts.index.get(id).filter(|_| self.is_in_service()).map(content) else { return };
         for other in set.disks.load().iter().filter(|other| other.path() != self.path() && other.is_in_service()) {
             if other.parts.index.get(id).map(content) == Some(kept) {

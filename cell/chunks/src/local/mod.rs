@@ -2,12 +2,14 @@
 //!
 //! - Only the chunks on disks in service count as held. A disk that is out keeps its files.
 //! - A chunk can be on several disks, for example after a disk has returned. See [`duplicates`].
+//! - A disk counts for at most one shard of a chunk. See [`shards`].
 //! - No lock of the set is held during disk I/O.
 
 mod changes;
 mod duplicates;
 mod monitor;
 mod open;
+mod shards;
 mod spread;
 mod totals;
 
@@ -81,17 +83,20 @@ impl LocalStore {
         Arc::clone(&self.set.disks.load()[0])
     }
 
-    /// A disk in service that has the chunk.
+    /// A disk in service that has the chunk. The shards of a chunk never have the same disk.
     pub fn disk_of(&self, id: ChunkId) -> Option<Arc<DiskStore>> {
+        if let Some(shard) = id.as_shard() {
+            return self.set.match_shards(|disk| disk.stored_shards(shard)).disk_of(id).cloned();
+        }
         self.set.disks.load().iter().find(|disk| disk.has(id) && disk.is_in_service()).cloned()
     }
 
-    /// Whether the chunk is durable on a disk in service.
+    /// Whether the chunk is durable on a disk in service. A shard must have a disk of its own.
     pub fn has(&self, id: ChunkId) -> bool {
         self.disk_of(id).is_some()
     }
 
-    /// Increases whenever a disk leaves or enters service, after which the node has to look for missing chunks.
+    /// Increases whenever the node has to look for missing chunks, usually because a disk left or entered service.
     pub fn losses(&self) -> u64 {
         self.set.losses.load(SeqCst)
     }

@@ -2,6 +2,8 @@
 //!
 //! A chunk goes to the disk with the shortest queue, so that a busy node uses every disk fully. Among equal queues a
 //! disk with more free space is more likely, so that the disks of a quiet node even out.
+//!
+//! Shards are spread by free space alone. A chunk needs room on several disks, so the disks should fill up together.
 
 use super::{DiskSet, LocalStore};
 use crate::{ChunkId, DiskStore, NodeError, format::encode_table, pace::Class, payload::Chunk, pending::PendingWrite};
@@ -36,7 +38,11 @@ impl LocalStore {
             }
             tried.push(disk);
         }
-        Err(failure.unwrap_or_else(|| NodeError::Disk("no disk is in service".to_owned())))
+        let why = match chunk.id.as_shard() {
+            Some(_) => "the node has too few disks in service to store each shard on a separate disk",
+            None => "no disk is in service",
+        };
+        Err(failure.unwrap_or_else(|| NodeError::Disk(why.to_owned())))
     }
 }
 
@@ -63,19 +69,32 @@ impl DiskSet {
     fn choose(&self, id: ChunkId, tried: &[Arc<DiskStore>]) -> Option<Arc<DiskStore>> {
         let disks = self.disks.load();
         let is_usable = |disk: &&Arc<DiskStore>| disk.is_in_service() && !tried.iter().any(|t| Arc::ptr_eq(t, disk));
+        if let Some(shard) = id.as_shard() {
+            let matching = self.match_shards(|disk| disk.stored_or_pending_shards(shard));
+            let unused: Vec<_> = matching.unused().filter(is_usable).collect();
+            return matching.disk_of(id).filter(is_usable).cloned().or_else(|| self.choose_among(&unused, |_| 0));
+        }
         let usable = || disks.iter().filter(is_usable);
         // In this order: a write stays pending until its chunk is in the index.
         if let Some(disk) = usable().find(|disk| disk.pending.contains(id) || disk.has(id)) {
             return Some(Arc::clone(disk));
         }
         let candidates: Vec<_> = usable().filter(|disk| disk.takes_writes()).collect();
+        self.choose_among(&candidates, |disk| disk.pending.bytes())
+    }
+
+    fn choose_among(
+        &self,
+        candidates: &[&Arc<DiskStore>],
+        queued_bytes: fn(&DiskStore) -> u64,
+    ) -> Option<Arc<DiskStore>> {
         if candidates.len() < 2 {
             return candidates.first().copied().cloned();
         }
         let loads = candidates.iter().map(|disk| Load {
             is_stalled: disk.is_stalled(),
             is_writable: disk.is_writable(),
-            queued_bytes: disk.pending.bytes(),
+            queued_bytes: queued_bytes(disk),
             room_bytes: disk.room_bytes(),
         });
         let chosen = pick(&loads.collect::<Vec<_>>(), |bound| self.env.rng.below(bound))?;

@@ -2,6 +2,7 @@
 
 use super::{DiskSet, LocalStore};
 use crate::{DiskFigures, DiskStore, health::DiskState};
+use bulkhead_model::api::cell::ShardDisks;
 use std::{cmp::max_by_key, sync::Arc};
 
 impl LocalStore {
@@ -20,6 +21,16 @@ impl LocalStore {
         }
         let for_chunks = disks.iter().filter(|disk| disk.accepts()).map(|disk| disk.missing_bytes()).min();
         for_index.max(for_chunks.unwrap_or(0))
+    }
+
+    /// Counts the disks that can receive shards, for a node that holds up to `needed` shards of a chunk.
+    pub fn shard_disks(&self, needed: u32) -> ShardDisks {
+        let mut counted = ShardDisks { needed, writable: 0, with_room: 0 };
+        for disk in self.set.disks.load().iter().filter(|disk| disk.accepts()) {
+            counted.writable += 1;
+            counted.with_room += u32::from(!disk.is_full() && disk.missing_bytes() == 0);
+        }
+        counted
     }
 
     /// Failed if no disk accepts writes, and otherwise suspect if any disk is not healthy.

@@ -58,20 +58,20 @@ pub fn on(store: &LocalStore, disk: usize) -> Vec<u64> {
 }
 
 /// Disks whose directories are "0", "1" and so on.
-struct Machine {
+pub struct Machine {
     env: Env,
-    disks: Vec<FaultyDisk>,
+    pub disks: Vec<FaultyDisk>,
     drives: Vec<Drive>,
 }
 
 impl Machine {
-    fn new(sizes: &[u64]) -> Self {
+    pub fn new(sizes: &[u64]) -> Self {
         let env = simulated();
         let disks = sizes.iter().map(|size| FaultyDisk::new(1, *size)).collect();
         Self { disks, drives: sizes.iter().map(|_| Drive::new(&env)).collect(), env }
     }
 
-    async fn open(&self) -> LocalStore {
+    pub async fn open(&self) -> LocalStore {
         let (disks, drives) = (self.disks.clone(), self.drives.clone());
         let further = (1..disks.len()).map(|number| number.to_string().into()).collect();
         let opener: Opener = Arc::new(move |dir| {

@@ -11,6 +11,7 @@ mod jobs;
 mod model;
 mod real;
 mod replication;
+mod shard_disks;
 mod spares;
 mod throughput;
 

@@ -63,7 +63,7 @@ mod users;
 pub use access::{
     AccessBlock, AccessExplained, AccessReason, DecidingStatement, ExplainAccess, PolicyHolder, Requester,
 };
-pub use disks::{AddDisk, NodeDisk, NodeDiskState, Redundancy, ReplaceDisk};
+pub use disks::{AddDisk, NodeDisk, NodeDiskState, Redundancy, ReplaceDisk, ShardDisks};
 pub use document::{AccountDocument, AccountVersion, NewKey};
 pub use holdings::{CopyKind, HeldAccount, HeldBucket, HeldConfiguration, HeldCopy, JoinFleet, LargeAccount};
 pub use jobs::{JobFailure, JobState, JobStatus, NodeJobs, ROOT_KEY_UNUSABLE};
@@ -253,6 +253,9 @@ pub struct NodeStorage {
     /// Empty from older builds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<NodeDisk>,
+    /// `None` unless the node stores several shards of a chunk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shard_disks: Option<ShardDisks>,
     /// `None` if no copies are missing, and from older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redundancy: Option<Redundancy>,

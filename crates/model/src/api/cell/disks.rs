@@ -70,6 +70,16 @@ impl NodeDiskState {
     }
 }
 
+/// The disks of a node that stores several shards of each coded chunk. Each shard requires a separate disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ShardDisks {
+    pub needed: u32,
+    /// Disks that are in service and receive new chunks.
+    pub writable: u32,
+    /// Writable disks that are not full.
+    pub with_room: u32,
+}
+
 /// The repair work that remains until a node has all its chunks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Redundancy {
