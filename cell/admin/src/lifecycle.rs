@@ -70,6 +70,7 @@ mod tests {
             expiration: None,
             noncurrent: None,
             abort_uploads_days: Some(1),
+            transitions: Vec::new(),
         };
         let change = BucketChange::Lifecycle { rules: vec![rule], minimum: TransitionMinimum::All128K };
         world.must(Command::ChangeBucket { bucket, change });

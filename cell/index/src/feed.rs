@@ -44,7 +44,8 @@ pub struct FeedEntry {
     pub time: Timestamp,
     /// In the order of their families and keys. A message is cut short after its [`Place`](crate::queue::Place).
     pub rows: Vec<RowChange>,
-    /// The command only [relocated](crate::relocation) bytes. Copies need the rows, but a failover that loses them loses no write.
+    /// The command only [relocated](crate::relocation) bytes or applied lifecycle transitions. Copies need the rows,
+    /// but a failover that loses them loses no write.
     pub is_relocation: bool,
 }
 

@@ -43,6 +43,7 @@ pub mod sharing;
 pub mod storage_class;
 pub mod testing;
 pub mod traffic;
+pub mod transition;
 pub mod undo;
 pub mod unsent;
 pub mod version;

@@ -1,6 +1,6 @@
 //! Lifecycle rules of a bucket, and what they say of an object: pure functions with S3's rules for days.
 
-use super::version::Tags;
+use super::{transition::Transition, version::Tags};
 use bulkhead_model::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, time::Duration};
@@ -16,7 +16,7 @@ pub struct Lifecycle {
     pub paused: BTreeSet<String>,
 }
 
-/// `x-amz-transition-default-minimum-object-size`. Kept for clients that wait for it; there are no transitions.
+/// `x-amz-transition-default-minimum-object-size`: which transitions skip small objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TransitionMinimum {
     #[default]
@@ -25,6 +25,7 @@ pub enum TransitionMinimum {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "crate::format::StoredRule", into = "crate::format::StoredRule")]
 pub struct Rule {
     pub id: String,
     pub is_enabled: bool,
@@ -33,6 +34,8 @@ pub struct Rule {
     pub noncurrent: Option<NoncurrentExpiration>,
     /// Aborts uploads so many days after they were initiated.
     pub abort_uploads_days: Option<u32>,
+    /// Need format 14.
+    pub transitions: Vec<Transition>,
 }
 
 /// The objects that a rule is for. An empty filter selects all.
@@ -143,8 +146,12 @@ impl Day {
 }
 
 impl Lifecycle {
+    pub(crate) fn is_in_force(&self, rule: &Rule) -> bool {
+        rule.is_enabled && !self.paused.contains(&rule.id)
+    }
+
     fn enabled(&self) -> impl Iterator<Item = &Rule> {
-        self.rules.iter().filter(|rule| rule.is_enabled && !self.paused.contains(&rule.id))
+        self.rules.iter().filter(|rule| self.is_in_force(rule))
     }
 
     /// The ids of the enabled rules that are not in force in `present`: missing, different, disabled or paused.
@@ -227,7 +234,15 @@ mod tests {
 
     fn rule(id: &str, prefix: &str, expiration: Option<Expiration>) -> Rule {
         let filter = Filter { prefix: Some(prefix.into()), ..Filter::default() };
-        Rule { id: id.into(), is_enabled: true, filter, expiration, noncurrent: None, abort_uploads_days: None }
+        Rule {
+            id: id.into(),
+            is_enabled: true,
+            filter,
+            expiration,
+            noncurrent: None,
+            abort_uploads_days: None,
+            transitions: Vec::new(),
+        }
     }
 
     fn of(rules: Vec<Rule>) -> Lifecycle {

@@ -43,6 +43,9 @@ kinds! {
     PartUploaded: "s3:MultipartUpload:PartUploaded",
     PartCopied: "s3:MultipartUpload:PartCopied",
     UploadAborted: "s3:MultipartUpload:Aborted",
+    Transitioned: "s3:LifecycleTransition",
+    RestoreRequested: "s3:ObjectRestore:Post",
+    RestoreCompleted: "s3:ObjectRestore:Completed",
 }
 
 /// Selects events by their type and key.

@@ -154,7 +154,8 @@ fn effect<T>(then: Option<T>, now: Option<T>, is_same: impl FnOnce(T, T) -> bool
 pub fn object_effect(then: Option<&Object>, now: Option<&Object>) -> Option<Effect> {
     effect(then, now, |then, now| {
         relocation::has_same_bytes(then, now)
-            && (then.etag, &then.headers) == (now.etag, &now.headers)
+            && then.etag == now.etag
+            && now.has_headers_of(then)
             && (&then.marks.tags, &then.marks.acl) == (&now.marks.tags, &now.marks.acl)
     })
 }

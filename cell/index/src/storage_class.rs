@@ -1,16 +1,20 @@
-//! S3's storage classes. A class is only a label: all objects are stored alike.
+//! S3's storage classes. A class affects only how soon an object is erasure-coded. All objects are online.
 //!
 //! The class belongs to an object's [`ContentHeaders`], so it is copied and compared wherever they are. The headers are in the middle of released records and
 //! cannot get another field, so a class other than `STANDARD` is stored as a reserved entry of the user metadata. Such a record needs format 14.
 
-use crate::{format::V14, record::ContentHeaders};
+use crate::{
+    format::V14,
+    record::{ContentHeaders, Object},
+};
 use bulkhead_replica::record::V1;
+use serde::{Deserialize, Serialize};
 
 /// The name of the reserved entry. A header name cannot contain a colon, so no client can send it.
 const ENTRY: &str = ":class";
 
-/// The classes of general-purpose buckets. Replication rules store the numbers.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// The classes of general-purpose buckets. Replication rules store the numbers, and transitions the positions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageClass {
     #[default]
     Standard = 1,
@@ -53,6 +57,32 @@ impl StorageClass {
         Self::ALL.into_iter().find(|class| class.name() == name)
     }
 
+    /// The position in S3's order of transitions. Lifecycle rules only move an object to a colder class.
+    pub fn coldness(self) -> u8 {
+        match self {
+            Self::Standard | Self::ReducedRedundancy => 0,
+            Self::StandardIa => 1,
+            Self::IntelligentTiering => 2,
+            Self::OnezoneIa => 3,
+            Self::GlacierIr => 4,
+            Self::Glacier => 5,
+            Self::DeepArchive => 6,
+        }
+    }
+
+    /// Whether the class is for infrequent access, so that erasure coding does not wait for its objects to age.
+    pub fn is_coded_at_once(self) -> bool {
+        match self {
+            Self::Standard | Self::ReducedRedundancy | Self::IntelligentTiering => false,
+            Self::StandardIa | Self::OnezoneIa | Self::GlacierIr | Self::Glacier | Self::DeepArchive => true,
+        }
+    }
+
+    /// Whether S3 keeps the class offline, so that clients check for a completed restore before they read.
+    pub fn is_archival(self) -> bool {
+        matches!(self, Self::Glacier | Self::DeepArchive)
+    }
+
     /// The oldest format that can express the class.
     pub fn format(self) -> u8 {
         if self == Self::Standard { V1 } else { V14 }
@@ -77,6 +107,15 @@ impl ContentHeaders {
     /// The `x-amz-meta-` entries that the client has sent.
     pub fn user_metadata(&self) -> impl Iterator<Item = &(String, String)> {
         self.user.iter().filter(|(name, _)| name != ENTRY)
+    }
+}
+
+impl Object {
+    /// Whether the object has the headers of `earlier`, apart from a lifecycle transition of that same version.
+    pub fn has_headers_of(&self, earlier: &Self) -> bool {
+        self.headers == earlier.headers
+            || (self.version() == earlier.version()
+                && self.headers.clone().with_class(earlier.headers.class()) == earlier.headers)
     }
 }
 

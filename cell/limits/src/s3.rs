@@ -83,6 +83,8 @@ pub const CORS_RULES_MAX: usize = 100;
 pub const CORS_BYTES_MAX: usize = 64 * 1024;
 /// Size of a document of lifecycle rules. What it states fits one Raft entry.
 pub const LIFECYCLE_BYTES_MAX: usize = RAFT_ENTRY_BYTES_MAX / 2;
+/// As in S3, lifecycle transitions skip smaller objects unless their rule filters by size.
+pub const TRANSITION_BYTES_MIN: u64 = 128 << 10;
 /// Length of a rule's id, as in S3.
 pub const RULE_ID_CHARACTERS_MAX: usize = 255;
 /// Noncurrent versions that a rule can keep, as in S3.

@@ -1,8 +1,10 @@
 //! Changes the tags, locks or ACL of an object's version: PutObjectTagging, PutObjectRetention, PutObjectLegalHold, PutObjectAcl.
+//! RestoreObject takes the same path to produce its events.
 
-use super::{Caller, NodeContext, OpError, bucket, context::unexpected, retention};
+use super::{Caller, NodeContext, OpError, bucket, context::unexpected, retention, upgrade};
 use bulkhead_cell_index::{
     command::{Command, Done, ObjectChange},
+    format::V14,
     version::{VersionId, VersionName},
 };
 use bulkhead_s3::Call;
@@ -32,6 +34,9 @@ pub async fn run(cell: &NodeContext, caller: &Caller, request: Request) -> Resul
     }
     if let ObjectChange::Acl(grants) = &change {
         target.check_acl(cell, caller, grants).await?;
+    }
+    if change == ObjectChange::Restore {
+        upgrade::require(cell, caller, V14, "RestoreObject").await?;
     }
     let command = |bucket| Command::ChangeObject { bucket, key: key.clone(), version, change: change.clone() };
     match target.execute(cell, caller, caller.request, caller.deadline, command).await?.and_version() {

@@ -28,6 +28,8 @@ const USER: &str = "x-amz-meta-";
 const DEFAULT_TYPE: &str = "binary/octet-stream";
 pub const WEBSITE_REDIRECT: &str = "x-amz-website-redirect-location";
 const STORAGE_CLASS: &str = "x-amz-storage-class";
+/// Objects of archival classes appear as restored until 2100. Clients expect a date, although nothing expires.
+pub const RESTORED_UNTIL: bulkhead_model::Timestamp = bulkhead_model::Timestamp(4_102_444_800_000);
 const CHECKSUM_TYPE: HeaderName = HeaderName::from_static("x-amz-checksum-type");
 pub const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
 pub const DELETE_MARKER: HeaderName = HeaderName::from_static("x-amz-delete-marker");
@@ -152,6 +154,10 @@ pub fn object_headers(object: &ObjectHead, wanted: OptionalHeaders, request: &He
     }
     if stored.class() != StorageClass::Standard {
         put(&mut map, HeaderName::from_static(STORAGE_CLASS), stored.class().name())?;
+    }
+    if stored.class().is_archival() {
+        let status = format!(r#"ongoing-request="false", expiry-date="{}""#, http_date(RESTORED_UNTIL));
+        put(&mut map, HeaderName::from_static("x-amz-restore"), &status)?;
     }
     for (key, value) in stored.user_metadata() {
         let name = HeaderName::try_from(format!("{USER}{key}")).map_err(|_| not_text(key))?;

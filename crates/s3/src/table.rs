@@ -146,7 +146,7 @@ macro_rules! calls {
         PutObjectAnnotation:                             PUT    Object,  Write,  Store,                         Bytes,    ["annotation", "versionId?"], "s3:PutObjectAnnotation" => unbuilt::answer;
         DeleteObjectAnnotation:                          DELETE Object,  Delete, Commit,                        Nothing,  ["annotation", "versionId?"], "s3:DeleteObjectAnnotation" => unbuilt::answer;
         RenameObject:                                    PUT    Object,  Write,  Commit,                        Nothing,  ["renameObject"], "s3:PutObject" => unbuilt::answer;
-        RestoreObject:                                   POST   Object,  Write,  Commit,                        Document, ["restore", "versionId?"], "s3:RestoreObject" => unbuilt::answer;
+        RestoreObject:                                   POST   Object,  Write,  Commit,                        Document, ["restore", "versionId?"], "s3:RestoreObject" => restore_object::answer;
         SelectObjectContent:                             POST   Object,  Read,   Look,                          Document, ["select", "select-type?"], "s3:GetObject" => unbuilt::answer;
         GetObjectTorrent:                                GET    Object,  Read,   Look,                          Nothing,  ["torrent"], "s3:GetObject" => unbuilt::answer;
         WriteGetObjectResponse:                          POST   Bucket,  Write,  Store,                         Bytes,    ["x-amz-request-route"], "s3-object-lambda:WriteGetObjectResponse" => unbuilt::answer;

@@ -61,7 +61,7 @@ impl Moves {
             Some(Found::Old(_)) | None => (None, None),
         };
         let equal = current.as_ref().filter(|current| {
-            (current.etag, &current.headers, &current.marks.tags) == (object.etag, &object.headers, &object.marks.tags)
+            (current.etag, &current.marks.tags) == (object.etag, &object.marks.tags) && current.has_headers_of(&object)
         });
         if let Some(why) = self.unusable_key(&view, account, &object, current.is_some() && equal.is_none()).await? {
             return Ok(ObjectRestore::Skipped(why));

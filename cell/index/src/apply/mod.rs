@@ -191,6 +191,7 @@ fn decide(
     let has_no_undo = matches!(
         command,
         Command::Move(_)
+            | Command::Transition { .. }
             | Command::EncryptObject(_)
             | Command::Pack(_)
             | Command::Replica(ReplicationCommand::Settle { .. })
@@ -252,6 +253,7 @@ fn execute(draft: &mut Draft<'_>, command: Command) -> Decision {
         Command::ExpireGarbage { rows } => garbage::expire(draft, &rows),
         Command::CloseEpochs { epochs } => Ok(epochs::close(draft, &epochs)),
         Command::SetBallast { ballast } => usage::set_ballast(draft, ballast),
+        Command::Transition { bucket, revision, items } => write::transitions::run(draft, bucket, revision, &items),
         Command::Expire { bucket, revision, items } => expire::run(draft, bucket, revision, items),
         Command::ChangeIdentities { account, revision, changes } => {
             identities::change(draft, account, revision, changes)

@@ -24,6 +24,7 @@ use super::{
     residence::MoveCommand,
     rewind::RewindCommand,
     sharing::ShareCommand,
+    transition::DueTransition,
     undo::UndoCommand,
     version::{DefaultRetention, Marks, Retention, Tags, VersionId, VersionName},
     website::Website,
@@ -230,6 +231,12 @@ pub enum Command {
     Share(ShareCommand),
     Pack(PackCommand),
     Coding(CodingCommand),
+    /// Changes storage classes. The revision and the outcome are as for [`Command::Expire`].
+    Transition {
+        bucket: BucketId,
+        revision: u64,
+        items: Vec<DueTransition>,
+    },
 }
 
 impl Command {
@@ -334,11 +341,8 @@ impl BucketChange {
     /// The first format that has the change.
     pub fn format(&self) -> u8 {
         match self {
-            Self::Versioning { .. }
-            | Self::ObjectLock { .. }
-            | Self::Tags(_)
-            | Self::MergeTags { .. }
-            | Self::Lifecycle { .. } => 4,
+            Self::Versioning { .. } | Self::ObjectLock { .. } | Self::Tags(_) | Self::MergeTags { .. } => 4,
+            Self::Lifecycle { rules, .. } => crate::format::of_rules(rules),
             Self::Policy(_)
             | Self::PublicAccessBlock(_)
             | Self::Cors(_)
@@ -364,6 +368,8 @@ pub enum ObjectChange {
     LegalHold(bool),
     /// Replaces the grants of the ACL. Needs format 6.
     Acl(Grants),
+    /// RestoreObject only produces events, because every object is online. Needs format 14.
+    Restore,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -105,6 +105,7 @@ impl Record for Envelope {
             Command::ChangeBucket { change, .. } => change.format(),
             Command::DeleteObjects { objects, bypass, .. } if !bypass && objects.iter().all(is_plain) => V1,
             Command::ChangeObject { change: ObjectChange::Acl(_), .. } | Command::NoteKeyUses { .. } => V6,
+            Command::ChangeObject { change: ObjectChange::Restore, .. } | Command::Transition { .. } => V14,
             Command::JoinFleet { .. } => V7,
             Command::PutFleetNotes(_)
             | Command::Queue(..)

@@ -1,6 +1,7 @@
 //! The formats of everything that the index stores or sends through its log. How formats work is in [`bulkhead_replica::record`].
 
 mod commands;
+mod rules;
 
 use super::{
     access::{BucketAccess, Cors},
@@ -36,6 +37,7 @@ use super::{
 use crate::rewind::Rewind;
 pub use bulkhead_replica::record::{FormatError, Record, decode, encode};
 use bulkhead_replica::{later_fields, records};
+pub(crate) use rules::{StoredRule, of_rules};
 
 /// The first format.
 const V1: u8 = 1;
@@ -177,7 +179,7 @@ impl Record for Lifecycle {
     const WHAT: &'static str = "lifecycle rules";
     const NEWEST: u8 = V14;
 
-    later_fields! { |_| V4; paused: V14 }
+    later_fields! { |lifecycle| of_rules(&lifecycle.rules); paused: V14 }
 }
 
 impl Record for Rewind {

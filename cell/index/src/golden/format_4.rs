@@ -50,6 +50,7 @@ fn rule() -> Rule {
         expiration: Some(Expiration::Days(3)),
         noncurrent: Some(NoncurrentExpiration { days: 4, keep: Some(5) }),
         abort_uploads_days: Some(6),
+        transitions: Vec::new(),
     }
 }
 

@@ -3,13 +3,15 @@
 use super::{Lines, blob, headers, object};
 use crate::{
     access::BucketAccess,
-    command::{BucketChange, Command, Envelope, PutObject},
+    command::{BucketChange, Command, Envelope, ObjectChange, PutObject},
     format::V14,
+    lifecycle::{Filter, Lifecycle, Rule, TransitionMinimum},
     record::{BucketId, Layout, Object, Upload, UploadId},
     replication::{Received, ReplicationCommand},
     storage_class::StorageClass,
     testing::{put, replication::rules},
-    version::Marks,
+    transition::{DueTransition, Schedule, Transition},
+    version::{Marks, VersionId},
 };
 use bulkhead_model::Timestamp;
 use bytes::Bytes;
@@ -51,5 +53,32 @@ fn storage_classes_have_the_bytes_they_were_released_with() {
         lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, cause: None, command });
     }
     let pinned: Vec<_> = include_str!("v14_storage_classes.txt").lines().collect();
+    assert_eq!(lines.0, pinned, "now:\n{}\n", lines.0.join("\n"));
+}
+
+#[test]
+fn transitions_have_the_bytes_they_were_released_with() {
+    let (mut lines, bucket, time, class) = (Lines::default(), BucketId(1), Timestamp(3), StorageClass::Glacier);
+    let schedules = [Schedule::Days(7), Schedule::Date(time), Schedule::Noncurrent { days: 8, keep: Some(9) }];
+    let rule = Rule {
+        id: "r".into(),
+        is_enabled: true,
+        filter: Filter::default(),
+        expiration: None,
+        noncurrent: None,
+        abort_uploads_days: Some(5),
+        transitions: schedules.map(|schedule| Transition { schedule, class }).into(),
+    };
+    let (rules, minimum) = (vec![rule], TransitionMinimum::All128K);
+    lines.add("Lifecycle", &Lifecycle { revision: 1, rules: rules.clone(), minimum, paused: [].into() });
+    let due = |class| DueTransition { key: "k".into(), version: VersionId(2), is_current: true, class, rule: 4 };
+    for (name, command) in [
+        ("Lifecycle", Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, minimum } }),
+        ("Transition", Command::Transition { bucket, revision: 1, items: StorageClass::ALL.map(due).into() }),
+        ("Restore", Command::ChangeObject { bucket, key: "k".into(), version: None, change: ObjectChange::Restore }),
+    ] {
+        lines.add(&format!("Command.{name}"), &Envelope { time, request: None, routed: None, cause: None, command });
+    }
+    let pinned: Vec<_> = include_str!("v14_transitions.txt").lines().collect();
     assert_eq!(lines.0, pinned, "now:\n{}\n", lines.0.join("\n"));
 }

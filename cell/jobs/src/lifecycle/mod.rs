@@ -171,7 +171,7 @@ impl Passes {
         }
     }
 
-    /// Reads a page on another thread, deletes what is due, and adds to the report. Returns where the next page begins.
+    /// Reads a page on another thread, applies the actions that are due, and adds to the report. Returns where the next page begins.
     async fn expire<P: Send + 'static>(
         &self,
         bucket: &mut Bucket,
@@ -189,22 +189,41 @@ impl Passes {
         for due in batches(page.due) {
             let (items, places): (Vec<Expired>, Vec<usize>) = due.into_iter().unzip();
             let command = Command::Expire { bucket: bucket.id, revision: bucket.lifecycle.revision, items };
-            let outcomes = match self.execute(command).await {
-                Ok(Done::Expired(outcomes)) => outcomes,
-                // The bucket is gone.
-                Ok(_) | Err(IndexError::Refused(_)) => vec![ExpiredItem::Changed; places.len()],
-                Err(IndexError::Submit(error)) => {
-                    tracing::warn!(%error, "could not delete expired objects; the next pass will retry");
-                    places.iter().for_each(|place| rules[*place].left += 1);
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
+            let outcomes = self.submit(command, &places, rules).await?;
             for (outcome, place) in outcomes.into_iter().zip(places) {
                 record(&mut rules[place], outcome);
             }
         }
+        // Deletions take precedence. A version that a lock has kept still changes its class.
+        if !page.transitions.is_empty() {
+            let places: Vec<_> = page.transitions.iter().map(|item| item.rule).collect();
+            let command =
+                Command::Transition { bucket: bucket.id, revision: bucket.lifecycle.revision, items: page.transitions };
+            let outcomes = self.submit(command, &places, rules).await?;
+            let done = outcomes.iter().filter(|outcome| matches!(outcome, ExpiredItem::Done { .. })).count();
+            metrics::counter!("bulkhead_lifecycle_transitioned_total").increment(done as u64);
+        }
         Ok(page.next)
+    }
+
+    /// Runs a command whose items belong to the rules at `places`. Returns no outcomes unless the cell confirms it.
+    async fn submit(
+        &self,
+        command: Command,
+        places: &[usize],
+        rules: &mut [RuleReport],
+    ) -> Result<Vec<ExpiredItem>, IndexError> {
+        match self.execute(command).await {
+            Ok(Done::Expired(outcomes)) => Ok(outcomes),
+            // The bucket is gone.
+            Ok(_) | Err(IndexError::Refused(_)) => Ok(Vec::new()),
+            Err(IndexError::Submit(error)) => {
+                tracing::warn!(%error, "could not apply lifecycle rules; the next pass will retry");
+                places.iter().for_each(|place| rules[*place].left += 1);
+                Ok(Vec::new())
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Saves the progress. Returns whether it is still this node that makes the pass.

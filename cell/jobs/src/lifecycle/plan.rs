@@ -1,4 +1,4 @@
-//! Finds what lifecycle rules delete, page by page in the order of keys. Pure.
+//! Finds what lifecycle rules delete or transition, page by page in the order of keys. Pure.
 
 use bulkhead_cell_index::{
     command::Expired,
@@ -6,6 +6,8 @@ use bulkhead_cell_index::{
     lifecycle::{Day, Lifecycle, Rule, Subject},
     list::{From, Histories, Stored, UploadsPage, UploadsQuery, list_uploads},
     record::{BucketId, Object, ObjectHead, UploadId},
+    storage_class::StorageClass,
+    transition::{Age, DueTransition},
     version::VersionId,
 };
 use bulkhead_cell_limits::{EXPIRED_PER_PAGE, LIFECYCLE_ROWS_PER_PAGE};
@@ -26,6 +28,7 @@ pub struct Position {
 pub struct Page<P> {
     /// Versions, markers and uploads to delete, each with the index of its rule in the configuration.
     pub due: Vec<(Expired, usize)>,
+    pub transitions: Vec<DueTransition>,
     /// How many versions, markers or uploads each rule selects, due or not.
     pub examined: Vec<u64>,
     /// `None` at the end of the bucket.
@@ -40,9 +43,17 @@ pub struct Rules<'r> {
     pub day: Day,
 }
 
+/// A version that may be due for a transition.
+struct Candidate<'c> {
+    subject: Subject<'c>,
+    version: VersionId,
+    class: StorageClass,
+    age: Age,
+}
+
 impl<P> Page<P> {
     fn new(rules: &Rules<'_>) -> Self {
-        Self { due: Vec::new(), examined: vec![0; rules.lifecycle.rules.len()], next: None }
+        Self { due: Vec::new(), transitions: Vec::new(), examined: vec![0; rules.lifecycle.rules.len()], next: None }
     }
 
     /// Counts something whose earliest expiry is `expiry`, and adds it if that has come.
@@ -52,6 +63,23 @@ impl<P> Page<P> {
         self.examined[place] += 1;
         if at <= rules.now {
             self.due.push((item(), place));
+        }
+    }
+
+    /// Adds the coldest transition that is due for a version. The rule of `expiry` has counted the version already.
+    fn add_transition(&mut self, rules: &Rules<'_>, candidate: &Candidate<'_>, expiry: Option<(Timestamp, &Rule)>) {
+        let Candidate { subject, version, class, age } = *candidate;
+        let scheduled = rules.lifecycle.transitions(&subject, class).into_iter().filter_map(|(rule, transition)| {
+            Some((transition.schedule.due(age, rules.day)? <= rules.now, transition.class, rule))
+        });
+        let coldest = scheduled.max_by_key(|(is_due, class, _)| (*is_due, class.coldness()));
+        let Some((is_due, class, rule)) = coldest else { return };
+        if expiry.is_none_or(|(_, counted)| counted.id != rules.lifecycle.rules[rule].id) {
+            self.examined[rule] += 1;
+        }
+        if is_due {
+            let is_current = matches!(age, Age::Current { .. });
+            self.transitions.push(DueTransition { key: subject.key.to_owned(), version, is_current, class, rule });
         }
     }
 }
@@ -67,7 +95,7 @@ pub fn versions<R: Reader>(
     let mut walk = Histories::new(reader, bucket, from)?;
     let (mut page, mut last, mut rows) = (Page::new(rules), after.cloned(), 0);
     while let Some((key, is_newest, stored)) = walk.entry() {
-        if rows == LIFECYCLE_ROWS_PER_PAGE || page.due.len() >= EXPIRED_PER_PAGE {
+        if rows == LIFECYCLE_ROWS_PER_PAGE || page.due.len().max(page.transitions.len()) >= EXPIRED_PER_PAGE {
             page.next = last;
             break;
         }
@@ -104,9 +132,12 @@ fn current(page: &mut Page<Position>, rules: &Rules<'_>, key: &str, value: &[u8]
     let head: ObjectHead = format::decode(value)?;
     let object: Option<Object> = if rules.lifecycle.needs_tags() { Some(format::decode(value)?) } else { None };
     let tags = object.as_ref().map_or(&[][..], |object| &object.marks.tags);
-    let expiry = rules.lifecycle.expiry(&Subject { key, len: head.len, tags }, head.modified, rules.day);
+    let subject = Subject { key, len: head.len, tags };
+    let expiry = rules.lifecycle.expiry(&subject, head.modified, rules.day);
     let version = format::version_of(value, &head)?.id;
     page.add(rules, expiry, || Expired::Current { key: key.to_owned(), version });
+    let (class, age) = (format::class_of(value)?, Age::Current { written: head.modified });
+    page.add_transition(rules, &Candidate { subject, version, class, age }, expiry);
     Ok(version)
 }
 
@@ -129,6 +160,10 @@ fn noncurrent(
     let newer_objects = object.as_ref().map(|_| newer.noncurrent);
     let expiry = rules.lifecycle.noncurrent_expiry(&subject, newer_objects, newer.version.written(), rules.day);
     page.add(rules, expiry, || Expired::Noncurrent { key: key.to_owned(), version });
+    if let Some(object) = &object {
+        let age = Age::Noncurrent { replaced: newer.version.written(), newer: newer.noncurrent };
+        page.add_transition(rules, &Candidate { subject, version, class: object.headers.class(), age }, expiry);
+    }
     Ok(())
 }
 

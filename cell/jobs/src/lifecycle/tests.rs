@@ -36,7 +36,15 @@ fn a_follower_makes_the_pass_and_another_node_continues_it() {
 
 fn rule(id: &str, prefix: &str) -> Rule {
     let filter = Filter { prefix: Some(prefix.into()), ..Filter::default() };
-    Rule { id: id.into(), is_enabled: true, filter, expiration: None, noncurrent: None, abort_uploads_days: None }
+    Rule {
+        id: id.into(),
+        is_enabled: true,
+        filter,
+        expiration: None,
+        noncurrent: None,
+        abort_uploads_days: None,
+        transitions: Vec::new(),
+    }
 }
 
 fn put(world: &mut World, bucket: BucketId, key: &str, tag: &str) {

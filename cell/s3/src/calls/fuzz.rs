@@ -38,6 +38,7 @@ pub fn documents(input: &[u8]) {
     comes_back(input, public_access::read, |block| public_access::write(*block));
     comes_back(input, locks::configuration, |default| locks::write_configuration(*default));
     comes_back(input, |document| tags::read(document, tags::Tagged::Bucket), write_tags);
+    let _ = super::restore_object::check(input);
     if let Some(rules) = comes_back(input, lifecycle::read, |rules| lifecycle::write(rules)) {
         let lifecycle = Lifecycle { revision: 1, rules, minimum: TransitionMinimum::default(), paused: [].into() };
         let subject = Subject { key: "logs/a", len: 5, tags: &[] };

@@ -2,7 +2,7 @@
 
 use super::{
     shared::{bucket_settings, change_bucket, no_content},
-    tags,
+    tags, transitions,
 };
 use crate::{
     answer::Answer,
@@ -16,7 +16,7 @@ use bulkhead_cell_index::{
     lifecycle::{Expiration, Filter, FilterForm, NoncurrentExpiration, Rule, TransitionMinimum},
 };
 use bulkhead_cell_limits::{LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, NEWER_VERSIONS_MAX, RULE_ID_CHARACTERS_MAX};
-use bulkhead_model::headers;
+use bulkhead_model::{Timestamp, headers};
 use bulkhead_s3::Call;
 use http::HeaderName;
 
@@ -93,10 +93,6 @@ fn wrong(message: &'static str) -> Error {
 }
 
 fn rule(rule: &Element, number: usize) -> Result<Rule, Error> {
-    if let Some(transition) = rule.children.iter().find(|child| child.name.ends_with("Transition")) {
-        let message = format!("{} is not supported: all storage classes are stored alike.", transition.name);
-        return Err(Error::new(Code::NotImplemented, message));
-    }
     rule.has_only(&[
         "ID",
         "Prefix",
@@ -105,6 +101,8 @@ fn rule(rule: &Element, number: usize) -> Result<Rule, Error> {
         "Expiration",
         "NoncurrentVersionExpiration",
         "AbortIncompleteMultipartUpload",
+        transitions::CURRENT,
+        transitions::NONCURRENT,
     ])?;
     let id = rule.get("ID")?.filter(|id| !id.is_empty()).map_or_else(|| format!("rule-{number}"), str::to_owned);
     if id.chars().count() > RULE_ID_CHARACTERS_MAX {
@@ -127,8 +125,10 @@ fn rule(rule: &Element, number: usize) -> Result<Rule, Error> {
             }
             None => None,
         },
+        transitions: transitions::read(rule)?,
     };
-    if read.expiration.is_none() && read.noncurrent.is_none() && read.abort_uploads_days.is_none() {
+    let deletes = read.expiration.is_some() || read.noncurrent.is_some() || read.abort_uploads_days.is_some();
+    if !deletes && read.transitions.is_empty() {
         return Err(Error::new(Code::InvalidRequest, "At least one action needs to be specified in a rule"));
     }
     if read.filter.needs_object() && read.abort_uploads_days.is_some() {
@@ -161,14 +161,7 @@ fn expiration(expiration: &Element) -> Result<Expiration, Error> {
     };
     match (days(expiration, "Days")?, expiration.get("Date")?, markers) {
         (Some(days), None, None | Some(false)) => Ok(Expiration::Days(days)),
-        (None, Some(date), None | Some(false)) => {
-            let date =
-                parse_document(date).ok_or_else(|| malformed("the Date of an Expiration is not a valid date"))?;
-            if !date.0.is_multiple_of(DAY_MS) {
-                return Err(wrong("'Date' must be at midnight GMT"));
-            }
-            Ok(Expiration::Date(date))
-        }
+        (None, Some(date), None | Some(false)) => midnight(date).map(Expiration::Date),
         (None, None, Some(true)) => Ok(Expiration::LoneMarkers),
         (None, None, Some(false)) => Ok(Expiration::Never),
         (_, _, _) => Err(malformed("an Expiration needs one of Days, Date and ExpiredObjectDeleteMarker")),
@@ -178,14 +171,18 @@ fn expiration(expiration: &Element) -> Result<Expiration, Error> {
 fn noncurrent(expiration: &Element) -> Result<NoncurrentExpiration, Error> {
     expiration.has_only(&["NoncurrentDays", "NewerNoncurrentVersions"])?;
     let days = days(expiration, "NoncurrentDays")?.ok_or_else(|| malformed("NoncurrentDays is missing"))?;
-    let keep = match expiration.get("NewerNoncurrentVersions")? {
-        None => None,
-        Some(text) => {
-            let keep = text.trim().parse().ok().filter(|keep| (1..=NEWER_VERSIONS_MAX).contains(keep));
-            Some(keep.ok_or_else(|| wrong("'NewerNoncurrentVersions' must be an integer from 1 to 100"))?)
-        }
-    };
-    Ok(NoncurrentExpiration { days, keep })
+    Ok(NoncurrentExpiration { days, keep: newer_versions(expiration)? })
+}
+
+pub(super) fn newer_versions(action: &Element) -> Result<Option<u32>, Error> {
+    let Some(text) = action.get("NewerNoncurrentVersions")? else { return Ok(None) };
+    let keep = text.trim().parse().ok().filter(|keep| (1..=NEWER_VERSIONS_MAX).contains(keep));
+    keep.map(Some).ok_or_else(|| wrong("'NewerNoncurrentVersions' must be an integer from 1 to 100"))
+}
+
+pub(super) fn midnight(date: &str) -> Result<Timestamp, Error> {
+    let date = parse_document(date).ok_or_else(|| malformed("the Date of an action is not a valid date"))?;
+    if date.0.is_multiple_of(DAY_MS) { Ok(date) } else { Err(wrong("'Date' must be at midnight GMT")) }
 }
 
 pub(super) fn filter(rule: &Element) -> Result<Filter, Error> {
@@ -234,6 +231,7 @@ fn write_rule(xml: &mut Xml, rule: &Rule) {
     xml.text("ID", &rule.id);
     write_filter(xml, &rule.filter);
     xml.text("Status", if rule.is_enabled { "Enabled" } else { "Disabled" });
+    transitions::write(xml, &rule.transitions);
     if let Some(expiration) = rule.expiration {
         xml.group("Expiration", |xml| match expiration {
             Expiration::Days(days) => xml.value("Days", days),
@@ -332,8 +330,8 @@ mod tests {
                 Code::MalformedXML,
             ),
             (
-                vec![rule("<Transition><Days>1</Days><StorageClass>GLACIER</StorageClass></Transition>")],
-                Code::NotImplemented,
+                vec![rule("<Transition><Days>1</Days><StorageClass>STANDARD</StorageClass></Transition>")],
+                Code::InvalidStorageClass,
             ),
             (vec![rule(&format!("{DAYS}<Prefix>a</Prefix>"))], Code::MalformedXML),
             (vec![format!("{tagged}{abort}")], Code::InvalidRequest),

@@ -1,6 +1,9 @@
 //! ListObjectVersions
 
-use super::shared::{Page, version, write_etag, write_method, write_owner};
+use super::{
+    list_objects::write_class,
+    shared::{Page, version, write_etag, write_method, write_owner},
+};
 use crate::{
     answer::Answer,
     context::Context,
@@ -60,5 +63,5 @@ fn write_version(xml: &mut Xml, page: &Page, listed: &ListedVersion) {
     write_etag(xml, &head.etag);
     write_method(xml, head.checksum.as_ref().map(|checksum| (checksum.algorithm, checksum.kind)));
     xml.value("Size", head.len);
-    xml.text("StorageClass", listed.class.name());
+    write_class(xml, listed.class);
 }

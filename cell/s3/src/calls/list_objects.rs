@@ -1,8 +1,8 @@
 //! ListObjects, and what it shares with ListObjectsV2 and ListObjectVersions.
 
 use super::shared::{Page, write_etag, write_method, write_owner};
-use crate::{answer::Answer, context::Context, error::Error, xml::Xml};
-use bulkhead_cell_index::date::document_date;
+use crate::{answer::Answer, context::Context, error::Error, headers::RESTORED_UNTIL, xml::Xml};
+use bulkhead_cell_index::{date::document_date, storage_class::StorageClass};
 use bulkhead_cell_ops::{Owner, list_objects};
 
 pub async fn answer(cx: &mut Context) -> Result<Answer, Error> {
@@ -53,13 +53,23 @@ pub fn write_facts(xml: &mut Xml, entry: &list_objects::Entry) {
     write_etag(xml, &entry.etag);
     write_method(xml, entry.checksum);
     xml.value("Size", entry.len);
-    xml.text("StorageClass", entry.class.name());
+    write_class(xml, entry.class);
+}
+
+pub fn write_class(xml: &mut Xml, class: StorageClass) {
+    xml.text("StorageClass", class.name());
+    if class.is_archival() {
+        xml.group("RestoreStatus", |xml| {
+            xml.value("IsRestoreInProgress", false);
+            xml.text("RestoreExpiryDate", &document_date(RESTORED_UNTIL));
+        });
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bulkhead_cell_index::{record::Etag, storage_class::StorageClass};
+    use bulkhead_cell_index::record::Etag;
     use bulkhead_model::{AccountId, Timestamp};
     use bulkhead_s3::Query;
 

@@ -27,12 +27,9 @@ const SKIP_VALIDATION: &str = "x-amz-skip-destination-validation";
 /// S3's events for things that never happen here. Rules may name them.
 const NEVER_SENT: &[&str] = &[
     "s3:IntelligentTiering",
-    "s3:LifecycleTransition",
     "s3:ObjectAnnotation:Delete",
     "s3:ObjectAnnotation:Put",
-    "s3:ObjectRestore:Completed",
     "s3:ObjectRestore:Delete",
-    "s3:ObjectRestore:Post",
     "s3:ReducedRedundancyLostObject",
     "s3:Replication:OperationMissedThreshold",
     "s3:Replication:OperationNotTracked",

@@ -38,6 +38,7 @@ pub(super) fn set_rules(world: &mut World, bucket: BucketId, prefixes: &[&str]) 
         expiration: Some(Expiration::Days(1)),
         noncurrent: None,
         abort_uploads_days: None,
+        transitions: Vec::new(),
     };
     let (rules, minimum) = (prefixes.iter().map(rule).collect(), TransitionMinimum::All128K);
     world.must(Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, minimum } });

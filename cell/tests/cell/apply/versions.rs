@@ -281,6 +281,7 @@ fn one_rule(id: &str) -> Rule {
         expiration: Some(Expiration::Days(1)),
         noncurrent: Some(NoncurrentExpiration { days: 1, keep: None }),
         abort_uploads_days: None,
+        transitions: Vec::new(),
     }
 }
 

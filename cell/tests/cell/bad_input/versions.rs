@@ -153,7 +153,7 @@ async fn lifecycle(client: &Client) {
     let rule = "<Rule><ID>old</ID><Filter><Prefix>logs/</Prefix></Filter><Status>Enabled</Status><Expiration><Days>3</Days></Expiration></Rule>";
     let rules = |rules: &str| ask("PUT", "?lifecycle").body(document("LifecycleConfiguration", rules));
     let moved = rule.replace("Expiration", "Transition");
-    expect(&client.send(rules(&moved)).await, 501, "NotImplemented");
+    expect(&client.send(rules(&moved)).await, 400, "MalformedXML");
     expect(&client.send(rules(&[rule, rule].concat())).await, 400, "InvalidArgument");
     ok(client.send(rules(rule)).await);
     let shown = ok(client.send(ask("GET", "?lifecycle")).await);

@@ -96,6 +96,7 @@ const HELP: &[(&str, &str)] = &[
     ("lifecycle_freed_bytes_total", "Bytes freed by lifecycle rules."),
     ("lifecycle_left_total", "Versions that lifecycle rules leave to the next pass."),
     ("lifecycle_locked_total", "Versions that lifecycle rules skipped because of object lock."),
+    ("lifecycle_transitioned_total", "Versions whose storage class was changed by lifecycle rules."),
     ("limit_active_accounts", "Accounts whose limits the node tracks."),
     ("limit_refusals_total", "Requests refused because of an account's limits."),
     ("moves_total", "Finished account moves, by result."),

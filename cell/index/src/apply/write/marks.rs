@@ -51,6 +51,12 @@ pub(in crate::apply) fn change_marks(
     };
     let version = found.version();
     let (row, mut object) = with_row(at, found).ok_or(Refusal::IsMarker { version, is_current: false })?;
+    if change == ObjectChange::Restore {
+        for kind in [Kind::RestoreRequested, Kind::RestoreCompleted] {
+            draft.note(at.bucket, || ObjectEvent::of_object(kind, at.key, &object));
+        }
+        return Ok(versioned(state.mode.versioning, &object, Done::Ok));
+    }
     // ACLs are not replicated, nor are objects from before the rules.
     let is_replicated =
         !matches!(change, ObjectChange::Acl(_)) && object.replication.is_some_and(|status| !status.is_replica());
@@ -101,6 +107,7 @@ fn set(marks: &mut Marks, change: ObjectChange, now: Timestamp) -> Result<(), Re
         ObjectChange::Tags(tags) => marks.tags = tags,
         ObjectChange::LegalHold(on) => marks.legal_hold = on,
         ObjectChange::Acl(grants) => marks.acl = grants,
+        ObjectChange::Restore => {}
         ObjectChange::Retention { retention, bypass } => {
             locks::check_change(marks.retention, retention, now, bypass)?;
             marks.retention = retention;

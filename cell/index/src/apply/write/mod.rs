@@ -7,6 +7,7 @@
 mod marks;
 mod mirror;
 mod named_keys;
+pub(super) mod transitions;
 pub(super) mod unsent;
 mod versions;
 

@@ -36,6 +36,7 @@ pub(in crate::apply) fn open(draft: &mut Draft<'_>, owner: AccountId) -> Decisio
         expiration: Some(Expiration::Days(UNSENT_KEPT_DAYS)),
         noncurrent: None,
         abort_uploads_days: None,
+        transitions: Vec::new(),
     };
     let change = BucketChange::Lifecycle { rules: vec![rule], minimum: TransitionMinimum::default() };
     buckets::change(draft, id, change).map(drop)

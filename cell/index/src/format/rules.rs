@@ -1,0 +1,55 @@
+//! The stored form of a lifecycle rule. A rule without transitions keeps the bytes that it has in format 4.
+
+use super::{V4, V14};
+use crate::{
+    lifecycle::{Expiration, Filter, NoncurrentExpiration, Rule},
+    transition::Transition,
+};
+use serde::{Deserialize, Serialize};
+
+/// The oldest format that can express these rules.
+pub(crate) fn of_rules(rules: &[Rule]) -> u8 {
+    if rules.iter().all(|rule| rule.transitions.is_empty()) { V4 } else { V14 }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoredRule {
+    id: String,
+    is_enabled: bool,
+    filter: Filter,
+    expiration: Option<Expiration>,
+    noncurrent: Option<NoncurrentExpiration>,
+    others: OtherActions,
+}
+
+/// Rules are stored in a list and cannot get another field. This extends the `Option` that ends a rule in format 4.
+#[derive(Serialize, Deserialize)]
+enum OtherActions {
+    None,
+    AbortUploads(u32),
+    Transitions { abort_uploads_days: Option<u32>, transitions: Vec<Transition> },
+}
+
+impl From<Rule> for StoredRule {
+    fn from(rule: Rule) -> Self {
+        let Rule { id, is_enabled, filter, expiration, noncurrent, abort_uploads_days, transitions } = rule;
+        let others = if transitions.is_empty() {
+            abort_uploads_days.map_or(OtherActions::None, OtherActions::AbortUploads)
+        } else {
+            OtherActions::Transitions { abort_uploads_days, transitions }
+        };
+        Self { id, is_enabled, filter, expiration, noncurrent, others }
+    }
+}
+
+impl From<StoredRule> for Rule {
+    fn from(stored: StoredRule) -> Self {
+        let StoredRule { id, is_enabled, filter, expiration, noncurrent, others } = stored;
+        let (abort_uploads_days, transitions) = match others {
+            OtherActions::None => (None, Vec::new()),
+            OtherActions::AbortUploads(days) => (Some(days), Vec::new()),
+            OtherActions::Transitions { abort_uploads_days, transitions } => (abort_uploads_days, transitions),
+        };
+        Self { id, is_enabled, filter, expiration, noncurrent, abort_uploads_days, transitions }
+    }
+}
