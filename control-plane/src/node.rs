@@ -308,7 +308,7 @@ fn start_jobs(
         cx.control(Probes::new(cx.clone(), Duration::from_secs(probe_seconds)));
     }
     if let Some(hosts) = provisioner.hosts() {
-        cx.control(KeepHosts { directory: directory.clone(), hosts: Arc::clone(hosts) });
+        cx.control(KeepHosts { cx: cx.clone(), hosts: Arc::clone(hosts) });
     }
     cx.control(CellKeeper::new(directory, cells, provisioner, certifier, env));
 }

@@ -3,6 +3,7 @@
 pub mod api;
 pub mod apply;
 pub mod controller;
+pub(crate) mod copies;
 pub mod endpoints;
 mod read;
 pub mod record;

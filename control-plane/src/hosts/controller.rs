@@ -1,8 +1,9 @@
 //! Schedules host restarts and drains, and keeps the control plane's Raft membership consistent with its hosts.
 
 use crate::{
-    context::controller::Controller,
-    directory::{Directory, command::hosts::HostCommand, read},
+    cells::{copies, rules::disks::can_spare_az},
+    context::{Context, controller::Controller},
+    directory::{command::hosts::HostCommand, read, record::Cell},
     limits::RECONCILE_INTERVAL,
     provision::{
         ProvisionError,
@@ -14,14 +15,14 @@ use crate::{
         },
     },
 };
-use bulkhead_model::{NodeId, api::cell::Member};
+use bulkhead_model::{CellId, NodeId, api::cell::Member, erasure::Erasure};
 use bulkhead_replica::{MembershipError, Replica};
 use bulkhead_service::jobs::Job;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 /// The controller of hosts.
 pub struct KeepHosts {
-    pub directory: Directory,
+    pub cx: Context,
     pub hosts: Arc<Hosts>,
 }
 
@@ -30,7 +31,7 @@ impl Job for KeepHosts {
     type Error = ProvisionError;
 
     async fn step(&mut self) -> Result<Duration, Self::Error> {
-        pass(&self.directory, &self.hosts).await.map(|()| RECONCILE_INTERVAL)
+        pass(&self.cx, &self.hosts).await.map(|()| RECONCILE_INTERVAL)
     }
 }
 
@@ -38,7 +39,8 @@ impl Controller for KeepHosts {
     const RUNS_ON_HOLD: bool = true;
 }
 
-async fn pass(directory: &Directory, hosts: &Hosts) -> Result<(), ProvisionError> {
+async fn pass(cx: &Context, hosts: &Hosts) -> Result<(), ProvisionError> {
+    let directory = &cx.directory;
     hosts.forget_removed().await?;
     let view = directory.view().await?;
     let (all, cells) = (hosts.seen(&view)?, read::cells(&view)?);
@@ -49,16 +51,45 @@ async fn pass(directory: &Directory, hosts: &Hosts) -> Result<(), ProvisionError
     }
     let fleet = Fleet { hosts: &all, cells: &cells, voters: directory.replica().status().members.len() };
     // One a pass: the next decision must see it.
-    let turn = all.iter().find_map(|host| match fleet.next(host) {
-        Next::Turn(to) => Some((host, to)),
-        Next::Nothing | Next::Waits(_) => None,
-    });
+    let (mut turn, mut needed) = (None, Vec::new());
+    for host in &all {
+        let Next::Turn(to) = fleet.next(host) else { continue };
+        let stops = to.is_out() && !host.record.turn.is_out();
+        if stops && let Some(cell) = cell_needing_shards(cx, host, &cells).await {
+            needed.push((host.name.clone(), cell));
+        } else {
+            turn = Some((host, to));
+            break;
+        }
+    }
+    *hosts.needed_for_shards.lock() = needed;
     if let Some((host, to)) = turn.filter(|(host, to)| !restarts || host.record.turn.is_out() || !to.is_out()) {
         tracing::info!(host = %host.name, ?to, "a host's maintenance state is changing");
         let command = HostCommand::TurnHost { name: host.name.clone(), from: host.record.turn.clone(), to };
         directory.propose(command).await?;
     }
     Ok(())
+}
+
+/// A coded cell that may be unreadable without the host's AZ. All hosts of one AZ can be drained at the same time.
+async fn cell_needing_shards(cx: &Context, host: &Seen, cells: &[(CellId, Cell)]) -> Option<CellId> {
+    for (id, cell) in cells {
+        if !host.record.running().any(|node| node.cell == *id && is_ready(host, &node.name())) {
+            continue;
+        }
+        let erasure = cx.provisioner.blueprint(id, cell).map(|blueprint| blueprint.erasure()).unwrap_or_else(|error| {
+            tracing::warn!(cell = %id, %error, "cannot read the blueprint; assuming that the cell is coded");
+            Some(Erasure::default())
+        });
+        let Some(Erasure { scheme, .. }) = erasure else { continue };
+        match copies::ask(&cx.cells, id, &cell.nodes).await {
+            Ok(all) if can_spare_az(scheme, &host.record.az, &all) => continue,
+            Ok(_) => {}
+            Err(error) => tracing::warn!(cell = %id, %error, "cannot check whether shards are missing"),
+        }
+        return Some(id.clone());
+    }
+    None
 }
 
 /// New hosts learn the directory first. The voters change only to three, because two could not lose one.

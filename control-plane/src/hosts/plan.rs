@@ -20,7 +20,12 @@ pub fn shown(cx: &Context, hosts: &Hosts, view: &dyn Reader) -> Result<Vec<Host>
         let (record, report) = (host.record.clone(), host.report.clone());
         let waits = match fleet.next(host) {
             Next::Waits(what) => Some(format!("waiting for {what}")),
-            Next::Nothing | Next::Turn(_) => None,
+            Next::Turn(_) => {
+                let needed = hosts.needed_for_shards.lock();
+                let found = needed.iter().find(|(name, _)| *name == host.name);
+                found.map(|(_, cell)| format!("waiting for the other AZs of cell {cell} to have enough shards"))
+            }
+            Next::Nothing => None,
         };
         let processes = report.iter().flat_map(|report| &report.processes);
         let builds: BTreeSet<_> = processes.filter_map(|process| Some(process.running.clone()?.build)).collect();

@@ -4,7 +4,10 @@
 use crate::{
     accounts::api::identities::{audit, refused},
     cell_client::CellError,
-    cells::rules::disks::{Copies, may_give_up},
+    cells::{
+        copies,
+        rules::disks::{is_within_margin, may_give_up},
+    },
     context::Context,
     http::{
         error::{Failure, Reply},
@@ -22,7 +25,6 @@ use bulkhead_model::{
         control_plane::CellNode,
     },
 };
-use futures::future::join_all;
 
 type NodePath = Path<(String, u64)>;
 
@@ -83,31 +85,21 @@ impl Owner {
 
     async fn check_copies(&self, disk: &str) -> Result<(), Failure> {
         let Self { cx, cell, name, nodes, .. } = self;
-        // In this order, because a chunk that is found to have no source no longer counts as missing.
-        let statuses = join_all(nodes.iter().map(|node| cx.cells.status(cell, node.admin))).await;
-        let answers = cx.cells.storage(cell, nodes).await?;
-        let (mut all, mut own) = (Vec::new(), None);
-        for ((node, status), answer) in nodes.iter().zip(statuses).zip(answers) {
-            let storage = answer.storage.ok();
-            // A disk may have failed between the two calls.
-            let is_repairing = storage.as_ref().is_none_or(|storage| storage.redundancy.is_some());
-            let missing = status.ok().filter(|status| status.ready).and_then(|status| status.missing_copies);
-            let copies = Copies {
-                node: node.node,
-                az: node.az.clone(),
-                missing: missing.filter(|missing| *missing > 0 || !is_repairing),
-                without_source: storage.as_ref().map_or(0, |storage| storage.without_source),
-            };
-            if node.node == self.node.node {
-                own = storage.map(|storage| (copies.clone(), storage.disks));
-            }
-            all.push(copies);
-        }
+        let all = copies::ask(&cx.cells, cell, nodes).await?;
         let silent = || Failure::unavailable(format!("node {name} does not answer; start it and retry"));
-        let (owner, disks) = own.ok_or_else(silent)?;
+        let owner = all.iter().find(|one| one.node == self.node.node && one.disks.is_some()).ok_or_else(silent)?;
         let paths = [disk.into(), std::path::Path::new(disk).join(name)];
-        let is_out = disks.iter().any(|one| !one.state.is_in_service() && paths.contains(&one.path.as_str().into()));
-        may_give_up(cell, &owner, !is_out, &all).map_err(|why| {
+        let mut out = owner.disks.iter().flatten().filter(|one| !one.state.is_in_service());
+        let outage = out.find(|one| paths.contains(&one.path.as_str().into())).map(|one| one.state);
+        // An offline disk can be returned to service, so its replacement can wait.
+        if owner.disks_short > 0 && outage.is_some_and(|state| state != NodeDiskState::Offline) {
+            let record = super::record(cx, cell).await?;
+            let erasure = cx.provisioner.blueprint(cell, &record)?.erasure();
+            if erasure.is_some_and(|erasure| is_within_margin(erasure.scheme, &all)) {
+                return Ok(());
+            }
+        }
+        may_give_up(cell, owner, outage.is_none(), &all).map_err(|why| {
             Failure::conflict(format!(
                 "disk {disk} was not replaced, because it may hold the last copy of some data: {why}. Keep the disk, \
                  check `bulkhead health` and retry. If its data is permanently lost, add --lost"

@@ -51,7 +51,8 @@ impl CellKeeper {
         let (old, step) = (replacement.old, replacement.step);
         let lost = read::lost_node(&self.directory.local_view(), id).map_err(DirectoryError::from)?;
         let is_old_lost = lost.is_some_and(|lost| (lost.cell_created, lost.node) == (cell.created, old));
-        let seen = Seen { old, new, step, old_runs, is_old_lost, nodes: &nodes, old_says: old_says.as_ref() };
+        let scheme = self.provisioner.blueprint(id, cell)?.erasure().map(|erasure| erasure.scheme);
+        let seen = Seen { old, new, step, old_runs, is_old_lost, nodes: &nodes, old_says: old_says.as_ref(), scheme };
         self.act(id, cell, replacement, &seen).await
     }
 

@@ -1,6 +1,8 @@
-//! Decides whether a node may give up a disk without losing the last copy of a chunk. Pure.
+//! Decides whether a node may give up a disk without losing the last copy of a chunk, and whether a coded cell
+//! can spare an AZ. Pure.
 
-use bulkhead_model::{Az, CellId, NodeId, text::count};
+use super::margin::{Gap, is_decodable};
+use bulkhead_model::{Az, CellId, NodeId, api::cell::NodeDisk, erasure::Scheme, text::count};
 
 /// A node's report of the chunks that it should hold.
 #[derive(Debug, Clone)]
@@ -11,6 +13,37 @@ pub struct Copies {
     pub missing: Option<u64>,
     /// Chunks for which repair has found no source.
     pub without_source: u64,
+    /// `None` if the node did not report its disks.
+    pub disks: Option<Vec<NodeDisk>>,
+    /// The number of disks that the node must be given before it can rebuild all its shards.
+    pub disks_short: usize,
+}
+
+impl Copies {
+    /// A node with too few disks never finishes its repair, so it is assumed to lack only the shards of those disks.
+    fn gap(&self) -> Gap {
+        let disks_out = self.disks.iter().flatten().filter(|disk| !disk.state.is_in_service()).count();
+        match (self.missing, self.disks_short) {
+            (Some(0), _) => Gap::None,
+            (_, 1..) => Gap::Disks(disks_out.max(self.disks_short)),
+            (_, 0) => Gap::All,
+        }
+    }
+}
+
+/// Whether the failed disks of a coded cell are within its margin. Nodes without a spare disk cannot repair their
+/// shards, so under [`may_give_up`] alone, two such nodes would wait for each other forever.
+pub fn is_within_margin(scheme: Scheme, all: &[Copies]) -> bool {
+    // Chunks that are not coded need one complete AZ.
+    let is_complete = |az: &Az| all.iter().all(|node| node.az != *az || node.missing == Some(0));
+    all.iter().all(|node| node.without_source == 0)
+        && all.iter().any(|node| is_complete(&node.az))
+        && is_decodable(scheme, all.iter().map(|node| (&node.az, node.gap())))
+}
+
+/// Whether coded chunks stay readable while the nodes of an AZ are stopped.
+pub fn can_spare_az(scheme: Scheme, az: &Az, all: &[Copies]) -> bool {
+    is_decodable(scheme, all.iter().map(|node| (&node.az, if node.az == *az { Gap::All } else { node.gap() })))
 }
 
 /// `owner` may give up a disk if it has all its chunks without that disk, or if the other AZs have all of theirs.
@@ -35,6 +68,48 @@ pub fn may_give_up(cell: &CellId, owner: &Copies, is_in_service: bool, all: &[Co
 mod tests {
     use super::*;
 
+    /// Three nodes that are each short of some disks, or do not answer.
+    fn short_of(disks: [Option<usize>; 3]) -> Vec<Copies> {
+        let copies = |(node, short): (u64, Option<usize>)| Copies {
+            node: NodeId(node),
+            az: format!("az-{node}").parse().expect("a label"),
+            missing: short.map(|short| short as u64 * 100),
+            without_source: 0,
+            disks: None,
+            disks_short: short.unwrap_or(0),
+        };
+        (1..).zip(disks).map(copies).collect()
+    }
+
+    #[test]
+    fn failed_disks_of_several_nodes_are_replaced_only_within_the_margin() {
+        for (disks, is_allowed) in [
+            ([Some(2), Some(2), Some(0)], true),
+            ([Some(1), None, Some(0)], true),
+            ([Some(2), None, Some(0)], false),
+            ([Some(1), Some(1), Some(1)], false),
+        ] {
+            let mut all = short_of(disks);
+            assert_eq!(is_within_margin(Scheme::FivePlusFour, &all), is_allowed, "{disks:?}");
+            all[0].without_source = 1;
+            assert!(!is_within_margin(Scheme::FivePlusFour, &all));
+        }
+    }
+
+    #[test]
+    fn an_az_is_stopped_only_if_the_others_have_enough_shards() {
+        for (scheme, disks, is_allowed) in [
+            (Scheme::FivePlusFour, [Some(2), Some(1), Some(0)], true),
+            (Scheme::FivePlusFour, [Some(0), Some(1), Some(1)], false),
+            (Scheme::FivePlusFour, [Some(0), None, Some(0)], false),
+            (Scheme::FourPlusTwo, [Some(1), Some(0), Some(0)], true),
+            (Scheme::FourPlusTwo, [Some(0), Some(1), Some(0)], false),
+        ] {
+            let all = short_of(disks);
+            assert_eq!(can_spare_az(scheme, &all[0].az, &all), is_allowed, "{scheme}: {disks:?}");
+        }
+    }
+
     #[test]
     fn a_disk_is_given_up_only_if_its_chunks_are_known_to_have_other_copies() {
         for (missing, without_source, is_in_service, is_allowed) in [
@@ -48,7 +123,7 @@ mod tests {
         ] {
             let copies = |(node, missing)| {
                 let az = format!("az-{node}").parse().expect("a label");
-                Copies { node: NodeId(node), az, missing, without_source }
+                Copies { node: NodeId(node), az, missing, without_source, disks: None, disks_short: 0 }
             };
             let all: Vec<_> = (1..).zip(missing).map(copies).collect();
             let verdict = may_give_up(&"c1".parse().expect("a label"), &all[0], is_in_service, &all);

@@ -1,6 +1,7 @@
 //! The next step of a cell or of a replacement. Pure.
 
 pub mod disks;
+pub mod margin;
 pub mod replacement;
 pub mod stamping;
 pub mod troubles;

@@ -9,7 +9,7 @@
 //! the group: a node that was removed without knowing it would still count itself as a copy.
 //!
 //! Other nodes may be down, as after the loss of an AZ. Each AZ holds one copy of every chunk, so a node that does not answer is not needed while some AZ is
-//! complete: all of its nodes answer and lack nothing.
+//! complete: all of its nodes answer and lack nothing. In a coded cell, such nodes must also hold enough shards.
 
 use bulkhead_model::{
     NodeId,
@@ -17,10 +17,12 @@ use bulkhead_model::{
         cell::{Member, NodeStatus},
         control_plane::{CellNode, ReplaceStep},
     },
+    erasure::Scheme,
     text,
 };
 use std::collections::BTreeSet;
 
+use super::margin::{Gap, is_decodable};
 use crate::limits::CAUGHT_UP_ENTRIES;
 
 /// Whether a replacement may go from one step to another.
@@ -45,6 +47,8 @@ pub struct Seen<'a> {
     pub nodes: &'a [(NodeId, Option<NodeStatus>)],
     /// The old node's status, if it answers.
     pub old_says: Option<&'a NodeStatus>,
+    /// `None` if the cell only replicates.
+    pub scheme: Option<Scheme>,
 }
 
 /// The next action.
@@ -107,7 +111,7 @@ impl Seen<'_> {
                 self.wait_for_down().or_else(|| self.not_ready()).or_else(|| lacking(staying))
             }
             // A node that does not answer may still vote, and may hold the last copy of a chunk.
-            None if !self.is_old_lost && !self.has_complete_az(leader) => {
+            None if !self.is_old_lost && !self.has_all_data(leader) => {
                 Some(Action::WaitFor([self.old].into_iter().chain(self.down()).collect()))
             }
             Some(_) | None if self.has_majority(leader) => self.not_ready(),
@@ -126,7 +130,7 @@ impl Seen<'_> {
         if let Some(wait) = self.not_ready() {
             return wait;
         }
-        let is_spared = !self.down().contains(&self.new.node) && self.has_complete_az(leader);
+        let is_spared = !self.down().contains(&self.new.node) && self.has_all_data(leader);
         if !is_spared && let Some(wait) = self.wait_for_down() {
             return wait;
         }
@@ -174,11 +178,19 @@ impl Seen<'_> {
         !self.down().contains(&self.new.node) && others * 2 > self.nodes.len().saturating_sub(learners)
     }
 
-    /// Whether the remaining nodes of some AZ hold a copy of every chunk.
-    fn has_complete_az(&self, leader: &NodeStatus) -> bool {
+    /// Whether the remaining nodes of some AZ hold every replicated chunk, and every coded chunk has enough shards.
+    fn has_all_data(&self, leader: &NodeStatus) -> bool {
         let lacks_nothing =
             |member: &Member| self.up().any(|status| status.node == member.node && status.missing_copies == Some(0));
-        leader.members.iter().any(|one| leader.members.iter().filter(|other| other.az == one.az).all(lacks_nothing))
+        // While the old and the new node are both members, they share one slot.
+        let has_old = leader.members.iter().any(|one| one.node == self.old);
+        let slots = leader.members.iter().filter(|one| !has_old || one.node != self.new.node);
+        let gaps = slots.map(|one| (&one.az, if lacks_nothing(one) { Gap::None } else { Gap::All }));
+        self.scheme.is_none_or(|scheme| is_decodable(scheme, gaps))
+            && leader
+                .members
+                .iter()
+                .any(|one| leader.members.iter().filter(|other| other.az == one.az).all(lacks_nothing))
     }
 
     /// Waits for the first node that is up and not ready, if there is one.
@@ -270,7 +282,17 @@ pub mod tests {
     fn decide(step: ReplaceStep, old_runs: bool, says: [Option<NodeStatus>; 3], old: Option<NodeStatus>) -> Action {
         let new = CellNode { node: NEW, az: az(), s3: any(), admin: any(), peer: any() };
         let nodes: Vec<_> = [NodeId(2), NodeId(3), NEW].into_iter().zip(says).collect();
-        Seen { old: OLD, new: &new, step, old_runs, is_old_lost: false, nodes: &nodes, old_says: old.as_ref() }.decide()
+        Seen {
+            old: OLD,
+            new: &new,
+            step,
+            old_runs,
+            is_old_lost: false,
+            nodes: &nodes,
+            old_says: old.as_ref(),
+            scheme: None,
+        }
+        .decide()
     }
 
     #[test]
@@ -327,11 +349,21 @@ pub mod tests {
 
     /// Node 10 replaces node 1, which does not answer, in a cell of nine. Nodes 1, 4, 7 and 10 are in the same AZ.
     fn of_nine(step: ReplaceStep, is_old_lost: bool, change: impl Fn(NodeStatus) -> Option<NodeStatus>) -> Action {
+        of_nine_with(None, step, is_old_lost, change)
+    }
+
+    fn of_nine_with(
+        scheme: Option<Scheme>,
+        step: ReplaceStep,
+        is_old_lost: bool,
+        change: impl Fn(NodeStatus) -> Option<NodeStatus>,
+    ) -> Action {
         let is_swapped = step == ReplaceStep::Repairing;
         let voters: Vec<u64> = if is_swapped { (2..=10).collect() } else { (1..=9).collect() };
         let nodes: Vec<_> = (2..=10).map(|node| (NodeId(node), change(status(node, 9, &voters, &[])))).collect();
         let new = CellNode { node: NodeId(10), az: az(), s3: any(), admin: any(), peer: any() };
-        Seen { old: OLD, new: &new, step, old_runs: !is_swapped, is_old_lost, nodes: &nodes, old_says: None }.decide()
+        Seen { old: OLD, new: &new, step, old_runs: !is_swapped, is_old_lost, nodes: &nodes, old_says: None, scheme }
+            .decide()
     }
 
     fn without(down: &[u64]) -> impl Fn(NodeStatus) -> Option<NodeStatus> {
@@ -368,6 +400,22 @@ pub mod tests {
             assert_eq!(of_nine(ReplaceStep::Swapping, true, lacking), Action::StopOld);
         }
         assert_eq!(of_nine(ReplaceStep::Swapping, true, without(&[2, 4, 5, 7])), ids(&[2, 4, 5, 7]), "it has a vote");
+    }
+
+    #[test]
+    fn a_silent_node_of_a_coded_cell_is_kept_unless_the_others_have_enough_shards() {
+        for (scheme, lacking, is_stopped) in [
+            (Scheme::FivePlusFour, &[4, 7, 2][..], true),
+            (Scheme::FivePlusFour, &[4, 7, 2, 5], false),
+            (Scheme::NinePlusSix, &[4, 7], true),
+            (Scheme::NinePlusSix, &[4, 7, 2], false),
+            (Scheme::FourPlusTwo, &[4, 2], false),
+        ] {
+            let action = of_nine_with(Some(scheme), ReplaceStep::Swapping, false, |status| {
+                Some(NodeStatus { missing_copies: Some(lacking.contains(&status.node.0).into()), ..status })
+            });
+            assert_eq!(action == Action::StopOld, is_stopped, "{scheme}, {lacking:?}: {action:?}");
+        }
     }
 
     #[test]

@@ -65,6 +65,8 @@ pub struct Hosts {
     directory: Directory,
     blueprints: Blueprints,
     pub reports: Reports<HostName, Report>,
+    /// The hosts whose turn is delayed because a coded cell needs their shards, as of the last check.
+    pub needed_for_shards: Mutex<Vec<(HostName, bulkhead_model::CellId)>>,
     /// The cached value of [`wire::Orders::routers_are_unrestricted`], with its time.
     unrestricted_routers: Mutex<Option<(Instant, Option<bool>)>>,
     clock: Clock,
@@ -77,6 +79,7 @@ impl Hosts {
             directory,
             blueprints,
             reports: Reports::new(SILENT_AFTER, clock.clone()),
+            needed_for_shards: Mutex::default(),
             unrestricted_routers: Mutex::default(),
             clock,
         }
