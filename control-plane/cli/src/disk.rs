@@ -2,11 +2,11 @@
 
 use super::{CliError, Connection, Output, output::table, question::Yes};
 use crate::endpoints::cells;
-use bulkhead_control_plane::monitoring::rules::disks::repair_progress;
+use bulkhead_control_plane::monitoring::rules::disks::{repair_progress, shard_disk_shortage};
 use bulkhead_model::{
     CellId, NodeId,
     api::{
-        cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, Redundancy, ReplaceDisk},
+        cell::{AddDisk, DiskLatency, NodeDisk, NodeDiskState, Redundancy, ReplaceDisk, ShardDisks},
         control_plane::CellNodeStorage,
     },
     text::bytes,
@@ -102,16 +102,19 @@ struct NodeDisks {
     node: String,
     disks: Vec<NodeDisk>,
     redundancy: Option<Redundancy>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard_disks: Option<ShardDisks>,
     /// The reason why the node's disks are not listed.
     unreachable: Option<String>,
 }
 
 impl NodeDisks {
     fn of(cell: &CellId, answer: CellNodeStorage) -> Self {
-        let (disks, redundancy) = answer.storage.map(|one| (one.disks, one.redundancy)).unwrap_or_default();
+        let (disks, redundancy, shard_disks) =
+            answer.storage.map(|one| (one.disks, one.redundancy, one.shard_disks)).unwrap_or_default();
         let older = || format!("the node or the control plane runs an older build; use `bulkhead cell show {cell}`");
         let unreachable = answer.unreachable.or_else(|| disks.is_empty().then(older));
-        Self { node: format!("{cell}-{}", answer.node), disks, redundancy, unreachable }
+        Self { node: format!("{cell}-{}", answer.node), disks, redundancy, shard_disks, unreachable }
     }
 }
 
@@ -134,12 +137,13 @@ async fn list(api: &Connection, name: Option<&str>) -> Result<Output, CliError> 
 
 fn text(nodes: &[NodeDisks]) -> String {
     let (mut rows, mut notes) = (Vec::new(), String::new());
-    for NodeDisks { node, disks, redundancy, unreachable } in nodes {
+    for NodeDisks { node, disks, redundancy, shard_disks, unreachable } in nodes {
         for disk in disks {
             rows.push(row(node, disk));
             notes.extend(disk.why.iter().map(|why| format!("{node}: {}: {why}\n", disk.path)));
         }
         notes.extend(redundancy.map(|left| format!("{node}: {}\n", repair_progress(left))));
+        notes.extend(shard_disks.and_then(shard_disk_shortage).map(|why| format!("{node} {why}\n")));
         notes.extend(unreachable.iter().map(|why| format!("{node} did not report its disks: {why}\n")));
     }
     let head = ["node", "disk", "state", "size", "free", "live", "chunks", "read p99", "sync p99"];

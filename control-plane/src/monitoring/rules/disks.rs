@@ -3,7 +3,7 @@
 use super::{Found, NOTHING_YET, outage, warning};
 use bulkhead_model::{
     api::{
-        cell::{DiskCondition, NodeDisk, NodeDiskState, NodeStorage, Redundancy},
+        cell::{DiskCondition, NodeDisk, NodeDiskState, NodeStorage, Redundancy, ShardDisks},
         health::Kind,
     },
     text,
@@ -17,6 +17,7 @@ pub(super) fn of_storage(node: &str, storage: &NodeStorage, slow: &[String]) -> 
         0 | 1 => of_only_disk(node, &storage.disk.condition, slow),
         _ => storage.disks.iter().filter_map(|disk| of_disk(node, disk)).collect(),
     };
+    let shortage = storage.shard_disks.and_then(|disks| of_shard_disks(node, disks));
     if storage.disk.full {
         let tenants = "writes are refused once most disks of the cell are full";
         found.push(warning(Kind::DiskFull, subject, "its disk is full", tenants, "free disk space, or delete objects"));
@@ -24,15 +25,36 @@ pub(super) fn of_storage(node: &str, storage: &NodeStorage, slow: &[String]) -> 
     // Every node counts its chunks after a start, which is not a problem unless a disk is out.
     let has_disk_out = storage.disks.iter().any(|disk| !disk.state.is_in_service());
     let is_repairing = storage.redundancy.is_some_and(|left| has_disk_out || left.missing_bytes > 0);
+    let waits_for_disk = shortage.as_ref().is_some_and(|found| found.kind == Kind::CopiesMissing);
     if storage.without_source > 0 {
         let what = format!("no node has a copy of {}", text::count(storage.without_source, "chunk"));
         found.push(outage(Kind::DataUnreadable, subject, what, "objects cannot be read", "bulkhead cell damaged"));
-    } else if storage.missing > 0 || is_repairing {
+    } else if !waits_for_disk && (storage.missing > 0 || is_repairing) {
         let count = || format!("rebuilding {}", text::count(storage.missing, "missing chunk copy"));
         let what = storage.redundancy.map_or_else(count, repair_progress);
         found.push(warning(Kind::CopiesMissing, subject, what, "none", "wait for the repair to finish"));
     }
+    found.extend(shortage);
     found
+}
+
+/// Explains why a node cannot store all its shards, if it cannot.
+pub fn shard_disk_shortage(ShardDisks { needed, writable, with_room }: ShardDisks) -> Option<String> {
+    let (usable, state) = if writable < needed { (writable, "in service") } else { (with_room, "with free space") };
+    let disks = text::count(usable, "data disk");
+    (usable < needed)
+        .then(|| format!("cannot store or rebuild all its shards: it has {disks} {state} and needs {needed}"))
+}
+
+fn of_shard_disks(node: &str, disks: ShardDisks) -> Option<Found> {
+    let (kind, first) = if disks.writable < disks.needed {
+        (Kind::CopiesMissing, "replace the failed disk")
+    } else {
+        (Kind::DiskFull, "free disk space")
+    };
+    let tenants = "none yet; new data is not coded, so the cell fills up faster";
+    let help = format!("{first}, or run bulkhead disk add {node} MOUNT_POINT");
+    Some(warning(kind, &format!("node {node}"), shard_disk_shortage(disks)?, tenants, help))
 }
 
 /// Describes the remaining repair work, with the time until full redundancy.
@@ -90,6 +112,14 @@ fn of_only_disk(node: &str, condition: &DiskCondition, slow: &[String]) -> Vec<F
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_with_too_few_disks_for_its_shards_asks_for_a_disk() {
+        let found = |writable, with_room| of_shard_disks("c1-2", ShardDisks { needed: 3, writable, with_room });
+        assert_eq!(found(4, 3), None);
+        assert!(found(2, 2).is_some_and(|one| one.kind == Kind::CopiesMissing && one.help.starts_with("replace")));
+        assert!(found(3, 2).is_some_and(|one| one.kind == Kind::DiskFull && one.what.contains("2 data disks")));
+    }
 
     #[test]
     fn a_hung_disk_is_reported_with_the_command_that_replaces_it() {
