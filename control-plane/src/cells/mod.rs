@@ -3,8 +3,8 @@
 pub mod api;
 pub mod apply;
 pub mod controller;
-pub(crate) mod copies;
 pub mod endpoints;
+pub mod plan;
 mod read;
 pub mod record;
 pub mod rules;

@@ -1,7 +1,7 @@
 //! Schedules host restarts and drains, and keeps the control plane's Raft membership consistent with its hosts.
 
 use crate::{
-    cells::{copies, rules::disks::can_spare_az},
+    cells::{plan::copies, rules::disks::can_spare_az},
     context::{Context, controller::Controller},
     directory::{command::hosts::HostCommand, read, record::Cell},
     limits::RECONCILE_INTERVAL,
@@ -82,7 +82,7 @@ async fn cell_needing_shards(cx: &Context, host: &Seen, cells: &[(CellId, Cell)]
             Some(Erasure::default())
         });
         let Some(Erasure { scheme, .. }) = erasure else { continue };
-        match copies::ask(&cx.cells, id, &cell.nodes).await {
+        match copies(&cx.cells, id, &cell.nodes).await {
             Ok(all) if can_spare_az(scheme, &host.record.az, &all) => continue,
             Ok(_) => {}
             Err(error) => tracing::warn!(cell = %id, %error, "cannot check whether shards are missing"),

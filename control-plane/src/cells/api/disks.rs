@@ -5,7 +5,7 @@ use crate::{
     accounts::api::identities::{audit, refused},
     cell_client::CellError,
     cells::{
-        copies,
+        plan::copies,
         rules::disks::{is_within_margin, may_give_up},
     },
     context::Context,
@@ -85,7 +85,7 @@ impl Owner {
 
     async fn check_copies(&self, disk: &str) -> Result<(), Failure> {
         let Self { cx, cell, name, nodes, .. } = self;
-        let all = copies::ask(&cx.cells, cell, nodes).await?;
+        let all = copies(&cx.cells, cell, nodes).await?;
         let silent = || Failure::unavailable(format!("node {name} does not answer; start it and retry"));
         let owner = all.iter().find(|one| one.node == self.node.node && one.disks.is_some()).ok_or_else(silent)?;
         let paths = [disk.into(), std::path::Path::new(disk).join(name)];

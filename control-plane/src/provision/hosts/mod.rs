@@ -25,7 +25,7 @@ use crate::{
     },
     limits::hosts::SILENT_AFTER,
 };
-use bulkhead_model::HostName;
+use bulkhead_model::{CellId, HostName};
 use bulkhead_replica::{Reader, StoreError};
 use bulkhead_service::env::Clock;
 use home::Home;
@@ -66,7 +66,7 @@ pub struct Hosts {
     blueprints: Blueprints,
     pub reports: Reports<HostName, Report>,
     /// The hosts whose turn is delayed because a coded cell needs their shards, as of the last check.
-    pub needed_for_shards: Mutex<Vec<(HostName, bulkhead_model::CellId)>>,
+    pub needed_for_shards: Mutex<Vec<(HostName, CellId)>>,
     /// The cached value of [`wire::Orders::routers_are_unrestricted`], with its time.
     unrestricted_routers: Mutex<Option<(Instant, Option<bool>)>>,
     clock: Clock,

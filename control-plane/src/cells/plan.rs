@@ -9,7 +9,7 @@ use futures::future::join_all;
 ///
 /// # Errors
 /// When the cell cannot be asked.
-pub async fn ask(cells: &Cells, cell: &CellId, nodes: &[CellNode]) -> Result<Vec<Copies>, CellError> {
+pub async fn copies(cells: &Cells, cell: &CellId, nodes: &[CellNode]) -> Result<Vec<Copies>, CellError> {
     // In this order, because a chunk that is found to have no source no longer counts as missing.
     let statuses = join_all(nodes.iter().map(|node| cells.status(cell, node.admin))).await;
     let answers = cells.storage(cell, nodes).await?;
