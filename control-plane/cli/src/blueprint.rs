@@ -15,6 +15,7 @@ use bulkhead_control_plane::{
 use bulkhead_model::{
     Blueprint, CellId,
     blueprint::{NODES_PER_AZ_MAX, Redundancy},
+    erasure::{Erasure, Scheme},
     text::{bytes, count},
 };
 use clap::Subcommand;
@@ -32,7 +33,7 @@ pub enum Command {
     /// Validate a blueprint and show its capacity, hardware needs and repair times.
     #[command(after_help = "Example: bulkhead blueprint show aws-small")]
     Show {
-        /// Path to a blueprint file, or a built-in blueprint: aws-small, dense, dev or small.
+        /// Path to a blueprint file, or a name from `bulkhead blueprint list`.
         file: PathBuf,
     },
     /// Print a blueprint as canonical JSON, for Terraform.
@@ -40,13 +41,13 @@ pub enum Command {
     /// The blueprint's hash is the SHA-256 of this JSON.
     #[command(after_help = "Example: bulkhead blueprint canonical aws-small")]
     Canonical {
-        /// Path to a blueprint file, or a built-in blueprint: aws-small, dense, dev or small.
+        /// Path to a blueprint file, or a name from `bulkhead blueprint list`.
         file: PathBuf,
     },
     /// Print a blueprint's TOML source, to use as a template.
     #[command(after_help = "Example: bulkhead blueprint print aws-small")]
     Print {
-        /// Path to a blueprint file, or a built-in blueprint: aws-small, dense, dev or small.
+        /// Path to a blueprint file, or a name from `bulkhead blueprint list`.
         file: PathBuf,
     },
     /// Generate a blueprint for the fleet's unused hosts.
@@ -61,7 +62,15 @@ pub enum Command {
         /// Number of hosts to use in each AZ [default: the number that gives the most space].
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(NODES_PER_AZ_MAX)))]
         nodes_per_az: Option<u32>,
+        /// Use erasure coding with this scheme: 5+4, 9+6 or 4+2-no-az-margin [default: three copies].
+        #[arg(long, value_name = "SCHEME", value_parser = scheme)]
+        erasure: Option<Scheme>,
     },
+}
+
+fn scheme(name: &str) -> Result<Scheme, String> {
+    let found = Scheme::ALL.into_iter().find(|scheme| scheme.name() == name);
+    found.ok_or_else(|| format!("expected one of {}", Scheme::ALL.map(Scheme::name).join(", ")))
 }
 
 #[derive(Serialize)]
@@ -100,9 +109,10 @@ impl Command {
     /// When the file cannot be read, or is not a valid blueprint.
     pub async fn run(self, settings: &Settings) -> Result<Output, CliError> {
         match self {
-            Self::Fit { name, nodes_per_az } => {
+            Self::Fit { name, nodes_per_az, erasure } => {
                 let hosts = settings.connect()?.call(hosts::LIST).await?;
-                let blueprint = fit::propose(name.as_str(), &hosts, nodes_per_az).map_err(CliError::Refused)?;
+                let blueprint =
+                    fit::propose_with(name.as_str(), &hosts, nodes_per_az, erasure).map_err(CliError::Refused)?;
                 let text =
                     format!("# bulkhead cell stamp --name NAME --blueprint {name}.toml\n{}", to_toml(&blueprint));
                 Ok(Output::new(text, &Shown::of(&blueprint)))
@@ -188,12 +198,25 @@ fn machine(blueprint: &Blueprint) -> String {
                 blueprint.hardware.index_disk_bytes.map(|size| format!(" and an index disk of {}", bytes(size)));
             format!("hosts with {} of {}{}", count(disks.count, "disk"), bytes(disks.bytes), index.unwrap_or_default())
         }
+        (None, None) if blueprint.data_disks() > 1 => {
+            let disks = u64::from(blueprint.data_disks());
+            format!("local processes, or hosts with {disks} disks of {}", bytes(blueprint.disk_space() / disks))
+        }
         (None, None) => format!("local processes, or hosts with {} of free disk space", bytes(blueprint.disk_space())),
     }
 }
 
+fn redundancy(blueprint: &Blueprint) -> (&'static str, String) {
+    match blueprint.redundancy {
+        Redundancy::Replicate { copies } => ("copies", copies.to_string()),
+        Redundancy::Erasure(Erasure { scheme, after_seconds, blob_bytes_min }) => {
+            let (size, age) = (bytes(blob_bytes_min), rounded_up(Duration::from_secs(after_seconds)));
+            ("coding", format!("{scheme} for objects of {size} or more, after {age}; otherwise 3 copies"))
+        }
+    }
+}
+
 pub fn text(blueprint: &Blueprint) -> String {
-    let Redundancy::Replicate { copies } = blueprint.redundancy;
     let capacity = &blueprint.capacity;
     let repair = blueprint.repair_times();
     let (disk_rate, network) = (bytes(repair.disk_bytes_per_second), bytes(repair.network_bytes_per_second));
@@ -202,7 +225,7 @@ pub fn text(blueprint: &Blueprint) -> String {
         ("hash", blueprint.hash()),
         ("nodes", nodes(blueprint)),
         ("voters", blueprint.voters().to_string()),
-        ("copies", copies.to_string()),
+        redundancy(blueprint),
         ("storage", bytes(capacity.bytes)),
         ("objects", capacity.objects.to_string()),
         ("accounts", capacity.accounts.to_string()),

@@ -13,10 +13,12 @@ use std::{
 };
 
 /// The blueprints that come with the program, by name.
-pub const BUILT_IN: [(&str, &str); 4] = [
+pub const BUILT_IN: [(&str, &str); 6] = [
     ("aws-small", include_str!("../../../blueprints/aws-small.toml")),
     ("dense", include_str!("../../../blueprints/dense.toml")),
+    ("dense-coded", include_str!("../../../blueprints/dense-coded.toml")),
     ("dev", include_str!("../../../blueprints/dev.toml")),
+    ("dev-coded", include_str!("../../../blueprints/dev-coded.toml")),
     ("small", include_str!("../../../blueprints/small.toml")),
 ];
 
@@ -188,6 +190,6 @@ mod tests {
             assert_eq!(blueprints.fresh(&name).map(|blueprint| blueprint.name).ok(), Some(name));
         }
         let error = blueprints.fresh("huge").expect_err("there is none").to_string();
-        assert!(error.contains("aws-small, dense, dev"), "{error}");
+        assert!(error.contains("aws-small, dense, dense-coded, dev"), "{error}");
     }
 }

@@ -3,6 +3,7 @@
 use bulkhead_model::Blueprint;
 
 const DENSE: &str = include_str!("../../../blueprints/dense.toml");
+const CODED: &str = include_str!("../../../blueprints/dense-coded.toml");
 const DEV: &str = include_str!("../../../blueprints/dev.toml");
 const AWS: &str = include_str!("../../../blueprints/aws-small.toml");
 const MIB: u64 = 1 << 20;
@@ -75,4 +76,33 @@ fn estimates_follow_the_hardware() {
 fn a_small_disk_keeps_room_for_the_reserve() {
     let dev = Blueprint::parse(DEV).expect("valid");
     assert_eq!(dev.disk_space() - dev.index_space(), dev.capacity.bytes * 100 / 70);
+}
+
+#[test]
+fn a_coded_cell_needs_at_most_2_2_raw_bytes_per_usable_byte_with_all_reserves() {
+    let coded = Blueprint::parse(CODED).expect("valid");
+    assert!(coded.raw_per_usable() <= 2.2 && coded.memory_bytes() <= 125 << 30);
+    assert_eq!(Blueprint::parse_canonical(&coded.canonical()).expect("valid"), coded);
+    let larger = Blueprint::parse(&CODED.replace("327TB", "329TB")).expect("valid");
+    assert!(larger.check_feasible().is_err(), "the space for uncoded data must fit too");
+}
+
+#[test]
+fn a_scheme_is_refused_unless_each_shard_has_its_own_disk() {
+    for (scheme, nodes, disks) in
+        [("5+4", 1, 3), ("5+4", 2, 2), ("9+6", 1, 5), ("9+6", 4, 2), ("4+2-no-az-margin", 1, 2)]
+    {
+        let text = CODED.replace("5+4", scheme).replace("nodes_per_az = 1", &format!("nodes_per_az = {nodes}"));
+        let with = |disks: u32| Blueprint::parse(&text.replace("count = 12", &format!("count = {disks}")));
+        assert_eq!(with(disks).expect("enough disks").disks_per_node_min(), disks);
+        let error = with(disks - 1).expect_err("too few disks").to_string();
+        assert!(error.contains("each shard needs its own disk"), "{error}");
+    }
+    let error = Blueprint::parse(&CODED.replace("5+4", "4+2")).expect_err("the name hides the risk").to_string();
+    assert!(error.contains("4+2-no-az-margin"), "{error}");
+
+    let aws = |keys: &str| Blueprint::parse(&AWS.replace("replicate]\ncopies = 3", &format!("erasure]\n{keys}")));
+    let default = aws("").expect("three nodes in each AZ");
+    assert!(default.check_feasible().is_ok() && default.has_newer_keys());
+    assert!(aws("scheme = \"9+6\"").is_err_and(|error| error.to_string().contains("raise topology.nodes_per_az")));
 }

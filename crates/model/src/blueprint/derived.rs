@@ -24,7 +24,7 @@ impl Blueprint {
 
     /// The number of disks that hold chunks on each node.
     pub fn data_disks(&self) -> u32 {
-        self.hardware.disks.map_or(1, |disks| disks.count)
+        self.hardware.disks.map_or(self.disks_per_node_min(), |disks| disks.count)
     }
 
     /// Whether a node keeps chunks off the disk of its index.

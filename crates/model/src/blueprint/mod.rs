@@ -2,6 +2,7 @@
 //!
 //! [`Blueprint::hash`] identifies it: a cell remembers the hash it was stamped from.
 
+mod coding;
 pub mod derived;
 pub mod feasible;
 pub mod hardware;
@@ -15,6 +16,7 @@ use crate::{
     api::control_plane::Quota,
     blueprint_sizes,
     certification::{Certification, Slo},
+    erasure::Erasure,
     machine::Machine,
     text::without_bom,
 };
@@ -29,6 +31,8 @@ const GIB: u64 = 1 << 30;
 pub const NODES_PER_AZ_MAX: u32 = 16;
 pub const CAPACITY_BYTES_MAX: u64 = 1 << 50;
 pub const SCRUB_SECONDS_MAX: u64 = 30 * 24 * 60 * 60;
+/// The blueprints for development. Their cells hold no real data, and allow test features.
+pub const DEV_BLUEPRINTS: [&str; 2] = ["dev", "dev-coded"];
 
 /// Why a blueprint is refused.
 #[derive(Debug, thiserror::Error)]
@@ -100,6 +104,8 @@ pub struct Topology {
 pub enum Redundancy {
     /// Whole copies, each in another AZ.
     Replicate { copies: u32 },
+    /// Three copies at first, which are later replaced by data and parity shards.
+    Erasure(Erasure),
 }
 
 /// Sizes on one node, in bytes.
@@ -124,7 +130,7 @@ pub struct Sizes {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Capacity {
-    /// Bytes of object data, before replication.
+    /// Bytes of object data, before replication or coding.
     pub bytes: u64,
     pub objects: u64,
     pub accounts: u64,
@@ -268,9 +274,15 @@ impl Blueprint {
     /// Whether it has keys or values that builds before directory format 12 reject.
     pub fn has_newer_keys(&self) -> bool {
         !is_default(&self.hardware)
+            || self.erasure().is_some()
             || self.topology.voters.is_some()
             || self.capacity.inline_bytes.is_some()
             || self.background.scrub_seconds > Background::default().scrub_seconds
+    }
+
+    /// Whether it is one of [`DEV_BLUEPRINTS`].
+    pub fn is_dev(&self) -> bool {
+        DEV_BLUEPRINTS.contains(&self.name.as_str())
     }
 
     /// Nodes in all AZs together.

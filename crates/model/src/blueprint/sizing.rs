@@ -1,6 +1,6 @@
 //! Estimates of the disk space, memory and repair time of one node in a full cell.
 
-use super::{Blueprint, GIB, MIB, Redundancy, hardware::Disks};
+use super::{Blueprint, GIB, MIB, hardware::Disks};
 use std::time::Duration;
 
 /// The share of a disk that live chunks may fill. The rest holds dead records and the reserve for compaction.
@@ -36,9 +36,9 @@ pub struct RepairTimes {
 }
 
 impl Blueprint {
-    /// Bytes of chunks on one node.
+    /// Bytes of chunks on one node. In a coded cell, this includes the space for data that is not coded yet.
     pub fn node_chunk_bytes(&self) -> u64 {
-        self.node_share(self.capacity.bytes)
+        self.node_share(self.raw_budget().map_or(self.capacity.bytes, |budget| budget.total() / 3))
     }
 
     /// The size of the index if as many bodies as possible are inline. Every node holds all of it.
@@ -63,7 +63,13 @@ impl Blueprint {
         let reserves = u64::from(self.data_disks()) * (GIB + WORKING_EXTENTS * self.sizes.extent_bytes);
         let dead = live / 9;
         let chunks = (live + dead + reserves).clamp(live * 100 / FILLED_PERCENT_MAX, live * 100 / FILLED_PERCENT_MIN);
-        chunks + if self.has_index_disk() { 0 } else { self.index_space() }
+        chunks + if self.has_index_disk() { 0 } else { self.index_space() * self.disks_limited_by_index() }
+    }
+
+    /// The number of data disks that lose the space which the index takes on the first one. If a node needs all its
+    /// disks for the shards of one chunk, the others cannot fill further than the first.
+    pub fn disks_limited_by_index(&self) -> u64 {
+        if self.data_disks() == self.disks_per_node_min() { self.data_disks().into() } else { 1 }
     }
 
     /// Space on all disks of a node.
@@ -87,7 +93,12 @@ impl Blueprint {
     pub fn memory_bytes(&self) -> u64 {
         let (capacity, sizes) = (&self.capacity, &self.sizes);
         // Every object may end in a partial chunk.
-        let chunks = self.node_share(capacity.bytes / u64::from(sizes.chunk_bytes) + capacity.objects);
+        let whole = capacity.bytes / u64::from(sizes.chunk_bytes);
+        let further_shards = self.erasure().map_or(0, |erasure| {
+            let coded = whole + capacity.objects.min(capacity.bytes / erasure.blob_bytes_min);
+            coded * (erasure.scheme.per_az() as u64 - 1)
+        });
+        let chunks = self.node_share(whole + capacity.objects + further_shards);
         let buffers = sizes.body_budget_bytes + 2 * self.peer_buffer_bytes();
         let hour_of_log = capacity.puts_per_second * 3600 * LOG_ENTRY_MEMORY_BYTES;
         let index = sizes.index_cache_bytes + self.index_memtable_bytes() + hour_of_log;
@@ -108,10 +119,18 @@ impl Blueprint {
         let spare = |rate: u64, load: f64| rate as f64 * (1.0 - load.min(1.0) / 2.0) * REPAIR_SHARE;
         let of_disk = spare(self.chunk_bytes_per_second(disks), self.disk_load(disks));
         let of_network = spare(network, self.network_bytes_per_second() as f64 / network as f64);
-        let time = |bytes: u64, rate: f64| Duration::from_secs((bytes as f64 / rate.min(of_network)).ceil() as u64);
+        // Repair reads a chunk's worth of shards, whether it rebuilds one of them or all that the node holds.
+        let time = |bytes: u64, rate: f64, rebuilt: u32| {
+            let rate = rate.min(of_network * f64::from(rebuilt) / self.data_shards());
+            Duration::from_secs((bytes as f64 / rate).ceil() as u64)
+        };
         RepairTimes {
-            disk: time(self.node_chunk_bytes() / u64::from(disks.count), of_disk),
-            node: time(self.node_chunk_bytes() + self.index_bytes(), of_disk * f64::from(disks.count)),
+            disk: time(self.node_chunk_bytes() / u64::from(disks.count), of_disk, 1),
+            node: time(
+                self.node_chunk_bytes() + self.index_bytes(),
+                of_disk * f64::from(disks.count),
+                self.disks_per_node_min(),
+            ),
             disk_bytes_per_second: disks.bytes_per_second,
             network_bytes_per_second: network,
         }
@@ -123,10 +142,20 @@ impl Blueprint {
         let object_bytes = capacity.bytes_per_second / (capacity.puts_per_second + capacity.gets_per_second).max(1);
         let is_inline = object_bytes <= self.sizes.inline_bytes_max.into() && capacity.inline_bytes.is_none();
         let seeks = if is_inline { 0 } else { object_bytes.div_ceil(self.sizes.chunk_bytes.into()) };
-        let seconds = (seeks * disks.seek_ms) as f64 / 1e3 + object_bytes as f64 / disks.bytes_per_second as f64;
+        let seeking = (seeks * disks.seek_ms) as f64 / 1e3;
+        let transfer = object_bytes as f64 / disks.bytes_per_second as f64;
+        let copy = seeking + transfer;
+        let (put, get) = match self.erasure().filter(|erasure| object_bytes >= erasure.blob_bytes_min) {
+            None => (copy, copy),
+            Some(erasure) => {
+                // The coder reads one of the three copies, writes the shards and reads them back.
+                let shard = seeking + transfer / self.data_shards();
+                (copy + copy / 3.0 + 2.0 * erasure.scheme.per_az() as f64 * shard, self.data_shards() * shard)
+            }
+        };
         // Each remaining AZ stores every PUT and serves half of the GETs.
-        let requests = capacity.puts_per_second as f64 + capacity.gets_per_second as f64 / 2.0;
-        requests * seconds / f64::from(self.topology.nodes_per_az * disks.count)
+        let seconds = capacity.puts_per_second as f64 * put + capacity.gets_per_second as f64 / 2.0 * get;
+        seconds / f64::from(self.topology.nodes_per_az * disks.count)
     }
 
     /// The least traffic of a node in its busier direction, at the declared rates while an AZ is down.
@@ -137,9 +166,9 @@ impl Blueprint {
         self.node_share(object_bytes * puts.max((puts + gets) / 2))
     }
 
-    /// The rate of one disk that seeks once for each chunk.
+    /// The rate of one disk that seeks once for each chunk or shard.
     pub(super) fn chunk_bytes_per_second(&self, disks: Disks) -> u64 {
-        let chunk = f64::from(self.sizes.chunk_bytes);
+        let chunk = f64::from(self.sizes.chunk_bytes) / self.data_shards();
         (chunk / (chunk / disks.bytes_per_second as f64 + disks.seek_ms as f64 / 1e3)) as u64
     }
 
@@ -148,9 +177,13 @@ impl Blueprint {
         self.hardware.disks.or_else(|| self.machine.as_ref().map(|machine| machine.volume.as_disks()))
     }
 
-    /// One node's part of all copies of `total`.
+    /// The number of records that a read of a whole chunk needs.
+    fn data_shards(&self) -> f64 {
+        self.erasure().map_or(1.0, |erasure| erasure.scheme.data() as f64)
+    }
+
+    /// One node's part of the `total` of its AZ.
     fn node_share(&self, total: u64) -> u64 {
-        let Redundancy::Replicate { copies } = self.redundancy;
-        total * u64::from(copies) / u64::from(self.nodes().max(1))
+        total / u64::from(self.topology.nodes_per_az.max(1))
     }
 }

@@ -52,8 +52,7 @@ impl Blueprint {
             50_000,
             "alerts are based on this error budget",
         )?;
-        let Redundancy::Replicate { copies } = self.redundancy;
-        self.check("redundancy.replicate.copies", copies.into(), 3, 3, "each AZ stores one copy")?;
+        self.validate_redundancy()?;
         let sizes = &self.sizes;
         let chunk = u64::from(sizes.chunk_bytes);
         self.check("sizes.chunk_bytes", chunk, 64 * KIB, 16 * MIB, "a few chunks are buffered per request")?;
@@ -89,6 +88,15 @@ impl Blueprint {
         )?;
         self.check("capacity.objects", self.capacity.objects, 1, 10_000_000_000, "every node stores the whole index")?;
         self.check("capacity.accounts", self.capacity.accounts, 1, 1_000_000, "every node stores the whole index")
+    }
+
+    fn validate_redundancy(&self) -> Result<(), BlueprintError> {
+        match self.redundancy {
+            Redundancy::Replicate { copies } => {
+                self.check("redundancy.replicate.copies", copies.into(), 3, 3, "each AZ stores one copy")
+            }
+            Redundancy::Erasure(erasure) => self.validate_erasure(erasure),
+        }
     }
 
     fn validate_voters(&self) -> Result<(), BlueprintError> {

@@ -15,12 +15,13 @@ use crate::{
 use bulkhead_model::{
     Az, Blueprint,
     blueprint::{
-        CAPACITY_BYTES_MAX, NODES_PER_AZ_MAX, SCRUB_SECONDS_MAX,
+        CAPACITY_BYTES_MAX, NODES_PER_AZ_MAX, Redundancy, SCRUB_SECONDS_MAX,
         feasible::{INDEX_BYTES_MAX, OBJECTS_MAX, PUTS_PER_SECOND_MAX},
         hardware::{DISKS_MAX, Disks, Hardware},
         sizing::INDEX_RECORD_BYTES,
     },
     certification::Profile,
+    erasure::{Erasure, Scheme},
     text::count,
 };
 use std::cmp::Reverse;
@@ -45,6 +46,19 @@ const SPINNING_SEEK_MS: u64 = 10;
 /// # Errors
 /// When an AZ has too few free hosts, or they cannot run a cell.
 pub fn propose(name: &str, hosts: &[Host], nodes_per_az: Option<u32>) -> Result<Blueprint, String> {
+    propose_with(name, hosts, nodes_per_az, None)
+}
+
+/// Like [`propose`], but with erasure coding if a scheme is given.
+///
+/// # Errors
+/// Also when the hosts have too few disks for the scheme.
+pub fn propose_with(
+    name: &str,
+    hosts: &[Host],
+    nodes_per_az: Option<u32>,
+    scheme: Option<Scheme>,
+) -> Result<Blueprint, String> {
     let small = built_in("small").map(Blueprint::parse).and_then(Result::ok);
     let mut blueprint = small.expect("a test parses the program's blueprints");
     let chosen = Chosen::among(hosts, &blueprint.topology.azs, nodes_per_az)?;
@@ -52,11 +66,16 @@ pub fn propose(name: &str, hosts: &[Host], nodes_per_az: Option<u32>) -> Result<
     blueprint.topology.nodes_per_az = (chosen.0.len() / blueprint.topology.azs.len()) as u32;
     // The full profile fails unless the load test keeps its pace to milliseconds, and on the first hosts it shares its cores with a node.
     blueprint.certification.profile = Profile::Quick;
-    let (disks, index_disk_bytes) = chosen.disks();
+    if let Some(scheme) = scheme {
+        blueprint.redundancy = Redundancy::Erasure(Erasure { scheme, ..Erasure::default() });
+    }
+    let (disks, index_disk_bytes) = chosen.disks(blueprint.disks_per_node_min());
     // Builds that do not report their disks cannot read a blueprint with hardware either.
     if chosen.0.iter().all(|(_, report)| !report.disks.is_empty()) {
         let cores = u32::try_from(chosen.least(|machine, _| machine.cores).max(1)).ok();
         blueprint.hardware = Hardware { cores, index_disk_bytes, disks: Some(disks), network_bytes_per_second: None };
+    } else if scheme.is_some() {
+        return Err("some hosts run a build without erasure coding; upgrade them first".into());
     }
     fit_sizes(&mut blueprint, &chosen, disks);
     fit_rates(&mut blueprint, &chosen, disks);
@@ -97,7 +116,7 @@ impl<'h> Chosen<'h> {
     }
 
     /// The data disks that every host has, and the size of the index disk if it is separate.
-    fn disks(&self) -> (Disks, Option<u64>) {
+    fn disks(&self, shards_per_node: u32) -> (Disks, Option<u64>) {
         let all_further = |is: fn(&DiskReport, &DiskReport) -> bool| {
             self.0.iter().all(|(_, report)| match report.disks.as_slice() {
                 [] | [_] => false,
@@ -108,7 +127,11 @@ impl<'h> Chosen<'h> {
         let spin = all_further(|first, disk| (first.rotational, disk.rotational) == (Some(false), Some(true)));
         let is_separate = spin || all_further(|first, disk| first.free_bytes < disk.free_bytes / 2);
         let count = self.least(|_, report| report.data_disks(is_separate).0).clamp(1, DISKS_MAX.into());
-        let space = self.least(|_, report| report.data_disks(true).1 + if is_separate { 0 } else { planned(report) });
+        let space = self.least(|_, report| {
+            let first = (!is_separate).then(|| planned(report));
+            let total = report.data_disks(true).1 + first.unwrap_or(0);
+            total.min(report.shard_space(first, shards_per_node.min(count as u32)))
+        });
         let disks = Disks {
             count: count as u32,
             bytes: space / count / MIB * MIB,
@@ -125,13 +148,14 @@ fn planned(report: &Report) -> u64 {
 
 fn fit_sizes(blueprint: &mut Blueprint, chosen: &Chosen<'_>, disks: Disks) {
     let memory = chosen.least(|machine, _| machine.memory_bytes).min(16 * SMALL_MEMORY);
+    let is_coded = blueprint.erasure().is_some();
     let sizes = &mut blueprint.sizes;
     for bytes in [&mut sizes.index_cache_bytes, &mut sizes.body_budget_bytes] {
         *bytes = (*bytes / MIB * (memory / MIB) / (SMALL_MEMORY / MIB)).max(32) * MIB;
     }
     // Larger chunks need fewer seeks and less memory, and larger extents fewer open files.
     let space = disks.bytes * u64::from(disks.count);
-    if disks.seek_ms > 0 || space > 32 * TIB {
+    if disks.seek_ms > 0 || space > 32 * TIB || is_coded {
         sizes.chunk_bytes *= 4;
     }
     sizes.extent_bytes *= space.div_ceil(400 * TIB).clamp(1, 4);
@@ -162,13 +186,21 @@ fn fit_rates(blueprint: &mut Blueprint, chosen: &Chosen<'_>, disks: Disks) {
 fn fit_capacity(blueprint: &mut Blueprint, chosen: &Chosen<'_>, disks: Disks) {
     let (space, nodes) = (disks.bytes * u64::from(disks.count), u64::from(blueprint.topology.nodes_per_az));
     let memory = chosen.least(|machine, _| machine.memory_bytes);
-    let shared = (space / 100 * INDEX_PERCENT).min(disks.bytes).min(chosen.least(|_, report| planned(report)));
+    let shared = space / 100 * INDEX_PERCENT / blueprint.disks_limited_by_index();
+    let shared = shared.min(disks.bytes).min(chosen.least(|_, report| planned(report)));
     let index_space = blueprint.hardware.index_disk_bytes.unwrap_or(shared);
     let index_fits = |it: &Blueprint| it.index_space() <= index_space && it.index_bytes() <= INDEX_BYTES_MAX;
     let set_objects = |it: &mut Blueprint, objects| it.capacity.objects = rounded(objects);
     // The objects leave some memory for the whole chunks, which are fitted afterwards.
     let objects_fit = |it: &Blueprint| index_fits(it) && it.memory_bytes() <= memory / 10 * 9;
+    let set_bytes = |it: &mut Blueprint, gib| it.capacity.bytes = gib * GIB;
     blueprint.capacity.bytes = GIB;
+    if blueprint.erasure().is_some() {
+        // A coded object takes memory for each shard, so the number of objects that fit depends on the bytes.
+        blueprint.capacity.objects = 1;
+        let fits = |it: &Blueprint| it.data_space() <= space && it.memory_bytes() <= memory / 10 * 8;
+        maximize(blueprint, CAPACITY_BYTES_MAX / GIB, set_bytes, fits);
+    }
     maximize(blueprint, OBJECTS_MAX, set_objects, objects_fit);
     // If objects of 1 MiB could not fill the disks, up to half of the index is given to more records.
     let wanted = (space / MIB * nodes).min(blueprint.index_bytes() / 2 / INDEX_RECORD_BYTES).min(OBJECTS_MAX);
@@ -176,7 +208,6 @@ fn fit_capacity(blueprint: &mut Blueprint, chosen: &Chosen<'_>, disks: Disks) {
         blueprint.capacity.inline_bytes = Some(blueprint.index_bytes() / 2 / MIB * MIB);
         maximize(blueprint, wanted, set_objects, objects_fit);
     }
-    let set_bytes = |it: &mut Blueprint, gib| it.capacity.bytes = gib * GIB;
     maximize(blueprint, CAPACITY_BYTES_MAX / GIB, set_bytes, |it| {
         it.data_space() <= space && it.memory_bytes() <= memory
     });

@@ -1,6 +1,6 @@
 //! Tests of fitting blueprints to hosts, and of matching hosts to blueprints.
 
-use super::{GIB, MIB, TIB, propose};
+use super::{GIB, MIB, TIB, propose, propose_with};
 use crate::{
     directory::record::hosts::{Machine, Roles},
     provision::{
@@ -12,7 +12,7 @@ use crate::{
         local::files::to_toml,
     },
 };
-use bulkhead_model::Blueprint;
+use bulkhead_model::{Blueprint, erasure::Scheme};
 
 /// One host in each AZ, with a flash disk of `first` bytes and `count` further disks.
 fn hosts(cores: u64, memory_bytes: u64, first: u64, (count, bytes, spin): (usize, u64, bool)) -> Vec<Host> {
@@ -99,4 +99,23 @@ fn a_host_that_lacks_the_disks_of_the_blueprint_is_not_chosen() {
         let why = lack(&hosts(32, memory, first, (count, bytes, true))[0], &blueprint).expect(reason);
         assert!(why.contains(reason), "{why}");
     }
+}
+
+#[test]
+fn a_coded_blueprint_holds_more_and_needs_enough_disks_of_similar_size() {
+    let coded = |hosts: &[Host]| propose_with("fit", hosts, None, Some(Scheme::FivePlusFour));
+    let mut three_disks = hosts(8, 32 * GIB, 4 * TIB, (2, 4 * TIB, false));
+    for hosts in [&dense(), &three_disks] {
+        let (fitted, replicated) = (coded(hosts).expect("feasible"), propose("fit", hosts, None).expect("feasible"));
+        assert_eq!(Blueprint::parse(&to_toml(&fitted)).expect("valid"), fitted);
+        assert_eq!(lack(&hosts[0], &fitted), None);
+        assert!(fitted.capacity.bytes > replicated.capacity.bytes / 10 * 14, "{fitted:?}");
+    }
+    let two_disks = hosts(8, 32 * GIB, TIB, (1, TIB, false));
+    assert!(coded(&two_disks).is_err_and(|why| why.contains("each shard needs its own disk")));
+
+    let fitted = coded(&three_disks).expect("feasible");
+    let disks = &mut three_disks[0].report.as_mut().expect("online").disks;
+    (disks[1].free_bytes, disks[2].free_bytes) = (TIB, 7 * TIB);
+    assert!(lack(&three_disks[0], &fitted).is_some_and(|why| why.contains("can hold 3.0 TiB of shards")));
 }
