@@ -47,8 +47,8 @@ fn check_endpoint_file(path: &Path) -> anyhow::Result<()> {
 
 fn start(file: &Path) -> anyhow::Result<()> {
     let config = Config::load(file)?;
-    fail_point::arm(config.blueprint.name == "dev")?;
-    bulkhead_service::flaw::arm(config.blueprint.name == "dev")?;
+    fail_point::arm(config.blueprint.is_dev())?;
+    bulkhead_service::flaw::arm(config.blueprint.is_dev())?;
     let runtime =
         tokio::runtime::Builder::new_multi_thread().max_blocking_threads(BLOCKING_THREADS_MAX).enable_all().build()?;
     let end = runtime.block_on(run(config));

@@ -209,7 +209,7 @@ pub struct Config {
 impl Config {
     /// Whether the node may be marked for faults while it is in use.
     pub fn allows_faults(&self) -> bool {
-        self.file.drills || self.blueprint.name == "dev"
+        self.file.drills || self.blueprint.is_dev()
     }
 
     /// Reads the configuration file and every file it names.

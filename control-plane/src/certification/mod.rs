@@ -23,8 +23,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use std::path::PathBuf;
 
-/// The only blueprint that the configuration can exempt from certificates: its cells hold no real data.
-pub const WAIVABLE: &str = "dev";
+/// The only blueprints that the configuration can exempt from certificates: their cells hold no real data.
+pub const WAIVABLE: [&str; 2] = bulkhead_model::blueprint::DEV_BLUEPRINTS;
 
 /// Load test certification. A cell needs a signed certificate before it accepts accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -72,7 +72,7 @@ impl Certifier {
 
     /// Whether cells of a blueprint need no certificate.
     pub fn waives(&self, blueprint: &str) -> bool {
-        self.waived && blueprint == WAIVABLE
+        self.waived && WAIVABLE.contains(&blueprint)
     }
 
     /// Whether no other cell with this blueprint was certified with this build.

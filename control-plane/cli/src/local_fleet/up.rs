@@ -108,7 +108,7 @@ pub async fn up(data: &Path, wanted: UpOptions) -> Result<Output, CliError> {
     }
     fleet.control_plane_ready().await?;
     let api = fleet.connect()?;
-    let mut cells = stamp_cells(&api).await?;
+    let mut cells = stamp_cells(&api, wanted.blueprint.as_deref()).await?;
     // Waits only for the nodes of these two cells: others may have failed, or are being removed.
     let nodes: Vec<SocketAddr> = cells.iter().flat_map(|cell| &cell.nodes).map(|node| node.admin).collect();
     for run in fleet.cell_processes()? {
@@ -147,6 +147,9 @@ pub struct UpOptions {
     /// put each node in its own network.
     #[arg(long, value_delimiter = ',')]
     pub hosts: Vec<IpAddr>,
+    /// Blueprint of a new fleet's cells. Default: dev. Use dev-coded for erasure coding.
+    #[arg(long, value_parser = bulkhead_model::blueprint::DEV_BLUEPRINTS)]
+    pub blueprint: Option<String>,
     /// Directory containing blueprint files. Default: `./blueprints` if present, otherwise the built-in blueprints.
     #[arg(long)]
     pub blueprints: Option<PathBuf>,
@@ -337,8 +340,23 @@ async fn is_ready(client: &Client, address: SocketAddr) -> Result<(), String> {
     Err(String::from_utf8_lossy(answer.body()).trim().to_owned())
 }
 
+/// An existing fleet keeps its blueprint, even if the first `dev up` was interrupted.
+async fn blueprint_of_cells(api: &Connection, wanted: Option<&str>) -> Result<String, CliError> {
+    let all: Vec<Cell> = api.call(cells::LIST).await?;
+    let existing = all.into_iter().find(|one| CELLS.contains(&one.cell.as_str()));
+    match (existing.map(|cell| cell.blueprint), wanted) {
+        (Some(existing), Some(wanted)) if existing != wanted => Err(CliError::Refused(format!(
+            "this fleet was created with blueprint {existing}; add a cell with `bulkhead cell stamp --name NAME \
+             --blueprint {wanted}`, or create another fleet with --data and --port"
+        ))),
+        (Some(existing), _) => Ok(existing),
+        (None, _) => Ok(wanted.unwrap_or(BLUEPRINT).into()),
+    }
+}
+
 /// Stamps both cells at the same time, which is mostly waiting, and prints each step. Their certifications run one after the other.
-async fn stamp_cells(api: &Connection) -> Result<Vec<Cell>, CliError> {
+async fn stamp_cells(api: &Connection, wanted: Option<&str>) -> Result<Vec<Cell>, CliError> {
+    let blueprint = blueprint_of_cells(api, wanted).await?;
     let stamp = async |name: &str| -> Result<Cell, CliError> {
         let known: Result<Cell, CliError> = api.call(cells::SHOW.of(&name)).await;
         if let Ok(cell) = known
@@ -348,7 +366,7 @@ async fn stamp_cells(api: &Connection) -> Result<Vec<Cell>, CliError> {
             return Ok(cell);
         }
         let label = name.parse().expect("the names of the dev cells are labels");
-        let wanted = StampCell { name: label, blueprint: BLUEPRINT.into(), region: None, blueprint_text: None };
+        let wanted = StampCell { name: label, blueprint: blueprint.clone(), region: None, blueprint_text: None };
         let begun = api.send(cells::STAMP, &wanted).await?;
         let hint =
             format!("\nRun the same command again to continue, or inspect the cell with `bulkhead cell show {name}`.");
