@@ -20,6 +20,7 @@ use bulkhead_cell_ops::{
     read::{Expiry, ObjectHead},
     version_id,
 };
+use bulkhead_model::Timestamp;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use std::borrow::Cow;
 
@@ -29,7 +30,7 @@ const DEFAULT_TYPE: &str = "binary/octet-stream";
 pub const WEBSITE_REDIRECT: &str = "x-amz-website-redirect-location";
 const STORAGE_CLASS: &str = "x-amz-storage-class";
 /// Objects of archival classes appear as restored until 2100. Clients expect a date, although nothing expires.
-pub const RESTORED_UNTIL: bulkhead_model::Timestamp = bulkhead_model::Timestamp(4_102_444_800_000);
+pub const RESTORED_UNTIL: Timestamp = Timestamp(4_102_444_800_000);
 const CHECKSUM_TYPE: HeaderName = HeaderName::from_static("x-amz-checksum-type");
 pub const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
 pub const DELETE_MARKER: HeaderName = HeaderName::from_static("x-amz-delete-marker");
@@ -266,7 +267,6 @@ mod tests {
     use super::*;
     use crate::head::tests::head as request;
     use bulkhead_cell_index::record::{ChecksumAlgorithm, Etag};
-    use bulkhead_model::Timestamp;
 
     fn value(text: &'static str) -> HeaderValue {
         HeaderValue::from_static(text)

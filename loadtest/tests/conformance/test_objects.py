@@ -1,6 +1,7 @@
 """Conditional deletes, storage classes, and bucket settings of which only the default is supported."""
 
 import contextlib
+import datetime
 import json
 import os
 import subprocess
@@ -97,6 +98,58 @@ def storage_classes(account):
     assert_classes(s3, "classes", expected | {"copy": "STANDARD", "replaced": "ONEZONE_IA", "GLACIER": "STANDARD_IA", "form": "GLACIER_IR"})
 
 
+def transitions(account):
+    s3, fleet, at = account.s3, account.fleet, {"Bucket": "cooling"}
+    account.bucket("cooling", versions=True)
+    account.fill("cooling", 1)
+    bodies = account.fill("cooling", 1) | account.fill("cooling", 1, size=10, prefix="small")
+    fleet.backup_target()
+    fleet.run("backup", "start", account.id)
+
+    def put(*steps, **more):
+        rules = [{"ID": "cold", "Status": "Enabled", "Filter": {"Prefix": ""}, "Transitions": list(steps), **more}]
+        s3.put_bucket_lifecycle_configuration(**at, LifecycleConfiguration={"Rules": rules})
+        assert s3.get_bucket_lifecycle_configuration(**at)["Rules"] == rules
+
+    def versions(field):
+        return [one[field] for one in s3.list_object_versions(**at)["Versions"]]
+
+    step, date = {"Days": 0, "StorageClass": "GLACIER"}, datetime.datetime(2090, 1, 1, tzinfo=datetime.UTC)
+    for steps, expected in (
+        ([step, step], "InvalidRequest"),
+        ([step | {"Days": -1}], "InvalidArgument"),
+        ([step | {"Date": date}], "MalformedXML"),
+        ([step | {"StorageClass": "WARM-TIER"}], "InvalidStorageClass"),
+    ):
+        assert error(put, Transitions=steps) == expected, steps
+    ids, old = versions("VersionId"), [{"NoncurrentDays": 1, "StorageClass": "STANDARD_IA"}]
+    put(step, {"Date": date, "StorageClass": "DEEP_ARCHIVE"}, NoncurrentVersionTransitions=old)
+    fleet.run("setting", "set", "cell.lifecycle-day-seconds", 1, "--expected-version", 0, "--bake-seconds", 0)
+    wait("the transitions", lambda: versions("StorageClass") == ["GLACIER", "STANDARD_IA", "STANDARD"])
+    fleet.run("backup", "restore", account.id, "--bucket", "cooling")
+    assert versions("VersionId") == ids, "a transition or the restore has rewritten an object"
+    account.assert_holds("cooling", bodies)
+
+
+def restore_object(account):
+    s3, at = account.s3, {"Bucket": "archived", "Key": "k"}
+    account.bucket("archived", versions=True)
+    version = s3.put_object(**at, Body=b"x", StorageClass="DEEP_ARCHIVE")["VersionId"]
+    request = {"Days": 1, "GlacierJobParameters": {"Tier": "Bulk"}}
+    for parameters, expected in (
+        ({}, None),
+        ({"VersionId": version, "RestoreRequest": request}, None),
+        ({"Key": "missing"}, "NoSuchKey"),
+        ({"RestoreRequest": {"Days": 0}}, "InvalidArgument"),
+        ({"RestoreRequest": {"Type": "SELECT"}}, "NotImplemented"),
+    ):
+        assert error(s3.restore_object, **at | parameters) == expected, parameters
+    assert error(account.fleet.account("outsider").s3.restore_object, **at) == "AccessDenied"
+    assert s3.head_object(**at)["Restore"] == 'ongoing-request="false", expiry-date="Fri, 01 Jan 2100 00:00:00 GMT"'
+    listed = s3.list_objects_v2(Bucket="archived", OptionalObjectAttributes=["RestoreStatus"])["Contents"]
+    assert listed[0]["RestoreStatus"]["IsRestoreInProgress"] is False
+
+
 @contextlib.contextmanager
 def minio(directory):
     """Runs MinIO, and yields a client for it."""
@@ -137,7 +190,7 @@ def sync_from_minio(account):
 
 def test_object_calls_behave_as_in_s3(fleet):
     account = fleet.account("tenant")
-    for check in (conditional_deletes, default_settings, storage_classes, sync_from_minio):
+    for check in (conditional_deletes, default_settings, storage_classes, restore_object, sync_from_minio, transitions):
         check(account)
 
 

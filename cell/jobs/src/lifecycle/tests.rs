@@ -4,7 +4,9 @@ use super::*;
 use bulkhead_cell_index::{
     command::{BucketChange, PutObject},
     lifecycle::{Expiration, Filter, NoncurrentExpiration, Rule, TransitionMinimum},
+    storage_class::StorageClass::{DeepArchive, Glacier, StandardIa},
     testing::{World, create_upload, delete, upload},
+    transition::{Schedule, Transition},
     version::Marks,
 };
 
@@ -149,4 +151,62 @@ fn a_key_with_many_versions_is_continued_where_a_page_ended() {
     let noncurrent = Some(NoncurrentExpiration { days: 1, keep: Some(3) });
     let found = due(&world, bucket, &[Rule { noncurrent, ..rule("r", "") }]);
     assert_eq!(found.len(), versions - 1 - 3, "all but the current one and the three that are kept");
+}
+
+/// Applies the stored rules `day` days after the next midnight. Returns each changed key with its class.
+fn transition(world: &mut World, bucket: BucketId, day: u64) -> Vec<String> {
+    let lifecycle = world.view().lifecycle(bucket).expect("memory").expect("it has rules");
+    let now = Timestamp(Day::default().after(world.time, 0).0 + day * DAY);
+    let rules = Rules { lifecycle: &lifecycle, now, day: Day::default() };
+    let (mut changed, mut after) = (Vec::new(), None);
+    loop {
+        let page = plan::versions(&world.store, bucket, &rules, after.as_ref()).expect("memory");
+        changed.extend(page.transitions.iter().map(|item| format!("{} {}", item.key, item.class.name())));
+        let all_done = Done::Expired(vec![ExpiredItem::Done { freed: 0 }; page.transitions.len()]);
+        let command = Command::Transition { bucket, revision: lifecycle.revision, items: page.transitions };
+        assert_eq!(world.must(command), all_done);
+        after = page.next;
+        if after.is_none() {
+            return changed;
+        }
+    }
+}
+
+#[test]
+fn the_coldest_due_transition_wins_and_small_objects_are_skipped() {
+    for (minimum, expected) in [
+        (TransitionMinimum::All128K, vec!["large DEEP_ARCHIVE"]),
+        (TransitionMinimum::VariesByClass, vec!["large DEEP_ARCHIVE", "small DEEP_ARCHIVE"]),
+    ] {
+        let mut world = World::new();
+        let bucket = world.bucket("b", 1);
+        for (key, len) in [("large", 128 << 10), ("small", (128 << 10) - 1)] {
+            let put = world.large(bucket, key, 1, len);
+            world.must(Command::PutObject(put));
+        }
+        let steps = [(2, StandardIa), (6, DeepArchive), (4, Glacier)];
+        let transitions = steps.map(|(days, class)| Transition { schedule: Schedule::Days(days), class }).into();
+        let rules = vec![Rule { transitions, ..rule("r", "") }];
+        world.must(Command::ChangeBucket { bucket, change: BucketChange::Lifecycle { rules, minimum } });
+        assert!(transition(&mut world, bucket, 1).is_empty());
+        assert_eq!(transition(&mut world, bucket, 2), ["large STANDARD_IA"]);
+        assert_eq!(transition(&mut world, bucket, 6), expected);
+        assert!(transition(&mut world, bucket, 7).is_empty(), "no object returns to a warmer class");
+    }
+}
+
+#[test]
+fn noncurrent_transitions_span_pages_and_spare_the_newest_versions() {
+    let mut world = World::new();
+    let bucket = world.bucket("b", 1);
+    world.must(Command::ChangeBucket { bucket, change: BucketChange::Versioning { enabled: true } });
+    let versions = bulkhead_cell_limits::EXPIRED_PER_PAGE + 10;
+    (0..versions).for_each(|_| put(&mut world, bucket, "k", "x"));
+    let transitions = vec![Transition { schedule: Schedule::Noncurrent { days: 1, keep: Some(3) }, class: Glacier }];
+    let rules =
+        vec![Rule { transitions, filter: Filter { larger_than: Some(0), ..Filter::default() }, ..rule("r", "") }];
+    let change = BucketChange::Lifecycle { rules, minimum: TransitionMinimum::All128K };
+    world.must(Command::ChangeBucket { bucket, change });
+    assert!(transition(&mut world, bucket, 0).is_empty());
+    assert_eq!(transition(&mut world, bucket, 1).len(), versions - 1 - 3);
 }

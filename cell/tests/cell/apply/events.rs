@@ -47,7 +47,7 @@ fn add_rule(world: &mut World, bucket: BucketId) {
 }
 
 /// Sends all events of a bucket to a new queue.
-fn subscribe(world: &mut World, bucket: BucketId) {
+pub(super) fn subscribe(world: &mut World, bucket: BucketId) {
     let revision = world.view().identities_revision(account(1)).expect("memory");
     let changes =
         vec![IdentityChange::Queue { name: "q".into(), queue: Some(Queue::new("q".into(), QueueId(1), START)) }];
@@ -56,7 +56,7 @@ fn subscribe(world: &mut World, bucket: BucketId) {
 }
 
 /// The type and key of each stored event. Panics unless their sequencers increase.
-fn events(world: &World) -> Vec<String> {
+pub(super) fn events(world: &World) -> Vec<String> {
     let (mut events, mut last) = (Vec::new(), 0);
     for (_, message) in
         read::rows::<Message>(&world.store, &[AccountTag::Message as u8], &[], usize::MAX).expect("memory")

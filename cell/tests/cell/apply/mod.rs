@@ -21,6 +21,7 @@ mod rewinds;
 mod sharing;
 mod standbys;
 mod tombstones;
+mod transitions;
 mod undo;
 mod undo_transfer;
 mod unsent;
