@@ -62,6 +62,10 @@ journey("lifecycle rules are described and keep the fields that the form lacks",
       ID: "cleanup",
       ...ON,
       Prefix: "",
+      Transitions: [
+        { Days: 0, StorageClass: "STANDARD_IA" },
+        { Days: 90, StorageClass: "GLACIER" },
+      ],
       Expiration: { ExpiredObjectDeleteMarker: true },
       NoncurrentVersionExpiration: { NoncurrentDays: 30, NewerNoncurrentVersions: 3 },
       AbortIncompleteMultipartUpload: { DaysAfterInitiation: 7 },
@@ -74,7 +78,10 @@ journey("lifecycle rules are described and keep the fields that the form lacks",
   await checkPage(page, "settings-lifecycle");
   await change(page, `Edit ${MARKUP}`, { "Days after writing": "60" }, "Save rule");
   await change(page, "Edit tagged", { Prefix: "tmp/" }, "Save rule");
-  await change(page, "Edit cleanup", typed(Bucket), "Save rule");
+  await see(page, "Moves objects to GLACIER 90 days after they were written.");
+  const transition = { "Move old versions to class": ["GLACIER"], "Days to move old versions": "5" };
+  await change(page, "Edit cleanup", { ...transition, ...typed(Bucket) }, "Save rule");
+  rules[2].NoncurrentVersionTransitions = [{ NoncurrentDays: 5, StorageClass: "GLACIER" }];
   rules[0].Expiration.Days = 60;
   rules[1].Filter = { And: { Prefix: "tmp/", Tags: [Tag] } };
 

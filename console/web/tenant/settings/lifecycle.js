@@ -10,6 +10,7 @@ import { checkbox, dependingOn, entries, exactValue, paragraphs, sideBySide } fr
 import { describeFilter, filterOf, prefixField } from "./filter.js";
 import { ruleList, ruleTitle } from "./rules.js";
 import { edited, isEnabled, readSetting, status } from "./setting.js";
+import { describeTransitions, transitionFields } from "./transitions.js";
 
 /** @import { Xml } from "../../lib/xml.js" */
 /** @import { Scope, Setting } from "./setting.js" */
@@ -38,7 +39,7 @@ export function lifecycle(scope) {
     const unknown = "The server did not report whether any rules are paused. Saving a change resumes paused rules.";
     return [setting.text && !setting.paused && notice("warn", unknown), list];
   });
-  const description = "Rules delete old objects, old versions and incomplete uploads once a day, after midnight UTC.";
+  const description = "Rules delete old data or change its storage class once a day, after midnight UTC.";
   return card({ title: "Lifecycle rules", description }, content);
 }
 
@@ -94,6 +95,7 @@ function describe(rule) {
   const exception = oldKept && `, except the newest ${oldKept} of each object`;
   return paragraphs(
     `Applies to ${describeFilter(rule)}.`,
+    ...describeTransitions(rule),
     days && `Deletes objects ${period(days)} after they were written.`,
     date && `Deletes objects of any age, every day from ${date} (UTC).`,
     markers && "Removes delete markers that have no versions left.",
@@ -130,6 +132,7 @@ function ruleForm(bucket, rule) {
   const name = input({ required: true, value: rule.text("ID") });
   const prefix = prefixField(rule);
   const expiration = expirationField(rule);
+  const transitions = transitionFields(rule);
   const oldDays = input({ type: "number", min: 1, placeholder: "Never", value: current.oldDays });
   const oldKept = input({ type: "number", min: 1, max: 100, placeholder: "None", value: current.oldKept });
   const uploadDays = input({ type: "number", min: 1, placeholder: "Never", value: current.uploadDays });
@@ -140,6 +143,7 @@ function ruleForm(bucket, rule) {
       ID: exactValue(name),
       ...status(enabled.checked),
       ...prefix.changes(),
+      ...transitions.changes(),
       Expiration: expiration.value(),
       NoncurrentVersionExpiration: oldDays.value ? noncurrent : undefined,
       AbortIncompleteMultipartUpload: uploadDays.value ? { DaysAfterInitiation: uploadDays.value } : undefined,
@@ -153,11 +157,13 @@ function ruleForm(bucket, rule) {
       field("Old versions to always keep", oldKept),
       field("Days to cancel uploads", uploadDays),
     ),
+    ...transitions.rows,
     field("Enabled", enabled),
   ];
   function missing() {
     if (oldKept.value && !oldDays.value) return "Enter after how many days the other old versions are deleted.";
-    return !expiration.value() && !oldDays.value && !uploadDays.value && "Choose what the rule deletes.";
+    const deletes = expiration.value() || oldDays.value || uploadDays.value;
+    return !deletes && transitions.isEmpty() && "Choose what the rule deletes or moves.";
   }
   const warning = "This rule deletes objects or old versions in the whole bucket, including those that exist already.";
   return { fields, value, missing, risk: () => expiresWholeBucket(value()) && { name: bucket, warning } };

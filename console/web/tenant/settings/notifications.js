@@ -17,6 +17,7 @@ const EVENTS = {
   "s3:ObjectCreated:*": "Object created",
   "s3:ObjectRemoved:*": "Object deleted",
   "s3:LifecycleExpiration:*": "Object expired",
+  "s3:LifecycleTransition": "Storage class changed",
   "s3:ObjectTagging:*": "Tags changed",
   "s3:ObjectRetention:Put": "Retention changed",
   "s3:Replication:OperationFailedReplication": "Replication failed",
