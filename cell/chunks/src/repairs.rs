@@ -1,8 +1,10 @@
 //! Queue of missing copies that wait for repair. Only a hint: the census finds again what does not fit or is lost by a restart.
+//!
+//! Missing shards are queued under their own ids. A loss is noted for the whole chunk, whichever id the caller gives.
 
 use crate::ChunkId;
 use bulkhead_cell_limits::REPAIRS_QUEUED_MAX;
-use bulkhead_model::NodeId;
+use bulkhead_model::{NodeId, erasure::Scheme};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -34,6 +36,18 @@ struct Waiting {
 impl Waiting {
     fn set(&mut self, is_here: bool) -> &mut BTreeMap<MissingChunk, bool> {
         if is_here { &mut self.here } else { &mut self.elsewhere }
+    }
+
+    /// Whether any id from `first` to `last` is queued for any node.
+    fn has_any(&self, first: ChunkId, last: ChunkId) -> bool {
+        let first = MissingChunk { chunk: first, node: NodeId(0) };
+        let last = MissingChunk { chunk: last, node: NodeId(u64::MAX) };
+        self.here.range(first..=last).chain(self.elsewhere.range(first..=last)).next().is_some()
+    }
+
+    fn has_shard_of(&self, chunk: ChunkId) -> bool {
+        let is_queued = |scheme: Scheme| self.has_any(chunk.shard(scheme, 0), chunk.shard(scheme, scheme.total() - 1));
+        chunk.can_be_coded() && Scheme::ALL.into_iter().any(is_queued)
     }
 
     fn publish(&self) {
@@ -76,7 +90,11 @@ impl Repairs {
     pub fn settle(&self, settled: &MissingChunk) {
         let mut waiting = self.waiting.lock();
         waiting.set(settled.node == self.node).remove(settled);
-        waiting.lost.remove(&settled.chunk);
+        let chunk = settled.chunk.whole();
+        // One copy makes a chunk readable, but one shard does not.
+        if waiting.lost.contains_key(&chunk) && !waiting.has_shard_of(chunk) {
+            waiting.lost.remove(&chunk);
+        }
         waiting.publish();
     }
 
@@ -96,7 +114,11 @@ impl Repairs {
     /// Number of copies missing on this node, of chunks that are referenced. Lost chunks do not count, because waiting would not bring them back.
     pub fn here(&self) -> usize {
         let waiting = self.waiting.lock();
-        waiting.here.iter().filter(|(copy, is_named)| **is_named && !waiting.lost.contains_key(&copy.chunk)).count()
+        waiting
+            .here
+            .iter()
+            .filter(|(copy, is_named)| **is_named && !waiting.lost.contains_key(&copy.chunk.whole()))
+            .count()
     }
 
     /// The same including lost chunks, which take room in the queue.
@@ -104,26 +126,27 @@ impl Repairs {
         self.waiting.lock().here.values().filter(|is_named| **is_named).count()
     }
 
-    /// Notes that no node has an intact copy of a chunk. Ignored unless a copy of it is queued, since [`Self::settle`] ends the note.
+    /// Notes that a chunk cannot be read or rebuilt. Ignored unless a copy or shard of it is queued, since
+    /// [`Self::settle`] ends the note.
     pub fn note_lost(&self, chunk: ChunkId, is_unrecoverable: bool) {
         let mut waiting = self.waiting.lock();
-        let copies = || MissingChunk { chunk, node: NodeId(0) }..=MissingChunk { chunk, node: NodeId(u64::MAX) };
-        if waiting.here.range(copies()).chain(waiting.elsewhere.range(copies())).next().is_some() {
+        let chunk = chunk.whole();
+        if waiting.has_any(chunk, chunk) || waiting.has_shard_of(chunk) {
             *waiting.lost.entry(chunk).or_default() |= is_unrecoverable;
         }
     }
 
     /// Notes that some node has a chunk again.
     pub fn note_found(&self, chunk: ChunkId) {
-        self.waiting.lock().lost.remove(&chunk);
+        self.waiting.lock().lost.remove(&chunk.whole());
     }
 
     pub fn is_lost(&self, chunk: ChunkId) -> bool {
-        self.waiting.lock().lost.contains_key(&chunk)
+        self.waiting.lock().lost.contains_key(&chunk.whole())
     }
 
     pub fn is_unrecoverable(&self, chunk: ChunkId) -> bool {
-        self.waiting.lock().lost.get(&chunk) == Some(&true)
+        self.waiting.lock().lost.get(&chunk.whole()) == Some(&true)
     }
 
     /// All lost chunks, each with whether it is unrecoverable.
@@ -175,6 +198,22 @@ mod tests {
         assert_eq!((repairs.here(), repairs.is_lost(chunk)), (1, false));
         repairs.note_lost(chunk, false);
         repairs.settle(&mine);
+        assert_eq!(repairs.lost(), []);
+    }
+
+    #[test]
+    fn a_coded_chunk_stays_lost_while_any_of_its_shards_is_queued() {
+        let (repairs, chunk) = (Repairs::new(NodeId(1)), ChunkId { blob: 7, index: 2 });
+        let shard = |number| MissingChunk { chunk: chunk.shard(Scheme::FivePlusFour, number), node: NodeId(1) };
+        repairs.add(shard(0));
+        repairs.add(shard(8));
+        for index in [1, 2, 3, u32::MAX] {
+            repairs.note_lost(ChunkId { index, ..chunk }, true);
+        }
+        repairs.settle(&shard(0));
+        repairs.settle(&MissingChunk { chunk, node: NodeId(1) });
+        assert_eq!((repairs.here(), repairs.lost()), (0, vec![(chunk, true)]));
+        repairs.settle(&shard(8));
         assert_eq!(repairs.lost(), []);
     }
 

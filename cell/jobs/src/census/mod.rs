@@ -4,14 +4,18 @@
 //! referenced, deletions while the node was down, and everything, on a node that came back empty.
 //!
 //! A lost disk has more chunks than the repair queue holds, so the census advances as repair makes room. Meanwhile it
-//! looks ahead, to count the missing bytes and to queue the chunks that have only one copy left.
+//! looks ahead, to count the missing bytes and to queue the chunks that have no copy or shard to spare.
 //!
 //! A change of the cell's nodes can move chunks within an AZ. A copy that now belongs on another node is freed when every node
 //! that should have the chunk has it, and not before a complete census since the nodes changed: two nodes that see the cell differently
 //! could otherwise free each other's copy.
 
+mod compare;
+pub(crate) mod enqueue;
 #[cfg(test)]
 mod tests;
+
+pub use compare::{ChunkPage, Part, plan};
 
 use super::{
     Context, IndexError, Job, Progress, blocking,
@@ -20,111 +24,18 @@ use super::{
     survey::{Holders, Survey},
 };
 use bulkhead_cell_chunks::{ChunkId, Topology};
-use bulkhead_cell_index::{
-    bookkeeping::BlobState,
-    bytes::{Bytes, Verdict, chunk_count},
-    record::BlobId,
-};
+use bulkhead_cell_index::bytes::Bytes;
 use bulkhead_cell_limits::{
-    CENSUS_BLOBS, CENSUS_CHUNKS, CENSUS_LOOK, CENSUS_PAGE, CENSUS_PAUSE, CENSUS_TIMEOUT, REPAIRS_CENSUS_MAX,
-    REPAIRS_URGENT_MAX,
+    CENSUS_LOOK, CENSUS_PAGE, CENSUS_PAUSE, CENSUS_TIMEOUT, REPAIRS_CENSUS_MAX, REPAIRS_URGENT_MAX,
 };
-use bulkhead_replica::{Reader, StoreError};
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use enqueue::Enqueuer;
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
-
-/// A page of this node's chunks, in the order of their ids.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ChunkPage {
-    pub chunks: Vec<ChunkId>,
-    /// No more chunks follow.
-    pub is_all: bool,
-}
-
-/// Result of a part of the census.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct Part {
-    /// Chunks here that nobody needs.
-    pub free: Vec<ChunkId>,
-    /// Needed chunks that are placed here, but not in the page of held chunks.
-    pub missing: Vec<ChunkId>,
-    /// Their total length.
-    pub missing_bytes: u64,
-    /// Needed chunks that are here, but placed on other nodes only.
-    pub misplaced: Vec<ChunkId>,
-    /// The last chunk id that this part covers; `None` when it covers all that follow.
-    pub to: Option<ChunkId>,
-}
-
-/// Compares the chunks after `after` with the index, as far as both pages reach. Pure.
-pub fn plan<R: Reader>(
-    bytes: &Bytes<R>,
-    after: Option<ChunkId>,
-    held: &ChunkPage,
-    is_placed_here: impl Fn(ChunkId) -> bool,
-) -> Result<Part, StoreError> {
-    let Some(from) = first_blob(after) else { return Ok(Part::default()) };
-    let (rows, is_all) = bytes.blobs(from, CENSUS_BLOBS, CENSUS_CHUNKS)?;
-    let held_to = if held.is_all { None } else { held.chunks.last().copied() };
-    let rows_to = if is_all { None } else { rows.last().map(|(blob, _)| last_chunk(*blob)) };
-    let to = held_to.into_iter().chain(rows_to).min();
-    let within = |chunk: &ChunkId| after.is_none_or(|after| *chunk > after) && to.is_none_or(|to| *chunk <= to);
-
-    let mut part = Part { to, ..Part::default() };
-    let is_named = |blob: u128| {
-        let row = rows.binary_search_by_key(&blob, |(id, _)| u128::from(*id));
-        row.is_ok_and(|at| matches!(rows[at].1, BlobState::Named { .. }))
-    };
-    let mut last: Option<(u128, Verdict)> = None;
-    for chunk in held.chunks.iter().filter(|chunk| within(chunk)) {
-        let verdict = match last {
-            Some((blob, verdict)) if blob == chunk.blob => verdict,
-            // Saves a point read for nearly every blob.
-            Some(_) | None if is_named(chunk.blob) => Verdict::Needed,
-            Some(_) | None => bytes.verdict(chunk.blob.into())?,
-        };
-        last = Some((chunk.blob, verdict));
-        match verdict {
-            Verdict::Free => part.free.push(*chunk),
-            Verdict::Needed if !is_placed_here(*chunk) => part.misplaced.push(*chunk),
-            Verdict::Needed | Verdict::Kept => {}
-        }
-    }
-    let here: HashSet<_> = held.chunks.iter().collect();
-    for (blob, state) in &rows {
-        for (chunk, len) in chunks_needed(*blob, state) {
-            if within(&chunk) && !here.contains(&chunk) && is_placed_here(chunk) {
-                part.missing.push(chunk);
-                part.missing_bytes += len;
-            }
-        }
-    }
-    Ok(part)
-}
-
-/// The first blob that may have chunks after `after`; `None` when there is none.
-fn first_blob(after: Option<ChunkId>) -> Option<BlobId> {
-    let Some(after) = after else { return Some(0.into()) };
-    if after.index < u32::MAX { Some(after.blob.into()) } else { Some(after.blob.checked_add(1)?.into()) }
-}
-
-fn last_chunk(blob: BlobId) -> ChunkId {
-    ChunkId { blob: blob.into(), index: u32::MAX }
-}
-
-/// The chunks of a blob that must be stored, with their lengths.
-fn chunks_needed(blob: BlobId, state: &BlobState) -> impl Iterator<Item = (ChunkId, u64)> + use<> {
-    let (count, len, size) = match state {
-        BlobState::Named { len, chunk_bytes, .. } => (chunk_count(*len, *chunk_bytes), *len, u64::from(*chunk_bytes)),
-        BlobState::Released { .. } => (0, 0, 0),
-    };
-    (0..u32::try_from(count).unwrap_or(u32::MAX))
-        .map(move |index| (ChunkId { blob: blob.into(), index }, len.saturating_sub(u64::from(index) * size).min(size)))
-}
 
 /// Takes a census at start and then repeatedly.
 pub struct Census {
     cx: Context,
+    enqueuer: Enqueuer,
     /// Pause between the end of one census and the beginning of the next.
     interval: Duration,
     /// When the next one begins, unless nodes or disks change before.
@@ -185,6 +96,7 @@ impl Job for Census {
         self.cx.figures.census_ended(self.cx.env.clock.wall(), running.topology);
         let mut redundancy = self.cx.figures.redundancy.lock();
         (redundancy.queued, redundancy.unqueued) = (Some(running.losses), None);
+        redundancy.blocked = redundancy.blocked_so_far;
         self.due = self.cx.env.clock.now() + self.interval + self.cx.env.rng.jitter(self.interval / 8);
         Ok(CENSUS_LOOK)
     }
@@ -199,7 +111,8 @@ impl Job for Census {
 
 impl Census {
     pub fn new(cx: Context, interval: Duration) -> Self {
-        Self { interval, due: cx.env.clock.now(), running: None, queue_max: REPAIRS_CENSUS_MAX, cx }
+        let enqueuer = Enqueuer::new(cx.chunks.clone(), Arc::clone(&cx.figures), cx.env.clock.clone());
+        Self { enqueuer, interval, due: cx.env.clock.now(), running: None, queue_max: REPAIRS_CENSUS_MAX, cx }
     }
 
     /// Lowers the number of queued copies at which the census waits for repair.
@@ -214,23 +127,11 @@ impl Census {
         self.running = Some(running);
     }
 
-    /// Examines one more part ahead of the census, and queues only its chunks that have one copy left.
+    /// Examines one more part ahead of the census, and queues only its chunks that have no margin left.
     async fn look_ahead(&self, running: &Running) -> Result<Lookahead, IndexError> {
-        let Context { chunks, env, .. } = &self.cx;
         let (after, counted) = running.ahead.map_or((running.after, 0), |ahead| (ahead.to, ahead.bytes));
         let (part, _) = self.compare(after).await?;
-        let survey = Survey::of(chunks, part.missing.iter().copied().collect(), &env.clock).await;
-        let mut unqueued = 0;
-        for chunk in &part.missing {
-            let replicas = chunks.placed_on(*chunk);
-            // Chunks without any copy are left for later, because they would only fill the queue.
-            let has_source = replicas.iter().any(|member| survey.has(member.node, *chunk) == Some(true));
-            match survey.copies(*chunk, &replicas) {
-                Holders::TooFew if has_source => chunks.lacks_here(*chunk),
-                Holders::TooFew | Holders::Enough | Holders::Unknown => unqueued += 1,
-                Holders::All => {}
-            }
-        }
+        let unqueued = self.enqueuer.urgent(&part.missing).await;
         let bytes = part.missing_bytes * unqueued / part.missing.len().max(1) as u64;
         Ok(Lookahead { to: part.to, bytes: counted + bytes })
     }
@@ -240,10 +141,13 @@ impl Census {
     fn begin(&mut self) -> Duration {
         let Context { index, chunks, figures, env, .. } = &self.cx;
         let topology = chunks.topology();
-        let is_due = env.clock.now() >= self.due || figures.missing_copies(chunks).is_none();
+        let blocked = figures.redundancy.lock().blocked;
+        let is_unblocked = blocked.is_some_and(|blocked| chunks.local().has_disk_for(blocked.example));
+        let is_due = env.clock.now() >= self.due || is_unblocked || figures.missing_copies(chunks).is_none();
         if !is_due || topology.is_none() || !index.replica().status().ready {
             return CENSUS_LOOK;
         }
+        figures.redundancy.lock().blocked_so_far = None;
         figures.census_began(env.clock.wall());
         self.advance(Running { topology, losses: Losses::of(chunks), after: None, ahead: None });
         Duration::ZERO
@@ -254,24 +158,28 @@ impl Census {
         let chunks = self.cx.chunks.local().page(after, CENSUS_PAGE);
         let held = ChunkPage { is_all: chunks.len() < CENSUS_PAGE, chunks };
         let seen = held.chunks.len();
+        // A shard that shares its disk with another shard of the chunk is listed, but does not count as held.
+        let is_uncounted = |id: &ChunkId| id.as_shard().is_some() && !self.cx.chunks.local().has(*id);
+        let mut uncounted: Vec<_> = held.chunks.iter().copied().filter(is_uncounted).collect();
         // Read after the page, so that this view has every reference that its chunks had by then.
         let view = self.cx.index.read(self.cx.env.clock.now() + CENSUS_TIMEOUT).await?;
         let (grace, store) = (self.cx.grace, self.cx.chunks.clone());
         let is_placed_here = move |chunk| store.is_placed_here(chunk);
-        let part =
+        let mut part =
             blocking(&self.cx.env.tasks, move || plan(&Bytes::new(view, grace)?, after, &held, is_placed_here)).await?;
+        uncounted.retain(|id| part.to.is_none_or(|to| *id <= to) && !part.free.contains(id));
+        part.missing.extend(uncounted.into_iter().filter(|id| self.cx.chunks.is_placed_here(*id)));
         Ok((part, seen))
     }
 
-    async fn part(&self, after: Option<ChunkId>) -> Result<Part, IndexError> {
+    async fn part(&mut self, after: Option<ChunkId>) -> Result<Part, IndexError> {
         let (mut part, seen) = self.compare(after).await?;
         part.free.extend(self.spare(&part.misplaced).await);
         self.cx.figures.freed(self.cx.chunks.local().free(&part.free));
+        let mean_bytes = part.missing_bytes / part.missing.len().max(1) as u64;
         // Most of these were written since the page was taken.
         part.missing.retain(|chunk| !self.cx.chunks.local().has(*chunk));
-        for chunk in &part.missing {
-            self.cx.chunks.lacks_here(*chunk);
-        }
+        self.enqueuer.all(&part.missing, mean_bytes).await;
         self.cx.figures.census_part(seen, part.free.len(), part.missing.len());
         Ok(part)
     }

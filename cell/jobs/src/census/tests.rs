@@ -2,17 +2,20 @@
 
 use super::*;
 use bulkhead_cell_index::{
-    bookkeeping::CellState,
+    bookkeeping::{BlobState, CellState},
+    coding::{CodedBlob, CodingUsage, Phase},
     format, keys,
-    record::{BucketId, UploadEpoch},
+    record::{BlobId, BucketId, UploadEpoch},
     view::IndexView,
 };
 use bulkhead_cell_limits::CENSUS_BLOBS;
+use bulkhead_model::{Timestamp, erasure::Scheme};
 use bulkhead_replica::{Family, MemoryStore, Mutation};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
 const EPOCH: u64 = 3;
+const SCHEME: Scheme = Scheme::FivePlusFour;
 
 fn blob(number: u64) -> BlobId {
     BlobId { epoch: UploadEpoch(EPOCH), number }
@@ -28,15 +31,26 @@ fn put(family: Family, key: Vec<u8>, value: Vec<u8>) -> Mutation {
 
 /// An index that references these blobs, with so many chunks each. All epochs are closed.
 fn index(named: impl IntoIterator<Item = (u64, u32)>) -> Bytes<MemoryStore> {
+    coded_index(named.into_iter().map(|(number, chunks)| (number, (chunks, None))))
+}
+
+/// The same with the phase of each blob.
+fn coded_index(named: impl IntoIterator<Item = (u64, (u32, Option<Phase>))>) -> Bytes<MemoryStore> {
     let mut store = MemoryStore::default();
     let cell = keys::meta::cell();
     let state = CellState { last_epoch: EPOCH, ..CellState::default() };
     let mut rows = vec![put(cell.family, cell.key, format::encode(&state))];
-    for (number, chunks) in named {
+    for (number, (chunks, phase)) in named {
         let row = keys::blobs::row(blob(number));
         let (bucket, len) = (BucketId(1), u64::from(chunks) * 10);
         let state = BlobState::Named { bucket, key: "k".into(), len, chunk_bytes: 10 };
         rows.push(put(row.family, row.key, format::encode(&state)));
+        if let Some(phase) = phase {
+            let (row, usage) = (keys::coding::blob(blob(number)), keys::coding::usage());
+            let coded = CodedBlob { scheme: SCHEME, len, chunk_bytes: 10, phase, since: Timestamp(0) };
+            rows.push(put(row.family, row.key, format::encode(&coded)));
+            rows.push(put(usage.family, usage.key, format::encode(&CodingUsage::default())));
+        }
     }
     store.write(rows);
     Bytes::new(IndexView::new(store), Duration::ZERO).expect("memory")
@@ -65,6 +79,30 @@ fn walk(bytes: &Bytes<MemoryStore>, here: &BTreeSet<ChunkId>, page: usize) -> Pa
 }
 
 proptest! {
+    #[test]
+    fn the_phase_of_a_blob_decides_which_copies_and_shards_are_freed_or_missing(
+        named in prop::collection::btree_map(0..6u64, 0..3usize, 0..6),
+        is_here in prop::collection::vec(any::<bool>(), 6 * 3 * 10),
+        page in 1..40usize,
+    ) {
+        let phases = [None, Some(Phase::Coded), Some(Phase::ShardsOnly)];
+        let chunks = (0..6).flat_map(|number| (0..3).map(move |index| chunk(number, index)));
+        let all: BTreeSet<_> = chunks.flat_map(|chunk| chunk.shards(SCHEME).chain([chunk])).collect();
+        let (mut here, mut free, mut missing) = (BTreeSet::new(), Vec::new(), Vec::new());
+        for (id, is_here) in all.into_iter().zip(is_here) {
+            let phase = named.get(&BlobId::from(id.blob).number).map(|position| phases[*position]);
+            match (phase, id.as_shard()) {
+                (None, _) | (Some(Some(Phase::ShardsOnly)), None) => free.extend(is_here.then_some(id)),
+                (Some(None), Some(_)) => {}
+                (Some(_), _) => missing.extend((!is_here && id.index != 1).then_some(id)),
+            }
+            here.extend(is_here.then_some(id));
+        }
+        let index = coded_index(named.iter().map(|(number, position)| (*number, (3, phases[*position]))));
+        let found = walk(&index, &here, page);
+        prop_assert_eq!((found.free, found.missing), (free, missing));
+    }
+
     #[test]
     fn whatever_the_pages_each_chunk_is_judged_once(
         named in prop::collection::btree_map(0..30u64, 0..4u32, 0..20),

@@ -1,4 +1,4 @@
-//! Repair: makes missing copies from intact ones, first for the chunks with the fewest copies.
+//! Repair: makes missing copies and rebuilds missing shards, first for the chunks with the least margin.
 //!
 //! Readers, writers, scrub and the census report missing copies ([`bulkhead_cell_chunks::repairs`]). The index says whether they are needed, and
 //! the nodes say which copies exist. The disks of source and target set the pace, below the ceiling of a setting.
@@ -8,6 +8,8 @@ mod round;
 
 #[cfg(test)]
 mod load_tests;
+#[cfg(test)]
+mod shard_tests;
 #[cfg(test)]
 mod tests;
 

@@ -4,6 +4,7 @@ use super::*;
 use bulkhead_cell_chunks::ChunkId;
 use bulkhead_cell_index::{
     bookkeeping::{BlobState, BucketState, CellState},
+    coding::{CodedBlob, CodingUsage, Phase},
     command::Command,
     format::{self, Record},
     keys::{self, Row},
@@ -16,17 +17,19 @@ use bulkhead_cell_index::{
     version::BucketMode,
     view::IndexView,
 };
-use bulkhead_model::{AccountId, Timestamp};
+use bulkhead_model::{AccountId, Timestamp, erasure::Scheme};
 use bulkhead_replica::{MemoryStore, Mutation};
 
 fn put<T: Record>(store: &mut MemoryStore, row: Row<T>, value: &T) {
     store.write(vec![Mutation::Put { family: row.family, key: row.key, value: format::encode(value) }]);
 }
 
-#[test]
-fn only_what_is_named_is_copied_and_each_chunk_with_its_own_length() {
-    let owner = AccountId::new(AccountId::FIRST).expect("in range");
-    let blob = |number| BlobId { epoch: UploadEpoch(1), number };
+fn blob(number: u64) -> BlobId {
+    BlobId { epoch: UploadEpoch(1), number }
+}
+
+/// An index in which blob 1 is referenced, blob 2 belongs to a deleted bucket, and blob 3 is released.
+fn three_blobs(owner: AccountId) -> MemoryStore {
     let named = |bucket| BlobState::Named { bucket: BucketId(bucket), key: "k".into(), len: 25, chunk_bytes: 10 };
     let mut store = MemoryStore::default();
     put(&mut store, keys::meta::cell(), &CellState { last_epoch: 1, time: Timestamp(50), ..CellState::default() });
@@ -46,6 +49,35 @@ fn only_what_is_named_is_copied_and_each_chunk_with_its_own_length() {
     put(&mut store, keys::blobs::row(blob(1)), &named(1));
     put(&mut store, keys::blobs::row(blob(2)), &named(2));
     put(&mut store, keys::blobs::row(blob(3)), &BlobState::Released { at: Timestamp(45) });
+    store
+}
+
+#[test]
+fn shards_are_repaired_once_a_blob_is_coded_and_copies_until_they_are_dropped() {
+    let (account, scheme) = (AccountId::new(AccountId::FIRST).expect("in range"), Scheme::FivePlusFour);
+    let copy = ChunkId { blob: blob(1).into(), index: 2 };
+    let (shard, beyond_end) = (copy.shard(scheme, 8), ChunkId { index: 3, ..copy }.shard(scheme, 0));
+    let wanted = |chunk| Need::Copy(RepairRequest { chunk, account, len: 5 });
+    for (phase, expected) in [
+        (None, [wanted(copy), Need::Later, Need::Later]),
+        (Some(Phase::Coded), [wanted(copy), wanted(shard), Need::Nothing]),
+        (Some(Phase::ShardsOnly), [Need::Nothing, wanted(shard), Need::Nothing]),
+    ] {
+        let mut store = three_blobs(account);
+        put(&mut store, keys::coding::usage(), &CodingUsage::default());
+        if let Some(phase) = phase {
+            let coded = CodedBlob { scheme, len: 25, chunk_bytes: 10, phase, since: Timestamp(0) };
+            put(&mut store, keys::coding::blob(blob(1)), &coded);
+        }
+        let bytes = Bytes::new(IndexView::new(store), Duration::ZERO).expect("memory");
+        assert_eq!([copy, shard, beyond_end].map(|id| need(&bytes, id).expect("memory")), expected, "{phase:?}");
+    }
+}
+
+#[test]
+fn only_what_is_named_is_copied_and_each_chunk_with_its_own_length() {
+    let owner = AccountId::new(AccountId::FIRST).expect("in range");
+    let store = three_blobs(owner);
     let bytes = Bytes::new(IndexView::new(store), Duration::from_millis(10)).expect("memory");
     let ask = |number, index| need(&bytes, ChunkId { blob: blob(number).into(), index }).expect("memory");
     let wanted =

@@ -93,7 +93,7 @@ impl Moves {
         if found.is_none_or(|found| found.account != account || found.name != Some(name)) {
             return Err(MoveError::BadChunk("the object that the chunk belongs to was deleted or replaced"));
         }
-        Ok(self.cell.chunks.put(id, account, chunk.bytes, self.cell.chunk_deadline()).await?)
+        Ok(self.cell.chunks.restore(id, account, chunk.bytes, self.cell.chunk_deadline()).await?)
     }
 }
 
