@@ -58,7 +58,7 @@ impl World {
         self.weather != Weather::Members && self.hosts[id - 1].slot == self.rotten && bay > 0
     }
 
-    fn set_defect(&mut self, id: HostId, bay: usize, defect: Option<Defect>) {
+    pub fn set_defect(&mut self, id: HostId, bay: usize, defect: Option<Defect>) {
         self.wires.note(format_args!("disk {bay} of node {id}: {defect:?}"));
         self.events.disk_defects += u64::from(defect.is_some());
         self.hosts[id - 1].bays.set_defect(bay, defect);

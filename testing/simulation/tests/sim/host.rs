@@ -29,7 +29,7 @@ use bulkhead_cell_index::{
 use bulkhead_cell_jobs::{Context, Jobs, figures::Figures, pace::Tenants, packs::RewritePacks, purge::Purges};
 use bulkhead_cell_ops::{NodeContext, encryption::Keyring, names::Names};
 use bulkhead_cell_s3::Protection;
-use bulkhead_model::{Blueprint, NodeId, Timestamp, api::cell::Member, routing::NodeRoute};
+use bulkhead_model::{Blueprint, NodeId, Timestamp, api::cell::Member, blueprint::Redundancy, routing::NodeRoute};
 use bulkhead_replica::{MemoryDisk, Replica, ReplicaConfig, memory::Counts};
 use bulkhead_service::{
     Env,
@@ -127,7 +127,9 @@ impl Parts {
         self.figures.missing_copies(&self.cell.chunks)?;
         let bytes = Bytes::new(self.cell.index.local(), GRACE).ok()?;
         let missing = self.cell.chunks.repairs().list();
-        let verdicts = missing.iter().map(|copy| bytes.verdict(copy.chunk.blob.into()));
+        let verdicts = missing.iter().map(|copy| {
+            bytes.verdicts(copy.chunk.blob.into()).map(|verdicts| verdicts.of(copy.chunk.as_shard().is_some()))
+        });
         Some(verdicts.filter(|verdict| !matches!(verdict, Ok(Verdict::Kept | Verdict::Free))).count())
     }
 }
@@ -404,7 +406,7 @@ impl Boot {
             peer_token: Some(token()),
             wire: Default::default(),
         };
-        let index = Index::new(blueprint.capacity.clone());
+        let index = Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
         let machine = Arc::new(Build { index, newest_format: self.newest_format, is_on_trial: Arc::default() });
         let replica = Replica::open_simulated(config, machine, env.clone(), &self.index_disk, self.client.clone());
         let replica = replica.await.map_err(|error| error.to_string())?;
@@ -424,6 +426,9 @@ impl Boot {
     async fn run(self, env: Env) -> Result<Parts, String> {
         let mut blueprint = blueprint();
         blueprint.capacity.inline_bytes = self.hardware.inline_cap;
+        if let Some(erasure) = self.hardware.erasure {
+            blueprint.redundancy = Redundancy::Erasure(erasure);
+        }
         let (sizes, node) = (&blueprint.sizes, self.member.node);
         let (replica, chunks) = self.open_stores(&blueprint, &env).await?;
         chunks.configure(&blueprint);
@@ -443,7 +448,8 @@ impl Boot {
         let key = CELL_KEYS[self.cell];
         let cell =
             NodeContext::new(index.clone(), chunks.clone(), names, Keyring::of_cell_key(key), env.clone(), sizes);
-        let cell = cell.with_key(&key).with_capacity(blueprint.capacity.clone());
+        let cell =
+            cell.with_key(&key).with_capacity(blueprint.capacity.clone()).with_raw_budget(blueprint.raw_budget());
         let router = router.merge(Moves::new(cell.clone(), &token()).routes());
         let gates = Protection { limiter, poison: Poison::forgetful(node, env.clock.clone()) };
         let identity = bulkhead_cell_s3::Identity {
@@ -463,6 +469,7 @@ impl Boot {
         let tenants = Tenants::new(admission.clone(), chunks.clone(), env.clock.clone());
         let runner = bulkhead_cell_jobs::runner(admission, env.clone());
         let cx = Context { index, chunks, figures: Arc::clone(&figures), tenants, settings, env, grace: GRACE };
+        bulkhead_cell_jobs::coding::start(&cx, node, &blueprint, &runner);
         let scrub_file = self.dir.join(SCRUB_FILE);
         let (purges, capacity) = (Purges::default(), blueprint.capacity.clone());
         Jobs { cx, node, days: Days::default(), scrub: SCRUB, scrub_file, census: CENSUS, purges, capacity }

@@ -6,7 +6,8 @@
 //!  sim run --seed 7 [--show]            runs one seed in this process
 //!  sim fleet ...                        simulates a whole fleet: see [`fleet`]
 //! ```
-//! Seeds from 1,000,000 on have two cells, between which the account moves.
+//! Seeds from 1,000,000 on have two cells, between which the account moves. Seeds from 500,000 and from 1,500,000
+//! on have erasure coding, and those from 900,000 to 999,999 are its directed scenarios.
 //!
 //! Real: the routers, HTTP, the nodes' S3 layer with signatures, consensus, the index's `apply`, ops, the chunk store and its replication, and the wire
 //! formats between nodes. Simulated: network, disks, clocks, crashes. Each seed runs in a process of its own, because some random sources count per process.
@@ -15,6 +16,7 @@ mod bays;
 mod book;
 mod builds;
 mod client;
+mod coding;
 mod disks;
 mod entropy;
 mod faults;
@@ -39,6 +41,7 @@ mod versions;
 mod workload;
 mod world;
 
+use coding::scenarios::Scenario;
 use std::{
     collections::BTreeMap,
     process::{Child, Command, ExitCode, Stdio},
@@ -118,8 +121,13 @@ fn said(seed: u64, running: Child) -> Result<String, String> {
     ))
 }
 
-/// Runs seeds until one fails. Some take ten times as long as others, so each thread takes the next one when it is done.
 fn seeds(first: u64, count: u64) -> Result<(), String> {
+    totals(first, count).map(drop)
+}
+
+/// Runs seeds until one fails, and adds up their figures.
+/// Some take ten times as long as others, so each thread takes the next one when it is done.
+fn totals(first: u64, count: u64) -> Result<BTreeMap<String, u64>, String> {
     let (last, next, sums) = (first + count, AtomicU64::new(first), Mutex::new(BTreeMap::new()));
     let work = || -> Result<(), String> {
         loop {
@@ -137,8 +145,9 @@ fn seeds(first: u64, count: u64) -> Result<(), String> {
         let threads: Vec<_> = (0..AT_ONCE).map(|_| scope.spawn(work)).collect();
         threads.into_iter().try_for_each(|thread| thread.join().map_err(|_| "a thread panicked".to_owned())?)
     })?;
-    println!("{count} seeds from {first} on: nothing wrong; {:?}", sums.lock().map_err(|error| error.to_string())?);
-    Ok(())
+    let sums = sums.into_inner().map_err(|error| error.to_string())?;
+    println!("{count} seeds from {first} on: nothing wrong; {sums:?}");
+    Ok(sums)
 }
 
 /// Adds up the figures that a seed printed as `name: figure`.
@@ -153,6 +162,16 @@ fn add(said: &str, sums: &mut BTreeMap<String, u64>) {
 
 /// A test case.
 type Case = fn() -> Result<(), String>;
+
+const CODING_CASES: [(&str, Case); 7] = [
+    ("coding_survives_a_crash_or_power_cut_at_each_step", || seeds(Scenario::Crashes.first_seed(), 3)),
+    ("coding_leaves_nothing_of_a_deleted_blob", || seeds(Scenario::Deletions.first_seed(), 1)),
+    ("coding_keeps_the_copies_until_all_shards_are_durable", || seeds(Scenario::MissingDisk.first_seed(), 2)),
+    ("coding_survives_an_az_and_a_disk_or_four_disks", || seeds(Scenario::Losses.first_seed(), 1)),
+    ("coding_accepts_no_wrong_shard", || seeds(Scenario::WrongShard.first_seed(), 1)),
+    ("coding_loses_nothing_whatever_fails", coding_loses_nothing_whatever_fails),
+    ("coding_works_with_transfers_and_lost_disks", fleet::runner::coding_works_with_transfers_and_lost_disks),
+];
 
 /// Runs all cases, or those that match the filters.
 fn cases(filters: &[&str]) -> Result<(), String> {
@@ -192,7 +211,7 @@ fn cases(filters: &[&str]) -> Result<(), String> {
     ];
     let wanted = |name: &str| filters.iter().all(|filter| filter.starts_with('-') || name.contains(filter));
     let mut passed = 0;
-    for (name, case) in cases.into_iter().filter(|(name, _)| wanted(name)) {
+    for (name, case) in cases.into_iter().chain(CODING_CASES).filter(|(name, _)| wanted(name)) {
         case().map_err(|what| format!("{name}: FAILED\n{what}"))?;
         println!("test {name} ... ok");
         passed += 1;
@@ -202,7 +221,7 @@ fn cases(filters: &[&str]) -> Result<(), String> {
 }
 
 fn the_same_seed_gives_the_same_run() -> Result<(), String> {
-    for seed in [2, 3, 4, 6, 8, 9, hardware::FIRST_WITH_DISKS, faults::FIRST_WITH_MOVES] {
+    for seed in [2, 3, 4, 6, 8, 9, hardware::FIRST_WITH_DISKS, hardware::FIRST_WITH_CODING, faults::FIRST_WITH_MOVES] {
         let (first, second) = (apart(seed)?, apart(seed)?);
         let (first, second) = (said(seed, first)?, said(seed, second)?);
         if first != second {
@@ -219,6 +238,14 @@ fn no_answer_is_lost_stale_or_corrupt_whatever_fails() -> Result<(), String> {
 fn nothing_is_lost_with_several_disks_and_nine_nodes() -> Result<(), String> {
     seeds(hardware::FIRST_WITH_DISKS, faults::YEAR.len() as u64)?;
     seeds(faults::FIRST_WITH_MOVES + hardware::FIRST_WITH_DISKS, 2)
+}
+
+/// Six seeds cover all schemes, and stop before the first long run.
+fn coding_loses_nothing_whatever_fails() -> Result<(), String> {
+    if !matches!(totals(hardware::FIRST_WITH_CODING, 6)?.get("blobs_coded"), Some(1..)) {
+        return Err("no blob was coded while the faults lasted".into());
+    }
+    seeds(faults::FIRST_WITH_MOVES + hardware::FIRST_WITH_CODING, 2)
 }
 
 fn an_account_moves_whatever_fails() -> Result<(), String> {

@@ -1,6 +1,7 @@
 //! Checks after all faults: every copy that should exist is whole, and all nodes have the same index.
 
 use crate::{
+    coding::audit::lacks_disk,
     faults::Weather,
     host::{CELLS, GRACE, Parts},
     net::HostId,
@@ -11,6 +12,8 @@ use bulkhead_cell_chunks::{ChunkId, ChunkStore, Health};
 use bulkhead_cell_index::{
     bookkeeping::BlobState,
     bytes::{Bytes, chunk_count},
+    coding::Phase,
+    record::BlobId,
     view::IndexView,
 };
 use bulkhead_model::Timestamp;
@@ -88,22 +91,41 @@ async fn missing(parts: Parts) -> Vec<String> {
     wrong
 }
 
-/// The chunks that the index places on a node, but that are on none of its disks in service.
+/// The copies and shards that the index places on a node, but that are on none of its disks in service. Leaves out the
+/// shards that have to wait for a new disk.
 pub fn absent(replica: &Replica, chunks: &ChunkStore) -> Vec<ChunkId> {
-    named(replica).into_iter().filter(|chunk| chunks.is_placed_here(*chunk) && !chunks.local().has(*chunk)).collect()
+    let is_absent = |id: &ChunkId| chunks.is_placed_here(*id) && !chunks.local().has(*id) && !lacks_disk(chunks, *id);
+    named(replica).into_iter().filter(is_absent).collect()
 }
 
-/// Every chunk that the index references.
+/// The ids of all copies and shards that the referenced blobs need.
 pub fn named(replica: &Replica) -> Vec<ChunkId> {
     let bytes = Bytes::new(IndexView::new(replica.local_view()), GRACE).expect("memory");
+    let mut ids = Vec::new();
+    for (blob, len, chunk_bytes) in named_blobs(replica) {
+        let coding = bytes.coding(blob).expect("memory");
+        if coding.as_ref().is_none_or(|row| row.phase == Phase::Coded) {
+            ids.extend(chunks_of(blob, len, chunk_bytes));
+        }
+        if let Some(row) = coding {
+            ids.extend(chunks_of(blob, len, chunk_bytes).flat_map(|chunk| chunk.shards(row.scheme)));
+        }
+    }
+    ids
+}
+
+/// Every blob that the index references, with its stored length and chunk size.
+pub fn named_blobs(replica: &Replica) -> Vec<(BlobId, u64, u32)> {
+    let bytes = Bytes::new(IndexView::new(replica.local_view()), GRACE).expect("memory");
     let (rows, _) = bytes.blobs(0.into(), MANY, MANY as u64).expect("memory");
-    let chunks = |(blob, state): &(_, BlobState)| {
-        let count = match state {
-            BlobState::Named { len, chunk_bytes, .. } => chunk_count(*len, *chunk_bytes),
-            BlobState::Released { .. } => 0,
-        };
-        let blob = u128::from(*blob);
-        (0..u32::try_from(count).unwrap_or(u32::MAX)).map(move |index| ChunkId { blob, index })
-    };
-    rows.iter().flat_map(chunks).collect()
+    let named = rows.into_iter().filter_map(|(blob, state)| match state {
+        BlobState::Named { len, chunk_bytes, .. } => Some((blob, len, chunk_bytes)),
+        BlobState::Released { .. } => None,
+    });
+    named.collect()
+}
+
+pub fn chunks_of(blob: BlobId, len: u64, chunk_bytes: u32) -> impl Iterator<Item = ChunkId> {
+    let count = u32::try_from(chunk_count(len, chunk_bytes)).expect("few chunks");
+    (0..count).map(move |index| ChunkId { blob: blob.into(), index })
 }

@@ -7,6 +7,7 @@
 use crate::{
     book::{Book, Tally},
     client::Client,
+    coding::scenarios::Scenario,
     entropy::mixed,
     faults::{Fault, SLOTS, Slot, Weather},
     furnish::BucketKind,
@@ -69,6 +70,8 @@ pub struct Events {
     pub disks_exchanged: u64,
     /// Disks that stayed out until their chunks were restored elsewhere.
     pub disks_rebuilt: u64,
+    /// Referenced blobs that had been coded by the time the faults ended.
+    pub blobs_coded: u64,
 }
 
 pub struct World {
@@ -110,7 +113,7 @@ pub struct World {
 /// Runs one seed. With `shown`, prints what happens.
 pub fn run(seed: u64, shown: bool) -> Report {
     let mut world = World::new(seed, shown);
-    if let Err(what) = world.live() {
+    if let Err(what) = world.live(Scenario::of(seed)) {
         world.book.violation(what);
     }
     let (events, hash) = world.wires.0.lock().trace.sum();
@@ -135,6 +138,10 @@ impl World {
         let dir = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
         let wires = Wires::new(Rng::from_seed(rng.u64()), Trace::new(shown));
         let (host_seed, client_seed, rotten) = (rng.u64(), rng.u64(), rng.below(SLOTS as u64));
+        let (weather, bucket, sharing) = match Scenario::of(seed) {
+            Some(_) => (Weather::Calm, BucketKind::Plain, Sharing::Off),
+            None => (Weather::of(seed), BucketKind::of(seed), Sharing::of(seed)),
+        };
         let mut world = Self {
             wires,
             hosts: Vec::new(),
@@ -144,9 +151,9 @@ impl World {
             clients: Up::bare(0, client_seed),
             book: Arc::default(),
             rng,
-            weather: Weather::of(seed),
-            bucket: BucketKind::of(seed),
-            sharing: Sharing::of(seed),
+            weather,
+            bucket,
+            sharing,
             hardware: Hardware::of(seed),
             now: 0,
             next: None,
@@ -169,12 +176,15 @@ impl World {
         world
     }
 
-    fn live(&mut self) -> Result<(), String> {
+    fn live(&mut self, scenario: Option<Scenario>) -> Result<(), String> {
         for id in self.ids() {
             self.start(id);
         }
         self.form()?;
         self.furnish()?;
+        if let Some(scenario) = scenario {
+            return scenario.run(self).map_err(|why| format!("{scenario:?}: {why}"));
+        }
         // A feed ends with the account's time in a cell.
         let followed = (self.weather != Weather::Moves).then(|| self.follow()).transpose()?;
         if self.weather == Weather::Moves {
@@ -194,10 +204,11 @@ impl World {
             self.trouble();
             self.change_disks();
             self.step();
-            if shared.is_some() && self.now.is_multiple_of(RECOUNT_EVERY_MS) {
+            if (shared.is_some() || self.hardware.erasure.is_some()) && self.now.is_multiple_of(RECOUNT_EVERY_MS) {
                 self.check_references();
             }
         }
+        self.events.blobs_coded = self.coded_blobs();
         self.recover_without_restart()?;
         self.calm();
         for worker in workers {
@@ -205,6 +216,7 @@ impl World {
         }
         self.finish_replacement()?;
         self.finish_moves()?;
+        self.finish_coding()?;
         self.settle()?;
         let last = self.clients.runtime.spawn(workload::read_everything(self.client(0)));
         self.wait(last, "the last reader")?;
@@ -217,10 +229,11 @@ impl World {
         let counted = self.insist("the recount", |parts, deadline| recount(parts, deadline).boxed())?;
         counted.into_iter().for_each(|what| self.book.violation(what));
         followed.map_or(Ok(()), |followed| self.check_feed(followed))?;
-        self.same_everywhere()
+        self.same_everywhere()?;
+        self.read_degraded()
     }
 
-    fn client(&self, id: usize) -> Client {
+    pub fn client(&self, id: usize) -> Client {
         let env = bulkhead_service::Env { rng: Rng::from_seed(self.rng.u64()), ..self.clients.env.clone() };
         let think = Duration::from_millis(self.weather.think_ms());
         let routers: Vec<HostId> = self.routers.iter().map(|router| router.id).collect();

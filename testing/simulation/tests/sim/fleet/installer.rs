@@ -67,7 +67,7 @@ impl Installer {
         *process = running(process.clone(), build);
         let newest_format = if build == NEW_BUILD { format::NEWEST } else { self.old_format };
         Build {
-            index: Index::new(blueprint.capacity.clone()),
+            index: Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure()),
             newest_format,
             is_on_trial: Arc::clone(&self.is_on_trial),
         }

@@ -51,6 +51,9 @@ pub fn write(file: &str, text: &str) {
 /// Writes the files that all programs share.
 pub fn write_files(shape: Shape) {
     write("blueprints/dev.toml", &toml::to_string(&shape.blueprint()).expect("plain values"));
+    if shape.is_coded(1) {
+        write("blueprints/dev-coded.toml", &toml::to_string(&shape.blueprint_of(1)).expect("plain values"));
+    }
     write("machine.token", TOKEN);
     write("admin.token", &TOKEN.to_uppercase());
     write("fleet.key", &hex::encode(FLEET_KEY));

@@ -80,7 +80,7 @@ impl Provisioner {
 
     /// Starts the machines of a cell, unless it has had some.
     fn create(&self, cell: Cell) -> Vec<CellNode> {
-        let blueprint = self.shape.blueprint();
+        let blueprint = self.shape.blueprint_of(cell);
         let start =
             |(id, az): (HostId, _)| (name(cell), self.start(cell, id, (NodeId(id as u64 % 10), az), &blueprint));
         write(&format!("cells/c{cell}/admin.token"), TOKEN);
@@ -156,7 +156,7 @@ impl Nodes for Provisioner {
         old: &CellNode,
         _: &BTreeSet<u16>,
     ) -> Provided<Progress<CellNode>> {
-        let blueprint = self.shape.blueprint();
+        let blueprint = self.shape.blueprint_of(number(of.id.as_str()));
         let id = SPARE_HOSTS + new.0 as usize;
         Ok(Progress::Done(self.start(number(of.id.as_str()), id, (new, old.az.clone()), &blueprint)))
     }

@@ -214,6 +214,15 @@ pub fn an_old_cell_of_nine_voters_keeps_its_placement() -> Result<(), String> {
     replay(["1 0:old-large-cell:0:0"])
 }
 
+pub fn coding_works_with_transfers_and_lost_disks() -> Result<(), String> {
+    replay([
+        "1 0:erasure-coding:0:0 0:degrade-coded-cell:0:0 5000:backup:0:1000 5000:add-standby:0:1000 9000:move:0:1000",
+        "2 0:erasure-coding:0:0 0:empty-disk:0:1000",
+        "3 0:erasure-coding:0:0 0:backup:0:1000 6000:damage-chunk:0:1000",
+        "5 0:erasure-coding:0:0 0:damage-chunk:0:1000",
+    ])
+}
+
 fn replay(lines: impl IntoIterator<Item = &'static str>) -> Result<(), String> {
     let runs: Result<Vec<_>, _> =
         lines.into_iter().map(|line| Run::parse(&line.split(' ').collect::<Vec<_>>())).collect();

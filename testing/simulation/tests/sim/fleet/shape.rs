@@ -5,10 +5,16 @@ use super::{
     programs::{Cell, admin},
 };
 use crate::{bays, net::HostId};
-use bulkhead_model::{Blueprint, blueprint::hardware::Disks};
+use bulkhead_model::{
+    Blueprint,
+    blueprint::{Redundancy, hardware::Disks},
+    erasure::Erasure,
+};
 
 /// Gives every node several disks, and the first cell at least three nodes.
 pub const SEVERAL_DISKS: &str = "several-disks";
+/// As [`SEVERAL_DISKS`], and the first cell is erasure-coded.
+pub const ERASURE_CODING: &str = "erasure-coding";
 /// Each gives the first cell nine nodes.
 pub const THREE_VOTERS: &str = "three-voters";
 pub const FIVE_VOTERS: &str = "five-voters";
@@ -34,6 +40,7 @@ pub struct Shape {
     /// The cell was formed by a build with format 13, in which all nodes vote.
     pub is_old: bool,
     has_packs: bool,
+    has_coding: bool,
 }
 
 pub fn hosts(cell: Cell, count: usize) -> Vec<HostId> {
@@ -45,7 +52,8 @@ impl Shape {
     pub fn of(seed: u64, steps: &[Step]) -> Self {
         let has = |names: &[&str]| steps.iter().any(|step| names.contains(&step.action.name));
         let three_if = |condition| if condition { 3 } else { 1 };
-        let (is_large, has_disks) = (has(&[THREE_VOTERS, FIVE_VOTERS, NEW_CELL, OLD_CELL]), has(&[SEVERAL_DISKS]));
+        let (is_large, has_disks) =
+            (has(&[THREE_VOTERS, FIVE_VOTERS, NEW_CELL, OLD_CELL]), has(&[SEVERAL_DISKS, ERASURE_CODING]));
         Self {
             cells: if has(&[NEW_CELL, OLD_CELL]) { 1 } else { 4 },
             first_cell_nodes: if is_large { LARGE_CELL_NODES } else { three_if(has_disks || seed % 25 == 12) },
@@ -57,6 +65,7 @@ impl Shape {
             inline_cap: has(&[INLINE_CAP]).then_some(300),
             is_old: has(&[OLD_CELL]),
             has_packs: has(&["put-overlapping", "copy-range"]),
+            has_coding: has(&[ERASURE_CODING]),
         }
     }
 
@@ -77,7 +86,21 @@ impl Shape {
         self.control_planes().into_iter().map(|id| admin(id).to_string()).collect()
     }
 
-    /// The blueprint of all cells, even of those that get fewer nodes.
+    pub fn is_coded(self, cell: Cell) -> bool {
+        self.has_coding && cell == 1
+    }
+
+    pub fn blueprint_of(self, cell: Cell) -> Blueprint {
+        let mut blueprint = self.blueprint();
+        if self.is_coded(cell) {
+            blueprint.name = "dev-coded".into();
+            let erasure = Erasure { after_seconds: 2, blob_bytes_min: 1 << 10, ..Erasure::default() };
+            blueprint.redundancy = Redundancy::Erasure(erasure);
+        }
+        blueprint
+    }
+
+    /// The blueprint of all replicated cells, even of those that get fewer nodes.
     pub fn blueprint(self) -> Blueprint {
         let mut blueprint = crate::host::blueprint();
         blueprint.sizes.extent_bytes = 256 << 10;

@@ -74,7 +74,8 @@ impl Feature for Cells {
 }
 
 pub async fn stamp(fleet: &Fleet, cell: Cell) -> bool {
-    let line = format!("cell stamp --name c{cell} --region {} --wait 60", REGIONS[region(cell)]);
+    let blueprint = if fleet.shape.is_coded(cell) { " --blueprint dev-coded" } else { "" };
+    let line = format!("cell stamp --name c{cell}{blueprint} --region {} --wait 60", REGIONS[region(cell)]);
     fleet.command("stamp", None, line).await.is_done()
 }
 

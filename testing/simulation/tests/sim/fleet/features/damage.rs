@@ -1,15 +1,19 @@
 //! A chunk is damaged on every node of a cell. The object is repaired from a backup or another cell if one has it, and reported otherwise.
 
 use super::{Action, Actor, Fate, Feature, Rule, objects};
-use crate::fleet::{
-    history::{History, Write},
-    plan::Step,
-    programs::Program,
-    scenario::Fleet,
-    tenant::Request,
+use crate::{
+    fleet::{
+        history::{History, Write},
+        plan::Step,
+        programs::Program,
+        scenario::Fleet,
+        tenant::Request,
+    },
+    settle::named_blobs,
 };
 use async_trait::async_trait;
 use bulkhead_cell_chunks::{
+    ChunkId,
     disk::{Disk as _, FaultyDisk},
     format::PAGE_BYTES,
 };
@@ -19,13 +23,18 @@ use bulkhead_control_plane::limits::backups::STORE_TIMEOUT;
 
 pub struct Damage;
 
-/// Flips a bit in every record whose payload has this length.
-fn flip(disk: &FaultyDisk, length: u32, byte: usize) {
+/// Flips a bit in every copy whose payload has one of these lengths, and in every shard of these blobs.
+fn flip(disk: &FaultyDisk, lengths: &[u32], blobs: &[u128], byte: usize) {
+    let is_target = |head: &[u8]| {
+        let number = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four bytes"));
+        let id = ChunkId { blob: u128::from_le_bytes(head[8..24].try_into().expect("16 bytes")), index: number(24) };
+        if id.as_shard().is_some() { blobs.contains(&id.blob) } else { lengths.contains(&number(28)) }
+    };
     for name in disk.names() {
         let (file, mut bytes) = (disk.open(&name).expect("it was just listed"), Vec::new());
         file.read_at(&mut bytes, file.len().expect("a length") as usize, 0).expect("a readable file");
         for (page, head) in bytes.chunks(PAGE_BYTES as usize).enumerate() {
-            if head.starts_with(b"BHRC") && head[28..32] == length.to_le_bytes() {
+            if head.starts_with(b"BHRC") && is_target(head) {
                 disk.flip(&name, (page * PAGE_BYTES as usize + byte) * 8);
             }
         }
@@ -77,14 +86,17 @@ impl Feature for Damage {
         let Some(write) = step.pick_any("object", &large) else { return };
         fleet.happen("damage-chunk", Some(step.account), format!("{} in c{cell}", write.name()));
         let (nodes, byte) = (fleet.shape.nodes(cell), 100 + fleet.history().events.len());
+        let sizes = [write.size].into_iter().chain(has_packs.then_some(write.size + ENTRY_BYTES));
+        let lengths: Vec<_> = sizes.map(|size| stored_bytes(size as u32)).collect();
         fleet.world.order(move |world| {
+            // Chunks of different lengths have shards of the same length, so shards are found through the index.
+            let named = nodes.iter().filter_map(|id| world.stores(*id)).flat_map(|(replica, _)| named_blobs(&replica));
+            let blobs: Vec<u128> =
+                named.filter(|(_, len, _)| lengths.contains(&(*len as u32))).map(|(blob, ..)| blob.into()).collect();
             for host in nodes.iter().filter_map(|id| world.hosts.get(id)) {
                 let Program::Node(node) = &host.program else { continue };
                 for disk in node.bays.disks().iter().chain([&node.chunks]) {
-                    flip(disk, stored_bytes(write.size as u32), byte);
-                    if has_packs {
-                        flip(disk, stored_bytes((write.size + ENTRY_BYTES) as u32), byte);
-                    }
+                    flip(disk, &lengths, &blobs, byte);
                 }
             }
         });

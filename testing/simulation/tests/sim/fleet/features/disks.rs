@@ -201,7 +201,7 @@ async fn bays_in_service(server: &Server) -> Result<Vec<usize>, String> {
     Ok(list(server).await?.into_iter().filter(|(_, disk)| disk.state.is_in_service()).map(|(bay, _)| bay).collect())
 }
 
-fn has_damage(fleet: &Fleet) -> bool {
+pub fn has_damage(fleet: &Fleet) -> bool {
     (0..ACCOUNTS).any(|account| fleet.history().since(0, account, &["damage-chunk"]))
 }
 

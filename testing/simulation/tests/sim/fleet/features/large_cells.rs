@@ -44,10 +44,10 @@ impl Feature for LargeCells {
         }
     }
 
-    /// Puts the busier account into the first cell, if that cell is larger than the others.
+    /// Puts the busier account into the first cell, if that cell is coded or larger than the others.
     async fn set_up(&self, fleet: &Fleet) {
         let is_larger = !fleet.shape.is_single_cell() && fleet.shape.nodes(1).len() > fleet.shape.nodes(2).len();
-        if is_larger && fleet.home(0).await != 1 {
+        if (is_larger || fleet.shape.is_coded(1)) && fleet.home(0).await != 1 {
             let moved = fleet.command("move", 0, format!("account move {} --to c1 {WAIT}", fleet.id(0))).await;
             assert!(moved.is_done(), "{}", moved.text);
         }

@@ -12,6 +12,7 @@ mod accounts;
 mod backup_store;
 mod backups;
 mod cells;
+mod coding;
 mod damage;
 mod disks;
 pub mod endpoints;
@@ -44,6 +45,7 @@ pub fn all() -> Vec<Box<dyn Feature>> {
         Box::new(large_cells::LargeCells),
         Box::<recovery::Recoveries>::default(),
         Box::new(objects::Objects),
+        Box::new(coding::Coding),
         Box::<queues::Queues>::default(),
         Box::<locks::Locks>::default(),
         Box::new(lifecycle::Lifecycle),
@@ -193,6 +195,7 @@ pub enum Rule {
     Endpoints,
     Redundant,
     Placed,
+    Coded,
 }
 
 impl fmt::Display for Rule {
@@ -211,6 +214,7 @@ impl fmt::Display for Rule {
             Self::Endpoints => "every cell endpoint leads to the account's cell",
             Self::Redundant => "every chunk gets all its copies back without a restart",
             Self::Placed => "replacements and upgrades move no chunks or votes between surviving nodes",
+            Self::Coded => "every large blob ends up as shards on separate disks, without copies",
         };
         write!(f, "rule {} ({text})", *self as u8)
     }
