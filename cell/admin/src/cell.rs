@@ -25,7 +25,8 @@ pub(super) async fn status(State(admin): State<Admin>) -> Result<Json<NodeStatus
     let waits_for = (admin.waits)();
     let missing_copies = missing_copies(&admin);
     let usage = admin.index.local().cell_usage()?;
-    let usage = CellUsage { reserved_unused: admin.reserved.unused(&admin).await, ..usage };
+    let replication_overhead = admin.index.local().replication_overhead(admin.calls.raw_budget)?;
+    let usage = CellUsage { reserved_unused: admin.reserved.unused(&admin).await, replication_overhead, ..usage };
     let fleet = admin.index.local().fleet()?;
     let identity = admin.identity;
     let roles = known.slots.iter().map(|(node, slot)| MemberRole {

@@ -53,7 +53,8 @@ pub async fn open_node(dir: &Path, blueprint: Blueprint, chunks: ChunkStore, key
         peer_token: None,
         wire: Default::default(),
     };
-    let replica = Replica::open(config, Arc::new(Index::new(blueprint.capacity)), env.clone()).await.expect("fresh");
+    let machine = Index::new(blueprint.capacity.clone()).with_erasure(blueprint.erasure());
+    let replica = Replica::open(config, Arc::new(machine), env.clone()).await.expect("fresh");
     let index = IndexHandle::new(replica, env.clone(), node);
     let names = Names::new(Endpoints::new(Client::new(None, None), &[]), env.clock.clone());
     NodeContext::new(index, chunks, names, Keyring::of_cell_key(key), env, &blueprint.sizes)

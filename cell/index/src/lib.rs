@@ -32,6 +32,7 @@ pub mod named_key;
 pub mod notification;
 pub mod past;
 pub mod queue;
+mod raw_usage;
 pub mod record;
 pub mod recovery;
 pub mod relocation;

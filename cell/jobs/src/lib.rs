@@ -40,7 +40,7 @@ use bulkhead_cell_index::{
     index::{IndexHandle, Origin, SubmitError},
 };
 use bulkhead_cell_limits::USED_PERCENT_MAX;
-use bulkhead_model::{NodeId, blueprint::Capacity};
+use bulkhead_model::{NodeId, blueprint::Capacity, raw_space::RawBudget};
 use bulkhead_replica::{ReadError, StoreError};
 pub use bulkhead_service::jobs::{Job, Progress, Runner};
 use bulkhead_service::{Env, env::Tasks, settings::Live};
@@ -77,12 +77,14 @@ pub struct Jobs {
     /// Accounts whose data are to be deleted.
     pub purges: purge::Purges,
     pub capacity: Capacity,
+    /// `None` in a replicated cell.
+    pub raw_budget: Option<RawBudget>,
 }
 
 impl Jobs {
     /// Starts all of them.
     pub fn start(self, runner: &Runner) {
-        let Self { cx, node, days, scrub, scrub_file, census, purges, capacity } = self;
+        let Self { cx, node, days, scrub, scrub_file, census, purges, capacity, raw_budget } = self;
         let (index, env) = (cx.index.clone(), cx.env.clone());
         runner.start(ticks::Ticks::new(index.clone(), env.clone()));
         runner.start(sweep::Sweep::new(index.clone(), env.clone()));
@@ -94,7 +96,7 @@ impl Jobs {
         runner.start(compact::Compaction::new(cx.clone()));
         runner.start(purge::PurgeAccounts::new(cx.clone(), purges));
         runner.start(queues::KeepQueues::new(cx.clone(), capacity.clone()));
-        runner.start(undo::KeepUndoLogs::new(cx.clone(), capacity));
+        runner.start(undo::KeepUndoLogs::new(cx.clone(), capacity, raw_budget));
         runner.start(lifecycle::Passes::new(cx, days, node));
     }
 }

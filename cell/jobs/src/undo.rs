@@ -14,7 +14,7 @@ use bulkhead_cell_limits::{
         UNDO_LOOK, UNDO_SCAN_EVERY,
     },
 };
-use bulkhead_model::{blueprint::Capacity, settings::UNDO_DAYS};
+use bulkhead_model::{blueprint::Capacity, raw_space::RawBudget, settings::UNDO_DAYS};
 use futures::future::try_join_all;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -22,6 +22,7 @@ use tokio::time::Instant;
 pub struct KeepUndoLogs {
     cx: Context,
     capacity: Capacity,
+    raw_budget: Option<RawBudget>,
     size: UndoSize,
     /// When to look at all logs again, unless the cell is full before.
     due: Instant,
@@ -30,8 +31,8 @@ pub struct KeepUndoLogs {
 }
 
 impl KeepUndoLogs {
-    pub fn new(cx: Context, capacity: Capacity) -> Self {
-        Self { due: cx.env.clock.now(), cx, capacity, size: UndoSize::default(), disk_limit: None }
+    pub fn new(cx: Context, capacity: Capacity, raw_budget: Option<RawBudget>) -> Self {
+        Self { due: cx.env.clock.now(), cx, capacity, raw_budget, size: UndoSize::default(), disk_limit: None }
     }
 
     async fn run(&self, command: UndoCommand) -> Result<(), IndexError> {
@@ -60,8 +61,9 @@ impl Job for KeepUndoLogs {
             self.run(UndoCommand::SetDefault { days, settings: version }).await?;
             self.due = env.clock.now();
         }
+        let overhead = index.local().replication_overhead(self.raw_budget)?.unwrap_or(0);
         let mut limit = UndoSize {
-            bytes: self.capacity.bytes.saturating_sub(cell.usage.bytes),
+            bytes: self.capacity.bytes.saturating_sub(cell.usage.bytes + overhead),
             records: self.capacity.objects.saturating_sub(cell.usage.objects),
         };
         let shortage = chunks.missing_bytes().map(|missing| DiskShortage {

@@ -24,6 +24,7 @@ use bulkhead_cell_limits::{CHUNK_TIMEOUT, COMMIT_TIMEOUT};
 use bulkhead_model::{
     AccountId, Epoch, RequestId,
     blueprint::{Capacity, Sizes},
+    raw_space::RawBudget,
 };
 use bulkhead_service::{Env, settings::Live};
 use std::sync::Arc;
@@ -40,6 +41,8 @@ pub struct NodeContext {
     pub region: Arc<str>,
     /// For the limit of inline bodies, and for showing quotas to tenants. `apply` enforces the quotas.
     pub capacity: Capacity,
+    /// `None` in a replicated cell.
+    pub raw_budget: Option<RawBudget>,
     pub env: Env,
     pub budgets: Budgets,
     pub md5_pool: Md5Pool,
@@ -85,6 +88,7 @@ impl NodeContext {
             keyring,
             region: "us-east-1".into(),
             capacity: Capacity::holding(0, 0, 0),
+            raw_budget: None,
             md5_pool: if env.tasks.simulated().is_some() { Md5Pool::for_simulation() } else { Md5Pool::default() },
             env,
             budgets,
@@ -110,6 +114,10 @@ impl NodeContext {
 
     pub fn with_capacity(self, capacity: Capacity) -> Self {
         Self { capacity, ..self }
+    }
+
+    pub fn with_raw_budget(self, raw_budget: Option<RawBudget>) -> Self {
+        Self { raw_budget, ..self }
     }
 
     /// Whether the index takes further bodies. Writes in progress are not counted, and may exceed the limit.

@@ -80,6 +80,7 @@ mod account_key;
 mod acls;
 mod context;
 mod past;
+mod raw_room;
 mod retention;
 pub mod sns;
 mod upgrade;

@@ -26,7 +26,7 @@ use bulkhead_cell_limits::{
     CHUNK_BYTES_MAX, READ_AHEAD_SLICES, READ_SLICE_BYTES,
     dedup::{SHORT_SLICE_BYTES, SHORT_SLICES_AHEAD},
 };
-use bulkhead_model::AccountId;
+use bulkhead_model::{AccountId, raw_space::WriteKind};
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use std::{ops::Range, sync::Arc};
@@ -112,6 +112,8 @@ pub(super) async fn put_chunk(
     id: ChunkId,
     bytes: Bytes,
 ) -> Result<(), OpError> {
+    let blob_bytes = u64::from(id.index) * u64::from(cell.cut.chunk_bytes) + bytes.len() as u64;
+    cell.admit_raw(caller, WriteKind::InProgress, blob_bytes)?;
     let _held = caller.stage(Cost::of_written(bytes.len() as u64)).await?;
     tokio::select! {
         biased;
@@ -131,6 +133,10 @@ pub(super) async fn take(
     body: Body,
 ) -> Result<StoredBody, OpError> {
     check_room(cell)?;
+    let len = body.len.unwrap_or(cut.chunk_bytes.into());
+    if cut.inline_bytes_max.is_none_or(|max| len > u64::from(max)) {
+        cell.admit_raw(caller, WriteKind::New, len)?;
+    }
     let lease = cell.index.lease_blob(caller.deadline).await?;
     let blob = lease.blob();
     let store = |index, bytes| put_chunk(cell, caller, account, chunk_id(blob, index), bytes).boxed();

@@ -41,6 +41,8 @@ reasons! {
     RecordedOutcomes "recorded_outcomes";
     /// The disks of the cell are full.
     DiskFull "disk_full";
+    /// The raw space of a coded cell is taken by copies that have not been coded or freed yet.
+    CodingBehind "coding_behind";
     /// Vault does not unwrap the account's key.
     KeyUnavailable "key_unavailable";
     /// Most nodes of the cell do not answer.

@@ -40,6 +40,8 @@ pub enum MoveError {
     FewerUndoDays { account: bulkhead_model::AccountId, here: u16, source_days: u16 },
     #[error("the disks are nearly full")]
     DiskFull,
+    #[error("waiting for erasure coding to free space for three copies of {}", bulkhead_model::text::bytes(*len))]
+    CodingBehind { len: u64 },
     #[error("an index read was aborted: {0}")]
     Aborted(#[from] BlockingError),
     #[error("cannot decrypt the object's chunks")]
@@ -90,6 +92,7 @@ impl From<MoveError> for Failure {
             | MoveError::Rewinding
             | MoveError::FewerUndoDays { .. }
             | MoveError::DiskFull
+            | MoveError::CodingBehind { .. }
             | MoveError::Aborted(_)
             | MoveError::Read(_)
             | MoveError::Store(_)

@@ -111,6 +111,7 @@ impl Moves {
         } else if let Some(encryption) = &mut object.encryption {
             encryption.origins = blobs.into_iter().map(|(segment, own)| (own, segment.blob)).collect();
         }
+        self.check_room_for(&wanted)?;
         self.spill_object(account, &mut object, &mut body).await?;
         let version = received(format::encode(&object).into(), body);
         let command = Command::Replica(ReplicationCommand::Receive { bucket, key, version });
@@ -150,6 +151,7 @@ impl Moves {
         let references = References { new: wanted.iter().map(|(_, own)| (*own, Vec::new())).collect(), source: None };
         let version = Received::RestoredShared { object: format::encode(&object).into(), references, began };
         let command = Command::Replica(ReplicationCommand::Receive { bucket, key, version });
+        self.check_room_for(&wanted)?;
         self.expect(account, Arrival::new(command, &wanted, leases, self.cell.env.clock.now()), wanted).await
     }
 }

@@ -16,8 +16,8 @@ use bulkhead_cell_index::{
     residence::{self, MoveCommand},
 };
 use bulkhead_cell_limits::moves::CLOCK_AWAITED;
-use bulkhead_cell_ops::range::chunk_id;
-use bulkhead_model::{AccountId, Epoch, Timestamp};
+use bulkhead_cell_ops::{OpError, range::chunk_id};
+use bulkhead_model::{AccountId, Epoch, Timestamp, raw_space::WriteKind, refusal::Reason};
 use bulkhead_moves::{
     Presence,
     call::{Blob, Chunk, Receipt, Status},
@@ -66,6 +66,7 @@ impl Moves {
         super::rescue::check_evictions(&view, account, &page)?;
         self.unseal(&view, account, &mut page).await?;
         self.await_time(page.time, view.time()?).await?;
+        self.check_room_for(&wanted)?;
         self.spill_page(account, &mut page).await?;
         let page = Box::new(page);
         let command = Command::Move(if may_share {
@@ -74,6 +75,18 @@ impl Moves {
             MoveCommand::Import { account, began, step, page }
         });
         self.expect(account, Arrival::new(command, &wanted, leases, self.cell.env.clock.now()), wanted).await
+    }
+
+    pub(super) fn check_room_for(&self, wanted: &[(Blob, BlobId)]) -> Result<(), MoveError> {
+        self.check_room(wanted.iter().map(|(blob, _)| blob.len).sum())
+    }
+
+    /// In a coded cell, a transfer waits for the coder before it would slow down the cell's tenants.
+    pub(super) fn check_room(&self, len: u64) -> Result<(), MoveError> {
+        match self.cell.check_raw_room(WriteKind::Transfer, len) {
+            Err(OpError::Overloaded(Reason::CodingBehind)) => Err(MoveError::CodingBehind { len }),
+            checked => Ok(checked?),
+        }
     }
 
     pub(super) fn reusable(&self, account: AccountId) -> Reusable {

@@ -364,3 +364,11 @@ async fn a_region_without_room_gets_its_next_cell_whatever_other_regions_have() 
     follow.config.floor_percent = 0;
     assert_eq!(measure(&follow), (Some("NaN".into()), Some("100".into())), "a region that is given up is not short");
 }
+
+#[tokio::test]
+async fn a_coded_cell_that_is_filled_by_small_objects_gets_no_accounts() {
+    let world = World::start().await;
+    world.cell.lock().usage = CellUsage { bytes: 9 * GIB, replication_overhead: Some(6 * GIB), ..CellUsage::default() };
+    world.cx.watch.look(&world.cx.cells, &"c1".parse().expect("a label"), &world.record("c1")).await;
+    assert_eq!(create(&world, 0).await.0, StatusCode::SERVICE_UNAVAILABLE);
+}

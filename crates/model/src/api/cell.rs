@@ -190,6 +190,9 @@ pub struct CellUsage {
     /// Reserved by accounts and not used yet. `None` from older builds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reserved_unused: Option<StorageAmount>,
+    /// Capacity that small objects take in addition to `bytes`, because they are not coded. `None` in replicated cells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_overhead: Option<u64>,
 }
 
 /// Bytes and objects.

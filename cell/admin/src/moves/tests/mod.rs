@@ -3,6 +3,7 @@
 mod discards;
 mod objects;
 mod pages;
+mod raw_room;
 mod sharing;
 mod spill;
 
@@ -11,7 +12,7 @@ use crate::testing::{BUCKET, blueprint, caller, chunk_stores, form, get, open_no
 use bulkhead_cell_chunks::disk::FaultyDisk;
 use bulkhead_cell_index::testing::{account, create_bucket, put_account};
 use bulkhead_cell_ops::{body::Body, put_object};
-use bulkhead_model::Epoch;
+use bulkhead_model::{Blueprint, Epoch};
 use bulkhead_moves::{
     Order,
     call::{self, Blob, Call, Chunk, Exported, Failure, Proof, Receipt, Status, Terms},
@@ -45,10 +46,14 @@ impl Cell {
     }
 
     async fn start_with(key: u8, fleet_token: &str, inline_bytes: Option<u64>) -> Self {
-        let (env, dir) = (Env::system(), TempDir::new().expect("a temporary directory"));
         let mut blueprint = blueprint();
-        blueprint.sizes.chunk_bytes = CHUNK_BYTES;
         blueprint.capacity.inline_bytes = inline_bytes;
+        Self::start_from(key, fleet_token, blueprint).await
+    }
+
+    async fn start_from(key: u8, fleet_token: &str, mut blueprint: Blueprint) -> Self {
+        let (env, dir) = (Env::system(), TempDir::new().expect("a temporary directory"));
+        blueprint.sizes.chunk_bytes = CHUNK_BYTES;
         let capacity = blueprint.capacity.clone();
         // Node 3 is down, so that a chunk is on all running nodes once it is acknowledged.
         let disks = vec![FaultyDisk::new(1, 1 << 40), FaultyDisk::new(2, 1 << 40)];

@@ -83,6 +83,7 @@ impl Moves {
         let translate = move |view: &IndexView| Ok(translate::page(view.reader(), parcel.page, fresh, reusable)?);
         let ((mut page, wanted), view) = self.read(translate).await?;
         self.await_time(page.time, view.time()?).await?;
+        self.check_room_for(&wanted)?;
         self.spill_log(account, &mut page).await?;
         let import = command(account, LogTransfer::Import { began, page: Box::new(page) });
         self.expect(account, Arrival::new(import, &wanted, leases, self.cell.env.clock.now()), wanted).await
