@@ -82,6 +82,17 @@ pub const THIRD_COPY_TIMEOUT: Duration = Duration::from_millis(100);
 pub const COPY_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// How long a read waits for one replica before it also asks the next (hedged request).
 pub const READ_HEDGE: Duration = Duration::from_millis(250);
+/// How long repair waits for a shard before it also reads the remaining ones.
+pub const REBUILD_HEDGE: Duration = Duration::from_secs(2);
+/// Bytes of chunks that reads reconstruct at once. Each takes about twice its size in memory.
+pub const RECONSTRUCTING_BYTES_MAX: usize = 64 << 20;
+const _: () = assert!(CHUNK_BYTES_MAX as usize <= RECONSTRUCTING_BYTES_MAX);
+/// Bytes of reconstructed chunks that are kept for the following slices of downloads.
+pub const RECONSTRUCTED_BYTES_MAX: usize = 64 << 20;
+/// The number of such chunks.
+pub const RECONSTRUCTED_CHUNKS_MAX: usize = 128;
+/// How long such a chunk is used.
+pub const RECONSTRUCTED_KEPT: Duration = Duration::from_secs(2);
 /// Failures of a peer in a row before it is asked last.
 pub const PEER_FAILURES_MAX: u32 = 3;
 /// Questions in a row without an answer before a node counts as gone: longer than a restart takes.
