@@ -18,12 +18,12 @@ pub(super) struct HedgeDelay {
 }
 
 impl HedgeDelay {
-    fn record(&self, took: Duration) {
+    pub fn record(&self, took: Duration) {
         let mut average = self.average.lock();
         *average = (*average * 15 + took) / 16;
     }
 
-    fn get(&self) -> Duration {
+    pub fn get(&self) -> Duration {
         (*self.average.lock() * 3).clamp(READ_HEDGE, READ_HEDGE * 8)
     }
 }

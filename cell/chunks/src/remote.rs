@@ -36,6 +36,12 @@ pub trait Remote: Send + Sync {
         deadline: Instant,
     ) -> Result<Blocks, ReadError>;
 
+    /// Makes `peer` read a chunk from the medium and check every CRC.
+    ///
+    /// # Errors
+    /// [`ReadError`] unless the chunk is intact on a disk in service.
+    async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError>;
+
     /// Which of these chunks, at most [`bulkhead_cell_limits::HELD_IDS_MAX`], `peer` has according to its chunk index.
     ///
     /// # Errors
@@ -87,6 +93,13 @@ impl Remote for Loopback {
                 Err(ReadError::Unreachable(why)) => Err(ReadError::Protocol(why)),
                 outcome => outcome,
             },
+            None => Err(ReadError::Unreachable("it is gone".to_owned())),
+        }
+    }
+
+    async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError> {
+        match self.node(peer.node) {
+            Some(store) => store.read_back(class, id, deadline).await,
             None => Err(ReadError::Unreachable("it is gone".to_owned())),
         }
     }

@@ -4,8 +4,9 @@
 
 use crate::{
     ChunkId, ChunkStore, NodeError, ReadError, Topology,
+    erasure::reconstruct,
     pace::Class,
-    payload::{Blocks, Chunk},
+    payload::{Blocks, Chunk, Payload},
     repairs::MissingChunk,
 };
 use bulkhead_model::{AccountId, NodeId, api::cell::Member};
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 pub struct RepairRequest {
     pub chunk: ChunkId,
     pub account: AccountId,
-    /// The chunk's length, bytes.
+    /// The length of the whole chunk, bytes, even if `chunk` is one of its shards.
     pub len: u32,
 }
 
@@ -94,13 +95,25 @@ impl ChunkStore {
         }
     }
 
-    /// Notes that no node has this chunk, and queues its copies for repair.
+    /// Notes that no node has this chunk, and queues its copies or shards for repair.
     pub fn note_lost(&self, id: ChunkId, is_unrecoverable: bool) {
-        self.placed_on(id).iter().for_each(|member| self.shared.lacks(id, member.node));
+        let id = id.whole();
+        let layout = self.shared.local_layout(id);
+        if layout.is_none_or(|layout| layout.has_copies) {
+            self.queue_for_repair(id);
+        }
+        if let Some(layout) = layout {
+            id.shards(layout.scheme).for_each(|shard| self.queue_for_repair(shard));
+        }
         self.shared.repairs.note_lost(id, is_unrecoverable);
     }
 
+    pub(crate) fn queue_for_repair(&self, id: ChunkId) {
+        self.placed_on(id).iter().for_each(|member| self.shared.lacks(id, member.node));
+    }
+
     /// Copies `wanted` to `to`, which lacks it, from another node. Notes the chunk as lost if every node answers that it has no intact copy.
+    /// A shard is [rebuilt](Self::rebuild) on the node where it is placed.
     ///
     /// # Errors
     /// [`ChunkRepairError`] says whether there is an intact copy.
@@ -111,6 +124,38 @@ impl ChunkStore {
         class: Class,
         deadline: Instant,
     ) -> Result<(), ChunkRepairError> {
+        if let Some(shard) = wanted.chunk.as_shard() {
+            let stored = self.rebuild(wanted, shard.scheme, &[shard.number], class, deadline).await?;
+            return Ok(stored.into_iter().collect::<Result<(), NodeError>>()?);
+        }
+        let found = match self.find_copy(wanted, Some(to), class, deadline).await {
+            Ok((_, chunk)) => Ok(chunk),
+            Err(of_copies) => match self.shared.confirmed_layout(wanted.chunk, deadline).await {
+                Err(why) => Err(ChunkRepairError::Unavailable(why)),
+                Ok(None) => Err(of_copies),
+                // The copies were freed after the repair was planned.
+                Ok(Some(layout)) if !layout.has_copies => return Ok(()),
+                Ok(Some(layout)) => match reconstruct(&self.shared, layout.stripe(wanted.chunk), &[], class, deadline)
+                    .await
+                {
+                    Ok(data) => Ok(Chunk { id: wanted.chunk, account: wanted.account, payload: Payload::seal(data) }),
+                    Err(ChunkRepairError::NoSource(_)) => Err(of_copies),
+                    Err(error) => Err(error),
+                },
+            },
+        };
+        let chunk = self.note_search(wanted, found)?;
+        Ok(self.shared.copy_to(to, &chunk, class, deadline).await?)
+    }
+
+    /// Reads a whole copy from any node, and returns that node too.
+    pub(crate) async fn find_copy(
+        &self,
+        wanted: RepairRequest,
+        target: Option<&Member>,
+        class: Class,
+        deadline: Instant,
+    ) -> Result<(Member, Chunk), ChunkRepairError> {
         let (mut why, mut is_certain) = (Vec::new(), true);
         let (mut replicas, now) = (self.shared.replicas(wanted.chunk), self.shared.env.clock.now());
         replicas.sort_by_cached_key(|member| {
@@ -119,17 +164,19 @@ impl ChunkStore {
         // After a change of the cell's nodes, the only copy left may be on a node that should no longer hold the chunk.
         let others: Vec<_> = self.topology().map(|topology| topology.members().cloned().collect()).unwrap_or_default();
         let others = others.into_iter().filter(|member| !replicas.contains(member));
-        let sources = replicas.iter().cloned().chain(others).filter(|source| source.node != to.node);
+        let mut sources: Vec<_> = replicas.iter().cloned().chain(others).collect();
         // The target comes last: its copy may still be readable on a failed disk.
-        for source in sources.chain([to.clone()]) {
+        sources.retain(|source| target.is_none_or(|target| target.node != source.node));
+        sources.extend(target.cloned());
+        if sources.is_empty() {
+            return Err(ChunkRepairError::Unavailable("the cell's nodes are not known yet".to_owned()));
+        }
+        for source in sources {
             let reading = self.shared.sources.begin(source.node);
             let read = self.shared.read_from(&source, wanted.chunk, 0..wanted.len, class, deadline).await;
             drop(reading);
             match read.and_then(|blocks| whole(blocks, wanted)) {
-                Ok(chunk) => {
-                    self.shared.repairs.note_found(wanted.chunk);
-                    return Ok(self.shared.copy_to(to, &chunk, class, deadline).await?);
-                }
+                Ok(chunk) => return Ok((source, chunk)),
                 Err(error) => {
                     if let ReadError::Missing | ReadError::Damaged(_) = error {
                         if replicas.contains(&source) {
@@ -143,14 +190,27 @@ impl ChunkStore {
             }
         }
         let why = why.join("; ");
-        if !is_certain {
-            return Err(ChunkRepairError::Unavailable(why));
+        Err(if is_certain { ChunkRepairError::NoSource(why) } else { ChunkRepairError::Unavailable(why) })
+    }
+
+    /// Notes a chunk as found or lost, according to a search of all its copies and shards.
+    pub(crate) fn note_search<T>(
+        &self,
+        wanted: RepairRequest,
+        found: Result<T, ChunkRepairError>,
+    ) -> Result<T, ChunkRepairError> {
+        match &found {
+            Ok(_) => self.shared.repairs.note_found(wanted.chunk),
+            Err(ChunkRepairError::NoSource(why)) => {
+                let RepairRequest { chunk, account, .. } = wanted;
+                if !self.shared.repairs.is_lost(chunk) {
+                    tracing::error!(%chunk, %account, why, "no node has an intact copy of a chunk");
+                }
+                self.note_lost(chunk, false);
+            }
+            Err(ChunkRepairError::Unavailable(_) | ChunkRepairError::Target(_)) => {}
         }
-        if !self.shared.repairs.is_lost(wanted.chunk) {
-            tracing::error!(chunk = %wanted.chunk, account = %wanted.account, why, "no node has an intact copy of a chunk");
-        }
-        self.note_lost(wanted.chunk, false);
-        Err(ChunkRepairError::NoSource(why))
+        found
     }
 
     /// Number of tenants' reads and writes that this node took part in. Never decreases.

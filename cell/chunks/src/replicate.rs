@@ -6,6 +6,7 @@
 use crate::{
     ChunkId, GetError, NodeError, OpenError, PutError, ReadError, Topology,
     disk::Disk,
+    erasure::{self, Layout, Layouts, Reconstructions},
     get::HedgeDelay,
     local::{LocalConfig, LocalStore},
     pace::Class,
@@ -21,10 +22,11 @@ use bulkhead_cell_limits::{COPY_TIMEOUT_MAX, THIRD_COPY_BYTES_MAX};
 use bulkhead_model::{AccountId, Blueprint, NodeId, api::cell::Member};
 use bulkhead_service::Env;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use std::{
     ops::Range,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -54,6 +56,9 @@ pub(super) struct Shared {
     buffer_bytes: AtomicUsize,
     pub hedge_delay: HedgeDelay,
     pub sources: SourceLoads,
+    /// Set only in cells that code chunks.
+    layouts: OnceLock<Arc<dyn Layouts>>,
+    pub reconstructions: Reconstructions,
     /// Reads and writes of tenants. Background jobs tell from it whether the disk is idle.
     pub operations: AtomicU64,
     pub env: Env,
@@ -88,6 +93,8 @@ impl ChunkStore {
             buffer_bytes: AtomicUsize::new(THIRD_COPY_BYTES_MAX),
             hedge_delay: HedgeDelay::default(),
             sources: SourceLoads::default(),
+            layouts: OnceLock::new(),
+            reconstructions: Reconstructions::default(),
             operations: AtomicU64::new(0),
             env,
         };
@@ -115,6 +122,11 @@ impl ChunkStore {
         self.shared.topology.store(Some(Arc::new(topology)));
     }
 
+    /// Enables reads of coded chunks. Call it before the first read; later calls have no effect.
+    pub fn set_layouts(&self, layouts: Arc<dyn Layouts>) {
+        self.shared.layouts.get_or_init(|| layouts);
+    }
+
     /// Stores a chunk. On return it is durable on two nodes in different AZs; the third copy continues in the background.
     ///
     /// Repeating a put with the same id and bytes is harmless.
@@ -132,12 +144,18 @@ impl ChunkStore {
     }
 
     /// Reads and verifies bytes `range` of a chunk: from this node when its copy is intact, else from another.
+    /// A coded chunk is read from its shards.
     ///
     /// # Errors
     /// [`GetError`] says whether the chunk is gone or only out of reach.
     pub async fn get(&self, id: ChunkId, range: Range<u32>, deadline: Instant) -> Result<Bytes, GetError> {
         self.count_operation();
-        super::get::get(&self.shared, id, range, deadline).await
+        let Some(layouts) = self.shared.layouts.get() else {
+            return super::get::get(&self.shared, id, range, deadline).await;
+        };
+        // Boxed, so that the future stays small in cells that do not code.
+        let read = erasure::get(&self.shared, &**layouts, id, range, deadline).boxed();
+        tokio::time::timeout_at(deadline, read).await.unwrap_or(Err(GetError::Deadline))
     }
 
     /// The store of this node's own chunks.
@@ -169,6 +187,20 @@ impl Shared {
         let mut replicas: Vec<Member> = topology.replicas(id).into_iter().cloned().collect();
         replicas.sort_by_key(|member| (member.node != self.node, self.breakers.is_suspect(member.node, now)));
         replicas
+    }
+
+    /// A hint at the layout of a chunk. `None` does not prove that the chunk is not coded.
+    pub fn local_layout(&self, id: ChunkId) -> Option<Layout> {
+        self.layouts.get()?.local(id).unwrap_or_else(|error| {
+            tracing::warn!(chunk = %id, error, "the layout of a chunk could not be looked up");
+            None
+        })
+    }
+
+    /// The current layout of a chunk, or `None` if it is not coded.
+    pub async fn confirmed_layout(&self, id: ChunkId, deadline: Instant) -> Result<Option<Layout>, String> {
+        let Some(layouts) = self.layouts.get() else { return Ok(None) };
+        layouts.confirmed(id, deadline).await
     }
 
     /// Stores a copy on one node.

@@ -86,6 +86,18 @@ impl Remote for PeerClient {
         blocks(answer).ok_or_else(|| ReadError::Protocol("bytes that do not match their CRCs".to_owned()))
     }
 
+    async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError> {
+        let path = format!("{}/verify", wire::path(id));
+        let mut request =
+            self.client.request(Method::POST, peer.peer, &path, full(Bytes::new())).map_err(read_error)?;
+        wire::set_class(request.headers_mut(), class);
+        let answer = self.call(request, deadline).await.map_err(read_error)?;
+        match answer.status() {
+            StatusCode::NO_CONTENT => Ok(()),
+            status => Err(wire::get_error(status, answer.headers(), 0..0, &reason(answer.body()))),
+        }
+    }
+
     async fn held(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
         let body = full(wire::ids_body(ids));
         let request = self.client.request(Method::POST, peer.peer, wire::HELD_PATH, body).map_err(read_error)?;

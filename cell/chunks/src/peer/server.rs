@@ -51,6 +51,7 @@ pub fn routes(store: ChunkStore, clock: Clock, tokens: Arc<[Token]>) -> Router {
     let peer = Peer { store, clock, bodies, repair_bodies: Arc::new(Semaphore::new(PEER_BODY_BYTES_MAX)) };
     Router::new()
         .route("/chunks/{blob}/{index}", put(put_chunk).get(get_chunk))
+        .route("/chunks/{blob}/{index}/verify", post(verify_chunk))
         .route(wire::HELD_PATH, post(held))
         .route(ROOM_PATH, get(has_room))
         .route_layer(axum::middleware::from_fn_with_state(tokens, auth::require))
@@ -158,6 +159,21 @@ async fn serve(peer: &Peer, id: ChunkId, from: u32, to: u32, sent: &HeaderMap) -
             if let ReadError::Missing | ReadError::Damaged(_) = error {
                 peer.store.lacks_here(id);
             }
+            let (status, headers) = wire::refuse_get(&error);
+            (status, headers, error.to_string()).into_response()
+        }
+    }
+}
+
+async fn verify_chunk(
+    State(peer): State<Peer>,
+    Path((blob, index)): Path<(String, String)>,
+    sent: HeaderMap,
+) -> Response {
+    let Some(id) = wire::chunk_id(&blob, &index) else { return StatusCode::BAD_REQUEST.into_response() };
+    match peer.store.local().read_back(peer.classify(&sent), id, peer.deadline(&sent)).await {
+        Ok(()) => StatusCode::NO_CONTENT.into_response(),
+        Err(error) => {
             let (status, headers) = wire::refuse_get(&error);
             (status, headers, error.to_string()).into_response()
         }

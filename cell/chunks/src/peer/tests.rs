@@ -97,6 +97,17 @@ async fn a_cell_of_three_stores_and_serves_over_sockets() {
 }
 
 #[tokio::test]
+async fn a_peer_verifies_only_a_chunk_that_it_has() {
+    let (env, client) = (Env::system(), peers("p"));
+    let peer = member(1, serve(&env, store(1).await).await);
+    assert_eq!(client.verify(&peer, ID, Class::Background, deadline()).await, Err(ReadError::Missing));
+    client.put(&peer, &chunk(), Class::Background, deadline()).await.expect("stored");
+    assert_eq!(client.verify(&peer, ID, Class::Background, deadline()).await, Ok(()));
+    let refused = peers("x").verify(&peer, ID, Class::Background, deadline()).await;
+    assert!(matches!(refused, Err(ReadError::Protocol(_))), "{refused:?}");
+}
+
+#[tokio::test]
 async fn only_background_calls_wait_for_the_pace_of_a_peers_disk() {
     let (env, store, client) = (Env::system(), store(1).await, peers("p"));
     let peer = member(1, serve(&env, store.clone()).await);

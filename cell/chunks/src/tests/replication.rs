@@ -200,6 +200,10 @@ impl Remote for Hanging {
         if peer.node == NodeId(3) { pending().await } else { self.others.get(peer, id, range, class, deadline).await }
     }
 
+    async fn verify(&self, peer: &Member, id: ChunkId, class: Class, deadline: Instant) -> Result<(), ReadError> {
+        if peer.node == NodeId(3) { pending().await } else { self.others.verify(peer, id, class, deadline).await }
+    }
+
     async fn held(&self, peer: &Member, ids: &[ChunkId], deadline: Instant) -> Result<Vec<bool>, ReadError> {
         if peer.node == NodeId(3) { pending().await } else { self.others.held(peer, ids, deadline).await }
     }

@@ -1,0 +1,229 @@
+//! The bytes of shards. Pure, and part of the on-disk format.
+//!
+//! ```text
+//! shard = piece │ chunk length │ CRC32C of the chunk │ check          (4 bytes each, little-endian)
+//! check = CRC32C of: blob (16 bytes) │ index of the shard │ chunk length │ CRC32C of the chunk │ CRC32C of the piece
+//! ```
+//! The chunk is padded with zeros and cut into `k` consecutive pieces of equal length. Parity pieces are a Reed-Solomon
+//! code over GF(2^8) with the polynomial 0x11d. The matrix is `V[r][c] = r^c` times the inverse of its first `k` rows.
+
+use crate::ChunkId;
+use bulkhead_model::erasure::Scheme;
+use bytes::Bytes;
+use crc_fast::crc32_iscsi;
+use rusty_erasure::{Coder, compat::reed_solomon_erasure_matrix};
+use std::{collections::BTreeMap, sync::LazyLock};
+
+const TRAILER_BYTES: u32 = 12;
+
+static CODERS: LazyLock<BTreeMap<Scheme, Coder>> = LazyLock::new(|| {
+    let coder = |scheme: Scheme| {
+        let matrix = reed_solomon_erasure_matrix(scheme.data(), scheme.parity());
+        (scheme, matrix.and_then(rusty_erasure::coder).expect("every scheme has valid dimensions"))
+    };
+    Scheme::ALL.map(coder).into()
+});
+
+/// Why shards do not yield their chunk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    #[error("too few shards are valid")]
+    TooFew,
+    #[error("the decoded bytes do not match the chunk's checksum")]
+    Checksum,
+}
+
+/// A chunk as a set of shards.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stripe {
+    pub id: ChunkId,
+    pub scheme: Scheme,
+    /// The length of the whole chunk, bytes.
+    pub len: u32,
+}
+
+/// A shard that matches its trailer.
+pub(super) struct Piece {
+    pub number: usize,
+    pub chunk_crc: u32,
+    pub bytes: Bytes,
+}
+
+impl Stripe {
+    pub(super) fn shard(self, number: usize) -> ChunkId {
+        self.id.shard(self.scheme, number)
+    }
+
+    pub(super) fn piece_len(self) -> u32 {
+        shard_len(self.scheme, self.len) - TRAILER_BYTES
+    }
+
+    fn trailer(self, number: usize, chunk_crc: u32, piece: &[u8]) -> Vec<u8> {
+        let fields = [self.shard(number).index, self.len, chunk_crc, crc32_iscsi(piece)].map(u32::to_le_bytes);
+        let check = crc32_iscsi(&[self.id.blob.to_le_bytes().as_slice(), fields.as_flattened()].concat());
+        [self.len, chunk_crc, check].map(u32::to_le_bytes).concat()
+    }
+
+    /// Returns `None` unless `shard` is the intact shard `number` of this chunk.
+    pub(super) fn open(self, number: usize, shard: &Bytes) -> Option<Piece> {
+        let (piece, trailer) = shard.split_at_checked(self.piece_len() as usize)?;
+        let chunk_crc = u32::from_le_bytes(trailer.get(4..8)?.try_into().ok()?);
+        let is_valid = self.trailer(number, chunk_crc, piece) == trailer;
+        is_valid.then(|| Piece { number, chunk_crc, bytes: shard.slice(..piece.len()) })
+    }
+
+    /// Decodes the chunk and verifies it against its checksum.
+    pub(super) fn assemble(self, pieces: &[Piece]) -> Result<Bytes, DecodeError> {
+        let (chunk_crc, _) = majority(pieces).ok_or(DecodeError::TooFew)?;
+        let mut present: Vec<Option<&[u8]>> = vec![None; self.scheme.total()];
+        for piece in pieces.iter().filter(|piece| piece.chunk_crc == chunk_crc) {
+            present[piece.number] = Some(&piece.bytes[..]);
+        }
+        let piece_len = self.piece_len() as usize;
+        let mut chunk = vec![0_u8; piece_len * self.scheme.data()];
+        let (mut missing, mut gaps) = (Vec::new(), Vec::new());
+        for (number, place) in chunk.chunks_mut(piece_len).enumerate() {
+            if let Some(piece) = present[number] {
+                place.copy_from_slice(piece);
+            } else {
+                missing.push(number);
+                gaps.push(place);
+            }
+        }
+        if !missing.is_empty() {
+            // All lengths are equal, so a shortage of shards is the only possible error.
+            CODERS[&self.scheme].recover(&present, &missing, &mut gaps).map_err(|_| DecodeError::TooFew)?;
+        }
+        chunk.truncate(self.len as usize);
+        if crc32_iscsi(&chunk) == chunk_crc { Ok(chunk.into()) } else { Err(DecodeError::Checksum) }
+    }
+}
+
+/// The chunk checksum that most pieces have, and the number of those pieces.
+pub(super) fn majority(pieces: &[Piece]) -> Option<(u32, usize)> {
+    let votes = |crc: u32| pieces.iter().filter(|piece| piece.chunk_crc == crc).count();
+    pieces.iter().map(|piece| (piece.chunk_crc, votes(piece.chunk_crc))).max_by_key(|(_, votes)| *votes)
+}
+
+/// The length of each shard of a chunk, bytes.
+pub fn shard_len(scheme: Scheme, chunk_len: u32) -> u32 {
+    chunk_len.div_ceil(scheme.data() as u32) + TRAILER_BYTES
+}
+
+/// All shards of a chunk, in the order of their numbers.
+///
+/// # Panics
+/// If the chunk is empty or has 4 GiB or more.
+pub fn encode(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Vec<Bytes> {
+    let stripe = Stripe { id, scheme, len: u32::try_from(chunk.len()).expect("chunks are smaller than 4 GiB") };
+    let piece_len = stripe.piece_len() as usize;
+    let mut pieces = chunk.chunks(piece_len);
+    let padded = |_| {
+        let mut shard = Vec::with_capacity(piece_len + TRAILER_BYTES as usize);
+        shard.extend_from_slice(pieces.next().unwrap_or_default());
+        shard.resize(piece_len, 0);
+        shard
+    };
+    let mut shards: Vec<Vec<u8>> = (0..scheme.total()).map(padded).collect();
+    let (data, parity) = shards.split_at_mut(scheme.data());
+    let data: Vec<_> = data.iter().map(Vec::as_slice).collect();
+    let mut parity: Vec<_> = parity.iter_mut().map(Vec::as_mut_slice).collect();
+    CODERS[&scheme].encode(&data, &mut parity).expect("the pieces fit the scheme and have equal lengths");
+    let chunk_crc = crc32_iscsi(chunk);
+    for (number, shard) in shards.iter_mut().enumerate() {
+        let trailer = stripe.trailer(number, chunk_crc, shard);
+        shard.extend(trailer);
+    }
+    shards.into_iter().map(Bytes::from).collect()
+}
+
+/// Like [`encode`], but also decodes the chunk again, once from the data shards and once using every parity shard.
+/// Wrong parity would otherwise be noticed only after the copies are gone.
+///
+/// # Errors
+/// When the CPU, the memory or the library is faulty.
+pub fn encode_verified(id: ChunkId, scheme: Scheme, chunk: &[u8]) -> Result<Vec<Bytes>, DecodeError> {
+    let shards = encode(id, scheme, chunk);
+    for first in [0, scheme.parity()] {
+        decode(id, scheme, chunk.len() as u32, shards.iter().enumerate().skip(first).take(scheme.data()))?;
+    }
+    Ok(shards)
+}
+
+/// Decodes a chunk of `len` bytes from numbered shards. Ignores shards that are damaged or belong elsewhere.
+///
+/// # Errors
+/// See [`DecodeError`].
+pub fn decode<'a>(
+    id: ChunkId,
+    scheme: Scheme,
+    len: u32,
+    shards: impl Iterator<Item = (usize, &'a Bytes)>,
+) -> Result<Bytes, DecodeError> {
+    let stripe = Stripe { id, scheme, len };
+    stripe.assemble(&shards.filter_map(|(number, shard)| stripe.open(number, shard)).collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        format::record_bytes,
+        tests::{bytes, id},
+    };
+
+    /// The expected values were computed from the description of the format, without the library.
+    #[test]
+    fn shards_are_frozen() {
+        let chunk: Vec<_> = (0..10_007_u32).map(|at| (at * at % 251) as u8).collect();
+        let mut lines = Vec::new();
+        for scheme in Scheme::ALL {
+            // The long chunk reaches the vector instructions. Its trailers cover all of its pieces.
+            for (short, long) in encode(id(1), scheme, &chunk[..83]).iter().zip(encode(id(1), scheme, &chunk)) {
+                let trailer = &long[long.len() - TRAILER_BYTES as usize..];
+                lines.push(format!("{} {} {}", scheme.number(), hex::encode(short), hex::encode(trailer)));
+            }
+        }
+        assert_eq!(lines, include_str!("golden_shards.txt").lines().collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn every_sufficient_set_of_shards_yields_the_chunk() {
+        for (scheme, len) in Scheme::ALL.into_iter().flat_map(|scheme| [1, 180, 1_001].map(|len| (scheme, len))) {
+            let chunk = bytes(1, len);
+            let shards = encode_verified(id(1), scheme, &chunk).expect("verified");
+            assert!(shards.iter().all(|shard| shard.len() == shard_len(scheme, len) as usize));
+            for set in (0..1_u32 << scheme.total()).filter(|set| set.count_ones() as usize == scheme.data()) {
+                let kept = shards.iter().enumerate().filter(|(number, _)| set & (1_u32 << *number) != 0);
+                assert_eq!(decode(id(1), scheme, len, kept.clone()), Ok(chunk.clone()), "{scheme}: {set:b}");
+                assert_eq!(decode(id(1), scheme, len, kept.skip(1)), Err(DecodeError::TooFew));
+            }
+        }
+    }
+
+    #[test]
+    fn a_wrong_shard_never_yields_wrong_bytes() {
+        let (scheme, chunk) = (Scheme::FivePlusFour, bytes(1, 500));
+        let (stripe, good) = (Stripe { id: id(1), scheme, len: 500 }, encode(id(1), scheme, &chunk));
+        let with = |wrong: &Bytes, others: usize| {
+            decode(id(1), scheme, 500, good.iter().enumerate().take(others).chain([(8, wrong)]))
+        };
+        let mut flipped = good[8].to_vec();
+        flipped[3] ^= 1;
+        let resealed = [flipped[..100].to_vec(), stripe.trailer(8, crc32_iscsi(&chunk), &flipped[..100])].concat();
+        assert_eq!(with(&Bytes::from(resealed), 4), Err(DecodeError::Checksum));
+        let of_other_blob = encode(id(2), scheme, &chunk).remove(8);
+        let of_other_bytes = encode(id(1), scheme, &bytes(2, 500)).remove(8);
+        for wrong in [Bytes::from(flipped), good[7].clone(), good[8].slice(..105), of_other_blob, of_other_bytes] {
+            assert_eq!((with(&wrong, 4), with(&wrong, 5)), (Err(DecodeError::TooFew), Ok(chunk.clone())));
+        }
+    }
+
+    #[test]
+    fn the_records_of_a_large_chunk_take_less_than_1_84_times_its_size() {
+        for plain in [512_u32 << 10, 1 << 20, 4 << 20, 16 << 20] {
+            let with_tags = plain + plain / 4_096;
+            assert!(9 * record_bytes(shard_len(Scheme::FivePlusFour, with_tags)) * 100 < u64::from(plain) * 184);
+        }
+    }
+}

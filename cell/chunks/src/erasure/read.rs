@@ -1,0 +1,206 @@
+//! Reads a range of a chunk in a cell that codes chunks.
+//!
+//! A healthy read fetches only the data shards that cover the range, and decodes nothing. If one of them is missing,
+//! damaged or slow, the chunk is reconstructed.
+
+use super::{Layout, Layouts, Stripe, reconstruct::read_piece};
+use crate::{ChunkId, ChunkRepairError, GetError, ReadError, pace::Class, replicate::Shared};
+use bulkhead_model::api::cell::Member;
+use bytes::Bytes;
+use futures::future::try_join_all;
+use std::{
+    ops::Range,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+use tokio::time::{Instant, timeout};
+use tracing::Instrument as _;
+
+/// A chunk is coded, loses its copies and is deleted, so a read can meet at most four layouts.
+const LAYOUTS_MAX: usize = 4;
+
+/// Reads bytes `range` of a chunk. Reports it as missing only if the index then confirms the layout that was read.
+pub(crate) async fn get(
+    shared: &Arc<Shared>,
+    layouts: &dyn Layouts,
+    id: ChunkId,
+    range: Range<u32>,
+    deadline: Instant,
+) -> Result<Bytes, GetError> {
+    let mut layout = shared.local_layout(id);
+    for _ in 0..LAYOUTS_MAX {
+        let error = match get_as(shared, layout, id, range.clone(), deadline).await {
+            Err(error @ (GetError::Missing { .. } | GetError::Unavailable { .. })) => error,
+            outcome => return outcome,
+        };
+        match layouts.confirmed(id, deadline).await {
+            Ok(confirmed) if confirmed == layout => return Err(error),
+            Ok(confirmed) => layout = confirmed,
+            Err(why) => return Err(GetError::Unavailable { why: format!("the layout is unknown: {why} ({error})") }),
+        }
+    }
+    Err(GetError::Unavailable { why: "the layout changed during the read".to_owned() })
+}
+
+/// Prefers shards to copies, which may have been freed since the layout was looked up.
+async fn get_as(
+    shared: &Arc<Shared>,
+    layout: Option<Layout>,
+    id: ChunkId,
+    range: Range<u32>,
+    deadline: Instant,
+) -> Result<Bytes, GetError> {
+    let Some(layout) = layout else { return crate::get::get(shared, id, range, deadline).await };
+    if range.is_empty() || range.end > layout.len {
+        return Err(GetError::Range { range, len: layout.len });
+    }
+    let read = Read { shared, stripe: layout.stripe(id), range: range.clone(), deadline };
+    match read.run().await {
+        Err(of_shards) if layout.has_copies => match crate::get::get(shared, id, range, deadline).await {
+            Err(GetError::Missing { .. }) => Err(of_shards),
+            outcome => outcome,
+        },
+        outcome => outcome,
+    }
+}
+
+/// A read from shards.
+struct Read<'a> {
+    shared: &'a Shared,
+    stripe: Stripe,
+    range: Range<u32>,
+    deadline: Instant,
+}
+
+/// The part of a read that one data shard serves.
+struct Part {
+    number: usize,
+    member: Member,
+    /// The bytes within the shard.
+    range: Range<u32>,
+    is_read: AtomicBool,
+}
+
+impl Read<'_> {
+    async fn run(&self) -> Result<Bytes, GetError> {
+        let (cache, now) = (&self.shared.reconstructions, self.shared.env.clock.now());
+        if !self.is_whole()
+            && let Some(chunk) = cache.finished(self.stripe.id, now)
+        {
+            return Ok(self.cut(&chunk));
+        }
+        let Some(parts) = self.parts(now) else { return self.reconstruct(&[]).await };
+        let mut direct = pin!(self.read_parts(&parts));
+        match timeout(self.shared.hedge_delay.get(), &mut direct).await {
+            Ok(Ok(bytes)) => return Ok(bytes),
+            Ok(Err(failed)) => return self.reconstruct(&[failed]).await,
+            Err(_) => metrics::counter!("bulkhead_chunk_reads_hedged_total").increment(1),
+        }
+        let slow = self.note_slow(&parts);
+        let mut hedge = pin!(self.reconstruct(&slow));
+        tokio::select! {
+            biased;
+            outcome = &mut direct => match outcome {
+                Ok(bytes) => Ok(bytes),
+                Err(_) => hedge.await,
+            },
+            outcome = &mut hedge => match outcome {
+                Ok(bytes) => Ok(bytes),
+                Err(error) => direct.await.or(Err(error)),
+            },
+        }
+    }
+
+    /// Whole reads bypass the cache, because inspections use them to find out whether a chunk still exists.
+    fn is_whole(&self) -> bool {
+        self.range == (0..self.stripe.len)
+    }
+
+    /// The data shards that cover the range. `None` if the node of one is unknown or has stopped answering.
+    fn parts(&self, now: Instant) -> Option<Vec<Part>> {
+        let piece_len = self.stripe.piece_len();
+        let part = |position: u32| {
+            let (number, start) = (position as usize, position * piece_len);
+            let member = self.shared.replicas(self.stripe.shard(number)).pop()?;
+            let range = self.range.start.saturating_sub(start)..piece_len.min(self.range.end - start);
+            let is_suspect = self.shared.breakers.is_suspect(member.node, now);
+            (!is_suspect).then(|| Part { number, member, range, is_read: AtomicBool::new(false) })
+        };
+        (self.range.start / piece_len..self.range.end.div_ceil(piece_len)).map(part).collect()
+    }
+
+    /// Returns the shards that are still being read, and counts a timeout for their nodes. An abandoned read never
+    /// times out by itself, so every later read would wait for a hung node again.
+    fn note_slow(&self, parts: &[Part]) -> Vec<usize> {
+        let slow = parts.iter().filter(|part| !part.is_read.load(Relaxed));
+        for part in slow.clone().filter(|part| part.member.node != self.shared.node) {
+            self.shared.breakers.timed_out(part.member.node, self.shared.env.clock.now());
+        }
+        slow.map(|part| part.number).collect()
+    }
+
+    /// The error is the number of a shard that could not be read.
+    async fn read_parts(&self, parts: &[Part]) -> Result<Bytes, usize> {
+        let began = self.shared.env.clock.now();
+        let reads: Vec<_> = parts.iter().map(|part| self.read_part(part)).collect();
+        let pieces = try_join_all(reads).await?;
+        self.shared.hedge_delay.record(self.shared.env.clock.now().saturating_duration_since(began));
+        Ok(if let [only] = pieces.as_slice() { only.clone() } else { Bytes::from(pieces.concat()) })
+    }
+
+    async fn read_part(&self, part: &Part) -> Result<Bytes, usize> {
+        let (id, node) = (self.stripe.shard(part.number), part.member.node);
+        let span = tracing::debug_span!("chunk_read", chunk = %id, %node);
+        let outcome = self.fetch(part).instrument(span).await;
+        part.is_read.store(outcome.is_ok(), Relaxed);
+        outcome.map_err(|error| {
+            if matches!(error, ReadError::Missing | ReadError::Damaged(_)) {
+                self.shared.lacks(id, node);
+            }
+            tracing::debug!(chunk = %id, %node, %error, "a shard could not serve a read");
+            part.number
+        })
+    }
+
+    /// Every read is verified by its record's id and block CRCs. A whole piece is also checked against its trailer.
+    async fn fetch(&self, part: &Part) -> Result<Bytes, ReadError> {
+        let (shared, stripe, deadline) = (self.shared, self.stripe, self.deadline);
+        if self.is_whole() || part.range == (0..stripe.piece_len()) {
+            let piece = read_piece(shared, stripe, part.number, &part.member, Class::Foreground, deadline).await?;
+            return Ok(piece.bytes.slice(..part.range.end as usize));
+        }
+        let id = stripe.shard(part.number);
+        let blocks = shared.read_from(&part.member, id, part.range.clone(), Class::Foreground, deadline).await?;
+        blocks.cut(&part.range).ok_or_else(|| ReadError::Protocol("bytes that were not requested".to_owned()))
+    }
+
+    async fn reconstruct(&self, avoid: &[usize]) -> Result<Bytes, GetError> {
+        if self.is_whole() {
+            return self.reconstruct_whole(avoid).await;
+        }
+        let result = self.shared.reconstructions.share(self.stripe, self.shared.env.clock.now());
+        let chunk = result.get_or_try_init(|| self.reconstruct_whole(avoid)).await?;
+        Ok(self.cut(chunk))
+    }
+
+    async fn reconstruct_whole(&self, avoid: &[usize]) -> Result<Bytes, GetError> {
+        let _memory = self.shared.reconstructions.admit(self.stripe).await;
+        let outcome = super::reconstruct(self.shared, self.stripe, avoid, Class::Foreground, self.deadline).await;
+        outcome.map_err(|error| match error {
+            ChunkRepairError::NoSource(why) => GetError::Missing { why },
+            ChunkRepairError::Unavailable(why) => GetError::Unavailable { why },
+            ChunkRepairError::Target(error) => GetError::Unavailable { why: error.to_string() },
+        })
+    }
+
+    /// Copies the range, so that a slow client does not keep the whole chunk in memory.
+    fn cut(&self, chunk: &[u8]) -> Bytes {
+        if self.range.end == self.stripe.len {
+            self.shared.reconstructions.forget(self.stripe.id);
+        }
+        Bytes::copy_from_slice(&chunk[self.range.start as usize..self.range.end as usize])
+    }
+}
