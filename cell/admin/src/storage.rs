@@ -22,7 +22,7 @@ pub(super) async fn show(State(admin): State<Admin>) -> Json<NodeStorage> {
         chunks: disk.chunks as u64,
         extents: extents(&disk.extents, admin.identity.lists_all_extents),
         trash: trash_of(&disk, &removed),
-        missing: repairs.here() as u64,
+        missing: admin.figures.known_missing(&admin.chunks),
         corrupt: disk.corrupt as u64,
         repair_backlog: repairs.len() as u64,
         without_source: repair.without_source,
