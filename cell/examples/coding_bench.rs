@@ -14,6 +14,9 @@ use bulkhead_model::erasure::Scheme;
 use bulkhead_service::env::Rng;
 use std::hint::black_box;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// More than the CPU's caches hold.
 const DATA_BYTES: usize = 256 << 20;
 const PASSES: usize = 4;

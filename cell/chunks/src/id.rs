@@ -41,6 +41,11 @@ impl ChunkId {
         Self { blob: self.blob, index: SHARD_FLAG | scheme | (chunk << CHUNK_SHIFT) | number as u32 }
     }
 
+    /// Whether this is a whole chunk whose index fits into the id of a shard.
+    pub(crate) fn can_be_coded(self) -> bool {
+        self.index <= CHUNK_MASK
+    }
+
     /// The ids of all shards, in the order of their numbers.
     pub fn shards(self, scheme: Scheme) -> impl ExactSizeIterator<Item = Self> + Clone {
         (0..scheme.total()).map(move |number| self.shard(scheme, number))

@@ -281,7 +281,7 @@ async fn coding_succeeds_only_if_every_shard_is_intact_on_the_medium() {
     assert_eq!(cell.code(64 << 10).await, Err(CodeError::Length { len: 64 << 10 }));
     let (local, disk) = &cell.nodes[&cell.node_of(8)];
     let at = local.first().parts.index.get(shard(8)).expect("stored");
-    disk.flip_medium(&at.extent.file_name(), (at.offset() as usize + 1_000) * 8);
+    disk.flip_medium(&at.extent.to_string(), (at.offset() as usize + 1_000) * 8);
     assert!(matches!(cell.code(LEN).await, Err(CodeError::ReadBack { error: ReadError::Damaged(_), .. })));
     assert_eq!(cell.code(LEN).await, Ok(()));
     cell.world.nodes.remove(cell.node_of(8));
